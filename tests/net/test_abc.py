@@ -305,35 +305,35 @@ async def cancel_after(steps: int, scope: trio.CancelScope) -> None:
 
 async def test_a_hang_up_is_told_once_to_who_does_not_read(pair):
     client, server = await pair()
-    told: list[str] = []
-    server.on_hangup = lambda: told.append("gone")
+    calls: list[str] = []
+    server.on_hangup = lambda: calls.append("gone")
     await client.send(b"bytes are no hang-up")
     await wait_all_tasks_blocked(0.01)
-    assert told == []
+    assert calls == []
     await server.receive()
     await client.aclose() if pair.kind == "tls" else client.close()
-    await until(lambda: bool(told))
+    await until(lambda: bool(calls))
     assert server.on_hangup is None
     assert await server.receive() == b""
     await wait_all_tasks_blocked(0.01)
-    assert told == ["gone"]
+    assert calls == ["gone"]
 
 
 async def test_a_reset_is_a_hang_up(pair):
     client, server = await pair()
-    told: list[str] = []
-    server.on_hangup = lambda: told.append("gone")
+    calls: list[str] = []
+    server.on_hangup = lambda: calls.append("gone")
     await wait_all_tasks_blocked(0.01)
     client.abort(ConnectionLost("gave up"))
-    await until(lambda: bool(told))
+    await until(lambda: bool(calls))
     with pytest.raises(ConnectionLost):
         await server.receive()
 
 
 async def test_a_reader_learns_by_itself(pair):
     client, server = await pair()
-    told: list[str] = []
-    server.on_hangup = lambda: told.append("gone")
+    calls: list[str] = []
+    server.on_hangup = lambda: calls.append("gone")
 
     async def read() -> None:
         assert await server.receive() == b""
@@ -342,7 +342,7 @@ async def test_a_reader_learns_by_itself(pair):
         nursery.start_soon(read)
         await wait_all_tasks_blocked(0.01)
         await client.aclose() if pair.kind == "tls" else client.close()
-    assert told == []
+    assert calls == []
 
 
 async def test_a_hang_up_may_abort_the_connection(pair):

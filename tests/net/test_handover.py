@@ -6,13 +6,17 @@ import os
 import socket
 import sys
 from collections.abc import AsyncIterator
+from pathlib import Path
 
 import pytest
 import trio
+from trio.testing import wait_all_tasks_blocked
 
 from meshd.errors import ConnectionLost
 from meshd.net.address import Address
-from meshd.net.handover import MOST_AT_ONCE, BoundSocket, Channel, receive_sockets
+from meshd.net.handover import MOST_AT_ONCE, BoundSocket, Channel, TransferableResources, receive_sockets, send_sockets
+from meshd.net.network import open_socket_network
+from tests.net.pairs import LOOPBACK
 
 
 @pytest.fixture
@@ -154,3 +158,118 @@ trio.run(send_sockets, channel, [BoundSocket(Address("127.0.0.1", server.getsock
         with server:
             server.sendall(b"still here")
             assert client.recv(100) == b"still here"
+
+
+# What goes on in the next process.
+
+
+def open_listening(host: str = "127.0.0.1", *, lasting: bool = False) -> BoundSocket:
+    sock = socket.create_server((host, 0))
+    return BoundSocket(Address(host, sock.getsockname()[1]), sock, lasting)
+
+
+async def test_a_connection_waits_for_the_successor() -> None:
+    """Who connected before the first owner has gone is served by the next one."""
+    one, other = (Channel(sock) for sock in socket.socketpair())
+    mine, next_one = TransferableResources(), TransferableResources()
+    async with open_socket_network(resources=mine) as before, open_socket_network(resources=next_one) as after:
+        listener = before.listen(LOOPBACK)
+        client = await before.connect(listener.address)
+        await client.send(b"hello")
+        await send_sockets(one, mine.sockets)
+        next_one.receive(await receive_sockets(other))
+        mine.release()
+        assert mine.sockets == ()
+        with pytest.raises(trio.ClosedResourceError):
+            await listener.accept()
+        taken = after.listen(listener.address)
+        assert taken.address == listener.address
+        server = await taken.accept()
+        assert await server.receive() == b"hello"
+        for each in (server, taken, client, one, other):
+            each.close()
+
+
+async def test_nothing_is_accepted_before_its_time() -> None:
+    resources = TransferableResources()
+    resources.opening = trio.Event()
+    given = open_listening()
+    resources.receive([given])
+    async with open_socket_network(resources=resources) as network, trio.open_nursery() as nursery:
+        listener = network.listen(given.address)
+        client = await network.connect(given.address)
+        accepted = []
+
+        async def accept() -> None:
+            accepted.append(await listener.accept())
+
+        nursery.start_soon(accept)
+        await wait_all_tasks_blocked()
+        assert accepted == []
+        resources.opening.set()
+        await wait_all_tasks_blocked(0.01)
+        assert len(accepted) == 1
+        for each in (accepted[0], client, listener):
+            each.close()
+
+
+async def test_a_listener_may_close_before_its_time() -> None:
+    resources = TransferableResources()
+    resources.opening = trio.Event()
+    given = open_listening()
+    resources.receive([given])
+    async with open_socket_network(resources=resources) as network, trio.open_nursery() as nursery:
+        listener = network.listen(given.address)
+
+        async def accept() -> None:
+            with pytest.raises(trio.ClosedResourceError):
+                await listener.accept()
+
+        nursery.start_soon(accept)
+        await wait_all_tasks_blocked()
+        listener.close()
+
+
+def test_every_interface_has_several_names() -> None:
+    everywhere, here = open_listening("0.0.0.0"), open_listening()
+    resources = TransferableResources()
+    resources.receive([everywhere, here])
+    assert resources.take(Address("", here.address.port)) is None
+    assert resources.take(Address("10.0.0.1", everywhere.address.port)) is None
+    assert resources.take(everywhere.address, socket.SOCK_DGRAM) is None
+    assert resources.take(Address("", everywhere.address.port)) is everywhere.sock
+    assert resources.take(Address("", everywhere.address.port)) is None, "it is taken"
+    resources.close()
+    assert here.sock.fileno() < 0
+    everywhere.sock.close()
+
+
+def test_a_lasting_socket_is_there_again() -> None:
+    """What systemd keeps bound cannot be bound anew, so it is kept here too."""
+    given = open_listening(lasting=True)
+    resources = TransferableResources()
+    resources.receive([given])
+    for host in ("127.0.0.1", "127.0.0.1", ""):
+        sock = resources.take(Address(host, given.address.port))
+        assert sock is not None
+        sock.close()
+    resources.forget()
+    assert resources.sockets == (given,)
+    resources.close()
+    assert given.sock.fileno() < 0
+
+
+def test_locks_go_on(tmp_path: Path) -> None:
+    resources = TransferableResources()
+    first, second = (os.open(tmp_path / name, os.O_CREAT | os.O_RDWR) for name in ("a", "b"))
+    resources.receive([], {"a": first, "b": second})
+    assert resources.take_lock("c") is None
+    assert resources.take_lock("a") == first
+    resources.hold_lock("a", first)
+    assert resources.locks == {"a": first}
+    resources.forget()
+    with pytest.raises(OSError, match="Bad file descriptor"):
+        os.fstat(second)
+    resources.drop_lock("a")
+    assert resources.locks == {}
+    os.close(first)

@@ -4,12 +4,14 @@ from __future__ import annotations
 
 import os
 import socket
+import struct
 import subprocess
 import sys
 
 import pytest
 
-from meshd.net.linux import REPEATED, is_unacknowledged
+from meshd.net.address import Address
+from meshd.net.linux import REPEATED, decode, default_route_interface, is_unacknowledged, original_destination
 from tests.namespaces import PATH, reason_against
 from tests.programs import PATIENCE
 
@@ -66,3 +68,66 @@ def test_a_machine_that_is_gone() -> None:
         env={**os.environ, "PATH": PATH},
     )
     assert done.stdout.split() == ["False", "True"], done.stderr
+
+
+# By which address others find this machine.
+
+
+HEAD = "Iface\tDestination\tGateway \tFlags\tRefCnt\tUse\tMetric\tMask\t\tMTU\tWindow\tIRTT\n"
+
+
+def row(interface: str, destination: str, metric: int, mask: str) -> str:
+    return f"{interface}\t{destination}\t00000000\t0001\t0\t0\t{metric}\t{mask}\t0\t0\t0\n"
+
+
+def test_the_interface_that_leads_to_others() -> None:
+    bridge = row("docker0", "000011AC", 0, "0000FFFF")
+    wires = row("wlan0", "00000000", 600, "00000000") + row("eth0", "00000000", 100, "00000000")
+    assert default_route_interface(HEAD + bridge + wires) == "eth0"
+    assert default_route_interface(HEAD + bridge) == ""
+    assert default_route_interface("") == ""
+
+
+# Where a connection was going, as the kernel writes it. That it does is tested in network namespaces.
+
+
+IPV4 = struct.pack("=H", socket.AF_INET) + struct.pack("!H", 9080) + bytes([10, 1, 2, 3]) + bytes(8)
+IPV6 = (
+    struct.pack("=H", socket.AF_INET6)
+    + struct.pack("!HI", 443, 0)
+    + socket.inet_pton(socket.AF_INET6, "fd00::1")
+    + bytes(4)
+)
+
+
+def test_both_families_are_read() -> None:
+    assert decode(IPV4) == Address("10.1.2.3", 9080)
+    assert decode(IPV6) == Address("fd00::1", 443)
+
+
+@pytest.mark.parametrize("raw", [b"", IPV4[:8], IPV6[:20], b"\xff\xff" + IPV4[2:]])
+def test_what_is_no_address_is_none(raw: bytes) -> None:
+    assert decode(raw) is None
+
+
+class Tracked(socket.socket):
+    """A socket whose original destination is known."""
+
+    answer = b""
+
+    def getsockopt(self, *arguments: int) -> bytes:  # type: ignore[override]
+        assert arguments[1] == 80
+        return self.answer
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="asked of Linux alone")
+def test_a_client_that_was_coming_here_was_not_captured() -> None:
+    with Tracked() as sock:
+        sock.answer = IPV4
+        assert original_destination(sock, Address("127.0.0.1", 15001)) == Address("10.1.2.3", 9080)
+        assert original_destination(sock, Address("10.1.2.3", 9080)) is None
+
+
+def test_where_nothing_tracks_connections_nobody_knows() -> None:
+    with socket.socket() as sock:
+        assert original_destination(sock, Address("127.0.0.1", 1)) is None

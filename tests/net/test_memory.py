@@ -168,11 +168,11 @@ async def test_latency_is_exact_on_virtual_time(autojump_clock):
     assert trio.current_time() == 0.75
     assert await server.receive() == b"b"
     assert trio.current_time() == 0.85
-    told = trio.Event()
-    server.on_hangup = told.set
+    calls = trio.Event()
+    server.on_hangup = calls.set
     client.close()
     assert server.receive_nowait() is None
-    await told.wait()
+    await calls.wait()
     assert trio.current_time() == 1.1
     assert await server.receive() == b""
 

@@ -443,13 +443,13 @@ async def test_the_fallback_tells_of_a_reset(nursery):
 async def test_unread_bytes_do_not_hide_a_hang_up(network):
     """Only an edge-triggered poller sees an end that lies behind unread bytes."""
     client, server = await pair(network)
-    told = trio.Event()
-    server.on_hangup = told.set
+    calls = trio.Event()
+    server.on_hangup = calls.set
     await client.send(b"unread")
     await wait_all_tasks_blocked(0.01)
     client.close()
     with trio.fail_after(30):
-        await told.wait()
+        await calls.wait()
     assert await server.receive() == b"unread"
     assert await server.receive() == b""
     server.close()

@@ -33,8 +33,8 @@ GOOD = [
 def test_headers(raw: bytes, addresses):
     for size in range(1, len(raw)):
         assert parse(raw[:size]) is None
-    told = parse(raw + b"GET / HTTP/1.1\r\n")
-    assert told == ProxyProtocolHeader(len(raw), *(addresses or (None, None)))
+    header = parse(raw + b"GET / HTTP/1.1\r\n")
+    assert header == ProxyProtocolHeader(len(raw), *(addresses or (None, None)))
 
 
 @pytest.mark.parametrize(
@@ -70,10 +70,10 @@ def test_what_is_refused(raw: bytes):
 def test_whatever_comes_is_read_refused_or_waited_for(raw: bytes):
     for data in (raw, SIGNATURE + raw, b"PROXY " + raw):
         try:
-            told = parse(data)
+            header = parse(data)
         except ProtocolError:
             continue
-        assert told is None or told.size <= len(data)
+        assert header is None or header.size <= len(data)
 
 
 @pytest.mark.parametrize("version", ["V1", "V2"])
@@ -86,9 +86,9 @@ def test_what_is_written_is_read(version: str, addresses):
 @pytest.mark.parametrize("version", ["V1", "V2"])
 def test_mixed_families_and_unknown_hosts(version: str):
     raw = render(version, V4[0], V6[1])
-    told = parse(raw)
-    assert told is not None
-    assert told.source == V4[0]
+    header = parse(raw)
+    assert header is not None
+    assert header.source == V4[0]
     assert parse(render(version, Address("client", 1), V4[1])) == ProxyProtocolHeader(
         len(render(version, Address("client", 1), V4[1]))
     )
@@ -99,8 +99,8 @@ async def test_it_is_taken_off_byte_by_byte(autojump_clock):
     server.wire.chunk = 1
     raw = V2_HEAD + V2_BODY
     await client.send(raw + b"hello")
-    told = await read_header(server)
-    assert told.source == V4[0]
+    header = await read_header(server)
+    assert header.source == V4[0]
     server.wire.chunk = 100
     assert await server.receive() == b"hello"
 

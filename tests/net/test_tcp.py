@@ -142,14 +142,14 @@ async def test_a_slow_reader_holds_a_pipe_and_is_seen_to_read(socket_pair, pipes
     client, source = await socket_pair()
     sink, server = await socket_pair()
     sink._sock.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, 100_000)
-    told: list[int] = []
+    reported: list[int] = []
     nursery.start_soon(client.send, bytes(32 * MIB))
-    nursery.start_soon(relay_until_end, source, sink, pipes, told.append)
+    nursery.start_soon(relay_until_end, source, sink, pipes, reported.append)
     await wait_all_tasks_blocked(0.01)
     assert (pipes.open, len(pipes._free)) == (1, 0)
-    told.clear()
+    reported.clear()
     await skip(server, 8 * MIB)
-    assert 0 in told
+    assert 0 in reported
     nursery.start_soon(receive_all, server)
     await until(lambda: len(pipes._free) == 1)
     assert pipes.open == 1

@@ -27,9 +27,9 @@ def known(identity: Identity) -> Identity:
     return attrs.evolve(identity, bundle_pem=OURS.pem, foreign_pem=FOREIGN)
 
 
-@pytest.mark.parametrize("stranger_serves", [False, True])
+@pytest.mark.parametrize("foreign_serves", [False, True])
 @pytest.mark.parametrize(
-    ("stranger", "believed"),
+    ("foreign", "accepted"),
     [
         (OURS.issue(RATINGS), True),
         (THEIRS.issue(STRANGER), True),
@@ -42,16 +42,16 @@ def known(identity: Identity) -> Identity:
     ],
     ids=["ours", "theirs", "third", "theirs says ours", "ours says theirs", "theirs says third", "nobody", "fourth"],
 )
-async def test_a_bundle_vouches_for_its_own_domain(stranger: Identity, believed: bool, stranger_serves: bool) -> None:
+async def test_a_bundle_vouches_for_its_own_domain(foreign: Identity, accepted: bool, foreign_serves: bool) -> None:
     home = known(OURS.issue(REVIEWS))
-    own = mesh_context(home, server=not stranger_serves, wall_clock=time.time)
-    theirs = mesh_context(attrs.evolve(stranger, bundle_pem=OURS.pem), server=stranger_serves)
+    own = mesh_context(home, server=not foreign_serves, wall_clock=time.time)
+    theirs = mesh_context(attrs.evolve(foreign, bundle_pem=OURS.pem), server=foreign_serves)
     verify = verify_spiffe(trust_domains=DOMAINS)
-    if stranger_serves:
+    if foreign_serves:
         judged, _ = await meet(own, theirs, verify=verify)
     else:
         _, judged = await meet(theirs, own, server_verify=verify)
-    assert isinstance(judged, TlsConnection) is believed, judged
+    assert isinstance(judged, TlsConnection) is accepted, judged
 
 
 def test_both_texts_come_back_as_they_were() -> None:

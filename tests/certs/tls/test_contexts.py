@@ -185,35 +185,35 @@ async def test_a_client_that_proves_no_identity_is_refused(ca, clock, make, faul
     except IdentityError:
         assert fault == ""  # OpenSSL does not even load a key as short as this
         return
-    said = await refusal(peer, contexts.mesh_server(), server_verify=verify_spiffe(trust_domains=["cluster.local"]))
-    assert fault in said
+    message = await refusal(peer, contexts.mesh_server(), server_verify=verify_spiffe(trust_domains=["cluster.local"]))
+    assert fault in message
 
 
 async def test_nothing_allowed_means_nobody(ca, clock):
     contexts = TlsContexts(Source(ca.issue(REVIEWS)), wall_clock=clock)
-    said = await refusal(contexts.mesh_client(), contexts.mesh_server(), verify=verify_spiffe())
-    assert said == f"the peer is {REVIEWS}, expected a workload of no peer (the list is empty)"
+    message = await refusal(contexts.mesh_client(), contexts.mesh_server(), verify=verify_spiffe())
+    assert message == f"the peer is {REVIEWS}, expected a workload of no peer (the list is empty)"
 
 
 async def test_the_agent_of_a_machine_is_no_workload(ca, clock):
     contexts = TlsContexts(Source(ca.issue("spiffe://cluster.local/meshd/node/web-1")), wall_clock=clock)
     asked = contexts.mesh_client(), contexts.mesh_server()
-    said = await refusal(*asked, server_verify=verify_spiffe(trust_domains=["cluster.local"]))
-    assert said.endswith("a node agent, expected a workload")
+    message = await refusal(*asked, server_verify=verify_spiffe(trust_domains=["cluster.local"]))
+    assert message.endswith("a node agent, expected a workload")
     await meet(*asked, server_verify=verify_spiffe(trust_domains=["cluster.local"], machines=True))
 
 
 async def test_a_client_certificate_may_be_optional(ca, clock):
     contexts = TlsContexts(Source(ca.issue(REVIEWS)), wall_clock=clock)
-    stranger = contexts.web_client(roots_pem=ca.root_pem, verify_host=False)
+    outsider = contexts.web_client(roots_pem=ca.root_pem, verify_host=False)
     server = contexts.mesh_server(require_client_certificate=False)
     verify = verify_spiffe(trust_domains=["cluster.local"], optional=True)
-    _, served = await meet(stranger, server, server_verify=verify)
+    _, served = await meet(outsider, server, server_verify=verify)
     assert isinstance(served, TlsConnection)
     assert served.tls.peer_uri == ""
     _, served = await meet(contexts.mesh_client(), server, server_verify=verify)
     assert served.tls.peer_uri == REVIEWS
-    assert "no certificate" in await refusal(stranger, contexts.mesh_server(), server_verify=verify)
+    assert "no certificate" in await refusal(outsider, contexts.mesh_server(), server_verify=verify)
 
 
 @pytest.mark.parametrize("version", ["TLSv1_2", "TLSv1_3"])
@@ -287,8 +287,8 @@ async def test_mutual_at_a_gateway(ca, clock):
         assert isinstance(served, TlsConnection), served
         assert served.tls.peer_uri == ""
     for names in (["other"], ["a.b.partner.example"]):
-        said = await refusal(client, server, hostname="example.com", server_verify=verify_names(names))
-        assert "none of the names" in said
+        message = await refusal(client, server, hostname="example.com", server_verify=verify_names(names))
+        assert "none of the names" in message
     without = contexts.web_client(roots_pem=ca.root_pem)
     assert "no certificate" in await refusal(without, server, hostname="example.com")
     optional = gateway_server(contexts, Credential(web.chain_pem, web.key_pem), client_roots_pem=ca.root_pem)
@@ -454,8 +454,8 @@ async def test_who_is_no_authority_signs_nobody(ca, clock):
     fake = attrs.evolve(ca, certificate=signer, key=key, chain_pem=to_pem(signer))
     server = mesh_context(fake.issue(REVIEWS), server=True, wall_clock=clock)
     client = mesh_context(ca.issue(RATINGS), server=False, wall_clock=clock)
-    said = await refusal(client, server)
-    assert "its issuer is not an authority" in said or "invalid CA certificate" in said
+    message = await refusal(client, server)
+    assert "its issuer is not an authority" in message or "invalid CA certificate" in message
 
 
 @pytest.mark.parametrize(

@@ -2,16 +2,35 @@
 
 from __future__ import annotations
 
+import hashlib
 import os
 import socket
 import subprocess
 import sys
+import time
 from pathlib import Path
 
 import pytest
 
-from meshd.certs.workload_api.attestation import Peer, units_of
+from meshd.certs.workload_api import attestation
+from meshd.certs.workload_api.attestation import (
+    AttestedCaller,
+    Peer,
+    Process,
+    Programs,
+    Recognition,
+    UnknownCaller,
+    in_threads,
+    units_of,
+)
+from meshd.certs.workload_api.messages import WORKLOAD
 from meshd.errors import IdentityError
+from meshd.net.grpc.calls import ask
+from meshd.net.grpc.wire import CallFailed, Code
+from meshd.net.log_limit import LogLimit
+from meshd.net.timers import Timers
+from tests.certs.workload_api.conftest import Visit
+from tests.certs.workload_api.rig import Ring, call
 
 STAT = "{pid} (a )b) S 1 " + "0 " * 17 + "{start} 0 0\n"
 STATUS = "Name:\tweb\nUid:\t{uid}\t{uid}\t{uid}\t{uid}\nGid:\t7\t7\t7\t7\nGroups:\t7 1001 \n"
@@ -147,3 +166,81 @@ def test_a_real_process_that_ends(tmp_path: Path) -> None:
 )
 def test_the_unit_is_the_outermost(cgroups: str, units: str | None) -> None:
     assert units_of(cgroups) == (None if units is None else set(units.split()))
+
+
+# Callers of whom nobody can tell who they are.
+
+
+def gone(folder: Path) -> AttestedCaller:
+    """A process whose number is another's by now."""
+    place = folder / "70"
+    place.mkdir()
+    (place / "stat").write_text("70 (web) S " + "0 " * 18 + "500 0")
+    peer = Peer(70, os.geteuid(), 0, proc=folder)
+    (place / "stat").write_text("70 (sh) S " + "0 " * 18 + "501 0")
+    (place / "status").write_text(f"Uid:\t0\t{os.geteuid()}\t0\t0\n")
+    return Process(peer, Recognition(Programs(time.time)), in_threads(), LogLimit(Timers()))
+
+
+async def test_who_cannot_be_known_gets_nothing_and_may_ask_again(visiting: Visit, tmp_path: Path) -> None:
+    for caller, why in ((UnknownCaller("it is far away"), "far away"), (gone(tmp_path), "another process has its ID")):
+        with pytest.raises(CallFailed, match=why) as caught:
+            await ask(call(await visiting(caller), "FetchX509SVID"), b"")
+        assert caught.value.code is Code.UNAVAILABLE
+
+
+@pytest.mark.parametrize(
+    ("missing", "why"),
+    [
+        ({"trust_domain": ""}, "has not joined its mesh yet"),
+        ({"has_entries": False, "entries": ()}, "has not received the identities of this machine"),
+    ],
+)
+async def test_an_agent_that_knows_nothing_yet_refuses_nobody(
+    visiting: Visit, ring: Ring, tmp_path: Path, missing: dict[str, object], why: str
+) -> None:
+    ring.change(**missing)
+    client = await visiting(gone(tmp_path))
+    for method in ("FetchX509SVID", "ValidateJWTSVID"):
+        request = WORKLOAD.ValidateJWTSVIDRequest(audience="shop", svid="a.b.c").SerializeToString()
+        with pytest.raises(CallFailed, match=why) as caught:
+            await ask(call(client, method), request)
+        assert caught.value.code is Code.UNAVAILABLE
+
+
+# A program's hash is read once, and again when the file is another.
+
+
+def test_a_hash_is_remembered_until_the_file_changes(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    now = [time.time() + 60]
+    read = []
+    known, file = Programs(lambda: now[0]), tmp_path / "web"
+
+    def sha256() -> object:
+        read.append(1)
+        return hashlib.new("sha256")
+
+    monkeypatch.setattr(attestation.hashlib, "sha256", sha256)
+    file.write_bytes(b"one")
+    one = hashlib.new("sha256", b"one").hexdigest()
+    assert [known.hash_of(file), known.hash_of(file), len(read)] == [one, one, 1]
+    # Another file, made with care to look the same.
+    when = file.stat()
+    file.write_bytes(b"two")
+    os.utime(file, ns=(when.st_atime_ns, when.st_mtime_ns))
+    assert known.hash_of(file) == hashlib.new("sha256", b"two").hexdigest()
+
+
+def test_what_has_changed_just_now_is_read_again(tmp_path: Path) -> None:
+    known, file = Programs(time.time), tmp_path / "web"
+    file.write_bytes(b"one")
+    assert known.hash_of(file)
+    assert not known._known
+
+
+def test_what_cannot_be_read_has_none(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    known, file = Programs(time.time), tmp_path / "web"
+    assert known.hash_of(file) is None
+    file.write_bytes(b"large")
+    monkeypatch.setattr(attestation, "MAX_PROGRAM", 4)
+    assert known.hash_of(file) is None

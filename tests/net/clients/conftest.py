@@ -33,14 +33,14 @@ class Middle(random.Random):
 class Place:
     """``http://service/`` is at 10.0.0.1, after an address where nobody answers."""
 
-    world: ClientContext
+    context: ClientContext
     network: MemoryNetwork
     names: dict[str, Any]
     nursery: trio.Nursery
     upstream: FakeUpstream
 
     def client(self, url: str = "http://service", **fields: Any) -> ServiceClient:
-        return ServiceClient(Service("the service", url, **fields), self.world)
+        return ServiceClient(Service("the service", url, **fields), self.context)
 
     async def serve(self, upstream: Any, port: int = 80, host: str = HOST) -> None:
         await self.nursery.start(upstream.run, self.network, Address(host, port))

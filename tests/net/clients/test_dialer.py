@@ -16,7 +16,7 @@ from tests.net.clients.conftest import Place
 
 @pytest.fixture
 def dialler(place: Place) -> Dialer:
-    return Dialer(place.world.network, place.world.resolver, 5)
+    return Dialer(place.context.network, place.context.resolver, 5)
 
 
 async def test_any_protocol_can_be_spoken(place: Place, dialler: Dialer) -> None:

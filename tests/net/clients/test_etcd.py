@@ -83,7 +83,7 @@ async def gateway(place: Place) -> Gateway:
 
 def client_of(place: Place, login: tuple[str, str] | None = ("root", "pass"), *ports: int) -> EtcdClient:
     services = [Service("etcd", f"http://10.0.0.1:{port}/v3/") for port in ports or (2379,)]
-    return EtcdClient(services, login, place.world)
+    return EtcdClient(services, login, place.context)
 
 
 @pytest.mark.parametrize("error", [OLD, EMPTY, INVALID])
@@ -127,7 +127,7 @@ async def test_an_etcd_without_authentication_needs_no_login(
 
 
 @pytest.mark.parametrize(
-    ("login", "refusal", "mend"),
+    ("login", "refusal", "hint"),
     [
         (None, None, "it requires a login: set ETCDCTL_USER and ETCDCTL_PASSWORD"),
         (
@@ -143,11 +143,11 @@ async def test_an_etcd_that_cannot_be_used_is_explained(
     gateway: Gateway,
     login: tuple[str, str] | None,
     refusal: tuple[int, bytes] | None,
-    mend: str,
+    hint: str,
     autojump_clock: MockClock,
 ) -> None:
     gateway.refusal = refusal
-    with pytest.raises(ServiceError, match=mend):
+    with pytest.raises(ServiceError, match=hint):
         await client_of(place, login).get("a")
 
 

@@ -2,19 +2,27 @@
 
 from __future__ import annotations
 
+import ssl
 import subprocess
 import sys
 from email.utils import formatdate
+from pathlib import Path
+from typing import Any
 
 import attrs
 import pytest
 import trio
 from trio.testing import MockClock
 
+from meshd.certs.spiffe.svid import Identity
+from meshd.certs.tls.contexts import Credential
+from meshd.certs.tls.peers import verify_names
 from meshd.errors import ConfigError, ConnectionLost
-from meshd.net.clients.service import Limits, Service, ServiceError
+from meshd.net.clients.http import StreamingServiceClient
+from meshd.net.clients.service import Limits, Service, ServiceError, Trust
+from tests.certs.pki import RATINGS, REVIEWS, make_ca
 from tests.fakes import FakeUpstream, answer, hang, pieces, reset
-from tests.net.clients.conftest import Place
+from tests.net.clients.conftest import HOST, Place
 
 SECRET = ("authorization", "Bearer secret")
 
@@ -105,7 +113,7 @@ async def test_the_service_says_when(place: Place, autojump_clock: MockClock) ->
     place.upstream.script(answer(429, headers=[(b"retry-after", b"5")]))
     assert (await place.client().request("GET")).status == 200
     assert autojump_clock.current_time() == pytest.approx(6)
-    date = formatdate(place.world.wall_clock() + 10, usegmt=True).encode()
+    date = formatdate(place.context.wall_clock() + 10, usegmt=True).encode()
     place.upstream.script(answer(503, headers=[(b"retry-after", date)]))
     await place.client().request("GET")
     assert 6 + 8 < autojump_clock.current_time() <= 6 + 12
@@ -205,18 +213,18 @@ async def test_redirects_within_the_service(place: Place, location: str) -> None
     ],
 )
 async def test_redirects_to_strangers_are_not_followed(place: Place, location: str) -> None:
-    strangers = [FakeUpstream(), FakeUpstream(), FakeUpstream()]
+    other_servers = [FakeUpstream(), FakeUpstream(), FakeUpstream()]
     place.names |= {"other": ("10.0.0.2",), "service.other": ("10.0.0.2",)}
-    await place.serve(strangers[0], 80, "10.0.0.2")
-    await place.serve(strangers[1], 81)
-    await place.serve(strangers[2], 443)
+    await place.serve(other_servers[0], 80, "10.0.0.2")
+    await place.serve(other_servers[1], 81)
+    await place.serve(other_servers[2], 443)
     place.upstream.script(redirect(location))
     with pytest.raises(
         ServiceError,
         match="and meshd does not follow redirects to other servers; if the service has moved there, configure that URL",
     ):
         await place.client(headers=(SECRET,)).request("GET")
-    assert not any(stranger.connections for stranger in strangers)
+    assert not any(server.connections for server in other_servers)
 
 
 async def test_redirects_of_what_changes_something_and_without_end(place: Place) -> None:
@@ -232,25 +240,25 @@ async def test_redirects_of_what_changes_something_and_without_end(place: Place)
 async def test_errors_say_who_what_and_what_mends_it(place: Place, autojump_clock: MockClock) -> None:
     del autojump_clock
 
-    async def said(url: str = "http://service") -> str:
+    async def message(url: str = "http://service") -> str:
         with pytest.raises(ServiceError) as raised:
             await place.client(url).request("GET")
         return str(raised.value)
 
     place.names["cloud"] = ("169.254.169.254",)
-    assert await said("http://service:81") == (
+    assert await message("http://service:81") == (
         "the service did not respond: 10.0.0.1:81: connection refused; check that it is running at this address"
     )
-    assert await said("http://cloud/latest/meta-data") == (
+    assert await message("http://cloud/latest/meta-data") == (
         "the service has a forbidden address: cloud has the address 169.254.169.254, to which meshd never connects "
         "(link-local; most clouds serve the credentials of the machine there); configure the real address of the service"
     )
     place.upstream.default = answer(403, b"")
-    assert (await said()).endswith("responded with status 403; check the credentials for this service")
+    assert (await message()).endswith("responded with status 403; check the credentials for this service")
     place.upstream.default = answer(404, b"<html>")
-    assert (await said()).endswith("responded with status 404; check the URL")
+    assert (await message()).endswith("responded with status 404; check the URL")
     place.upstream.default = answer(400, b'{"errors": ["a\\u001b[1m", "b"], "mend": "do c"}')
-    assert (await said()).endswith("status 400: a?[1m, b; do c")
+    assert (await message()).endswith("status 400: a?[1m, b; do c")
 
 
 @pytest.mark.parametrize(
@@ -291,3 +299,148 @@ def test_only_a_structured_answer_loads_what_structures_it() -> None:
     program = "import sys, meshd.net.clients; print(sorted({'cattrs', 'cryptography', 'yaml'} & set(sys.modules)))"
     done = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=True)
     assert done.stdout == "[]\n"
+
+
+# An answer that goes on: its lines, however they are cut, and its ends.
+
+
+def client(place: Place, **fields: Any) -> StreamingServiceClient:
+    return StreamingServiceClient(Service("the service", "http://service/v1", **fields), place.context)
+
+
+async def test_lines_come_one_by_one(place: Place, autojump_clock: MockClock) -> None:
+    place.upstream.script(pieces([b"fir", b"st\n\nsec", b"ond\nthird\nla", b"st"], gap=20.0))
+    heard: list[tuple[float, bytes]] = []
+    began = trio.current_time()
+
+    def hear(line: bytes) -> None:
+        heard.append((round(trio.current_time() - began), line))
+
+    await client(place).follow("/events", hear, lasts=100.0, answered=lambda: hear(b"(answered)"))
+    assert heard == [(0, b"(answered)"), (20, b"first"), (40, b"second"), (40, b"third"), (80, b"last")]
+    assert place.upstream.requests[0].target == b"/v1/events"
+
+
+@pytest.mark.parametrize(
+    ("behaviour", "words", "after"),
+    [
+        (hang(), "did not respond: timeout after 15 s", 15),
+        (answer(403, b'{"message": "not you"}'), "responded with status 403: not you", 0),
+        (pieces([b"a\n"] * 9, gap=20.0), "did not end its response within 100 s", 100),
+        (pieces([b"a\n", b"b"], cut=True), "did not respond", 0),
+        (pieces([b"x" * 600] * 2), "more than 1000 bytes", 0),
+    ],
+    ids=["silent", "refusing", "endless", "cut", "long line"],
+)
+async def test_how_it_may_end(
+    place: Place, autojump_clock: MockClock, behaviour: Any, words: str, after: float
+) -> None:
+    place.upstream.script(behaviour)
+    began = trio.current_time()
+    with pytest.raises(ServiceError, match=words):
+        await client(place, limits=Limits(body=1000)).follow("events", lambda _line: None, lasts=100.0)
+    assert round(trio.current_time() - began) == after
+
+
+async def test_who_listens_may_end_it(place: Place) -> None:
+    place.upstream.script(pieces([b"a\n"] * 3))
+
+    def enough(line: bytes) -> None:
+        raise ServiceError("the service", f"says {line!r}", status=410)
+
+    with pytest.raises(ServiceError, match="says b'a'") as caught:
+        await client(place).follow("events", enough, lasts=100.0)
+    assert caught.value.status == 410
+
+
+# TLS with a service: whom it is believed to be, and whom we are to it.
+
+
+@pytest.fixture(scope="module")
+def ca() -> Any:
+    return make_ca()
+
+
+class Secured:
+    """A service with a certificate; ``names`` are those it was asked for (SNI)."""
+
+    def __init__(self, tmp_path: Path, identity: Identity, client_roots: str = "") -> None:
+        pem = tmp_path / "server.pem"
+        pem.write_text(identity.chain_pem + identity.key_pem)
+        self.context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+        self.context.load_cert_chain(pem)
+        self.names: list[str | None] = []
+        self.context.sni_callback = lambda _socket, name, _context: self.names.append(name)
+        if client_roots:
+            self.context.load_verify_locations(cadata=client_roots)
+            self.context.verify_mode = ssl.CERT_REQUIRED
+        self.upstream = FakeUpstream(context=lambda: self.context, verify=verify_names(()) if client_roots else None)
+
+
+async def asked(place: Place, trust: Trust, url: str = "https://service") -> str:
+    try:
+        response = await place.client(url, trust=trust).request("GET")
+    except ServiceError as error:
+        return str(error)
+    return str(response.status)
+
+
+async def test_roots(place: Place, ca: Any, tmp_path: Path) -> None:
+    secured = Secured(tmp_path, ca.issue(None, dns=("service",)))
+    await place.serve(secured.upstream, 443)
+    assert await asked(place, Trust(ca.root_pem)) == "200"
+    assert secured.names == ["service"]
+    for roots in (make_ca().root_pem, None):
+        assert "did not prove its identity: the peer's certificate is refused" in await asked(place, Trust(roots))
+
+
+async def test_roots_in_a_file_are_those_of_now(place: Place, ca: Any, tmp_path: Path) -> None:
+    await place.serve(Secured(tmp_path, ca.issue(None, dns=("service",))).upstream, 443)
+    roots = tmp_path / "roots.pem"
+    assert f"{roots}: cannot read the trusted root certificates: No such file" in await asked(place, Trust(roots))
+    roots.write_text("nothing")
+    assert "no certificate among the trusted roots" in await asked(place, Trust(roots))
+    client = place.client("https://service", trust=Trust(roots))
+    roots.write_text(make_ca().root_pem)
+    with pytest.raises(ServiceError, match="did not prove its identity"):
+        await client.request("GET")
+    roots.write_text(ca.root_pem)
+    assert (await client.request("GET")).status == 200
+
+
+async def test_the_host_name_is_checked(place: Place, ca: Any, tmp_path: Path) -> None:
+    place.names["alias"] = (HOST,)
+    await place.serve(Secured(tmp_path, ca.issue(None, dns=("service",))).upstream, 443)
+    message = await asked(place, Trust(ca.root_pem), "https://alias")
+    assert "did not prove its identity" in message
+    assert "alias" in message
+
+
+async def test_an_address_is_checked_and_not_sent_as_a_name(place: Place, ca: Any, tmp_path: Path) -> None:
+    secured = Secured(tmp_path, ca.issue(None, ips=(HOST,)))
+    await place.serve(secured.upstream, 443)
+    assert await asked(place, Trust(ca.root_pem), f"https://{HOST}") == "200"
+    assert secured.names == [None]
+
+
+async def test_a_service_of_the_mesh_has_an_identity(place: Place, ca: Any, tmp_path: Path) -> None:
+    await place.serve(Secured(tmp_path, ca.issue(REVIEWS)).upstream, 443)
+    assert await asked(place, Trust(ca.root_pem, spiffe_id=REVIEWS)) == "200"
+    assert f"the peer is {REVIEWS}, expected {RATINGS}" in await asked(place, Trust(ca.root_pem, spiffe_id=RATINGS))
+
+
+@pytest.mark.parametrize("version", [ssl.TLSVersion.TLSv1_2, ssl.TLSVersion.TLSv1_3])
+async def test_a_client_certificate(place: Place, ca: Any, tmp_path: Path, version: ssl.TLSVersion) -> None:
+    """Whether it is refused during the handshake or, as by TLS 1.3, after it, is the same to whoever reads of it."""
+    secured = Secured(tmp_path, ca.issue(None, dns=("service",)), ca.root_pem)
+    secured.context.maximum_version = version
+    await place.serve(secured.upstream, 443)
+    own = ca.issue(None, dns=("me",))
+    assert await asked(place, Trust(ca.root_pem, credential=Credential(own.chain_pem, own.key_pem))) == "200"
+    assert "check which client certificate it expects" in await asked(place, Trust(ca.root_pem))
+    assert len(secured.upstream.requests) == 1
+
+
+async def test_a_service_without_tls(place: Place, ca: Any) -> None:
+    message = await asked(place, Trust(ca.root_pem), "https://service:80")
+    assert "check the scheme and the port of the URL" in message

@@ -25,7 +25,7 @@ async def echo(connection: Connection, command: list[bytes]) -> None:
 
 @pytest.fixture
 async def client(place: Place, nursery: trio.Nursery) -> AsyncIterator[RedisClient]:
-    made = RedisClient(RedisServer("service"), place.world)
+    made = RedisClient(RedisServer("service"), place.context)
     made.keep(nursery.start_soon)
     yield made
     made.close()
@@ -173,7 +173,7 @@ async def test_closing_ends_what_is_begun(place: Place, autojump_clock: MockCloc
     """Also a connection that is just being made."""
     await place.serve(fake_redis(echo), 6379)
     for rounds in range(12):
-        client = RedisClient(RedisServer("service"), place.world)
+        client = RedisClient(RedisServer("service"), place.context)
         async with trio.open_nursery() as nursery:
             client.keep(nursery.start_soon)
             nursery.start_soon(give_up, client)
@@ -193,7 +193,7 @@ async def test_questions_are_bounded(place: Place, nursery: trio.Nursery) -> Non
         await trio.sleep_forever()
 
     await place.serve(fake_redis(behave), 6379)
-    client = RedisClient(RedisServer("service"), place.world, RedisLimits(waiting=2))
+    client = RedisClient(RedisServer("service"), place.context, RedisLimits(waiting=2))
     client.keep(nursery.start_soon)
 
     async def ask() -> None:

@@ -39,9 +39,9 @@ def test_a_question_is_read() -> None:
     assert question.raw in QUERY
 
 
-@pytest.mark.parametrize(("said", "counts"), [(100, 512), (1000, 1000), (65535, 1232)])
-def test_how_much_a_client_takes(said: int, counts: int) -> None:
-    assert read_question(edns(said)).size == counts
+@pytest.mark.parametrize(("announced", "counts"), [(100, 512), (1000, 1000), (65535, 1232)])
+def test_how_much_a_client_takes(announced: int, counts: int) -> None:
+    assert read_question(edns(announced)).size == counts
 
 
 @pytest.mark.parametrize(

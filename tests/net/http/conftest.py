@@ -114,7 +114,7 @@ async def echo(stream: ServerStream) -> None:
     while not stream.body.ended:
         body += await stream.body.receive()
     request = stream.request
-    said = b"%b %b %b|%b|" % (request.method, request.authority, request.target, repr(request.length).encode())
+    start = b"%b %b %b|%b|" % (request.method, request.authority, request.target, repr(request.length).encode())
     fields = b";".join(b"%b=%b" % item for item in request.headers.items())
-    content = said + fields + b"|" + body
+    content = start + fields + b"|" + body
     await stream.respond(ResponseHead(200, length=len(content)), content, end=True)

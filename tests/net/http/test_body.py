@@ -7,7 +7,15 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from meshd.errors import ConnectionLost, ProtocolError
-from meshd.net.http.body import ChunkedDecoder, ChunkedEncoder, Decoder, UntilCloseDecoder
+from meshd.net.http.body import (
+    ChunkedDecoder,
+    ChunkedEncoder,
+    Decoder,
+    LengthEncoder,
+    NoBodyEncoder,
+    PlainEncoder,
+    UntilCloseDecoder,
+)
 from meshd.net.http.headers import Headers
 from meshd.net.http.limits import HttpLimits
 
@@ -166,3 +174,24 @@ def test_an_upload_may_have_a_signature_in_each_chunk() -> None:
     chunk = b"400;chunk-signature=%b\r\n%b\r\n" % (b"a" * 64, bytes(1024))
     assert len(decoder.feed(chunk * 500 + b"0\r\n\r\n")) == 500 * 1024
     assert decoder.ended
+
+
+# What goes out is as long as was said.
+
+
+def test_a_body_of_another_length_than_declared_is_a_bug() -> None:
+    with pytest.raises(ValueError, match="length"):
+        LengthEncoder(3).encode(b"1234", end=False)
+    with pytest.raises(ValueError, match="length"):
+        LengthEncoder(3).encode(b"12", end=True)
+    with pytest.raises(ValueError, match="length"):
+        LengthEncoder(3).encode_trailers(Headers())
+    encoder = LengthEncoder(3)
+    assert encoder.encode(b"12", end=False) + encoder.encode(b"3", end=True) == b"123"
+
+
+def test_bodies_without_framing_and_none() -> None:
+    assert NoBodyEncoder().encode(b"abc", end=True) == b""
+    assert PlainEncoder().encode(b"abc", end=True) == b"abc"
+    for encoder in (NoBodyEncoder(), PlainEncoder()):
+        assert encoder.encode_trailers(Headers()) == b""

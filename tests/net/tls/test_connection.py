@@ -186,12 +186,12 @@ async def test_a_reset_is_lost_not_ended(server_context, client_context):
 
 @pytest.mark.parametrize("version", ["TLSv1_2", "TLSv1_3"])
 async def test_a_client_of_another_authority_gets_an_alert(ca, server_context, version):
-    stranger = make_ca("other").issue(RATINGS, bundle_pem=ca.root_pem)
+    untrusted = make_ca("other").issue(RATINGS, bundle_pem=ca.root_pem)
     settings = TlsSettings(maximum_version=version)
     client_end, server_end = memory_pair()
 
     async def be_client() -> object:
-        connection = await wrap_client(client_end, mesh_context(stranger, settings, server=False))
+        connection = await wrap_client(client_end, mesh_context(untrusted, settings, server=False))
         return await connection.receive()
 
     client, server = await both(be_client, lambda: wrap_server(server_end, server_context))
@@ -217,11 +217,11 @@ async def test_a_client_without_a_certificate_gets_an_alert(ca, server_context):
 
 
 async def test_a_server_of_another_authority_gets_an_alert(ca, client_context):
-    stranger = make_ca("other").issue(REVIEWS, bundle_pem=ca.root_pem)
+    untrusted = make_ca("other").issue(REVIEWS, bundle_pem=ca.root_pem)
     client_end, server_end = memory_pair()
     client, server = await both(
         lambda: wrap_client(client_end, client_context),
-        lambda: wrap_server(server_end, mesh_context(stranger, MESH, server=True)),
+        lambda: wrap_server(server_end, mesh_context(untrusted, MESH, server=True)),
     )
     assert isinstance(client, IdentityError), client
     assert isinstance(server, TlsAlert), server

@@ -19,7 +19,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.certs.acme.test_gateway_process import HOST, SITE
+from tests.certs.acme.test_acme_gateway import HOST, SITE
 from tests.certs.pki import make_ca
 from tests.namespaces import alone_with
 from tests.programs import PATIENCE, Program, running, until

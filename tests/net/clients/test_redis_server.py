@@ -30,8 +30,8 @@ pytestmark = [needs_redis, pytest.mark.slow]
 async def asking(url: str, logins: Path | None = None) -> AsyncIterator[RedisClient]:
     resolver = StaticResolver({"localhost": ("127.0.0.1",)})
     async with open_socket_network() as network, trio.open_nursery() as nursery:
-        world = ClientContext(network, resolver, Timers(), random.Random(), time.time, client_tls)
-        client = RedisClient(read_server(url), world, logins=str(logins or ""))
+        context = ClientContext(network, resolver, Timers(), random.Random(), time.time, client_tls)
+        client = RedisClient(read_server(url), context, logins=str(logins or ""))
         client.keep(nursery.start_soon)
         yield client
         client.close()

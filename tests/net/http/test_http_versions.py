@@ -71,7 +71,7 @@ async def send(stream: object, made: Message) -> None:
         await stream.send_trailers(Headers.of(made.trailers))  # type: ignore[attr-defined]
 
 
-class World:
+class Setup:
     """One relay in, one between, and a server at the end that answers as it was told."""
 
     def __init__(self, timers: Timers, nursery: trio.Nursery, chunk: int) -> None:
@@ -108,11 +108,11 @@ class World:
 @pytest.mark.parametrize(("chunk", "rounds"), [(64 * 1024, 150), (1000, 40), (7, 3)])
 async def test_messages_survive_the_journey(timers: Timers, nursery: trio.Nursery, chunk: int, rounds: int) -> None:
     rng = Random(chunk)
-    world = World(timers, nursery, chunk)
-    client = await world.chain()
+    setup = Setup(timers, nursery, chunk)
+    client = await setup.chain()
     for _ in range(rounds):
         asked = message(rng, (rng.choice((b"POST", b"PUT")), rng.choice((b"/", b"/a?b=%20")), b"H.example:80"))
-        world.answer = message(rng, (rng.choice((b"200", b"404", b"503")),))
+        setup.answer = message(rng, (rng.choice((b"200", b"404", b"503")),))
         head = RequestHead(asked.line[0], asked.line[1], asked.line[2], Headers.of(asked.fields), length=asked.length)
         assert client.is_available()
         stream = client.open()
@@ -124,6 +124,6 @@ async def test_messages_survive_the_journey(timers: Timers, nursery: trio.Nurser
         body = await read_body(stream.body)
         trailers = tuple(stream.body.trailers.items()) if stream.body.trailers else ()
         stream.finish()
-        assert world.seen.pop() == asked
+        assert setup.seen.pop() == asked
         status = (b"%d" % answer.status,)
-        assert Message(status, tuple(answer.headers.items()), answer.length, body, trailers) == world.answer
+        assert Message(status, tuple(answer.headers.items()), answer.length, body, trailers) == setup.answer

@@ -102,14 +102,14 @@ async def test_nghttp(url: str, tmp_path: Path, options: tuple[str, ...]) -> Non
     nghttp = (program("nghttp"), "-v", "-n", "-t", "30", "-m", "20", *options)
     for more in ((), ("-d", str(body))):
         if more or "--trailer" not in options:
-            told = await run(*nghttp, *more, url)
-            assert told.count(":status: 200") == 20, told[-2000:]
-            assert "RST_STREAM" not in told
+            output = await run(*nghttp, *more, url)
+            assert output.count(":status: 200") == 20, output[-2000:]
+            assert "RST_STREAM" not in output
 
 
 async def test_h2load(url: str) -> None:
-    told = await run(program("h2load"), "-n", "3000", "-c", "5", "-m", "50", url)
-    assert "3000 succeeded, 0 failed, 0 errored" in told
+    output = await run(program("h2load"), "-n", "3000", "-c", "5", "-m", "50", url)
+    assert "3000 succeeded, 0 failed, 0 errored" in output
 
 
 async def test_nginx(network: SocketNetwork, nursery: trio.Nursery, timers: Timers, tmp_path: Path) -> None:
