@@ -249,8 +249,8 @@ def kinds_table() -> str:
 
 
 def _foreign(kind: Kind) -> str:
-    if kind.noted:
-        return kind.noted
+    if kind.effect:
+        return kind.effect
     if kind.group.endswith("istio.io"):
         return "warned: not supported yet (MD0003); if it could refuse requests, proxies refuse its traffic (MD0160)"
     return f"{'warned: no effect yet (MD0003)' if kind.group == GATEWAY_API else 'noted'}; analyses read it"

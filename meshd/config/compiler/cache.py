@@ -1,4 +1,4 @@
-"""A cache for the results of compiler functions: after a change of the mesh, only functions whose inputs changed run again. Pure.
+"""A cache for compiler functions: after a change of the mesh, only those whose inputs changed run again. Pure.
 
 The arguments of a function are its cache key, and the function reads nothing else. Keys are frozen values; equal keys
 are the same key, even if they were parsed again.

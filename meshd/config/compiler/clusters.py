@@ -1,4 +1,4 @@
-"""The clusters of a service, one for each port and subset, with load balancing, connection pool and outlier detection. Pure.
+"""The clusters of a service, one for each port and subset, with the settings of its DestinationRules. Pure.
 
 For numbers of the outlier detection whose absence Istio cannot detect, 0 means the default here too.
 

@@ -17,8 +17,8 @@ from meshd.config.compiler.locality import ProxyLocalitySettings, prioritize_end
 from meshd.config.compiler.policies.authn import mode_at
 from meshd.config.kinds.fields import Map
 from meshd.config.kinds.security import MutualTLSMode, PeerAuthentication
-from meshd.config.model.discovery.localities import CLUSTER, NETWORK, Parts, parts_of, written
-from meshd.config.model.discovery.networks import NetworkGateway, Networks, as_seen_from
+from meshd.config.model.discovery.localities import CLUSTER, NETWORK, Parts, format_locality, parts_of
+from meshd.config.model.discovery.networks import NetworkGateway, Networks, view_of_cluster
 from meshd.config.model.discovery.services import Service, Source
 from meshd.config.model.discovery.workloads import Backend, Backends, selects
 from meshd.config.model.hosts import is_ip
@@ -35,7 +35,7 @@ class NetworkAccess:
     here: str
     """Its own network; "" if it is unknown."""
     networks: Networks
-    leads_in: bool = False
+    is_entry: bool = False
     """Whether it is a gateway into its network. It does not forward requests to further networks, because they could
     come back."""
 
@@ -54,7 +54,7 @@ def with_cluster_and_network(mesh: Mesh, scope: ProxyAttributes, memo: ResultCac
 
 def _cluster_fields(mesh: Mesh, cluster: str) -> Fields:
     """The services that this cluster sees differently from the mesh as a whole."""
-    services, backends = as_seen_from(cluster, mesh.services, mesh.backends, mesh.config.serviceSettings)
+    services, backends = view_of_cluster(cluster, mesh.services, mesh.backends, mesh.config.serviceSettings)
     found = Mesh(services=services, backends=backends)
     return {name: getattr(found, name) for name in ("services", "backends", "serving", "by_host", "clusters")}
 
@@ -68,23 +68,23 @@ class _GatewayShare:
 
 
 def replace_remote_endpoints(
-    found: Sequence[tuple[Backend, Endpoint]], crossing: NetworkAccess, *, headless: bool = False
+    found: Sequence[tuple[Backend, Endpoint]], network_access: NetworkAccess, *, headless: bool = False
 ) -> list[tuple[Backend, Endpoint]]:
     """The endpoints of a cluster for a proxy: those of its own network, and gateways instead of the others.
 
     Clients of a headless service connect to its workloads by address, and a gateway has another one. So the result
     contains gateways only if there are no other endpoints.
     """
-    networks, here = crossing.networks, crossing.here
+    networks, here = network_access.networks, network_access.here
     scale = networks.scale
     reached: list[tuple[Backend, Endpoint]] = []
     shares: dict[tuple[str, str, NetworkGateway], _GatewayShare] = {}
     for backend, endpoint in found:
         network = networks.network_of(backend.labels, backend.host, backend.cluster)
-        gateways = networks.ways_into(network, backend.cluster) if network != here else ()
-        if not gateways or (crossing.leads_in and not here):
+        gateways = networks.gateways_to(network, backend.cluster) if network != here else ()
+        if not gateways or (network_access.is_entry and not here):
             reached.append((backend, attrs.evolve(endpoint, weight=endpoint.weight * scale) if scale > 1 else endpoint))
-        elif endpoint.mtls and not crossing.leads_in:
+        elif endpoint.mtls and not network_access.is_entry:
             for gateway in gateways:
                 share = shares.setdefault((network, endpoint.locality, gateway), _GatewayShare())
                 share.weight += endpoint.weight * scale // len(gateways)
@@ -131,7 +131,7 @@ def _common_locality(places: Sequence[Parts]) -> str:
     """The common part of these localities."""
     same = [len(set(each)) == 1 for each in zip(*places, strict=True)]
     known = same.index(False) if False in same else len(same)
-    return written(*(part if at < known else "" for at, part in enumerate(places[0])))
+    return format_locality(*(part if at < known else "" for at, part in enumerate(places[0])))
 
 
 SubsetLabels = tuple[tuple[str, tuple[tuple[str, str], ...]], ...]
@@ -145,7 +145,7 @@ class Caller:
     trust_domain: str
     localities: tuple[tuple[str, ProxyLocalitySettings], ...] = ()
     """The locality settings for clusters that have any."""
-    crossing: NetworkAccess | None = None
+    network_access: NetworkAccess | None = None
     """Set if the mesh has several networks."""
     node: str = ""
     """Set if only endpoints on the caller's node may be used."""
@@ -179,12 +179,12 @@ def compile_endpoints(
             if not _is_unresolved(service, backend) and (not caller.node or backend.node == caller.node)
         ]
         # Endpoints outside of the mesh are reachable from all networks.
-        crossing = caller.crossing if service.source is Source.WORKLOADS and not service.external else None
+        network_access = caller.network_access if service.source is Source.WORKLOADS and not service.external else None
         for subset, labels in (("", ()), *subsets):
             chosen = [each for each in endpoints if selects(labels, each[0].labels)]
             chosen = [each for each in chosen if not each[0].last_choice] or chosen
-            if crossing is not None:
-                chosen = replace_remote_endpoints(chosen, crossing, headless=service.headless)
+            if network_access is not None:
+                chosen = replace_remote_endpoints(chosen, network_access, headless=service.headless)
             name = names.outbound_cluster(number, subset, service.host)
             locality = localities.get(name)
             ordered = (
@@ -192,7 +192,7 @@ def compile_endpoints(
                 if locality is None
                 else prioritize_endpoints(chosen, locality)
             )
-            groups.append(EndpointGroup(name, ordered if crossing is None else merge_duplicate_gateways(ordered)))
+            groups.append(EndpointGroup(name, ordered if network_access is None else merge_duplicate_gateways(ordered)))
     return tuple(groups)
 
 

@@ -17,7 +17,7 @@ import attrs
 from meshd.config.compiler import names, servers
 from meshd.config.compiler.cache import ResultCache
 from meshd.config.compiler.http import ConnectionSettings, with_grpc_web
-from meshd.config.compiler.inbound import MESH_ALPN, Guard
+from meshd.config.compiler.inbound import MESH_ALPN, InboundPolicies
 from meshd.config.compiler.routes.matches import catches_all
 from meshd.config.compiler.routes.tcp import tcp_route, tls_routes
 from meshd.config.compiler.servers import GatewayServerOnPort, merged, servers_of
@@ -85,7 +85,7 @@ def passthrough_chains(
     view: ProxyView,
     placed: GatewayServerOnPort,
     rules: Iterable[VisibleVirtualService],
-    guard: tuple[FilterSpec, ...],
+    inbound_policies: tuple[FilterSpec, ...],
     taken: set[str],
 ) -> Iterator[FilterChain]:
     """TLS passthrough: the tls rules select the destination by server name.
@@ -105,7 +105,7 @@ def passthrough_chains(
             taken.update(wanted)
             name = f"{placed.table}.{rule.name}.{rule.namespace}.{number}"
             match = FilterChainMatch(server_names=() if "*" in wanted else wanted)
-            yield FilterChain(name, match, filters=guard, tcp=route.proxy)
+            yield FilterChain(name, match, filters=inbound_policies, tcp=route.proxy)
 
 
 # Gateways between networks, which forward mesh mTLS by its server name.
@@ -136,7 +136,7 @@ def compile_auto_passthrough_clusters(
             attrs.evolve(cluster, name=renamed[cluster.name], tls=None, http2=False)
             for cluster in view.clusters(service)
         ]
-        for group in view.endpoints(service, leads_in=True):
+        for group in view.endpoints(service, is_entry=True):
             if group.cluster in renamed:
                 with_mtls = tuple(each for each in group.endpoints if each.mtls)
                 groups.append(EndpointGroup(renamed[group.cluster], with_mtls))
@@ -173,7 +173,7 @@ def auto_passthrough_chains(view: ProxyView, placed: GatewayServerOnPort, taken:
 
 
 @attrs.frozen
-class Compiled:
+class GatewayParts:
     """The gateway's part of the snapshot."""
 
     listeners: tuple[Listener, ...]
@@ -196,8 +196,8 @@ class _Context:
     """The data for all parts of one gateway. The only mutable state is a cache by the Gateway's name."""
 
     view: ProxyView
-    guard: Guard
-    edge: ConnectionSettings
+    inbound_policies: InboundPolicies
+    connection_settings: ConnectionSettings
     _by_gateway: dict[str, _GatewayRules] = attrs.field(factory=dict, init=False)
 
     def rules(self, placed: GatewayServerOnPort) -> tuple[VisibleVirtualService, ...]:
@@ -211,10 +211,10 @@ class _Context:
         return tuple(gateway_rules.bound[place] for place in sorted(places))
 
 
-def compile_gateway(view: ProxyView, guard: Guard) -> Compiled:
+def compile_gateway(view: ProxyView, inbound_policies: InboundPolicies) -> GatewayParts:
     """The complete configuration of a gateway."""
     mesh, scope = view.mesh, view.scope
-    context = _Context(view, guard, ConnectionSettings.of(view.own_config))
+    context = _Context(view, inbound_policies, ConnectionSettings.of(view.own_config))
     by_address = merged(servers_of(mesh.gateways, scope, targets_of(mesh, scope)))
     listeners: list[Listener] = []
     tables: dict[str, RouteTable] = {}
@@ -233,7 +233,7 @@ def compile_gateway(view: ProxyView, guard: Guard) -> Compiled:
                     chains,
                     host=bind,
                     server_ports=numbers,
-                    proxy_protocol=context.edge.proxy_protocol,
+                    proxy_protocol=context.connection_settings.proxy_protocol,
                 )
             )
     used = _used_clusters(listeners, tables.values())
@@ -245,7 +245,7 @@ def compile_gateway(view: ProxyView, guard: Guard) -> Compiled:
     if certificate:
         clusters = [with_certificate(each, certificate) for each in clusters]
     endpoints = [each for service in services for each in view.endpoints(service) if each.cluster in used]
-    return Compiled(
+    return GatewayParts(
         listeners=tuple(listeners),
         tables=tuple(tables.values()),
         clusters=(*clusters, *passthrough.clusters),
@@ -282,7 +282,7 @@ def _chains(
     context: _Context, placed: list[GatewayServerOnPort], tables: dict[str, RouteTable]
 ) -> Iterator[FilterChain]:
     """The filter chains of one address; their route tables are added to ``tables``."""
-    view, tcp = context.view, context.guard.tcp
+    view, tcp = context.view, context.inbound_policies.tcp
     plain = [each for each in placed if each.kind == servers.HTTP]
     if plain:
         table = _table(context, plain)
@@ -311,14 +311,16 @@ def _tls(context: _Context, placed: GatewayServerOnPort) -> DownstreamTls | None
     if settings is None:
         return None
     scope = context.view.scope
-    domains = context.edge.trust_domains(scope)
-    tls = downstream_tls(settings, domains, http=placed.kind == servers.HTTPS, edge=context.edge)
+    domains = context.connection_settings.trust_domains(scope)
+    tls = downstream_tls(
+        settings, domains, http=placed.kind == servers.HTTPS, connection_settings=context.connection_settings
+    )
     return with_revocation_lists(tls, context.view.mesh.secrets, scope.namespace)
 
 
 def _http_chain(context: _Context, placed: GatewayServerOnPort, tls: DownstreamTls | None) -> FilterChain:
-    filters = with_grpc_web(context.guard.http, protocol_of(0, "", placed.server.port.protocol))
-    manager = attrs.evolve(context.edge.gateway_http(), route_table=placed.table, filters=filters)
+    filters = with_grpc_web(context.inbound_policies.http, protocol_of(0, "", placed.server.port.protocol))
+    manager = attrs.evolve(context.connection_settings.gateway_http(), route_table=placed.table, filters=filters)
     match = FilterChainMatch() if tls is None else FilterChainMatch(server_names=placed.server_names)
     return FilterChain(placed.table, match, tls=tls, http=manager)
 

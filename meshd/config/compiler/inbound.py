@@ -1,4 +1,4 @@
-"""The inbound side of a sidecar: the ports of its application, and their listeners, filter chains and clusters. Pure.
+"""The inbound side of a sidecar: the listeners, filter chains and clusters of its application's ports. Pure.
 
 One listener, ``virtualInbound``, has the chains of all ports. An ingress listener of a Sidecar without traffic
 capture has a socket of its own.
@@ -46,7 +46,7 @@ ANY_ADDRESS = "0.0.0.0"  # noqa: S104 - a part of a name
 
 
 @attrs.frozen
-class Served:
+class InboundPort:
     """One inbound port. ``port`` 0 means all ports without an entry of their own."""
 
     port: int
@@ -85,7 +85,7 @@ class Served:
         return names.listener(self.bind, self.port) if self.port else names.INBOUND_CATCH_ALL
 
 
-def served_ports(view: ProxyView, sidecar: NamedResource[Sidecar] | None) -> tuple[Served, ...]:
+def served_ports(view: ProxyView, sidecar: NamedResource[Sidecar] | None) -> tuple[InboundPort, ...]:
     """The inbound ports, by number.
 
     Args:
@@ -99,15 +99,15 @@ def served_ports(view: ProxyView, sidecar: NamedResource[Sidecar] | None) -> tup
     return tuple(found[number] for number in sorted(found))
 
 
-def _of_services(view: ProxyView, sidecar: Sidecar | None) -> dict[int, Served]:
+def _of_services(view: ProxyView, sidecar: Sidecar | None) -> dict[int, InboundPort]:
     """If several services have the port, the oldest one decides the protocol (Istio)."""
     scope = view.scope
     pool = sidecar.inboundConnectionPool if sidecar is not None else None
-    found: dict[int, Served] = {}
+    found: dict[int, InboundPort] = {}
     for target in view.targets:
         if target.number not in found:
             service, port = target.service, target.port
-            found[target.number] = Served(
+            found[target.number] = InboundPort(
                 target.number,
                 port.protocol,
                 scope.app_host,
@@ -119,7 +119,7 @@ def _of_services(view: ProxyView, sidecar: Sidecar | None) -> dict[int, Served]:
                 any_version=port.any_version,
             )
     for number in scope.app_ports:
-        found.setdefault(number, Served(number, Protocol.AUTO, scope.app_host, number, pool=pool))
+        found.setdefault(number, InboundPort(number, Protocol.AUTO, scope.app_host, number, pool=pool))
     return found
 
 
@@ -134,20 +134,20 @@ def _pool(view: ProxyView, service: Service, port: Port) -> ConnectionPoolSettin
     return policy.connectionPool
 
 
-def _listed(sidecar: Sidecar, scope: ProxyAttributes) -> dict[int, Served]:
-    found: dict[int, Served] = {}
+def _listed(sidecar: Sidecar, scope: ProxyAttributes) -> dict[int, InboundPort]:
+    found: dict[int, InboundPort] = {}
     for listener in sidecar.ingress:
         found.setdefault(listener.port.number, _ingress(listener, sidecar, scope))
     return found
 
 
-def _ingress(listener: IstioIngressListener, sidecar: Sidecar, scope: ProxyAttributes) -> Served:
+def _ingress(listener: IstioIngressListener, sidecar: Sidecar, scope: ProxyAttributes) -> InboundPort:
     number = listener.port.number
     protocol = protocol_of(0, "", listener.port.protocol)
     if listener.tls is not None:
         protocol = TERMINATED.get(protocol, protocol)
     host, app_port = _endpoint(listener.defaultEndpoint, scope, number)
-    return Served(
+    return InboundPort(
         number,
         protocol,
         host,
@@ -190,7 +190,7 @@ def _own_address(scope: ProxyAttributes) -> str:
     return ANY_ADDRESS if private else scope.address
 
 
-def destination_of(served: Iterable[Served], app_ports: tuple[int, ...]) -> int:
+def destination_of(served: Iterable[InboundPort], app_ports: tuple[int, ...]) -> int:
     """The assumed port of connections without a known original port: the first port of the application."""
     listed = tuple(each for each in served if not each.bound)
     for port in app_ports:
@@ -215,7 +215,7 @@ PLAIN: Final = "raw_buffer"
 
 
 @attrs.frozen
-class Guard:
+class InboundPolicies:
     """The checks before every port: peer authentication, and the filters for HTTP and for TCP."""
 
     policies: tuple[Policy, ...]
@@ -279,13 +279,13 @@ SNIFFED_CHAINS: Final = {
 class ChainBuilder:
     """Creates the chains of one workload's ports."""
 
-    guard: Guard
+    inbound_policies: InboundPolicies
     scope: ProxyAttributes
-    edge: ConnectionSettings
+    connection_settings: ConnectionSettings
 
-    def chains(self, served: Served, port: int) -> tuple[FilterChain, ...]:
+    def chains(self, served: InboundPort, port: int) -> tuple[FilterChain, ...]:
         """The chains of one port (0: of all ports without chains of their own)."""
-        effective = effective_mtls_mode(self.guard.policies, self.scope.namespace, self.scope.labels, port)
+        effective = effective_mtls_mode(self.inbound_policies.policies, self.scope.namespace, self.scope.labels, port)
         mode = effective.mode
         if served.tls is not None and mode is _DISABLE:
             return (self._terminating(served, port),)
@@ -300,38 +300,43 @@ class ChainBuilder:
             return chains
         return tuple(attrs.evolve(each, strict=str(effective.policy)) for each in chains)
 
-    def _terminating(self, served: Served, port: int) -> FilterChain:
+    def _terminating(self, served: InboundPort, port: int) -> FilterChain:
         """TLS with the settings of a Sidecar's ingress listener: its own certificates, and no mesh mTLS."""
         assert served.tls is not None
         http = served.protocol.http
-        domains = self.edge.trust_domains(self.scope)
+        domains = self.connection_settings.trust_domains(self.scope)
         return self._chain(
-            served, port, _ChainType(TLS, (), http=http), downstream_tls(served.tls, domains, http=http, edge=self.edge)
+            served,
+            port,
+            _ChainType(TLS, (), http=http),
+            downstream_tls(served.tls, domains, http=http, connection_settings=self.connection_settings),
         )
 
     def _mesh_tls(self) -> DownstreamTls:
         return DownstreamTls(
             alpn=SERVED_ALPN,
-            trust_domains=self.edge.trust_domains(self.scope),
-            minimum_version=self.edge.mesh_least,
-            cipher_suites=self.edge.mesh_ciphers,
+            trust_domains=self.connection_settings.trust_domains(self.scope),
+            minimum_version=self.connection_settings.mesh_least,
+            cipher_suites=self.connection_settings.mesh_ciphers,
         )
 
-    def _chain(self, served: Served, port: int, chain_type: _ChainType, tls: DownstreamTls | None) -> FilterChain:
+    def _chain(self, served: InboundPort, port: int, chain_type: _ChainType, tls: DownstreamTls | None) -> FilterChain:
         match = FilterChainMatch(
             destination_port=port, transport_protocol=chain_type.transport, application_protocols=chain_type.alpn
         )
-        guard = self.guard
+        inbound_policies = self.inbound_policies
         if chain_type.http:
-            filters = with_grpc_web(guard.http, served.protocol)
-            manager = attrs.evolve(self.edge.sidecar_http(), route_table=served.cluster, filters=filters)
+            filters = with_grpc_web(inbound_policies.http, served.protocol)
+            manager = attrs.evolve(self.connection_settings.sidecar_http(), route_table=served.cluster, filters=filters)
             return FilterChain(served.http_chain, match, tls=tls, http=manager)
-        return FilterChain(served.tcp_chain, match, tls=tls, filters=guard.tcp, tcp=TcpProxy(((served.cluster, 1),)))
+        return FilterChain(
+            served.tcp_chain, match, tls=tls, filters=inbound_policies.tcp, tcp=TcpProxy(((served.cluster, 1),))
+        )
 
 
 # The inbound side of a sidecar: the application's ports, and the authorization and TLS for them.
 
-PASSED_THROUGH = Served(0, Protocol.AUTO)
+PASSED_THROUGH = InboundPort(0, Protocol.AUTO)
 """The chain for all ports that neither services nor a Sidecar declare."""
 
 
@@ -345,31 +350,33 @@ class Inbound:
     endpoints: tuple[EndpointGroup, ...]
 
 
-def compile_inbound(view: ProxyView, guard: Guard, sidecar: NamedResource[Sidecar] | None = None) -> Inbound:
+def compile_inbound(
+    view: ProxyView, inbound_policies: InboundPolicies, sidecar: NamedResource[Sidecar] | None = None
+) -> Inbound:
     """The complete inbound side.
 
     Args:
         view: The mesh, and the proxy.
-        guard: The authorization filters.
+        inbound_policies: The authorization filters.
         sidecar: The Sidecar for the proxy, if any.
     """
     scope, config = view.scope, view.mesh.config
-    edge = ConnectionSettings.of(view.own_config)
+    connection_settings = ConnectionSettings.of(view.own_config)
     served = served_ports(view, sidecar)
-    builder = ChainBuilder(guard, scope, edge)
+    builder = ChainBuilder(inbound_policies, scope, connection_settings)
     # A policy may name ports that no service has; they are passed through, with the mTLS mode of this policy.
-    set_ports = ports_set(guard.policies, scope.namespace, scope.labels)
+    set_ports = ports_set(inbound_policies.policies, scope.namespace, scope.labels)
     passed = [number for number in set_ports if number not in {each.port for each in served}]
     virtual = Listener(
         name=names.VIRTUAL_INBOUND,
-        port=edge.inbound_port,
+        port=connection_settings.inbound_port,
         direction=Direction.INBOUND,
         chains=(
             *(chain for each in served if not each.bound for chain in builder.chains(each, each.port)),
             *(chain for number in (*passed, 0) for chain in builder.chains(PASSED_THROUGH, number)),
-            _black_hole(edge.inbound_port),
+            _black_hole(connection_settings.inbound_port),
         ),
-        detection_timeout=edge.detection_timeout,
+        detection_timeout=connection_settings.detection_timeout,
         default_destination_port=destination_of(served, scope.app_ports),
     )
     own = tuple(_own_listener(each, builder) for each in served if each.bound)
@@ -382,7 +389,7 @@ def compile_inbound(view: ProxyView, guard: Guard, sidecar: NamedResource[Sideca
     )
 
 
-def _own_listener(served: Served, builder: ChainBuilder) -> Listener:
+def _own_listener(served: InboundPort, builder: ChainBuilder) -> Listener:
     """A port with a socket of its own (``captureMode: NONE``)."""
     return Listener(
         name=served.tcp_chain,
@@ -390,7 +397,7 @@ def _own_listener(served: Served, builder: ChainBuilder) -> Listener:
         direction=Direction.INBOUND,
         chains=builder.chains(served, served.port),
         host="" if served.bind == "0.0.0.0" else served.bind,  # noqa: S104 - compared, not bound
-        detection_timeout=builder.edge.detection_timeout,
+        detection_timeout=builder.connection_settings.detection_timeout,
         default_destination_port=served.port,
     )
 
@@ -401,7 +408,7 @@ def _black_hole(port: int) -> FilterChain:
     return FilterChain(names.INBOUND_BLACK_HOLE, match, tcp=TcpProxy(((names.BLACK_HOLE, 1),)))
 
 
-def _table(served: Served, retry_policy: HTTPRetry | None) -> RouteTable:
+def _table(served: InboundPort, retry_policy: HTTPRetry | None) -> RouteTable:
     retry = inbound_retry_policy(retry_policy, grpc=served.protocol.grpc)
     forward = Forward((WeightedCluster(served.cluster),), retry=retry)
     host = VirtualHost(
@@ -413,7 +420,7 @@ def _table(served: Served, retry_policy: HTTPRetry | None) -> RouteTable:
     return RouteTable(served.cluster, (host,))
 
 
-def _cluster(served: Served, connect_timeout: float) -> Cluster:
+def _cluster(served: InboundPort, connect_timeout: float) -> Cluster:
     discovery = Discovery.ENDPOINTS if is_ip(served.host) or served.host.startswith(UNIX) else Discovery.DNS
     http2 = served.http2 or served.protocol.http2
     undeclared = served.protocol is Protocol.AUTO or served.any_version
@@ -429,7 +436,7 @@ def _cluster(served: Served, connect_timeout: float) -> Cluster:
     )
 
 
-def _endpoints(served: Iterable[Served]) -> Iterable[EndpointGroup]:
+def _endpoints(served: Iterable[InboundPort]) -> Iterable[EndpointGroup]:
     """The address of the application. Unix sockets are not supported yet, so such a port has no endpoints."""
     for each in served:
         reached = () if each.host.startswith(UNIX) else (Endpoint(each.host, each.app_port),)

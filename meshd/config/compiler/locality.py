@@ -30,10 +30,10 @@ from meshd.config.model.discovery.localities import (
     ZONE,
     Parts,
     TrafficDistribution,
-    lies_in,
+    format_locality,
+    matches_locality,
     parts_of,
     with_place,
-    written,
 )
 from meshd.config.model.discovery.membership import Target
 from meshd.config.model.discovery.workloads import Backend
@@ -81,7 +81,7 @@ class ProxyLocalitySettings:
 
 
 @attrs.frozen(cache_hash=True)
-class Viewer:
+class ProxyLocality:
     """The properties of a proxy that matter here."""
 
     here: Parts
@@ -112,7 +112,7 @@ def mesh_uses_locality(config: MeshConfig) -> bool:
 
 
 def view_of(
-    viewer: Viewer,
+    viewer: ProxyLocality,
     balancer: LoadBalancerSettings | None,
     near: TrafficDistribution,
     config: MeshConfig,
@@ -127,7 +127,7 @@ def view_of(
 
 
 def _view_of(
-    viewer: Viewer,
+    viewer: ProxyLocality,
     balancer: LoadBalancerSettings | None,
     near: TrafficDistribution,
     config: MeshConfig,
@@ -156,7 +156,7 @@ def _view_of(
     if places is None or places.enabled is False:
         return None
     if places.distribute:
-        rule = next((each for each in places.distribute if lies_in(viewer.here, each.from_)), None)
+        rule = next((each for each in places.distribute if matches_locality(viewer.here, each.from_)), None)
         return ProxyLocalitySettings(viewer.here, shares=tuple(rule.to.items())) if rule is not None else None
     if not ejects:
         return None
@@ -170,7 +170,7 @@ def _view_of(
     )
 
 
-def _by_zone(viewer: Viewer, zones: ZoneAwareLoadBalancerSetting) -> ProxyLocalitySettings:
+def _by_zone(viewer: ProxyLocality, zones: ZoneAwareLoadBalancerSetting) -> ProxyLocalitySettings:
     return ProxyLocalitySettings(
         viewer.here,
         wanted=_wanted(viewer, zones.failoverPriority),
@@ -180,13 +180,13 @@ def _by_zone(viewer: Viewer, zones: ZoneAwareLoadBalancerSetting) -> ProxyLocali
     )
 
 
-def _wanted(viewer: Viewer, priority: Iterable[str]) -> tuple[tuple[str, str], ...]:
+def _wanted(viewer: ProxyLocality, priority: Iterable[str]) -> tuple[tuple[str, str], ...]:
     """``key=value`` contains the value; for ``key`` it is the value of the proxy's own label."""
     pairs = (each.partition("=") for each in priority)
     return tuple((key, value if has_value else viewer.labels.get(key, "")) for key, has_value, value in pairs)
 
 
-def _failover_region(viewer: Viewer, failover: Iterable[Failover]) -> str | None:
+def _failover_region(viewer: ProxyLocality, failover: Iterable[Failover]) -> str | None:
     return next((each.to for each in failover if each.from_ == viewer.here[0]), None)
 
 
@@ -207,7 +207,7 @@ def callers(mesh: Mesh, target: Target) -> Mapping[Kind, tuple[tuple[str, int], 
     for backend in backends.get(target.port.number, ()):
         locality = parts_of(backend.locality)
         counts = found.setdefault(kind_of(backend.labels, backend.name, backend.namespace, locality), {})
-        counts[written(*locality)] = counts.get(written(*locality), 0) + 1
+        counts[format_locality(*locality)] = counts.get(format_locality(*locality), 0) + 1
     return {kind: tuple(sorted(counts.items())) for kind, counts in found.items()}
 
 
@@ -243,7 +243,7 @@ def prioritize_endpoints(
 def _located(backend: Backend, endpoint: Endpoint, here: Parts) -> Endpoint:
     """An EndpointSlice has zones but no regions. Both are in the same cluster, so the region is that of the proxy."""
     region, zone, subzone = parts_of(backend.locality)
-    return endpoint if region or not zone else attrs.evolve(endpoint, locality=written(here[0], zone, subzone))
+    return endpoint if region or not zone else attrs.evolve(endpoint, locality=format_locality(here[0], zone, subzone))
 
 
 def _distribute(
@@ -255,7 +255,7 @@ def _distribute(
         own[locality] = own.get(locality, 0) + endpoint.weight
     weights: dict[Parts, int] = {}
     for rule, percent in shares:
-        matching = [locality for locality in own if locality not in weights and lies_in(locality, rule)]
+        matching = [locality for locality in own if locality not in weights and matches_locality(locality, rule)]
         total = sum(own[locality] for locality in matching)
         weights |= {locality: math.ceil(own[locality] * percent / total) for locality in matching}
     return tuple(

@@ -1,4 +1,4 @@
-"""The outbound side of a sidecar: listeners, route tables, clusters and endpoints of all services that it can see. Pure.
+"""The outbound side of a sidecar: listeners, route tables, clusters and endpoints of the visible services. Pure.
 
 Source: Istio's ``pilot/pkg/networking/core/listener.go`` (``buildSidecarOutboundListeners``).
 
@@ -36,7 +36,7 @@ from meshd.config.compiler.routes.tcp import BoundVirtualService, tcp_chains, tl
 from meshd.config.compiler.telemetry.tracing import with_tracing
 from meshd.config.compiler.tls import secret_refs, web_tls
 from meshd.config.compiler.view import ProxyView, SharedView
-from meshd.config.compiler.visibility import MOST, Rule, Rules, other_routes
+from meshd.config.compiler.visibility import MOST, Rule, Rules, replaced_routes
 from meshd.config.kinds.networking.destination_rule import ClientTLSmode
 from meshd.config.model.discovery.services import ANYWHERE, Port, Protocol, Service, Source, protocol_of
 from meshd.config.model.discovery.workloads import Backends
@@ -382,7 +382,7 @@ def _update_routes(
     memo: ResultCache,
 ) -> tuple[tuple[Listener, ...], tuple[RouteTable, ...]] | None:
     """The same after a change of ``rules``. If only routes changed, the listeners stay the same."""
-    replacements = other_routes(rules, mesh.virtual_services, mesh.domain)
+    replacements = replaced_routes(rules, mesh.virtual_services, mesh.domain)
     if replacements is None:
         return None
     listeners, tables = captured

@@ -1,4 +1,4 @@
-"""The servers of all Gateway resources that select a gateway, and the Gateways of the Gateway API that have a running proxy. Pure.
+"""The servers of the Gateways that select a proxy, and the Gateways that have a running proxy. Pure.
 
 Source: Istio's ``pilot/pkg/model/{gateway,push_context}.go`` (``mergeGateways``, ``resolvePorts``).
 

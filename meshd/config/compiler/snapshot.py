@@ -14,7 +14,7 @@ import attrs
 from meshd.config.compiler.cache import ResultCache
 from meshd.config.compiler.closures import close, closures_for
 from meshd.config.compiler.gateway import compile_gateway
-from meshd.config.compiler.inbound import Guard, compile_inbound, compile_served_ports
+from meshd.config.compiler.inbound import InboundPolicies, compile_inbound, compile_served_ports
 from meshd.config.compiler.names import by_cluster, by_name
 from meshd.config.compiler.outbound import OWN_LISTENERS, compile_outbound, secrets_of, special_clusters, with_reasons
 from meshd.config.compiler.policies import authz
@@ -24,7 +24,7 @@ from meshd.config.compiler.policies.extensions import compile_extensions
 from meshd.config.compiler.policies.mixer import compile_adapter_clusters, compile_mixer, compile_reports
 from meshd.config.compiler.policies.selection import mention_labels, telemetries_for
 from meshd.config.compiler.ports import bindable
-from meshd.config.compiler.telemetry.logs import access_log, compile_access_logs, reach_collectors
+from meshd.config.compiler.telemetry.logs import access_log, compile_access_logs, resolve_collectors
 from meshd.config.compiler.telemetry.metrics import compile_measures
 from meshd.config.compiler.telemetry.tracing import add_tracing_to_snapshot, sides
 from meshd.config.compiler.tls import secret_names_of_listeners, secret_refs
@@ -146,8 +146,8 @@ def _own(mesh: Mesh, scope: ProxyAttributes, memo: ResultCache) -> _OwnPart:
 
 
 def _sidecar(view: ProxyView) -> Snapshot:
-    guard, authorizers = _guard(view)
-    inbound = compile_inbound(view, guard, view.own_sidecar)
+    inbound_policies, authorizers = _guard(view)
+    inbound = compile_inbound(view, inbound_policies, view.own_sidecar)
     policy = policy_of(view.config, view.own_sidecar)
     snapshot = _assemble(
         view,
@@ -161,8 +161,8 @@ def _sidecar(view: ProxyView) -> Snapshot:
 
 
 def _gateway(view: ProxyView) -> Snapshot:
-    guard, authorizers = _guard(view)
-    gateway = compile_gateway(view, guard)
+    inbound_policies, authorizers = _guard(view)
+    gateway = compile_gateway(view, inbound_policies)
     return _assemble(
         view,
         listeners=gateway.listeners,
@@ -172,11 +172,11 @@ def _gateway(view: ProxyView) -> Snapshot:
     )
 
 
-def _guard(view: ProxyView) -> tuple[Guard, CompiledAuthorizers]:
+def _guard(view: ProxyView) -> tuple[InboundPolicies, CompiledAuthorizers]:
     """Authorization and rate limits, for HTTP requests and for TCP connections, and the external authorizer."""
     scope, mesh = view.scope, view.mesh
     place = (scope.namespace, scope.labels, mesh.root_namespace)
-    policies = authz.concerning(mesh.authorization_policies, *place)
+    policies = authz.policies_for(mesh.authorization_policies, *place)
     rules = rules_for(mesh.request_authentications, *place)
     tokens = compile_tokens(rules, OwnIssuer.of(scope.trust_domain, mesh.jwks), reroute=view.is_gateway)
     domains = (scope.trust_domain, *mesh.config.trustDomainAliases)
@@ -187,12 +187,12 @@ def _guard(view: ProxyView) -> tuple[Guard, CompiledAuthorizers]:
     reroutes = any(getattr(each, "reroute", False) for each in (tokens, *extensions.http))
     authorizers = compile_external_authorization(view, policies, domains, unrouted=reroutes)
     opaque = authz.compile_authorization(policies, domains, tcp=True, tokens=bool(rules))
-    guard = Guard(
+    inbound_policies = InboundPolicies(
         policies=view.policies(scope.namespace),
         http=tuple(each for each in (authorizers.http, tokens, authorization, *policy_filters) if each is not None),
         tcp=tuple(each for each in (authorizers.tcp, opaque, *extensions.tcp) if each is not None),
     )
-    return guard, attrs.evolve(
+    return inbound_policies, attrs.evolve(
         authorizers,
         clusters=(*authorizers.clusters, *extensions.clusters),
         endpoints=(*authorizers.endpoints, *extensions.endpoints),
@@ -218,7 +218,7 @@ def _assemble(
     ordered = _ordered(listeners)
     adapters = compile_adapter_clusters(view)
     telemetries = telemetries_for(view.mesh.telemetries, scope.namespace, dict(scope.labels), view.mesh.root_namespace)
-    logged = reach_collectors(view, compile_access_logs(telemetries, view.config))
+    logged = resolve_collectors(view, compile_access_logs(telemetries, view.config))
     own = with_reasons(by_name((*clusters, *adapters.clusters, *logged.clusters)), view.mesh.unwell)
     node = peer_of(dict(scope.labels), workload=scope.name, namespace=scope.namespace, principal=scope.identity)
     if view.mesh.mixer.rules or mention_labels(view.mesh.telemetries):

@@ -204,7 +204,11 @@ CLIENT_MODES: Final = frozenset({ServerTLSmode.MUTUAL, ServerTLSmode.OPTIONAL_MU
 
 
 def downstream_tls(
-    settings: ServerTLSSettings, trust_domains: tuple[str, ...], *, http: bool, edge: ConnectionSettings | None = None
+    settings: ServerTLSSettings,
+    trust_domains: tuple[str, ...],
+    *,
+    http: bool,
+    connection_settings: ConnectionSettings | None = None,
 ) -> DownstreamTls:
     """The settings of a server that terminates TLS, for HTTP or for bytes.
 
@@ -212,9 +216,9 @@ def downstream_tls(
         settings: The settings in the document.
         trust_domains: The trust domains that ISTIO_MUTUAL accepts.
         http: Whether the connection contains HTTP.
-        edge: The mesh's defaults.
+        connection_settings: The mesh's defaults.
     """
-    mesh = edge or ConnectionSettings()
+    mesh = connection_settings or ConnectionSettings()
     alpn = ("h2", "http/1.1") if http else ()
     if settings.mode is ServerTLSmode.ISTIO_MUTUAL:
         return _of_mesh(settings, trust_domains, alpn, mesh)

@@ -28,8 +28,8 @@ from meshd.config.compiler.clusters import (
 from meshd.config.compiler.endpoints import Caller, NetworkAccess, compile_endpoints, with_cluster_and_network
 from meshd.config.compiler.http import TlsDefaults, path_normalization
 from meshd.config.compiler.locality import (
+    ProxyLocality,
     ProxyLocalitySettings,
-    Viewer,
     callers,
     kind_of,
     mesh_uses_locality,
@@ -55,10 +55,10 @@ from meshd.config.model.discovery.localities import (
     SUBZONE,
     ZONE,
     TrafficDistribution,
+    format_locality,
     locality_of,
     parts_of,
     with_place,
-    written,
 )
 from meshd.config.model.discovery.membership import ProxyServiceIndex, Target
 from meshd.config.model.discovery.services import Service, Source
@@ -94,10 +94,10 @@ class SharedView:
 
     scope: ProxyAttributes
     """Its scope with only the used properties."""
-    viewer: Viewer | None = None
+    viewer: ProxyLocality | None = None
     """Its locality, if localities count."""
     zones: Zones | None = None
-    crossing: NetworkAccess | None = None
+    network_access: NetworkAccess | None = None
 
 
 def selecting_fields(mesh: Mesh) -> SelectingFields:
@@ -149,9 +149,9 @@ def without_unused_properties(scope: ProxyAttributes, used: SelectingFields) -> 
     )
 
 
-def reduced_viewer(viewer: Viewer, used: SelectingFields) -> Viewer:
+def reduced_viewer(viewer: ProxyLocality, used: SelectingFields) -> ProxyLocality:
     """The locality data without unused properties."""
-    return Viewer(viewer.here, Map(_only(viewer.labels.items(), used.preferred)))
+    return ProxyLocality(viewer.here, Map(_only(viewer.labels.items(), used.preferred)))
 
 
 def _only(labels: Iterable[tuple[str, str]] | Mapping[str, str], names: frozenset[str]) -> tuple[tuple[str, str], ...]:
@@ -253,7 +253,7 @@ class ProxyView:
         used = self.memo.call(selecting_fields, self.mesh)
         zones = self._zones if self._uses_locality and self.memo.call(_mentions_zones, self.mesh) else None
         viewer = reduced_viewer(self.viewer, used) if self._uses_locality else None
-        return SharedView(without_unused_properties(self.scope, used), viewer, zones, self._crossing)
+        return SharedView(without_unused_properties(self.scope, used), viewer, zones, self._network_access)
 
     def aliases_of(self, service: Service) -> tuple[str, ...]:
         """The aliases of a service."""
@@ -331,9 +331,9 @@ class ProxyView:
             target = self.aliases.get(host)
             if target is not None:
                 aliases.append((host, target))
-            written = self.services.get(host)
-            if written is not None and written.only_port:
-                ports.append((host, written.only_port))
+            format_locality = self.services.get(host)
+            if format_locality is not None and format_locality.only_port:
+                ports.append((host, format_locality.only_port))
             service = self.services.get(target or host)
             if service is None:
                 continue
@@ -431,14 +431,14 @@ class ProxyView:
         return mesh_uses_locality(self.config)
 
     @cached_property
-    def viewer(self) -> Viewer:
+    def viewer(self) -> ProxyLocality:
         """The locality of the proxy: from its labels, else from the documents with its address."""
         if self.shared is not None and self.shared.viewer is not None:
             return self.shared.viewer
         labels = dict(self.scope.labels)
         known = self.memo.call(places, self.mesh, self.scope.namespace).get(self.scope.address, ("", ""))
         here = parts_of(locality_of(labels) or known[0])
-        return Viewer(here, with_place(labels, here, labels.get(NODE, "") or known[1]))
+        return ProxyLocality(here, with_place(labels, here, labels.get(NODE, "") or known[1]))
 
     @cached_property
     def _zones(self) -> Zones:
@@ -450,7 +450,9 @@ class ProxyView:
             return self.shared.zones or Zones("", ())
         here, scope, targets = self.viewer.here, self.scope, self.targets
         known = self.memo.call(callers, self.mesh, targets[0]) if targets else {}
-        return Zones(written(*here), known.get(kind_of(dict(scope.labels), scope.name, scope.namespace, here), ()))
+        return Zones(
+            format_locality(*here), known.get(kind_of(dict(scope.labels), scope.name, scope.namespace, here), ())
+        )
 
     def peers(self, service: Service) -> MtlsSupport:
         """Whether any workload of a service can accept the mesh's mTLS."""
@@ -464,18 +466,18 @@ class ProxyView:
         return found
 
     @cached_property
-    def _crossing(self) -> NetworkAccess | None:
+    def _network_access(self) -> NetworkAccess | None:
         if self.shared is not None:
-            return self.shared.crossing
+            return self.shared.network_access
         networks, scope = self.mesh.networks, self.scope
         # The proxy's labels already contain its network.
         return NetworkAccess(networks.network_of(dict(scope.labels), ""), networks) if networks else None
 
-    def endpoints(self, service: Service, *, leads_in: bool = False) -> tuple[EndpointGroup, ...]:
-        """The endpoints of all clusters of a service; ``leads_in``: for clients from another network."""
-        crossing = self._crossing
-        if crossing is not None and leads_in:
-            crossing = attrs.evolve(crossing, leads_in=True)
+    def endpoints(self, service: Service, *, is_entry: bool = False) -> tuple[EndpointGroup, ...]:
+        """The endpoints of all clusters of a service; ``is_entry``: for clients from another network."""
+        network_access = self._network_access
+        if network_access is not None and is_entry:
+            network_access = attrs.evolve(network_access, is_entry=True)
         subsets = tuple(
             (subset.name, tuple(sorted(subset.labels.items())))
             for subset in rules_of(self.destination_rules(service)).subsets
@@ -488,7 +490,7 @@ class ProxyView:
             backends,
             subsets,
             self.policies(service.namespace),
-            Caller(self.scope.trust_domain, self.views(service), crossing, node),
+            Caller(self.scope.trust_domain, self.views(service), network_access, node),
         )
 
     def policies(self, namespace: str) -> tuple[authn.Policy, ...]:

@@ -25,7 +25,7 @@ Rule = NamedResource[VirtualService]
 Rules = tuple[Rule, ...]
 
 
-def other_routes(before: Rules, after: Rules, domain: str) -> Replaced[Rule] | None:
+def replaced_routes(before: Rules, after: Rules, domain: str) -> Replaced[Rule] | None:
     """The rules whose http routes changed but still lead to the same services; None if there are other changes."""
     replacements = replaced(before, after)
     if (
@@ -99,7 +99,7 @@ def _find_scope(mesh: Mesh, sidecar: NamedResource[Sidecar] | None, namespace: s
 def _update_scope(
     scope: SidecarScope, rules: Rules, mesh: Mesh, _sidecar: NamedResource[Sidecar] | None, _namespace: str
 ) -> SidecarScope | None:
-    replacements = other_routes(rules, mesh.virtual_services, mesh.domain)
+    replacements = replaced_routes(rules, mesh.virtual_services, mesh.domain)
     return None if replacements is None else with_rules(scope, replacements)
 
 

@@ -86,7 +86,7 @@ class _Scan:
     seen: set[tuple[int, int]] = attrs.Factory(set)
 
 
-class Memory(Protocol):
+class LastGoodStore(Protocol):
     """Stores the configuration in force, so that it is available after a restart."""
 
     def keep(self, found: SourceSet, texts: Mapping[str, tuple[str, bytes | None]], loader: Loader) -> SourceSet:
@@ -126,7 +126,7 @@ class DirectoryStore:
         wall_clock: Callable[[], float],
         limits: DirectoryLimits = DEFAULT_DIRECTORY_LIMITS,
         name: str = "files",
-        last_good: Memory | None = None,
+        last_good: LastGoodStore | None = None,
     ) -> None:
         self.name = name
         self.paths = tuple(str(Path(path)) for path in paths)

@@ -30,7 +30,7 @@ _BY_KEY = attrgetter("group", "kind", "namespace", "name")
 IN_EACH_CLUSTER: Final = frozenset({"Service", "Namespace"})
 """Kinds whose objects describe their own cluster: addresses, and the network."""
 
-Good: TypeAlias = Mapping[tuple[Key, str], Entry]
+UsableEntries: TypeAlias = Mapping[tuple[Key, str], Entry]
 """The usable entries of one source, by object and file."""
 
 
@@ -38,7 +38,7 @@ Good: TypeAlias = Mapping[tuple[Key, str], Entry]
 class EffectiveSourceSet:
     """One source after its latest set."""
 
-    good: Good = attrs.field(factory=dict)
+    good: UsableEntries = attrs.field(factory=dict)
     findings: tuple[Finding, ...] = ()
 
 
@@ -50,7 +50,7 @@ class Merged:
     findings: tuple[Finding, ...] = ()
 
 
-def apply_source_set(previous: Good, incoming: SourceSet) -> EffectiveSourceSet:
+def apply_source_set(previous: UsableEntries, incoming: SourceSet) -> EffectiveSourceSet:
     """The entries of a source that are in force.
 
     Args:

@@ -66,7 +66,7 @@ class SourceSet:
     remembered: tuple[Entry, ...] = attrs.field(default=(), eq=False)
     """The objects that were in force before the process restarted. Sent only once, at the start, and only if they still
     matter."""
-    gathered: bool = attrs.field(default=False, eq=False)
+    debounced: bool = attrs.field(default=False, eq=False)
     """Whether the source has already waited for all changes that belong together."""
     cluster: str | None = None
     """The name of its Kubernetes cluster, "" for the control plane's own; None for other sources."""
@@ -130,7 +130,7 @@ def read_entries(loader: Loader, text: bytes | str, file: str, rank: float = WRI
 def entry_of(loader: Loader, loaded: Loaded, rank: float = WRITTEN) -> Entry:
     """Validate an object that was read."""
     findings = of_loading(loaded)
-    document, refused = loaded.document, loaded.shell
+    document, refused = loaded.document, loaded.without_resource
     if document is not None:
         problems = validate(document, loader.without_certificate)
         findings += tuple(of_problem(problem, document) for problem in problems)

@@ -1,4 +1,4 @@
-"""A restrictive substitute for a resource that could refuse requests, has errors, and has no previous valid version. Pure.
+"""A restrictive substitute for an invalid resource that could refuse requests and has no valid version. Pure.
 
 The parts with errors must restrict access too: an ALLOW rule with an error matches nothing, a DENY or CUSTOM rule
 matches as if the wrong part were missing, an unreadable mode of mutual TLS is STRICT, and a route with an error
@@ -122,7 +122,7 @@ def _read(loader: Loader, loaded: Loaded, spec: Spec) -> tuple[Document | None, 
     paths = {path for path in errors if path[:1] != ("metadata",)}
     if paths or reloaded.document is None:
         return None, paths
-    created = "" if loaded.shell is None else loaded.shell.creation_timestamp
+    created = "" if loaded.without_resource is None else loaded.without_resource.creation_timestamp
     return attrs.evolve(reloaded.document, stands_in=True, creation_timestamp=created), paths
 
 

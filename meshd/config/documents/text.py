@@ -53,14 +53,14 @@ class WrittenResource:
     entry: Entry = attrs.field(repr=False)
 
     @cached_property
-    def essence(self) -> dict[str, Any]:
+    def content(self) -> dict[str, Any]:
         """Its content, independent of the text: with its namespace, and without the fields that Kubernetes maintains."""
-        return _essence_of(self.key, self.value)
+        return _content_of(self.key, self.value)
 
     @cached_property
     def stamp(self) -> str:
         """A stamp that changes whenever the object does."""
-        return _stamp_of(self.essence)
+        return _stamp_of(self.content)
 
     @property
     def seen(self) -> str:
@@ -80,7 +80,7 @@ class WrittenResource:
         return edited if edited is not None and _value_of(edited) == wanted else to_yaml(wanted)
 
 
-def _essence_of(key: Key, value: Mapping[str, Any]) -> dict[str, Any]:
+def _content_of(key: Key, value: Mapping[str, Any]) -> dict[str, Any]:
     metadata = value.get("metadata")
     fields = {name: each for name, each in metadata.items() if name not in _NOTES} if isinstance(metadata, dict) else {}
     if key.namespace:
@@ -88,8 +88,8 @@ def _essence_of(key: Key, value: Mapping[str, Any]) -> dict[str, Any]:
     return {**value, "metadata": fields}
 
 
-def _stamp_of(essence: Mapping[str, Any]) -> str:
-    data = json.dumps(essence, sort_keys=True, default=str).encode("utf-8", "surrogatepass")
+def _stamp_of(content: Mapping[str, Any]) -> str:
+    data = json.dumps(content, sort_keys=True, default=str).encode("utf-8", "surrogatepass")
     return STAMP_PREFIX + hashlib.sha256(data).hexdigest()[:16]
 
 
@@ -255,7 +255,7 @@ def as_object(document: Document) -> dict[str, Any]:
 
 def stamp_of(document: Document) -> str:
     """The stamp of a document without a text, as its output has after ``meshd get -o yaml``."""
-    return _stamp_of(_essence_of(document.key, as_object(document)))
+    return _stamp_of(_content_of(document.key, as_object(document)))
 
 
 def plain(value: Any) -> Any:
@@ -326,7 +326,7 @@ def is_hidden(value: Mapping[str, Any]) -> bool:
 
 def is_same_secret(shown: WrittenResource, real: WrittenResource) -> bool:
     """Whether the output of ``meshd get`` for a Secret is unchanged, so that applying it has no effect."""
-    return is_hidden(shown.value) and without_secrets(real.essence) == shown.essence
+    return is_hidden(shown.value) and without_secrets(real.content) == shown.content
 
 
 def _values(value: Mapping[str, Any]) -> Iterator[object]:

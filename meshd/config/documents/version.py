@@ -1,4 +1,4 @@
-"""The version of a configuration (a digest of all documents), and the difference between two sets of documents. Pure.
+"""The version of a configuration, and the difference between two sets of documents. Pure.
 
 The version is computed from the meaning of the documents, not from their text: comments, file names, the order of
 fields and explicit default values do not change it.

@@ -1,4 +1,4 @@
-"""Converts plain data to the classes of `meshd.config.kinds`. The conversion is strict and reports all errors at once. Pure.
+"""Converts plain data to the classes of the kinds. The conversion is strict and reports all errors at once. Pure.
 
 Each type has a function that converts the value of the document to the value of the resource. The function checks the
 most frequent case first and raises ``ValueError`` with a message for the author of the document. With ``protobuf``,

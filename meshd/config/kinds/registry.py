@@ -94,9 +94,9 @@ class Kind:
     namespaced: bool = True
     supported: bool = True
     """False: meshd reads and checks the kind, but it has no effect yet."""
-    never: str = ""
+    unsupported_reason: str = ""
     """Why meshd will never support the kind, and what to use instead."""
-    noted: str = ""
+    effect: str = ""
     """The effect of a kind that is kept as plain data but is not only for analyses."""
 
     @property
@@ -147,16 +147,16 @@ def _foreign(group: str, versions: tuple[str, ...], *names: str, namespaced: boo
 FOREIGN_KINDS: tuple[Kind, ...] = (
     *_foreign(APPS, ("v1",), "Deployment", "DaemonSet", "StatefulSet", "ReplicaSet"),
     *_foreign("batch", ("v1",), "Job", "CronJob"),
-    Kind(INGRESS, ("v1",), "Ingress", UntypedResource, in_spec=False, noted=INGRESS_EFFECT),
-    Kind(INGRESS, ("v1",), "IngressClass", UntypedResource, in_spec=False, namespaced=False, noted=INGRESS_EFFECT),
+    Kind(INGRESS, ("v1",), "Ingress", UntypedResource, in_spec=False, effect=INGRESS_EFFECT),
+    Kind(INGRESS, ("v1",), "IngressClass", UntypedResource, in_spec=False, namespaced=False, effect=INGRESS_EFFECT),
     *_foreign(ADMISSION, ("v1",), "MutatingWebhookConfiguration", "ValidatingWebhookConfiguration", namespaced=False),
     *_foreign("apiextensions.k8s.io", ("v1",), "CustomResourceDefinition", namespaced=False),
     *_foreign(CORE, ("v1",), "ServiceAccount"),
-    Kind(CORE, ("v1",), "Pod", UntypedResource, in_spec=False, noted=POD_EFFECT),
-    Kind(CORE, ("v1",), "Node", UntypedResource, in_spec=False, namespaced=False, noted=NODE_EFFECT),
+    Kind(CORE, ("v1",), "Pod", UntypedResource, in_spec=False, effect=POD_EFFECT),
+    Kind(CORE, ("v1",), "Node", UntypedResource, in_spec=False, namespaced=False, effect=NODE_EFFECT),
     *_foreign(NETWORKING, ("v1alpha3",), "EnvoyFilter"),
     *_foreign(EXTENSIONS, ("v1alpha1",), "WasmPlugin", "TrafficExtension"),
-    Kind(GATEWAY_API, ("v1", "v1alpha2"), "UDPRoute", UntypedResource, in_spec=False, never=NO_UDP),
+    Kind(GATEWAY_API, ("v1", "v1alpha2"), "UDPRoute", UntypedResource, in_spec=False, unsupported_reason=NO_UDP),
 )
 """Kinds that are kept as plain data, in any version."""
 

@@ -196,7 +196,7 @@ def _parts(
             name, space = (
                 (reference.partition(".")[0], rule.namespace) if found is None else (found.name, found.namespace)
             )
-            kind = found.kind if found is not None and found.said.count(".") > 1 else general
+            kind = found.kind if found is not None and found.istio_name.count(".") > 1 else general
             if (kind, space, name) in by_name:
                 yield by_name[kind, space, name]
     if quota:

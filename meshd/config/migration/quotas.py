@@ -75,14 +75,14 @@ class Rate:
 
 
 @attrs.frozen
-class Bound:
+class QuotaTarget:
     """Workloads whose requests use a quota, and the amount for each request."""
 
     place: SelectedWorkloads
     charge: int
 
 
-def bound_places(mixer: Mixer, quota: str, namespace: str, workloads: MeshWorkloads) -> tuple[Bound, ...]:
+def bound_places(mixer: Mixer, quota: str, namespace: str, workloads: MeshWorkloads) -> tuple[QuotaTarget, ...]:
     """The workloads whose requests use a quota.
 
     Raises:
@@ -102,7 +102,7 @@ def bound_places(mixer: Mixer, quota: str, namespace: str, workloads: MeshWorklo
         for service in binding.resource.services if amount else ():
             place = _bound(service, binding.namespace, namespace, workloads)
             charges[place] = charges.get(place, 0) + amount
-    return tuple(Bound(place, charge) for place, charge in charges.items())
+    return tuple(QuotaTarget(place, charge) for place, charge in charges.items())
 
 
 def _bound(service: BoundService, namespace: str, rule_namespace: str, workloads: MeshWorkloads) -> SelectedWorkloads:
@@ -176,7 +176,9 @@ def dimension(node: Node, place: SelectedWorkloads) -> Dimension:
     raise NotConvertible(f"a RateLimit cannot count by {name or 'the result of a function'}")
 
 
-def limits_of(settings: MemQuota, instance: HandlerOrInstance, bound: Bound, clause: Clause) -> list[dict[str, Any]]:
+def limits_of(
+    settings: MemQuota, instance: HandlerOrInstance, bound: QuotaTarget, clause: Clause
+) -> list[dict[str, Any]]:
     """The ``limits`` for one workload.
 
     Raises:

@@ -1,4 +1,4 @@
-"""The values of a conversion: the old resource, the new resources, and messages about parts that were not converted. Pure."""
+"""The values of a conversion: old resources, new resources, and messages about differences. Pure."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Converts rules of Mixer, with their header operations, into AuthorizationPolicies, RateLimits and HeaderPolicies. Pure."""
+"""Converts rules of Mixer to AuthorizationPolicies, AccessLists, RateLimits and HeaderPolicies. Pure."""
 
 from __future__ import annotations
 
@@ -223,7 +223,9 @@ class RuleConverter:
             code = settings.status.code
             if not code:
                 return ConvertedResources(
-                    remarks=((ConversionEffect.NOTE, f"{handler.said} refuses no requests, because its status is OK"),)
+                    remarks=(
+                        (ConversionEffect.NOTE, f"{handler.istio_name} refuses no requests, because its status is OK"),
+                    )
                 )
             if code != Code.PERMISSION_DENIED:
                 raise NotConvertible(
@@ -244,7 +246,7 @@ class RuleConverter:
             raise NotConvertible(
                 "its counter in Redis applies to all proxies together, but each proxy counts a RateLimit separately"
             )
-        raise NotConvertible(f"{handler.said} only reports requests and decides nothing")
+        raise NotConvertible(f"{handler.istio_name} only reports requests and decides nothing")
 
     def _denials(self, rule: NamedResource[api.Rule], clauses: Clauses, old_text: str) -> ConvertedResources:
         """Refuses every matching request."""

@@ -1,4 +1,4 @@
-"""Converts the old security kinds (Policy, MeshPolicy, ServiceRole, ServiceRoleBinding, ClusterRbacConfig) into PeerAuthentication, RequestAuthentication and AuthorizationPolicy. Pure.
+"""Converts the authentication policies and roles of Istio 1.4 to the kinds of `security.istio.io`. Pure.
 
 Sources: ``authentication/v1alpha1/policy.proto`` and ``rbac/v1alpha1/rbac.proto`` of Istio.
 

@@ -1,1 +1,1 @@
-"""The mesh model: services, workloads and rules from documents, and the validation of single documents."""
+"""The mesh model: the services, workloads and rules of all documents."""

@@ -127,7 +127,7 @@ class IncrementalCache:
         """A cache for a part that is not computed every time. The code that computes this part calls ``turn``."""
         return self._parts.setdefault(name, IncrementalCache())
 
-    def followed(
+    def incremental(
         self,
         name: str,
         make: Callable[[tuple[Item, ...]], Result],

@@ -153,7 +153,7 @@ class Mesh:
     unwell: Mapping[tuple[str, str], str] = attrs.field(factory=dict, repr=False)
     """The reason why a service has no endpoints although its workloads exist, by host and namespace."""
     workload_groups: Groups = attrs.field(factory=dict, repr=False)
-    guards: RestrictedServiceIndex = attrs.field(factory=RestrictedServiceIndex, repr=False)
+    restrictions: RestrictedServiceIndex = attrs.field(factory=RestrictedServiceIndex, repr=False)
     """Services that restrict which service accounts serve them."""
     proxy_configs: tuple[NamedResource[ProxyConfig], ...] = ()
     telemetries: tuple[NamedResource[Telemetry], ...] = ()
@@ -191,7 +191,7 @@ class Mesh:
         """
         cache = cache or IncrementalCache()
         cache.turn()
-        found = cache.followed("documents", partial(_DocumentIndex.of, cache=cache), _DocumentIndex.updated).of(
+        found = cache.incremental("documents", partial(_DocumentIndex.of, cache=cache), _DocumentIndex.updated).of(
             tuple(documents)
         )
         kinds, others, ingresses = found.kinds, found.others, found.ingresses
@@ -202,9 +202,9 @@ class Mesh:
         def resources(kind: str, export_to: tuple[str, ...] = ()) -> tuple[NamedResource[Any], ...]:
             return cache.each(kind, _named_resource, kinds.get(kind, ()), export_to)
 
-        rules = cache.followed("rules", partial(merge_delegates, domain=DOMAIN), delegates.update_merged_delegates).of(
-            resources("VirtualService", config.defaultVirtualServiceExportTo)
-        )
+        rules = cache.incremental(
+            "rules", partial(merge_delegates, domain=DOMAIN), delegates.update_merged_delegates
+        ).of(resources("VirtualService", config.defaultVirtualServiceExportTo))
         translated = translate(others, kinds, config, DOMAIN)
         ingress_routes, ingress_gateways = ingress.translate(ingresses, services, config, DOMAIN)
         return cls(
@@ -234,7 +234,7 @@ class Mesh:
             secrets=authorities_of(kinds.get("ConfigMap", ()))
             | {(each.namespace, each.name): each.resource for each in kinds.get("Secret", ())},
             workload_groups=registry.groups,
-            guards=registry.guards,
+            restrictions=registry.restrictions,
             serving=registry.serving,
             by_host=registry.by_host,
         )
@@ -266,7 +266,9 @@ def _find_services(found: _DocumentIndex, config: MeshConfig, home: str, cache: 
     inputs = chain.from_iterable(table.get(kind, ()) for kind in OF_SERVICES for table in tables)
     # These Gateways of the Gateway API may be entries into networks; no other documents have this kind.
     gateways = found.others.get("Gateway", ())
-    services = cache.followed("services", partial(_build_registry, cache.part("services")), update_workload_addresses)
+    services = cache.incremental(
+        "services", partial(_build_registry, cache.part("services")), update_workload_addresses
+    )
     return services.of((config, home, *inputs, *gateways))
 
 

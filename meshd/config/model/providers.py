@@ -1,4 +1,4 @@
-"""External services that policies and MeshConfig refer to: authorization services, rate limit services and the formats of access log providers. Pure.
+"""The extension providers of MeshConfig: external authorizers, and the formats of access logs. Pure.
 
 Source: Istio's ``pkg/config/validation/agent/extensionprovider.go`` and
 ``pilot/pkg/security/authz/builder/extauthz.go``.

@@ -1,4 +1,4 @@
-"""Hints for files that hold no resources: YAML of other tools such as Helm and Kustomize, and characters that only look like YAML syntax. Pure.
+"""Hints for YAML files of other tools, and for characters that only look like YAML syntax. Pure.
 
 Word processors, chat programs and web pages insert characters that look like YAML syntax into copied text. YAML reads
 these characters as part of a text, so the value is not the one that its author sees.

@@ -1,4 +1,4 @@
-"""Splits a document with many objects in ``items:`` into the text of each object, so that each can be read alone. Pure.
+"""Splits a document with many objects in ``items:`` into the text of each object. Pure.
 
 `kubectl get -o yaml` prints such documents. A large one needs much less time and memory if its objects are read one by
 one. The split only looks at the beginning of lines. If a line inside of a text in quotes begins like an item, the split

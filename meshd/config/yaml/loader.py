@@ -152,8 +152,8 @@ class Loaded:
     """One object of a text.
 
     ``document`` is None if the object cannot be used. ``key`` is None if even the identity of the object is unknown.
-    ``named`` is its name in messages, ``VirtualService default/reviews``, or "". ``shell`` is the object with its
-    metadata and status but without its resource, if the resource could not be read. ``readable`` is the object
+    ``named`` is its name in messages, ``VirtualService default/reviews``, or "". ``without_resource`` has only the
+    metadata and the status, if the resource could not be read. ``readable`` is the object
     without unknown fields, as Istio would read it; only analyses use it, the mesh does not. ``value`` is the plain
     data of the object, if its kind is known.
     """
@@ -164,7 +164,7 @@ class Loaded:
     named: str = ""
     problems: tuple[Problem, ...] = ()
     marks: Positions | None = attrs.field(default=None, repr=False, eq=False)
-    shell: Document | None = None
+    without_resource: Document | None = None
     readable: Document | None = None
     value: Mapping[str, Any] | None = attrs.field(default=None, repr=False, eq=False)
     creates: Key | None = None
@@ -280,7 +280,7 @@ class Loader:
             if (group, kind_name) in UNSUPPORTED_PROTECTIONS or (
                 is_attached_kind(group, kind_name) and _is_attached(value)
             ):
-                kind = Kind(group, (version,), kind_name, UntypedResource, in_spec=False, noted=problem.message)
+                kind = Kind(group, (version,), kind_name, UntypedResource, in_spec=False, effect=problem.message)
                 loaded = self._load_known(kind, api_version, value, marks, origin)
                 return attrs.evolve(loaded, problems=(problem, *loaded.problems))
             return self._load_unknown(value, problem, marks, origin)
@@ -334,7 +334,7 @@ class Loader:
         problems += self._unknown_top_fields(kind, value)
         resource, found = self._resource(kind, body, path)
         problems += found
-        document = shell = readable = None
+        document = without_resource = readable = None
         if metadata is not None and key is not None:
             document = Document(
                 kind.name,
@@ -351,7 +351,7 @@ class Loader:
                 generation=metadata.generation,
             )
             if resource is None or any_error(problems):
-                shell = attrs.evolve(document, resource=None)
+                without_resource = attrs.evolve(document, resource=None)
                 part = (
                     self._lenient.known_part(body, kind.resource) if kind.resource is not UntypedResource else resource
                 )
@@ -359,7 +359,7 @@ class Loader:
                 document = None
         problems = condense(redact_secrets(kind, problems))
         named = str(key) if key is not None else name_of(kind.name, value, self.namespace)
-        return Loaded(origin, document, key, named, tuple(problems), marks, shell, readable, value)
+        return Loaded(origin, document, key, named, tuple(problems), marks, without_resource, readable, value)
 
     def load_again(self, loaded: Loaded, value: dict[str, Any]) -> Loaded:
         """An object with a changed value, at the position of the original.
@@ -376,7 +376,7 @@ class Loader:
 
     def _resource(self, kind: Kind, body: Any, path: Path) -> tuple[Any, tuple[Problem, ...]]:
         if kind.resource is UntypedResource:
-            return UntypedResource(freeze(body)), () if kind.noted else (_untyped_kind_problem(kind),)
+            return UntypedResource(freeze(body)), () if kind.effect else (_untyped_kind_problem(kind),)
         resource, problems = self._converter.structure(body, kind.resource, path)
         return resource, problems if kind.supported else (_no_effect(kind.name), *problems)
 
@@ -433,8 +433,8 @@ def _no_effect(name: str) -> Problem:
 
 
 def _untyped_kind_problem(kind: Kind) -> Problem:
-    if kind.never:
-        return warning(("kind",), kind.never, code=KIND_NOT_SUPPORTED)
+    if kind.unsupported_reason:
+        return warning(("kind",), kind.unsupported_reason, code=KIND_NOT_SUPPORTED)
     if kind.group.endswith("istio.io"):
         message = (
             f"meshd does not support the kind {kind.name} yet: it has no effect, but if it could refuse requests, "

@@ -1,4 +1,4 @@
-"""Parses YAML text to plain data with the line and column of every key and value, and explains syntax errors. Pure.
+"""Parses YAML text to plain data with the position of every key and value, and explains syntax errors. Pure.
 
 ``---`` at the start of a line always begins a new YAML document, also inside quotes and block scalars. JSON objects
 may follow each other without a separator, as in ``kubectl``.
@@ -225,7 +225,7 @@ class Tree:
 
 
 @attrs.frozen
-class Parsed:
+class ParseResult:
     """The trees and the mistakes of a text, each in order."""
 
     trees: tuple[Tree, ...] = ()
@@ -244,7 +244,7 @@ class _Refused(Exception):
         self.mistake = Mistake(*place, message, hint)
 
 
-def parse(source: bytes | str, limits: Limits = DEFAULT_LIMITS) -> Parsed:
+def parse(source: bytes | str, limits: Limits = DEFAULT_LIMITS) -> ParseResult:
     """Read all documents of a text. Empty documents are skipped."""
     size = len(source)
     if size > limits.max_bytes:
@@ -268,7 +268,7 @@ def parse(source: bytes | str, limits: Limits = DEFAULT_LIMITS) -> Parsed:
                     mistake.line, mistake.column, TEMPLATE, "render it first, for example with `helm template`"
                 )
             mistakes.append(mistake)
-    return Parsed(tuple(trees), tuple(mistakes))
+    return ParseResult(tuple(trees), tuple(mistakes))
 
 
 def too_large(size: int, limit: int) -> Mistake:
@@ -276,8 +276,8 @@ def too_large(size: int, limit: int) -> Mistake:
     return Mistake(1, 1, f"the file has {size} bytes, but the limit is {limit}", "split it into several files")
 
 
-def _only(mistake: Mistake) -> Parsed:
-    return Parsed((), (mistake,))
+def _only(mistake: Mistake) -> ParseResult:
+    return ParseResult((), (mistake,))
 
 
 def _read_document(text: str, first_line: int, limits: Limits, scalars: dict[str, Any] | None = None) -> Iterable[Tree]:

@@ -72,7 +72,7 @@ class StatusWriter:
             nursery.start_soon(self.election.run)
             while True:
                 if self.election.elected:
-                    await self._write(each for each in await self.judge() if not each.told)
+                    await self._write(each for each in await self.judge() if not each.is_current)
                     await self._wait()
                 else:
                     await trio.sleep(SECONDS)

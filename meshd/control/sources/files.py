@@ -269,7 +269,7 @@ class FileSource:
                 # A requested read also retries resources that could not be used before.
                 changed = requested or last is None or _differs(last, now)
                 if changed:
-                    publish(attrs.evolve(now, gathered=notified))
+                    publish(attrs.evolve(now, debounced=notified))
                     last = now
                     if self._after is not None:
                         self._due = min(self._due, trio.current_time() + LONGEST)

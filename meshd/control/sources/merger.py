@@ -31,7 +31,7 @@ QUIET = 0.1
 
 SOON = 0.02
 """The same for the first change after a quiet period. Resources that are applied together arrive within a shorter time.
-Changes that a source has already collected (``SourceSet.gathered``) take effect immediately."""
+Changes that a source has already collected (``SourceSet.debounced``) take effect immediately."""
 
 LONGEST = 1.0
 """Seconds after which a change takes effect even if more changes arrive."""
@@ -100,7 +100,7 @@ class SourceMerger:
         self._settled[incoming.name] = self._merging.settle(self._settled.get(incoming.name), incoming)
         self._required.discard(incoming.name)
         self._expected.discard(incoming.name)
-        self._gathered = incoming.gathered and (self._gathered or not self._pending)
+        self._gathered = incoming.debounced and (self._gathered or not self._pending)
         self._pending = True
         self._changed.set()
 

@@ -258,14 +258,14 @@ def change_of(step: Step, *, texts: bool = True) -> ObjectChange:
     """Return one resource before and after the change. An unchanged resource has no texts."""
     if step.action is Action.UNCHANGED or not texts:
         return ObjectChange(step.action, str(step.key), step.name, problem=step.problem)
-    before = step.before.essence if step.before else None
+    before = step.before.content if step.before else None
     after = step.becomes or step.after
     return ObjectChange(
         step.action,
         str(step.key),
         step.name,
         "" if before is None else to_yaml(without_secrets(before), ordered=True),
-        "" if after is None else to_yaml(without_secrets(after.essence, before), ordered=True),
+        "" if after is None else to_yaml(without_secrets(after.content, before), ordered=True),
         step.problem,
     )
 

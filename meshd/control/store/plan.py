@@ -21,7 +21,7 @@ from typing import Final, Protocol
 
 import attrs
 
-from meshd.config.documents.directory import Memory
+from meshd.config.documents.directory import LastGoodStore
 from meshd.config.documents.source import Entry, SourceSet
 from meshd.config.documents.text import STAMP, WrittenResource, is_hidden, is_same_secret, read_written
 from meshd.config.extensions.registry import KINDS
@@ -55,9 +55,9 @@ class Held:
 
 @attrs.define(eq=False)
 class RecordingMemory:
-    """A store's ``Memory`` that also records the read files, for changes by operators."""
+    """A store's ``LastGoodStore`` that also records the read files, for changes by operators."""
 
-    memory: Memory
+    memory: LastGoodStore
     name_of: Callable[[str], str]
     """Converts a file path to its name within the store."""
     keep_texts: Callable[[Mapping[str, str], Mapping[str, bytes]], None]

@@ -10,7 +10,7 @@ import attrs
 import pytest
 import yaml
 
-from meshd.config.compiler.policies.authz import compile_authorization, compile_custom_policy, concerning
+from meshd.config.compiler.policies.authz import compile_authorization, compile_custom_policy, policies_for
 from meshd.config.kinds.security import Action
 from meshd.config.model.mesh import Mesh
 from meshd.exchange import Exchange, namespace_of
@@ -44,7 +44,7 @@ def policies(case: dict[str, Any]) -> list[dict[str, Any]]:
 
 def compiled(found: list[dict[str, Any]], case: dict[str, Any]) -> Authorization | None:
     mesh = Mesh.of(documents(yaml.safe_dump_all(found)))
-    chosen = concerning(mesh.authorization_policies, *WORKLOAD)
+    chosen = policies_for(mesh.authorization_policies, *WORKLOAD)
     domains = (case["trustDomain"] or "cluster.local", *(case["aliases"] or ()))
     tcp = case["name"].startswith("tcp/")
     made = compile_authorization(chosen, domains, tcp=tcp)

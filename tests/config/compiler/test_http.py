@@ -24,11 +24,13 @@ from tests.config.compiler.test_inbound import SCOPE, WEB
 
 
 def test_istios_defaults() -> None:
-    edge = ConnectionSettings.of(MeshConfig())
-    assert edge == ConnectionSettings()
-    assert edge.gateway_http() == HttpManager(use_remote_address=True, forward_client_cert="sanitize_set")
-    assert edge.sidecar_http() == HttpManager()
-    assert edge.trust_domains(ProxyAttributes(trust_domain="a")) == ("a",)
+    connection_settings = ConnectionSettings.of(MeshConfig())
+    assert connection_settings == ConnectionSettings()
+    assert connection_settings.gateway_http() == HttpManager(
+        use_remote_address=True, forward_client_cert="sanitize_set"
+    )
+    assert connection_settings.sidecar_http() == HttpManager()
+    assert connection_settings.trust_domains(ProxyAttributes(trust_domain="a")) == ("a",)
 
 
 def test_everything_said() -> None:
@@ -44,26 +46,38 @@ def test_everything_said() -> None:
             proxyMetadata=Map({HTTP_10[0]: "1"}),
         ),
     )
-    edge = ConnectionSettings.of(config)
-    assert edge.gateway_http() == HttpManager(
+    connection_settings = ConnectionSettings.of(config)
+    assert connection_settings.gateway_http() == HttpManager(
         use_remote_address=True,
         trusted_hops=3,
         forward_client_cert="forward_only",
         path_normalization="DECODE_AND_MERGE_SLASHES",
         accept_http_10=True,
     )
-    assert edge.sidecar_http() == HttpManager(
+    assert connection_settings.sidecar_http() == HttpManager(
         forward_client_cert="always_forward", path_normalization="DECODE_AND_MERGE_SLASHES", accept_http_10=True
     )
-    assert edge.trust_domains(ProxyAttributes(trust_domain="a")) == ("a", "old")
-    assert (edge.inbound_port, edge.mesh_least, edge.mesh_ciphers) == (16006, "TLSv1_3", ("M",))
-    assert (edge.least, edge.tls_defaults.cipher_suites) == ("TLSv1_2", ("D",))
+    assert connection_settings.trust_domains(ProxyAttributes(trust_domain="a")) == ("a", "old")
+    assert (connection_settings.inbound_port, connection_settings.mesh_least, connection_settings.mesh_ciphers) == (
+        16006,
+        "TLSv1_3",
+        ("M",),
+    )
+    assert (connection_settings.least, connection_settings.tls_defaults.cipher_suites) == ("TLSv1_2", ("D",))
 
 
 @pytest.mark.parametrize("given", [ForwardClientCertDetails.UNDEFINED, *ForwardClientCertDetails])
 def test_every_way_to_forward_a_certificate_is_one_that_proxies_know(given: ForwardClientCertDetails) -> None:
-    edge = ConnectionSettings.of(MeshConfig(defaultConfig=ProxyConfig(gatewayTopology=Topology(0, given))))
-    assert edge.gateway_forwarding in {"sanitize", "forward_only", "append_forward", "sanitize_set", "always_forward"}
+    connection_settings = ConnectionSettings.of(
+        MeshConfig(defaultConfig=ProxyConfig(gatewayTopology=Topology(0, given)))
+    )
+    assert connection_settings.gateway_forwarding in {
+        "sanitize",
+        "forward_only",
+        "append_forward",
+        "sanitize_set",
+        "always_forward",
+    }
 
 
 def translating(snapshot: Snapshot) -> set[tuple[str, int]]:

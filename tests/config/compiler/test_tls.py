@@ -68,11 +68,11 @@ def test_versions_and_ciphers() -> None:
 
 def test_curves() -> None:
     config = MeshConfig(tlsDefaults=TLSConfig(ecdhCurves=("X25519", "x", "X25519")))
-    edge = ConnectionSettings.of(config)
+    connection_settings = ConnectionSettings.of(config)
 
     def made(*curves: str, mode: ServerTLSmode = ServerTLSmode.SIMPLE) -> tuple[str, ...]:
         settings = ServerTLSSettings(mode=mode, ecdhCurves=curves, credentialName="c")
-        return downstream_tls(settings, ("t",), http=True, edge=edge).ecdh_curves
+        return downstream_tls(settings, ("t",), http=True, connection_settings=connection_settings).ecdh_curves
 
     assert made() == ("X25519",)
     assert made("P-256", "no", "P-384") == ("P-256", "P-384")
@@ -98,10 +98,12 @@ def test_the_meshs_defaults() -> None:
         meshMTLS=TLSConfig(LeastVersion.TLSV1_3, cipherSuites=("M",)),
         tlsDefaults=TLSConfig(LeastVersion.TLSV1_3, cipherSuites=("D",)),
     )
-    edge = ConnectionSettings.of(config)
+    connection_settings = ConnectionSettings.of(config)
 
     def made(**settings: object) -> tuple[str, tuple[str, ...]]:
-        found = downstream_tls(ServerTLSSettings(**settings), ("t",), http=True, edge=edge)  # type: ignore[arg-type]
+        found = downstream_tls(
+            ServerTLSSettings(**settings), ("t",), http=True, connection_settings=connection_settings
+        )  # type: ignore[arg-type]
         return found.minimum_version, found.cipher_suites
 
     assert made(mode=ServerTLSmode.ISTIO_MUTUAL) == ("TLSv1_3", ("M",))

@@ -59,7 +59,7 @@ def test_a_field_of_the_metadata_comes_and_goes_and_comments_stay(text: str) -> 
     (settled,) = written(one.with_metadata("namespace", "shop"))
     assert str(settled.key).endswith(f"shop/{one.key.name}")
     assert settled.text.count("#") == text.count("#")
-    assert settled.essence == one.essence
+    assert settled.content == one.content
     (stamped,) = written(settled.with_metadata("resourceVersion", one.stamp))
     assert stamped.seen == stamped.stamp == one.stamp
     assert stamped.with_metadata("resourceVersion", "") == settled.text
@@ -69,7 +69,7 @@ def test_a_text_that_cannot_be_edited_is_written_anew() -> None:
     text = BLOCK.replace("metadata:\n  name: reviews", "metadata:\n  ? name\n  : reviews")
     (one,) = written(text, "shop")
     (settled,) = written(one.with_metadata("namespace", "shop"))
-    assert settled.essence == one.essence
+    assert settled.content == one.content
 
 
 def test_a_stamp_is_of_what_is_said_and_not_of_how() -> None:

@@ -59,7 +59,7 @@ def test_every_foreign_kind(kind: Kind) -> None:
     assert loaded.document is not None
     assert loaded.document.resource == UntypedResource(Map({"anything": (1,)}))
     of_the_mesh = kind.group.endswith("istio.io") or kind.group == "gateway.networking.k8s.io"
-    levels = [] if kind.noted else ["Warning" if of_the_mesh else "Info"]
+    levels = [] if kind.effect else ["Warning" if of_the_mesh else "Info"]
     assert [problem.level for problem in loaded.problems] == levels
 
 

@@ -7,7 +7,7 @@ from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
 from meshd.config.yaml.items import split
-from meshd.config.yaml.parser import DEFAULT_LIMITS, Parsed, Tree, _read_events, _read_list, _Refused, parse
+from meshd.config.yaml.parser import DEFAULT_LIMITS, ParseResult, Tree, _read_events, _read_list, _Refused, parse
 from tests.counting import calls
 
 LISTED = """\
@@ -33,14 +33,14 @@ metadata:
 """
 
 
-def whole(text: str) -> Parsed:
+def whole(text: str) -> ParseResult:
     """The same without the split."""
     trees: list[Tree] = []
     try:
         trees.extend(_read_events(text, 0, DEFAULT_LIMITS))
     except _Refused as refused:
-        return Parsed(tuple(trees), (refused.mistake,))
-    return Parsed(tuple(trees))
+        return ParseResult(tuple(trees), (refused.mistake,))
+    return ParseResult(tuple(trees))
 
 
 def agrees(text: str) -> bool:

@@ -12,7 +12,7 @@ from hypothesis import strategies as st
 
 from meshd.config.yaml import parser as located
 from meshd.config.yaml.fallback import PythonParser
-from meshd.config.yaml.parser import DEFAULT_LIMITS, Limits, Parsed, parse
+from meshd.config.yaml.parser import DEFAULT_LIMITS, Limits, ParseResult, parse
 from tests.counting import calls
 
 
@@ -80,7 +80,7 @@ def test_several_documents_keep_their_lines() -> None:
 
 @pytest.mark.parametrize("text", ["", "\n\n", "# only a comment\n", "---\n", "---\n---\n", "---\n...\n", "--- # x\n"])
 def test_nothing_is_no_document(text: str) -> None:
-    assert parse(text) == Parsed()
+    assert parse(text) == ParseResult()
 
 
 def test_windows_lines_and_byte_order_mark() -> None:
@@ -236,7 +236,7 @@ def test_the_same_without_libyaml(text: str, monkeypatch: pytest.MonkeyPatch) ->
     assert parse("a:\n\t- b\n").mistakes
 
 
-def look(parsed: Parsed) -> None:
+def look(parsed: ParseResult) -> None:
     """Whatever was read has a place, and words that fit a line."""
     for each in parsed.mistakes:
         assert each.line >= 1

@@ -59,11 +59,11 @@ async def test_what_a_source_has_gathered_is_not_waited_for_again(
     nursery.start_soon(ingest.run)
     await trio.sleep(5)
     start = trio.current_time()
-    ingest.accept(attrs.evolve(of("a"), gathered=True))
+    ingest.accept(attrs.evolve(of("a"), debounced=True))
     await trio.sleep(5)
     # Another source has something as well, and may have more of it.
     ingest.accept(of("r", source="registrations"))
-    ingest.accept(attrs.evolve(of("b"), gathered=True))
+    ingest.accept(attrs.evolve(of("b"), debounced=True))
     await trio.sleep(5)
     assert listener.calls == [(start, ["a"]), (round(start + 5 + SOON, 3), ["b", "r"])]
 

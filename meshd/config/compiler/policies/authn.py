@@ -1,4 +1,4 @@
-"""Compiles PeerAuthentications (mutual TLS modes of ports) and RequestAuthentications (verification of JSON Web Tokens). Pure.
+"""Compiles PeerAuthentications (mutual TLS) and RequestAuthentications (JSON Web Tokens). Pure.
 
 As in Istio, all token rules for a workload apply together, sorted by issuer.
 
@@ -15,7 +15,7 @@ from typing import Any, Final
 
 import attrs
 
-from meshd.config.compiler.policies.selection import holds_for
+from meshd.config.compiler.policies.selection import applies_to
 from meshd.config.kinds import security as api
 from meshd.config.kinds.security import MutualTLSMode, PeerAuthentication
 from meshd.config.model.discovery.workloads import selects
@@ -136,7 +136,7 @@ def rules_for(
 ) -> tuple[api.JWTRule, ...]:
     """The rules of all RequestAuthentications for a workload, sorted by issuer."""
     known = dict(labels)
-    applicable = (policy for policy in policies if holds_for(policy, namespace, known, root_namespace))
+    applicable = (policy for policy in policies if applies_to(policy, namespace, known, root_namespace))
     return tuple(
         sorted((rule for policy in applicable for rule in policy.resource.jwtRules), key=lambda rule: rule.issuer)
     )

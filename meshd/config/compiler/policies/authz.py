@@ -19,7 +19,7 @@ import attrs
 
 from meshd.config.compiler import names
 from meshd.config.compiler.policies.authn import principal_match
-from meshd.config.compiler.policies.selection import holds_for
+from meshd.config.compiler.policies.selection import applies_to
 from meshd.config.kinds import security as api
 from meshd.config.model.resource import NamedResource
 from meshd.policy.authz.attributes import account_pattern
@@ -118,7 +118,7 @@ class _NeverAlternative(Exception):
     """This alternative of the rule can never match; another one may."""
 
 
-def concerning(
+def policies_for(
     policies: Iterable[NamedResource[api.AuthorizationPolicy]],
     namespace: str,
     labels: tuple[tuple[str, str], ...],
@@ -126,7 +126,7 @@ def concerning(
 ) -> tuple[NamedResource[api.AuthorizationPolicy], ...]:
     """The policies for a workload."""
     known = dict(labels)
-    return tuple(policy for policy in policies if holds_for(policy, namespace, known, root_namespace))
+    return tuple(policy for policy in policies if applies_to(policy, namespace, known, root_namespace))
 
 
 def compile_authorization(
@@ -139,7 +139,7 @@ def compile_authorization(
     """All policies of a workload as one filter; None if there is nothing to enforce or to log.
 
     Args:
-        policies: The result of ``concerning``.
+        policies: The result of ``policies_for``.
         trust_domains: The mesh's trust domain, then its aliases.
         tcp: For TCP connections: ALLOW rules with conditions on
             requests never match, and DENY rules ignore these conditions.

@@ -68,8 +68,8 @@ def remote_action(
         return None
     return MixerAction(
         REMOTE_QUOTA if counts else REMOTE_CHECK,
-        handler.said,
-        instance.said,
+        handler.istio_name,
+        instance.istio_name,
         template.plan.values,
         charges=charges if counts else (),
         remote=remote,
@@ -280,7 +280,7 @@ def _action(
     counts = isinstance(settings, COUNTING)
     if counts and not charges:
         return None
-    action = MixerAction(handler.kind, handler.said, f"{instance.name}.{instance.namespace}", values)
+    action = MixerAction(handler.kind, handler.istio_name, f"{instance.name}.{instance.namespace}", values)
     return attrs.evolve(action, **_SETTINGS[type(settings)](settings, instance), charges=charges if counts else ())
 
 
@@ -482,7 +482,7 @@ def _records(pairs: Iterable[tuple[HandlerOrInstance, HandlerOrInstance]]) -> It
         if isinstance(settings, Fluentd) and isinstance(template, LogEntry) and adapter is not None:
             record = MixerRecord(
                 cluster_of(adapter),
-                handler.said,
+                handler.istio_name,
                 mixer_full_name(instance, "instance"),
                 template.severity,
                 template.timestamp,
@@ -511,4 +511,4 @@ def _remote_reports(pairs: Iterable[tuple[HandlerOrInstance, HandlerOrInstance]]
         if isinstance(handler.settings, RemoteHandler) and isinstance(template, RemoteInstance):
             remote = remote_of(handler, instance)
             if remote is not None and template.variety is Variety.REPORT:
-                yield MixerTold(remote, handler.said, template.plan.values)
+                yield MixerTold(remote, handler.istio_name, template.plan.values)

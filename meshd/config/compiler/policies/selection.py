@@ -28,7 +28,7 @@ from meshd.config.validation.selectors import WorkloadPolicy
 Policy = TypeVar("Policy", bound=WorkloadPolicy)
 
 
-def holds_for(policy: NamedResource[Policy], namespace: str, labels: Mapping[str, str], root_namespace: str) -> bool:
+def applies_to(policy: NamedResource[Policy], namespace: str, labels: Mapping[str, str], root_namespace: str) -> bool:
     """Whether a policy applies to a workload.
 
     A selector selects workloads of the policy's namespace, or of all namespaces in the root namespace. ``targetRefs``
@@ -55,7 +55,7 @@ def policies_for_workload(
     """The policies for a workload, those of the root namespace first, then by name."""
     known = dict(labels)
     for policy in sorted(policies, key=lambda each: (each.namespace != root_namespace, each.namespace, each.name)):
-        if holds_for(policy, namespace, known, root_namespace):
+        if applies_to(policy, namespace, known, root_namespace):
             yield policy
 
 
@@ -70,8 +70,8 @@ def policies_in_other_namespaces(mesh: Mesh, scope: ProxyAttributes) -> tuple[st
     return tuple(
         str(policy)
         for policy in policies
-        if not holds_for(policy, scope.namespace, labels, mesh.root_namespace)
-        and holds_for(policy, policy.namespace, labels, mesh.root_namespace)
+        if not applies_to(policy, scope.namespace, labels, mesh.root_namespace)
+        and applies_to(policy, policy.namespace, labels, mesh.root_namespace)
     )
 
 
@@ -94,7 +94,7 @@ def telemetries_for(
     levels = [wide[name] for name in dict.fromkeys((root_namespace, namespace)) if name in wide]
     # Unlike policies, Telemetries of the root namespace with a selector only apply to workloads of the root namespace.
     special = [each for each in listed if each.namespace == namespace and not _has_no_selector(each.resource)]
-    return (*levels, *(each for each in special if holds_for(each, namespace, labels, root_namespace)))
+    return (*levels, *(each for each in special if applies_to(each, namespace, labels, root_namespace)))
 
 
 def _has_no_selector(telemetry: Telemetry) -> bool:

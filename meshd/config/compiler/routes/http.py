@@ -1,4 +1,4 @@
-"""Compiles the `http` rules of VirtualServices to routes, with header operations, CORS, retries, mirrors and fault injection. Pure.
+"""Compiles the `http` rules of VirtualServices to routes. Pure.
 
 The routes of delegates are already in the VirtualServices that name them
 (``config/model/routing/delegates.py``).

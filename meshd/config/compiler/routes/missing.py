@@ -1,4 +1,4 @@
-"""Explains why a destination of a route does not exist: a missing port or subset of its service, or an invalid reference. Pure.
+"""Explains why a destination of a route does not exist: a missing port or subset, or an invalid reference. Pure.
 
 A gateway's snapshot has only the clusters that its routes use. So the proxy cannot find out the ports of a service by
 itself, and the snapshot contains the reason. Most routes have no such reason, and their snapshots stay the same.

@@ -1,4 +1,4 @@
-"""Compiles the `tls` and `tcp` rules of VirtualServices to filter chains, for connections whose requests the proxy does not read. Pure.
+"""Compiles the `tls` and `tcp` rules of VirtualServices to filter chains. Pure.
 
 Source: Istio's ``pilot/pkg/networking/core/tls.go``.
 """

@@ -40,7 +40,7 @@ Remote = EnvoyHttpGrpcV3LogProvider | EnvoyTcpGrpcV3LogProvider | EnvoyOpenTelem
 
 
 @attrs.frozen
-class Logged:
+class ResolvedAccessLogs:
     """The access logs of one proxy, and the clusters that it needs for them."""
 
     logs: BothAccessLogs | None
@@ -80,10 +80,10 @@ def log_target_of_provider(provider: ExtensionProvider) -> LogTarget:
     return LogTarget(collector=LogCollector(provider.name, LogForm.ENVOY_TCP, name, states=states))
 
 
-def reach_collectors(view: ProxyView, logs: BothAccessLogs | None) -> Logged:
+def resolve_collectors(view: ProxyView, logs: BothAccessLogs | None) -> ResolvedAccessLogs:
     """Resolve the access log services, and add their clusters."""
     if logs is None:
-        return Logged(logs)
+        return ResolvedAccessLogs(logs)
     found: dict[str, CollectorCluster] = {}
 
     def with_cluster(target: LogTarget) -> LogTarget:
@@ -103,7 +103,7 @@ def reach_collectors(view: ProxyView, logs: BothAccessLogs | None) -> Logged:
         return attrs.evolve(target, collector=collector)
 
     both = BothAccessLogs(tuple(map(with_cluster, logs.client)), tuple(map(with_cluster, logs.server)))
-    return Logged(
+    return ResolvedAccessLogs(
         both,
         tuple(one for each in found.values() for one in each.clusters),
         tuple(one for each in found.values() for one in each.endpoints),

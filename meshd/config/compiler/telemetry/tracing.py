@@ -1,4 +1,4 @@
-"""The tracing settings of a proxy by Telemetry resources, MeshConfig and ProxyConfig, and the listeners that they apply to. Pure.
+"""The tracing settings of a proxy, from Telemetry resources, MeshConfig and ProxyConfig. Pure.
 
 Source: Istio's ``pilot/pkg/model/telemetry.go`` (``Tracing``) and ``pilot/pkg/networking/core/tracing.go``.
 """

@@ -1,4 +1,4 @@
-"""References between resources of the Gateway API, the kind ReferenceGrant, and other types that its kinds share. Pure.
+"""The kind ReferenceGrant, references between resources, and other shared types of the Gateway API. Pure.
 
 Sources: ``apis/v1/{shared_types,object_reference_types,httproute_types}.go`` and
 ``apis/v1beta1/referencegrant_types.go`` of the Gateway API.

@@ -1,4 +1,4 @@
-"""`MeshConfig.extensionProviders`: external authorization services, and collectors of traces, metrics and access logs. Pure values.
+"""`MeshConfig.extensionProviders`: external authorizers, and collectors of traces, metrics and logs. Pure values.
 
 Source: Istio's ``mesh/v1alpha1/config.proto``.
 """

@@ -1,4 +1,4 @@
-"""The kind DestinationRule of `networking.istio.io`: load balancing, connection pools, outlier detection and TLS for a host. Pure values.
+"""The kind DestinationRule: load balancing, connection pools, outlier detection and TLS for a host. Pure values.
 
 Source: Istio's ``networking/v1alpha3/destination_rule.proto``.
 """

@@ -86,7 +86,7 @@ class Servers:
                     entry = _Group(name, account, {**labels, pair[0]: pair[1]})
                     self._groups.setdefault((namespace, *pair), []).append(entry)
         # The only mutable state besides caches.
-        self.guards: list[RestrictedService] = []
+        self.restrictions: list[RestrictedService] = []
 
     def of(self, service: Service, document: Document) -> list[Workload]:
         """The workloads that a service selects, without those that may not serve it."""
@@ -95,7 +95,7 @@ class Servers:
         if not accounts:
             return found
         restriction = RestrictedService(service.host, service.namespace, service.selector, accounts)
-        self.guards.append(restriction)
+        self.restrictions.append(restriction)
         return [each for each in found if not each.registered or restriction.admits(each.service_account)]
 
     def _allowed_accounts(
@@ -137,9 +137,9 @@ def _of_identities(texts: Iterable[str]) -> Iterator[str]:
 class RestrictedServiceIndex:
     """The restricted services of a mesh, indexed by the labels of workloads. Immutable."""
 
-    def __init__(self, guards: Iterable[RestrictedService] = ()) -> None:
+    def __init__(self, restrictions: Iterable[RestrictedService] = ()) -> None:
         self._by_label: dict[tuple[str, str, str], list[RestrictedService]] = {}
-        for restriction in guards:
+        for restriction in restrictions:
             self._by_label.setdefault((restriction.namespace, *restriction.selector[0]), []).append(restriction)
 
     def refusal(self, namespace: str, account: str, labels: Mapping[str, str]) -> str:

@@ -22,7 +22,7 @@ from meshd.config.model.discovery.kubernetes import (
 )
 from meshd.config.model.discovery.localities import CLUSTER, DISTRIBUTION
 from meshd.config.model.discovery.membership import ProxyServiceIndex
-from meshd.config.model.discovery.networks import ADDRESSES, Networks, located, networks_of
+from meshd.config.model.discovery.networks import ADDRESSES, Networks, networks_of, with_locations
 from meshd.config.model.discovery.services import (
     Service,
     Source,
@@ -93,9 +93,9 @@ def _workloads(
     home: str,
 ) -> tuple[Workload, ...]:
     """All workloads. ``cluster`` has the pods and nodes."""
-    running = located(_pods(cluster["Pod"], cluster["Node"], cache), networks, home, cache)
+    running = with_locations(_pods(cluster["Pod"], cluster["Node"], cache), networks, home, cache)
     known = unite((cache.call(from_document, each) for each in entries), running)
-    written = located((each for each in known if not each.pod), networks, home, cache)
+    written = with_locations((each for each in known if not each.pod), networks, home, cache)
     return (*written, *(each for each in known if each.pod))
 
 
@@ -116,7 +116,7 @@ class ServiceRegistry:
     unwell: Mapping[tuple[str, str], str]
     networks: Networks
     groups: Groups
-    guards: RestrictedServiceIndex
+    restrictions: RestrictedServiceIndex
     serving: ProxyServiceIndex
     by_host: Mapping[str, tuple[Service, ...]]
     index: WorkloadIndex
@@ -146,7 +146,7 @@ def build_service_registry(
         _unhealthy_reasons(services, backends, index),
         networks,
         groups,
-        RestrictedServiceIndex(servers.guards),
+        RestrictedServiceIndex(servers.restrictions),
         ProxyServiceIndex(services, backends),
         by_host_of(services),
         index,

@@ -25,7 +25,7 @@ from meshd.config.kinds.fields import Labels, Map, UntypedResource, look_up
 from meshd.config.kinds.kubernetes import EndpointConditions, Endpoints, EndpointSlice, ObjectReference
 from meshd.config.kinds.kubernetes import EndpointPort as KubernetesPort
 from meshd.config.kinds.networking.entries import WorkloadEntry
-from meshd.config.model.discovery.localities import CLUSTER, REGION, SUBZONE, ZONE, locality_of, written
+from meshd.config.model.discovery.localities import CLUSTER, REGION, SUBZONE, ZONE, format_locality, locality_of
 from meshd.config.model.discovery.services import Service
 from meshd.config.model.discovery.workloads import TLS_MODE, Backend, Backends, Workload, in_order, selects
 from meshd.config.yaml.document import Document, Path
@@ -213,7 +213,7 @@ _JOB_SUFFIX: Final = re.compile(r"-[0-9]{8,10}$")
 def place_of_node(node: Document) -> str:
     """The locality of the pods on a node."""
     labels = node.labels
-    return written(
+    return format_locality(
         labels.get(REGION, labels.get(OLD_REGION, "")),
         labels.get(ZONE, labels.get(OLD_ZONE, "")),
         labels.get(SUBZONE, ""),

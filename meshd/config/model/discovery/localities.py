@@ -56,9 +56,9 @@ def locality_of(labels: Mapping[str, str]) -> str:
     """The locality in a workload's labels; "" if there is none."""
     parts = [labels.get(name, "") for name in (REGION, ZONE, SUBZONE)]
     if any(parts):
-        return written(parts[0], parts[1], parts[2])
+        return format_locality(parts[0], parts[1], parts[2])
     label = next((labels[name] for name in WHOLE if labels.get(name)), "")
-    return written(*parts_of(label if "/" in label else label.replace(".", "/")))
+    return format_locality(*parts_of(label if "/" in label else label.replace(".", "/")))
 
 
 def parts_of(locality: str) -> Parts:
@@ -67,7 +67,7 @@ def parts_of(locality: str) -> Parts:
     return region, zone, subzone
 
 
-def written(region: str, zone: str, subzone: str) -> str:
+def format_locality(region: str, zone: str, subzone: str) -> str:
     """The parts as one text."""
     return f"{region}/{zone}/{subzone}".rstrip("/")
 
@@ -77,7 +77,7 @@ def merge_locality_labels(labels: Mapping[str, str], known: Mapping[str, str]) -
     return {**known, **labels} if labels.keys() <= _PLACE else labels
 
 
-def lies_in(place: Parts, rule: str) -> bool:
+def matches_locality(place: Parts, rule: str) -> bool:
     """Whether a locality matches that of a rule: ``us-west/*`` and ``us-west`` match all zones of the region."""
     region, zone, subzone = parts_of(rule)
     return region in {"*", place[0]} and zone in {"*", "", place[1]} and subzone in {"*", "", place[2]}

@@ -20,7 +20,7 @@ from meshd.config.model.proxy import ProxyAttributes
 MOST_CACHED: Final = 20_000
 """The maximum number of proxies in the cache."""
 
-Placed = tuple[int, Service]
+RankedService = tuple[int, Service]
 """A service, and its position among all services: the oldest first, then by host."""
 
 
@@ -37,9 +37,9 @@ class Target:
 class _Index:
     """The services by one label of each selector, and by the addresses of their endpoints."""
 
-    places: tuple[Placed, ...]
-    by_label: Mapping[tuple[str, str, str], list[Placed]]
-    by_address: Mapping[tuple[str, str], tuple[Placed, ...]]
+    places: tuple[RankedService, ...]
+    by_label: Mapping[tuple[str, str, str], list[RankedService]]
+    by_address: Mapping[tuple[str, str], tuple[RankedService, ...]]
 
 
 @attrs.define
@@ -125,8 +125,8 @@ class ProxyServiceIndex:
 
     def _index(self) -> _Index:
         if self._found is None:
-            by_label: dict[tuple[str, str, str], list[Placed]] = {}
-            by_address: dict[tuple[str, str], list[Placed]] = {}
+            by_label: dict[tuple[str, str, str], list[RankedService]] = {}
+            by_address: dict[tuple[str, str], list[RankedService]] = {}
             own = (each for each in self._services if not each.alias)
             places = tuple(enumerate(sorted(own, key=lambda each: (each.seniority[0], each.host))))
             for placed in places:

@@ -75,7 +75,7 @@ class Networks:
     def __bool__(self) -> bool:
         return bool(self.gateways)
 
-    def ways_into(self, network: str, cluster: str = "") -> tuple[NetworkGateway, ...]:
+    def gateways_to(self, network: str, cluster: str = "") -> tuple[NetworkGateway, ...]:
         """The gateways to a network: those in the cluster of the workload, if there are any."""
         own = (entries for (name, owner), entries in self.by_cluster if (name, owner) == (network, cluster))
         return next(own, ()) or next((entries for name, entries in self.gateways if name == network), ())
@@ -313,7 +313,7 @@ Services = tuple[Service, ...]
 Endpoints = Mapping[tuple[str, str], Backends]
 
 
-def located(
+def with_locations(
     workloads: Iterable[Workload], networks: Networks, home: str, cache: IncrementalCache
 ) -> Iterator[Workload]:
     """Workloads with the labels of their cluster and network.
@@ -357,7 +357,7 @@ def is_local(host: str, settings: Iterable[ServiceSettings]) -> bool:
     return max(found, default=(False, 0, False))[2]
 
 
-def as_seen_from(
+def view_of_cluster(
     cluster: str, services: Services, backends: Endpoints, settings: tuple[ServiceSettings, ...]
 ) -> tuple[Services, Endpoints]:
     """The services as one cluster sees them: with its own addresses, and without the cluster-local endpoints of others.

@@ -54,7 +54,7 @@ def of_labels(labels: Mapping[str, str]) -> Session | None:
     return Session(cookie=cookie) if cookie else Session(header=header.lower())
 
 
-def named(session: SessionPersistence, route: str, rule: int) -> SessionPersistence:
+def with_session_name(session: SessionPersistence, route: str, rule: int) -> SessionPersistence:
     """The same with a name.
 
     If a rule sets none, its generated name is the same at all proxies, and different from those of other rules.
@@ -66,7 +66,7 @@ def named(session: SessionPersistence, route: str, rule: int) -> SessionPersiste
 
 
 def of_rule(session: SessionPersistence) -> Session:
-    """The session settings of a rule of the Gateway API, after ``named``."""
+    """The session settings of a rule of the Gateway API, after ``with_session_name``."""
     name, lifetime = session.sessionName or "", session.absoluteTimeout or 0.0
     if session.type is SessionPersistenceType.HEADER:
         return Session(header=(session.header.name if session.header is not None else name).lower(), lifetime=lifetime)

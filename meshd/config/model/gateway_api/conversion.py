@@ -179,7 +179,7 @@ def authorities(validation: BackendTLSPolicyValidation, namespace: str) -> str:
 
 
 @attrs.frozen
-class Translated:
+class ConversionResult:
     """The result of the conversion."""
 
     virtual_services: tuple[NamedResource[VirtualService], ...] = ()
@@ -191,7 +191,7 @@ class Translated:
 
 def translate(
     kinds: Mapping[str, Sequence[Document]], others: Mapping[str, Sequence[Document]], config: MeshConfig, domain: str
-) -> Translated:
+) -> ConversionResult:
     """All rules from the objects of the Gateway API.
 
     Args:
@@ -202,21 +202,21 @@ def translate(
         domain: The DNS domain of the mesh's services.
     """
     if not kinds:
-        return Translated()
+        return ConversionResult()
     grants = Grants(kinds.get("ReferenceGrant", ()))
     requests, streams = _oldest_first(kinds, "HTTPRoute", "GRPCRoute"), _oldest_first(kinds, "TLSRoute", "TCPRoute")
     entries = {(each.namespace, each.name): each.resource.hosts for each in others.get("ServiceEntry", ())}
     exported = config.defaultVirtualServiceExportTo
     mesh_backends, gateway_backends = Backends(grants, domain, enforced=False), Backends(grants, domain, enforced=True)
     listeners = listeners_of(kinds, others.get("Namespace", ()))
-    return Translated(
+    return ConversionResult(
         (
             *sidecar_http_virtual_services(requests, entries, mesh_backends, exported),
             *sidecar_tcp_virtual_services(streams, entries, mesh_backends, exported),
             *gateway_http_virtual_services(requests, listeners, gateway_backends),
             *gateway_tcp_virtual_services(streams, listeners, gateway_backends),
         ),
-        tuple(place.made() for place in listeners),
+        tuple(place.build() for place in listeners),
         backend_rules(kinds.get("BackendTLSPolicy", ()), others, domain),
         _secrets(listeners, config.rootNamespace),
     )

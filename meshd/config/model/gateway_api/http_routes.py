@@ -54,7 +54,7 @@ from meshd.config.kinds.networking.virtual_service import (
     UnmatchedPreflights,
 )
 from meshd.config.kinds.networking.virtual_service import HTTPRoute as IstioHTTPRoute
-from meshd.config.model.discovery.services import named
+from meshd.config.model.discovery.services import with_session_name
 from meshd.config.model.gateway_api.backends import NOT_SUPPORTED, Backends, Referrer
 from meshd.config.model.losses.loss import Loss, accepts, closure_reason
 from meshd.config.yaml.document import Document
@@ -393,7 +393,7 @@ def _route(rule: HTTPRouteRule, index: int, referrer: Referrer, backends: Backen
         return attrs.evolve(http, directResponse=NO_DESTINATION)
     session = rule.sessionPersistence
     if session is not None:
-        session = named(session, str(referrer), index)
+        session = with_session_name(session, str(referrer), index)
     destinations = tuple(_destinations(rule.backendRefs, referrer, backends, with_zero_weights=session is not None))
     http = attrs.evolve(http, route=destinations, rewrite=settings.rewrite, mirrors=settings.mirrors, session=session)
     return _with_timeouts(http, rule)

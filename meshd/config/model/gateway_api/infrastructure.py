@@ -1,4 +1,4 @@
-"""The infrastructure of a Gateway: the Service, the service account and the proxies that a controller creates for it. Pure.
+"""The Service, the service account and the proxies that a controller creates for a Gateway. Pure.
 
 Routes, policies and commands refer to these objects by their names and labels. ``meshd control`` creates them
 (``control/kubernetes/gateways``), and other commands use the names for configuration that is not in a cluster.

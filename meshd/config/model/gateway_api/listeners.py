@@ -71,7 +71,7 @@ def route_kinds(listener: Listener) -> frozenset[str]:
     return frozenset({"TLSRoute"}) if passthrough else ROUTES.get(listener.protocol, frozenset())
 
 
-def taken_kinds(listener: Listener) -> frozenset[str]:
+def accepted_kinds(listener: Listener) -> frozenset[str]:
     """The kinds of routes that a listener accepts: the possible ones, restricted by ``allowedRoutes``."""
     asked = listener.allowedRoutes.kinds
     kinds = route_kinds(listener)
@@ -124,7 +124,7 @@ class Place:
         return (
             parent.sectionName in {None, "", listener.name}
             and parent.port in {None, listener.port}
-            and route.kind in taken_kinds(listener)
+            and route.kind in accepted_kinds(listener)
             and (self.namespaces is None or route.namespace in self.namespaces)
         )
 
@@ -142,11 +142,11 @@ class Place:
         )
 
     @property
-    def apart(self) -> bool:
+    def is_isolated(self) -> bool:
         """Whether a less specific listener would otherwise get the requests for its hosts."""
         return any(covers(each, self.host) for each in self.other_hosts)
 
-    def made(self) -> NamedResource[Gateway]:
+    def build(self) -> NamedResource[Gateway]:
         """The Gateway that it becomes."""
         listener = self.listener
         spaces = ["*"] if self.namespaces is None else sorted(self.namespaces) or ["~"]

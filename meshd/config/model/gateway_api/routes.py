@@ -43,7 +43,7 @@ class VirtualServiceBuilder:
     """The only port of the routes; 0 for all ports."""
     rules: list[Rule] = attrs.field(factory=list)
 
-    def made(self, export_to: tuple[str, ...]) -> NamedResource[VirtualService]:
+    def build(self, export_to: tuple[str, ...]) -> NamedResource[VirtualService]:
         """The VirtualService, with the name of its oldest route."""
         rules = in_order(self.rules)
         spec = VirtualService((self.host,), (self.gateway,), http=tuple(rule.http for rule in rules))
@@ -105,14 +105,14 @@ def gateway_http_virtual_services(
                 found.setdefault((place.bound, host), VirtualServiceBuilder(document, host, place.bound)).rules.extend(
                     rules
                 )
-    yield from (each.made(()) for each in found.values())
+    yield from (each.build(()) for each in found.values())
     hosts: dict[str, list[str]] = {}
     for bound, host in found:
         hosts.setdefault(bound, []).append(host)
     for place in places:
         alone = not any(covers(host, place.host) for host in hosts.get(place.bound, ()))
-        if place.listener.protocol == "HTTP" and place.apart and alone:
-            yield VirtualServiceBuilder(place.owner, place.host, place.bound).made(())
+        if place.listener.protocol == "HTTP" and place.is_isolated and alone:
+            yield VirtualServiceBuilder(place.owner, place.host, place.bound).build(())
 
 
 def gateway_tcp_virtual_services(
@@ -176,7 +176,7 @@ def sidecar_http_virtual_services(
             for host in _hosts(parent, document.namespace, entries, backends.domain):
                 key = (document.namespace, port, host)
                 found.setdefault(key, VirtualServiceBuilder(document, host, MESH, port)).rules.extend(port_rules)
-    return (each.made(export_to) for each in found.values())
+    return (each.build(export_to) for each in found.values())
 
 
 def _hosts(

@@ -1,4 +1,4 @@
-"""A loss is a part of a resource that meshd cannot carry out. A closure is traffic that proxies refuse because of it. Pure.
+"""A loss is a part of a resource that meshd cannot carry out; a closure is the traffic refused for it. Pure.
 
 A loss *protects* if it could refuse a request. Then the analysis reports an error, and the proxies refuse the traffic
 that it selects, unless the resource has the annotation ``ACCEPT``. To support such a part later, stop reporting its

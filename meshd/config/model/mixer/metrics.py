@@ -36,13 +36,13 @@ class Named(Protocol):
     @property
     def namespace(self) -> str: ...
     @property
-    def said(self) -> str: ...
+    def istio_name(self) -> str: ...
 
 
 def mixer_full_name(part: Named, kind: str) -> str:
     """The full name of a handler or instance: ``doublerequestcount.instance.istio-system``."""
-    short = part.said == f"{part.name}.{part.namespace}"
-    return f"{part.name}.{kind}.{part.namespace}" if short else part.said
+    short = part.istio_name == f"{part.name}.{part.namespace}"
+    return f"{part.name}.{kind}.{part.namespace}" if short else part.istio_name
 
 
 def safe(name: str) -> str:

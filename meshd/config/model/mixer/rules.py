@@ -84,12 +84,12 @@ TELLING: Final = frozenset(
     ]
 )
 """Istio's other adapters and templates that only report data."""
-DECIDING: Final = frozenset(["opa", "apikey", "authorization"])
+ENFORCING: Final = frozenset(["opa", "apikey", "authorization"])
 """Istio's other adapters and templates that decide about requests."""
 
 PERMISSION_DENIED: Final = 7
 """The status of a denier, as a code of gRPC."""
-CHECKING: Final = DECIDING | {"denier", "listchecker", "checknothing", "listentry"}
+CHECKING: Final = ENFORCING | {"denier", "listchecker", "checknothing", "listentry"}
 """All of Istio's adapters and templates that decide about access."""
 
 OF_MIXER: Final = ("rule", "handler", *ADAPTERS, "instance", *TEMPLATES, "QuotaSpec", "QuotaSpecBinding", *OF_PROGRAMS)
@@ -123,7 +123,7 @@ class HandlerOrInstance:
     namespace: str
     kind: str
     settings: Any
-    said: str
+    istio_name: str
 
 
 @attrs.frozen(cache_hash=True)
@@ -179,7 +179,7 @@ def unusable(path: Path, what: str, name: str, known: Iterable[str]) -> Problem:
     if name in TELLING:
         why = f"meshd does not support Mixer's {what} {name}: it has no effect; proxies have Istio's metrics and access logs"
         return warning(path, why, code=FIELD_NOT_SUPPORTED)
-    if name in DECIDING:
+    if name in ENFORCING:
         why = f"meshd does not support Mixer's {what} {name} yet; without it, meshd would allow more than this document allows"
         return error(path, why, code=FIELD_NOT_SUPPORTED)
     return error(path, f"there is no {what} {name!r}: meshd has {', '.join(known)}")

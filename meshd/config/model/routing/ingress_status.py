@@ -29,7 +29,7 @@ class IngressStatus:
     addresses: tuple[str, ...]
 
     @property
-    def told(self) -> bool:
+    def is_current(self) -> bool:
         """Whether the object already has this status."""
         before = thaw(self.document.status)
         return bool(self.written(before, "") == before)

@@ -8,7 +8,7 @@ from typing import Any, Final
 
 import attrs
 
-from meshd.config.documents.directory import Memory
+from meshd.config.documents.directory import LastGoodStore
 from meshd.config.documents.source import WRITTEN, Entry, SourceSet, read_entries
 from meshd.config.documents.text import LAST_APPLIED
 from meshd.config.kinds.kubernetes import EndpointSlice
@@ -108,7 +108,7 @@ class Objects:
         rank: float = WRITTEN,
         mark: str = "",
         cluster: str = "",
-        last_good: Memory | None = None,
+        last_good: LastGoodStore | None = None,
     ) -> None:
         """Create an empty set.
 
@@ -144,7 +144,7 @@ class Objects:
         return said if self._last_good is None else self._keep(self._last_good, said, found)
 
     def _keep(
-        self, last_good: Memory, said: SourceSet, found: Mapping[Family, Mapping[str, ObjectVersion]]
+        self, last_good: LastGoodStore, said: SourceSet, found: Mapping[Family, Mapping[str, ObjectVersion]]
     ) -> SourceSet:
         """Store the user-written content if it has changed. Most changes affect only endpoints."""
         ours = {where: each for seen in found.values() for where, each in seen.items() if each.digest}

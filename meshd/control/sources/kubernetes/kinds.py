@@ -43,7 +43,7 @@ def _is_watched(kind: Kind) -> bool:
         # Kubernetes writes the same endpoints as EndpointSlices.
         return (kind.group, kind.name) != (CORE, "Endpoints")
     # Resources without an effect are also read, so that their authors get a finding.
-    return bool(kind.noted) or kind.group.endswith("istio.io") or kind.group == GATEWAY_API
+    return bool(kind.effect) or kind.group.endswith("istio.io") or kind.group == GATEWAY_API
 
 
 WATCHED: Final = tuple(kind for kind in (*KINDS, *FOREIGN_KINDS) if _is_watched(kind))

@@ -20,7 +20,7 @@ import attrs
 import trio
 
 from meshd.certs import files
-from meshd.config.documents.directory import Memory
+from meshd.config.documents.directory import LastGoodStore
 from meshd.config.documents.source import WRITTEN, SourceSet
 from meshd.config.kinds.problems import Level
 from meshd.config.kinds.registry import Kind
@@ -174,7 +174,7 @@ class KubernetesSource:
         mark: str = "",
         cluster: str = "",
         memory: ClusterObjectCache | None = None,
-        last_good: Memory | None = None,
+        last_good: LastGoodStore | None = None,
         work: RunSync = inline,
     ) -> None:
         self._service = service

@@ -182,7 +182,7 @@ def refusal_of(mesh: Mesh, workload: Workload) -> str:
     labels = dict(workload.labels)
     if group is not None:
         labels = labels_in(group, labels)
-    return mesh.guards.refusal(workload.namespace, workload.service_account, labels)
+    return mesh.restrictions.refusal(workload.namespace, workload.service_account, labels)
 
 
 def is_user_actionable(finding: Finding) -> bool:

@@ -8,9 +8,9 @@ from meshd.config.compiler.policies.authn import rules_for
 from meshd.config.compiler.policies.authz import (
     NEVER,
     compile_authorization,
-    concerning,
     glob_match,
     path_match,
+    policies_for,
     principals,
     string_match,
 )
@@ -37,7 +37,7 @@ def of(
     text: str, *, tcp: bool = False, trust_domain: str = "cluster.local", aliases: tuple[str, ...] = ()
 ) -> Authorization | None:
     mesh = Mesh.of(documents(text))
-    chosen = concerning(mesh.authorization_policies, *WEB)
+    chosen = policies_for(mesh.authorization_policies, *WEB)
     tokens = bool(rules_for(mesh.request_authentications, *WEB))
     return compile_authorization(chosen, (trust_domain, *aliases), tcp=tcp, tokens=tokens)
 
@@ -114,7 +114,8 @@ def test_selection() -> None:
     def names(text: str) -> list[str]:
         mesh = Mesh.of(documents(text))
         return [
-            each.name for each in concerning(mesh.authorization_policies, "default", (("app", "web"),), "istio-system")
+            each.name
+            for each in policies_for(mesh.authorization_policies, "default", (("app", "web"),), "istio-system")
         ]
 
     assert names(policy("{}", "own") + policy("{}", "root", "istio-system") + policy("{}", "other", "other")) == [
@@ -130,7 +131,7 @@ def test_a_gateway_of_the_gateway_api_is_a_target() -> None:
     def names(text: str, namespace: str = "default") -> list[str]:
         labels = (("gateway.networking.k8s.io/gateway-name", "g"),)
         mesh = Mesh.of(documents(text))
-        return [each.name for each in concerning(mesh.authorization_policies, namespace, labels, "istio-system")]
+        return [each.name for each in policies_for(mesh.authorization_policies, namespace, labels, "istio-system")]
 
     target = policy("{targetRefs: [{kind: Gateway, name: %s, group: gateway.networking.k8s.io}]}", "p", "%s")
     assert names(target % ("default", "g")) == ["p"]

@@ -111,7 +111,7 @@ def test_a_machine_serves_beside_pods_under_their_account() -> None:
     assert len(backends(text + registration("10.9.0.1"))) == 2
     other = Mesh.of(documents(text + registration("10.9.0.1", "other")))
     assert [each.host for each in dict(other.backends[HOST, "default"])[80]] == ["10.0.0.1"]
-    message = other.guards.refusal("default", "other", {"app": "reviews"})
+    message = other.restrictions.refusal("default", "other", {"app": "reviews"})
     assert "Pod default/a names reviews" in message
 
 

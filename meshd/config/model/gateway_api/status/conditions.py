@@ -80,7 +80,7 @@ class ResourceStatus:
     """The supported features of a GatewayClass."""
 
     @property
-    def told(self) -> bool:
+    def is_current(self) -> bool:
         """Whether the object already has this status."""
         before = thaw(self.document.status)
         return bool(self.written(before, "") == before)

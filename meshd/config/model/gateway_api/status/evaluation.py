@@ -28,10 +28,10 @@ from meshd.config.model.gateway_api.features import SUPPORTED_FEATURES
 from meshd.config.model.gateway_api.listeners import (
     ROUTES,
     Place,
+    accepted_kinds,
     allows,
     gateway_of_listener_set,
     merge_listener_sets,
-    taken_kinds,
 )
 from meshd.config.model.gateway_api.own_proxies import (
     BAD_PARAMETERS,
@@ -108,7 +108,7 @@ def evaluate_listener(
         served: Whether a proxy serves its Gateway.
         routes: The number of attached routes.
     """
-    kinds = taken_kinds(listener)
+    kinds = accepted_kinds(listener)
     asked = listener.allowedRoutes.kinds
     conditions: tuple[Condition, ...]
     if conflict:
@@ -175,7 +175,7 @@ def not_attached_reason(place: Place, route: Document, parent: ParentReference) 
     if not any(overlaps(place.host, host) for host in hostnames):
         return NO_HOSTNAME
     allowed = place.namespaces is None or route.namespace in place.namespaces
-    return "" if allowed and route.kind in taken_kinds(place.listener) else NOT_ALLOWED
+    return "" if allowed and route.kind in accepted_kinds(place.listener) else NOT_ALLOWED
 
 
 # Checks of the references of routes: whether the target exists, and whether the reference is permitted.

@@ -191,7 +191,7 @@ def test_a_status_keeps_what_others_wrote_and_since_when_something_holds() -> No
     assert {each["observedGeneration"] for each in ours["conditions"]} == {2}
     assert standing.written(first, "now") == first, "nothing is new"
     document = attrs.evolve(standing.document, status=freeze(first))
-    assert attrs.evolve(standing, document=document).told
+    assert attrs.evolve(standing, document=document).is_current
     changed = stands(text.replace("web.example.com", "example.org"), "HTTPRoute").written(first, "now")
     since = {each["type"]: each["lastTransitionTime"] for each in changed["parents"][1]["conditions"]}
     assert since == {"Accepted": "now", "ResolvedRefs": "then"}
@@ -203,7 +203,7 @@ def test_a_route_that_leaves_is_spoken_of_no_more() -> None:
     given = freeze({"parents": [{"controllerName": OWN_CONTROLLER, "parentRef": {"name": "door"}, "conditions": []}]})
     left = tuple(attrs.evolve(each, status=given) if each.kind == "HTTPRoute" else each for each in found)
     (standing,) = (each for each in resource_statuses(left, Mesh.of(left), {}) if each.document.kind == "HTTPRoute")
-    assert not standing.told
+    assert not standing.is_current
     assert standing.written(thaw(given), "now") == {"parents": []}
 
 
