@@ -99,7 +99,7 @@ class _Turns:
 
     def _turn(self, engine: Engine) -> None:
         # What a configuration has put off is its own.
-        engine.world.backlog.catch_up()
+        engine.deps.backlog.catch_up()
         now = time.process_time()
         if self._since:
             self.costs.append((now - self._since) / self._requests)
@@ -115,7 +115,7 @@ def main() -> None:
 
     def remember(engine: Engine, prepared: PreparedSnapshot) -> None:
         commit(engine, prepared)
-        turns.add(engine, prepared.live)
+        turns.add(engine, prepared.config)
 
     def record(recorder: Recorder, version: str) -> Reader | None:
         # Whether there is one is no part of a configuration: the first goes without.

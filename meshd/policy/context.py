@@ -37,7 +37,7 @@ class ServiceClientContext(Protocol):
     """The dependencies of filters that call services: see ``meshd.net.clients.http.ClientContext``."""
 
     @property
-    def errands(self) -> BackgroundTasks: ...
+    def tasks(self) -> BackgroundTasks: ...
     @property
     def lists(self) -> str:
         """The directory with access lists on this machine; "" if there is none."""

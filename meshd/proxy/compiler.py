@@ -65,7 +65,7 @@ _HTTP_PROTOCOLS = frozenset(("http/1.0", "http/1.1", "h2c"))
 
 def compile_config(
     snapshot: Snapshot,
-    world: ProxyDependencies,
+    deps: ProxyDependencies,
     request_ids: RequestIds,
     store: FilterStateStore,
     previous: CompiledSnapshot | None = None,
@@ -74,7 +74,7 @@ def compile_config(
 
     Args:
         snapshot: The snapshot to compile.
-        world: The environment of the data plane.
+        deps: The environment of the data plane.
         request_ids: Generates request ids.
         store: Holds the state of filters. When the result is no longer used, its ``claim`` must be released.
         previous: The version that runs now.
@@ -84,7 +84,7 @@ def compile_config(
     """
     claim = store.claim()
     try:
-        return _compile(snapshot, world, request_ids, claim, previous)
+        return _compile(snapshot, deps, request_ids, claim, previous)
     except BaseException:
         claim.release()
         raise
@@ -92,21 +92,21 @@ def compile_config(
 
 def _compile(
     snapshot: Snapshot,
-    world: ProxyDependencies,
+    deps: ProxyDependencies,
     request_ids: RequestIds,
     claim: FilterStateClaim,
     previous: CompiledSnapshot | None,
 ) -> CompiledSnapshot:
     context = FilterContext(
-        world.rng,
+        deps.rng,
         claim,
-        world.registry,
-        world.others,
-        world.wall_clock,
-        world.adapters,
-        world,
-        world.pool,
-        world.memory.used,
+        deps.registry,
+        deps.others,
+        deps.wall_clock,
+        deps.adapters,
+        deps,
+        deps.pool,
+        deps.memory.used,
     )
     router = Router.compile(snapshot.route_tables, previous.router if previous is not None else None)
     _plan_routes(router, context)
@@ -114,25 +114,25 @@ def _compile(
     for listener in snapshot.listeners:
         if listener.name in listeners:
             raise ConfigError("two listeners have the same name", origin=f"listener {listener.name}")
-        listeners[listener.name] = _compile_listener(listener, router, context, world)
+        listeners[listener.name] = _compile_listener(listener, router, context, deps)
     telemetry = snapshot.telemetry
-    counters = ProxyCounters(world.registry)
+    counters = ProxyCounters(deps.registry)
     return CompiledSnapshot(
         snapshot=snapshot,
         listeners=listeners,
         outbound=_outbound_by_port(snapshot.listeners),
         router=router,
-        rng=world.rng,
-        timers=world.timers,
-        limits=world.limits,
-        pipes=world.pipes,
-        resolver=world.resolver,
+        rng=deps.rng,
+        timers=deps.timers,
+        limits=deps.limits,
+        pipes=deps.pipes,
+        resolver=deps.resolver,
         request_ids=request_ids,
         node_metadata=peers.encode(telemetry.node),
-        observers=_compile_observers(snapshot, router, claim, world, counters.bugs.inc),
-        tcp_metrics=TcpMetrics(world.registry, telemetry, snapshot.clusters, snapshot.endpoints),
-        message_metrics=MessageMetrics(world.registry, telemetry, snapshot.clusters),
-        date=DateLine(world.wall_clock),
+        observers=_compile_observers(snapshot, router, claim, deps, counters.bugs.inc),
+        tcp_metrics=TcpMetrics(deps.registry, telemetry, snapshot.clusters, snapshot.endpoints),
+        message_metrics=MessageMetrics(deps.registry, telemetry, snapshot.clusters),
+        date=DateLine(deps.wall_clock),
         sends_proxy_protocol=any(cluster.proxy_protocol for cluster in snapshot.clusters),
         slow_bodies=lambda listener: counters.slow_bodies.labels(listener).inc(),
         kept=claim,
@@ -145,28 +145,28 @@ def _compile_observers(
     snapshot: Snapshot,
     router: Router,
     claim: FilterStateClaim,
-    world: ProxyDependencies,
+    deps: ProxyDependencies,
     on_bug: Callable[[], None],
 ) -> Observers:
     context = ObserverContext(
         snapshot.telemetry,
         snapshot.clusters,
-        world.registry,
-        world.log_writer,
-        world.wall_clock,
+        deps.registry,
+        deps.log_writer,
+        deps.wall_clock,
         claim,
-        world.recorder.reader(snapshot.version),
-        world.backlog,
+        deps.recorder.reader(snapshot.version),
+        deps.backlog,
     )
-    observers = (*OBSERVERS, *_route_observers(router), *_mixer_observers(snapshot), *world.observers)
+    observers = (*OBSERVERS, *_route_observers(router), *_mixer_observers(snapshot), *deps.observers)
     return compile_observers(observers, context, on_bug)
 
 
-def _send_callout(live: CompiledSnapshot, connection: ConnectionInfo, question: Question) -> Awaitable[Answer]:
+def _send_callout(config: CompiledSnapshot, connection: ConnectionInfo, question: Question) -> Awaitable[Answer]:
     # Few proxies send such requests.
     from meshd.proxy.http.subrequests import send_callout_request
 
-    return send_callout_request(live, connection, question)
+    return send_callout_request(config, connection, question)
 
 
 def _route_observers(router: Router) -> Iterator[Observer]:
@@ -205,7 +205,7 @@ def _outbound_by_port(listeners: Iterable[Listener]) -> dict[int, tuple[Listener
 
 
 def _compile_listener(
-    listener: Listener, router: Router, context: FilterContext, world: ProxyDependencies
+    listener: Listener, router: Router, context: FilterContext, deps: ProxyDependencies
 ) -> CompiledListener:
     chains: dict[str, CompiledFilterChain] = {}
     chains_by_id: dict[int, CompiledFilterChain] = {}
@@ -217,8 +217,8 @@ def _compile_listener(
         if chain.http is not None:
             try:
                 manager = _compile_manager(listener, chain, chain.http, router, context)
-                if world.limits.refuse_misdirected and is_shared(listener, chain):
-                    refused = ProxyCounters(world.registry).misdirected.labels(listener.name).inc
+                if deps.limits.refuse_misdirected and is_shared(listener, chain):
+                    refused = ProxyCounters(deps.registry).misdirected.labels(listener.name).inc
                     manager = attrs.evolve(
                         manager, select=reject_misdirected_requests(manager.select, listener, chain, refused)
                     )
@@ -299,7 +299,7 @@ async def _direct_response(exchange: Exchange) -> Response:
         # Loaded here because most proxies refuse no host.
         from meshd.proxy.reasons import blocked_host_reason
 
-        snapshot = exchange.live.snapshot
+        snapshot = exchange.config.snapshot
         reply.reason = blocked_host_reason(snapshot.clusters, exchange.request, snapshot.telemetry.node.namespace)
     response = local_response(exchange, reply)
     entry.edit_response(exchange, response.head)

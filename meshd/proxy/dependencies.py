@@ -72,7 +72,7 @@ class ProxyDependencies:
     """The directory with policy code of this machine (adapters), or ""."""
     lists: str = ""
     """The directory with lists of callers on this machine, or ""."""
-    errands: BackgroundTasks = attrs.field(factory=BackgroundTasks)
+    tasks: BackgroundTasks = attrs.field(factory=BackgroundTasks)
     """The background work of filters. The engine runs it."""
     on_trouble: Callable[[str, str, str], None] = ignore_problem
     """Called with a resource, a part of it, and the reason why the proxy cannot apply this part; "" when it can again."""

@@ -48,7 +48,7 @@ FLUSH_TIMEOUT = 1.0
 class PreparedSnapshot:
     """A snapshot that is ready for ``commit``. Created by ``Engine.prepare``; passed to ``commit`` or ``discard``."""
 
-    live: CompiledSnapshot
+    config: CompiledSnapshot
     sockets: Sockets
     endpoints: Mapping[str, tuple[Endpoint, ...]]
     """The endpoints by cluster name."""
@@ -57,29 +57,29 @@ class PreparedSnapshot:
 class Engine:
     """The data plane. Created by ``app``; ``run`` belongs in the nursery of the process."""
 
-    def __init__(self, world: ProxyDependencies) -> None:
-        self.world = world
-        counters = ProxyCounters(world.registry)
-        counters.follow_pipes(world.pipes)
-        self._request_ids = RequestIds(world.rng)
+    def __init__(self, deps: ProxyDependencies) -> None:
+        self.deps = deps
+        counters = ProxyCounters(deps.registry)
+        counters.follow_pipes(deps.pipes)
+        self._request_ids = RequestIds(deps.rng)
         # These parts contain the state. The engine itself only stores whether it drains.
         self._active = ActiveConfiguration(counters)
         self._admission = ConnectionLimits(
-            world.limits,
-            world.others,
+            deps.limits,
+            deps.others,
             refused=lambda listener, reason: counters.refused.labels(listener, reason).inc(),
             ended=counters.evicted.inc,
         )
-        self._acceptors = Acceptors(DownstreamContext(world, counters, self._active, self._admission))
-        self._upstreams = Upstreams(world)
+        self._acceptors = Acceptors(DownstreamContext(deps, counters, self._active, self._admission))
+        self._upstreams = Upstreams(deps)
         self._overload = Overload(
-            world.limits.memory,
-            world.memory,
-            world.timers,
+            deps.limits.memory,
+            deps.memory,
+            deps.timers,
             self.open_connections,
             lambda: self._active.refuse(active=self._overload.active),
         )
-        self.certificate_check = CertificateCheck(world.tls)
+        self.certificate_check = CertificateCheck(deps.tls)
         """Runs in ``run``. With another data plane, that one must run it."""
         self._filter_state = FilterStateStore()
         """The state of filters."""
@@ -94,44 +94,44 @@ class Engine:
         Raises:
             ConfigError: the proxy cannot run the snapshot; the message says what is wrong and where.
         """
-        if self.world.limits.connect:
+        if self.deps.limits.connect:
             snapshot = with_shared_tcp_ports(snapshot)
         endpoints = endpoints_of(snapshot)
-        live = compile_config(snapshot, self.world, self._request_ids, self._filter_state, self.live)
+        config = compile_config(snapshot, self.deps, self._request_ids, self._filter_state, self.config)
         try:
             sockets = self._acceptors.prepare(snapshot.listeners)
         except ConfigError:
-            live.kept.release()
+            config.kept.release()
             raise
-        return PreparedSnapshot(live, sockets, endpoints)
+        return PreparedSnapshot(config, sockets, endpoints)
 
     def discard(self, prepared: PreparedSnapshot) -> None:
         """Release a prepared snapshot that will not be committed."""
-        prepared.live.kept.release()
+        prepared.config.kept.release()
         prepared.sockets.close()
 
     def commit(self, prepared: PreparedSnapshot) -> None:
         """Switch to the prepared snapshot immediately. Removed parts drain in the background."""
-        live = prepared.live
-        previous = self.live
+        config = prepared.config
+        previous = self.config
         # Finished exchanges that are not logged yet would keep the old configuration in memory.
-        self.world.backlog.catch_up()
-        self._upstreams.adopt(live.snapshot, prepared.endpoints)
+        self.deps.backlog.catch_up()
+        self._upstreams.adopt(config.snapshot, prepared.endpoints)
         self._acceptors.adopt(prepared.sockets)
-        live.now = trio.lowlevel.current_clock().current_time
-        live.upstreams = self._upstreams.present
-        live.beside = self._upstreams.beside
-        live.own = frozenset(self._acceptors.addresses.values())
-        self._active.adopt(live)
+        config.now = trio.lowlevel.current_clock().current_time
+        config.upstreams = self._upstreams.present
+        config.beside = self._upstreams.beside
+        config.own = frozenset(self._acceptors.addresses.values())
+        self._active.adopt(config)
         self._acceptors.settle()
-        self.certificate_check.look_at(live.snapshot)
+        self.certificate_check.look_at(config.snapshot)
         if previous is not None and not previous.kept.empty:
             # Running requests of the old configuration may still use the state of its filters.
-            self.world.timers.after(self.world.limits.drain_timeout, partial(self._release_state, previous.kept))
+            self.deps.timers.after(self.deps.limits.drain_timeout, partial(self._release_state, previous.kept))
         _log.info(
             "configuration applied",
             extra={
-                "version": live.snapshot.version,
+                "version": config.snapshot.version,
                 "listeners": len(self._acceptors.present),
                 "clusters": len(self._upstreams.present),
             },
@@ -139,7 +139,7 @@ class Engine:
 
     def _release_state(self, kept: FilterStateClaim) -> None:
         # Logging the last exchanges needs the configuration with which they began.
-        self.world.backlog.catch_up()
+        self.deps.backlog.catch_up()
         kept.release()
 
     # Running.
@@ -151,21 +151,21 @@ class Engine:
         async with trio.open_nursery() as upstream_nursery:
             self._upstreams.start(upstream_nursery)
             upstream_nursery.start_soon(self.certificate_check.run)
-            upstream_nursery.start_soon(self.world.errands.run)
-            upstream_nursery.start_soon(self.world.backlog.run)
+            upstream_nursery.start_soon(self.deps.tasks.run)
+            upstream_nursery.start_soon(self.deps.backlog.run)
             self._overload.start()
             try:
                 await self._acceptors.run(task_status)
-                self.world.backlog.catch_up()
+                self.deps.backlog.catch_up()
                 # The last exchanges have ended, but collectors have not received their data yet.
                 with trio.move_on_after(FLUSH_TIMEOUT):
                     await self._filter_state.finish()
             finally:
-                self.world.backlog.catch_up()
+                self.deps.backlog.catch_up()
                 self._overload.stop()
                 self._upstreams.stop()
                 self._filter_state.end()
-                self.world.pipes.close()
+                self.deps.pipes.close()
                 upstream_nursery.cancel_scope.cancel()
                 self._ended.set()
 
@@ -177,7 +177,7 @@ class Engine:
 
         Cancellation: running exchanges are aborted.
         """
-        limits = self.world.limits
+        limits = self.deps.limits
         self._draining = True
         if limits.drain_grace:
             self._acceptors.announce()
@@ -193,7 +193,7 @@ class Engine:
         self._draining = True
         self._acceptors.stop_listening()
         self._acceptors.announce()
-        with trio.move_on_after(self.world.limits.drain_timeout):
+        with trio.move_on_after(self.deps.limits.drain_timeout):
             await self._acceptors.wait_done()
         await self._end(trio.current_time())
 
@@ -206,17 +206,17 @@ class Engine:
     # Reading the state.
 
     @property
-    def live(self) -> CompiledSnapshot | None:
+    def config(self) -> CompiledSnapshot | None:
         """The configuration that was committed last."""
-        return self._active.live
+        return self._active.committed
 
     @property
     def ready(self) -> Readiness:
         """Whether the proxy can accept traffic, and if not, the reason."""
-        live = self.live
+        config = self.config
         if self._draining:
             return Readiness("draining")
-        if live is None:
+        if config is None:
             return Readiness("no configuration yet")
         if not self._acceptors.running:
             return Readiness("the proxy is still starting")
@@ -225,11 +225,11 @@ class Engine:
     @property
     def missing_certificate(self) -> str:
         """Why listeners of the mesh cannot accept TLS handshakes now, or ""."""
-        listeners = self.live.snapshot.listeners if self.live is not None else ()
+        listeners = self.config.snapshot.listeners if self.config is not None else ()
         for listener in listeners:
             for chain in listener.every_chain:
                 if chain.tls is not None and chain.tls.certificate == "default":
-                    missing = self.world.tls.missing(chain.tls)
+                    missing = self.deps.tls.missing(chain.tls)
                     if missing:
                         return missing
         return ""
@@ -262,7 +262,7 @@ class Engine:
         """The current numbers."""
         upstreams = self._upstreams.present.values()
         return EngineStatistics(
-            version=self.live.snapshot.version if self.live is not None else "",
+            version=self.config.snapshot.version if self.config is not None else "",
             listeners=len(self._acceptors.present),
             connections=self.open_connections(),
             clusters=len(self._upstreams.present),

@@ -31,7 +31,7 @@ def connection_destination(connection: ConnectionInfo) -> Address:
     return connection.local
 
 
-def application_host(upstream: PassthroughUpstream, connection: ConnectionInfo, live: CompiledSnapshot) -> Host:
+def application_host(upstream: PassthroughUpstream, connection: ConnectionInfo, config: CompiledSnapshot) -> Host:
     """The host for a declared port of the application (``Cluster.captured_port``), at the address that the caller used.
 
     Raises:
@@ -40,14 +40,14 @@ def application_host(upstream: PassthroughUpstream, connection: ConnectionInfo, 
     called = connection.local.host
     host = upstream.called.get(called)
     if host is None:
-        host = host_at(upstream, connection, Address(called, upstream.cluster.port), live)
+        host = host_at(upstream, connection, Address(called, upstream.cluster.port), config)
         if not is_loopback(called):
             upstream.called[called] = host
     return host
 
 
 def host_at(
-    upstream: PassthroughUpstream, connection: ConnectionInfo, address: Address, live: CompiledSnapshot
+    upstream: PassthroughUpstream, connection: ConnectionInfo, address: Address, config: CompiledSnapshot
 ) -> Host:
     """The host at an IP address, for one connection of a client.
 
@@ -62,12 +62,12 @@ def host_at(
     if inbound and is_loopback(address.host) and not is_loopback(connection.peer.host):
         raise _no_upstream(f"only programs on this machine may connect to {address}")
     # A wildcard listener of this proxy receives connections to all addresses of this machine.
-    if live.is_own(address) or (inbound and live.is_own(Address("127.0.0.1", address.port))):
+    if config.is_own(address) or (inbound and config.is_own(Address("127.0.0.1", address.port))):
         without = (
             "" if connection.captured else "; without capture, the proxy does not know the destination of the client"
         )
         raise _no_upstream(f"{address} is this proxy itself{without}")
-    if why := live.virtual_address_reason(address):
+    if why := config.virtual_address_reason(address):
         raise _no_upstream(why)
     return upstream.host_for(address, capture_source(address.host) if inbound else "")
 
@@ -77,7 +77,7 @@ def resolved_host(
     connection: ConnectionInfo,
     addresses: Sequence[str],
     port: int,
-    live: CompiledSnapshot,
+    config: CompiledSnapshot,
 ) -> Host:
     """The host for a resolved name. When its address is unreachable, an address of the other family may work.
 
@@ -85,11 +85,11 @@ def resolved_host(
         UpstreamError: as for ``host_at``.
     """
     first, *others = (Address(each, port) for each in addresses)
-    host = host_at(upstream, connection, first, live)
+    host = host_at(upstream, connection, first, config)
     if not host.fallbacks.issubset(addresses):
         upstream.forget_host(host)
-        host = host_at(upstream, connection, first, live)
-    other_family = [each for each in others if (":" in each.host) != (":" in first.host) and not live.is_own(each)]
+        host = host_at(upstream, connection, first, config)
+    other_family = [each for each in others if (":" in each.host) != (":" in first.host) and not config.is_own(each)]
     host.dial = (lambda: (first, *other_family)) if other_family else None
     return host
 
@@ -137,7 +137,7 @@ def dns_cluster_address(exchange: ProxyExchange, upstream: PassthroughUpstream) 
 
 
 async def host_for_server_name(
-    connection: ConnectionInfo, upstream: PassthroughUpstream, live: CompiledSnapshot
+    connection: ConnectionInfo, upstream: PassthroughUpstream, config: CompiledSnapshot
 ) -> Host:
     """The host for the server name in a client's TLS handshake, for clusters that resolve names.
 
@@ -153,8 +153,8 @@ async def host_for_server_name(
     limit = upstream.cluster.limits.connect_timeout
     with trio.move_on_after(limit) as scope:
         try:
-            if addresses := await live.resolver.resolve(name):
-                return resolved_host(upstream, connection, addresses, upstream.cluster.port, live)
+            if addresses := await config.resolver.resolve(name):
+                return resolved_host(upstream, connection, addresses, upstream.cluster.port, config)
         except ConnectionLost as error:
             cause = str(error)
     if scope.cancelled_caught:
@@ -168,18 +168,18 @@ async def passthrough_host(exchange: ProxyExchange, upstream: PassthroughUpstrea
     Raises:
         UpstreamError: the name is unknown (DF), or the destination is this proxy or a service of the mesh (UH).
     """
-    live, connection = exchange.live, exchange.connection
+    config, connection = exchange.config, exchange.connection
     if upstream.cluster.captured_port:
-        return application_host(upstream, connection, live)
+        return application_host(upstream, connection, config)
     wanted = dns_cluster_address(exchange, upstream) if upstream.cluster.dynamic_dns else requested_address(exchange)
     try:
         ip = str(ipaddress.ip_address(wanted.host))
     except ValueError:
-        if cause := live.wrong_port_reason(wanted):
+        if cause := config.wrong_port_reason(wanted):
             raise _no_upstream(cause) from None
         addresses = await _resolve(exchange, wanted.host, upstream)
-        return resolved_host(upstream, connection, addresses, wanted.port, live)
-    return host_at(upstream, connection, Address(ip, wanted.port), live)
+        return resolved_host(upstream, connection, addresses, wanted.port, config)
+    return host_at(upstream, connection, Address(ip, wanted.port), config)
 
 
 async def wait_for_dns_resolution(exchange: ProxyExchange, upstream: Upstream) -> None:
@@ -201,7 +201,7 @@ async def _resolve(exchange: ProxyExchange, name: str, upstream: PassthroughUpst
     with trio.CancelScope(deadline=trio.current_time() + limit) as scope:
         outer, exchange.scope = exchange.scope, scope
         try:
-            addresses = await exchange.live.resolver.resolve(name)
+            addresses = await exchange.config.resolver.resolve(name)
             cause = "the name has no address"
         except ConnectionLost as error:
             cause = str(error)
@@ -213,7 +213,7 @@ async def _resolve(exchange: ProxyExchange, name: str, upstream: PassthroughUpst
         # Loaded here because only requests to unknown hosts need it.
         from meshd.proxy.capture.records import services_like
 
-        cause = f"{name}: {cause}{services_like(exchange.live.snapshot.clusters, name)}"
+        cause = f"{name}: {cause}{services_like(exchange.config.snapshot.clusters, name)}"
         raise UpstreamError("dns resolution failure", ResponseFlag.DNS_FAILURE, cause=cause)
     return addresses
 

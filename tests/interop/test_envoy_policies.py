@@ -200,7 +200,7 @@ def test_requests_are_decided_as_by_our_own_proxy(ca: TestCa, clients: list[Clie
     made = [authorization(rng, tcp=False) for _ in range(100)]
     listeners = []
     for number, (_, each) in enumerate(made):
-        filters = [*http_filters((each,), (), left, arrival=ConnectionOrigin(port=PORT)), ROUTER]
+        filters = [*http_filters((each,), (), left, origin=ConnectionOrigin(port=PORT)), ROUTER]
         listeners.append(secured(http_listener(str(number), ANSWER, http_filters=filters), ca))
     verdicts = set()
     with running(tmp_path, {"listeners": listeners}, "--config-yaml", RUNTIME) as ports:
@@ -237,7 +237,7 @@ def test_connections_are_decided_as_by_our_own_proxy(ca: TestCa, clients: list[C
     listeners = []
     for number, (_, each) in enumerate(made):
         bare = listener(str(number), "echo", {"@type": f"{FILTERS}.network.echo.v3.Echo"})
-        bare["filter_chains"][0]["filters"][:0] = network_filters((each,), left, arrival=ConnectionOrigin(port=PORT))  # type: ignore[index]
+        bare["filter_chains"][0]["filters"][:0] = network_filters((each,), left, origin=ConnectionOrigin(port=PORT))  # type: ignore[index]
         listeners.append(secured(bare, ca))
     verdicts = set()
     with running(tmp_path, {"listeners": listeners}, "--config-yaml", RUNTIME) as ports:

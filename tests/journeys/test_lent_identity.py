@@ -18,8 +18,8 @@ from meshd.config.model.resource import NamedResource
 from meshd.net.grpc.calls import ask
 from meshd.net.memory import MemoryNetwork, StaticResolver
 from meshd.net.timers import Timers
-from meshd.proxy.agent import AgentConfig, AgentDependencies
 from meshd.proxy.agent.node import NodeAgent
+from meshd.proxy.agent.settings import AgentConfig, AgentDependencies
 from tests.certs.workload_api.rig import Visitor, call, visit
 from tests.proxy.agent.machine import REVIEWS, Machine
 from tests.proxy.agent.rig import CONTROL, Clock, ControlRig, make_agent, snapshot

@@ -78,7 +78,7 @@ async def test_metrics_that_are_disabled_have_no_series(autojump_clock: object, 
     telemetry = told(overrides("{match: {metric: REQUEST_COUNT}, disabled: true}"))
     rig.apply(attrs.evolve(snapshot, telemetry=telemetry))
     # What is there already is shown for as long as requests of before may last.
-    await trio.sleep(rig.engine.world.limits.drain_timeout + 1)
+    await trio.sleep(rig.engine.deps.limits.drain_timeout + 1)
     await rig.get("/")
     assert "istio_requests_total{" not in rig.metrics()
     assert 'istio_request_bytes_count{reporter="source"' in rig.metrics()

@@ -49,7 +49,7 @@ class NoTls:
     def examine(self, tls: object) -> str:
         return ""
 
-    def judge_again(self) -> None: ...
+    def close_revoked(self) -> None: ...
 
     async def accept(self, connection: object, tls: object, server_name: str) -> None:
         raise AssertionError("no TLS here")
@@ -61,7 +61,7 @@ class NoTls:
 class Rig:
     """One proxy and its surroundings. Made by ``start``."""
 
-    def __init__(self, nursery: trio.Nursery, network: MemoryNetwork, **world: object) -> None:
+    def __init__(self, nursery: trio.Nursery, network: MemoryNetwork, **deps: object) -> None:
         self.nursery = nursery
         self.network = network
         self.sink = ListSink()
@@ -76,7 +76,7 @@ class Rig:
             "bindings": Bindings(),
             "limits": ProxyLimits(),
             "log_writer": self.log_writer,
-            **world,
+            **deps,
         }
         self.engine = Engine(
             ProxyDependencies(
@@ -95,10 +95,10 @@ class Rig:
         snapshot: Snapshot | None = None,
         *,
         network: MemoryNetwork | None = None,
-        **world: object,
+        **deps: object,
     ) -> Rig:
         """A running engine with ``snapshot`` applied."""
-        rig = cls(nursery, network or MemoryNetwork(), **world)
+        rig = cls(nursery, network or MemoryNetwork(), **deps)
         nursery.start_soon(rig.timers.run)
         await nursery.start(rig.engine.run)
         if snapshot is not None:

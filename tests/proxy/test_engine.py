@@ -172,7 +172,7 @@ async def test_a_cluster_that_speaks_otherwise_gets_new_connections(nursery, aut
 
 async def test_a_bad_snapshot_changes_nothing(nursery, autojump_clock):
     rig = await Rig.start(nursery, gateway(route(DirectResponse(200, "good"))))
-    listeners = rig.engine.live.snapshot.listeners
+    listeners = rig.engine.config.snapshot.listeners
     twice = assemble(listeners + listeners, (table(name="http.80"),), (), None)
     neither = assemble((Listener("x", 81, Direction.GATEWAY, (FilterChain("c"),)),), (), (), None)
     no_table = assemble(
@@ -251,7 +251,7 @@ async def test_a_prepared_snapshot_that_is_discarded_leaves_no_socket(nursery, a
 
 async def test_a_renamed_listener_keeps_its_socket(nursery, autojump_clock):
     rig = await Rig.start(nursery, gateway(route(DirectResponse(200, "one"))))
-    renamed = rig.engine.live.snapshot
+    renamed = rig.engine.config.snapshot
     listener = renamed.listeners[0]
     chain = FilterChain("other", http=listener.chains[0].http)
     await rig.get()
@@ -386,7 +386,7 @@ async def test_handing_over_hurries_nobody(nursery, autojump_clock):
 async def test_a_connection_does_not_hold_the_configurations_that_it_outlives(nursery, autojump_clock):
     rig = await Rig.start(nursery, gateway(route(DirectResponse(200, "hi"))))
     client = await rig.client.connection(rig.address())
-    before = weakref.ref(rig.engine.live)
+    before = weakref.ref(rig.engine.config)
     rig.apply(gateway(route(DirectResponse(200, "hi")), version="2"))
     stream = client.open()
     await stream.send_head(RequestHead(b"GET", b"/", b"x"), end=True)
@@ -407,9 +407,9 @@ async def test_what_is_equal_is_taken_over_as_it_is(nursery, autojump_clock):
         return assemble(one.listeners, (RouteTable("http.80", hosts),), (), {"c": [A]}, version=version)
 
     rig = await Rig.start(nursery, snapshot("one", "1"))
-    before = {entry.virtual_host: entry for entry in rig.engine.live.router.entries()}
+    before = {entry.virtual_host: entry for entry in rig.engine.config.router.entries()}
     rig.apply(snapshot("two", "2"))
-    after = {entry.virtual_host: entry for entry in rig.engine.live.router.entries()}
+    after = {entry.virtual_host: entry for entry in rig.engine.config.router.entries()}
     assert after["a"] is before["a"]
     assert after["b"] is not before["b"]
     assert (await rig.get(host="b.example")).body == b"two"

@@ -122,8 +122,8 @@ async def test_a_new_configuration_does_not_end_it(nursery, autojump_clock):
     await trio.sleep(1.01)
     rig.apply(gateway(route(forward("c")), endpoints={"c": [A]}, version="2"))
     assert (await rig.get()).status == 503
-    assert rig.engine.live is not None
-    assert rig.engine.live.snapshot.version == "2"
+    assert rig.engine.config is not None
+    assert rig.engine.config.snapshot.version == "2"
     held.close()
 
 

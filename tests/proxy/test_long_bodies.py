@@ -113,7 +113,7 @@ async def test_downloads_of_any_length_follow_each_other_on_one_connection(nurse
         assert (line, len(body)) == (b"HTTP/1.1 200 OK", length)
         assert body == SOME[:length]
     assert reader.held == b""
-    assert bool(rig.engine.world.pipes.open) is MOVED
+    assert bool(rig.engine.deps.pipes.open) is MOVED
     assert {line["bytes_sent"] for line in await rig.logs()} == set(LENGTHS)
 
 
@@ -139,7 +139,7 @@ async def test_uploads_of_any_length_are_one_message_each_though_sent_without_a_
     for _ in LENGTHS:
         assert await reader.message() == (b"HTTP/1.1 200 OK", b"ok")
     assert got == [(b"POST /%d HTTP/1.1" % length, length, True) for length in LENGTHS]
-    assert bool(rig.engine.world.pipes.open) is MOVED
+    assert bool(rig.engine.deps.pipes.open) is MOVED
     assert {line["bytes_received"] for line in await rig.logs()} == set(LENGTHS)
 
 

@@ -117,7 +117,7 @@ async def test_whoever_looks_sees_everything(nursery: trio.Nursery, autojump_clo
     nursery.start_soon(rig.log_writer.run)
     for number in (2, 4, 6):
         await rig.get()
-        assert rig.engine.world.recorder.count == number - 1
+        assert rig.engine.deps.recorder.count == number - 1
         await rig.get()
         _, _, counted = rig.metrics().partition("istio_requests_total{")
         assert counted.splitlines()[0].endswith(f"}} {number}")

@@ -210,7 +210,7 @@ class EnvoyAdminPages:
     async def metrics(self, _query: Query) -> Page:
         """The metrics of both on one page. If Envoy does not respond, its part is missing."""
         await self._metrics.poll()
-        own = metrics_page(self._engine.world.registry)
+        own = metrics_page(self._engine.deps.registry)
         try:
             # Metrics that only serve as input for Istio's metrics are removed.
             theirs = (await self._admin.get(STATS, {"filter": OTHERS})).body
@@ -222,7 +222,7 @@ class EnvoyAdminPages:
     async def config_dump(self, query: Query) -> Page:
         """Envoy's configuration, with the snapshot that it was translated from."""
         page = await self._page("/config_dump", query)
-        live = self._engine.live
+        live = self._engine.config
         if page.status != 200 or live is None:
             return page
         from meshd.protocol.snapshot.codec import Codecs

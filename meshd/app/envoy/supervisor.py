@@ -104,17 +104,17 @@ class EnvoyDataPlane:
         self._engine = engine
         self._deps = deps
         self._settings = envoy_settings
-        self._limits = bounds_of(engine.world.limits, engine.world.http_limits)
+        self._limits = bounds_of(engine.deps.limits, engine.deps.http_limits)
         # No other process can have created this directory before.
         name = f"{PREFIX}{os.getpid()}-{deps.rng.getrandbits(64):016x}"
         self._sockets = EnvoySockets(str(_temporary() / name))
         self._admin = EnvoyAdmin(self._sockets.admin, deps)
         self._translator = SnapshotTranslator(self._sockets, self._limits, envoy_settings.log)
         self._manager = EnvoyManager(self._admin, self._command, self._on_refusal)
-        self._metrics = EnvoyMetrics(engine.world.registry, self._admin, lambda: self._translator.known)
-        self._ejections = EjectionReporter(self._admin, engine.world.on_ejection)
+        self._metrics = EnvoyMetrics(engine.deps.registry, self._admin, lambda: self._translator.known)
+        self._ejections = EjectionReporter(self._admin, engine.deps.on_ejection)
         self._pages = EnvoyAdminPages(engine, self._admin, self._metrics)
-        self._restarted = engine.world.registry.counter(
+        self._restarted = engine.deps.registry.counter(
             "meshd_envoy_restarted_total", "Envoy processes that ended unexpectedly and were replaced."
         ).labels()
         # The rest of the mutable state: the number of threads, once it is known; the current snapshot, and the identity
@@ -144,7 +144,7 @@ class EnvoyDataPlane:
         self._want(snapshot, packed)
 
     def _planned(self, snapshot: Snapshot) -> dict[str, Address]:
-        bindings = self._engine.world.bindings.plan(snapshot.listeners)
+        bindings = self._engine.deps.bindings.plan(snapshot.listeners)
         return {name: binding.address for name, binding in bindings.items()}
 
     def _translate(self, snapshot: Snapshot, addresses: Mapping[str, Address]) -> Resources:
@@ -163,7 +163,7 @@ class EnvoyDataPlane:
             return
         if why:
             logger.error("Envoy rejects the new %s and keeps the old configuration: %s", kind, why)
-        self._engine.world.on_trouble("Envoy", kind, why)
+        self._engine.deps.on_trouble("Envoy", kind, why)
 
     async def wait_done(self) -> None:
         """Wait until Envoy runs the current snapshot, but not longer than a limit."""
@@ -254,7 +254,7 @@ class EnvoyDataPlane:
 
         See ``Engine.drain``.
         """
-        limits = self._engine.world.limits
+        limits = self._engine.deps.limits
         await self._end(self._engine.drain, grace=limits.drain_grace)
 
     async def hand_over(self) -> None:
@@ -270,7 +270,7 @@ class EnvoyDataPlane:
             await self._admin.post("/drain_listeners", {"graceful": "", "skip_exit": ""})
             await trio.sleep(grace)
             await self._admin.post("/drain_listeners")
-            with trio.move_on_after(self._engine.world.limits.drain_timeout):
+            with trio.move_on_after(self._engine.deps.limits.drain_timeout):
                 await wait_idle(self._admin)
             await self._metrics.poll()
         await self._manager.end()
@@ -278,7 +278,7 @@ class EnvoyDataPlane:
     @property
     def ready(self) -> Readiness:
         engine = self._engine
-        if engine.draining or engine.live is None:
+        if engine.draining or engine.config is None:
             return engine.ready
         return Readiness(engine.missing_certificate or self._why_not_serving())
 

@@ -75,14 +75,14 @@ class SnapshotTranslator:
             snapshot = with_shared_tcp_ports(snapshot)
         logs = access_loggers(snapshot.telemetry, LogPlace(self.log, TEXT_FORMAT, JSON_FORMAT), self._log_unsupported)
         context = TranslationContext(
-            places=self.places,
-            leave=self._log_unsupported,
+            sockets=self.places,
+            omit=self._log_unsupported,
             tables={each.name: each for each in snapshot.route_tables},
             listeners=snapshot.listeners,
             clusters={each.name: each for each in snapshot.clusters},
             request_logs=self._with_counters(snapshot.telemetry, logs, request_logger),
             connection_logs=self._with_counters(snapshot.telemetry, logs, connection_logger),
-            bounds=self.bounds,
+            limits=self.bounds,
             ipv6=_has_ipv6(),
             node=snapshot.telemetry.node,
             environment=os.environ,

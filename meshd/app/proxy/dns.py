@@ -43,7 +43,7 @@ class ServiceNames:
 
     def current(self, engine: Engine) -> NameTable | None:
         """The current names; None before there is any configuration."""
-        live = engine.live
+        live = engine.config
         if self._tried is not None and live is not None and live.snapshot.version == self._tried[0]:
             self._table = self._tried[1]
         return self._table
@@ -77,7 +77,7 @@ def open_dns(
         resolv,
         partial(names.current, engine),
         rng=deps.rng,
-        registry=engine.world.registry,
+        registry=engine.deps.registry,
         limits=limits,
     )
     deps.resources.use(BoundSocket(listener.address, plain), server.stop)

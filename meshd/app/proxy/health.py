@@ -203,7 +203,7 @@ class Application:
         from meshd.proxy.health.thresholds import Verdict
 
         prober = Prober(self.upstream, deps.network, deps.resolver, deps.timers)
-        verdict = Verdict(probe, well=self.healthy)
+        verdict = Verdict(probe, healthy=self.healthy)
         with scope:
             await trio.sleep(probe.initial_delay)
             while True:

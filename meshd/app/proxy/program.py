@@ -154,7 +154,7 @@ class Proxy:
     def registry(self) -> Registry:
         """The metrics of the proxy. They exist as soon as the engine does."""
         assert self._engine is not None
-        return self._engine.world.registry
+        return self._engine.deps.registry
 
     @property
     def feed(self) -> Feed | None:
@@ -282,7 +282,7 @@ class Proxy:
             from meshd.app.proxy.certs.metrics import ServedCertificateMetrics
 
             assert self._engine is not None
-            self._certificate_metrics = ServedCertificateMetrics(self.registry(), self._engine.world.tls.chain)
+            self._certificate_metrics = ServedCertificateMetrics(self.registry(), self._engine.deps.tls.chain)
         if self._certificate_metrics is not None:
             self._certificate_metrics.adopt(names)
 
@@ -297,7 +297,7 @@ class Proxy:
     def open_port(self, address: Address) -> None:
         """Listen at an address that the next configuration will use, unless the current one already uses it."""
         assert self._engine is not None
-        network = self._engine.world.network
+        network = self._engine.deps.network
         assert isinstance(network, ReservedNetwork)
         if address in self._engine.addresses.values():
             return
@@ -309,10 +309,10 @@ class Proxy:
             # The next configuration needs the address, too, and reports the error with its solution.
             logger.info("the port is not open yet", extra={"address": str(address), "error": error.strerror})
 
-    def judge_again(self) -> None:
+    def close_revoked(self) -> None:
         """Close the connections of banned clients. Workers do this themselves when they get the bans."""
         if self._engine is not None and self._data_plane is None:
-            self._engine.world.tls.judge_again()
+            self._engine.deps.tls.close_revoked()
 
     async def wait_settled(self) -> None:
         """Wait until every worker runs the last applied snapshot, but not longer than a limit."""
@@ -475,7 +475,7 @@ class Proxy:
                 ),
             ),
             ("health", self.settings.health, health_server(not_ready, timers, more=health_pages)),
-            ("stats", self.settings.stats, metrics_server(engine.world.registry, timers, instead=instead)),
+            ("stats", self.settings.stats, metrics_server(engine.deps.registry, timers, instead=instead)),
         ]
         if self.istio_agent.address is not None:
             pages = {"/quitquitquit": Action(admin.quitquitquit, changes=True)}

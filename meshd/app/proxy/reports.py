@@ -60,7 +60,7 @@ async def recall(data_plane: DataPlane | None, engine: Engine, query: Mapping[st
     if data_plane is not None:
         body = (await data_plane.requests(dict(query))).body
     else:
-        deps = engine.world
+        deps = engine.deps
         wall = deps.wall_clock()
         body = render_records(deps.recorder, Wanted.read(query, wall), now=trio.current_time(), wall=wall)
     found: list[dict[str, Any]] = json.loads(body if isinstance(body, bytes) else b"".join(body))["requests"]

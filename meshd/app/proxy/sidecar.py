@@ -315,13 +315,13 @@ class SidecarRole:
         application = self._application
         if application is None:
             return ()
-        healthy = engine.world.registry.gauge(
+        healthy = engine.deps.registry.gauge(
             "meshd_application_healthy", "1 while the application listens at --upstream and its probe succeeds, else 0."
         )
         healthy.labels().follow(lambda: not application.trouble)
 
         def current() -> Snapshot | None:
-            return engine.live.snapshot if engine.live is not None else None
+            return engine.config.snapshot if engine.config is not None else None
 
         return (partial(application.run, deps, current),)
 

@@ -111,7 +111,7 @@ class WorkerAdminPages:
     async def metrics(self, _query: Query) -> Page:
         """The metrics of all workers on one page, up to now."""
         await self._ask("/stats")
-        return metrics_page(self._engine.world.registry)
+        return metrics_page(self._engine.deps.registry)
 
     async def clusters(self, query: Query) -> Page:
         """The endpoints with their total load."""
@@ -126,7 +126,7 @@ class WorkerAdminPages:
         from meshd.telemetry.recorder.json import Wanted
 
         try:
-            limit = Wanted.read(query, self._engine.world.wall_clock()).limit
+            limit = Wanted.read(query, self._engine.deps.wall_clock()).limit
         except ConfigError as error:
             return Page(f"?{error}\n".encode(), 400)
         merged = messages.merge_recordings(await self._ask(messages.recorder_path(query)), limit)

@@ -212,7 +212,7 @@ class Worker:
                 # Both change in one step, so that no handshake sees only one of them.
                 self._secrets.clear()
                 self._secrets.update((secret.name, secret) for secret in secrets)
-                self._engine.world.tls.judge_again()
+                self._engine.deps.tls.close_revoked()
             case messages.Parts():
                 self._parts.update((merkle.digest(part), part) for part in payload.split(b"\n"))
             case messages.Configuration():

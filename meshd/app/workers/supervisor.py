@@ -97,9 +97,9 @@ class WorkerSupervisor:
         self._engine = engine
         self._network = network
         self._settings = settings
-        registry = engine.world.registry
+        registry = engine.deps.registry
         self._totals = Totals(registry)
-        self._relay = RateLimitRelay(engine.world.pool or NoLeaseStore())
+        self._relay = RateLimitRelay(engine.deps.pool or NoLeaseStore())
         self._restarted = registry.counter(
             "meshd_workers_restarted_total", "Workers that ended unexpectedly and were replaced."
         ).labels()
@@ -138,7 +138,7 @@ class WorkerSupervisor:
         return self._network.listeners
 
     def start(self, place: Place) -> Start:
-        deps = self._engine.world
+        deps = self._engine.deps
         limits = limits_of(Limits(deps.http_limits, deps.limits), place, supervisor=resident())
         return Start(
             index=place.index,
@@ -162,18 +162,18 @@ class WorkerSupervisor:
                 if payload:
                     self._totals.add(place.index, payload)
             case messages.Lines():
-                if self._engine.world.log_writer is not None:
-                    self._engine.world.log_writer.append(payload)
+                if self._engine.deps.log_writer is not None:
+                    self._engine.deps.log_writer.append(payload)
             case messages.Ejected(cluster, host, row, length, seconds):
                 ejection = Ejection(row, length, trio.current_time() + seconds)
-                self._engine.world.on_ejection(cluster, host, ejection)
+                self._engine.deps.on_ejection(cluster, host, ejection)
                 for worker in self._workers:
                     if worker.place != place:
                         worker.send(messages.Eject(cluster, host, row))
             case messages.EjectionEnded(cluster, host):
-                self._engine.world.on_ejection(cluster, host, None)
+                self._engine.deps.on_ejection(cluster, host, None)
             case messages.ResourceProblem(resource, part, problem):
-                self._engine.world.on_trouble(resource, part, problem)
+                self._engine.deps.on_trouble(resource, part, problem)
             case messages.LeaseRequest():
                 worker = self._workers[place.index]
                 self._relay.handle(report, partial(worker.reply, worker.pid))
@@ -309,7 +309,7 @@ class WorkerSupervisor:
         """At the start all workers must serve. Later one is enough while another one is replaced."""
         if self._engine.draining:
             return Readiness("draining")
-        if self._engine.live is None:
+        if self._engine.config is None:
             return Readiness("no configuration yet")
         waiting = [worker.waiting for worker in self._workers if worker.waiting]
         if not waiting:

@@ -290,7 +290,7 @@ def keep_list(owner: str, source: str, refresh: float, reader: ListReader, conte
             metrics,
             deps.on_trouble,
         )
-        return deps.errands.start(refresher.run)
+        return deps.tasks.start(refresher.run)
 
     # Another ``refresh`` needs another task, but uses the same content.
     context.kept.find(("keeping a list", owner, source, reader, refresh), begin, lambda stop: stop())

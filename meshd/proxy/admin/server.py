@@ -252,7 +252,7 @@ class Admin:
         self, timers: Timers, *, names: Names = Names(), instead: Mapping[str, Action] | None = None
     ) -> SmallServer:
         """The server for these pages. It accepts only requests for ``names``; pages in ``instead`` replace its own."""
-        registry = self.engine.world.registry
+        registry = self.engine.deps.registry
         return SmallServer(
             {
                 "/ready": Action(lambda _query: ready_page(self.ready())),
@@ -273,13 +273,13 @@ class Admin:
 
     def config_dump(self, _query: Query) -> Page:
         """The compiled snapshot with its version."""
-        live = self.engine.live
-        if live is None:
+        config = self.engine.config
+        if config is None:
             return Page(b"no configuration yet\n", 503)
         from meshd.protocol.snapshot.codec import Codecs
 
-        plain: Any = Codecs().of(Snapshot).write(live.snapshot)
-        return _json({"version": live.snapshot.version, "snapshot": plain})
+        plain: Any = Codecs().of(Snapshot).write(config.snapshot)
+        return _json({"version": config.snapshot.version, "snapshot": plain})
 
     def clusters(self, query: Query) -> Page:
         """The hosts with health and load: text in Envoy's format, or JSON with ``?format=json``."""
@@ -310,10 +310,10 @@ class Admin:
         """The certificate of the workload and those that a gateway shows to its clients, with names and expiry times."""
         from meshd.proxy.admin.certs import shown_certificates
 
-        world, live = self.engine.world, self.engine.live
+        deps, config = self.engine.deps, self.engine.config
         others: Iterable[dict[str, object]] = ()
-        if live is not None:
-            others = shown_certificates(live.snapshot, world.tls.chain, self.wall_clock(), self._certificate_problem)
+        if config is not None:
+            others = shown_certificates(config.snapshot, deps.tls.chain, self.wall_clock(), self._certificate_problem)
         current = self.identity.current if self.identity is not None else None
         if current is None:
             return _json({"certificates": [*others]})
@@ -337,7 +337,7 @@ class Admin:
         return _json({"certificates": [row, *others]})
 
     def _certificate_problem(self, name: str) -> str:
-        return self.engine.world.tls.examine(DownstreamTls(certificate=name, validation=""))
+        return self.engine.deps.tls.examine(DownstreamTls(certificate=name, validation=""))
 
     def requests(self, query: Query) -> Page:
         """The last requests and connections, newest first.
@@ -347,7 +347,7 @@ class Admin:
         # Loaded here because few processes need it.
         from meshd.telemetry.recorder.json import Wanted, render_records
 
-        recorder, wall = self.engine.world.recorder, self.wall_clock()
+        recorder, wall = self.engine.deps.recorder, self.wall_clock()
         try:
             wanted = Wanted.read(query, wall)
         except ConfigError as error:

@@ -1,6 +1,6 @@
 """The HTTPS client for the control plane's API, with failover between several control planes.
 
-Theory of operation. A channel has at most one connection and sends one request at a time. The poll loop and the other
+A channel has at most one connection and sends one request at a time. The poll loop and the other
 loops have their own channels. A connection belongs to the identity that it was opened with: after a change of the
 identity, the next request opens a new connection. A failed or cancelled request closes the connection. If a request
 fails on a *reused* connection before any response, it is repeated once on a new one, because every request of the
@@ -43,11 +43,11 @@ from meshd.net.tls.connection import Verify, wrap_client
 from meshd.protocol.messages.proxy import CONTROL_PATH, MAX_MESSAGE, ErrorBody, read, write
 from meshd.proxy.agent.settings import AgentConfig, AgentDependencies, AgentLimits
 
+log = logging.getLogger(__name__)
+
+
 T = TypeVar("T")
 
-# The addresses of a mesh's control planes, and the choice between them.
-
-log = logging.getLogger(__name__)
 
 MOST_PAUSE: Final = 300.0
 """The longest pause in seconds that a control plane can ask for."""
@@ -169,8 +169,8 @@ class Channel:
 
     def __init__(
         self,
-        planes: ControlPlaneFailover,
-        world: AgentDependencies,
+        failover: ControlPlaneFailover,
+        deps: AgentDependencies,
         contexts: TlsContexts,
         limits: AgentLimits,
         *,
@@ -179,21 +179,21 @@ class Channel:
         """Create a channel without a connection.
 
         Args:
-            planes: The addresses of the control planes; a host may be a DNS name.
-            world: Network, resolver, randomness.
+            failover: The addresses of the control planes; a host may be a DNS name.
+            deps: Network, resolver, randomness.
             contexts: TLS contexts for the present identity.
             limits: Timeouts.
             trust: Returns how to authenticate the control plane without an identity; None uses the identity.
         """
-        self._planes = planes
-        self._world = world
+        self._failover = failover
+        self._deps = deps
         self._contexts = contexts
         self._limits = limits
         self._trust = trust
         # All mutable state: the present control plane, the connection, and the identity that it was opened with.
-        self._address = planes.current
+        self._address = failover.current
         self._client: H1ClientConnection | None = None
-        self._made_with: object = None
+        self._opened_with: object = None
 
     def close(self) -> None:
         """Close the connection, if there is one."""
@@ -201,7 +201,7 @@ class Channel:
             self._client.close()
             self._client = None
 
-    async def request(self, exchange: ControlPlaneRequest) -> Reply:
+    async def request(self, request: ControlPlaneRequest) -> Reply:
         """Send a request, and wait for the complete response.
 
         Raises:
@@ -212,19 +212,19 @@ class Channel:
         Cancellation: the connection is closed.
         """
         try:
-            return await self._ask(exchange)
+            return await self._ask(request)
         except MeshdError as error:
             if not isinstance(error, ControlError) or error.status >= 500:
-                self._planes.leave(self._address)
+                self._failover.leave(self._address)
             raise
 
-    async def _ask(self, exchange: ControlPlaneRequest) -> Reply:
+    async def _ask(self, request: ControlPlaneRequest) -> Reply:
         try:
-            with trio.fail_after(exchange.timeout):
-                return await self._request(exchange)
+            with trio.fail_after(request.timeout):
+                return await self._request(request)
         except trio.TooSlowError as error:
             raise Unreachable(
-                f"the control plane at {self._address} did not respond within {exchange.timeout:.0f} s"
+                f"the control plane at {self._address} did not respond within {request.timeout:.0f} s"
             ) from error
         except UpstreamError as error:
             if isinstance(error.__cause__, TlsAlert):
@@ -244,40 +244,40 @@ class Channel:
             f"the control plane at {self._address} does not accept the certificate of this proxy: {alert}"
         )
 
-    async def _request(self, exchange: ControlPlaneRequest) -> Reply:
+    async def _request(self, request: ControlPlaneRequest) -> Reply:
         client, reused = await self._connected()
         try:
-            return await self._exchange(client, exchange)
+            return await self._exchange(client, request)
         except (UpstreamError, ConnectionLost) as error:
             if not reused or isinstance(error.__cause__, TlsAlert):
                 raise
         client, _ = await self._connected()
-        return await self._exchange(client, exchange)
+        return await self._exchange(client, request)
 
-    async def _exchange(self, client: H1ClientConnection, exchange: ControlPlaneRequest) -> Reply:
+    async def _exchange(self, client: H1ClientConnection, request: ControlPlaneRequest) -> Reply:
         stream = client.open()
         done = False
         try:
             head = RequestHead(
-                exchange.method,
-                exchange.path.encode("ascii"),
+                request.method,
+                request.path.encode("ascii"),
                 str(self._address).encode("ascii"),
-                Headers.of(((b"accept", b"application/json"), *exchange.headers)),
-                length=len(exchange.body),
+                Headers.of(((b"accept", b"application/json"), *request.headers)),
+                length=len(request.body),
                 scheme=b"https",
             )
-            await stream.send_head(head, exchange.body, end=True)
+            await stream.send_head(head, request.body, end=True)
             response = await stream.receive_head()
             body = b""
             if response.status != 304:
-                body = await self._read_body(stream.body.receive, response, exchange.limit)
+                body = await self._read_body(stream.body.receive, response, request.limit)
             done = True
         finally:
             stream.finish()
             if not done:
                 client.close()
                 self._client = None
-        return self._judge(response, body)
+        return self._check_response(response, body)
 
     async def _read_body(self, receive: Callable[[], Awaitable[bytes]], response: ResponseHead, limit: int) -> bytes:
         if response.length is not None and response.length > limit:
@@ -290,7 +290,7 @@ class Channel:
             pieces.append(piece)
         return b"".join(pieces)
 
-    def _judge(self, response: ResponseHead, body: bytes) -> Reply:
+    def _check_response(self, response: ResponseHead, body: bytes) -> Reply:
         if response.headers.get(b"content-encoding") not in (None, b"identity"):
             raise Unreachable(f"{self._address} sent a compressed response, which is not supported")
         if response.status in (200, 204, 304):
@@ -306,31 +306,31 @@ class Channel:
     async def _connected(self) -> tuple[H1ClientConnection, bool]:
         trust = self._trust()
         wanted: object = trust if trust is not None else self._contexts.identity()
-        here = self._address == self._planes.current
-        if here and self._client is not None and self._client.is_available() and self._made_with is wanted:
+        here = self._address == self._failover.current
+        if here and self._client is not None and self._client.is_available() and self._opened_with is wanted:
             return self._client, True
         self.close()
-        self._address = self._planes.current
+        self._address = self._failover.current
         connection = await self._connect(trust)
-        self._made_with = wanted
+        self._opened_with = wanted
         self._client = H1ClientConnection(connection)
         return self._client, False
 
     async def _connect(self, trust: BootstrapTrust | None) -> Connection:
         context, verify = self._security(trust)
         problem: MeshdError = ConnectionLost("the host name has no address")
-        for host in await self._world.resolver.resolve(self._address.host or "127.0.0.1"):
+        for host in await self._deps.resolver.resolve(self._address.host or "127.0.0.1"):
             address = Address(host, self._address.port)
             try:
                 with trio.fail_after(self._limits.connect_timeout):
-                    return await wrap_client(await self._world.network.connect(address), context, verify=verify)
+                    return await wrap_client(await self._deps.network.connect(address), context, verify=verify)
             except trio.TooSlowError:
                 problem = ConnectionLost(f"{address} did not respond within {self._limits.connect_timeout:.0f} s")
             except IdentityError as error:
                 # On the same machine, the proxy reads the new mesh's descriptor when it starts.
-                mend = "; if you have created a new mesh, restart this proxy" if is_loopback(self._address.host) else ""
+                hint = "; if you have created a new mesh, restart this proxy" if is_loopback(self._address.host) else ""
                 problem = IdentityError(
-                    f"the server at {self._address} is not the control plane of this mesh: {error}{mend}"
+                    f"the server at {self._address} is not the control plane of this mesh: {error}{hint}"
                 )
             except (ConnectionLost, ProtocolError) as error:
                 problem = error
@@ -360,11 +360,11 @@ class ControlPlaneConnectionStatus:
     """The state of the contact with the control planes: the errors of each loop, and the pauses after them."""
 
     def __init__(
-        self, config: AgentConfig, world: AgentDependencies, planes: ControlPlaneFailover | None = None
+        self, config: AgentConfig, deps: AgentDependencies, failover: ControlPlaneFailover | None = None
     ) -> None:
         self._config = config
-        self._world = world
-        self._planes = planes or ControlPlaneFailover((config.control,))
+        self._deps = deps
+        self._failover = failover or ControlPlaneFailover((config.control,))
         # All mutable state: whether the last request got a response, when one last succeeded (seconds since the epoch,
         # 0 for never), and the errors of each loop.
         self.connected = False
@@ -379,9 +379,9 @@ class ControlPlaneConnectionStatus:
     def worked(self, what: str, *others: str) -> None:
         """Record a success. It also ends the problems of ``others``."""
         if not self.connected:
-            log.info("the control plane responds", extra={"control": str(self._planes.current)})
+            log.info("the control plane responds", extra={"control": str(self._failover.current)})
         self.connected = True
-        self.last = self._world.wall_clock()
+        self.last = self._deps.wall_clock()
         for other in others:
             self._problems.pop(other, None)
         if self._problems.pop(what, None) is not None:
@@ -401,14 +401,14 @@ class ControlPlaneConnectionStatus:
 
     def pause(self, error: Exception, failures: int) -> float:
         """Return the seconds to wait before the next attempt."""
-        if failures < len(self._planes):
+        if failures < len(self._failover):
             # First try the other control planes.
             return SOON
         least = error.retry_after if isinstance(error, ControlError) else 0.0
-        return self._config.backoff.after(failures, self._world.rng.random(), at_least=least)
+        return self._config.backoff.after(failures, self._deps.rng.random(), at_least=least)
 
 
-async def request_all(channels: Sequence[Channel], exchange: ControlPlaneRequest) -> None:
+async def request_all(channels: Sequence[Channel], request: ControlPlaneRequest) -> None:
     """Send a request to several control planes. One successful control plane is sufficient.
 
     Raises:
@@ -417,7 +417,7 @@ async def request_all(channels: Sequence[Channel], exchange: ControlPlaneRequest
     failures: list[Exception] = []
     for channel in channels:
         try:
-            await channel.request(exchange)
+            await channel.request(request)
         except EXPECTED as error:
             failures.append(error)
     if len(failures) == len(channels):

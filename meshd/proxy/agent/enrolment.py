@@ -55,7 +55,7 @@ class IdentityHolder:
     """The present identity. An ``IdentitySource``. Only ``Enrolment`` replaces it, by one assignment."""
 
     current: Identity | None = None
-    on_taken_back: Callable[[], None] = lambda: None
+    on_trust_changed: Callable[[], None] = lambda: None
     """Called when the bans, the revocation lists or the trusted roots have changed."""
 
 
@@ -65,7 +65,7 @@ class Enrolment:
     def __init__(
         self,
         config: AgentConfig,
-        world: AgentDependencies,
+        deps: AgentDependencies,
         holder: IdentityHolder,
         *,
         save: Callable[[Identity], None],
@@ -76,14 +76,14 @@ class Enrolment:
 
         Args:
             config: The expected identity, and the trusted roots.
-            world: Keys, clock, randomness.
+            deps: Keys, clock, randomness.
             holder: Receives the identity.
             save: Stores a new identity.
             channel_to: Creates a channel without a client certificate and with the given trust.
             prove: Gets a token if there is no valid certificate; by default it returns the configured one.
         """
         self._config = config
-        self._world = world
+        self._deps = deps
         self._holder = holder
         self._save = save
         self._channel_to = channel_to
@@ -116,7 +116,7 @@ class Enrolment:
     @property
     def token(self) -> str:
         """The configured join token, or the one of a control plane on this machine; "" if there is none."""
-        return self._renewed_token() or self._config.token or self._world.find_token()
+        return self._renewed_token() or self._config.token or self._deps.find_token()
 
     def _renewed_token(self) -> str:
         """The present content of the token file; "" without a file, or if it cannot be read now."""
@@ -138,7 +138,7 @@ class Enrolment:
         identity = self._holder.current
         if identity is None or identity.serial == self._rootless:
             return False
-        return identity.not_after > self._world.wall_clock()
+        return identity.not_after > self._deps.wall_clock()
 
     async def _establish_trust(self, keys: Keys) -> BootstrapTrust:
         """Find out how to authenticate the control plane without a valid identity.
@@ -203,7 +203,7 @@ class Enrolment:
         """
         config = self._config
         try:
-            async with self._world.key_maker.session() as keys:
+            async with self._deps.key_maker.session() as keys:
                 if self._trust is None:
                     self._trust = await self._establish_trust(keys)
                 return await self._obtain(channel, keys, bearer=await self._prove(channel))
@@ -220,7 +220,7 @@ class Enrolment:
         Raises:
             Unreachable, ControlError, IdentityError: this fails, too. The present identity stays.
         """
-        async with self._world.key_maker.session() as keys:
+        async with self._deps.key_maker.session() as keys:
             channel = self._channel_to(await self._configured_trust(keys))
             try:
                 await self._obtain(channel, keys, bearer=await self._prove(channel), replace=True)
@@ -309,7 +309,7 @@ class Enrolment:
                 raise IdentityError(
                     f"the certificate is for {what} {found!r}, but this proxy is configured with {wanted!r}"
                 )
-        freshness = config.rotation.freshness(certificate.not_before, certificate.not_after, self._world.wall_clock())
+        freshness = config.rotation.freshness(certificate.not_before, certificate.not_after, self._deps.wall_clock())
         if freshness in (Freshness.EXPIRED, Freshness.NOT_YET):
             raise IdentityError(
                 "the certificate is not valid at this time: compare the clocks of this machine and the control plane"
@@ -332,7 +332,7 @@ class Enrolment:
             raise IdentityError(
                 f"the new roots belong to the trust domain {bundle.trust_domain}, but this proxy to {domain}"
             )
-        async with self._world.key_maker.session() as keys:
+        async with self._deps.key_maker.session() as keys:
             try:
                 await keys.accept(identity.key_pem, identity.chain_pem, bundle.pem)
             except IdentityError:
@@ -399,7 +399,7 @@ class Enrolment:
         self._holder.current = identity
         self._save(identity)
         if before is not None and trust_of(before) != trust_of(identity):
-            self._holder.on_taken_back()
+            self._holder.on_trust_changed()
 
     def _request(
         self, method: bytes, path: str, body: bytes = b"", headers: tuple[tuple[bytes, bytes], ...] = ()
@@ -413,10 +413,10 @@ class Enrolment:
 
         Errors are logged, and the request is repeated.
         """
-        rotation, rng = self._config.rotation, self._world.rng
+        rotation, rng = self._config.rotation, self._deps.rng
         due, failures = self._due(), 0
         while True:
-            wait = rotation.sleep(due, self._world.wall_clock())
+            wait = rotation.sleep(due, self._deps.wall_clock())
             if wait > 0 and not self._renew_now.is_set():
                 with trio.move_on_after(wait):
                     await self._renew_now.wait()
@@ -433,7 +433,7 @@ class Enrolment:
     async def _renew(self, channel: Channel) -> None:
         # After its expiry, the certificate proves nothing. A reusable token may still be valid.
         usable = self._usable()
-        async with self._world.key_maker.session() as keys:
+        async with self._deps.key_maker.session() as keys:
             if not usable:
                 self._trust = await self._establish_trust(keys)
             await self._obtain(channel, keys, bearer="" if usable else await self._prove(channel))
@@ -442,9 +442,9 @@ class Enrolment:
         identity, rotation = self._holder.current, self._config.rotation
         if identity is None:
             return 0.0
-        draw = self._world.rng.uniform(-1, 1)
+        draw = self._deps.rng.uniform(-1, 1)
         if self._obtained:
-            return rotation.next_after(identity.not_before, identity.not_after, self._world.wall_clock(), draw)
+            return rotation.next_after(identity.not_before, identity.not_after, self._deps.wall_clock(), draw)
         return rotation.renew_at(identity.not_before, identity.not_after, draw)
 
     def _log_failure(self, error: Exception, failures: int) -> float:
@@ -452,7 +452,7 @@ class Enrolment:
         identity = self._holder.current
         if identity is None:
             return 0.0
-        now = self._world.wall_clock()
+        now = self._deps.wall_clock()
         freshness = self._config.rotation.freshness(identity.not_before, identity.not_after, now)
         # Log each new problem and each higher urgency once, not each attempt.
         if (freshness, str(error)) != self._logged or failures == 1:

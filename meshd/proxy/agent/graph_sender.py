@@ -26,7 +26,7 @@ log = logging.getLogger(__name__)
 
 ReportedCalls = tuple[Seen, Callable[[], None]]
 """A counter, and the function to call when the control plane has it."""
-Look = Callable[[], Iterator[Sequence[ReportedCalls]]]
+Collect = Callable[[], Iterator[Sequence[ReportedCalls]]]
 """Yields the new counters in slices. Other tasks may run between them."""
 
 MINUTE: Final = 60.0
@@ -50,7 +50,7 @@ class CallReportSender:
         self._node = node
         self._rng = rng
         self._save_names = save_names
-        self.look: Look | None = None
+        self.collect: Collect | None = None
         """Set by the component with the counters."""
         self.kinds: CallKindSender | None = None
         """Sends the kinds of the calls. Created when a control plane wants them."""
@@ -94,14 +94,14 @@ class CallReportSender:
 
     async def finish(self, channels: Sequence[Channel]) -> None:
         """Send the last reports."""
-        if self.look is not None and self._interval > 0:
+        if self.collect is not None and self._interval > 0:
             await self._report(channels)
 
     async def until(self, event: trio.Event, seconds: float, *channels: Channel) -> bool:
         """Send reports until an event. Return whether the time was over first."""
         end = trio.current_time() + seconds
         while True:
-            wanted = bool(channels) and self.look is not None and self._interval > 0
+            wanted = bool(channels) and self.collect is not None and self._interval > 0
             with trio.move_on_at(min(end, max(self._due, trio.current_time())) if wanted else end):
                 await event.wait()
             if event.is_set() or trio.current_time() >= end:
@@ -111,10 +111,10 @@ class CallReportSender:
             await self._report(channels)
 
     async def _report(self, channels: Sequence[Channel]) -> None:
-        assert self.look is not None
+        assert self.collect is not None
         found: list[ReportedCalls] = []
         now = trio.current_time()
-        for counters in self.look():
+        for counters in self.collect():
             found += counters
             await trio.lowlevel.checkpoint()
         try:

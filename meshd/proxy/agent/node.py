@@ -68,14 +68,14 @@ class NodeAgent:
     """
 
     def __init__(
-        self, config: AgentConfig, world: AgentDependencies, prove: Prove | None = None, *, file: NodeFile | None = None
+        self, config: AgentConfig, deps: AgentDependencies, prove: Prove | None = None, *, file: NodeFile | None = None
     ) -> None:
         """Open the state directory. Nothing is sent yet.
 
         Args:
             config: The address of the control plane, and the trusted roots. If ``node`` is "", the proof determines
                 it.
-            world: Network, clocks, randomness, keys.
+            deps: Network, clocks, randomness, keys.
             prove: Gets a join token if there is no certificate; by default it returns the configured one.
             file: The file for the keys of programs; None keeps them only in memory.
 
@@ -83,24 +83,24 @@ class NodeAgent:
             ConfigError: the state directory cannot be used.
         """
         self._config = config
-        self._world = world
+        self._deps = deps
         self._file = file
         self._may_join = prove is not None or bool(config.token)
-        self._keystore = Keystore.open(config.state_dir, world.resources) if config.state_dir is not None else None
+        self._keystore = Keystore.open(config.state_dir, deps.resources) if config.state_dir is not None else None
         self._holder = IdentityHolder()
         self._failover = ControlPlaneFailover((config.control, *config.others), config.node)
-        self._contact = ControlPlaneConnectionStatus(config, world, self._failover)
-        self._keys = NodeKeys(config, world, self._contact)
-        self._contexts = TlsContexts(self._holder, wall_clock=world.wall_clock)
+        self._contact = ControlPlaneConnectionStatus(config, deps, self._failover)
+        self._keys = NodeKeys(config, deps, self._contact)
+        self._contexts = TlsContexts(self._holder, wall_clock=deps.wall_clock)
         self._enrolment = Enrolment(
             config,
-            world,
+            deps,
             self._holder,
             save=self._renewed,
             channel_to=lambda trust: self._channel(lambda: trust),
             prove=prove,
         )
-        self._tokens = NodeTokens(self._channel(), config.limits, world.wall_clock)
+        self._tokens = NodeTokens(self._channel(), config.limits, deps.wall_clock)
         # The other mutable state: the version of the last entries, and why a stored identity was rejected.
         self._version = b""
         self._ignored_reason = ""
@@ -192,7 +192,7 @@ class NodeAgent:
             self._keystore.close()
 
     def _channel(self, trust: Callable[[], BootstrapTrust | None] = lambda: None) -> Channel:
-        return Channel(self._failover, self._world, self._contexts, self._config.limits, trust=trust)
+        return Channel(self._failover, self._deps, self._contexts, self._config.limits, trust=trust)
 
     def _identity_problem(self, identity: Identity) -> str:
         """Return why a stored identity cannot be used for this machine, "" if it can."""
@@ -203,7 +203,7 @@ class NodeAgent:
             given = TrustBundle.of("", config.trust_bundle) if config.trust_bundle else saved
         except IdentityError as error:
             return str(error)
-        now = self._world.wall_clock()
+        now = self._deps.wall_clock()
         if config.rotation.freshness(identity.not_before, identity.not_after, now) == Freshness.EXPIRED:
             return "the certificate has expired"
         if not node or config.node not in ("", node):

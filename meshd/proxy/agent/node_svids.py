@@ -71,9 +71,9 @@ class _Plan:
 class NodeKeys:
     """Gets, renews and removes the keys of the workloads. Created by ``NodeAgent``, which reports changes to it."""
 
-    def __init__(self, config: AgentConfig, world: AgentDependencies, contact: ControlPlaneConnectionStatus) -> None:
+    def __init__(self, config: AgentConfig, deps: AgentDependencies, contact: ControlPlaneConnectionStatus) -> None:
         self._config = config
-        self._world = world
+        self._deps = deps
         self._contact = contact
         # All mutable state: the present data, and an event for its replacement; for each entry, when its next
         # certificate is due and the number of failures; and the machine's own identity, whose roots and lists apply to
@@ -153,7 +153,7 @@ class NodeKeys:
     def restore(self, entries: tuple[Entry, ...], identities: Mapping[str, Identity], jwks: str) -> None:
         """Restore the valid data from before a restart."""
         self.set_entries(entries, jwks)
-        rotation, now = self._config.rotation, self._world.wall_clock()
+        rotation, now = self._config.rotation, self._deps.wall_clock()
         # The stored data may belong to another mesh, which this machine has left.
         own = set(self.held.bundles[self.held.trust_domain].roots)
         ours = {
@@ -165,9 +165,7 @@ class NodeKeys:
             if (found := identities.get(entry.name)) is not None and found.not_after > now and found.bundle_pem in ours
         }
         for name, each in alive.items():
-            self._plans[name] = _Plan(
-                rotation.renew_at(each.not_before, each.not_after, self._world.rng.uniform(-1, 1))
-            )
+            self._plans[name] = _Plan(rotation.renew_at(each.not_before, each.not_after, self._deps.rng.uniform(-1, 1)))
         self._replace(attrs.evolve(self.held, identities=alive))
 
     async def run(self, channel: Channel) -> NoReturn:
@@ -176,7 +174,7 @@ class NodeKeys:
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._expire)
             while True:
-                now = self._world.wall_clock()
+                now = self._deps.wall_clock()
                 if due := self._due(now)[:MOST_AT_ONCE]:
                     await self._get(channel, due)
                 else:
@@ -188,7 +186,7 @@ class NodeKeys:
     async def _expire(self) -> NoReturn:
         """Remove expired certificates."""
         while True:
-            now = self._world.wall_clock()
+            now = self._deps.wall_clock()
             identities = self.held.identities
             alive = {name: each for name, each in identities.items() if each.not_after > now}
             if len(alive) != len(identities):
@@ -205,7 +203,7 @@ class NodeKeys:
 
     async def _get(self, channel: Channel, entries: list[Entry]) -> None:
         try:
-            async with self._world.key_maker.session() as keys:
+            async with self._deps.key_maker.session() as keys:
                 new_keys = [await keys.make() for _ in entries]
                 answers = await self._request(channel, entries, new_keys)
                 # The roots may have been replaced during the request.
@@ -224,7 +222,7 @@ class NodeKeys:
             self._failures += 1
             self._contact.failed(GETTING, error, self._failures)
             # The same error would affect the other entries now.
-            for entry in self._due(self._world.wall_clock()):
+            for entry in self._due(self._deps.wall_clock()):
                 self._postpone(entry, error)
         else:
             self._failures = 0
@@ -264,7 +262,7 @@ class NodeKeys:
             raise IdentityError(
                 f"the certificate is for {certificate.spiffe_id}, but the request was for {entry.spiffe_id}"
             )
-        now = self._world.wall_clock()
+        now = self._deps.wall_clock()
         if not certificate.not_before <= now < certificate.not_after:
             raise IdentityError(
                 "the certificate is not valid at this time: compare the clocks of this machine and the control plane"
@@ -278,9 +276,9 @@ class NodeKeys:
         accepted = {entry.name: each for entry, each in identities.items() if _certificate_fields(entry) in present}
         if not accepted:
             return
-        now = self._world.wall_clock()
+        now = self._deps.wall_clock()
         for name, each in accepted.items():
-            draw = self._world.rng.uniform(-1, 1)
+            draw = self._deps.rng.uniform(-1, 1)
             self._plans[name] = _Plan(self._config.rotation.next_after(each.not_before, each.not_after, now, draw))
             log.info(
                 "a workload has received a certificate",
@@ -294,10 +292,10 @@ class NodeKeys:
         if plan is None:
             return 0
         plan.failures += 1
-        rotation, now = self._config.rotation, self._world.wall_clock()
+        rotation, now = self._config.rotation, self._deps.wall_clock()
         identity = self.held.identities.get(entry.name)
         remaining = identity.not_after - now if identity is not None else 0.0
-        pause = rotation.retry_after(plan.failures, remaining, self._world.rng.random())
+        pause = rotation.retry_after(plan.failures, remaining, self._deps.rng.random())
         plan.due = now + max(pause, error.retry_after if isinstance(error, ControlError) else 0.0)
         return plan.failures
 

@@ -77,7 +77,7 @@ class Poller:
     def __init__(
         self,
         config: AgentConfig,
-        world: AgentDependencies,
+        deps: AgentDependencies,
         apply: Apply,
         *,
         trust_domain: Callable[[], str],
@@ -89,7 +89,7 @@ class Poller:
 
         Args:
             config: Limits and the node's name.
-            world: Clock and randomness.
+            deps: Clock and randomness.
             apply: Applies a snapshot.
             trust_domain: Returns the trust domain of our certificate, "" without one.
             bundle_version: Returns the version of the trusted roots.
@@ -97,7 +97,7 @@ class Poller:
             settled: Awaited before the control plane receives the confirmation.
         """
         self._config = config
-        self._world = world
+        self._deps = deps
         self._apply = apply
         self._trust_domain = trust_domain
         self._bundle_version = bundle_version

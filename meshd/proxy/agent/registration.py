@@ -47,7 +47,7 @@ class ProxyRegistrar:
         self,
         address: Address,
         config: AgentConfig,
-        world: AgentDependencies,
+        deps: AgentDependencies,
         contact: ControlPlaneConnectionStatus,
         description: ProxySelfDescription,
         *,
@@ -63,7 +63,7 @@ class ProxyRegistrar:
         """
         self._address = address
         self._config = config
-        self._world = world
+        self._deps = deps
         self._contact = contact
         self._description = description
         self._rejoin = rejoin
@@ -119,7 +119,7 @@ class ProxyRegistrar:
             self._contact.worked("registration", ANEW)
             # Renew after a third of the lifetime, so that two renewals may fail. The time is random, to distribute the
             # load.
-            pause = ttl / 3 * self._world.rng.uniform(0.8, 1.0)
+            pause = ttl / 3 * self._deps.rng.uniform(0.8, 1.0)
             over = await self._call_reports.until(self._now, pause, *((channel,) if self._alone else ()))
             self._renewed_early = self._renewed_early and not over
 

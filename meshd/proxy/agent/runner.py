@@ -67,13 +67,13 @@ class Agent:
     """Created by ``app``, which calls ``load``, ``run`` in its own nursery, and at the end ``leave`` and ``close``."""
 
     def __init__(
-        self, config: AgentConfig, world: AgentDependencies, apply: Apply, settled: Settled = settle_immediately
+        self, config: AgentConfig, deps: AgentDependencies, apply: Apply, settled: Settled = settle_immediately
     ) -> None:
         """Open the state directory. Nothing is sent yet.
 
         Args:
             config: The proxy's identity, and the address of the control plane.
-            world: Network, clocks, randomness, keys.
+            deps: Network, clocks, randomness, keys.
             apply: Applies a snapshot immediately, or raises ``ConfigError`` and changes nothing. Before the call, the
                 secrets that the snapshot names are in ``secrets``.
             settled: Awaited before the control plane receives the confirmation of a snapshot.
@@ -82,36 +82,36 @@ class Agent:
             ConfigError: the state directory cannot be used.
         """
         self._config = config
-        self._world = world
-        self._keystore = Keystore.open(config.state_dir, world.resources) if config.state_dir is not None else None
+        self._deps = deps
+        self._keystore = Keystore.open(config.state_dir, deps.resources) if config.state_dir is not None else None
         self._state = str(config.state_dir.absolute()) if config.state_dir is not None else ""
         self._holder = IdentityHolder()
         self._enrolment = Enrolment(
             config,
-            world,
+            deps,
             self._holder,
             save=self._save_identity,
             channel_to=lambda trust: self._channel(lambda: trust),
         )
         self._poller = Poller(
             config,
-            world,
+            deps,
             apply,
             trust_domain=self._trust_domain,
             bundle_version=lambda: self._enrolment.bundle_version,
             keystore=self._keystore,
             settled=settled,
         )
-        self._contexts = TlsContexts(self._holder, wall_clock=world.wall_clock)
+        self._contexts = TlsContexts(self._holder, wall_clock=deps.wall_clock)
         save_names = (self._keystore.save_compared_names,) if self._keystore is not None else ()
-        self.telling = CallReportSender(self._config.node_header, world.rng, *save_names)
+        self.call_reports = CallReportSender(self._config.node_header, deps.rng, *save_names)
         # The other mutable state: why a stored identity was rejected, whether the present one is not stored yet, the
         # proxy's registration, the present control plane, and the last errors of each loop.
         self._registration = config.registration
         self._failover = ControlPlaneFailover((config.control, *config.others), config.node)
         self._ignored_reason = ""
         self._identity_unsaved = False
-        self._contact = ControlPlaneConnectionStatus(config, world, self._failover)
+        self._contact = ControlPlaneConnectionStatus(config, deps, self._failover)
         self._registrars = {each: self._make_registrar(each) for each in self._failover.addresses}
         self._pool: ControlPool | None = None
         self.recall: FindRecordedRequests | None = None
@@ -186,7 +186,7 @@ class Agent:
         if not self._poller.load():
             return False
         if self._keystore is not None and (names := self._keystore.load_compared_names()):
-            self.telling.want(names)
+            self.call_reports.want(names)
         return True
 
     async def run(self, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> NoReturn:
@@ -209,7 +209,7 @@ class Agent:
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(renew)
                 if len(registrations) > 1:
-                    nursery.start_soon(self.telling.run, signals)
+                    nursery.start_soon(self.call_reports.run, signals)
                 while True:
                     # Connections from an old address would only end with a timeout.
                     async with trio.open_nursery() as address_nursery:
@@ -228,7 +228,7 @@ class Agent:
 
     async def _wait_new_address(self) -> None:
         """Wait until the machine has another address, and put it into the registration."""
-        own_address, before = self._world.own_address, self._registration.address
+        own_address, before = self._deps.own_address, self._registration.address
         if own_address is None:
             await trio.sleep_forever()
         address = before
@@ -249,7 +249,7 @@ class Agent:
             for each in self._registrars.values():
                 each.again()
 
-    def tell(self, headers: ReportHeaders, *, soon: bool = True) -> None:
+    def set_report_headers(self, headers: ReportHeaders, *, soon: bool = True) -> None:
         """Include these reports in every poll and registration from now on, and send them soon.
 
         A poll may be waiting, so there is an additional registration, but at most one between two renewals.
@@ -276,7 +276,7 @@ class Agent:
         """
         channels = [self._channel_to(each) for each in self._failover.addresses]
         with trio.move_on_after(self._config.limits.leave_timeout):
-            await self.telling.finish(channels)
+            await self.call_reports.finish(channels)
         for channel in channels:
             channel.close()
 
@@ -291,7 +291,7 @@ class Agent:
         self, trust: Callable[[], BootstrapTrust | None] = lambda: None, *, at: ControlPlaneFailover | None = None
     ) -> Channel:
         """Create a channel that uses our certificate, or, as long as there is none, the given trust."""
-        return Channel(at or self._failover, self._world, self._contexts, self._config.limits, trust=trust)
+        return Channel(at or self._failover, self._deps, self._contexts, self._config.limits, trust=trust)
 
     def _channel_to(self, address: Address) -> Channel:
         """Create a channel to one control plane, without failover."""
@@ -303,17 +303,17 @@ class Agent:
         contact = (
             self._contact
             if alone
-            else ControlPlaneConnectionStatus(self._config, self._world, ControlPlaneFailover((address,)))
+            else ControlPlaneConnectionStatus(self._config, self._deps, ControlPlaneFailover((address,)))
         )
         description = ProxySelfDescription(lambda: self._registration, self._registration_headers)
         return ProxyRegistrar(
             address,
             self._config,
-            self._world,
+            self._deps,
             contact,
             description,
             rejoin=partial(rejoin_mesh, self._enrolment, self._contact),
-            call_reports=self.telling,
+            call_reports=self.call_reports,
             alone=alone,
         )
 
@@ -332,7 +332,7 @@ class Agent:
         if config.trust_bundle and self._keystore is not None and self._keystore.joined_with(config.trust_bundle):
             # The roots may have been replaced since then. The stored identity contains the newer ones.
             config = attrs.evolve(config, trust_bundle="")
-        why = fault_of(identity, config, self._world.wall_clock())
+        why = fault_of(identity, config, self._deps.wall_clock())
         if why:
             self._ignored_reason = f" (a stored certificate was ignored: {why})"
             log.warning("the stored identity does not match the configuration and is ignored", extra={"why": why})
@@ -343,14 +343,14 @@ class Agent:
 
         Return the function that renews it; None if the proxy must join itself.
         """
-        if self._world.lender is None:
+        if self._deps.lender is None:
             return None
         # HTTP/2 is only loaded when it is necessary.
         from meshd.proxy.agent.workload_api import WorkloadApiClient
 
         enrolment = self._enrolment
         client = WorkloadApiClient(
-            self._world.lender, self._config, self._world, self._holder, lambda: bool(enrolment.bundle_version)
+            self._deps.lender, self._config, self._deps, self._holder, lambda: bool(enrolment.bundle_version)
         )
         if not await client.begin(self._contact):
             return None
@@ -395,7 +395,7 @@ class Agent:
                 continue
             limits = self._config.limits
             await trio.sleep(
-                limits.poll_interval * self._world.rng.uniform(0.5, 1.5) if result.quick else limits.news_interval
+                limits.poll_interval * self._deps.rng.uniform(0.5, 1.5) if result.quick else limits.news_interval
             )
 
     def _report_version(self) -> None:
@@ -440,7 +440,7 @@ class Agent:
     def _freshness(self, identity: Identity | None) -> str:
         if identity is None:
             return ""
-        return self._config.rotation.freshness(identity.not_before, identity.not_after, self._world.wall_clock())
+        return self._config.rotation.freshness(identity.not_before, identity.not_after, self._deps.wall_clock())
 
     def _not_ready_reason(self, freshness: str) -> str:
         why = self._contact.problem or self._poller.refused_reason

@@ -90,7 +90,7 @@ class WorkloadApiClient:
         self,
         lender: NodeAgentSocket,
         config: AgentConfig,
-        world: AgentDependencies,
+        deps: AgentDependencies,
         holder: IdentityHolder,
         has_roots: Callable[[], bool] = lambda: False,
     ) -> None:
@@ -99,14 +99,14 @@ class WorkloadApiClient:
         Args:
             lender: The node agent.
             config: The proxy's configuration.
-            world: Clock and randomness.
+            deps: Clock and randomness.
             holder: Receives the identity.
             has_roots: Whether a control plane has sent trusted roots. These take precedence, because they include bans.
         """
         self._has_roots = has_roots
         self._lender = lender
         self._config = config
-        self._world = world
+        self._deps = deps
         self._holder = holder
         # All mutable state: the urgency of the last logged problem, and the number of consecutive failures.
         self._logged: Freshness | None = None
@@ -164,7 +164,7 @@ class WorkloadApiClient:
 
     def _choose(self, found: Sequence[Identity], *, exact: bool) -> Identity:
         """Return the configured one of several identities, or, unless ``exact``, the first."""
-        now = self._world.wall_clock()
+        now = self._deps.wall_clock()
         faults: list[str] = []
         for any_name in (False,) if exact else (False, True):
             for identity in found:
@@ -202,7 +202,7 @@ class WorkloadApiClient:
             except (Unreachable, IdentityError) as error:
                 self._failures += 1
                 remaining = self._log_failure(str(error))
-                draw = self._world.rng.random()
+                draw = self._deps.rng.random()
                 await trio.sleep(self._config.rotation.retry_after(self._failures, remaining, draw))
 
     def _take(self, found: Sequence[Identity]) -> bool:
@@ -220,7 +220,7 @@ class WorkloadApiClient:
         if renewed != present:
             self._holder.current = renewed
             if renewed.crl_pem != present.crl_pem:
-                self._holder.on_taken_back()
+                self._holder.on_trust_changed()
             expiry = utc_text(renewed.not_after)
             log.info("certificate obtained", extra={"identity": renewed.spiffe_id, "not_after": expiry})
         elif self._failures:
@@ -232,7 +232,7 @@ class WorkloadApiClient:
         """Log that renewals are missing, with a level for the urgency. Return the remaining seconds."""
         identity = self._holder.current
         assert identity is not None
-        now = self._world.wall_clock()
+        now = self._deps.wall_clock()
         freshness = self._config.rotation.freshness(identity.not_before, identity.not_after, now)
         # Log each higher urgency once, not each attempt.
         if freshness != self._logged:

@@ -41,7 +41,7 @@ class ActiveConfiguration:
     Code that starts an exchange or a connection reads ``current`` once, and uses this value until the end.
     """
 
-    __slots__ = ("_counters", "current", "live", "refusing")
+    __slots__ = ("_counters", "committed", "current", "refusing")
 
     current: CompiledSnapshot
     """The current configuration. It is not used before the first configuration is committed."""
@@ -49,26 +49,26 @@ class ActiveConfiguration:
     def __init__(self, counters: ProxyCounters) -> None:
         self._counters = counters
         # The whole mutable state: the last committed configuration, whether requests are refused, and ``current``.
-        self.live: CompiledSnapshot | None = None
+        self.committed: CompiledSnapshot | None = None
         self.refusing = False
 
-    def adopt(self, live: CompiledSnapshot) -> None:
+    def adopt(self, config: CompiledSnapshot) -> None:
         """Make this the current configuration."""
-        self.live = live
-        self.current = make_overloaded_configuration(live, self._counters) if self.refusing else live
+        self.committed = config
+        self.current = make_overloaded_configuration(config, self._counters) if self.refusing else config
 
     def refuse(self, *, active: bool) -> None:
         """Start or stop refusing requests."""
         self.refusing = active
         self._counters.overload.set(1 if active else 0)
-        if self.live is not None:
-            self.adopt(self.live)
+        if self.committed is not None:
+            self.adopt(self.committed)
 
 
-def make_overloaded_configuration(live: CompiledSnapshot, counters: ProxyCounters) -> CompiledSnapshot:
+def make_overloaded_configuration(config: CompiledSnapshot, counters: ProxyCounters) -> CompiledSnapshot:
     """A variant of a configuration in which every HTTP chain responds that the proxy is overloaded."""
-    listeners = {name: _refusing(listener, counters) for name, listener in live.listeners.items()}
-    return attrs.evolve(live, listeners=listeners)
+    listeners = {name: _refusing(listener, counters) for name, listener in config.listeners.items()}
+    return attrs.evolve(config, listeners=listeners)
 
 
 def _refusing(listener: CompiledListener, counters: ProxyCounters) -> CompiledListener:
@@ -105,7 +105,7 @@ record only when the log reports them."""
 class DownstreamContext:
     """Created by the engine for its acceptors."""
 
-    world: ProxyDependencies
+    deps: ProxyDependencies
     counters: ProxyCounters
     active_config: ActiveConfiguration
     admission: ConnectionLimits
@@ -134,7 +134,7 @@ class DownstreamContext:
     def _log_refusal(
         self, connection: Connection, listener: str, reason: str, why: str, info: ConnectionInfo | None
     ) -> None:
-        logged = self.world.log_limit.log(
+        logged = self.deps.log_limit.log(
             _log,
             logging.INFO,
             "connection refused",
@@ -145,8 +145,8 @@ class DownstreamContext:
             # Loaded here because most proxies refuse no connection.
             from meshd.proxy.downstream.refusals import record_connection, unmatched_connection_info
 
-            live = self.active_config.current
-            record_connection(info or unmatched_connection_info(connection, listener, live), live, reason, why)
+            config = self.active_config.current
+            record_connection(info or unmatched_connection_info(connection, listener, config), config, reason, why)
 
     def bug(self, error: BaseException, message: str = "a bug in meshd", **fields: object) -> None:
         """Count and log an unexpected exception.
@@ -154,4 +154,4 @@ class DownstreamContext:
         The log is limited, because a client might cause it with every request.
         """
         self.counters.bugs.inc()
-        self.world.log_limit.log(_log, logging.ERROR, message, extra=fields, error=error)
+        self.deps.log_limit.log(_log, logging.ERROR, message, extra=fields, error=error)

@@ -77,14 +77,14 @@ class ListenerConnection:
 
 
 def match_listener(
-    connection: Connection, bound: Address, live: CompiledSnapshot, listener: CompiledListener
+    connection: Connection, bound: Address, config: CompiledSnapshot, listener: CompiledListener
 ) -> ListenerConnection:
     """The listener of a new connection. For captured ones, ``local`` becomes the original destination.
 
     Args:
         connection: The accepted connection.
         bound: The address that accepted it.
-        live: The current configuration.
+        config: The current configuration.
         listener: The listener that is bound to this address.
     """
     bound_listener = listener.listener
@@ -96,7 +96,7 @@ def match_listener(
         return ListenerConnection(listener, port, listener.inspects)
     connection.local = destination
     if bound_listener.name != VIRTUAL_INBOUND:
-        listener = live.listener_for(destination) or listener
+        listener = config.listener_for(destination) or listener
     return ListenerConnection(listener, destination.port, listener.inspects_at(destination.port), captured=True)
 
 
@@ -154,7 +154,7 @@ async def read_proxy_protocol(context: DownstreamContext, accepted: NewConnectio
     from meshd.net.proxy_protocol import read_header
 
     connection = accepted.connection
-    limits = context.world.limits
+    limits = context.deps.limits
     header, why = None, f"no PROXY protocol header within {limits.sniff_timeout:g} s"
     with trio.move_on_after(limits.sniff_timeout):
         try:
@@ -173,18 +173,18 @@ async def read_proxy_protocol(context: DownstreamContext, accepted: NewConnectio
 
 
 async def choose_chain(
-    context: DownstreamContext, accepted: NewConnection, live: CompiledSnapshot
+    context: DownstreamContext, accepted: NewConnection, config: CompiledSnapshot
 ) -> FilterChainConnection | None:
     """The filter chain of a connection after its handshake.
 
     None when it was refused, or its listener no longer exists.
     """
     connection, name = accepted.connection, accepted.listener
-    listener = live.listeners.get(name)
+    listener = config.listeners.get(name)
     if listener is None:
         return None
-    matched = match_listener(connection, accepted.bound, live, listener)
-    if is_connection_loop(connection, matched, context.world.own_connections, live.now()):
+    matched = match_listener(connection, accepted.bound, config, listener)
+    if is_connection_loop(connection, matched, context.deps.own_connections, config.now()):
         context.refuse(connection, name, "loop", LOOP)
         return None
     sniffed = await _sniff(context, connection, matched)
@@ -213,7 +213,7 @@ async def choose_chain(
         connection = secured
     info = _info(matched, chain, connection, sniffed.server_name, accepted.direct)
     for item in chain.filters:
-        denial = await _run_filter(item, info, live)
+        denial = await _run_filter(item, info, config)
         if denial is not None:
             context.refuse(connection, name, "denied", ": ".join(filter(None, (denial.detail, denial.reason))), info)
             return None
@@ -231,9 +231,9 @@ def _closed_without_data(connection: Connection) -> bool:
     return data == b""
 
 
-async def _run_filter(item: ForConnections, info: ConnectionInfo, live: CompiledSnapshot) -> Denial | None:
+async def _run_filter(item: ForConnections, info: ConnectionInfo, config: CompiledSnapshot) -> Denial | None:
     if waits(item):
-        return await cast("WaitingConnectionFilter", item)(info, partial(live.ask, live, info))
+        return await cast("WaitingConnectionFilter", item)(info, partial(config.ask, config, info))
     return cast("ConnectionFilter", item).accept(info)
 
 
@@ -264,7 +264,7 @@ async def _sniff(context: DownstreamContext, connection: Connection, matched: Li
     sniffed = inspect_nowait(connection, tls=True, http=http)
     if sniffed is not None:
         return sniffed
-    limits, configured = context.world.limits, listener.listener.detection_timeout
+    limits, configured = context.deps.limits, listener.listener.detection_timeout
     with trio.move_on_after(configured or limits.sniff_timeout):
         if configured or not server_first or await _sends_within(connection, limits.server_first_timeout):
             return await inspect(connection, tls=True, http=http)
@@ -292,12 +292,12 @@ async def _handshake(
     """The TLS handshake. None when it failed; the client then got a TLS alert."""
     connection, tls = accepted.connection, chain.chain.tls
     assert tls is not None
-    timeout = context.world.limits.handshake_timeout
+    timeout = context.deps.limits.handshake_timeout
     reason = f"the TLS handshake did not finish within {timeout:g} s"
     with trio.move_on_after(timeout):
         try:
             if not has_no_common_alpn(tls, sniffed.application_protocols):
-                return await context.world.tls.accept(connection, tls, sniffed.server_name)
+                return await context.deps.tls.accept(connection, tls, sniffed.server_name)
             reason = f"the client offers none of the protocols {', '.join(tls.alpn)} (ALPN)"
             await refuse_protocols(connection)
         except (IdentityError, ConfigError, ConnectionLost, ProtocolError) as error:
@@ -438,12 +438,12 @@ async def serve_http(
         listener: The name of the listener that accepted it.
         chain_connections: The connections of the filter chain.
     """
-    info, counters, world = http.info, context.counters, context.world
+    info, counters, deps = http.info, context.counters, context.deps
     untrusted = info.direction is Direction.GATEWAY
 
     def protocol_error(connection: Connection, error: ProtocolError) -> tuple[ResponseHead, bytes]:
         counters.broken_requests.labels(info.listener).inc()
-        world.log_limit.log(
+        deps.log_limit.log(
             _log,
             logging.INFO,
             "broken request",
@@ -461,13 +461,13 @@ async def serve_http(
         record_request(info, context.active_config.current, error, reply, head)
         return head, body
 
-    maximum_age = _MaximumAge(context, listener, chain_connections.drain) if world.limits.connection_age else None
+    maximum_age = _MaximumAge(context, listener, chain_connections.drain) if deps.limits.connection_age else None
     try:
         await serve_connection(
             http.connection,
             http.handle,
-            timers=world.timers,
-            limits=chain_connections.limits(settings, world.http_limits),
+            timers=deps.timers,
+            limits=chain_connections.limits(settings, deps.http_limits),
             accept_http_10=settings.accept_http_10,
             upgrades=bool(settings.upgrades),
             drain=chain_connections.drain if maximum_age is None else maximum_age.drain,
@@ -484,13 +484,13 @@ class _MaximumAge:
     """The drain of one connection: it begins with the drain of its chain, or at the maximum age."""
 
     def __init__(self, context: DownstreamContext, listener: str, chain: Drain) -> None:
-        world = context.world
+        deps = context.deps
         self.drain = Drain()
         self.drain.follow(chain)
         self._chain = chain
         self._counter = context.counters.aged.labels(listener)
         # A random part spreads the reconnects of connections that were opened at the same time.
-        self._timer = world.timers.after(world.limits.connection_age * (0.9 + 0.2 * world.rng.random()), self._reached)
+        self._timer = deps.timers.after(deps.limits.connection_age * (0.9 + 0.2 * deps.rng.random()), self._reached)
 
     def _reached(self) -> None:
         self._counter.inc()
@@ -502,10 +502,10 @@ class _MaximumAge:
         self._chain.forget(self.drain)
 
 
-def _close_proxy_protocol_connections(live: CompiledSnapshot, info: ConnectionInfo) -> None:
+def _close_proxy_protocol_connections(config: CompiledSnapshot, info: ConnectionInfo) -> None:
     """The client has disconnected: close the upstream connections that were opened in its name."""
-    if live.sends_proxy_protocol:
-        for upstream in live.upstreams.values():
+    if config.sends_proxy_protocol:
+        for upstream in config.upstreams.values():
             if upstream.cluster.proxy_protocol:
                 forget_client(upstream, info)
 

@@ -76,9 +76,9 @@ class HttpConnection:
 
     __slots__ = (
         "_active",
+        "_config",
         "_enter",
         "_forwarding",
-        "_live",
         "_manager",
         "_peer",
         "_peer_metadata",
@@ -95,13 +95,13 @@ class HttpConnection:
         manager: CompiledConnectionManager,
         active_config: ActiveConfiguration,
         *,
-        live: CompiledSnapshot,
+        config: CompiledSnapshot,
         enter: Callable[[Address, Address], Connection | None],
         on_bug: Callable[..., None],
     ) -> None:
         """Create the handler of a connection.
 
-        ``live`` is the configuration that contains ``manager``. If another one is in force since then, the first request
+        ``config`` is the configuration that contains ``manager``. If another one is in force since then, the first request
         already uses the new one. ``enter``: see ``Acceptor.enter``; ``on_bug``: ``DownstreamContext.bug``.
         """
         self.info = info
@@ -109,13 +109,13 @@ class HttpConnection:
         self._enter = enter
         self.on_bug = on_bug
         # The whole mutable state: the last used configuration with its manager, and the metadata that the peer sent.
-        self._live = live
+        self._config = config
         self._manager = manager
         self._peer: Peer | None = None
         self._peer_metadata = b""
         self._peer_trusted = info.mtls and info.direction is Direction.INBOUND
         self.connection = connection
-        self._forwarding = self._forwarding_headers(manager, live)
+        self._forwarding = self._forwarding_headers(manager, config)
 
     @property
     def error_pages(self) -> EarlyErrorPages | None:
@@ -129,10 +129,10 @@ class HttpConnection:
 
         It returns an awaitable instead of adding an ``await``.
         """
-        live = self._active.current
-        if live is not self._live:
-            live = self._adopt(live, stream)
-        exchange = ProxyExchange(self.info, stream, live, self._manager)
+        config = self._active.current
+        if config is not self._config:
+            config = self._adopt(config, stream)
+        exchange = ProxyExchange(self.info, stream, config, self._manager)
         stream.on_abort = exchange.client_gone
         body = stream.body
         if not body.ended:
@@ -144,24 +144,24 @@ class HttpConnection:
                 return self._exchange_with_upload(exchange)
         return self._exchange(exchange)
 
-    def _adopt(self, live: CompiledSnapshot, stream: ServerStream) -> CompiledSnapshot:
+    def _adopt(self, config: CompiledSnapshot, stream: ServerStream) -> CompiledSnapshot:
         """Use a new configuration for the next requests, if it still has the filter chain of this connection."""
         info = self.info
-        listener = live.listeners.get(info.listener)
+        listener = config.listeners.get(info.listener)
         chain = listener.chains.get(info.chain) if listener is not None else None
         if chain is None or chain.manager is None or chain.chain.tls != self._manager.chain.tls:
             # The configuration no longer accepts such connections: serve this request as before, and then close.
             stream.close_after()
-            return self._live
+            return self._config
         if chain.manager.http != self._manager.http:
-            self._forwarding = self._forwarding_headers(chain.manager, live)
-        self._live = live
+            self._forwarding = self._forwarding_headers(chain.manager, config)
+        self._config = config
         self._manager = chain.manager
-        return live
+        return config
 
-    def _forwarding_headers(self, manager: CompiledConnectionManager, live: CompiledSnapshot) -> ForwardingHeaders:
+    def _forwarding_headers(self, manager: CompiledConnectionManager, config: CompiledSnapshot) -> ForwardingHeaders:
         connection = self.connection
-        return ForwardingHeaders(manager.http, connection.peer, connection.tls, request_id=live.request_ids.take)
+        return ForwardingHeaders(manager.http, connection.peer, connection.tls, request_id=config.request_ids.take)
 
     async def _exchange_with_upload(self, exchange: ProxyExchange) -> None:
         # This nursery runs the upload. The upload reports failures through the exchange and raises nothing. When the
@@ -187,7 +187,7 @@ class HttpConnection:
                 add_hint(reply)
                 response = local_response(exchange, reply)
                 if exchange.entry is not None:
-                    exchange.entry.edit_refusal(exchange, response.head, exchange.live.rng)
+                    exchange.entry.edit_refusal(exchange, response.head, exchange.config.rng)
                 _apply_header_policies(exchange, response)
                 strip_traceback(error)
             await _send(exchange, response)
@@ -208,8 +208,8 @@ class HttpConnection:
             exchange.bytes_received = stream.bytes_received
             exchange.bytes_sent = stream.bytes_sent
             exchange.body = b""
-            live = exchange.live
-            live.observers.request(exchange, live.now())
+            config = exchange.config
+            config.observers.request(exchange, config.now())
 
     def _receive(self, exchange: ProxyExchange) -> Response | None:
         """Process a request head before the filter chain.
@@ -237,12 +237,12 @@ class HttpConnection:
         if authority.endswith(b".") or authority.find(b".:") >= 0:
             head.authority = without_root(authority)
         if manager.http.stream_idle_timeout:
-            exchange.idle = exchange.live.timers.after(
+            exchange.idle = exchange.config.timers.after(
                 manager.http.stream_idle_timeout,
                 partial(exchange.abort, StreamIdle()),
             )
         if head.upgrade or head.method == b"CONNECT":
-            if head.method == b"CONNECT" and manager.http.route_by_port and exchange.live.limits.connect:
+            if head.method == b"CONNECT" and manager.http.route_by_port and exchange.config.limits.connect:
                 # A CONNECT without a route: the connection in the tunnel selects its listener.
                 exchange.enter = partial(self._enter, self.info.peer)
                 return None
@@ -251,7 +251,7 @@ class HttpConnection:
                 _apply_header_policies(exchange, refusal)
                 return refusal
             if head.upgrade == WEBSOCKET and head.version == "HTTP/2":
-                add_websocket_key(headers, exchange.live.rng.randbytes(KEY_SIZE))
+                add_websocket_key(headers, exchange.config.rng.randbytes(KEY_SIZE))
         exchange.find_route()
         return None
 
@@ -280,7 +280,7 @@ def _send(exchange: ProxyExchange, response: Response) -> Awaitable[None]:
     """Send the response to the client. It returns an awaitable instead of adding an ``await``."""
     head = response.head
     if b"date" not in head.headers:
-        head.headers.append(exchange.live.date.now())
+        head.headers.append(exchange.config.date.now())
     exchange.status = head.status
     exchange.response_headers = head.headers
     if exchange.tunnel:
@@ -322,7 +322,7 @@ async def _send_pieces(exchange: ProxyExchange, response: Response, data: bytes)
         if data:
             await stream.send(data)
             if len(data) >= LONG:
-                await splice_body(body, stream, exchange.live.pipes, exchange.touch)
+                await splice_body(body, stream, exchange.config.pipes, exchange.touch)
     trailers = body.trailers
     await _finish(exchange, response)
     assert trailers is not None
@@ -410,7 +410,7 @@ def _record_failure(exchange: ProxyExchange, error: BaseException) -> None:
         exchange.flags.append(flag)
     exchange.detail = detail
     if detail.startswith("upstream_reset") and not exchange.tunnel:
-        upstream = exchange.live.upstreams.get(exchange.cluster)
+        upstream = exchange.config.upstreams.get(exchange.cluster)
         if upstream is not None and upstream.outliers is not None:
             upstream.outliers.cut(exchange.upstream_host)
 
@@ -501,10 +501,10 @@ async def open_tunnel(exchange: ProxyExchange) -> Response:
             f"CONNECT needs a destination HOST:PORT: {error}", detail="invalid_connect_authority"
         ) from error
     destination = Address(await _resolve(exchange, wanted.host), wanted.port)
-    if exchange.live.is_own(destination) or destination.port in (connection.destination_port, connection.local.port):
+    if exchange.config.is_own(destination) or destination.port in (connection.destination_port, connection.local.port):
         cause = f"{destination} is this proxy's own port: use the address of the service"
         raise UpstreamError("no healthy upstream", ResponseFlag.NO_HEALTHY_UPSTREAM, cause=cause)
-    if why := exchange.live.virtual_address_reason(destination, final=False):
+    if why := exchange.config.virtual_address_reason(destination, final=False):
         # Before the response 200, the client can still receive the reason.
         raise UpstreamError("no healthy upstream", ResponseFlag.NO_HEALTHY_UPSTREAM, cause=why)
     inner = exchange.enter(destination)
@@ -520,15 +520,15 @@ async def _resolve(exchange: ProxyExchange, host: str) -> str:
     """Resolve a name. Names of the mesh come first, because DNS may not know them."""
     if is_ip_literal(host):
         return host
-    live = exchange.live
-    known = live.names().find(host.lower().rstrip("."))
+    config = exchange.config
+    known = config.names().find(host.lower().rstrip("."))
     if known:
         return known[0]
     cause = f"{host}: DNS did not answer within {DNS_TIMEOUT:g} s"
     with trio.move_on_after(DNS_TIMEOUT) as scope:
         outer, exchange.scope = exchange.scope, scope
         try:
-            return (await live.resolver.resolve(host))[0]
+            return (await config.resolver.resolve(host))[0]
         except ConnectionLost as error:
             cause = str(error)
         finally:

@@ -101,9 +101,9 @@ class Acceptor:
 
     def adopt(self) -> None:
         """Apply a new configuration: connections whose filter chain no longer exists end, see ``FilterChainConnections``."""
-        world = self._context.world
-        deadline = trio.current_time() + world.limits.drain_timeout
-        self._chains.adopt(self._context.active_config.current.listeners, self.name, world.timers, deadline)
+        deps = self._context.deps
+        deadline = trio.current_time() + deps.limits.drain_timeout
+        self._chains.adopt(self._context.active_config.current.listeners, self.name, deps.timers, deadline)
 
     def drain(self, deadline: float) -> None:
         """Stop listening, let running exchanges end, and close the rest at ``deadline`` (trio's clock)."""
@@ -193,8 +193,8 @@ class Acceptor:
     async def _enter_chain(self, accepted: NewConnection) -> Callable[[], Awaitable[None]] | None:
         """Find the filter chain for a connection. Returns the function that serves it, or None."""
         context = self._context
-        live = context.active_config.current
-        chosen = await choose_chain(context, accepted, live)
+        config = context.active_config.current
+        chosen = await choose_chain(context, accepted, config)
         if chosen is None:
             return None
         info, manager = chosen.info, chosen.chain.manager
@@ -202,13 +202,15 @@ class Acceptor:
             context.refuse(chosen.connection, accepted.listener, "overload", "the proxy has not enough memory")
             return None
         chain_connections = self._chains.of(info.listener, chosen.chain.chain, captured=info.captured)
-        if context.active_config.current is not live:
+        if context.active_config.current is not config:
             # The configuration may have changed during the TLS handshake.
             self.adopt()
         if manager is None:
-            return partial(serve_opaque, TcpConnection(info, chosen.connection, live, chosen.chain), chain_connections)
+            return partial(
+                serve_opaque, TcpConnection(info, chosen.connection, config, chosen.chain), chain_connections
+            )
         http = HttpConnection(
-            info, chosen.connection, manager, context.active_config, live=live, enter=self.enter, on_bug=context.bug
+            info, chosen.connection, manager, context.active_config, config=config, enter=self.enter, on_bug=context.bug
         )
         return partial(serve_http, context, http, manager.http, accepted.listener, chain_connections)
 
@@ -249,7 +251,7 @@ class Acceptors:
         Raises:
             ConfigError: an address is not available, or two listeners need it.
         """
-        bindings = self._context.world.bindings.plan(listeners)
+        bindings = self._context.deps.bindings.plan(listeners)
         opened: dict[str, net.Listener] = {}
         sockets = Sockets(bindings, opened)
         try:
@@ -281,7 +283,7 @@ class Acceptors:
         self._context.admission.acceptors = tuple(after.values())
         removed = set(before.values()).difference(after.values())
         if removed:
-            deadline = trio.current_time() + self._context.world.limits.drain_timeout
+            deadline = trio.current_time() + self._context.deps.limits.drain_timeout
             for acceptor in removed:
                 acceptor.drain(deadline)
                 if self._nursery is not None:
@@ -300,11 +302,11 @@ class Acceptors:
         return None
 
     def _open(self, name: str, binding: Binding) -> net.Listener:
-        world = self._context.world
+        deps = self._context.deps
         failure: OSError | None = None
-        for address in binding.candidates(world.bindings.tries):
+        for address in binding.candidates(deps.bindings.tries):
             try:
-                return world.network.listen(address)
+                return deps.network.listen(address)
             except OSError as error:
                 failure = error
         reason = (failure.strerror or str(failure)) if failure is not None else "no port is free"

@@ -30,18 +30,18 @@ _DETAILS: Final = {"no_filter_chain": "filter_chain_not_found"}
 
 
 def record_request(
-    info: ConnectionInfo, live: CompiledSnapshot, error: ProtocolError, reply: Reply, answer: ResponseHead
+    info: ConnectionInfo, config: CompiledSnapshot, error: ProtocolError, reply: Reply, answer: ResponseHead
 ) -> None:
     """Record a request whose head was refused."""
-    record = TcpExchange(info, _read(error.begun), live.now(), live=live)
-    record.request_id = live.request_ids.take()
+    record = TcpExchange(info, _read(error.begun), config.now(), config=config)
+    record.request_id = config.request_ids.take()
     record.status = reply.status
     record.flags.extend(reply.flags)
     record.detail = reply.detail
     record.reason = reply.reason
     record.response_headers = answer.headers
     record.bytes_sent = answer.length or 0
-    live.observers.request(record, live.now())
+    config.observers.request(record, config.now())
 
 
 def _read(begun: bytes) -> RequestHead:
@@ -55,22 +55,22 @@ def _read(begun: bytes) -> RequestHead:
     return RequestHead(method, target[:LONGEST], authority, version=(version or b"HTTP/1.1").decode())
 
 
-def record_connection(info: ConnectionInfo, live: CompiledSnapshot, reason: str, why: str) -> None:
+def record_connection(info: ConnectionInfo, config: CompiledSnapshot, reason: str, why: str) -> None:
     """Record a refused connection; ``reason`` and ``why`` as for ``DownstreamContext.refuse``."""
-    record = TcpExchange(info, RequestHead(b"", b""), live.now(), live=live)
+    record = TcpExchange(info, RequestHead(b"", b""), config.now(), config=config)
     # With an id, `meshd why` finds the connection.
-    record.request_id = live.request_ids.take()
+    record.request_id = config.request_ids.take()
     if reason in _FLAGS:
         record.flags.append(_FLAGS[reason])
     # A reason that a filter gives starts with the filter's own category.
     category, _, text = why.partition(": ") if reason == "denied" else (_DETAILS.get(reason, reason), "", why)
     record.detail, record.reason = category, text or why
-    live.observers.connection(record, live.now())
+    config.observers.connection(record, config.now())
 
 
-def unmatched_connection_info(connection: Connection, listener: str, live: CompiledSnapshot) -> ConnectionInfo:
+def unmatched_connection_info(connection: Connection, listener: str, config: CompiledSnapshot) -> ConnectionInfo:
     """The description of a connection that reached no filter chain."""
-    known = live.listeners.get(listener)
+    known = config.listeners.get(listener)
     return ConnectionInfo(
         direction=known.listener.direction if known is not None else Direction.GATEWAY,
         peer=connection.peer,

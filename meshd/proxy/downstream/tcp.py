@@ -29,27 +29,27 @@ SELECTIONS: Final = 5
 class TcpExchange(Exchange):
     """An exchange without a request. Observers may send requests in its name when it is over."""
 
-    __slots__ = ("live",)
-    live: CompiledSnapshot
+    __slots__ = ("config",)
+    config: CompiledSnapshot
 
     def ask(self, question: Question) -> Awaitable[Answer]:
-        return self.live.ask(self.live, self.connection, question)
+        return self.config.ask(self.config, self.connection, question)
 
     def beside(self, work: Callable[[], Awaitable[None]]) -> None:
-        self.live.beside(work)
+        self.config.beside(work)
 
 
 class TcpConnection:
     """One TCP connection of a client. Created by the acceptor when the filter chain is known."""
 
     def __init__(
-        self, info: ConnectionInfo, connection: Connection, live: CompiledSnapshot, chain: CompiledFilterChain
+        self, info: ConnectionInfo, connection: Connection, config: CompiledSnapshot, chain: CompiledFilterChain
     ) -> None:
         self._connection = connection
-        self._live = live
+        self._config = config
         self._chain = chain
         # The record of a TCP connection is an exchange without a method.
-        self._exchange = TcpExchange(info, RequestHead(b"", b""), live.now(), live=live)
+        self._exchange = TcpExchange(info, RequestHead(b"", b""), config.now(), config=config)
 
     async def run(self) -> None:
         """Forward bytes until both directions have ended; then report the record to the observers."""
@@ -64,16 +64,16 @@ class TcpConnection:
                 exchange.flags.append(ResponseFlag.RETRY_LIMIT_EXCEEDED)
             exchange.upstream_failure = exchange.reason = self._reason(error)
             # With an id, `meshd why` finds the connection.
-            exchange.request_id = self._live.request_ids.take()
+            exchange.request_id = self._config.request_ids.take()
             if not exchange.upstream_local:
-                self._live.tcp_metrics.count_failed(exchange)
+                self._config.tcp_metrics.count_failed(exchange)
             connection.abort(error)
         except (MeshdError, OSError) as error:
             exchange.reason = str(error)
             if exchange.upstream_host and not exchange.bytes_sent:
                 # A server that denies the caller closes the connection like this.
                 exchange.reason += f"; the server at {exchange.upstream_host} sent no data: check its log"
-            exchange.request_id = self._live.request_ids.take()
+            exchange.request_id = self._config.request_ids.take()
             connection.abort(error)
         except BaseException:
             # A drain's deadline or a bug cancelled this connection. A reset shows both sides that the data is
@@ -86,10 +86,10 @@ class TcpConnection:
             for each in self._chain.filters:
                 if (note := getattr(each, "note", None)) is not None:
                     note(exchange)
-            self._live.observers.connection(exchange, self._live.now())
+            self._config.observers.connection(exchange, self._config.now())
 
     async def _relay(self) -> None:
-        exchange, live = self._exchange, self._live
+        exchange, config = self._exchange, self._config
         tcp = self._chain.tcp
         assert tcp is not None
         upstream = self._choose(tcp)
@@ -98,12 +98,12 @@ class TcpConnection:
         host, other = await self._connect(upstream)
         exchange.upstream_local = str(other.local)
         exchange.upstream_mtls = other.tls is not None and bool(other.tls.peer_uri)
-        series = live.tcp_metrics.series(exchange)
+        series = config.tcp_metrics.series(exchange)
         series.opened.inc()
         try:
             limits = upstream.cluster.limits
             relay = _Relay(
-                (self._connection, other), exchange, live, series, tcp.idle_timeout or limits.tcp_idle_timeout
+                (self._connection, other), exchange, config, series, tcp.idle_timeout or limits.tcp_idle_timeout
             )
             await relay.run(limits.max_connection_duration)
         finally:
@@ -139,25 +139,25 @@ class TcpConnection:
         self._exchange.upstream_peer = host.endpoint.peer
 
     def _choose(self, tcp: TcpProxy) -> Upstream:
-        live = self._live
-        at = live.rng.random() * sum(weight for _, weight in tcp.clusters)
+        config = self._config
+        at = config.rng.random() * sum(weight for _, weight in tcp.clusters)
         name = ""
         for name, weight in tcp.clusters:  # noqa: B007 - the last one stands when rounding leaves the loop
             at -= weight
             if at < 0:
                 break
-        upstream = live.upstreams.get(name)
+        upstream = config.upstreams.get(name)
         if upstream is None:
             # Loaded here because most proxies start without a failure.
             from meshd.proxy.reasons import missing_destination_reason
 
-            cause = missing_destination_reason(live.snapshot.clusters, name, tcp.missing)
+            cause = missing_destination_reason(config.snapshot.clusters, name, tcp.missing)
             raise UpstreamError("no cluster", ResponseFlag.NO_CLUSTER, cause=cause)
         return upstream
 
     def _reason(self, error: UpstreamError) -> str:
         """The reason of a failure. The cluster for connections without a destination does not know their address."""
-        exchange, snapshot = self._exchange, self._live.snapshot
+        exchange, snapshot = self._exchange, self._config.snapshot
         if error.flag is not ResponseFlag.NO_HEALTHY_UPSTREAM:
             return str(error)
         from meshd.protocol.snapshot.names import BLACK_HOLE
@@ -173,10 +173,10 @@ class TcpConnection:
             return requested or upstream.only or upstream.pick(RequestSource(self._exchange), failed, SELECTIONS)
         info = self._exchange.connection
         if upstream.cluster.captured_port:
-            return application_host(upstream, info, self._live)
+            return application_host(upstream, info, self._config)
         if upstream.cluster.dynamic_dns:
-            return await host_for_server_name(info, upstream, self._live)
-        return host_at(upstream, info, connection_destination(info), self._live)
+            return await host_for_server_name(info, upstream, self._config)
+        return host_at(upstream, info, connection_destination(info), self._config)
 
 
 class _Relay:
@@ -186,7 +186,7 @@ class _Relay:
         self,
         ends: tuple[Connection, Connection],
         exchange: Exchange,
-        live: CompiledSnapshot,
+        config: CompiledSnapshot,
         series: TcpSeries,
         timeout: float,
     ) -> None:
@@ -194,7 +194,7 @@ class _Relay:
         self._client, self._server = ends
         self._exchange = exchange
         self._series = series
-        self._live = live
+        self._config = config
         self._timeout = timeout
         # The whole mutable state: the idle timer, and the first failure.
         self._timer: Timer | None = None
@@ -203,9 +203,9 @@ class _Relay:
     async def run(self, duration: float) -> None:
         """Forward until both sides have ended, or for this number of seconds; 0: no limit."""
         timeout = self._timeout
-        end = self._live.timers.after(duration, self._duration_exceeded) if duration else None
+        end = self._config.timers.after(duration, self._duration_exceeded) if duration else None
         if timeout and timeout < math.inf:
-            self._timer = self._live.timers.after(timeout, self._idle)
+            self._timer = self._config.timers.after(timeout, self._idle)
         try:
             # A failure in either direction ends both, because it aborts the two connections.
             async with trio.open_nursery() as nursery:
@@ -231,7 +231,7 @@ class _Relay:
 
     def _touch(self) -> None:
         if self._timer is not None:
-            self._timer.deadline = self._live.now() + self._timeout
+            self._timer.deadline = self._config.now() + self._timeout
 
     def _duration_exceeded(self) -> None:
         self._exchange.flags.append(ResponseFlag.DURATION_TIMEOUT)
@@ -251,13 +251,13 @@ class _Relay:
 
     async def _pump(self, source: Connection, sink: Connection, count: Callable[[int], None]) -> None:
         try:
-            await relay_until_end(source, sink, self._live.pipes, count)
+            await relay_until_end(source, sink, self._config.pipes, count)
             await sink.send_eof()
             if self._timer is not None:
                 # The other direction may continue, but not without data for ever.
-                limit = min(self._timeout, self._live.limits.tcp_half_close_timeout)
+                limit = min(self._timeout, self._config.limits.tcp_half_close_timeout)
                 self._timeout = limit
                 self._timer.cancel()
-                self._timer = self._live.timers.after(limit, self._idle)
+                self._timer = self._config.timers.after(limit, self._idle)
         except (ConnectionLost, DeadlineExceeded, OSError, trio.ClosedResourceError, trio.BrokenResourceError) as error:
             self._fail(error)

@@ -19,22 +19,22 @@ Envoy's default of 100 rejects many useful expressions.
 OWNER_ONLY: Final = 0o600
 
 
-def bootstrap(node: str, peer: Peer, places: EnvoySockets, bounds: EnvoyLimits, buckets: Sequence[Json] = ()) -> Json:
+def bootstrap(node: str, peer: Peer, sockets: EnvoySockets, limits: EnvoyLimits, buckets: Sequence[Json] = ()) -> Json:
     """The file with which an Envoy starts.
 
     Args:
         node: Its name.
         peer: The workload that it serves.
-        places: The addresses of Envoy and of its configuration.
-        bounds: The limits of the process.
+        sockets: The addresses of Envoy and of its configuration.
+        limits: The limits of the process.
         buckets: The buckets of histograms (``stats_config.buckets``).
     """
     result: Json = {
         "node": {"id": node, "cluster": f"{peer.app or peer.workload or 'proxy'}.{peer.namespace or 'default'}"},
-        "admin": {"address": {"pipe": {"path": places.admin, "mode": OWNER_ONLY}}},
+        "admin": {"address": {"pipe": {"path": sockets.admin, "mode": OWNER_ONLY}}},
         "dynamic_resources": {
-            "lds_config": places.source("lds"),
-            "cds_config": places.source("cds"),
+            "lds_config": sockets.source("lds"),
+            "cds_config": sockets.source("cds"),
             "ads_config": {
                 "api_type": "GRPC",
                 "transport_api_version": "V3",
@@ -44,8 +44,8 @@ def bootstrap(node: str, peer: Peer, places: EnvoySockets, bounds: EnvoyLimits, 
         },
         "static_resources": {
             "clusters": [
-                _control_cluster(CONFIGURATION, places),
-                _control_cluster(ENDPOINTS, places) | {_OPTIONS: {HTTP_OPTIONS: _HTTP2}},
+                _control_cluster(CONFIGURATION, sockets),
+                _control_cluster(ENDPOINTS, sockets) | {_OPTIONS: {HTTP_OPTIONS: _HTTP2}},
             ]
         },
         "layered_runtime": {
@@ -57,8 +57,8 @@ def bootstrap(node: str, peer: Peer, places: EnvoySockets, bounds: EnvoyLimits, 
             "histogram_bucket_settings": [*buckets],
         },
     }
-    if bounds.connections or bounds.memory:
-        result["overload_manager"] = _overload(bounds)
+    if limits.connections or limits.memory:
+        result["overload_manager"] = _overload(limits)
     return result
 
 
@@ -87,17 +87,17 @@ _TAGS: Final[tuple[Json, ...]] = (
 )
 
 
-def _overload(bounds: EnvoyLimits) -> Json:
+def _overload(limits: EnvoyLimits) -> Json:
     """The actions under overload."""
     monitors = []
-    if bounds.connections:
+    if limits.connections:
         kind = f"{_MONITORS}.downstream_connections.v3.DownstreamConnectionsConfig"
         name = "envoy.resource_monitors.global_downstream_max_connections"
-        monitors.append(extension(name, kind, max_active_downstream_connections=bounds.connections))
-    if not bounds.memory:
+        monitors.append(extension(name, kind, max_active_downstream_connections=limits.connections))
+    if not limits.memory:
         return {"resource_monitors": monitors}
     heap = "envoy.resource_monitors.fixed_heap"
-    monitors.append(extension(heap, f"{_MONITORS}.fixed_heap.v3.FixedHeapConfig", max_heap_size_bytes=bounds.memory))
+    monitors.append(extension(heap, f"{_MONITORS}.fixed_heap.v3.FixedHeapConfig", max_heap_size_bytes=limits.memory))
     actions = [
         {"name": f"envoy.overload_actions.{action}", "triggers": [{"name": heap, "threshold": {"value": share}}]}
         for action, share in (("shrink_heap", 0.9), ("stop_accepting_requests", 1.0))
@@ -110,9 +110,9 @@ _OPTIONS: Final = "typed_extension_protocol_options"
 _HTTP2: Final = typed(HTTP_OPTIONS, explicit_http_config={"http2_protocol_options": {}})
 
 
-def _control_cluster(name: str, places: EnvoySockets) -> Json:
+def _control_cluster(name: str, sockets: EnvoySockets) -> Json:
     """The cluster of the control process. Each resource has its own open request there."""
-    endpoint = {"endpoint": {"address": {"pipe": {"path": places.configuration}}}}
+    endpoint = {"endpoint": {"address": {"pipe": {"path": sockets.configuration}}}}
     most = {"max_connections": UNLIMITED, "max_pending_requests": UNLIMITED, "max_requests": UNLIMITED}
     return {
         "name": name,

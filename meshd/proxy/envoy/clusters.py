@@ -108,8 +108,8 @@ PLAIN: Final = extension(
 def cluster(
     cluster: Cluster,
     group: EndpointGroup | None,
-    places: EnvoySockets,
-    leave: ReportOmission,
+    sockets: EnvoySockets,
+    omit: ReportOmission,
     peers: AcceptedIdentities = AcceptedIdentities(),
 ) -> Json:
     """A ``Cluster``.
@@ -117,8 +117,8 @@ def cluster(
     Args:
         cluster: The cluster of the snapshot.
         group: Its endpoints, None if the snapshot has none. With ``uses_eds``, Envoy loads them separately.
-        places: The address from which Envoy loads changing resources.
-        leave: Called with each feature that is left out.
+        sockets: The address from which Envoy loads changing resources.
+        omit: Called with each feature that is left out.
         peers: Data about other identities from the proxy's own identity.
     """
     limits = cluster.limits
@@ -127,11 +127,11 @@ def cluster(
         # Dots separate the parts of statistics' names. "cluster_name" is the part before ";" (Istio).
         "alt_stat_name": f"{cluster.name};",
         "connect_timeout": duration(limits.connect_timeout),
-        **_discovery(cluster, group, places, leave),
+        **_discovery(cluster, group, sockets, omit),
         "circuit_breakers": {"thresholds": [_thresholds(cluster)]},
         "typed_extension_protocol_options": {HTTP_OPTIONS: protocols(cluster)},
         "upstream_connection_options": {"tcp_keepalive": _keepalive(cluster)},
-        **_sockets(cluster, group, places, peers),
+        **_sockets(cluster, group, sockets, peers),
     }
     if cluster.discovery is Discovery.ORIGINAL_DESTINATION:
         return result | {"lb_policy": "CLUSTER_PROVIDED"}
@@ -141,7 +141,7 @@ def cluster(
     if detection is not None:
         result["outlier_detection"] = _outliers(detection)
     if cluster.utilization is not None and cluster.headless:
-        leave("backendUtilization for a headless service: the endpoints get equal shares")
+        omit("backendUtilization for a headless service: the endpoints get equal shares")
     return (
         result | _balancer(cluster, group) | subsets(cluster) | {"common_lb_config": _common_balancing(cluster, group)}
     )
@@ -155,17 +155,17 @@ def uses_eds(cluster: Cluster, group: EndpointGroup | None) -> bool:
 # The source of endpoints.
 
 
-def _discovery(cluster: Cluster, group: EndpointGroup | None, places: EnvoySockets, leave: ReportOmission) -> Json:
+def _discovery(cluster: Cluster, group: EndpointGroup | None, sockets: EnvoySockets, omit: ReportOmission) -> Json:
     if cluster.discovery is Discovery.ORIGINAL_DESTINATION:
         return _forward_proxy(cluster) if cluster.dynamic_dns else _original_destination(cluster)
     if cluster.discovery is Discovery.ENDPOINTS and group is not None:
-        return {"type": "EDS", "eds_cluster_config": {"eds_config": places.source("eds")}}
+        return {"type": "EDS", "eds_cluster_config": {"eds_config": sockets.source("eds")}}
     found = load_assignment(cluster, group or EndpointGroup(cluster.name, ()))
     if cluster.discovery is Discovery.ENDPOINTS or not found["endpoints"]:
         return {"type": "STATIC", "load_assignment": found}
     single = cluster.logical_dns and group is not None and len(group.endpoints) == 1
     if cluster.logical_dns and not single:
-        leave("logical DNS for several names: each of their addresses is an endpoint")
+        omit("logical DNS for several names: each of their addresses is an endpoint")
     kind = "envoy.extensions.clusters.dns.v3.DnsCluster"
     refresh = cluster.dns_refresh or DNS_REFRESH
     settings = {
@@ -311,13 +311,13 @@ def _keepalive(cluster: Cluster) -> Json:
 # Transport sockets.
 
 
-def _sockets(cluster: Cluster, group: EndpointGroup | None, places: EnvoySockets, peers: AcceptedIdentities) -> Json:
+def _sockets(cluster: Cluster, group: EndpointGroup | None, sockets: EnvoySockets, peers: AcceptedIdentities) -> Json:
     """One transport socket for all endpoints, or one for each type of endpoint."""
     tls = cluster.tls
     if tls is None or tls.mode is TlsMode.DISABLE:
         return {"transport_socket": _with_proxy_protocol(cluster, PLAIN)} if cluster.proxy_protocol else {}
     if tls.mode in {TlsMode.SIMPLE, TlsMode.MUTUAL}:
-        return {"transport_socket": _with_proxy_protocol(cluster, web_client(tls, cluster.service, places))}
+        return {"transport_socket": _with_proxy_protocol(cluster, web_client(tls, cluster.service, sockets))}
     tls = attrs.evolve(tls, sni=tls.sni or cluster.service)
     alpn = MESH_EITHER if cluster.follows_clients else MESH_H2 if cluster.http2 else MESH_HTTP1
     endpoints = [each for each in group.endpoints if uses_mesh_mtls(cluster, each)] if group is not None else []
@@ -326,10 +326,10 @@ def _sockets(cluster: Cluster, group: EndpointGroup | None, places: EnvoySockets
             name for each in endpoints if each.identity for name in names_of(each.identity, tls.trust_domains)
         )
     )
-    socket = _with_proxy_protocol(cluster, mesh_client(tls, known, alpn, places, peers))
+    socket = _with_proxy_protocol(cluster, mesh_client(tls, known, alpn, sockets, peers))
     matches = []
     if known and not tls.subject_alt_names and not all(each.identity for each in endpoints):
-        unnamed = _with_proxy_protocol(cluster, mesh_client(tls, (), alpn, places, peers))
+        unnamed = _with_proxy_protocol(cluster, mesh_client(tls, (), alpn, sockets, peers))
         matches.append({"name": "tlsMode-istio-unnamed", "match": UNNAMED, "transport_socket": unnamed})
     # For the client's original address, no endpoint is known. The compiler sets mTLS only if all support it.
     if tls.mode is TlsMode.ISTIO_MUTUAL or cluster.discovery is Discovery.ORIGINAL_DESTINATION:

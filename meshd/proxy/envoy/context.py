@@ -100,11 +100,11 @@ class EnvoyLimits:
 class TranslationContext:
     """The parameters for one snapshot.
 
-    ``leave`` is called with each unsupported feature that does not affect security.
+    ``omit`` is called with each unsupported feature that does not affect security.
     """
 
-    places: EnvoySockets
-    leave: ReportOmission
+    sockets: EnvoySockets
+    omit: ReportOmission
     tables: Mapping[str, RouteTable] = attrs.field(factory=dict)
     listeners: tuple[Listener, ...] = ()
     clusters: Mapping[str, Cluster] = attrs.field(factory=dict)
@@ -112,7 +112,7 @@ class TranslationContext:
     """Envoy's access loggers for requests, by the direction of listeners, including those for metrics."""
     connection_logs: Mapping[Direction, list[Json]] = attrs.field(factory=dict)
     """The same for opaque connections."""
-    bounds: EnvoyLimits = EnvoyLimits()
+    limits: EnvoyLimits = EnvoyLimits()
     ipv6: bool = True
     """Whether "all addresses" includes IPv6."""
     node: Peer = Peer()

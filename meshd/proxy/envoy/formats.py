@@ -49,18 +49,18 @@ def value_format(text: str) -> str:
     return OPERATOR.sub(_without_extension, text)
 
 
-def log_format(text: str, leave: ReportOmission) -> str:
+def log_format(text: str, omit: ReportOmission) -> str:
     """The format of an access log, which also needs the ``formatters`` of the result.
 
     Args:
         text: The format, which may be a JSON text.
-        leave: Called with each operator for which Envoy uses a similar one.
+        omit: Called with each operator for which Envoy uses a similar one.
     """
 
     def translate(found: re.Match[str]) -> str:
         similar = _SIMILAR.get(found[1] or "")
         if similar is not None:
-            leave(f"%{found[1]}% in access logs, for which Envoy uses %{similar}%")
+            omit(f"%{found[1]}% in access logs, for which Envoy uses %{similar}%")
         return _renamed(found)
 
     return OPERATOR.sub(translate, text)

@@ -188,7 +188,7 @@ class FilterChainContext:
     name: str
     """The prefix in statistics."""
     direction: Direction
-    arrival: ConnectionOrigin
+    origin: ConnectionOrigin
     host: str = ""
     """The original address of all of them, "" if there are several."""
 
@@ -208,14 +208,14 @@ def http_manager(manager: HttpManager, routes: str, chain: FilterChainContext, c
         context: The parameters of the translation.
     """
     tables = _tables(manager, context)
-    upgrades = [*manager.upgrades, *(["CONNECT"] if manager.route_by_port and context.bounds.connect else [])]
+    upgrades = [*manager.upgrades, *(["CONNECT"] if manager.route_by_port and context.limits.connect else [])]
     outbound = chain.direction is Direction.OUTBOUND
     settings: Json = {
         "stat_prefix": chain.name,
-        "rds": {"config_source": context.places.source("rds"), "route_config_name": routes},
+        "rds": {"config_source": context.sockets.source("rds"), "route_config_name": routes},
         "http_filters": [
             *([restore_application_headers()] if outbound else []),
-            *http_filters(manager.filters, tables, context.leave, arrival=chain.arrival, by_table=True),
+            *http_filters(manager.filters, tables, context.omit, origin=chain.origin, by_table=True),
             *_destination_filters(called_clusters(tables), context, by_name=manager.route_by_port),
             *session_filters(tables),
             retry_after_reset(),
@@ -242,12 +242,12 @@ def http_manager(manager: HttpManager, routes: str, chain: FilterChainContext, c
         "server_header_transformation": "PASS_THROUGH",
         "upgrade_configs": [{"upgrade_type": each} for each in upgrades],
         **PATHS[manager.path_normalization],
-        **_protocols(manager, context.bounds),
+        **_protocols(manager, context.limits),
     }
-    traced = tracing(manager.filters, context.leave, node=context.node, environment=context.environment)
+    traced = tracing(manager.filters, context.omit, node=context.node, environment=context.environment)
     if traced is not None:
         settings["tracing"] = traced
-    pages = local_reply_config(manager.filters, context.leave)
+    pages = local_reply_config(manager.filters, context.omit)
     if pages:
         settings["local_reply_config"] = pages
     settings["access_log"] = [*context.request_logs.get(chain.direction, ())]
@@ -267,15 +267,15 @@ def _tables(manager: HttpManager, context: TranslationContext) -> tuple[RouteTab
     return (context.tables[manager.route_table],)
 
 
-def _protocols(manager: HttpManager, bounds: EnvoyLimits) -> Json:
+def _protocols(manager: HttpManager, limits: EnvoyLimits) -> Json:
     """Timeouts and sizes: those of the configuration for this chain, else those of the process."""
     common: dict[str, Any] = {
-        "idle_timeout": duration(_least(manager.idle_timeout, bounds.idle_timeout)),
-        "max_headers_count": bounds.max_headers,
-        "headers_with_underscores_action": "ALLOW" if bounds.underscores else "REJECT_REQUEST",
+        "idle_timeout": duration(_least(manager.idle_timeout, limits.idle_timeout)),
+        "max_headers_count": limits.max_headers,
+        "headers_with_underscores_action": "ALLOW" if limits.underscores else "REJECT_REQUEST",
     }
-    if bounds.connection_age:
-        common["max_connection_duration"] = duration(bounds.connection_age)
+    if limits.connection_age:
+        common["max_connection_duration"] = duration(limits.connection_age)
     return {
         "common_http_protocol_options": common,
         "http_protocol_options": {
@@ -283,12 +283,12 @@ def _protocols(manager: HttpManager, bounds: EnvoyLimits) -> Json:
             "ignore_http_11_upgrade": _IGNORED_UPGRADES,
         },
         "http2_protocol_options": {
-            "max_concurrent_streams": bounds.h2_max_streams,
+            "max_concurrent_streams": limits.h2_max_streams,
             "allow_connect": bool(manager.upgrades),
         },
-        "stream_idle_timeout": duration(manager.stream_idle_timeout or bounds.stream_idle_timeout),
-        "request_headers_timeout": duration(manager.request_headers_timeout or bounds.header_timeout),
-        "max_request_headers_kb": max(1, bounds.max_head // 1024),
+        "stream_idle_timeout": duration(manager.stream_idle_timeout or limits.stream_idle_timeout),
+        "request_headers_timeout": duration(manager.request_headers_timeout or limits.header_timeout),
+        "max_request_headers_kb": max(1, limits.max_head // 1024),
     }
 
 

@@ -193,7 +193,7 @@ def tcp_filters(
     settings: Json = {
         "stat_prefix": chain_context.name,
         "max_connect_attempts": TRIES,
-        **upstream_connect_options(guards, context.leave),
+        **upstream_connect_options(guards, context.omit),
     }
     weighted = [(cluster, weight) for cluster, weight in tcp.clusters if weight]
     if len(weighted) == 1:
@@ -273,8 +273,8 @@ def _detection_timeout(spec: Listener, context: TranslationContext) -> float:
         for chain in spec.chains
     )
     if detects_http or not server_first_ports(spec):
-        return context.bounds.sniff_timeout
-    return min(context.bounds.sniff_timeout, context.bounds.server_first_timeout)
+        return context.limits.sniff_timeout
+    return min(context.limits.sniff_timeout, context.limits.server_first_timeout)
 
 
 def address(host: str, port: int, *, ipv6: bool) -> Json:
@@ -296,21 +296,21 @@ def _chain(
             # Envoy closes connections of a filter chain without filters.
             return result | {"filters": []}
     port = matched.port if matched is not None else 0 if captures(spec) else spec.default_destination_port or spec.port
-    arrival = ConnectionOrigin(port, vouched=chain.tls is None or not chain.tls.trust_anyone)
+    origin = ConnectionOrigin(port, vouched=chain.tls is None or not chain.tls.trust_anyone)
     chain_context = FilterChainContext(
-        f"{spec.direction}_{spec.name};", spec.direction, arrival, "" if is_any(spec.host) else spec.host
+        f"{spec.direction}_{spec.name};", spec.direction, origin, "" if is_any(spec.host) else spec.host
     )
     banned = revoked_certificate_filters(context.peers) if chain.tls is not None and chain.tls.of_the_mesh else []
-    filters = [*banned, *network_filters(chain.filters, context.leave, arrival=arrival)]
+    filters = [*banned, *network_filters(chain.filters, context.omit, origin=origin)]
     if chain.http is not None:
-        routes = routing(spec, chain, chain.http, refuse_misdirected=context.bounds.refuse_misdirected)
+        routes = routing(spec, chain, chain.http, refuse_misdirected=context.limits.refuse_misdirected)
         filters.append(http_manager(chain.http, routes.name, chain_context, context))
     elif chain.tcp is not None:
         filters += tcp_filters(chain.tcp, chain_context, context, chain.filters)
     result["filters"] = filters
     if chain.tls is not None:
-        result["transport_socket"] = downstream(chain.tls, context.places, context.peers)
-        result["transport_socket_connect_timeout"] = duration(context.bounds.handshake_timeout)
+        result["transport_socket"] = downstream(chain.tls, context.sockets, context.peers)
+        result["transport_socket_connect_timeout"] = duration(context.limits.handshake_timeout)
     return result
 
 

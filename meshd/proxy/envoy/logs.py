@@ -34,7 +34,7 @@ class LogPlace:
     json_format: Mapping[str, str]
 
 
-def access_loggers(telemetry: Telemetry, defaults: LogPlace, leave: ReportOmission) -> dict[Direction, list[Json]]:
+def access_loggers(telemetry: Telemetry, defaults: LogPlace, omit: ReportOmission) -> dict[Direction, list[Json]]:
     """The access loggers of each direction's listeners.
 
     Raises:
@@ -44,10 +44,10 @@ def access_loggers(telemetry: Telemetry, defaults: LogPlace, leave: ReportOmissi
         return {}
     both = telemetry.access_logs
     if both is None:
-        default = [*_logger(LogTarget(), telemetry, defaults, leave)]
+        default = [*_logger(LogTarget(), telemetry, defaults, omit)]
         return dict.fromkeys(Direction, default)
-    client = [result for each in both.client for result in _logger(each, telemetry, defaults, leave)]
-    server = [result for each in both.server for result in _logger(each, telemetry, defaults, leave)]
+    client = [result for each in both.client for result in _logger(each, telemetry, defaults, omit)]
+    server = [result for each in both.server for result in _logger(each, telemetry, defaults, omit)]
     return {Direction.INBOUND: server, Direction.OUTBOUND: client, Direction.GATEWAY: client}
 
 
@@ -61,9 +61,9 @@ def collectors(
         yield grpc_cluster(clusters[name], groups.get(name))
 
 
-def _logger(target: LogTarget, telemetry: Telemetry, defaults: LogPlace, leave: ReportOmission) -> Iterator[Json]:
+def _logger(target: LogTarget, telemetry: Telemetry, defaults: LogPlace, omit: ReportOmission) -> Iterator[Json]:
     if target.collector is not None:
-        result = _collected(target.collector, target.layout, leave)
+        result = _collected(target.collector, target.layout, omit)
     else:
         path = target.path or defaults.path
         if not path:
@@ -71,7 +71,7 @@ def _logger(target: LogTarget, telemetry: Telemetry, defaults: LogPlace, leave: 
         default = telemetry.access_log
         encoding = target.encoding or default.encoding
         layout = target.layout if target.encoding else default.layout or default.format
-        form = _format(encoding, layout, defaults, leave) | {"omit_empty_values": target.omit_empty}
+        form = _format(encoding, layout, defaults, omit) | {"omit_empty_values": target.omit_empty}
         if path in {"-", "/dev/stdout"}:
             result = extension("envoy.access_loggers.stdout", f"{KINDS}.stream.v3.StdoutAccessLog", log_format=form)
         else:
@@ -85,9 +85,9 @@ def _logger(target: LogTarget, telemetry: Telemetry, defaults: LogPlace, leave: 
     yield result
 
 
-def _format(encoding: str, layout: str, defaults: LogPlace, leave: ReportOmission) -> Json:
+def _format(encoding: str, layout: str, defaults: LogPlace, omit: ReportOmission) -> Json:
     """A ``SubstitutionFormatString``."""
-    layout = log_format(layout, leave)
+    layout = log_format(layout, omit)
     result: Json
     if encoding == "JSON":
         result = {"json_format": json_shape(layout) if layout else dict(defaults.json_format)}
@@ -102,13 +102,13 @@ def _extensions(*layouts: str) -> Json:
     return {"formatters": used} if used else {}
 
 
-def _collected(collector: LogCollector, layout: str, leave: ReportOmission) -> Json:
+def _collected(collector: LogCollector, layout: str, omit: ReportOmission) -> Json:
     """A logger that sends its entries to a service."""
     service = grpc_service(collector.cluster, collector.host, COLLECTOR_TIMEOUT)
     common = {"log_name": collector.log_name, "grpc_service": service, "transport_api_version": "V3"}
     if collector.form is LogForm.OTLP:
         kind = f"{KINDS}.open_telemetry.v3.OpenTelemetryAccessLogConfig"
-        body, labels = log_format(layout, leave), [(name, log_format(value, leave)) for name, value in collector.labels]
+        body, labels = log_format(layout, omit), [(name, log_format(value, omit)) for name, value in collector.labels]
         attributes = [{"key": name, "value": {"string_value": value}} for name, value in labels]
         settings: Json = {"common_config": common, "attributes": {"values": attributes}}
         settings |= _extensions(body, *(value for _, value in labels))

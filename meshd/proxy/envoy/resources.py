@@ -122,7 +122,7 @@ class Translator:
         self, spec: Cluster, group: EndpointGroup | None, context: TranslationContext
     ) -> tuple[bytes, Json | None]:
         def make() -> tuple[bytes, Json | None]:
-            result = cluster(spec, group, context.places, context.leave, context.peers)
+            result = cluster(spec, group, context.sockets, context.omit, context.peers)
             result["typed_extension_protocol_options"][HTTP_OPTIONS] |= identity_header_options(
                 spec, group, context.node
             )
@@ -183,7 +183,7 @@ def every_cluster(snapshot: Snapshot) -> Iterator[tuple[Cluster, EndpointGroup |
 def _routings(
     snapshot: Snapshot, addresses: Mapping[str, tuple[str, int]], context: TranslationContext
 ) -> dict[str, Routing]:
-    refuses = context.bounds.refuse_misdirected
+    refuses = context.limits.refuse_misdirected
     found = (
         routing(each, chain, chain.http, port=addresses.get(each.name, ("", 0))[1], refuse_misdirected=refuses)
         for each in snapshot.listeners

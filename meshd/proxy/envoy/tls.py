@@ -305,7 +305,7 @@ def opaque_alpn() -> Json:
     return extension("envoy.filters.network.set_filter_state", kind, on_new_connection=[entry])
 
 
-def downstream(tls: DownstreamTls, places: EnvoySockets, peers: AcceptedIdentities = AcceptedIdentities()) -> Json:
+def downstream(tls: DownstreamTls, sockets: EnvoySockets, peers: AcceptedIdentities = AcceptedIdentities()) -> Json:
     """A server's transport socket.
 
     Raises:
@@ -313,7 +313,7 @@ def downstream(tls: DownstreamTls, places: EnvoySockets, peers: AcceptedIdentiti
     """
     common = _common(tls.minimum_version, tls.maximum_version, tls.cipher_suites, tls.alpn, tls.ecdh_curves)
     common["tls_certificate_sds_secret_configs"] = [
-        _reference(each, places) for each in (tls.certificate, *tls.certificates)
+        _reference(each, sockets) for each in (tls.certificate, *tls.certificates)
     ]
     result: Json = {"common_tls_context": common}
     if tls.trust_anyone:
@@ -336,7 +336,7 @@ def downstream(tls: DownstreamTls, places: EnvoySockets, peers: AcceptedIdentiti
                 "Envoy cannot accept clients without a certificate if others must have certain names in theirs: "
                 "start this proxy without --envoy, or require client certificates"
             )
-        common |= _validation_context(roots_of_clients(tls), known, places)
+        common |= _validation_context(roots_of_clients(tls), known, sockets)
         result["require_client_certificate"] = tls.require_client_certificate
         # Envoy does not verify the client again in a resumed session.
         result |= {"disable_stateless_session_resumption": True, "disable_stateful_session_resumption": True}
@@ -369,7 +369,7 @@ def _base64(digest: str) -> str:
 
 
 def mesh_client(
-    tls: UpstreamTls, identities: Sequence[str], alpn: Sequence[str], places: EnvoySockets, peers: AcceptedIdentities
+    tls: UpstreamTls, identities: Sequence[str], alpn: Sequence[str], sockets: EnvoySockets, peers: AcceptedIdentities
 ) -> Json:
     """A transport socket for the mesh's own mutual TLS.
 
@@ -378,11 +378,11 @@ def mesh_client(
         identities: The SPIFFE IDs of which the server must have one. Without any, every workload that the settings
             allow is accepted.
         alpn: The offered protocols.
-        places: The address from which Envoy loads secrets.
+        sockets: The address from which Envoy loads secrets.
         peers: Data about other identities from the proxy's own identity.
     """
     common = _common("TLSv1_2", "TLSv1_3", (), alpn)
-    common["tls_certificate_sds_secret_configs"] = [_reference(WORKLOAD, places)]
+    common["tls_certificate_sds_secret_configs"] = [_reference(WORKLOAD, sockets)]
     # ISTIO_MUTUAL for a server without names also accepts other trust domains (Istio).
     others = peers.domains if tls.mode is TlsMode.ISTIO_MUTUAL else ()
     known = (
@@ -390,12 +390,12 @@ def mesh_client(
         if identities
         else trust_domain_matchers((*tls.trust_domains, *others), peers)
     )
-    common |= _validation_context(roots_of_servers(tls), {"match_typed_subject_alt_names": known}, places)
+    common |= _validation_context(roots_of_servers(tls), {"match_typed_subject_alt_names": known}, sockets)
     kind = f"{CONTEXTS}.UpstreamTlsContext"
     return extension(SOCKET, kind, common_tls_context=common, sni=tls.sni, max_session_keys=0)
 
 
-def web_client(tls: UpstreamTls, service: str, places: EnvoySockets) -> Json:
+def web_client(tls: UpstreamTls, service: str, sockets: EnvoySockets) -> Json:
     """A transport socket for TLS with certificates from outside the mesh.
 
     Envoy sets the ALPN itself: it offers the protocol that it will use, and nothing for opaque bytes.
@@ -403,12 +403,12 @@ def web_client(tls: UpstreamTls, service: str, places: EnvoySockets) -> Json:
     Args:
         tls: The cluster's settings.
         service: The server name if neither the settings nor a request have one; "" or a pattern means no name.
-        places: The address from which Envoy loads secrets.
+        sockets: The address from which Envoy loads secrets.
     """
     common = _common(tls.minimum_version, "TLSv1_3", tls.cipher_suites, (), tls.ecdh_curves)
     certificate, roots = certificate_of_client(tls), roots_of_servers(tls)
     if certificate:
-        common["tls_certificate_sds_secret_configs"] = [_reference(certificate, places)]
+        common["tls_certificate_sds_secret_configs"] = [_reference(certificate, sockets)]
     result: Json = {"common_tls_context": common}
     name = tls.sni or ("" if service.startswith("*") else service)
     if name:
@@ -417,10 +417,10 @@ def web_client(tls: UpstreamTls, service: str, places: EnvoySockets) -> Json:
         common["validation_context"] = {}
     elif tls.subject_alt_names:
         common |= _validation_context(
-            roots, {"match_typed_subject_alt_names": subject_alt_name_matchers(tls.subject_alt_names)}, places
+            roots, {"match_typed_subject_alt_names": subject_alt_name_matchers(tls.subject_alt_names)}, sockets
         )
     else:
-        common |= _validation_context(roots, _of_pattern(service) if not name else {}, places)
+        common |= _validation_context(roots, _of_pattern(service) if not name else {}, sockets)
         if name:
             result["auto_sni_san_validation"] = True
     return extension(SOCKET, f"{CONTEXTS}.UpstreamTlsContext", **result)
@@ -449,14 +449,14 @@ def _common(
     return {"tls_params": versions, "alpn_protocols": list(alpn)} if alpn else {"tls_params": versions}
 
 
-def _validation_context(roots: str, known: Json, places: EnvoySockets) -> Json:
+def _validation_context(roots: str, known: Json, sockets: EnvoySockets) -> Json:
     return {
         "combined_validation_context": {
             "default_validation_context": known,
-            "validation_context_sds_secret_config": _reference(roots, places),
+            "validation_context_sds_secret_config": _reference(roots, sockets),
         }
     }
 
 
-def _reference(name: str, places: EnvoySockets) -> Json:
-    return {"name": name, "sds_config": places.source("sds")}
+def _reference(name: str, sockets: EnvoySockets) -> Json:
+    return {"name": name, "sds_config": sockets.source("sds")}

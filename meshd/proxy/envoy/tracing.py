@@ -22,7 +22,7 @@ _PATHS: Final = {Form.OTLP_HTTP: encoding.OTLP_PATH, Form.ZIPKIN: encoding.ZIPKI
 
 def tracing(
     filters: Iterable[FilterSpec],
-    leave: ReportOmission,
+    omit: ReportOmission,
     *,
     node: Peer = Peer(),
     environment: Mapping[str, str] = {},
@@ -31,7 +31,7 @@ def tracing(
 
     Args:
         filters: The filters of the chain.
-        leave: Called with each feature in which Envoy differs.
+        omit: Called with each feature in which Envoy differs.
         node: The identity of the proxy: ``Telemetry.node``.
         environment: The environment variables of its process.
     """
@@ -45,16 +45,16 @@ def tracing(
         "random_sampling": {"value": percent},
         "overall_sampling": {"value": 100.0},
         "max_path_tag_length": spec.longest_path,
-        "custom_tags": sorted(_tags(spec, leave, node), key=lambda each: each["tag"]),
+        "custom_tags": sorted(_tags(spec, omit, node), key=lambda each: each["tag"]),
         "spawn_upstream_span": spec.tries,
-        "provider": _provider(spec, leave, node, environment),
+        "provider": _provider(spec, omit, node, environment),
     }
     if spec.operation:
         result["operation"] = escaped(spec.operation)
     return result if spec.propagates else result | {"no_context_propagation": True}
 
 
-def _provider(spec: Tracing, leave: ReportOmission, node: Peer, environment: Mapping[str, str]) -> Json:
+def _provider(spec: Tracing, omit: ReportOmission, node: Peer, environment: Mapping[str, str]) -> Json:
     collector = spec.collector
     resource = resource_of(spec, node, environment)
     name = resource.pop("service.name")
@@ -62,7 +62,7 @@ def _provider(spec: Tracing, leave: ReportOmission, node: Peer, environment: Map
     headers = {header: value for header, value in (*collector.headers, *secret) if value}
     if collector.form is Form.ZIPKIN:
         if spec.service or spec.naming is not Naming.APP_AND_NAMESPACE:
-            leave("another tracingServiceName for Zipkin than APP_AND_NAMESPACE")
+            omit("another tracingServiceName for Zipkin than APP_AND_NAMESPACE")
         both = spec.propagation is Propagation.B3_AND_W3C
         return extension(
             "envoy.tracers.zipkin",
@@ -77,7 +77,7 @@ def _provider(spec: Tracing, leave: ReportOmission, node: Peer, environment: Map
     if collector.form is Form.OTLP_GRPC:
         service = grpc_service(collector.cluster, collector.host, collector.timeout or TIMEOUT)
         if any("%" in value for value in headers.values()):
-            leave("% in the headers for a trace collector with gRPC: use OTLP over HTTP")
+            omit("% in the headers for a trace collector with gRPC: use OTLP over HTTP")
         service["initial_metadata"] = [{"key": key, "value": value} for key, value in headers.items()]
         settings["grpc_service"] = service
     else:
@@ -98,7 +98,7 @@ def _http_service(collector: Collector, headers: Mapping[str, str]) -> Json:
     return {"http_uri": http_uri, **({"request_headers_to_add": edits} if edits else {})}
 
 
-def _tags(spec: Tracing, leave: ReportOmission, node: Peer) -> Iterator[Json]:
+def _tags(spec: Tracing, omit: ReportOmission, node: Peer) -> Iterator[Json]:
     """Istio's tags, and those of users."""
     if spec.istio_tags:
         yield from ({"tag": name, "literal": {"value": value}} for name, value in proxy_span_tags(spec, node).items())
@@ -111,7 +111,7 @@ def _tags(spec: Tracing, leave: ReportOmission, node: Peer) -> Iterator[Json]:
             try:
                 yield _tag(each)
             except ConfigError as error:
-                leave(f"the trace tag {each.name}: {error}")
+                omit(f"the trace tag {each.name}: {error}")
 
 
 def _tag(tag: Tag) -> Json:

@@ -35,8 +35,6 @@ from meshd.net.protobuf import field
 from meshd.net.timers import Timers
 from meshd.protocol.snapshot.root import Probe
 
-# Runs the command of a probe, without a shell, input or output. The caller limits its time.
-
 OWN = "MESHD_"
 """The prefix of the sidecar's own settings, such as join tokens. Commands must not see them."""
 
@@ -69,8 +67,6 @@ async def run_command(command: tuple[str, ...], environ: Mapping[str, str] = os.
     return f"the exit code was {code}" if code else ""
 
 
-# Sends one probe to the application, and returns its result.
-
 AGENT = b"meshd-probe"
 MOST_READ = 10 * 1024
 """The highest number of bytes of a response. Source: Kubernetes' prober."""
@@ -97,7 +93,7 @@ class Prober:
 
     async def ask(self, probe: Probe) -> str:
         """Send one probe within its time limit. Return the problem, "" if the application is healthy."""
-        way = _WAYS.get(probe.way)
+        way = _PROBES.get(probe.way)
         if way is None:
             # A newer control plane may use an unknown type of probe. This does not make the application unhealthy.
             return ""
@@ -112,12 +108,12 @@ class Prober:
 
     async def connect(self, probe: Probe, tls: ClientTls | None = None) -> Connection:
         """Open a connection to the probe's target."""
-        place = place_of(probe, self.upstream)
+        target = target_of(probe, self.upstream)
         dialer = Dialer(self.network, self.resolver, probe.timeout, self.source)
-        return await dialer.connect(place.host, place.port, tls)
+        return await dialer.connect(target.host, target.port, tls)
 
 
-def place_of(probe: Probe, upstream: Address) -> Address:
+def target_of(probe: Probe, upstream: Address) -> Address:
     """Return the target of a probe: the application, unless the probe names another one."""
     return Address(probe.host or upstream.host, probe.port or upstream.port)
 
@@ -131,24 +127,24 @@ def describe(probe: Probe, upstream: Address) -> str:
     """Describe a probe in a few words."""
     if probe.way == "exec":
         return f"exec {probe.command[0] if probe.command else ''}"
-    where = f"{probe.way}://{place_of(probe, upstream)}"
+    where = f"{probe.way}://{target_of(probe, upstream)}"
     if probe.way == "grpc":
         return f"{where}/{probe.service}" if probe.service else where
     return where if probe.way == "tcp" else where + path_of(probe)
 
 
-async def _tcp(asker: Prober, probe: Probe) -> str:
-    (await asker.connect(probe)).close()
+async def _tcp(prober: Prober, probe: Probe) -> str:
+    (await prober.connect(probe)).close()
     return ""
 
 
-async def _http(asker: Prober, probe: Probe) -> str:
+async def _http(prober: Prober, probe: Probe) -> str:
     for _ in range(MOST_REDIRECTS):
-        connection = await asker.connect(probe, _anybody() if probe.way == "https" else None)
-        request = request_of(probe, asker.upstream)
+        connection = await prober.connect(probe, _unverified_tls() if probe.way == "https" else None)
+        request = request_of(probe, prober.upstream)
         # Some servers log an error if the client closes the connection before a short response is complete.
         head, _ = await fetch(connection, request, MOST_READ)
-        path = _redirected_path(request, head) if asker.follows_redirects else ""
+        path = _redirected_path(request, head) if prober.follows_redirects else ""
         if not path:
             return "" if 200 <= head.status < 400 else f"status {head.status}"
         probe = attrs.evolve(probe, path=path)
@@ -197,13 +193,13 @@ def request_of(probe: Probe, upstream: Address) -> RequestHead:
     return RequestHead(
         b"GET",
         path_of(probe).encode("ascii"),
-        host or str(place_of(probe, upstream)).encode("ascii", "replace"),
+        host or str(target_of(probe, upstream)).encode("ascii", "replace"),
         headers,
         scheme=probe.way.encode("ascii"),
     )
 
 
-def _anybody() -> ClientTls:
+def _unverified_tls() -> ClientTls:
     """Return TLS settings that accept any certificate.
 
     Kubernetes does the same, because a probe only checks the health.
@@ -214,18 +210,18 @@ def _anybody() -> ClientTls:
     return ClientTls(context)
 
 
-async def _grpc(asker: Prober, probe: Probe) -> str:
+async def _grpc(prober: Prober, probe: Probe) -> str:
     # HTTP/2 is only loaded when it is necessary.
     from meshd.net.http.h2.client import connect_h2
 
-    connection = await asker.connect(probe)
+    connection = await prober.connect(probe)
     why = ""
     # The tasks of this connection. They end with it and never fail.
     async with trio.open_nursery() as connection_nursery:
         try:
-            client = await connect_h2(connection, connection_nursery, timers=asker.timers)
+            client = await connect_h2(connection, connection_nursery, timers=prober.timers)
             try:
-                why = await _check(client.open(), probe, place_of(probe, asker.upstream))
+                why = await _check(client.open(), probe, target_of(probe, prober.upstream))
             finally:
                 client.close()
         except MeshdError as error:
@@ -235,11 +231,11 @@ async def _grpc(asker: Prober, probe: Probe) -> str:
     return why
 
 
-async def _check(stream: ClientStream, probe: Probe, place: Address) -> str:
+async def _check(stream: ClientStream, probe: Probe, target: Address) -> str:
     """Call the gRPC health service."""
     service = probe.service.encode()
     message = field(1, service) if service else b""
-    call = ClientCall(stream, "/grpc.health.v1.Health/Check", str(place), agent=AGENT, most=MOST_READ)
+    call = ClientCall(stream, "/grpc.health.v1.Health/Check", str(target), agent=AGENT, most=MOST_READ)
     try:
         answer = await ask(call, message)
     except CallFailed as error:
@@ -253,7 +249,7 @@ async def _exec(_: Prober, probe: Probe) -> str:
     return await run_command(probe.command)
 
 
-_WAYS: dict[str, Callable[[Prober, Probe], Awaitable[str]]] = {
+_PROBES: dict[str, Callable[[Prober, Probe], Awaitable[str]]] = {
     "http": _http,
     "https": _http,
     "tcp": _tcp,

@@ -11,22 +11,22 @@ from meshd.protocol.snapshot.root import Probe
 class Verdict:
     """The result of the probes so far. Created for one ``Probe``."""
 
-    __slots__ = ("_against", "_failures", "_successes", "well")
+    __slots__ = ("_against", "_failures", "_successes", "healthy")
 
-    def __init__(self, probe: Probe, *, well: bool) -> None:
-        """``well``: the initial result."""
-        self.well = well
+    def __init__(self, probe: Probe, *, healthy: bool) -> None:
+        """``healthy``: the initial result."""
+        self.healthy = healthy
         self._successes, self._failures = max(probe.successes, 1), max(probe.failures, 1)
         self._against = 0
-        """The number of consecutive results that contradict ``well``."""
+        """The number of consecutive results that contradict ``healthy``."""
 
     def count(self, *, succeeded: bool) -> bool:
         """Add the result of a probe. Return whether the decision has changed."""
-        if succeeded is self.well:
+        if succeeded is self.healthy:
             self._against = 0
             return False
         self._against += 1
         if self._against < (self._successes if succeeded else self._failures):
             return False
-        self.well, self._against = succeeded, 0
+        self.healthy, self._against = succeeded, 0
         return True

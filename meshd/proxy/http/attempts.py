@@ -104,7 +104,7 @@ class UpstreamAttempts:
         if exchange.grpc:
             self._read_grpc_deadline()
         if exchange.nursery is not None:
-            keep = exchange.live.limits.replay_bytes if retry is not None else 0
+            keep = exchange.config.limits.replay_bytes if retry is not None else 0
             body = getattr(exchange, "observed_body", exchange.stream.body)
             self.upload = RequestUpload(body, exchange.body, keep=keep, done=self._request_complete)
         elif self.timeout:
@@ -183,7 +183,7 @@ class UpstreamAttempts:
             write_grpc_timeout(headers, expected)
         if retry is not None and retry.per_try_timeout:
             due = trio.current_time() + retry.per_try_timeout if self.upload is None or self.upload.read else math.inf
-            self.try_timer = exchange.live.timers.at(due, self._try_timed_out)
+            self.try_timer = exchange.config.timers.at(due, self._try_timed_out)
 
     async def _pick(self) -> Host:
         exchange = self.exchange
@@ -214,7 +214,7 @@ class UpstreamAttempts:
         forward = exchange.entry.forward if exchange.entry is not None else None
         if forward is None or len(forward.clusters) == 1:
             return RequestSource(exchange, (self.upstream.cluster.hashing,))
-        others = (exchange.live.upstreams.get(each.cluster) for each in forward.clusters if each.weight)
+        others = (exchange.config.upstreams.get(each.cluster) for each in forward.clusters if each.weight)
         hashings = (each.cluster.hashing for each in others if each is not None)
         return RequestSource(exchange, tuple(each for each in hashings if each is not None))
 
@@ -324,12 +324,12 @@ class UpstreamAttempts:
             self.past.append(failed.base or failed)
         self.retrying = True
         self.upstream.usage.retries += 1
-        live = exchange.live
+        config = exchange.config
         pause = Pause()
         exchange.current = pause
         if exchange.failure is not None:
             raise exchange.failure
-        await pause.wait(live.timers, retry.backoff(exchange.attempts - self.repeated, live.rng.random()))
+        await pause.wait(config.timers, retry.backoff(exchange.attempts - self.repeated, config.rng.random()))
         exchange.current = None
         if exchange.failure is not None:
             raise exchange.failure
@@ -340,7 +340,7 @@ class UpstreamAttempts:
         """The client has sent the whole request: start the timeouts of the route and of the current attempt."""
         if self.try_timer is not None and self.retry is not None:
             self.try_timer.cancel()
-            self.try_timer = self.exchange.live.timers.after(self.retry.per_try_timeout, self._try_timed_out)
+            self.try_timer = self.exchange.config.timers.after(self.retry.per_try_timeout, self._try_timed_out)
         if self.timeout and not self.began:
             self.began = trio.current_time()
             if self.began + self.timeout < self.due:
@@ -358,7 +358,7 @@ class UpstreamAttempts:
         exchange = self.exchange
         if exchange.deadline is not None:
             exchange.deadline.cancel()
-        exchange.deadline = exchange.live.timers.at(deadline, partial(exchange.abort, error))
+        exchange.deadline = exchange.config.timers.at(deadline, partial(exchange.abort, error))
 
     def _try_timed_out(self) -> None:
         current = self.exchange.current

@@ -77,7 +77,7 @@ def _local_response(exchange: Exchange, name: str, reply: Reply) -> Response:
     exchange.answered_by = name
     response = local_response(exchange, reply)
     if isinstance(exchange, ProxyExchange) and exchange.entry is not None:
-        exchange.entry.edit_refusal(exchange, response.head, exchange.live.rng)
+        exchange.entry.edit_refusal(exchange, response.head, exchange.config.rng)
     return response
 
 

@@ -53,13 +53,13 @@ def forward(exchange: Exchange) -> Awaitable[Response]:
     plan = entry.plan
     if exchange.overrides and entry.forward is not None:
         plan = apply_header_overrides(plan, entry.forward, exchange.request.headers)
-    live = exchange.live
-    target = entry.only or entry.pick(live.rng)
+    config = exchange.config
+    target = entry.only or entry.pick(config.rng)
     exchange.cluster = target.cluster
     requests = count_requests(exchange) if exchange.grpc else None
     if target.edits_requests:
         target.edit_request(exchange, exchange.request)
-    upstream = live.upstreams.get(target.cluster)
+    upstream = config.upstreams.get(target.cluster)
     if upstream is None:
         response = respond_missing_cluster(exchange, target, plan)
     elif (
@@ -85,7 +85,7 @@ async def respond_missing_cluster(exchange: ProxyExchange, target: Target, plan:
     assert exchange.entry is not None
     forward = exchange.entry.forward
     missing = forward.missing if forward is not None else ()
-    reason = missing_destination_reason(exchange.live.snapshot.clusters, target.cluster, missing)
+    reason = missing_destination_reason(exchange.config.snapshot.clusters, target.cluster, missing)
     return local_response(exchange, missing_cluster(plan.missing_cluster_status, reason))
 
 
@@ -103,7 +103,7 @@ async def _forward_once(exchange: ProxyExchange, upstream: Upstream, plan: Route
     host: Host | None = None
     try:
         host = upstream.only or (
-            application_host(upstream, exchange.connection, exchange.live)
+            application_host(upstream, exchange.connection, exchange.config)
             if isinstance(upstream, PassthroughUpstream)
             else upstream.pick()
         )
@@ -119,7 +119,7 @@ async def _forward_once(exchange: ProxyExchange, upstream: Upstream, plan: Route
             exchange.upstream_host = host.name
             exchange.current = client
             head = begin_try(exchange, host, pooled)
-            began = exchange.live.now()
+            began = exchange.config.now()
             try:
                 answer, data, stream = await client.fetch(head, exchange.body, exchange)
             except BaseException:
@@ -192,7 +192,7 @@ async def attempt(
         raise exchange.failure
     pooled = lease.pooled
     head = begin_try(exchange, host, pooled)
-    began = exchange.live.now()
+    began = exchange.config.now()
     if upload is None:
         # After a request for another protocol, the stream stays open for that protocol.
         await stream.send_head(head, exchange.body, end=not head.upgrade and head.method != b"CONNECT")
@@ -226,7 +226,7 @@ def begin_try(exchange: ProxyExchange, host: Host, pooled: Pooled) -> RequestHea
         head.headers.append(_FIRST_ATTEMPT)
     else:
         head.headers.set(ATTEMPT_COUNT, b"%d" % exchange.attempts)
-    if head.expect_continue or (pooled.mtls and pooled.sent_metadata is not exchange.live.node_metadata):
+    if head.expect_continue or (pooled.mtls and pooled.sent_metadata is not exchange.config.node_metadata):
         head = _head_for_connection(head, exchange, pooled)
     return head
 
@@ -235,12 +235,12 @@ def end_try(exchange: ProxyExchange, host: Host, response: ResponseHead, began: 
     """Record that a response head arrived, and after how long."""
     if exchange.idle is not None:
         exchange.touch()
-    exchange.upstream_service_time_ms = service_time = int((exchange.live.now() - began) * 1000)
+    exchange.upstream_service_time_ms = service_time = int((exchange.config.now() - began) * 1000)
     headers = response.headers
     headers.remove(_SERVICE_TIME)
     headers.append(b"x-envoy-upstream-service-time: %d\r\n" % service_time)
     if host.load is not None:
-        host.load.update(headers, exchange.live.now())
+        host.load.update(headers, exchange.config.now())
     if exchange.grpc:
         _record_grpc_head(exchange, host, response)
     else:
@@ -262,7 +262,7 @@ def _record_grpc_end(exchange: ProxyExchange, host: Host, stream: ClientStream) 
     body, outcomes = stream.body, host.outcomes
     if body.ended:
         if host.load is not None and body.trailers is not None:
-            host.load.update(body.trailers, exchange.live.now())
+            host.load.update(body.trailers, exchange.config.now())
         status = _grpc_status(body.trailers) if body.trailers is not None else None
         outcomes.ended(_GRPC_UNKNOWN if status is None else status)
         return
@@ -330,7 +330,7 @@ def _head_for_connection(head: RequestHead, exchange: ProxyExchange, pooled: Poo
     if head.expect_continue and not exchange.stream.bytes_received:
         head.headers.add(b"expect", b"100-continue")
         exchange.stream.expectation_forwarded = True
-    metadata = exchange.live.node_metadata
+    metadata = exchange.config.node_metadata
     if pooled.mtls and pooled.sent_metadata is not metadata:
         pooled.sent_metadata = metadata
         if metadata:

@@ -52,6 +52,7 @@ class ProxyExchange(Exchange):
 
     __slots__ = (
         "body",
+        "config",
         "current",
         "deadline",
         "enter",
@@ -59,7 +60,6 @@ class ProxyExchange(Exchange):
         "failure",
         "idle",
         "lease",
-        "live",
         "manager",
         "no_route",
         "nursery",
@@ -80,12 +80,12 @@ class ProxyExchange(Exchange):
         self,
         connection: ConnectionInfo,
         stream: ServerStream,
-        live: CompiledSnapshot,
+        config: CompiledSnapshot,
         manager: CompiledConnectionManager,
     ) -> None:
-        self._begin(connection, stream.request, live.now())
+        self._begin(connection, stream.request, config.now())
         self.stream = stream
-        self.live = live
+        self.config = config
         """The configuration that was current when the request began. It is used until the end of the request."""
         self.manager = manager
         self.entry: RouteEntry | None = None
@@ -120,13 +120,13 @@ class ProxyExchange(Exchange):
             self.no_route = found
 
     def hold_body(self, most: int, *, part: bool = False) -> Awaitable[bytes | None]:
-        return self.live.hold_body(self, most, part)
+        return self.config.hold_body(self, most, part)
 
     def ask(self, question: Question) -> Awaitable[Answer]:
-        return self.live.ask(self.live, self.connection, question)
+        return self.config.ask(self.config, self.connection, question)
 
     def beside(self, work: Callable[[], Awaitable[None]]) -> None:
-        self.live.beside(work)
+        self.config.beside(work)
 
     def replace_body(self, data: bytes) -> None:
         self.body = data
@@ -144,7 +144,7 @@ class ProxyExchange(Exchange):
     def touch(self) -> None:
         """Data was transferred: restart the idle timer."""
         if self.idle is not None:
-            self.idle.deadline = self.live.now() + self.manager.http.stream_idle_timeout
+            self.idle.deadline = self.config.now() + self.manager.http.stream_idle_timeout
 
     def client_gone(self, error: Exception) -> None:
         """The client disconnected or reset its stream (``ServerStream.on_abort``)."""

@@ -33,7 +33,7 @@ def make_sticky_forwarder(session: Session, wall_clock: Callable[[], float]) -> 
 
     def send(exchange: Exchange) -> Awaitable[Response]:
         assert isinstance(exchange, ProxyExchange)
-        entry, live = exchange.entry, exchange.live
+        entry, config = exchange.entry, exchange.config
         assert entry is not None
         if not sessions.applies_to(exchange.request):
             return forward(exchange)
@@ -41,12 +41,12 @@ def make_sticky_forwarder(session: Session, wall_clock: Callable[[], float]) -> 
         plan = entry.plan
         if exchange.overrides and entry.forward is not None:
             plan = apply_header_overrides(plan, entry.forward, exchange.request.headers)
-        target = entry.only or _with_host(entry, live, wanted) or entry.pick(live.rng)
+        target = entry.only or _with_host(entry, config, wanted) or entry.pick(config.rng)
         exchange.cluster = target.cluster
         requests = count_requests(exchange) if exchange.grpc else None
         if target.edits_requests:
             target.edit_request(exchange, exchange.request)
-        upstream = live.upstreams.get(target.cluster)
+        upstream = config.upstreams.get(target.cluster)
         if upstream is None:
             response = respond_missing_cluster(exchange, target, plan)
         else:
@@ -130,12 +130,12 @@ class _SessionAttempts(UpstreamAttempts):
             self._sessions.set_token(response, self.host.name, tls=self.exchange.connection.tls)
 
 
-def _with_host(entry: RouteEntry, live: CompiledSnapshot, wanted: str) -> Target | None:
+def _with_host(entry: RouteEntry, config: CompiledSnapshot, wanted: str) -> Target | None:
     """The destination of the host in a request. A session stays there, whatever the current weights are."""
     if not wanted:
         return None
     for target in entry.targets:
-        upstream = live.upstreams.get(target.cluster)
+        upstream = config.upstreams.get(target.cluster)
         if upstream is not None and _host_at(upstream, wanted) is not None:
             return target
     return None

@@ -151,7 +151,7 @@ class _Mirror:
 
     def copy(self, exchange: ProxyExchange, body: CopiedBody | None) -> None:
         """Send a copy of a request whose head is complete; ``body`` follows ``exchange.body``."""
-        upstream = exchange.live.upstreams.get(self._cluster)
+        upstream = exchange.config.upstreams.get(self._cluster)
         nursery = upstream.connector.nursery if upstream is not None else None
         if upstream is None or nursery is None:
             self._failed.inc()
@@ -227,7 +227,7 @@ def _report_missing(exchange: ProxyExchange, cluster: str) -> None:
     """Log that a mirror does not exist. Clients do not notice this, because they get the response to their own request."""
     from meshd.proxy.reasons import missing_destination_reason
 
-    reason = missing_destination_reason(exchange.live.snapshot.clusters, cluster, ())
+    reason = missing_destination_reason(exchange.config.snapshot.clusters, cluster, ())
     _log.warning("mirrored requests are lost", extra={"cluster": cluster, "reason": reason})
 
 
@@ -241,7 +241,7 @@ def _copy_of(exchange: ProxyExchange, body: Body) -> ProxyExchange:
         before = headers.get(FORWARDED_FOR)
         headers.set(FORWARDED_FOR, b"%b,%b" % (before, own) if before else own)
     copy = ProxyExchange(
-        exchange.connection, cast("ServerStream", CalloutStream(head, body)), exchange.live, exchange.manager
+        exchange.connection, cast("ServerStream", CalloutStream(head, body)), exchange.config, exchange.manager
     )
     copy.body = exchange.body
     copy.grpc = exchange.grpc
@@ -262,25 +262,25 @@ _LOST: Final = Answer(failure="the connection ended before the response")
 """The reason when a connection was closed by chance. The filter may repeat the request."""
 
 
-async def send_callout_request(live: CompiledSnapshot, connection: ConnectionInfo, question: Question) -> Answer:
+async def send_callout_request(config: CompiledSnapshot, connection: ConnectionInfo, question: Question) -> Answer:
     """Send a request and return the response, or the reason why there is none. Raises only what ends the filter.
 
     Args:
-        live: The configuration with the clusters.
+        config: The configuration with the clusters.
         connection: The connection of the client for which the filter works.
         question: The request to send.
     """
-    upstream = live.upstreams.get(question.cluster)
+    upstream = config.upstreams.get(question.cluster)
     if upstream is None:
         return Answer(failure=f"the cluster {question.cluster} does not exist")
     if question.opaque:
         return await _deliver(connection, question, upstream)
-    began = live.now()
-    answer = await _try(live, connection, question, upstream)
+    began = config.now()
+    answer = await _try(config, connection, question, upstream)
     if answer is _LOST:
         # This happens within the first second, so there is time for another attempt.
-        left = question.timeout and max(0.001, question.timeout - (live.now() - began))
-        answer = await _try(live, connection, attrs.evolve(question, timeout=left), upstream)
+        left = question.timeout and max(0.001, question.timeout - (config.now() - began))
+        answer = await _try(config, connection, attrs.evolve(question, timeout=left), upstream)
     return answer
 
 
@@ -307,11 +307,11 @@ async def _deliver(connection: ConnectionInfo, question: Question, upstream: Ups
     return Answer(failure=f"the service did not accept the data within {question.timeout:g} s")
 
 
-async def _try(live: CompiledSnapshot, connection: ConnectionInfo, question: Question, upstream: Upstream) -> Answer:
+async def _try(config: CompiledSnapshot, connection: ConnectionInfo, question: Question, upstream: Upstream) -> Answer:
     # The protocol of the client is not needed, because this exchange has neither a route nor an idle timer.
     manager = cast("CompiledConnectionManager", None)
     stream = cast("ServerStream", CalloutStream(question.head.copy(), NO_BODY_HERE))
-    exchange = ProxyExchange(connection, stream, live, manager)
+    exchange = ProxyExchange(connection, stream, config, manager)
     exchange.body = question.body
     exchange.grpc = question.grpc
     attempts = UpstreamAttempts(exchange, upstream, RoutePlan(UNPLANNED.run, timeout=question.timeout))
@@ -322,7 +322,7 @@ async def _try(live: CompiledSnapshot, connection: ConnectionInfo, question: Que
     except (MeshdError, OSError, trio.ClosedResourceError, trio.BrokenResourceError) as error:
         reused = exchange.lease is not None and exchange.lease.pooled.client.requests > 1
         # Such a request may be repeated, whatever the method of the client's request is.
-        lost = failed_on_closing_connection(error, method=b"GET", reused=reused, after=live.now() - exchange.started)
+        lost = failed_on_closing_connection(error, method=b"GET", reused=reused, after=config.now() - exchange.started)
         answer = _LOST if lost else Answer(failure=_failure_reason(error, exchange, question))
         strip_traceback(error)
         return answer

@@ -88,11 +88,11 @@ class SlowBody:
     @classmethod
     def watch(cls, upload: ClientWaitTime, exchange: ProxyExchange) -> SlowBody | None:
         """Start monitoring, if there is a limit that applies to this body."""
-        limits = exchange.live.limits
+        limits = exchange.config.limits
         if not limits.body_timeout or exchange.grpc or not _has_foreseeable_end(exchange):
             return None
         found = cls(upload, exchange, limits.body_timeout, limits.body_rate, exchange.stream.bytes_received)
-        found._timer = exchange.live.timers.after(limits.body_timeout, found._check)
+        found._timer = exchange.config.timers.after(limits.body_timeout, found._check)
         return found
 
     def end(self) -> None:
@@ -104,20 +104,20 @@ class SlowBody:
     def _check(self) -> None:
         exchange, upload = self.exchange, self.upload
         received = exchange.stream.bytes_received
-        waited = upload.waited + max(0.0, exchange.live.now() - upload.waiting_since)
+        waited = upload.waited + max(0.0, exchange.config.now() - upload.waiting_since)
         more, longer = received - self._received, waited - self._waited
         # A client is too slow if the proxy mostly waited for it, and it sent less than the minimum in this time.
         # A client that waits for the server's 100 response is not slow.
         waits = exchange.stream.expectation_forwarded and not received
         if longer > self.timeout / 2 and more < self.least * longer and not waits:
             self._timer = None
-            exchange.live.slow_bodies(exchange.connection.listener)
+            exchange.config.slow_bodies(exchange.connection.listener)
             exchange.abort(
                 ProtocolError("the request body arrived too slowly", status=408, detail="request_body_timeout")
             )
             return
         self._received, self._waited = received, waited
-        self._timer = exchange.live.timers.after(self.timeout, self._check)
+        self._timer = exchange.config.timers.after(self.timeout, self._check)
 
 
 def _has_foreseeable_end(exchange: ProxyExchange) -> bool:
@@ -155,7 +155,7 @@ async def _read(exchange: ProxyExchange, most: int) -> None:
     Raises:
         MeshdError: the client disconnected, sent an invalid body, or sent nothing for too long.
     """
-    body, now, reader = exchange.stream.body, exchange.live.now, _Reader()
+    body, now, reader = exchange.stream.body, exchange.config.now, _Reader()
     read = bytearray(exchange.body)
     watch = SlowBody.watch(reader, exchange)
     try:
@@ -271,7 +271,7 @@ class RequestUpload:
         return True
 
     async def _pump(self, stream: ClientStream, exchange: ProxyExchange) -> None:
-        body, now = self._body, exchange.live.now
+        body, now = self._body, exchange.config.now
         while not body.ended:
             try:
                 self.waiting_since = now()
@@ -300,7 +300,7 @@ class RequestUpload:
             try:
                 await stream.send(data, end=ended and trailers is None)
                 if len(data) >= LONG and self._kept is None and not ended:
-                    await splice_body(body, stream, exchange.live.pipes, exchange.touch)
+                    await splice_body(body, stream, exchange.config.pipes, exchange.touch)
             except _CLOSED:
                 # The server accepts no more data, or has responded and closed the connection. The code that reads the
                 # response decides which.
@@ -344,7 +344,7 @@ def count_requests(exchange: ProxyExchange) -> MessageCounter:
 async def count_responses(exchange: ProxyExchange, requests: MessageCounter, pending: Awaitable[Response]) -> Response:
     """Count the messages of the server, and publish the numbers of both directions."""
     response = await pending
-    sent, received = exchange.live.message_metrics.series(exchange)
+    sent, received = exchange.config.message_metrics.series(exchange)
     requests.count_with(sent)
     if not response.local:
         messages = MessageCounter()

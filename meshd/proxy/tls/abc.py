@@ -82,7 +82,7 @@ class TlsSide(Protocol):
         """
         ...
 
-    def judge_again(self) -> None:
+    def close_revoked(self) -> None:
         """End connections of the mesh whose peer was banned or revoked, or lost its root, after the handshake."""
         ...
 
@@ -156,7 +156,7 @@ class MeshTls:
                 self._bundles.update((identity.bundle_pem, identity.foreign_pem))
         return connection
 
-    def judge_again(self) -> None:
+    def close_revoked(self) -> None:
         if self._connections:
             from meshd.proxy.tls.revocation import close_revoked_connections
 

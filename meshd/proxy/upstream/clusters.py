@@ -21,9 +21,9 @@ _log = logging.getLogger(__name__)
 class Upstreams:
     """Created by the engine. Equal clusters of two configurations share connections and the state of hosts."""
 
-    def __init__(self, world: ProxyDependencies) -> None:
-        self._world = world
-        self._connector = Connector(world.network, world.tls, world.timers, world.http_limits, world.log_limit)
+    def __init__(self, deps: ProxyDependencies) -> None:
+        self._deps = deps
+        self._connector = Connector(deps.network, deps.tls, deps.timers, deps.http_limits, deps.log_limit)
         # The whole mutable state, besides the connector's nursery.
         self.present: dict[str, Upstream] = {}
         """The upstreams by cluster name. A new dictionary for each configuration."""
@@ -41,14 +41,14 @@ class Upstreams:
             after[cluster.name] = upstream
         self.present = after
         limited = (each for each in after.values() if each.cluster.limits.breakers())
-        export_circuit_breaker_metrics(limited, self._world.registry)
+        export_circuit_breaker_metrics(limited, self._deps.registry)
         for name, upstream in before.items():
             if after.get(name) is not upstream:
                 _retire(upstream)
 
     def _make(self, cluster: Cluster) -> Upstream:
-        world = self._world
-        uniform = world.rng.random
+        deps = self._deps
+        uniform = deps.rng.random
         match cluster.discovery:
             case Discovery.DNS:
                 # Loaded here because many proxies have no DNS clusters.
@@ -58,12 +58,12 @@ class Upstreams:
                     cluster,
                     self._connector,
                     uniform,
-                    resolver=world.resolver,
-                    refresh=world.limits.dns_refresh,
-                    retry=world.limits.dns_retry,
+                    resolver=deps.resolver,
+                    refresh=deps.limits.dns_refresh,
+                    retry=deps.limits.dns_retry,
                 )
             case Discovery.ORIGINAL_DESTINATION:
-                return PassthroughUpstream(cluster, self._connector, uniform, capacity=world.limits.destinations)
+                return PassthroughUpstream(cluster, self._connector, uniform, capacity=deps.limits.destinations)
             case Discovery.ENDPOINTS if cluster.headless:
                 # Loaded here because few meshes have such services.
                 from meshd.proxy.upstream.discovery import HeadlessUpstream
@@ -84,7 +84,7 @@ class Upstreams:
             # Loaded here because many proxies have no outlier detection.
             from meshd.proxy.upstream.outliers.detector import Outliers
 
-            upstream.outliers = Outliers(upstream, wanted, self._world)
+            upstream.outliers = Outliers(upstream, wanted, self._deps)
 
     def start(self, nursery: trio.Nursery) -> None:
         """Connections can be opened from now on, in this nursery."""

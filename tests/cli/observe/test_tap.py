@@ -120,7 +120,7 @@ async def test_who_remembers_a_request_and_who_does_not_answer(
         console = await Console().start(nursery, stack)
         await console.rig.get("/a")
         await console.rig.get("/b")
-        first, second = (entry.request_id.decode() for entry in entries(console.rig.engine.world.recorder))
+        first, second = (entry.request_id.decode() for entry in entries(console.rig.engine.deps.recorder))
         told: list[str] = []
         (hop,) = await collect_request_hops(first, {PROXY: console.client}, told.append)
         assert (hop.proxy, hop.record["path"]) == ("gateway default/door", "/b")

@@ -26,7 +26,7 @@ from meshd.control.graph.calls import RecordedCallsApi
 from meshd.control.registry.proxies import NodeLimits
 from meshd.errors import ConfigError, IdentityError
 from meshd.net.address import Address
-from meshd.net.backoff import Rate
+from meshd.net.backoff import Backoff, Rate
 from meshd.net.http.h1.client import H1ClientConnection
 from meshd.net.http.headers import Headers, RequestHead
 from meshd.net.memory import MemoryNetwork
@@ -34,7 +34,7 @@ from meshd.protocol.messages.evaluation import TrafficRequest
 from meshd.protocol.messages.operator import MOST_SENT, SentText
 from meshd.protocol.messages.proxy import MAX_BATCH, CertificateRequest, SecretResponse, write
 from meshd.protocol.snapshot.root import SecretRef
-from meshd.proxy.agent import AgentLimits, Backoff
+from meshd.proxy.agent.settings import AgentLimits
 from tests.certs.pki import make_ca
 from tests.control.rig import REGISTRATION, Client, identity_of, request
 from tests.proxy.agent.rig import LOCAL_SECRET, OPERATORS, Clock, ControlRig, snapshot
@@ -447,7 +447,7 @@ async def test_a_connection_does_not_outlive_its_certificate(control: ControlRig
     assert (await proxy.ask("PUT", "/v1/registration", REGISTRATION, meshd_node="n1")).status == 200
     connection = proxy.channel._client
     assert connection is not None
-    proxy.channel._contexts.identity = lambda: proxy.channel._made_with  # type: ignore[method-assign, assignment, return-value]
+    proxy.channel._contexts.identity = lambda: proxy.channel._opened_with  # type: ignore[method-assign, assignment, return-value]
     await trio.sleep(61)
     answer = await proxy.ask("GET", "/v1/config", meshd_node="n1")
     assert proxy.channel._client is connection

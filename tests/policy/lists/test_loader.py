@@ -121,21 +121,21 @@ async def test_another_configuration_keeps_what_was_loaded(nursery, autojump_clo
 
 
 async def test_errands_survive_a_bug_and_end_when_told(nursery, autojump_clock, caplog):
-    errands, done = BackgroundTasks(), []
+    tasks, done = BackgroundTasks(), []
 
     async def work() -> None:
         done.append(trio.current_time())
         raise LookupError
 
-    early = errands.start(work)
-    never = errands.start(work)
+    early = tasks.start(work)
+    never = tasks.start(work)
     never()
-    nursery.start_soon(errands.run)
+    nursery.start_soon(tasks.run)
     await trio.sleep(AFTER_A_BUG * 1.5)
     assert len(done) == 2
     assert "background work of a filter failed" in caplog.text
     early()
-    late = errands.start(work)
+    late = tasks.start(work)
     await trio.sleep(1)
     late()
     await trio.sleep(AFTER_A_BUG * 3)

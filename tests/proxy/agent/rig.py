@@ -48,8 +48,8 @@ from meshd.net.timers import Timers
 from meshd.protocol.messages.proxy import Registration
 from meshd.protocol.snapshot.encoder import EncodeMemo, Half, Joined, join
 from meshd.protocol.snapshot.root import SecretRef, Snapshot
-from meshd.proxy.agent import Agent, AgentConfig, AgentDependencies, AgentLimits
-from meshd.proxy.agent.settings import NodeAgentSocket
+from meshd.proxy.agent.runner import Agent
+from meshd.proxy.agent.settings import AgentConfig, AgentDependencies, AgentLimits, NodeAgentSocket
 
 TRUST_DOMAIN = "cluster.local"
 CONTROL = Address("127.0.0.1", 15012)
@@ -261,7 +261,7 @@ def make_agent(
         "limits": limits or AgentLimits(),
     }
     resolver = StaticResolver({"control": (CONTROL.host,)})
-    world = AgentDependencies(
+    deps = AgentDependencies(
         network, resolver, Random(seed), LocalKeyMaker(), clock, lender=lender, find_token=find_token
     )
     rig: AgentRig
@@ -271,7 +271,7 @@ def make_agent(
             raise ConfigError(rig.refuse)
         rig.applied.append(snapshot)
 
-    rig = AgentRig(Agent(AgentConfig(**{**settings, **config}), world, apply))  # type: ignore[arg-type]
+    rig = AgentRig(Agent(AgentConfig(**{**settings, **config}), deps, apply))  # type: ignore[arg-type]
     if load:
         rig.agent.load()
     return rig

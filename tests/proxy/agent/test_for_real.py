@@ -15,8 +15,8 @@ from meshd.net.dns.resolver import SystemResolver
 from meshd.net.network import open_socket_network
 from meshd.protocol.messages.proxy import Registration
 from meshd.protocol.snapshot.root import Snapshot
-from meshd.proxy.agent import Agent, AgentConfig, AgentDependencies
-from meshd.proxy.agent.settings import AgentLimits
+from meshd.proxy.agent.runner import Agent
+from meshd.proxy.agent.settings import AgentConfig, AgentDependencies, AgentLimits
 from tests.programs import PATIENCE
 from tests.proxy.agent.rig import ControlRig, mark_of, snapshot
 

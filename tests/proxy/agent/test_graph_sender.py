@@ -26,7 +26,7 @@ class Proxy:
     def __init__(self, rows: int = 1, name: str = "caller") -> None:
         self.new = [Seen(SERVER, "http", f"{name}-{number}", "default", requests=10) for number in range(rows)]
 
-    def look(self) -> Iterator[list[ReportedCalls]]:
+    def collect(self) -> Iterator[list[ReportedCalls]]:
         yield []
         yield [(seen, lambda seen=seen: self.new.remove(seen)) for seen in self.new]  # type: ignore[misc]
 
@@ -37,7 +37,7 @@ def reports(control: ControlRig) -> list[float]:
 
 async def start(control: ControlRig, launch: Launch, proxy: Proxy) -> AgentRig:
     rig = launch(token=control.token(), trust_bundle=control.authority.bundle.pem)
-    rig.agent.telling.look = proxy.look
+    rig.agent.call_reports.collect = proxy.collect
     await trio.sleep(1)
     return rig
 
@@ -76,7 +76,7 @@ async def test_who_leaves_tells_of_its_last_requests(
     await rig.ended.wait()
     await rig.agent.leave()
     proxy = Proxy()
-    rig.agent.telling.look = proxy.look
+    rig.agent.call_reports.collect = proxy.collect
     await rig.agent.finish()
     assert not proxy.new
     assert [path for _, path in control.requests[-2:]] == ["/v1/registration", "/v1/signals"]
@@ -131,11 +131,11 @@ async def test_calls_are_counted_before_a_control_plane_responds(
     names = b'{"headers":["end-user"]}'
     rig = launch(token=control.token(), trust_bundle=control.authority.bundle.pem, state_dir=tmp_path / "proxy")
     await trio.sleep(1)
-    rig.agent.telling.read_response(Headers.of([(CALLS_HEADER, names)]))
+    rig.agent.call_reports.read_response(Headers.of([(CALLS_HEADER, names)]))
     await rig.kill()
     restarted = launch(load=False, trust_bundle=control.authority.bundle.pem, state_dir=tmp_path / "proxy").agent
     found: list[bytes] = []
-    restarted.telling.on_wanted = found.append  # type: ignore[assignment]
+    restarted.call_reports.on_wanted = found.append  # type: ignore[assignment]
     assert restarted.load()
     assert found == [names]
 

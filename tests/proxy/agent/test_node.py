@@ -27,10 +27,11 @@ from meshd.errors import IdentityError, StartError
 from meshd.net.address import Address
 from meshd.net.backoff import Rate
 from meshd.net.memory import MemoryNetwork, StaticResolver
-from meshd.proxy.agent import AgentConfig, AgentDependencies, node_svids
+from meshd.proxy.agent import node_svids
 from meshd.proxy.agent.client import ControlPlaneConnectionStatus
 from meshd.proxy.agent.node import NodeAgent
 from meshd.proxy.agent.node_svids import NodeFile, NodeKeys
+from meshd.proxy.agent.settings import AgentConfig, AgentDependencies
 from tests.proxy.agent.rig import CONTROL, Clock, ControlRig
 
 LIFE = 240.0
@@ -281,8 +282,8 @@ async def test_keys_of_other_domains_come_with_what_a_machine_may_have(
 
 async def test_roots_of_other_domains_are_handed_on(control: ControlRig) -> None:
     config = AgentConfig(CONTROL, "web-1")
-    world = AgentDependencies(control.network, StaticResolver({}), Random(3), LocalKeyMaker(), control.clock)
-    keys = NodeKeys(config, world, ControlPlaneConnectionStatus(config, world))
+    deps = AgentDependencies(control.network, StaticResolver({}), Random(3), LocalKeyMaker(), control.clock)
+    keys = NodeKeys(config, deps, ControlPlaneConnectionStatus(config, deps))
     own = control.authority.make_identity(Subject("spiffe://cluster.local/meshd/node/web-1"))
     keys.trust(own)
     assert {*keys.held.bundles} == {"cluster.local"}

@@ -887,7 +887,7 @@ async def test_an_ejection_is_told_at_once_and_a_flapping_host_makes_no_chatter(
     (node,) = control.nodes
     before = len(control.requests)
     eject(ledger, "10.0.0.1:80", 30)
-    rig.agent.tell(ledger.headers)
+    rig.agent.set_report_headers(ledger.headers)
     await trio.sleep(0.01)
     assert node.ejected(trio.current_time()).hosts == (
         Ejected("outbound|80||a", "10.0.0.1:80", "5 errors in a row", 30),
@@ -895,7 +895,7 @@ async def test_an_ejection_is_told_at_once_and_a_flapping_host_makes_no_chatter(
     for _ in range(200):
         await trio.sleep(0.1)
         eject(ledger, "10.0.0.2:80", 0.05)
-        rig.agent.tell(ledger.headers)
+        rig.agent.set_report_headers(ledger.headers)
     assert len(control.requests) - before <= 6, "two renewals, one more for each, and a poll"
     assert [each.seconds for each in node.ejected(trio.current_time()).hosts] == [10]
     ledger.note("outbound|80||a", "10.0.0.1:80", None)

@@ -37,7 +37,7 @@ async def test_what_a_proxy_remembers_reaches_who_asks(
     agent = launch(token=control.token(), trust_bundle=control.authority.bundle.pem).agent
     proxy = await Rig.start(nursery, gateway(route(DirectResponse(200, "hi"))))
     await proxy.get("/reviews/0?token=hush", headers=[(b"cookie", b"hush")])
-    (entry,) = entries(proxy.engine.world.recorder)
+    (entry,) = entries(proxy.engine.deps.recorder)
     agent.recall = partial(recall, None, proxy.engine)
     await trio.sleep(10)
     began = trio.current_time()
@@ -83,7 +83,7 @@ async def test_an_answer_that_is_too_long_is_cut(
     agent = launch(token=control.token(), trust_bundle=control.authority.bundle.pem).agent
     proxy = await Rig.start(nursery, gateway(route(DirectResponse(200, "hi"))))
     await proxy.get("/" + "a" * 3000)
-    (entry,) = entries(proxy.engine.world.recorder)
+    (entry,) = entries(proxy.engine.deps.recorder)
 
     async def many(query: Mapping[str, str]) -> list[dict[str, Any]]:
         return (await recall(None, proxy.engine, query)) * 40

@@ -137,7 +137,7 @@ async def test_the_listener_for_the_destination_has_it(nursery, autojump_clock, 
 async def test_it_is_the_one_an_explanation_names(nursery, autojump_clock, destination):
     programs = await start(nursery)
     address = Address.parse(destination)
-    live = programs.rig.engine.live
+    live = programs.rig.engine.config
     assert live is not None
     found = live.listener_for(address)
     assert found is not None

@@ -38,7 +38,7 @@ HEADS = {
 
 def records(rig: Rig) -> list[dict[str, object]]:
     """What `meshd tap` would show, newest first."""
-    shown = render_records(rig.engine.world.recorder, Wanted(), now=trio.current_time(), wall=EPOCH)
+    shown = render_records(rig.engine.deps.recorder, Wanted(), now=trio.current_time(), wall=EPOCH)
     return json.loads(b"".join(shown))["requests"]
 
 

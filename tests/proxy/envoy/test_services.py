@@ -74,14 +74,14 @@ def test_who_is_asked_by_grpc_is_spoken_to_by_http2() -> None:
     [(cluster, endpoints)] = more_clusters((GUARD, GUARD), {service.name: service}, {service.name: group})
     assert cluster == attrs.evolve(service, name=f"{service.name}-by-grpc", http2=True)
     assert endpoints == attrs.evolve(group, cluster=cluster.name)
-    chooser, asks = http_filters((GUARD,), (), left, arrival=ConnectionOrigin(port=80))
+    chooser, asks = http_filters((GUARD,), (), left, origin=ConnectionOrigin(port=80))
     assert asks["typed_config"]["grpc_service"]["envoy_grpc"] == {"cluster_name": cluster.name, "authority": "guard"}
     names = [*chooser["typed_config"]["shadow_rules"]["policies"]]
     assert names == ["istio-ext-authz-guard-ns[a]-policy[p]-rule[0]"]
 
 
 def test_an_authorizer_is_not_asked_about_questions() -> None:
-    assert http_filters((GUARD,), (), left, arrival=ConnectionOrigin(port=9000)) == []
+    assert http_filters((GUARD,), (), left, origin=ConnectionOrigin(port=9000)) == []
     chooser, _ = network_filters((GUARD,), left)
     [policy] = chooser["typed_config"]["shadow_rules"]["policies"].values()
     assert policy["permissions"] == [

@@ -40,11 +40,11 @@ PASSED = FilterChain("passed", FilterChainMatch(server_names=("db.example.com",)
 LISTENER = Listener("0.0.0.0_443", 443, Direction.GATEWAY, (OPEN, LOCKED, PASSED))
 
 
-async def gateway(nursery, listener: Listener = LISTENER, **world: object) -> Rig:
+async def gateway(nursery, listener: Listener = LISTENER, **deps: object) -> Rig:
     secrets = {"kubernetes://open": web_identity("*.example.com"), "kubernetes://locked": web_identity("*.example.com")}
     tables = (table(route(DirectResponse(200, "in")), name="t"),)
     snapshot = assemble((listener,), tables, (), {"c": ["10.0.0.1:1"]})
-    return await Rig.start(nursery, snapshot, tls=tls_side(Holder(None), secrets), **world)
+    return await Rig.start(nursery, snapshot, tls=tls_side(Holder(None), secrets), **deps)
 
 
 @pytest.mark.parametrize("http2", [False, True], ids=["h1", "h2"])

@@ -296,4 +296,4 @@ async def test_a_proxy_tells_of_a_retry_and_its_admin_page_shows_it(
 async def test_without_bytes_nothing_is_recorded(nursery: trio.Nursery, autojump_clock: trio.testing.MockClock) -> None:
     rig = await Rig.start(nursery, gateway(route(DirectResponse(200, "hi"))), limits=ProxyLimits(recorded=0))
     assert (await rig.get()).status == 200
-    assert rig.engine.world.recorder.count == 0
+    assert rig.engine.deps.recorder.count == 0

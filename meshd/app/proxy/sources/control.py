@@ -106,14 +106,14 @@ class ControlFeed:
         proxy.on_end = self.agent.finish
         proxy.agent_status = lambda: self.agent.status
         self.agent.recall = proxy.recall
-        self.agent.identity.on_taken_back = proxy.judge_again
-        self.agent.telling.look = partial(self._calls, ServiceGraphReporter(proxy.registry))
+        self.agent.identity.on_trust_changed = proxy.close_revoked
+        self.agent.call_reports.collect = partial(self._calls, ServiceGraphReporter(proxy.registry))
         if not proxy.settings.envoy:
-            self.agent.telling.on_wanted = partial(self._count_kinds, proxy)
+            self.agent.call_reports.on_wanted = partial(self._count_kinds, proxy)
             self._counts = ((CALLS_HEADER, b"1"),)
         self._engine = lambda: proxy.engine
         # A certificate in a file may expire at any time, so every request reports them.
-        self.agent.tell(self._headers, soon=False)
+        self.agent.set_report_headers(self._headers, soon=False)
 
     def hear_ejection(self, cluster: str, host: str, ejection: Ejection | None) -> None:
         """Report an ejected endpoint to the control plane; see ``ProxyDependencies.on_ejection``."""
@@ -123,7 +123,7 @@ class ControlFeed:
 
             self._ejections = EjectedEndpoints()
         self._ejections.note(cluster, host, ejection)
-        self.agent.tell(self._headers)
+        self.agent.set_report_headers(self._headers)
 
     def hear_trouble(self, resource: str, part: str, problem: str) -> None:
         """Report a problem to the control plane; see ``ProxyDependencies.on_trouble``."""
@@ -131,7 +131,7 @@ class ControlFeed:
         if problem:
             self._troubles[resource, part] = problem
         if problem != before:
-            self.agent.tell(self._headers)
+            self.agent.set_report_headers(self._headers)
 
     def _headers(self) -> tuple[tuple[bytes, bytes], ...]:
         """Additional data for the control plane."""
@@ -161,7 +161,7 @@ class ControlFeed:
     def _file_certificates(self) -> tuple[tuple[bytes, bytes], ...]:
         """The certificates that the proxy serves from files of its machine."""
         engine = self._engine()
-        live = engine.live if engine is not None else None
+        live = engine.config if engine is not None else None
         if (
             engine is None
             or live is None
@@ -171,7 +171,7 @@ class ControlFeed:
         if self._certificates is None:
             from meshd.app.proxy.certs.report import FileCertificateReport
 
-            self._certificates = FileCertificateReport(engine.world.tls)
+            self._certificates = FileCertificateReport(engine.deps.tls)
         return self._certificates.headers(live.snapshot)
 
     def _count_kinds(self, proxy: Proxy, names: bytes) -> CallKindSender | None:
@@ -202,7 +202,7 @@ class ControlFeed:
                 # Most proxies call only services of the mesh.
                 from meshd.telemetry.graph.hosts import UnknownHosts
 
-                self._hosts = UnknownHosts(engine.world.recorder)
+                self._hosts = UnknownHosts(engine.deps.recorder)
             yield self._hosts.name(calls)
 
     def waiting_for(self) -> str:

@@ -212,24 +212,24 @@ Writer = Callable[[Any, ConnectionOrigin], list[Json]]
 """The function that translates each type of filter."""
 
 
-def _header_policies(spec: HeaderPolicies, _arrival: ConnectionOrigin) -> list[Json]:
+def _header_policies(spec: HeaderPolicies, _origin: ConnectionOrigin) -> list[Json]:
     # Responses pass the filters from last to first, so the compressors get the changed headers.
     return [*compressors(spec.rules), header_policies(spec)]
 
 
 def _refuse(kind: str, resources: Callable[[Any], Iterable[str]]) -> Writer:
-    def write(spec: Any, _arrival: ConnectionOrigin) -> list[Json]:
+    def write(spec: Any, _origin: ConnectionOrigin) -> list[Json]:
         named = ", ".join(dict.fromkeys(resources(spec)))
         raise ConfigError(f"Envoy does not support {kind}: start this proxy without --envoy, or remove {named}")
 
     return write
 
 
-def _nothing(_spec: Any, _arrival: ConnectionOrigin) -> list[Json]:
+def _nothing(_spec: Any, _origin: ConnectionOrigin) -> list[Json]:
     return []
 
 
-def _grpc_web(_spec: GrpcWeb, _arrival: ConnectionOrigin) -> list[Json]:
+def _grpc_web(_spec: GrpcWeb, _origin: ConnectionOrigin) -> list[Json]:
     return [extension("envoy.filters.http.grpc_web", "envoy.extensions.filters.http.grpc_web.v3.GrpcWeb")]
 
 
@@ -242,7 +242,7 @@ REQUESTS: Final[Mapping[type, Writer]] = {
     ChallengeResponses: _nothing,
     HeaderPolicies: _header_policies,
     ExternalAuthorization: ext_authz.ext_authz_http_filters,
-    TokenRules: lambda spec, _arrival: jwt.jwt_authn_http_filters(spec),
+    TokenRules: lambda spec, _origin: jwt.jwt_authn_http_filters(spec),
     Authorization: rbac.authorization_http_filters,
     AccessLists: rbac.access_list_http_filters,
     RateLimits: rate_limits.local_rate_limit_http_filters,
@@ -267,9 +267,9 @@ CONNECTIONS: Final[Mapping[type, Writer]] = {
 def http_filters(
     filters: Sequence[FilterSpec],
     tables: Sequence[RouteTable],
-    leave: ReportOmission,
+    omit: ReportOmission,
     *,
-    arrival: ConnectionOrigin = ConnectionOrigin(),
+    origin: ConnectionOrigin = ConnectionOrigin(),
     by_table: bool = False,
 ) -> list[Json]:
     """The HTTP filters of a chain, without the router.
@@ -277,16 +277,16 @@ def http_filters(
     Args:
         filters: The chain's own filters.
         tables: The route tables of its requests. Every filter that any route configures must be in the chain.
-        leave: Called with each unsupported feature that does not affect security.
-        arrival: The known properties of its connections.
+        omit: Called with each unsupported feature that does not affect security.
+        origin: The known properties of its connections.
         by_table: Whether their route configuration contains the result of ``table_filters``.
 
     Raises:
         ConfigError: Envoy does not support a security filter.
     """
-    result = _translate(REQUESTS, filters, arrival)
+    result = _translate(REQUESTS, filters, origin)
     if any(isinstance(each, RateLimits) for each in filters):
-        leave(
+        omit(
             "one common counter of RateLimits for requests on several "
             f"ports{'' if by_table else ', or with and without TLS'}"
         )
@@ -308,7 +308,7 @@ def http_filters(
     return result + [each.idle for kind, each in PER_ROUTE_FILTERS.items() if kind in wanted]
 
 
-def route_filters(filters: Sequence[FilterSpec], leave: ReportOmission) -> Json:
+def route_filters(filters: Sequence[FilterSpec], omit: ReportOmission) -> Json:
     """The settings of a route's own filters in its ``typed_per_filter_config``, in addition to those for its sessions.
 
     Raises:
@@ -320,7 +320,7 @@ def route_filters(filters: Sequence[FilterSpec], leave: ReportOmission) -> Json:
         if known is None or known.name in result:
             raise ConfigError(f"Envoy does not support {type(spec).__name__} for single routes")
         if isinstance(spec, Cors) and spec.allow_credentials and "*" in spec.expose_headers:
-            leave('exposeHeaders: ["*"] with allowCredentials: browsers need the names of the headers')
+            omit('exposeHeaders: ["*"] with allowCredentials: browsers need the names of the headers')
         result[known.name] = known.settings(spec)
     return result
 
@@ -337,19 +337,19 @@ def table_filters(filters: Iterable[FilterSpec]) -> Json:
 
 def network_filters(
     filters: Sequence[FilterSpec],
-    leave: ReportOmission,  # noqa: ARG001
+    omit: ReportOmission,  # noqa: ARG001
     *,
-    arrival: ConnectionOrigin = ConnectionOrigin(),
+    origin: ConnectionOrigin = ConnectionOrigin(),
 ) -> list[Json]:
     """The filters for connections, which precede the last one of a chain.
 
     Raises:
         ConfigError: Envoy does not support a security filter.
     """
-    return _translate(CONNECTIONS, filters, arrival)
+    return _translate(CONNECTIONS, filters, origin)
 
 
-def upstream_connect_options(filters: Sequence[FilterSpec], leave: ReportOmission) -> Json:
+def upstream_connect_options(filters: Sequence[FilterSpec], omit: ReportOmission) -> Json:
     """Fields of the ``tcp_proxy`` after ``network_filters``.
 
     Envoy checks policies when the client's first byte arrives. By then, a server that sends first would already have
@@ -357,7 +357,7 @@ def upstream_connect_options(filters: Sequence[FilterSpec], leave: ReportOmissio
     """
     if not any(isinstance(each, ExternalAuthorization | AccessLists) or _refuses(each) for each in filters):
         return {}
-    leave("connections to servers that send first, if a policy applies to them")
+    omit("connections to servers that send first, if a policy applies to them")
     return {"upstream_connect_mode": "ON_DOWNSTREAM_DATA", "max_early_data_bytes": MOST_EARLY}
 
 
@@ -366,7 +366,7 @@ def _refuses(spec: FilterSpec) -> bool:
     return isinstance(spec, Authorization) and bool(spec.deny or spec.allow is not None)
 
 
-def _translate(writers: Mapping[type, Writer], filters: Sequence[FilterSpec], arrival: ConnectionOrigin) -> list[Json]:
+def _translate(writers: Mapping[type, Writer], filters: Sequence[FilterSpec], origin: ConnectionOrigin) -> list[Json]:
     order = {kind: position for position, kind in enumerate(writers)}
     for each in filters:
         if type(each) not in REQUESTS:
@@ -378,4 +378,4 @@ def _translate(writers: Mapping[type, Writer], filters: Sequence[FilterSpec], ar
         if type(each) not in order:
             raise ConfigError(f"{type(each).__name__} is not a filter for connections")
     ordered = sorted(filters, key=lambda each: order[type(each)])
-    return [result for each in ordered for result in writers[type(each)](each, arrival)]
+    return [result for each in ordered for result in writers[type(each)](each, origin)]

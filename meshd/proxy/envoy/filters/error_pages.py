@@ -9,7 +9,7 @@ from meshd.proxy.envoy.formats import escaped
 from meshd.proxy.envoy.values import Json, ReportOmission
 
 
-def local_reply_config(filters: Iterable[FilterSpec], leave: ReportOmission) -> Json:
+def local_reply_config(filters: Iterable[FilterSpec], omit: ReportOmission) -> Json:
     """The ``local_reply_config`` of an HTTP connection manager; {} without such pages."""
     pages = [
         rule.error_page
@@ -20,7 +20,7 @@ def local_reply_config(filters: Iterable[FilterSpec], leave: ReportOmission) -> 
     ]
     if not pages:
         return {}
-    leave(
+    omit(
         "errorPage of a HeaderPolicy for errors of other proxies, such as the sidecar of a service; and fixed responses with their own HTML"
     )
     # Envoy uses the first mapper that matches, and the last rule applies.

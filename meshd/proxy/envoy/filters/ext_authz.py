@@ -30,9 +30,9 @@ _WITHOUT_PROVIDER: Final = "-deny-due-to-bad-CUSTOM-action"
 """The end of the names of rules that deny requests, because the authorizer cannot be called (Istio)."""
 
 
-def ext_authz_http_filters(spec: ExternalAuthorization, arrival: ConnectionOrigin) -> list[Json]:
+def ext_authz_http_filters(spec: ExternalAuthorization, origin: ConnectionOrigin) -> list[Json]:
     """The HTTP filters."""
-    rules = _rules(spec, arrival, http=True)
+    rules = _rules(spec, origin, http=True)
     if rules is None:
         return []
     if spec.trouble:
@@ -50,9 +50,9 @@ def ext_authz_http_filters(spec: ExternalAuthorization, arrival: ConnectionOrigi
     return [selector, extension(OF_REQUESTS, _HTTP, **settings)]
 
 
-def ext_authz_network_filters(spec: ExternalAuthorization, arrival: ConnectionOrigin) -> list[Json]:
+def ext_authz_network_filters(spec: ExternalAuthorization, origin: ConnectionOrigin) -> list[Json]:
     """The network filters. Only gRPC authorizers can check connections."""
-    rules = _rules(spec, arrival, http=False)
+    rules = _rules(spec, origin, http=False)
     if rules is None:
         return []
     if spec.trouble:
@@ -62,21 +62,21 @@ def ext_authz_network_filters(spec: ExternalAuthorization, arrival: ConnectionOr
     return [selector, extension(OF_CONNECTIONS, _TCP, stat_prefix="tcp.", **settings)]
 
 
-def _rules(spec: ExternalAuthorization, arrival: ConnectionOrigin, *, http: bool) -> Json | None:
+def _rules(spec: ExternalAuthorization, origin: ConnectionOrigin, *, http: bool) -> Json | None:
     """The requests to check, as rules of a DENY policy.
 
     None: there are none, because the authorizer itself listens here.
     """
-    if arrival.port in spec.own_ports:
+    if origin.port in spec.own_ports:
         return None
     # They are compared like DENY rules, so that another spelling of a request cannot avoid the check.
-    writer = RuleWriter(arrival, http=http, denies=True)
+    writer = RuleWriter(origin, http=http, denies=True)
     policies = writer.policies(
         attrs.evolve(each, name=f"{_NAMED}-{spec.provider}-{each.name}") for each in spec.policies
     )
     if spec.trouble:
         policies = {f"{name}{_WITHOUT_PROVIDER}": policy for name, policy in policies.items()}
-    if spec.own_ports and not arrival.port:
+    if spec.own_ports and not origin.port:
         others = PERMISSIONS.no(PERMISSIONS.any_of([{"destination_port": port} for port in spec.own_ports]))
         for policy in policies.values():
             policy["permissions"] = [PERMISSIONS.all_of([others, *policy["permissions"]])]

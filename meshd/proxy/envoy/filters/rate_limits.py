@@ -111,7 +111,7 @@ _REFUSED: Final = [{"header": {"key": "x-envoy-ratelimited", "value": "true"}}]
 """The response header that prevents retries by the caller's proxy."""
 
 
-def local_rate_limit_http_filters(spec: RateLimits, arrival: ConnectionOrigin) -> list[Json]:
+def local_rate_limit_http_filters(spec: RateLimits, origin: ConnectionOrigin) -> list[Json]:
     """The HTTP filters of limits that a proxy counts itself, those in dry run last.
 
     Raises:
@@ -124,7 +124,7 @@ def local_rate_limit_http_filters(spec: RateLimits, arrival: ConnectionOrigin) -
                 f"{each.resource}"
             )
     marks = [
-        request_mark_filter(_name(each), _name(each), each.only, arrival)
+        request_mark_filter(_name(each), _name(each), each.only, origin)
         for each in spec.limits
         if each.only is not None
     ]
@@ -196,17 +196,17 @@ def _always(key: str, value: str) -> Json:
     return {"generic_key": {"descriptor_key": key, "descriptor_value": value}}
 
 
-def rate_limit_service_http_filters(spec: RateLimitService, arrival: ConnectionOrigin) -> list[Json]:
+def rate_limit_service_http_filters(spec: RateLimitService, origin: ConnectionOrigin) -> list[Json]:
     """The HTTP filters that call a rate limit service.
 
     Raises:
         ConfigError: Envoy would send another value of an attribute than meshd.
     """
-    if arrival.port in spec.own_ports:
+    if origin.port in spec.own_ports:
         return []
-    own_ports = () if arrival.port else spec.own_ports
+    own_ports = () if origin.port else spec.own_ports
     if spec.trouble:
-        return _unreachable_service(spec, own_ports, arrival)
+        return _unreachable_service(spec, own_ports, origin)
     marks, limits = [], []
     for index, each in enumerate(spec.descriptors):
         name = f"{spec.resource} asks {index}"
@@ -221,7 +221,7 @@ def rate_limit_service_http_filters(spec: RateLimitService, arrival: ConnectionO
                     origin=spec.resource,
                 )
             chosen = each.entries[position]
-            marks.append(request_mark_filter(name, chosen.value, rule, arrival))
+            marks.append(request_mark_filter(name, chosen.value, rule, origin))
             actions[position] = request_mark_action(name, chosen.key)
         limits.append({"actions": actions})
     return [*marks, _service_filter(spec, limits)]
@@ -258,10 +258,10 @@ def _service_filter(spec: RateLimitService, limits: Sequence[Json]) -> Json:
     )
 
 
-def _unreachable_service(spec: RateLimitService, own_ports: tuple[int, ...], arrival: ConnectionOrigin) -> list[Json]:
+def _unreachable_service(spec: RateLimitService, own_ports: tuple[int, ...], origin: ConnectionOrigin) -> list[Json]:
     """The settings for a service that is not reachable. Envoy treats this like a missing response."""
     if spec.dry_run or not spec.failure_deny:
         return []
     rules = tuple(_without_ports(each.only, own_ports) or AuthorizationRule() for each in spec.descriptors)
-    policies = RuleWriter(arrival, http=True, denies=True).policies([AuthorizationPolicy(spec.resource, rules)])
+    policies = RuleWriter(origin, http=True, denies=True).policies([AuthorizationPolicy(spec.resource, rules)])
     return [rbac.http_filter(rules={"action": "DENY", "policies": policies})]

@@ -57,7 +57,7 @@ class ConnectionOrigin:
 class RuleWriter:
     """Translates the rules of policies with one action."""
 
-    arrival: ConnectionOrigin
+    origin: ConnectionOrigin
     http: bool
     """Whether the proxy sees requests."""
     denies: bool
@@ -153,13 +153,13 @@ class RuleWriter:
         return PERMISSIONS.both(test, condition.values, condition.not_values, denies=self.denies)
 
     def _port(self, port: int) -> Json:
-        if self.arrival.port or port > LAST_PORT:
-            return ANY if port == self.arrival.port else PERMISSIONS.never
+        if self.origin.port or port > LAST_PORT:
+            return ANY if port == self.origin.port else PERMISSIONS.never
         return {"destination_port": port}
 
     def _identity(self, match: StringMatch) -> Json:
         """The peer's SPIFFE ID. A pattern with any beginning matches only SPIFFE IDs, not other names."""
-        if not self.arrival.vouched:
+        if not self.origin.vouched:
             return PRINCIPALS.never
         if match.kind is MatchKind.EXACT:
             return _named({"exact": f"{SPIFFE}{match.value}"})
@@ -169,7 +169,7 @@ class RuleWriter:
 
     def _namespace(self, match: StringMatch) -> Json:
         """A star matches only within its own part of the SPIFFE ID."""
-        if not self.arrival.vouched:
+        if not self.origin.vouched:
             return PRINCIPALS.never
         namespace = string_match_regex(match).replace(".*", "[^/]*").replace(".+", "[^/]+")
         return _named({"safe_regex": {"regex": f"{SPIFFE}[^/]+/ns/{namespace}/[^/]*/.*"}})
@@ -225,23 +225,23 @@ def network_filter(**settings: Any) -> Json:
     return extension(OF_CONNECTIONS, _TCP, stat_prefix="tcp.", **settings)
 
 
-def authorization_http_filters(spec: Authorization, arrival: ConnectionOrigin) -> list[Json]:
+def authorization_http_filters(spec: Authorization, origin: ConnectionOrigin) -> list[Json]:
     """The HTTP filters."""
-    return [http_filter(**settings) for settings in _settings(spec, arrival, http=True)]
+    return [http_filter(**settings) for settings in _settings(spec, origin, http=True)]
 
 
-def authorization_network_filters(spec: Authorization, arrival: ConnectionOrigin) -> list[Json]:
+def authorization_network_filters(spec: Authorization, origin: ConnectionOrigin) -> list[Json]:
     """The network filters, for chains with opaque bytes."""
-    return [network_filter(**settings) for settings in _settings(spec, arrival, http=False)]
+    return [network_filter(**settings) for settings in _settings(spec, origin, http=False)]
 
 
-def _settings(spec: Authorization, arrival: ConnectionOrigin, *, http: bool) -> list[Json]:
+def _settings(spec: Authorization, origin: ConnectionOrigin, *, http: bool) -> list[Json]:
     tried: dict[str, list[AuthorizationPolicy]] = {"AUDIT": [], "DENY": [], "ALLOW": []}
     for each in spec.watched:
         tried[each.action].append(each.policy)
 
     def rules(action: str, policies: Sequence[AuthorizationPolicy]) -> Json:
-        writer = RuleWriter(arrival, http=http, denies=action != "ALLOW")
+        writer = RuleWriter(origin, http=http, denies=action != "ALLOW")
         return {"action": "LOG" if action == "AUDIT" else action, "policies": writer.policies(policies)}
 
     result = [{"rules": rules("AUDIT", tried["AUDIT"])}] if tried["AUDIT"] else []
@@ -257,7 +257,7 @@ def _settings(spec: Authorization, arrival: ConnectionOrigin, *, http: bool) -> 
     return result
 
 
-def request_mark_filter(name: str, value: str, rule: AuthorizationRule, arrival: ConnectionOrigin) -> Json:
+def request_mark_filter(name: str, value: str, rule: AuthorizationRule, origin: ConnectionOrigin) -> Json:
     """The filter that sets a mark.
 
     Args:
@@ -265,9 +265,9 @@ def request_mark_filter(name: str, value: str, rule: AuthorizationRule, arrival:
         value: The value of the mark.
         rule: The requests that get the mark. The rule is compared like a DENY rule, so that another spelling of a
             request cannot avoid it.
-        arrival: The known properties of their connections.
+        origin: The known properties of their connections.
     """
-    policy = RuleWriter(arrival, http=True, denies=True).policy(rule)
+    policy = RuleWriter(origin, http=True, denies=True).policy(rule)
     shadow = {"action": "DENY", "policies": {value: policy}}
     return http_filter(shadow_rules=shadow, shadow_rules_stat_prefix=f"{name} ")
 
@@ -287,23 +287,23 @@ MOST: Final = 1_000
 """The most entries of a list. They take about 10 µs of each request."""
 
 
-def access_list_http_filters(spec: AccessLists, arrival: ConnectionOrigin) -> list[Json]:
+def access_list_http_filters(spec: AccessLists, origin: ConnectionOrigin) -> list[Json]:
     """The HTTP filters.
 
     Raises:
         ConfigError: Envoy does not support a list.
     """
-    return authorization_http_filters(_authorization(spec.lists), arrival)
+    return authorization_http_filters(_authorization(spec.lists), origin)
 
 
-def access_list_network_filters(spec: AccessLists, arrival: ConnectionOrigin) -> list[Json]:
+def access_list_network_filters(spec: AccessLists, origin: ConnectionOrigin) -> list[Json]:
     """The network filters. Connections have no headers, so lists of header values do not match them.
 
     Raises:
         ConfigError: Envoy does not support a list.
     """
     known = tuple(each for each in spec.lists if each.allows or kind_of(each.by) is not Kind.VALUES)
-    return authorization_network_filters(_authorization(known), arrival) if known else []
+    return authorization_network_filters(_authorization(known), origin) if known else []
 
 
 def _authorization(lists: tuple[AccessList, ...]) -> Authorization:

@@ -228,7 +228,7 @@ _LONGEST_BODY: Final = 4096
 class RouteContext:
     """The parameters for the translation of a route."""
 
-    leave: ReportOmission
+    omit: ReportOmission
     hashing: Mapping[str, Hashing] = NOTHING_HASHED
     """The hash settings of clusters, by their names. In Envoy, they belong to routes."""
     port: int = 0
@@ -321,10 +321,10 @@ def _other_fields(route: Route, context: RouteContext) -> Json:
 
 
 def _filters(route: Route, context: RouteContext) -> Json:
-    result = route_filters(route.filters, context.leave)
+    result = route_filters(route.filters, context.omit)
     if isinstance(route.action, Forward) and route.action.session is not None:
         if route.action.session.header and len(route.action.clusters) > 1:
-            context.leave("sessions by a header that stay with one of several destinations: use a cookie instead")
+            context.omit("sessions by a header that stay with one of several destinations: use a cookie instead")
         result[SESSION_FILTER] = route_session(route.action.session, tls=context.scheme == "https")
     return result
 

@@ -177,7 +177,7 @@ class _Table:
 
 def explicit_proxy(
     tables: Sequence[RouteTable],
-    leave: ReportOmission,
+    omit: ReportOmission,
     *,
     hashing: Mapping[str, Hashing] = NOTHING_HASHED,
     listeners: Sequence[Listener] = (),
@@ -188,7 +188,7 @@ def explicit_proxy(
     Args:
         tables: All tables of a snapshot. Those with a port as their name are used, and ``http_proxy`` for other
             ports.
-        leave: Called with each feature that is left out.
+        omit: Called with each feature that is left out.
         hashing: The hash settings of the snapshot's clusters, by their names.
         listeners: The listeners of the snapshot, which are the destinations of tunnels (CONNECT). None: there are no
             tunnels.
@@ -214,7 +214,7 @@ def explicit_proxy(
     hosts |= {f"{domain}:*": host for domain, host in others.exact.items()}
     first = tuple(_by_authority(default, others))
     hosts["*"] = attrs.evolve(others.rest, routes=(*first, *others.rest.routes)) if first else others.rest
-    return configuration(NAME, _virtual_hosts(hosts, opened, RouteContext(leave, hashing)))
+    return configuration(NAME, _virtual_hosts(hosts, opened, RouteContext(omit, hashing)))
 
 
 def _finder(found: Mapping[str, Found]) -> Callable[[str], Found | None]:
@@ -284,19 +284,19 @@ _PORT: Final = re.compile(r"(?:^|https?\.|\||:)(\d+)(?:$|[.|])")
 
 
 def route_configuration(
-    table: RouteTable, leave: ReportOmission, *, hashing: Mapping[str, Hashing] = NOTHING_HASHED
+    table: RouteTable, omit: ReportOmission, *, hashing: Mapping[str, Hashing] = NOTHING_HASHED
 ) -> Json:
     """A route table, with its own name.
 
     Args:
         table: The table.
-        leave: Called with each feature that is left out.
+        omit: Called with each feature that is left out.
         hashing: The hash settings of the snapshot's clusters, by their names.
 
     Raises:
         ConfigError: Envoy does not support a setting that changes the result of requests.
     """
-    context = _route_context(table, leave, hashing)
+    context = _route_context(table, omit, hashing)
     taken: set[str] = set()
     found = []
     for host in table.virtual_hosts:
@@ -309,7 +309,7 @@ def route_configuration(
 
 
 def single_virtual_host_configuration(
-    table: RouteTable, virtual_host_name: str, leave: ReportOmission, *, hashing: Mapping[str, Hashing] = NOTHING_HASHED
+    table: RouteTable, virtual_host_name: str, omit: ReportOmission, *, hashing: Mapping[str, Hashing] = NOTHING_HASHED
 ) -> Json:
     """One virtual host for requests with any host (``HttpManager.virtual_host``), named ``TABLE/VIRTUAL HOST``.
 
@@ -319,12 +319,12 @@ def single_virtual_host_configuration(
     host = next((each for each in table.virtual_hosts if each.name == virtual_host_name), None)
     if host is None:
         raise ConfigError(f"route table {table.name} has no virtual host {virtual_host_name!r}")
-    context = _route_context(table, leave, hashing)
+    context = _route_context(table, omit, hashing)
     return configuration(f"{table.name}/{host.name}", [virtual_host(host, ["*"], context)])
 
 
-def _route_context(table: RouteTable, leave: ReportOmission, hashing: Mapping[str, Hashing]) -> RouteContext:
-    return RouteContext(leave, hashing, port_of(table), "https" if table.name.startswith("https.") else "http")
+def _route_context(table: RouteTable, omit: ReportOmission, hashing: Mapping[str, Hashing]) -> RouteContext:
+    return RouteContext(omit, hashing, port_of(table), "https" if table.name.startswith("https.") else "http")
 
 
 def port_of(table: RouteTable) -> int:
@@ -364,10 +364,10 @@ class Routing:
         """
         http, hashing = self.http, {name: each.hashing for name, each in context.clusters.items() if each.hashing}
         if http.route_by_port:
-            listeners = context.listeners if context.bounds.connect else ()
+            listeners = context.listeners if context.limits.connect else ()
             result = explicit_proxy(
                 tuple(context.tables.values()),
-                context.leave,
+                context.omit,
                 hashing=hashing,
                 listeners=listeners,
                 namespace=context.node.namespace,
@@ -383,10 +383,10 @@ class Routing:
             raise ConfigError(f"there is no route table {http.route_table!r}")
         elif http.virtual_host:
             result = single_virtual_host_configuration(
-                context.tables[http.route_table], http.virtual_host, context.leave, hashing=hashing
+                context.tables[http.route_table], http.virtual_host, context.omit, hashing=hashing
             )
         else:
-            result = route_configuration(context.tables[http.route_table], context.leave, hashing=hashing)
+            result = route_configuration(context.tables[http.route_table], context.omit, hashing=hashing)
         if self.server is not None:
             result["virtual_hosts"] = [*_own_hosts(result["virtual_hosts"], *self.server)]
         counters = table_filters(self.counting)

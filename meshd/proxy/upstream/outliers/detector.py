@@ -33,11 +33,11 @@ class Outliers:
     and has metrics only after a failure.
     """
 
-    __slots__ = ("_detector", "_hosts", "_members", "_timer", "_world")
+    __slots__ = ("_deps", "_detector", "_hosts", "_members", "_timer")
 
-    def __init__(self, members: Members, settings: OutlierDetection, world: ProxyDependencies) -> None:
+    def __init__(self, members: Members, settings: OutlierDetection, deps: ProxyDependencies) -> None:
         self._members = members
-        self._world = world
+        self._deps = deps
         self._detector = Detector(settings, trio.current_time)
         # The rest of the mutable state: the monitored hosts, and the time of the next check.
         self._hosts: dict[Record, Host] = {}
@@ -73,7 +73,7 @@ class Outliers:
         for record in records:
             host = self._hosts.pop(record)
             if record in self._detector.ejected:
-                self._world.on_ejection(self._members.cluster.name, host.name, None)
+                self._deps.on_ejection(self._members.cluster.name, host.name, None)
             self._detector.forget(record)
         if len(self._detector.ejected) < ejected:
             self._update_gauge()
@@ -104,7 +104,7 @@ class Outliers:
         ejected = self._detector.eject(record, row)
         if ejected is None:
             return
-        host, cluster, registry = self._hosts[record], self._members.cluster.name, self._world.registry
+        host, cluster, registry = self._hosts[record], self._members.cluster.name, self._deps.registry
         if not ejected:
             registry.counter(
                 "meshd_outlier_ejections_refused_total",
@@ -123,7 +123,7 @@ class Outliers:
         assert host.ejection is not None
         seconds = round(host.ejection.until - trio.current_time(), 1)
         self._log(logging.WARNING, "host ejected", host, reason=host.ejection.why, seconds=seconds)
-        self._world.on_ejection(cluster, host.name, host.ejection)
+        self._deps.on_ejection(cluster, host.name, host.ejection)
 
     def _mark_ejected(self, record: Record) -> None:
         host = self._hosts[record]
@@ -151,7 +151,7 @@ class Outliers:
     def _schedule(self) -> None:
         due = self._detector.due() if self._timer is None else None
         if due is not None:
-            self._timer = self._world.timers.at(due, self._check)
+            self._timer = self._deps.timers.at(due, self._check)
 
     # Explanations and metrics.
 
@@ -168,11 +168,11 @@ class Outliers:
         return f"{len(out)} of {len(self._hosts)} hosts are ejected: {named}"
 
     def _update_gauge(self) -> None:
-        family = self._world.registry.gauge(
+        family = self._deps.registry.gauge(
             "meshd_outlier_ejected_hosts", "Hosts that are currently ejected.", ("cluster",)
         )
         family.labels(self._members.cluster.name).set(len(self._detector.ejected))
 
     def _log(self, level: int, message: str, host: Host, **more: object) -> None:
         kind = {"cluster": self._members.cluster.name}
-        self._world.log_limit.log(_log, level, message, kind=kind, extra={"host": host.name, **more})
+        self._deps.log_limit.log(_log, level, message, kind=kind, extra={"host": host.name, **more})

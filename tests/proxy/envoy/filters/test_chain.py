@@ -83,7 +83,7 @@ def test_a_filter_without_a_translation_is_refused() -> None:
 
     for translate in (partial(http_filters, tables=()), network_filters):
         with pytest.raises(ConfigError, match="Envoy does not support the filter Teapot") as caught:
-            translate([Teapot("Teapot default/a")], leave=print)
+            translate([Teapot("Teapot default/a")], omit=print)
         assert caught.value.origin == "Teapot default/a"
 
 
@@ -171,13 +171,13 @@ def test_bytes_have_no_requests() -> None:
 def test_a_port_that_is_known_is_compared_here() -> None:
     chosen = Authorization((policy(AuthorizationRule(operations=(Operation(ports=(80,)),))),))
     for port, permission in ((80, {"any": True}), (81, {"not_rule": {"any": True}}), (0, {"destination_port": 80})):
-        [made] = rules_of(http_filters((chosen,), (), left, arrival=ConnectionOrigin(port=port)))
+        [made] = rules_of(http_filters((chosen,), (), left, origin=ConnectionOrigin(port=port)))
         assert made["policies"]["ns[default]-policy[p]-rule[0]"]["permissions"] == [permission]
 
 
 def test_nobody_is_anybody_where_nobody_vouches() -> None:
     chosen = Authorization((policy(AuthorizationRule(sources=(Source(not_principals=exact("td/a")),))),))
-    [made] = rules_of(http_filters((chosen,), (), left, arrival=ConnectionOrigin(vouched=False)))
+    [made] = rules_of(http_filters((chosen,), (), left, origin=ConnectionOrigin(vouched=False)))
     principals = made["policies"]["ns[default]-policy[p]-rule[0]"]["principals"]
     assert principals == [{"not_id": {"not_id": {"any": True}}}]
 

@@ -30,7 +30,7 @@ SERVICE = RateLimitService(
 
 def names(*filters: FilterSpec, port: int = 0) -> list[str]:
     """Of the HTTP filters."""
-    made = http_filters(filters, (), lambda _: None, arrival=ConnectionOrigin(port=port))
+    made = http_filters(filters, (), lambda _: None, origin=ConnectionOrigin(port=port))
     return [each["name"].rpartition(".")[2] for each in made]
 
 
