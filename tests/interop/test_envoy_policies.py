@@ -12,7 +12,7 @@ from pathlib import Path
 import attrs
 import pytest
 
-from meshd.config.compiler.policies.authz import compile_authorization, concerning
+from meshd.config.compiler.policies.authz import compile_authorization, policies_for
 from meshd.config.model.mesh import Mesh
 from meshd.exchange import ConnectionInfo, Exchange, namespace_of
 from meshd.net.address import Address
@@ -123,7 +123,7 @@ def authorization(rng: random.Random, *, tcp: bool) -> tuple[Json, Authorization
     ]
     policies = Mesh.of(documents("\n---\n".join(map(json.dumps, written)))).authorization_policies
     found = compile_authorization(
-        concerning(policies, "default", (), "istio-system"), ("cluster.local", "old.td"), tcp=tcp
+        policies_for(policies, "default", (), "istio-system"), ("cluster.local", "old.td"), tcp=tcp
     )
     assert found is not None
     return {"policies": [each["spec"] for each in written]}, found

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from meshd.config.compiler.policies.authz import compile_authorization, concerning
+from meshd.config.compiler.policies.authz import compile_authorization, policies_for
 from meshd.config.model.mesh import Mesh
 from meshd.protocol.snapshot.filters import Authorization
 from tests.config.model.documents import documents
@@ -30,7 +30,7 @@ FORBIDDEN: Final = """
 def authorization(*specs: str) -> Authorization:
     """What a workload enforces of these policies, each the ``spec`` of one."""
     text = "".join(HEAD.replace("NAME", f"p{number}") + spec for number, spec in enumerate(specs))
-    chosen = concerning(Mesh.of(documents(text)).authorization_policies, "default", (), "istio-system")
+    chosen = policies_for(Mesh.of(documents(text)).authorization_policies, "default", (), "istio-system")
     found = compile_authorization(chosen, ("cluster.local",), tcp=False)
     assert found is not None
     return found
