@@ -20,7 +20,7 @@ from meshd.app.settings import AgentSettings, ControlAccess, MachineCertificate
 from meshd.app.state import agent_socket, remember_control, state_home
 from meshd.certs.files import ensure_directory
 from meshd.certs.spiffe import x509pop
-from meshd.certs.workload_api.server import Arrival, WorkloadApiServer, open_socket
+from meshd.certs.workload_api.server import AcceptedConnection, WorkloadApiServer, open_socket
 from meshd.certs.x509.crypto import LocalKeyMaker
 from meshd.control.discovery import runtime_directory
 from meshd.errors import ConfigError, IdentityError, StartError
@@ -92,7 +92,7 @@ class AgentProgram:
             await trio.sleep(SEARCH_INTERVAL)
         return access
 
-    def _open_socket(self, deps: ProcessDependencies) -> tuple[Path, SocketListener[Arrival]]:
+    def _open_socket(self, deps: ProcessDependencies) -> tuple[Path, SocketListener[AcceptedConnection]]:
         directory = runtime_directory(os.environ)
         path = self.settings.socket or agent_socket(directory, os.environ, os.geteuid())
         assert isinstance(deps.network, SocketNetwork), "the kernel identifies the programs that connect"

@@ -94,7 +94,7 @@ class Peer:
         pidfd, self._pidfd = self._pidfd, -1
         _close(pidfd)
 
-    def look(self) -> Caller:
+    def read_caller(self) -> Caller:
         """Return the present properties.
 
         Raises:
@@ -274,7 +274,7 @@ def _version(descriptor: int) -> Version:
 
 
 @attrs.frozen
-class Recognized:
+class Attestation:
     """The entries of a caller, and its properties; None where these are not necessary."""
 
     entries: tuple[Entry, ...]
@@ -282,12 +282,12 @@ class Recognized:
 
 
 @attrs.frozen(eq=False)
-class Recognition:
+class Attestor:
     """Reads the properties of a caller that the entries need. Several threads may use it."""
 
     programs: Programs
 
-    def recognize(self, peer: Peer, entries: Sequence[Entry], before: Caller | None = None) -> Recognized:
+    def attest(self, peer: Peer, entries: Sequence[Entry], before: Caller | None = None) -> Attestation:
         """Return the entries of a process.
 
         Args:
@@ -299,7 +299,7 @@ class Recognition:
         Raises:
             IdentityError: the process has ended.
         """
-        caller = before or peer.look()
+        caller = before or peer.read_caller()
         if caller.user is None and asks_for_names(entries):
             gids = (caller.groups or frozenset()) | {caller.gid}
             names = frozenset(name for name in map(_group, gids) if name)
@@ -309,11 +309,11 @@ class Recognition:
             caller = attrs.evolve(caller, sha256=self.programs.hash_of(peer.program))
         # The process must still exist after its properties were read.
         peer.check()
-        return Recognized(entries_for(caller, entries), caller)
+        return Attestation(entries_for(caller, entries), caller)
 
 
 def _same(peer: Peer, before: Caller) -> bool:
-    path = peer.look().path
+    path = peer.read_caller().path
     return path is not None and path == before.path
 
 
@@ -342,14 +342,14 @@ them."""
 NO_IDENTITY = "no identity issued"
 """The message of SPIRE, which clients look for."""
 
-Work = Callable[[Callable[[], Recognized]], Awaitable[Recognized]]
+Work = Callable[[Callable[[], Attestation]], Awaitable[Attestation]]
 """Runs slow functions without blocking the event loop."""
 
 
 class AttestedCaller(Protocol):
     """The process at the other end of a connection."""
 
-    async def recognize(self, snapshot: KeyringSnapshot, before: Recognized | None = None) -> Recognized:
+    async def attest(self, snapshot: KeyringSnapshot, before: Attestation | None = None) -> Attestation:
         """Return the caller's entries, at least one.
 
         Args:
@@ -366,7 +366,7 @@ def in_threads() -> Work:
     """Return separate threads for identification, so that it does not block other work."""
     limiter = trio.CapacityLimiter(AT_ONCE)
 
-    async def work(function: Callable[[], Recognized]) -> Recognized:
+    async def work(function: Callable[[], Attestation]) -> Attestation:
         return await trio.to_thread.run_sync(function, abandon_on_cancel=True, limiter=limiter)
 
     return work
@@ -388,7 +388,7 @@ class UnknownCaller:
 
     why: str
 
-    async def recognize(self, snapshot: KeyringSnapshot, before: Recognized | None = None) -> Recognized:
+    async def attest(self, snapshot: KeyringSnapshot, before: Attestation | None = None) -> Attestation:
         del snapshot, before
         raise CallFailed(Code.UNAVAILABLE, f"workload attestation failed: {self.why}")
 
@@ -398,16 +398,16 @@ class Process:
     """A process on this machine (``AttestedCaller``)."""
 
     peer: Peer
-    recognition: Recognition
+    attestor: Attestor
     work: Work
     log_limit: LogLimit
 
-    async def recognize(self, snapshot: KeyringSnapshot, before: Recognized | None = None) -> Recognized:
+    async def attest(self, snapshot: KeyringSnapshot, before: Attestation | None = None) -> Attestation:
         check_ready(snapshot)
         known = before.caller if before is not None else None
         try:
             with trio.fail_after(TIMEOUT):
-                found = await self.work(lambda: self.recognition.recognize(self.peer, snapshot.entries, known))
+                found = await self.work(lambda: self.attestor.attest(self.peer, snapshot.entries, known))
         except (IdentityError, trio.TooSlowError) as error:
             why = str(error) or f"the identification took longer than {TIMEOUT:.0f} s"
             self._warn("a caller cannot be identified", {"pid": self.peer.pid, "why": why})

@@ -17,10 +17,10 @@ import trio
 
 from meshd.certs.workload_api.attestation import (
     AttestedCaller,
+    Attestor,
     Peer,
     Process,
     Programs,
-    Recognition,
     UnknownCaller,
     Work,
     in_threads,
@@ -73,7 +73,7 @@ class ServerLimits:
 
 
 @attrs.frozen(eq=False)
-class Arrival:
+class AcceptedConnection:
     """An accepted connection. ``peer`` None: the process cannot be identified, and ``why`` contains the reason."""
 
     connection: Connection
@@ -88,7 +88,7 @@ class Arrival:
             self.peer.close()
 
 
-def open_socket(network: SocketNetwork, path: Path, *, mode: int = EVERYBODY) -> SocketListener[Arrival]:
+def open_socket(network: SocketNetwork, path: Path, *, mode: int = EVERYBODY) -> SocketListener[AcceptedConnection]:
     """Listen at a path, whose directory must exist.
 
     Raises:
@@ -100,13 +100,13 @@ def open_socket(network: SocketNetwork, path: Path, *, mode: int = EVERYBODY) ->
         )
     address = Address(str(path), 0)
 
-    def adopt(sock: socket.socket, _: object) -> Arrival:
+    def adopt(sock: socket.socket, _: object) -> AcceptedConnection:
         sock.settimeout(0)
         try:
             peer = Peer.of(sock)
         except IdentityError as error:
-            return Arrival(network.hold(sock, address), None, why=str(error))
-        return Arrival(network.hold(sock, address), peer, peer.uid)
+            return AcceptedConnection(network.hold(sock, address), None, why=str(error))
+        return AcceptedConnection(network.hold(sock, address), peer, peer.uid)
 
     return SocketListener(listen_unix(path, mode=mode), address, adopt)
 
@@ -134,7 +134,7 @@ class WorkloadApiServer:
         """
         self._timers = timers
         self._limits = limits or ServerLimits()
-        self._recognition = Recognition(Programs(wall_clock))
+        self._attestor = Attestor(Programs(wall_clock))
         self._work = work or in_threads()
         self._log_limit = LogLimit(timers)
         self._services = (WorkloadApi(keyring, wall_clock), SecretDiscovery(keyring, self._log_limit))
@@ -147,7 +147,7 @@ class WorkloadApiServer:
         """The number of open connections."""
         return self._open.total()
 
-    async def serve(self, listener: SocketListener[Arrival]) -> NoReturn:
+    async def serve(self, listener: SocketListener[AcceptedConnection]) -> NoReturn:
         """Accept connections until cancelled. An error in one connection does not affect others.
 
         Cancellation: closes the listener and every connection.
@@ -158,36 +158,36 @@ class WorkloadApiServer:
             # the agent.
             async with trio.open_nursery() as connections:
                 while True:
-                    arrival = await listener.accept()
-                    if self.connections >= limits.max_connections or self._open[arrival.uid] >= limits.max_of_user:
-                        arrival.close()
+                    accepted = await listener.accept()
+                    if self.connections >= limits.max_connections or self._open[accepted.uid] >= limits.max_of_user:
+                        accepted.close()
                         self._log_limit.log(
                             log,
                             logging.WARNING,
                             "there are too many connections to the agent's socket",
-                            extra={"uid": arrival.uid},
+                            extra={"uid": accepted.uid},
                         )
                         continue
                     # Count here, because several connections may be accepted before the first task runs.
-                    self._open[arrival.uid] += 1
-                    connections.start_soon(self._serve_one, arrival)
+                    self._open[accepted.uid] += 1
+                    connections.start_soon(self._serve_one, accepted)
         finally:
             listener.close()
 
-    async def _serve_one(self, arrival: Arrival) -> None:
+    async def _serve_one(self, accepted: AcceptedConnection) -> None:
         try:
-            peer = arrival.peer
+            peer = accepted.peer
             caller: AttestedCaller = (
-                UnknownCaller(arrival.why)
+                UnknownCaller(accepted.why)
                 if peer is None
-                else Process(peer, self._recognition, self._work, self._log_limit)
+                else Process(peer, self._attestor, self._work, self._log_limit)
             )
-            await self.serve_guest(arrival.connection, caller, arrival.uid)
+            await self.serve_caller(accepted.connection, caller, accepted.uid)
         finally:
-            self._open[arrival.uid] -= 1
-            arrival.close()
+            self._open[accepted.uid] -= 1
+            accepted.close()
 
-    async def serve_guest(self, connection: Connection, caller: AttestedCaller, uid: int = -1) -> None:
+    async def serve_caller(self, connection: Connection, caller: AttestedCaller, uid: int = -1) -> None:
         """Serve one connection to its end."""
         methods = {path: method for service in self._services for path, method in service.methods(caller).items()}
         server = GrpcServer(methods, most=self._limits.max_message, on_bug=self._on_bug)

@@ -76,9 +76,9 @@ class WorkloadApi:
     async def _stream(self, caller: AttestedCaller, make: Make, call: ServerCall) -> None:
         """Send the present data, and send it again after every change, until cancelled."""
         snapshot, last = self.keyring.held, b""
-        recognized = await caller.recognize(snapshot)
+        attestation = await caller.attest(snapshot)
         while True:
-            found = issued(snapshot, recognized.entries)
+            found = issued(snapshot, attestation.entries)
             if found and (message := make(snapshot, found)) != last:
                 await call.send(message)
                 last = message
@@ -92,7 +92,7 @@ class WorkloadApi:
                     "for the reason",
                 )
             if snapshot.entries is not before.entries:
-                recognized = await caller.recognize(snapshot, recognized)
+                attestation = await caller.attest(snapshot, attestation)
 
     async def _fetch_jwt(self, caller: AttestedCaller, call: ServerCall) -> None:
         request = await read_message(call, WORKLOAD.JWTSVIDRequest) or WORKLOAD.JWTSVIDRequest()
@@ -108,7 +108,7 @@ class WorkloadApi:
                 SpiffeId.parse(request.spiffe_id)
             except IdentityError as error:
                 raise CallFailed(Code.INVALID_ARGUMENT, f"invalid requested SPIFFE ID: {error}") from error
-        entries = with_own_hints((await caller.recognize(self.keyring.held)).entries)
+        entries = with_own_hints((await caller.attest(self.keyring.held)).entries)
         wanted = [each for each in entries if request.spiffe_id in ("", each.spiffe_id)]
         if not wanted:
             raise CallFailed(Code.PERMISSION_DENIED, NO_IDENTITY)
@@ -221,7 +221,7 @@ class SecretDiscovery:
             await read_message(call, SECRETS.DiscoveryRequest) or SECRETS.DiscoveryRequest()
         )
         snapshot = self.keyring.held
-        found = _find(requested, snapshot, (await caller.recognize(snapshot)).entries)
+        found = _find(requested, snapshot, (await caller.attest(snapshot)).entries)
         if not found:
             # Envoy rejects a response without the secret.
             raise CallFailed(Code.UNAVAILABLE, "the requested certificates and roots are not available yet")
@@ -244,15 +244,15 @@ class SecretDiscovery:
 
     async def _answer(self, caller: AttestedCaller, call: ServerCall, stream: SdsStream) -> None:
         before = stream.held
-        recognized = await caller.recognize(before)
+        attestation = await caller.attest(before)
         while not stream.ended:
             stream.changed = trio.Event()
             snapshot = stream.held
             if snapshot.entries is not before.entries:
-                recognized = await caller.recognize(snapshot, recognized)
+                attestation = await caller.attest(snapshot, attestation)
             before = snapshot
             if stream.requested is not None:
-                found = _find(stream.requested, snapshot, recognized.entries)
+                found = _find(stream.requested, snapshot, attestation.entries)
                 if found and found != stream.last:
                     stream.sent += 1
                     stream.last = found

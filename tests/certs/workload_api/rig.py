@@ -8,7 +8,7 @@ from collections.abc import Sequence
 import attrs
 import trio
 
-from meshd.certs.workload_api.attestation import AttestedCaller, Recognized
+from meshd.certs.workload_api.attestation import Attestation, AttestedCaller
 from meshd.certs.workload_api.identities import JwtIdentity, KeyringSnapshot, TokenUnavailable
 from meshd.certs.workload_api.server import WorkloadApiServer
 from meshd.certs.x509.roots import TrustBundle
@@ -85,11 +85,11 @@ class Visitor:
 
     uid: int = 1000
 
-    async def recognize(self, held: KeyringSnapshot, before: Recognized | None = None) -> Recognized:
+    async def attest(self, held: KeyringSnapshot, before: Attestation | None = None) -> Attestation:
         found = tuple(each for each in held.entries if self.uid in each.selectors.uids)
         if not found:
             raise CallFailed(Code.PERMISSION_DENIED, "no identity issued")
-        return Recognized(found)
+        return Attestation(found)
 
 
 async def visit(
@@ -97,7 +97,7 @@ async def visit(
 ) -> H2ClientConnection:
     """A connection to the agent."""
     near, far = memory_pair()
-    nursery.start_soon(door.serve_guest, far, visitor)
+    nursery.start_soon(door.serve_caller, far, visitor)
     return await connect_h2(near, nursery, timers=timers, limits=HttpLimits(stream_idle_timeout=0.0))
 
 

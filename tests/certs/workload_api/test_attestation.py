@@ -15,10 +15,10 @@ import pytest
 from meshd.certs.workload_api import attestation
 from meshd.certs.workload_api.attestation import (
     AttestedCaller,
+    Attestor,
     Peer,
     Process,
     Programs,
-    Recognition,
     UnknownCaller,
     in_threads,
     units_of,
@@ -64,7 +64,7 @@ def proc(tmp_path: Path) -> Proc:
 
 
 def test_all_that_is_told_of_a_caller(proc: Proc) -> None:
-    caller = proc.peer().look()
+    caller = proc.peer().read_caller()
     assert (caller.pid, caller.uid, caller.gid, caller.groups) == (70, 1000, 7, {7, 1001})
     assert (caller.path, caller.units, caller.sha256) == (str(proc.program), {"system.slice", "web.service"}, None)
 
@@ -72,7 +72,7 @@ def test_all_that_is_told_of_a_caller(proc: Proc) -> None:
 def test_what_cannot_be_read_is_not_known(proc: Proc) -> None:
     (proc.folder / "cgroup").unlink()
     (proc.folder / "exe").unlink()
-    caller = proc.peer().look()
+    caller = proc.peer().read_caller()
     assert (caller.uid, caller.path, caller.units) == (1000, None, None)
 
 
@@ -82,7 +82,7 @@ def test_a_name_in_mounts_of_its_own_is_not_believed(proc: Proc) -> None:
     (proc.folder / "exe").unlink()
     proc.program.rename(proc.root / "moved")
     (proc.folder / "exe").symlink_to(proc.program)
-    assert peer.look().path is None
+    assert peer.read_caller().path is None
 
 
 @pytest.mark.parametrize(("uid", "start"), [(1000, 501), (0, 500)], ids=["number used again", "another user"])
@@ -90,7 +90,7 @@ def test_another_process_is_not_taken_for_the_caller(proc: Proc, uid: int, start
     peer = proc.peer()
     proc.become(uid=uid, start=start)
     with pytest.raises(IdentityError, match="the calling process has ended"):
-        peer.look()
+        peer.read_caller()
 
 
 def test_a_caller_that_has_gone(proc: Proc) -> None:
@@ -98,7 +98,7 @@ def test_a_caller_that_has_gone(proc: Proc) -> None:
     for name in ("stat", "status"):
         (proc.folder / name).unlink()
     with pytest.raises(IdentityError, match="has ended"):
-        peer.look()
+        peer.read_caller()
     with pytest.raises(IdentityError, match="has ended"):
         proc.peer()
 
@@ -107,7 +107,7 @@ def test_this_very_process() -> None:
     ours, theirs = socket.socketpair()
     with ours, theirs:
         peer = Peer.of(ours)
-        caller = peer.look()
+        caller = peer.read_caller()
         peer.close()
         peer.close()
     assert (caller.pid, caller.uid, caller.gid) == (os.getpid(), os.geteuid(), os.getegid())
@@ -119,7 +119,7 @@ def test_where_proc_is_hidden_the_kernels_word_remains(tmp_path: Path) -> None:
     ours, theirs = socket.socketpair()
     with ours, theirs:
         peer = Peer.of(ours, tmp_path)
-        caller = peer.look()
+        caller = peer.read_caller()
         peer.close()
     assert (caller.uid, caller.gid, caller.groups, caller.path, caller.units) == (
         os.geteuid(),
@@ -140,10 +140,10 @@ def test_a_real_process_that_ends(tmp_path: Path) -> None:
             accepted, _ = listening.accept()
             with accepted:
                 peer = Peer.of(accepted)
-                assert peer.look().pid == process.pid
+                assert peer.read_caller().pid == process.pid
                 process.communicate()
                 with pytest.raises(IdentityError, match="has ended"):
-                    peer.look()
+                    peer.read_caller()
                 peer.close()
                 with pytest.raises(IdentityError, match="has ended"):
                     Peer.of(accepted)
@@ -179,7 +179,7 @@ def gone(folder: Path) -> AttestedCaller:
     peer = Peer(70, os.geteuid(), 0, proc=folder)
     (place / "stat").write_text("70 (sh) S " + "0 " * 18 + "501 0")
     (place / "status").write_text(f"Uid:\t0\t{os.geteuid()}\t0\t0\n")
-    return Process(peer, Recognition(Programs(time.time)), in_threads(), LogLimit(Timers()))
+    return Process(peer, Attestor(Programs(time.time)), in_threads(), LogLimit(Timers()))
 
 
 async def test_who_cannot_be_known_gets_nothing_and_may_ask_again(visiting: Visit, tmp_path: Path) -> None:

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from meshd.certs.workload_api.attestation import Peer, Programs, Recognition
+from meshd.certs.workload_api.attestation import Attestor, Peer, Programs
 from meshd.certs.workload_api.selectors import Caller, fulfils
 from meshd.protocol.messages.node import Entry, Selectors
 
@@ -71,13 +71,13 @@ def test_a_program_is_read_only_for_who_may_be_meant() -> None:
     def entry(**selectors: object) -> Entry:
         return Entry("default/web", "spiffe://cluster.local/web", Selectors(**selectors))  # type: ignore[arg-type]
 
-    found = Recognition(programs).recognize(peer, [entry(uids=(os.geteuid() + 1,), sha256=(here,))])
+    found = Attestor(programs).attest(peer, [entry(uids=(os.geteuid() + 1,), sha256=(here,))])
     assert found.caller is not None
     assert (found.caller.sha256, found.entries) == (None, ())
-    found = Recognition(programs).recognize(peer, [entry(sha256=(here,))])
+    found = Attestor(programs).attest(peer, [entry(sha256=(here,))])
     assert found.caller is not None
     assert (found.caller.sha256, len(found.entries)) == (here, 1)
-    assert Recognition(programs).recognize(peer, [entry(users=("nobody-of-this-name",))]).entries == ()
+    assert Attestor(programs).attest(peer, [entry(users=("nobody-of-this-name",))]).entries == ()
 
 
 def test_a_program_that_was_replaced_while_it_runs_stays_what_it_was(tmp_path: Path) -> None:
@@ -87,14 +87,14 @@ def test_a_program_that_was_replaced_while_it_runs_stays_what_it_was(tmp_path: P
     (place / "exe").symlink_to(program)
     (place / "stat").write_text("70 (web) S " + "0 " * 18 + "500 0")
     (place / "status").write_text("Uid:\t7\t7\t7\t7\nGroups:\t\n")
-    peer, recognition = Peer(70, 7, 7, proc=tmp_path), Recognition(Programs(time.time))
+    peer, attestor = Peer(70, 7, 7, proc=tmp_path), Attestor(Programs(time.time))
     by_path, by_hash = (
         Entry("a", "spiffe://a/b", each)
         for each in (Selectors(paths=(str(program),)), Selectors(sha256=(hashlib.sha256(b"one").hexdigest(),)))
     )
-    first = recognition.recognize(peer, [by_path])
+    first = attestor.attest(peer, [by_path])
     # As an upgrade does it: the process goes on with a file that has no name any more.
     program.unlink()
-    assert recognition.recognize(peer, [by_path], first.caller).entries == (by_path,)
-    assert recognition.recognize(peer, [by_path, by_hash], first.caller).entries == (by_path,)
-    assert recognition.recognize(peer, [by_path]).entries == ()
+    assert attestor.attest(peer, [by_path], first.caller).entries == (by_path,)
+    assert attestor.attest(peer, [by_path, by_hash], first.caller).entries == (by_path,)
+    assert attestor.attest(peer, [by_path]).entries == ()

@@ -55,5 +55,5 @@ class Machine:
             raise ConnectionLost("connection refused")
         near, far = memory_pair()
         self._open.append(far)
-        self._nursery.start_soon(self.door.serve_guest, far, Visitor())
+        self._nursery.start_soon(self.door.serve_caller, far, Visitor())
         return near
