@@ -19,7 +19,7 @@ import pytest
 from tests import programs
 from tests.interop.envoy import http_listener, listener
 from tests.interop.envoy import running as envoy
-from tests.telemetry.collectors.receiving import read_entries, read_records
+from tests.telemetry.collectors.messages import read_entries, read_records
 
 pytestmark = pytest.mark.slow
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from meshd.testing import Mesh, Received, respond
-from tests.telemetry.tracing.collecting import Told, read_otlp, read_zipkin
+from tests.telemetry.tracing.collector import ReceivedSpan, read_otlp, read_zipkin
 
 pytestmark = pytest.mark.slow
 
@@ -47,7 +47,7 @@ async def page(request: Received) -> object:
 
 @pytest.mark.parametrize("provider", ["otel", "zipkin"])
 async def test_a_request_is_one_trace(mesh: Mesh, provider: str) -> None:
-    told: list[Told] = []
+    told: list[ReceivedSpan] = []
 
     def collect(request: Received) -> int:
         told.extend(read_otlp(request.body) if provider == "otel" else read_zipkin(request.body))

@@ -137,8 +137,8 @@ def program(request: Any, decide: Callable[[Any], Any]) -> Action:
     async def act(stream: ServerStream, received: Received) -> None:
         unframer = Unframer()
         unframer.feed(received.body)
-        said = decide(request.FromString(unframer.next() or b""))
-        data, status = (b"", "13") if said is None else (frame(said.SerializeToString()), "0")
+        response = decide(request.FromString(unframer.next() or b""))
+        data, status = (b"", "13") if response is None else (frame(response.SerializeToString()), "0")
         answer = respond(200, data, {"content-type": "application/grpc"}, trailers={"grpc-status": status})
         await answer.act(stream, received)
 

@@ -14,7 +14,6 @@ from meshd.config.kinds.problems import FIELD_NOT_SUPPORTED, FIELD_WITHOUT_EFFEC
 from meshd.config.validation import fields
 from meshd.config.yaml.document import Path
 from meshd.errors import ConfigError
-from meshd.policy.headers.edits import check_operations
 from meshd.protocol.snapshot.matches import HeaderOperations
 
 CLAIM_PREFIX = "@request.auth.claims"
@@ -138,6 +137,9 @@ def _edit(side: str, verb: str, name: str, value: str, path: Path) -> Iterator[P
         return
     if verb == "set" and name.lower() in _HOST_NAMES and "%" not in value:
         yield from fields.authority(value, path)
+    # The YAML loader imports this module, and does not need the filters.
+    from meshd.policy.headers.edits import check_operations
+
     edit = ((name, value),)
     try:
         check_operations(

@@ -136,12 +136,12 @@ def make_rate_limit_request(specification: RateLimitService, descriptors: Iterab
     )
 
 
-def parse_rate_limit_response(answer: Answer, *, told: bool) -> Verdict:
-    """Convert a response; ``told``: the client gets headers with the remaining number."""
+def parse_rate_limit_response(answer: Answer, *, add_headers: bool) -> Verdict:
+    """Convert a response; ``add_headers``: the client gets headers with the remaining number."""
     if answer.head is None:
         return Verdict(failure=answer.failure)
     try:
-        verdict = _read_verdict(decode(MESSAGES.RateLimitResponse, response_message(answer)), told=told)
+        verdict = _read_verdict(decode(MESSAGES.RateLimitResponse, response_message(answer)), add_headers=add_headers)
         for edits in (verdict.request, verdict.response):
             # Check the headers now, before they have any effect.
             edit_headers(Headers(), edits)
@@ -150,9 +150,9 @@ def parse_rate_limit_response(answer: Answer, *, told: bool) -> Verdict:
     return verdict
 
 
-def _read_verdict(message: Any, *, told: bool) -> Verdict:
+def _read_verdict(message: Any, *, add_headers: bool) -> Verdict:
     over = message.overall_code == OVER_LIMIT
-    response = [*_edits(message.response_headers_to_add), *(_limit_headers(message.statuses) if told else ())]
+    response = [*_edits(message.response_headers_to_add), *(_limit_headers(message.statuses) if add_headers else ())]
     if over:
         waits = (each.duration_until_reset.seconds for each in message.statuses if each.code == OVER_LIMIT)
         wait = max(waits, default=0)
@@ -229,7 +229,7 @@ class ServiceLimiter:
             verdict = Verdict(failure=specification.trouble)
         else:
             verdict = parse_rate_limit_response(
-                await exchange.ask(make_rate_limit_request(specification, descriptors)), told=specification.told
+                await exchange.ask(make_rate_limit_request(specification, descriptors)), add_headers=specification.told
             )
         if verdict.metadata:
             exchange.note({ENVOY_NAME: verdict.metadata})

@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 
 from tests.programs import Waiting
-from tests.telemetry.tracing.collecting import Told, read_otlp
+from tests.telemetry.tracing.collector import ReceivedSpan, read_otlp
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]
 
@@ -39,9 +39,9 @@ spec: {tracing: [{providers: [{name: otel}], randomSamplingPercentage: 100}]}
 
 
 @pytest.fixture
-def collector() -> Iterator[tuple[int, list[Told]]]:
+def collector() -> Iterator[tuple[int, list[ReceivedSpan]]]:
     """An OTLP receiver: its port, and what it has heard."""
-    told: list[Told] = []
+    told: list[ReceivedSpan] = []
 
     class Receiver(BaseHTTPRequestHandler):
         def do_POST(self) -> None:
@@ -65,7 +65,7 @@ EVERYWHERE = {"istio-ingressgateway.istio-system", "productpage.default", "detai
 """Where each page has been. Two of three versions of reviews ask ratings, too."""
 
 
-def complete(spans: list[Told]) -> bool:
+def complete(spans: list[ReceivedSpan]) -> bool:
     """Has everybody told of it, is there one beginning, and is everybody else's caller here?"""
     ids = {span.id for span in spans}
     return (
@@ -75,7 +75,7 @@ def complete(spans: list[Told]) -> bool:
     )
 
 
-def test_a_page_is_one_trace(url: str, store: Path, collector: tuple[int, list[Told]]) -> None:
+def test_a_page_is_one_trace(url: str, store: Path, collector: tuple[int, list[ReceivedSpan]]) -> None:
     port, told = collector
     (store / "traces.yaml").write_text(TRACES % port)
     opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
@@ -88,7 +88,7 @@ def test_a_page_is_one_trace(url: str, store: Path, collector: tuple[int, list[T
     waiting = Waiting()
     for _ in range(PAGES):
         opener.open(url, timeout=60).close()
-    traces: dict[str, list[Told]] = {}
+    traces: dict[str, list[ReceivedSpan]] = {}
     # Proxies tell of their spans each in its own time.
     while not (len(traces) >= PAGES and all(map(complete, traces.values())) and "ratings.default" in seen(traces)):
         waiting.pause(traces)
@@ -103,6 +103,6 @@ def test_a_page_is_one_trace(url: str, store: Path, collector: tuple[int, list[T
     assert seen(traces) == {*EVERYWHERE, "ratings.default"}
 
 
-def seen(traces: dict[str, list[Told]]) -> set[str]:
+def seen(traces: dict[str, list[ReceivedSpan]]) -> set[str]:
     """By whom."""
     return {span.service for spans in traces.values() for span in spans}

@@ -15,7 +15,7 @@ from meshd.config.validation.registry import validate
 from meshd.config.yaml.loader import Loader
 from meshd.testing import Mesh
 from tests.corpus import corpus_path
-from tests.policy.test_mixer import DOOR
+from tests.policy.mixer.test_filter import DOOR
 
 pytestmark = pytest.mark.slow
 

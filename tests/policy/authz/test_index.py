@@ -20,9 +20,9 @@ VALUES = st.sampled_from([0, 1, 2, 3])
 WANTED = st.dictionaries(st.sampled_from(KEYS), st.frozensets(VALUES, min_size=1, max_size=2))
 
 
-def entry(number: int, wanted: dict[Key, frozenset[Hashable]], told: int) -> Entry[int]:
-    """``told``: how many of its keys an entry tells of."""
-    keys = dict(list(wanted.items())[:told])
+def entry(number: int, wanted: dict[Key, frozenset[Hashable]], indexed: int) -> Entry[int]:
+    """``indexed``: how many of its keys an entry tells of."""
+    keys = dict(list(wanted.items())[:indexed])
     return number, lambda subject: all(key(subject) in values for key, values in wanted.items()), keys
 
 

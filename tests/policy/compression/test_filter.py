@@ -29,10 +29,10 @@ def no_zstd(name: str) -> object:
     raise ModuleNotFoundError(name)
 
 
-async def started(nursery, *rules: HeaderRule, **world: object) -> Rig:
+async def started(nursery, *rules: HeaderRule, **options: object) -> Rig:
     policies = HeaderPolicies(rules or (ALL,))
     snapshot = gateway(route(forward("c")), clusters=[cluster("c")], endpoints={"c": [A]}, filters=(policies,))
-    return await Rig.start(nursery, snapshot, **world)
+    return await Rig.start(nursery, snapshot, **options)
 
 
 def gunzip(data: bytes) -> bytes:

@@ -55,14 +55,14 @@ async def test_what_is_told_of_a_request(nursery, autojump_clock) -> None:
     asked = at.authorizer.requests[0]
     assert (asked.target, asked.authority) == (b"/envoy.service.auth.v3.Authorization/Check", b"auth.test")
     assert asked.headers.get(b"grpc-timeout") == b"2000m"
-    told = heard(at)
-    http = told.request.http
+    attributes = heard(at)
+    http = attributes.request.http
     assert (http.method, http.path, http.host, http.scheme) == ("POST", "/a?b=c", "example.com", "http")
-    assert (http.protocol, http.size, http.body, told.request.time.seconds) == ("HTTP/1.1", 5, "hell", int(EPOCH))
+    assert (http.protocol, http.size, http.body, attributes.request.time.seconds) == ("HTTP/1.1", 5, "hell", int(EPOCH))
     headers = dict(http.headers)
     assert headers.items() >= {":path": "/a?b=c", "x-a": "1,!2", "x-envoy-auth-partial-body": "true"}.items()
     assert headers["x-request-id"] == http.id
-    assert told.source.address.socket_address.address == "127.0.0.1"
+    assert attributes.source.address.socket_address.address == "127.0.0.1"
 
 
 async def test_what_a_yes_changes(nursery, autojump_clock) -> None:
@@ -172,5 +172,5 @@ async def test_connections(nursery, autojump_clock, behaviour, fail_open, asked,
         assert passes
     except MeshdError:
         assert not passes
-    told = [M.CheckRequest.FromString(each.body[5:]).attributes for each in authorizer.requests]
-    assert [each.destination.address.socket_address.port_value for each in told] == [rig.address().port] * asked
+    attributes = [M.CheckRequest.FromString(each.body[5:]).attributes for each in authorizer.requests]
+    assert [each.destination.address.socket_address.port_value for each in attributes] == [rig.address().port] * asked

@@ -55,8 +55,8 @@ async def test_the_document_names_its_issuer(
         answer(200, json.dumps({**named, "jwks_uri": "http://10.0.0.9/keys"}).encode()),
         answer(200, Signer().jwks.encode()),
     )
-    world = ClientContext(network, StaticResolver({}), timers, random.Random(1), time.time, client_tls)
-    source = KeySource(ISSUER, "", world, Registry())
+    deps = ClientContext(network, StaticResolver({}), timers, random.Random(1), time.time, client_tls)
+    source = KeySource(ISSUER, "", deps, Registry())
     await source.refresh(Requests(nursery), 5.0).wait()  # type: ignore[arg-type]
     assert bool(source.keys) is accepted
     assert [each.target for each in provider.requests][1:] == ([b"/keys"] if accepted else [])

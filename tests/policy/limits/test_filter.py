@@ -22,8 +22,8 @@ from meshd.protocol.snapshot.matches import Direction, MatchKind, Step, StringMa
 LIMIT = RateLimit("RateLimit default/reviews", 0, requests=60, seconds=60.0, burst=5)
 
 
-def limiter(*limits: RateLimit, keeper: FilterStateStore | None = None, **context: object) -> RateLimiter:
-    given = FilterContext(random.Random(1), (keeper or FilterStateStore()).claim(), **context)  # type: ignore[arg-type]
+def limiter(*limits: RateLimit, store: FilterStateStore | None = None, **context: object) -> RateLimiter:
+    given = FilterContext(random.Random(1), (store or FilterStateStore()).claim(), **context)  # type: ignore[arg-type]
     return RateLimiter(RateLimits(limits), given)
 
 
@@ -202,17 +202,17 @@ def test_callers_are_told_what_is_left() -> None:
         attrs.evolve(LIMIT, resource="RateLimit default/silent", burst=1, by=("source.ip",)),
     )
 
-    def told(**of: str) -> tuple[int, dict[bytes, bytes]]:
+    def limit_headers(**of: str) -> tuple[int, dict[bytes, bytes]]:
         asked = exchange(0.0, **of)
         reply = item.request(asked)
         head = ResponseHead(200 if reply is None else reply.status, Headers.of([(b"X-RateLimit-Limit", b"of the app")]))
         item.response(asked, head)
         return head.status, {name.removeprefix(b"x-ratelimit-"): value for name, value in head.headers.items()}
 
-    assert told(path="/a", peer="10.0.0.1") == (200, {b"limit": b"2", b"remaining": b"1", b"reset": b"0"})
-    assert told(path="/a", peer="10.0.0.2") == (200, {b"limit": b"2", b"remaining": b"0", b"reset": b"1"})
-    assert told(path="/b", peer="10.0.0.3") == (200, {b"limit": b"3", b"remaining": b"0", b"reset": b"1"})
-    assert told(path="/c", peer="10.0.0.4") == (429, {b"limit": b"3", b"remaining": b"0", b"reset": b"1"})
+    assert limit_headers(path="/a", peer="10.0.0.1") == (200, {b"limit": b"2", b"remaining": b"1", b"reset": b"0"})
+    assert limit_headers(path="/a", peer="10.0.0.2") == (200, {b"limit": b"2", b"remaining": b"0", b"reset": b"1"})
+    assert limit_headers(path="/b", peer="10.0.0.3") == (200, {b"limit": b"3", b"remaining": b"0", b"reset": b"1"})
+    assert limit_headers(path="/c", peer="10.0.0.4") == (429, {b"limit": b"3", b"remaining": b"0", b"reset": b"1"})
 
 
 def test_an_attribute_that_requests_do_not_have_is_refused() -> None:
@@ -251,14 +251,14 @@ def test_a_long_value_costs_no_more_memory() -> None:
 
 
 def test_what_was_used_stays_used_in_the_next_configuration() -> None:
-    keeper = FilterStateStore()
+    store = FilterStateStore()
     slow = attrs.evolve(LIMIT, requests=1, seconds=3600.0, burst=10)
-    assert admitted(limiter(slow, keeper=keeper), [0.0] * 8) == 8
-    wider = limiter(attrs.evolve(slow, burst=12), keeper=keeper)
+    assert admitted(limiter(slow, store=store), [0.0] * 8) == 8
+    wider = limiter(attrs.evolve(slow, burst=12), store=store)
     assert admitted(wider, [0.0] * 20) == 4
     # One more limit before it, of another kind, does not take its buckets; less burst does not make a debt.
     other = attrs.evolve(LIMIT, rule=0, by=("source.ip",), burst=100)
-    after = limiter(other, attrs.evolve(slow, rule=1, burst=2), keeper=keeper)
+    after = limiter(other, attrs.evolve(slow, rule=1, burst=2), store=store)
     assert admitted(after, [0.0]) == 0
     assert admitted(after, [3600.0] * 3) == 1
 

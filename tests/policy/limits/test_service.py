@@ -137,10 +137,10 @@ async def test_headers_both_ways_and_what_is_left(nursery, autojump_clock) -> No
     statuses = [status(1, 10, 1, 7, 1, "per-ip"), status(1, 1000, 3, 4, 1800), M.DescriptorStatus(code=1)]
     up, down = (M.HeaderValue(key="x-plan", value=value) for value in ("told", "down"))
     answered = say(1, *statuses, request_headers_to_add=[up], response_headers_to_add=[down])
-    noting = M.RateLimitResponse(overall_code=1)
-    noting.dynamic_metadata.update({"tier": "gold"})
+    with_metadata = M.RateLimitResponse(overall_code=1)
+    with_metadata.dynamic_metadata.update({"tier": "gold"})
     at = await street(
-        nursery, attrs.evolve(SETTINGS, told=True), answered, say(1, dynamic_metadata=noting.dynamic_metadata)
+        nursery, attrs.evolve(SETTINGS, told=True), answered, say(1, dynamic_metadata=with_metadata.dynamic_metadata)
     )
     got = await at.call(x_plan="mine")
     assert at.app.requests[0].headers.get_all(b"x-plan") == [b"mine", b"told"]

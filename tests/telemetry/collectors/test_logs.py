@@ -17,7 +17,7 @@ from meshd.telemetry.collectors.logs import Entries, entry_of
 from tests.fakes import Behaviour, FakeUpstream, answer, hang, reset
 from tests.proxy.rig import EPOCH, Rig
 from tests.proxy.snapshots import NODE, cluster, forward, gateway, route, tcp
-from tests.telemetry.collectors.receiving import Record, read_entries, read_records
+from tests.telemetry.collectors.messages import Record, read_entries, read_records
 from tests.telemetry.records import finished, opaque, refused
 
 APP, COLLECTOR = "10.0.0.1:9080", "10.0.0.2:4317"
@@ -51,9 +51,9 @@ class Street:
 
     @classmethod
     async def open(
-        cls, nursery: trio.Nursery, snapshot: Snapshot, behaviour: Behaviour = YES, **world: object
+        cls, nursery: trio.Nursery, snapshot: Snapshot, behaviour: Behaviour = YES, **options: object
     ) -> Street:
-        rig = await Rig.start(nursery, snapshot, **world)
+        rig = await Rig.start(nursery, snapshot, **options)
         await rig.upstream(APP, "app")
         return cls(rig, await rig.upstream(COLLECTOR, "collector", behaviour))
 
@@ -90,18 +90,18 @@ async def test_opentelemetry_is_told_a_line_and_labels(nursery, autojump_clock) 
     labels = (("path", "%REQ(:PATH)%"), ("who", "%REQ(X-WHO)% %REQ(X-ABSENT)%"))
     target = LogTarget(layout="%REQ(:METHOD)% %RESPONSE_CODE%", collector=collector(labels=labels))
     traceparent = f"00-{TRACE}-{SPAN}-01"
-    (told,) = await records(nursery, target, **{"x-who": 'é"', "traceparent": traceparent})
-    assert (told.body, told.attributes) == ("GET 200", {"path": "/a?b=c", "who": 'é" -'})
-    assert told.resource == {"service.name": "gw", "service.namespace": "istio-system", "log_name": "all"}
-    assert (told.trace, told.span) == (TRACE, SPAN)
-    assert told.at == pytest.approx(EPOCH, abs=1)
+    (logged,) = await records(nursery, target, **{"x-who": 'é"', "traceparent": traceparent})
+    assert (logged.body, logged.attributes) == ("GET 200", {"path": "/a?b=c", "who": 'é" -'})
+    assert logged.resource == {"service.name": "gw", "service.namespace": "istio-system", "log_name": "all"}
+    assert (logged.trace, logged.span) == (TRACE, SPAN)
+    assert logged.at == pytest.approx(EPOCH, abs=1)
 
 
 async def test_istios_line_where_there_is_no_format(nursery, autojump_clock) -> None:
-    (told,) = await records(nursery, LogTarget(collector=collector()), b3=f"{TRACE[:16]}-{SPAN}-1")
-    assert '"GET /a?b=c HTTP/1.1" 200 - via_upstream' in told.body
-    assert told.body.endswith(" r\n"), "as Envoy tells it"
-    assert (told.trace, told.span) == (f"{0:016}{TRACE[:16]}", SPAN)
+    (logged,) = await records(nursery, LogTarget(collector=collector()), b3=f"{TRACE[:16]}-{SPAN}-1")
+    assert '"GET /a?b=c HTTP/1.1" 200 - via_upstream' in logged.body
+    assert logged.body.endswith(" r\n"), "as Envoy tells it"
+    assert (logged.trace, logged.span) == (f"{0:016}{TRACE[:16]}", SPAN)
 
 
 async def test_a_call_says_whom_and_what(nursery, autojump_clock) -> None:
@@ -164,7 +164,7 @@ async def test_envoys_service_is_told_of_connections(nursery, autojump_clock) ->
 
 
 def test_what_envoys_service_hears_of_trouble_and_of_peers() -> None:
-    told = collector(LogForm.ENVOY_HTTP, states=("upstream_peer", "downstream_peer", "other"))
+    logged = collector(LogForm.ENVOY_HTTP, states=("upstream_peer", "downstream_peer", "other"))
     exchange = refused()
     exchange.flags.append(ResponseFlag.UNAUTHORIZED_EXTERNAL)
     exchange.upstream_peer = Peer("reviews-v1", "default", "reviews", "v1")
@@ -172,7 +172,7 @@ def test_what_envoys_service_hears_of_trouble_and_of_peers() -> None:
         exchange.connection, principal="cluster.local/ns/a/sa/b", tls=True, mtls=True, server_name="sni"
     )
     exchange.note({"envoy.filters.http.ext_authz": {"a": [1, True, None, {"b": "c"}]}})
-    encode, batches = entry_of(told, NODE), Entries(told, NODE)
+    encode, batches = entry_of(logged, NODE), Entries(logged, NODE)
     question = batches.question([encode(exchange, 100.25, 1_800_000_000.5)])
     (entry,) = read_entries(message_of(question.body))["http_logs"]["log_entry"]
     common = entry["common_properties"]
@@ -192,8 +192,8 @@ def test_what_envoys_service_hears_of_trouble_and_of_peers() -> None:
 
 
 def test_a_connection_has_no_request() -> None:
-    told = collector(LogForm.ENVOY_HTTP)
-    question = Entries(told, NODE).question([entry_of(told, NODE)(opaque(), 101.0, 1_800_000_000.0)])
+    logged = collector(LogForm.ENVOY_HTTP)
+    question = Entries(logged, NODE).question([entry_of(logged, NODE)(opaque(), 101.0, 1_800_000_000.0)])
     (entry,) = read_entries(message_of(question.body))["http_logs"]["log_entry"]
     assert (entry["request"], entry["response"]) == ({"request_body_bytes": "12"}, {"response_body_bytes": "295"})
     assert entry["common_properties"]["connection_termination_details"].startswith("rbac_access_denied")
@@ -251,7 +251,7 @@ def test_a_record_of_strange_bytes() -> None:
     exchange = finished()
     exchange.request.headers = Headers.of([(b"user-agent", b"\xff")])
     exchange.request.target = b"/\xff"
-    told = collector(LogForm.ENVOY_HTTP)
-    question = Entries(told, NODE).question([entry_of(told, NODE)(exchange, 101.0, 1_800_000_000.0)])
+    logged = collector(LogForm.ENVOY_HTTP)
+    question = Entries(logged, NODE).question([entry_of(logged, NODE)(exchange, 101.0, 1_800_000_000.0)])
     (entry,) = read_entries(message_of(question.body))["http_logs"]["log_entry"]
     assert (entry["request"]["path"], entry["request"]["user_agent"]) == ("/\ufffd", "\ufffd")

@@ -21,7 +21,7 @@ from meshd.telemetry.collectors.otlp import RETRY_INFO, pause_before_retry, reje
 from meshd.telemetry.metrics.prometheus import Registry
 from meshd.telemetry.tracing import spans
 from tests.fakes import answer, hang, reset
-from tests.telemetry.tracing.collecting import MESSAGES, received
+from tests.telemetry.tracing.collector import MESSAGES, received
 from tests.telemetry.tracing.test_tracer import COLLECTOR, Street, tracing
 
 pytestmark = pytest.mark.slow

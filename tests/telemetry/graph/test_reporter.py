@@ -35,7 +35,7 @@ class Rig:
         tell(Reader(self.metrics.read), found, took)
 
     def look(self) -> list[PendingReport]:
-        return [told for some in self.signals.look() for told in some]
+        return [report for some in self.signals.look() for report in some]
 
     def tell(self) -> set[Seen]:
         found = self.look()
@@ -144,7 +144,7 @@ def test_metrics_with_other_labels_tell_what_they_know() -> None:
     telemetry = Telemetry(node=NODE, measures=measures)
     observe = count_requests(ObserverContext(telemetry, (CLUSTER,), registry, None, lambda: 0.0))
     tell(observe, exchange(Direction.OUTBOUND, upstream_peer=REVIEWS), 1.0)
-    ((seen, _),) = [told for some in ServiceGraphReporter(lambda: registry).look() for told in some]
+    ((seen, _),) = [report for some in ServiceGraphReporter(lambda: registry).look() for report in some]
     assert (seen.workload, seen.requests, seen.bytes, seen.times) == ("reviews-v2", 1, 42, (1000.0,))
 
 

@@ -235,8 +235,8 @@ class ListSink:
 
 
 def test_a_format_stays_as_long_as_configurations_want_it() -> None:
-    keeper = FilterStateStore()
-    claims = [keeper.claim() for _ in range(3)]
+    store = FilterStateStore()
+    claims = [store.claim() for _ in range(3)]
     writer = LogWriter(ListSink())
     formats = ("", "", "%PROTOCOL%")
     for claim, form in zip(claims, formats, strict=True):
@@ -244,9 +244,9 @@ def test_a_format_stays_as_long_as_configurations_want_it() -> None:
         log_exchanges(ObserverContext(telemetry, (), Registry(), writer, lambda: WALL, claim))
     keys = [("access-log", AccessLog(format=form)) for form in formats]
     claims[0].release()
-    assert [key in keeper for key in keys] == [True, True, True]
+    assert [key in store for key in keys] == [True, True, True]
     claims[1].release()
-    assert [key in keeper for key in keys] == [False, False, True]
+    assert [key in store for key in keys] == [False, False, True]
 
 
 async def test_the_logger_hands_lines_to_the_writer() -> None:

@@ -81,9 +81,9 @@ async def test_formats() -> None:
 
 
 async def test_a_file_lives_as_long_as_a_configuration_names_it(tmp_path: Path) -> None:
-    path, keeper, writer = tmp_path / "log", FilterStateStore(), LogWriter(FakeSink())
+    path, store, writer = tmp_path / "log", FilterStateStore(), LogWriter(FakeSink())
     telemetry = Telemetry(access_logs=BothAccessLogs((LogTarget(str(path), "TEXT", "%RESPONSE_CODE%"),)))
-    claims = [keeper.claim(), keeper.claim()]
+    claims = [store.claim(), store.claim()]
     for claim in claims:
         observe = log_exchanges(ObserverContext(telemetry, (), Registry(), writer, lambda: 0.0, claim))
         tell(observe, finished(), 100.25)

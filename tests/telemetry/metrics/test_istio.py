@@ -5,19 +5,21 @@ from __future__ import annotations
 from typing import Any
 
 import attrs
+import pytest
 from prometheus_client.parser import text_string_to_metric_families
 
 from meshd.errors import ResponseFlag
 from meshd.exchange import ConnectionInfo, Exchange
 from meshd.net.address import Address
+from meshd.net.grpc.wire import frame
 from meshd.net.http.headers import RequestHead
 from meshd.protocol.snapshot.cluster import Cluster, Peer
 from meshd.protocol.snapshot.matches import Direction
 from meshd.protocol.snapshot.root import BothMeasures, Measures, MetricChange, ServedPort, Telemetry
 from meshd.protocol.snapshot.route import DirectResponse, Forward, Route, RouteMatch, WeightedCluster
-from meshd.telemetry.metrics.istio import MessageMetrics, RequestMetrics, TcpMetrics, count_requests
+from meshd.telemetry.metrics.istio import MessageCounter, MessageMetrics, RequestMetrics, TcpMetrics, count_requests
 from meshd.telemetry.metrics.labels import REQUEST_LABELS
-from meshd.telemetry.metrics.prometheus import Registry
+from meshd.telemetry.metrics.prometheus import Counter, Registry
 from meshd.telemetry.observers import ObserverContext, Reader
 from tests.telemetry.records import tell
 
@@ -198,3 +200,30 @@ def test_connections_have_their_own() -> None:
     assert value == 1000
     assert labels["request_protocol"] == "tcp"
     assert "response_code" not in labels
+
+
+BODY = frame(b"one") + frame(b"") + frame(b"x" * 300) + frame(b"last")
+
+
+@pytest.mark.parametrize("size", [1, 2, 3, 4, 5, 6, 7, 13, 300, len(BODY)])
+def test_pieces_of_any_size(size: int) -> None:
+    messages = MessageCounter()
+    for at in range(0, len(BODY), size):
+        piece = BODY[at : at + size]
+        assert messages.pass_on(piece) == piece
+    assert messages.count == 4
+
+
+def test_a_message_counts_when_it_begins() -> None:
+    messages = MessageCounter()
+    messages.pass_on(frame(b"x" * 100)[:5])
+    assert messages.count == 1
+
+
+def test_what_came_before_the_series_is_added_to_it() -> None:
+    messages, series = MessageCounter(), Counter()
+    series.inc(10)
+    messages.pass_on(BODY)
+    messages.count_with(series)
+    messages.pass_on(BODY)
+    assert series.value == 18

@@ -35,7 +35,7 @@ def received() -> Exchange:
     return exchange
 
 
-def count(measures: BothMeasures | None, registry: Registry, keeper: FilterStateStore | None = None) -> ObserverContext:
+def count(measures: BothMeasures | None, registry: Registry, store: FilterStateStore | None = None) -> ObserverContext:
     """Count a request out, one in and a connection out."""
     context = ObserverContext(
         Telemetry(measures=measures),
@@ -43,7 +43,7 @@ def count(measures: BothMeasures | None, registry: Registry, keeper: FilterState
         registry,
         None,
         lambda: 1_700_000_000.0,
-        (keeper or FilterStateStore()).claim(),
+        (store or FilterStateStore()).claim(),
     )
     observe = count_requests(context)
     if observe is not None:
@@ -110,14 +110,14 @@ def test_names_that_prometheus_can_have(tag: str, name: str) -> None:
 
 
 def test_old_series_go_with_the_configuration_that_made_them() -> None:
-    registry, keeper = Registry(), FilterStateStore()
-    usual = count(None, registry, keeper)
-    changed = count(BothMeasures(client=CHANGED), registry, keeper)
+    registry, store = Registry(), FilterStateStore()
+    usual = count(None, registry, store)
+    changed = count(BothMeasures(client=CHANGED), registry, store)
     assert len(samples(registry)[TOTAL]) == 3
     usual.kept.release()
     # The server's are as they were, and go on.
     assert ["host" in each for each in samples(registry)[TOTAL]] == [False, True]
-    nothing = count(BothMeasures(Measures(disabled=True), Measures(disabled=True)), registry, keeper)
+    nothing = count(BothMeasures(Measures(disabled=True), Measures(disabled=True)), registry, store)
     changed.kept.release()
     assert samples(registry) == {}
     nothing.kept.release()

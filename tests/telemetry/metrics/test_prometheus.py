@@ -8,6 +8,7 @@ from hypothesis import strategies as st
 from prometheus_client.parser import text_string_to_metric_families
 
 from meshd.errors import ConfigError
+from meshd.telemetry.metrics.merge import Totals, WorkerMetrics
 from meshd.telemetry.metrics.prometheus import MILLISECOND_BUCKETS, SLICE_LINES, Registry, bound_text, number
 
 
@@ -183,3 +184,40 @@ def test_finer_buckets_are_counted_and_not_shown() -> None:
     assert pages[0] == pages[1]
     assert (child.bounds, child.finer) == ((1.0, 5.0), (1.5, 7.0))
     assert child.counts == (1, 1, 1, 1, 1)
+
+
+def istio_samples(registry: Registry) -> list[str]:
+    """The samples, without those of the registry itself."""
+    return [line for line in b"".join(registry.render()).decode().splitlines() if line.startswith("istio_")]
+
+
+def test_another_shape_takes_the_place_of_the_last() -> None:
+    registry = Registry()
+    first = registry.define("counter", "istio_x", "X.", ("a",))
+    first.labels("1")
+    assert registry.define("counter", "istio_x", "X.", ("a",)) is first
+    registry.define("histogram", "istio_x", "X.", ("a", "b"), (1.0, 2.0)).labels("1", "2")
+    registry.remove("counter", "istio_x", ("a",))
+    assert istio_samples(registry)[0] == 'istio_x_bucket{a="1",b="2",le="1"} 0'
+    registry.remove("histogram", "istio_x", ("a", "b"), (1.0, 2.0))
+    assert istio_samples(registry) == []
+
+
+def test_the_programs_own_names_are_not_to_be_had() -> None:
+    registry = Registry()
+    registry.counter("istio_requests_total", "Requests.", ("a",)).labels("1").inc()
+    with pytest.raises(ValueError, match="one of meshd's own metrics"):
+        registry.define("counter", "istio_requests_total", "X.", ("a",))
+    registry.remove("counter", "istio_requests_total", ("a",))
+    assert istio_samples(registry) == ['istio_requests_total{a="1"} 1']
+
+
+def test_workers_tell_of_another_shape() -> None:
+    worker, shown = Registry(), Registry()
+    tally, totals = WorkerMetrics(worker), Totals(shown)
+    for labels in (("a",), ("b", "c")):
+        worker.define("counter", "istio_x", "X.", labels).labels(*labels).inc(2)  # type: ignore[union-attr]
+        for report in tally.reports():
+            if report:
+                totals.add(1, report)
+    assert istio_samples(shown) == ['istio_x{b="b",c="c"} 2']

@@ -31,15 +31,15 @@ def reason(*exchanges: tuple[Exchange, float], **wanted: str) -> str:
 
 
 def test_the_application_that_sent_the_error() -> None:
-    said = reason((request(b"aaaa", Direction.INBOUND, 100.0), 102.0), id="aaaa")
-    assert said == "the application at 127.0.0.1:8080 sent this response, not meshd: read its log"
+    text = reason((request(b"aaaa", Direction.INBOUND, 100.0), 102.0), id="aaaa")
+    assert text == "the application at 127.0.0.1:8080 sent this response, not meshd: read its log"
 
 
 def test_an_application_that_does_not_pass_on_the_id() -> None:
     called = request(b"bbbb-1", Direction.OUTBOUND, 100.5), 101.0
-    said = reason(called, (request(b"aaaa", Direction.INBOUND, 100.0), 102.0), id="aaaa")
-    assert "did not pass on the header x-request-id" in said
-    assert "bbbb-1 (reviews:9080)" in said
+    text = reason(called, (request(b"aaaa", Direction.INBOUND, 100.0), 102.0), id="aaaa")
+    assert "did not pass on the header x-request-id" in text
+    assert "bbbb-1 (reviews:9080)" in text
 
 
 def test_requests_with_a_received_id_are_no_proof() -> None:

@@ -7,7 +7,7 @@ import pytest
 from meshd.net.protobuf import BrokenMessage
 from meshd.telemetry.collectors.otlp import encode_batch, encode_resource, rejected
 from meshd.telemetry.tracing.encoding import Span, encode_otlp_span
-from tests.telemetry.tracing.collecting import read_otlp
+from tests.telemetry.tracing.collector import read_otlp
 
 TRACE, ID = b"0af7651916cd43dd8448eb211c80319c", b"b7ad6b7169203331"
 
@@ -16,9 +16,9 @@ TRACE, ID = b"0af7651916cd43dd8448eb211c80319c", b"b7ad6b7169203331"
 def test_values_of_every_length(length: int) -> None:
     tags = {"name": "x" * length, "n" * (length % 300 + 1): "é\udcff"}
     span = Span(TRACE, ID, b"", "n", client=False, began=1.0, ended=2.0, tags=tags)
-    (told,) = read_otlp(encode_batch(encode_resource({"service.name": "s" * length}), [encode_otlp_span(span)]))
-    assert told.tags == {"name": "x" * length, "n" * (length % 300 + 1): "é?"}
-    assert (told.trace, told.id, told.service) == (TRACE.decode(), ID.decode(), "s" * length)
+    (decoded,) = read_otlp(encode_batch(encode_resource({"service.name": "s" * length}), [encode_otlp_span(span)]))
+    assert decoded.tags == {"name": "x" * length, "n" * (length % 300 + 1): "é?"}
+    assert (decoded.trace, decoded.id, decoded.service) == (TRACE.decode(), ID.decode(), "s" * length)
 
 
 @pytest.mark.parametrize("data", [b"\x0a", b"\x0a\x05ab", b"\x0b", b"\x08", b"\xff" * 12, b"\x09abc"])

@@ -16,7 +16,7 @@ from meshd.protocol.snapshot.tracing import Collector, Form, Propagation, Tracin
 from tests.fakes import Answer, FakeUpstream, answer
 from tests.proxy.rig import Rig
 from tests.proxy.snapshots import cluster, forward, gateway, inbound, outbound, route
-from tests.telemetry.tracing.collecting import Told, received
+from tests.telemetry.tracing.collector import ReceivedSpan, received
 
 APP, COLLECTOR = "10.0.0.1:9080", "10.0.0.2:4318"
 TRACE, SPAN = "0af7651916cd43dd8448eb211c80319c", "b7ad6b7169203331"
@@ -59,7 +59,7 @@ class Street:
         items = [(name.encode(), value.encode()) for name, value in (headers or {}).items()]
         return await self.rig.client.get(self.rig.address(self.listener), target, headers=items)
 
-    async def spans(self) -> list[Told]:
+    async def spans(self) -> list[ReceivedSpan]:
         """What the collector has heard once all has come."""
         await trio.sleep(2)
         return received(self.collector)

@@ -88,7 +88,7 @@ class HeldLease:
     holds: int = 0
     used: int = 0
     """The total used amount."""
-    told: int = 0
+    confirmed: int = 0
     """The part of it that the pool has confirmed."""
     credit: int = 0
     """The amount that was used without a lease and is not part of the last response."""
@@ -249,13 +249,13 @@ class HeldLeases:
         return BUDGET_IDLE if self.allowance.period else IDLE
 
     def _is_done(self, share: HeldLease, now: float) -> bool:
-        busy = share.asking or share.waiting_amount or share.used != share.told
+        busy = share.asking or share.waiting_amount or share.used != share.confirmed
         return not busy and not share.available(now) and now - share.touched >= self.idle
 
     def _must_report(self, share: HeldLease, now: float) -> bool:
         if share.asking:
             return False
-        if share.used > share.told:
+        if share.used > share.confirmed:
             return now - share.asked >= REPORT_INTERVAL
         return share.available(now) > 0 and now - share.touched >= self.idle
 
@@ -272,7 +272,7 @@ class HeldLeases:
         if now - share.touched >= self.idle and not share.waiting_amount:
             share.holds = 0
             return self._report(share, ago)
-        first = 0 if share.told or share.rate else min(MOST_AT_FIRST, self.allowance.amount // FIRST)
+        first = 0 if share.confirmed or share.rate else min(MOST_AT_FIRST, self.allowance.amount // FIRST)
         if now < share.empty_until:
             return self._report(share, ago)
         holds = share.available(now)
@@ -288,14 +288,14 @@ class HeldLeases:
         return [self._report(share, 0.0) for share in found]
 
     def _report(self, share: HeldLease, ago: float, wanted: int = 0, needed: int = 0) -> Ask:
-        return Ask(share.key, self._holder, wanted, needed, share.holds, share.used, share.told, ago)
+        return Ask(share.key, self._holder, wanted, needed, share.holds, share.used, share.confirmed, ago)
 
     def settle(self, share: HeldLease, ask: Ask, lease: Lease) -> None:
         """Apply the response of the pool."""
         share.asking = False
         share.answered_report, share.lease, share.since = share.reports, lease, -math.inf
         self._holders = lease.holders
-        share.told = ask.used
+        share.confirmed = ask.used
         share.holds += lease.granted
         share.credit = 0
         # The pool measures the time at the latest from the start of the report.

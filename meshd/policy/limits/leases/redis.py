@@ -38,9 +38,11 @@ def open_redis(url: str, context: FilterContext) -> RedisClient | None:
     deps = context.surroundings
     if deps is None:
         return None
-    world = client_context(deps)
+    dependencies = client_context(deps)
     logins = deps.redis_logins
-    return context.kept.find(("redis", server), lambda: RedisClient(server, world, logins=logins), RedisClient.close)
+    return context.kept.find(
+        ("redis", server), lambda: RedisClient(server, dependencies, logins=logins), RedisClient.close
+    )
 
 
 # A pool in Redis, for proxies without a control plane or with several ones.

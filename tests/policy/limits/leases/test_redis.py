@@ -35,8 +35,8 @@ class Place:
     client: RedisClient
     pool: RedisLeaseStore
 
-    async def ask(self, allowance: Allowance, holder: str, **said: int) -> Lease:
-        (lease,) = await self.pool.ask(allowance, [Ask("key", holder, **said)])
+    async def ask(self, allowance: Allowance, holder: str, **fields: int) -> Lease:
+        (lease,) = await self.pool.ask(allowance, [Ask("key", holder, **fields)])
         return lease
 
     async def redis_says(self, *command: str | int) -> Answer:
@@ -61,8 +61,8 @@ class Place:
 async def place(tmp_path: Path, nursery: trio.Nursery) -> AsyncIterator[Place]:
     with real_redis(tmp_path) as redis:
         async with open_socket_network() as network:
-            world = ClientContext(network, StaticResolver(), Timers(), random.Random(), time.time, client_tls)
-            client = RedisClient(read_server(f"127.0.0.1:{redis.port}"), world)
+            deps = ClientContext(network, StaticResolver(), Timers(), random.Random(), time.time, client_tls)
+            client = RedisClient(read_server(f"127.0.0.1:{redis.port}"), deps)
             yield Place(redis, client, RedisLeaseStore(client, nursery.start_soon, time.time))
             client.close()
 
@@ -79,8 +79,8 @@ async def test_no_more_is_lent_than_there_is(place: Place, allowance: Allowance)
         if chance.random() < 0.1:
             holds[holder] = 0
         wanted = chance.randint(0, 9)
-        said = {"wanted": wanted, "needed": wanted // 2, "holds": holds[holder], "used": used[holder]}
-        lease = await place.ask(allowance, holder, **said)
+        fields = {"wanted": wanted, "needed": wanted // 2, "holds": holds[holder], "used": used[holder]}
+        lease = await place.ask(allowance, holder, **fields)
         assert 0 <= lease.granted <= wanted
         holds[holder] += lease.granted
         assert sum(holds.values()) + sum(used.values()) + lease.left == 100

@@ -1,4 +1,4 @@
-"""Adapters as users write them, for ``test_adapters.py``: the mesh of a test finds them beside it."""
+"""Adapters as users write them, for ``test_filter.py``: the mesh of a test finds them beside it."""
 
 from __future__ import annotations
 

@@ -40,7 +40,7 @@ MESSAGES = declare(
 
 
 @attrs.frozen
-class Told:
+class ReceivedSpan:
     """A span as its collector reads it."""
 
     trace: str
@@ -56,7 +56,7 @@ class Told:
     state: str = ""
 
 
-def read_otlp(body: bytes) -> list[Told]:
+def read_otlp(body: bytes) -> list[ReceivedSpan]:
     """The spans of an ``ExportTraceServiceRequest``."""
     found = []
     for group in MESSAGES.Request.FromString(body).resource_spans:
@@ -67,7 +67,7 @@ def read_otlp(body: bytes) -> list[Told]:
                 tags = {each.key: each.value.string_value for each in span.attributes}
                 assert len(tags) == len(span.attributes), "each once"
                 found.append(
-                    Told(
+                    ReceivedSpan(
                         span.trace_id.hex(),
                         span.span_id.hex(),
                         span.parent_span_id.hex(),
@@ -84,10 +84,10 @@ def read_otlp(body: bytes) -> list[Told]:
     return found
 
 
-def read_zipkin(body: bytes) -> list[Told]:
+def read_zipkin(body: bytes) -> list[ReceivedSpan]:
     """The spans of a report in JSON."""
     return [
-        Told(
+        ReceivedSpan(
             each["traceId"],
             each["id"],
             each.get("parentId", ""),
@@ -103,7 +103,7 @@ def read_zipkin(body: bytes) -> list[Told]:
     ]
 
 
-def received(collector: FakeUpstream) -> list[Told]:
+def received(collector: FakeUpstream) -> list[ReceivedSpan]:
     """All spans that a collector was sent so far, whatever their form."""
     found = []
     for request in collector.requests:

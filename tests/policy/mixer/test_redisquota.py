@@ -130,9 +130,11 @@ async def test_requests_go_on_without_redis(mesh: Mesh, caplog: pytest.LogCaptur
         await mesh.sleep(10)
         assert await statuses(mesh, "reviews", 1) == [429]
     assert await statuses(mesh, "reviews", 1) == [200]
-    told = [record for record in caplog.records if "without counting it" in record.message]
-    assert {(record.levelno, record.__dict__["rule"]) for record in told} == {(logging.WARNING, "rule default/quota")}
-    assert len(told) <= 2, "they are bounded"
+    warnings = [record for record in caplog.records if "without counting it" in record.message]
+    assert {(record.levelno, record.__dict__["rule"]) for record in warnings} == {
+        (logging.WARNING, "rule default/quota")
+    }
+    assert len(warnings) <= 2, "they are bounded"
     _, page = await mesh.services["ratings"].sidecar.admin("/stats/prometheus")
     assert b'meshd_mixer_uncounted_total{rule="default/quota"} 52' in page
 
@@ -181,8 +183,8 @@ async def test_proxies_count_together(mesh: Mesh, bridge: RawUpstream) -> None:
 @asynccontextmanager
 async def real_client(port: int) -> AsyncIterator[RedisClient]:
     async with open_socket_network() as network, trio.open_nursery() as nursery:
-        world = ClientContext(network, StaticResolver(), Timers(), random.Random(), time.time, client_tls)
-        client = RedisClient(read_server(f"127.0.0.1:{port}"), world)
+        deps = ClientContext(network, StaticResolver(), Timers(), random.Random(), time.time, client_tls)
+        client = RedisClient(read_server(f"127.0.0.1:{port}"), deps)
         client.keep(nursery.start_soon)
         yield client
         client.close()

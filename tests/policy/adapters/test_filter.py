@@ -16,7 +16,7 @@ import trio.lowlevel
 from meshd.policy.adapters.loader import Source
 from meshd.policy.adapters.watchdog import AdapterTimeout, Watchdog, WatchedCoroutine
 from meshd.testing import Mesh, Service, echo, respond
-from tests.policy import plans
+from tests.policy.adapters import plans
 
 pytestmark = pytest.mark.slow
 

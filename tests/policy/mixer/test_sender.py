@@ -12,7 +12,7 @@ from meshd.policy.mixer.language.msgpack import pack
 from tests.config.compiler.rendering import GATEWAY, compiled
 from tests.corpus import corpus_path
 from tests.fakes import RawUpstream
-from tests.policy.test_mixer_remote import DOOR, OUTSIDE
+from tests.policy.mixer.test_grpc import DOOR, OUTSIDE
 from tests.proxy.rig import Rig
 
 

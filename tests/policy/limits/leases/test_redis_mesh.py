@@ -6,7 +6,7 @@ import pytest
 
 from meshd.testing import Mesh
 from tests.fakes import RawUpstream
-from tests.policy.test_redis_quota import NAME, bridge, redis_at
+from tests.policy.mixer.test_redisquota import NAME, bridge, redis_at
 from tests.redis_server import needs_redis
 
 __all__ = ["bridge"]

@@ -18,11 +18,11 @@ SIMPLE = "def adapter(request):\n    return None\n"
 class Process:
     def __init__(self) -> None:
         self.has = 100 * MIB
-        self.told = 0
+        self.exceeded = 0
         self.usage = MemoryUsage(lambda: self.has, self.tell)
 
     def tell(self) -> None:
-        self.told += 1
+        self.exceeded += 1
 
     def calls(self, number: int, during: int, between: int = 0, code: str = "code") -> None:
         """``during`` and ``between``: by how much the process grows."""
@@ -36,23 +36,23 @@ class Process:
 def test_one_that_eats_is_told_of() -> None:
     process = Process()
     process.calls(4 * MOST // MIB // EVERY, during=EVERY * MIB // 4)
-    assert process.told == 0
+    assert process.exceeded == 0
     process.calls(4 * EVERY, during=MIB)
-    assert process.told
+    assert process.exceeded
 
 
 def test_what_others_take_is_not_blamed_on_it() -> None:
     process = Process()
     process.calls(EVERY * 20, during=MIB // 10, between=MIB)
     assert process.has > 2 * MOST
-    assert process.told == 0
+    assert process.exceeded == 0
 
 
 def test_a_new_file_begins_anew() -> None:
     process = Process()
     process.calls(EVERY * 3, during=MIB)
     process.calls(EVERY * 3, during=MIB, code="newer")
-    assert process.told == 0
+    assert process.exceeded == 0
 
 
 def test_nothing_is_known_of_memory_elsewhere() -> None:

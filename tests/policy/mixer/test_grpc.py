@@ -353,8 +353,8 @@ async def test_a_program_outside_the_mesh_is_found_by_its_name(nursery: trio.Nur
     httpbin = await rig.upstream("10.0.0.1:80", "httpbin")
     answer = RESPONSE()
     answer.output.value = "admin"
-    said = fakes.answer(200, frame(answer.SerializeToString()), GRPC, trailers=[(b"grpc-status", b"0")])
-    adapter = await rig.upstream("10.0.0.9:9070", "adapter", said)
+    response = fakes.answer(200, frame(answer.SerializeToString()), GRPC, trailers=[(b"grpc-status", b"0")])
+    adapter = await rig.upstream("10.0.0.9:9070", "adapter", response)
     assert (await rig.client.get(rig.address("0.0.0.0_80"), "/headers")).status == 200
     (asked,), (seen,) = adapter.requests, httpbin.requests
     assert (asked.target, asked.authority) == (KEYVAL.method.encode(), b"adapter.example.com:9070")
@@ -410,10 +410,10 @@ async def test_istios_metrics_for_a_program(mesh: Mesh) -> None:
     await mesh.sleep(3)
     sides = {each.dimensions["reporter"].string_value: each.dimensions for each in heard}
     assert sides.keys() == {"source", "destination"}
-    for said in sides.values():
-        assert said["source_workload"].string_value == "caller"
-        assert said["destination_service"].string_value == "reviews.default.svc.cluster.local"
-        assert said["response_code"].int64_value == 200
+    for response in sides.values():
+        assert response["source_workload"].string_value == "caller"
+        assert response["destination_service"].string_value == "reviews.default.svc.cluster.local"
+        assert response["response_code"].int64_value == 200
     assert sides["destination"]["connection_security_policy"].string_value == "mutual_tls"
 
 

@@ -75,13 +75,13 @@ async def test_attributes_of_kubernetes(mesh: Mesh) -> None:
 
 def metric(*names: str, kind: str = "COUNTER", **dimensions: str) -> str:
     """A metric with its rule."""
-    said = ", ".join(f"{name}: '{text}'" for name, text in dimensions.items())
-    instance = f"{{compiledTemplate: metric, params: {{value: response.size, dimensions: {{{said}}}}}}}"
+    labels = ", ".join(f"{name}: '{text}'" for name, text in dimensions.items())
+    instance = f"{{compiledTemplate: metric, params: {{value: response.size, dimensions: {{{labels}}}}}}}"
     listed = f"{{name: sizes, instance_name: sizes.instance.default, kind: {kind}, label_names: [{', '.join(names)}]}}"
     handler = f"{{compiledAdapter: prometheus, params: {{metrics: [{listed}]}}}}"
     rule = '{match: context.reporter.kind == "inbound", actions: [{handler: sizes, instances: [sizes]}]}'
     parts = (("instance", instance), ("handler", handler), ("rule", rule))
-    return "---".join(OF.format(each, "sizes", said) for each, said in parts)
+    return "---".join(OF.format(each, "sizes", labels) for each, labels in parts)
 
 
 async def test_a_metric_may_be_defined_anew(mesh: Mesh) -> None:
@@ -181,6 +181,6 @@ async def test_connections_of_opaque_bytes(nursery: trio.Nursery, autojump_clock
     await rig.log_writer.flush()
     moment, level, instance, values = rig.sink.data.decode().split("\t")
     assert (moment[-1], level, instance) == ("Z", "info", "sent.metric.default")
-    said = json.loads(values)
-    assert said["value"] > 0
-    assert said["event"] == "close"
+    labels = json.loads(values)
+    assert labels["value"] > 0
+    assert labels["event"] == "close"
