@@ -111,11 +111,11 @@ class Expectation:
     grpc_status: int | None = None
     mtls: bool | None = None
 
-    def judge(self, answer: Answer, *, raw: bool = False) -> tuple[Mismatch, ...]:
+    def compare(self, answer: Answer, *, raw: bool = False) -> tuple[Mismatch, ...]:
         """The differences of a response. ``raw`` compares the body byte by byte."""
-        return tuple(self._judge(answer, raw=raw))
+        return tuple(self._compare(answer, raw=raw))
 
-    def _judge(self, answer: Answer, *, raw: bool) -> Iterator[Mismatch]:
+    def _compare(self, answer: Answer, *, raw: bool) -> Iterator[Mismatch]:
         if self.status is not None and answer.status not in self.status:
             yield Mismatch("status", _either(self.status), str(answer.status))
         if self.served_by is not None and not {answer.served_by, answer.service} & set(self.served_by):
@@ -132,14 +132,14 @@ class Expectation:
             body = answer.body.decode("latin-1" if raw else "utf-8", "replace")
             if not self.body.holds(body):
                 yield Mismatch("body", _cut(str(self.body)), _cut(repr(body)))
-        yield from judge_fields(self.headers, answer.headers)
+        yield from compare_fields(self.headers, answer.headers)
         if self.grpc_status is not None and answer.grpc_status != self.grpc_status:
             yield Mismatch("grpc_status", str(self.grpc_status), str(answer.grpc_status))
         if self.mtls is not None and answer.mtls is not self.mtls:
             yield Mismatch("mtls", _yes(self.mtls), _yes(answer.mtls))
 
 
-def judge_fields(
+def compare_fields(
     expected: Sequence[tuple[str, Text]], fields: Mapping[str, str], what: str = "headers"
 ) -> Iterator[Mismatch]:
     """The differences between header fields."""
@@ -335,7 +335,7 @@ class Answer:
             grpc_status=grpc_status,
             mtls=mtls,
         )
-        mismatches = expected.judge(self, raw=isinstance(body, bytes))
+        mismatches = expected.compare(self, raw=isinstance(body, bytes))
         if mismatches:
             raise AssertionError(self.report(mismatches))
         return self

@@ -17,7 +17,7 @@ from meshd.proxy.admin.server import Names, names_of
 WARNED = "can be reached from other machines"
 
 
-def world() -> ProcessDependencies:
+def deps() -> ProcessDependencies:
     return ProcessDependencies(MemoryNetwork(), Timers(), random.Random(1), lambda: 0.0)
 
 
@@ -32,14 +32,14 @@ def test_elsewhere(host: str) -> None:
 
 
 async def test_an_outbound_side_that_others_reach_is_warned_about(caplog: pytest.LogCaptureFixture) -> None:
-    SidecarRole(SidecarSettings()).reserve(world())
+    SidecarRole(SidecarSettings()).reserve(deps())
     assert WARNED not in caplog.text
-    SidecarRole(SidecarSettings(outbound=Listening(Address("", 15001), asked=True))).reserve(world())
+    SidecarRole(SidecarSettings(outbound=Listening(Address("", 15001), asked=True))).reserve(deps())
     assert f"--outbound :15001 {WARNED}" in caplog.text
 
 
 async def test_an_inbound_side_is_for_others(caplog: pytest.LogCaptureFixture) -> None:
-    SidecarRole(SidecarSettings(upstream=Address("127.0.0.1", 80))).reserve(world())
+    SidecarRole(SidecarSettings(upstream=Address("127.0.0.1", 80))).reserve(deps())
     assert WARNED not in caplog.text
 
 

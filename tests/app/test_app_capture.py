@@ -125,12 +125,12 @@ class Machines:
         )
         self.running.append(process)
         assert process.stdout is not None
-        said = []
+        message = []
         for line in process.stdout:
-            said.append(line)
+            message.append(line)
             if until in line:
                 return process
-        raise AssertionError(f"it ended and said: {''.join(said)}")
+        raise AssertionError(f"it ended and said: {''.join(message)}")
 
     def sidecar(self, where: Namespace, *arguments: str, user: int = PROXY) -> subprocess.Popen[str]:
         """One that runs as this user, ready."""
@@ -246,7 +246,7 @@ def test_a_proxy_that_captures_itself_stops_at_once(machines: Machines) -> None:
     machines.client.meshd("capture", "install", "--no-ipv6")
     machines.sidecar(machines.client, "--config", str(machines.state / "mesh.yaml"), user=0)
 
-    said = machines.client_says(f"""
+    message = machines.client_says(f"""
         import socket
         try:
             with socket.create_connection(("{SERVERS}", 9999), timeout=60) as sock:
@@ -254,7 +254,7 @@ def test_a_proxy_that_captures_itself_stops_at_once(machines: Machines) -> None:
         except ConnectionError:
             print("cut")
     """)
-    assert said in {"closed", "cut"}
+    assert message in {"closed", "cut"}
     page = machines.client_says(GET.format(url="http://127.0.0.1:15090/stats/prometheus"))
     assert 'meshd_downstream_connections_refused_total{listener="virtualOutbound",reason="loop"} 1' in page
 
@@ -264,8 +264,8 @@ def test_what_comes_in_is_captured_too(machines: Machines, carrier: tuple[str, .
     # Without a mesh, only an explicit address opens the port for other machines.
     machines.sidecar(machines.servers, "--upstream", ":8080", "--inbound", ":15006", *carrier)
 
-    said = machines.client_says(GET.format(url=f"http://{SERVERS}:8080/"))
-    assert said == f"{SERVERS}:8080 by the mesh"
+    message = machines.client_says(GET.format(url=f"http://{SERVERS}:8080/"))
+    assert message == f"{SERVERS}:8080 by the mesh"
     # A port that is not the application's: handed on to where the client was going.
     assert machines.client_says(HEAR.format(host=SERVERS, port=9999)) == "9999 called from 127.0.0.6"
     # What listens on loopback alone, and the proxy's own ports, stay out of reach.

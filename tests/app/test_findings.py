@@ -27,11 +27,11 @@ def test_each_once_for_as_long_as_it_holds(found, caplog):
     log = FindingLog()
     one = found(BROKEN % 1)
     log.update(one)
-    said = len(caplog.records)
-    assert said == len(one) > 0
+    message = len(caplog.records)
+    assert message == len(one) > 0
     assert "a.yaml:4:8" in caplog.text
     log.update(one)
-    assert len(caplog.records) == said
+    assert len(caplog.records) == message
 
 
 def test_all_mended_is_said_once(found, caplog):

@@ -349,7 +349,7 @@ def test_mistakes_have_places_and_remedies(tmp_path: Path) -> None:
     assert problems(tmp_path, "config: nowhere\ncases:\n" + CALL % ("x", "{status: 200}")) == [
         f"cases.yaml:3:1: error IST0106 MeshTest: config[0]: no file or directory 'nowhere' from {tmp_path}"
     ]
-    said = "\n".join(
+    message = "\n".join(
         problems(
             tmp_path,
             """services:
@@ -385,12 +385,12 @@ cases:
         "cases[3].expect.servedBy: shares are percentages",
         "cases[3].expect.servedBy: when an error is expected, there is no response",
     ):
-        assert part in said, (part, said)
+        assert part in message, (part, message)
     (tmp_path / "cases.yaml").write_text("apiVersion: meshd.dev/v2\nkind: MeshTest\ncases: {}\n---\nkind: [\n")
-    said = "\n".join(map(str, read([tmp_path / "cases.yaml"]).findings))
-    assert "MeshTest needs meshd.dev/v1, found 'meshd.dev/v2'" in said
-    assert "cases: expected a list, found a mapping" in said
-    assert "MD0001" in said
+    message = "\n".join(map(str, read([tmp_path / "cases.yaml"]).findings))
+    assert "MeshTest needs meshd.dev/v1, found 'meshd.dev/v2'" in message
+    assert "cases: expected a list, found a mapping" in message
+    assert "MD0001" in message
 
 
 def test_only_documents_of_the_kind_are_read(tmp_path: Path) -> None:

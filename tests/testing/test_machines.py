@@ -100,7 +100,7 @@ def test_sixty_runs_are_equal() -> None:
 @pytest.mark.long
 def test_runs_in_other_processes_are_equal() -> None:
     code = "from meshd.testing import run_mesh; from tests.testing.test_machines import story; print(run_mesh(story, seed=5))"
-    told = {
+    reported = {
         subprocess.run(
             [sys.executable, "-c", code],
             env={**os.environ, "PYTHONHASHSEED": seed},
@@ -111,7 +111,7 @@ def test_runs_in_other_processes_are_equal() -> None:
         ).stdout
         for seed in ("0", "77")
     }
-    assert len(told) == 1
+    assert len(reported) == 1
 
 
 def test_the_scheduler_is_given_back_as_it_was() -> None:

@@ -110,7 +110,7 @@ async def test_versions_that_are_no_words(mesh: Mesh) -> None:
 
 
 @pytest.mark.parametrize(
-    ("given", "error", "said"),
+    ("given", "error", "message"),
     [
         ({"name": "reviews", "nmespace": "shop"}, TypeError, r"did you mean namespace=\?"),
         ({"name": "reviews", "versions": {"v1": 200}, "v1": 200}, TypeError, "v1 is given twice"),
@@ -126,10 +126,10 @@ async def test_versions_that_are_no_words(mesh: Mesh) -> None:
     ],
 )
 async def test_what_is_no_service_is_refused(
-    mesh: Mesh, given: dict[str, object], error: type[Exception], said: str
+    mesh: Mesh, given: dict[str, object], error: type[Exception], message: str
 ) -> None:
     mesh.service("page")
-    with pytest.raises(error, match=said):
+    with pytest.raises(error, match=message):
         mesh.service(**given)  # type: ignore[arg-type]
 
 
@@ -139,13 +139,13 @@ async def test_what_is_no_call_is_refused_at_once(mesh: Mesh) -> None:
     mesh.service("productpage")
     with pytest.raises(KeyError, match=r'did you mean "productpage"\?'):
         _ = mesh.call("prodctpage", "GET http://reviews/")
-    for request, said in (
+    for request, message in (
         ("http://reviews/", "is not a request: expected a method and a URL"),
         ("GET", "is not a request"),
         ("get http://reviews/", "is not a request"),
         ("GET reviews/", "is not a valid URL"),
     ):
-        with pytest.raises(ValueError, match=said):
+        with pytest.raises(ValueError, match=message):
             _ = mesh.call("productpage", request)
     with pytest.raises(ValueError, match="already has a URL"):
         _ = mesh.call("productpage", "GET http://reviews/", "http://reviews/")
@@ -317,9 +317,9 @@ async def test_connections_that_are_not_http(mesh: Mesh) -> None:
     connection = await page.connect("db:5432")
     assert await connection.receive() == b"hello"
     connection.close()
-    for said, heard in ((b"echo", b"echo"), (b"shout", b"SHOUT")):
+    for message, heard in ((b"echo", b"echo"), (b"shout", b"SHOUT")):
         connection = await page.connect("db:5432")
-        await connection.send(said)
+        await connection.send(message)
         assert await connection.receive() == heard
         await connection.aclose()
     connection = await page.connect("db:5432")

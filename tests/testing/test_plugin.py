@@ -117,10 +117,10 @@ def test_in_a_plain_pytest(tmp_path: Path) -> None:
     (tmp_path / "pytest.ini").write_text("[pytest]\n")
     (tmp_path / "test_mine.py").write_text(TESTS)
     (tmp_path / "test_own.py").write_text(OWN)
-    said = run(tmp_path)
-    assert "1 failed, 6 passed" in said, said
-    assert "AssertionError: as it is written" in said
-    assert "ExceptionGroup" not in said
+    message = run(tmp_path)
+    assert "1 failed, 6 passed" in message, message
+    assert "AssertionError: as it is written" in message
+    assert "ExceptionGroup" not in message
 
 
 @pytest.mark.slow
@@ -129,11 +129,11 @@ def test_misuse_is_explained(tmp_path: Path) -> None:
     (tmp_path / "sub").mkdir()
     (tmp_path / "sub" / "test_misused.py").write_text(MISUSED)
     (tmp_path / "sub" / "direct.yaml").write_text(virtual_service("  - directResponse: {status: 202}"))
-    said = run(tmp_path)
-    assert "2 failed, 2 passed" in said, said
-    assert "write `async def test_...(mesh)`, or in a plain test mesh.run(an_async_function)" in said
-    assert "a call has no await, so it was not sent: write await; " in said
-    assert "test_misused.py:11: mesh.call(..., 'GET http://reviews/')" in said
+    message = run(tmp_path)
+    assert "2 failed, 2 passed" in message, message
+    assert "write `async def test_...(mesh)`, or in a plain test mesh.run(an_async_function)" in message
+    assert "a call has no await, so it was not sent: write await; " in message
+    assert "test_misused.py:11: mesh.call(..., 'GET http://reviews/')" in message
 
 
 @pytest.mark.slow
@@ -142,17 +142,17 @@ def test_beside_anyio(tmp_path: Path) -> None:
     (tmp_path / "pytest.ini").write_text("[pytest]\nanyio_mode = auto\n")
     (tmp_path / "test_mine.py").write_text(TESTS)
     # Its plugin plays every asynchronous test once for each of its backends; ours do not care.
-    said = run(tmp_path, "-p", "anyio.pytest_plugin")
-    assert "2 failed, 9 passed" in said, said
-    assert "ExceptionGroup" not in said
+    message = run(tmp_path, "-p", "anyio.pytest_plugin")
+    assert "2 failed, 9 passed" in message, message
+    assert "ExceptionGroup" not in message
 
 
 @pytest.mark.slow
 def test_in_parallel(tmp_path: Path) -> None:
     (tmp_path / "pytest.ini").write_text("[pytest]\n")
     (tmp_path / "test_mine.py").write_text(TESTS)
-    said = run(tmp_path, "-p", "xdist.plugin", "-n", "2")
-    assert "1 failed, 5 passed" in said, said
+    message = run(tmp_path, "-p", "xdist.plugin", "-n", "2")
+    assert "1 failed, 5 passed" in message, message
 
 
 @pytest.mark.slow
@@ -161,10 +161,10 @@ def test_beside_pytest_trio(tmp_path: Path) -> None:
     (tmp_path / "test_mine.py").write_text(TESTS)
     (tmp_path / "test_own.py").write_text(OWN)
     (tmp_path / "test_mixed.py").write_text(MIXED)
-    said = run(tmp_path, "-p", "pytest_trio.plugin")
-    assert "2 failed, 6 passed" in said, said
-    assert "pytest-trio's fixtures cannot be used together with `mesh`: nursery" in said
-    assert "AssertionError: as it is written" in said
+    message = run(tmp_path, "-p", "pytest_trio.plugin")
+    assert "2 failed, 6 passed" in message, message
+    assert "pytest-trio's fixtures cannot be used together with `mesh`: nursery" in message
+    assert "AssertionError: as it is written" in message
 
 
 @pytest.mark.slow

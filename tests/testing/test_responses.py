@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from meshd.testing.cases.expectations import judge_shares
+from meshd.testing.cases.expectations import compare_shares
 from meshd.testing.responses import Answer, Expectation, FieldView, Text, Within, headers_of
 
 
@@ -62,8 +62,8 @@ def test_everything_that_does_not_hold_is_told_at_once() -> None:
 
 def test_an_answer_of_the_proxy_itself() -> None:
     expected = Expectation(served_by=("",))
-    assert expected.judge(answer(served_by="", service="")) == ()
-    assert expected.judge(answer())[0].expected == "the calling proxy itself"
+    assert expected.compare(answer(served_by="", service="")) == ()
+    assert expected.compare(answer())[0].expected == "the calling proxy itself"
 
 
 def test_a_long_body_is_cut() -> None:
@@ -75,7 +75,7 @@ def test_a_long_body_is_cut() -> None:
 
 
 @pytest.mark.parametrize(
-    ("text", "holds", "not_holds", "said"),
+    ("text", "holds", "not_holds", "message"),
     [
         (Text(exact="a"), "a", "b", "'a'"),
         (Text(prefix="ab"), "abc", "cab", "beginning with 'ab'"),
@@ -87,10 +87,10 @@ def test_a_long_body_is_cut() -> None:
         (Text(present=True), "", None, "any"),
     ],
 )
-def test_texts(text: Text, holds: str | None, not_holds: str | None, said: str) -> None:
+def test_texts(text: Text, holds: str | None, not_holds: str | None, message: str) -> None:
     assert text.holds(holds)
     assert not text.holds(not_holds)
-    assert str(text) == said
+    assert str(text) == message
 
 
 def test_spans() -> None:
@@ -109,18 +109,18 @@ def test_shares_within_what_chance_allows() -> None:
         return [("reviews-v1", "reviews")] * v1 + [("reviews-v2", "reviews")] * v2 + [("", "")] * others
 
     half = {"reviews-v1": 50.0, "reviews-v2": 50.0}
-    assert list(judge_shares("servedBy", half, seen(60, 40), None)) == []
-    wrong = list(judge_shares("servedBy", half, seen(80, 20), None))
+    assert list(compare_shares("servedBy", half, seen(60, 40), None)) == []
+    wrong = list(compare_shares("servedBy", half, seen(80, 20), None))
     assert [(each.field, each.got) for each in wrong] == [
         ("servedBy.reviews-v1", "80% (80 of 100)"),
         ("servedBy.reviews-v2", "20% (20 of 100)"),
     ]
-    assert len(list(judge_shares("servedBy", half, seen(60, 40), 5))) == 2
+    assert len(list(compare_shares("servedBy", half, seen(60, 40), 5))) == 2
     # A share of nothing or all leaves nothing to chance.
-    assert list(judge_shares("servedBy", {"reviews-v1": 100.0}, seen(99, 1), None)) != []
-    assert list(judge_shares("servedBy", {"reviews-v1": 0.0}, seen(1, 99), None)) != []
-    assert list(judge_shares("servedBy", {"reviews": 100.0}, seen(30, 70), None)) == []
-    others = list(judge_shares("servedBy", half, seen(49, 49, 2), None))
+    assert list(compare_shares("servedBy", {"reviews-v1": 100.0}, seen(99, 1), None)) != []
+    assert list(compare_shares("servedBy", {"reviews-v1": 0.0}, seen(1, 99), None)) != []
+    assert list(compare_shares("servedBy", {"reviews": 100.0}, seen(30, 70), None)) == []
+    others = list(compare_shares("servedBy", half, seen(49, 49, 2), None))
     assert [(each.expected, each.got) for each in others] == [
         ("only reviews-v1, reviews-v2", "the calling proxy itself")
     ]

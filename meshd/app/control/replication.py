@@ -48,13 +48,13 @@ class SharedState:
         replica.audit = components.audit
         rotation.above = lambda: previous_problem() or replica.problem
 
-        def take(names: frozenset[str]) -> None:
+        def on_change(names: frozenset[str]) -> None:
             if any(name.startswith("jwt/") for name in names):
                 components.node_agents.tokens.look_again()
             # All proxies get changes of bans and trusted roots at once.
             rotation.look(steps=False)
 
-        replica.copy.taken = take
+        replica.copy.taken = on_change
         agreed = components.registry.gauge(
             "meshd_control_state_agreed", "Whether the shared state of the control planes can be read and written."
         )

@@ -45,7 +45,7 @@ POLL_INTERVAL = 0.05
 VISIT_EVERY = 1.0
 
 
-def say(text: str) -> None:
+def report(text: str) -> None:
     """Print for the user at the terminal."""
     print(text, flush=True)  # noqa: T201 - the demo is a conversation
 
@@ -85,7 +85,7 @@ def _directory(settings: DemoSettings) -> Iterator[Path]:
         if settings.directory is None and not settings.keep:
             shutil.rmtree(directory, ignore_errors=True)
         elif os.access(directory, os.F_OK):
-            say(f"Left behind: {directory}")
+            report(f"Left behind: {directory}")
 
 
 def _create_files(directory: Path) -> None:
@@ -111,7 +111,7 @@ async def _main(settings: DemoSettings, directory: Path) -> int:
             ttl = TOUR_CERTIFICATE_TTL if settings.check else CERTIFICATE_TTL
             plan = make_plan(directory, gateway, ports.take(PORTS_NEEDED, deps.rng), certificate_ttl=ttl)
             (directory / PROMETHEUS_FILE).write_text(prometheus_targets_json(plan))
-            demo = Demo(plan, Children(environment(plan, os.environ), plan.logs, say))
+            demo = Demo(plan, Children(environment(plan, os.environ), plan.logs, report))
             return await demo.run(Visitor.make(plan, deps), settings)
 
 
@@ -125,21 +125,21 @@ class Demo:
     async def run(self, visitor: Visitor, settings: DemoSettings) -> int:
         """Start, then wait for Ctrl-C or run the tour. All processes have ended when it returns."""
         started = trio.current_time()
-        say(f"Starting {len(self.plan.members())} processes in {self.plan.directory} ...")
+        report(f"Starting {len(self.plan.members())} processes in {self.plan.directory} ...")
         code = 0
         try:
             # A failure here (a process that does not start, or the tour) ends the demo.
             async with trio.open_nursery() as demo_nursery:
                 demo_nursery.start_soon(self._stop_on_signal, demo_nursery.cancel_scope)
                 for member in self.plan.members():
-                    demo_nursery.start_soon(self._keep, member)
+                    demo_nursery.start_soon(self._supervise, member)
                 await self._wait_ready(visitor)
                 took = trio.current_time() - started
                 if settings.check:
-                    code = await tour.run_feature_checks(self.plan, self.children, visitor, say, took)
+                    code = await tour.run_feature_checks(self.plan, self.children, visitor, report, took)
                 else:
                     with advertise_demo(self.plan.runtime, os.environ):
-                        say(_welcome(self.plan, took))
+                        report(_welcome(self.plan, took))
                         with trio.move_on_after(settings.visits):
                             await visit(visitor)
                         await trio.sleep_forever()
@@ -153,11 +153,11 @@ class Demo:
             self.children.kill_all()
         return code
 
-    async def _keep(self, member: Member) -> None:
+    async def _supervise(self, member: Member) -> None:
         # A proxy searches for the control plane once, when it starts.
         while member.waits and discovery.find(self.plan.runtime) is None:
             await trio.sleep(POLL_INTERVAL)
-        await self.children.keep(member)
+        await self.children.supervise(member)
 
     async def _stop_on_signal(self, scope: trio.CancelScope) -> None:
         """Stop after Ctrl-C, or when the terminal is closed. SIGUSR1 is for the log files of the processes."""
@@ -169,7 +169,7 @@ class Demo:
                 elif stops_demo(number):
                     # The terminal may be closed.
                     with contextlib.suppress(OSError):
-                        say(f"\nStopping ({name_of(number)}) ...")
+                        report(f"\nStopping ({name_of(number)}) ...")
                     scope.cancel()
 
     async def _kill_on_signal(self) -> None:

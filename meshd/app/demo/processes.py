@@ -34,7 +34,7 @@ STOP_TIMEOUT = 8.0
 LOG_LINES = 3
 """Lines of a failed process's log to show."""
 
-Say = Callable[[str], None]
+Report = Callable[[str], None]
 RANGE = range(20_000, 32_000)
 """Below the ports that Linux gives to outgoing connections (ip_local_port_range)."""
 GATEWAY_PORTS_TRIED = 200
@@ -47,13 +47,13 @@ class Children:
 
     environment: Mapping[str, str]
     logs: Path
-    say: Say
+    report: Report
     # The whole mutable state: the running processes, and whether the demo is stopping.
     _alive: dict[str, subprocess.Popen[bytes]] = attrs.field(factory=dict, init=False)
     _stopping: bool = attrs.field(default=False, init=False)
     _die: Callable[[], None] = attrs.field(factory=die_with_parent, init=False)
 
-    async def keep(self, member: Member) -> None:
+    async def supervise(self, member: Member) -> None:
         """Run a process as long as the demo runs.
 
         Raises:
@@ -70,7 +70,7 @@ class Children:
                 raise StartError(
                     f"{member.name} does not start ({how_ended(code)}): {self._log_tail(member)}", exit_code=1
                 )
-            self.say(f"{member.name} ended ({how_ended(code)}); starting it again")
+            self.report(f"{member.name} ended ({how_ended(code)}); starting it again")
             await trio.sleep(RESTART_DELAY)
 
     async def _run(self, member: Member) -> int:

@@ -20,7 +20,7 @@ import trio
 
 from meshd.app.demo.page import Hop
 from meshd.app.demo.plan import HOST, Plan, Workload
-from meshd.app.demo.processes import Children, Say
+from meshd.app.demo.processes import Children, Report
 from meshd.app.demo.service import demo_client
 from meshd.app.process.runtime import ProcessDependencies, expected_error
 from meshd.errors import ConnectionLost, MeshdError
@@ -436,21 +436,21 @@ class Tour:
             await trio.sleep(traffic.pause)
 
 
-async def run_feature_checks(plan: Plan, children: Children, visitor: Visitor, say: Say, took: float) -> int:
+async def run_feature_checks(plan: Plan, children: Children, visitor: Visitor, report: Report, took: float) -> int:
     """Run the tour.
 
     Args:
         plan: The processes.
         children: The running processes. Some steps kill one.
         visitor: Sends the requests.
-        say: Prints a line.
+        report: Prints a line.
         took: Seconds until the demo was ready.
 
     Returns:
         0 when all steps had the expected result, else 1.
     """
     began = trio.current_time()
-    say(f"ok    the first page, {took:.1f} s after the start")
+    report(f"ok    the first page, {took:.1f} s after the start")
     failed = 0
     done = 0
     tour = Tour(plan, children, visitor)
@@ -459,12 +459,12 @@ async def run_feature_checks(plan: Plan, children: Children, visitor: Visitor, s
         for title, step in steps:
             result, trouble = await _attempt(step)
             failed += bool(trouble)
-            say(f"FAIL  {title}: {trouble}" if trouble else f"ok    {title}: {result}")
+            report(f"FAIL  {title}: {trouble}" if trouble else f"ok    {title}: {result}")
             done += 1
     if done < len(steps):
         failed += 1
-        say(f"FAIL  {steps[done][0]}: the tour took longer than {TOUR_WITHIN:.0f} s")
-    say(
+        report(f"FAIL  {steps[done][0]}: the tour took longer than {TOUR_WITHIN:.0f} s")
+    report(
         f"{'All steps passed' if not failed else f'{failed} steps failed'}, in {trio.current_time() - began + took:.0f} s."
     )
     return 1 if failed else 0

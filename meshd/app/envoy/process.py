@@ -74,7 +74,7 @@ class EnvoyProcess:
         self.ended = trio.Event()
         self.errors: deque[str] = deque(maxlen=KEPT_ERRORS)
 
-    async def live(self, command: list[str]) -> str:
+    async def run_once(self, command: list[str]) -> str:
         """Start Envoy and read its log until it ends. Returns how it ended.
 
         Raises:
@@ -216,7 +216,7 @@ class EnvoyManager:
         backoff = RestartBackoff()
         while True:
             began = trio.current_time()
-            how = await self._live()
+            how = await self._run_once()
             if self.ending:
                 return
             restarted()
@@ -228,7 +228,7 @@ class EnvoyManager:
             logger.warning("Envoy has ended; a new process replaces it", extra={"reason": how, "delay": delay})
             await trio.sleep(delay)
 
-    async def _live(self) -> str:
+    async def _run_once(self) -> str:
         """Run one Envoy until it ends. Returns how it ended."""
         self.xds, self.process, self._done, self.waiting = XdsServer(), EnvoyProcess(), -1, STARTING
         how = ""
@@ -236,7 +236,7 @@ class EnvoyManager:
         async with trio.open_nursery() as process_nursery:
             process_nursery.start_soon(self._configure, self.xds)
             try:
-                how = await self.process.live(self._command())
+                how = await self.process.run_once(self._command())
             except OSError as error:
                 how = f"it cannot be started: {(error.strerror or str(error)).lower()}"
             process_nursery.cancel_scope.cancel()

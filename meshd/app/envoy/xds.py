@@ -103,13 +103,13 @@ class Endpoints:
     async def _receive_loop(self, call: ServerCall) -> None:
         try:
             while (message := await call.receive()) is not None:
-                self._take(message)
+                self._handle(message)
         except MeshdError as error:
             self._failure = error
         self._ended = True
         self._changed.set()
 
-    def _take(self, message: bytes) -> None:
+    def _handle(self, message: bytes) -> None:
         names: set[str] = set()
         kind = trouble = b""
         for number, _, value in read(message):

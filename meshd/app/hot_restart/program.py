@@ -29,10 +29,10 @@ import trio
 from meshd import __version__
 from meshd.app.hot_restart.protocol import (
     GOING,
-    MEETING,
     PROTOCOL,
     READY,
     RENAMED,
+    SOCKET_DIRECTORY,
     TAKE,
     Greeting,
     HandedOverResources,
@@ -148,7 +148,7 @@ class DrainableProgram(Program, Protocol):
 
 def handover_socket_directory(environ: MutableMapping[str, str]) -> Path:
     """The directory with the sockets of this user's processes."""
-    return discovery.runtime_directory(environ) / MEETING
+    return discovery.runtime_directory(environ) / SOCKET_DIRECTORY
 
 
 @attrs.define(eq=False)

@@ -37,7 +37,7 @@ PROTOCOL = 1
 TAKE, READY, GOING = b"take", b"ready", b"going"
 RENAMED = b"renamed"
 """The successor is ready, and has another name in the mesh. So the old process must unregister."""
-MEETING = "takeover"
+SOCKET_DIRECTORY = "takeover"
 """The name of the private directory in this user's runtime directory."""
 MOST_PATH = 100
 """Bytes for the path of a Unix socket on every system (unix(7): 108 on Linux, 104 on others)."""

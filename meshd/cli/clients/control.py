@@ -20,7 +20,7 @@ from urllib.parse import urlsplit
 import attrs
 import trio
 
-from meshd.app.hot_restart.protocol import MEETING, connect_running_processes
+from meshd.app.hot_restart.protocol import SOCKET_DIRECTORY, connect_running_processes
 from meshd.app.paths import BOOTED, DEMO_LINK
 from meshd.app.paths import RUNTIME as RUNTIME_OF_SERVICES
 from meshd.app.process.runtime import expected_error, open_dependencies
@@ -92,11 +92,11 @@ def _say_demo() -> None:
 
 def hot_restart_directory(environ: Mapping[str, str], *, tell: bool = False) -> Path:
     """The directory of the sockets for successors. ``tell`` as for ``runtime_directory``."""
-    return runtime_directory(environ, tell=tell) / MEETING
+    return runtime_directory(environ, tell=tell) / SOCKET_DIRECTORY
 
 
 def _has_proxies(runtime: Path) -> bool:
-    found = connect_running_processes(runtime / MEETING)
+    found = connect_running_processes(runtime / SOCKET_DIRECTORY)
     for sock in found:
         sock.close()
     return bool(found)

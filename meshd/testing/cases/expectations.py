@@ -27,17 +27,17 @@ def policy_of(explanation: Explanation) -> str:
     return deciding[-1].rpartition(" ")[2] if deciding else ""
 
 
-def judge(expect: Expect, explanation: Explanation) -> Iterator[Mismatch]:
+def compare(expect: Expect, explanation: Explanation) -> Iterator[Mismatch]:
     """The differences to the expected decisions. Fields have the same names as in the file."""
     for name in fields_with_values(expect, DECISION):
         yield from (
-            JUDGES[name](expect, explanation)
-            if name in JUDGES
-            else _judge_text(name, expect, explanation.hops[0].decision)
+            COMPARISONS[name](expect, explanation)
+            if name in COMPARISONS
+            else _compare_text(name, expect, explanation.hops[0].decision)
         )
 
 
-def _judge_text(name: str, expect: Expect, decision: Decision) -> Iterator[Mismatch]:
+def _compare_text(name: str, expect: Expect, decision: Decision) -> Iterator[Mismatch]:
     values = {
         "virtualHost": decision.virtual_host,
         "cluster": decision.cluster,
@@ -53,12 +53,12 @@ def _judge_text(name: str, expect: Expect, decision: Decision) -> Iterator[Misma
         yield Mismatch(name, expected or NOTHING, values[name] or NOTHING)
 
 
-def _judge_verdict(expect: Expect, explanation: Explanation) -> Iterator[Mismatch]:
+def _compare_verdict(expect: Expect, explanation: Explanation) -> Iterator[Mismatch]:
     if explanation.verdict != expect.verdict:
         yield Mismatch("verdict", expect.verdict or "", explanation.verdict.value)
 
 
-def _judge_route(expect: Expect, explanation: Explanation) -> Iterator[Mismatch]:
+def _compare_route(expect: Expect, explanation: Explanation) -> Iterator[Mismatch]:
     wanted, route = expect.route or Route(), explanation.hops[0].decision.route
     resource = route.resource if route is not None else ""
     if wanted.resource is not None and _full(wanted.resource) != resource:
@@ -70,7 +70,7 @@ def _judge_route(expect: Expect, explanation: Explanation) -> Iterator[Mismatch]
         yield Mismatch("route.name", wanted.name, NOTHING if route is None else route.name or NOTHING)
 
 
-def _judge_destination(expect: Expect, explanation: Explanation) -> Iterator[Mismatch]:
+def _compare_destination(expect: Expect, explanation: Explanation) -> Iterator[Mismatch]:
     got = [destination(share.cluster) for share in explanation.hops[0].decision.shares] or [
         destination(explanation.hops[0].decision.cluster)
     ]
@@ -82,19 +82,19 @@ def _judge_destination(expect: Expect, explanation: Explanation) -> Iterator[Mis
         )
 
 
-def _judge_policy(expect: Expect, explanation: Explanation) -> Iterator[Mismatch]:
+def _compare_policy(expect: Expect, explanation: Explanation) -> Iterator[Mismatch]:
     wanted, got = expect.policy or "", policy_of(explanation)
     if wanted != (got if "/" in wanted or not got else got.partition("/")[2]):
         yield Mismatch("policy", wanted or NOTHING, got or NOTHING)
 
 
-def _judge_timeout(expect: Expect, explanation: Explanation) -> Iterator[Mismatch]:
+def _compare_timeout(expect: Expect, explanation: Explanation) -> Iterator[Mismatch]:
     wanted, got = expect.timeout or 0.0, explanation.hops[0].decision.timeout
     if abs(wanted - got) >= MILLISECOND:
         yield Mismatch("timeout", _seconds(wanted), _seconds(got))
 
 
-def _judge_retries(expect: Expect, explanation: Explanation) -> Iterator[Mismatch]:
+def _compare_retries(expect: Expect, explanation: Explanation) -> Iterator[Mismatch]:
     wanted, got = expect.retries, explanation.hops[0].decision.retry
     assert wanted is not None
     attempts, on = (got.attempts, got.on) if got is not None else (0, ())
@@ -104,13 +104,13 @@ def _judge_retries(expect: Expect, explanation: Explanation) -> Iterator[Mismatc
         yield Mismatch("retries.retryOn", ", ".join(wanted.retryOn) or NOTHING, ", ".join(on) or NOTHING)
 
 
-JUDGES: dict[str, Callable[[Expect, Explanation], Iterator[Mismatch]]] = {
-    "verdict": _judge_verdict,
-    "route": _judge_route,
-    "destination": _judge_destination,
-    "policy": _judge_policy,
-    "timeout": _judge_timeout,
-    "retries": _judge_retries,
+COMPARISONS: dict[str, Callable[[Expect, Explanation], Iterator[Mismatch]]] = {
+    "verdict": _compare_verdict,
+    "route": _compare_route,
+    "destination": _compare_destination,
+    "policy": _compare_policy,
+    "timeout": _compare_timeout,
+    "retries": _compare_retries,
 }
 
 
@@ -132,7 +132,7 @@ def _seconds(seconds: float) -> str:
     return format_duration(seconds) if seconds else NOTHING
 
 
-def judge_shares(
+def compare_shares(
     field: str, shares: Mapping[str, float], seen: Sequence[tuple[str, ...]], within: float | None
 ) -> Iterator[Mismatch]:
     """The differences between the shares.

@@ -27,7 +27,7 @@ from meshd.protocol.snapshot.matching import knowing_tables
 from meshd.protocol.snapshot.root import Snapshot
 from meshd.testing import topology
 from meshd.testing.apps import OWN_NAME, Action, Script, echo, hang, reset, respond
-from meshd.testing.cases.expectations import judge, judge_shares
+from meshd.testing.cases.expectations import compare, compare_shares
 from meshd.testing.cases.reader import Suite
 from meshd.testing.cases.results import Failure, Outcome, SuiteResult
 from meshd.testing.cases.schema import (
@@ -47,7 +47,7 @@ from meshd.testing.cases.schema import (
 from meshd.testing.client import TIMEOUT, Call
 from meshd.testing.mesh import Mesh
 from meshd.testing.processes import ProxyProcess
-from meshd.testing.responses import Answer, Expectation, Mismatch, Text, Within, judge_fields
+from meshd.testing.responses import Answer, Expectation, Mismatch, Text, Within, compare_fields
 from meshd.testing.runner import run_mesh
 from meshd.testing.workloads import Workload
 
@@ -181,12 +181,12 @@ class _CaseRunner:
                 answers = [await self._call(case) for _ in range(case.times)]
             except MeshdError as failure:
                 lost = str(failure)
-            mismatches += _judge_error(case.expect, lost) if lost else _judge_answers(case.expect, answers)
-            mismatches += self._judge_received(case.expect, before)
+            mismatches += _compare_error(case.expect, lost) if lost else _compare_answers(case.expect, answers)
+            mismatches += self._compare_received(case.expect, before)
         explained = None
         if fields_with_values(case.expect, DECISION) or mismatches:
             explained = await self._ask(case)
-            mismatches += judge(case.expect, explained)
+            mismatches += compare(case.expect, explained)
         failures = tuple(
             Failure(each.field, each.expected, each.got, self._suite.place(*path, "expect", *each.field.split(".", 1)))
             for each in mismatches
@@ -303,7 +303,7 @@ class _CaseRunner:
             raise InvalidTestCase(f"there is no service {_host(case)!r} in this mesh", "call")
         return found
 
-    def _judge_received(self, expect: Expect, before: Mapping[str, int]) -> Iterator[Mismatch]:
+    def _compare_received(self, expect: Expect, before: Mapping[str, int]) -> Iterator[Mismatch]:
         if not expect.received and expect.receivedPath is None:
             return
         new = [
@@ -316,7 +316,7 @@ class _CaseRunner:
                 "received" if expect.received else "receivedPath", "a request", "none reached an application"
             )
         for received in new:
-            found = list(judge_fields(tuple(expect.received.items()), received.headers, "received"))
+            found = list(compare_fields(tuple(expect.received.items()), received.headers, "received"))
             path = expect.receivedPath or Text()
             if not path.holds(received.path):
                 found.append(Mismatch("receivedPath", str(path), repr(received.path)))
@@ -325,14 +325,14 @@ class _CaseRunner:
                 return
 
 
-def _judge_error(expect: Expect, lost: str) -> Iterator[Mismatch]:
+def _compare_error(expect: Expect, lost: str) -> Iterator[Mismatch]:
     if expect.error is None:
         yield Mismatch("", "an answer", lost)
     elif not expect.error.holds(lost):
         yield Mismatch("error", str(expect.error), repr(lost))
 
 
-def _judge_answers(expect: Expect, answers: Sequence[Answer]) -> Iterator[Mismatch]:
+def _compare_answers(expect: Expect, answers: Sequence[Answer]) -> Iterator[Mismatch]:
     status, served = expect.status or Status(), expect.servedBy or Served()
     expected = Expectation(
         status=status.anyOf or None,
@@ -345,8 +345,8 @@ def _judge_answers(expect: Expect, answers: Sequence[Answer]) -> Iterator[Mismat
         headers=tuple(expect.headers.items()),
         grpc_status=expect.grpcStatus,
     )
-    judged = [expected.judge(answer) for answer in answers]
-    wrong = [mismatches for mismatches in judged if mismatches]
+    results = [expected.compare(answer) for answer in answers]
+    wrong = [mismatches for mismatches in results if mismatches]
     counts = Counter(each.field for mismatches in wrong for each in mismatches)
     seen: set[str] = set()
     for each in (each for mismatches in wrong for each in mismatches):
@@ -357,10 +357,10 @@ def _judge_answers(expect: Expect, answers: Sequence[Answer]) -> Iterator[Mismat
     if expect.error is not None:
         yield Mismatch("error", str(expect.error), "an answer")
     if status.shares:
-        yield from judge_shares("status", status.shares, [(str(each.status),) for each in answers], expect.within)
+        yield from compare_shares("status", status.shares, [(str(each.status),) for each in answers], expect.within)
     if served.shares:
         names = [(each.served_by, each.service) for each in answers]
-        yield from judge_shares("servedBy", served.shares, names, expect.within)
+        yield from compare_shares("servedBy", served.shares, names, expect.within)
 
 
 def _describe(answers: Sequence[Answer]) -> str:

@@ -79,9 +79,9 @@ async def look(client: HttpClient, admin: Address) -> None:
         return (await client.request("GET", f"http://{admin}{path}", timeout=10)).body
 
     assert await get("/ready") == b"LIVE\n"
-    told = json.loads(await get("/entries"))
-    (entry,) = told["entries"]
-    assert (told["node"], entry["entry"], entry["selectors"]) == ("web-1", "default/me", {"uids": [os.geteuid()]})
+    reported = json.loads(await get("/entries"))
+    (entry,) = reported["entries"]
+    assert (reported["node"], entry["entry"], entry["selectors"]) == ("web-1", "default/me", {"uids": [os.geteuid()]})
     assert entry["expires"]
     metrics = await get("/stats/prometheus")
     assert b"\nmeshd_agent_ready 1\n" in metrics
@@ -113,15 +113,15 @@ async def test_a_program_gets_its_identity(
         access = ControlAccess(f"https://{control.address}", trust_bundle=control.authority.bundle.pem)
         given = settings(control, access, tmp_path)
         program = AgentProgram(attrs.evolve(given, admin=Listening(Address("127.0.0.1", 0), asked=True)))
-        world = ProcessDependencies(network, timers, Random(1), clock, hostname="web-1", on_ready=ready.set)
+        deps = ProcessDependencies(network, timers, Random(1), clock, hostname="web-1", on_ready=ready.set)
         async with trio.open_nursery() as life:
-            life.start_soon(program.run, world)
+            life.start_soon(program.run, deps)
             with trio.fail_after(30):
                 await ready.wait()
                 path = tmp_path / "run" / "agent.sock"
                 assert await fetch(network, path, nursery, timers) == "spiffe://cluster.local/ns/default/sa/payments"
                 client = HttpClient(partial(connect_plain, network), timers)
-                await look(client, world.resources.named["admin"])
+                await look(client, deps.resources.named["admin"])
                 client.close()
             life.cancel_scope.cancel()
         assert not path.exists()

@@ -173,11 +173,11 @@ async def test_a_bug_in_an_explanation_ends_nothing(caplog: pytest.LogCaptureFix
 
 @pytest.mark.slow
 def test_a_world_keeps_few_proxies_of_many_that_are_asked_for() -> None:
-    world = MeshConfiguration.of(documents(MESH))
+    config = MeshConfiguration.of(documents(MESH))
     for number in range(MOST_SCOPES + 5):
-        assert world.snapshot(ProxyAttributes(namespace=f"n{number}")).listeners
-    assert len(world._snapshots) <= MOST_SCOPES
-    assert world.snapshot(ProxyAttributes(namespace="n0")) == MeshConfiguration.of(documents(MESH)).snapshot(
+        assert config.snapshot(ProxyAttributes(namespace=f"n{number}")).listeners
+    assert len(config._snapshots) <= MOST_SCOPES
+    assert config.snapshot(ProxyAttributes(namespace="n0")) == MeshConfiguration.of(documents(MESH)).snapshot(
         ProxyAttributes(namespace="n0")
     )
 

@@ -82,13 +82,13 @@ def test_a_file_of_another_user(tmp_path: Path, monkeypatch: pytest.MonkeyPatch)
         check_state_directory(state)
 
 
-@pytest.mark.parametrize(("number", "mend"), [(errno.ENOSPC, "free some space"), (errno.EROFS, "--state DIR")])
-def test_a_disk_that_accepts_no_data(number: int, mend: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.mark.parametrize(("number", "hint"), [(errno.ENOSPC, "free some space"), (errno.EROFS, "--state DIR")])
+def test_a_disk_that_accepts_no_data(number: int, hint: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     def refuse(**_: object) -> None:
         raise OSError(number, os.strerror(number))
 
     monkeypatch.setattr(preflight.tempfile, "TemporaryFile", refuse)
-    with pytest.raises(StartError, match=f"{os.strerror(number).lower()}; .*{mend}"):
+    with pytest.raises(StartError, match=f"{os.strerror(number).lower()}; .*{hint}"):
         check_state_directory(tmp_path)
 
 

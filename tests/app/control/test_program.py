@@ -192,8 +192,8 @@ async def test_a_store_that_cannot_be_read_from_the_start_is_waited_for(
 
 async def test_the_console_tells_of_the_authority(mesh: Mesh) -> None:
     await mesh.sleep(6)
-    said = json.loads(await ask_console(mesh, "/debug/authority"))
-    assert (said["source"], said["problem"], len(said["roots"])) == ("own", "", 1)
+    message = json.loads(await ask_console(mesh, "/debug/authority"))
+    assert (message["source"], message["problem"], len(message["roots"])) == ("own", "", 1)
     metrics = (await ask_console(mesh, "/metrics")).decode()
     end = re.search(r"^citadel_server_root_cert_expiry_timestamp (\S+)$", metrics, re.MULTILINE)
     assert end

@@ -28,8 +28,8 @@ def test_a_url_names_servers_and_what_keys_begin_with() -> None:
 
 def test_the_rest_is_said_as_etcdctl_has_it(tmp_path: Path) -> None:
     (tmp_path / "ca.pem").write_text("x")
-    said = {"ETCDCTL_CACERT": str(tmp_path / "ca.pem"), "ETCDCTL_USER": "meshd:pass:word"}
-    at = find_etcd(named("etcd://10.0.0.1:2379"), said)
+    message = {"ETCDCTL_CACERT": str(tmp_path / "ca.pem"), "ETCDCTL_USER": "meshd:pass:word"}
+    at = find_etcd(named("etcd://10.0.0.1:2379"), message)
     assert at.login == ("meshd", "pass:word")
     assert "pass:word" not in repr(at)
     (service,) = services_of(at)

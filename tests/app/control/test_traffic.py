@@ -110,8 +110,8 @@ async def test_proxies_report_the_kinds_of_their_calls_from_the_first_one_on(mes
 def test_the_changed_mesh_uses_the_results_of_the_present_one(text: str, failing: int) -> None:
     found = documents(SERVICES)
     kept = IncrementalCache()
-    world = MeshConfiguration(found, model.Mesh.of(found, kept))
+    config = MeshConfiguration(found, model.Mesh.of(found, kept))
     asked = TrafficRequest(files=(SentText("new.yaml", text),))
-    fresh = evaluate(CALLS, (), asked, world, clock=float)
-    assert evaluate(CALLS, (), asked, world, clock=float, cache=kept.copy()) == fresh
+    fresh = evaluate(CALLS, (), asked, config, clock=float)
+    assert evaluate(CALLS, (), asked, config, clock=float, cache=kept.copy()) == fresh
     assert read(TrafficResponse, fresh).failing == failing

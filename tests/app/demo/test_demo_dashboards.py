@@ -159,8 +159,8 @@ def test_boards_and_graphs_show_what_was_sent(tmp_path: Path) -> None:
             browser.until(lambda page: page.stars == "unavailable", row=1)
             prometheus.scraped(PROXIES)
             refused = f'istio_requests_total{{response_code="403", destination_service="ratings.{DOMAIN}"}}'
-            told = prometheus.by(f"sum({refused}) by (reporter)", "reporter")
-            assert told["source",] == told["destination",] > 0
+            reported = prometheus.by(f"sum({refused}) by (reporter)", "reporter")
+            assert reported["source",] == reported["destination",] > 0
         # The fixture ``demo`` does the same with SIGINT.
         assert left_of(home / "d")
         assert demo.stop() == 0

@@ -23,13 +23,13 @@ def head(path: str, method: bytes = b"GET", **headers: bytes) -> RequestHead:
     return RequestHead(method, path.encode(), b"details:9080", Headers.of(items))
 
 
-async def started(nursery: trio.Nursery, world: ProcessDependencies, service: str, mesh: Address = NOBODY) -> Address:
+async def started(nursery: trio.Nursery, deps: ProcessDependencies, service: str, mesh: Address = NOBODY) -> Address:
     with PortReservations() as claims:
-        address = Address("127.0.0.1", claims.take(1, world.rng)[0])
-    nursery.start_soon(Service(service, "v2", address, mesh).run, world)
+        address = Address("127.0.0.1", claims.take(1, deps.rng)[0])
+    nursery.start_soon(Service(service, "v2", address, mesh).run, deps)
     while True:
         try:
-            (await world.network.connect(address)).close()
+            (await deps.network.connect(address)).close()
         except ConnectionLost:
             await trio.lowlevel.checkpoint()
         else:
@@ -37,9 +37,9 @@ async def started(nursery: trio.Nursery, world: ProcessDependencies, service: st
 
 
 async def test_an_application_answers() -> None:
-    async with open_dependencies() as world, trio.open_nursery() as nursery:
-        address = await started(nursery, world, "details")
-        client = demo_client(world)
+    async with open_dependencies() as deps, trio.open_nursery() as nursery:
+        address = await started(nursery, deps, "details")
+        client = demo_client(deps)
         for _ in range(2):
             response = await client.send(address, head("/details/0"), max_body=10_000)
             assert response.status == 200
@@ -51,10 +51,10 @@ async def test_an_application_answers() -> None:
 
 
 async def test_one_application_asks_another() -> None:
-    async with open_dependencies() as world, trio.open_nursery() as nursery:
-        ratings = await started(nursery, world, "ratings")
-        reviews = await started(nursery, world, "reviews", mesh=ratings)
-        client = demo_client(world)
+    async with open_dependencies() as deps, trio.open_nursery() as nursery:
+        ratings = await started(nursery, deps, "ratings")
+        reviews = await started(nursery, deps, "reviews", mesh=ratings)
+        client = demo_client(deps)
         response = await client.send(reviews, head("/reviews/0", traceparent=b"x"), max_body=10_000)
         client.close()
         assert json.loads(response.body)["reviews"][0]["rating"] == {"stars": 5, "color": "black"}
@@ -62,24 +62,24 @@ async def test_one_application_asks_another() -> None:
 
 
 async def test_an_answer_that_is_too_long() -> None:
-    async with open_dependencies() as world, trio.open_nursery() as nursery:
-        address = await started(nursery, world, "details")
+    async with open_dependencies() as deps, trio.open_nursery() as nursery:
+        address = await started(nursery, deps, "details")
         with pytest.raises(ProtocolError, match="more than 10 bytes"):
-            await demo_client(world).send(address, head("/details/0"), max_body=10)
+            await demo_client(deps).send(address, head("/details/0"), max_body=10)
         nursery.cancel_scope.cancel()
 
 
 async def test_nobody_there() -> None:
-    async with open_dependencies() as world:
+    async with open_dependencies() as deps:
         with pytest.raises(MeshdError):
-            await demo_client(world).send(NOBODY, head("/"), max_body=10)
+            await demo_client(deps).send(NOBODY, head("/"), max_body=10)
 
 
 async def test_two_demos_choose_different_ports() -> None:
-    async with open_dependencies() as world:
+    async with open_dependencies() as deps:
         with PortReservations() as one, PortReservations() as other:
-            first = one.take(400, world.rng)
-            second = other.take(400, world.rng)
+            first = one.take(400, deps.rng)
+            second = other.take(400, deps.rng)
             assert not set(first) & set(second)
             gateway_address = one.gateway_address(Listening(Address("127.0.0.1", first[0])))
             assert gateway_address.port != first[0], "it is taken, and was not asked for"

@@ -117,20 +117,20 @@ class Play:
 
 
 async def toured(play: Play) -> tuple[int, list[str]]:
-    said: list[str] = []
-    code = await run_feature_checks(play.plan, play, play, said.append, 3.0)  # type: ignore[arg-type]
-    return code, said
+    message: list[str] = []
+    code = await run_feature_checks(play.plan, play, play, message.append, 3.0)  # type: ignore[arg-type]
+    return code, message
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("least_privilege", [False, True])
 async def test_all_is_seen(tmp_path: Path, autojump_clock: trio.testing.MockClock, *, least_privilege: bool) -> None:
     play = Play(plan(tmp_path), least_privilege=least_privilege)
-    code, said = await toured(play)
-    assert code == 0, said
+    code, message = await toured(play)
+    assert code == 0, message
     steps = Tour(play.plan, play, play).steps()  # type: ignore[arg-type]
-    assert len([line for line in said if line.startswith("ok    ")]) == len(steps) + 1
-    assert said[-1].startswith("All steps passed")
+    assert len([line for line in message if line.startswith("ok    ")]) == len(steps) + 1
+    assert message[-1].startswith("All steps passed")
     assert list(play.plan.store.iterdir()) == [], "what was put into the store is taken out again"
 
 
@@ -160,10 +160,10 @@ async def test_what_is_not_seen_is_said(
     why: str,
 ) -> None:
     monkeypatch.setattr(tour, "ROTATION_WITHIN", 5.0)
-    code, said = await toured(Play(plan(tmp_path), **change))
+    code, message = await toured(Play(plan(tmp_path), **change))
     assert code == 1
-    failed = [line for line in said if line.startswith(f"FAIL  {stop}: ")]
-    assert len(failed) == 1, said
+    failed = [line for line in message if line.startswith(f"FAIL  {stop}: ")]
+    assert len(failed) == 1, message
     assert why in failed[0]
 
 
@@ -172,23 +172,23 @@ async def test_a_change_that_does_not_come(
     tmp_path: Path, autojump_clock: trio.testing.MockClock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(tour, "STEP_WITHIN", 2.0)
-    code, said = await toured(Play(plan(tmp_path), lag=4.0))
+    code, message = await toured(Play(plan(tmp_path), lag=4.0))
     assert code == 1
-    assert "FAIL  a route changes: the change did not come within 2 s" in said
+    assert "FAIL  a route changes: the change did not come within 2 s" in message
 
 
 @pytest.mark.slow
 async def test_a_slow_machine_is_no_fault(tmp_path: Path, autojump_clock: trio.testing.MockClock) -> None:
-    code, said = await toured(Play(plan(tmp_path), lag=1.4))
-    assert code == 0, said
-    assert any("an idle machine needs less than 1 s" in line for line in said)
+    code, message = await toured(Play(plan(tmp_path), lag=1.4))
+    assert code == 0, message
+    assert any("an idle machine needs less than 1 s" in line for line in message)
 
 
 async def test_a_tour_ends(tmp_path: Path, autojump_clock: trio.testing.MockClock) -> None:
-    code, said = await toured(Play(plan(tmp_path), seconds=5.0))
+    code, message = await toured(Play(plan(tmp_path), seconds=5.0))
     assert code == 1
     assert trio.current_time() <= 300
-    assert "took longer than" in said[-2]
+    assert "took longer than" in message[-2]
 
 
 def test_every_process_has_its_own_ports(tmp_path: Path) -> None:

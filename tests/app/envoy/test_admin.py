@@ -36,17 +36,17 @@ class Envoy:
 
 
 async def test_who_is_out_and_who_is_back(autojump_clock: MockClock) -> None:
-    envoy, told = Envoy(), list[tuple[str, str, Ejection | None]]()
-    ejecting = EjectionReporter(cast("EnvoyAdmin", envoy), lambda *each: told.append(each))
+    envoy, reported = Envoy(), list[tuple[str, str, Ejection | None]]()
+    ejecting = EjectionReporter(cast("EnvoyAdmin", envoy), lambda *each: reported.append(each))
     await ejecting.poll(SNAPSHOT)
-    assert (told, envoy.pages) == ([], 0)
+    assert (reported, envoy.pages) == ([], 0)
     envoy.out = True
     for _ in range(2):
         await ejecting.poll(SNAPSHOT)
-        ((cluster, host, ejection),) = told
+        ((cluster, host, ejection),) = reported
         assert (cluster, host) == (NAME, "10.0.0.1:80")
         assert ejection is not None
         assert (ejection.row, ejection.why) == (ConsecutiveErrors.GATEWAY, "2 gateway errors in a row")
     envoy.out = False
     await ejecting.poll(SNAPSHOT)
-    assert told[1:] == [(NAME, "10.0.0.1:80", None)]
+    assert reported[1:] == [(NAME, "10.0.0.1:80", None)]

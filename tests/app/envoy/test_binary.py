@@ -23,15 +23,15 @@ def test_one_that_will_do(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize(
-    ("said", "why"),
+    ("message", "why"),
     [
         ("envoy  version: 9e55809/1.22.0/Clean/RELEASE/BoringSSL", r"this is Envoy 1\.22\.0, and meshd needs 1\.40"),
         ("nginx version: nginx/1.22.1", "this is not an Envoy"),
     ],
 )
-def test_others(tmp_path: Path, said: str, why: str) -> None:
+def test_others(tmp_path: Path, message: str, why: str) -> None:
     with pytest.raises(StartError, match=why):
-        find(script(tmp_path, said))
+        find(script(tmp_path, message))
 
 
 @pytest.mark.parametrize(

@@ -175,10 +175,10 @@ def test_a_mesh_with_an_envoy(tmp_path: Path, app: int, carried: str) -> None:
             for number in "234":
                 put(store / "route.yaml", ROUTE.replace("NUMBER", number))
                 until(lambda wanted=number: wanted in load.versions)
-            told = client.text.count("configuration applied")
+            reported = client.text.count("configuration applied")
             again = mesh.enter_context(running(tmp_path, *hello))
             again.wait_for("INFO ready")
-            until(lambda: client.text.count("configuration applied") > told)
+            until(lambda: client.text.count("configuration applied") > reported)
             load.go_on()
             assert server.stop() == 0
             load.go_on()

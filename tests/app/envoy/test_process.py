@@ -50,24 +50,24 @@ def wanted(serial: int, clusters: Iterable[str], listener: str, route: str) -> E
 
 async def test_new_clusters_come_first_and_old_ones_go_last(autojump_clock: MockClock) -> None:
     envoy, refused = Envoy(), dict[str, str]()
-    keeper = EnvoyManager(cast("EnvoyAdmin", envoy), list, refused.__setitem__)
-    told = SentConfiguration()
+    manager = EnvoyManager(cast("EnvoyAdmin", envoy), list, refused.__setitem__)
+    reported = SentConfiguration()
     async with trio.open_nursery() as nursery:
         for key in (CLUSTERS, LISTENERS, ("routes", "r")):
             nursery.start_soon(envoy.follow, key)
-        assert await keeper.change(envoy.xds, told, wanted(0, ["a", "b"], "l1", "to-a"))
+        assert await manager.change(envoy.xds, reported, wanted(0, ["a", "b"], "l1", "to-a"))
         envoy.has.clear()
-        assert await keeper.change(envoy.xds, told, wanted(1, ["b", "c"], "l1", "to-c"))
+        assert await manager.change(envoy.xds, reported, wanted(1, ["b", "c"], "l1", "to-c"))
         await trio.sleep(1)
         assert envoy.has == [("clusters", ["a", "b", "c"]), ("routes", ["to-c"]), ("clusters", ["b", "c"])]
 
         envoy.has.clear()
-        assert not await keeper.change(envoy.xds, told, wanted(2, ["d"], "bad", "to-d"))
+        assert not await manager.change(envoy.xds, reported, wanted(2, ["d"], "bad", "to-d"))
         await trio.sleep(1)
         assert refused["listeners"] == "it gives no reason"
         assert ("clusters", ["b", "c", "d"]) in envoy.has
         assert ("clusters", ["d"]) not in envoy.has, "what it has kept may lead to the others"
-        assert await keeper.change(envoy.xds, told, wanted(3, ["d"], "l2", "to-d"))
+        assert await manager.change(envoy.xds, reported, wanted(3, ["d"], "l2", "to-d"))
         await trio.sleep(1)
         assert refused["listeners"] == ""
         assert envoy.has[-1] == ("clusters", ["d"])

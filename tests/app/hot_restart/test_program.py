@@ -43,8 +43,8 @@ class Host:
     address: Address | None = None
     calls: list[str] = attrs.field(factory=list)
 
-    async def run(self, world: ProcessDependencies) -> None:
-        listener = listen(world, Listening(Address("127.0.0.1", 0), asked=True), "door")
+    async def run(self, deps: ProcessDependencies) -> None:
+        listener = listen(deps, Listening(Address("127.0.0.1", 0), asked=True), "door")
         assert listener is not None
         self.address = listener.address
         self.calls.append("listening")
@@ -52,7 +52,7 @@ class Host:
 
             async def tell() -> None:
                 await self.ready.wait()
-                world.on_ready()
+                deps.on_ready()
 
             nursery.start_soon(tell)
             try:
@@ -109,9 +109,9 @@ async def start(nursery: trio.Nursery, environ: dict[str, str]) -> Start:
             host.ready.set()
 
         async def process() -> None:
-            async with open_dependencies() as world:
+            async with open_dependencies() as deps:
                 program = RestartableProgram(host, who, takeover=takeover, former=WHO, environ=environ)
-                await program.run(world)
+                await program.run(deps)
             ended.set()
 
         nursery.start_soon(process)
@@ -151,15 +151,15 @@ async def test_systemd_hears_who_the_service_is_now(start: Start, environ: dict[
         systemd.settimeout(PATIENCE)
         environ["NOTIFY_SOCKET"] = str(tmp_path / "notify")
         await start("new", takeover=True)
-        said = [await trio.to_thread.run_sync(systemd.recv, 100) for _ in range(2)]
-    assert said == [f"MAINPID={os.getpid()}".encode(), b"READY=1"]
+        message = [await trio.to_thread.run_sync(systemd.recv, 100) for _ in range(2)]
+    assert message == [f"MAINPID={os.getpid()}".encode(), b"READY=1"]
 
 
 async def test_a_successor_that_ends_before_its_time(start: Start, environ: dict[str, str]) -> None:
     old, _ = await start("old")
-    async with open_dependencies() as world, trio.open_nursery() as nursery:
+    async with open_dependencies() as deps, trio.open_nursery() as nursery:
         host = Host("new")
-        nursery.start_soon(RestartableProgram(host, WHO, takeover=True, environ=environ).run, world)
+        nursery.start_soon(RestartableProgram(host, WHO, takeover=True, environ=environ).run, deps)
         await until(lambda: host.address)
         with pytest.raises(StartError, match="another process is already taking over from"):
             await hot_restart_takeover.find(handover_socket_directory(environ), WHO)
@@ -208,17 +208,17 @@ async def test_a_process_that_gives_nothing(tmp_path: Path) -> None:
         await until(lambda: list((tmp_path / "t").glob("*.sock")))
         found = await hot_restart_takeover.find(tmp_path / "t", WHO)
         assert found is not None
-        async with open_dependencies() as world:
+        async with open_dependencies() as deps:
             with pytest.raises(StartError, match="process 7 did not hand over"):
-                await found.take(world.resources)
+                await found.take(deps.resources)
         found.channel.close()
 
 
 async def test_a_place_that_cannot_be_had(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
     caplog.set_level("INFO")
     (tmp_path / "file").write_text("")
-    async with open_dependencies() as world:
-        await hot_restart_program.Handover(WHO, world.resources).run(tmp_path / "file")
+    async with open_dependencies() as deps:
+        await hot_restart_program.Handover(WHO, deps.resources).run(tmp_path / "file")
     assert "no successor can take over from this process" in caplog.text
 
 

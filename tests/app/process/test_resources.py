@@ -24,7 +24,7 @@ def test_workers_of_a_configuration(concurrency: int, workers: int) -> None:
 
 
 @pytest.mark.parametrize(
-    ("concurrency", "running", "most", "said"),
+    ("concurrency", "running", "most", "message"),
     [
         (0, 1, AUTO, ""),
         (1, 1, AUTO, ""),
@@ -38,7 +38,7 @@ def test_workers_of_a_configuration(concurrency: int, workers: int) -> None:
         (2, 1, 1, ""),
     ],
 )
-def test_what_is_said_of_other_numbers(concurrency: int, running: int, most: int, said: str) -> None:
+def test_what_is_said_of_other_numbers(concurrency: int, running: int, most: int, message: str) -> None:
     found = worker_count_mismatch(concurrency, running, most)
-    assert said in found
-    assert bool(said) == bool(found)
+    assert message in found
+    assert bool(message) == bool(found)

@@ -12,10 +12,10 @@ from meshd.net.handover import BoundSocket
 
 
 async def test_a_default_port_gives_way() -> None:
-    async with open_dependencies() as world:
-        taken = world.network.listen(Address("127.0.0.1", 0))
+    async with open_dependencies() as deps:
+        taken = deps.network.listen(Address("127.0.0.1", 0))
         port = taken.address.port
-        moved = listen(world, Listening(Address("127.0.0.1", port)), "admin")
+        moved = listen(deps, Listening(Address("127.0.0.1", port)), "admin")
         assert moved is not None
         assert moved.address.port > port
         moved.close()
@@ -24,10 +24,10 @@ async def test_a_default_port_gives_way() -> None:
 
 async def test_a_default_port_is_none_that_this_process_has_for_something_else() -> None:
     """The kernel would give one process a port twice, on loopback and everywhere."""
-    async with open_dependencies() as world:
-        outbound = listen(world, Listening(Address("127.0.0.1", 0)), "outbound")
+    async with open_dependencies() as deps:
+        outbound = listen(deps, Listening(Address("127.0.0.1", 0)), "outbound")
         assert outbound is not None
-        inbound = listen(world, Listening(Address("", outbound.address.port)), "inbound")
+        inbound = listen(deps, Listening(Address("", outbound.address.port)), "inbound")
         assert inbound is not None
         assert inbound.address.port > outbound.address.port
         outbound.close()
@@ -35,39 +35,39 @@ async def test_a_default_port_is_none_that_this_process_has_for_something_else()
 
 
 async def test_an_asked_for_port_does_not() -> None:
-    async with open_dependencies() as world:
-        taken = world.network.listen(Address("127.0.0.1", 0))
+    async with open_dependencies() as deps:
+        taken = deps.network.listen(Address("127.0.0.1", 0))
         with pytest.raises(StartError) as caught:
-            listen(world, Listening(taken.address, asked=True), "admin")
+            listen(deps, Listening(taken.address, asked=True), "admin")
         assert caught.value.exit_code == 78
         assert f"--admin {taken.address}: address already in use" in str(caught.value)
         taken.close()
 
 
 async def test_a_port_of_our_own_choice_is_where_the_predecessor_had_it() -> None:
-    async with open_dependencies() as world:
-        first = world.network.listen(Address("127.0.0.1", 0))
+    async with open_dependencies() as deps:
+        first = deps.network.listen(Address("127.0.0.1", 0))
         before = first.address
-        world.resources.receive([BoundSocket(each.address, each.sock.dup()) for each in world.resources.sockets])
-        world.resources.addresses = {"admin": before}
+        deps.resources.receive([BoundSocket(each.address, each.sock.dup()) for each in deps.resources.sockets])
+        deps.resources.addresses = {"admin": before}
         for listening in (Listening.default("127.0.0.1", 1), Listening(Address("127.0.0.1", 0), asked=True)):
-            found = listen(world, listening, "admin")
+            found = listen(deps, listening, "admin")
             assert found is not None
             found.close()
             assert (found.address == before) is (listening.address == Address("127.0.0.1", 1)), "handed over once"
-        assert world.resources.named["admin"] == found.address
+        assert deps.resources.named["admin"] == found.address
         first.close()
 
 
 async def test_an_address_that_is_not_ours() -> None:
-    async with open_dependencies() as world:
+    async with open_dependencies() as deps:
         with pytest.raises(StartError, match=r"--admin 192\.0\.2\.1:1"):
-            listen(world, Listening(Address("192.0.2.1", 1)), "admin")
+            listen(deps, Listening(Address("192.0.2.1", 1)), "admin")
 
 
 async def test_off_listens_nowhere() -> None:
-    async with open_dependencies() as world:
-        assert listen(world, Listening(None, asked=True), "admin") is None
+    async with open_dependencies() as deps:
+        assert listen(deps, Listening(None, asked=True), "admin") is None
 
 
 def test_expected_errors_become_one() -> None:

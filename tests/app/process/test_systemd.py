@@ -150,20 +150,20 @@ async def test_a_full_socket_loses_no_report(
     notifier.reloading()
     notifier.ready()
     await trio.sleep(1)
-    said = []
+    message = []
     for _ in range(2):
         with contextlib.suppress(BlockingIOError):
             while True:
-                said.append(listener.recv(100).partition(b"\n")[0])
+                message.append(listener.recv(100).partition(b"\n")[0])
         await trio.sleep(1)
-    assert [each for each in said if each != b"STATUS=others"] == [b"READY=1", b"RELOADING=1", b"READY=1"]
+    assert [each for each in message if each != b"STATUS=others"] == [b"READY=1", b"RELOADING=1", b"READY=1"]
 
 
 class FakeProgram:
     """Is ready at once."""
 
-    async def run(self, world: ProcessDependencies) -> None:
-        world.on_ready()
+    async def run(self, deps: ProcessDependencies) -> None:
+        deps.on_ready()
         await trio.sleep(1)
 
     async def drain(self) -> None: ...
@@ -173,15 +173,15 @@ class FakeProgram:
 
 async def test_a_service_says_how_it_stands(listener: socket.socket, autojump_clock: trio.testing.MockClock) -> None:
     service = Service(FakeProgram(), {"NOTIFY_SOCKET": listener.getsockname()})
-    async with open_dependencies() as world:
+    async with open_dependencies() as deps:
         service.reload()
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(service.run, world)
+            nursery.start_soon(service.run, deps)
             await trio.testing.wait_all_tasks_blocked()
             service.reload()
             await service.drain()
-    said = [listener.recv(100).partition(b"\n")[0] for _ in range(4)]
-    assert said == [b"READY=1", b"RELOADING=1", b"READY=1", b"STOPPING=1"]
+    message = [listener.recv(100).partition(b"\n")[0] for _ in range(4)]
+    assert message == [b"READY=1", b"RELOADING=1", b"READY=1", b"STOPPING=1"]
 
 
 def test_a_socket_that_fits_no_listener_is_told(caplog: pytest.LogCaptureFixture) -> None:

@@ -23,8 +23,8 @@ async def test_whoever_scrapes_a_pod_gets_both(nursery: trio.Nursery) -> None:
     machine = MemoryNetwork().machine("10.0.0.1")
     await nursery.start(sidecar.run, machine, Address("127.0.0.1", 15090))
     await nursery.start(application.run, machine, Address("127.0.0.1", 8080))
-    world = ProcessDependencies(machine, timers, random.Random(1), lambda: 0.0)
-    (served,) = pages(parse("8080/own?all=1"), Address("", 15090), world).values()
+    deps = ProcessDependencies(machine, timers, random.Random(1), lambda: 0.0)
+    (served,) = pages(parse("8080/own?all=1"), Address("", 15090), deps).values()
 
     async def ask() -> bytes:
         page = served.handler({})

@@ -59,11 +59,11 @@ def test_the_agent_is_where_the_environment_says_or_at_its_usual_place(tmp_path:
             discovery.find_agent({**environ, "SPIFFE_ENDPOINT_SOCKET": "unix:///run/spire/api.sock"})
             == "/run/spire/api.sock"
         )
-        for said, path in (
+        for message, path in (
             ("unix:///run/spire/api.sock", "/run/spire/api.sock"),
             ("unix:/run/spire/api.sock", "/run/spire/api.sock"),
             ("unix://host/api.sock", ""),
             ("unix:api.sock", ""),
             ("tcp://127.0.0.1:1", ""),
         ):
-            assert discovery.find_agent({**environ, "SPIFFE_ENDPOINT_SOCKET": said}) == path
+            assert discovery.find_agent({**environ, "SPIFFE_ENDPOINT_SOCKET": message}) == path

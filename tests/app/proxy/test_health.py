@@ -26,7 +26,7 @@ PROBE = Probe("http", port=9080, period=5, failures=2)
 
 
 @attrs.define(eq=False)
-class Rig:
+class Harness:
     """An application that may be there or not, and what is told of it, with the second it was told in."""
 
     nursery: trio.Nursery
@@ -53,74 +53,76 @@ class Rig:
 
 
 @pytest.fixture
-async def rig(nursery: trio.Nursery) -> Rig:
+async def harness(nursery: trio.Nursery) -> Harness:
     timers = Timers()
     nursery.start_soon(timers.run)
-    world = ProcessDependencies(MemoryNetwork().machine("10.0.0.1"), timers, random.Random(1), lambda: 0.0)
-    return Rig(nursery, world, Application(APP))
+    deps = ProcessDependencies(MemoryNetwork().machine("10.0.0.1"), timers, random.Random(1), lambda: 0.0)
+    return Harness(nursery, deps, Application(APP))
 
 
-async def test_an_application_that_comes_goes_and_comes_back(rig: Rig, autojump_clock: MockClock) -> None:
-    assert isinstance(rig.world.network, MemoryMachine)
-    rig.world = attrs.evolve(rig.world, listens=rig.world.network.listens)
-    rig.begin()
+async def test_an_application_that_comes_goes_and_comes_back(harness: Harness, autojump_clock: MockClock) -> None:
+    assert isinstance(harness.world.network, MemoryMachine)
+    harness.world = attrs.evolve(harness.world, listens=harness.world.network.listens)
+    harness.begin()
     await trio.sleep(3.7)
-    await rig.start_app()
+    await harness.start_app()
     await trio.sleep(60)
-    assert rig.app.connections == 0, "the kernel is asked, the application is not"
-    rig.app.stop()
+    assert harness.app.connections == 0, "the kernel is asked, the application is not"
+    harness.app.stop()
     await trio.sleep(5)
-    assert rig.told == [(0, True, ""), (0, True, ABSENT), (4, True, ""), (64, True, ABSENT)]
+    assert harness.told == [(0, True, ""), (0, True, ABSENT), (4, True, ""), (64, True, ABSENT)]
 
 
 @pytest.mark.parametrize(("host", "connections"), [("localhost", 0), ("app", 1)])
-async def test_an_application_by_its_name(rig: Rig, autojump_clock: MockClock, host: str, connections: int) -> None:
+async def test_an_application_by_its_name(
+    harness: Harness, autojump_clock: MockClock, host: str, connections: int
+) -> None:
     """In a container it is `app`, and on a laptop `localhost`; neither is an address."""
-    assert isinstance(rig.world.network, MemoryMachine)
+    assert isinstance(harness.world.network, MemoryMachine)
     names = StaticResolver({"app": ("10.0.0.9", APP.host), "localhost": (APP.host,)})
-    rig.world = attrs.evolve(rig.world, listens=rig.world.network.listens, resolver=names)
-    rig.subject = Application(Address(host, APP.port))
-    await rig.start_app()
-    rig.begin()
+    harness.world = attrs.evolve(harness.world, listens=harness.world.network.listens, resolver=names)
+    harness.subject = Application(Address(host, APP.port))
+    await harness.start_app()
+    harness.begin()
     await trio.sleep(CONNECT_INTERVAL / 2)
-    assert (rig.told, rig.app.connections) == ([(0, True, "")], connections)
-    rig.app.stop()
+    assert (harness.told, harness.app.connections) == ([(0, True, "")], connections)
+    harness.app.stop()
     await trio.sleep(CONNECT_INTERVAL)
-    assert rig.told[-1][2] == f"no application listens at {host}:9080"
+    assert harness.told[-1][2] == f"no application listens at {host}:9080"
 
 
 async def test_an_application_at_the_other_loopback_address(
-    rig: Rig, autojump_clock: MockClock, caplog: pytest.LogCaptureFixture
+    harness: Harness, autojump_clock: MockClock, caplog: pytest.LogCaptureFixture
 ) -> None:
-    assert isinstance(rig.world.network, MemoryMachine)
-    rig.world = attrs.evolve(rig.world, listens=rig.world.network.listens)
-    rig.subject = Application(Address("::1", APP.port))
-    await rig.start_app()
-    rig.begin()
+    assert isinstance(harness.world.network, MemoryMachine)
+    harness.world = attrs.evolve(harness.world, listens=harness.world.network.listens)
+    harness.subject = Application(Address("::1", APP.port))
+    await harness.start_app()
+    harness.begin()
     await trio.sleep(1)
     assert "but a program listens at 127.0.0.1:9080" in str([vars(record) for record in caplog.records])
 
 
-async def test_where_nobody_can_tell_it_is_asked_now_and_then(rig: Rig, autojump_clock: MockClock) -> None:
-    await rig.start_app()
-    rig.begin()
+async def test_where_nobody_can_tell_it_is_asked_now_and_then(harness: Harness, autojump_clock: MockClock) -> None:
+    await harness.start_app()
+    harness.begin()
     await trio.sleep(10 * CONNECT_INTERVAL - 1)
-    assert rig.app.connections == 10
-    assert rig.told == [(0, True, "")]
+    assert harness.app.connections == 10
+    assert harness.told == [(0, True, "")]
 
 
-async def test_a_probe_must_succeed_first_and_decides_from_then_on(rig: Rig, autojump_clock: MockClock) -> None:
-    await rig.start_app()
-    rig.subject.expect_probe()
-    rig.begin()
+async def test_a_probe_must_succeed_first_and_decides_from_then_on(harness: Harness, autojump_clock: MockClock) -> None:
+    await harness.start_app()
+    harness.subject.expect_probe()
+    harness.begin()
     await trio.sleep(1.5)
-    rig.apply(PROBE)
+    harness.apply(PROBE)
     await trio.sleep(3)
-    rig.app.script(*[answer(500)] * 3)
+    harness.app.script(*[answer(500)] * 3)
     await trio.sleep(27)
     why = "http://127.0.0.1:9080/: status 500"
-    assert rig.told == [(0, False, UNPROVED), (2, True, ""), (12, False, why), (22, True, "")]
-    assert json.loads(rig.subject.page({}).body) == {
+    assert harness.told == [(0, False, UNPROVED), (2, True, ""), (12, False, why), (22, True, "")]
+    assert json.loads(harness.subject.page({}).body) == {
         "upstream": "127.0.0.1:9080",
         "healthy": True,
         "trouble": "",
@@ -128,32 +130,32 @@ async def test_a_probe_must_succeed_first_and_decides_from_then_on(rig: Rig, aut
     }
 
 
-async def test_a_group_without_a_probe_and_one_that_is_added_later(rig: Rig, autojump_clock: MockClock) -> None:
-    await rig.start_app()
+async def test_a_group_without_a_probe_and_one_that_is_added_later(harness: Harness, autojump_clock: MockClock) -> None:
+    await harness.start_app()
     # A plain proxy until there is a control plane, which knows the group.
-    rig.apply(None)
-    rig.begin()
+    harness.apply(None)
+    harness.begin()
     await trio.lowlevel.checkpoint()
-    rig.subject.expect_probe()
-    rig.subject.tell(rig.note)
-    rig.apply(None)
+    harness.subject.expect_probe()
+    harness.subject.tell(harness.note)
+    harness.apply(None)
     await trio.sleep(10)
-    rig.app.script(answer(500))
-    rig.apply(PROBE)
+    harness.app.script(answer(500))
+    harness.apply(PROBE)
     await trio.sleep(10)
-    assert rig.told == [(0, True, ""), (0, False, UNPROVED), (0, True, "")], (
+    assert harness.told == [(0, True, ""), (0, False, UNPROVED), (0, True, "")], (
         "who is called goes on until the probe has decided"
     )
 
 
 async def test_a_command_is_run_only_if_the_user_has_said_so(
-    rig: Rig, autojump_clock: MockClock, caplog: pytest.LogCaptureFixture
+    harness: Harness, autojump_clock: MockClock, caplog: pytest.LogCaptureFixture
 ) -> None:
-    await rig.start_app()
-    rig.begin()
+    await harness.start_app()
+    harness.begin()
     for _ in range(2):
-        rig.apply(Probe("exec", command=("/nowhere/check",), failures=1))
+        harness.apply(Probe("exec", command=("/nowhere/check",), failures=1))
         await trio.sleep(1)
-    assert rig.told == [(0, True, "")]
+    assert harness.told == [(0, True, "")]
     assert [record.message for record in caplog.records if "--exec-probes" in record.message] != []
     assert len([record for record in caplog.records if "--exec-probes" in record.message]) == 1

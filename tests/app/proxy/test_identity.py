@@ -91,8 +91,8 @@ def test_a_control_plane_of_this_machine_goes_before(environ: dict[str, str]) ->
 def test_several_identities(environ: dict[str, str]) -> None:
     join(identity("details"), identity("ratings", namespace="shop"), identity("reviews"))
 
-    def account(**said: Any) -> str:
-        return with_joined(attrs.evolve(SIDECAR, workload=Workload(**said)), environ).workload.service_account
+    def account(**message: Any) -> str:
+        return with_joined(attrs.evolve(SIDECAR, workload=Workload(**message)), environ).workload.service_account
 
     assert account() == "reviews", "the last one"
     assert account(service="details") == "details"
@@ -185,10 +185,10 @@ def test_joining(tmp_path: Path) -> None:
         assert made["join"].endswith(f":{api.rpartition(':')[2]}#{made['ca_hash']}")
         url = f"{api}#{made['ca_hash']}"
         assert finished(there, "join", api, made["token"])[0] == 2
-        code, said = finished(there, "join", f"{api}#sha256:{'0' * 64}", made["token"])
-        assert (code, "sha256:" in said) == (78, True)
-        code, said = finished(there, "join", url, made["token"])
-        assert (code, "joined https://127.0.0.1:" in said) == (0, True), said
+        code, message = finished(there, "join", f"{api}#sha256:{'0' * 64}", made["token"])
+        assert (code, "sha256:" in message) == (78, True)
+        code, message = finished(there, "join", url, made["token"])
+        assert (code, "joined https://127.0.0.1:" in message) == (0, True), message
         assert "been used already" in finished(there, "join", url, made["token"])[1]
         ports = ("--inbound", "127.0.0.1:0", "--outbound", "127.0.0.1:0", "--admin", "127.0.0.1:0")
         upstream = ("--upstream", f":{application.getsockname()[1]}")

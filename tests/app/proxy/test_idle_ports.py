@@ -23,7 +23,7 @@ REQUEST = b"GET / HTTP/1.1\r\nhost: reviews\r\n\r\n"
 QUIET = ("--admin", "off", "--stats", "off")
 
 
-class Rig:
+class Harness:
     def __init__(self, nursery: trio.Nursery) -> None:
         self.network, timers = MemoryNetwork(), Timers()
         self.reserved: dict[Address, Listener] = {ADDRESS: self.network.listen(ADDRESS)}
@@ -43,32 +43,32 @@ class Rig:
 
 
 @pytest.fixture
-async def rig(nursery: trio.Nursery) -> Rig:
-    return Rig(nursery)
+async def harness(nursery: trio.Nursery) -> Harness:
+    return Harness(nursery)
 
 
-async def test_a_request_gets_the_reason_after_a_short_wait(rig: Rig, autojump_clock: MockClock) -> None:
-    response = await rig.send(REQUEST)
+async def test_a_request_gets_the_reason_after_a_short_wait(harness: Harness, autojump_clock: MockClock) -> None:
+    response = await harness.send(REQUEST)
     assert trio.current_time() == pytest.approx(WAIT, abs=0.1)
     assert response.startswith(b"HTTP/1.1 503")
     assert b"\r\nx-meshd-reason: NC; no control plane\r\n" in response
     assert b"\r\nconnection: close\r\n" in response
 
 
-async def test_a_client_that_waits_for_the_server_is_disconnected(rig: Rig, autojump_clock: MockClock) -> None:
-    assert await rig.send(b"") == b""
+async def test_a_client_that_waits_for_the_server_is_disconnected(harness: Harness, autojump_clock: MockClock) -> None:
+    assert await harness.send(b"") == b""
     assert trio.current_time() == pytest.approx(WAIT + CONNECTION_TIME)
 
 
 @pytest.mark.parametrize("after", [1, 60])
 async def test_the_engine_gets_the_port_and_its_waiting_connections(
-    rig: Rig, autojump_clock: MockClock, after: float
+    harness: Harness, autojump_clock: MockClock, after: float
 ) -> None:
     await trio.sleep(after)
-    early = await rig.network.connect(ADDRESS) if after < WAIT else None
-    rig.ports.interrupt()
-    listener = rig.reserved.pop(ADDRESS)
-    client = early or await rig.network.connect(ADDRESS)
+    early = await harness.network.connect(ADDRESS) if after < WAIT else None
+    harness.ports.interrupt()
+    listener = harness.reserved.pop(ADDRESS)
+    client = early or await harness.network.connect(ADDRESS)
     await trio.sleep(60)
     assert (await listener.accept()).peer == client.local
 

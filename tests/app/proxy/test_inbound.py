@@ -36,9 +36,9 @@ def memory_world() -> ProcessDependencies:
 
 
 @pytest.fixture
-async def world() -> AsyncIterator[ProcessDependencies]:
-    async with open_dependencies() as world:
-        yield world
+async def deps() -> AsyncIterator[ProcessDependencies]:
+    async with open_dependencies() as deps:
+        yield deps
 
 
 def bound(port: InboundPort) -> list[Address]:
@@ -46,10 +46,10 @@ def bound(port: InboundPort) -> list[Address]:
 
 
 async def test_by_default_the_port_is_open_only_on_loopback() -> None:
-    world = memory_world()
-    port = reserve_inbound_port(DEFAULT, world)
+    deps = memory_world()
+    port = reserve_inbound_port(DEFAULT, deps)
     assert (port.address, bound(port)) == (EVERYWHERE, [LOCAL])
-    assert world.resources.named["inbound"] == EVERYWHERE
+    assert deps.resources.named["inbound"] == EVERYWHERE
 
 
 @pytest.mark.parametrize(
@@ -67,39 +67,39 @@ async def test_flags_open_it(change: dict[str, object]) -> None:
 
 
 async def test_a_taken_port_gives_way() -> None:
-    world = memory_world()
-    world.network.listen(LOCAL)
-    port = reserve_inbound_port(DEFAULT, world)
+    deps = memory_world()
+    deps.network.listen(LOCAL)
+    port = reserve_inbound_port(DEFAULT, deps)
     assert (port.address, bound(port)) == (Address("", 15007), [Address("127.0.0.1", 15007)])
 
 
 async def test_a_port_offset_does_not_open_the_port() -> None:
-    world, settings = memory_world(), attrs.evolve(DEFAULT, inbound=DEFAULT.inbound.with_offset(1000))
+    deps, settings = memory_world(), attrs.evolve(DEFAULT, inbound=DEFAULT.inbound.with_offset(1000))
     # A previous process had no offset.
-    world.resources.addresses = {"inbound": EVERYWHERE}
-    port = reserve_inbound_port(settings, world)
+    deps.resources.addresses = {"inbound": EVERYWHERE}
+    port = reserve_inbound_port(settings, deps)
     assert (port.address, bound(port)) == (Address("", 16006), [Address("127.0.0.1", 16006)])
 
 
 async def test_a_port_with_an_offset_does_not_give_way() -> None:
-    world = memory_world()
-    world.network.listen(Address("127.0.0.1", 16006))
+    deps = memory_world()
+    deps.network.listen(Address("127.0.0.1", 16006))
     with pytest.raises(StartError, match=r"--inbound 127.0.0.1:16006: .* needs its own --port-offset") as caught:
-        reserve_inbound_port(attrs.evolve(DEFAULT, inbound=DEFAULT.inbound.with_offset(1000)), world)
+        reserve_inbound_port(attrs.evolve(DEFAULT, inbound=DEFAULT.inbound.with_offset(1000)), deps)
     assert caught.value.exit_code == 78
 
 
 async def test_in_a_mesh_the_port_opens_on_all_addresses() -> None:
-    world = memory_world()
-    port = reserve_inbound_port(DEFAULT, world)
-    network = ReservedNetwork(world.network, {each.address: each for each in port.reserved}, OwnConnections())
+    deps = memory_world()
+    port = reserve_inbound_port(DEFAULT, deps)
+    network = ReservedNetwork(deps.network, {each.address: each for each in port.reserved}, OwnConnections())
     network.open(EVERYWHERE)
     network.open(EVERYWHERE)
     assert list(network.reserved) == [EVERYWHERE]
     assert network.listen(EVERYWHERE).address == EVERYWHERE
     assert network.reserved == {}
     # Nothing listens on loopback alone any more.
-    world.network.listen(LOCAL)
+    deps.network.listen(LOCAL)
 
 
 async def test_an_envoy_opens_the_port_itself() -> None:
@@ -107,30 +107,30 @@ async def test_an_envoy_opens_the_port_itself() -> None:
     assert (port.address, bound(port)) == (EVERYWHERE, [EVERYWHERE, LOCAL])
 
 
-async def test_a_socket_of_systemd_is_used_on_loopback_first(world: ProcessDependencies) -> None:
+async def test_a_socket_of_systemd_is_used_on_loopback_first(deps: ProcessDependencies) -> None:
     with socket.create_server(("", 0), family=socket.AF_INET6, dualstack_ipv6=True) as sock:
         address = Address("", sock.getsockname()[1])
-        world.resources.receive([BoundSocket(address, sock.dup(), lasting=True)])
-        world.resources.assigned = {"inbound": address}
-        port = reserve_inbound_port(DEFAULT, world)
+        deps.resources.receive([BoundSocket(address, sock.dup(), lasting=True)])
+        deps.resources.assigned = {"inbound": address}
+        port = reserve_inbound_port(DEFAULT, deps)
         assert (port.address, port.taken_over) == (address, False)
         # The plain proxy uses the same socket, and closes connections from other machines.
-        local = world.network.listen(Address("127.0.0.1", address.port))
+        local = deps.network.listen(Address("127.0.0.1", address.port))
         socket.create_connection(("127.0.0.1", address.port)).close()
         (await local.accept()).close()
         for listener in (*port.reserved, local):
             listener.close()
 
 
-async def test_the_port_of_the_previous_process(world: ProcessDependencies) -> None:
+async def test_the_port_of_the_previous_process(deps: ProcessDependencies) -> None:
     """Its socket keeps its address. If it was open, the sidecar can notice this."""
     for host, taken_over in (("", True), ("127.0.0.1", False)):
         family = socket.AF_INET if host else socket.AF_INET6
         with socket.create_server((host, 0), family=family, dualstack_ipv6=not host) as sock:
             number = sock.getsockname()[1]
-            world.resources.receive([BoundSocket(Address(host, number), sock.dup())])
-            world.resources.addresses = {"inbound": Address("", number)}
-            port = reserve_inbound_port(DEFAULT, world)
+            deps.resources.receive([BoundSocket(Address(host, number), sock.dup())])
+            deps.resources.addresses = {"inbound": Address("", number)}
+            port = reserve_inbound_port(DEFAULT, deps)
             assert (port.address, port.taken_over) == (Address("", number), taken_over)
             assert bound(port) == [Address(host, number)]
             for listener in port.reserved:
@@ -144,10 +144,10 @@ def state_home(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     return tmp_path / "meshd"
 
 
-def joining_feed(settings: SidecarSettings, world: ProcessDependencies) -> JoiningFeed:
+def joining_feed(settings: SidecarSettings, deps: ProcessDependencies) -> JoiningFeed:
     role = SidecarRole(settings)
-    role.reserve(world)
-    feed = role.make_feed(world, Proxy(settings, role))
+    role.reserve(deps)
+    feed = role.make_feed(deps, Proxy(settings, role))
     assert isinstance(feed, JoiningFeed)
     return feed
 
@@ -166,16 +166,16 @@ async def test_a_new_sidecar_waits_on_a_machine_that_has_joined_a_mesh(
 
 
 async def test_a_takeover_does_not_close_an_open_port_without_notice(
-    state_home: Path, world: ProcessDependencies
+    state_home: Path, deps: ProcessDependencies
 ) -> None:
     with socket.create_server(("", 0), family=socket.AF_INET6, dualstack_ipv6=True) as sock:
         address = Address("", sock.getsockname()[1])
-        world.resources.receive([BoundSocket(address, sock.dup())])
-        world.resources.addresses = {"inbound": address}
+        deps.resources.receive([BoundSocket(address, sock.dup())])
+        deps.resources.addresses = {"inbound": address}
         settings = attrs.evolve(DEFAULT, outbound=Listening(Address("127.0.0.1", 0)))
         with pytest.raises(StartError, match=r"--takeover: .* add --plain"):
-            joining_feed(settings, world)
-        for used in world.resources.sockets:
+            joining_feed(settings, deps)
+        for used in deps.resources.sockets:
             used.sock.close()
 
 

@@ -28,9 +28,9 @@ async def test_the_applications_answer_is_the_kubelets(nursery: trio.Nursery) ->
     timers, application = Timers(), FakeUpstream()
     nursery.start_soon(timers.run)
     machine = MemoryNetwork().machine("10.0.0.1")
-    world = ProcessDependencies(machine, timers, random.Random(1), lambda: 0.0)
+    deps = ProcessDependencies(machine, timers, random.Random(1), lambda: 0.0)
     await nursery.start(application.run, machine, Address("127.0.0.1", 8080))
-    served = pages(parse(PROBES), world)
+    served = pages(parse(PROBES), deps)
 
     async def ask(kind: str) -> Page:
         found = served[f"/app-health/web/{kind}"].handler({})
@@ -50,11 +50,11 @@ async def pod(nursery, probes, application):
     timers = Timers()
     nursery.start_soon(timers.run)
     machine = MemoryNetwork().machine("10.0.0.1")
-    world = ProcessDependencies(machine, timers, random.Random(1), lambda: 0.0)
+    deps = ProcessDependencies(machine, timers, random.Random(1), lambda: 0.0)
     await nursery.start(application.run, machine, Address("10.0.0.1", 8080))
-    server = health_server(lambda: "", timers, more=pages(parse(probes), world, "10.0.0.1"))
+    server = health_server(lambda: "", timers, more=pages(parse(probes), deps, "10.0.0.1"))
     await nursery.start(server.serve, machine.listen(Address("10.0.0.1", 15021)))
-    kubelet = Prober(Address("10.0.0.1", 15021), machine, world.resolver, timers)
+    kubelet = Prober(Address("10.0.0.1", 15021), machine, deps.resolver, timers)
     return lambda path: kubelet.ask(Probe("http", path=path, timeout=1000))
 
 

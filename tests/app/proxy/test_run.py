@@ -37,8 +37,8 @@ class FakeSidecar:
 
     proxy = program
 
-    async def run(self, world: ProcessDependencies) -> None:
-        world.on_ready()
+    async def run(self, deps: ProcessDependencies) -> None:
+        deps.on_ready()
         await trio.sleep_forever()
 
     async def leave(self) -> None:
@@ -57,13 +57,13 @@ def parent() -> Callable[[str], tuple[ApplicationRunner, FakeSidecar]]:
     return make
 
 
-WORLD = ProcessDependencies(*[None] * 4)  # type: ignore[arg-type]
+DEPS = ProcessDependencies(*[None] * 4)  # type: ignore[arg-type]
 
 
 async def test_the_application_ends_by_itself(parent: Callable[[str], tuple[ApplicationRunner, FakeSidecar]]) -> None:
     family, sidecar = parent("raise SystemExit(7)")
     with trio.fail_after(30):
-        await family.run(WORLD)
+        await family.run(DEPS)
     assert (family.code, sidecar.order) == (7, ["drain"])
 
 
@@ -77,7 +77,7 @@ async def test_both_are_told_to_end(
     )
     with trio.fail_after(30):
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(family.run, WORLD)
+            nursery.start_soon(family.run, DEPS)
             while not started.exists():  # noqa: ASYNC110 - another process makes it
                 await trio.sleep(0.01)
             await family.drain()
@@ -94,7 +94,7 @@ async def test_an_application_that_never_started_has_not_succeeded(
     monkeypatch.setattr(FakeSidecar, "run", wait_for_mesh)
     family, sidecar = parent("")
     async with trio.open_nursery() as nursery:
-        nursery.start_soon(family.run, WORLD)
+        nursery.start_soon(family.run, DEPS)
         await trio.testing.wait_all_tasks_blocked()
         await family.drain()
         nursery.cancel_scope.cancel()
@@ -102,8 +102,8 @@ async def test_an_application_that_never_started_has_not_succeeded(
 
 
 def test_what_the_application_is_told() -> None:
-    told = environment({"PATH": "/bin", "MESHD_RUN_TOKEN": "secret", "no_proxy": "db,localhost"}, OUTBOUND)
-    assert told == {
+    reported = environment({"PATH": "/bin", "MESHD_RUN_TOKEN": "secret", "no_proxy": "db,localhost"}, OUTBOUND)
+    assert reported == {
         "PATH": "/bin",
         "http_proxy": "http://127.0.0.1:15001",
         "HTTP_PROXY": "http://127.0.0.1:15001",

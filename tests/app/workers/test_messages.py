@@ -101,10 +101,10 @@ async def test_a_worker_tells_what_it_remembers() -> None:
         await boss.confirm(1)
         await boss.get()
         await boss.say(messages.AdminRequest(1, recorder_path({"status": "200"})))
-        report, told = await boss.hear()
+        report, reported = await boss.hear()
         assert report == messages.Page(1)
-        (record,) = json.loads(told)["requests"]
+        (record,) = json.loads(reported)["requests"]
         assert (record["status"], record["version"]) == (200, "v1")
         await boss.say(messages.AdminRequest(2, recorder_path({"status": "503"})))
-        _, told = await boss.hear()
-        assert json.loads(told) == {"recorded": 1, "requests": []}
+        _, reported = await boss.hear()
+        assert json.loads(reported) == {"recorded": 1, "requests": []}

@@ -40,7 +40,7 @@ PATIENCE = 120.0
 
 
 @attrs.define(eq=False)
-class Boss:
+class FakeSupervisor:
     """The supervisor's end of the line, and an address to serve."""
 
     channel: Channel
@@ -71,8 +71,8 @@ class Boss:
     @property
     def counted(self) -> float:
         """Requests that it was told of."""
-        told = self.registry.counter("istio_requests_total", "", REQUEST_LABELS)
-        return sum(child.value for child in told.children.values())
+        reported = self.registry.counter("istio_requests_total", "", REQUEST_LABELS)
+        return sum(child.value for child in reported.children.values())
 
     async def give_socket(self) -> None:
         await self.say(messages.Sockets((self.address,)), b"", self.sock.fileno())
@@ -101,7 +101,7 @@ class Boss:
 
 
 @asynccontextmanager
-async def working(*, held: bool = False) -> AsyncIterator[Boss]:
+async def working(*, held: bool = False) -> AsyncIterator[FakeSupervisor]:
     ours, theirs = (Channel(sock) for sock in socket.socketpair())
     sock = socket.create_server(("127.0.0.1", 0))
     address = Address(*sock.getsockname())
@@ -110,9 +110,9 @@ async def working(*, held: bool = False) -> AsyncIterator[Boss]:
     memory = make_memory(2)
     ledger = SharedCounts(memory, Place(0, 2))
     os.close(memory)
-    async with open_dependencies() as world, trio.open_nursery() as nursery:
-        nursery.start_soon(Worker(theirs, world, ledger, start).run)
-        yield Boss(ours, address, sock)
+    async with open_dependencies() as deps, trio.open_nursery() as nursery:
+        nursery.start_soon(Worker(theirs, deps, ledger, start).run)
+        yield FakeSupervisor(ours, address, sock)
         # Its supervisor is gone: it drains, and is done.
         ours.close()
         sock.close()
@@ -123,7 +123,7 @@ async def working(*, held: bool = False) -> AsyncIterator[Boss]:
 
 
 @pytest.fixture
-async def boss() -> AsyncIterator[Boss]:
+async def boss() -> AsyncIterator[FakeSupervisor]:
     async with working() as boss:
         yield boss
 
@@ -132,7 +132,7 @@ def answering(text: str, version: str = "1") -> Snapshot:
     return gateway(route(DirectResponse(200, text)), version=version)
 
 
-async def test_it_serves_what_it_is_told_to(boss: Boss) -> None:
+async def test_it_serves_what_it_is_told_to(boss: FakeSupervisor) -> None:
     assert (await boss.confirm(1)).waiting == "no configuration yet"
     await boss.give_socket()
     parts = await boss.configure(answering("one"))
@@ -144,7 +144,7 @@ async def test_it_serves_what_it_is_told_to(boss: Boss) -> None:
     assert await boss.get() == "HTTP/1.1 200 OK three"
 
 
-async def test_it_refuses_what_it_cannot_run_and_goes_on(boss: Boss) -> None:
+async def test_it_refuses_what_it_cannot_run_and_goes_on(boss: FakeSupervisor) -> None:
     await boss.configure(answering("one"))
     assert "cannot listen" in (await boss.confirm(1)).refused, "it opens no socket of its own"
     await boss.give_socket()
@@ -155,7 +155,7 @@ async def test_it_refuses_what_it_cannot_run_and_goes_on(boss: Boss) -> None:
     assert await boss.get() == "HTTP/1.1 200 OK one"
 
 
-async def test_it_reports_counts_lines_and_pages(boss: Boss) -> None:
+async def test_it_reports_counts_lines_and_pages(boss: FakeSupervisor) -> None:
     await boss.give_socket()
     limited = cluster("backend", max_connections=5)
     await boss.configure(gateway(route(forward("backend")), clusters=[limited], endpoints={"backend": ["10.0.0.1:80"]}))
@@ -183,7 +183,7 @@ async def test_it_reports_counts_lines_and_pages(boss: Boss) -> None:
         await boss.get()
 
 
-async def test_hosts_that_fail_are_left_alone_by_all_workers(boss: Boss) -> None:
+async def test_hosts_that_fail_are_left_alone_by_all_workers(boss: FakeSupervisor) -> None:
     await boss.give_socket()
     nobody = f"127.0.0.1:{free_port()}"
     detection = OutlierDetection(consecutive_5xx=1, max_ejection_percent=100)
@@ -228,7 +228,7 @@ async def test_it_accepts_nothing_while_another_process_serves() -> None:
         assert answers == ["HTTP/1.1 200 OK one"]
 
 
-async def test_its_end_is_told_by_the_line(boss: Boss) -> None:
+async def test_its_end_is_told_by_the_line(boss: FakeSupervisor) -> None:
     """With a request that never ends under way, only a proxy that is ending anyway ends at once."""
     await boss.give_socket()
     await boss.configure(answering("one"))
@@ -247,7 +247,7 @@ async def test_its_end_is_told_by_the_line(boss: Boss) -> None:
     await stream.aclose()
 
 
-async def test_nobody_is_there(boss: Boss) -> None:
+async def test_nobody_is_there(boss: FakeSupervisor) -> None:
     boss.channel.close()
     with pytest.raises((ConnectionLost, trio.ClosedResourceError)):
         await boss.say(messages.Ending())

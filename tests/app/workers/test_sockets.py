@@ -20,8 +20,8 @@ ANY = Address("127.0.0.1", 0)
 
 @pytest.fixture
 async def network() -> AsyncIterator[SharedNetwork]:
-    async with open_dependencies() as world:
-        shared = SharedNetwork(world.resources, 3)
+    async with open_dependencies() as deps:
+        shared = SharedNetwork(deps.resources, 3)
         yield shared
         for listener in shared.listeners:
             listener.close()
@@ -70,9 +70,9 @@ async def test_a_port_on_loopback_can_open_on_all_addresses(network: SharedNetwo
 async def test_two_supervisors_do_not_share(network: SharedNetwork) -> None:
     """Each lets its own workers share an address, which the kernel would let them do with each other."""
     listener = network.listen(ANY)
-    async with open_dependencies() as world:
+    async with open_dependencies() as deps:
         with pytest.raises(OSError, match="in use"):
-            SharedNetwork(world.resources, 3).listen(listener.address)
+            SharedNetwork(deps.resources, 3).listen(listener.address)
     assert network.listeners == (listener,)
 
 

@@ -35,15 +35,15 @@ SAYS = "import socket, sys, time; s = socket.socket(fileno=int(sys.argv[1])); s.
 
 
 @pytest.fixture
-async def world() -> AsyncIterator[ProcessDependencies]:
-    async with open_dependencies() as world:
-        yield world
+async def deps() -> AsyncIterator[ProcessDependencies]:
+    async with open_dependencies() as deps:
+        yield deps
 
 
 def crew_of(
-    world: ProcessDependencies, *command: str, count: int = 2, on_ejection: Any = ignore_ejection
+    deps: ProcessDependencies, *command: str, count: int = 2, on_ejection: Any = ignore_ejection
 ) -> WorkerSupervisor:
-    network = SharedNetwork(world.resources, count or 1)
+    network = SharedNetwork(deps.resources, count or 1)
     fittings = EngineDependencies(
         identity=NoIdentity(),
         secrets={},
@@ -53,7 +53,7 @@ def crew_of(
         log_writer=None,
         on_ejection=on_ejection,
     )
-    engine = make_engine(world, network, fittings)
+    engine = make_engine(deps, network, fittings)
     return WorkerSupervisor(
         engine, network, WorkerSupervisorSettings(count, NoIdentity(), {}, "text", "info", 4, command)
     )
@@ -80,8 +80,8 @@ def message(data: bytes) -> bytes:
         (SAYS.format(b""), "it has been silent for 1 s"),
     ],
 )
-async def test_how_a_process_ends(world: ProcessDependencies, code: str, how: str) -> None:
-    member = WorkerHandle(Place(0, 2), crew_of(world), (*QUICK, code), silence=1 if "silent" in how else 60)
+async def test_how_a_process_ends(deps: ProcessDependencies, code: str, how: str) -> None:
+    member = WorkerHandle(Place(0, 2), crew_of(deps), (*QUICK, code), silence=1 if "silent" in how else 60)
     with trio.fail_after(60):
         assert how in await member.live()
     assert member.waiting == "worker 1 has ended"
@@ -90,49 +90,51 @@ async def test_how_a_process_ends(world: ProcessDependencies, code: str, how: st
 
 
 @pytest.mark.slow
-async def test_workers_that_never_start_end_the_proxy(world: ProcessDependencies) -> None:
-    crew = crew_of(world, *QUICK, "raise SystemExit(3)")
+async def test_workers_that_never_start_end_the_proxy(deps: ProcessDependencies) -> None:
+    supervisor = crew_of(deps, *QUICK, "raise SystemExit(3)")
     with trio.fail_after(60), pytest.raises(BaseExceptionGroup) as caught:
-        await crew.run()
+        await supervisor.run()
     error = expected_error(caught.value)
     assert isinstance(error, StartError)
     assert "does not start (exit code 3)" in str(error)
 
 
-async def test_the_first_configuration_may_say_how_many_there_are(world: ProcessDependencies) -> None:
-    crew = crew_of(world, count=AUTO)
-    assert crew.ready.reason == "no configuration yet"
-    listener = crew._network.listen(Address("127.0.0.1", 0))
+async def test_the_first_configuration_may_say_how_many_there_are(deps: ProcessDependencies) -> None:
+    supervisor = crew_of(deps, count=AUTO)
+    assert supervisor.ready.reason == "no configuration yet"
+    listener = supervisor._network.listen(Address("127.0.0.1", 0))
     for concurrency in (3, 2):
-        crew.pack(Snapshot(concurrency=concurrency))
-        assert crew.count == 3, "only the first: all that is shared out would have to be shared out anew"
+        supervisor.pack(Snapshot(concurrency=concurrency))
+        assert supervisor.count == 3, "only the first: all that is shared out would have to be shared out anew"
     ports = {listener.socket_of(worker).sock.getsockname()[1] for worker in range(3)}
     assert ports == {listener.address.port}
     listener.close()
 
 
-async def test_what_a_worker_is_told_first(world: ProcessDependencies) -> None:
-    start = crew_of(world).start(Place(1, 2))
+async def test_what_a_worker_is_told_first(deps: ProcessDependencies) -> None:
+    start = crew_of(deps).start(Place(1, 2))
     assert isinstance(start, Start)
     assert start.proxy_limits.connections_per_source == GATEWAY.proxy.connections_per_source // 2
     assert start.http_limits == GATEWAY.http
     assert start.access_log is False
 
 
-async def test_what_one_worker_finds_of_a_host_the_others_are_told(world: ProcessDependencies) -> None:
+async def test_what_one_worker_finds_of_a_host_the_others_are_told(deps: ProcessDependencies) -> None:
     heard: list[tuple[str, str, str]] = []
-    crew = crew_of(world, on_ejection=lambda *said: heard.append((*said[:2], said[2].why if said[2] else "")))
-    crew.handle(Place(0, 2), messages.Ejected("a", "10.0.0.1:80", ConsecutiveErrors.SERVER, 5, 30.0), b"")
-    assert [member._orders for member in crew._workers] == [
+    supervisor = crew_of(
+        deps, on_ejection=lambda *message: heard.append((*message[:2], message[2].why if message[2] else ""))
+    )
+    supervisor.handle(Place(0, 2), messages.Ejected("a", "10.0.0.1:80", ConsecutiveErrors.SERVER, 5, 30.0), b"")
+    assert [member._orders for member in supervisor._workers] == [
         [],
         [messages.Eject("a", "10.0.0.1:80", ConsecutiveErrors.SERVER)],
     ]
-    crew.handle(Place(1, 2), messages.EjectionEnded("a", "10.0.0.1:80"), b"")
+    supervisor.handle(Place(1, 2), messages.EjectionEnded("a", "10.0.0.1:80"), b"")
     assert heard == [("a", "10.0.0.1:80", "5 errors in a row"), ("a", "10.0.0.1:80", "")], "and who tells of it"
 
 
-async def test_a_crew_is_ready_when_all_serve(world: ProcessDependencies) -> None:
-    crew = crew_of(world)
-    assert crew.ready.reason == "no configuration yet"
+async def test_a_crew_is_ready_when_all_serve(deps: ProcessDependencies) -> None:
+    supervisor = crew_of(deps)
+    assert supervisor.ready.reason == "no configuration yet"
     with pytest.raises(ConfigError, match="unexpected message Drained"):
-        crew.handle(Place(0, 2), messages.Drained(), b"")
+        supervisor.handle(Place(0, 2), messages.Drained(), b"")

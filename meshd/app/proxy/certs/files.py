@@ -64,11 +64,11 @@ class WithFiles(Mapping[str, Secret]):
         except OSError as error:
             if known is None:
                 raise KeyError(name) from error
-            self._keep(name, paths, f"{error.filename}: {(error.strerror or str(error)).lower()}")
+            self._warn_once(name, paths, f"{error.filename}: {(error.strerror or str(error)).lower()}")
             return known.material
         problem = self.check(material) if known is not None else ""
         if known is not None and problem and not self.check(known.material):
-            self._keep(name, paths, problem)
+            self._warn_once(name, paths, problem)
             material = known.material
         elif name in self._waiting:
             self._waiting.discard(name)
@@ -76,7 +76,7 @@ class WithFiles(Mapping[str, Secret]):
         self._read[name] = _ReadFiles(stamp, material)
         return material
 
-    def _keep(self, name: str, paths: list[str], problem: str) -> None:
+    def _warn_once(self, name: str, paths: list[str], problem: str) -> None:
         """Log once that the last valid files continue."""
         if name not in self._waiting:
             self._waiting.add(name)

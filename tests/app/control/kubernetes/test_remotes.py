@@ -94,7 +94,7 @@ def secret(**changes: Any) -> dict[str, Any]:
 
 
 @attrs.define(eq=False)
-class Rig:
+class Harness:
     """A control plane in the east, as far as sources matter."""
 
     servers: dict[str, Server]
@@ -116,28 +116,28 @@ async def inline(work: Callable[[], Any]) -> Any:
 
 
 @pytest.fixture
-async def rig(nursery: trio.Nursery, tmp_path: Path) -> Rig:
+async def harness(nursery: trio.Nursery, tmp_path: Path) -> Harness:
     return await start(nursery, tmp_path)
 
 
-async def start(nursery: trio.Nursery, state: Path, *running: str) -> Rig:
+async def start(nursery: trio.Nursery, state: Path, *running: str) -> Harness:
     """A control plane that keeps what it needs in a directory; ``running``: whose API servers answer; all if none is named."""
     network, timers = MemoryNetwork(), Timers()
     nursery.start_soon(timers.run)
     servers = {name: Server(name) for name in SERVERS}
     for name in running or SERVERS:
         await nursery.start(servers[name].upstream.run, network, SERVERS[name])
-    world = ClientContext(network, StaticResolver({}), timers, Random(1), time.time, client_tls)
+    deps = ClientContext(network, StaticResolver({}), timers, Random(1), time.time, client_tls)
 
     def make(name: str, access: Callable[[], KubeAccess]) -> Source:
         def service() -> Service:
             return Service(f"the API server of {name}", access().server.replace("https", "http"))
 
-        memory = ClusterObjectCache(state / name, world.wall_clock, inline)
+        memory = ClusterObjectCache(state / name, deps.wall_clock, inline)
         cluster = {"watched": JOINED, "rank": SHARED, "mark": name, "cluster": name, "memory": memory}
-        return KubernetesSource(service, world, name=source_name(name), **cluster)
+        return KubernetesSource(service, deps, name=source_name(name), **cluster)
 
-    store = KubernetesSource(lambda: Service("the API server", f"http://{SERVERS['east']}"), world)
+    store = KubernetesSource(lambda: Service("the API server", f"http://{SERVERS['east']}"), deps)
     merged: list[Merged] = []
 
     def take(found: Merged, _: Change) -> None:
@@ -150,26 +150,28 @@ async def start(nursery: trio.Nursery, state: Path, *running: str) -> Rig:
     clusters.serve(store.name, ingest, supervisor, SourceMetrics.of(Registry(), supervisor))
     nursery.start_soon(ingest.run)
     nursery.start_soon(supervisor.run)
-    return Rig(servers, supervisor, merged, network)
+    return Harness(servers, supervisor, merged, network)
 
 
-async def test_a_start_waits_for_all_clusters_and_makes_one_mesh_of_them(rig: Rig, autojump_clock: MockClock) -> None:
+async def test_a_start_waits_for_all_clusters_and_makes_one_mesh_of_them(
+    harness: Harness, autojump_clock: MockClock
+) -> None:
     await trio.sleep(1)
-    assert len(rig.merged) == 1, "proxies would lose the west's endpoints whenever the control plane starts"
+    assert len(harness.merged) == 1, "proxies would lose the west's endpoints whenever the control plane starts"
     own = ("10.0.0.7", 9080)
-    assert rig.seen() == rig.seen("east") == [own, GATEWAY]
-    assert rig.seen("west") == [own, ("10.77.1.9", 15443)]
+    assert harness.seen() == harness.seen("east") == [own, GATEWAY]
+    assert harness.seen("west") == [own, ("10.77.1.9", 15443)]
 
 
-async def test_a_cluster_leaves_with_its_secret_and_comes_back(rig: Rig, autojump_clock: MockClock) -> None:
+async def test_a_cluster_leaves_with_its_secret_and_comes_back(harness: Harness, autojump_clock: MockClock) -> None:
     await trio.sleep(1)
-    rig.servers["east"].tell("DELETED", secret())
+    harness.servers["east"].tell("DELETED", secret())
     await trio.sleep(1)
-    assert rig.seen() == [("10.0.0.7", 9080)]
-    assert list(rig.supervisor.status) == ["kubernetes"]
-    rig.servers["east"].tell("ADDED", secret())
+    assert harness.seen() == [("10.0.0.7", 9080)]
+    assert list(harness.supervisor.status) == ["kubernetes"]
+    harness.servers["east"].tell("ADDED", secret())
     await trio.sleep(1)
-    assert rig.seen() == [("10.0.0.7", 9080), GATEWAY]
+    assert harness.seen() == [("10.0.0.7", 9080), GATEWAY]
 
 
 @pytest.mark.parametrize(
@@ -181,42 +183,44 @@ async def test_a_cluster_leaves_with_its_secret_and_comes_back(rig: Rig, autojum
     ],
 )
 async def test_an_access_that_cannot_be_used_is_told_and_takes_nothing_away(
-    rig: Rig, autojump_clock: MockClock, user: dict[str, Any], why: str
+    harness: Harness, autojump_clock: MockClock, user: dict[str, Any], why: str
 ) -> None:
     await trio.sleep(1)
-    rig.servers["east"].tell("MODIFIED", secret(**user))
+    harness.servers["east"].tell("MODIFIED", secret(**user))
     await trio.sleep(1)
-    status = rig.supervisor.status[WEST]
+    status = harness.supervisor.status[WEST]
     assert status.state is State.FAILING
     assert f"Secret istio-system/istio-remote-secret-west, kubeconfig of west: {why}" in status.problem
-    assert rig.seen() == [("10.0.0.7", 9080), GATEWAY]
-    rig.servers["east"].tell("MODIFIED", secret(token="another"))
+    assert harness.seen() == [("10.0.0.7", 9080), GATEWAY]
+    harness.servers["east"].tell("MODIFIED", secret(token="another"))
     await trio.sleep(1)
-    assert rig.supervisor.status[WEST].state is State.WORKING
+    assert harness.supervisor.status[WEST].state is State.WORKING
 
 
 @pytest.mark.slow
-async def test_a_silent_cluster_keeps_what_it_had_and_holds_nobody_up(rig: Rig, autojump_clock: MockClock) -> None:
+async def test_a_silent_cluster_keeps_what_it_had_and_holds_nobody_up(
+    harness: Harness, autojump_clock: MockClock
+) -> None:
     await trio.sleep(1)
-    rig.servers["west"].upstream.stop()
+    harness.servers["west"].upstream.stop()
     await trio.sleep(30)
-    assert rig.supervisor.status[WEST].state is State.FAILING
-    (finding,) = rig.supervisor.findings
+    assert harness.supervisor.status[WEST].state is State.FAILING
+    (finding,) = harness.supervisor.findings
     assert "did not respond" in finding.message
     assert finding.message.endswith("its last 7 resources stay in force")
-    assert rig.seen() == [("10.0.0.7", 9080), GATEWAY]
+    assert harness.seen() == [("10.0.0.7", 9080), GATEWAY]
 
 
-async def test_some_clouds_give_gateways_nothing_but_names(rig: Rig, autojump_clock: MockClock) -> None:
-    for name, server in rig.servers.items():
+async def test_some_clouds_give_gateways_nothing_but_names(harness: Harness, autojump_clock: MockClock) -> None:
+    for name, server in harness.servers.items():
         text = server.answers["/api/v1/services"].decode()
         address = {"east": "10.77.1.9", "west": "10.77.2.9"}[name]
         server.answers["/api/v1/services"] = text.replace(
             f'"ip": "{address}"', f'"hostname": "{name}.example"'
         ).encode()
     await trio.sleep(1)
-    assert len(rig.merged) == 1, "without the addresses the west would be called directly"
-    assert rig.seen() == [("10.0.0.7", 9080), GATEWAY]
+    assert len(harness.merged) == 1, "without the addresses the west would be called directly"
+    assert harness.seen() == [("10.0.0.7", 9080), GATEWAY]
 
 
 @pytest.mark.slow
@@ -225,24 +229,24 @@ async def test_a_start_without_a_cluster_goes_on_with_what_that_had(
 ) -> None:
     await start(nursery, tmp_path)
     await trio.sleep(10)
-    rig = await start(nursery, tmp_path, "east")
+    harness = await start(nursery, tmp_path, "east")
     await trio.sleep(20)
-    assert rig.seen() == [("10.0.0.7", 9080), GATEWAY]
-    assert len(rig.merged) == 1, "nobody was told to forget the west"
-    status = rig.supervisor.status[WEST]
+    assert harness.seen() == [("10.0.0.7", 9080), GATEWAY]
+    assert len(harness.merged) == 1, "nobody was told to forget the west"
+    status = harness.supervisor.status[WEST]
     assert (status.state, status.objects) == (State.FAILING, 7)
-    west = rig.servers["west"]
+    west = harness.servers["west"]
     west.answers["/apis/discovery.k8s.io/v1/endpointslices"] = b'{"metadata": {"resourceVersion": "9"}, "items": []}'
-    await nursery.start(west.upstream.run, rig.network, SERVERS["west"])
+    await nursery.start(west.upstream.run, harness.network, SERVERS["west"])
     await trio.sleep(6)
-    assert rig.seen() == [("10.0.0.7", 9080)]
+    assert harness.seen() == [("10.0.0.7", 9080)]
 
 
 async def test_machines_of_another_cluster_serve_its_services(
     nursery: trio.Nursery, tmp_path: Path, autojump_clock: MockClock
 ) -> None:
-    rig = await start(nursery, tmp_path, "east")
-    answers = rig.servers["west"].answers
+    harness = await start(nursery, tmp_path, "east")
+    answers = harness.servers["west"].answers
     groups = json.loads(answers["/apis"])
     groups["groups"].append({"name": "networking.istio.io", "versions": [{"version": "v1"}]})
     machine = {"metadata": {"name": "vm", "namespace": "default", "uid": "vm", "resourceVersion": "7"}}
@@ -252,15 +256,15 @@ async def test_machines_of_another_cluster_serve_its_services(
     answers["/apis/networking.istio.io/v1"] = json.dumps({"resources": [verbs]}).encode()
     listed = {"metadata": {"resourceVersion": "7"}, "items": [machine]}
     answers["/apis/networking.istio.io/v1/workloadentries"] = json.dumps(listed).encode()
-    await nursery.start(rig.servers["west"].upstream.run, rig.network, SERVERS["west"])
+    await nursery.start(harness.servers["west"].upstream.run, harness.network, SERVERS["west"])
     await trio.sleep(12)
-    assert rig.seen("west") == [("10.0.0.7", 9080), ("10.0.0.8", 9080), ("10.77.1.9", 15443)]
-    assert rig.seen() == [("10.0.0.7", 9080), GATEWAY]
+    assert harness.seen("west") == [("10.0.0.7", 9080), ("10.0.0.8", 9080), ("10.77.1.9", 15443)]
+    assert harness.seen() == [("10.0.0.7", 9080), GATEWAY]
 
 
 def test_the_own_cluster_may_be_named_in_networks() -> None:
-    said = "{networks: {n: {endpoints: [{fromRegistry: east}, {fromRegistry: mars}]}}}"
-    text = f"{{apiVersion: v1, kind: ConfigMap, metadata: {{name: istio, namespace: istio-system}}, data: {{meshNetworks: {json.dumps(said)}}}}}"
+    message = "{networks: {n: {endpoints: [{fromRegistry: east}, {fromRegistry: mars}]}}}"
+    text = f"{{apiVersion: v1, kind: ConfigMap, metadata: {{name: istio, namespace: istio-system}}, data: {{meshNetworks: {json.dumps(message)}}}}}"
     found = [each for each in analyze(documents(text)) if each.code == "IST0126"]
     clusters = RemoteClusters("east", make=lambda *_: pytest.fail("nobody joins"), names=GatewayNames(StaticResolver()))
     assert [each.message.split()[0] for each in found] == ['"east"', '"mars"']

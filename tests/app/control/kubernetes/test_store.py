@@ -30,9 +30,9 @@ def test_a_store_is_a_directory_unless_it_says_otherwise() -> None:
 
 
 def test_the_nearest_word_counts(tmp_path: Path) -> None:
-    named, said = (config(tmp_path / name, name) for name in ("named", "said"))
+    named, message = (config(tmp_path / name, name) for name in ("named", "said"))
     usual = config(tmp_path / "home" / ".kube", "usual")
-    environ = {"HOME": str(tmp_path / "home"), "KUBECONFIG": str(said), **POD}
+    environ = {"HOME": str(tmp_path / "home"), "KUBECONFIG": str(message), **POD}
     assert find_access(str(named), environ).server == "https://named:6443"
     assert find_access("", environ).server == "https://said:6443"
     del environ["KUBECONFIG"]

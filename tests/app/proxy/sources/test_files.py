@@ -19,7 +19,7 @@ INGRESS = Path(__file__).parents[4] / "examples" / "gateway" / "ingress.yaml"
 SCOPE = ProxyAttributes(kind="gateway", labels=(("istio", "ingressgateway"),))
 
 
-class Rig:
+class Harness:
     def __init__(self, folder: Path) -> None:
         self.file = folder / "ingress.yaml"
         shutil.copy(INGRESS, self.file)
@@ -36,8 +36,8 @@ class Rig:
 
 
 @pytest.fixture
-async def rig(tmp_path: Path) -> AsyncIterator[Rig]:
-    made = Rig(tmp_path)
+async def harness(tmp_path: Path) -> AsyncIterator[Harness]:
+    made = Harness(tmp_path)
     made.feed.begin()
     async with trio.open_nursery() as nursery:
         nursery.start_soon(made.feed.run)
@@ -51,7 +51,7 @@ async def until(true: Callable[[], bool]) -> None:
             await trio.sleep(0.01)
 
 
-async def test_only_what_changes_is_compiled(rig: Rig, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_only_what_changes_is_compiled(harness: Harness, monkeypatch: pytest.MonkeyPatch) -> None:
     compiled: list[object] = []
     real = files.compile_snapshot
 
@@ -64,25 +64,25 @@ async def test_only_what_changes_is_compiled(rig: Rig, monkeypatch: pytest.Monke
     accept = files.SourceMerger.flush
     monkeypatch.setattr(files.SourceMerger, "flush", lambda ingest: (accept(ingest), reads.append(ingest)))
     await until(lambda: len(reads) == 1)
-    text = rig.file.read_text()
-    rig.file.write_text(text.replace("kind: VirtualService", "kind: VirtualService # a comment"))
+    text = harness.file.read_text()
+    harness.file.write_text(text.replace("kind: VirtualService", "kind: VirtualService # a comment"))
     await until(lambda: len(reads) == 2)
-    assert (len(rig.applied), compiled) == (1, [])
+    assert (len(harness.applied), compiled) == (1, [])
     assert "80" in text
-    rig.file.write_text(text.replace("number: 80", "number: 8081"))
-    await until(lambda: len(rig.applied) == 2)
+    harness.file.write_text(text.replace("number: 80", "number: 8081"))
+    await until(lambda: len(harness.applied) == 2)
     assert len(compiled) == 1
 
 
-async def test_what_could_not_be_run_is_tried_again_when_asked(rig: Rig) -> None:
-    mesh = rig.feed.secrets.mesh
-    rig.refuse = True
-    rig.file.write_text(rig.file.read_text().replace("number: 80", "number: 8081"))
-    await until(lambda: rig.refusals == 1)
-    assert rig.feed.secrets.mesh is mesh
-    rig.refuse = False
-    rig.feed.reload()
-    await until(lambda: len(rig.applied) == 2)
+async def test_what_could_not_be_run_is_tried_again_when_asked(harness: Harness) -> None:
+    mesh = harness.feed.secrets.mesh
+    harness.refuse = True
+    harness.file.write_text(harness.file.read_text().replace("number: 80", "number: 8081"))
+    await until(lambda: harness.refusals == 1)
+    assert harness.feed.secrets.mesh is mesh
+    harness.refuse = False
+    harness.feed.reload()
+    await until(lambda: len(harness.applied) == 2)
 
 
 @pytest.mark.parametrize("text", ["", "kind: VirtualService\nspec: [", None])
@@ -90,7 +90,7 @@ async def test_what_is_broken_right_after_the_start_changes_nothing(
     tmp_path: Path, text: str | None, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """An editor may write while a proxy starts, so that its first look finds a file half written."""
-    made = Rig(tmp_path)
+    made = Harness(tmp_path)
     made.feed.wall_clock = lambda: made.file.stat().st_mtime
     made.feed.begin()
     good = made.file.read_text()

@@ -302,7 +302,7 @@ def test_a_ca_of_ones_own(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize(
-    ("flags", "code", "said"),
+    ("flags", "code", "message"),
     [
         (("--ca-cert", "a.pem"), 2, "this needs --ca-key"),
         (("--ca-key", "a.pem"), 2, "this needs --ca-cert"),
@@ -311,9 +311,9 @@ def test_a_ca_of_ones_own(tmp_path: Path) -> None:
         (("--ca-cert", "a.pem", "--ca-key", "a.pem"), 78, "--ca-cert, --ca-key, --ca-chain: "),
     ],
 )
-def test_a_ca_that_cannot_be_used(tmp_path: Path, flags: tuple[str, ...], code: int, said: str) -> None:
+def test_a_ca_that_cannot_be_used(tmp_path: Path, flags: tuple[str, ...], code: int, message: str) -> None:
     (tmp_path / "store").mkdir()
     (tmp_path / "a.pem").write_text("no certificate")
     found, text = finished(tmp_path, *arguments(tmp_path), *flags)
-    assert (found, said in text) == (code, True), text
+    assert (found, message in text) == (code, True), text
     assert "Traceback" not in text
