@@ -11,7 +11,7 @@ from trio.testing import MockClock, wait_all_tasks_blocked
 from meshd.control.api.listener import ServingLimits
 from meshd.errors import ConnectionLost
 from meshd.net.address import Address
-from tests.control.rig import Client, identity_of
+from tests.control.client import Client, identity_of
 from tests.proxy.agent.rig import CONTROL, ControlRig
 
 

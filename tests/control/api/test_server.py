@@ -36,7 +36,7 @@ from meshd.protocol.messages.proxy import MAX_BATCH, CertificateRequest, SecretR
 from meshd.protocol.snapshot.root import SecretRef
 from meshd.proxy.agent.settings import AgentLimits
 from tests.certs.pki import make_ca
-from tests.control.rig import REGISTRATION, Client, identity_of, request
+from tests.control.client import REGISTRATION, Client, identity_of, request
 from tests.proxy.agent.rig import LOCAL_SECRET, OPERATORS, Clock, ControlRig, snapshot
 
 DOCUMENTATION = Path(__file__).parents[3] / "docs" / "reference" / "control-api.md"

@@ -15,7 +15,7 @@ from meshd.control.ca.attestation import AttestationMethods, KubernetesNode
 from meshd.errors import IdentityError
 from meshd.net.memory import MemoryNetwork
 from tests.certs.spiffe.test_x509pop import ROOT, issue
-from tests.control.rig import Answer, Client, identity_of, request
+from tests.control.client import Answer, Client, identity_of, request
 from tests.proxy.agent.rig import LOCAL_SECRET, Clock, ControlRig
 
 JOIN = "/v1/node/join"

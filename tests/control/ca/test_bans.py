@@ -15,7 +15,7 @@ from meshd.control.audit import live
 from meshd.control.ca.bans import IDENTITY, NODE, SERIAL, Ban, Bans, check_name
 from meshd.errors import ConfigError
 from meshd.protocol.snapshot.formats import FIRST, FORMAT
-from tests.control.rig import REGISTRATION, Client, identity_of, request
+from tests.control.client import REGISTRATION, Client, identity_of, request
 from tests.proxy.agent.rig import LOCAL_SECRET, ControlRig
 
 REVIEWS = "spiffe://cluster.local/ns/default/sa/reviews"

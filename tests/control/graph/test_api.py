@@ -14,7 +14,7 @@ from meshd.errors import ConfigError
 from meshd.protocol.messages.operator import GraphResponse
 from meshd.protocol.messages.proxy import read
 from tests.control.api.test_server import ask_operators
-from tests.control.rig import REGISTRATION, Client, identity_of
+from tests.control.client import REGISTRATION, Client, identity_of
 from tests.proxy.agent.rig import LOCAL_SECRET, ControlRig
 
 SEEN = {"protocol": "http", "requests": 50, "secure": True, "times": [10.0], "counts": [50]}

@@ -5,9 +5,35 @@ from __future__ import annotations
 from typing import Any
 
 import attrs
+from hypothesis import given
+from hypothesis import strategies as st
 
-from meshd.control.graph.builder import CallReports, GraphLimits, build_graph_edges, edge_of, minutes_of, window
-from meshd.protocol.messages.graph import CLIENT, HELD, LOST, SERVER, Seen, Signals
+from meshd.control.graph.builder import (
+    ARRIVED,
+    BYTES,
+    ERRORS,
+    FASTEST,
+    MINUTE,
+    REQUESTS,
+    SECURE,
+    SLOT,
+    CallReports,
+    GraphLimits,
+    add,
+    between,
+    build_graph_edges,
+    edge_of,
+    figures_of,
+    interval,
+    mean,
+    minutes_of,
+    pack,
+    pieces,
+    quantile,
+    unpack,
+    window,
+)
+from meshd.protocol.messages.graph import CLIENT, HELD, LOST, SERVER, TIMES, Seen, Signals
 from meshd.protocol.messages.operator import GraphEdge, GraphNode
 
 NOW = 1_700_000_010.0
@@ -126,3 +152,91 @@ def test_names_of_clusters_are_plain_words() -> None:
         ("nowhere", "no route"),
         ("unknown-hosts", "unknown hosts"),
     ]
+
+
+FIGURES = st.dictionaries(st.integers(0, 50), st.integers(1, 2**53), max_size=10)
+
+
+def test_what_a_proxy_tells_is_counted() -> None:
+    told = Seen(SERVER, "http", secure=True, requests=3, errors=5, bytes=10, times=(10.0, 9.0, 1e9), counts=(1, 1, 1))
+    at = TIMES.index(10.0)
+    expected = {REQUESTS: 3, ERRORS: 3, SECURE: 3, ARRIVED: 3, BYTES: 10, FASTEST + at: 2, FASTEST + len(TIMES): 1}
+    assert figures_of(told) == expected
+
+
+@given(FIGURES)
+def test_what_is_packed_comes_out_again(figures: dict[int, int]) -> None:
+    assert unpack(pack(figures)) == figures
+
+
+@given(
+    st.dictionaries(st.integers(0, 50), st.integers(1, 10**9), max_size=10),
+    st.floats(0, 10_000),
+    st.integers(0, 4_000_000).map(lambda milliseconds: milliseconds / 1000),
+    st.sampled_from((5, 60)),
+)
+def test_nothing_is_lost_among_pieces_of_time(
+    figures: dict[int, int], begin: float, lasted: float, length: int
+) -> None:
+    whole: dict[int, int] = {}
+    for _, done, upto in pieces(begin, begin + lasted, length):
+        part = between(figures, done, upto)
+        assert all(count > 0 for count in part.values())
+        add(whole, part)
+    assert whole == figures
+
+
+def test_means_are_those_of_the_middle() -> None:
+    at = FASTEST + TIMES.index(10.0)
+    assert mean({REQUESTS: 5}) == 0
+    assert mean({at: 3, FASTEST: 1}) == (3 * 9 + 0.25) / 4
+    assert mean({FASTEST + len(TIMES): 1}) == TIMES[-1]
+
+
+def test_quantiles_are_read_between_two_bounds() -> None:
+    at = FASTEST + TIMES.index(10.0)
+    assert quantile({}, 0.5) == 0
+    assert quantile({at: 100}, 0.5) == 9.0
+    assert quantile({at: 98, FASTEST + TIMES.index(1000.0): 2}, 0.99) == 900.0
+    assert quantile({FASTEST + len(TIMES): 1}, 0.99) == TIMES[-1]
+    assert quantile({FASTEST: 1}, 0.5) == 0.25
+
+
+WINDOW_END = 1_000_000_000.0
+
+
+def test_the_last_minute_ends_when_the_last_report_is_here() -> None:
+    found = window(WINDOW_END + 3, 60, 7, 0)
+    assert (found.slots.start * SLOT, found.slots.stop * SLOT) == (WINDOW_END - 65, WINDOW_END - 5)
+    assert found.seconds == 60
+    assert not found.minutes
+
+
+def test_a_longer_time_has_whole_minutes_and_what_follows() -> None:
+    found = window(WINDOW_END, 600, 7, 0)
+    assert found.minutes.stop * MINUTE == found.slots.start * SLOT
+    assert abs(found.seconds - 600) <= 30
+
+
+def test_a_control_plane_that_has_just_begun_knows_less() -> None:
+    found = window(WINDOW_END, 600, 7, WINDOW_END - 32)
+    assert found.seconds == 20
+    assert window(WINDOW_END, 60, 7, WINDOW_END - 1).seconds == SLOT
+
+
+@given(st.floats(WINDOW_END, WINDOW_END + 3600), st.integers(1, 3600), st.integers(7, 62), st.floats(0, 5000))
+def test_no_window_has_gaps_or_reaches_beyond_what_is_known(now: float, seconds: int, late: int, age: float) -> None:
+    found = window(now, seconds, late, now - age)
+    if found.minutes:
+        assert found.minutes.stop * MINUTE == found.slots.start * SLOT
+        assert found.minutes.start * MINUTE >= now - age
+        assert len(found.minutes) <= 60
+    if found.slots:
+        assert found.slots.stop * SLOT <= now - late
+        assert found.slots.start * SLOT >= now - age
+    assert len(found.slots) * SLOT <= 60
+    assert 0 < found.seconds <= max(seconds + 31, SLOT)
+
+
+def test_proxies_of_large_meshes_tell_less_often() -> None:
+    assert [interval(nodes) for nodes in (0, 500, 1000, 2001, 50_000)] == [5, 5, 10, 21, 60]

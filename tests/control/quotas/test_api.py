@@ -18,7 +18,7 @@ from meshd.protocol.messages.quota import LeaseRequest, Question, consumer_name
 from meshd.protocol.snapshot.filters import Quota, Quotas
 from meshd.protocol.snapshot.limits import MOST_ASKS, Allowance, Ask
 from meshd.protocol.snapshot.root import Snapshot
-from tests.control.rig import REGISTRATION, Answer, Client, identity_of
+from tests.control.client import REGISTRATION, Answer, Client, identity_of
 from tests.proxy.agent.rig import Clock, ControlRig
 from tests.proxy.snapshots import forward, inbound, route
 

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import json
+from pathlib import Path
 from typing import Any
 
 import attrs
@@ -15,12 +17,13 @@ from meshd.config.model.discovery.workloads import Backend
 from meshd.config.model.mesh import Mesh
 from meshd.config.yaml.document import Document
 from meshd.config.yaml.loader import Loader
-from meshd.control.sources.consul_catalog import Instance, documents_of, read_instances
+from meshd.control.sources import consul_catalog
+from meshd.control.sources.consul_catalog import Index, Instance, documents_of, read_instances, read_names
 from meshd.control.sources.sidecars import workloads
 from meshd.control.sources.sidecars.merge import join_sidecars
 from meshd.control.sources.sidecars.workloads import Workload
+from meshd.errors import ConfigError
 from meshd.protocol.messages.proxy import Registration
-from tests.control.sources.test_consul_catalog_instances import REVIEWS
 from tests.corpus import corpus_path
 
 PLACE = "consul://127.0.0.1:8500"
@@ -39,7 +42,7 @@ def addresses(documents: tuple[Document, ...], host: str = HOST) -> dict[int, li
 
 
 def test_a_recorded_service() -> None:
-    documents = documents_of(PLACE, read_instances(REVIEWS))
+    documents = documents_of(PLACE, read_instances(RECORDED_REVIEWS))
     assert addresses(documents) == {
         80: [("127.0.0.1", 9082), ("127.0.0.2", 9080)],
         9080: [("127.0.0.2", 9080)],
@@ -184,3 +187,82 @@ def test_istios_samples_are_understood() -> None:
     for file in ("destination-rule-all.yaml", "virtual-service-reviews-50-v3.yaml"):
         documents += [each.document for each in Loader().load((samples / file).read_text(), file) if each.document]
     assert not [str(each) for each in analyze(documents) if each.level is not Level.INFO]
+
+
+def test_the_first_question_does_not_wait() -> None:
+    assert Index().query == "consistent"
+    assert Index().after("17").query == "index=17&wait=50s"
+
+
+@pytest.mark.parametrize("said", ["0", "", "-3", "seventeen", "²", "9" * 40])
+def test_what_is_no_index_waits_nevertheless(said: str) -> None:
+    assert Index().after(said) == Index(1, 1)
+
+
+def test_an_older_state_is_noticed_also_after_a_failure() -> None:
+    before = Index().after("17")
+    assert not before.older(before.after("17"))
+    assert before.older(before.after("16"))
+    again = before.anew()
+    assert again.query == "consistent"
+    assert again.older(again.after("9"))
+    assert not again.older(again.after("18"))
+
+
+RECORDED_REVIEWS = (Path(__file__).parent / "recorded" / "reviews.json").read_bytes()
+
+
+def test_the_instances_of_a_recorded_service() -> None:
+    assert read_instances(RECORDED_REVIEWS) == (
+        Instance(
+            *("reviews", "reviews-1", "here", "127.0.0.2", 9080, "dc1"),
+            tags=("version|v1", "primary"),
+            meta=(("protocol", "http"),),
+        ),
+        Instance(
+            *("reviews", "reviews-2", "here", "127.0.0.1", 9081, "dc1"),
+            tags=("version|v2",),
+            meta=(("protocol", "http"),),
+            trouble="""Consul's check "Service 'reviews' check" is critical""",
+        ),
+        Instance("reviews", "reviews-3", "here", "127.0.0.1", 9082, "dc1"),
+    )
+
+
+def test_names_in_order() -> None:
+    assert read_names(b'{"reviews": ["version|v1"], "consul": []}') == ("consul", "reviews")
+
+
+def test_newer_agents_say_more() -> None:
+    """Weights came with Consul 1.2.3, kinds with Connect."""
+    (passing, critical, warning) = json.loads(RECORDED_REVIEWS)
+    for entry in (passing, critical, warning):
+        entry["Service"] |= {"Weights": {"Passing": 10, "Warning": 0}, "Kind": "connect-proxy"}
+    made = read_instances(json.dumps([passing, warning]).encode())
+    assert [(each.weight, each.kind) for each in made] == [(10, "connect-proxy"), (1, "connect-proxy")]
+
+
+@pytest.mark.parametrize(
+    ("body", "message"),
+    [
+        (b"<html>", "expected JSON"),
+        (b"[" * 100_000, "expected JSON"),
+        (b"{}", "expected a list of instances, found dict"),
+        (b"[1]", "expected an instance, found int"),
+        (b'[{"Service": {"Port": "80"}}]', "expected Port to be int, found str"),
+        (b'[{"Service": {"Port": true}}]', "expected Port to be int, found bool"),
+        (b'[{"Service": {"Meta": {"a": 1}}}]', "expected text, found int"),
+    ],
+)
+def test_something_else(body: bytes, message: str) -> None:
+    with pytest.raises(ConfigError, match=message):
+        read_instances(body)
+
+
+def test_limits(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(consul_catalog, "MOST_INSTANCES", 2)
+    monkeypatch.setattr(consul_catalog, "MOST_SERVICES", 2)
+    with pytest.raises(ConfigError, match="3 instances; the limit is 2"):
+        read_instances(RECORDED_REVIEWS)
+    with pytest.raises(ConfigError, match="3 services; the limit is 2"):
+        read_names(b'{"a": [], "b": [], "c": []}')

@@ -18,7 +18,7 @@ from meshd.protocol.messages.recorder import MOST_RECORDS
 from meshd.protocol.snapshot.route import DirectResponse
 from meshd.telemetry.recorder.json import entries
 from tests.control.api.test_server import ask_operators
-from tests.control.rig import REGISTRATION, Answer, Client, identity_of
+from tests.control.client import REGISTRATION, Answer, Client, identity_of
 from tests.proxy.agent.rig import LOCAL_SECRET, AgentRig, ControlRig
 from tests.proxy.rig import Rig
 from tests.proxy.snapshots import gateway, route

@@ -8,7 +8,7 @@ import pytest
 
 from meshd.protocol.snapshot.codec import Codecs
 from meshd.protocol.snapshot.root import Snapshot
-from tests.control.rig import REGISTRATION, Answer, Client, identity_of
+from tests.control.client import REGISTRATION, Answer, Client, identity_of
 from tests.proxy.agent.rig import LOCAL_SECRET, ControlRig, snapshot
 
 

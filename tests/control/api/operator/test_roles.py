@@ -11,7 +11,7 @@ import trio
 from meshd.control.api.operator.credentials import DAYS, OperatorStore
 from meshd.control.api.operator.roles import Operator, Role
 from meshd.errors import ConfigError, IdentityError
-from tests.control.rig import Client
+from tests.control.client import Client
 from tests.proxy.agent.rig import ControlRig
 
 

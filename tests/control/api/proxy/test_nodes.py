@@ -18,7 +18,7 @@ from meshd.config.model.resource import NamedResource
 from meshd.control.api.proxy.nodes import Identities
 from meshd.control.ca.bans import NODE, Ban
 from meshd.protocol.messages.node import MOST_AT_ONCE
-from tests.control.rig import Client
+from tests.control.client import Client
 from tests.proxy.agent.rig import ControlRig
 
 ENTRIES = "/v1/node/entries"

@@ -11,7 +11,7 @@ from trio.testing import MockClock
 from meshd.control.api.requests import Refusal, ServiceAccount
 from meshd.errors import IdentityError
 from meshd.net.memory import MemoryNetwork
-from tests.control.rig import Client, request
+from tests.control.client import Client, request
 from tests.proxy.agent.rig import Clock, ControlRig
 
 TOKEN = "eyJhbGciOi.eyJpc3MiOi.c2lnbmF0dXJl"

@@ -275,7 +275,7 @@ def test_who_refuses_callers_cannot_be_left_out() -> None:
 
 
 def test_the_examples_name_all_that_is_looked_for() -> None:
-    examples = Path(__file__).parents[3] / "examples" / "kubernetes"
+    examples = Path(__file__).parents[4] / "examples" / "kubernetes"
     (role,) = (
         each
         for each in yaml.safe_load_all((examples / "access.yaml").read_text(encoding="utf-8"))

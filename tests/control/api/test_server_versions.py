@@ -16,7 +16,7 @@ from meshd.protocol.snapshot.formats import FORMAT, Feature
 from meshd.protocol.snapshot.merkle import canonical
 from meshd.protocol.snapshot.root import Snapshot
 from tests.certs.pki import load_ca, make_crl
-from tests.control.rig import REGISTRATION, Answer, Client, identity_of
+from tests.control.client import REGISTRATION, Answer, Client, identity_of
 from tests.proxy.agent.rig import LOCAL_SECRET, Clock, ControlRig, snapshot
 
 NEW = (
