@@ -7,7 +7,7 @@ from meshd.net.http.h2.frames import END_HEADERS, END_STREAM, HEADERS, PREFACE, 
 from meshd.net.http.h2.state import Event, HeadReceived, InformationalReceived, TrailersReceived
 from meshd.net.http.limits import HttpLimits
 
-REQUEST = b":method: GET\r\n:scheme: http\r\n:authority: h\r\n:path: /\r\n"
+REQUEST_LINES = b":method: GET\r\n:scheme: http\r\n:authority: h\r\n:path: /\r\n"
 HELLO = frame(SETTINGS, 0, 0)
 
 

@@ -42,7 +42,7 @@ from meshd.net.http.h2.state import (
     WindowOpened,
 )
 from meshd.net.http.limits import HttpLimits
-from tests.net.http.h2.codecs import HELLO, REQUEST, begun, head
+from tests.net.http.h2.codecs import HELLO, REQUEST_LINES, begun, head
 
 BLOCK = b"\x82\x84\x86\x41\x01h"
 ONE = b"\0\0\0\1"
@@ -249,7 +249,7 @@ FROM_SERVER = {
 def test_refused_from_a_server(case: str) -> None:
     wire, code = FROM_SERVER[case]
     codec = begun(client=True)
-    codec.send_head(codec.next_stream_id(), REQUEST, end=False)
+    codec.send_head(codec.next_stream_id(), REQUEST_LINES, end=False)
     with pytest.raises(H2Error) as refused:
         codec.receive(wire)
     assert refused.value.code == code
@@ -338,6 +338,6 @@ def test_reactions_to_many_streams_may_arrive_together() -> None:
 def test_late_data_is_dropped_however_many_streams_were_reset() -> None:
     codec = begun(client=True, limits=HttpLimits(h2_max_streams=2))
     for stream_id in range(1, 40, 2):
-        codec.send_head(codec.next_stream_id(), REQUEST, end=True)
+        codec.send_head(codec.next_stream_id(), REQUEST_LINES, end=True)
         codec.reset(stream_id)
     assert codec.receive(b"".join(frame(DATA, 0, stream_id, b"x") for stream_id in range(1, 40, 2))) == []
