@@ -177,7 +177,7 @@ def sidecar_program(
             logging=Logging(access_log="off"),
         )
         role = SidecarRole(settings)
-        return Proxy(settings, role, (observer,), beside=role.beside, pages=role.pages())
+        return Proxy(settings, role, (observer,), extra_tasks=role.extra_tasks, pages=role.pages())
 
     return make
 

@@ -127,9 +127,9 @@ class GatewayRole:
         registration = Registration(
             kind="gateway", service=workload.service, labels=workload.labels, release=__version__
         )
-        place = control.Place(workload.namespace, self._account(), self.node(deps), state, registration)
+        identity = control.NodeIdentity(workload.namespace, self._account(), self.node(deps), state, registration)
         node_agent = discovery.find_identity_agent(self.settings, deps)
-        feed = control.make(access, place, deps, proxy.apply, proxy.wait_settled, lender=node_agent)
+        feed = control.make(access, identity, deps, proxy.apply, proxy.wait_settled, node_agent=node_agent)
         feed.attach(proxy)
         # Without a certificate, a restart must not expect this control plane.
         feed.agent.on_joined = partial(remember_control, state, access)

@@ -40,7 +40,7 @@ STARTUP_INTERVAL = 0.5 * SECONDS
 CONNECT_INTERVAL = 10 * SECONDS
 """Seconds between two checks that the application notices. Source: Kubernetes' period of a probe."""
 LOOPBACK = ("127.0.0.1", "::1")
-UNPROVED = "it has not been probed yet"
+NOT_PROBED = "it has not been probed yet"
 
 OnChange = Callable[[bool, str], None]
 """Called with whether callers may use the application, and the problem ("" for none)."""
@@ -88,9 +88,9 @@ class Application:
 
     def expect_probe(self) -> None:
         """There may be a probe that is not known yet. Until then, callers must not use the application."""
-        self._unhealthy, self._known = UNPROVED, False
+        self._unhealthy, self._known = NOT_PROBED, False
 
-    def tell(self, on_change: OnChange) -> None:
+    def subscribe(self, on_change: OnChange) -> None:
         """Add a listener, and call it with the current state."""
         self._on_change = on_change
         on_change(self.healthy, self.trouble)
@@ -194,7 +194,7 @@ class Application:
         if probe is None:
             self._update("", self._absent)
         elif not self._known:
-            self._update(UNPROVED, self._absent)
+            self._update(NOT_PROBED, self._absent)
         self._probe, self._known = probe, True
 
     async def _run_probe(self, deps: ProcessDependencies, probe: Probe, scope: trio.CancelScope) -> None:
@@ -211,7 +211,7 @@ class Application:
                 why = await prober.ask(probe)
                 if verdict.count(succeeded=not why):
                     self._note_verdict(why)
-                elif why and self._unhealthy == UNPROVED:
+                elif why and self._unhealthy == NOT_PROBED:
                     self._update(why, self._absent)
                 await trio.sleep_until(due)
 

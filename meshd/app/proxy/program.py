@@ -99,7 +99,7 @@ class Proxy:
     settings: ProxySettings
     role: Role
     observers: tuple[Observer, ...] = ()
-    beside: Callable[[ProcessDependencies, Engine], tuple[Callable[[], Awaitable[None]], ...]] | None = None
+    extra_tasks: Callable[[ProcessDependencies, Engine], tuple[Callable[[], Awaitable[None]], ...]] | None = None
     """Binds additional servers, and returns their tasks.
 
     They run as long as the proxy. It may raise StartError.
@@ -192,14 +192,14 @@ class Proxy:
             )
         self._idle_ports = self._make_idle_ports(deps, reserved, feed)
         servers = self._bind_servers(deps, engine, feed)
-        beside = self.beside(deps, engine) if self.beside is not None else ()
+        extra_tasks = self.extra_tasks(deps, engine) if self.extra_tasks is not None else ()
         try:
             feed.begin()
         except ConfigError as error:
             # A port is not available, or the configuration is not valid.
             raise StartError(str(error), exit_code=78 if isinstance(error.__cause__, OSError) else 65) from error
         try:
-            await self._serve(engine, feed, servers, beside)
+            await self._serve(engine, feed, servers, extra_tasks)
         finally:
             feed.close()
 
@@ -208,7 +208,7 @@ class Proxy:
         engine: Engine,
         feed: Feed,
         servers: list[tuple[SmallServer, Listener]],
-        beside: tuple[Callable[[], Awaitable[None]], ...],
+        extra_tasks: tuple[Callable[[], Awaitable[None]], ...],
     ) -> None:
         # If one of traffic, configuration and log fails, all of them end. The same is true for the small servers.
         async with trio.open_nursery() as proxy_nursery:
@@ -217,7 +217,7 @@ class Proxy:
             await proxy_nursery.start((self._data_plane or engine).run)
             for server, listener in servers:
                 await proxy_nursery.start(server.serve, listener)
-            for task in beside:
+            for task in extra_tasks:
                 proxy_nursery.start_soon(task)
             proxy_nursery.start_soon(self._run_feed, feed)
             assert self._idle_ports is not None

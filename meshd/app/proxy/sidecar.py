@@ -246,12 +246,12 @@ class SidecarRole:
             anywhere=inbound is not None and advertised is None,
             group=workload.group,
         )
-        place = control.Place(workload.namespace, self._account(), self.node(deps), state, registration)
+        identity = control.NodeIdentity(workload.namespace, self._account(), self.node(deps), state, registration)
         node_agent = discovery.find_identity_agent(self.settings, deps)
-        feed = control.make(access, place, deps, proxy.apply, proxy.wait_settled, lender=node_agent)
+        feed = control.make(access, identity, deps, proxy.apply, proxy.wait_settled, node_agent=node_agent)
         feed.attach(proxy)
         if application is not None:
-            application.tell(feed.agent.set_health)
+            application.subscribe(feed.agent.set_health)
 
         def on_joined() -> None:
             # Without a certificate, a restart must not expect this control plane.
@@ -305,8 +305,8 @@ class SidecarRole:
             canonical_revision=version or "latest",
         )
 
-    def beside(self, deps: ProcessDependencies, engine: Engine) -> tuple[Callable[[], Awaitable[None]], ...]:
-        """Tasks beside the engine, see ``Proxy.beside``: the DNS proxy, and the checks of the application."""
+    def extra_tasks(self, deps: ProcessDependencies, engine: Engine) -> tuple[Callable[[], Awaitable[None]], ...]:
+        """Tasks beside the engine, see ``Proxy.extra_tasks``: the DNS proxy, and the checks of the application."""
         return (*self._watch_application(deps, engine), *self._open_dns(deps, engine))
 
     def _watch_application(
@@ -428,7 +428,7 @@ def make(settings: SidecarSettings) -> Sidecar:
     proxy = Proxy(
         settings,
         role,
-        beside=role.beside,
+        extra_tasks=role.extra_tasks,
         pages=role.pages(),
         health_pages=of_application,
         istio_agent=settings.istio_agent,

@@ -1,6 +1,6 @@
 """The supervisor's handle of one worker: starts its process, sends it configuration, and reads its messages.
 
-A ``WorkerHandle`` exists longer than its process. When the process ends, ``live`` can be called again. It starts a
+A ``WorkerHandle`` exists longer than its process. When the process ends, ``run_once`` can be called again. It starts a
 successor and sends it all data again.
 """
 
@@ -106,7 +106,7 @@ class _Sent:
 
 
 class WorkerHandle:
-    """Created by ``WorkerSupervisor``, which calls ``live``."""
+    """Created by ``WorkerSupervisor``, which calls ``run_once``."""
 
     def __init__(
         self,
@@ -138,7 +138,7 @@ class WorkerHandle:
         self._drained = trio.Event()
         self._progress = trio.Event()
 
-    async def live(self) -> str:
+    async def run_once(self) -> str:
         """Start a process and supervise it until it ends.
 
         Returns:

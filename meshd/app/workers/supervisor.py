@@ -259,7 +259,7 @@ class WorkerSupervisor:
         while True:
             began = trio.current_time()
             try:
-                how = await worker.live()
+                how = await worker.run_once()
             except OSError as error:
                 how = f"it cannot be started: {(error.strerror or str(error)).lower()}"
             if self._ending:

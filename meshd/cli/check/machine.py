@@ -8,7 +8,7 @@ from typing import Any, Final
 
 import attrs
 
-from meshd.app.proxy.health import UNPROVED
+from meshd.app.proxy.health import NOT_PROBED
 from meshd.certs.renewal import Freshness
 from meshd.certs.spiffe.svid import Identity, utc_text
 from meshd.certs.x509.parser import certificates_of
@@ -346,7 +346,7 @@ def _problems(proxy: LocalProxy, *, reported: bool, reachable: bool) -> Iterator
             agent.state_problem,
             "free space on its disk, or correct its permissions",
         )
-    if proxy.application and not (proxy.is_new and proxy.application == UNPROVED):
+    if proxy.application and not (proxy.is_new and proxy.application == NOT_PROBED):
         yield (
             "have an unhealthy service",
             proxy.application,

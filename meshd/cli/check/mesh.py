@@ -17,7 +17,7 @@ from typing import Any, Final, TypeVar
 import attrs
 import trio
 
-from meshd.app.proxy.health import UNPROVED
+from meshd.app.proxy.health import NOT_PROBED
 from meshd.app.state import state_home
 from meshd.certs.x509.crypto import describe
 from meshd.cli.check.machine import (
@@ -155,7 +155,7 @@ def _starting(rows: Sequence[Row]) -> dict[str, str]:
             found[row["name"]] = "it waits for its first configuration"
         elif why := _unwell(row):
             # Without another instance, the callers of the service get errors now.
-            if why == UNPROVED or (row["namespace"], row["service"]) in served:
+            if why == NOT_PROBED or (row["namespace"], row["service"]) in served:
                 found[row["name"]] = why
         elif row["status"] == "STALE":
             found[row["name"]] = "it waits for the newest configuration"

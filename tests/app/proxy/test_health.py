@@ -21,7 +21,7 @@ from tests.fakes import FakeUpstream, answer
 
 APP = Address("127.0.0.1", 9080)
 ABSENT = "no application listens at 127.0.0.1:9080"
-UNPROVED = "it has not been probed yet"
+NOT_PROBED = "it has not been probed yet"
 PROBE = Probe("http", port=9080, period=5, failures=2)
 
 
@@ -37,7 +37,7 @@ class Harness:
     app: FakeUpstream = attrs.field(factory=FakeUpstream)
 
     def begin(self) -> None:
-        self.subject.tell(self.note)
+        self.subject.subscribe(self.note)
         self.nursery.start_soon(self.subject.run, self.world, lambda: self.snapshot)
 
     def note(self, healthy: bool, trouble: str) -> None:
@@ -121,7 +121,7 @@ async def test_a_probe_must_succeed_first_and_decides_from_then_on(harness: Harn
     harness.app.script(*[answer(500)] * 3)
     await trio.sleep(27)
     why = "http://127.0.0.1:9080/: status 500"
-    assert harness.told == [(0, False, UNPROVED), (2, True, ""), (12, False, why), (22, True, "")]
+    assert harness.told == [(0, False, NOT_PROBED), (2, True, ""), (12, False, why), (22, True, "")]
     assert json.loads(harness.subject.page({}).body) == {
         "upstream": "127.0.0.1:9080",
         "healthy": True,
@@ -137,13 +137,13 @@ async def test_a_group_without_a_probe_and_one_that_is_added_later(harness: Harn
     harness.begin()
     await trio.lowlevel.checkpoint()
     harness.subject.expect_probe()
-    harness.subject.tell(harness.note)
+    harness.subject.subscribe(harness.note)
     harness.apply(None)
     await trio.sleep(10)
     harness.app.script(answer(500))
     harness.apply(PROBE)
     await trio.sleep(10)
-    assert harness.told == [(0, True, ""), (0, False, UNPROVED), (0, True, "")], (
+    assert harness.told == [(0, True, ""), (0, False, NOT_PROBED), (0, True, "")], (
         "who is called goes on until the probe has decided"
     )
 

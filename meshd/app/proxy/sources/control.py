@@ -101,8 +101,8 @@ class ControlFeed:
 
         The control plane gets its reports, requests and counts, and the proxy gets the bans.
         """
-        proxy.on_ejection = self.hear_ejection
-        proxy.on_trouble = self.hear_trouble
+        proxy.on_ejection = self.report_ejection
+        proxy.on_trouble = self.report_trouble
         proxy.on_end = self.agent.finish
         proxy.agent_status = lambda: self.agent.status
         self.agent.recall = proxy.recall
@@ -115,7 +115,7 @@ class ControlFeed:
         # A certificate in a file may expire at any time, so every request reports them.
         self.agent.set_report_headers(self._headers, soon=False)
 
-    def hear_ejection(self, cluster: str, host: str, ejection: Ejection | None) -> None:
+    def report_ejection(self, cluster: str, host: str, ejection: Ejection | None) -> None:
         """Report an ejected endpoint to the control plane; see ``ProxyDependencies.on_ejection``."""
         if self._ejections is None:
             # Most proxies never eject an endpoint.
@@ -125,7 +125,7 @@ class ControlFeed:
         self._ejections.note(cluster, host, ejection)
         self.agent.set_report_headers(self._headers)
 
-    def hear_trouble(self, resource: str, part: str, problem: str) -> None:
+    def report_trouble(self, resource: str, part: str, problem: str) -> None:
         """Report a problem to the control plane; see ``ProxyDependencies.on_trouble``."""
         before = self._troubles.pop((resource, part), "")
         if problem:
@@ -228,7 +228,7 @@ def _has_no_service(seen: Seen) -> bool:
 
 
 @attrs.frozen
-class Place:
+class NodeIdentity:
     """The identity of the agent: the SPIFFE ID, the node's name, and the directory for its files."""
 
     namespace: str
@@ -240,12 +240,12 @@ class Place:
 
 def make(
     access: ControlAccess,
-    place: Place,
+    identity: NodeIdentity,
     deps: ProcessDependencies,
     apply: Apply,
     settled: Settled,
     *,
-    lender: NodeAgentSocket | None = None,
+    node_agent: NodeAgentSocket | None = None,
 ) -> ControlFeed:
     """A feed of a control plane. ``apply`` and ``settled`` are functions of the proxy.
 
@@ -256,25 +256,25 @@ def make(
         # Only on machines that have joined.
         from meshd.app.proxy.identity import seed_proxy_identity
 
-        seed_proxy_identity(access, place.state, deps.wall_clock())
+        seed_proxy_identity(access, identity.state, deps.wall_clock())
     elif not access.token and has_joined(os.environ):
         from meshd.app.proxy.identity import seed_for_control_flag
 
-        workload = Workload(place.namespace, place.service_account)
-        seed_for_control_flag(access, workload, place.state, deps.wall_clock(), os.environ)
+        workload = Workload(identity.namespace, identity.service_account)
+        seed_for_control_flag(access, workload, identity.state, deps.wall_clock(), os.environ)
     control, *others = access.addresses
     config = AgentConfig(
         control=control,
         others=tuple(others),
-        node=place.node,
-        namespace=place.namespace,
-        service_account=place.service_account,
-        registration=place.registration,
+        node=identity.node,
+        namespace=identity.namespace,
+        service_account=identity.service_account,
+        registration=identity.registration,
         token=access.token,
         token_file=access.token_file,
         trust_bundle=access.trust_bundle,
         ca_hash=access.ca_hash,
-        state_dir=place.state,
+        state_dir=identity.state,
     )
     key_maker = deps.key_maker or ChildKeyMaker()
     agent_deps = AgentDependencies(
@@ -284,11 +284,11 @@ def make(
         key_maker,
         deps.wall_clock,
         deps.resources,
-        lender,
+        node_agent,
         # The control plane of this user may start later than this proxy.
         partial(find_local_token, access, os.environ),
         # Without an address in its flags, a sidecar follows the address of its machine.
-        own_address=find_route(access)[0].source if place.registration.anywhere else None,
+        own_address=find_route(access)[0].source if identity.registration.anywhere else None,
     )
     return ControlFeed(Agent(config, agent_deps, apply, settled))
 
