@@ -51,6 +51,7 @@ from meshd.net.send_buffer import SendBuffer
 
 KIB: Final = 1024
 SECONDS: Final = 1.0
+MIB: Final = 1024 * 1024
 
 CHUNK: Final = 64 * KIB
 """Maximum bytes that one ``receive`` returns (``Connection.receive``)."""
@@ -353,8 +354,6 @@ def describe(error: OSError) -> str:
     """The message of the system in lower case, such as ``connection refused``."""
     return (error.strerror or str(error)).lower()
 
-
-MIB: Final = 1024 * 1024
 
 PIPE_SIZE: Final = 1 * MIB
 """Bytes of a pipe, which Linux allows to every user (``/proc/sys/fs/pipe-max-size``). With the default of 64 KiB, a fast

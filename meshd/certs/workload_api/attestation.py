@@ -37,6 +37,10 @@ from meshd.net.grpc.wire import CallFailed, Code
 from meshd.net.log_limit import LogLimit
 from meshd.protocol.messages.node import Entry
 
+MIB = 1024 * 1024
+SECONDS = 1.0
+log = logging.getLogger(__name__)
+
 PROC = Path("/proc")
 MAX_TEXT = 64 * 1024
 """The number of bytes that are read from a file of /proc. A process may have 65,536 groups, which need more: such a
@@ -217,9 +221,6 @@ def _close(descriptor: int) -> None:
         os.close(descriptor)
 
 
-MIB = 1024 * 1024
-SECONDS = 1.0
-
 MAX_PROGRAM = 512 * MIB
 """The largest file that is read (SPIRE's ``workload_size_limit`` has no bound by default)."""
 REMEMBERED = 256
@@ -330,8 +331,6 @@ def _group(gid: int) -> str | None:
     except KeyError:
         return None
 
-
-log = logging.getLogger(__name__)
 
 TIMEOUT = 30 * SECONDS
 """The time limit for identifying a caller. The program's file may be on a slow disk."""

@@ -44,6 +44,7 @@ from meshd.net.grpc.wire import CallFailed, Code
 from meshd.net.log_limit import LogLimit
 
 SECONDS = 1.0
+log = logging.getLogger(__name__)
 FIRST_CERTIFICATE = 20 * SECONDS
 """How long a caller waits for the first certificate of its entry."""
 MOST_AUDIENCES = 32
@@ -165,8 +166,6 @@ async def read_message(call: ServerCall, kind: Any) -> Any:
     except DecodeError as error:
         raise CallFailed(Code.INVALID_ARGUMENT, "the message cannot be read") from error
 
-
-log = logging.getLogger(__name__)
 
 SERVICE = "/envoy.service.secret.v3.SecretDiscoveryService"
 

@@ -23,6 +23,8 @@ from meshd.certs.x509.crypto import facts_of, is_ca, key_to_pem, load_certificat
 from meshd.errors import IdentityError
 
 KIB = 1024
+MINUTES = 60.0
+DAYS = 24 * 60 * MINUTES
 MAX_CSR = 16 * KIB
 """A P-256 request has 0.5 KiB, an RSA-8192 one 3 KiB."""
 _UNREADABLE = "the certificate request cannot be read: expected a PEM-encoded PKCS#10 request"
@@ -123,9 +125,6 @@ def _requested(request: x509.CertificateSigningRequest) -> tuple[bool, list[str]
             uris += value.get_values_for_type(x509.UniformResourceIdentifier)
     return ca, uris
 
-
-MINUTES = 60.0
-DAYS = 24 * 60 * MINUTES
 
 BACKDATE = 2 * MINUTES
 """The shortest time. Source: Istio's NotBefore - 2 min."""

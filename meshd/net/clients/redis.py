@@ -39,6 +39,8 @@ from meshd.net.clients.resp import (
 )
 from meshd.net.clients.service import MAX_ERROR_TEXT, ServiceError, Trust
 
+SECONDS = 1.0
+
 DEMOTED = re.compile(r"(?:^|[\s-])(READONLY|MASTERDOWN|NOREPLICAS|LOADING) ")
 """The errors of a server that is not the primary one any more. Before Redis 7, the errors of scripts only contain them."""
 
@@ -197,7 +199,6 @@ class RedisConnection:
                 del self._unsent[: len(data)]
 
 
-SECONDS = 1.0
 LATE = 0.005 * SECONDS
 """If this program notices a deadline so much later, the program itself is overloaded."""
 GRACE = 0.02 * SECONDS

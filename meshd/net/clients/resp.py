@@ -16,6 +16,8 @@ import attrs
 
 from meshd.errors import ConfigError, ProtocolError
 
+KIB = 1024
+
 PORT = 6379
 MOST_DATABASES = 1 << 31
 
@@ -100,8 +102,6 @@ def _read(url: str) -> RedisServer:
         tls=parts.scheme == "rediss",
     )
 
-
-KIB = 1024
 
 MOST_ANSWER: Final = 64 * KIB
 """The maximum size of one result in bytes. The commands of meshd return only a few numbers."""

@@ -7,6 +7,8 @@ from enum import IntEnum
 from meshd.errors import MeshdError
 from meshd.net.http.headers import Headers, read_grpc_message, write_grpc_message
 
+MIB = 1024 * 1024
+
 STATUS = b"grpc-status"
 MESSAGE = b"grpc-message"
 
@@ -94,7 +96,6 @@ def raise_for_grpc_status(status: int, *ends: Headers | None) -> None:
 _KNOWN = frozenset(Code)
 
 
-MIB = 1024 * 1024
 MOST = 4 * MIB
 """Maximum bytes of a received message. Source: gRPC's default."""
 _HEAD = 5
