@@ -19,8 +19,7 @@ import attrs
 import trio
 
 from meshd.net.address import is_ip_literal
-from meshd.net.dns.message import Kind, answers, declines, least_ttl
-from meshd.net.dns.message import ask as question
+from meshd.net.dns.message import Kind, declines, is_response_to, least_ttl, make_query
 
 MOST_SERVERS = 3
 """resolv.conf(5), MAXNS: the number of servers that other programs use."""
@@ -158,7 +157,7 @@ async def ask_by_udp(server: str, sent: bytes, *, port: int = PORT) -> bytes:
             while True:
                 message = await sock.recv(MOST_MESSAGE)
                 # Any machine may send data to this socket, so other messages are ignored.
-                if answers(message, sent):
+                if is_response_to(message, sent):
                     return message
     except OSError:
         return b""
@@ -178,7 +177,7 @@ async def lifetime(name: str, kinds: Iterable[Kind], resolv: ResolvConf, *, port
             ttls = []
             for kind in kinds:
                 try:
-                    sent = question(full, kind, int.from_bytes(os.urandom(2), "big"))
+                    sent = make_query(full, kind, int.from_bytes(os.urandom(2), "big"))
                     found = await ask_in_order(sent, resolv.servers, ask, resolv.timeout)
                     ttls.append(least_ttl(found) if found else None)
                 except ValueError:

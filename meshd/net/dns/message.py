@@ -189,7 +189,7 @@ def encode_name(name: str) -> bytes:
     return encoded + b"\0"
 
 
-def ask(name: str, kind: int, ident: int = 0) -> bytes:
+def make_query(name: str, kind: int, ident: int = 0) -> bytes:
     """Create a query for a name."""
     return HEADER.pack(ident, RECURSION_DESIRED, 1, 0, 0, 0) + encode_name(name) + struct.pack("!HH", kind, IN)
 
@@ -212,7 +212,7 @@ def denies_name(message: bytes) -> bool:
     return message[3] & 0xF in {Code.NAME_ERROR, Code.REFUSED}
 
 
-def answers(message: bytes, sent: bytes) -> bool:
+def is_response_to(message: bytes, sent: bytes) -> bool:
     """Whether this is the response to a query: the same id and the same question, ignoring upper and lower case."""
     if len(message) < HEADER.size or message[:2] != sent[:2] or not message[2] & 0x80:
         return False

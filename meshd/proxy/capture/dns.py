@@ -19,7 +19,7 @@ from meshd.errors import ConnectionLost
 from meshd.net import abc as net
 from meshd.net.address import Address
 from meshd.net.dns.client import MOST_MESSAGE, PORT, Ask, ResolvConf, ask_by_udp, ask_in_order, order
-from meshd.net.dns.message import HEADER, Code, answers, denies_name, refusal
+from meshd.net.dns.message import HEADER, Code, denies_name, is_response_to, refusal
 from meshd.proxy.capture.records import NameTable, Reply, reply_to
 from meshd.proxy.limits import DnsLimits
 from meshd.telemetry.metrics.prometheus import Registry
@@ -197,7 +197,7 @@ class DnsServer:
         try:
             await connection.send(struct.pack("!H", len(sent)) + sent)
             message = await read_message(connection, most=0xFFFF)
-            return message if answers(message, sent) else b""
+            return message if is_response_to(message, sent) else b""
         except _CLOSED:
             return b""
         finally:

@@ -17,9 +17,9 @@ from meshd.net.dns.client import (
     read_resolv_conf,
     search_list_names,
 )
-from meshd.net.dns.message import AUTHORITATIVE, Code, Kind, answer, ask, declines, read_question, refusal
+from meshd.net.dns.message import AUTHORITATIVE, Code, Kind, answer, declines, make_query, read_question, refusal
 
-QUESTION = ask("example.org", Kind.A)
+QUESTION = make_query("example.org", Kind.A)
 ANSWER = answer(read_question(QUESTION), ("10.9.9.9",), ttl=1)
 REFUSED = refusal(QUESTION, Code.REFUSED)
 

@@ -16,14 +16,14 @@ from meshd.net.dns.message import (
     Kind,
     Malformed,
     answer,
-    answers,
-    ask,
     encode_name,
+    is_response_to,
+    make_query,
     read_question,
     refusal,
 )
 
-QUERY = ask("Reviews.default", Kind.A, 7)
+QUERY = make_query("Reviews.default", Kind.A, 7)
 
 
 def edns(size: int) -> bytes:
@@ -77,11 +77,11 @@ def test_an_answer_repeats_the_question_as_it_was_asked() -> None:
     assert b"\x07Reviews" in message
     assert struct.unpack_from("!HH", message, 4) == (1, 2)
     assert message.endswith(b"\xc0\x0c\0\1\0\1\0\0\0\x1e\0\4\x0a\0\0\2")
-    assert answers(message, QUERY)
+    assert is_response_to(message, QUERY)
 
 
 def test_ipv6_and_what_a_name_stands_for() -> None:
-    question = read_question(ask("api.example.com.default.svc", Kind.AAAA))
+    question = read_question(make_query("api.example.com.default.svc", Kind.AAAA))
     message = answer(question, ("fd00::1",), ttl=30, alias="api.example.com")
 
     target = encode_name("api.example.com")
@@ -111,10 +111,10 @@ def test_a_refusal_has_the_question_when_there_is_one() -> None:
     assert len(refusal(QUERY[:-1], Code.FORMAT_ERROR)) == HEADER.size
 
 
-@pytest.mark.parametrize("other", [b"", QUERY, b"\0\x08" + QUERY[2:], ask("other.default", Kind.A, 7)])
+@pytest.mark.parametrize("other", [b"", QUERY, b"\0\x08" + QUERY[2:], make_query("other.default", Kind.A, 7)])
 def test_what_answers_something_else(other: bytes) -> None:
     response = other[:2] + b"\x81" + other[3:] if other and other is not QUERY else other
-    assert not answers(response, QUERY)
+    assert not is_response_to(response, QUERY)
 
 
 @pytest.mark.parametrize("name", ["", "a..b", "a" * 64, ".".join(["a" * 60] * 5), "ü.example"])
@@ -132,7 +132,7 @@ def test_anything_is_a_question_or_is_not(message: bytes) -> None:
     else:
         assert message[12 : 12 + len(question.raw)] == question.raw
         made = answer(question, ("10.0.0.1",) if question.kind == Kind.A else (), ttl=1, limit=question.size)
-        assert answers(made, message)
+        assert is_response_to(made, message)
         return
     if code is not None:
         assert len(refusal(message, code)) >= HEADER.size
@@ -140,9 +140,9 @@ def test_anything_is_a_question_or_is_not(message: bytes) -> None:
 
 @given(st.binary(max_size=100))
 def test_no_answer_of_a_server_does_harm(message: bytes) -> None:
-    assert answers(message, QUERY) in (True, False)
+    assert is_response_to(message, QUERY) in (True, False)
 
 
 @given(st.from_regex(r"[a-z0-9]([a-z0-9-]{0,10}[a-z0-9])?(\.[a-z0-9]{1,10}){0,5}", fullmatch=True))
 def test_names_survive(name: str) -> None:
-    assert read_question(ask(name, Kind.A)).name == name
+    assert read_question(make_query(name, Kind.A)).name == name

@@ -13,7 +13,7 @@ import trio.testing
 
 from meshd.net.address import Address
 from meshd.net.dns.client import ResolvConf
-from meshd.net.dns.message import Code, Kind, answer, answers, ask, read_question, refusal
+from meshd.net.dns.message import Code, Kind, answer, is_response_to, make_query, read_question, refusal
 from meshd.net.memory import MemoryNetwork
 from meshd.proxy.capture.dns import DnsServer
 from meshd.proxy.capture.records import NameTable
@@ -104,7 +104,7 @@ def silent(message: bytes) -> list[bytes]:
 async def test_names_of_the_mesh_are_answered_here(nursery):
     rig = Rig(nursery)
     await rig.start(answered)
-    message = await rig.ask(ask("reviews", Kind.A, 77))
+    message = await rig.ask(make_query("reviews", Kind.A, 77))
 
     assert message.endswith(bytes([10, 0, 0, 1]))
     assert message[:2] == b"\0\x4d"
@@ -115,7 +115,7 @@ async def test_names_of_the_mesh_are_answered_here(nursery):
 async def test_all_others_are_asked_about_elsewhere(nursery):
     rig = Rig(nursery)
     await rig.start(answered)
-    message = await rig.ask(ask("example.org", Kind.A, 77))
+    message = await rig.ask(make_query("example.org", Kind.A, 77))
 
     assert message.endswith(socket.inet_aton(ELSEWHERE))
     assert message[:2] == b"\0\x4d"
@@ -133,33 +133,33 @@ def refusing(message: bytes) -> list[bytes]:
 async def test_the_next_server_is_asked(nursery, first, limits):
     rig = Rig(nursery)
     await rig.start(first, answered, limits=limits)
-    assert (await rig.ask(ask("example.org", Kind.A))).endswith(socket.inet_aton(ELSEWHERE))
+    assert (await rig.ask(make_query("example.org", Kind.A))).endswith(socket.inet_aton(ELSEWHERE))
     assert len(rig.asked) == 2
 
 
 async def test_when_all_refuse_the_client_hears_it(nursery):
     rig = Rig(nursery)
     await rig.start(refusing, refusing)
-    assert (await rig.ask(ask("example.org", Kind.A, 5)))[:4] == b"\0\x05\x81\x85"
+    assert (await rig.ask(make_query("example.org", Kind.A, 5)))[:4] == b"\0\x05\x81\x85"
 
 
 async def test_what_is_no_answer_is_waited_past(nursery):
     rig = Rig(nursery)
 
     def forged(message: bytes) -> list[bytes]:
-        other = answer(read_question(ask("other.org", Kind.A)), ("6.6.6.6",), ttl=1)
+        other = answer(read_question(make_query("other.org", Kind.A)), ("6.6.6.6",), ttl=1)
         wrong_id = bytes([message[0] ^ 1]) + answer(read_question(message), ("6.6.6.6",), ttl=1)[1:]
         return [b"", b"x", message, wrong_id, message[:2] + other[2:], *answered(message)]
 
     await rig.start(forged)
-    assert (await rig.ask(ask("example.org", Kind.A))).endswith(socket.inet_aton(ELSEWHERE))
+    assert (await rig.ask(make_query("example.org", Kind.A))).endswith(socket.inet_aton(ELSEWHERE))
 
 
 @pytest.mark.parametrize("respond", [(silent,), ()])
 async def test_nobody_answers(nursery, respond):
     rig = Rig(nursery)
     await rig.start(*respond, limits=DnsLimits(dns_timeout=0.05))
-    assert (await rig.ask(ask("example.org", Kind.A)))[3] & 0xF == 2
+    assert (await rig.ask(make_query("example.org", Kind.A)))[3] & 0xF == 2
     assert rig.count("failed") == 1
 
 
@@ -168,36 +168,36 @@ async def test_questions_of_others_are_bounded(nursery):
     await rig.start(silent, limits=DnsLimits(dns_questions=2, dns_timeout=60))
     with await rig.client() as sock, trio.fail_after(30):
         for ident in range(3):
-            await sock.send(ask("example.org", Kind.A, ident))
+            await sock.send(make_query("example.org", Kind.A, ident))
         message = await sock.recv(512)
         assert (message[:2], message[3] & 0xF) == (b"\0\2", 2)
     assert rig.count("limit") == 1
     # The mesh's own cost nobody anything.
-    assert (await rig.ask(ask("reviews", Kind.A))).endswith(bytes([10, 0, 0, 1]))
+    assert (await rig.ask(make_query("reviews", Kind.A))).endswith(bytes([10, 0, 0, 1]))
 
 
 async def test_rubbish_harms_nobody(nursery):
     rig = Rig(nursery)
     await rig.start(answered)
     with await rig.client() as sock:
-        for each in (b"", b"\0", b"\xff" * 12, bytes(12), ask("reviews", Kind.A)[:-1], bytes(4096)):
+        for each in (b"", b"\0", b"\xff" * 12, bytes(12), make_query("reviews", Kind.A)[:-1], bytes(4096)):
             await sock.send(each)
-    assert (await rig.ask(ask("reviews", Kind.A))).endswith(bytes([10, 0, 0, 1]))
+    assert (await rig.ask(make_query("reviews", Kind.A))).endswith(bytes([10, 0, 0, 1]))
 
 
 async def test_before_there_is_a_configuration_nothing_is_denied(nursery):
     rig = Rig(nursery)
     await rig.start(answered, table=None)
-    assert (await rig.ask(ask("reviews", Kind.A)))[3] & 0xF == 2
+    assert (await rig.ask(make_query("reviews", Kind.A)))[3] & 0xF == 2
 
 
 async def test_by_tcp_everything_fits(nursery):
     rig = Rig(nursery)
     await rig.start(answered)
-    assert (await rig.ask(ask("big", Kind.A)))[2] & 0x02, "truncated by UDP"
+    assert (await rig.ask(make_query("big", Kind.A)))[2] & 0x02, "truncated by UDP"
 
     connection = await rig.network.connect(Address(LOOPBACK, 53))
-    query = ask("big", Kind.A, 5)
+    query = make_query("big", Kind.A, 5)
     framed = struct.pack("!H", len(query)) + query
     # Two questions in odd pieces.
     for piece in (framed[:1], framed[1:9], framed[9:] + framed[:30], framed[30:]):
@@ -206,7 +206,7 @@ async def test_by_tcp_everything_fits(nursery):
     while len(data) < 2 * 1600:
         data += await connection.receive()
     size = int.from_bytes(data[:2], "big")
-    assert answers(data[2 : 2 + size], query)
+    assert is_response_to(data[2 : 2 + size], query)
     assert data[8:10] == b"\0\x64"
     connection.close()
 
@@ -224,7 +224,7 @@ async def test_by_tcp_others_are_asked_by_tcp(nursery):
 
     nursery.start_soon(other)
     connection = await rig.network.connect(Address(LOOPBACK, 53))
-    query = ask("example.org", Kind.A, 9)
+    query = make_query("example.org", Kind.A, 9)
     await connection.send(struct.pack("!H", len(query)) + query)
     with trio.fail_after(30):
         message = await connection.receive()
@@ -243,7 +243,7 @@ async def test_clients_by_tcp_are_bounded_in_number_and_time(nursery, autojump_c
         assert await second.receive() == b""
         assert await first.receive() == b"", "silent for too long"
     third = await rig.network.connect(Address(LOOPBACK, 53))
-    query = ask("reviews", Kind.A)
+    query = make_query("reviews", Kind.A)
     await third.send(struct.pack("!H", len(query)) + query)
     assert (await third.receive()).endswith(bytes([10, 0, 0, 1]))
 
@@ -277,5 +277,5 @@ REAL, MESH = socket.inet_aton(ELSEWHERE), socket.inet_aton("10.0.0.1")
 async def test_a_real_host_under_a_search_domain_comes_first(nursery, *, search, name, code, address, asked) -> None:
     rig = Rig(nursery)
     await rig.start(answered if code is None else lambda message: [refusal(message, code)], search=search)
-    message = await rig.ask(ask(name, Kind.A, 77))
+    message = await rig.ask(make_query(name, Kind.A, 77))
     assert (message[-4:] if message[7] else None, len(rig.asked)) == (address, asked)
