@@ -32,8 +32,8 @@ from meshd.protocol.snapshot.cluster import (
 from meshd.protocol.snapshot.root import Snapshot
 from meshd.proxy.dependencies import ProxyDependencies
 from meshd.proxy.engine import Engine
-from meshd.proxy.tls.abc import MeshTls
 from meshd.proxy.tls.handshakes import TlsKeys
+from meshd.proxy.tls.provider import MeshTls
 from meshd.telemetry.metrics.prometheus import Registry
 
 ROUNDS = 10

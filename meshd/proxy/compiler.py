@@ -72,12 +72,7 @@ def compile_config(
 ) -> CompiledSnapshot:
     """Compile a snapshot. Routes that are equal in the version ``previous`` are reused.
 
-    Args:
-        snapshot: The snapshot to compile.
-        deps: The environment of the data plane.
-        request_ids: Generates request ids.
-        store: Holds the state of filters. When the result is no longer used, its ``claim`` must be released.
-        previous: The version that runs now.
+    ``store`` holds the state of filters. When the result is no longer used, its ``kept`` must be released.
 
     Raises:
         ConfigError: the proxy cannot run the snapshot; the error names the part.

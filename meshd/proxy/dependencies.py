@@ -16,7 +16,7 @@ from meshd.net.timers import Timers
 from meshd.proxy.addresses import Bindings, OwnConnections
 from meshd.proxy.limits import Memory, NoOtherWorkers, OtherWorkers, ProxyLimits
 from meshd.proxy.tasks import BackgroundTasks
-from meshd.proxy.tls.abc import TlsSide
+from meshd.proxy.tls.provider import TlsProvider
 from meshd.telemetry.logs.writer import LogWriter
 from meshd.telemetry.metrics.prometheus import Registry
 from meshd.telemetry.observers import Backlog, Observer
@@ -44,7 +44,7 @@ class ProxyDependencies:
     timers: Timers
     """Its ``run`` is in the nursery of the process."""
     rng: random.Random
-    tls: TlsSide
+    tls: TlsProvider
     wall_clock: Callable[[], float]
     """Seconds since the epoch; only for access logs and certificates."""
     registry: Registry

@@ -32,7 +32,7 @@ from meshd.proxy.http.headers import RequestIds
 from meshd.proxy.limits import ConnectionLimits, EngineStatistics, Readiness
 from meshd.proxy.metrics import ProxyCounters
 from meshd.proxy.overload import Overload
-from meshd.proxy.tls.abc import CertificateCheck
+from meshd.proxy.tls.provider import CertificateCheck
 from meshd.proxy.upstream.cluster import Upstream
 from meshd.proxy.upstream.clusters import Upstreams, endpoints_of
 

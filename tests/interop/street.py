@@ -23,8 +23,8 @@ from meshd.protocol.snapshot.listener import DownstreamTls, FilterChain, FilterC
 from meshd.protocol.snapshot.matches import Direction
 from meshd.protocol.snapshot.root import Snapshot
 from meshd.proxy.addresses import Binding, Bindings
-from meshd.proxy.tls.abc import MeshTls
 from meshd.proxy.tls.handshakes import TlsKeys
+from meshd.proxy.tls.provider import MeshTls
 from tests.certs.pki import RATINGS, REVIEWS, TestCa, make_ca
 from tests.proxy.rig import Rig
 from tests.proxy.snapshots import MUTUAL, assemble, cluster, endpoint, forward, inbound, outbound, route

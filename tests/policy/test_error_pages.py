@@ -11,7 +11,7 @@ from meshd.protocol.snapshot.route import DirectResponse, RouteMatch
 from tests.fakes import answer
 from tests.proxy.rig import Rig
 from tests.proxy.snapshots import cluster, forward, gateway, route
-from tests.proxy.test_engine_overload import LIMITS, MIB, Machine
+from tests.proxy.test_overload import LIMITS, MIB, Machine
 
 A = "10.0.0.1:9080"
 PAGE = "<h1>100% sorry: ü</h1>"

@@ -1,4 +1,4 @@
-"""Filters compiled into one call."""
+"""What filters remember, as snapshots are prepared, refused, discarded and replaced."""
 
 from __future__ import annotations
 
@@ -7,208 +7,94 @@ import pytest
 import trio
 import trio.testing
 
-from meshd.errors import ConnectionLost, Denied
-from meshd.exchange import ConnectionInfo, Named, Reply, Response
+from meshd.errors import ConfigError
 from meshd.net.address import Address
-from meshd.net.http.body import NO_BODY_HERE
-from meshd.net.http.headers import RequestHead, ResponseHead
-from meshd.protocol.snapshot.filters import Fault, FaultAbort, FaultDelay
-from meshd.protocol.snapshot.matches import Direction, Percent
-from meshd.protocol.snapshot.route import DirectResponse
-from meshd.proxy import compiler as chains
-from meshd.proxy.http.replies import ClientGone
-from meshd.proxy.http.request import ProxyExchange
-from tests.fakes import answer
+from meshd.policy import chain
+from meshd.protocol.snapshot.filters import HeaderEdit
+from meshd.protocol.snapshot.root import Snapshot
 from tests.proxy.rig import Rig
 from tests.proxy.snapshots import forward, gateway, route
 
 A = "10.0.0.1:9080"
-ALWAYS = Percent(1_000_000)
+BACKEND = {"clusters": ["a"], "endpoints": {"a": [A]}}
+DRAINED = 31.0
+"""Seconds after which requests of a snapshot that was replaced are over."""
 
 
-def compile_chain(filters, last):
-    """Each filter is called what its class is called."""
-    return chains.compile_chain([Named(type(item).__name__, item) for item in filters], last)
+@pytest.fixture
+def let_go(monkeypatch) -> list[str]:
+    """The memories that were let go, of a filter that remembers how often it was asked."""
+    gone: list[str] = []
+
+    def make(_specification, context):
+        asked = context.kept.find("asked", list, lambda asked: gone.append(f"{len(asked)} requests"))
+
+        class Note:
+            def request(self, exchange):
+                asked.append(exchange)
+
+            def response(self, exchange, response):
+                response.headers.set(b"x-asked", b"%d" % len(asked))
+
+        return Note()
+
+    monkeypatch.setattr(chain, "FILTERS", (chain.FilterRegistration("note", HeaderEdit, (make,)),))
+    return gone
 
 
-class FakeStream:
-    request = RequestHead(b"GET", b"/")
+def of_chain(version: str, *, port: int = 80) -> Snapshot:
+    return gateway(route(forward("a")), filters=(HeaderEdit(),), version=version, port=port, **BACKEND)
 
 
-class FakeLive:
-    now = staticmethod(trio.current_time)
+def of_route(version: str, *more: str) -> Snapshot:
+    """More routes, so that the snapshot differs and the virtual host does not stay equal."""
+    routes = [route(forward("a"), prefix=f"/{name}", name=name) for name in more]
+    return gateway(*routes, route(forward("a"), filters=(HeaderEdit(),)), version=version, **BACKEND)
 
 
-def exchange() -> ProxyExchange:
-    address = Address("10.0.0.9", 1)
-    info = ConnectionInfo(Direction.OUTBOUND, address, address, 80)
-    return ProxyExchange(info, FakeStream(), FakeLive(), None)
+async def asked(rig: Rig) -> str | None:
+    return (await rig.get()).header("x-asked")
 
 
-@attrs.frozen
-class Note:
-    """A head filter that writes down when it is asked."""
-
-    name: str
-    log: list[str]
-    reply: Reply | None = None
-
-    def request(self, exchange):
-        self.log.append(f">{self.name}")
-        return self.reply
-
-    def response(self, exchange, response):
-        self.log.append(f"<{self.name} {response.status}")
+async def test_a_snapshot_that_is_discarded_or_refused_leaves_nothing(nursery, autojump_clock, let_go):
+    rig = await Rig.start(nursery, gateway(route(forward("a")), **BACKEND))
+    rig.engine.discard(rig.engine.prepare(of_chain("2")))
+    assert let_go == ["0 requests"]
+    rig.network.listen(Address("", 81))
+    with pytest.raises(ConfigError, match="cannot listen"):
+        rig.engine.prepare(of_chain("3", port=81))
+    assert let_go == ["0 requests"] * 2
+    broken = of_chain("4")
+    with pytest.raises(ConfigError, match="two listeners"):
+        rig.engine.prepare(attrs.evolve(broken, listeners=broken.listeners * 2))
+    assert let_go == ["0 requests"] * 3
 
 
-@attrs.frozen
-class Wait:
-    """A filter that waits."""
-
-    name: str
-    log: list[str]
-    seconds: float = 1.0
-
-    async def __call__(self, exchange, next):
-        self.log.append(f">{self.name}")
-        await trio.sleep(self.seconds)
-        response = await next(exchange)
-        self.log.append(f"<{self.name} {response.head.status}")
-        return response
+async def test_what_a_refused_snapshot_shares_with_the_present_one_stays(nursery, autojump_clock, let_go):
+    rig = await Rig.start(nursery, of_chain("1"))
+    await rig.upstream(A)
+    assert await asked(rig) == "1"
+    rig.engine.discard(rig.engine.prepare(of_chain("2")))
+    assert await asked(rig) == "2"
+    assert let_go == []
 
 
-def last(log: list[str], status: int = 200):
-    async def finish(exchange):
-        log.append("last")
-        return Response(ResponseHead(status), NO_BODY_HERE)
-
-    return finish
-
-
-async def test_no_filters_is_the_last_itself():
-    finish = last([])
-    assert compile_chain((), finish) is finish
-
-
-@pytest.mark.parametrize("kinds", ["n", "nn", "w", "nw", "wn", "nwn", "nnwwnn", "wnw"])
-async def test_requests_pass_in_order_and_responses_back(autojump_clock, kinds):
-    log: list[str] = []
-    filters = [(Note if kind == "n" else Wait)(f"{kind}{at}", log) for at, kind in enumerate(kinds)]
-    await compile_chain(filters, last(log))(exchange())
-    names = [item.name for item in filters]
-    assert log == [f">{name}" for name in names] + ["last"] + [f"<{name} 200" for name in reversed(names)]
+@pytest.mark.parametrize("later", [("b",), ()], ids=["compiled anew", "taken over"])
+async def test_a_routes_filter_remembers_too(nursery, autojump_clock, let_go, later):
+    rig = await Rig.start(nursery, of_route("1"))
+    await rig.upstream(A)
+    assert await asked(rig) == "1"
+    rig.apply(of_route("2", *later))
+    await trio.sleep(DRAINED)
+    assert (await asked(rig), let_go) == ("2", [])
+    rig.apply(gateway(route(forward("a")), version="3", **BACKEND))
+    assert (await asked(rig), let_go) == (None, [])
+    await trio.sleep(DRAINED)
+    assert let_go == ["2 requests"]
 
 
-async def test_a_reply_turns_round_where_it_is_made(autojump_clock):
-    log: list[str] = []
-    denied = Reply(403, b"no", detail="d", reason="r")
-    filters = [Note("a", log), Wait("w", log), Note("b", log), Note("c", log, denied), Note("d", log)]
-    passed = exchange()
-    response = await compile_chain(filters, last(log))(passed)
-    assert log == [">a", ">w", ">b", ">c", "<c 403", "<b 403", "<w 403", "<a 403"]
-    assert response.local
-    assert (response.head.status, passed.detail, passed.reason) == (403, "d", "r")
-    assert passed.answered_by == "Note"
-
-
-@attrs.frozen
-class Refuse(Note):
-    """A head filter to which responses mean nothing."""
-
-    decides_only = True
-
-
-async def test_a_filter_that_only_decides_is_asked_in_its_place():
-    log: list[str] = []
-    filters = [Note("a", log), Refuse("b", log), Refuse("c", log)]
-    await compile_chain(filters, last(log))(exchange())
-    assert log == [">a", ">b", ">c", "last", "<a 200"]
-    log.clear()
-    response = await compile_chain([*filters, Refuse("d", log, Reply(403))], last(log))(exchange())
-    assert log == [">a", ">b", ">c", ">d", "<a 403"]
-    assert response.local
-
-
-async def test_a_filter_that_waits_may_answer():
-    async def refuse(exchange, next):
-        await trio.lowlevel.checkpoint()
-        return Reply(403, reason="r")
-
-    log: list[str] = []
-    passed = exchange()
-    response = await compile_chain([Note("a", log), refuse], last(log))(passed)
-    assert log == [">a", "<a 403"]
-    assert (response.head.status, passed.answered_by, passed.reason) == (403, "function", "r")
-
-
-async def test_a_chain_that_waits_can_be_ended_from_outside(autojump_clock):
-    log: list[str] = []
-    waiting = exchange()
-    chain = compile_chain([Wait("w", log, 1000.0)], last(log))
-    ended: list[BaseException] = []
-
-    async def run() -> None:
-        with pytest.raises(ClientGone) as caught:
-            await chain(waiting)
-        ended.append(caught.value)
-
-    async with trio.open_nursery() as nursery:
-        nursery.start_soon(run)
-        await trio.sleep(5)
-        waiting.client_gone(ConnectionLost("bye"))
-    assert trio.current_time() == 5
-    assert (len(ended), log) == (1, [">w"])
-
-
-async def test_an_exchange_that_has_ended_does_not_begin_to_wait(autojump_clock):
-    log: list[str] = []
-    gone = exchange()
-    gone.client_gone(ConnectionLost("bye"))
-    with pytest.raises(ClientGone):
-        await compile_chain([Wait("w", log)], last(log))(gone)
-    assert trio.current_time() == 0
-
-
-async def test_errors_pass_through(autojump_clock):
-    async def fail(exchange):
-        raise Denied("no")
-
-    with pytest.raises(Denied):
-        await compile_chain([Note("a", []), Wait("w", [])], fail)(exchange())
-
-
-# In the engine: faults of a route.
-
-
-@pytest.mark.parametrize(("takes", "status", "after"), [(3.0, 200, 10.0), (5.0, 504, 11.0)])
-async def test_a_routes_time_begins_after_an_injected_delay(takes, status, after, nursery, autojump_clock):
-    fault = Fault(delay=FaultDelay(7.0, ALWAYS))
-    rig = await Rig.start(nursery, gateway(route(forward("c", timeout=4.0), filters=(fault,)), endpoints={"c": [A]}))
-    await rig.upstream(A, behaviour=answer(200, b"late", delay=takes))
-    start = trio.current_time()
-    got = await rig.get()
-    assert (got.status, got.at - start) == (status, after)
-    assert "DI" in (await rig.logs())[0]["response_flags"]
-
-
-async def test_an_abort_fault_answers(nursery, autojump_clock):
-    fault = Fault(abort=FaultAbort(ALWAYS, http_status=418))
-    rig = await Rig.start(nursery, gateway(route(DirectResponse(200), filters=(fault,))))
-    got = await rig.get()
-    assert (got.status, got.body) == (418, b"fault filter abort")
-
-
-async def test_a_client_that_leaves_during_a_delay(nursery, autojump_clock):
-    fault = Fault(delay=FaultDelay(100.0, ALWAYS))
-    rig = await Rig.start(nursery, gateway(route(forward("c"), filters=(fault,)), endpoints={"c": [A]}))
-    backend = await rig.upstream(A)
-    client = await rig.client.connection(rig.address())
-    stream = client.open()
-    await stream.send_head(RequestHead(b"GET", b"/", b"x"), end=True)
-    await trio.sleep(5)
-    stream.abort(ConnectionLost("bye"))
+async def test_everything_is_let_go_with_the_engine(nursery, autojump_clock, let_go):
+    rig = await Rig.start(nursery, of_chain("1"))
+    await rig.engine.drain(0)
     await trio.testing.wait_all_tasks_blocked()
-    (line,) = await rig.logs()
-    assert (line["response_code"], backend.requests) == (0, [])
-    assert "DC" in str(line["response_flags"])
-    assert trio.current_time() == 5
+    assert let_go == ["0 requests"]

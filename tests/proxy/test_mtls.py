@@ -26,8 +26,8 @@ from meshd.protocol.snapshot.matches import MatchKind, StringMatch
 from meshd.protocol.snapshot.route import DirectResponse
 from meshd.proxy.addresses import Binding, Bindings
 from meshd.proxy.admin.server import Admin
-from meshd.proxy.tls.abc import MeshTls
 from meshd.proxy.tls.handshakes import TlsKeys
+from meshd.proxy.tls.provider import MeshTls
 from tests.certs.pki import RATINGS, REVIEWS, make_ca
 from tests.fakes import answer
 from tests.proxy.rig import EPOCH, Rig

@@ -25,7 +25,7 @@ from meshd.net.grpc.calls import GrpcServer, ServerCall
 from meshd.net.http.abc import ServerStream
 from meshd.net.http.headers import Headers, ResponseHead
 from meshd.net.protobuf import field, read
-from meshd.proxy.envoy.context import PATIENCE
+from meshd.proxy.envoy.context import POLL_TIMEOUT
 from meshd.proxy.envoy.resources import CLUSTERS, LISTENERS, Key, Resource
 
 logger = logging.getLogger(__name__)
@@ -39,7 +39,7 @@ MIB = 1024 * 1024
 PATH = "/v3/discovery:"
 MAX_REQUEST = 1 * MIB
 """Maximum bytes of a request. Envoy 1.40 sends 80 kB about itself each time."""
-HOLD = 0.9 * PATIENCE
+HOLD = 0.9 * POLL_TIMEOUT
 """Seconds to hold a request. Then Envoy gets "no change" and asks again."""
 FIRST_DELAY = 0.1 * SECONDS
 """Seconds until a rejected resource is sent again; doubled each time."""

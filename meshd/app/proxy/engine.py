@@ -18,7 +18,7 @@ from meshd.proxy.addresses import Bindings, OwnConnections, ReservedNetwork
 from meshd.proxy.dependencies import ProxyDependencies, ignore_ejection, ignore_problem
 from meshd.proxy.engine import Engine
 from meshd.proxy.limits import NoOtherWorkers, OtherWorkers
-from meshd.proxy.tls.abc import MeshTls
+from meshd.proxy.tls.provider import MeshTls
 from meshd.telemetry.logs.writer import LogWriter
 from meshd.telemetry.metrics.prometheus import Registry
 from meshd.telemetry.observers import Observer

@@ -25,13 +25,7 @@ T = TypeVar("T")
 async def upload_recorded_request(
     channel: Channel, node: tuple[bytes, bytes], asked: bytes, recall: FindRecordedRequests
 ) -> None:
-    """Respond to a question of the control plane about one request.
-
-    Args:
-        channel: The channel to the control plane.
-        node: The header with the node's name.
-        asked: The value of ``ASKED_HEADER``.
-        recall: Finds recorded requests.
+    """Respond to a question about one request. ``asked`` is the value of ``ASKED_HEADER``.
 
     Raises:
         Unreachable, ControlError, IdentityError: as ``Channel.request``.

@@ -43,7 +43,7 @@ Take = Callable[[Sequence[Identity]], bool]
 """Receives identities, the default first. Returns whether to wait for the next ones."""
 
 
-async def follow(lender: NodeAgentSocket, take: Take) -> None:
+async def follow(socket: NodeAgentSocket, take: Take) -> None:
     """Pass on every set of identities that the node agent sends, beginning with the present one.
 
     Raises:
@@ -54,9 +54,9 @@ async def follow(lender: NodeAgentSocket, take: Take) -> None:
     # The tasks of this connection. They end with it and never fail.
     async with trio.open_nursery() as connection_nursery:
         try:
-            client = await connect_h2(await lender.connect(), connection_nursery, timers=lender.timers, limits=PATIENT)
+            client = await connect_h2(await socket.connect(), connection_nursery, timers=socket.timers, limits=PATIENT)
             try:
-                await _follow(client, lambda message: take(read_svids(message, lender.path)))
+                await _follow(client, lambda message: take(read_svids(message, socket.path)))
             finally:
                 client.close()
         except MeshdError as error:
@@ -67,11 +67,11 @@ async def follow(lender: NodeAgentSocket, take: Take) -> None:
         raise why
     if isinstance(why, CallFailed) and why.code is Code.PERMISSION_DENIED:
         raise Unreachable(
-            f"the node agent at {lender.path} has no identity for this program: see its log for the details of "
+            f"the node agent at {socket.path} has no identity for this program: see its log for the details of "
             "the program"
         ) from why
     if why is not None:
-        raise Unreachable(f"the connection to the node agent at {lender.path} failed: {why}") from why
+        raise Unreachable(f"the connection to the node agent at {socket.path} failed: {why}") from why
 
 
 async def _follow(client: H2ClientConnection, take: Callable[[bytes], bool]) -> None:
@@ -88,7 +88,7 @@ class WorkloadApiClient:
 
     def __init__(
         self,
-        lender: NodeAgentSocket,
+        socket: NodeAgentSocket,
         config: AgentConfig,
         deps: AgentDependencies,
         holder: IdentityHolder,
@@ -97,14 +97,14 @@ class WorkloadApiClient:
         """Prepare without sending anything.
 
         Args:
-            lender: The node agent.
+            socket: The node agent's socket.
             config: The proxy's configuration.
             deps: Clock and randomness.
             holder: Receives the identity.
             has_roots: Whether a control plane has sent trusted roots. These take precedence, because they include bans.
         """
         self._has_roots = has_roots
-        self._lender = lender
+        self._socket = socket
         self._config = config
         self._deps = deps
         self._holder = holder
@@ -127,7 +127,7 @@ class WorkloadApiClient:
         failures = 0
         while True:
             try:
-                await self._first(exact=alone or self._lender.named)
+                await self._first(exact=alone or self._socket.named)
             except (Unreachable, IdentityError) as error:
                 if alone:
                     log.info(
@@ -150,16 +150,16 @@ class WorkloadApiClient:
             expiry = utc_text(identity.not_after)
             log.info(
                 "the node agent of this machine has provided the identity",
-                extra={"identity": identity.spiffe_id, "agent": self._lender.path, "not_after": expiry},
+                extra={"identity": identity.spiffe_id, "agent": self._socket.path, "not_after": expiry},
             )
             return False
 
         try:
             with trio.fail_after(timeout):
-                await follow(self._lender, take)
+                await follow(self._socket, take)
         except trio.TooSlowError as error:
             raise Unreachable(
-                f"the node agent at {self._lender.path} did not respond within {timeout:.0f} s"
+                f"the node agent at {self._socket.path} did not respond within {timeout:.0f} s"
             ) from error
 
     def _choose(self, found: Sequence[Identity], *, exact: bool) -> Identity:
@@ -179,7 +179,7 @@ class WorkloadApiClient:
                     return identity
                 faults.append(fault)
         raise IdentityError(
-            f"the node agent at {self._lender.path} has a different identity for this program: {faults[0]}"
+            f"the node agent at {self._socket.path} has a different identity for this program: {faults[0]}"
         )
 
     def _foreign(self, identity: Identity) -> str:
@@ -198,7 +198,7 @@ class WorkloadApiClient:
         """Use every renewal, until cancelled. Errors are logged, and the connection is repeated."""
         while True:
             try:
-                await follow(self._lender, self._take)
+                await follow(self._socket, self._take)
             except (Unreachable, IdentityError) as error:
                 self._failures += 1
                 remaining = self._log_failure(str(error))
@@ -212,7 +212,7 @@ class WorkloadApiClient:
         renewed = next((each for each in found if each.spiffe_id == present.spiffe_id), None)
         if renewed is None:
             raise IdentityError(
-                f"the node agent at {self._lender.path} no longer provides the identity {present.spiffe_id} for "
+                f"the node agent at {self._socket.path} no longer provides the identity {present.spiffe_id} for "
                 "this proxy"
             )
         if self._has_roots():
@@ -224,7 +224,7 @@ class WorkloadApiClient:
             expiry = utc_text(renewed.not_after)
             log.info("certificate obtained", extra={"identity": renewed.spiffe_id, "not_after": expiry})
         elif self._failures:
-            log.info("the node agent of this machine responds again", extra={"agent": self._lender.path})
+            log.info("the node agent of this machine responds again", extra={"agent": self._socket.path})
         self._logged, self._failures = None, 0
         return True
 

@@ -56,7 +56,7 @@ from meshd.proxy.downstream.context import DownstreamContext
 from meshd.proxy.downstream.http import HttpConnection
 from meshd.proxy.downstream.tcp import TcpConnection
 from meshd.proxy.http.replies import from_error, render
-from meshd.proxy.tls.abc import has_no_common_alpn
+from meshd.proxy.tls.provider import has_no_common_alpn
 from meshd.proxy.upstream.cluster import forget_client
 from meshd.proxy.upstream.inbound import SOURCE_IPV4, SOURCE_IPV6
 
@@ -427,17 +427,7 @@ async def serve_http(
     listener: str,
     chain_connections: FilterChainConnections,
 ) -> None:
-    """Serve requests.
-
-    At the end of the chain, or at its maximum age, the connection ends after the current request.
-
-    Args:
-        context: The values that connections share.
-        http: The connection.
-        settings: The settings of its filter chain.
-        listener: The name of the listener that accepted it.
-        chain_connections: The connections of the filter chain.
-    """
+    """Serve requests. At the end of the chain, or at its maximum age, the connection ends after the current one."""
     info, counters, deps = http.info, context.counters, context.deps
     untrusted = info.direction is Direction.GATEWAY
 

@@ -114,9 +114,7 @@ class Acceptor:
             self.connections.cancel_scope.deadline = self._deadline
 
     def enter(self, client: Address, destination: Address) -> net.Connection | None:
-        """Accept a connection whose client names the destination.
-
-        It is treated like a captured connection to there.
+        """Accept a connection whose client names the destination, as if it had been captured.
 
         Returns:
             The client's end of the connection. None when a limit is reached.

@@ -112,15 +112,7 @@ def cluster(
     omit: ReportOmission,
     peers: AcceptedIdentities = AcceptedIdentities(),
 ) -> Json:
-    """A ``Cluster``.
-
-    Args:
-        cluster: The cluster of the snapshot.
-        group: Its endpoints, None if the snapshot has none. With ``uses_eds``, Envoy loads them separately.
-        sockets: The address from which Envoy loads changing resources.
-        omit: Called with each feature that is left out.
-        peers: Data about other identities from the proxy's own identity.
-    """
+    """A ``Cluster``. With ``uses_eds``, Envoy loads the endpoints in ``group`` separately."""
     limits = cluster.limits
     result: Json = {
         "name": cluster.name,

@@ -24,7 +24,7 @@ ENDPOINTS: Final = "meshd-endpoints"
 """The same address over HTTP/2: all endpoints use one gRPC stream."""
 PAUSE: Final = "0.01s"
 """Envoy polls again after this time, or up to twice as long. It gets a response when there is news."""
-PATIENCE: Final = 3600
+POLL_TIMEOUT: Final = 3600
 """Seconds that Envoy waits for a response.
 
 Each request contains the complete description of its node, about 80 kB.
@@ -62,7 +62,7 @@ class EnvoySockets:
                 "transport_api_version": "V3",
                 "cluster_names": [CONFIGURATION],
                 "refresh_delay": PAUSE,
-                "request_timeout": f"{PATIENCE}s",
+                "request_timeout": f"{POLL_TIMEOUT}s",
             },
         }
 

@@ -50,12 +50,7 @@ def value_format(text: str) -> str:
 
 
 def log_format(text: str, omit: ReportOmission) -> str:
-    """The format of an access log, which also needs the ``formatters`` of the result.
-
-    Args:
-        text: The format, which may be a JSON text.
-        omit: Called with each operator for which Envoy uses a similar one.
-    """
+    """The format of an access log, which also needs the ``formatters`` of the result."""
 
     def translate(found: re.Match[str]) -> str:
         similar = _SIMILAR.get(found[1] or "")

@@ -37,11 +37,6 @@ def more_clusters(
 ) -> Iterator[tuple[Cluster, EndpointGroup | None]]:
     """Clusters that filters need in addition to the snapshot's own, each once, with their endpoints.
 
-    Args:
-        filters: The filters of all chains.
-        clusters: The clusters of the snapshot, by name.
-        groups: Their endpoints, by cluster.
-
     Raises:
         ConfigError: The keys of an issuer are not reachable.
     """

@@ -199,14 +199,7 @@ _IGNORED_UPGRADES: Final = [{"prefix": name, "ignore_case": True} for name in ("
 
 
 def http_manager(manager: HttpManager, routes: str, chain: FilterChainContext, context: TranslationContext) -> Json:
-    """The last filter of a chain for HTTP.
-
-    Args:
-        manager: The HTTP settings.
-        routes: The name of Envoy's route configuration.
-        chain: The origin of its connections.
-        context: The parameters of the translation.
-    """
+    """The last filter of a chain for HTTP."""
     tables = _tables(manager, context)
     upgrades = [*manager.upgrades, *(["CONNECT"] if manager.route_by_port and context.limits.connect else [])]
     outbound = chain.direction is Direction.OUTBOUND

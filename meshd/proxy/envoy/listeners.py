@@ -182,14 +182,7 @@ TRIES: Final = 3
 def tcp_filters(
     tcp: TcpProxy, chain_context: FilterChainContext, context: TranslationContext, guards: Sequence[FilterSpec] = ()
 ) -> list[Json]:
-    """The last filters of an opaque chain.
-
-    Args:
-        tcp: The destination of its bytes.
-        chain_context: The origin of its connections.
-        context: The parameters of the translation.
-        guards: The filters before these.
-    """
+    """The last filters of an opaque chain. ``guards`` are the filters before them."""
     settings: Json = {
         "stat_prefix": chain_context.name,
         "max_connect_attempts": TRIES,

@@ -27,14 +27,7 @@ def tracing(
     node: Peer = Peer(),
     environment: Mapping[str, str] = {},
 ) -> Json | None:
-    """The connection manager's ``tracing``; None if there is no tracing provider.
-
-    Args:
-        filters: The filters of the chain.
-        omit: Called with each feature in which Envoy differs.
-        node: The identity of the proxy: ``Telemetry.node``.
-        environment: The environment variables of its process.
-    """
+    """The connection manager's ``tracing``; None if there is no tracing provider."""
     spec = next((each for each in filters if isinstance(each, Tracing)), None)
     if spec is None:
         return None

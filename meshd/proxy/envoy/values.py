@@ -12,7 +12,6 @@ Json = dict[str, Any]
 ReportOmission = Callable[[str], None]
 """Called with the name of an unsupported feature that does not affect security: "statistics of single routes"."""
 
-MILLION: Final = 1_000_000
 _PLAIN: Final = {MatchKind.EXACT: "exact", MatchKind.PREFIX: "prefix", MatchKind.SUFFIX: "suffix"}
 _LENGTHS: Final = {MatchKind.PRESENT: ".*", MatchKind.NON_EMPTY: ".+"}
 

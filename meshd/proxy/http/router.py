@@ -500,14 +500,7 @@ def is_shared(listener: Listener, chain: FilterChain) -> bool:
 def reject_misdirected_requests(
     select: Selector, listener: Listener, chain: FilterChain, count: Callable[[], None]
 ) -> Selector:
-    """A selector that responds with 421 to requests for hosts of other servers of a listener.
-
-    Args:
-        select: Finds the route of a request.
-        listener: The listener of a gateway.
-        chain: The filter chain of the connection.
-        count: Called for each refused request.
-    """
+    """A selector that responds with 421 to requests for hosts of other servers, and calls ``count`` for each."""
     # The only mutable state: the known authorities with their results.
     remembered: dict[bytes, Reply | None] = {}
 

@@ -263,13 +263,7 @@ _LOST: Final = Answer(failure="the connection ended before the response")
 
 
 async def send_callout_request(config: CompiledSnapshot, connection: ConnectionInfo, question: Question) -> Answer:
-    """Send a request and return the response, or the reason why there is none. Raises only what ends the filter.
-
-    Args:
-        config: The configuration with the clusters.
-        connection: The connection of the client for which the filter works.
-        question: The request to send.
-    """
+    """Send a request and return the response, or the reason why there is none. Raises only what ends the filter."""
     upstream = config.upstreams.get(question.cluster)
     if upstream is None:
         return Answer(failure=f"the cluster {question.cluster} does not exist")

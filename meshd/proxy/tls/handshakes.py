@@ -172,7 +172,7 @@ async def connect(
     server_name: str,
     own_name: str = "",
 ) -> TlsConnection:
-    """The client side of a handshake, with the arguments and errors of ``TlsSide.connect``."""
+    """The client side of a handshake, with the arguments and errors of ``TlsProvider.connect``."""
     if mutual:
         return await _connect_in_mesh(keys, connection, tls, endpoint, alpn=alpn, server_name=server_name)
     sans, pattern = tls.subject_alt_names, ""
@@ -261,7 +261,7 @@ def check_server_settings(keys: TlsKeys, tls: DownstreamTls) -> str:
 
 
 async def accept(keys: TlsKeys, connection: Connection, tls: DownstreamTls, server_name: str) -> TlsConnection:
-    """The server side of a handshake, with the arguments and errors of ``TlsSide.accept``."""
+    """The server side of a handshake, with the arguments and errors of ``TlsProvider.accept``."""
     if len(tls.ecdh_curves) > 1:
         tls = attrs.evolve(tls, ecdh_curves=await _curves(connection, tls.ecdh_curves))
     context = _mesh(keys, tls) if tls.of_the_mesh else _gateway(keys, tls, server_name)

@@ -390,12 +390,6 @@ def _proxy_protocol_header(version: str, client: ConnectionInfo) -> bytes:
 def pooled_view(upstream: Upstream, host: Host, client: ConnectionInfo, request: RequestHead) -> Host:
     """The view for all requests that may share connections, or the host itself when all may.
 
-    Args:
-        upstream: The cluster.
-        host: The host that the balancer selected.
-        client: The connection of the client.
-        request: The request head with the host name and the HTTP version.
-
     Raises:
         UpstreamError: too many names are in use at the same time (UO).
     """

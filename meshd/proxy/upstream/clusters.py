@@ -82,7 +82,7 @@ class Upstreams:
             upstream.outliers = None
         if wanted is not None:
             # Loaded here because many proxies have no outlier detection.
-            from meshd.proxy.upstream.outliers.detector import Outliers
+            from meshd.proxy.upstream.outliers.runner import Outliers
 
             upstream.outliers = Outliers(upstream, wanted, self._deps)
 

@@ -18,7 +18,6 @@ import math
 from array import array
 from bisect import bisect_left
 from collections.abc import Callable, Collection, Generator, Iterator, Sequence
-from functools import lru_cache
 from typing import Generic, Protocol, TypeVar
 
 from meshd.protocol.snapshot.cluster import Hashing, HashTable
@@ -147,19 +146,6 @@ def make_maglev(names: Sequence[str], shares: Sequence[float], size: int) -> Tab
 def make_table(kind: HashTable, names: Sequence[str], shares: Sequence[float], size: int) -> TableBuilder:
     """Build the table for these hosts with their shares, which add up to 1."""
     return make_maglev(names, shares, size) if kind is HashTable.MAGLEV else make_ring(names, shares, size)
-
-
-@lru_cache(maxsize=8)
-def table_of(kind: HashTable, names: tuple[str, ...], weights: tuple[int, ...], size: int) -> Table:
-    """Build the table in a single step, for callers without other tasks."""
-    total = sum(weights)
-    builder = make_table(kind, names, [weight / total for weight in weights], size)
-    while True:
-        try:
-            next(builder)
-        except StopIteration as stop:
-            table: Table = stop.value
-            return table
 
 
 H = TypeVar("H", bound=Candidate)

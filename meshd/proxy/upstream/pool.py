@@ -37,7 +37,7 @@ from meshd.net.log_limit import LogLimit
 from meshd.net.tcp import SocketConnection
 from meshd.net.timers import Timer, Timers
 from meshd.protocol.snapshot.cluster import Cluster, Endpoint, TlsMode
-from meshd.proxy.tls.abc import TlsSide
+from meshd.proxy.tls.provider import TlsProvider
 from meshd.proxy.upstream.breakers import Usage
 from meshd.proxy.upstream.endpoint import Host, Pooled
 from meshd.proxy.upstream.hosts import Members
@@ -85,7 +85,9 @@ class Connector:
     without a response.
     """
 
-    def __init__(self, network: Network, tls: TlsSide, timers: Timers, http_limits: HttpLimits, log: LogLimit) -> None:
+    def __init__(
+        self, network: Network, tls: TlsProvider, timers: Timers, http_limits: HttpLimits, log: LogLimit
+    ) -> None:
         self.network = network
         self.tls = tls
         self.timers = timers

@@ -59,10 +59,6 @@ def panics(priorities: Sequence[tuple[int, int]], cluster: Cluster) -> tuple[boo
 def priority_shares(priorities: Sequence[tuple[int, int]], cluster: Cluster) -> tuple[int, ...]:
     """The share of each priority: as much as its healthy hosts can take, beginning with the first priority.
 
-    Args:
-        priorities: The healthy and all hosts of each priority.
-        cluster: The cluster of the hosts.
-
     Returns:
         Shares that add up to 100. All are 0 when no host is healthy and panic mode is disabled.
     """

@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from meshd.protocol.snapshot.matches import HeaderMatch, MatchKind, StringMatch
 from meshd.protocol.snapshot.regex import full_match
 from meshd.protocol.snapshot.route import Route, RouteMatch, RouteTable, VirtualHost
-from tests.proxy.envoy.asking import Ask
+from tests.proxy.envoy.comparison import Ask
 
 GUESSES = ("", "a", "/", "/a", "/a/b", "/v1/a", "/users/7/orders", "GET", "user=jason", "a;user=jason;b", "7", "jason")
 """What expressions of tests and samples may take."""

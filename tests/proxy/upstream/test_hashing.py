@@ -5,6 +5,7 @@ from __future__ import annotations
 from array import array
 from collections import Counter
 from collections.abc import Sequence
+from functools import lru_cache
 
 import pytest
 import trio.testing
@@ -19,13 +20,26 @@ from meshd.proxy.upstream import hashing as upstream_hashing
 from meshd.proxy.upstream.affinity import cookie_value, key_of, xxhash64
 from meshd.proxy.upstream.balancer import RequestSource
 from meshd.proxy.upstream.endpoint import Host
-from meshd.proxy.upstream.hashing import Consistent, table_of
+from meshd.proxy.upstream.hashing import Consistent, Table, make_table
 from tests.fakes import RawUpstream, answer
 from tests.proxy.rig import Rig
 from tests.proxy.routing import exchange, request
 from tests.proxy.snapshots import cluster, endpoint, forward, gateway, route, tcp
 
 HOSTS = [f"10.0.0.{at}:9080" for at in range(1, 6)]
+
+
+@lru_cache(maxsize=8)
+def table_of(kind: HashTable, names: tuple[str, ...], weights: tuple[int, ...], size: int) -> Table:
+    """Build the table in a single step."""
+    total = sum(weights)
+    builder = make_table(kind, names, [weight / total for weight in weights], size)
+    while True:
+        try:
+            next(builder)
+        except StopIteration as stop:
+            table: Table = stop.value
+            return table
 
 
 def hashed(hashing: Hashing | None, *, retry: RetryPolicy | None = None, version: str = "1") -> Snapshot:

@@ -23,7 +23,7 @@ from meshd.protocol.messages.certs import (
 from meshd.protocol.messages.proxy import write
 from meshd.protocol.snapshot.listener import DownstreamTls
 from meshd.protocol.snapshot.root import FILE_CERTIFICATE, Snapshot
-from meshd.proxy.tls.abc import TlsSide
+from meshd.proxy.tls.provider import TlsProvider
 
 REFRESH_INTERVAL = 10.0
 """Seconds after which the files are examined again. Polls may be more frequent."""
@@ -33,7 +33,7 @@ REFRESH_INTERVAL = 10.0
 class FileCertificateReport:
     """The report of one proxy."""
 
-    _tls: TlsSide
+    _tls: TlsProvider
     # The whole mutable state: the last report, the snapshot to which it belongs, and its end (trio's clock).
     _headers: tuple[tuple[bytes, bytes], ...] = attrs.field(default=(), init=False)
     _of: Snapshot | None = attrs.field(default=None, init=False)
@@ -49,7 +49,7 @@ class FileCertificateReport:
         return self._headers
 
 
-def file_certificates(snapshot: Snapshot, tls: TlsSide) -> FileCertificates:
+def file_certificates(snapshot: Snapshot, tls: TlsProvider) -> FileCertificates:
     """The certificates from files in the listeners of a snapshot."""
     named = tuple(_named(snapshot))
     rows, room = [], MOST_CHAINS

@@ -69,12 +69,7 @@ def session_filters(tables: Iterable[RouteTable]) -> list[Json]:
 
 
 def route_session(session: Session, *, tls: bool) -> Json:
-    """The value of ``SESSION_FILTER`` in ``typed_per_filter_config``.
-
-    Args:
-        session: The session settings.
-        tls: Whether the route's requests use TLS.
-    """
+    """The value of ``SESSION_FILTER`` in ``typed_per_filter_config``."""
     return typed(_SETTINGS, stateful_session={"session_state": _state(session, tls=tls)})
 
 

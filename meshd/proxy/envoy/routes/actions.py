@@ -43,12 +43,7 @@ GRPC_TIMEOUT: Final = {"name": "grpc-timeout", "string_match": {"safe_regex": {"
 
 
 def in_place_of_prefix(path: StringMatch | None, new: str) -> Json | None:
-    """The replacement of the part that a route's match covers; None if the route has no prefix match.
-
-    Args:
-        path: The path condition of the route.
-        new: The new prefix.
-    """
+    """The replacement of the part that a route's match covers; None if the route has no prefix match."""
     kind = MatchKind.PRESENT if path is None else path.kind
     old = "/" if path is None or kind is MatchKind.PRESENT else path.value
     if kind is MatchKind.PATH_PREFIX:

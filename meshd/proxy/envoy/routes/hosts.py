@@ -53,13 +53,7 @@ _DEFAULT_PORTS: Final = {"http": 80, "https": 443}
 
 
 def split(route: Route, port: int, scheme: str) -> Iterator[Route]:
-    """The routes that Envoy needs for a route. The first match applies.
-
-    Args:
-        route: The route.
-        port: The port on which its requests arrive.
-        scheme: Their scheme.
-    """
+    """The routes that Envoy needs for a route whose requests arrive with this port and scheme. The first match applies."""
     action = route.action
     if isinstance(action, Redirect):
         yield from _redirects(route, action, port, scheme)

@@ -288,11 +288,6 @@ def route_configuration(
 ) -> Json:
     """A route table, with its own name.
 
-    Args:
-        table: The table.
-        omit: Called with each feature that is left out.
-        hashing: The hash settings of the snapshot's clusters, by their names.
-
     Raises:
         ConfigError: Envoy does not support a setting that changes the result of requests.
     """
@@ -396,15 +391,7 @@ class Routing:
 def routing(
     listener: Listener, chain: FilterChain, http: HttpManager, *, port: int = 0, refuse_misdirected: bool = True
 ) -> Routing:
-    """The route configuration for the requests of a filter chain.
-
-    Args:
-        listener: The listener of the chain.
-        chain: The filter chain.
-        http: The HTTP settings of the chain.
-        port: The port to which the listener is bound.
-        refuse_misdirected: Whether requests for hosts of other servers are refused.
-    """
+    """The route configuration for the requests of a filter chain. ``port`` is the bound port of the listener."""
     if http.route_by_port:
         return Routing(f"{EXPLICIT}@{listener.name}", http, http.filters, port)
     name = f"{http.route_table}/{http.virtual_host}" if http.virtual_host else http.route_table

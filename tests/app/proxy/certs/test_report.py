@@ -18,8 +18,8 @@ from meshd.protocol.snapshot.listener import DownstreamTls, FilterChain, Listene
 from meshd.protocol.snapshot.matches import Direction
 from meshd.protocol.snapshot.root import Snapshot
 from meshd.proxy.agent.enrolment import IdentityHolder
-from meshd.proxy.tls.abc import MeshTls
 from meshd.proxy.tls.handshakes import TlsKeys
+from meshd.proxy.tls.provider import MeshTls
 from tests.certs.pki import make_ca
 
 NOW = 1_800_000_000.0

@@ -1,4 +1,4 @@
-"""Route tables in Envoy's words. What a real Envoy makes of them is asked in ``tests/proxy/envoy/test_routes_agree.py``."""
+"""Route tables in Envoy's words. What a real Envoy makes of them is asked in ``tests/proxy/envoy/routes/test_routes_agreement.py``."""
 
 from __future__ import annotations
 

@@ -13,8 +13,8 @@ from meshd.certs.tls.servers import gateway_server
 from meshd.config.compiler.snapshot import compile_snapshot
 from meshd.config.model.mesh import Mesh
 from meshd.config.model.proxy import ProxyAttributes
-from meshd.proxy.tls.abc import MeshTls
 from meshd.proxy.tls.handshakes import TlsKeys
+from meshd.proxy.tls.provider import MeshTls
 from tests.certs.pki import make_crl
 from tests.config.model.documents import documents
 from tests.proxy.rig import EPOCH, Rig

@@ -1,7 +1,7 @@
 """The TLS interface of the proxy, and the check of the certificates in a new configuration.
 
 Each handshake uses the certificates that are current when it begins; a context in use never changes. Acceptors and
-connectors use the interface ``TlsSide``. ``MeshTls`` implements it. The code for both sides,
+connectors use the interface ``TlsProvider``. ``MeshTls`` implements it. The code for both sides,
 ``handshakes.py``, is loaded with the first handshake.
 
 Each problem of a configured certificate creates a warning and has no other effect: the other hosts of a gateway still
@@ -29,7 +29,7 @@ if TYPE_CHECKING:
 _log = logging.getLogger(__name__)
 
 
-class TlsSide(Protocol):
+class TlsProvider(Protocol):
     """TLS handshakes with the current certificates."""
 
     def missing(self, tls: DownstreamTls) -> str:
@@ -100,7 +100,7 @@ def has_no_common_alpn(tls: DownstreamTls, offered: tuple[str, ...]) -> bool:
 
 
 class MeshTls:
-    """``TlsSide`` with the keys of one process."""
+    """``TlsProvider`` with the keys of one process."""
 
     def __init__(self, make_keys: Callable[[], TlsKeys]) -> None:
         """``make_keys`` is called when TLS is first needed, so that a proxy without TLS does not load these modules."""
@@ -166,7 +166,7 @@ class MeshTls:
 class CertificateCheck:
     """Created and run by the engine, which passes each new configuration to it."""
 
-    def __init__(self, tls: TlsSide) -> None:
+    def __init__(self, tls: TlsProvider) -> None:
         self._tls = tls
         # The whole mutable state: the next configuration to check, and the warnings that the log already has for the
         # current one.

@@ -19,8 +19,8 @@ from meshd.net.http.headers import RequestHead
 from meshd.net.memory import MemoryNetwork
 from meshd.net.network import open_socket_network
 from meshd.protocol.snapshot.cluster import TlsMode, UpstreamTls
-from meshd.proxy.tls.abc import MeshTls
 from meshd.proxy.tls.handshakes import TlsKeys
+from meshd.proxy.tls.provider import MeshTls
 from tests.certs.pki import DAY, HOUR, make_ca, make_crl
 from tests.fakes import FakeUpstream, read_answer
 from tests.proxy.rig import EPOCH, Rig

@@ -38,7 +38,7 @@ from tests.config.compiler.test_compiler_bookinfo import NETWORKING, PRODUCTPAGE
 from tests.config.compiler.test_snapshot_golden import FOLDER, RULE, scope_of
 from tests.corpus import ROOT
 from tests.policy.signing import Signer
-from tests.proxy.envoy.asking import Ask, asked, by_envoy, by_meshd
+from tests.proxy.envoy.comparison import Ask, asked, by_envoy, by_meshd
 from tests.proxy.envoy.requests import asks
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]

@@ -20,7 +20,7 @@ from meshd.protocol.snapshot.decoder import Encoded
 from meshd.protocol.snapshot.formats import FIRST, FORMAT, Feature
 from meshd.protocol.snapshot.merkle import canonical, digest
 from tests.proxy.agent.rig import AgentRig, ControlRig, mark_of, snapshot
-from tests.proxy.agent.test_garbage import answer, at
+from tests.proxy.agent.test_poller import answer, at
 
 Launch = Callable[..., AgentRig]
 
