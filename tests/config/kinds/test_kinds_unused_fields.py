@@ -13,7 +13,7 @@ from tools.reference.fields import MESH_ROOTS, classes, fields, roots, status_of
 
 NAMES: Final = re.compile(r"\.([A-Za-z_]\w*)|[\"']([A-Za-z_]\w*)[\"']")
 """Attributes and texts in the code. Some fields are read by their name."""
-ONLY_CHECKED: Final = ("api", "model/validation", "analysis")
+ONLY_CHECKED: Final = ("config/kinds", "config/yaml", "config/validation", "analysis/analyzers")
 """These packages report mistakes in fields and give them no effect."""
 
 WITHOUT_EFFECT: Final = {

@@ -16,7 +16,7 @@ from tools.reference.fields import MESH_ROOTS, classes, fields, roots, status_of
 
 PACKAGE = Path(meshd.__file__).parent
 
-SPOKEN_OF = {
+ONLY_VALIDATED = {
     ("AuthorizationPolicy", "provider"),
     ("PolicyTargetReference", "group"),
     ("EndpointSlice", "addressType"),
@@ -26,12 +26,8 @@ SPOKEN_OF = {
 
 def mentioned() -> Iterator[str]:
     """Every attribute and text in the code that compiles documents, or wires up who reads them."""
-    paths = (
-        path for room in ("model", "compiler", "control", "modes/plane") for path in (PACKAGE / room).rglob("*.py")
-    )
-    for path in paths:
-        if "validation" in path.parts:
-            continue
+    folders = ("config/model", "config/documents", "config/compiler", "config/extensions", "control", "app/control")
+    for path in (path for folder in folders for path in (PACKAGE / folder).rglob("*.py")):
         for node in ast.walk(ast.parse(path.read_text(encoding="utf-8"))):
             if isinstance(node, ast.Attribute):
                 yield node.attr
@@ -49,7 +45,7 @@ def test_what_is_accepted_is_used() -> None:
         for name, _ in fields(resource)
         if effect and not {name, f"{name}_"} & used and status_of(resource, name) == "supported"
     ]
-    assert set(unused) - SPOKEN_OF == set()
+    assert set(unused) - ONLY_VALIDATED == set()
 
 
 def test_lists_name_what_is_not_there_otherwise() -> None:
