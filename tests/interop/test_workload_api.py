@@ -28,7 +28,7 @@ from meshd.certs.x509.roots import der
 from meshd.net.timers import Timers
 from meshd.protocol.messages.node import Selectors
 from tests import programs
-from tests.certs.workload_api.rig import BATCH, OURS, PARTNER, WEB, Ring
+from tests.certs.workload_api.fakes import BATCH, OURS, PARTNER, WEB, Ring
 from tests.interop.envoy import running
 from tests.interop.street import Street
 

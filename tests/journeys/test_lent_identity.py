@@ -20,7 +20,7 @@ from meshd.net.memory import MemoryNetwork, StaticResolver
 from meshd.net.timers import Timers
 from meshd.proxy.agent.node import NodeAgent
 from meshd.proxy.agent.settings import AgentConfig, AgentDependencies
-from tests.certs.workload_api.rig import Visitor, call, visit
+from tests.certs.workload_api.fakes import Visitor, call, visit
 from tests.proxy.agent.machine import REVIEWS, Machine
 from tests.proxy.agent.rig import CONTROL, Clock, ControlRig, make_agent, snapshot
 

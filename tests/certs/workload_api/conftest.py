@@ -13,7 +13,7 @@ from meshd.certs.workload_api.attestation import AttestedCaller
 from meshd.certs.workload_api.server import WorkloadApiServer
 from meshd.net.http.h2.client import H2ClientConnection
 from meshd.net.timers import Timers
-from tests.certs.workload_api.rig import Ring, Visitor, visit
+from tests.certs.workload_api.fakes import Ring, Visitor, visit
 
 Visit = Callable[[AttestedCaller], Awaitable[H2ClientConnection]]
 

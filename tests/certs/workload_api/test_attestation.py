@@ -30,7 +30,7 @@ from meshd.net.grpc.wire import CallFailed, Code
 from meshd.net.log_limit import LogLimit
 from meshd.net.timers import Timers
 from tests.certs.workload_api.conftest import Visit
-from tests.certs.workload_api.rig import Ring, call
+from tests.certs.workload_api.fakes import Ring, call
 
 STAT = "{pid} (a )b) S 1 " + "0 " * 17 + "{start} 0 0\n"
 STATUS = "Name:\tweb\nUid:\t{uid}\t{uid}\t{uid}\t{uid}\nGid:\t7\t7\t7\t7\nGroups:\t7 1001 \n"

@@ -20,7 +20,7 @@ from meshd.net.network import SocketNetwork, open_socket_network
 from meshd.net.timers import Timers
 from meshd.net.unix import connect_unix
 from meshd.protocol.messages.node import Selectors
-from tests.certs.workload_api.rig import BATCH, WEB, Ring, call
+from tests.certs.workload_api.fakes import BATCH, WEB, Ring, call
 
 
 @attrs.frozen(eq=False)

@@ -19,7 +19,7 @@ from meshd.net.grpc.calls import ClientCall, ask
 from meshd.net.grpc.wire import CallFailed, Code
 from meshd.net.http.h2.client import H2ClientConnection
 from tests.certs.workload_api.conftest import Visit
-from tests.certs.workload_api.rig import BATCH, OURS, PARTNER, WEB, Ring, Talk, Visitor, call
+from tests.certs.workload_api.fakes import BATCH, OURS, PARTNER, WEB, Ring, Talk, Visitor, call
 
 
 async def refusal(client: H2ClientConnection, method: str, message: bytes = b"", **options: object) -> tuple[Code, str]:

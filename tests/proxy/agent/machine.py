@@ -14,7 +14,7 @@ from meshd.net.memory import memory_pair
 from meshd.net.timers import Timers
 from meshd.protocol.messages.node import Entry, Selectors
 from meshd.proxy.agent.settings import NodeAgentSocket
-from tests.certs.workload_api.rig import Ring, Visitor
+from tests.certs.workload_api.fakes import Ring, Visitor
 from tests.proxy.agent.rig import TRUST_DOMAIN, ControlRig
 
 REVIEWS, RATINGS = (f"spiffe://{TRUST_DOMAIN}/ns/default/sa/{name}" for name in ("reviews", "ratings"))

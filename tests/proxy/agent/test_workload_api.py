@@ -22,7 +22,7 @@ from meshd.errors import IdentityError
 from meshd.net.timers import Timers
 from meshd.proxy.agent.svid_decoder import read_svids
 from tests.certs.pki import make_ca, make_crl
-from tests.certs.workload_api.rig import Ring
+from tests.certs.workload_api.fakes import Ring
 from tests.proxy.agent.machine import RATINGS, REVIEWS, Machine
 from tests.proxy.agent.rig import TRUST_DOMAIN, AgentRig, Clock, ControlRig, mark_of, snapshot
 
