@@ -26,8 +26,9 @@ from meshd.net.address import Address
 from meshd.net.http.abc import ClientConnection, ClientStream, ServerStream
 from meshd.net.http.h1.client import H1ClientConnection
 from meshd.net.http.h2.client import connect_h2
+from meshd.net.http.handler import Drain
 from meshd.net.http.headers import Headers, RequestHead, ResponseHead
-from meshd.net.http.server import Drain, serve_connection
+from meshd.net.http.server import serve_connection
 from meshd.net.timers import Timers
 from meshd.net.tls.connection import Verify, wrap_client, wrap_server
 

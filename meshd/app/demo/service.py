@@ -25,9 +25,10 @@ from meshd.net.abc import Connection, Listener
 from meshd.net.address import Address
 from meshd.net.http.abc import ServerStream
 from meshd.net.http.client import HttpClient, connect_plain
+from meshd.net.http.handler import Drain, Handler
 from meshd.net.http.headers import Headers as HttpHeaders
 from meshd.net.http.headers import RequestHead, ResponseHead
-from meshd.net.http.server import Drain, Handler, serve_connection
+from meshd.net.http.server import serve_connection
 
 logger = logging.getLogger(__name__)
 

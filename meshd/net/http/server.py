@@ -10,7 +10,7 @@ import trio
 from meshd.errors import MeshdError
 from meshd.net.abc import Connection
 from meshd.net.http.h1.server import H1ServerConnection
-from meshd.net.http.handler import Drain, ErrorReply, Handler, Service, log_bug, plain_reply, reply_to_protocol_error
+from meshd.net.http.handler import Drain, ErrorReply, Handler, Service, log_bug, reply_to_protocol_error
 from meshd.net.http.limits import HttpLimits
 from meshd.net.timers import Timers
 
@@ -69,6 +69,3 @@ async def serve_connection(
         pass
     finally:
         connection.close()
-
-
-__all__ = ["Drain", "ErrorReply", "Handler", "plain_reply", "serve_connection"]

@@ -29,8 +29,9 @@ from meshd.net.address import Address
 from meshd.net.grpc.calls import GrpcServer, ServerCall
 from meshd.net.grpc.messages import declare
 from meshd.net.http.abc import ServerStream
+from meshd.net.http.handler import Handler
 from meshd.net.http.headers import Headers, ResponseHead, websocket_accept
-from meshd.net.http.server import Handler, serve_connection
+from meshd.net.http.server import serve_connection
 from meshd.net.network import open_socket_network
 from meshd.net.timers import Timers
 from meshd.net.tls.connection import wrap_server

@@ -11,9 +11,10 @@ import trio
 
 from meshd.errors import ConnectionLost
 from meshd.net.http.abc import ServerStream
+from meshd.net.http.handler import Drain
 from meshd.net.http.headers import ResponseHead
 from meshd.net.http.limits import HttpLimits
-from meshd.net.http.server import Drain, serve_connection
+from meshd.net.http.server import serve_connection
 from meshd.net.memory import Wire, memory_pair
 from meshd.net.timers import Timers
 

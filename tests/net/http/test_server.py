@@ -13,8 +13,9 @@ from meshd.errors import ConnectionLost, ProtocolError
 from meshd.net.abc import Connection, TlsInfo
 from meshd.net.http.abc import ServerStream
 from meshd.net.http.h2.client import connect_h2
+from meshd.net.http.handler import Drain
 from meshd.net.http.headers import Headers, RequestHead, ResponseHead
-from meshd.net.http.server import Drain, serve_connection
+from meshd.net.http.server import serve_connection
 from meshd.net.memory import memory_pair
 from meshd.net.timers import Timers
 from tests.net.http.conftest import Serve, echo

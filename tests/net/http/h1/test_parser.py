@@ -18,9 +18,10 @@ from meshd.net.http.abc import ServerStream
 from meshd.net.http.h1 import parser
 from meshd.net.http.h1.client import H1ClientConnection
 from meshd.net.http.h1.parser import LastHead
+from meshd.net.http.handler import Drain
 from meshd.net.http.headers import Headers, RequestHead, ResponseHead
 from meshd.net.http.limits import MOST_KEPT, HttpLimits
-from meshd.net.http.server import Drain, serve_connection
+from meshd.net.http.server import serve_connection
 from meshd.net.memory import memory_pair
 from meshd.net.timers import Timers
 from tests.net.http.heads import request_head, response_head
