@@ -102,12 +102,12 @@ async def test_a_changed_file_is_taken_and_a_broken_one_is_not(tmp_path: Path) -
     file = tmp_path / "rule.py"
     file.write_text("def adapter(request): return 1")
     source = Source(str(tmp_path), "rule.py", "adapter", {}, Watchdog())
-    first = source.look(0)
+    first = source.current_code(0)
     assert first is not None
     assert first.request(None) == 1
     file.write_text("def adapter(request): return 22")
-    assert source.look(0.5) is first
-    second = source.look(1.5)
+    assert source.current_code(0.5) is first
+    second = source.current_code(1.5)
     assert second is not None
     assert second.request(None) == 22
     for text, why in (
@@ -118,10 +118,10 @@ async def test_a_changed_file_is_taken_and_a_broken_one_is_not(tmp_path: Path) -
         ("class adapter: pass", "has no method request"),
     ):
         file.write_text(text)
-        assert source.look(source._look_at + 1) is second
+        assert source.current_code(source._look_at + 1) is second
         assert re.search(why, source.problem), source.problem
     file.unlink()
-    assert source.look(source._look_at + 1) is second
+    assert source.current_code(source._look_at + 1) is second
     assert "no such file" in source.problem
 
 
