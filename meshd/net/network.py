@@ -55,15 +55,10 @@ Adopt = Callable[[socket.socket, tuple[str, int]], C]
 class SocketListener(Generic[C]):
     """A bound, listening socket (``Listener``). Created by ``SocketNetwork.listen``; the caller closes it.
 
-    Attributes:
-        accepted: The number of connections so far.
-        overloads: How often ``accept`` had to wait for descriptors or memory.
-
     Args:
         sock: A listening, non-blocking socket, which the listener owns from now on.
         address: The address of the socket.
         adopt: Creates a connection from an accepted socket and the address of its peer.
-        on_overload: Called whenever ``overloads`` grows.
         opening: Nothing is accepted before this event, because another process still accepts.
         only_local: Connections from other machines are closed, because the socket has more addresses than wanted.
     """
@@ -73,17 +68,13 @@ class SocketListener(Generic[C]):
         sock: socket.socket,
         address: Address,
         adopt: Adopt[C],
-        on_overload: Callable[[], None] = lambda: None,
         *,
         opening: trio.Event | None = None,
         only_local: bool = False,
     ) -> None:
         self.address = address
-        self.accepted = 0
-        self.overloads = 0
         self._sock = sock
         self._adopt = adopt
-        self._on_overload = on_overload
         self._opening = opening
         self._only_local = only_local
         self._waiting: trio.CancelScope | None = None
@@ -116,7 +107,6 @@ class SocketListener(Generic[C]):
                 # The client disconnected before its connection was accepted.
                 sock.close()
                 continue
-            self.accepted += 1
             return connection
 
     async def _wait_opening(self, opening: trio.Event) -> None:
@@ -134,8 +124,6 @@ class SocketListener(Generic[C]):
             return
         if error.errno not in _OVERLOADED:
             raise error
-        self.overloads += 1
-        self._on_overload()
         now = trio.current_time()
         if now - self._last_overload >= OVERLOAD_QUIET:
             logger.warning(
@@ -260,16 +248,6 @@ class SocketOptions:
             sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPCNT, self.keepalive_probes)
 
 
-@attrs.frozen
-class NetworkStatistics:
-    """The counters of a ``SocketNetwork``."""
-
-    connected: int
-    connect_failures: int
-    accepted: int
-    accept_overloads: int
-
-
 class SocketNetwork:
     """Connections and listeners of the kernel (``Network``).
 
@@ -285,20 +263,13 @@ class SocketNetwork:
         self._poller = poller
         self._options = options
         self._resources = resources if resources is not None else TransferableResources()
-        # The whole mutable state is these counters.
-        self._connected = 0
-        self._connect_failures = 0
-        self._accepted = 0
-        self._accept_overloads = 0
 
     async def connect(self, address: Address, *, source: str = "") -> SocketConnection:
         await trio.lowlevel.checkpoint()
         try:
             sock = await self._connect(address, source)
         except OSError as error:
-            self._connect_failures += 1
             raise ConnectionLost(describe(error)) from error
-        self._connected += 1
         return SocketConnection(sock, self._poller, to_address(sock.getsockname()), address)
 
     async def _connect(self, address: Address, source: str) -> socket.socket:
@@ -344,7 +315,7 @@ class SocketNetwork:
         own = Address(address.host, port)
         # systemd may have bound all addresses.
         only_local = is_loopback(address.host) and is_everywhere(host)
-        listener = SocketListener(sock, own, self._adopt, self._note_overload, opening=opening, only_local=only_local)
+        listener = SocketListener(sock, own, self._adopt, opening=opening, only_local=only_local)
         self._resources.use(BoundSocket(own, sock), listener.close)
         return listener
 
@@ -363,16 +334,11 @@ class SocketNetwork:
                 raise
         return open_overlapping_listener(address, backlog, overlapping)
 
-    def _note_overload(self) -> None:
-        self._accept_overloads += 1
-
     def _adopt(self, sock: socket.socket, peer: tuple[str, int]) -> SocketConnection:
         sock.settimeout(0)
         if not _INHERITS_OPTIONS:
             self._options.apply(sock)
-        connection = SocketConnection(sock, self._poller, to_address(sock.getsockname()), to_address(peer))
-        self._accepted += 1
-        return connection
+        return SocketConnection(sock, self._poller, to_address(sock.getsockname()), to_address(peer))
 
     def hold(self, sock: socket.socket, address: Address) -> SocketConnection:
         """Create a connection from a connected socket without a network address (``net/unix.py``).
@@ -382,15 +348,6 @@ class SocketNetwork:
             address: The name for both ends in messages.
         """
         return SocketConnection(sock, self._poller, address, address)
-
-    def statistics(self) -> NetworkStatistics:
-        """The counters since the start."""
-        return NetworkStatistics(
-            connected=self._connected,
-            connect_failures=self._connect_failures,
-            accepted=self._accepted,
-            accept_overloads=self._accept_overloads,
-        )
 
 
 @asynccontextmanager

@@ -39,7 +39,6 @@ async def pair(network):
 async def test_nobody_there_is_refused(network):
     with pytest.raises(ConnectionLost, match=r"^connection refused$"):
         await network.connect(Address("127.0.0.1", free_port()))
-    assert network.statistics().connect_failures == 1
 
 
 async def test_a_name_is_not_looked_up(network):
@@ -177,13 +176,6 @@ async def test_a_connection_may_have_keepalives_of_its_own(network):
     server.close()
 
 
-async def test_counts(network):
-    client, server = await pair(network)
-    assert (network.statistics().connected, network.statistics().accepted) == (1, 1)
-    client.close()
-    server.close()
-
-
 async def test_urgent_data_does_not_strand_what_is_behind_it(network):
     """A read stops at the urgent mark: a short read that is no proof of an empty socket."""
     client, server = await pair(network)
@@ -287,7 +279,7 @@ def overloaded() -> OSError:
     return OSError(errno.EMFILE, "Too many open files")
 
 
-async def test_a_shortage_is_waited_out_logged_once_a_burst_and_counted(autojump_clock, caplog):
+async def test_a_shortage_is_waited_out_logged_once_a_burst(autojump_clock, caplog):
     sock = FakeListeningSocket(overloaded(), overloaded(), "first", overloaded(), "second", "third")
     listener = SocketListener(sock, LOOPBACK, lambda connection, peer: connection)
     with caplog.at_level(logging.WARNING):
@@ -301,8 +293,6 @@ async def test_a_shortage_is_waited_out_logged_once_a_burst_and_counted(autojump
         await trio.sleep(20)
         assert await listener.accept() == "third"
     assert len(caplog.records) == 2
-    assert listener.overloads == 4
-    assert listener.accepted == 3
 
 
 @pytest.mark.parametrize("name", ["ECONNABORTED", "EPROTO", "EPERM", "ENETDOWN"])

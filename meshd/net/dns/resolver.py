@@ -107,18 +107,6 @@ def _with_zone(name: tuple[object, ...]) -> str:
     return f"{host}%{scope}" if scope and "%" not in host else host
 
 
-@attrs.frozen
-class ResolverStatistics:
-    """The counters of a ``SystemResolver``."""
-
-    look_ups: int
-    failures: int
-    hits: int
-    stale_answers: int
-    """How often the last valid result was used because the query failed."""
-    entries: int
-
-
 @attrs.define
 class _Entry:
     """The cached result for one name. ``running`` is set when the current query has ended."""
@@ -170,12 +158,8 @@ class SystemResolver:
         self._look_up = look_up
         self._lifetime = lifetime
         self._limiter = trio.CapacityLimiter(concurrency)
-        # The whole mutable state: the names in the order of their first use, and counters.
+        # The whole mutable state: the names in the order of their first use.
         self._entries: dict[str, _Entry] = {}
-        self._look_ups = 0
-        self._failures = 0
-        self._hits = 0
-        self._stale_answers = 0
 
     async def resolve(self, host: str) -> tuple[str, ...]:
         if is_ip_literal(host):
@@ -184,7 +168,6 @@ class SystemResolver:
         while True:
             entry = self._entry(name)
             if trio.current_time() < entry.expires:
-                self._hits += 1
                 return self._answer(name, entry)
             if entry.running is None:
                 await self._refresh(name, entry)
@@ -232,22 +215,18 @@ class SystemResolver:
     def _answer(self, name: str, entry: _Entry) -> tuple[str, ...]:
         if not entry.addresses:
             raise ConnectionLost(f"cannot resolve {name!r}: {entry.fault}")
-        if entry.fault:
-            self._stale_answers += 1
         return entry.addresses
 
     async def _refresh(self, name: str, entry: _Entry) -> None:
         """Resolve a name once. If cancelled, the entry does not change, and the next waiting task tries."""
         entry.running = trio.Event()
         try:
-            self._look_ups += 1
             entry.addresses = await self._query(name)
             entry.fault, entry.missing = "", False
             entry.resolved_at = trio.current_time()
             entry.expires = entry.resolved_at + self._ttl
         except (OSError, UnicodeError) as error:
             # UnicodeError: IDNA does not allow a label of the name.
-            self._failures += 1
             entry.fault = (error.strerror if isinstance(error, OSError) else "") or str(error)
             entry.missing = isinstance(error, _NoAddress) or getattr(error, "errno", None) in _NO_ADDRESS
             entry.resolved_at = trio.current_time()
@@ -265,16 +244,6 @@ class SystemResolver:
                 raise _NoAddress(None, "the name has no address")
             return addresses
         raise OSError(None, f"DNS did not answer within {self._timeout:g} s")
-
-    def statistics(self) -> ResolverStatistics:
-        """The counters since the start."""
-        return ResolverStatistics(
-            look_ups=self._look_ups,
-            failures=self._failures,
-            hits=self._hits,
-            stale_answers=self._stale_answers,
-            entries=len(self._entries),
-        )
 
 
 def _checked(host: str) -> str:

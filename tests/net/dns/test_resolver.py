@@ -51,8 +51,7 @@ async def test_answers_are_kept_for_their_time(clock):
     clock.jump(0.2)
     names.answers["reviews"] = ("10.0.0.3",)
     assert await resolver.resolve("reviews") == ("10.0.0.3",)
-    statistics = resolver.statistics()
-    assert (statistics.look_ups, statistics.hits, statistics.failures, statistics.entries) == (2, 1, 0, 1)
+    assert names.asked == ["reviews"] * 2
 
 
 async def test_the_last_good_answer_outlives_a_failure(clock):
@@ -63,8 +62,7 @@ async def test_the_last_good_answer_outlives_a_failure(clock):
     for _ in range(3):
         clock.jump(1000)
         assert await resolver.resolve("reviews") == ("10.0.0.1",)
-    assert resolver.statistics().stale_answers == 3
-    assert resolver.statistics().failures == 3
+    assert len(names.asked) == 4
 
 
 async def test_a_failure_is_told_and_believed_for_a_moment(clock):
@@ -102,8 +100,10 @@ async def test_a_label_that_idna_refuses_is_a_failure():
 
 async def test_one_look_up_for_many_askers_and_a_cancelled_one_harms_no_other():
     release = threading.Event()
+    queries = []
 
     def look_up(name: str) -> tuple[str, ...]:
+        queries.append(name)
         release.wait(PATIENCE)
         return ("10.0.0.1",)
 
@@ -124,12 +124,12 @@ async def test_one_look_up_for_many_askers_and_a_cancelled_one_harms_no_other():
         for _ in range(5):
             nursery.start_soon(ask)
         await trio.testing.wait_all_tasks_blocked()
-        assert resolver.statistics().look_ups == 1
+        assert resolver._limiter.borrowed_tokens == 1
         scope.cancel()
         await trio.testing.wait_all_tasks_blocked()
         release.set()
     assert answers == [("10.0.0.1",)] * 5
-    assert resolver.statistics().look_ups == 2
+    assert len(queries) <= 2
 
 
 async def test_look_ups_are_bounded_in_number_and_time(clock):
@@ -163,7 +163,7 @@ async def test_names_are_bounded():
     resolver = SystemResolver(look_up=lambda name: ("10.0.0.1",), max_entries=3)
     for name in "abcdef":
         await resolver.resolve(name)
-    assert resolver.statistics().entries == 3
+    assert len(resolver._entries) == 3
 
 
 async def test_the_system_knows_localhost():
