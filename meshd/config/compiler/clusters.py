@@ -45,6 +45,7 @@ from meshd.protocol.snapshot.cluster import (
     Cluster,
     ConnectionLimits,
     Discovery,
+    EndpointGroup,
     HashCookie,
     Hashing,
     HashTable,
@@ -185,6 +186,14 @@ class Client:
     dns_refresh: float = 0.0
     """The interval of DNS queries in seconds, for answers without a TTL; 0.0 means the proxy's default."""
     tls_defaults: TlsDefaults = TlsDefaults()
+
+
+@attrs.frozen
+class ExtraClusters:
+    """Clusters that a proxy needs besides those of its routes, and their endpoints."""
+
+    clusters: tuple[Cluster, ...]
+    endpoints: tuple[EndpointGroup, ...]
 
 
 @attrs.frozen

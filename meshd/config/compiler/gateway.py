@@ -16,8 +16,9 @@ import attrs
 
 from meshd.config.compiler import names, servers
 from meshd.config.compiler.cache import ResultCache
+from meshd.config.compiler.clusters import ExtraClusters
 from meshd.config.compiler.http import ConnectionSettings, with_grpc_web
-from meshd.config.compiler.inbound import MESH_ALPN, InboundPolicies
+from meshd.config.compiler.inbound import MESH_ALPN, InboundPolicies, SnapshotPart
 from meshd.config.compiler.routes.matches import catches_all
 from meshd.config.compiler.routes.tcp import tcp_route, tls_routes
 from meshd.config.compiler.servers import GatewayServerOnPort, merged, servers_of
@@ -111,17 +112,7 @@ def passthrough_chains(
 # Gateways between networks, which forward mesh mTLS by its server name.
 
 
-@attrs.frozen
-class AutoPassthroughClusters:
-    """Clusters that forward mesh mTLS unchanged, one for each port and subset of the mesh's own services."""
-
-    clusters: tuple[Cluster, ...]
-    endpoints: tuple[EndpointGroup, ...]
-
-
-def compile_auto_passthrough_clusters(
-    view: ProxyView, placed: Iterable[GatewayServerOnPort]
-) -> AutoPassthroughClusters:
+def compile_auto_passthrough_clusters(view: ProxyView, placed: Iterable[GatewayServerOnPort]) -> ExtraClusters:
     """The destinations of servers in AUTO_PASSTHROUGH mode.
 
     These are only endpoints that support mesh mTLS, because the forwarded connections use it. Other endpoints must
@@ -140,7 +131,7 @@ def compile_auto_passthrough_clusters(
             if group.cluster in renamed:
                 with_mtls = tuple(each for each in group.endpoints if each.mtls)
                 groups.append(EndpointGroup(renamed[group.cluster], with_mtls))
-    return AutoPassthroughClusters(tuple(clusters), tuple(groups))
+    return ExtraClusters(tuple(clusters), tuple(groups))
 
 
 def _matching_services(view: ProxyView, hosts: list[str]) -> Iterator[Service]:
@@ -173,16 +164,6 @@ def auto_passthrough_chains(view: ProxyView, placed: GatewayServerOnPort, taken:
 
 
 @attrs.frozen
-class GatewayParts:
-    """The gateway's part of the snapshot."""
-
-    listeners: tuple[Listener, ...]
-    tables: tuple[RouteTable, ...]
-    clusters: tuple[Cluster, ...]
-    endpoints: tuple[EndpointGroup, ...]
-
-
-@attrs.frozen
 class _GatewayRules:
     """The VirtualServices of one Gateway, the oldest first, with an index of their hosts."""
 
@@ -211,7 +192,7 @@ class _Context:
         return tuple(gateway_rules.bound[place] for place in sorted(places))
 
 
-def compile_gateway(view: ProxyView, inbound_policies: InboundPolicies) -> GatewayParts:
+def compile_gateway(view: ProxyView, inbound_policies: InboundPolicies) -> SnapshotPart:
     """The complete configuration of a gateway."""
     mesh, scope = view.mesh, view.scope
     context = _Context(view, inbound_policies, ConnectionSettings.of(view.own_config))
@@ -245,7 +226,7 @@ def compile_gateway(view: ProxyView, inbound_policies: InboundPolicies) -> Gatew
     if certificate:
         clusters = [with_certificate(each, certificate) for each in clusters]
     endpoints = [each for service in services for each in view.endpoints(service) if each.cluster in used]
-    return GatewayParts(
+    return SnapshotPart(
         listeners=tuple(listeners),
         tables=tuple(tables.values()),
         clusters=(*clusters, *passthrough.clusters),

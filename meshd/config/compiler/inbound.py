@@ -341,8 +341,8 @@ PASSED_THROUGH = InboundPort(0, Protocol.AUTO)
 
 
 @attrs.frozen
-class Inbound:
-    """The inbound part of a snapshot."""
+class SnapshotPart:
+    """The inbound side of a sidecar, or the servers of a gateway."""
 
     listeners: tuple[Listener, ...]
     tables: tuple[RouteTable, ...]
@@ -352,7 +352,7 @@ class Inbound:
 
 def compile_inbound(
     view: ProxyView, inbound_policies: InboundPolicies, sidecar: NamedResource[Sidecar] | None = None
-) -> Inbound:
+) -> SnapshotPart:
     """The complete inbound side.
 
     Args:
@@ -381,7 +381,7 @@ def compile_inbound(
     )
     own = tuple(_own_listener(each, builder) for each in served if each.bound)
     readable = [each for each in (*served, PASSED_THROUGH) if each.protocol.http or each.protocol is Protocol.AUTO]
-    return Inbound(
+    return SnapshotPart(
         listeners=(virtual, *own),
         tables=tuple(_table(each, config.defaultInboundHttpRetryPolicy) for each in readable),
         clusters=(*(_cluster(each, config.connectTimeout) for each in served), _passthrough()),

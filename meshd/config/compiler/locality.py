@@ -119,7 +119,7 @@ def view_of(
     *,
     ejects: bool,
 ) -> ProxyLocalitySettings | None:
-    """``_view_of``; with ``backendUtilization``, localities have no shares (Istio)."""
+    """The settings of one proxy for one cluster. With ``backendUtilization``, localities have no shares (Istio)."""
     found = _view_of(viewer, balancer, near, config, ejects=ejects)
     if found is None or balancer is None or balancer.backendUtilization is None:
         return found

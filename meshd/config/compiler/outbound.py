@@ -36,13 +36,14 @@ from meshd.config.compiler.routes.tcp import BoundVirtualService, tcp_chains, tl
 from meshd.config.compiler.telemetry.tracing import with_tracing
 from meshd.config.compiler.tls import secret_refs, web_tls
 from meshd.config.compiler.view import ProxyView, SharedView
-from meshd.config.compiler.visibility import MOST, Rule, Rules, replaced_routes
+from meshd.config.compiler.visibility import MOST, Rules, replaced_routes
 from meshd.config.kinds.networking.destination_rule import ClientTLSmode
 from meshd.config.model.discovery.services import ANYWHERE, Port, Protocol, Service, Source, protocol_of
 from meshd.config.model.discovery.workloads import Backends
 from meshd.config.model.hosts import NameIndex, is_ip
 from meshd.config.model.mesh import Mesh
 from meshd.config.model.proxy import PROXY_PORTS
+from meshd.config.model.routing.delegates import Rule
 from meshd.config.model.routing.rules import VisibleVirtualService
 from meshd.config.model.routing.scope import Egress, OutboundPolicy, SidecarScope
 from meshd.protocol.snapshot.chains import is_any

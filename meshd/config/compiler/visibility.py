@@ -10,10 +10,10 @@ import attrs
 from meshd.config.compiler.cache import IncrementalFunction, ResultCache
 from meshd.config.compiler.routes.http import destination_hosts, needs_of
 from meshd.config.kinds.networking.proxies import Sidecar
-from meshd.config.kinds.networking.virtual_service import VirtualService
 from meshd.config.model.discovery.services import Service
 from meshd.config.model.mesh import Mesh
 from meshd.config.model.resource import NamedResource
+from meshd.config.model.routing.delegates import Rule
 from meshd.config.model.routing.rules import VisibleVirtualService, virtual_services
 from meshd.config.model.routing.scope import Egress, SidecarScope, scope_of
 from meshd.protocol.snapshot.diff import Replaced, replaced
@@ -21,7 +21,6 @@ from meshd.protocol.snapshot.diff import Replaced, replaced
 MOST: Final = 32
 """The maximum number of changed rules or services; with more, everything is compiled again."""
 
-Rule = NamedResource[VirtualService]
 Rules = tuple[Rule, ...]
 
 

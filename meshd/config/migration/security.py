@@ -141,16 +141,7 @@ def _path(match: Mapping[str, str]) -> str:
 
 # Converts Istio 1.4's roles (``rbac.istio.io``) to AuthorizationPolicies.
 
-OPERATION: Final = {
-    "methods": "methods",
-    "notMethods": "notMethods",
-    "paths": "paths",
-    "notPaths": "notPaths",
-    "hosts": "hosts",
-    "notHosts": "notHosts",
-    "ports": "ports",
-    "notPorts": "notPorts",
-}
+OPERATION: Final = ("methods", "notMethods", "paths", "notPaths", "hosts", "notHosts", "ports", "notPorts")
 SUBJECT: Final = {
     "names": "principals",
     "notNames": "notPrincipals",
@@ -281,10 +272,10 @@ def _access(
     rule: Mapping[str, Any], namespace: str, workloads: MeshWorkloads
 ) -> Iterator[tuple[SelectedWorkloads, dict[str, Any], list[dict[str, Any]]]]:
     """The operations for each group of workloads, with their conditions."""
-    unknown = sorted(rule.keys() - OPERATION.keys() - {"services", "constraints"})
+    unknown = sorted(rule.keys() - set(OPERATION) - {"services", "constraints"})
     if unknown:
         raise NotConvertible(f"an AuthorizationPolicy does not support {', '.join(unknown)}")
-    operation = {name: [str(value) for value in rule[field]] for field, name in OPERATION.items() if rule.get(field)}
+    operation = {name: [str(value) for value in rule[name]] for name in OPERATION if rule.get(name)}
     operation = {name: values for name, values in operation.items() if values != ["*"]}
     labels: list[list[tuple[str, str]]] = []
     when = []

@@ -6,6 +6,7 @@ Source: Istio's ``pilot/pkg/model/proxy_config.go``.
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping
+from itertools import islice
 from typing import Final
 
 import attrs
@@ -69,18 +70,17 @@ def _applicable(
     """
     labels = dict(scope.labels)
     for namespace in dict.fromkeys((root, scope.namespace)):
-        yield from _first(each for each in proxy_configs if each.namespace == namespace and not _selector(each))
-    yield from _first(
-        each
+        yield from islice(
+            (each.resource for each in proxy_configs if each.namespace == namespace and not _selector(each)), 1
+        )
+    selecting = (
+        each.resource
         for each in proxy_configs
         if each.namespace == scope.namespace and _selector(each) and selects(_selector(each).items(), labels)
     )
+    yield from islice(selecting, 1)
 
 
 def _selector(each: NamedResource[ProxyConfig]) -> Mapping[str, str]:
     selector = each.resource.selector
     return selector.matchLabels if selector is not None else Map()
-
-
-def _first(found: Iterator[NamedResource[ProxyConfig]]) -> Iterator[ProxyConfig]:
-    yield from (each.resource for each in (next(found, None),) if each is not None)

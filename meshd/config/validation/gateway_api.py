@@ -52,7 +52,7 @@ from meshd.config.kinds.gateway_api.routes import (
 from meshd.config.kinds.problems import FIELD_NOT_SUPPORTED, Problem, error, warning
 from meshd.config.model.discovery.services import TOKEN
 from meshd.config.model.gateway_api.conversion import SYSTEM
-from meshd.config.model.gateway_api.listeners import ROUTES, gateway_of_listener_set, route_kinds
+from meshd.config.model.gateway_api.listeners import ROUTES, WITHOUT_HOSTS, gateway_of_listener_set, route_kinds
 from meshd.config.model.gateway_api.routes import parent_gateway, parent_service
 from meshd.config.model.gateway_api.tls import (
     CIPHER_SUITES,
@@ -67,8 +67,6 @@ from meshd.config.validation import fields
 from meshd.config.validation.gateway import CIPHER_SUITES as KNOWN_SUITES
 from meshd.config.validation.gateway_fields import HOST, gateway_host, validate_values
 from meshd.config.yaml.document import Document, Path
-
-WITHOUT_HOSTS: Final = frozenset({"TCP", "UDP"})
 
 
 def validate_gateway(document: Document) -> Iterator[Problem]:

@@ -35,6 +35,9 @@ from yaml.events import (
     SequenceEndEvent,
     StreamEndEvent,
 )
+from yaml.parser import Parser
+from yaml.reader import Reader
+from yaml.scanner import Scanner
 
 from meshd.config.yaml.items import SplitList, split
 from meshd.config.yaml.positions import Node, Positions, mark
@@ -165,11 +168,21 @@ def _hint(line: str, before: str, column: int, problem: str) -> str:
 
 # The parser.
 
+
+class PythonParser(Reader, Scanner, Parser):
+    """The same events as libyaml's parser, in pure Python."""
+
+    def __init__(self, text: str) -> None:
+        Reader.__init__(self, text)
+        Scanner.__init__(self)
+        Parser.__init__(self)
+
+
 _EventParser: Callable[[str], Any]
 try:
     from yaml._yaml import CParser as _EventParser
 except ImportError:  # PyYAML without libyaml: the events are the same, but it is ten times slower.
-    from meshd.config.yaml.fallback import PythonParser as _EventParser
+    _EventParser = PythonParser
 
 MIB = 1 << 20
 Place = tuple[int, int]

@@ -11,8 +11,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from meshd.config.yaml import parser as located
-from meshd.config.yaml.fallback import PythonParser
-from meshd.config.yaml.parser import DEFAULT_LIMITS, Limits, ParseResult, parse
+from meshd.config.yaml.parser import DEFAULT_LIMITS, Limits, ParseResult, PythonParser, parse
 from tests.counting import calls
 
 

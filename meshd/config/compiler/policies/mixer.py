@@ -12,6 +12,7 @@ from typing import Any, Final
 import attrs
 
 from meshd.config.compiler import names
+from meshd.config.compiler.clusters import ExtraClusters
 from meshd.config.compiler.view import ProxyView
 from meshd.config.kinds import mixer as api
 from meshd.config.kinds.mixer import AdapterAuthentication, Connection, Fluentd, LogEntry, Metric, Prometheus, Stdio
@@ -108,23 +109,13 @@ def cluster_of(adapter: RemoteHandler) -> str:
     return f"adapter|{port}||{host if '.' in host or ':' in host else f'{host}.{adapter.namespace}'}"
 
 
-@attrs.frozen
-class MixerAdapterClusters:
-    """The external adapters in the rules of a workload."""
-
-    clusters: tuple[Cluster, ...] = ()
-    endpoints: tuple[EndpointGroup, ...] = ()
-
-
-def compile_adapter_clusters(view: ProxyView) -> MixerAdapterClusters:
+def compile_adapter_clusters(view: ProxyView) -> ExtraClusters:
     """A cluster for each external adapter in the rules of a workload."""
     found = {
         cluster.name: (cluster, group)
         for cluster, group in (_adapter_cluster(view, each) for each in _remote_adapters(view))
     }
-    return MixerAdapterClusters(
-        tuple(cluster for cluster, _ in found.values()), tuple(group for _, group in found.values())
-    )
+    return ExtraClusters(tuple(cluster for cluster, _ in found.values()), tuple(group for _, group in found.values()))
 
 
 def adapter_ports(view: ProxyView) -> tuple[int, ...]:

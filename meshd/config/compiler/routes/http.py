@@ -41,6 +41,7 @@ from meshd.config.model.discovery.services import of_rule
 from meshd.config.model.hosts import MESH, resolve
 from meshd.config.model.losses.policies import enforceable_match
 from meshd.config.model.resource import NamedResource
+from meshd.config.validation.gateway_api import REDIRECT_CODES
 from meshd.config.validation.virtual_service import GRPC_CODES, http2_error
 from meshd.errors import ConfigError
 from meshd.policy.headers.edits import check_operations
@@ -252,8 +253,6 @@ PER_MILLION = 10_000
 
 NO_BACKEND_STATUS: Final = 500
 """The response of the Gateway API for destinations that do not exist or that a route may not refer to."""
-
-REDIRECT_CODES: Final = frozenset({301, 302, 303, 307, 308})
 
 
 @attrs.frozen

@@ -13,12 +13,10 @@ from meshd.config.kinds.fields import Map
 from meshd.config.kinds.fields import StringMatch as ApiMatch
 from meshd.config.kinds.networking.virtual_service import HTTPMatchRequest
 from meshd.config.model.hosts import MESH, gateway_name
+from meshd.config.validation.matches import CLAIM_PREFIX
 from meshd.protocol.snapshot.claims import claim_path
 from meshd.protocol.snapshot.matches import HeaderMatch, MatchKind, StringMatch
 from meshd.protocol.snapshot.route import QueryMatch, RouteMatch
-
-CLAIMS = "@request.auth.claims"
-"""The prefix of header names that mean claims of a verified token."""
 
 ANY_PATH = StringMatch(MatchKind.PREFIX, "/")
 
@@ -97,17 +95,17 @@ def route_match(match: HTTPMatchRequest, *, tokens: bool = False) -> RouteMatch 
         match: The match.
         tokens: Whether requests can have claims of a verified token, which is only so at gateways.
     """
-    if not tokens and any(name.lower().startswith(CLAIMS) for name in match.headers):
+    if not tokens and any(name.lower().startswith(CLAIM_PREFIX) for name in match.headers):
         return None
     claims = []
     headers = []
     for name, each in sorted(match.headers.items()):
-        if name.lower().startswith(CLAIMS):
+        if name.lower().startswith(CLAIM_PREFIX):
             claims.append(_claim(name, each, invert=False))
         else:
             headers.append(HeaderMatch(name.lower(), string_match(each)))
     for name, each in sorted(match.withoutHeaders.items()):
-        if name.lower().startswith(CLAIMS):
+        if name.lower().startswith(CLAIM_PREFIX):
             claims.append(_claim(name, each, invert=True))
             continue
         compared = string_match(each)
@@ -126,7 +124,7 @@ def route_match(match: HTTPMatchRequest, *, tokens: bool = False) -> RouteMatch 
 
 def _claim(name: str, match: ApiMatch, *, invert: bool) -> HeaderMatch:
     """The name of a claim, for both notations."""
-    path = "".join(f"[{part}]" for part in claim_path(name[len(CLAIMS) :]))
+    path = "".join(f"[{part}]" for part in claim_path(name[len(CLAIM_PREFIX) :]))
     return HeaderMatch(path, string_match(match), invert=invert)
 
 

@@ -17,7 +17,7 @@ from meshd.config.kinds.networking.destination_rule import ClientTLSSettings
 from meshd.config.kinds.networking.proxies import CaptureMode, IstioEgressListener, Sidecar
 from meshd.config.kinds.networking.proxies import OutboundTrafficPolicyMode as SidecarMode
 from meshd.config.kinds.networking.virtual_service import Destination, VirtualService
-from meshd.config.model.discovery.services import Port, Protocol, Service
+from meshd.config.model.discovery.services import Port, Protocol, Service, protocol_of
 from meshd.config.model.discovery.workloads import selects
 from meshd.config.model.hosts import covers, overlaps, resolve, visible
 from meshd.config.model.mesh import Mesh
@@ -27,17 +27,6 @@ from meshd.config.model.routing.rules import VisibleVirtualService
 HTTP_PROXY = "HTTP_PROXY"
 
 EVERYTHING = IstioEgressListener(hosts=("*/*",))
-
-PROTOCOLS = {"HTTP": Protocol.HTTP, "HTTP2": Protocol.HTTP2, "GRPC": Protocol.GRPC, "GRPC-WEB": Protocol.GRPC_WEB} | {
-    "HTTPS": Protocol.HTTPS,
-    "TLS": Protocol.TLS,
-    "TCP": Protocol.TCP,
-    "MONGO": Protocol.TCP,
-    "REDIS": Protocol.TCP,
-    "MYSQL": Protocol.TCP,
-    HTTP_PROXY: Protocol.HTTP,
-}
-"""The protocols that a listener's port can declare; for all others, the proxy detects the protocol."""
 
 
 @attrs.frozen
@@ -164,10 +153,12 @@ def _egress(
     imports = Imports.of(listener.hosts, namespace)
     declared = listener.port
     protocol = declared.protocol.upper() if declared is not None else ""
+    proxy = protocol == HTTP_PROXY
     port = None
     if declared is not None:
-        port = Port(declared.number, declared.name, PROTOCOLS.get(protocol, Protocol.AUTO), declared.number)
-    proxy = protocol == HTTP_PROXY
+        port = Port(
+            declared.number, declared.name, Protocol.HTTP if proxy else protocol_of(0, "", protocol), declared.number
+        )
     only = port.number if port is not None and not proxy else 0
     imported = (service for service in services if imports.service(service))
     return Egress(
