@@ -26,13 +26,13 @@ from meshd.net.backoff import Backoff
 from meshd.net.clients.dialer import Dialer
 from meshd.net.clients.http import ClientContext
 from meshd.net.clients.resp import (
-    MOST_ANSWER,
-    Answer,
-    AnswerReader,
+    MOST_REPLY,
     Command,
     RedisErrorReply,
     RedisFault,
+    RedisReply,
     RedisServer,
+    ReplyReader,
     Word,
     encode,
     log_in,
@@ -50,7 +50,7 @@ class RedisPipeline:
     """Commands that are sent together, and their results."""
 
     commands: tuple[Command, ...] = attrs.field(repr=False)
-    replies: list[Answer] = attrs.field(factory=list, repr=False)
+    replies: list[RedisReply] = attrs.field(factory=list, repr=False)
     failure: str = ""
     """The reason why there are no results."""
     done: trio.Event = attrs.field(factory=trio.Event, repr=False)
@@ -61,7 +61,7 @@ class RedisPipeline:
         self.done.set()
 
 
-async def handshake(connection: Connection, server: RedisServer, reader: AnswerReader) -> None:
+async def handshake(connection: Connection, server: RedisServer, reader: ReplyReader) -> None:
     """Log in, and check that the server is Redis.
 
     Raises:
@@ -73,7 +73,7 @@ async def handshake(connection: Connection, server: RedisServer, reader: AnswerR
     commands += [("SELECT", server.database)] if server.database else []
     commands.append(("PING",))
     await connection.send(encode(commands))
-    replies: list[Answer] = []
+    replies: list[RedisReply] = []
     while len(replies) < len(commands):
         replies += reader.feed(await _receive(connection))
         for reply in replies:
@@ -106,7 +106,7 @@ async def _receive(connection: Connection) -> bytes:
 class RedisConnection:
     """A connection after the login. Its creator starts ``run``."""
 
-    def __init__(self, connection: Connection, reader: AnswerReader) -> None:
+    def __init__(self, connection: Connection, reader: ReplyReader) -> None:
         self._connection = connection
         self._reader = reader
         # The whole mutable state: the commands without a result, the bytes that are not sent yet, the event that wakes
@@ -170,7 +170,7 @@ class RedisConnection:
                 nursery.cancel_scope.cancel()
         return reason if unanswered else ""
 
-    def _handle_reply(self, reply: Answer) -> None:
+    def _handle_reply(self, reply: RedisReply) -> None:
         if not self._sent:
             raise RedisFault("sent a result without a command")
         self.has_replied = True
@@ -214,7 +214,7 @@ class RedisLimits:
 
     connect: float = 1 * SECONDS
     """For DNS, the connection and the login. Only a near Redis server is useful, so this is short."""
-    reply: int = MOST_ANSWER
+    reply: int = MOST_REPLY
     """The maximum size of one result in bytes."""
     waiting: int = 1000
     """The maximum number of commands that wait for a result; more are refused. Each waits for about a tenth of a second."""
@@ -271,7 +271,7 @@ class RedisClient:
             self._running = True
             start(self.run)
 
-    async def ask(self, *commands: Command, within: float) -> tuple[Answer, ...]:
+    async def ask(self, *commands: Command, within: float) -> tuple[RedisReply, ...]:
         """Send commands together and wait for all results. A result can be an error (``RedisErrorReply``).
 
         Args:
@@ -302,7 +302,7 @@ class RedisClient:
             raise self._error(pipeline.failure)
         return tuple(pipeline.replies)
 
-    async def evaluate(self, script: Script, keys: Command, *words: Word, within: float) -> Answer:
+    async def evaluate(self, script: Script, keys: Command, *words: Word, within: float) -> RedisReply:
         """Run a script; ``within`` as for ``ask``.
 
         Raises:
@@ -313,7 +313,7 @@ class RedisClient:
 
     async def evaluate_all(
         self, script: Script, calls: Sequence[tuple[Command, Command]], *, within: float
-    ) -> tuple[Answer, ...]:
+    ) -> tuple[RedisReply, ...]:
         """Run a script several times, each time with other keys and arguments. Raises as ``evaluate``."""
         deadline = trio.current_time() + within
         commands = [("EVALSHA", script.digest, len(keys), *keys, *words) for keys, words in calls]
@@ -429,7 +429,7 @@ class RedisClient:
             with trio.fail_after(limits.connect):
                 connection = await self._dialer.connect(server.host, server.port, tls)
                 try:
-                    reader = AnswerReader(limits.reply)
+                    reader = ReplyReader(limits.reply)
                     await handshake(connection, server, reader)
                 except BaseException:
                     connection.close()

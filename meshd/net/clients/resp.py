@@ -103,7 +103,7 @@ def _read(url: str) -> RedisServer:
     )
 
 
-MOST_ANSWER: Final = 64 * KIB
+MOST_REPLY: Final = 64 * KIB
 """The maximum size of one result in bytes. The commands of meshd return only a few numbers."""
 MAX_DEPTH: Final = 8
 """The maximum depth of nested arrays."""
@@ -133,7 +133,7 @@ class RedisErrorReply:
         return self.text.partition(" ")[0]
 
 
-Answer = bytes | int | None | RedisErrorReply | tuple["Answer", ...]
+RedisReply = bytes | int | None | RedisErrorReply | tuple["RedisReply", ...]
 
 
 def encode(commands: Iterable[Command]) -> bytes:
@@ -147,26 +147,26 @@ def encode(commands: Iterable[Command]) -> bytes:
     return b"".join(pieces)
 
 
-class AnswerReader:
+class ReplyReader:
     """Decodes results from bytes."""
 
-    def __init__(self, most: int = MOST_ANSWER) -> None:
+    def __init__(self, most: int = MOST_REPLY) -> None:
         self._most = most
         # The whole mutable state: the unread bytes, the incomplete arrays with the number of missing elements, the
         # length of the current string, and the size of the current result.
         self._unread = bytearray()
-        self._arrays: list[tuple[int, list[Answer]]] = []
+        self._arrays: list[tuple[int, list[RedisReply]]] = []
         self._string_length = -1
         self._size = 0
 
-    def feed(self, data: bytes) -> list[Answer]:
+    def feed(self, data: bytes) -> list[RedisReply]:
         """Add bytes, and return the results that are now complete.
 
         Raises:
             RedisFault: the server is not Redis, or a result is too large. The reader cannot be used any more.
         """
         self._unread += data
-        found: list[Answer] = []
+        found: list[RedisReply] = []
         while (length := self._length()) >= 0:
             piece = bytes(self._unread[:length])
             del self._unread[: length + 2]
@@ -192,7 +192,7 @@ class AnswerReader:
             raise _protocol_error("a string without a line end")
         return self._string_length
 
-    def _line(self, line: bytes, found: list[Answer]) -> None:
+    def _line(self, line: bytes, found: list[RedisReply]) -> None:
         kind, rest = line[:1], line[1:]
         if kind == b"+":
             self._add(rest, found)
@@ -213,7 +213,7 @@ class AnswerReader:
         else:
             self._arrays.append((size, []))
 
-    def _add(self, reply: Answer, found: list[Answer]) -> None:
+    def _add(self, reply: RedisReply, found: list[RedisReply]) -> None:
         """Add a complete value to the innermost array. This can complete the array."""
         while self._arrays:
             size, items = self._arrays[-1]

@@ -16,7 +16,7 @@ import trustme
 from meshd.certs.tls.clients import client_tls
 from meshd.net.clients.http import ClientContext
 from meshd.net.clients.redis import RedisClient, Script
-from meshd.net.clients.resp import Answer, Command, RedisErrorReply, read_server
+from meshd.net.clients.resp import Command, RedisErrorReply, RedisReply, read_server
 from meshd.net.clients.service import ServiceError
 from meshd.net.memory import StaticResolver
 from meshd.net.network import open_socket_network
@@ -121,7 +121,7 @@ async def test_a_program_that_is_held_up_hears_the_answer(tmp_path: Path) -> Non
                     nursery.start_soon(partial(client.ask, ("GET", "a"), within=0.05))
 
 
-async def persist(client: RedisClient, command: Command) -> tuple[Answer, ...]:
+async def persist(client: RedisClient, command: Command) -> tuple[RedisReply, ...]:
     while True:
         try:
             return await client.ask(command, within=1)

@@ -7,10 +7,10 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from meshd.errors import ProtocolError
-from meshd.net.clients.resp import Answer, AnswerReader, RedisErrorReply, encode
+from meshd.net.clients.resp import RedisErrorReply, RedisReply, ReplyReader, encode
 
 SAID = b"+OK\r\n:-12\r\n$5\r\na\r\nbc\r\n$0\r\n\r\n$-1\r\n*-1\r\n*0\r\n*3\r\n:1\r\n*2\r\n+a\r\n$1\r\nb\r\n-ERR no\r\n-NOAUTH x\r\n"
-MEANT: list[Answer] = [
+MEANT: list[RedisReply] = [
     b"OK",
     -12,
     b"a\r\nbc",
@@ -32,7 +32,7 @@ def test_commands() -> None:
 
 @pytest.mark.parametrize("step", [1, 2, 7, 1000])
 def test_answers_in_pieces(step: int) -> None:
-    reader, found = AnswerReader(), []
+    reader, found = ReplyReader(), []
     for at in range(0, len(SAID), step):
         found += reader.feed(SAID[at : at + step])
     assert found == MEANT
@@ -56,12 +56,12 @@ def test_answers_in_pieces(step: int) -> None:
 )
 def test_what_is_no_answer(data: bytes, message: str) -> None:
     with pytest.raises(ProtocolError, match=message):
-        AnswerReader(100).feed(data)
+        ReplyReader(100).feed(data)
     with pytest.raises(ProtocolError, match=message):
-        feed_singly(AnswerReader(100), data)
+        feed_singly(ReplyReader(100), data)
 
 
-def feed_singly(reader: AnswerReader, data: bytes) -> None:
+def feed_singly(reader: ReplyReader, data: bytes) -> None:
     for at in range(len(data)):
         reader.feed(data[at : at + 1])
 
@@ -69,10 +69,10 @@ def feed_singly(reader: AnswerReader, data: bytes) -> None:
 @given(st.lists(st.binary(max_size=40) | st.sampled_from([b"*2\r\n", b"$3\r\n", b"abc\r\n", b":1\r\n", b"-E x\r\n"])))
 def test_whatever_comes(pieces: list[bytes]) -> None:
     """It is an answer or a fault, the same in whatever pieces, and never more than was sent."""
-    found: list[list[Answer]] = [[], []]
+    found: list[list[RedisReply]] = [[], []]
     faults = 0
     for answers, parts in zip(found, (pieces, [b"".join(pieces)]), strict=True):
-        reader = AnswerReader(100)
+        reader = ReplyReader(100)
         try:
             for part in parts:
                 answers.extend(reader.feed(part))

@@ -18,7 +18,7 @@ from typing import Final
 
 from meshd.certs.tls.clients import client_context
 from meshd.net.clients.redis import RedisClient, Script
-from meshd.net.clients.resp import Answer, read_server
+from meshd.net.clients.resp import RedisReply, read_server
 from meshd.net.clients.service import ServiceError
 from meshd.policy.context import FilterContext
 from meshd.policy.limits.leases.ledger import LeaseStoreError
@@ -191,7 +191,7 @@ class RedisLeaseStore:
                     raise LeaseStoreError(f"{self._client.server} did not return its time")
         return period_at(allowance.period, allowance.time_zone, self._wall_clock() + self._ahead)
 
-    def _lease(self, answer: Answer) -> Lease:
+    def _lease(self, answer: RedisReply) -> Lease:
         match answer:
             case (int(granted), int(left), int(lasts), int(wait), int(part), int(holders), int(pace), int(now)):
                 self._ahead = now / 1000 - self._wall_clock()

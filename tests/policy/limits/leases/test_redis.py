@@ -14,7 +14,7 @@ import trio
 from meshd.certs.tls.clients import client_tls
 from meshd.net.clients.http import ClientContext
 from meshd.net.clients.redis import RedisClient
-from meshd.net.clients.resp import Answer, read_server
+from meshd.net.clients.resp import RedisReply, read_server
 from meshd.net.memory import StaticResolver
 from meshd.net.network import open_socket_network
 from meshd.net.timers import Timers
@@ -39,7 +39,7 @@ class Place:
         (lease,) = await self.pool.ask(allowance, [Ask("key", holder, **fields)])
         return lease
 
-    async def redis_says(self, *command: str | int) -> Answer:
+    async def redis_says(self, *command: str | int) -> RedisReply:
         (answer,) = await self.client.ask(command, within=5)
         return answer
 
