@@ -118,15 +118,15 @@ async def test_a_changed_file_is_taken_and_a_broken_one_is_not(tmp_path: Path) -
         ("class adapter: pass", "has no method request"),
     ):
         file.write_text(text)
-        assert source.current_code(source._look_at + 1) is second
+        assert source.current_code(source._next_check + 1) is second
         assert re.search(why, source.problem), source.problem
     file.unlink()
-    assert source.current_code(source._look_at + 1) is second
+    assert source.current_code(source._next_check + 1) is second
     assert "no such file" in source.problem
 
 
 @pytest.fixture
-def alarm() -> Iterator[Watchdog]:
+def watchdog() -> Iterator[Watchdog]:
     """The signal may be pytest's own; it is given back."""
     before = signal.getsignal(signal.SIGALRM)
     left = signal.setitimer(signal.ITIMER_REAL, 0)
@@ -137,16 +137,16 @@ def alarm() -> Iterator[Watchdog]:
 
 
 @pytest.mark.parametrize("stuck", [lambda: time.sleep(60), lambda: [None for _ in iter(int, 1)]])
-def test_what_holds_up_everybody_is_interrupted(alarm: Watchdog, stuck) -> None:
+def test_what_holds_up_everybody_is_interrupted(watchdog: Watchdog, stuck) -> None:
     began = time.perf_counter()
-    alarm.begin(0.05, time.perf_counter())
+    watchdog.begin(0.05, time.perf_counter())
     with pytest.raises(AdapterTimeout):
         stuck()
-    alarm.end()
+    watchdog.end()
     assert time.perf_counter() - began < 30
 
 
-async def test_steps_of_a_coroutine_are_watched_and_its_waits_are_not(alarm: Watchdog) -> None:
+async def test_steps_of_a_coroutine_are_watched_and_its_waits_are_not(watchdog: Watchdog) -> None:
     async def works() -> int:
         for _ in range(3):
             await trio.sleep(0.03)
@@ -156,9 +156,9 @@ async def test_steps_of_a_coroutine_are_watched_and_its_waits_are_not(alarm: Wat
         await trio.lowlevel.checkpoint()
         time.sleep(30)  # noqa: ASYNC251 - that is what is wrong with it
 
-    assert await WatchedCoroutine(works(), alarm, 0.05) == 7
+    assert await WatchedCoroutine(works(), watchdog, 0.05) == 7
     with pytest.raises(AdapterTimeout):
-        await WatchedCoroutine(stuck(), alarm, 0.05)
+        await WatchedCoroutine(stuck(), watchdog, 0.05)
 
 
 def test_the_public_names() -> None:
