@@ -10,7 +10,7 @@ from trio.testing import MockClock
 
 from meshd.app.control.acme import LEASE, SharedHosts, StoredTurn
 from meshd.control.replicas.agreement import SingleControlPlane
-from tests.certs.acme.test_renewer import NAME, World, until, world
+from tests.certs.acme.test_renewer import NAME, Setup, until
 
 __all__ = ["world"]
 
@@ -59,11 +59,11 @@ async def test_a_damaged_file(tmp_path: Path, autojump_clock: MockClock) -> None
 @pytest.mark.slow
 @pytest.mark.parametrize("kind", ["tls-alpn-01", "http-01"])
 async def test_the_others_answer_too_and_continue(
-    world: World, autojump_clock: MockClock, nursery: trio.Nursery, kind: str
+    setup: Setup, autojump_clock: MockClock, nursery: trio.Nursery, kind: str
 ) -> None:
     """Gateways are connected to any of the control planes, and the authority connects to any gateway."""
-    one, other = world.certificates(), world.certificates()
-    world.authority.kinds = (kind,)
+    one, other = setup.certificates(), setup.certificates()
+    setup.authority.kinds = (kind,)
     seen = []
 
     async def publish() -> None:
@@ -71,9 +71,9 @@ async def test_the_others_answer_too_and_continue(
         seen.append(other.additions)
 
     other.publish = publish
-    one.turn, other.turn = turn(world.state, "one"), turn(world.state, "other")
+    one.turn, other.turn = turn(setup.state, "one"), turn(setup.state, "other")
     one.turn.spreading = 4.0
-    world.authority.lifetime = 900
+    setup.authority.lifetime = 900
     with trio.move_on_after(60):
         async with trio.open_nursery() as first:
             first.start_soon(one.run)
@@ -82,7 +82,7 @@ async def test_the_others_answer_too_and_continue(
             await until(lambda: other.secret(NAME))
             assert one.secret(NAME) == other.secret(NAME)
             assert any(each.tls_challenges or each.http_challenges for each in seen)
-    assert len(world.authority.orders) == 1
+    assert len(setup.authority.orders) == 1
     await trio.sleep(700)
-    assert len(world.authority.orders) == 2, "the other one renews it"
-    assert len(world.authority.accounts) == 1
+    assert len(setup.authority.orders) == 2, "the other one renews it"
+    assert len(setup.authority.accounts) == 1

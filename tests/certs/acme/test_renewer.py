@@ -40,7 +40,7 @@ NAME = f"acme:{HOST}"
 
 
 @attrs.define(eq=False)
-class World:
+class Setup:
     """One gateway's certificates and their authority."""
 
     context: ClientContext
@@ -83,7 +83,7 @@ def _look(made: AutomaticCertificates, wanted: Wanted) -> str:
 
 
 @pytest.fixture
-async def world(nursery: trio.Nursery, tmp_path: Path) -> World:
+async def setup(nursery: trio.Nursery, tmp_path: Path) -> Setup:
     timers, network = Timers(), MemoryNetwork()
     nursery.start_soon(timers.run)
     clock: Callable[[], float] = lambda: BEGIN + trio.current_time()  # noqa: E731
@@ -100,7 +100,7 @@ async def world(nursery: trio.Nursery, tmp_path: Path) -> World:
 
     upstream = FakeUpstream(behaviour=behave)
     await nursery.start(upstream.run, network, Address("10.0.0.1", 80))
-    return World(context, tmp_path / "state", authority, upstream, behave)
+    return Setup(context, tmp_path / "state", authority, upstream, behave)
 
 
 async def until(condition: Callable[[], object], most: float = 60.0) -> None:
@@ -118,59 +118,59 @@ def expiry(made: AutomaticCertificates) -> float:
     return datetime.fromisoformat(row(made)["expires"]).timestamp()
 
 
-async def test_a_first_certificate(world: World, autojump_clock: MockClock, nursery: trio.Nursery) -> None:
-    made = world.certificates()
+async def test_a_first_certificate(setup: Setup, autojump_clock: MockClock, nursery: trio.Nursery) -> None:
+    made = setup.certificates()
     assert made.secret(NAME) is None
     nursery.start_soon(made.run)
     await until(lambda: made.secret(NAME), most=5)
-    (order,) = world.authority.orders.values()
+    (order,) = setup.authority.orders.values()
     assert (order.kind, order.host) == ("tls-alpn-01", HOST)
-    await until(lambda: len(world.published) > 1)
-    assert [bool(each.tls_challenges) for each in world.published] == [True, False]
-    assert expiry(made) == pytest.approx(world.now() + 90 * DAY, abs=10)
-    assert {path.stat().st_mode & 0o777 for path in world.state.rglob("*.json")} == {0o600}
-    assert next(iter(world.authority.accounts.values()))["contact"] == ["mailto:you@example.com"]
+    await until(lambda: len(setup.published) > 1)
+    assert [bool(each.tls_challenges) for each in setup.published] == [True, False]
+    assert expiry(made) == pytest.approx(setup.now() + 90 * DAY, abs=10)
+    assert {path.stat().st_mode & 0o777 for path in setup.state.rglob("*.json")} == {0o600}
+    assert next(iter(setup.authority.accounts.values()))["contact"] == ["mailto:you@example.com"]
 
 
 async def test_refused_nonces_and_a_slow_authority(
-    world: World, autojump_clock: MockClock, nursery: trio.Nursery
+    setup: Setup, autojump_clock: MockClock, nursery: trio.Nursery
 ) -> None:
-    world.authority.bad_nonces, world.authority.pending_looks, world.authority.retry_after = 3, 3, 7
-    made = world.certificates()
+    setup.authority.bad_nonces, setup.authority.pending_looks, setup.authority.retry_after = 3, 3, 7
+    made = setup.certificates()
     nursery.start_soon(made.run)
     begin = trio.current_time()
     await until(lambda: made.secret(NAME))
     assert 3 * 7 < trio.current_time() - begin < 60
-    assert world.authority.seen["authz"] <= 5
+    assert setup.authority.seen["authz"] <= 5
 
 
 @pytest.mark.slow
-async def test_a_renewal_after_two_thirds(world: World, autojump_clock: MockClock, nursery: trio.Nursery) -> None:
-    made = world.certificates()
+async def test_a_renewal_after_two_thirds(setup: Setup, autojump_clock: MockClock, nursery: trio.Nursery) -> None:
+    made = setup.certificates()
     nursery.start_soon(made.run)
     await until(lambda: made.secret(NAME))
     first, end = made.secret(NAME), expiry(made)
     await trio.sleep(58 * DAY)
     assert made.secret(NAME) == first
-    world.authority.failures += [Refused("serverInternal", "oh", 500)] * 2
+    setup.authority.failures += [Refused("serverInternal", "oh", 500)] * 2
     await trio.sleep(2.5 * DAY)
     assert made.secret(NAME) != first
     assert expiry(made) > end
-    assert len(world.authority.orders) == 2
+    assert len(setup.authority.orders) == 2
     assert "error" not in row(made)
 
 
 async def test_an_earlier_renewal_for_the_authority(
-    world: World, autojump_clock: MockClock, nursery: trio.Nursery
+    setup: Setup, autojump_clock: MockClock, nursery: trio.Nursery
 ) -> None:
-    authority = world.authority
-    authority.window = (world.now() + 60 * DAY, world.now() + 61 * DAY)
-    made = world.certificates()
+    authority = setup.authority
+    authority.window = (setup.now() + 60 * DAY, setup.now() + 61 * DAY)
+    made = setup.certificates()
     nursery.start_soon(made.run)
     await until(lambda: authority.seen["renewal"])
     await trio.sleep(3 * DAY)
     assert 11 <= authority.seen["renewal"] <= 14, "every six hours, as the authority asks"
-    authority.window = (world.now() - DAY, world.now() - HOUR)
+    authority.window = (setup.now() - DAY, setup.now() - HOUR)
     await trio.sleep(7 * HOUR)
     assert len(authority.orders) == 2
     assert authority.orders["2"].replaces.count(".") == 1
@@ -178,136 +178,136 @@ async def test_an_earlier_renewal_for_the_authority(
 
 @pytest.mark.parametrize(("given", "least"), [(7200, 7200), (0, 3600)])
 async def test_a_rate_limit_lasts_over_a_restart(
-    world: World, autojump_clock: MockClock, nursery: trio.Nursery, given: int, least: float
+    setup: Setup, autojump_clock: MockClock, nursery: trio.Nursery, given: int, least: float
 ) -> None:
-    world.authority.failures.append(Refused("rateLimited", "too many certificates", 429, given))
-    made = world.certificates()
+    setup.authority.failures.append(Refused("rateLimited", "too many certificates", 429, given))
+    made = setup.certificates()
     with trio.move_on_after(1800):
         await made.run()
     assert row(made)["error"] == "too many certificates"
     assert "allows no more requests" in row(made)["cause"]
-    again = world.certificates()
+    again = setup.certificates()
     nursery.start_soon(again.run)
     again.try_again()
     await trio.sleep(least - 1800 - 60)
-    assert (world.authority.seen["new"], again.secret(NAME)) == (1, None)
+    assert (setup.authority.seen["new"], again.secret(NAME)) == (1, None)
     await trio.sleep(0.3 * least)
     assert again.secret(NAME)
 
 
 @pytest.mark.slow
 async def test_an_authority_that_is_down_for_a_day(
-    world: World, autojump_clock: MockClock, nursery: trio.Nursery
+    setup: Setup, autojump_clock: MockClock, nursery: trio.Nursery
 ) -> None:
-    made = world.certificates()
-    world.upstream.default = reset()
+    made = setup.certificates()
+    setup.upstream.default = reset()
     nursery.start_soon(made.run)
     await trio.sleep(DAY)
-    assert 100 < len(world.upstream.requests) < 160
+    assert 100 < len(setup.upstream.requests) < 160
     assert "does not respond" in row(made)["cause"]
-    world.upstream.default = world.behave
+    setup.upstream.default = setup.behave
     await until(lambda: made.secret(NAME), most=40 * 60)
 
 
 @pytest.mark.parametrize("seconds", [0.1, 0.4, 0.9, 1.3, 2.0])
 async def test_a_process_that_ends_continues_the_order(
-    world: World, autojump_clock: MockClock, nursery: trio.Nursery, seconds: float
+    setup: Setup, autojump_clock: MockClock, nursery: trio.Nursery, seconds: float
 ) -> None:
-    world.authority.pending_looks = 2
+    setup.authority.pending_looks = 2
     with trio.move_on_after(seconds):
-        await world.certificates().run()
-    made = world.certificates()
+        await setup.certificates().run()
+    made = setup.certificates()
     nursery.start_soon(made.run)
     await until(lambda: made.secret(NAME), most=10)
     # If nobody answers during the validation, the authority needs another order.
-    assert (len(world.authority.orders) <= 1 + (0.5 < seconds < 1.5), len(world.authority.accounts)) == (True, 1)
+    assert (len(setup.authority.orders) <= 1 + (0.5 < seconds < 1.5), len(setup.authority.accounts)) == (True, 1)
     await trio.sleep(HOUR)
-    third = world.certificates()
+    third = setup.certificates()
     assert third.secret(NAME) == made.secret(NAME)
 
 
 async def test_another_challenge_after_a_failure(
-    world: World, autojump_clock: MockClock, nursery: trio.Nursery
+    setup: Setup, autojump_clock: MockClock, nursery: trio.Nursery
 ) -> None:
-    made = world.certificates()
-    proves = world.authority.check
-    world.authority.check = lambda wanted: "connection" if wanted.kind == "tls-alpn-01" else proves(wanted)
+    made = setup.certificates()
+    proves = setup.authority.check
+    setup.authority.check = lambda wanted: "connection" if wanted.kind == "tls-alpn-01" else proves(wanted)
     nursery.start_soon(made.run)
     await until(lambda: row(made).get("error"))
     assert row(made)["cause"].startswith("the authority cannot connect to this gateway: open port 443")
     await until(lambda: made.secret(NAME))
-    assert [each.kind for each in world.authority.orders.values()] == ["tls-alpn-01", "http-01"]
+    assert [each.kind for each in setup.authority.orders.values()] == ["tls-alpn-01", "http-01"]
 
 
 @pytest.mark.slow
-async def test_a_host_that_never_works(world: World, autojump_clock: MockClock, nursery: trio.Nursery) -> None:
+async def test_a_host_that_never_works(setup: Setup, autojump_clock: MockClock, nursery: trio.Nursery) -> None:
     """Let's Encrypt allows five failures an hour."""
-    made = world.certificates()
-    world.authority.check = lambda _: "dns"
+    made = setup.certificates()
+    setup.authority.check = lambda _: "dns"
     nursery.start_soon(made.run)
     await trio.sleep(HOUR)
-    assert 3 <= len(world.authority.orders) <= 5
+    assert 3 <= len(setup.authority.orders) <= 5
     await trio.sleep(3 * DAY)
-    assert len(world.authority.orders) < 25
+    assert len(setup.authority.orders) < 25
 
 
 @pytest.mark.slow
-async def test_an_account_that_was_deactivated(world: World, autojump_clock: MockClock, nursery: trio.Nursery) -> None:
+async def test_an_account_that_was_deactivated(setup: Setup, autojump_clock: MockClock, nursery: trio.Nursery) -> None:
     """Boulder refuses ``replaces`` for a certificate of another account."""
-    world.authority.lifetime = 3 * HOUR
-    world.authority.window = (world.now() + 2 * HOUR, world.now() + 2.1 * HOUR)
-    made = world.certificates()
+    setup.authority.lifetime = 3 * HOUR
+    setup.authority.window = (setup.now() + 2 * HOUR, setup.now() + 2.1 * HOUR)
+    made = setup.certificates()
     nursery.start_soon(made.run)
     await until(lambda: made.secret(NAME))
-    (account,) = world.authority.accounts.values()
+    (account,) = setup.authority.accounts.values()
     account["status"] = "deactivated"
-    world.authority.window = (world.now() + 9 * HOUR, world.now() + 10 * HOUR)
+    setup.authority.window = (setup.now() + 9 * HOUR, setup.now() + 10 * HOUR)
     await trio.sleep(2.2 * HOUR)
-    assert len(world.authority.accounts) == 2
-    assert len(world.authority.orders) == 2
+    assert len(setup.authority.accounts) == 2
+    assert len(setup.authority.orders) == 2
 
 
-async def test_an_existing_customer(world: World, autojump_clock: MockClock, nursery: trio.Nursery) -> None:
-    world.authority.external = {"kid-1": b"secret" * 6}
-    refused = world.certificates()
+async def test_an_existing_customer(setup: Setup, autojump_clock: MockClock, nursery: trio.Nursery) -> None:
+    setup.authority.external = {"kid-1": b"secret" * 6}
+    refused = setup.certificates()
     with trio.move_on_after(3):
         await refused.run()
     assert "--acme-eab-kid" in row(refused)["cause"]
     await trio.sleep(HOUR)
-    made = world.certificates(external=ExternalAccount("kid-1", b"secret" * 6))
+    made = setup.certificates(external=ExternalAccount("kid-1", b"secret" * 6))
     nursery.start_soon(made.run)
     await until(lambda: made.secret(NAME))
 
 
 @pytest.mark.slow
-async def test_many_hosts_without_an_account(world: World, autojump_clock: MockClock, nursery: trio.Nursery) -> None:
+async def test_many_hosts_without_an_account(setup: Setup, autojump_clock: MockClock, nursery: trio.Nursery) -> None:
     """Authorities limit the number of attempts to create accounts."""
-    world.authority.external = {"kid-1": b"secret" * 6}
-    made = world.certificates()
+    setup.authority.external = {"kid-1": b"secret" * 6}
+    made = setup.certificates()
     made.want([f"{number}.example.com" for number in range(30)])
     nursery.start_soon(made.run)
     await until(lambda: all(each.get("error") for each in made.rows()))
-    assert world.authority.seen["account"] <= 2
+    assert setup.authority.seen["account"] <= 2
     await trio.sleep(HOUR)
-    assert world.authority.seen["account"] < 10
+    assert setup.authority.seen["account"] < 10
 
 
-def lose(world: World, steps: dict[str, int], *, carried_out: bool = True, loss: Behaviour | None = None) -> None:
+def lose(setup: Setup, steps: dict[str, int], *, carried_out: bool = True, loss: Behaviour | None = None) -> None:
     """Lose the first responses of some steps."""
     rest = Counter(steps)
 
     async def behave(stream: ServerStream, received: Received) -> None:
         step = received.target.decode().split("/")[1]
         if not rest[step]:
-            await world.behave(stream, received)
+            await setup.behave(stream, received)
             return
         rest[step] -= 1
         await read_body(stream, received)
         if carried_out:
-            world.authority.respond(received.method.decode(), received.target.decode(), received.body)
+            setup.authority.respond(received.method.decode(), received.target.decode(), received.body)
         await (loss or reset())(stream, received)
 
-    world.upstream.default = behave
+    setup.upstream.default = behave
 
 
 STEPS = ("directory", "nonce", "account", "new", "authz", "challenge", "order", "finalize", "certificate")
@@ -316,76 +316,76 @@ STEPS = ("directory", "nonce", "account", "new", "authz", "challenge", "order", 
 @pytest.mark.parametrize("loss", [reset(), answer(504)], ids=["reset", "504"])
 @pytest.mark.parametrize("carried_out", [True, False])
 async def test_a_lost_response_at_every_step(
-    world: World, autojump_clock: MockClock, nursery: trio.Nursery, loss: Behaviour, carried_out: bool
+    setup: Setup, autojump_clock: MockClock, nursery: trio.Nursery, loss: Behaviour, carried_out: bool
 ) -> None:
-    world.authority.external = {"kid-1": b"secret" * 6}
-    lose(world, dict.fromkeys(STEPS, 1), carried_out=carried_out, loss=loss)
-    made = world.certificates(external=ExternalAccount("kid-1", b"secret" * 6))
+    setup.authority.external = {"kid-1": b"secret" * 6}
+    lose(setup, dict.fromkeys(STEPS, 1), carried_out=carried_out, loss=loss)
+    made = setup.certificates(external=ExternalAccount("kid-1", b"secret" * 6))
     nursery.start_soon(made.run)
     await until(lambda: made.secret(NAME), most=30)
-    assert len(world.authority.accounts) == 1
-    assert sum(bool(each.chain) for each in world.authority.orders.values()) == 1
+    assert len(setup.authority.accounts) == 1
+    assert sum(bool(each.chain) for each in setup.authority.orders.values()) == 1
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("step", STEPS)
-async def test_lost_responses_and_restarts(world: World, autojump_clock: MockClock, step: str) -> None:
+async def test_lost_responses_and_restarts(setup: Setup, autojump_clock: MockClock, step: str) -> None:
     """The external account binding works only once."""
-    world.authority.external = {"kid-1": b"secret" * 6}
-    lose(world, {step: 7})
+    setup.authority.external = {"kid-1": b"secret" * 6}
+    lose(setup, {step: 7})
     for _ in range(30):
-        made = world.certificates(external=ExternalAccount("kid-1", b"secret" * 6))
+        made = setup.certificates(external=ExternalAccount("kid-1", b"secret" * 6))
         with trio.move_on_after(20):
             await made.run()
     assert made.secret(NAME)
-    assert len(world.authority.accounts) == 1
-    assert sum(bool(each.chain) for each in world.authority.orders.values()) == 1
+    assert len(setup.authority.accounts) == 1
+    assert sum(bool(each.chain) for each in setup.authority.orders.values()) == 1
 
 
 async def test_a_challenge_that_never_gets_a_response(
-    world: World, autojump_clock: MockClock, nursery: trio.Nursery
+    setup: Setup, autojump_clock: MockClock, nursery: trio.Nursery
 ) -> None:
-    lose(world, {"challenge": 3}, carried_out=False)
-    made = world.certificates()
+    lose(setup, {"challenge": 3}, carried_out=False)
+    made = setup.certificates()
     nursery.start_soon(made.run)
     await until(lambda: made.secret(NAME), most=20)
-    assert [each.kind for each in world.authority.orders.values()] == ["", "http-01"]
+    assert [each.kind for each in setup.authority.orders.values()] == ["", "http-01"]
 
 
 @pytest.mark.parametrize("status", ["pending", "invalid"])
 async def test_a_failed_challenge_of_a_pending_authorization(
-    world: World, autojump_clock: MockClock, nursery: trio.Nursery, status: str
+    setup: Setup, autojump_clock: MockClock, nursery: trio.Nursery, status: str
 ) -> None:
-    world.authority.failed_status = status
-    made = world.certificates()
-    proves = world.authority.check
-    world.authority.check = lambda wanted: "connection" if wanted.kind == "tls-alpn-01" else proves(wanted)
+    setup.authority.failed_status = status
+    made = setup.certificates()
+    proves = setup.authority.check
+    setup.authority.check = lambda wanted: "connection" if wanted.kind == "tls-alpn-01" else proves(wanted)
     nursery.start_soon(made.run)
     await until(lambda: row(made).get("error") == f"no proof at {HOST}", most=5)
     await until(lambda: made.secret(NAME), most=10)
 
 
 async def test_an_order_whose_certificate_has_expired(
-    world: World, autojump_clock: MockClock, nursery: trio.Nursery
+    setup: Setup, autojump_clock: MockClock, nursery: trio.Nursery
 ) -> None:
-    world.authority.lifetime = HOUR
-    lose(world, {"certificate": 3})
+    setup.authority.lifetime = HOUR
+    lose(setup, {"certificate": 3})
     with trio.move_on_after(6):
-        await world.certificates().run()
-    assert world.authority.orders["1"].chain
+        await setup.certificates().run()
+    assert setup.authority.orders["1"].chain
     await trio.sleep(2 * HOUR)
-    made = world.certificates()
+    made = setup.certificates()
     nursery.start_soon(made.run)
     await until(lambda: made.secret(NAME), most=10)
 
 
 @pytest.mark.slow
-async def test_an_order_that_is_never_completed(world: World, autojump_clock: MockClock, nursery: trio.Nursery) -> None:
-    world.authority.retry_after = 60
-    made = world.certificates()
+async def test_an_order_that_is_never_completed(setup: Setup, autojump_clock: MockClock, nursery: trio.Nursery) -> None:
+    setup.authority.retry_after = 60
+    made = setup.certificates()
     nursery.start_soon(made.run)
-    await until(lambda: world.authority.seen["finalize"], most=300)
-    world.authority.orders["1"].looks = -1_000_000
+    await until(lambda: setup.authority.seen["finalize"], most=300)
+    setup.authority.orders["1"].looks = -1_000_000
     await trio.sleep(2 * HOUR)
     assert made.secret(NAME)
 
@@ -403,67 +403,67 @@ async def test_an_order_that_is_never_completed(world: World, autojump_clock: Mo
     ids=str,
 )
 async def test_retries_before_the_end_of_the_certificate(
-    world: World, autojump_clock: MockClock, nursery: trio.Nursery, refused: Refused, lifetime: float
+    setup: Setup, autojump_clock: MockClock, nursery: trio.Nursery, refused: Refused, lifetime: float
 ) -> None:
-    world.authority.lifetime = lifetime
-    made = world.certificates()
+    setup.authority.lifetime = lifetime
+    made = setup.certificates()
     nursery.start_soon(made.run)
     await until(lambda: made.secret(NAME))
     first, end = made.secret(NAME), expiry(made)
-    world.authority.failures += [refused] * 100
-    await trio.sleep(end - world.now() - 180)
-    assert len(world.authority.failures) > 70
-    world.authority.failures.clear()
+    setup.authority.failures += [refused] * 100
+    await trio.sleep(end - setup.now() - 180)
+    assert len(setup.authority.failures) > 70
+    setup.authority.failures.clear()
     await trio.sleep(180)
     assert made.secret(NAME) != first
 
 
-async def test_a_refused_email_address_does_not_stop_renewals(world: World, autojump_clock: MockClock) -> None:
-    world.authority.lifetime = HOUR
+async def test_a_refused_email_address_does_not_stop_renewals(setup: Setup, autojump_clock: MockClock) -> None:
+    setup.authority.lifetime = HOUR
     with trio.move_on_after(60):
-        await world.certificates().run()
+        await setup.certificates().run()
     with trio.move_on_after(0.8 * HOUR):
-        await world.certificates("refused@example.com").run()
-    assert len(world.authority.orders) == 2
+        await setup.certificates("refused@example.com").run()
+    assert len(setup.authority.orders) == 2
 
 
-async def test_a_new_email_address(world: World, autojump_clock: MockClock, nursery: trio.Nursery) -> None:
-    world.authority.lifetime = HOUR
+async def test_a_new_email_address(setup: Setup, autojump_clock: MockClock, nursery: trio.Nursery) -> None:
+    setup.authority.lifetime = HOUR
     with trio.move_on_after(60):
-        await world.certificates().run()
-    nursery.start_soon(world.certificates("new@example.com").run)
+        await setup.certificates().run()
+    nursery.start_soon(setup.certificates("new@example.com").run)
     await trio.sleep(HOUR)
-    assert [each["contact"] for each in world.authority.accounts.values()] == [["mailto:new@example.com"]]
+    assert [each["contact"] for each in setup.authority.accounts.values()] == [["mailto:new@example.com"]]
 
 
 @pytest.mark.slow
 async def test_a_full_disk(
-    world: World, autojump_clock: MockClock, nursery: trio.Nursery, monkeypatch: pytest.MonkeyPatch
+    setup: Setup, autojump_clock: MockClock, nursery: trio.Nursery, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def full(*_: object) -> None:
         raise OSError(28, "No space left on device")
 
-    made = world.certificates()
+    made = setup.certificates()
     with monkeypatch.context() as patch:
         patch.setattr("meshd.certs.files.write", full)
         nursery.start_soon(made.run)
         await trio.sleep(HOUR)
-        assert (world.authority.orders, row(made)["cause"][:10]) == ({}, "free space")
+        assert (setup.authority.orders, row(made)["cause"][:10]) == ({}, "free space")
     await until(lambda: made.secret(NAME), most=40 * 60)
     with monkeypatch.context() as patch:
         # It becomes full during the next order: the certificate counts, and is stored later.
-        check = world.authority.check
-        world.authority.check = lambda wanted: patch.setattr("meshd.certs.files.write", full) or check(wanted)
+        check = setup.authority.check
+        setup.authority.check = lambda wanted: patch.setattr("meshd.certs.files.write", full) or check(wanted)
         await trio.sleep(62 * DAY)
-        assert len(world.authority.orders) == 2
+        assert len(setup.authority.orders) == 2
     await trio.sleep(HOUR)
-    assert world.certificates().secret(NAME) == made.secret(NAME)
+    assert setup.certificates().secret(NAME) == made.secret(NAME)
 
 
 async def test_hosts_without_a_possible_certificate(
-    world: World, autojump_clock: MockClock, caplog: pytest.LogCaptureFixture
+    setup: Setup, autojump_clock: MockClock, caplog: pytest.LogCaptureFixture
 ) -> None:
-    made = world.certificates()
+    made = setup.certificates()
     made.want(["*.example.com", "10.0.0.1"])
     made.want(["*.example.com", "10.0.0.1"])
     assert [each["host"] for each in made.rows()] == ["*.example.com", "10.0.0.1"]
@@ -471,9 +471,9 @@ async def test_hosts_without_a_possible_certificate(
     assert len(caplog.messages) == 2
 
 
-async def test_certificates_of_another_authority_are_not_used(world: World, autojump_clock: MockClock) -> None:
+async def test_certificates_of_another_authority_are_not_used(setup: Setup, autojump_clock: MockClock) -> None:
     with trio.move_on_after(60):
-        await world.certificates().run()
-    files = StateFiles(world.state, f"{URL}/directory")
+        await setup.certificates().run()
+    files = StateFiles(setup.state, f"{URL}/directory")
     assert files.read(HOST) is not None
-    assert StateFiles(world.state, f"{URL}/other").read(HOST) is None
+    assert StateFiles(setup.state, f"{URL}/other").read(HOST) is None
