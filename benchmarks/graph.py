@@ -93,7 +93,7 @@ async def main(proxies: int) -> None:
     for _ in range(MINUTE):
         clock.now += MINUTE
         for request in every:
-            await desk.hear(request)
+            await desk.receive(request)
     pause = interval(proxies)
     every = reports(proxies, pause)
     rounds = []
@@ -101,7 +101,7 @@ async def main(proxies: int) -> None:
         began = time.process_time()
         for number, request in enumerate(every):
             clock.now += pause / proxies
-            assert (await desk.hear(request)).status == 204, number
+            assert (await desk.receive(request)).status == 204, number
         rounds.append(time.process_time() - began)
     print(f"{proxies} proxies, {len(desk._reports)} ends of edges, a report every {pause} s")
     print(f"  reports take {100 * min(rounds) / pause:.1f} % of a processor, {1e6 * min(rounds) / proxies:.0f} µs each")

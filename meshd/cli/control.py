@@ -17,7 +17,7 @@ from meshd.certs.spiffe.id import SpiffeId
 from meshd.cli.options import parsers, shared
 from meshd.cli.options.acme import AcmeOptions
 from meshd.cli.options.shared import grouped
-from meshd.control.ca.signing.vault import FORMS, Login, VaultAt
+from meshd.control.ca.signing.vault import FORMS, Login, VaultSettings
 from meshd.control.kubernetes.admission.service_name import ServiceAddress
 from meshd.errors import ConfigError, IdentityError
 from meshd.protocol.messages.proxy import is_name
@@ -85,12 +85,12 @@ class OwnCa(NamedTuple):
         return None
 
 
-def vault_url(text: str) -> VaultAt:
+def vault_url(text: str) -> VaultSettings:
     """Parse ``https://HOST:8200[/MOUNT]``."""
     parts = urlsplit(text)
     if parts.scheme not in {"https", "http"} or not parts.hostname or parts.username or parts.query:
         raise typer.BadParameter(f"{text!r} is not the URL of a Vault: expected https://HOST:8200/MOUNT")
-    return VaultAt(f"{parts.scheme}://{parts.netloc}", parts.path.strip("/") or "pki")
+    return VaultSettings(f"{parts.scheme}://{parts.netloc}", parts.path.strip("/") or "pki")
 
 
 def vault_login(text: str) -> Login:
@@ -105,7 +105,7 @@ class Vault(NamedTuple):
     """A HashiCorp Vault that signs the CA of the mesh."""
 
     vault: Annotated[
-        VaultAt | None,
+        VaultSettings | None,
         typer.Option(
             "--vault",
             parser=vault_url,
@@ -144,9 +144,9 @@ class Vault(NamedTuple):
             help="Lifetime of the CA that Vault signs. meshd renews it after half of this time.",
             show_default="7d",
         ),
-    ] = VaultAt("").ttl
+    ] = VaultSettings("").ttl
 
-    def signing(self) -> VaultAt | None:
+    def signing(self) -> VaultSettings | None:
         """The settings of Vault, or None."""
         if self.vault is None:
             if self.vault_login is not None:

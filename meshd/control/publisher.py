@@ -5,7 +5,7 @@ continue to wait if it is equal. Equal configurations have equal versions, even 
 scope is compiled at most once for each mesh, at the first request.
 
 If a mesh cannot be compiled for a scope, or the proxy's release could not run it safely, the scope keeps its previous
-configuration. Its ``Standing`` contains the reason.
+configuration. Its ``Deviation`` contains the reason.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ import attrs
 import trio
 
 from meshd.control.api.served_certs import ServerCertificates, server_certificates
-from meshd.control.registry.status import AS_MEANT, Standing
+from meshd.control.registry.status import NO_DEVIATION, Deviation
 from meshd.errors import ConfigError
 from meshd.protocol.snapshot.encoder import Half, Joined
 from meshd.protocol.snapshot.limits import Allowance
@@ -90,7 +90,7 @@ class _Entry:
     # All mutable state of a scope: the generation it was last compiled for, its last versions (newest last), and their
     # differences from the published mesh.
     generation: int = 0
-    standing: Standing = AS_MEANT
+    deviation: Deviation = NO_DEVIATION
     versions: list[Published] = attrs.field(factory=list)
 
 
@@ -159,20 +159,20 @@ class Publisher(Generic[M, S]):
             self._refresh(scope, entry, self._mesh)
         return entry.versions[-1]
 
-    def standing(self, scope: S) -> Standing:
+    def deviation(self, scope: S) -> Deviation:
         """Return how the last configuration of a scope differs from the published mesh."""
         entry = self._entries.get(scope)
-        return AS_MEANT if entry is None else entry.standing
+        return NO_DEVIATION if entry is None else entry.deviation
 
-    async def wait_standing(self) -> None:
-        """Wait until the ``Standing`` of any scope changes."""
+    async def wait_deviation(self) -> None:
+        """Wait until the ``Deviation`` of any scope changes."""
         await self._deviation_changed.wait()
 
-    def held(self, scope: S, digest: str) -> bytes | None:
+    def part(self, scope: S, digest: str) -> bytes | None:
         """Return a part of one of the last versions of a scope. Parts of other scopes cannot be read."""
-        return next(self.held_of(scope, (digest,)))
+        return next(self.parts(scope, (digest,)))
 
-    def held_of(self, scope: S, digests: Iterable[str]) -> Iterator[bytes | None]:
+    def parts(self, scope: S, digests: Iterable[str]) -> Iterator[bytes | None]:
         """Return several parts. A starting proxy requests thousands."""
         entry = self._entries.get(scope)
         versions = entry.versions if entry is not None else []
@@ -183,7 +183,7 @@ class Publisher(Generic[M, S]):
                 part = part or parts.get(digest)
             yield part
 
-    def news(self, scope: S, published: Published, known: Collection[str], most: int) -> tuple[bytes, ...]:
+    def new_parts(self, scope: S, published: Published, known: Collection[str], most: int) -> tuple[bytes, ...]:
         """Return the parts that are new compared with one of the ``known`` versions.
 
         The result is () if they have more bytes than ``most``.
@@ -232,7 +232,7 @@ class Publisher(Generic[M, S]):
         """Remove a scope and its compiled configuration."""
         entry = self._entries.pop(scope, None)
         if entry is not None:
-            self._set_deviation(entry, AS_MEANT)
+            self._set_deviation(entry, NO_DEVIATION)
 
     def statistics(self) -> dict[str, int]:
         """Return the numbers of published meshes, scopes in memory, and successful and failed compilations."""
@@ -243,9 +243,9 @@ class Publisher(Generic[M, S]):
             "failed": self._failed,
         }
 
-    def _set_deviation(self, entry: _Entry, standing: Standing) -> None:
-        if entry.standing != standing:
-            entry.standing = standing
+    def _set_deviation(self, entry: _Entry, deviation: Deviation) -> None:
+        if entry.deviation != deviation:
+            entry.deviation = deviation
             self._deviation_changed.set()
             self._deviation_changed = trio.Event()
 
@@ -256,12 +256,12 @@ class Publisher(Generic[M, S]):
             made = self._write(own, shared, scope)
         except ConfigError as error:
             self._failed += 1
-            self._set_deviation(entry, Standing(held_back=str(error)))
+            self._set_deviation(entry, Deviation(held_back=str(error)))
             if not entry.versions:
                 raise
             entry.generation = self._generation
             return
-        self._set_deviation(entry, Standing(made.left_out) if made.left_out else AS_MEANT)
+        self._set_deviation(entry, Deviation(made.left_out) if made.left_out else NO_DEVIATION)
         entry.generation = self._generation
         if not entry.versions or entry.versions[-1].version != made.version:
             entry.versions.append(Published.of(own, shared, made))

@@ -9,7 +9,7 @@ import trio
 from trio.testing import MockClock, wait_all_tasks_blocked
 
 from meshd.control.publisher import KEPT_VERSIONS, Publisher
-from meshd.control.registry.status import AS_MEANT, Standing
+from meshd.control.registry.status import NO_DEVIATION, Deviation
 from meshd.errors import ConfigError
 from meshd.protocol.snapshot.decoder import decode
 from meshd.protocol.snapshot.encoder import EncodeMemo, Half, join
@@ -112,11 +112,11 @@ async def test_a_mesh_that_cannot_be_compiled_leaves_the_last_good_one(
 ) -> None:
     publisher.publish({"a": snapshot("one")})
     good = publisher.current("a")
-    assert publisher.standing("a") == AS_MEANT
+    assert publisher.deviation("a") == NO_DEVIATION
     publisher.publish({"b": snapshot("two")})
     assert publisher.current("a") is good
     assert publisher.current("a") is good
-    assert publisher.standing("a") == Standing(held_back="nothing for a")
+    assert publisher.deviation("a") == Deviation(held_back="nothing for a")
     assert len(compiler.calls) == 2
     with pytest.raises(ConfigError, match="nothing for c"):
         publisher.current("c")
@@ -133,15 +133,15 @@ async def test_parts_are_those_of_the_scopes_own_last_versions(publisher: Publis
     for version in versions[-KEPT_VERSIONS:]:
         assert version is not None
         for digest, part in version.parts.items():
-            assert publisher.held("a", digest) == part
+            assert publisher.part("a", digest) == part
     assert versions[0] is not None
     gone = set(versions[0].parts) - {digest for version in versions[1:] if version for digest in version.parts}
     assert gone
-    assert all(publisher.held("a", digest) is None for digest in gone)
+    assert all(publisher.part("a", digest) is None for digest in gone)
     foreign = set(others.parts) - {digest for version in versions if version for digest in version.parts}
     assert foreign
-    assert all(publisher.held("a", digest) is None for digest in foreign)
-    assert publisher.held("nobody", next(iter(others.parts))) is None
+    assert all(publisher.part("a", digest) is None for digest in foreign)
+    assert publisher.part("nobody", next(iter(others.parts))) is None
 
 
 async def test_forgetting(publisher: Publisher[Mesh, str]) -> None:
@@ -175,11 +175,11 @@ async def test_a_bounded_number_of_scopes(
 
 
 async def test_who_waits_for_a_standing_wakes_when_one_changes(publisher: Publisher[Mesh, str]) -> None:
-    woken: list[Standing] = []
+    woken: list[Deviation] = []
 
     async def wait() -> None:
-        await publisher.wait_standing()
-        woken.append(publisher.standing("a"))
+        await publisher.wait_deviation()
+        woken.append(publisher.deviation("a"))
 
     publisher.publish({"a": snapshot("one")})
     async with trio.open_nursery() as nursery:
@@ -190,9 +190,9 @@ async def test_who_waits_for_a_standing_wakes_when_one_changes(publisher: Publis
         assert woken == []
         publisher.publish({})
         publisher.current("a")
-    assert woken == [Standing(held_back="nothing for a")]
+    assert woken == [Deviation(held_back="nothing for a")]
     async with trio.open_nursery() as nursery:
         nursery.start_soon(wait)
         await wait_all_tasks_blocked()
         publisher.forget("a")
-    assert woken[1:] == [AS_MEANT]
+    assert woken[1:] == [NO_DEVIATION]

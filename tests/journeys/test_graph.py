@@ -125,5 +125,5 @@ async def test_who_leaves_does_not_come_back_and_its_last_requests_count(mesh: M
     edge = between(await graph(mesh, "history=1"), "productpage", "reviews")
     assert edge is not None
     assert sum(minute.requests for minute in edge.minutes) == 1
-    ways = [account.about.way for account in mesh.control.components.api.graph._reports.accounts]
+    ways = [account.key.way for account in mesh.control.components.api.graph._reports.accounts]
     assert sorted(ways) == [CLIENT, SERVER], "each end has told of it"

@@ -63,7 +63,7 @@ async def test_the_control_plane_knows_who_is_left_alone_by_whom(mesh: Mesh) -> 
         return answer["explanation"]["ejected"], answer["text"]
 
     def told() -> dict[str, int]:
-        return {each.name: each.hosts for each in components.api.questions.nodes_response().ejecting}
+        return {each.name: each.hosts for each in components.api.operator_handlers.nodes_response().ejecting}
 
     # Every poll waits by now.
     await mesh.sleep(5)

@@ -17,13 +17,13 @@ from meshd.certs.authority import CaMaterial, Lifetimes
 from meshd.certs.files import ensure_directory
 from meshd.certs.tls.clients import client_context
 from meshd.certs.x509.crypto import describe
-from meshd.control.ca.authority import Authority, Lists, open_authority
+from meshd.control.ca.authority import Authority, RevocationLists, open_authority
 from meshd.control.ca.issuer import Issuer
 from meshd.control.ca.signing.roots import OwnCa, Roots
 from meshd.control.ca.signing.rotation import Reports, RootRotation, Steps
 from meshd.control.ca.signing.source import Source
 from meshd.control.ca.signing.upstream import PROBE_LIMITS, Renewal, UpstreamCa, Vault
-from meshd.control.ca.signing.vault import VaultAt
+from meshd.control.ca.signing.vault import VaultSettings
 from meshd.control.registry.status import Node
 from meshd.errors import ConfigError
 from meshd.telemetry.metrics.prometheus import Registry
@@ -90,9 +90,11 @@ def open_signing(settings: ControlSettings, state: Path, wall_clock: Callable[[]
         logger.warning("--certificate-ttl is lowered to %.0fs, which is the limit", Lifetimes().most)
     files = settings.ca
     if files is not None and files.revocations is not None:
-        lists = Lists(files.revocations, wall_clock, needed=True)
+        lists = RevocationLists(files.revocations, wall_clock, needed=True)
     else:
-        lists = Lists((files.certificate.parent if files is not None else state / "ca") / REVOCATIONS, wall_clock)
+        lists = RevocationLists(
+            (files.certificate.parent if files is not None else state / "ca") / REVOCATIONS, wall_clock
+        )
     plugin: Source | None = FileSource(files) if files is not None else None
     if settings.vault is not None:
         plugin = UpstreamCa(state, "vault", settings.vault.origin)
@@ -109,7 +111,7 @@ def open_signing(settings: ControlSettings, state: Path, wall_clock: Callable[[]
 class Upstream:
     """Vault as the CA above the mesh's, while a control plane runs."""
 
-    def __init__(self, vault: VaultAt, settings: ControlSettings, state: Path, deps: ProcessDependencies) -> None:
+    def __init__(self, vault: VaultSettings, settings: ControlSettings, state: Path, deps: ProcessDependencies) -> None:
         ensure_directory(state)
         context = client_context(deps)
         self._vault = Vault(vault, context)

@@ -24,7 +24,7 @@ from meshd.control.sources.sidecars import workloads
 from meshd.control.store.apply import ValidatingStore
 from meshd.control.store.changes import Change
 from meshd.control.store.history import VersionHistory
-from meshd.control.store.plan import Held, WritableStore
+from meshd.control.store.plan import StoreContent, WritableStore
 
 logger = logging.getLogger(__name__)
 
@@ -41,7 +41,7 @@ class Changes:
     history: VersionHistory
     writable: WritableStore | None = None
     """The part of the store that can be changed."""
-    held: Callable[[], Held] = Held
+    held: Callable[[], StoreContent] = StoreContent
     name_of: Callable[[str], str] = str
     """Converts the file of an origin to the name of a text."""
     validating: ValidatingStore | None = None
@@ -52,7 +52,7 @@ class Changes:
 
     def record(self, documents: tuple[Document, ...]) -> None:
         """Add the current resources to the history."""
-        self.history.hear(documents, self.held().digests)
+        self.history.update(documents, self.held().digests)
 
 
 def _log_version(version: str, change: Change | None) -> None:

@@ -31,14 +31,14 @@ from meshd.config.model.secrets import find_secret
 from meshd.control import discovery
 from meshd.control.api.context import ApiContext
 from meshd.control.api.operator.credentials import OPERATORS, Access, OperatorStore
-from meshd.control.api.proxy.nodes import Workloads
+from meshd.control.api.proxy.nodes import NodeAgentApi
 from meshd.control.api.requests import Handler
 from meshd.control.api.server import ControlApi
 from meshd.control.audit import AuditLog
 from meshd.control.ca.acme import OrderedCertificates
 from meshd.control.ca.attestation import AttestationMethods, NodeAttestation, Review
 from meshd.control.ca.authority import Authority
-from meshd.control.ca.bundle import Published
+from meshd.control.ca.bundle import BundleEndpoint
 from meshd.control.ca.federation import Domains, Endpoint, Fetch
 from meshd.control.ca.issuer import ControlIdentity, Issuer
 from meshd.control.ca.issuer import Review as AccountReview
@@ -112,7 +112,7 @@ class Components:
             self.nodes.silent.run,
             self.node_file.run,
             self.services.run,
-            self.api_context.bank.run,
+            self.api_context.counters.run,
             self.calls.run,
             self.rotation.run,
             self.domains.run,
@@ -131,7 +131,7 @@ class Components:
         """Remove banned nodes from the registered ones, so that callers do not get their endpoints."""
         for key in (*(node.key for node in self.nodes), *self.nodes.silent.endpoints):
             try:
-                self.authority.bans.check(key.spiffe_id, node=key.name, look=False)
+                self.authority.bans.check(key.spiffe_id, node=key.name, refresh=False)
             except IdentityError as error:
                 self.nodes.remove(key)
                 logger.warning("a node is banned", extra={"node": key.name, "why": str(error)})
@@ -169,9 +169,9 @@ class NodeAgentService:
     """The parts for node agents: how machines join, and which identities their workloads get."""
 
     tokens: JwtAuthority
-    workloads: Workloads
+    workloads: NodeAgentApi
     joining: NodeAttestation
-    published: Published
+    published: BundleEndpoint
 
     @property
     def routes(self) -> Mapping[tuple[bytes, str], Handler]:
@@ -279,12 +279,12 @@ def _api_context(
         forget=services.forget,
         refusal=lambda workload: "" if publisher.mesh is None else refusal_of(publisher.mesh, workload),
         record=ca.audit.write,
-        changing=callbacks.changer,
+        changer=callbacks.changer,
         count=_request_counter(registry),
         routes=node_agents.routes,
         review=callbacks.review,
         machines=node_agents.workloads.rows,
-        bank=_open_quotas(state, deps, publisher),
+        counters=_open_quotas(state, deps, publisher),
         calls=calls,
     )
 
@@ -358,7 +358,7 @@ def _open_node_agents(
 ) -> NodeAgentService:
     authority, clock = ca.authority, deps.wall_clock
     signer = JwtAuthority(authority.state / "jwt", settings.trust_domain, clock)
-    workloads = Workloads(
+    workloads = NodeAgentApi(
         authority,
         signer,
         ca.audit,
@@ -368,7 +368,7 @@ def _open_node_agents(
     )
     methods = _attestation_methods(settings, deps)
     joining = NodeAttestation(ca.issuer, ca.tokens, ca.audit, clock, methods, agreement=authority.agreement)
-    published = Published(authority.state / "published-bundle.json", authority, signer, clock)
+    published = BundleEndpoint(authority.state / "published-bundle.json", authority, signer, clock)
     return NodeAgentService(signer, workloads, joining, published)
 
 
@@ -412,7 +412,7 @@ def _open_domains(
     """Other trust domains: the control plane gets their trust bundles by HTTPS, and sends them to all proxies."""
 
     def update(others: FederatedTrust) -> None:
-        if authority.trust_also(others):
+        if authority.set_federated_trust(others):
             for each in on_trust:
                 each()
 

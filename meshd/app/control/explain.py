@@ -157,7 +157,7 @@ class Explainer:
         for question in request.questions:
             if found and trio.current_time() > deadline:
                 answered = f"{len(found)} of {len(request.questions)} calls were explained within {self.budget:g} s"
-                raise Refusal(503, "too_expensive", answered, mend="send fewer calls at a time")
+                raise Refusal(503, "too_expensive", answered, hint="send fewer calls at a time")
             found.append(await self.work(partial(_explain_call, config, question, request)))
         return b"[" + b", ".join(found) + b"]"
 
@@ -188,7 +188,7 @@ def explainer_of(
         authority.trust_domain,
         authority.bans.identities,
         findings,
-        lambda: components.api.questions.nodes_response().nodes,
+        lambda: components.api.operator_handlers.nodes_response().nodes,
         lambda: components.publisher.mesh,
     )
 

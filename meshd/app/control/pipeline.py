@@ -149,13 +149,13 @@ class ConfigPipeline:
         """Log once which settings the proxies of other releases do not support."""
         log = FindingLog()
         while True:
-            await self._components.publisher.wait_standing()
+            await self._components.publisher.wait_deviation()
             log.update(self._proxy_findings())
 
     def refresh(self) -> None:
         """Read the store now."""
         if self.store.files is not None:
-            self.store.files.look()
+            self.store.files.refresh()
 
     @property
     def documents(self) -> tuple[Document, ...]:
@@ -165,7 +165,7 @@ class ConfigPipeline:
     @property
     def settled(self) -> bool:
         """Whether all changes of the sources are published."""
-        reading = self.store.files is not None and self.store.files.looking
+        reading = self.store.files is not None and self.store.files.refreshing
         return not self._merger.pending and not reading
 
     def not_ready(self) -> str:
@@ -200,26 +200,26 @@ class ConfigPipeline:
     def _proxy_findings(self) -> tuple[Finding, ...]:
         nodes = self._components.nodes
         named = ((f"{node.key.name}.{node.workload.namespace}", node.troubles) for node in nodes)
-        standings = map(self._components.api_context.standing, nodes)
-        return (*findings_of(standings), *troubles_of(named), *duplicate_name_findings(nodes.twins))
+        deviations = map(self._components.api_context.deviation, nodes)
+        return (*findings_of(deviations), *troubles_of(named), *duplicate_name_findings(nodes.duplicates))
 
     def create_changer(self, settings: ControlSettings, work: Work) -> ConfigurationChanger:
         """The functions with which operators change the store."""
         changes = self.store.changes
         deps = ChangeDependencies(
-            shelf=changes.writable,
+            writable=changes.writable,
             elsewhere=READ_ONLY,
             held=changes.held,
             name_of=changes.name_of,
             documents=lambda: self.documents,
-            judge=lambda before, after: findings_of_change(before, after, self._analysis.of(before)),
-            look=self.refresh,
+            analyze=lambda before, after: findings_of_change(before, after, self._analysis.of(before)),
+            refresh=self.refresh,
             settled=lambda: self.settled,
             record=self._audit,
             work=work,
-            keeper=changes.validating,
+            validating=changes.validating,
             registered=lambda: workloads.documents(self._components.nodes.endpoints),
-            unread=self._source_problem,
+            source_problem=self._source_problem,
             without_certificate=settings.without_certificate,
         )
         return ConfigurationChanger(deps, changes.history)

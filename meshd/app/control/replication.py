@@ -19,8 +19,8 @@ from meshd.certs.tls.clients import client_context
 from meshd.control.ca.authority import AUDIT_LOG, SIGNING_ROOT
 from meshd.control.ca.jwt import JwtAuthority
 from meshd.control.replicas.quotas import QuotaUsageSync
-from meshd.control.replicas.state import MAKE, Encryption, EtcdState, Folder
-from meshd.control.replicas.sync import LOCK, Copy, begin, lock, read_mark
+from meshd.control.replicas.state import MAKE, Encryption, EtcdState, StateFiles
+from meshd.control.replicas.sync import LOCK, StateCopy, begin, lock, read_mark
 from meshd.control.replicas.transactions import Replica
 from meshd.errors import UNREACHABLE, ConfigError, StartError
 from meshd.net.clients.etcd import EtcdClient
@@ -44,32 +44,32 @@ class SharedState:
 
     async def run(self, components: Components) -> None:
         """Update the copy, and inform the control plane's parts about changes, until cancelled."""
-        replica, rotation, previous_problem = self.replica, components.rotation, components.rotation.above
+        replica, rotation, previous_problem = self.replica, components.rotation, components.rotation.upstream_problem
         replica.audit = components.audit
-        rotation.above = lambda: previous_problem() or replica.problem
+        rotation.upstream_problem = lambda: previous_problem() or replica.problem
 
         def on_change(names: frozenset[str]) -> None:
             if any(name.startswith("jwt/") for name in names):
-                components.node_agents.tokens.look_again()
+                components.node_agents.tokens.reload()
             # All proxies get changes of bans and trusted roots at once.
-            rotation.look(steps=False)
+            rotation.refresh(steps=False)
 
-        replica.copy.taken = on_change
+        replica.copy.on_change = on_change
         agreed = components.registry.gauge(
             "meshd_control_state_agreed", "Whether the shared state of the control planes can be read and written."
         )
         agreed.labels().follow(lambda: not replica.problem)
-        replica.counting = QuotaUsageSync(
-            components.api_context.bank.accounts, replica.copy.ledger, components.api_context.epoch
+        replica.quota_sync = QuotaUsageSync(
+            components.api_context.counters.accounts, replica.copy.etcd, components.api_context.epoch
         )
         # Both tasks handle the errors that they expect.
         async with trio.open_nursery() as shared_nursery:
             shared_nursery.start_soon(replica.run)
-            shared_nursery.start_soon(replica.counting.run)
+            shared_nursery.start_soon(replica.quota_sync.run)
 
     def close(self) -> None:
         """Release the directory for another process."""
-        self.replica.copy.ledger.client.close()
+        self.replica.copy.etcd.client.close()
         os.close(self._lock)
 
 
@@ -110,8 +110,8 @@ async def open_shared(store: Path, key: Path, state: Path, deps: ProcessDependen
             "is the copy of another running control plane: with --state-key, each control plane needs its own directory (--state)",
             origin=str(state),
         )
-    ledger = EtcdState(EtcdClient(services, etcd.login, context), f"{etcd.prefix}{PREFIX}", encryption)
-    copy = Copy(Folder(state), ledger, state / AUDIT_LOG, deps.wall_clock, read_mark(state))
+    etcd_state = EtcdState(EtcdClient(services, etcd.login, context), f"{etcd.prefix}{PREFIX}", encryption)
+    copy = StateCopy(StateFiles(state), etcd_state, state / AUDIT_LOG, deps.wall_clock, read_mark(state))
     return SharedState(Replica(copy), held)
 
 
@@ -133,7 +133,7 @@ async def begin_shared(settings: ControlSettings, key: Path, state: Path, deps: 
 def _state_creator(settings: ControlSettings, state: Path, wall_clock: Callable[[], float]) -> Callable[[], None]:
     def make() -> None:
         open_signing(settings, state, wall_clock)
-        JwtAuthority(state / "jwt", settings.trust_domain, wall_clock).look_again()
+        JwtAuthority(state / "jwt", settings.trust_domain, wall_clock).reload()
 
     return make
 
@@ -151,7 +151,7 @@ def load_state(state: Path, store: Path, key: Path) -> int:
         shared = await open_shared(store, key, state, deps)
         try:
             copy = shared.replica.copy
-            if copy.mark is not None or not await copy.bring():
+            if copy.mark is not None or not await copy.initialize():
                 raise ConfigError("the etcd already has a state: use another prefix, as in etcd://HOST:PORT/PREFIX")
             return len(copy.folder.known)
         finally:

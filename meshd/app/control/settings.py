@@ -8,7 +8,7 @@ import attrs
 
 from meshd.app.settings import AcmeSettings, Listening, Logging, MeshFiles
 from meshd.config.kinds.problems import Level
-from meshd.control.ca.signing.vault import VaultAt
+from meshd.control.ca.signing.vault import VaultSettings
 from meshd.control.kubernetes.admission.service_name import ServiceAddress
 
 
@@ -97,7 +97,7 @@ class ControlSettings:
     trust_domain: str = "cluster.local"
     certificate_ttl: float = 24 * 3600.0
     ca: CaFiles | None = None
-    vault: VaultAt | None = None
+    vault: VaultSettings | None = None
     """The external CA that signs the mesh's CA, instead of ``ca``."""
     node_ca: Path | None = None
     """CAs whose certificates define the names of machines (PEM); None for none."""

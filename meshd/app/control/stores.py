@@ -144,11 +144,11 @@ class RefreshableSource(Protocol):
     """A source that can be read again on request."""
 
     @property
-    def looking(self) -> bool:
+    def refreshing(self) -> bool:
         """Whether a requested read is not finished yet."""
         ...
 
-    def look(self) -> None:
+    def refresh(self) -> None:
         """Read the source again, soon."""
         ...
 

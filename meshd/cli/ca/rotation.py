@@ -24,7 +24,7 @@ from meshd.certs.x509.crypto import describe, load_certificates
 from meshd.cli.clients.state import state_directory_change, write_down
 from meshd.cli.join.tokens import ask_operator, control_state
 from meshd.control import discovery
-from meshd.control.api.operator.bans import Banning, NotBanned
+from meshd.control.api.operator.bans import BanEditor, NotBanned
 from meshd.control.audit import live
 from meshd.control.ca.authority import AUDIT_LOG, SIGNING_ROOT
 from meshd.control.ca.signing.roots import id_of
@@ -85,7 +85,7 @@ def rotate(state: Path | None, step: str, *, force: bool) -> str:
     steps = _open(state)
     upstream = UpstreamCa(steps.own.state, "", "")
     if not steps.is_own and step == "all" and upstream.stamp():
-        upstream.want_another()
+        upstream.request_renewal()
         return "the mesh gets a new CA as soon as a control plane runs; `meshd ca show` shows its validity"
     if not steps.is_own and step != "forget":
         raise Refused(
@@ -216,8 +216,8 @@ def banned(state: Path | None, control: str = "") -> tuple[BanRow, ...]:
     return _banning(control_state(state)).rows()
 
 
-def _banning(directory: Path) -> Banning:
-    return Banning(directory, _trust_domain(directory), _now)
+def _banning(directory: Path) -> BanEditor:
+    return BanEditor(directory, _trust_domain(directory), _now)
 
 
 def _trust_domain(directory: Path) -> str:

@@ -41,7 +41,7 @@ def add(
             "--role",
             parser=role,
             metavar="|".join(ROLES),
-            help="viewer: can read. editor: can also change the configuration. admin: can also manage operators, tokens and bans.",
+            help="viewer: can read. editor: can also change the configuration. admin: can also manage join tokens and bans.",
         ),
     ] = "viewer",
     ttl: Annotated[

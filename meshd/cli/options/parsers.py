@@ -15,6 +15,7 @@ from meshd.app.process.resources import AUTO
 from meshd.app.settings import Listening, ServiceBind
 from meshd.errors import ConfigError
 from meshd.net.address import Address, is_ip_literal
+from meshd.protocol.messages.proxy import MOST_WORKERS
 from meshd.text import NotText, read_text
 
 if TYPE_CHECKING:
@@ -24,8 +25,6 @@ LEVELS = ("debug", "info", "warning", "error")
 FORMATS = ("text", "json")
 PROTOCOLS = ("http", "http2", "grpc", "grpc-web", "https", "tls", "tcp")
 """The valid protocol names, as in the name of a Service's port."""
-MOST_WORKERS = 256
-"""More processors than any machine gives one proxy. Each worker needs 40 MB."""
 PORT_OFFSETS = range(100, 50_001)
 """The default ports are between 15000 and 15090. A smaller offset can give one of them, and the last port is 65535."""
 

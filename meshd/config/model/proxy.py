@@ -17,6 +17,7 @@ from meshd.config.kinds.networking.entries import ReadinessProbe, WorkloadGroup
 from meshd.config.model.discovery.localities import CLUSTER, locality_of
 from meshd.config.yaml.document import Document
 from meshd.errors import ConfigError
+from meshd.protocol.messages.proxy import WORKLOAD_NAME
 from meshd.protocol.snapshot.cluster import Peer
 from meshd.protocol.snapshot.formats import FORMAT
 from meshd.protocol.snapshot.root import Probe
@@ -69,7 +70,7 @@ def spiffe_id(trust_domain: str, namespace: str, service_account: str) -> str:
 
 def peer_of(labels: Mapping[str, str], *, workload: str, namespace: str, principal: str) -> Peer:
     """The name and revision of a workload in telemetry, by Istio's rules for canonical names."""
-    workload = labels.get("service.istio.io/workload-name") or workload
+    workload = labels.get(WORKLOAD_NAME) or workload
     canonical = (
         labels.get("service.istio.io/canonical-name")
         or labels.get("app.kubernetes.io/name")

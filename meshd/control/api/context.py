@@ -20,7 +20,7 @@ from meshd.control.graph.calls import RecordedCallsApi
 from meshd.control.publisher import Publisher
 from meshd.control.quotas.counters import SharedQuotas
 from meshd.control.registry.proxies import Nodes
-from meshd.control.registry.status import BANNED, OTHER_DOMAINS, REVOCATION, Node, Standing
+from meshd.control.registry.status import BANNED, OTHER_DOMAINS, REVOCATION, Deviation, Node
 from meshd.control.sources.sidecars.workloads import Workload
 from meshd.control.store.apply import ConfigurationChanger
 from meshd.net.backoff import Rate
@@ -95,11 +95,11 @@ class ApiContext:
     machines: Callable[[], tuple[NodeStatus, ...]] = tuple
     """The node agents, as rows of ``proxy-status``."""
 
-    changing: ConfigurationChanger | None = None
+    changer: ConfigurationChanger | None = None
     """Changes the configuration for operators."""
     review: Review | None = None
     """Finds the owner of a service account token. None: no such tokens are accepted."""
-    bank: SharedQuotas = attrs.field(factory=lambda: SharedQuotas(None, lambda: 0.0))
+    counters: SharedQuotas = attrs.field(factory=lambda: SharedQuotas(None, lambda: 0.0))
     """The shared counters of all proxies."""
     ordered: OrderedCertificates = attrs.field(factory=OrderedCertificates)
     """The certificates that the control plane orders itself."""
@@ -109,12 +109,12 @@ class ApiContext:
     """The record of the kinds of calls. None: proxies report none."""
     health: HealthChecks = attrs.field(factory=HealthChecks)
 
-    def standing(self, node: Node) -> Standing:
+    def deviation(self, node: Node) -> Deviation:
         """Return how the configuration of a proxy differs from the published one.
 
         This includes bans that its release cannot apply.
         """
-        found = self.publisher.standing(node.scope)
+        found = self.publisher.deviation(node.scope)
         if node.scope.reads > FIRST:
             return found
         bundle = self.authority.bundle

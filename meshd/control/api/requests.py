@@ -23,16 +23,16 @@ class Refusal(MeshdError):
         status: HTTP status.
         code: A word for programs.
         message: For people: the problem.
-        mend: How to fix the problem, or "".
+        hint: How to fix the problem, or "".
         retry_after: Seconds after which a retry is useful, 0 if unknown.
     """
 
-    def __init__(self, status: int, code: str, message: str, *, mend: str = "", retry_after: float = 0.0) -> None:
+    def __init__(self, status: int, code: str, message: str, *, hint: str = "", retry_after: float = 0.0) -> None:
         super().__init__(message)
         self.status = status
         self.code = code
         self.message = message
-        self.mend = mend
+        self.hint = hint
         self.retry_after = retry_after
 
 

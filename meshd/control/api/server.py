@@ -68,8 +68,8 @@ class ControlApi:
             calls=context.calls.header if context.calls is not None else bytes,
         )
         self.graph = ServiceGraphApi(context.graph, context.nodes, self.polling, context.wall_clock)
-        self.questions = OperatorApiHandlers(context, self.polling.version_of, self.graph.show)
-        self.tapping = RecordedRequestWatch(context, self.polling)
+        self.operator_handlers = OperatorApiHandlers(context, self.polling.version_of, self.graph.show)
+        self.request_watch = RecordedRequestWatch(context, self.polling)
         # All mutable state: the request counts by caller.
         self._rates = Buckets(context.limits.per_caller)
         polling = self.polling
@@ -80,10 +80,10 @@ class ControlApi:
             (b"DELETE", "/v1/registration"): polling.unregister,
             (b"GET", "/v1/config"): polling.config,
             (b"POST", "/v1/parts"): polling.parts,
-            **QuotaLeaseApi(context.bank, polling, context.publisher).routes,
-            **self.questions.handlers,
+            **QuotaLeaseApi(context.counters, polling, context.publisher).routes,
+            **self.operator_handlers.handlers,
             **RecordedRequestSearch(context, polling).routes,
-            **self.tapping.routes,
+            **self.request_watch.routes,
             **self.graph.routes,
             **self._routes_of_calls(),
             **context.routes,
@@ -174,7 +174,7 @@ class ControlApi:
                 405, "method_not_allowed", f"the method {method.decode('latin-1')[:16]} is not allowed for {path[:80]}"
             )
         return Refusal(
-            404, "not_found", f"the path {path[:80]!r} does not exist", mend="see docs/reference/control-api.md"
+            404, "not_found", f"the path {path[:80]!r} does not exist", hint="see docs/reference/control-api.md"
         )
 
     def _admit(self, stream: ServerStream) -> Caller:
@@ -207,7 +207,7 @@ class ControlApi:
     def _refuse_banned(self, spiffe: SpiffeId, headers: Headers, certificate: bytes) -> None:
         node = _text(headers.get(NODE_HEADER))
         try:
-            self._context.authority.bans.check(str(spiffe), node=node, certificate=certificate, look=False)
+            self._context.authority.bans.check(str(spiffe), node=node, certificate=certificate, refresh=False)
         except IdentityError as error:
             raise Refusal(403, "banned", str(error)) from error
 
@@ -285,7 +285,7 @@ def refused(refusal: Refusal) -> Answer:
     headers: tuple[tuple[bytes, bytes], ...] = (JSON, NO_STORE)
     if refusal.retry_after > 0:
         headers = (*headers, (b"retry-after", str(math.ceil(refusal.retry_after)).encode()))
-    body = ErrorBody(refusal.code, refusal.message[:2048], refusal.mend)
+    body = ErrorBody(refusal.code, refusal.message[:2048], refusal.hint)
     return Answer(refusal.status, write(body), headers)
 
 

@@ -74,7 +74,7 @@ class NodeAttestation:
         tokens: TokenStore,
         audit: AuditLog,
         wall_clock: Callable[[], float],
-        ways: AttestationMethods | None = None,
+        methods: AttestationMethods | None = None,
         *,
         rate: Rate = Rate(1.0, 20.0),
         agreement: Agreement | None = None,
@@ -85,7 +85,7 @@ class NodeAttestation:
         self._tokens = tokens
         self._audit = audit
         self._wall_clock = wall_clock
-        self._methods = ways or AttestationMethods()
+        self._methods = methods or AttestationMethods()
         # The control plane recognizes its challenges with this key and does not store them, so unknown clients cannot
         # fill the memory.
         self._secret = secrets.token_bytes(32)
@@ -120,7 +120,7 @@ class NodeAttestation:
             token = await self._agreement.settle(make)
         except IdentityError as error:
             self._audit.write("node_refused", node=message.node, peer=peer, why=str(error))
-            raise Refusal(403, "identity_refused", str(error), mend=HINT) from error
+            raise Refusal(403, "identity_refused", str(error), hint=HINT) from error
         return uncached(write(JoinToken(node, token)))
 
     def _is_time_to_prune(self) -> bool:

@@ -29,7 +29,7 @@ from meshd.certs.x509.roots import TrustBundle
 from meshd.control.audit import latest_end
 from meshd.control.ca.bans import Bans
 from meshd.control.ca.signing.roots import OwnCa, Roots, id_of, usable
-from meshd.control.ca.signing.source import Given, Source
+from meshd.control.ca.signing.source import Source, StaticSource
 from meshd.control.replicas.agreement import Agreement, SingleControlPlane
 from meshd.errors import ConfigError, IdentityError
 from meshd.protocol.messages.proxy import CONTROL_PATH, MAX_PEM
@@ -43,7 +43,7 @@ NO_FILE = (0, 0, 0)
 
 
 @attrs.define(eq=False)
-class Lists:
+class RevocationLists:
     """The file with the revocation lists. It is optional unless the operator configured it."""
 
     path: Path
@@ -152,7 +152,7 @@ class Authority:
         wall_clock: Callable[[], float],
         *,
         extra_roots: tuple[str, ...] = (),
-        lists: Lists | None = None,
+        lists: RevocationLists | None = None,
     ) -> None:
         """Load the signing CA.
 
@@ -168,7 +168,7 @@ class Authority:
         """The agreement for changes of the state directory. It is replaced when control planes share the state by other
         means than a disk."""
         self.others = FederatedTrust()
-        """The roots of other trust domains; see ``trust_also``."""
+        """The roots of other trust domains; see ``set_federated_trust``."""
         self._roots = roots
         self.wall_clock = wall_clock
         self._extra_roots = extra_roots
@@ -241,7 +241,7 @@ class Authority:
         """The value of ``--ca-hash`` for this mesh: the pin of the signing root."""
         return describe(self.bundle.roots[0])[0].pin
 
-    def trust_also(self, others: FederatedTrust) -> bool:
+    def set_federated_trust(self, others: FederatedTrust) -> bool:
         """Also trust these roots from now on. Return whether they differ from the previous ones."""
         before, self.others = self.others, others
         self._renew_trust()
@@ -382,7 +382,7 @@ def open_authority(
     plugin: CaMaterial | Source | None = None,
     extra_roots: tuple[str, ...] = (),
     lifetimes: Lifetimes | None = None,
-    lists: Lists | None = None,
+    lists: RevocationLists | None = None,
 ) -> Authority:
     """Open the CA of a state directory: the given one, otherwise its own. Create its own CA if it does not exist.
 
@@ -392,7 +392,7 @@ def open_authority(
     files.ensure_directory(state)
     roots = Roots(state, wall_clock)
     own = OwnCa(state, trust_domain, wall_clock)
-    source: Source = Given(plugin) if isinstance(plugin, CaMaterial) else plugin or own
+    source: Source = StaticSource(plugin) if isinstance(plugin, CaMaterial) else plugin or own
     created: CaMaterial | None = None
 
     def make(material: CaMaterial) -> CertificateAuthority:

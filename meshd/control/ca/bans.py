@@ -182,19 +182,19 @@ class Bans:
             )
         return found
 
-    def check(self, identity: str, *, node: str = "", certificate: bytes = b"", look: bool = True) -> None:
+    def check(self, identity: str, *, node: str = "", certificate: bytes = b"", refresh: bool = True) -> None:
         """Check whether the sender of a request is banned.
 
         Args:
             identity: The SPIFFE ID.
             node: The name of the node, "" if it is unknown.
             certificate: The client certificate (DER), b"" if there is none.
-            look: Whether to read new bans first.
+            refresh: Whether to read new bans first.
 
         Raises:
             IdentityError: it is banned. The message contains the reason if one was given.
         """
-        if not (self.all if look else self._known):
+        if not (self.all if refresh else self._known):
             return
         serial = f"{int.from_bytes(read_certificate(certificate).serial):x}" if certificate else ""
         for key in ((IDENTITY, identity), (NODE, node), (SERIAL, serial)):

@@ -24,7 +24,7 @@ log = logging.getLogger(__name__)
 
 
 @attrs.define(eq=False)
-class Published:
+class BundleEndpoint:
     """The handler of the bundle endpoint."""
 
     path: Path

@@ -21,8 +21,7 @@ from meshd.certs.authority import Subject, check_request, request_pin
 from meshd.certs.renewal import Rotation
 from meshd.certs.spiffe.id import SpiffeId
 from meshd.certs.spiffe.svid import Identity
-from meshd.control.api.requests import Caller, ServiceAccount, is_loopback
-from meshd.control.api.requests import Refusal as Refusal  # noqa: PLC0414
+from meshd.control.api.requests import Caller, Refusal, ServiceAccount, is_loopback
 from meshd.control.audit import AuditLog
 from meshd.control.ca.authority import Authority
 from meshd.control.ca.tokens import TokenStore
@@ -196,10 +195,10 @@ class Issuer:
         self._failures.take(caller.peer.host, now)
         self._record_refusal(caller, by, str(error))
         if caller.spiffe is None and not caller.bearer:
-            mend = (
+            hint = (
                 "create a join token with `meshd token create`, and pass it to the proxy with --token or --token-file"
             )
-            return Refusal(401, "no_credential", str(error), mend=mend)
+            return Refusal(401, "no_credential", str(error), hint=hint)
         return Refusal(403, "identity_refused", str(error))
 
     def _record_refusal(self, caller: Caller, by: str, why: str) -> None:

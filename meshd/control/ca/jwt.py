@@ -72,7 +72,7 @@ class JwtAuthority:
         """Seconds until the set of keys changes."""
         return DAY - self._wall_clock() % DAY
 
-    def look_again(self) -> None:
+    def reload(self) -> None:
         """Read the keys again, because another control plane has changed them."""
         self._today = -1
 

@@ -89,13 +89,13 @@ class ServiceGraphApi:
 
     @property
     def routes(self) -> Routes:
-        return {(b"POST", "/v1/signals"): self.hear}
+        return {(b"POST", "/v1/signals"): self.receive}
 
-    async def hear(self, request: Request) -> Answer:
+    async def receive(self, request: Request) -> Answer:
         """``POST /v1/signals``."""
         node = self._polling.node_of(request, left=True)
         now = self._wall_clock()
-        self._reports.hear(node.key, workload_of(node), read(Signals, request.body), now)
+        self._reports.add(node.key, workload_of(node), read(Signals, request.body), now)
         left_out = self._reports.left_out(now)
         if left_out and now >= self._warned_at + WARNING_INTERVAL:
             self._warned_at = now
@@ -120,7 +120,7 @@ class ServiceGraphApi:
             pieces.append(write(edge))
             await _checkpoint(len(pieces), edge)
         keys = [node.key for node in self._nodes]
-        reporting = self._reports.heard_since(keys, now - max(graph_query.seconds, MINUTE))
+        reporting = self._reports.count_reporting(keys, now - max(graph_query.seconds, MINUTE))
         whole = GraphResponse(
             now,
             present.seconds,

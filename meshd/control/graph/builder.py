@@ -266,7 +266,7 @@ class Track:
 class Account:
     """The reports of one end of an edge."""
 
-    about: CallReportKey
+    key: CallReportKey
     secure: bool = False
     """Whether the last reported call used mutual TLS."""
     last: float = 0.0
@@ -320,7 +320,7 @@ class CallReports:
         """The known workloads by ID."""
         return self._nodes
 
-    def hear(self, key: object, reporter: GraphNode, signals: Signals, now: float) -> None:
+    def add(self, key: object, reporter: GraphNode, signals: Signals, now: float) -> None:
         """Add a proxy's report.
 
         Args:
@@ -340,7 +340,7 @@ class CallReports:
         for seen in signals.seen:
             self._add_calls(reporter.id, seen, begin, now)
 
-    def heard_since(self, keys: Iterable[object], moment: float) -> int:
+    def count_reporting(self, keys: Iterable[object], moment: float) -> int:
         """Return how many of these proxies have reported since then."""
         return sum(1 for key in keys if self._reported_at.get(key, 0.0) >= moment)
 
@@ -443,10 +443,10 @@ def build_graph_edges(accounts: Iterable[Account], nodes: Mapping[str, GraphNode
     accounts = tuple(accounts)
     find = _finder(nodes)
     edges: dict[tuple[GraphNode, GraphNode, str], list[Account]] = {}
-    called = {account.about.target for account in accounts if account.about.way != SERVER}
+    called = {account.key.target for account in accounts if account.key.way != SERVER}
     clients = _clients(accounts)
     for account in accounts:
-        key = account.about
+        key = account.key
         if key.way == SERVER and _is_reported_by_callers(key.source, clients.get((key.target, key.protocol), ())):
             continue
         source = nodes.get(key.source, CALLERS)
@@ -463,7 +463,7 @@ def _clients(accounts: Iterable[Account]) -> Mapping[tuple[str, str], set[str]]:
     """Return the callers that report TCP connections to each workload."""
     found: dict[tuple[str, str], set[str]] = {}
     for account in accounts:
-        key = account.about
+        key = account.key
         if key.protocol == "tcp" and key.way != SERVER:
             found.setdefault((key.target, key.protocol), set()).add(key.source)
     return found
@@ -499,7 +499,7 @@ def _finder(nodes: Mapping[str, GraphNode]) -> Callable[[str], GraphNode]:
 def edge_of(each: ReportedGraphEdge, window: Window) -> GraphEdge:
     """Return the traffic of an edge within a window."""
     figures, seconds = (
-        merge_edge_counters((account.about.way, account.within(window)) for account in each.accounts),
+        merge_edge_counters((account.key.way, account.within(window)) for account in each.accounts),
         window.seconds,
     )
     requests = figures.get(REQUESTS, 0)
@@ -532,7 +532,7 @@ def minutes_of(each: ReportedGraphEdge) -> Iterator[Minute]:
     by_minute: dict[int, list[tuple[str, Figures]]] = {}
     for account in each.accounts:
         for number, figures in account.minutes():
-            by_minute.setdefault(number, []).append((account.about.way, figures))
+            by_minute.setdefault(number, []).append((account.key.way, figures))
     for number in sorted(by_minute):
         figures = merge_edge_counters(by_minute[number])
         yield Minute(

@@ -60,7 +60,7 @@ def _count(
     for age in range(int((RECENT + interval) // SLOT)):
         window = Window(range(0), range(newest - age, newest - age + 1), SLOT)
         for edge in edges:
-            figures = merge_edge_counters((each.about.way, each.within(window)) for each in edge.accounts)
+            figures = merge_edge_counters((each.key.way, each.within(window)) for each in edge.accounts)
             add(total, figures)
             # Everybody can send requests without a credential to a gateway.
             refused += figures.get(REFUSED, 0) if edge.source.kind == "sidecar" else 0

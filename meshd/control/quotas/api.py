@@ -41,10 +41,10 @@ MOST_SHOWN: Final = 100
 
 
 @attrs.frozen
-class QuotaQuestions:
+class QuotaUsageApi:
     """The handlers with which operators see and reset the use of quotas."""
 
-    bank: SharedQuotas
+    counters: SharedQuotas
     record: Callable[..., None]
     """Writes a line of the audit log."""
 
@@ -75,7 +75,7 @@ class QuotaQuestions:
                 )
             consumer = self._consumer(quota, message.consumer)
             self.record("quota_reset", by=operator.name, quota=message.name, consumer=consumer)
-            if not self.bank.reset(quota.allowance, consumer):
+            if not self.counters.reset(quota.allowance, consumer):
                 raise Refusal(400, "no_consumer", f"{_shown(consumer)!r} has not used {message.name} in this period")
         return self.answer(message)
 
@@ -92,7 +92,7 @@ class QuotaQuestions:
         return uncached(write(QuotasResponse(rows)))
 
     def _find(self, name: str) -> list[Quota]:
-        every = sorted(self.bank.quotas(), key=lambda quota: quota.allowance.name)
+        every = sorted(self.counters.quotas(), key=lambda quota: quota.allowance.name)
         found = [quota for quota in every if name in ("", _name(quota))]
         if name and not found:
             known = ", ".join(_name(quota) for quota in every[:20]) or "none"
@@ -101,8 +101,8 @@ class QuotaQuestions:
 
     def _row(self, quota: Quota, message: QuotaRequest) -> QuotaRow:
         allowance = quota.allowance
-        used = self.bank.used(allowance)
-        begun, ends = self.bank.period(allowance)
+        used = self.counters.used(allowance)
+        begun, ends = self.counters.period(allowance)
         if message.consumer:
             key = self._consumer(quota, message.consumer)
             shown = [(key, used.get(key, 0))]
@@ -121,7 +121,7 @@ class QuotaQuestions:
                 f"{', '.join(quota.by) or 'it counts all requests together'}",
             )
         as_shown = SEPARATOR.join(values)
-        if as_shown in self.bank.used(quota.allowance):
+        if as_shown in self.counters.used(quota.allowance):
             return as_shown
         return consumer_name(quota.by, [value.encode("utf-8", "surrogateescape") for value in values])
 
@@ -141,7 +141,7 @@ MOST_HOLDERS_NAME: Final = 32
 class QuotaLeaseApi:
     """The handler with which proxies get their leases of shared limits."""
 
-    bank: SharedQuotas
+    counters: SharedQuotas
     polling: Polling
     publisher: Publisher[object, ProxyAttributes]
 
@@ -174,4 +174,4 @@ class QuotaLeaseApi:
                     f"the name has more than {MOST_HOLDERS_NAME} characters, which is the limit", path="holder"
                 )
             asks.append(attrs.evolve(ask, holder=f"{owner} {ask.holder}"))
-        return Reply(self.bank.lend(allowance, asks))
+        return Reply(self.counters.lend(allowance, asks))

@@ -184,7 +184,7 @@ class SharedQuotas:
         return self.lend(allowance, asks)
 
     def lend(self, allowance: Allowance, asks: Sequence[Ask]) -> tuple[Lease, ...]:
-        """The same without a checkpoint."""
+        """Respond to holders as ``ask`` does, but without a checkpoint."""
         leases = self.accounts.ask(allowance, asks, trio.current_time(), self._wall_clock())
         if allowance.period:
             self._changed.set()

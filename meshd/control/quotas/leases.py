@@ -35,9 +35,9 @@ ASKS_PER_SECOND: Final = 200
 """Requests for one key from all holders. With many holders, each sends fewer requests and gets a larger stock."""
 SILENT: Final = 3 * SECONDS
 """The lease of a bucket's holder ends after this time without a request, or after thirty intervals."""
-LATELY: Final = 10 * SECONDS
+AVERAGING_TIME: Final = 10 * SECONDS
 """The use by each holder is averaged over about this time."""
-ANEW: Final = 60 * SECONDS
+RECHECK_INTERVAL: Final = 60 * SECONDS
 """A holder requests a used-up budget again after this time, because an operator may have reset it."""
 GONE: Final = 3600 * SECONDS
 """A budget's holder is removed after this time without a request. Its stock counts as used."""
@@ -50,9 +50,9 @@ class Holder:
     used: int = 0
     """Its total use, from its last report."""
     holds: int = 0
-    lately: float = 0.0
+    recent_use: float = 0.0
     """Its recent use. Older use counts less."""
-    heard: float = 0.0
+    last_request: float = 0.0
 
 
 @attrs.define
@@ -66,7 +66,7 @@ class Account:
     """The total stock of all holders."""
     spare: float = 0.0
     """The amount that a bucket would have recovered if its holders had reported their use earlier."""
-    lately: float = 0.0
+    recent_use: float = 0.0
     """The total recent use of all holders."""
     seen: float = 0.0
     """The time of the last update."""
@@ -95,11 +95,11 @@ class Account:
     def _forget(self, before: float, *, used: bool) -> None:
         while self.holders:
             name, holder = next(iter(self.holders.items()))
-            if holder.heard > before:
+            if holder.last_request > before:
                 return
             del self.holders[name]
             self.lent -= holder.holds
-            self.lately -= holder.lately
+            self.recent_use -= holder.recent_use
             self.spent += holder.holds if used else 0
 
     def _pace(self, least: float) -> float:
@@ -110,7 +110,7 @@ class Account:
         end = self.turn(allowance, now, wall)
         holder = self.holders.pop(ask.holder, None)
         if holder is None:
-            holder = Holder(used=ask.told, heard=now)
+            holder = Holder(used=ask.told, last_request=now)
         self.holders[ask.holder] = holder
         fresh = max(0, ask.used - holder.used)
         self._record_use(holder, fresh, now)
@@ -126,7 +126,7 @@ class Account:
         self._hold(holder, min(ask.holds, allowance.amount))
         pace = self._pace(BUDGET_PACE if end else PACE)
         free = max(0, math.floor(allowance.amount - self.spent - self.lent + 1e-6))
-        part = holder.lately / self.lately if holder.lately > 0 else 1 / len(self.holders)
+        part = holder.recent_use / self.recent_use if holder.recent_use > 0 else 1 / len(self.holders)
         granted = min(free, max(ask.needed, min(ask.wanted, self._stock(allowance, free, part, pace))))
         self._hold(holder, holder.holds + granted)
         free -= granted
@@ -146,10 +146,10 @@ class Account:
 
     def _record_use(self, holder: Holder, fresh: int, now: float) -> None:
         """Record how much each holder uses."""
-        before = holder.lately
-        holder.lately = before * math.exp((holder.heard - now) / LATELY) + fresh
-        self.lately = max(holder.lately, self.lately + holder.lately - before)
-        holder.heard = now
+        before = holder.recent_use
+        holder.recent_use = before * math.exp((holder.last_request - now) / AVERAGING_TIME) + fresh
+        self.recent_use = max(holder.recent_use, self.recent_use + holder.recent_use - before)
+        holder.last_request = now
 
     def _stock(self, allowance: Allowance, free: int, part: float, pace: float) -> int:
         """Return the stock of one holder.
@@ -164,7 +164,7 @@ class Account:
         """Return the seconds until a new request may succeed, when nothing is left."""
         if allowance.period:
             # Other holders may return their stock.
-            return min(until_end, 5 * pace if self.lent else ANEW)
+            return min(until_end, 5 * pace if self.lent else RECHECK_INTERVAL)
         rate = allowance.per_second
         missing = 1 + self.spent + self.lent - allowance.amount
         return max(missing / rate, min(pace, allowance.amount / rate / 4))
@@ -203,7 +203,7 @@ class SharedLimitAccounts:
 
 
 @attrs.define
-class News:
+class UsageDelta:
     """The use that was counted here, for other control planes."""
 
     # All mutable state: the period and the use by name and key, and the keys whose use is large enough to report.
@@ -233,7 +233,7 @@ class Accounts:
         # All mutable state: the accounts, and the keys of budgets that were used since ``take_changes``.
         self._limits: dict[str, SharedLimitAccounts] = {}
         self._changed: dict[tuple[str, str], None] = {}
-        self.news: News | None = None
+        self.delta: UsageDelta | None = None
         """The use that other control planes have not received yet; None if there are no others."""
 
     def restore(self, rows: Iterable[Row]) -> None:
@@ -265,9 +265,9 @@ class Accounts:
         lease = account.answer(allowance, ask, now, wall)
         if allowance.period and account.spent != before:
             self._changed[allowance.name, ask.key] = None
-            if self.news is not None:
+            if self.delta is not None:
                 more = account.spent - (before if account.begun == begun else 0.0)
-                self.news.note((allowance.name, ask.key), account.begun, more, allowance.amount / PART)
+                self.delta.note((allowance.name, ask.key), account.begun, more, allowance.amount / PART)
         return lease
 
     def _evict(self, accounts: dict[str, Account], name: str) -> None:
@@ -300,13 +300,13 @@ class Accounts:
         account = limit.accounts.get(key) if limit is not None else None
         if account is None or not account.spent:
             return False
-        if self.news is not None:
-            self.news.note((name, key), account.begun, -account.spent, 0.0)
+        if self.delta is not None:
+            self.delta.note((name, key), account.begun, -account.spent, 0.0)
         account.spent = 0.0
         self._changed[name, key] = None
         return True
 
-    def hear(self, row: Row, *, whole: bool = False) -> None:
+    def merge(self, row: Row, *, whole: bool = False) -> None:
         """Add the use that another control plane has counted.
 
         ``whole``: the row is the total, including the use counted here.

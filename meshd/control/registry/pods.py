@@ -16,11 +16,12 @@ import attrs
 
 from meshd.config.documents.source import ListedClusters
 from meshd.config.kinds.fields import Labels
-from meshd.config.model.discovery.kubernetes import WORKLOAD_NAME, service_account_of
+from meshd.config.model.discovery.kubernetes import service_account_of
 from meshd.config.model.discovery.localities import CLUSTER, NETWORK, NODE
 from meshd.config.yaml.document import Document
 from meshd.control.kubernetes.injection.selection import STATUS
 from meshd.control.sources.sidecars.workloads import Workload
+from meshd.protocol.messages.proxy import WORKLOAD_NAME
 
 ADDED: Final = frozenset({NODE, WORKLOAD_NAME, CLUSTER, NETWORK})
 """The labels that the injection gives to a proxy, but not to its pod."""

@@ -115,7 +115,7 @@ class Nodes:
         return self._home
 
     @property
-    def twins(self) -> tuple[Node, ...]:
+    def duplicates(self) -> tuple[Node, ...]:
         """Proxies whose name another proxy on a second machine also uses."""
         since = trio.current_time() - self.limits.ttl
         return tuple(node for node in self._nodes.values() if node.back_at > since)
@@ -186,7 +186,7 @@ class Nodes:
         """Return a registered proxy."""
         return self._nodes.get(key)
 
-    def lately(self, key: NodeKey) -> Node | None:
+    def get_recent(self, key: NodeKey) -> Node | None:
         """Return a proxy that is registered or unregistered recently. It may still send its last requests."""
         return self._nodes.get(key) or self._left.get(key)
 
@@ -270,18 +270,18 @@ class Nodes:
         node.last_seen, node.lost_at, node.next_poll_due = self._wall_clock(), 0.0, math.inf
         node.deadline = max(node.deadline, trio.current_time() + self.limits.ttl)
 
-    def hear(
+    def set_reports(
         self, node: Node, ejections: Ejections, troubles: Troubles, certificates: FileCertificates = FileCertificates()
     ) -> None:
         """Replace the ejected endpoints, the problems and the certificates that a proxy reported."""
         node.troubles, node.files = troubles, certificates
-        node.ejections, node.heard_at = ejections, trio.current_time()
+        node.ejections, node.reported_at = ejections, trio.current_time()
 
     def expect_poll(self, node: Node) -> None:
         """A poll was answered, or the proxy has registered: a running proxy soon sends the next poll."""
         node.next_poll_due = trio.current_time() + self.limits.grace
 
-    def broke_off(self, node: Node) -> None:
+    def poll_interrupted(self, node: Node) -> None:
         """A waiting poll was interrupted by the client. The proxy must return soon, or it is removed."""
         node.lost_at = self._wall_clock()
         deadline = trio.current_time() + self.limits.grace

@@ -50,11 +50,11 @@ class Node:
     start_deadline: float = -math.inf
     """trio's clock: the end of its start period. The period ends earlier if a healthy application gets a problem."""
     status: PollStatus | None = None
-    told: str = ""
+    sent_bundle: str = ""
     """The version of the trust bundle in the response to its last poll."""
     trusts: str = ""
     """The version of the trust bundle that it uses, "" if unknown."""
-    tells: bool = False
+    supports_tap: bool = False
     """Whether its release supports questions about its last requests (``protocol/messages/recorder.py``)."""
     via: str = ""
     """The control plane's address as seen by another machine; "" for a proxy on this machine."""
@@ -66,7 +66,7 @@ class Node:
     """The certificates that it serves from files of its machine, from its last report."""
     counts_calls: bool = False
     """Whether it reports the kinds of its calls (``protocol/messages/calls.py``)."""
-    heard_at: float = 0.0
+    reported_at: float = 0.0
     """trio's clock: the time of that report."""
     moved_from: str = ""
     """Its previous address."""
@@ -84,7 +84,7 @@ class Node:
 
     def ejected(self, now: float) -> Ejections:
         """Return the endpoints that it ejects now (trio's clock)."""
-        return self.ejections.after(now - self.heard_at) if self.ejections else NONE
+        return self.ejections.after(now - self.reported_at) if self.ejections else NONE
 
     def move(self, address: str, now: float, ttl: float) -> bool:
         """Record its address. Return whether this reveals a second proxy with the same name.
@@ -235,12 +235,12 @@ OTHER_DOMAINS = "other trust domains"
 """Proxies that read only the first format do not support them. They are not part of a configuration, so no
 configuration is incomplete."""
 UNFULFILLED = "MD0105"
-TWINS = "MD0100"
+DUPLICATE_NAME = "MD0100"
 WHICH = "`meshd proxy-status` shows which ones"
 
 
 @attrs.frozen
-class Standing:
+class Deviation:
     """How the configuration of one proxy differs from the published one."""
 
     left_out: tuple[str, ...] = ()
@@ -249,14 +249,14 @@ class Standing:
     """Why it keeps an older configuration, or has none."""
 
 
-AS_MEANT = Standing()
+NO_DEVIATION = Deviation()
 
 
-def findings_of(standings: Iterable[Standing]) -> tuple[Finding, ...]:
+def findings_of(deviations: Iterable[Deviation]) -> tuple[Finding, ...]:
     """Return one finding for each difference, for all affected proxies together."""
-    different = set(standings) - {AS_MEANT}
-    features = sorted({feature for standing in different for feature in standing.left_out})
-    reasons = sorted({standing.held_back for standing in different if standing.held_back})
+    different = set(deviations) - {NO_DEVIATION}
+    features = sorted({feature for deviation in different for feature in deviation.left_out})
+    reasons = sorted({deviation.held_back for deviation in different if deviation.held_back})
     return (
         *(
             Finding(HELD_BACK, Level.ERROR, f"some proxies keep their previous configuration: {why} ({WHICH})")
@@ -290,7 +290,7 @@ def duplicate_name_findings(nodes: Iterable[Node]) -> tuple[Finding, ...]:
     """Return one finding for each name that two proxies share."""
     return tuple(
         Finding(
-            TWINS,
+            DUPLICATE_NAME,
             Level.WARNING,
             f"two proxies have the name {node.key.name}, at "
             f"{' and '.join(sorted((node.workload.address, node.moved_from)))}."

@@ -37,7 +37,7 @@ class Agreement(Protocol):
         """
         ...
 
-    async def hear(self) -> None:
+    async def wait_log(self) -> None:
         """Wait until the audit log has all earlier records of the other control planes.
 
         Raises:
@@ -55,5 +55,5 @@ class SingleControlPlane:
     async def settle(self, act: Callable[[], T]) -> T:
         return act()
 
-    async def hear(self) -> None:
+    async def wait_log(self) -> None:
         """Return immediately, because there is only one audit log."""

@@ -36,7 +36,7 @@ class Step:
 
 
 @attrs.frozen
-class Past:
+class ChangeLog:
     """The last steps, the newest last. There is always at least one."""
 
     mesh: str
@@ -50,7 +50,7 @@ class Past:
         """The latest step."""
         return self.steps[-1]
 
-    def with_step(self, step: Step) -> Past:
+    def with_step(self, step: Step) -> ChangeLog:
         """Return the history with another step."""
         return attrs.evolve(self, steps=(*self.steps, step)[-MOST_STEPS:])
 
@@ -71,7 +71,7 @@ class Past:
         return json.dumps(attrs.asdict(self), separators=(",", ":")).encode()
 
 
-def read_past(text: bytes) -> Past:
+def read_past(text: bytes) -> ChangeLog:
     """Parse a stored history.
 
     Raises:
@@ -85,7 +85,7 @@ def read_past(text: bytes) -> Past:
             )
             for each in plain["steps"]
         )
-        past = Past(str(plain["mesh"]), str(plain["folder"]), tuple(steps))
+        past = ChangeLog(str(plain["mesh"]), str(plain["folder"]), tuple(steps))
     except (ValueError, TypeError, KeyError) as error:
         raise ConfigError("a newer release has written the shared state in etcd: upgrade this control plane") from error
     if not past.steps:

@@ -16,7 +16,7 @@ import attrs
 import trio
 
 from meshd.control.quotas.counters import lines, read_rows
-from meshd.control.quotas.leases import Accounts, News, Row
+from meshd.control.quotas.leases import Accounts, Row, UsageDelta
 from meshd.control.replicas.state import EtcdState
 from meshd.errors import ConfigError
 from meshd.net.clients.etcd import Event
@@ -37,7 +37,7 @@ class QuotaUsageSync:
     """Writes the counters of this control plane to etcd, and adds those of the others."""
 
     accounts: Accounts
-    ledger: EtcdState
+    etcd: EtcdState
     name: str
     """A name that is different after each start of a control plane."""
     # All mutable state: the rows that are not in etcd yet, by key; the number of written keys; the keys that were read,
@@ -48,14 +48,14 @@ class QuotaUsageSync:
 
     async def run(self) -> None:
         """Write the counters to etcd, until cancelled."""
-        news = self.accounts.news = News()
+        delta = self.accounts.delta = UsageDelta()
         try:
             while True:
                 await trio.sleep(PAUSE)
-                self._enqueue(news.take())
+                self._enqueue(delta.take())
                 await self._write()
         finally:
-            self._enqueue(news.take(every=True))
+            self._enqueue(delta.take(every=True))
             with trio.move_on_after(PAUSE, shield=True):
                 await self._write()
 
@@ -72,7 +72,7 @@ class QuotaUsageSync:
         try:
             for name, text in tuple(self._waiting.items()):
                 # If a response was lost, the key already exists and must not be counted twice.
-                await self.ledger.put_once(name, text)
+                await self.etcd.put_once(name, text)
                 del self._waiting[name]
         except ServiceError as error:
             log.debug(
@@ -80,10 +80,10 @@ class QuotaUsageSync:
                 extra={"error": str(error)},
             )
 
-    def hear(self, events: Iterable[Event]) -> None:
+    def receive(self, events: Iterable[Event]) -> None:
         """Add the counters in these events of a watch."""
         for event in events:
-            name = event.key.removeprefix(self.ledger.prefix)
+            name = event.key.removeprefix(self.etcd.prefix)
             if self._read_keys is not None and name.startswith(USED):
                 if event.value is None:
                     self._read_keys.discard(name)
@@ -93,12 +93,12 @@ class QuotaUsageSync:
     def _add(self, name: str, value: bytes, read_keys: set[str]) -> None:
         if name not in read_keys and name.split("-")[1] != self.name:
             for row in self._rows(name, value):
-                self.accounts.hear(row)
+                self.accounts.merge(row)
         read_keys.add(name)
 
     def _rows(self, name: str, value: bytes) -> tuple[Row, ...]:
         try:
-            return tuple(read_rows(self.ledger.seal.open(name, value)))
+            return tuple(read_rows(self.etcd.encryption.decrypt(name, value)))
         except ConfigError as error:
             log.warning(
                 "the quota counters of another control plane cannot be read and are ignored",
@@ -111,7 +111,7 @@ class QuotaUsageSync:
 
         At the start these are all keys, including those of an earlier process on this machine.
         """
-        found = await self.ledger.client.get_all(f"{self.ledger.prefix}{USED}")
+        found = await self.etcd.client.get_all(f"{self.etcd.prefix}{USED}")
         items = {f"{USED}{name}": item.value for name, item in found.items()}
         if self._read_keys is not None:
             for name, value in items.items():
@@ -122,5 +122,5 @@ class QuotaUsageSync:
             for row in self._rows(name, value):
                 sums[row.name, row.key, row.begun] += row.used
         for (name, key, begun), used in sums.items():
-            self.accounts.hear(Row(name, key, begun, used), whole=True)
+            self.accounts.merge(Row(name, key, begun, used), whole=True)
         self._read_keys = set(items)

@@ -34,8 +34,8 @@ import attrs
 from cryptography.exceptions import InvalidTag
 from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 
-from meshd.certs import files as certs_files
-from meshd.control.replicas.changes import Past, Step, read_past
+from meshd.certs import files
+from meshd.control.replicas.changes import ChangeLog, Step, read_past
 from meshd.errors import ConfigError
 from meshd.net.clients.etcd import Compare, EtcdClient, Event
 
@@ -70,9 +70,9 @@ def protects(name: str) -> bool:
     return name.startswith(("ca/", "roots/", "in-use/", "jwt/", "bans/")) or name.endswith(".used")
 
 
-def is_used(name: str, files: Container[str]) -> bool:
+def is_used(name: str, contents: Container[str]) -> bool:
     """Whether a file marks an existing token as used. This must never be undone."""
-    return name.endswith(".used") and f"{name.removesuffix('.used')}.json" in files
+    return name.endswith(".used") and f"{name.removesuffix('.used')}.json" in contents
 
 
 def is_name(name: str) -> bool:
@@ -82,7 +82,7 @@ def is_name(name: str) -> bool:
 
 
 @attrs.define(eq=False)
-class Folder:
+class StateFiles:
     """The files of one state directory."""
 
     state: Path
@@ -111,7 +111,7 @@ class Folder:
             if self._equal.get(name) == stamp:
                 continue
             try:
-                data = certs_files.read(self.state / name, limit=MOST)
+                data = files.read(self.state / name, limit=MOST)
             except OSError as error:
                 if name not in self._unread:
                     log.warning(
@@ -155,11 +155,11 @@ class Folder:
             self._note(name, data)
         self._write(changes)
 
-    def take_all(self, files: Mapping[str, bytes], keep: Keep) -> tuple[str, ...]:
+    def take_all(self, contents: Mapping[str, bytes], keep: Keep) -> tuple[str, ...]:
         """Make the directory equal to these files from etcd.
 
         Args:
-            files: All files in etcd.
+            contents: All files in etcd.
             keep: Decides about each local difference: True keeps the local version.
 
         Returns:
@@ -168,11 +168,11 @@ class Folder:
         Raises:
             OSError: they cannot be written.
         """
-        self.known, self._equal = dict(files), {}
+        self.known, self._equal = dict(contents), {}
         others = self.differences()
-        others |= {name: None for name in files if name.startswith(REPORTS) and not (self.state / name).exists()}
+        others |= {name: None for name in contents if name.startswith(REPORTS) and not (self.state / name).exists()}
         kept = tuple(name for name, data in others.items() if not name.startswith(REPORTS) and keep(name, data))
-        self._write({name: files.get(name) for name in others if name not in kept})
+        self._write({name: contents.get(name) for name in others if name not in kept})
         return kept
 
     def restore(self, names: Iterable[str]) -> None:
@@ -220,12 +220,12 @@ class Folder:
         certificate, key = changes.get("ca/root.pem"), changes.get("ca/key.pem")
         if certificate and key:
             # A reader at this moment must find a key with its certificate; see ``OwnCa.activate``.
-            old = certs_files.read(self.state / "ca/root.pem") or b""
+            old = files.read(self.state / "ca/root.pem") or b""
             self._replace("ca/root.pem", certificate + old)
         for name, data in sorted(changes.items()):
             if data is None:
-                certs_files.remove(self.state / name)
-            elif certs_files.read(self.state / name) != data:
+                files.remove(self.state / name)
+            elif files.read(self.state / name) != data:
                 self._replace(name, data)
         for directory, time in before.items():
             path = self.state / directory
@@ -240,9 +240,9 @@ class Folder:
     def _replace(self, name: str, data: bytes) -> None:
         path = self.state / name
         if not path.parent.exists():
-            certs_files.ensure_directory(path.parent)
+            files.ensure_directory(path.parent)
         # It is not necessary to wait for the disk, because etcd has the data.
-        certs_files.write_beside(path, data, flush=False).replace(path)
+        files.write_beside(path, data, flush=False).replace(path)
 
 
 def _time_of(path: Path) -> int:
@@ -272,7 +272,7 @@ class Encryption:
     """Encrypts the data in etcd, so that readers of etcd or its backups cannot use it. The first key encrypts."""
 
     keys: tuple[bytes, ...] = attrs.field(repr=False)
-    chance: Callable[[int], bytes] = os.urandom
+    random_bytes: Callable[[int], bytes] = os.urandom
 
     @classmethod
     def of(cls, text: str) -> Encryption:
@@ -295,16 +295,16 @@ class Encryption:
             raise ConfigError(f"the file contains no key; {MAKE}")
         return cls(tuple(keys))
 
-    def close(self, name: str, text: bytes) -> bytes:
+    def encrypt(self, name: str, text: bytes) -> bytes:
         """Encrypt the data for a name."""
-        key, nonce = self.keys[0], self.chance(NONCE)
+        key, nonce = self.keys[0], self.random_bytes(NONCE)
         return FORMAT + _key_id(key) + nonce + AESGCM(key).encrypt(nonce, text, name.encode())
 
     def is_old(self, sealed: bytes) -> bool:
         """Whether the data must be encrypted again, because the first key has changed."""
         return not sealed.startswith(FORMAT + _key_id(self.keys[0]))
 
-    def open(self, name: str, sealed: bytes) -> bytes:
+    def decrypt(self, name: str, sealed: bytes) -> bytes:
         """Decrypt the data for a name.
 
         Raises:
@@ -342,11 +342,11 @@ class EtcdState:
 
     client: EtcdClient
     prefix: str
-    seal: Encryption
+    encryption: Encryption
     lease: str = ""
     """The lease with which the reports of this control plane expire."""
     # All mutable state: the known history, and the revisions at which files were changed or removed.
-    past: Past | None = attrs.field(default=None, init=False)
+    past: ChangeLog | None = attrs.field(default=None, init=False)
     _revisions: dict[str, int] = attrs.field(factory=dict, init=False)
     _gone: dict[str, int] = attrs.field(factory=dict, init=False)
     """Removed files, until the watch has reported their removal."""
@@ -359,12 +359,12 @@ class EtcdState:
     def _keys(self) -> tuple[str, str]:
         return f"{self.prefix}now", f"{self.prefix}past"
 
-    def _folder(self, past: Past | None = None) -> str:
+    def _folder(self, past: ChangeLog | None = None) -> str:
         found = past or self.past
         assert found is not None
         return f"{self.prefix}files/{found.folder}/"
 
-    async def read_past(self) -> tuple[Past | None, int]:
+    async def read_past(self) -> tuple[ChangeLog | None, int]:
         """Return the present history, None if there is none, and the revision of etcd."""
         item, revision = await self.client.get(self._keys[0])
         if item is not None and self.past is not None and item.value == self.past.newest.id.encode():
@@ -372,33 +372,33 @@ class EtcdState:
         found, revision = await self.client.get_some(self._keys)
         if len(found) < len(self._keys):
             return None, revision
-        return read_past(self.seal.open("past", found[self._keys[1]].value)), revision
+        return read_past(self.encryption.decrypt("past", found[self._keys[1]].value)), revision
 
-    async def read(self, names: Iterable[str], past: Past) -> dict[str, bytes | None]:
+    async def read(self, names: Iterable[str], past: ChangeLog) -> dict[str, bytes | None]:
         """Return the present content of some files; None for missing files."""
         wanted, folder = sorted(names), self._folder(past)
-        files: dict[str, bytes | None] = {}
+        contents: dict[str, bytes | None] = {}
         for at in range(0, len(wanted), AT_ONCE):
             part = wanted[at : at + AT_ONCE]
             found, revision = await self.client.get_some([folder + name for name in part])
             for name in part:
                 item = found.get(folder + name)
                 self._note(name, item.revision if item else revision, gone=item is None)
-                files[name] = self.seal.open(name, item.value) if item else None
-        return files
+                contents[name] = self.encryption.decrypt(name, item.value) if item else None
+        return contents
 
     def _note(self, name: str, revision: int, *, gone: bool) -> None:
         here, there = (self._gone, self._revisions) if gone else (self._revisions, self._gone)
         here[name] = revision
         there.pop(name, None)
 
-    async def read_all(self, past: Past) -> dict[str, bytes]:
+    async def read_all(self, past: ChangeLog) -> dict[str, bytes]:
         """Return all files."""
         found = await self.client.get_all(self._folder(past))
-        files = {name: item for name, item in found.items() if is_name(name)}
-        self.old = frozenset(name for name, item in files.items() if self.seal.is_old(item.value))
-        self._revisions, self._gone = {name: item.revision for name, item in files.items()}, {}
-        return {name: self.seal.open(name, item.value) for name, item in files.items()}
+        contents = {name: item for name, item in found.items() if is_name(name)}
+        self.old = frozenset(name for name, item in contents.items() if self.encryption.is_old(item.value))
+        self._revisions, self._gone = {name: item.revision for name, item in contents.items()}, {}
+        return {name: self.encryption.decrypt(name, item.value) for name, item in contents.items()}
 
     async def write(self, changes: Files, lines: bytes, end: float) -> bool:
         """Write files, and log lines that are kept until ``end``.
@@ -419,14 +419,14 @@ class EtcdState:
         now, steps = self._keys
         compares = [Compare(now, value=past.newest.id.encode())]
         compares += [Compare(folder + name, self._revisions.get(name, 0)) for name in part]
-        puts = {folder + name: self.seal.close(name, data) for name, data in part.items() if data is not None}
+        puts = {folder + name: self.encryption.encrypt(name, data) for name, data in part.items() if data is not None}
         leases = {key: self.lease for key in puts if self.lease and key.startswith(folder + REPORTS)}
         if any(not needs_no_agreement(name) for name in part):
             past = past.with_step(Step.after(past.newest, identifier, part))
-            puts |= {now: identifier.encode(), steps: self.seal.close("past", past.to_bytes())}
+            puts |= {now: identifier.encode(), steps: self.encryption.encrypt("past", past.to_bytes())}
         if lines:
             name = f"log/{round(end):011d}-{identifier}"
-            puts[self.prefix + name] = self.seal.close(name, lines)
+            puts[self.prefix + name] = self.encryption.encrypt(name, lines)
         gone = [folder + name for name, data in part.items() if data is None]
         revision = await self.client.change(compares, puts, gone, leases)
         if revision is None:
@@ -441,15 +441,17 @@ class EtcdState:
             self._note(name, revision, gone=data is None)
         return True
 
-    async def bring(self, files: Mapping[str, bytes], mesh: str, number: int) -> bool:
+    async def initialize(self, contents: Mapping[str, bytes], mesh: str, number: int) -> bool:
         """Write a complete state. Return False if there already is one."""
-        past = Past(mesh, secrets.token_hex(4), (Step(number, secrets.token_hex(8)),))
+        past = ChangeLog(mesh, secrets.token_hex(4), (Step(number, secrets.token_hex(8)),))
         folder, files_of_all = self._folder(past), f"{self.prefix}files/"
-        for part in _parts(files):
-            sealed = {folder + name: self.seal.close(name, data) for name, data in part.items() if data is not None}
+        for part in _parts(contents):
+            sealed = {
+                folder + name: self.encryption.encrypt(name, data) for name, data in part.items() if data is not None
+            }
             await self.client.change((), sealed)
         now, steps = self._keys
-        written = {now: past.newest.id.encode(), steps: self.seal.close("past", past.to_bytes())}
+        written = {now: past.newest.id.encode(), steps: self.encryption.encrypt("past", past.to_bytes())}
         if await self.client.change([Compare(now)], written) is None:
             item, _ = await self.client.get(now)
             if item is None or item.value != written[now]:
@@ -461,7 +463,7 @@ class EtcdState:
         return True
 
     def take(self, event: Event) -> tuple[str, bytes | None] | None:
-        """Return the quiet file in an event of a watch, unless it is already known.
+        """Return the file in an event of a watch if it needs no agreement, unless it is already known.
 
         All other changes and removals come from the history, which can only be written with the key.
         """
@@ -476,7 +478,7 @@ class EtcdState:
         if event.revision <= max(gone, self._revisions.get(name, 0)):
             return None
         self._note(name, event.revision, gone=event.value is None)
-        return name, None if event.value is None else self.seal.open(name, event.value)
+        return name, None if event.value is None else self.encryption.decrypt(name, event.value)
 
     def is_step(self, event: Event) -> bool:
         """Whether another control plane has made a change that is not known here."""
@@ -490,7 +492,7 @@ class EtcdState:
 
     def _lines(self, name: str, value: bytes) -> bytes:
         try:
-            return self.seal.open(name, value)
+            return self.encryption.decrypt(name, value)
         except ConfigError as error:
             # The other events must be handled nevertheless.
             log.warning("lines for the audit log cannot be read and are ignored", extra={"error": str(error)})
@@ -505,7 +507,7 @@ class EtcdState:
     async def put_once(self, name: str, text: bytes) -> None:
         """Write a key that is never written again."""
         key = self.prefix + name
-        await self.client.change([Compare(key)], {key: self.seal.close(name, text)})
+        await self.client.change([Compare(key)], {key: self.encryption.encrypt(name, text)})
 
     async def sweep(self, now: float) -> None:
         """Delete expired keys."""
@@ -513,11 +515,11 @@ class EtcdState:
             await self.client.remove(f"{self.prefix}{kind}0", f"{self.prefix}{kind}{round(now):011d}")
 
 
-def _parts(files: Files) -> Iterator[dict[str, bytes | None]]:
+def _parts(contents: Files) -> Iterator[dict[str, bytes | None]]:
     """Divide files into requests of the allowed size. The files of the signing CA come first, and together."""
     part: dict[str, bytes | None] = {}
     size = 0
-    for name, data in sorted(files.items(), key=lambda each: (each[0].startswith(("tokens/", "bans/")), each[0])):
+    for name, data in sorted(contents.items(), key=lambda each: (each[0].startswith(("tokens/", "bans/")), each[0])):
         length = len(data or b"")
         if part and (len(part) == AT_ONCE or size + length > MOST_BYTES):
             yield part

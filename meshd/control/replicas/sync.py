@@ -19,12 +19,20 @@ from typing import Final
 import attrs
 import trio
 
-from meshd.certs import files as certs_files
+from meshd.certs import files
 from meshd.certs.x509.roots import split_pem
 from meshd.control.audit import live_lines
 from meshd.control.ca.authority import SIGNING_ROOT
-from meshd.control.replicas.changes import Past, Step
-from meshd.control.replicas.state import MOST_BYTES, REPORTS, EtcdState, Folder, is_used, needs_no_agreement, protects
+from meshd.control.replicas.changes import ChangeLog, Step
+from meshd.control.replicas.state import (
+    MOST_BYTES,
+    REPORTS,
+    EtcdState,
+    StateFiles,
+    is_used,
+    needs_no_agreement,
+    protects,
+)
 from meshd.errors import ConfigError
 from meshd.net.clients.service import ServiceError
 
@@ -52,9 +60,7 @@ class Mark:
 
     def write(self, state: Path) -> None:
         """Write the mark into a directory. Raises OSError."""
-        certs_files.write_beside(state / FILE, json.dumps(attrs.asdict(self)).encode(), flush=False).replace(
-            state / FILE
-        )
+        files.write_beside(state / FILE, json.dumps(attrs.asdict(self)).encode(), flush=False).replace(state / FILE)
 
 
 def read_mark(state: Path) -> Mark | None:
@@ -64,7 +70,7 @@ def read_mark(state: Path) -> Mark | None:
         ConfigError: it cannot be read.
     """
     try:
-        text = certs_files.read(state / FILE)
+        text = files.read(state / FILE)
         return None if text is None else Mark(**json.loads(text))
     except (OSError, ValueError, TypeError) as error:
         raise ConfigError(
@@ -92,89 +98,89 @@ def is_kept(state: Path) -> bool:
 
 
 @attrs.define(eq=False)
-class Copy:
+class StateCopy:
     """A state directory as a copy of the state in etcd. The replica prevents parallel use.
 
     All asynchronous methods raise ``ServiceError`` if etcd does not respond, ``ConfigError`` for unusable data, and
     ``OSError``.
     """
 
-    folder: Folder
-    ledger: EtcdState
+    folder: StateFiles
+    etcd: EtcdState
     log_path: Path
     wall_clock: Callable[[], float]
     mark: Mark | None
-    taken: Callable[[frozenset[str]], None] = lambda _: None
+    on_change: Callable[[frozenset[str]], None] = lambda _: None
     """Called with the files that other control planes have changed."""
 
     async def catch_up(self) -> int:
         """Read all changes from etcd. Return the revision that they belong to."""
-        past, revision = await self.ledger.read_past()
+        past, revision = await self.etcd.read_past()
         if past is None:
             if self.mark is None:
                 raise ConfigError("there is no state in etcd")
             log.warning(
                 "the state of the mesh is missing in etcd; the control plane writes it back from the state directory"
             )
-            if not await self.bring():
+            if not await self.initialize():
                 # Another control plane was faster, and may not have had all changes.
-                past, revision = await self.ledger.read_past()
+                past, revision = await self.etcd.read_past()
                 if past is not None:
                     await self._follow(past, older=True)
-        elif past is not self.ledger.past:
+        elif past is not self.etcd.past:
             await self._follow(past)
         return revision
 
-    async def _follow(self, past: Past, *, older: bool = False) -> None:
+    async def _follow(self, past: ChangeLog, *, older: bool = False) -> None:
         if self.mark is not None and self.mark.mesh not in ("", past.mesh):
             raise ConfigError("etcd contains the state of another mesh: check the URL in --store")
-        known, before = self.mark.step if self.mark is not None else Step(), self.ledger.past
+        known, before = self.mark.step if self.mark is not None else Step(), self.etcd.past
         names = past.since(known)
         if older or not past.has(known):
             names = None
             await self._restore_protections(past)
         elif names is not None and before is not None and before.folder == past.folder:
-            self.folder.take(await self.ledger.read(names, past))
+            self.folder.take(await self.etcd.read(names, past))
         else:
             names = None
             await self._take_all(past)
-        self.ledger.past = past
+        self.etcd.past = past
         self.remember()
-        self.taken(frozenset(self.folder.known) if names is None else names)
+        self.on_change(frozenset(self.folder.known) if names is None else names)
 
     async def refresh(self) -> None:
-        """Read everything again, because the history does not contain changes of quiet files.
+        """Read everything again, because the history does not contain the files that need no agreement.
 
         No other file can have changed since the last read. If one has, it was changed outside the control planes, and
         is restored.
         """
-        past = self.ledger.past
+        past = self.etcd.past
         if past is not None:
-            files = await self.ledger.read_all(past)
+            contents = await self.etcd.read_all(past)
             changed = self.folder.differences()
             self.folder.take_all(
-                files, lambda name, _: name in changed or name not in files or not needs_no_agreement(name)
+                contents, lambda name, _: name in changed or name not in contents or not needs_no_agreement(name)
             )
 
-    async def _take_all(self, past: Past) -> None:
-        files = await self.ledger.read_all(past)
+    async def _take_all(self, past: ChangeLog) -> None:
+        contents = await self.etcd.read_all(past)
         known = dict(self.folder.known)
         # A command has changed these files here, and the change is not in etcd yet. A process that has just started
         # knows no such changes.
         changed = self.folder.differences().keys() if known else frozenset()
 
         def keep(name: str, _: bytes | None) -> bool:
-            return (name in changed and files.get(name) == known.get(name)) or (
-                name not in files and is_used(name, files)
+            return (name in changed and contents.get(name) == known.get(name)) or (
+                name not in contents and is_used(name, contents)
             )
 
-        self.folder.take_all(files, keep)
+        self.folder.take_all(contents, keep)
 
-    async def _restore_protections(self, past: Past) -> None:
+    async def _restore_protections(self, past: ChangeLog) -> None:
         """Write back the protecting files after etcd was restored from a backup."""
-        files = await self.ledger.read_all(past)
-        back = [name for name in files if name.startswith(("operators/", "tokens/")) and not self._has(name)]
-        kept = self.folder.take_all(files, lambda name, data: data is not None and protects(name))
+        contents = await self.etcd.read_all(past)
+        back = [name for name in contents if name.startswith(("operators/", "tokens/")) and not self._has(name)]
+        kept = self.folder.take_all(contents, lambda name, data: data is not None and protects(name))
         log.warning(
             "etcd was restored to an older state; the control plane writes bans, used tokens and roots back from "
             "the state directory",
@@ -197,37 +203,37 @@ class Copy:
                     found.append(name)
         return found
 
-    async def bring(self) -> bool:
+    async def initialize(self) -> bool:
         """Write the state of the directory to etcd. Return False if etcd already has a state."""
         self.folder.assume_empty()
-        files = {name: data for name, data in self.folder.differences().items() if data is not None}
+        contents = {name: data for name, data in self.folder.differences().items() if data is not None}
         mesh = (self.mark.mesh if self.mark is not None else "") or secrets.token_hex(8)
         number = self.mark.number + 1 if self.mark is not None else 1
-        if not await self.ledger.bring(files, mesh, number):
+        if not await self.etcd.initialize(contents, mesh, number):
             return False
-        past, _ = await self.ledger.read_past()
+        past, _ = await self.etcd.read_past()
         if past is None or past.mesh != mesh:
             return False
         await self._take_all(past)
-        self.ledger.past = past
+        self.etcd.past = past
         await self._upload_log()
-        self.remember(self.ledger.written)
+        self.remember(self.etcd.written)
         return True
 
     async def save(self) -> int:
         """Copy the state from etcd into a directory of its own. Return the number of files."""
-        past, _ = await self.ledger.read_past()
+        past, _ = await self.etcd.read_past()
         if past is None:
             raise ConfigError("there is no state in etcd: check that --store is the same as for the control planes")
-        files = await self.ledger.read_all(past)
+        contents = await self.etcd.read_all(past)
         # No control plane uses this directory.
         self.folder.take_all(
-            {name: data for name, data in files.items() if not name.startswith(REPORTS)}, lambda *_: False
+            {name: data for name, data in contents.items() if not name.startswith(REPORTS)}, lambda *_: False
         )
-        certs_files.write(self.log_path, b"".join(text for _, text in await self.ledger.read_log(0)))
+        files.write(self.log_path, b"".join(text for _, text in await self.etcd.read_log(0)))
         root = self.folder.known.get("ca/root.pem")
         if root is not None:
-            certs_files.write(self.folder.state / SIGNING_ROOT, split_pem(root.decode("ascii"))[0].encode("ascii"))
+            files.write(self.folder.state / SIGNING_ROOT, split_pem(root.decode("ascii"))[0].encode("ascii"))
         return len(self.folder.known)
 
     async def _upload_log(self) -> None:
@@ -239,16 +245,16 @@ class Copy:
         size, last = 0, 0.0
         for line, end in live_lines(self.log_path, self.wall_clock()):
             if size + len(line) > MOST_BYTES:
-                await self.ledger.write({}, b"".join(lines), last)
+                await self.etcd.write({}, b"".join(lines), last)
                 lines, size, last = [], 0, 0.0
             lines.append(line)
             size, last = size + len(line), max(last, end)
         if lines:
-            await self.ledger.write({}, b"".join(lines), last)
+            await self.etcd.write({}, b"".join(lines), last)
 
     def remember(self, heard: int | None = None) -> None:
         """Store which changes the directory has."""
-        past = self.ledger.past
+        past = self.etcd.past
         if past is not None:
             before = self.mark.heard if self.mark is not None else 0
             mark = Mark(past.mesh, past.newest.number, past.newest.id, before if heard is None else heard)
@@ -263,7 +269,7 @@ BEGUN: Final = Mark("", 0, "")
 """The mark of a directory whose own authority must not become the authority of the mesh."""
 
 
-async def begin(copy: Copy, prepare: Callable[[], None]) -> None:
+async def begin(copy: StateCopy, prepare: Callable[[], None]) -> None:
     """Write the directory's state to an empty etcd, or read the state from etcd.
 
     If etcd does not respond, an existing copy is used as it is. For the first copy this function waits.
@@ -295,16 +301,16 @@ async def begin(copy: Copy, prepare: Callable[[], None]) -> None:
             return
 
 
-async def _begin(copy: Copy, prepare: Callable[[], None]) -> None:
+async def _begin(copy: StateCopy, prepare: Callable[[], None]) -> None:
     state = copy.folder.state
-    past, _ = await copy.ledger.read_past()
+    past, _ = await copy.etcd.read_past()
     if copy.mark is None and not (state / SIGNING_ROOT).exists():
         copy.mark = BEGUN
         BEGUN.write(state)
     if past is None:
         if copy.mark == BEGUN:
             prepare()
-        if await copy.bring():
+        if await copy.initialize():
             log.info("the state of this directory is now the shared state of the mesh", extra={"directory": str(state)})
             return
     if copy.mark is None:

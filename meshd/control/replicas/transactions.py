@@ -27,7 +27,7 @@ from meshd.control.replicas.agreement import SharedStateUnavailable
 from meshd.control.replicas.quotas import QuotaUsageSync
 from meshd.control.replicas.receipts import acknowledge_replication, asking
 from meshd.control.replicas.state import REPORTS
-from meshd.control.replicas.sync import FILE, Copy
+from meshd.control.replicas.sync import FILE, StateCopy
 from meshd.errors import MeshdError
 from meshd.net.clients.etcd import WatchBatch
 
@@ -74,9 +74,9 @@ class _Transaction:
 class Replica:
     """An ``Agreement`` through etcd. The creator must start ``run`` when ``audit`` is open."""
 
-    copy: Copy
+    copy: StateCopy
     audit: AuditLog | None = None
-    counting: QuotaUsageSync | None = None
+    quota_sync: QuotaUsageSync | None = None
     """Receives the quota counters of other control planes, if this one counts."""
     problem: str = attrs.field(default="", init=False)
     """Why no decision is possible now, "" if it is."""
@@ -108,9 +108,9 @@ class Replica:
         transaction.found.unwrap()
         return found[0]
 
-    async def hear(self) -> None:
+    async def wait_log(self) -> None:
         with trio.move_on_after(LOG_TIMEOUT):
-            while self._revision < self.copy.ledger.written:
+            while self._revision < self.copy.etcd.written:
                 await self._advanced.wait()
             return
         raise SharedStateUnavailable(
@@ -158,7 +158,7 @@ class Replica:
                     await self.settle(partial(self._append, [lines]))
                     written.update(waiting)
                     if not self._missing:
-                        await self.hear()
+                        await self.wait_log()
                         acknowledge_replication(waiting)
 
     async def _serve(self, batch: list[_Transaction]) -> None:
@@ -204,7 +204,7 @@ class Replica:
             if not changes and not lines:
                 return
             try:
-                done = await copy.ledger.write(changes, b"".join(lines), self._end_of(lines))
+                done = await copy.etcd.write(changes, b"".join(lines), self._end_of(lines))
             except BaseException:
                 self._undo(changes)
                 raise
@@ -240,9 +240,9 @@ class Replica:
 
     async def _reread(self, names: Iterable[str]) -> None:
         """Read some files again that others may have changed, because the history does not contain every change."""
-        past = self.copy.ledger.past
+        past = self.copy.etcd.past
         assert past is not None
-        self.copy.folder.take(await self.copy.ledger.read(names, past))
+        self.copy.folder.take(await self.copy.etcd.read(names, past))
 
     async def _push_local_changes(self) -> bool:
         """Write the changes that were made outside ``settle``.
@@ -250,9 +250,7 @@ class Replica:
         Return False if another control plane has just changed the same files.
         """
         folder, now = self.copy.folder, trio.current_time()
-        found: dict[str, bytes | None] = {
-            name: folder.known[name] for name in self.copy.ledger.old & folder.known.keys()
-        }
+        found: dict[str, bytes | None] = {name: folder.known[name] for name in self.copy.etcd.old & folder.known.keys()}
         found |= {name: data for name, data in folder.differences().items() if self._is_shared(name)}
         gone = [name for name, data in found.items() if data is None]
         if gone and not (folder.state / FILE).exists():
@@ -274,7 +272,7 @@ class Replica:
         }
         if not confirmed:
             return True
-        if await self.copy.ledger.write(confirmed, b"", 0.0):
+        if await self.copy.etcd.write(confirmed, b"", 0.0):
             folder.mark_synced(confirmed)
             self._missing = {name: since for name, since in self._missing.items() if name not in confirmed}
             self.copy.remember()
@@ -284,7 +282,7 @@ class Replica:
 
     def _is_shared(self, name: str) -> bool:
         """Whether to write a file to etcd. A report needs a lease, with which it expires."""
-        return bool(self.copy.ledger.lease) or not name.startswith(REPORTS)
+        return bool(self.copy.etcd.lease) or not name.startswith(REPORTS)
 
     def _set_problem(self, problem: str) -> None:
         if problem and not self.problem:
@@ -299,7 +297,7 @@ class Replica:
     # The changes of other control planes.
 
     async def _follow(self) -> None:
-        client, prefix = self.copy.ledger.client, self.copy.ledger.prefix
+        client, prefix = self.copy.etcd.client, self.copy.etcd.prefix
         behind = True
         while True:
             try:
@@ -321,15 +319,15 @@ class Replica:
         now = await copy.catch_up()
         before = copy.mark.heard if copy.mark is not None else 0
         # A restored etcd has no lines that this control plane does not know.
-        fresh = await copy.ledger.read_log(before) if before <= now else []
+        fresh = await copy.etcd.read_log(before) if before <= now else []
         if fresh and self.audit is not None:
             known = self.audit.tail(TAIL)
             self._append(line for _, text in fresh for line in text.splitlines(keepends=True) if line not in known)
         await copy.refresh()
         # Write back the missing files immediately.
         await self._push_local_changes()
-        if self.counting is not None:
-            await self.counting.catch_up()
+        if self.quota_sync is not None:
+            await self.quota_sync.catch_up()
         self._advance(max([now, *(revision for revision, _ in fresh)]))
 
     async def _take(self, batch: WatchBatch) -> bool:
@@ -337,12 +335,12 @@ class Replica:
         if batch.events is None:
             return False
         copy = self.copy
-        if any(map(copy.ledger.is_step, batch.events)):
+        if any(map(copy.etcd.is_step, batch.events)):
             await copy.catch_up()
-        copy.folder.take(dict(filter(None, map(copy.ledger.take, batch.events))))
-        self._append(map(copy.ledger.lines, batch.events))
-        if self.counting is not None:
-            self.counting.hear(batch.events)
+        copy.folder.take(dict(filter(None, map(copy.etcd.take, batch.events))))
+        self._append(map(copy.etcd.lines, batch.events))
+        if self.quota_sync is not None:
+            self.quota_sync.receive(batch.events)
         self._advance(batch.revision)
         return True
 
@@ -361,14 +359,14 @@ class Replica:
     # The lease that shows that this control plane is running.
 
     async def _keep_lease(self) -> None:
-        ledger, swept = self.copy.ledger, -SWEEP
+        etcd, swept = self.copy.etcd, -SWEEP
         while True:
             with contextlib.suppress(MeshdError, OSError):
-                if not ledger.lease or not await ledger.client.keep_alive(ledger.lease):
-                    ledger.lease = await ledger.client.grant(LEASE)
+                if not etcd.lease or not await etcd.client.keep_alive(etcd.lease):
+                    etcd.lease = await etcd.client.grant(LEASE)
                 self.copy.folder.touch(self.copy.wall_clock())
                 if trio.current_time() - swept >= SWEEP:
-                    await ledger.sweep(self.copy.wall_clock())
+                    await etcd.sweep(self.copy.wall_clock())
                     async with self._lock:
                         await self.copy.refresh()
                     swept = trio.current_time()

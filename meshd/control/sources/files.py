@@ -245,11 +245,11 @@ class FileSource:
         self._due = math.inf
 
     @property
-    def looking(self) -> bool:
-        """Whether a change may not be read or published yet. After ``look``, this is reliable."""
+    def refreshing(self) -> bool:
+        """Whether a change may not be read or published yet. After ``refresh``, this is reliable."""
         return self._requested or not self._idle
 
-    def look(self) -> None:
+    def refresh(self) -> None:
         """Read again now, without a reported change (SIGHUP)."""
         self._requested = True
         if self._waiting is not None:

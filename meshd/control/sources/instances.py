@@ -19,8 +19,9 @@ from meshd.config.kinds.networking.entries import Location, Resolution, ServiceE
 from meshd.config.model.discovery.workloads import APP_PORT, HEALTH_CHECKED
 from meshd.config.model.hosts import is_ip
 from meshd.config.yaml.document import Document, Origin
-from meshd.control.sources.sidecars.workloads import HTTP_PORT, WORKLOAD_LABEL, unhealthy_status
+from meshd.control.sources.sidecars.workloads import HTTP_PORT, unhealthy_status
 from meshd.errors import ConfigError
+from meshd.protocol.messages.proxy import WORKLOAD_NAME
 
 MOST_SERVICES: Final = 10_000
 """The highest number of names in a catalog."""
@@ -131,7 +132,7 @@ def labels_of(registry: Registry, instance: Instance) -> Map[str, str]:
     metadata = {key: value for key, value in instance.meta if key not in (PROTOCOL, EXTERNAL)}
     labels = {"app": instance.service, **metadata, **tagged, registry.label: instance.service}
     version = labels.get("version", "")
-    return Map({WORKLOAD_LABEL: f"{instance.service}-{version}" if version else instance.service} | labels)
+    return Map({WORKLOAD_NAME: f"{instance.service}-{version}" if version else instance.service} | labels)
 
 
 def _service(registry: Registry, place: str, instances: list[Instance]) -> Document:

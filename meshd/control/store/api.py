@@ -16,11 +16,11 @@ from meshd.config.yaml.document import Key
 from meshd.control.api.operator.roles import NOBODY, Allow, Operator, Role
 from meshd.control.api.requests import JSON, NO_STORE, Answer, Handler, Refusal, Request, Routes
 from meshd.control.registry.proxies import Nodes
-from meshd.control.registry.status import Node, Standing, absence, judge
-from meshd.control.store.apply import ConfigurationChange, ConfigurationChanger, Done, Refused
+from meshd.control.registry.status import Deviation, Node, absence, judge
+from meshd.control.store.apply import ChangeOptions, ChangeResult, ConfigurationChanger, Refused
 from meshd.control.store.changes import ConfigurationHistory, change_of, past_change, remarks, rows
 from meshd.control.store.history import VersionHistory
-from meshd.control.store.plan import ChangeNotPossible, ConcurrentChange, NotWritable, Present
+from meshd.control.store.plan import ChangeNotPossible, ConcurrentChange, NotWritable, StoreView
 from meshd.protocol.messages.operator import (
     MOST_SENT,
     ChangeRequest,
@@ -52,11 +52,11 @@ MOST_WITH_TEXTS: Final = 100
 class RolloutWaiter:
     """Finds out whether every proxy runs the present configuration, and which proxies do not."""
 
-    chronicle: VersionHistory
+    history: VersionHistory
     nodes: Nodes
     version_of: Callable[[Node], str]
     """Returns the version that a proxy should run now, "" if it should keep its present one."""
-    standing: Callable[[Node], Standing]
+    deviation: Callable[[Node], Deviation]
     published: Callable[[], bool]
     """Returns whether the whole content of the store is published."""
 
@@ -66,7 +66,7 @@ class RolloutWaiter:
         Raises:
             ChangeNotPossible: the version does not exist.
         """
-        if request.version and self.chronicle.past.find(request.version) is None:
+        if request.version and self.history.past.find(request.version) is None:
             raise ChangeNotPossible(
                 "no_version", [f"there is no version {request.version!r:.80}; `meshd history` lists the versions"]
             )
@@ -81,9 +81,9 @@ class RolloutWaiter:
 
     def _check(self) -> WaitResponse:
         waiting = tuple(self._waiting())
-        done = not waiting and self.published() and self.chronicle.settled
+        done = not waiting and self.published() and self.history.settled
         more = max(0, len(waiting) - MOST_NAMED)
-        return WaitResponse(self.chronicle.version, done, len(self.nodes), waiting[:MOST_NAMED], more)
+        return WaitResponse(self.history.version, done, len(self.nodes), waiting[:MOST_NAMED], more)
 
     def _waiting(self) -> Iterator[Waiting]:
         for node in self.nodes:
@@ -94,7 +94,7 @@ class RolloutWaiter:
                 # It returns, or is silent within seconds. Then the others decide.
                 yield Waiting(name, "UNKNOWN", reason)
             elif status != "SYNCED":
-                held_back = self.standing(node).held_back
+                held_back = self.deviation(node).held_back
                 yield Waiting(name, "HELD_BACK" if held_back else status, held_back or status_report.reason)
 
 
@@ -107,14 +107,14 @@ HINTS: Final[Mapping[str, str]] = {
 
 
 @attrs.frozen
-class ChangeQuestions:
+class ChangeApi:
     """The handlers with which operators read and change the configuration."""
 
-    changing: ConfigurationChanger
+    changer: ConfigurationChanger
     rollout: RolloutWaiter
 
     @property
-    def asked(self) -> Mapping[str, Ask]:
+    def by_name(self) -> Mapping[str, Ask]:
         """The handlers by the last part of the path. They are available to viewers; changes need a higher role."""
         return {
             "objects": self._objects,
@@ -133,7 +133,7 @@ class ChangeQuestions:
 
             return allow(Role.VIEWER, "see the configuration", answer)
 
-        found = {(b"POST", f"/v1/{name}"): handle(ask) for name, ask in self.asked.items()}
+        found = {(b"POST", f"/v1/{name}"): handle(ask) for name, ask in self.by_name.items()}
         return {**found, (b"GET", "/v1/history"): handle(self._history)}
 
     async def answer(self, ask: Ask, body: bytes, operator: Operator) -> Answer:
@@ -150,7 +150,7 @@ class ChangeQuestions:
             found = [attrs.asdict(each) for each in remarks(refused.findings)]
             return Answer(400, json.dumps({**error_body, "findings": found}).encode(), headers)
         except ChangeNotPossible as error:
-            raise Refusal(400, error.code, str(error), mend=HINTS.get(error.code, "")) from error
+            raise Refusal(400, error.code, str(error), hint=HINTS.get(error.code, "")) from error
         except ConcurrentChange as error:
             raise Refusal(400, "conflict", str(error)) from error
         except NotWritable as error:
@@ -158,8 +158,8 @@ class ChangeQuestions:
 
     async def _objects(self, body: bytes, _: Operator) -> ObjectsResponse:
         request = read(ObjectsRequest, body)
-        await self.changing.wait_ready()
-        deps = self.changing.ground
+        await self.changer.wait_ready()
+        deps = self.changer.deps
         kinds = (
             frozenset((kind.group, kind.name) for kind in kinds_named(request.kind)) if request.kind else frozenset()
         )
@@ -168,24 +168,24 @@ class ChangeQuestions:
             for each in deps.documents()
             if request.name in ("", each.name) and (not request.namespace or each.namespace in ("", request.namespace))
         )
-        present = Present(deps.held(), str, deps.name_of, deps.read_text)
+        present = StoreView(deps.held(), str, deps.name_of, deps.read_text)
         found = await deps.work(partial(rows, documents, kinds, present, texts=request.texts))
-        return ObjectsResponse(self.changing.chronicle.version, tuple(found))
+        return ObjectsResponse(self.changer.history.version, tuple(found))
 
     async def _apply(self, body: bytes, operator: Operator) -> ChangeResponse:
         request = read(ChangeRequest, body, limit=MOST_SENT)
         options = _options(operator, "apply", request)
-        return await self._done(await self.changing.apply(request.texts, request.namespace, options), options)
+        return await self._done(await self.changer.apply(request.texts, request.namespace, options), options)
 
     async def _delete(self, body: bytes, operator: Operator) -> ChangeResponse:
         request = read(ChangeRequest, body, limit=MOST_SENT)
         options = _options(operator, "delete", request)
-        keys = [*self._keys(request.objects), *await self.changing.keys_of(request.texts, request.namespace)]
-        return await self._done(await self.changing.delete(keys, options, missing=request.missing), options)
+        keys = [*self._keys(request.objects), *await self.changer.keys_of(request.texts, request.namespace)]
+        return await self._done(await self.changer.delete(keys, options, missing=request.missing), options)
 
     def _keys(self, objects: tuple[ObjectName, ...]) -> Iterator[Key]:
         """Yield the keys of the requested resources. If several kinds have the same name, use the one that exists."""
-        held = {entry.key for entry in self.changing.ground.held().entries}
+        held = {entry.key for entry in self.changer.deps.held().entries}
         for each in objects:
             keys = [
                 Key(kind.group, kind.name, each.namespace if kind.namespaced else "", each.name)
@@ -194,13 +194,13 @@ class ChangeQuestions:
             yield from [key for key in keys if key in held] or keys[:1]
 
     async def _history(self, body: bytes, _: Operator) -> HistoryResponse:
-        await self.changing.wait_ready()
-        past = self.changing.chronicle.past
+        await self.changer.wait_ready()
+        past = self.changer.history.past
         if not body:
             return HistoryResponse(past.version, tuple(map(past_change, past.changes)))
         index = _find(past, read(HistoryRequest, body).version)
         change = past.changes[index]
-        steps = await self.changing.ground.work(partial(self.changing.steps_of, change)) if change.texts else ()
+        steps = await self.changer.deps.work(partial(self.changer.steps_of, change)) if change.texts else ()
         shown = past_change(change)
         if steps:
             changes = tuple(map(change_of, steps))
@@ -212,53 +212,53 @@ class ChangeQuestions:
 
     async def _rollback(self, body: bytes, operator: Operator) -> ChangeResponse:
         request = read(RollbackRequest, body)
-        past = self.changing.chronicle.past
+        past = self.changer.history.past
         index = _find(past, request.version) if request.version else 1
         if index >= len(past.changes):
             raise ChangeNotPossible("no_version", ["there is no version before this one"])
         version = past.changes[index].version
         options = _options(operator, f"rollback to {version}", request)
-        texts = await self.changing.ground.work(lambda: self.changing.texts_then(index))
+        texts = await self.changer.deps.work(lambda: self.changer.texts_then(index))
         if not texts and index:
             why = f"no change since {version} can be reverted: name an earlier version"
             raise ChangeNotPossible("no_version", [f"{why}; `meshd history` lists the versions"])
-        return await self._done(await self.changing.restore(texts, options), options)
+        return await self._done(await self.changer.restore(texts, options), options)
 
     async def _wait(self, body: bytes, _: Operator) -> object:
         request = read(WaitRequest, body)
-        await self.changing.wait_ready()
+        await self.changer.wait_ready()
         return await self.rollout.wait(request)
 
-    async def _done(self, done: Done, options: ConfigurationChange) -> ChangeResponse:
+    async def _done(self, done: ChangeResult, options: ChangeOptions) -> ChangeResponse:
         """Return the result of a change.
 
         Only a dry run needs the texts of many resources. They take much time, so a thread writes them.
         """
         steps = done.plan.steps
         texts = options.dry_run or len(steps) <= MOST_WITH_TEXTS
-        changes = await self.changing.ground.work(lambda: tuple(change_of(step, texts=texts) for step in steps))
-        return ChangeResponse(self.changing.chronicle.version, changes, tuple(remarks(done.findings)))
+        changes = await self.changer.deps.work(lambda: tuple(change_of(step, texts=texts) for step in steps))
+        return ChangeResponse(self.changer.history.version, changes, tuple(remarks(done.findings)))
 
 
-def _options(operator: Operator, how: str, request: ChangeRequest | RollbackRequest) -> ConfigurationChange:
+def _options(operator: Operator, how: str, request: ChangeRequest | RollbackRequest) -> ChangeOptions:
     """Return how to apply the change, if the operator may make it.
 
     Raises:
         Refusal: the operator may only read.
     """
     if not request.dry_run and operator is NOBODY:
-        mend = "send the request as an operator: leave out --control, or give it the https URL"
-        raise Refusal(403, "not_admin", "the console port does not accept changes", mend=mend)
+        hint = "send the request as an operator: leave out --control, or give it the https URL"
+        raise Refusal(403, "not_admin", "the console port does not accept changes", hint=hint)
     if not request.dry_run and operator.role < Role.EDITOR:
         raise Refusal(
             403,
             "not_admin",
             f"only operators with the role {Role.EDITOR.word} can change the configuration; {operator.name} has "
             f"the role {operator.role.word}",
-            mend="run on the control plane's machine, with `sudo` if systemd runs it: "
+            hint="run on the control plane's machine, with `sudo` if systemd runs it: "
             f"meshd operator add {operator.name} --role {Role.EDITOR.word}",
         )
-    return ConfigurationChange(operator, how, request.dry_run, request.force, getattr(request, "since", ""))
+    return ChangeOptions(operator, how, request.dry_run, request.force, getattr(request, "since", ""))
 
 
 def _find(past: ConfigurationHistory, version: str) -> int:

@@ -26,11 +26,11 @@ from meshd.control.store.plan import (
     Action,
     ChangeNotPossible,
     ConcurrentChange,
-    Held,
     NotWritable,
     Plan,
-    Present,
     Step,
+    StoreContent,
+    StoreView,
     WritableStore,
     digest_of,
     plan_apply,
@@ -46,13 +46,13 @@ log = logging.getLogger(__name__)
 class ApplyOptions:
     """How to apply a change."""
 
-    looking: bool = False
+    dry_run: bool = False
     """A dry run. Also show changes that are not possible."""
     force: bool = False
     """Overwrite fields of other owners."""
     whole: bool = False
     """Restore the complete earlier resources, and remove fields that others have added since."""
-    unasked: bool = False
+    skip_validation: bool = False
     """Do not let the store validate a dry run. This needs write access and causes load, so it is not available to
     viewers."""
 
@@ -82,7 +82,7 @@ class ValidatingStore(Protocol):
         """Return the resources in these texts."""
         ...
 
-    async def present(self, keys: Iterable[Key]) -> Present:
+    async def present(self, keys: Iterable[Key]) -> StoreView:
         """Return the present content of these resources.
 
         Raises:
@@ -91,7 +91,7 @@ class ValidatingStore(Protocol):
         """
         ...
 
-    async def rehearse(self, plan: Plan, options: ApplyOptions) -> DryRunResult:
+    async def validate(self, plan: Plan, options: ApplyOptions) -> DryRunResult:
         """Validate a plan without writing it. Raises as ``present``, and ``ConcurrentChange``."""
         ...
 
@@ -106,39 +106,39 @@ CHECK_INTERVAL: Final = 0.02 * SECONDS
 class ChangeDependencies:
     """The parts of the control plane that are necessary for changes of the configuration."""
 
-    shelf: WritableStore | None
+    writable: WritableStore | None
     """The store to write to. None: it is read-only, and ``elsewhere`` says where to change the configuration."""
     elsewhere: str
-    held: Callable[[], Held]
+    held: Callable[[], StoreContent]
     name_of: Callable[[str], str]
     documents: Callable[[], tuple[Document, ...]]
     """Returns all resources in force."""
-    judge: Callable[[tuple[Document, ...], tuple[Document, ...]], tuple[Finding, ...]]
+    analyze: Callable[[tuple[Document, ...], tuple[Document, ...]], tuple[Finding, ...]]
     """Returns the findings of new resources that the old ones did not have. Slow."""
-    look: Callable[[], None]
+    refresh: Callable[[], None]
     """Starts reading the store."""
     settled: Callable[[], bool]
     """Returns whether the whole content of the store is in force."""
     record: Callable[..., None]
     """Writes a line of the audit log. If this fails, the change is rejected."""
     work: RunSync
-    keeper: ValidatingStore | None = None
+    validating: ValidatingStore | None = None
     """A store with its own validation, instead of ``store``."""
     registered: Callable[[], tuple[Document, ...]] = tuple
     """Returns the generated resources of all registered workloads."""
-    unread: Callable[[], str] = str
+    source_problem: Callable[[], str] = str
     """Returns why the store cannot be read, "" if it can."""
     without_certificate: Level | None = Level.ERROR
     """The level of the finding about a missing certificate, for ``Loader``."""
 
     def read_text(self, name: str) -> bytes | None:
         """Read a text of the store. Return None if it does not exist, or the store has no texts."""
-        store = self.shelf or self.keeper
+        store = self.writable or self.validating
         return store.read_text(name) if store is not None else None
 
 
 @attrs.frozen
-class ConfigurationChange:
+class ChangeOptions:
     """How to apply a change; see ``ChangeRequest``."""
 
     operator: Operator
@@ -151,7 +151,7 @@ class ConfigurationChange:
 
 
 @attrs.frozen
-class Done:
+class ChangeResult:
     """The changes that were made, or would be made by a dry run."""
 
     plan: Plan
@@ -170,8 +170,8 @@ class Refused(ChangeNotPossible):
 class ConfigurationChanger:
     """Changes the configuration, one request after the other."""
 
-    ground: ChangeDependencies
-    chronicle: VersionHistory
+    deps: ChangeDependencies
+    history: VersionHistory
     _lock: trio.Lock = attrs.field(factory=trio.Lock, init=False)
 
     async def wait_ready(self) -> None:
@@ -183,47 +183,47 @@ class ConfigurationChanger:
         why = ""
         with trio.move_on_after(TIMEOUT):
             while not why:
-                if self.chronicle.version:
+                if self.history.version:
                     return
-                why = self.ground.unread()
+                why = self.deps.source_problem()
                 await trio.sleep(0 if why else CHECK_INTERVAL)
         raise Refusal(503, "not_ready", f"the control plane has not read its store yet{': ' if why else ''}{why}")
 
-    async def apply(self, texts: Sequence[SentText], namespace: str, options: ConfigurationChange) -> Done:
+    async def apply(self, texts: Sequence[SentText], namespace: str, options: ChangeOptions) -> ChangeResult:
         """Create or update the resources in these texts.
 
         Raises:
             ChangeNotPossible: this is not possible or not allowed.
             NotWritable, ConcurrentChange: see ``WritableStore``.
         """
-        wanted, findings = await self.ground.work(partial(self._read, texts, namespace))
+        wanted, findings = await self.deps.work(partial(self._read, texts, namespace))
         keys = [each.key for each in wanted]
         return await self._change(
-            options, keys, lambda present: plan_apply(wanted, present, looking=options.dry_run), findings
+            options, keys, lambda present: plan_apply(wanted, present, dry_run=options.dry_run), findings
         )
 
-    async def delete(self, keys: Iterable[Key], options: ConfigurationChange, *, missing: bool = False) -> Done:
+    async def delete(self, keys: Iterable[Key], options: ChangeOptions, *, missing: bool = False) -> ChangeResult:
         """Delete resources. Raises as ``apply``."""
         wanted = dict.fromkeys(keys)
-        others = {each.key: each.origin for each in self.ground.documents() if each.key in wanted}
+        others = {each.key: each.origin for each in self.deps.documents() if each.key in wanted}
         make = partial(plan_delete, wanted, missing=missing, others=others)
         return await self._change(options, wanted, make)
 
-    async def restore(self, texts: Mapping[str, bytes | None], options: ConfigurationChange) -> Done:
+    async def restore(self, texts: Mapping[str, bytes | None], options: ChangeOptions) -> ChangeResult:
         """Restore texts of an older version. Raises as ``apply``."""
-        wanted = () if self.ground.keeper is None else self.ground.keeper.keys_of(texts)
+        wanted = () if self.deps.validating is None else self.deps.validating.keys_of(texts)
         return await self._change(attrs.evolve(options, whole=True), wanted, lambda present: plan_texts(texts, present))
 
     async def keys_of(self, texts: Sequence[SentText], namespace: str) -> tuple[Key, ...]:
         """Return the keys of the resources in texts, even if the resources have errors."""
         if not texts:
             return ()
-        return tuple(each.key for each in (await self.ground.work(partial(self._read, texts, namespace)))[0])
+        return tuple(each.key for each in (await self.deps.work(partial(self._read, texts, namespace)))[0])
 
     def _read(
         self, texts: Sequence[SentText], namespace: str
     ) -> tuple[tuple[WrittenResource, ...], tuple[Finding, ...]]:
-        return _read(texts, Loader(namespace=namespace, without_certificate=self.ground.without_certificate))
+        return _read(texts, Loader(namespace=namespace, without_certificate=self.deps.without_certificate))
 
     def texts_then(self, index: int) -> dict[str, bytes | None]:
         """Return the texts that were different after a change in the history, with their content at that time.
@@ -233,23 +233,23 @@ class ConfigurationChanger:
         Raises:
             ChangeNotPossible: one of them is not stored, or meshd cannot write to the store.
         """
-        if self.ground.shelf is None and self.ground.keeper is None:
-            raise ChangeNotPossible("elsewhere", [self.ground.elsewhere])
-        then = self.chronicle.past.texts_then(index)
+        if self.deps.writable is None and self.deps.validating is None:
+            raise ChangeNotPossible("elsewhere", [self.deps.elsewhere])
+        then = self.history.past.texts_then(index)
         return {name: self._text_then(name, digest) for name, digest in then.items()}
 
     def steps_of(self, change: Change) -> tuple[Step, ...]:
         """Return the effect of a change in the history on each resource. Slow. Raises as ``texts_then``."""
         before = {name: self._text_then(name, digests[0]) for name, digests in change.texts.items()}
         after = {name: self._text_then(name, digests[1]) for name, digests in change.texts.items()}
-        then = Present(Held(), str, str, before.__getitem__)
+        then = StoreView(StoreContent(), str, str, before.__getitem__)
         return tuple(step for step in plan_texts(after, then).steps if step.action is not Action.UNCHANGED)
 
     def _text_then(self, name: str, digest: str) -> bytes | None:
         if not digest:
             return None
         try:
-            text = self.chronicle.history.text(digest)
+            text = self.history.storage.text(digest)
         except OSError as error:
             raise ChangeNotPossible(
                 "not_kept", [f"the earlier content of {name} cannot be read: {error.strerror}"]
@@ -258,43 +258,43 @@ class ConfigurationChanger:
             raise ChangeNotPossible("not_kept", [f"the earlier content of {name} is not stored any more"])
         return text
 
-    async def _present(self, keys: Iterable[Key]) -> Present:
+    async def _present(self, keys: Iterable[Key]) -> StoreView:
         """Return the present content of the store, or of these resources.
 
         Raises:
             ChangeNotPossible: meshd cannot write to the store.
         """
-        if self.ground.keeper is not None:
-            return await self.ground.keeper.present(keys)
-        shelf = self.ground.shelf
-        if shelf is None:
-            raise ChangeNotPossible("elsewhere", [self.ground.elsewhere])
-        registered = {each.key: each for each in self.ground.documents() if each.marks is None}
-        changed = (each for change in self.chronicle.past.changes for each in change.objects)
+        if self.deps.validating is not None:
+            return await self.deps.validating.present(keys)
+        store = self.deps.writable
+        if store is None:
+            raise ChangeNotPossible("elsewhere", [self.deps.elsewhere])
+        registered = {each.key: each for each in self.deps.documents() if each.marks is None}
+        changed = (each for change in self.history.past.changes for each in change.objects)
         deleted = {name for action, name in changed if action == Action.DELETED}
-        return Present(
-            self.ground.held(),
-            shelf.place_of,
-            self.ground.name_of,
-            shelf.read_text,
+        return StoreView(
+            self.deps.held(),
+            store.place_of,
+            self.deps.name_of,
+            store.read_text,
             registered=lambda key: stamp_of(registered[key]) if key in registered else "",
             was_deleted=lambda key: str(key) in deleted,
         )
 
     async def _change(
         self,
-        options: ConfigurationChange,
+        options: ChangeOptions,
         keys: Iterable[Key],
-        make: Callable[[Present], Plan],
+        make: Callable[[StoreView], Plan],
         findings: tuple[Finding, ...] = (),
-    ) -> Done:
+    ) -> ChangeResult:
         async with self._lock:
             await self.wait_ready()
-            if options.since and not self.chronicle.version.startswith(options.since):
-                now = f"the version in force is not {options.since} any more, but {self.chronicle.version}"
+            if options.since and not self.history.version.startswith(options.since):
+                now = f"the version in force is not {options.since} any more, but {self.history.version}"
                 raise ChangeNotPossible("conflict", [f"{now}: check the latest changes, then try again"])
             present = await self._present(keys)
-            plan = await self.ground.work(lambda: make(present))
+            plan = await self.deps.work(lambda: make(present))
             own_findings = (
                 *findings,
                 *(each for step in plan.steps if step.after for each in step.after.entry.findings),
@@ -305,27 +305,27 @@ class ConfigurationChanger:
             _refuse(own_findings)
             found = (*own_findings, *(cross_findings := (*result.found, *await self._analyze(plan))))
             if options.dry_run:
-                return Done(plan, found)
+                return ChangeResult(plan, found)
             if _errors(cross_findings) and not options.force:
                 raise Refused("refused", "nothing was changed, because the change would cause these errors", found)
             if plan.texts:
                 await self._write(result, options)
-            return Done(plan, found)
+            return ChangeResult(plan, found)
 
-    async def _dry_run(self, plan: Plan, options: ConfigurationChange) -> DryRunResult:
+    async def _dry_run(self, plan: Plan, options: ChangeOptions) -> DryRunResult:
         """Let the store validate the plan, if it can."""
-        if self.ground.keeper is not None:
-            unasked = options.operator.role < Role.EDITOR
-            return await self.ground.keeper.rehearse(
-                plan, ApplyOptions(options.dry_run, options.force, options.whole, unasked)
+        if self.deps.validating is not None:
+            skip_validation = options.operator.role < Role.EDITOR
+            return await self.deps.validating.validate(
+                plan, ApplyOptions(options.dry_run, options.force, options.whole, skip_validation)
             )
-        shelf = self.ground.shelf
-        assert shelf is not None
-        return DryRunResult(plan, lambda: shelf.replace(plan.texts, plan.expected))
+        store = self.deps.writable
+        assert store is not None
+        return DryRunResult(plan, lambda: store.replace(plan.texts, plan.expected))
 
     async def _analyze(self, plan: Plan) -> tuple[Finding, ...]:
         """Return the errors that the plan would add, with all other resources taken into account."""
-        before = self.ground.documents()
+        before = self.deps.documents()
         existing = {document.key for document in before}
         # References to resources of a store that meshd cannot write to are allowed. An operator may create them later.
         changed = [
@@ -340,34 +340,30 @@ class ConfigurationChanger:
         after = (*(document for document in before if document.key not in keys), *fresh)
         if len(fresh) < len(changed):
             # A deleted Service can have replaced the generated Service of a sidecar.
-            after = restore_generated_services(after, self.ground.registered())
-        return await self.ground.work(lambda: self.ground.judge(before, after))
+            after = restore_generated_services(after, self.deps.registered())
+        return await self.deps.work(lambda: self.deps.analyze(before, after))
 
-    async def _write(self, result: DryRunResult, options: ConfigurationChange) -> None:
+    async def _write(self, result: DryRunResult, options: ChangeOptions) -> None:
         plan = result.plan
         digests = {name: digest_of(text) for name, text in plan.texts.items()}
         objects = [f"{step.action} {step.key}" for step in plan.steps if step.action is not Action.UNCHANGED]
         # A change without an audit record must not happen.
-        self.ground.record(
-            "configuration_changed", by=options.operator.name, how=options.how, objects=", ".join(objects)
-        )
+        self.deps.record("configuration_changed", by=options.operator.name, how=options.how, objects=", ".join(objects))
         before = {name: digest for name, digest in plan.expected.items() if name in digests}
         announced = AnnouncedChange(options.operator.name, options.how, digests, before)
         try:
-            await self.ground.work(lambda: self.chronicle.history.tell(announced))
+            await self.deps.work(lambda: self.history.storage.announce(announced))
         except OSError as error:
             raise NotWritable(f"the state directory cannot be written: {error.strerror}") from error
         try:
             await result.write()
         except (ConcurrentChange, NotWritable) as error:
-            self.ground.record(
-                "configuration_not_changed", by=options.operator.name, how=options.how, reason=str(error)
-            )
+            self.deps.record("configuration_not_changed", by=options.operator.name, how=options.how, reason=str(error))
             raise
-        self.ground.look()
+        self.deps.refresh()
         with trio.move_on_after(TIMEOUT):
             while True:
-                if self.ground.settled() and self.chronicle.settled:
+                if self.deps.settled() and self.history.settled:
                     return
                 await trio.sleep(CHECK_INTERVAL)
         log.warning("a change is written, but the store has not been read since")

@@ -12,7 +12,7 @@ from meshd.config.documents.text import STAMP, WrittenResource, as_object, to_ya
 from meshd.config.documents.version import CLUSTER, version_of
 from meshd.config.model.findings import Finding
 from meshd.config.yaml.document import Document, Key
-from meshd.control.store.plan import Action, ChangeNotPossible, Present, Step
+from meshd.control.store.plan import Action, ChangeNotPossible, Step, StoreView
 from meshd.protocol.messages.operator import MIB, ObjectChange, ObjectRow, PastChange, Remark
 
 MOST_CHANGES: Final = 200
@@ -205,7 +205,7 @@ MISTAKES: Final = "this version has errors and is not in force; the last valid v
 
 
 def rows(
-    documents: Iterable[Document], wanted: frozenset[tuple[str, str]], present: Present, *, texts: bool
+    documents: Iterable[Document], wanted: frozenset[tuple[str, str]], present: StoreView, *, texts: bool
 ) -> list[ObjectRow]:
     """Return resources for ``meshd get``.
 
@@ -235,7 +235,7 @@ def rows(
     return found
 
 
-def _text(document: Document, present: Present) -> tuple[str, str, str]:
+def _text(document: Document, present: StoreView) -> tuple[str, str, str]:
     """Return a resource's YAML, its JSON, and a remark."""
     places = [entry for entry in present.held.places(document.key) if entry.file == document.origin.file]
     written = _written(document.key, present.name_of(document.origin.file), present) if places else None
@@ -250,7 +250,7 @@ def _text(document: Document, present: Present) -> tuple[str, str, str]:
     return text, json.dumps(value, default=str), "" if places[0].document is not None else MISTAKES
 
 
-def _written(key: Key, name: str, present: Present) -> WrittenResource | None:
+def _written(key: Key, name: str, present: StoreView) -> WrittenResource | None:
     return next((each for each in present.objects(name) if each.key == key), None)
 
 

@@ -36,7 +36,7 @@ from meshd.control.store.changes import (
     past_of,
     without_oldest,
 )
-from meshd.control.store.plan import ConcurrentChange, Held, NotWritable, digest_of, place_of
+from meshd.control.store.plan import ConcurrentChange, NotWritable, StoreContent, digest_of, place_of
 from meshd.errors import ConfigError
 from meshd.net.clients.etcd import Compare, EtcdClient
 from meshd.net.clients.service import ServiceError
@@ -75,7 +75,7 @@ class EtcdStore:
     # force, and the pending change of an operator.
     shared: ConfigurationHistory = attrs.field(factory=ConfigurationHistory, init=False)
     past: ConfigurationHistory = attrs.field(factory=ConfigurationHistory, init=False)
-    held: Held = attrs.field(factory=Held, init=False)
+    held: StoreContent = attrs.field(factory=StoreContent, init=False)
     _revision: int = attrs.field(default=0, init=False)
     _texts: dict[str, bytes] = attrs.field(factory=dict, init=False)
     _entries: dict[tuple[str, str], tuple[Entry, ...]] = attrs.field(factory=dict, init=False)
@@ -102,11 +102,11 @@ class EtcdStore:
             client.close()
 
     @property
-    def looking(self) -> bool:
-        return self._files.looking
+    def refreshing(self) -> bool:
+        return self._files.refreshing
 
-    def look(self) -> None:
-        self._files.look()
+    def refresh(self) -> None:
+        self._files.refresh()
 
     def read(self) -> SourceSet:
         """Returns the resources that the head names."""
@@ -179,7 +179,7 @@ class EtcdStore:
             for name, digest in sorted(present.items())
         }
         self._missing = tuple(sorted(past.digests.keys() - present.keys()))
-        self.held = Held(tuple(entry for found in self._entries.values() for entry in found), past.digests)
+        self.held = StoreContent(tuple(entry for found in self._entries.values() for entry in found), past.digests)
         self.shared, self._revision = past, revision
         if revision and not self._had_configuration():
             self._write_mark()
@@ -289,7 +289,7 @@ class EtcdStore:
 
     # Methods of ``Memory``.
 
-    def tell(self, announced: AnnouncedChange) -> None:
+    def announce(self, announced: AnnouncedChange) -> None:
         """Record that an operator is about to change the store."""
         self._announced = announced
 

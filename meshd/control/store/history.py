@@ -83,7 +83,7 @@ class History:
             self._present = frozenset(digests.values())
             self._fresh = {**self._fresh, **fresh}
 
-    def tell(self, announced: AnnouncedChange) -> None:
+    def announce(self, announced: AnnouncedChange) -> None:
         """Record that an operator is about to change the store.
 
         Raises:
@@ -173,7 +173,7 @@ class Memory(Protocol):
         """The known history."""
         ...
 
-    def tell(self, announced: AnnouncedChange) -> None:
+    def announce(self, announced: AnnouncedChange) -> None:
         """Record that an operator is about to change the store.
 
         Raises:
@@ -198,7 +198,7 @@ class Memory(Protocol):
 class VersionHistory:
     """Adds every published configuration to the history, and knows the version in force."""
 
-    history: Memory
+    storage: Memory
     work: RunSync
     """Runs slow functions in a thread, so that they do not block the event loop."""
     wall_clock: Callable[[], float]
@@ -224,7 +224,7 @@ class VersionHistory:
         """Whether the history contains everything that was published."""
         return self._next is None and not self._busy
 
-    def hear(self, documents: tuple[Document, ...], digests: Digests) -> None:
+    def update(self, documents: tuple[Document, ...], digests: Digests) -> None:
         """Record that these resources are in force from now on.
 
         Args:
@@ -243,7 +243,7 @@ class VersionHistory:
             if self._next is None:
                 continue
             (documents, digests), self._next = self._next, None
-            before = self.history.past
+            before = self.storage.past
             self._busy = True
             try:
                 self.past = await self.work(partial(self._record, documents, digests))
@@ -254,4 +254,4 @@ class VersionHistory:
 
     def _record(self, documents: tuple[Document, ...], digests: Digests) -> ConfigurationHistory:
         written = (each for each in documents if each.origin != ORIGIN)
-        return self.history.record(marks_of(written, self._cache), digests, self.wall_clock())
+        return self.storage.record(marks_of(written, self._cache), digests, self.wall_clock())

@@ -33,7 +33,7 @@ from meshd.errors import MeshdError
 
 
 @attrs.frozen
-class Held:
+class StoreContent:
     """The result of one read."""
 
     entries: tuple[Entry, ...] = ()
@@ -62,12 +62,12 @@ class RecordingMemory:
     """Converts a file path to its name within the store."""
     keep_texts: Callable[[Mapping[str, str], Mapping[str, bytes]], None]
     """Called with the digests of all texts by name, and the new texts by digest."""
-    held: Held = attrs.field(factory=Held, init=False)
+    held: StoreContent = attrs.field(factory=StoreContent, init=False)
 
     def keep(self, found: SourceSet, texts: Mapping[str, tuple[str, bytes | None]], loader: Loader) -> SourceSet:
         digests = {self.name_of(file): digest for file, (digest, _) in texts.items()}
         self.keep_texts(digests, {digest: text for digest, text in texts.values() if text is not None})
-        self.held = Held(found.entries, digests)
+        self.held = StoreContent(found.entries, digests)
         return self.memory.keep(found, texts, loader)
 
     def save(self) -> bool:
@@ -182,10 +182,10 @@ class Plan:
 
 
 @attrs.define(eq=False)
-class Present:
+class StoreView:
     """The present content of the store."""
 
-    held: Held
+    held: StoreContent
     place_of: Callable[[Key], str]
     name_of: Callable[[str], str]
     """Converts the file of an origin to the name of a text."""
@@ -248,13 +248,13 @@ class Present:
         return own, next((each for each in self.objects(own) if each.key == key), None), None
 
 
-def plan_apply(wanted: Iterable[WrittenResource], present: Present, *, looking: bool = False) -> Plan:
+def plan_apply(wanted: Iterable[WrittenResource], present: StoreView, *, dry_run: bool = False) -> Plan:
     """Plan to create or update resources.
 
     Args:
         wanted: The resources.
         present: The store.
-        looking: Whether to include changes that are not possible.
+        dry_run: Whether to include changes that are not possible.
 
     Raises:
         ChangeNotPossible: one of them is written by hand in another file, occurs twice, or was changed in the meantime.
@@ -266,7 +266,7 @@ def plan_apply(wanted: Iterable[WrittenResource], present: Present, *, looking: 
             steps[resource.key] = Step(resource.key, Action.UNCHANGED, present.place_of(resource.key))
             continue
         code, problem, entry = _left_out(resource, present)
-        if code and looking:
+        if code and dry_run:
             after = attrs.evolve(resource, entry=entry)
             steps[resource.key] = Step(
                 resource.key, Action.UNCHANGED, present.place_of(resource.key), None, after, problem
@@ -279,7 +279,7 @@ def plan_apply(wanted: Iterable[WrittenResource], present: Present, *, looking: 
         if not code:
             name, before, by_hand = present.find(resource.key)
             code, problem = _objection(resource, before, by_hand, steps.get(resource.key), present)
-        if problem and not (looking and code in ("by_hand", "conflict")):
+        if problem and not (dry_run and code in ("by_hand", "conflict")):
             problems.setdefault(code, []).append(problem)
         else:
             steps[resource.key] = Step(resource.key, action_of(before, resource), name, before, resource, problem)
@@ -287,7 +287,7 @@ def plan_apply(wanted: Iterable[WrittenResource], present: Present, *, looking: 
     return _planned(steps.values(), present)
 
 
-def _is_as_shown(resource: WrittenResource, present: Present) -> bool:
+def _is_as_shown(resource: WrittenResource, present: StoreView) -> bool:
     """Whether a resource is unchanged output of ``meshd get`` that cannot be written.
 
     It is a Secret with hidden values, or it comes from the registration of a proxy.
@@ -304,7 +304,7 @@ def _is_as_shown(resource: WrittenResource, present: Present) -> bool:
     )
 
 
-def _left_out(resource: WrittenResource, present: Present) -> tuple[str, str, Entry]:
+def _left_out(resource: WrittenResource, present: StoreView) -> tuple[str, str, Entry]:
     """Return why a resource cannot be compared, and the entry that is valid nevertheless; "" if it can be compared."""
     if elsewhere := present.not_ours(resource.key):
         # Assume that the resource will exist.
@@ -327,7 +327,7 @@ def _objection(
     before: WrittenResource | None,
     by_hand: Origin | None,
     twice: Step | None,
-    present: Present,
+    present: StoreView,
 ) -> tuple[str, str]:
     """Return why a resource cannot be written; "" if it can."""
     if twice is not None and twice.after is not None:
@@ -352,7 +352,7 @@ def _objection(
 
 
 def plan_delete(
-    keys: Iterable[Key], present: Present, *, missing: bool = False, others: Mapping[Key, Origin] | None = None
+    keys: Iterable[Key], present: StoreView, *, missing: bool = False, others: Mapping[Key, Origin] | None = None
 ) -> Plan:
     """Plan to delete resources.
 
@@ -385,7 +385,7 @@ def plan_delete(
     return _planned(steps, present)
 
 
-def plan_texts(texts: Mapping[str, bytes | None], present: Present) -> Plan:
+def plan_texts(texts: Mapping[str, bytes | None], present: StoreView) -> Plan:
     """Plan to restore whole texts. Texts with equal resources stay as they are, with their comments."""
     steps: list[Step] = []
     changed: dict[str, bytes | None] = {}
@@ -402,7 +402,7 @@ def plan_texts(texts: Mapping[str, bytes | None], present: Present) -> Plan:
     return Plan(tuple(steps), changed, dict(present.expected))
 
 
-def _planned(steps: Iterable[Step], present: Present) -> Plan:
+def _planned(steps: Iterable[Step], present: StoreView) -> Plan:
     done = tuple(steps)
     texts = {
         step.name: _text_of(step.after) if step.after else None for step in done if step.action is not Action.UNCHANGED

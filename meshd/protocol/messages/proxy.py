@@ -80,6 +80,11 @@ KIB = 1024
 MAX_MESSAGE = 64 * KIB
 """The maximum size in bytes of all messages except those with certificates for many names."""
 MAX_LABELS = 64
+"""The most labels that a proxy can register."""
+WORKLOAD_NAME = "service.istio.io/workload-name"
+"""The label with the name of a workload in telemetry. Both ends of a call must use the same name."""
+MOST_WORKERS = 256
+"""The highest value of a proxy's ``--workers``."""
 MAX_REASON = 512
 """The maximum number of characters of a reason in a status header. Most servers accept at most 8 KiB of headers."""
 MAX_BATCH = 512

@@ -103,7 +103,7 @@ async def test_a_program_gets_its_identity(
             clock,
             listen=Address("127.0.0.1", 0),
             operators=Address("127.0.0.1", 0),
-            ways=AttestationMethods(ROOT.pem, review),
+            methods=AttestationMethods(ROOT.pem, review),
         )
         await control.start(nursery)
         selectors = ProcessSelectors(uids=(os.geteuid(),))

@@ -157,7 +157,7 @@ async def test_too_much_at_once(autojump_clock: trio.testing.MockClock) -> None:
     assert len(await ask(asked, {"calls": [CALL] * 3})) == 3
     with pytest.raises(Refusal, match=r"3 of 9 calls were explained within 2.5 s") as raised:
         await ask(asked, {"calls": [CALL] * 9})
-    assert (raised.value.status, raised.value.mend) == (503, "send fewer calls at a time")
+    assert (raised.value.status, raised.value.hint) == (503, "send fewer calls at a time")
 
 
 async def test_a_bug_in_an_explanation_ends_nothing(caplog: pytest.LogCaptureFixture) -> None:

@@ -181,10 +181,10 @@ async def test_a_store_that_cannot_be_read_from_the_start_is_waited_for(
     began = trio.current_time()
     with pytest.raises(Refusal, match="nobody listens"):
         mesh.control.program.pipeline.analyzed_findings()
-    changes = mesh.control.components.api.questions.changes
+    changes = mesh.control.components.api.operator_handlers.changes
     assert changes is not None
     with pytest.raises(Refusal, match="nobody listens"):
-        await changes.changing.wait_ready()
+        await changes.changer.wait_ready()
     assert trio.current_time() == began
     await mesh.sleep(90)
     assert await ask_console(mesh, "/ready") == b"ready\n"

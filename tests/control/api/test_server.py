@@ -20,7 +20,7 @@ from meshd.control.api.listener import ServingLimits
 from meshd.control.api.operator.roles import Role
 from meshd.control.api.requests import Caller, Refusal
 from meshd.control.ca.authority import open_authority
-from meshd.control.ca.bundle import Published
+from meshd.control.ca.bundle import BundleEndpoint
 from meshd.control.ca.issuer import IssueRates
 from meshd.control.graph.calls import RecordedCallsApi
 from meshd.control.registry.proxies import NodeLimits
@@ -65,12 +65,12 @@ async def test_other_trust_domains_read_it_in_spiffes_format(control: ControlRig
     assert found.sequence >= int(control.clock()) - 5
     assert await fetch() == found
     another = make_ca("another")
-    assert control.authority.trust_also(FederatedTrust((another.pem,)))
+    assert control.authority.set_federated_trust(FederatedTrust((another.pem,)))
     news = await fetch()
     assert another.pem in news.roots
     assert news.sequence > found.sequence
-    again = Published(control.state / "published-bundle.json", control.authority, control.jwt, lambda: 0.0)
-    control.authority.trust_also(FederatedTrust())
+    again = BundleEndpoint(control.state / "published-bundle.json", control.authority, control.jwt, lambda: 0.0)
+    control.authority.set_federated_trust(FederatedTrust())
     (answer,) = [await handler(None) for handler in again.routes.values()]  # type: ignore[arg-type]
     assert read_bundle(answer.body).sequence == news.sequence + 1, "it never goes back"
 

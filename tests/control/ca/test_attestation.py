@@ -29,7 +29,7 @@ async def review(token: str) -> KubernetesNode:
 
 @pytest.fixture
 async def willing(tmp_path: Path, nursery: trio.Nursery) -> ControlRig:
-    rig = ControlRig(MemoryNetwork(), tmp_path / "control", Clock(), ways=AttestationMethods(ROOT.pem, review))
+    rig = ControlRig(MemoryNetwork(), tmp_path / "control", Clock(), methods=AttestationMethods(ROOT.pem, review))
     await rig.start(nursery)
     return rig
 

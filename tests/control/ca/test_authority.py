@@ -15,7 +15,7 @@ from trio.testing import MockClock
 from meshd.certs.authority import CaMaterial, Lifetimes, Subject, make_root
 from meshd.certs.spiffe.svid import Identity
 from meshd.certs.x509.crypto import describe, key_to_pem
-from meshd.control.ca.authority import Authority, Lists, open_authority
+from meshd.control.ca.authority import Authority, RevocationLists, open_authority
 from meshd.control.ca.issuer import ControlIdentity
 from meshd.errors import ConfigError
 from meshd.protocol.snapshot.formats import FIRST, FORMAT
@@ -190,7 +190,7 @@ def open_with(directory: Path, text: str | None, *, needed: bool = False) -> Aut
     if text is not None:
         path.write_text(text)
     plugin = CaMaterial(CA.pem, key_to_pem(CA.key), ROOT.pem)
-    lists = Lists(path, time.time, needed=needed)
+    lists = RevocationLists(path, time.time, needed=needed)
     return open_authority(directory / "state", "cluster.local", time.time, plugin=plugin, lists=lists)
 
 

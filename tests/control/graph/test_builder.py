@@ -55,7 +55,7 @@ def picture(*told: tuple[GraphNode, Seen]) -> dict[str, GraphEdge]:
     """What each has seen in the minute before."""
     memory = CallReports()
     for teller, each in told:
-        memory.hear(teller.id, teller, Signals(60.0, (each,)), NOW)
+        memory.add(teller.id, teller, Signals(60.0, (each,)), NOW)
     found = (edge_of(each, window(NOW, 60, 0, 0)) for each in build_graph_edges(memory.accounts, memory.nodes))
     return {f"{edge.source} {edge.target} {edge.protocol}": edge for edge in found}
 
@@ -119,7 +119,7 @@ def test_a_server_of_bytes_tells_callers_of_one_identity_apart_no_further_than_b
 def test_each_minute_of_the_last_hour_is_told() -> None:
     memory = CallReports()
     for minute in range(70):
-        memory.hear(1, REVIEWS, Signals(60.0, (seen(SERVER, PAGE, minute + 1),)), NOW + 60 * minute)
+        memory.add(1, REVIEWS, Signals(60.0, (seen(SERVER, PAGE, minute + 1),)), NOW + 60 * minute)
     (edge,) = build_graph_edges(memory.accounts, memory.nodes)
     minutes = tuple(minutes_of(edge))
     assert len(minutes) == 60
@@ -130,13 +130,13 @@ def test_each_minute_of_the_last_hour_is_told() -> None:
 def test_there_is_a_limit_and_it_is_told() -> None:
     memory = CallReports(GraphLimits(accounts=3, accounts_of_one=2))
     rows = tuple(seen(CLIENT, None, service=f"host-{number}") for number in range(4))
-    memory.hear(1, PAGE, Signals(5.0, rows), NOW)
+    memory.add(1, PAGE, Signals(5.0, rows), NOW)
     assert (len(memory), memory.left_out(NOW)) == (2, 2)
-    memory.hear(2, REVIEWS, Signals(5.0, rows), NOW)
+    memory.add(2, REVIEWS, Signals(5.0, rows), NOW)
     assert (len(memory), memory.left_out(NOW)) == (3, 3)
-    memory.hear(2, REVIEWS, Signals(5.0, ()), NOW + 3700)
+    memory.add(2, REVIEWS, Signals(5.0, ()), NOW + 3700)
     assert (len(memory), memory.left_out(NOW + 3700)) == (0, 0)
-    memory.hear(1, PAGE, Signals(5.0, rows), NOW + 3700)
+    memory.add(1, PAGE, Signals(5.0, rows), NOW + 3700)
     assert len(memory) == 2
 
 
@@ -144,7 +144,7 @@ def test_names_of_clusters_are_plain_words() -> None:
     rows = [Seen(LOST, "http", service=name, requests=1) for name in ("", "PassthroughCluster", "BlackHoleCluster")]
     rows.append(Seen(LOST, "http", service="blocked: shop.example", requests=1))
     reports = CallReports()
-    reports.hear("one", PAGE, Signals(1.0, tuple(rows)), 1e9)
+    reports.add("one", PAGE, Signals(1.0, tuple(rows)), 1e9)
     edges = build_graph_edges(reports.accounts, reports.nodes)
     assert [(each.target.id, each.target.name) for each in edges] == [
         ("blocked", "blocked calls"),

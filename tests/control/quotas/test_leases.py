@@ -5,7 +5,7 @@ from __future__ import annotations
 import attrs
 import pytest
 
-from meshd.control.quotas.leases import ANEW, GONE, SILENT, Account, Accounts, Row
+from meshd.control.quotas.leases import GONE, RECHECK_INTERVAL, SILENT, Account, Accounts, Row
 from meshd.protocol.snapshot.limits import Allowance, Ask, Lease
 
 BUDGET = Allowance("Quota default/plans", 100, period="day")
@@ -29,7 +29,7 @@ def test_a_budget_is_never_lent_twice() -> None:
     assert (second.granted, second.left) == (40, 0)
     assert second.lasts == DAY / 2
     # It may come back from who has it.
-    assert 0 < second.wait < ANEW
+    assert 0 < second.wait < RECHECK_INTERVAL
     ask(account, BUDGET, 1.0, holder="a", holds=0, used=10)
     assert ask(account, BUDGET, 2.0, holder="b", holds=40, **need(60)).granted == 50
 

@@ -13,7 +13,6 @@ from trio.testing import MockClock
 
 from meshd.app.state import node_name
 from meshd.config.documents.source import ListedClusters, read_entries
-from meshd.config.model.discovery.kubernetes import WORKLOAD_NAME
 from meshd.config.model.discovery.localities import CLUSTER, NODE
 from meshd.config.yaml.document import Document
 from meshd.config.yaml.loader import ObjectLoader
@@ -22,7 +21,7 @@ from meshd.control.registry.silent import SilentNodes
 from meshd.control.registry.status import Node, NodeKey
 from meshd.control.sources.kubernetes.conversion import trimmed
 from meshd.control.sources.sidecars.workloads import Workload, documents
-from meshd.protocol.messages.proxy import Registration
+from meshd.protocol.messages.proxy import WORKLOAD_NAME, Registration
 from tests.control.sources.cluster import make_rig, serve
 
 ADDRESS = "10.0.0.5"

@@ -85,12 +85,12 @@ async def test_polling_is_living(nodes: Nodes, nursery: trio.Nursery, autojump_c
 async def test_one_that_broke_off_has_a_grace(nodes: Nodes, nursery: trio.Nursery, autojump_clock: MockClock) -> None:
     nursery.start_soon(nodes.run)
     node = enter(nodes)
-    nodes.broke_off(node)
+    nodes.poll_interrupted(node)
     await trio.sleep(9)
     nodes.report(node, PollStatus())
     await trio.sleep(20)
     assert len(nodes) == 1, "it came back"
-    nodes.broke_off(node)
+    nodes.poll_interrupted(node)
     await trio.sleep(10.1)
     assert len(nodes) == 0
 
@@ -195,7 +195,7 @@ async def test_two_machines_of_one_hostname_are_no_proxy_that_moves(
     def come(*places: str) -> list[str]:
         for place in places:
             enter(nodes, address=place)
-        return [finding.message for finding in duplicate_name_findings(nodes.twins)]
+        return [finding.message for finding in duplicate_name_findings(nodes.duplicates)]
 
     assert come("10.0.0.5", "10.0.0.6", "10.0.0.6") == [], "its machine has another address by now"
     (said,) = come("10.0.0.5")
@@ -227,7 +227,7 @@ async def test_a_proxy_that_is_not_connected_is_not_called_healthy(
     assert state("a") == (True, "")
     assert state("b") == (False, "it has not connected since the control plane started")
     nodes.report(node, PollStatus(applied=V1))
-    nodes.broke_off(node)
+    nodes.poll_interrupted(node)
     assert state("a") == (False, "its connection to the control plane ended at 2027-01-15T08:00:00Z")
     nodes.report(node, PollStatus(applied=V1))
     assert state("a") == (True, "")

@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import pytest
 
-from meshd.control.replicas.changes import MOST_NAMES, MOST_STEPS, Past, Step, read_past
+from meshd.control.replicas.changes import MOST_NAMES, MOST_STEPS, ChangeLog, Step, read_past
 from meshd.errors import ConfigError
 
 
-def past_of(*names: str) -> Past:
-    past = Past("mesh", "folder", (Step(1, "begun"),))
+def past_of(*names: str) -> ChangeLog:
+    past = ChangeLog("mesh", "folder", (Step(1, "begun"),))
     for name in names:
         past = past.with_step(Step.after(past.newest, f"id of {name}", [name]))
     return past

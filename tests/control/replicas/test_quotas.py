@@ -19,18 +19,20 @@ class Counter:
 
     def __init__(self, etcd: FakeEtcd, name: str) -> None:
         self.accounts, self.client = Accounts(), FakeClient(etcd)
-        self.counting = QuotaUsageSync(self.accounts, EtcdState(self.client, "state/", Encryption((b"k" * 32,))), name)  # type: ignore[arg-type]
+        self.quota_sync = QuotaUsageSync(
+            self.accounts, EtcdState(self.client, "state/", Encryption((b"k" * 32,))), name
+        )  # type: ignore[arg-type]
         self.scope = trio.CancelScope()
 
     async def run(self) -> None:
-        await self.counting.catch_up()
+        await self.quota_sync.catch_up()
         with self.scope:
             async with trio.open_nursery() as nursery:
-                nursery.start_soon(self.counting.run)
+                nursery.start_soon(self.quota_sync.run)
                 revision = self.client.etcd.revision
                 while True:
                     news = await self.client.wait_news("state/", revision)
-                    self.counting.hear(news.events or ())
+                    self.quota_sync.receive(news.events or ())
                     revision = news.revision
 
     def use(self, key: str, number: int, holder: str = "proxy") -> int:
@@ -80,5 +82,5 @@ async def test_what_is_told_late_counts_once(autojump_clock: trio.testing.MockCl
     one.client.loses_answer = True
     await trio.sleep(3)
     assert other.accounts.used(DAILY, NOON) == {"alice": 60}
-    await other.counting.catch_up()
+    await other.quota_sync.catch_up()
     assert other.accounts.used(DAILY, NOON) == {"alice": 60}

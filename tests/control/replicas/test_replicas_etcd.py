@@ -33,7 +33,7 @@ def client_of(world: ProcessDependencies, *servers: Etcd, login: tuple[str, str]
 
 def real(path: Path, world: ProcessDependencies, *servers: Etcd) -> Plane:
     plane = Plane(FakeEtcd(), path)
-    plane.replica.copy.ledger.client = client_of(world, *servers)
+    plane.replica.copy.etcd.client = client_of(world, *servers)
     return plane
 
 
@@ -143,13 +143,13 @@ async def test_an_etcd_that_asks_for_a_password(tmp_path: Path) -> None:
         async with open_dependencies() as world, trio.open_nursery() as nursery:
             plane = real(tmp_path / "one", world, server)
             with pytest.raises(ServiceError):
-                await plane.replica.copy.ledger.read_past()
-            plane.replica.copy.ledger.client.close()
-            plane.replica.copy.ledger.client = client_of(world, server, login=("meshd", "meshd's"))
+                await plane.replica.copy.etcd.read_past()
+            plane.replica.copy.etcd.client.close()
+            plane.replica.copy.etcd.client = client_of(world, server, login=("meshd", "meshd's"))
             await plane.start(nursery)
             await plane.ban(WEB)
             await plane.replica.settle(plane.refuses(WEB))
-            await plane.replica.hear()
+            await plane.replica.wait_log()
             nursery.cancel_scope.cancel()
 
 

@@ -14,28 +14,28 @@ FIRST, SECOND = (b64encode(bytes([number]) * 32).decode() for number in (1, 2))
 
 def test_what_is_sealed_is_read_by_who_has_the_key() -> None:
     seal = Encryption.of(f"{FIRST}\n")
-    sealed = seal.close("ca/key.pem", b"secret")
+    sealed = seal.encrypt("ca/key.pem", b"secret")
     assert b"secret" not in sealed
-    assert sealed != seal.close("ca/key.pem", b"secret")
-    assert seal.open("ca/key.pem", sealed) == b"secret"
+    assert sealed != seal.encrypt("ca/key.pem", b"secret")
+    assert seal.decrypt("ca/key.pem", sealed) == b"secret"
     assert repr(seal).count("x01") == 0, "keys are shown nowhere"
 
 
 def test_a_key_follows_another() -> None:
     old, new = Encryption.of(FIRST), Encryption.of(f"{SECOND}\n{FIRST}\n")
-    assert new.open("x", old.close("x", b"text")) == b"text"
+    assert new.decrypt("x", old.encrypt("x", b"text")) == b"text"
     with pytest.raises(
         ConfigError, match="encrypted with an unknown key: give every control plane the same --state-key"
     ):
-        old.open("x", new.close("x", b"text"))
+        old.decrypt("x", new.encrypt("x", b"text"))
 
 
 @pytest.mark.parametrize("change", [lambda name, text: ("y", text), lambda name, text: (name, text[:-1] + b"\0")])
 def test_what_somebody_else_has_put_there_is_refused(change: object) -> None:
     seal = Encryption.of(FIRST)
-    name, text = change("x", seal.close("x", b"text"))  # type: ignore[operator]
+    name, text = change("x", seal.encrypt("x", b"text"))  # type: ignore[operator]
     with pytest.raises(ConfigError, match="was not written by a control plane, or was changed"):
-        seal.open(name, text)
+        seal.decrypt(name, text)
 
 
 @pytest.mark.parametrize(

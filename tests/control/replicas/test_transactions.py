@@ -20,8 +20,8 @@ from meshd.control.ca.signing.rotation import RootRotation
 from meshd.control.ca.tokens import TokenStore
 from meshd.control.replicas import receipts
 from meshd.control.replicas.agreement import SharedStateUnavailable
-from meshd.control.replicas.state import Encryption, EtcdState, Folder
-from meshd.control.replicas.sync import Copy, begin, read_mark
+from meshd.control.replicas.state import Encryption, EtcdState, StateFiles
+from meshd.control.replicas.sync import StateCopy, begin, read_mark
 from meshd.control.replicas.transactions import Replica
 from meshd.errors import ConfigError, IdentityError
 from tests.control.replicas.fake_etcd import FakeClient, FakeEtcd
@@ -38,7 +38,7 @@ class Plane:
         self.state, self.clock, self.client = state, Clock(), FakeClient(etcd)
         state.mkdir(mode=0o700, exist_ok=True)
         ledger = EtcdState(self.client, "state/", SEAL)  # type: ignore[arg-type]
-        copy = Copy(Folder(state), ledger, state / "audit.log", self.clock, read_mark(state))
+        copy = StateCopy(StateFiles(state), ledger, state / "audit.log", self.clock, read_mark(state))
         self.replica = Replica(copy)
         self.scope = trio.CancelScope()
 
@@ -56,7 +56,7 @@ class Plane:
             with self.scope:
                 await self.replica.run()
         finally:
-            self.replica.copy.ledger.client.close()
+            self.replica.copy.etcd.client.close()
             self.audit.close()
 
     @property
@@ -141,7 +141,7 @@ async def test_a_ban_holds_everywhere_before_the_next_certificate(
 ) -> None:
     one, other = await two(etcd, tmp_path, nursery)
     taken: list[frozenset[str]] = []
-    other.replica.copy.taken = taken.append
+    other.replica.copy.on_change = taken.append
     await one.ban(WEB)
     await other.replica.settle(other.refuses(WEB))
     assert [[name.partition("/")[0] for name in names] for names in taken] == [["bans"]]
@@ -381,11 +381,11 @@ async def test_a_new_key_seals_all_that_is_there(
     for plane in (one, other):
         plane.scope.cancel()
     again = Plane(etcd, one.state)
-    again.replica.copy.ledger.seal = Encryption((b"n" * 32, *SEAL.keys))
+    again.replica.copy.etcd.encryption = Encryption((b"n" * 32, *SEAL.keys))
     await again.start(nursery)
     await trio.sleep(10)
     third = Plane(etcd, tmp_path / "third")
-    third.replica.copy.ledger.seal = Encryption((b"n" * 32,))
+    third.replica.copy.etcd.encryption = Encryption((b"n" * 32,))
     await third.start(nursery)
     await third.replica.settle(third.refuses(WEB))
 
@@ -417,9 +417,9 @@ async def test_all_follow_to_another_root_that_one_has_made(
         authority = open_authority(plane.state, "cluster.local", plane.clock)
         authority.agreement = plane.replica
         steps = steps_of(plane.state, "cluster.local", plane.clock, plane.state.name)
-        keeper = RootRotation(authority, steps, (), leaf_life=3600, on_change=lambda: None)
-        plane.replica.copy.taken = lambda _, keeper=keeper: keeper.look(steps=False)  # type: ignore[misc]
-        nursery.start_soon(keeper.run)
+        rotation = RootRotation(authority, steps, (), leaf_life=3600, on_change=lambda: None)
+        plane.replica.copy.on_change = lambda _, rotation=rotation: rotation.refresh(steps=False)  # type: ignore[misc]
+        nursery.start_soon(rotation.run)
         authorities.append(authority)
     await trio.sleep(6)
     for plane in planes:

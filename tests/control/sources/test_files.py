@@ -226,7 +226,7 @@ async def test_look(tmp_path: Path, autojump_clock: MockClock) -> None:
         nursery.start_soon(source.run, published.append)
         await trio.sleep(1)
         for count in (2, 3):
-            source.look()
+            source.refresh()
             await trio.sleep(1)
             assert len(published) == count
         nursery.cancel_scope.cancel()

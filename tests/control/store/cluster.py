@@ -84,11 +84,11 @@ class Cluster:
     source: KubernetesSource = attrs.field(init=False)
 
     def open(self, service: Callable[[], Service], world: ClientContext) -> ClusterStore:
-        noting = RecordingMemory(Forgetful(), str, lambda _, fresh: self.texts.update(fresh))
-        self.source = KubernetesSource(service, world, last_good=noting)
+        recording = RecordingMemory(Forgetful(), str, lambda _, fresh: self.texts.update(fresh))
+        self.source = KubernetesSource(service, world, last_good=recording)
         for resource in RESOURCES:
             self.source.objects.replace(resource, {})
-        return ClusterStore(self.source, lambda: Listening(service, world, self), self, noting)
+        return ClusterStore(self.source, lambda: Listening(service, world, self), self, recording)
 
     def text(self, digest: str) -> bytes | None:
         return self.texts.get(digest)

@@ -58,10 +58,10 @@ class Shop:
 
     async def ask(self, question: str, asked: object = None, operator: Operator = ANNA) -> Any:
         """The answer's JSON."""
-        changes = self.mesh.control.components.api.questions.changes
+        changes = self.mesh.control.components.api.operator_handlers.changes
         assert changes is not None
         body = b"" if asked is None else write(asked)
-        return json.loads((await changes.answer(changes.asked[question], body, operator)).body)
+        return json.loads((await changes.answer(changes.by_name[question], body, operator)).body)
 
     async def apply(self, text: str, operator: Operator = ANNA, **how: Any) -> Any:
         return await self.ask("apply", ChangeRequest((SentText("sent.yaml", text),), **how), operator)
@@ -212,7 +212,7 @@ async def test_a_killed_proxy_does_not_run_it(mesh: Mesh, open_shop: Open) -> No
     shop = await open_shop(mesh)
     assert (await shop.ask("wait", WaitRequest("", 10)))["done"]
     node, *_ = mesh.control.components.nodes
-    mesh.control.components.nodes.broke_off(node)
+    mesh.control.components.nodes.poll_interrupted(node)
     (found,) = (await shop.ask("wait", WaitRequest()))["waiting"]
     assert (found["name"], found["status"]) == (f"{node.key.name}.default", "UNKNOWN")
     assert "its connection to the control plane ended" in found["reason"]

@@ -16,14 +16,14 @@ from meshd.control.api.operator.roles import Operator, Role
 from meshd.control.store.apply import (
     ApplyOptions,
     ChangeDependencies,
-    ConfigurationChange,
+    ChangeOptions,
     ConfigurationChanger,
     DryRunResult,
     Refused,
 )
 from meshd.control.store.changes import Change, ConfigurationHistory
 from meshd.control.store.history import History, VersionHistory
-from meshd.control.store.plan import Held, NotWritable, Plan, Present
+from meshd.control.store.plan import NotWritable, Plan, StoreContent, StoreView
 from meshd.protocol.messages.operator import SentText
 
 ROUTE = """\
@@ -50,10 +50,10 @@ class FakeKeeper:
     def keys_of(self, _names: Iterable[str]) -> tuple[Key, ...]:
         return ()
 
-    async def present(self, _keys: Iterable[Key]) -> Present:
-        return Present(Held(), str, str, lambda _name: None)
+    async def present(self, _keys: Iterable[Key]) -> StoreView:
+        return StoreView(StoreContent(), str, str, lambda _name: None)
 
-    async def rehearse(self, plan: Plan, way: ApplyOptions) -> DryRunResult:
+    async def validate(self, plan: Plan, way: ApplyOptions) -> DryRunResult:
         async def write() -> None:
             if self.full:
                 raise NotWritable("it is full")
@@ -70,23 +70,23 @@ async def apply(keeper: FakeKeeper, directory: Path, **wish: Any) -> list[str]:
     """Apply the route; returns what the audit log has of it."""
     audit: list[str] = []
     ground = ChangeDependencies(
-        shelf=None,
+        writable=None,
         elsewhere="",
-        held=Held,
+        held=StoreContent,
         name_of=str,
         documents=lambda: (),
-        judge=lambda _before, _after: (),
-        look=lambda: None,
+        analyze=lambda _before, _after: (),
+        refresh=lambda: None,
         settled=lambda: True,
         record=lambda event, **_: audit.append(event),
         work=work,
-        keeper=keeper,
+        validating=keeper,
     )
-    chronicle = VersionHistory(History(directory), work, lambda: 0.0)
-    chronicle.past = ConfigurationHistory(changes=(Change("1", 0.0),))
-    who = ConfigurationChange(Operator("anna", Role.EDITOR), "apply", **wish)
+    history = VersionHistory(History(directory), work, lambda: 0.0)
+    history.past = ConfigurationHistory(changes=(Change("1", 0.0),))
+    who = ChangeOptions(Operator("anna", Role.EDITOR), "apply", **wish)
     try:
-        await ConfigurationChanger(ground, chronicle).apply([SentText("sent.yaml", ROUTE)], "default", who)
+        await ConfigurationChanger(ground, history).apply([SentText("sent.yaml", ROUTE)], "default", who)
     except NotWritable:
         audit.append("refused")
     return audit

@@ -100,7 +100,7 @@ async def test_what_one_changes_all_have(tmp_path: Path) -> None:
     with etcd(tmp_path) as server:
         async with planes(server) as (one, other):
             await one.until(lambda: one.names == other.names == [])
-            one.store.tell(AnnouncedChange("anna", "apply", {"web": digest_of(SERVICE)}))
+            one.store.announce(AnnouncedChange("anna", "apply", {"web": digest_of(SERVICE)}))
             await one.store.replace({"web": SERVICE}, {"web": ABSENT})
             await other.until(lambda: one.names == other.names == ["web"])
             assert one.store.past.version == other.store.past.version
@@ -162,7 +162,7 @@ async def test_a_server_that_goes_and_comes_takes_nothing_away(tmp_path: Path) -
             # What was compacted meanwhile does not matter.
             revision = server.ask("kv/range", {"key": "YQ=="})["header"]["revision"]
             server.ask("kv/compaction", {"revision": revision})
-            await one.until(lambda: one.failure is None and one.store.looking is False)
+            await one.until(lambda: one.failure is None and one.store.refreshing is False)
             await one.store.replace({"web": OTHER}, {"web": digest_of(SERVICE)})
             await other.until(lambda: other.store.read_text("web") == OTHER)
             # An emptied store is a mishap, and no configuration.

@@ -56,7 +56,7 @@ def test_every_change_says_what_changed_and_which_files(life: Life) -> None:
 def test_objects_of_a_cluster_are_no_edited_files(tmp_path: Path) -> None:
     history = History(tmp_path, "kubernetes")
     for number, digests in enumerate(({}, {PLACE: "a"}, {PLACE: "b"})):
-        history.tell(AnnouncedChange("anna", "apply", {PLACE: "b"}))
+        history.announce(AnnouncedChange("anna", "apply", {PLACE: "b"}))
         past = history.record({ROUTE: str(number)}, digests, 0.0)
     newest, before, _ = past.changes
     assert (newest.by, newest.how, newest.files, newest.texts) == ("anna", "apply", (), {PLACE: ("a", "b")})
@@ -82,7 +82,7 @@ def test_a_clusters_history_without_texts_leads_nowhere_wrong() -> None:
 
 def test_an_operator_is_named_for_what_he_did_and_for_nothing_else(life: Life) -> None:
     life.put({SERVICE: "1"}, a=b"a", b=b"b")
-    life.history.tell(AnnouncedChange("anna", "apply", {"a": digest_of(b"A")}))
+    life.history.announce(AnnouncedChange("anna", "apply", {"a": digest_of(b"A")}))
     change = life.put({SERVICE: "2"}, a=b"A", b=b"B").changes[0]
     assert (change.by, change.how, change.files) == ("anna", "apply", ("b",))
     life.put({SERVICE: "1"}, a=b"a", b=b"b")

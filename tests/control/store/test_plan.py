@@ -14,8 +14,8 @@ from meshd.control.store.plan import (
     ABSENT,
     Action,
     ChangeNotPossible,
-    Held,
-    Present,
+    StoreContent,
+    StoreView,
     digest_of,
     plan_apply,
     plan_delete,
@@ -33,7 +33,7 @@ OWN = "applied/VirtualService-reviews.yaml"
 KEY = Key(NETWORKING, "VirtualService", "default", "reviews")
 
 
-def store(**files: str) -> Present:
+def store(**files: str) -> StoreView:
     """A store with these files; "own" is that of the applied route."""
     texts = {OWN if name == "own" else f"{name}.yaml": text for name, text in files.items()}
     entries = tuple(each for name, text in texts.items() for each in read_entries(Loader(), text, name))
@@ -41,7 +41,7 @@ def store(**files: str) -> Present:
     def read(name: str) -> bytes | None:
         return texts[name].encode() if name in texts else None
 
-    return Present(Held(entries), lambda key: f"applied/{key.kind}-{key.name}.yaml", str, read)
+    return StoreView(StoreContent(entries), lambda key: f"applied/{key.kind}-{key.name}.yaml", str, read)
 
 
 def wanted(text: str, namespace: str = "default") -> tuple[WrittenResource, ...]:
@@ -69,7 +69,7 @@ def test_a_text_that_is_there_to_the_letter_is_not_read_again(monkeypatch: pytes
     with pytest.raises(ChangeNotPossible, match="occurs twice"):
         plan_apply((*same, *same), there)
     there = store(own=ROUTE)
-    monkeypatch.setattr(Present, "objects", None)
+    monkeypatch.setattr(StoreView, "objects", None)
     plan = plan_apply(same, there)
     assert ([step.action for step in plan.steps], plan.texts) == ([Action.UNCHANGED], {})
     assert plan.expected == {OWN: digest_of(ROUTE.encode())}
@@ -84,7 +84,7 @@ def test_what_stands_in_a_file_by_hand_is_not_touched() -> None:
     # What says the same is no quarrel.
     assert plan_apply(wanted(ROUTE), store(mine=ROUTE)).texts == {}
     # Who only looks sees the difference, and that it would be refused.
-    (step,) = plan_apply(wanted(OTHER), store(mine=ROUTE), looking=True).steps
+    (step,) = plan_apply(wanted(OTHER), store(mine=ROUTE), dry_run=True).steps
     assert (step.action, step.problem[:6]) == (Action.CONFIGURED, "Virtua")
 
 
@@ -155,7 +155,7 @@ def test_an_object_is_given_once_and_whole() -> None:
     with pytest.raises(ChangeNotPossible, match="has hidden values"):
         plan_apply(wanted(hidden), store())
     # Who compares all that there is with what `meshd get` has shown is told that this could not be.
-    (step,) = plan_apply(wanted(hidden), store(), looking=True).steps
+    (step,) = plan_apply(wanted(hidden), store(), dry_run=True).steps
     assert (step.action, "has hidden values" in step.problem) == (Action.UNCHANGED, True)
     assert step.after is not None
     assert step.after.entry.findings == ()

@@ -26,12 +26,12 @@ from meshd.control.api.listener import ApiListener, ServingLimits, make_tls_hand
 from meshd.control.api.operator.console import OperatorApi
 from meshd.control.api.operator.credentials import Access, OperatorStore
 from meshd.control.api.proxy.handlers import SecretLookup
-from meshd.control.api.proxy.nodes import Identities, Workloads
+from meshd.control.api.proxy.nodes import Identities, NodeAgentApi
 from meshd.control.api.server import ControlApi
 from meshd.control.audit import AuditLog
 from meshd.control.ca.attestation import NodeAttestation
-from meshd.control.ca.authority import Authority, Lists, open_authority
-from meshd.control.ca.bundle import Published
+from meshd.control.ca.authority import Authority, RevocationLists, open_authority
+from meshd.control.ca.bundle import BundleEndpoint
 from meshd.control.ca.issuer import ControlIdentity, Issuer
 from meshd.control.ca.jwt import JwtAuthority
 from meshd.control.ca.tokens import TokenStore
@@ -105,7 +105,7 @@ class ControlRig:
             lifetimes=get("lifetimes", Lifetimes()),  # type: ignore[arg-type]
             extra_roots=get("extra_roots", ()),  # type: ignore[arg-type]
             plugin=get("plugin"),  # type: ignore[arg-type]
-            lists=Lists(self.state / "ca" / "ca-crl.pem", self.clock),
+            lists=RevocationLists(self.state / "ca" / "ca-crl.pem", self.clock),
         )
         self.identity = ControlIdentity(self.authority, self.clock, Random(1))
         self.identity.renew()
@@ -131,7 +131,7 @@ class ControlRig:
         secrets: SecretLookup = get("secrets", lambda _scope, _name: None)  # type: ignore[assignment]
         self.counted: list[tuple[str, int]] = []
         self.jwt = JwtAuthority(self.state / "jwt", TRUST_DOMAIN, self.clock)
-        self.workloads = Workloads(
+        self.workloads = NodeAgentApi(
             self.authority,
             self.jwt,
             self.audit,
@@ -139,8 +139,8 @@ class ControlRig:
             changed=lambda: self.publisher.changed,
             wall_clock=self.clock,
         )
-        joining = NodeAttestation(self.issuer, self.tokens, self.audit, self.clock, get("ways"))  # type: ignore[arg-type]
-        published = Published(self.state / "published-bundle.json", self.authority, self.jwt, self.clock)
+        joining = NodeAttestation(self.issuer, self.tokens, self.audit, self.clock, get("methods"))  # type: ignore[arg-type]
+        published = BundleEndpoint(self.state / "published-bundle.json", self.authority, self.jwt, self.clock)
         parts = ApiContext(
             self.authority,
             self.issuer,
@@ -155,12 +155,12 @@ class ControlRig:
             limits=get("limits", ApiLimits()),  # type: ignore[arg-type]
             explain=get("explain"),  # type: ignore[arg-type]
             calls=get("calls"),  # type: ignore[arg-type]
-            findings=lambda: findings_of(self.publisher.standing(node.scope) for node in self.nodes),
+            findings=lambda: findings_of(self.publisher.deviation(node.scope) for node in self.nodes),
             count=lambda endpoint, status: self.counted.append((endpoint, status)),
             routes={**self.workloads.routes, **joining.routes, **published.routes},
             machines=self.workloads.rows,
             review=get("review"),  # type: ignore[arg-type]
-            bank=SharedQuotas(self.state / "quotas.jsonl", self.clock, lambda: get("quotas", ())),  # type: ignore[arg-type, return-value]
+            counters=SharedQuotas(self.state / "quotas.jsonl", self.clock, lambda: get("quotas", ())),  # type: ignore[arg-type, return-value]
         )
         self.api = ControlApi(parts)
         await nursery.start(self._run, parts)
@@ -190,7 +190,7 @@ class ControlRig:
                 nursery.start_soon(self.identity.run)
                 nursery.start_soon(self.nodes.run)
                 nursery.start_soon(self.node_file.run)
-                nursery.start_soon(parts.bank.run)
+                nursery.start_soon(parts.counters.run)
                 listening = self.network.listen(self.options.get("listen", CONTROL))  # type: ignore[arg-type]
                 self.address = listening.address
                 nursery.start_soon(self.listener.serve, listening)

@@ -50,7 +50,7 @@ async def test_what_it_has_seen_is_told_once(control: ControlRig, launch: Launch
     assert not proxy.new
     assert len(reports(control)) == 1, "there was nothing more to tell"
     (account,) = control.api.graph._reports.accounts
-    assert (account.about.source, account.about.target) == ("default/caller-0", "default/reviews-v1")
+    assert (account.key.source, account.key.target) == ("default/caller-0", "default/reviews-v1")
 
 
 @pytest.mark.slow

@@ -274,7 +274,7 @@ async def test_keys_of_other_domains_come_with_what_a_machine_may_have(
     agent = make(control.tokens.create("", "", node="web-1")[1])
     nursery.start_soon(agent.run)
     await until(agent, has("shop/payments"))
-    assert control.authority.trust_also(FederatedTrust(tokens=(("partner.example", '{"keys":[]}'),)))
+    assert control.authority.set_federated_trust(FederatedTrust(tokens=(("partner.example", '{"keys":[]}'),)))
     control.publisher.wake()
     held = await until(agent, lambda held: len(held.jwks) > 1)
     assert held.jwks == {"cluster.local": control.jwt.jwks, "partner.example": '{"keys":[]}'}

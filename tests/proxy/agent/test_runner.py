@@ -288,13 +288,13 @@ async def test_only_changed_parts_travel(
     monkeypatch.setattr("meshd.proxy.agent.poller.MOST_BYTES", taken)
     launch(token=control.token(), trust_bundle=control.authority.bundle.pem)
     asked: list[str] = []
-    held_of = control.publisher.held_of
+    real_parts = control.publisher.parts
 
     def counting(scope: ProxyAttributes, digests: Iterable[str]) -> Iterator[bytes | None]:
         asked.extend(digests)
-        return held_of(scope, digests)
+        return real_parts(scope, digests)
 
-    control.publisher.held_of = counting  # type: ignore[method-assign]
+    control.publisher.parts = counting  # type: ignore[method-assign]
     await trio.sleep(1)
     first = len(asked)
     asked.clear()

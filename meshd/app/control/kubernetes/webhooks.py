@@ -112,5 +112,5 @@ async def _update_remote_webhooks(
                 known[name] = WebhookCaBundleUpdater(
                     server, REMOTE, roots, UninjectedPods(server, namespace), asked_for=False
                 )
-            await known[name].look()
+            await known[name].refresh()
         await trio.sleep(LOOK)

@@ -250,7 +250,7 @@ class StaticFeed:
 
     def reload(self) -> None:
         if self._files is not None:
-            self._files.look()
+            self._files.refresh()
 
     async def leave(self) -> None:
         """No control plane knows this proxy."""

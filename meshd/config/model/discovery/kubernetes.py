@@ -29,6 +29,7 @@ from meshd.config.model.discovery.localities import CLUSTER, REGION, SUBZONE, ZO
 from meshd.config.model.discovery.services import Service
 from meshd.config.model.discovery.workloads import TLS_MODE, Backend, Backends, Workload, in_order, selects
 from meshd.config.yaml.document import Document, Path
+from meshd.protocol.messages.proxy import WORKLOAD_NAME
 
 GATEWAY_LABELS: Final = Map({"app": "istio-ingressgateway", "istio": "ingressgateway"})
 GATEWAY_NAMESPACE: Final = "istio-system"
@@ -197,7 +198,6 @@ def labels_text(selector: Mapping[str, str]) -> str:
 
 # Workloads from pods: their identity, their node, and whether they have a sidecar.
 
-WORKLOAD_NAME: Final = "service.istio.io/workload-name"
 OLD_REGION: Final = "failure-domain.beta.kubernetes.io/region"
 OLD_ZONE: Final = "failure-domain.beta.kubernetes.io/zone"
 

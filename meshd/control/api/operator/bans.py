@@ -30,7 +30,7 @@ class NotBanned(MeshdError):
 
 
 @attrs.frozen
-class Banning:
+class BanEditor:
     """Changes the bans of one state directory, whether or not a control plane runs there.
 
     A ban takes four steps: ``resolve``, ``begin``, ``certificates`` and ``finish``.
@@ -142,13 +142,13 @@ class Banning:
         return kind, check_name(kind, name, self.trust_domain)
 
 
-class BanQuestions:
+class BanApi:
     """The handlers for operators on other machines."""
 
     def __init__(self, context: ApiContext) -> None:
         self._context = context
         authority = context.authority
-        self._editor = Banning(authority.state, authority.trust_domain, context.wall_clock)
+        self._editor = BanEditor(authority.state, authority.trust_domain, context.wall_clock)
 
     def handlers(self, allow: Allow) -> Routes:
         """Return the routes. ``allow`` restricts a handler to operators with a role."""
@@ -166,7 +166,7 @@ class BanQuestions:
         agreement = self._context.authority.agreement
         ban = await agreement.settle(lambda: self._editor.begin(message.what, message.node, message.reason))
         # Other control planes may have issued certificates until now.
-        await agreement.hear()
+        await agreement.wait_log()
         try:
             certificates = await trio.to_thread.run_sync(self._editor.certificates, ban)
         except OSError as error:
@@ -175,7 +175,7 @@ class BanQuestions:
                 503,
                 "no_log",
                 why,
-                mend=(
+                hint=(
                     "make the audit log readable, then repeat the ban, so that proxies reject the existing certificates"
                 ),
             ) from error

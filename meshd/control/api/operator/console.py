@@ -158,15 +158,15 @@ class OperatorApi:
                         421,
                         "misdirected",
                         "the host in this request is not a name of the control plane",
-                        mend="open the console at the address in the log of the control plane, or send a credential "
+                        hint="open the console at the address in the log of the control plane, or send a credential "
                         "from `meshd operator add`",
                     )
                 )
             elif not self._has_allowed_origin(stream, operator=operator):
                 answer = refused(Refusal(403, "from_a_page", "web pages of other origins cannot use the control plane"))
             elif not operator and path_of(stream) not in PUBLIC_PATHS and self._private:
-                mend = "send the credential from `meshd operator add` in the header authorization: Bearer ..."
-                answer = refused(Refusal(401, "no_credential", "only operators can use the console", mend=mend))
+                hint = "send the credential from `meshd operator add` in the header authorization: Bearer ..."
+                answer = refused(Refusal(401, "no_credential", "only operators can use the console", hint=hint))
             elif stream.request.method == b"POST":
                 answer = await self._handle_post(stream, path_of(stream).removeprefix("/debug/"))
             elif stream.request.method not in READ_METHODS:
@@ -217,7 +217,7 @@ class OperatorApi:
         caller = Caller(stream.connection.peer, bearer=bearer(stream.request.headers))
         body = await read_body(stream, self._context.limits)
         request = Request(stream.request.method, path_of(stream), stream.request.headers, body, caller)
-        return await self._api.tapping.tap(request)
+        return await self._api.request_watch.tap(request)
 
     def _has_allowed_origin(self, stream: ServerStream, *, operator: bool) -> bool:
         """Whether the request comes from a page of the control plane, or from no web page.
@@ -232,7 +232,7 @@ class OperatorApi:
 
     async def _handle_post(self, stream: ServerStream, name: str) -> Answer:
         """Respond to a request with a body. Names and responses are the same as in the API."""
-        limits, questions = self._context.limits, self._api.questions
+        limits, handlers = self._context.limits, self._api.operator_handlers
         match name:
             case "requests":
                 return await self._requests(stream)
@@ -241,12 +241,12 @@ class OperatorApi:
             case "explain" | "describe":
                 return await handle_explain_request(self._context, await read_body(stream, limits))
             case "quotas":
-                return questions.quotas.answer(read(QuotaRequest, await read_body(stream, limits)))
+                return handlers.quotas.answer(read(QuotaRequest, await read_body(stream, limits)))
             case "traffic" if self._context.calls is not None:
                 return await self._context.calls.answer(await read_body(stream, with_resources(limits)))
-        if questions.changes is not None and (ask := questions.changes.asked.get(name)):
+        if handlers.changes is not None and (ask := handlers.changes.by_name.get(name)):
             body = await read_body(stream, with_resources(limits))
-            return await questions.changes.answer(ask, body, NOBODY)
+            return await handlers.changes.answer(ask, body, NOBODY)
         return refused(ONLY_GET)
 
     async def _handle_get(self, path: str) -> Answer:
@@ -263,18 +263,18 @@ class OperatorApi:
                     await trio.lowlevel.checkpoint()
                 return Answer(200, b"".join(slices), ((b"content-type", b"text/plain; version=0.0.4; charset=utf-8"),))
             case "/debug/nodes":
-                return Answer(200, write(self._api.questions.nodes_response()))
+                return Answer(200, write(self._api.operator_handlers.nodes_response()))
             case "/debug/health":
                 return Answer(200, write(await self._context.health.answer("")))
-            case "/debug/history" if self._api.questions.changes is not None:
-                changes = self._api.questions.changes
-                return await changes.answer(changes.asked["history"], b"", NOBODY)
+            case "/debug/history" if self._api.operator_handlers.changes is not None:
+                changes = self._api.operator_handlers.changes
+                return await changes.answer(changes.by_name["history"], b"", NOBODY)
             case "/debug/findings":
                 return list_findings(self._context)
             case "/debug/certificates":
                 return ordered_certificates(self._context)
             case "/debug/quotas":
-                return self._api.questions.quotas.answer(QuotaRequest())
+                return self._api.operator_handlers.quotas.answer(QuotaRequest())
             case "/debug/statistics":
                 return Answer(200, json.dumps(self.statistics()).encode())
             case "/debug/authority":
@@ -300,7 +300,7 @@ class OperatorApi:
             "publisher": self._context.publisher.statistics(),
             "nodes": self._context.nodes.statistics(),
             "polls": {"waiting": self._api.polling.waiting},
-            "shared": self._context.bank.accounts.statistics(),
+            "shared": self._context.counters.accounts.statistics(),
             "certificates": {"issued": issuer.issued, "refused": issuer.refused},
         }
 

@@ -149,7 +149,7 @@ class Access:
                 403,
                 "not_admin",
                 f"only operators can {what}{shown}",
-                mend="run this command on the control plane's machine as its user, or with `sudo` if systemd runs it; or log in"
+                hint="run this command on the control plane's machine as its user, or with `sudo` if systemd runs it; or log in"
                 " with `meshd login`",
             )
         if operator.role < role:
@@ -158,7 +158,7 @@ class Access:
                 "not_admin",
                 f"only operators with the role {role.word} can {what}; {operator.name} has the role "
                 f"{operator.role.word}",
-                mend="run on the control plane's machine, with `sudo` if systemd runs it: "
+                hint="run on the control plane's machine, with `sudo` if systemd runs it: "
                 f"meshd operator add {operator.name} --role {role.word}",
             )
         return operator

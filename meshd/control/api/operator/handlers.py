@@ -12,14 +12,14 @@ from meshd.config.kinds.conversion import suggestion
 from meshd.config.model.discovery.localities import CLUSTER
 from meshd.config.model.secrets import place_of
 from meshd.control.api.context import ApiContext
-from meshd.control.api.operator.bans import BanQuestions
+from meshd.control.api.operator.bans import BanApi
 from meshd.control.api.operator.roles import Operator, OperatorHandler, Role
 from meshd.control.api.requests import Answer, Handler, Refusal, Request, Routes, uncached
 from meshd.control.api.served_certs import ServerCertificates, ServingProxy, certificate_statuses
 from meshd.control.ca.tokens import DEFAULT_TTL, Token
-from meshd.control.quotas.api import QuotaQuestions
-from meshd.control.registry.status import AS_MEANT, Node, absent_agents, ejecting, starting
-from meshd.control.store.api import ChangeQuestions, RolloutWaiter
+from meshd.control.quotas.api import QuotaUsageApi
+from meshd.control.registry.status import NO_DEVIATION, Node, absent_agents, ejecting, starting
+from meshd.control.store.api import ChangeApi, RolloutWaiter
 from meshd.errors import ConfigError
 from meshd.protocol.messages.operator import (
     ConfigurationRequest,
@@ -106,7 +106,7 @@ class OperatorApiHandlers:
         self._context = context
         self._show_graph = graph
         self._version_of = version_of
-        self.quotas = QuotaQuestions(context.bank, context.record)
+        self.quotas = QuotaUsageApi(context.counters, context.record)
         self.changes = _change_api(context, version_of)
         self.handlers: Routes = {
             (b"GET", "/v1/operator"): self._restrict(Role.VIEWER, "see their role", self._operator),
@@ -125,7 +125,7 @@ class OperatorApiHandlers:
             (b"GET", "/v1/tokens"): self._restrict(Role.ADMIN, "list join tokens", self._tokens),
             (b"POST", "/v1/tokens"): self._restrict(Role.ADMIN, "create join tokens", self._create_token),
             (b"POST", "/v1/tokens/revoke"): self._restrict(Role.ADMIN, "revoke join tokens", self._revoke_token),
-            **BanQuestions(context).handlers(self._restrict),
+            **BanApi(context).handlers(self._restrict),
             **self.quotas.handlers(self._restrict),
             **(self.changes.handlers(self._restrict) if self.changes is not None else {}),
         }
@@ -200,11 +200,11 @@ class OperatorApiHandlers:
 
     def _behind(self) -> Iterator[Behind]:
         for node in self._context.nodes:
-            standing = self._context.standing(node)
-            if standing != AS_MEANT:
+            deviation = self._context.deviation(node)
+            if deviation != NO_DEVIATION:
                 workload = node.workload
                 named = (node.key.name, workload.namespace, workload.service_account)
-                yield Behind(*named, standing.left_out, standing.held_back)
+                yield Behind(*named, deviation.left_out, deviation.held_back)
 
     def _unwell(self) -> Iterator[Unwell]:
         for each in self._context.nodes.workloads:
@@ -283,13 +283,11 @@ def _place(namespace: str, name: str) -> str:
     return "/".join(place_of(name, namespace) or (name,))
 
 
-def _change_api(context: ApiContext, version_of: Callable[[Node], str]) -> ChangeQuestions | None:
-    if context.changing is None:
+def _change_api(context: ApiContext, version_of: Callable[[Node], str]) -> ChangeApi | None:
+    if context.changer is None:
         return None
-    chronicle, settled = context.changing.chronicle, context.changing.ground.settled
-    return ChangeQuestions(
-        context.changing, RolloutWaiter(chronicle, context.nodes, version_of, context.standing, settled)
-    )
+    history, settled = context.changer.history, context.changer.deps.settled
+    return ChangeApi(context.changer, RolloutWaiter(history, context.nodes, version_of, context.deviation, settled))
 
 
 def _row(token: Token, now: float) -> TokenRow:

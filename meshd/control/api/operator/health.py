@@ -58,25 +58,25 @@ def check_console(address: Address | None, *, private: bool) -> Iterator[Line]:
         text = (
             f"the console at {address} is open to the network: every client can read the configuration and the traffic"
         )
-        mend = "start the control plane with --private-console, or with --console 127.0.0.1:15014"
-        yield Line(CONTROL, WARNING, text, mend=mend)
+        hint = "start the control plane with --private-console, or with --console 127.0.0.1:15014"
+        yield Line(CONTROL, WARNING, text, mend=hint)
 
 
 def check_vault(problem: str) -> Line:
     """Return the line for the result of a probe of Vault."""
     if not problem:
         return Line(CONTROL, OK, "Vault is available")
-    cause, mend = "does not sign", "correct the PKI engine, or the address in --vault"
+    cause, hint = "does not sign", "correct the PKI engine, or the address in --vault"
     if "sealed" in problem:
-        cause, mend = "is sealed", "unseal it with `vault operator unseal`"
+        cause, hint = "is sealed", "unseal it with `vault operator unseal`"
     elif "did not respond" in problem:
-        cause, mend = "does not respond", "start Vault, and check the address in --vault and the firewall"
+        cause, hint = "does not respond", "start Vault, and check the address in --vault and the firewall"
     elif "did not prove its identity" in problem:
-        cause, mend = "has a certificate that is not trusted", "renew its certificate, or correct --vault-ca"
+        cause, hint = "has a certificate that is not trusted", "renew its certificate, or correct --vault-ca"
     elif any(each in problem for each in ("permission", "credential", "invalid role")):
         cause = "does not accept the control plane"
-        mend = "renew the credential of --vault-login or VAULT_TOKEN, and check its policy in Vault"
-    return Line(CONTROL, ERROR, f"Vault {cause}, so the mesh's CA cannot be renewed", (problem,), mend)
+        hint = "renew the credential of --vault-login or VAULT_TOKEN, and check its policy in Vault"
+    return Line(CONTROL, ERROR, f"Vault {cause}, so the mesh's CA cannot be renewed", (problem,), hint)
 
 
 def check_directory(state: Path, audit: AuditLog) -> Iterator[Line]:
@@ -140,8 +140,8 @@ class Health:
         chain = SigningChain(authority.source.kind, *times, is_root=signer.facts.self_signed)
         yield from check_chain(chain, self.context.wall_clock())
         text = "the files of the CA cannot be used; the previous CA signs until the control plane stops"
-        mend = "correct or restore the files before the next start of the control plane"
-        yield from report(CONTROL, ERROR, text, (authority.problem,), mend)
+        hint = "correct or restore the files before the next start of the control plane"
+        yield from report(CONTROL, ERROR, text, (authority.problem,), hint)
         text = "the control plane cannot update its root certificates"
         yield from report(CONTROL, ERROR, text, (self.rotation.problem,), "correct this in the state directory")
         text = "proxies do not get the newest revocation lists or bans"
@@ -171,23 +171,23 @@ class Health:
         text = "the configuration store cannot be read, so changes have no effect"
         yield from report(CONTROL, ERROR, text, store, "make the store of --store available; the control plane retries")
         text = "a registry or cluster cannot be read, so its instances are out of date"
-        mend = "check that it runs, its address and its credential; the control plane retries"
-        yield from report(CONTROL, ERROR, text, registries, mend)
+        hint = "check that it runs, its address and its credential; the control plane retries"
+        yield from report(CONTROL, ERROR, text, registries, hint)
         text = "the shared state in etcd cannot be used, so no certificate is issued or renewed"
-        mend = "make sure that most members of the etcd run, and that it has free space"
-        yield from report(CONTROL, ERROR, text, (self.shared_state(),), mend)
+        hint = "make sure that most members of the etcd run, and that it has free space"
+        yield from report(CONTROL, ERROR, text, (self.shared_state(),), hint)
         text = "the roots of another trust domain cannot be fetched; the last ones stay in force"
-        mend = "check its bundle endpoint, and spiffeBundleUrl in MeshConfig"
-        yield from report(CONTROL, WARNING, text, (each.message for each in self.domains.findings), mend)
+        hint = "check its bundle endpoint, and spiffeBundleUrl in MeshConfig"
+        yield from report(CONTROL, WARNING, text, (each.message for each in self.domains.findings), hint)
         text = "the webhooks of the cluster do not get the root certificates, so new pods may be refused"
-        mend = "check the control plane's access to the Kubernetes API"
-        yield from report(CONTROL, ERROR, text, (self.context.health.webhooks(),), mend)
+        hint = "check the control plane's access to the Kubernetes API"
+        yield from report(CONTROL, ERROR, text, (self.context.health.webhooks(),), hint)
 
     def _check_proxies(self) -> Iterator[Line]:
         text = "some proxies still use old root certificates, revocation lists or bans"
-        mend = "update these proxies, or let their machines join again; `meshd check` there shows the reason"
-        yield from report(PROXIES, ERROR, text, (str(self.rotation.outdated),), mend)
-        for resource, text, mend in (
+        hint = "update these proxies, or let their machines join again; `meshd check` there shows the reason"
+        yield from report(PROXIES, ERROR, text, (str(self.rotation.outdated),), hint)
+        for resource, text, hint in (
             (OWN_CERTIFICATE, "cannot renew their certificates", "run `meshd check` on their machines"),
             (OWN_STATE, "cannot write their state directories, which they need after a restart", REPAIR_DISK),
         ):
@@ -197,7 +197,7 @@ class Health:
                 for each in node.troubles.rows
                 if each.resource == resource
             )
-            yield from report(PROXIES, ERROR, f"some proxies {text}", problems, mend)
+            yield from report(PROXIES, ERROR, f"some proxies {text}", problems, hint)
 
     def _covered(self) -> Iterator[str]:
         troubles = troubles_of(
@@ -211,7 +211,7 @@ class Health:
         accounts = context.graph.accounts
         if identity:
             own = {workload_of(node).id for node in context.nodes if node.key.spiffe_id == identity}
-            accounts = tuple(each for each in accounts if each.about.source in own or each.about.target in own)
+            accounts = tuple(each for each in accounts if each.key.source in own or each.key.target in own)
         edges = build_graph_edges(accounts, context.graph.nodes)
         targets = []
         for each in recent_requests(

@@ -92,7 +92,7 @@ class RecordedRequestSearch:
         question = self._open = _Search(self._count, {node.key for node in self._context.nodes})
         number = len(question.waiting)
         line = (ASKED_HEADER, f"{question.number} {message.id}".encode("ascii"))
-        pending = self._polling.asking.begin(lambda: line, question.waiting)
+        pending = self._polling.broadcasts.begin(lambda: line, question.waiting)
         self._context.publisher.wake()
         try:
             if question.waiting:
@@ -100,7 +100,7 @@ class RecordedRequestSearch:
                     await question.done.wait()
         finally:
             self._open = None
-            self._polling.asking.end(pending)
+            self._polling.broadcasts.end(pending)
         answer = RecallResponse(tuple(question.found), number, len(question.waiting))
         return uncached(write(answer))
 
@@ -192,7 +192,7 @@ class RecordedRequestWatch:
         nodes = self._select(message.proxies)
         self._audit(operator.name, message)
         # Before its first poll it is unknown whether a proxy supports this, so include it.
-        supported = {node.key for node in nodes if node.tells or node.status is None}
+        supported = {node.key for node in nodes if node.supports_tap or node.status is None}
         question = _Watch(message.limit, set(supported))
         await self._broadcast(question, message)
         older = len(nodes) - len(supported)
@@ -213,14 +213,14 @@ class RecordedRequestWatch:
             )
 
         self._open[number] = question
-        pending = self._polling.asking.begin(line, question.waiting)
+        pending = self._polling.broadcasts.begin(line, question.waiting)
         self._context.publisher.wake()
         try:
             with trio.move_on_after(WATCH_TIMEOUT):
                 await question.done.wait()
         finally:
             del self._open[number]
-            self._polling.asking.end(pending)
+            self._polling.broadcasts.end(pending)
 
     async def receive(self, request: Request) -> Answer:
         """``POST /v1/sightings``, for proxies. Late responses are accepted and ignored."""

@@ -137,7 +137,7 @@ class Polling:
         self._refusal = refusal
         self._record = record
         self._calls = calls
-        self.asking = ProxyRequests()
+        self.broadcasts = ProxyRequests()
         # The rest of the mutable state: the waiting polls by proxy, their total, and whether new polls may wait.
         self._waiting: dict[NodeKey, int] = {}
         self._waits = 0
@@ -209,12 +209,12 @@ class Polling:
         self._store_reports(node, request.headers)
         # The first release does not report its trust bundle, but it fetches the bundle of the last response before it
         # polls again.
-        node.tells = request.headers.get(TELLS_HEADER) is not None
-        node.trusts = (request.headers.get(BUNDLE_HEADER) or node.told.encode()).decode("ascii", "replace")
+        node.supports_tap = request.headers.get(TELLS_HEADER) is not None
+        node.trusts = (request.headers.get(BUNDLE_HEADER) or node.sent_bundle.encode()).decode("ascii", "replace")
         known = versions_of(request.headers)
         wait = (
             0.0
-            if self._draining or self.asking.pending(node.key)
+            if self._draining or self.broadcasts.pending(node.key)
             else min(wait_of(request.headers), self._limits.max_wait)
         )
         try:
@@ -227,23 +227,23 @@ class Polling:
         except trio.Cancelled:
             # During a hot restart, another process of the same proxy may be polling.
             if node.key not in self._waiting:
-                self._nodes.broke_off(node)
+                self._nodes.poll_interrupted(node)
             raise
         if node.key not in self._waiting:
             self._nodes.expect_poll(node)
-        node.told = self._bundle_version(node.scope.reads)
+        node.sent_bundle = self._bundle_version(node.scope.reads)
         headers = (
             (b"etag", f'"{published.version}"'.encode()),
-            (BUNDLE_HEADER, node.told.encode()),
+            (BUNDLE_HEADER, node.sent_bundle.encode()),
             (GENERATION_HEADER, f"{self._epoch}.{self._publisher.generation}".encode()),
             NO_STORE,
-            *self.asking.take(node.key),
+            *self.broadcasts.take(node.key),
         )
         if published.version in known:
             return Answer(304, headers=headers)
         accepted = request.headers.get(NEWS_HEADER) or b""
         most = min(int(accepted), MOST_BYTES) if accepted.isdigit() and len(accepted) < 10 else 0
-        parts = self._publisher.news(node.scope, published, known, most) if most else ()
+        parts = self._publisher.new_parts(node.scope, published, known, most) if most else ()
         if not parts:
             return Answer(200, published.manifest, (JSON, *headers))
         count_header = (NEWS_HEADER, str(len(parts)).encode())
@@ -253,7 +253,7 @@ class Polling:
         """``GET /v1/parts/{digest}``."""
         node = self.node_of(request)
         digest = request.path.rpartition("/")[2]
-        part = self._publisher.held(node.scope, digest)
+        part = self._publisher.part(node.scope, digest)
         if part is None:
             raise _no_part(digest)
         return Answer(200, part, (JSON, (b"etag", f'"{digest}"'.encode()), NO_STORE))
@@ -264,7 +264,7 @@ class Polling:
         message = read(PartsRequest, request.body)
         digests = message.digests[:MAX_BATCH]
         lines = []
-        for digest, part in zip(digests, self._publisher.held_of(node.scope, digests), strict=True):
+        for digest, part in zip(digests, self._publisher.parts(node.scope, digests), strict=True):
             if part is None:
                 raise _no_part(digest)
             lines.append(part)
@@ -287,7 +287,7 @@ class Polling:
             published = self._publisher.current(node.scope)
         except ConfigError:
             return ""
-        return published.version if published and not self._publisher.standing(node.scope).held_back else ""
+        return published.version if published and not self._publisher.deviation(node.scope).held_back else ""
 
     async def _wait_change(self, node: Node, known: frozenset[str], wait: float) -> Published | None:
         if self.waiting >= self._limits.max_waiting:
@@ -303,7 +303,7 @@ class Polling:
         bundle = self._bundle_version(reads)
 
         def scope_of() -> ProxyAttributes | None:
-            if self._draining or self._bundle_version(reads) != bundle or self.asking.pending(node.key):
+            if self._draining or self._bundle_version(reads) != bundle or self.broadcasts.pending(node.key):
                 return None
             present = self._nodes.get(node.key)
             # During a hot restart of a proxy two processes poll. The old process must not get the configuration of the
@@ -325,7 +325,7 @@ class Polling:
         node.counts_calls = headers.get(CALLS_HEADER) is not None
         files = headers.get(CERTIFICATES_HEADER)
         certificates = read(FileCertificates, files, lenient=True) if files is not None else FileCertificates()
-        self._nodes.hear(node, _ejections(headers), _troubles(headers), certificates)
+        self._nodes.set_reports(node, _ejections(headers), _troubles(headers), certificates)
 
     def _current(self, scope: ProxyAttributes) -> Published:
         try:
@@ -344,7 +344,7 @@ class Polling:
                 401,
                 "certificate_required",
                 "this request needs a client certificate of the mesh",
-                mend="get a certificate at POST /v1/certificates with a join token",
+                hint="get a certificate at POST /v1/certificates with a join token",
             )
         if not spiffe.namespace:
             raise Refusal(
@@ -361,10 +361,10 @@ class Polling:
             Refusal: the request has no workload certificate, or the proxy is not registered.
         """
         _, key = self._identify(request)
-        node = self._nodes.lately(key) if left else self._nodes.get(key)
+        node = self._nodes.get_recent(key) if left else self._nodes.get(key)
         if node is None:
             raise Refusal(
-                409, "unregistered", f"the proxy {key.name} is not registered", mend="register at PUT /v1/registration"
+                409, "unregistered", f"the proxy {key.name} is not registered", hint="register at PUT /v1/registration"
             )
         return node
 
@@ -396,5 +396,5 @@ def wait_of(headers: Headers) -> float:
 
 
 def _no_part(digest: str) -> Refusal:
-    mend = "a newer configuration was published in the meantime: poll again"
-    return Refusal(404, "no_part", f"the configuration of this proxy has no part {digest[:64]!r}", mend=mend)
+    hint = "a newer configuration was published in the meantime: poll again"
+    return Refusal(404, "no_part", f"the configuration of this proxy has no part {digest[:64]!r}", hint=hint)

@@ -77,7 +77,7 @@ class KnownNodeAgent:
     """The versions of the entries that it has."""
 
 
-class Workloads:
+class NodeAgentApi:
     """The handlers for node agents."""
 
     def __init__(
@@ -255,8 +255,8 @@ class Workloads:
         """
         spiffe = request.caller.spiffe
         if spiffe is None:
-            mend = "let the machine join: run `meshd agent` with a token from `meshd token create --node NAME`"
-            raise Refusal(401, "certificate_required", "this request needs the certificate of a node agent", mend=mend)
+            hint = "let the machine join: run `meshd agent` with a token from `meshd token create --node NAME`"
+            raise Refusal(401, "certificate_required", "this request needs the certificate of a node agent", hint=hint)
         if not spiffe.node:
             raise Refusal(403, "no_node", f"{spiffe} is not the identity of a node agent")
         try:

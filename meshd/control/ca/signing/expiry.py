@@ -29,7 +29,7 @@ CURES: Final = {
     "vault": "create a new issuer in Vault's PKI engine, and then run `meshd ca rotate --all`",
 }
 """The solution for each kind of source."""
-EXPIRED_CURES: Final = {
+EXPIRED_HINTS: Final = {
     "own": "run `meshd ca rotate prepare` and `meshd ca rotate activate --force`",
     "files": CURES["files"],
     "vault": "make sure that Vault is unsealed and has a valid issuer; the control plane's log has its response",
@@ -62,15 +62,15 @@ def check_chain(chain: SigningChain, now: float) -> Iterator[Line]:
         yield _judge(CA, left, CA_SOON, chain.source)
     elif left < Rotation().alarm * (chain.ends - chain.begins):
         when = f"expires in {duration(left)}" if left > 0 else "has expired"
-        yield Line(CONTROL, ERROR, f"{CA} {when}, and Vault has not renewed it", mend=EXPIRED_CURES["vault"])
+        yield Line(CONTROL, ERROR, f"{CA} {when}, and Vault has not renewed it", mend=EXPIRED_HINTS["vault"])
     else:
         yield Line(CONTROL, OK, f"{CA} is valid for {duration(left)}, and is renewed automatically")
 
 
 def expired(name: str, source: str) -> Line:
     """Return the line for a CA certificate that has expired."""
-    cure = EXPIRED_CURES.get(source, "run `meshd check` on the machine of the control plane")
-    return Line(CONTROL, ERROR, f"{name} has expired", mend=f"{cure}; then the other machines must join again")
+    hint = EXPIRED_HINTS.get(source, "run `meshd check` on the machine of the control plane")
+    return Line(CONTROL, ERROR, f"{name} has expired", mend=f"{hint}; then the other machines must join again")
 
 
 def _judge(name: str, left: float, soon: float, source: str) -> Line:

@@ -33,7 +33,7 @@ from meshd.certs.x509.crl import list_blocks
 from meshd.certs.x509.crypto import load_certificates
 from meshd.control.ca.authority import SIGNING_ROOT, Authority, vouch_for
 from meshd.control.ca.signing.roots import OwnCa, Roots, Successor, id_of, locked
-from meshd.control.ca.signing.schedule import Situation, Step, due, due_below_another
+from meshd.control.ca.signing.schedule import Situation, Step, due, due_for_external_root
 from meshd.control.registry.status import Node
 from meshd.control.replicas.agreement import SharedStateUnavailable
 from meshd.errors import MeshdError
@@ -103,7 +103,7 @@ class Reports:
         self._written: Report | None = None
         self._written_at = 0.0
 
-    def tell(self, report: Report) -> None:
+    def write(self, report: Report) -> None:
         """Write the report, or only renew its timestamp.
 
         Raises:
@@ -349,7 +349,7 @@ class RootRotation:
         self._nodes = nodes
         self._leaf_life = leaf_life
         self._on_change = on_change
-        self.above: Callable[[], str] = str
+        self.upstream_problem: Callable[[], str] = str
         """Returns why the service above the mesh's CA does not sign any more, if there is one."""
         self.on_root_removed: Callable[[], None] = lambda: None
         """Called ``PROPAGATION_TIME`` seconds after the removal of a root, to end the connections that it has verified."""
@@ -376,30 +376,30 @@ class RootRotation:
         try:
             while True:
                 try:
-                    await self._authority.agreement.settle(self.look)
+                    await self._authority.agreement.settle(self.refresh)
                 except SharedStateUnavailable:
                     # Other control planes may take another step at the same time.
-                    self.look(steps=False)
+                    self.refresh(steps=False)
                 await trio.sleep(CHECK_INTERVAL)
         finally:
             self._steps.reports.end()
 
-    def look(self, *, anew: bool = False, steps: bool = True) -> None:
+    def refresh(self, *, force_reload: bool = False, steps: bool = True) -> None:
         """Read changes, and take the step that is due. After an error, the next check tries again.
 
         Args:
-            anew: Whether to read everything, even without a visible change.
+            force_reload: Whether to read everything, even without a visible change.
             steps: Whether to take steps.
         """
         problem = ""
         try:
-            if anew or self._authority.changed():
+            if force_reload or self._authority.changed():
                 self._reload()
             successor = self._steps.own.successor() if self._is_own else None
             lacking = self._lacking(self._nodes) if successor or self._authority.coming else ProxiesWithoutRoot()
             before, self.report = self.report, self._report(lacking)
             self._follow_roots(before)
-            self._steps.reports.tell(self.report)
+            self._steps.reports.write(self.report)
             if steps:
                 self._advance(successor)
         except Refused:
@@ -447,7 +447,7 @@ class RootRotation:
             origin=authority.source.origin,
             root=authority.root,
             not_after=authority.signer.not_after,
-            problem=authority.problem or self.above(),
+            problem=authority.problem or self.upstream_problem(),
             roots=tuple(sorted(map(id_of, authority.bundle.roots))),
             lacking=lacking,
         )
@@ -465,7 +465,7 @@ class RootRotation:
             name = id_of(authority.coming.bundle.roots[0])
             proxies = steps.lacking(name)
             now = steps.own.wall_clock()
-            step = due_below_another(now, self._waits_since, self._leaf_life, lacking=bool(proxies))
+            step = due_for_external_root(now, self._waits_since, self._leaf_life, lacking=bool(proxies))
             if step is not Step.NONE:
                 _warn(step, proxies)
                 before = authority.root

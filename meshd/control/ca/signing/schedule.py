@@ -58,10 +58,10 @@ def due(situation: Situation) -> Step:
         return Step.PREPARE if late else Step.NONE
     if not situation.by_itself:
         return Step.GO_ON if late else Step.NONE
-    return due_below_another(now, prepared, situation.leaf_life, lacking=situation.lacking)
+    return due_for_external_root(now, prepared, situation.leaf_life, lacking=situation.lacking)
 
 
-def due_below_another(now: float, prepared: float, leaf_life: float, *, lacking: bool) -> Step:
+def due_for_external_root(now: float, prepared: float, leaf_life: float, *, lacking: bool) -> Step:
     """Return whether to sign below an external root that has been trusted since ``prepared``."""
     if now - prepared > leaf_life:
         return Step.INSIST if lacking else Step.ACTIVATE

@@ -42,7 +42,7 @@ class Source(Protocol):
 
 
 @attrs.frozen
-class Given:
+class StaticSource:
     """A ``Source`` that does not change."""
 
     material: CaMaterial

@@ -30,7 +30,7 @@ from meshd.certs.tls.contexts import Credential
 from meshd.certs.x509.ca_keys import CaMaterial, backdate
 from meshd.certs.x509.crypto import describe, make_key_and_request
 from meshd.certs.x509.parser import KeyAndRequest
-from meshd.control.ca.signing.vault import VaultAt
+from meshd.control.ca.signing.vault import VaultSettings
 from meshd.errors import ConfigError, IdentityError, MeshdError
 from meshd.net.backoff import Backoff
 from meshd.net.clients.http import ClientContext, ServiceClient
@@ -107,7 +107,7 @@ class UpstreamCa:
         files.write(self._path, json.dumps(attrs.asdict(material)).encode())
         files.remove(self._request_file)
 
-    def want_another(self) -> None:
+    def request_renewal(self) -> None:
         """Request a new intermediate as soon as a control plane runs.
 
         Raises:
@@ -116,7 +116,7 @@ class UpstreamCa:
         files.write(self._request_file, b"")
 
     @property
-    def another_is_wanted(self) -> bool:
+    def renewal_requested(self) -> bool:
         """Whether an operator has requested a new intermediate."""
         return self._request_file.exists()
 
@@ -186,7 +186,7 @@ class Renewal:
             try:
                 begins, ends = self._validity()
                 wait = self._rotation.sleep(self._rotation.renew_at(begins, ends, draw), self._wall_clock())
-                if wait and not self._source.another_is_wanted:
+                if wait and not self._source.renewal_requested:
                     self.problem = ""
                     await trio.sleep(min(wait, CHECK_INTERVAL))
                     continue
@@ -295,7 +295,7 @@ class Vault:
 
     kind = "vault"
 
-    def __init__(self, settings: VaultAt, client_context: ClientContext) -> None:
+    def __init__(self, settings: VaultSettings, client_context: ClientContext) -> None:
         self._settings = settings
         self._client_context = client_context
 

@@ -56,7 +56,7 @@ class Login:
 
 
 @attrs.frozen
-class VaultAt:
+class VaultSettings:
     """The address of a Vault server and its CA."""
 
     url: str

@@ -100,10 +100,10 @@ class WebhookCaBundleUpdater:
     async def run(self) -> None:
         """Check regularly, until cancelled."""
         while True:
-            await self.look()
+            await self.refresh()
             await trio.sleep(LOOK)
 
-    async def look(self) -> None:
+    async def refresh(self) -> None:
         """Check once."""
         try:
             injection, _ = [await self._update(f"{GROUP}/{kind}/{self.name}") for kind in KINDS]

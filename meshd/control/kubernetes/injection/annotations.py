@@ -17,6 +17,7 @@ import yaml
 from meshd.control.kubernetes.injection.selection import AGENT_PORT, HEALTH_PORT, STATS_PORT
 from meshd.durations import parse_duration
 from meshd.errors import ConfigError
+from meshd.protocol.messages.proxy import MOST_WORKERS
 
 Annotations = Mapping[str, str]
 
@@ -34,8 +35,6 @@ LOG_LEVELS: Final = {
     **dict.fromkeys(("error", "critical", "off"), "error"),
 }
 """Envoy's log levels, and the nearest ones of meshd."""
-MOST_WORKERS: Final = 256
-"""The highest value of ``--workers``."""
 USED_FIELDS: Final = frozenset(
     {"concurrency", "holdApplicationUntilProxyStarts", "interceptionMode", "proxyMetadata", "terminationDrainDuration"}
 )

@@ -11,7 +11,6 @@ from typing import Any, Final
 
 from meshd.control.kubernetes.injection.selection import part
 
-WORKLOAD_NAME: Final = "service.istio.io/workload-name"
 LONGEST_VALUE: Final = 63
 _SCHEDULED: Final = re.compile(r"(?<=.)-[0-9]{8,10}$")
 """The suffix that a CronJob adds to the names of its Jobs: the minute."""

@@ -32,7 +32,7 @@ from meshd.control.kubernetes.injection.annotations import (
     readiness_timing,
     unused_settings,
 )
-from meshd.control.kubernetes.injection.labels import WORKLOAD_NAME, canonical_labels, label_value, workload_name
+from meshd.control.kubernetes.injection.labels import canonical_labels, label_value, workload_name
 from meshd.control.kubernetes.injection.metrics import metrics_settings
 from meshd.control.kubernetes.injection.overrides import (
     AUTO,
@@ -58,13 +58,12 @@ from meshd.control.kubernetes.injection.selection import (
 )
 from meshd.durations import format_duration
 from meshd.errors import ConfigError
+from meshd.protocol.messages.proxy import MAX_LABELS, WORKLOAD_NAME
 
 USER: Final = 1337
 INBOUND_PORT, OUTBOUND_PORT, DNS_PORT = 15006, 15001, 15053
 DRAIN_GRACE: Final = 5.0
 """How long a proxy accepts requests after the signal to stop. Source: Istio's ``terminationDrainDuration``."""
-MOST_LABELS: Final = 64
-"""The most labels that a proxy can register. The control plane reads all labels of a pod from the API server."""
 NODE: Final = "kubernetes.io/hostname"
 TLS_MODE: Final = "security.istio.io/tlsMode"
 PROXY_KIND: Final = "meshd.dev/proxy"
@@ -324,7 +323,8 @@ def _label_arguments(pod: Mapping[str, Any], sidecar: Sidecar, workload: str) ->
     # Services can prefer endpoints on the caller's node. Telemetry uses the names of workloads, at both ends of a call.
     labels = {NODE: "$(NODE_NAME)"} | ({WORKLOAD_NAME: label_value(workload)} if workload else {})
     labels |= {**sidecar.labels, **part(pod, "metadata", "labels")}
-    for name, value in sorted(list(labels.items())[:MOST_LABELS]):
+    # The control plane reads the labels beyond the limit from the API server.
+    for name, value in sorted(list(labels.items())[:MAX_LABELS]):
         yield from ("--label", f"{name}={value}")
 
 

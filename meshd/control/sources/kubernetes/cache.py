@@ -45,7 +45,7 @@ USED: Final = AUTHORITIES.union(PARAMETERS)
 FILLED_IN: Final = frozenset({CORE, DISCOVERY, INGRESS})
 """Groups whose objects get additional fields from the server."""
 LISTED: Final = ((CORE, "Pod"), (CORE, "Service"))
-"""See ``SourceSet.listed``."""
+"""The types that must have been read for ``SourceSet.listed``."""
 
 
 @attrs.frozen
@@ -82,10 +82,12 @@ def is_relevant_object(kind: str, value: Mapping[str, Any]) -> bool:
     return holds_settings(str(metadata.get("name"))) or not USED.isdisjoint(data)
 
 
-def _unasked(entry: Entry) -> Entry:
+def _without_hints(entry: Entry) -> Entry:
     """Remove hints about fields without an effect. They are only useful for authors of mesh resources."""
-    said = tuple(each for each in entry.findings if each.code != FIELD_WITHOUT_EFFECT or each.level is not Level.INFO)
-    return entry if len(said) == len(entry.findings) else attrs.evolve(entry, findings=said)
+    findings = tuple(
+        each for each in entry.findings if each.code != FIELD_WITHOUT_EFFECT or each.level is not Level.INFO
+    )
+    return entry if len(findings) == len(entry.findings) else attrs.evolve(entry, findings=findings)
 
 
 def _of_cluster(entry: Entry, cluster: str) -> Entry:
@@ -128,41 +130,40 @@ class Objects:
         # All mutable state: the objects by type and address, and the types that cannot be read; the requests for each
         # type; the frozen configuration during a change; the digests of the stored texts (None: none yet), and the
         # texts that are not stored yet.
-        self._seen: dict[Family, dict[str, ObjectVersion]] = {}
+        self._objects: dict[Family, dict[str, ObjectVersion]] = {}
         self._frozen: dict[Family, dict[str, ObjectVersion]] = {}
         self.resources: dict[Family, Resource] = {}
         self._digests: dict[str, str] | None = None
         self._fresh: dict[str, bytes] = {}
-        self._troubles: dict[Family, Finding] = {}
+        self._problems: dict[Family, Finding] = {}
 
     def read(self) -> SourceSet:
-        """See ``Store``."""
-        found = self._seen | self._frozen
-        entries = tuple(entry for seen in found.values() for each in seen.values() for entry in each.entries)
-        listed = all(each in self.resources and each not in self._troubles for each in LISTED)
-        said = SourceSet(self.name, entries, tuple(self._troubles.values()), cluster=self._cluster, listed=listed)
-        return said if self._last_good is None else self._keep(self._last_good, said, found)
+        found = self._objects | self._frozen
+        entries = tuple(entry for objects in found.values() for each in objects.values() for entry in each.entries)
+        listed = all(each in self.resources and each not in self._problems for each in LISTED)
+        source_set = SourceSet(self.name, entries, tuple(self._problems.values()), cluster=self._cluster, listed=listed)
+        return source_set if self._last_good is None else self._keep(self._last_good, source_set, found)
 
     def _keep(
-        self, last_good: LastGoodStore, said: SourceSet, found: Mapping[Family, Mapping[str, ObjectVersion]]
+        self, last_good: LastGoodStore, source_set: SourceSet, found: Mapping[Family, Mapping[str, ObjectVersion]]
     ) -> SourceSet:
         """Store the user-written content if it has changed. Most changes affect only endpoints."""
-        ours = {where: each for seen in found.values() for where, each in seen.items() if each.digest}
+        ours = {where: each for objects in found.values() for where, each in objects.items() if each.digest}
         digests = {where: each.digest for where, each in ours.items()}
         if digests == self._digests:
-            return said
+            return source_set
         texts = {where: (digest, self._fresh.get(digest)) for where, digest in digests.items()}
         entries = tuple(entry for each in ours.values() for entry in each.entries)
         kept = last_good.keep(SourceSet(self.name, entries), texts, self._loader)
         self._digests, self._fresh = digests, {}
-        return attrs.evolve(said, remembered=kept.remembered)
+        return attrs.evolve(source_set, remembered=kept.remembered)
 
     def make(self, resource: Resource, value: dict[str, Any]) -> tuple[str, ObjectVersion]:
         """Return an object's address and content. If its version is already known, it is not parsed again."""
         metadata = value["metadata"]
         where = self._address(resource, metadata)
         version = f"{metadata.get('uid')} {metadata.get('resourceVersion')}"
-        known = self._seen.get(resource.family, {}).get(where)
+        known = self._objects.get(resource.family, {}).get(where)
         if known is not None and known.version == version:
             return where, known
         if not is_relevant_object(resource.kind, value):
@@ -194,7 +195,7 @@ class Objects:
 
     def freeze(self) -> None:
         """Keep the present version of mesh resources for readers, despite further changes."""
-        self._frozen = {family: dict(seen) for family, seen in self._seen.items() if is_of_mesh(family[0])}
+        self._frozen = {family: dict(objects) for family, objects in self._objects.items() if is_of_mesh(family[0])}
 
     def thaw(self) -> None:
         """End ``freeze``."""
@@ -207,78 +208,80 @@ class Objects:
 
     def count(self, family: Family) -> int:
         """Return the number of objects of a kind."""
-        return len(self._seen.get(family, ()))
+        return len(self._objects.get(family, ()))
 
-    def says(self, digests: Mapping[str, str]) -> bool:
+    def has_digests(self, digests: Mapping[str, str]) -> bool:
         """Whether the objects at these addresses have arrived with these digests; "": deleted."""
         return all((each.digest if (each := self._at(where)) else "") == digest for where, digest in digests.items())
 
     def _at(self, where: str) -> ObjectVersion | None:
         key = key_at(where)
-        return self._seen.get((key.group, key.kind), {}).get(where)
+        return self._objects.get((key.group, key.kind), {}).get(where)
 
     def _read_entries(self, group: str, text: str, where: str) -> tuple[Entry, ...]:
         entries = read_entries(self._loader, text, where, self._rank)
         if group in FILLED_IN:
-            entries = tuple(map(_unasked, entries))
+            entries = tuple(map(_without_hints, entries))
         if self._cluster:
             entries = tuple(_of_cluster(entry, self._cluster) for entry in entries)
         return entries
 
     def texts(self) -> list[tuple[str, str, str]]:
         """Return the group, kind and text of each object for storage. This works only for other clusters."""
-        return [(*family, each.text) for family, seen in self._seen.items() for each in seen.values() if each.text]
+        return [
+            (*family, each.text) for family, objects in self._objects.items() for each in objects.values() if each.text
+        ]
 
     def recall(self, texts: Iterable[tuple[str, str, str]]) -> None:
         """Restore stored objects of types that have not been read yet."""
-        unseen: dict[Family, dict[str, ObjectVersion]] = {}
+        restored: dict[Family, dict[str, ObjectVersion]] = {}
         for group, kind, text in texts:
-            if (group, kind) not in self._seen:
-                where = f"{group} {kind} {len(unseen.get((group, kind), ()))}"
+            if (group, kind) not in self._objects:
+                where = f"{group} {kind} {len(restored.get((group, kind), ()))}"
                 made = ObjectVersion(
                     "", self._read_entries(group, text, f"kubernetes://{kind} of {self._cluster}"), text
                 )
-                unseen.setdefault((group, kind), {})[where] = made
-        self._seen |= unseen
+                restored.setdefault((group, kind), {})[where] = made
+        self._objects |= restored
 
     def _address(self, resource: Resource, metadata: Mapping[str, Any]) -> str:
         return f"{address(resource, metadata)}{f' of {self._cluster}' if self._cluster else ''}"
 
-    def replace(self, resource: Resource, seen: dict[str, ObjectVersion]) -> None:
+    def replace(self, resource: Resource, objects: dict[str, ObjectVersion]) -> None:
         """Replace all objects of a type after a list."""
         self.resources[resource.family] = resource
-        self._seen[resource.family] = seen
+        self._objects[resource.family] = objects
 
     def put(self, resource: Resource, value: dict[str, Any]) -> bool:
         """Add or update an object. Return False if there are too many."""
         where, made = self.make(resource, value)
-        seen = self._seen.setdefault(resource.family, {})
-        seen[where] = made
-        return len(seen) <= MOST
+        objects = self._objects.setdefault(resource.family, {})
+        objects[where] = made
+        return len(objects) <= MOST
 
     def remove(self, resource: Resource, value: Mapping[str, Any]) -> None:
         """Remove an object."""
-        self._seen.get(resource.family, {}).pop(self._address(resource, value["metadata"]), None)
+        self._objects.get(resource.family, {}).pop(self._address(resource, value["metadata"]), None)
 
     @property
     def families(self) -> frozenset[Family]:
         """The types that were read or cannot be read."""
-        return frozenset((*self._seen, *self._troubles))
+        return frozenset((*self._objects, *self._problems))
 
     def forget(self, family: Family) -> None:
         """Remove a type that the server no longer has in any version."""
-        for known in (self._seen, self._troubles, self.resources):
+        for known in (self._objects, self._problems, self.resources):
             known.pop(family, None)
 
-    def tell(self, resource: Resource, trouble: str) -> bool:
+    def set_problem(self, resource: Resource, problem: str) -> bool:
         """Set why a type cannot be read; "" if it can. Its known objects stay.
 
         Returns:
             Whether this has changed.
         """
-        before = self._troubles.pop(resource.family, None)
-        if not trouble:
+        before = self._problems.pop(resource.family, None)
+        if not problem:
             return before is not None
         origin = Origin(f"kubernetes://{resource}{f' of {self._cluster}' if self._cluster else ''}")
-        now = self._troubles[resource.family] = Finding(CANNOT_BE_READ, Level.ERROR, trouble, origin=origin)
+        now = self._problems[resource.family] = Finding(CANNOT_BE_READ, Level.ERROR, problem, origin=origin)
         return now != before

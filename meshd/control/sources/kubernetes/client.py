@@ -366,7 +366,7 @@ class ResourceWatcher:
 
     def _recovered(self) -> None:
         self._silent_since = self._refused_since = None
-        if self.objects.tell(self.resource, ""):
+        if self.objects.set_problem(self.resource, ""):
             self.changed()
 
     async def _failed(self, error: ServiceError) -> None:
@@ -411,7 +411,7 @@ class ResourceWatcher:
             return
         if not self.server.serves or (self._never_listed and self.resource.is_needed):
             raise error
-        if self.objects.tell(self.resource, f"{error}. The last known {self.resource} stay in force"):
+        if self.objects.set_problem(self.resource, f"{error}. The last known {self.resource} stay in force"):
             self.changed()
         self.known.set()
 
@@ -428,11 +428,11 @@ class ResourceWatcher:
                 f'meshd has no right to {self._verb} {self.resource.name} of {group}: grant "list" and "watch" on them '
                 "to its service account (with a ClusterRole)"
             )
-        if self.resource.keeps_out and self._never_listed:
+        if self.resource.denies_callers and self._never_listed:
             raise ConfigError(
                 f"{problem}. They contain access policies, and without them the mesh would allow callers that they deny"
             )
-        if self.objects.tell(self.resource, problem):
+        if self.objects.set_problem(self.resource, problem):
             self.changed()
         self.known.set()
         self._version = ""

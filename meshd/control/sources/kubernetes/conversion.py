@@ -18,9 +18,10 @@ from meshd.config.documents.text import LAST_APPLIED
 from meshd.config.documents.version import CLUSTER
 from meshd.config.extensions.registry import KINDS
 from meshd.config.kinds.registry import FOREIGN_KINDS, GATEWAY_API, MESHD
-from meshd.config.model.discovery.kubernetes import WORKLOAD_NAME, controller_of
+from meshd.config.model.discovery.kubernetes import controller_of
 from meshd.config.yaml.document import Key
 from meshd.control.store.changes import UNKNOWN, ConfigurationHistory
+from meshd.protocol.messages.proxy import WORKLOAD_NAME
 
 METADATA: Final = ("name", "namespace", "labels", "creationTimestamp")
 ANNOTATIONS: Final = ("istio.io/", "meshd.dev/")

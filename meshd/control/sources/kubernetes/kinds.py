@@ -116,14 +116,14 @@ class Resource:
         return f"{self.group}/{self.version}" if self.group else self.version
 
     @property
-    def keeps_out(self) -> bool:
+    def denies_callers(self) -> bool:
         """Whether a mesh without these resources would allow callers that they deny."""
         return self.group in POLICIES
 
     @property
     def is_needed(self) -> bool:
         """Whether a mesh without these resources would lose services, or allow callers that they deny."""
-        return self.keeps_out or self.kind in DECLARE_SERVICES
+        return self.denies_callers or self.kind in DECLARE_SERVICES
 
     def list_path(self, after: str = "", most: int = PAGE) -> str:
         """The path of a page with ``most`` objects: the first one, or the one after a ``continue`` token."""

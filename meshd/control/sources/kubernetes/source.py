@@ -211,11 +211,11 @@ class KubernetesSource:
             await self._follow(take)
 
     @property
-    def looking(self) -> bool:
-        return self._files.looking
+    def refreshing(self) -> bool:
+        return self._files.refreshing
 
-    def look(self) -> None:
-        self._files.look()
+    def refresh(self) -> None:
+        self._files.refresh()
 
     @contextmanager
     def gathering(self) -> Iterator[None]:

@@ -40,11 +40,9 @@ from meshd.config.model.mesh import Mesh
 from meshd.config.model.proxy import GROUP, SERVICE_LABEL, entry_in_group, labels_in
 from meshd.config.yaml.document import Document, Origin
 from meshd.net.address import is_loopback
-from meshd.protocol.messages.proxy import Registration
+from meshd.protocol.messages.proxy import WORKLOAD_NAME, Registration
 
 ORIGIN = Origin("registration")
-WORKLOAD_LABEL = "service.istio.io/workload-name"
-"""The name of a workload in telemetry. Both ends of a call must use the same name."""
 HTTP_PORT = 80
 
 
@@ -294,7 +292,7 @@ def unhealthy_status(reason: str) -> Map[str, Any]:
 
 def _entry(workload: Workload, ports: tuple[_Port, ...], *, called: bool, last_choice: bool) -> Document:
     registration = workload.registration
-    labels = Map({WORKLOAD_LABEL: workload.name} | dict(workload.labels))
+    labels = Map({WORKLOAD_NAME: workload.name} | dict(workload.labels))
     own = [port for port in ports if port.number in (HTTP_PORT, _number(workload))]
     annotations = {INBOUND_PORT: str(registration.inbound_port), APP_PORT: str(registration.app_port)}
     if last_choice:

@@ -51,12 +51,12 @@ from meshd.control.store.plan import (
     Action,
     ChangeNotPossible,
     ConcurrentChange,
-    Held,
     NotWritable,
     Plan,
-    Present,
     RecordingMemory,
     Step,
+    StoreContent,
+    StoreView,
     action_of,
     digest_of,
 )
@@ -236,20 +236,20 @@ class DryRunStepResult:
 class ClusterStore:
     """A ``ValidatingStore``.
 
-    ``connect`` creates a client, which is closed here; ``noting`` is the memory of the source.
+    ``connect`` creates a client, which is closed here; ``recording`` is the memory of the source.
     """
 
     source: KubernetesSource
     connect: Callable[[], ApiServer]
     texts: Texts
-    noting: RecordingMemory
+    recording: RecordingMemory
     # All mutable state: the objects of the change that is being planned, by address.
     _existing: dict[str, Value] = attrs.field(factory=dict, init=False)
 
     @property
-    def held(self) -> Held:
+    def held(self) -> StoreContent:
         """The content at the last read."""
-        return self.noting.held
+        return self.recording.held
 
     def read_text(self, name: str) -> bytes | None:
         digest = self.held.digests.get(name)
@@ -258,7 +258,7 @@ class ClusterStore:
     def keys_of(self, names: Iterable[str]) -> tuple[Key, ...]:
         return tuple(map(key_at, names))
 
-    async def present(self, keys: Iterable[Key]) -> Present:
+    async def present(self, keys: Iterable[Key]) -> StoreView:
         with closing(self.connect()) as server:
             places = [self._place(server, key) for key in dict.fromkeys(keys) if is_of_mesh(key.group)]
             try:
@@ -267,7 +267,7 @@ class ClusterStore:
                 raise _unwritten(error) from error
         self._existing = {_address(value): value for values in found for value in values}
         texts = {address: text_of(value) for address, value in self._existing.items()}
-        return Present(Held(), address_of, str, texts.get, _not_ours)
+        return StoreView(StoreContent(), address_of, str, texts.get, _not_ours)
 
     def _fetches(self, places: list[Place]) -> Iterator[Callable[[], Awaitable[list[Value]]]]:
         """Many objects of one kind are read faster with a list."""
@@ -280,7 +280,7 @@ class ClusterStore:
             else:
                 yield from (place.fetch for place in some)
 
-    async def rehearse(self, plan: Plan, options: ApplyOptions) -> DryRunResult:
+    async def validate(self, plan: Plan, options: ApplyOptions) -> DryRunResult:
         with closing(self.connect()) as server:
             tried = await _all([partial(self._try, server, step, options) for step in plan.steps])
         steps = tuple(each.step for each in tried)
@@ -313,7 +313,7 @@ class ClusterStore:
         if step.action is Action.UNCHANGED:
             return DryRunStepResult(step)
         place, existing = self._place(server, step.key), self._existing.get(step.name)
-        if options.unasked:
+        if options.skip_validation:
             return _untried(step, place, "only editors can do this")
         try:
             if step.after is not None:
@@ -323,7 +323,7 @@ class ClusterStore:
             return DryRunStepResult(step, PlannedObjectWrite(None, existing))
         except ServiceError as error:
             right = right_in(error)
-            if right is not None and options.looking:
+            if right is not None and options.dry_run:
                 return _untried(step, place, f"meshd has no right to {right}; {HOW}")
             if right is None and error.status == CONFLICT:
                 raise ConcurrentChange(
@@ -387,7 +387,7 @@ class ClusterStore:
                 raise (_partly_written(problem, digests) if digests else problem) from error
             with trio.move_on_after(WATCH_TIMEOUT):
                 while True:
-                    if self.source.objects.says(digests):
+                    if self.source.objects.has_digests(digests):
                         return
                     await trio.sleep(CHECK_INTERVAL)
 

@@ -11,7 +11,7 @@ import pytest
 from meshd.certs import files
 from meshd.certs.authority import CaMaterial, Subject
 from meshd.certs.x509.crypto import load_certificates, verify_path
-from meshd.control.ca.authority import Authority, Lists, open_authority
+from meshd.control.ca.authority import Authority, RevocationLists, open_authority
 from meshd.control.ca.signing.roots import OwnCa, Roots
 from meshd.control.ca.signing.rotation import REPORT_TTL, ProxiesWithoutRoot, Refused, Report, Reports, Steps
 from meshd.errors import ConfigError
@@ -33,7 +33,9 @@ def clock() -> Clock:
 
 
 def open_at(state: Path, clock: Clock, plugin: CaMaterial | None = None) -> Authority:
-    return open_authority(state, "cluster.local", clock, plugin=plugin, lists=Lists(state / "ca" / "ca-crl.pem", clock))
+    return open_authority(
+        state, "cluster.local", clock, plugin=plugin, lists=RevocationLists(state / "ca" / "ca-crl.pem", clock)
+    )
 
 
 def steps_at(state: Path, clock: Clock, name: str = "") -> Steps:
@@ -83,16 +85,16 @@ def test_proxies_that_do_not_trust_it_yet_are_named(tmp_path: Path, clock: Clock
     with pytest.raises(Refused, match=r"do not trust the new root yet: reviews-1\. Wait"):
         steps.activate()
     one, two = (Reports(tmp_path, clock, name) for name in ("one", "two"))
-    one.tell(Report(roots=(name,), lacking=ProxiesWithoutRoot.of(f"ratings-{number:02}" for number in range(23))))
+    one.write(Report(roots=(name,), lacking=ProxiesWithoutRoot.of(f"ratings-{number:02}" for number in range(23))))
     with pytest.raises(Refused, match=r"ratings-00, ratings-01, .*, ratings-19 and 3 others. Wait"):
         steps.activate()
-    one.tell(Report(roots=(name,)))
-    two.tell(Report())
+    one.write(Report(roots=(name,)))
+    two.write(Report())
     with pytest.raises(Refused, match=r"proxies that have not received it yet\. Wait"):
         steps.activate()
     # One that has ended is not waited for, but it is when nobody else can tell.
     clock.now += REPORT_TTL + 1
-    one.tell(Report(roots=(name,)))
+    one.write(Report(roots=(name,)))
     one.end()
     assert steps.reports.read() == ((Report(roots=(name,)),), False)
     steps.activate()
@@ -196,7 +198,7 @@ def test_a_root_that_signs_in_a_moment_is_not_taken_for_an_old_one(tmp_path: Pat
     """A control plane that runs has not looked yet."""
     running = open_at(tmp_path, clock)
     steps = steps_at(tmp_path, clock)
-    steps_at(tmp_path, clock, "one").reports.tell(Report(source="own", root=running.root))
+    steps_at(tmp_path, clock, "one").reports.write(Report(source="own", root=running.root))
     name = steps.prepare().name
     steps.activate(force=True)
     assert steps.signing == name

@@ -15,7 +15,7 @@ from meshd.certs.authority import Subject
 from meshd.certs.tls.clients import client_tls
 from meshd.control.ca.authority import Authority, open_authority
 from meshd.control.ca.signing.upstream import Renewal, UpstreamCa, Vault
-from meshd.control.ca.signing.vault import Login, VaultAt
+from meshd.control.ca.signing.vault import Login, VaultSettings
 from meshd.errors import ConfigError
 from meshd.net.address import Address
 from meshd.net.clients.http import ClientContext
@@ -39,7 +39,7 @@ class Place:
     clock: Callable[[], float]
 
     def renewal(self, login: Login = Login(given="hvs.given")) -> tuple[Renewal, Vault]:
-        vault = Vault(VaultAt("http://vault:8200", login=login), self.world)
+        vault = Vault(VaultSettings("http://vault:8200", login=login), self.world)
         rng = random.Random(1)
         return Renewal(vault, self.state, "cluster.local", self.clock, rng=rng, ttl=DAY), vault
 
@@ -146,7 +146,7 @@ async def test_it_is_renewed_in_time_and_may_be_away_for_hours(
         assert authority.reload()
         assert authority.signer.not_after > place.clock() + 20 * HOUR
     assert len(place.vault.signed) == 3
-    UpstreamCa(place.state, "", "").want_another()
+    UpstreamCa(place.state, "", "").request_renewal()
     await trio.sleep(35)
     assert len(place.vault.signed) == 4
     assert authority.reload()

@@ -28,7 +28,7 @@ from meshd.certs.tls.clients import client_tls
 from meshd.certs.x509.crypto import make_key_and_request
 from meshd.control.ca.authority import open_authority
 from meshd.control.ca.signing.upstream import Renewal, UpstreamCa, Vault
-from meshd.control.ca.signing.vault import Login, VaultAt
+from meshd.control.ca.signing.vault import Login, VaultSettings
 from meshd.errors import ConfigError
 from meshd.net.clients.http import ClientContext
 from meshd.net.http.headers import Headers
@@ -135,7 +135,7 @@ async def test_it_signs_the_authority_of_the_mesh(
     server: Server, login: Login, world: ClientContext, tmp_path: Path
 ) -> None:
     def renewal(given: Login) -> Renewal:
-        vault = Vault(VaultAt(server.url, login=given), world)
+        vault = Vault(VaultSettings(server.url, login=given), world)
         return Renewal(vault, tmp_path, "cluster.local", time.time, rng=random.Random(1), ttl=DAY)
 
     with pytest.raises(ConfigError, match=r"responded with status 403: .*permission denied"):
@@ -180,7 +180,7 @@ async def test_an_issuer_that_was_created_a_second_ago(server: Server, world: Cl
     root = {"common_name": "young", "ttl": "700h", "not_before_duration": "2s"}
     assert server.ask("POST", "young/root/generate/internal", root)[0] == 200
     for mount in ("young", "young/issuer/default"):
-        vault = Vault(VaultAt(server.url, mount, Login(given=ROOT)), world)
+        vault = Vault(VaultSettings(server.url, mount, Login(given=ROOT)), world)
         assert await vault.probe() == ""
         assert "BEGIN" in (await vault.sign(make_key_and_request().csr_pem, "cluster.local", 7 * DAY))[0]
 

@@ -55,7 +55,7 @@ async def test_pods_older_than_the_webhook_are_made_anew() -> None:
         gateway("goes", "2026-01-01T11:59:59Z", deletionTimestamp="2026-01-01T12:00:00Z"),
         gateway("alone", "2026-01-01T11:59:59Z", ownerReferences=[]),
     )
-    await bundles(cluster).look()
+    await bundles(cluster).refresh()
     assert cluster.webhooks["webhooks"][0]["clientConfig"]["caBundle"] == base64.b64encode(b"root").decode()
     assert set(cluster.pods) == {"younger", "filled", "goes", "alone"}
 
@@ -64,8 +64,8 @@ async def test_without_the_right_to_it_this_is_said_once(caplog: pytest.LogCaptu
     cluster = Cluster(gateway("waits", "2026-01-01T11:59:59Z"))
     cluster.forbidden = True
     looking = bundles(cluster)
-    await looking.look()
-    await looking.look()
+    await looking.refresh()
+    await looking.refresh()
     assert [each.getMessage() for each in caplog.records if each.levelname == "WARNING"] == [
         "pods without a proxy cannot be recreated"
     ]

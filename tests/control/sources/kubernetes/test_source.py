@@ -269,7 +269,7 @@ async def test_whoever_is_no_api_server_is_told_so(rig: Rig, autojump_clock: Moc
 
 
 def test_who_refuses_callers_cannot_be_left_out() -> None:
-    found = {kind.name for kind in WATCHED if Resource(kind.group, "v1", "x", kind.name).keeps_out}
+    found = {kind.name for kind in WATCHED if Resource(kind.group, "v1", "x", kind.name).denies_callers}
     assert found >= {"AuthorizationPolicy", "RequestAuthentication", "AccessList", "RateLimit", "denier"}
     assert found.isdisjoint({"VirtualService", "Service", "Secret", "HTTPRoute"})
 

@@ -78,10 +78,10 @@ spec: {policyName: teams, validationActions: [Warn]}
 KEY = Key("networking.istio.io", "VirtualService", "default", "shop")
 
 
-async def apply(store: ClusterStore, text: str, *, looking: bool = False, force: bool = False) -> DryRunResult:
+async def apply(store: ClusterStore, text: str, *, dry_run: bool = False, force: bool = False) -> DryRunResult:
     wanted, _ = read_written(Loader(), text, "sent.yaml")
     present = await store.present([each.key for each in wanted])
-    return await store.rehearse(plan_apply(wanted, present, looking=looking), ApplyOptions(looking, force))
+    return await store.validate(plan_apply(wanted, present, dry_run=dry_run), ApplyOptions(dry_run, force))
 
 
 def said(rehearsal: DryRunResult) -> list[str]:
@@ -97,10 +97,13 @@ def actions(rehearsal: DryRunResult) -> list[Action]:
 async def tell_who_may_not(store: ClusterStore) -> None:
     """By default a control plane may only look, and whoever may only look has it try nothing."""
     wanted, _ = read_written(Loader(), ROUTE, "sent.yaml")
-    plan = plan_apply(wanted, await store.present([KEY]), looking=True)
-    unasked = await store.rehearse(plan, ApplyOptions(looking=True, unasked=True))
-    assert (actions(unasked), "only editors can do this" in unasked.found[0].message) == ([Action.CREATED], True)
-    looked = await apply(store, ROUTE, looking=True)
+    plan = plan_apply(wanted, await store.present([KEY]), dry_run=True)
+    skip_validation = await store.validate(plan, ApplyOptions(dry_run=True, skip_validation=True))
+    assert (actions(skip_validation), "only editors can do this" in skip_validation.found[0].message) == (
+        [Action.CREATED],
+        True,
+    )
+    looked = await apply(store, ROUTE, dry_run=True)
     assert actions(looked) == [Action.CREATED]
     (finding,) = looked.found
     assert (
@@ -130,10 +133,10 @@ async def _alone(store: ClusterStore) -> None:
     changed = await apply(store, SHORTER)
     assert (actions(changed), said(changed)) == ([Action.CONFIGURED], [])
     await changed.write()
-    (step,) = (await apply(store, ROUTE, looking=True)).plan.steps
+    (step,) = (await apply(store, ROUTE, dry_run=True)).plan.steps
     assert step.before is not None
     assert "exportTo" not in step.before.value["spec"]
-    gone = await store.rehearse(plan_delete([KEY], await store.present([KEY])), ApplyOptions())
+    gone = await store.validate(plan_delete([KEY], await store.present([KEY])), ApplyOptions())
     assert len((await store.present([KEY])).objects(address_of(KEY))) == 1, "it was a rehearsal"
     await gone.write()
     with pytest.raises(ChangeNotPossible, match="there is no VirtualService default/shop"):
@@ -167,7 +170,7 @@ async def _with_others(cluster: Cluster, store: ClusterStore) -> None:
     # What it was is had back whole.
     assert before is not None
     then = {address_of(KEY): before.text.encode()}
-    back = await store.rehearse(plan_texts(then, await store.present(store.keys_of(then))), ApplyOptions(whole=True))
+    back = await store.validate(plan_texts(then, await store.present(store.keys_of(then))), ApplyOptions(whole=True))
     await back.write()
     (now,) = (await store.present([KEY])).objects(address_of(KEY))
     assert now.stamp == before.stamp
