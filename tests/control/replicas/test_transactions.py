@@ -418,7 +418,7 @@ async def test_all_follow_to_another_root_that_one_has_made(
         authority.agreement = plane.replica
         steps = steps_of(plane.state, "cluster.local", plane.clock, plane.state.name)
         rotation = RootRotation(authority, steps, (), leaf_life=3600, on_change=lambda: None)
-        plane.replica.copy.on_change = lambda _, rotation=rotation: rotation.refresh(steps=False)  # type: ignore[misc]
+        plane.replica.copy.on_change = lambda _, rotation=rotation: rotation.look(steps=False)  # type: ignore[misc]
         nursery.start_soon(rotation.run)
         authorities.append(authority)
     await trio.sleep(6)
