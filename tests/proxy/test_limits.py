@@ -79,8 +79,8 @@ async def refused(rig: Rig, machine: str) -> bool:
 
 async def test_connections_of_a_source_are_bounded(nursery, autojump_clock):
     rig = await Rig.start(nursery, HELLO, limits=ProxyLimits(connections_per_source=2))
-    stranger = rig.network.machine("203.0.113.9")
-    held = [await stranger.connect(PUBLIC) for _ in range(2)]
+    outsider = rig.network.machine("203.0.113.9")
+    held = [await outsider.connect(PUBLIC) for _ in range(2)]
     await trio.testing.wait_all_tasks_blocked()
     assert await refused(rig, "203.0.113.9")
     assert not await refused(rig, "203.0.113.10"), "others are served"

@@ -68,8 +68,8 @@ async def test_what_it_may_do_without_is_left_aside_and_told_once(
     await trio.sleep(3)
     control.interfere = None
     assert "future" in [mark_of(each) for each in rig.applied]
-    told = [record for record in caplog.records if "from a newer release" in record.message]
-    assert [record.parts for record in told] == ["Cluster.later"]  # type: ignore[attr-defined]
+    records = [record for record in caplog.records if "from a newer release" in record.message]
+    assert [record.parts for record in records] == ["Cluster.later"]  # type: ignore[attr-defined]
 
 
 @pytest.mark.slow

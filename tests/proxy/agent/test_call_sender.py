@@ -14,7 +14,7 @@ from meshd.proxy.agent.client import ControlPlaneRequest, Unreachable
 NODE = (b"meshd-node", b"page-1")
 
 
-class Plane:
+class FakeChannel:
     """A control plane that keeps the reports, or does not respond."""
 
     def __init__(self) -> None:
@@ -40,13 +40,13 @@ async def test_calls_are_kept_until_a_control_plane_responds() -> None:
         new.clear()
         return taken
 
-    planes: Any = [Plane(), Plane()]
+    channels: Any = [FakeChannel(), FakeChannel()]
     sender = CallKindSender(take)
-    for plane in planes:
-        plane.responds = False
+    for channel in channels:
+        channel.responds = False
     with pytest.raises(Unreachable):
-        await sender.send(planes, NODE)
-    planes[1].responds = True
-    await sender.send(planes, NODE)
-    await sender.send(planes, NODE)
-    assert (planes[0].calls, planes[1].calls) == ([], calls(600))
+        await sender.send(channels, NODE)
+    channels[1].responds = True
+    await sender.send(channels, NODE)
+    await sender.send(channels, NODE)
+    assert (channels[0].calls, channels[1].calls) == ([], calls(600))

@@ -57,8 +57,8 @@ async def test_each_knows_the_proxy_and_one_is_polled(
     assert [len(control.nodes), len(second.nodes)] == [1, 1]
     assert sorted(bool(asked(each, "/v1/config")) for each in (control, second)) == [False, True]
     # Both know what runs, whoever was asked.
-    said = [[node.status.applied for node in each.nodes if node.status] for each in (control, second)]
-    assert said == [[rig.applied[0].version]] * 2
+    versions = [[node.status.applied for node in each.nodes if node.status] for each in (control, second)]
+    assert versions == [[rig.applied[0].version]] * 2
     await rig.agent.leave()
     assert [len(control.nodes), len(second.nodes)] == [0, 0]
 
@@ -72,9 +72,9 @@ async def test_each_hears_at_once_what_runs(
     for each in (control, second):
         each.publish(reviews=snapshot("two"))
     await trio.sleep(0.5)
-    said = [node.status.applied for each in (control, second) for node in each.nodes if node.status]
-    assert said[:1] == [rig.applied[-1].version]
-    assert said == said[:1] * 2
+    versions = [node.status.applied for each in (control, second) for node in each.nodes if node.status]
+    assert versions[:1] == [rig.applied[-1].version]
+    assert versions == versions[:1] * 2
 
 
 async def test_when_one_dies_the_other_is_asked_at_once(

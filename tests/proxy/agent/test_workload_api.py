@@ -66,7 +66,7 @@ async def test_renewals_come_by_themselves(launch: Launch, machine: Machine, aut
     assert second.serial != first.serial
 
 
-def told(caplog: pytest.LogCaptureFixture) -> list[tuple[int, str]]:
+def logged(caplog: pytest.LogCaptureFixture) -> list[tuple[int, str]]:
     return [(each.levelno, each.message) for each in caplog.records if each.name == "meshd.proxy.agent.workload_api"]
 
 
@@ -80,9 +80,9 @@ async def test_an_agent_that_goes_away_takes_nothing_with_it(
     machine.go()
     await trio.sleep(600)
     assert rig.agent.status.ready
-    said = [(each.levelno, each.message) for each in caplog.records if each.name == "meshd.proxy.agent.workload_api"]
+    entries = [(each.levelno, each.message) for each in caplog.records if each.name == "meshd.proxy.agent.workload_api"]
     assert (
-        said
+        entries
         == [
             (
                 logging.WARNING,
@@ -94,7 +94,7 @@ async def test_an_agent_that_goes_away_takes_nothing_with_it(
     assert machine.calls < 30
     await trio.sleep(600)
     assert not rig.agent.status.ready
-    assert told(caplog)[-1] == (
+    assert logged(caplog)[-1] == (
         logging.ERROR,
         "the certificate has expired, and the node agent of this machine provides no new one",
     )
@@ -165,8 +165,8 @@ async def test_which_of_several_is_taken_when_none_is_expected_is_told(
     rig = launch(lender=machine.lender, service_account="reviews")
     await trio.sleep(5)
     assert rig.agent.status.spiffe_id == RATINGS
-    (told,) = [each for each in caplog.records if "none has the expected name" in each.message]
-    assert told.taken == RATINGS
+    (logged,) = [each for each in caplog.records if "none has the expected name" in each.message]
+    assert logged.taken == RATINGS
 
 
 @pytest.mark.slow

@@ -328,7 +328,7 @@ def test_a_made_up_address_is_never_dialled() -> None:
 
 
 @pytest.mark.parametrize(
-    ("host", "told"),
+    ("host", "hint"),
     [
         ("reviewz", "; services of the mesh like it: reviews.default"),
         ("REVEWS", "; services of the mesh like it: reviews.default"),
@@ -336,5 +336,5 @@ def test_a_made_up_address_is_never_dialled() -> None:
         ("other", ""),
     ],
 )
-def test_a_name_that_leads_nowhere_is_told_with_services_like_it(host: str, told: str) -> None:
-    assert services_like((*CLUSTERS, service_cluster("reviews.default.svc.cluster.local", 80)), host) == told
+def test_a_name_that_leads_nowhere_is_told_with_services_like_it(host: str, hint: str) -> None:
+    assert services_like((*CLUSTERS, service_cluster("reviews.default.svc.cluster.local", 80)), host) == hint

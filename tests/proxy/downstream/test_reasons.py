@@ -59,7 +59,7 @@ def listener(text: str, kind: str = "sidecar", name: str = "virtualInbound") -> 
 
 
 @pytest.mark.parametrize(
-    ("text", "name", "facts", "parts"),
+    ("text", "name", "properties", "parts"),
     [
         (
             f"{STRICT}---{SERVICE}",
@@ -93,10 +93,10 @@ def listener(text: str, kind: str = "sidecar", name: str = "virtualInbound") -> 
         ),
     ],
 )
-def test_no_filter_chain(text: str, name: str, facts: ConnectionFacts, parts: tuple[str, ...]) -> None:
+def test_no_filter_chain(text: str, name: str, properties: ConnectionFacts, parts: tuple[str, ...]) -> None:
     found = listener(text, "gateway" if text is GATEWAY else "sidecar", name)
-    assert select_chain(found, facts) is None, "the test is about refused connections"
-    reason = no_chain_reason(found, facts)
+    assert select_chain(found, properties) is None, "the test is about refused connections"
+    reason = no_chain_reason(found, properties)
     assert [part for part in parts if part not in reason] == [], reason
     assert len(reason) < 300
 

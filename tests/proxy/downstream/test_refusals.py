@@ -63,9 +63,9 @@ async def test_a_connection_that_nobody_takes_is_told_of(nursery, autojump_clock
     only_tls = FilterChain("tls", FilterChainMatch(server_names=("h",)), tcp=TcpProxy((("c", 1),)))
     listener = Listener("0.0.0.0_443", 443, Direction.GATEWAY, (only_tls,))
     rig = await Rig.start(nursery, assemble((listener,), (), ["c"], None))
-    for said in (b"", b"hello"):
+    for data in (b"", b"hello"):
         connection = await rig.network.connect(rig.address("0.0.0.0_443"))
-        await connection.send(said)
+        await connection.send(data)
         connection.close()
         await trio.testing.wait_all_tasks_blocked()
     [line] = await rig.logs()
@@ -82,6 +82,6 @@ async def test_of_many_that_find_no_room_the_first_are_told_of(nursery, autojump
     for _ in range(50):
         await rig.network.connect(rig.address())
     await trio.testing.wait_all_tasks_blocked()
-    told = records(rig)
-    assert len(told) == FIRST
-    assert "--limit connections-per-source" in told[0]["reason"]
+    logged = records(rig)
+    assert len(logged) == FIRST
+    assert "--limit connections-per-source" in logged[0]["reason"]

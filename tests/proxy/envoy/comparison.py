@@ -32,7 +32,7 @@ ADDED = frozenset(
         *("content-length", "server", "date", "x-envoy-upstream-service-time", "content-type", "connection"),
     )
 )
-TOLD = {"x-cluster": "%UPSTREAM_CLUSTER_RAW%", "x-route": "%ROUTE_NAME%"}
+REPORT_HEADERS = {"x-cluster": "%UPSTREAM_CLUSTER_RAW%", "x-route": "%ROUTE_NAME%"}
 """What Envoy tells of its choice."""
 
 SESSIONS = {"name": SESSION_FILTER, "typed_config": {"@type": f"{FILTERS}.http.stateful_session.v3.StatefulSession"}}
@@ -62,7 +62,7 @@ class Seen:
     """The request as its server got it, the first line as ``:method`` and so on."""
 
 
-class _Teller(BaseHTTPRequestHandler):
+class _EchoHandler(BaseHTTPRequestHandler):
     """Answers with what it was asked."""
 
     protocol_version = "HTTP/1.1"
@@ -71,8 +71,12 @@ class _Teller(BaseHTTPRequestHandler):
     def answer(self) -> None:
         self.rfile.read(int(self.headers.get("content-length") or 0))
         # ``path`` has fewer slashes at its beginning than were sent.
-        said = [(":method", self.command), (":path", self.requestline.split()[1]), (":authority", self.headers["host"])]
-        body = json.dumps([*said, *self.headers.items()]).encode()
+        pseudo_headers = [
+            (":method", self.command),
+            (":path", self.requestline.split()[1]),
+            (":authority", self.headers["host"]),
+        ]
+        body = json.dumps([*pseudo_headers, *self.headers.items()]).encode()
         self.send_response(200)
         self.send_header("x-teller", "1")
         self.send_header("content-length", str(len(body)))
@@ -90,13 +94,15 @@ def asked(
     folder: Path, configurations: Mapping[str, dict[str, Any]], filters: Sequence[dict[str, Any]] = (SESSIONS,)
 ) -> Iterator[dict[str, http.client.HTTPConnection]]:
     """An Envoy with a listener for each route configuration; gives connections to them by name."""
-    server = ThreadingHTTPServer(("127.0.0.1", 0), _Teller)
+    server = ThreadingHTTPServer(("127.0.0.1", 0), _EchoHandler)
     server.daemon_threads = True
     Thread(target=server.serve_forever, daemon=True).start()
-    told = [{"header": {"key": name, "value": value}} for name, value in TOLD.items()]
+    reported = [{"header": {"key": name, "value": value}} for name, value in REPORT_HEADERS.items()]
     router = {"name": "envoy.filters.http.router", "typed_config": {"@type": f"{FILTERS}.http.router.v3.Router"}}
     listeners = [
-        http_listener(name, [], route_config={**each, "response_headers_to_add": told}, http_filters=[*filters, router])
+        http_listener(
+            name, [], route_config={**each, "response_headers_to_add": reported}, http_filters=[*filters, router]
+        )
         for name, each in configurations.items()
     ]
     clusters = [_cluster(name, server.server_port) for name in sorted(_clusters(configurations.values()))]
@@ -137,17 +143,19 @@ def by_envoy(connection: http.client.HTTPConnection, ask: Ask) -> Seen:
     connection.endheaders()
     answer = connection.getresponse()
     body = answer.read()
-    headers = [(name, value) for name, value in answer.getheaders() if name not in {*TOLD, "x-teller", "location"}]
-    told = dict(answer.getheaders())
-    forwarded = "x-teller" in told
+    headers = [
+        (name, value) for name, value in answer.getheaders() if name not in {*REPORT_HEADERS, "x-teller", "location"}
+    ]
+    reported = dict(answer.getheaders())
+    forwarded = "x-teller" in reported
     return Seen(
         answer.status,
-        told.get("x-route", ""),
-        told["x-cluster"] if forwarded else "",
-        told.get("location", ""),
+        reported.get("x-route", ""),
+        reported["x-cluster"] if forwarded else "",
+        reported.get("location", ""),
         "" if forwarded else body.decode(),
-        _told(headers),
-        _told(json.loads(body)) if forwarded and body else (),
+        _reported(headers),
+        _reported(json.loads(body)) if forwarded and body else (),
     )
 
 
@@ -169,8 +177,8 @@ def by_meshd(select: Selector, ask: Ask, port: int, cluster: str) -> Seen:
     seen.cluster = target.cluster
     target.edit_request(seen, head)
     target.edit_response(seen, answer)
-    said = [(":method", head.method), (":path", head.target), (":authority", head.authority)]
-    got = [(name, value.decode()) for name, value in said]
+    pseudo_headers = [(":method", head.method), (":path", head.target), (":authority", head.authority)]
+    got = [(name, value.decode()) for name, value in pseudo_headers]
     return Seen(
         200,
         entry.route.name,
@@ -192,7 +200,7 @@ def _replied(reply: Reply) -> Seen:
     return Seen(reply.status, location=headers.get("location", ""), body=reply.body.decode())
 
 
-def _told(lines: Sequence[Sequence[str]]) -> tuple[tuple[str, str], ...]:
+def _reported(lines: Sequence[Sequence[str]]) -> tuple[tuple[str, str], ...]:
     path = next((value for name, value in lines if name == ":path"), "")
     # Envoy speaks of a rewrite even where it changes nothing.
     idle = ("x-envoy-original-path", path)
@@ -206,4 +214,4 @@ def _told(lines: Sequence[Sequence[str]]) -> tuple[tuple[str, str], ...]:
 
 
 def _plain(headers: Headers) -> tuple[tuple[str, str], ...]:
-    return _told([(name.decode(), value.decode()) for name, value in headers.items()])
+    return _reported([(name.decode(), value.decode()) for name, value in headers.items()])

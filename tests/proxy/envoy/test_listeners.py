@@ -41,12 +41,12 @@ def connections(listener: Listener) -> Iterator[ConnectionFacts]:
         yield ConnectionFacts(port, "", "raw_buffer", protocols[:1], "10.0.0.1")
 
 
-def chosen(listener: Listener, facts: ConnectionFacts, clusters: dict[str, Cluster]) -> FilterChain | None:
+def chosen(listener: Listener, properties: ConnectionFacts, clusters: dict[str, Cluster]) -> FilterChain | None:
     """By Envoy, whose rules for choosing are meshd's."""
     placed = placed_chains(listener, BOUND, clusters)
-    told = attrs.evolve(listener, chains=tuple(attrs.evolve(each.chain, match=each.match) for each in placed))
-    found = select_chain(told, facts)
-    by_identity = {id(one): each for one, each in zip(told.chains, placed, strict=True)}
+    translated = attrs.evolve(listener, chains=tuple(attrs.evolve(each.chain, match=each.match) for each in placed))
+    found = select_chain(translated, properties)
+    by_identity = {id(one): each for one, each in zip(translated.chains, placed, strict=True)}
     if found is None or found is listener.default_chain:
         return found
     return None if by_identity[id(found)].closed else by_identity[id(found)].chain
@@ -60,15 +60,15 @@ def test_the_same_chain_is_taken(case: str) -> None:
         if not listener.bound:
             continue
         meant = listener.default_destination_port or listener.port
-        for facts in connections(listener):
-            captured = captures(listener) and facts.destination_port != BOUND
+        for properties in connections(listener):
+            captured = captures(listener) and properties.destination_port != BOUND
             if captured:
-                assert chosen(listener, facts, clusters) is select_chain(listener, facts), facts
-            direct = attrs.evolve(facts, destination_port=BOUND)
-            expected = select_chain(listener, attrs.evolve(facts, destination_port=meant))
+                assert chosen(listener, properties, clusters) is select_chain(listener, properties), properties
+            direct = attrs.evolve(properties, destination_port=BOUND)
+            expected = select_chain(listener, attrs.evolve(properties, destination_port=meant))
             found = chosen(listener, direct, clusters)
             circle = expected is not None and expected.tcp is not None and "Passthrough" in str(expected.tcp.clusters)
-            assert found is (None if circle and captures(listener) else expected), facts
+            assert found is (None if circle and captures(listener) else expected), properties
 
 
 def listener_of(*chains: FilterChain) -> Listener:

@@ -63,7 +63,7 @@ def test_tags() -> None:
 
 
 def test_zipkin_goes_by_what_the_proxy_is_called() -> None:
-    told: list[str] = []
+    omitted: list[str] = []
     specification = Tracing("p", Collector(Form.ZIPKIN, "c", "z"), naming=Naming.CANONICAL, propagation=Propagation.B3)
-    assert tracing((specification,), told.append, node=NODE)
-    assert len(told) == 1
+    assert tracing((specification,), omitted.append, node=NODE)
+    assert len(omitted) == 1

@@ -9,9 +9,9 @@ from meshd.proxy.envoy.context import CONFIGURATION, EnvoySockets
 from meshd.proxy.envoy.values import Json, duration, header_matcher, string_matcher
 
 
-@pytest.mark.parametrize(("seconds", "said"), [(0.0, "0s"), (10, "10s"), (0.025, "0.025s"), (1.5, "1.5s")])
-def test_durations(seconds: float, said: str) -> None:
-    assert duration(seconds) == said
+@pytest.mark.parametrize(("seconds", "text"), [(0.0, "0s"), (10, "10s"), (0.025, "0.025s"), (1.5, "1.5s")])
+def test_durations(seconds: float, text: str) -> None:
+    assert duration(seconds) == text
 
 
 @pytest.mark.parametrize(

@@ -29,7 +29,7 @@ async def app(nursery: trio.Nursery) -> FakeUpstream:
 
 
 @pytest.fixture
-async def asker(nursery: trio.Nursery, app: FakeUpstream) -> Prober:
+async def prober(nursery: trio.Nursery, app: FakeUpstream) -> Prober:
     timers = Timers()
     nursery.start_soon(timers.run)
     network = MemoryNetwork()
@@ -39,41 +39,41 @@ async def asker(nursery: trio.Nursery, app: FakeUpstream) -> Prober:
 
 @pytest.mark.parametrize(("status", "well"), [(200, True), (302, True), (399, True), (404, False), (503, False)])
 async def test_http_is_well_below_400(
-    asker: Prober, app: FakeUpstream, status: int, well: bool, autojump_clock: MockClock
+    prober: Prober, app: FakeUpstream, status: int, well: bool, autojump_clock: MockClock
 ) -> None:
     app.script(answer(status))
-    why = await asker.ask(Probe("http", port=9080, path="up?", headers=(("Host", "app.test"), ("X-A", "b"))))
+    why = await prober.ask(Probe("http", port=9080, path="up?", headers=(("Host", "app.test"), ("X-A", "b"))))
     assert why == ("" if well else f"http://127.0.0.1:9080/up?: status {status}")
     (request,) = app.requests
     assert (request.target, request.authority) == (b"/up?", b"app.test")
     assert request.headers.get(b"x-a") == b"b"
 
 
-async def test_nobody_and_no_answer(asker: Prober, app: FakeUpstream, autojump_clock: MockClock) -> None:
-    assert await asker.ask(Probe("tcp")) == ""
-    assert (await asker.ask(Probe("tcp", port=1))).startswith("tcp://127.0.0.1:1: ")
+async def test_nobody_and_no_answer(prober: Prober, app: FakeUpstream, autojump_clock: MockClock) -> None:
+    assert await prober.ask(Probe("tcp")) == ""
+    assert (await prober.ask(Probe("tcp", port=1))).startswith("tcp://127.0.0.1:1: ")
     app.script(hang())
     assert (
-        await asker.ask(Probe("http", timeout=2))
+        await prober.ask(Probe("http", timeout=2))
         == "http://127.0.0.1:9080/: the application did not respond within 2 s"
     )
     assert trio.current_time() == pytest.approx(2, abs=0.1)
 
 
-async def test_a_way_that_a_later_release_has_says_nothing_against_it(asker: Prober) -> None:
-    assert await asker.ask(Probe("telepathy")) == ""
+async def test_a_way_that_a_later_release_has_says_nothing_against_it(prober: Prober) -> None:
+    assert await prober.ask(Probe("telepathy")) == ""
 
 
 async def test_https_believes_anybody(
-    asker: Prober, nursery: trio.Nursery, tmp_path: Path, autojump_clock: MockClock
+    prober: Prober, nursery: trio.Nursery, tmp_path: Path, autojump_clock: MockClock
 ) -> None:
     leaf = make_ca().issue("spiffe://other/ns/a/sa/b")
     (tmp_path / "pem").write_text(leaf.chain_pem + leaf.key_pem)
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     context.load_cert_chain(tmp_path / "pem")
     secure = FakeUpstream(context=lambda: context)
-    await nursery.start(secure.run, asker.network, Address("127.0.0.1", 9443))
-    assert await asker.ask(Probe("https", port=9443, timeout=5)) == ""
+    await nursery.start(secure.run, prober.network, Address("127.0.0.1", 9443))
+    assert await prober.ask(Probe("https", port=9443, timeout=5)) == ""
     assert len(secure.requests) == 1
 
 
@@ -87,7 +87,7 @@ async def test_https_believes_anybody(
     ],
 )
 async def test_grpc(
-    asker: Prober, app: FakeUpstream, message: bytes, code: bytes, why: str, autojump_clock: MockClock
+    prober: Prober, app: FakeUpstream, message: bytes, code: bytes, why: str, autojump_clock: MockClock
 ) -> None:
     async def check(stream: ServerStream, received: Received) -> None:
         while piece := await stream.body.receive():
@@ -97,17 +97,17 @@ async def test_grpc(
         await stream.send_trailers(Headers.of(((b"grpc-status", code),)))
 
     app.script(check)
-    said = await asker.ask(Probe("grpc", port=9080, service="s" * 200))
-    assert said == (f"grpc://127.0.0.1:9080/{'s' * 200}: {why}" if why else "")
+    problem = await prober.ask(Probe("grpc", port=9080, service="s" * 200))
+    assert problem == (f"grpc://127.0.0.1:9080/{'s' * 200}: {why}" if why else "")
     (request,) = app.requests
     assert request.target == b"/grpc.health.v1.Health/Check"
     assert request.body == b"\x00\x00\x00\x00\xcb\x0a\xc8\x01" + b"s" * 200
 
 
 async def test_who_speaks_something_else_is_not_well(
-    asker: Prober, nursery: trio.Nursery, autojump_clock: MockClock
+    prober: Prober, nursery: trio.Nursery, autojump_clock: MockClock
 ) -> None:
-    listener = asker.network.listen(Address("127.0.0.1", 9))
+    listener = prober.network.listen(Address("127.0.0.1", 9))
 
     async def hang_up() -> None:
         while True:
@@ -115,7 +115,7 @@ async def test_who_speaks_something_else_is_not_well(
 
     nursery.start_soon(hang_up)
     for way in ("http", "grpc", "https"):
-        why = await asker.ask(Probe(way, port=9))
+        why = await prober.ask(Probe(way, port=9))
         assert why.startswith(f"{way}://127.0.0.1:9"), why
 
 
@@ -128,9 +128,9 @@ async def test_who_speaks_something_else_is_not_well(
         Probe("tcp", port=70_000),
     ],
 )
-async def test_nonsense_is_a_probe_that_fails(asker: Prober, app: FakeUpstream, probe: Probe) -> None:
+async def test_nonsense_is_a_probe_that_fails(prober: Prober, app: FakeUpstream, probe: Probe) -> None:
     # The kernel's network has no such port, either.
-    assert (await asker.ask(probe)).startswith(f"{probe.way}://127.0.0.1:{probe.port}")
+    assert (await prober.ask(probe)).startswith(f"{probe.way}://127.0.0.1:{probe.port}")
     assert app.requests == []
 
 

@@ -28,13 +28,13 @@ async def sidecar(nursery, **forwarding: object) -> Rig:
     return await Rig.start(nursery, outbound(route(forward("c", **forwarding)), endpoints={"c": [A]}))
 
 
-async def get(rig: Rig, **said: str):
-    headers = [(f"x-envoy-{name.replace('_', '-')}".encode(), value.encode()) for name, value in said.items()]
+async def get(rig: Rig, **values: str):
+    headers = [(f"x-envoy-{name.replace('_', '-')}".encode(), value.encode()) for name, value in values.items()]
     return await rig.client.get(rig.address("virtualOutbound"), "/", headers=headers)
 
 
 @pytest.mark.parametrize(
-    ("limit", "said", "status", "after"),
+    ("limit", "values", "status", "after"),
     [
         (0.0, {"upstream_rq_timeout_ms": "1500"}, 504, 1.5),
         (9.0, {"upstream_rq_timeout_ms": "1500"}, 504, 1.5),
@@ -43,17 +43,17 @@ async def get(rig: Rig, **said: str):
         (9.0, {"upstream_rq_per_try_timeout_ms": "500"}, 504, 0.5),
     ],
 )
-async def test_how_long(nursery, autojump_clock, limit, said, status, after) -> None:
+async def test_how_long(nursery, autojump_clock, limit, values, status, after) -> None:
     rig = await sidecar(nursery, timeout=limit)
     backend = await rig.upstream(A, behaviour=answer(delay=20.0))
     began = autojump_clock.current_time()
-    got = await get(rig, **said)
+    got = await get(rig, **values)
     assert (got.status, got.at - began) == (status, pytest.approx(after, abs=0.1))
     assert not [name for name, _ in backend.requests[0].headers.items() if b"upstream-rq" in name]
 
 
 @pytest.mark.parametrize(
-    ("policy", "said", "tries", "exhausted"),
+    ("policy", "values", "tries", "exhausted"),
     [
         (None, {}, 1, False),
         (None, {"retry_on": "5xx"}, 2, True),
@@ -68,10 +68,10 @@ async def test_how_long(nursery, autojump_clock, limit, said, status, after) -> 
         (None, {"retriable_header_names": "x-busy", "hedge_on_per_try_timeout": "true"}, 1, False),
     ],
 )
-async def test_how_often(nursery, autojump_clock, policy, said, tries, exhausted) -> None:
+async def test_how_often(nursery, autojump_clock, policy, values, tries, exhausted) -> None:
     rig = await sidecar(nursery, retry=policy)
     backend = await rig.upstream(A, behaviour=answer(503, headers=[(b"x-busy", b"1")]))
-    assert (await get(rig, **said)).status == 503
+    assert (await get(rig, **values)).status == 503
     assert len(backend.requests) == tries
     assert ("URX" in (await rig.logs())[0]["response_flags"]) is exhausted
     assert {name for name, _ in backend.requests[0].headers.items() if name.startswith(b"x-envoy")} == {
@@ -164,9 +164,9 @@ async def test_a_further_try_has_what_is_left(nursery, autojump_clock) -> None:
 
     backend.script(late, answer(200, b"", [GRPC, (b"grpc-status", b"0")]))
     assert (await call(rig, b"10S")).header("grpc-status") == "0"
-    told = [seen.headers.get(GRPC_TIMEOUT) for seen in backend.requests]
-    assert told[0] == b"10000m"
-    assert 6900 <= int(told[1][:-1]) <= 7000
+    sent = [seen.headers.get(GRPC_TIMEOUT) for seen in backend.requests]
+    assert sent[0] == b"10000m"
+    assert 6900 <= int(sent[1][:-1]) <= 7000
 
 
 async def test_a_deadline_cuts_an_answer_that_has_begun(nursery, autojump_clock) -> None:

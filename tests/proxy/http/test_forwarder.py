@@ -227,9 +227,9 @@ async def test_a_cut_answer_never_looks_whole(nursery, autojump_clock, length, d
 
 
 async def test_what_a_proxy_further_inside_explains_is_not_for_strangers(nursery, autojump_clock):
-    told = answer(503, b"", [(b"x-meshd-reason", b"UH; outbound|80||x has no endpoint")])
+    behaviour = answer(503, b"", [(b"x-meshd-reason", b"UH; outbound|80||x has no endpoint")])
     rig = await Rig.start(nursery, simple())
-    backend = await rig.upstream(A, behaviour=told)
+    backend = await rig.upstream(A, behaviour=behaviour)
     assert (await rig.get()).header("x-meshd-reason") == "UH"
     backend.script(answer(403, b"", [(b"x-meshd-reason", b"-; no rule lets it in")]))
     assert (await rig.get()).header("x-meshd-reason") is None
@@ -557,14 +557,14 @@ async def test_both_directions_at_once(nursery, autojump_clock):
     stream = client.open()
     await stream.send_head(RequestHead(b"POST", b"/", b"x", length=None), b"1", end=False)
     await stream.receive_head()
-    said = []
+    values = []
     for word in (b"2", b"3", b"4"):
-        said.append(await stream.body.receive())
+        values.append(await stream.body.receive())
         await stream.send(word, end=word == b"4")
     while not stream.body.ended:
-        said.append(await stream.body.receive())
+        values.append(await stream.body.receive())
     stream.finish()
-    assert b"".join(said) == b"1234"
+    assert b"".join(values) == b"1234"
 
 
 async def test_a_client_that_breaks_off_its_upload_breaks_off_the_backend_s(nursery, autojump_clock):

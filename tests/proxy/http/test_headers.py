@@ -142,9 +142,9 @@ def test_sanitize_removes():
 def test_metadata_is_taken_out():
     info = ConnectionInfo(Direction.INBOUND, PEER, PEER, 80)
     introduction = ForwardingHeaders(HttpManager(), PEER, None, request_id=lambda: b"new-id")
-    for headers, told in ([(b"X-Meshd-Peer-Metadata", b"w=a")], b"w=a"), ([(b"x-other", b"")], b""):
+    for headers, sent in ([(b"X-Meshd-Peer-Metadata", b"w=a")], b"w=a"), ([(b"x-other", b"")], b""):
         exchange = Exchange(info, RequestHead(b"GET", b"/", b"x", Headers.of(headers)), 0.0)
-        assert introduction.apply_in_mesh(exchange) == told
+        assert introduction.apply_in_mesh(exchange) == sent
         assert b"x-meshd-peer-metadata" not in exchange.request.headers
 
 
@@ -192,19 +192,19 @@ def test_attempts_are_not_taken_from_a_request():
 @pytest.mark.parametrize(
     ("forwarding", "shown", "kept"),
     [
-        ("forward_only", TLS, b"said"),
+        ("forward_only", TLS, b"values"),
         ("forward_only", None, None),
         ("forward_only", TlsInfo("TLSv1.3", "x", "h2", "", ""), None),
         ("forward_only", attrs.evolve(TLS, trusted=False), None),
         ("sanitize_set", attrs.evolve(TLS, trusted=False), ENTRY),
-        ("always_forward", None, b"said"),
+        ("always_forward", None, b"values"),
         ("sanitize", TLS, None),
     ],
 )
 @pytest.mark.parametrize("untrusted", [True, False])
 def test_who_may_speak_of_a_client_s_certificate(forwarding, shown, kept, untrusted):
     http = HttpManager(use_remote_address=untrusted, forward_client_cert=forwarding)
-    head = introduce(http, [(b"x-forwarded-client-cert", b"said")], shown)
+    head = introduce(http, [(b"x-forwarded-client-cert", b"values")], shown)
     expected = COMPLETE if untrusted and kept == ENTRY else kept
     assert head.headers.get(b"x-forwarded-client-cert") == expected
 
@@ -229,19 +229,23 @@ def test_one_setting_says_who_may_speak_of_where_a_request_comes_from(name):
 
 
 @pytest.mark.parametrize(
-    ("said", "scheme"), [(b"https", b"https"), (b"http", b"http"), (b"ftp", b"http"), (b"", b"http"), (None, b"http")]
+    ("values", "scheme"), [(b"https", b"https"), (b"http", b"http"), (b"ftp", b"http"), (b"", b"http"), (None, b"http")]
 )
-def test_a_trusted_proxy_says_how_it_was_called(said, scheme):
-    lines = [(b"x-forwarded-for", b"1.2.3.4")] + ([(b"x-forwarded-proto", said)] if said is not None else [])
+def test_a_trusted_proxy_says_how_it_was_called(values, scheme):
+    lines = [(b"x-forwarded-for", b"1.2.3.4")] + ([(b"x-forwarded-proto", values)] if values is not None else [])
     head = introduce(attrs.evolve(GATEWAY, trusted_hops=1), lines)
     assert head.headers.get_all(b"x-forwarded-proto") == [scheme]
     assert head.scheme == scheme
 
 
 def test_a_trusted_proxy_says_nothing_of_the_mesh():
-    said = [(b"x-envoy-internal", b"true"), (b"x-meshd-peer-metadata", b"w=a"), (b"x-forwarded-client-cert", b"URI=x")]
-    head = introduce(attrs.evolve(GATEWAY, trusted_hops=1), said)
-    assert not {name for name, _ in said} & {name for name, _ in head.headers.items()}
+    values = [
+        (b"x-envoy-internal", b"true"),
+        (b"x-meshd-peer-metadata", b"w=a"),
+        (b"x-forwarded-client-cert", b"URI=x"),
+    ]
+    head = introduce(attrs.evolve(GATEWAY, trusted_hops=1), values)
+    assert not {name for name, _ in values} & {name for name, _ in head.headers.items()}
 
 
 def test_they_are_version_4_uuids_and_never_the_same():

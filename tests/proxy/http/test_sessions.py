@@ -54,10 +54,10 @@ async def test_a_session_stays_where_it_began(nursery, autojump_clock):
 async def test_a_session_by_header(nursery, autojump_clock):
     rig = await started(nursery, keeping(Session(header="x-stay")))
     first = await rig.get()
-    said = (first.header("x-stay") or "").encode()
-    assert base64.b64decode(said) == first.body
+    token = (first.header("x-stay") or "").encode()
+    assert base64.b64decode(token) == first.body
     for _ in range(10):
-        again = await rig.get(headers=[(b"x-stay", said)])
+        again = await rig.get(headers=[(b"x-stay", token)])
         assert (again.body, again.header("x-stay")) == (first.body, None)
 
 

@@ -125,7 +125,7 @@ def spki(identity) -> str:
     return hashlib.sha256(plain).hexdigest()
 
 
-PARTNER, REVOKED, STRANGER = (
+PARTNER, REVOKED, OUTSIDER = (
     issue(None, dns=["a"], key=RSA),
     issue(None, dns=["b"]),
     issue(None, dns=["a"], ca=OTHER_CA),
@@ -145,10 +145,10 @@ OLD_LISTS = make_crl(CA, REVOKED, next_update=EPOCH - 60)
         ),
         ({"certificate_hashes": ("0" * 64,), "key_hashes": (spki(PARTNER),)}, PARTNER, ""),
         ({"key_hashes": (spki(PARTNER),)}, REVOKED, "neither its hash nor the hash of its key"),
-        ({"key_hashes": (spki(STRANGER),)}, STRANGER, "unable to get local issuer"),
+        ({"key_hashes": (spki(OUTSIDER),)}, OUTSIDER, "unable to get local issuer"),
         ({"revocations": "lists"}, PARTNER, ""),
         ({"revocations": "lists"}, REVOKED, "has been revoked"),
-        ({"revocations": "lists"}, STRANGER, "unable to get local issuer"),
+        ({"revocations": "lists"}, OUTSIDER, "unable to get local issuer"),
         ({"revocations": "old"}, PARTNER, "the revocation list is outdated"),
         ({"revocations": "gone"}, PARTNER, "the secret gone is missing or has no revocation lists"),
         ({"subject_alt_names": ("a",), "key_hashes": (spki(REVOKED),)}, REVOKED, "none of the names a"),
@@ -171,8 +171,8 @@ async def test_anyone_may_be_let_in_and_is_not_taken_for_somebody(version: ssl.T
     for shown, vouched in (
         (PARTNER, True),
         (REVOKED, False),
-        (STRANGER, False),
-        (STRANGER, False),
+        (OUTSIDER, False),
+        (OUTSIDER, False),
         (for_servers, False),
     ):
         context = client(shown)
@@ -206,7 +206,7 @@ async def test_the_meshs_own_clients_can_be_revoked_by_a_file_and_anyone_is_nobo
 @pytest.mark.parametrize("anyone", [False, True])
 async def test_what_the_mesh_knows_of_its_peers_counts_beside_other_settings(anyone: bool) -> None:
     """Roots of another trust domain vouch for it alone, and who is banned is nobody, wherever lists or anybody are taken."""
-    stranger = "spiffe://other.example/ns/a/sa/b"
+    outsider = "spiffe://other.example/ns/a/sa/b"
     banned = issue("spiffe://cluster.local/ns/default/sa/stolen")
     known = attrs.evolve(
         issue(REVIEWS), foreign_pem=write_federated_roots({"other.example": OTHER_CA.pem}), banned=banned.spiffe_id
@@ -218,9 +218,9 @@ async def test_what_the_mesh_knows_of_its_peers_counts_beside_other_settings(any
     old = CA.issue(RATINGS, not_before=EPOCH - 3600, not_after=EPOCH - 60)
     for shown, named in (
         (issue(RATINGS), RATINGS),
-        (issue(stranger, ca=OTHER_CA), stranger),
+        (issue(outsider, ca=OTHER_CA), outsider),
         (issue(RATINGS, ca=OTHER_CA), ""),
-        (issue(stranger), ""),
+        (issue(outsider), ""),
         (banned, ""),
         (old, ""),
     ):

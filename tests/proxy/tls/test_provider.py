@@ -40,10 +40,10 @@ async def test_each_fault_is_said_once(nursery, autojump_clock, tmp_path, caplog
         snapshot = gateway(route(forward("a")), clusters=clusters, tls=tls)
         rig = await Rig.start(nursery, snapshot, tls=tls_side(Holder(None), secrets))
         await trio.testing.wait_all_tasks_blocked()
-        said = warnings(caplog)
-        assert said[-1] == f"a: TLS cannot work: {tmp_path / 'none.pem'} cannot be read: No such file or directory"
-        assert len(said) == (1 if why is None else 2)
-        assert why is None or (why in said[0] and name in said[0])
+        logged = warnings(caplog)
+        assert logged[-1] == f"a: TLS cannot work: {tmp_path / 'none.pem'} cannot be read: No such file or directory"
+        assert len(logged) == (1 if why is None else 2)
+        assert why is None or (why in logged[0] and name in logged[0])
         rig.apply(attrs.evolve(snapshot, version="2"))
         await trio.testing.wait_all_tasks_blocked()
-        assert warnings(caplog) == said
+        assert warnings(caplog) == logged

@@ -361,14 +361,14 @@ class Backend:
 
     async def __call__(self, connection, raw) -> None:
         data = await connection.receive()
-        told = parse(data)
-        assert told is not None
-        self.connections.append(str(told.source))
-        data = data[told.size :]
+        header = parse(data)
+        assert header is not None
+        self.connections.append(str(header.source))
+        data = data[header.size :]
         served = 0
         while data := data or await connection.receive():
             served += 1
-            body = f"{told.source} {told.destination.port} {served}".encode()
+            body = f"{header.source} {header.destination.port} {served}".encode()
             await connection.send(b"HTTP/1.1 200 OK\r\ncontent-length: %d\r\n\r\n%b" % (len(body), body))
             data = b""
 

@@ -103,12 +103,12 @@ def test_faults_and_origins_of_routes() -> None:
 
 
 def test_caches_keep_the_responses_for_origins_apart() -> None:
-    told: list[str] = []
+    omitted: list[str] = []
     policy = Cors(exact("https://a.ex"), expose_headers="*", allow_credentials=True)
-    [host] = route_configuration(table(policy), told.append)["virtual_hosts"]
+    [host] = route_configuration(table(policy), omitted.append)["virtual_hosts"]
     [change] = host["routes"][0]["response_headers_to_add"]
     assert change["header"] == {"key": "vary", "value": "origin"}
-    assert "browsers need the names" in told[0]
+    assert "browsers need the names" in omitted[0]
 
 
 def test_routes_have_them() -> None:
@@ -185,12 +185,12 @@ def test_nobody_is_anybody_where_nobody_vouches() -> None:
 def test_only_what_guards_a_server_makes_it_wait_for_its_client() -> None:
     tried = Authorization(watched=(WatchedPolicy("DENY", policy(AuthorizationRule())),))
     assert upstream_connect_options((tried,), left) == upstream_connect_options((), left) == {}
-    told: list[str] = []
+    omitted: list[str] = []
     assert (
-        upstream_connect_options((Authorization(allow=()),), told.append)["upstream_connect_mode"]
+        upstream_connect_options((Authorization(allow=()),), omitted.append)["upstream_connect_mode"]
         == "ON_DOWNSTREAM_DATA"
     )
-    assert told == ["connections to servers that send first, if a policy applies to them"]
+    assert omitted == ["connections to servers that send first, if a policy applies to them"]
 
 
 def test_lists_of_callers_are_policies() -> None:

@@ -35,11 +35,11 @@ def names(*filters: FilterSpec, port: int = 0) -> list[str]:
 
 
 def test_a_limit_is_a_bucket() -> None:
-    told: list[str] = []
-    [made] = http_filters((RateLimits((LIMIT,)),), (), told.append)
+    omitted: list[str] = []
+    [made] = http_filters((RateLimits((LIMIT,)),), (), omitted.append)
     [descriptor] = made["typed_config"]["descriptors"]
     assert descriptor["token_bucket"] == {"max_tokens": 5, "tokens_per_fill": 60, "fill_interval": "60s"}
-    assert told, "each filter chain counts for itself"
+    assert omitted, "each filter chain counts for itself"
 
 
 def test_limits_that_are_tried_refuse_nobody() -> None:
@@ -85,6 +85,6 @@ def test_a_route_configuration_counts_for_all_its_chains() -> None:
     both = RateLimits((LIMIT, attrs.evolve(LIMIT, rule=1, dry_run=True)))
     made = http_filters((both,), (), lambda _: None, by_table=True)
     assert all("descriptors" not in each["typed_config"] for each in made)
-    said = table_filters((both, SERVICE))
-    assert [*said] == [each["name"] for each in made]
-    assert all(each["descriptors"] and each["token_bucket"] for each in said.values())
+    values = table_filters((both, SERVICE))
+    assert [*values] == [each["name"] for each in made]
+    assert all(each["descriptors"] and each["token_bucket"] for each in values.values())

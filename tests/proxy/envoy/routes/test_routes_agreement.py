@@ -246,11 +246,11 @@ def test_a_token_chooses_the_route(tmp_path: Path) -> None:
         def ask(*lines: tuple[str, str]) -> str:
             return by_envoy(connections["in"], Ask(headers=lines)).route
 
-        said = {
+        values = {
             name: signer.token(iss="me", sub="a", exp=int(time.time()) + 600, realm=each)
             for name, each in tokens.items()
         }
-        assert {name: ask(("authorization", f"Bearer {each}")) for name, each in said.items()} == {
+        assert {name: ask(("authorization", f"Bearer {each}")) for name, each in values.items()} == {
             name: name for name in tokens
         }
         assert ask() == "outsiders"

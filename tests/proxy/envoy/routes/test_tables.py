@@ -48,9 +48,9 @@ def routes(*listed: Route, hashing: Mapping[str, Hashing] | None = None) -> list
     return found
 
 
-def action(**said: Any) -> Json:
+def action(**values: Any) -> Json:
     """What becomes of ``Forward`` to the cluster ``c``."""
-    *_, found = routes(route("c", action=Forward((WeightedCluster("c"),), **said)))
+    *_, found = routes(route("c", action=Forward((WeightedCluster("c"),), **values)))
     made: Json = found["route"]
     return made
 
@@ -151,13 +151,13 @@ def test_what_may_have_been_executed_is_repeated_only_where_that_is_harmless() -
     assert method["name"] == ":method"
     assert harmless["route"]["retry_policy"]["retry_on"] == "gateway-error,retriable-4xx"
     assert "headers" not in others["match"]
-    said = others["route"]["retry_policy"]
-    assert set(said["retry_on"].split(",")) == {
+    values = others["route"]["retry_policy"]
+    assert set(values["retry_on"].split(",")) == {
         *("retriable-4xx", "connect-failure", "refused-stream", "reset-before-request", "retriable-status-codes")
     }
-    assert said["retriable_status_codes"] == [502, 503, 504]
+    assert values["retriable_status_codes"] == [502, 503, 504]
     (only,) = routes(route("c", RouteMatch(method=exact("POST")), action=forward))
-    assert only["route"]["retry_policy"] == said
+    assert only["route"]["retry_policy"] == values
 
 
 def test_copies_are_like_their_requests() -> None:
@@ -226,14 +226,14 @@ def test_a_session_stays_with_one_of_several_destinations() -> None:
     both = (WeightedCluster("a"), WeightedCluster("b", 0))
     to_a, to_b, drawn = routes(route("r", action=Forward(both, session=Session("stay"))))
     assert (to_a["route"]["cluster"], to_b["route"]["cluster"]) == ("a", "b")
-    for there, told in zip((to_a, to_b), drawn["route"]["weighted_clusters"]["clusters"], strict=True):
-        cookie = told["response_headers_to_add"][0]["header"]["value"].partition(";")[0]
+    for there, weighted in zip((to_a, to_b), drawn["route"]["weighted_clusters"]["clusters"], strict=True):
+        cookie = weighted["response_headers_to_add"][0]["header"]["value"].partition(";")[0]
         (wanted,) = there["match"]["headers"]
         assert re.fullmatch(wanted["string_match"]["safe_regex"]["regex"], f"x=1; {cookie}; y=2")
         assert not re.fullmatch(wanted["string_match"]["safe_regex"]["regex"], f"not{cookie}")
-    said: list[str] = []
-    route_configuration(table(route("r", action=Forward(both, session=Session(header="x")))), said.append)
-    assert len(said) == 1
+    values: list[str] = []
+    route_configuration(table(route("r", action=Forward(both, session=Session(header="x")))), values.append)
+    assert len(values) == 1
 
 
 def test_redirects_write_no_port_that_goes_without_saying() -> None:
