@@ -9,9 +9,8 @@ from __future__ import annotations
 import sys
 from collections.abc import Iterator
 
-from meshd.analysis.analyzers.help import FINDING_HELP
-from meshd.analysis.analyzers.registry import ANALYZERS, ON_REQUEST
-from meshd.config.model.codes import CODES, Code
+from meshd.analysis.analyzers.registry import ALL_ANALYZERS, CODES
+from meshd.config.model.codes import Code
 from tools.reference.page import write_or_check
 
 HEAD = """# Finding codes
@@ -87,28 +86,25 @@ def _table(prefix: str, title: str) -> Iterator[str]:
 
 
 def _section(code: Code) -> Iterator[str]:
-    advice = FINDING_HELP[code.code]
     yield f'<a id="{code.code.lower()}"></a>'
     yield f"### {code.code} {code.name}"
     yield ""
-    yield f"*{code.level.value}.* {advice.meaning}"
-    if advice.remedy:
-        yield f"**How to fix it:** {advice.remedy}"
-    if advice.why_not:
-        yield f"Not reported: {advice.why_not}"
-    found_by = _found_by(code.code)
+    yield f"*{code.level.value}.* {code.meaning}"
+    if code.remedy:
+        yield f"**How to fix it:** {code.remedy}"
+    if code.why_not:
+        yield f"Not reported: {code.why_not}"
+    found_by = _found_by(code)
     if found_by:
         yield f"Found by {', '.join(found_by)}."
     yield ""
 
 
-def _found_by(code: str) -> list[str]:
-    """The analyzers that report a code."""
-    return [
-        f"`{analysis.name}`{' (files only)' if analysis.offline else ''}"
-        for analysis in (*ANALYZERS, *ON_REQUEST)
-        if code in analysis.codes
-    ]
+def _found_by(code: Code) -> list[str]:
+    """The analyzers that report a code: Istio's by name, then meshd's own."""
+    reporting = [analyzer for analyzer in ALL_ANALYZERS if code in analyzer.codes]
+    reporting.sort(key=lambda each: (True, "") if each.name.startswith("meshd.") else (False, each.name))
+    return [f"`{analyzer.name}`{' (files only)' if analyzer.offline else ''}" for analyzer in reporting]
 
 
 if __name__ == "__main__":

@@ -1,8 +1,7 @@
-"""The type of an analyzer, the context that every analyzer receives (all resources and the mesh that they define), and functions that create findings. Pure.
+"""The type of an analyzer, and the context that it receives: all resources and the mesh that they define. Pure.
 
-An analysis is a function ``def analysis(facts: AnalyzerContext) -> Iterable[Finding]`` in the list of
-``registry.py``. The context contains the indexes that several analyses use. Each index is created on first use
-and never changes afterwards.
+The context contains the indexes that several analyzers use. Each index is created on first use and never changes
+afterwards.
 """
 
 from __future__ import annotations
@@ -17,13 +16,11 @@ import attrs
 from meshd.analysis.analyzers.index import HostIndex, IstioHostIndex, WorkloadLookup
 from meshd.config.kinds.kubernetes import Secret
 from meshd.config.kinds.problems import Problem
-from meshd.config.model.codes import CODES
+from meshd.config.model.codes import Code
 from meshd.config.model.discovery.kubernetes import PodFacts
 from meshd.config.model.findings import Finding, of_problem
 from meshd.config.model.mesh import Mesh
-from meshd.config.yaml.document import Document, Key, Path
-
-# The input of the analyses: all resources by kind, and the mesh that they form.
+from meshd.config.yaml.document import Document, Key
 
 
 def no_file(_path: str) -> str:
@@ -68,7 +65,7 @@ class AnalyzerContext:
         complete: bool = True,
         read_file: Callable[[str], str] = no_file,
     ) -> AnalyzerContext:
-        """Creates facts from valid and invalid resources."""
+        """Creates the context from valid and invalid resources."""
         judged = tuple(document for document in refused if document.resource is not None)
         broken = tuple(document for document in refused if document.resource is None)
         return cls(
@@ -83,11 +80,11 @@ class AnalyzerContext:
         )
 
     def all(self, resource: type) -> tuple[Document, ...]:
-        """The resources of a kind that has its own class: ``facts.all(VirtualService)``."""
+        """The resources of a kind that has its own class: ``context.all(VirtualService)``."""
         return self._by_type.get(resource, ())
 
     def kind(self, name: str, group: str = "") -> tuple[Document, ...]:
-        """The resources of a kind by its name and group: ``facts.kind("Deployment", "apps")``."""
+        """The resources of a kind by its name and group: ``context.kind("Deployment", "apps")``."""
         return self._by_kind.get((group, name), ())
 
     def has(self, kind: str, group: str, namespace: str, name: str) -> bool:
@@ -167,37 +164,34 @@ class AnalyzerContext:
         return {each: tuple(documents) for each, documents in found.items()}
 
 
+def finding_of(document: Document, problem: Problem) -> Finding:
+    """Converts a problem to a finding without a path: the message names the field, and the place is exact."""
+    return attrs.evolve(of_problem(problem, document), path="")
+
+
 def findings_of(document: Document, problems: Iterable[Problem]) -> Iterator[Finding]:
-    """Converts problems to findings without a path: the message names the field, and the place is exact."""
-    for problem in problems:
-        yield attrs.evolve(of_problem(problem, document), path="")
+    """Converts each problem of a resource to a finding."""
+    return (finding_of(document, problem) for problem in problems)
 
-
-# The type of one analysis.
 
 Run: TypeAlias = Callable[[AnalyzerContext], Iterable[Finding]]
 
 
 @attrs.frozen
 class Analyzer:
-    """One analysis.
+    """One check of all resources.
 
     ``name`` is Istio's name for it if Istio has it, otherwise ``meshd.`` and a word. ``about`` completes the sentence
-    "checks that". An analysis with ``offline`` compares resources with the existing pods, namespaces and Secrets.
+    "checks that". An analyzer with ``offline`` compares resources with the existing pods, namespaces and Secrets.
     This is useful if all resources are available. In a control plane, where workloads come and go, it would only
     report noise.
     """
 
     name: str
     about: str
-    codes: tuple[str, ...]
+    codes: tuple[Code, ...]
     run: Run
     offline: bool = False
-
-
-# Creates problems with meshd's own codes, at the level that ``CODES`` defines.
-
-
-def meshd_problem(code: str, path: Path, message: str, *, at_value: bool = False) -> Problem:
-    """A problem of a field: its effect, and how to correct it."""
-    return Problem(code, CODES[code].level, path, message, at_value)
+    on_request: bool = False
+    """Whether it runs only if the user names it: it reports something in nearly every mesh, or Istio's analysis does
+    not include it."""

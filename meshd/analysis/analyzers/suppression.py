@@ -12,7 +12,7 @@ from fnmatch import fnmatchcase
 import attrs
 
 from meshd.analysis.analyzers.istio.annotations import SUPPRESS
-from meshd.config.model.codes import CODES
+from meshd.analysis.analyzers.registry import CODES
 from meshd.config.model.findings import Finding
 from meshd.config.yaml.document import Document
 from meshd.errors import ConfigError

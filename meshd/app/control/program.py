@@ -372,11 +372,7 @@ def console_handlers(explainer: Callable[[], Explainer]) -> Mapping[str, Callabl
 
 async def finding_help(_: Query) -> bytes:
     """The meaning of each finding code, and how to fix it."""
-    from meshd.analysis.analyzers.help import FINDING_HELP
-    from meshd.config.model.codes import CODES
+    from meshd.analysis.analyzers.registry import CODES
 
-    known = {
-        code: {"name": CODES[code].name, "meaning": each.meaning, "remedy": each.remedy}
-        for code, each in FINDING_HELP.items()
-    }
+    known = {code: {"name": each.name, "meaning": each.meaning, "remedy": each.remedy} for code, each in CODES.items()}
     return json.dumps(known).encode()

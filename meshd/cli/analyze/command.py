@@ -252,7 +252,8 @@ def _list(output: str) -> None:
     from meshd.cli.analyze.runner import catalog
 
     rows = [
-        {"name": analysis.name, "codes": list(analysis.codes), "checks_that": analysis.about} for analysis in catalog()
+        {"name": analysis.name, "codes": [each.code for each in analysis.codes], "checks_that": analysis.about}
+        for analysis in catalog()
     ]
     if output in {"table", "log"}:
         people = [{**row, "codes": " ".join(row["codes"])} for row in rows]
@@ -266,10 +267,10 @@ def _print(report: Report, where: str, shown: list[Finding], output: str) -> Non
 
     match output:
         case "table":
-            from meshd.analysis.analyzers.help import FINDING_HELP
+            from meshd.analysis.analyzers.registry import CODES
 
             width = shutil.get_terminal_size().columns if sys.stdout.isatty() else 0
-            for line in lines(shown, FINDING_HELP, Style(coloured(sys.stdout), width)):
+            for line in lines(shown, CODES, Style(coloured(sys.stdout), width)):
                 print(line)
             print(summary(shown, where, report.suppressed))
         case "log":

@@ -7,9 +7,8 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 
 import attrs
 
-from meshd.analysis.analyzers.istio.help import FindingHelp
 from meshd.config.kinds.problems import FIELD_NOT_SUPPORTED, KIND_NOT_SUPPORTED, KIND_OF_NO_CONCERN, NO_OBJECT, Level
-from meshd.config.model.codes import CODES
+from meshd.config.model.codes import Code
 from meshd.config.model.findings import Finding
 from meshd.text import printable
 
@@ -40,7 +39,7 @@ class Style:
         return f"\x1b[{colour}m{text}\x1b[0m" if self.colour else text
 
 
-def lines(findings: Sequence[Finding], advice: Mapping[str, FindingHelp], style: Style) -> Iterator[str]:
+def lines(findings: Sequence[Finding], advice: Mapping[str, Code], style: Style) -> Iterator[str]:
     """The whole report without its last line."""
     passed, shown = _parted(findings)
     files: dict[str, list[Finding]] = {}
@@ -50,7 +49,7 @@ def lines(findings: Sequence[Finding], advice: Mapping[str, FindingHelp], style:
             files.setdefault(finding.origin.file, []).append(finding)
     for file, own in files.items():
         yield style.paint(printable(file) or "(nowhere)", BOLD)
-        yield from _file(own, style)
+        yield from _file(own, advice, style)
         yield ""
     for (level, code, message), places in common.items():
         yield style.paint(f"{len(places)} files", BOLD)
@@ -115,7 +114,7 @@ def _codes(findings: Iterable[Finding]) -> list[str]:
     return list(dict.fromkeys(finding.code for finding in sorted(findings, key=lambda each: each.sort_key)))
 
 
-def _file(findings: Sequence[Finding], style: Style) -> Iterator[str]:
+def _file(findings: Sequence[Finding], advice: Mapping[str, Code], style: Style) -> Iterator[str]:
     shown, hidden = _condensed(findings)
     places = [_place(finding) for finding in shown]
     place_width = max((len(place) for place in places), default=0)
@@ -127,7 +126,7 @@ def _file(findings: Sequence[Finding], style: Style) -> Iterator[str]:
         message = f"{finding.path}: {finding.message}" if finding.path else finding.message
         yield from _wrapped(indent, message, style)
     for code, number in hidden.items():
-        name = CODES[code].name if code in CODES else ""
+        name = advice[code].name if code in advice else ""
         yield style.paint(f"  {number} more {code} {name} (all with -o json)", DIM)
 
 

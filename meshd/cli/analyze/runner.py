@@ -15,7 +15,7 @@ import attrs
 
 from meshd.analysis.analyzers.cert_files import read_certificates_and_keys
 from meshd.analysis.analyzers.context import Analyzer, AnalyzerContext
-from meshd.analysis.analyzers.registry import ANALYZERS, ON_REQUEST, run
+from meshd.analysis.analyzers.registry import ALL_ANALYZERS, ANALYZERS, CODES, run
 from meshd.analysis.analyzers.suppression import Suppression, is_suppressed_by_annotation, suppressions_from_annotations
 from meshd.app.config_files import Loaded, load
 from meshd.app.input import STDIN, standard_input
@@ -23,7 +23,7 @@ from meshd.cli.clients import control
 from meshd.cli.files.lists import findings_of_lists
 from meshd.config.extensions.registry import KINDS
 from meshd.config.kinds.fields import DEFAULT_NAMESPACE
-from meshd.config.kinds.problems import SYNTAX_ERROR, Level
+from meshd.config.kinds.problems import SCHEMA_ERROR, SCHEMA_WARNING, SYNTAX_ERROR, Level
 from meshd.config.model.findings import CANNOT_BE_READ, Finding
 from meshd.config.yaml.document import Document, Origin
 from meshd.control.sources.sidecars.workloads import (
@@ -155,7 +155,7 @@ def _of_reading(loaded: Loaded, request: Request) -> tuple[Finding, ...]:
 def _chosen(names: tuple[str, ...]) -> tuple[Analyzer, ...]:
     if not names:
         return ANALYZERS
-    return tuple(analysis for analysis in (*ANALYZERS, *ON_REQUEST) if analysis.name in names)
+    return tuple(analysis for analysis in ALL_ANALYZERS if analysis.name in names)
 
 
 def _shown(findings: list[Finding], request: Request) -> list[Finding]:
@@ -172,10 +172,11 @@ def _namespace(resource: str) -> str:
 
 def catalog() -> tuple[Analyzer, ...]:
     """All analyzers that a user can select: those of Istio and meshd, and the validation of each kind."""
-    analyses = [*ANALYZERS, *ON_REQUEST]
+    analyses = ALL_ANALYZERS
     known = {analysis.name for analysis in analyses}
+    codes = (CODES[SCHEMA_ERROR], CODES[SCHEMA_WARNING])
     validations = [
-        Analyzer(f"{VALIDATION}{name}", f"each {name} follows the rules of its kind", ("IST0106", "IST0133"), _none)
+        Analyzer(f"{VALIDATION}{name}", f"each {name} follows the rules of its kind", codes, _none)
         # Istio's Gateway and the Gateway of the Gateway API have the same name.
         for name in dict.fromkeys(kind.name for kind in KINDS)
         if f"{VALIDATION}{name}" not in known

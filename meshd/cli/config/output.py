@@ -161,11 +161,11 @@ def show_findings(findings: Sequence[Finding]) -> None:
     """Print the findings and how to fix them."""
     if not findings:
         return
-    from meshd.analysis.analyzers.help import FINDING_HELP
+    from meshd.analysis.analyzers.registry import CODES
     from meshd.cli.analyze.report import Style, lines
 
     width = shutil.get_terminal_size().columns if sys.stderr.isatty() else 0
-    for line in lines(findings, FINDING_HELP, Style(coloured(sys.stderr), width)):
+    for line in lines(findings, CODES, Style(coloured(sys.stderr), width)):
         print(line, file=sys.stderr)
 
 

@@ -1,8 +1,8 @@
-"""The list of all codes of findings, with their names, levels and documentation. Pure.
+"""The type of a finding's code, and the codes that the loader, the validation and the control plane report. Pure.
 
 ``IST....`` are the codes of Istio, with Istio's names, levels and meanings; ``MD....`` are those of meshd. A code
-never gets another meaning, and a removed code is never used again. ``analysis/analyzers/help.py``
-explains each code, and how to correct the problem.
+never gets another meaning, and a removed code is never used again. Each analyzer defines its codes in its own
+module, and ``meshd.analysis.analyzers.registry.CODES`` has all codes.
 """
 
 from __future__ import annotations
@@ -11,7 +11,8 @@ from typing import Final
 
 import attrs
 
-from meshd.config.kinds.problems import Level
+from meshd.config.kinds.problems import Level, Problem
+from meshd.config.yaml.document import Path
 
 ISTIO_DOCUMENTATION: Final = "https://istio.io/latest/docs/reference/config/analysis/"
 OWN_DOCUMENTATION: Final = "docs/reference/analysis.md"
@@ -20,204 +21,232 @@ OWN_DOCUMENTATION: Final = "docs/reference/analysis.md"
 
 @attrs.frozen
 class Code:
-    """One type of finding. ``level`` is its usual level."""
+    """One type of finding, with the help that the command line, the console and the reference page show."""
 
     code: str
     name: str
     level: Level
+    """The usual level."""
+    meaning: str
+    remedy: str = ""
+    """How to correct the configuration; "" if nothing needs correction."""
+    why_not: str = ""
+    """Why meshd never reports the code; "" if it does."""
 
-    @property
-    def documentation_url(self) -> str:
-        """The address of the documentation."""
-        if self.code.startswith("IST"):
-            return f"{ISTIO_DOCUMENTATION}{self.code.lower()}/"
-        return f"{OWN_DOCUMENTATION}#{self.code.lower()}"
-
-
-CODES: Final[dict[str, Code]] = {
-    each.code: each
-    for each in (
-        Code("IST0001", "InternalError", Level.ERROR),
-        Code("IST0002", "Deprecated", Level.WARNING),
-        Code("IST0101", "ReferencedResourceNotFound", Level.ERROR),
-        Code("IST0102", "NamespaceNotInjected", Level.INFO),
-        Code("IST0103", "PodMissingProxy", Level.WARNING),
-        Code("IST0106", "SchemaValidationError", Level.ERROR),
-        Code("IST0107", "MisplacedAnnotation", Level.WARNING),
-        Code("IST0108", "UnknownAnnotation", Level.WARNING),
-        Code("IST0109", "ConflictingMeshGatewayVirtualServiceHosts", Level.ERROR),
-        Code("IST0110", "ConflictingSidecarWorkloadSelectors", Level.ERROR),
-        Code("IST0111", "MultipleSidecarsWithoutWorkloadSelectors", Level.ERROR),
-        Code("IST0112", "VirtualServiceDestinationPortSelectorRequired", Level.ERROR),
-        Code("IST0116", "DeploymentAssociatedToMultipleServices", Level.WARNING),
-        Code("IST0118", "PortNameIsNotUnderNamingConvention", Level.INFO),
-        Code("IST0123", "NamespaceMultipleInjectionLabels", Level.WARNING),
-        Code("IST0125", "InvalidAnnotation", Level.WARNING),
-        Code("IST0126", "UnknownMeshNetworksServiceRegistry", Level.ERROR),
-        Code("IST0127", "NoMatchingWorkloadsFound", Level.WARNING),
-        Code("IST0128", "NoServerCertificateVerificationDestinationLevel", Level.WARNING),
-        Code("IST0129", "NoServerCertificateVerificationPortLevel", Level.WARNING),
-        Code("IST0130", "VirtualServiceUnreachableRule", Level.WARNING),
-        Code("IST0131", "VirtualServiceIneffectiveMatch", Level.INFO),
-        Code("IST0132", "VirtualServiceHostNotFoundInGateway", Level.WARNING),
-        Code("IST0133", "SchemaWarning", Level.WARNING),
-        Code("IST0134", "ServiceEntryAddressesRequired", Level.WARNING),
-        Code("IST0135", "DeprecatedAnnotation", Level.INFO),
-        Code("IST0136", "AlphaAnnotation", Level.INFO),
-        Code("IST0137", "DeploymentConflictingPorts", Level.WARNING),
-        Code("IST0138", "GatewayDuplicateCertificate", Level.WARNING),
-        Code("IST0139", "InvalidWebhook", Level.ERROR),
-        Code("IST0140", "IngressRouteRulesNotAffected", Level.WARNING),
-        Code("IST0141", "InsufficientPermissions", Level.ERROR),
-        Code("IST0142", "UnsupportedKubernetesVersion", Level.ERROR),
-        Code("IST0143", "LocalhostListener", Level.ERROR),
-        Code("IST0144", "InvalidApplicationUID", Level.WARNING),
-        Code("IST0145", "ConflictingGateways", Level.ERROR),
-        Code("IST0146", "ImageAutoWithoutInjectionWarning", Level.WARNING),
-        Code("IST0147", "ImageAutoWithoutInjectionError", Level.ERROR),
-        Code("IST0148", "NamespaceInjectionEnabledByDefault", Level.INFO),
-        Code("IST0149", "JwtClaimBasedRoutingWithoutRequestAuthN", Level.ERROR),
-        Code("IST0150", "ExternalNameServiceTypeInvalidPortName", Level.WARNING),
-        Code("IST0151", "EnvoyFilterUsesRelativeOperation", Level.WARNING),
-        Code("IST0152", "EnvoyFilterUsesReplaceOperationIncorrectly", Level.ERROR),
-        Code("IST0153", "EnvoyFilterUsesAddOperationIncorrectly", Level.ERROR),
-        Code("IST0154", "EnvoyFilterUsesRemoveOperationIncorrectly", Level.ERROR),
-        Code("IST0155", "EnvoyFilterUsesRelativeOperationWithProxyVersion", Level.WARNING),
-        Code("IST0156", "UnsupportedGatewayAPIVersion", Level.ERROR),
-        Code("IST0157", "InvalidTelemetryProvider", Level.WARNING),
-        Code("IST0158", "PodsIstioProxyImageMismatchInNamespace", Level.WARNING),
-        Code("IST0159", "ConflictingTelemetryWorkloadSelectors", Level.ERROR),
-        Code("IST0160", "MultipleTelemetriesWithoutWorkloadSelectors", Level.ERROR),
-        Code("IST0161", "InvalidGatewayCredential", Level.ERROR),
-        Code("IST0162", "GatewayPortNotDefinedOnService", Level.WARNING),
-        Code("IST0163", "InvalidExternalControlPlaneConfig", Level.WARNING),
-        Code("IST0164", "ExternalControlPlaneAddressIsNotAHostname", Level.INFO),
-        Code("IST0165", "ReferencedInternalGateway", Level.WARNING),
-        Code("IST0166", "IneffectiveSelector", Level.WARNING),
-        Code("IST0167", "IneffectivePolicy", Level.WARNING),
-        Code("IST0168", "UnknownUpgradeCompatibility", Level.WARNING),
-        Code("IST0169", "UpdateIncompatibility", Level.WARNING),
-        Code("IST0170", "MultiClusterInconsistentService", Level.WARNING),
-        Code("IST0171", "NegativeConditionStatus", Level.WARNING),
-        Code("IST0172", "FutureUnsupportedGatewayAPIVersion", Level.WARNING),
-        Code("IST0173", "DestinationRuleSubsetNotSelectPods", Level.ERROR),
-        Code("IST0174", "UnknownDestinationRuleHost", Level.WARNING),
-        Code("IST0175", "JwksUriFetchUnrestricted", Level.WARNING),
-        Code("IST0176", "GatewayAPICRDVersionBelowMinimum", Level.WARNING),
-        Code("IST0177", "ConflictingServiceEntryProtocol", Level.WARNING),
-        Code("IST0178", "EnvoyFilterMayClearRouteCache", Level.WARNING),
-        Code("MD0001", "SyntaxError", Level.ERROR),
-        Code("MD0002", "FieldNotSupported", Level.WARNING),
-        Code("MD0003", "KindNotSupported", Level.WARNING),
-        Code("MD0004", "KindOfNoConcern", Level.INFO),
-        Code("MD0005", "FieldWithoutEffect", Level.INFO),
-        Code("MD0006", "DefinedTwice", Level.WARNING),
-        Code("MD0007", "CannotBeRead", Level.ERROR),
-        Code("MD0008", "LastGoodInForce", Level.INFO),
-        Code("MD0010", "ShadowedRule", Level.WARNING),
-        Code("MD0011", "ShadowedMatch", Level.INFO),
-        Code("MD0012", "PrefixWithinWord", Level.INFO),
-        Code("MD0013", "RewriteJoinsBadly", Level.WARNING),
-        Code("MD0014", "NeverMatches", Level.WARNING),
-        Code("MD0015", "RegexMisunderstood", Level.WARNING),
-        Code("MD0016", "RegexNotNeeded", Level.INFO),
-        Code("MD0017", "RegexLarge", Level.INFO),
-        Code("MD0018", "RetriesOutlastTimeout", Level.WARNING),
-        Code("MD0019", "UnsafeRetries", Level.WARNING),
-        Code("MD0020", "FaultForEveryone", Level.WARNING),
-        Code("MD0021", "FaultBeforeTimeouts", Level.WARNING),
-        Code("MD0022", "ConnectingOutlastsTimeout", Level.INFO),
-        Code("MD0023", "WeightsAreNoPercentages", Level.WARNING),
-        Code("MD0024", "WeightWithoutEffect", Level.WARNING),
-        Code("MD0025", "MirrorWithoutEffect", Level.WARNING),
-        Code("MD0026", "HeaderEditWithoutEffect", Level.WARNING),
-        Code("MD0027", "HostKept", Level.INFO),
-        Code("MD0028", "CorsTooOpen", Level.WARNING),
-        Code("MD0029", "DelegateNotFound", Level.ERROR),
-        Code("MD0030", "DelegateUnusable", Level.ERROR),
-        Code("MD0031", "DelegateRuleContradicts", Level.WARNING),
-        Code("MD0032", "DelegateUnused", Level.WARNING),
-        Code("MD0033", "SubsetUnused", Level.INFO),
-        Code("MD0034", "DestinationRulesMerged", Level.WARNING),
-        Code("MD0036", "TlsModesConflict", Level.WARNING),
-        Code("MD0037", "ServiceWithoutEndpoints", Level.WARNING),
-        Code("MD0038", "ServiceEntriesOverlap", Level.WARNING),
-        Code("MD0039", "ServiceEntryShortHost", Level.WARNING),
-        Code("MD0040", "AddressShared", Level.WARNING),
-        Code("MD0041", "GatewayHostWithoutRoutes", Level.INFO),
-        Code("MD0042", "GatewayOnlyRedirects", Level.WARNING),
-        Code("MD0043", "RulesOfWrongProtocol", Level.WARNING),
-        Code("MD0044", "RuleShadowedAtGateway", Level.WARNING),
-        Code("MD0045", "CredentialUnused", Level.INFO),
-        Code("MD0046", "HostNotVisible", Level.WARNING),
-        Code("MD0047", "SubsetNotVisible", Level.WARNING),
-        Code("MD0048", "WildcardTakesServices", Level.INFO),
-        Code("MD0049", "SelectorMatchesNothing", Level.WARNING),
-        Code("MD0050", "SelectorInRootNamespace", Level.WARNING),
-        Code("MD0051", "PolicyBehindOlder", Level.WARNING),
-        Code("MD0052", "IdentityWithoutMutualTls", Level.WARNING),
-        Code("MD0053", "RequestsOnTcpPort", Level.WARNING),
-        Code("MD0054", "PolicyNeverMatches", Level.WARNING),
-        Code("MD0055", "PathSlipsThrough", Level.WARNING),
-        Code("MD0056", "HostWithoutPort", Level.WARNING),
-        Code("MD0057", "ServicePortInPolicy", Level.WARNING),
-        Code("MD0058", "ServerFirstPortSniffed", Level.WARNING),
-        Code("MD0059", "ApplicationTlsOnPermissivePort", Level.INFO),
-        Code("MD0060", "SeveralAuthorizers", Level.WARNING),
-        Code("MD0062", "RouteNotAttached", Level.WARNING),
-        Code("MD0063", "BackendNotReachable", Level.WARNING),
-        Code("MD0064", "ListenerNotServed", Level.WARNING),
-        Code("MD0065", "GatewayOfAnother", Level.INFO),
-        Code("MD0066", "SubsetOfOthers", Level.WARNING),
-        Code("MD0067", "NoObject", Level.ERROR),
-        Code("MD0068", "ProtectsNobody", Level.WARNING),
-        Code("MD0069", "LargeHashTable", Level.WARNING),
-        Code("MD0070", "NothingFound", Level.WARNING),
-        Code("MD0071", "IngressClassNotFound", Level.WARNING),
-        Code("MD0076", "GatewayCertificateUnusable", Level.WARNING),
-        Code("MD0077", "BackendTLSPolicyWithoutEffect", Level.WARNING),
-        Code("MD0080", "HostWithoutGateway", Level.WARNING),
-        Code("MD0081", "PortOfTheProxy", Level.WARNING),
-        Code("MD0082", "TrustDomainSilent", Level.WARNING),
-        Code("MD0083", "PolicyRefusesInDoubt", Level.WARNING),
-        Code("MD0090", "FeatureLeftOut", Level.WARNING),
-        Code("MD0091", "ConfigurationHeldBack", Level.ERROR),
-        Code("MD0092", "ServiceGone", Level.WARNING),
-        Code("MD0093", "ApplicationAtAnotherPort", Level.WARNING),
-        Code("MD0094", "NobodyEjected", Level.INFO),
-        Code("MD0095", "RoutedTwice", Level.WARNING),
-        Code("MD0096", "PortWithoutSettings", Level.INFO),
-        Code("MD0097", "NobodyToAsk", Level.WARNING),
-        Code("MD0098", "PassesUnasked", Level.WARNING),
-        Code("MD0099", "MixerPartMissing", Level.ERROR),
-        Code("MD0100", "TwoOfOneName", Level.WARNING),
-        Code("MD0105", "ListNotLoaded", Level.ERROR),
-        Code("MD0106", "NobodyHearsOfTraces", Level.WARNING),
-        Code("MD0110", "NobodyCounts", Level.WARNING),
-        Code("MD0111", "LimitWithoutTokens", Level.WARNING),
-        Code("MD0120", "ProviderToldNothing", Level.WARNING),
-        Code("MD0130", "RefusedByCluster", Level.ERROR),
-        Code("MD0131", "WrittenByOthers", Level.ERROR),
-        Code("MD0132", "NotTriedOut", Level.INFO),
-        Code("MD0133", "ClusterWarns", Level.WARNING),
-        Code("MD0140", "CertificateUnusable", Level.ERROR),
-        Code("MD0141", "CertificateExpiresSoon", Level.WARNING),
-        Code("MD0142", "CertificateOfOtherHost", Level.WARNING),
-        Code("MD0143", "CertificateChainIncomplete", Level.WARNING),
-        Code("MD0144", "HostMisspelt", Level.WARNING),
-        Code("MD0145", "TcpPortShared", Level.WARNING),
-        Code("MD0146", "PreflightRefused", Level.WARNING),
-        Code("MD0147", "ServerWithoutCertificate", Level.WARNING),
-        Code("MD0148", "EncryptedTwice", Level.WARNING),
-        Code("MD0160", "ProtectionNotEnforced", Level.ERROR),
-        Code("MD0161", "LossAccepted", Level.INFO),
-        Code("MD0162", "AmbientMode", Level.ERROR),
-    )
-}
-"""All codes in use, by code."""
+    def problem(self, path: Path, message: str, *, at_value: bool = False, level: Level | None = None) -> Problem:
+        """A problem of a field with this code. The message names its effect, and how to correct it."""
+        return Problem(self.code, level or self.level, path, message, at_value)
 
 
 def documentation_url(code: str) -> str:
-    """The address of the documentation of a code; "" for an unknown code."""
-    known = CODES.get(code)
-    return known.documentation_url if known is not None else ""
+    """The address of the documentation of a code."""
+    if code.startswith("IST"):
+        return f"{ISTIO_DOCUMENTATION}{code.lower()}/"
+    return f"{OWN_DOCUMENTATION}#{code.lower()}"
+
+
+NOT_SUPPORTED: Final = Code(
+    "MD0002",
+    "FieldNotSupported",
+    Level.WARNING,
+    "Istio supports this field, but meshd does not.",
+    "Remove the field, or accept that it has no effect. If Istio runs the mesh, hide the finding with -S MD0002.",
+)
+"""Analyzers report this code, too."""
+
+CONFIG_CODES: Final = (
+    Code(
+        "IST0106",
+        "SchemaValidationError",
+        Level.ERROR,
+        "A resource is invalid. The control plane rejects it, and its last valid version stays in effect.",
+        "Correct the field that the message names.",
+    ),
+    Code(
+        "IST0133",
+        "SchemaWarning",
+        Level.WARNING,
+        "A resource is valid, but may not do what its author expects. The message describes its effect.",
+    ),
+    Code(
+        "MD0001",
+        "SyntaxError",
+        Level.ERROR,
+        "A file, or a part of it, is not readable YAML: it has a syntax error, exceeds a limit, or uses an "
+        "unsupported feature such as a tag.",
+        "Correct the line that the message names. `meshd analyze --ignore-unknown` skips files that are not "
+        "configuration.",
+    ),
+    NOT_SUPPORTED,
+    Code(
+        "MD0003",
+        "KindNotSupported",
+        Level.WARNING,
+        "Istio supports this kind, but meshd does not.",
+        "Remove the resource, or accept that it has no effect. If Istio runs the mesh, hide the finding with -S "
+        "MD0003.",
+    ),
+    Code("MD0004", "KindOfNoConcern", Level.INFO, "This kind does not configure proxies. At most, analyses read it."),
+    Code(
+        "MD0005",
+        "FieldWithoutEffect",
+        Level.INFO,
+        "This field has no effect in Istio either, or none outside Kubernetes.",
+    ),
+    Code(
+        "MD0006",
+        "DefinedTwice",
+        Level.WARNING,
+        "The same resource is defined twice. The one with the later creationTimestamp applies. Without timestamps, "
+        "the last file by name applies, and within a file the last definition.",
+        "Remove one of the two.",
+    ),
+    Code(
+        "MD0007",
+        "CannotBeRead",
+        Level.ERROR,
+        "A file or directory cannot be read.",
+        "Correct the path or its permissions.",
+    ),
+    Code(
+        "MD0008",
+        "LastGoodInForce",
+        Level.INFO,
+        "A resource is invalid. Its last valid version stays in effect.",
+        "Correct the resource.",
+    ),
+    Code(
+        "MD0067",
+        "NoObject",
+        Level.ERROR,
+        "A file does not contain resources with apiVersion and kind, but something else, for example the values of a "
+        "Helm chart. If the file was found in a directory, the level is Info.",
+        "Pass files or directories that contain configuration, or add the missing fields.",
+    ),
+    Code(
+        "MD0069",
+        "LargeHashTable",
+        Level.WARNING,
+        "A table for consistent hashing is so large that it blocks the proxy for a while whenever endpoints change.",
+        "Make the table smaller: 65537 is enough for hundreds of endpoints.",
+    ),
+    Code(
+        "MD0070",
+        "NothingFound",
+        Level.WARNING,
+        "A file or directory on the command line contains no mesh configuration.",
+        "Correct the path. In a directory, meshd reads files that end in .yaml, .yml or .json and do not begin with a "
+        "dot.",
+    ),
+    Code(
+        "MD0081",
+        "PortOfTheProxy",
+        Level.WARNING,
+        "A listener of a Sidecar with captureMode NONE needs a port on which the proxy itself already listens. The "
+        "proxy ignores this listener.",
+        "Choose another port for the listener.",
+    ),
+    Code(
+        "MD0082",
+        "TrustDomainSilent",
+        Level.WARNING,
+        "Only from a running control plane: the root certificates of another trust domain cannot be loaded from the "
+        "URL in MeshConfig's `caCertificates`. The last loaded certificates stay in effect. If none were ever loaded, "
+        "callers of that domain are refused.",
+        "Correct what the message names, or write the root certificates directly as `pem`.",
+    ),
+    Code(
+        "MD0083",
+        "PolicyRefusesInDoubt",
+        Level.WARNING,
+        "A resource that could refuse requests is invalid, and has no earlier valid version. To be safe, it denies "
+        "every request that it might have been meant to deny.",
+        "Correct the resource, or remove it.",
+    ),
+    Code(
+        "MD0090",
+        "FeatureLeftOut",
+        Level.WARNING,
+        "Only from a running control plane: the configuration uses a feature that proxies of an older release do not "
+        "support. These proxies continue without the feature.",
+        "Upgrade the proxies. `meshd proxy-status` lists them.",
+    ),
+    Code(
+        "MD0091",
+        "ConfigurationHeldBack",
+        Level.ERROR,
+        "Only from a running control plane: a proxy keeps its previous configuration, because its release does not "
+        "support a security feature of the new one (an authorization, a limit), or because the new configuration "
+        "cannot be compiled for it.",
+        "Upgrade the proxy, or correct what the message names. `meshd proxy-status` shows which proxy it is.",
+    ),
+    Code(
+        "MD0092",
+        "ServiceGone",
+        Level.WARNING,
+        "Only from a running control plane: a service that was called with mutual TLS has no sidecar left, and no "
+        "resource declares it. Calls to it get 503, because a proxy would send requests to an unknown host in plain "
+        "text. For the same reason, an instance in Consul or Nomad gets no requests without its sidecar.",
+        "Start a sidecar for the service, or declare the service again. `meshd forget SERVICE` removes the name.",
+    ),
+    Code(
+        "MD0100",
+        "TwoOfOneName",
+        Level.WARNING,
+        "Only from a running control plane: two proxies have the same identity, service and port, and their machines "
+        "have the same hostname, for example because both were copied from one image. The control plane treats them "
+        "as one proxy that changes its address, so only one of them at a time gets requests.",
+        "Give each machine its own hostname (`hostnamectl set-hostname NAME`), and restart the proxies.",
+    ),
+    Code(
+        "MD0105",
+        "ListNotLoaded",
+        Level.ERROR,
+        "A list of an AccessList or of Mixer's listchecker cannot be loaded: by a proxy of a running control plane, "
+        "or from a file beside the analysed resources. The last loaded list stays in effect. If none was ever loaded, "
+        "the resource itself decides which requests are allowed.",
+        "Correct what the message names: the file in the proxy's `--lists` directory, or the response of the URL.",
+    ),
+    Code(
+        "MD0130",
+        "RefusedByCluster",
+        Level.ERROR,
+        "Only if a Kubernetes cluster is the store: its API server rejects a resource because of its schema, a "
+        "webhook or a quota.",
+        "Correct what the message names.",
+    ),
+    Code(
+        "MD0131",
+        "WrittenByOthers",
+        Level.ERROR,
+        "Only if a Kubernetes cluster is the store: another program, such as Helm or Argo CD, manages a field that "
+        "this change would overwrite or remove. That program would later write its own value again. The message names "
+        "the program.",
+        "Change the value in the source of that program, or take over the field with --force.",
+    ),
+    Code(
+        "MD0132",
+        "NotTriedOut",
+        Level.INFO,
+        "Only if a Kubernetes cluster is the store: the control plane or you may read a resource but not change it. "
+        "The preview is therefore made without the API server. Fields that the API server fills in appear as removed.",
+        "Give the control plane the permission that the message names, run the command as an editor, or use `kubectl "
+        "diff`.",
+    ),
+    Code(
+        "MD0133",
+        "ClusterWarns",
+        Level.WARNING,
+        "Only if a Kubernetes cluster is the store: its API server accepts a resource with a warning from a policy or "
+        "webhook of the cluster. `kubectl apply` shows the same warning.",
+        "Follow the warning, or ask the administrator of that policy.",
+    ),
+    Code(
+        "MD0147",
+        "ServerWithoutCertificate",
+        Level.WARNING,
+        "A server of a Gateway terminates TLS and names no certificate. Only a gateway with `--acme` accepts it, and "
+        "orders a certificate for each of its hosts. Other gateways and the control plane reject the resource.",
+        "Start the gateway with `--acme EMAIL`, or set credentialName, or serverCertificate and privateKey.",
+    ),
+)

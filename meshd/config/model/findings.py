@@ -7,7 +7,7 @@ from typing import Any
 import attrs
 
 from meshd.config.kinds.problems import Level, Problem
-from meshd.config.model.codes import CODES, documentation_url
+from meshd.config.model.codes import documentation_url
 from meshd.config.yaml.document import Document, Origin, format_path
 from meshd.config.yaml.loader import Loaded
 from meshd.text import printable
@@ -35,12 +35,6 @@ class Finding:
     resource: str = attrs.field(default="", converter=printable)
     origin: Origin = Origin()
     path: str = attrs.field(default="", converter=printable)
-
-    @property
-    def name(self) -> str:
-        """The name of the code: ``ReferencedResourceNotFound``."""
-        known = CODES.get(self.code)
-        return known.name if known is not None else ""
 
     @property
     def sort_key(self) -> tuple[Any, ...]:

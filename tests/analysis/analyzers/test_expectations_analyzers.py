@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 
 from meshd.analysis.analyzers.context import AnalyzerContext
-from meshd.analysis.analyzers.registry import ANALYZERS, ON_REQUEST, run
+from meshd.analysis.analyzers.registry import ALL_ANALYZERS, run
 from meshd.app.config_files import load
 from meshd.config.kinds.fields import DEFAULT_NAMESPACE
 from tests.corpus import ROOT, corpus_path
@@ -37,7 +37,7 @@ def resource_of(expected: dict[str, Any]) -> str:
 
 @pytest.mark.parametrize("case", CASES, ids=lambda case: f"{case['analyzer']}: {case['name']}")
 def test_the_same_is_found(case: dict[str, Any]) -> None:
-    chosen = [analysis for analysis in (*ANALYZERS, *ON_REQUEST) if analysis.name == case["analyzer"]]
+    chosen = [analysis for analysis in ALL_ANALYZERS if analysis.name == case["analyzer"]]
     assert chosen, f"there is no {case['analyzer']}"
     mesh = case.get("meshConfigFile")
     files = [corpus_path(f"istio/{file}") for file in case["inputFiles"]]
@@ -65,6 +65,6 @@ def test_the_words_are_our_own() -> None:
     for file in sorted(corpus_path("istio/pkg/config/analysis/analyzers/testdata").rglob("*.yaml")):
         loaded = load([file])
         facts = AnalyzerContext.of(loaded.documents, refused=loaded.refused, unusable=loaded.unusable, now=NOW)
-        said |= {finding.message.lower() for finding in run(facts, (*ANALYZERS, *ON_REQUEST))}
+        said |= {finding.message.lower() for finding in run(facts, ALL_ANALYZERS)}
     assert len(said) > 100
     assert [(phrase, message) for phrase in phrases for message in said if phrase in message] == []

@@ -8,10 +8,11 @@ import pytest
 
 from meshd.analysis.analyzers.context import AnalyzerContext
 from meshd.analysis.analyzers.istio.virtual_services import gateway_key
-from meshd.analysis.analyzers.registry import ISTIO_ANALYZERS, analyze, run
+from meshd.analysis.analyzers.registry import analyze, run
 from meshd.config.documents.source import read_entries
 from meshd.config.model.findings import Finding
 from meshd.config.yaml.document import Document
+from tests.analysis.analyzers.groups import ISTIO_ANALYZERS
 from tests.config.validation.cases import LOADER, text
 
 CASES = sorted((Path(__file__).parents[2] / "golden" / "documents").glob("*.yaml"))

@@ -2,20 +2,23 @@
 
 from __future__ import annotations
 
+import ast
 import json
+from pathlib import Path
 
 import pytest
 
+from meshd.analysis import analyzers
 from meshd.analysis.analyzers.context import Analyzer, AnalyzerContext
-from meshd.analysis.analyzers.help import FINDING_HELP
-from meshd.analysis.analyzers.registry import ANALYZERS, ISTIO_ANALYZERS, ON_REQUEST, run
+from meshd.analysis.analyzers.registry import ALL_ANALYZERS, CODES, MODULES, run
 from meshd.config.kinds.problems import KIND_NOT_SUPPORTED, KIND_OF_NO_CONCERN, LARGE_TABLE, NO_OBJECT, SYNTAX_ERROR
-from meshd.config.model.codes import CODES
+from meshd.config.model import codes
 from meshd.config.model.findings import Finding
+from tests.analysis.analyzers.groups import ISTIO_ANALYZERS
 from tests.config.validation.cases import LOADER, text
 from tests.corpus import corpus_path
 
-EVERY = (*ANALYZERS, *ON_REQUEST)
+FOLDER = Path(analyzers.__file__).parent
 OF_READING = {"IST0106", "IST0133", "MD0002", "MD0005", "MD0006", "MD0007", "MD0008", "MD0070"} | {
     KIND_NOT_SUPPORTED,
     KIND_OF_NO_CONCERN,
@@ -27,32 +30,46 @@ OF_READING = {"IST0106", "IST0133", "MD0002", "MD0005", "MD0006", "MD0007", "MD0
 
 
 def test_names_are_unique() -> None:
-    assert len({analysis.name for analysis in EVERY}) == len(EVERY)
+    assert len({analysis.name for analysis in ALL_ANALYZERS}) == len(ALL_ANALYZERS)
 
 
-def test_every_code_has_its_meaning_and_every_meaning_its_code() -> None:
-    assert FINDING_HELP.keys() == CODES.keys()
-    for code, advice in FINDING_HELP.items():
+def test_every_code_is_defined_once_and_registered() -> None:
+    defined = [
+        node.args[0].value
+        for path in (*FOLDER.rglob("*.py"), Path(codes.__file__))
+        for node in ast.walk(ast.parse(path.read_text()))
+        if isinstance(node, ast.Call) and getattr(node.func, "id", "") == "Code"
+    ]
+    assert sorted(defined) == sorted(CODES)
+    assert len({code.name for code in CODES.values()}) == len(CODES)
+
+
+def test_every_module_with_analyzers_is_listed() -> None:
+    with_analyzers = [path for path in FOLDER.glob("*/**/*.py") if "\nANALYZERS: Final" in path.read_text()]
+    assert sorted(with_analyzers) == sorted(Path(module.__file__) for module in MODULES)
+
+
+def test_the_help_of_every_code_has_whole_sentences() -> None:
+    for code, advice in CODES.items():
         assert advice.meaning.endswith("."), code
         assert not advice.remedy or advice.remedy.endswith("."), code
 
 
 def test_every_code_is_found_by_somebody_or_says_why_not() -> None:
-    found = {code for analysis in EVERY for code in analysis.codes}
-    assert found <= CODES.keys()
-    unfound = {code for code, advice in FINDING_HELP.items() if not advice.why_not} - found - OF_READING
+    found = {code.code for analysis in ALL_ANALYZERS for code in analysis.codes}
+    unfound = {code for code, advice in CODES.items() if not advice.why_not} - found - OF_READING
     assert {code for code in unfound if code.startswith("IST")} == set()
-    assert {code for code, advice in FINDING_HELP.items() if advice.why_not} & found == set()
+    assert {code for code, advice in CODES.items() if advice.why_not} & found == set()
 
 
 def test_codes_are_istios() -> None:
-    codes = json.loads(corpus_path("expectations/analyzers.json").read_text())["codes"]
+    istios = json.loads(corpus_path("expectations/analyzers.json").read_text())["codes"]
     ours = {code.code: (code.name, code.level.value) for code in CODES.values() if code.code.startswith("IST")}
     documented = {"IST0178": ("EnvoyFilterMayClearRouteCache", "Warning")}  # Newer than the release in the table.
-    assert ours == {code: (each["name"], each["level"]) for code, each in codes.items()} | documented
+    assert ours == {code: (each["name"], each["level"]) for code, each in istios.items()} | documented
 
 
-@pytest.mark.parametrize("analysis", EVERY, ids=lambda analysis: analysis.name)
+@pytest.mark.parametrize("analysis", ALL_ANALYZERS, ids=lambda analysis: analysis.name)
 def test_an_analysis_finds_nothing_in_nothing(analysis: Analyzer) -> None:
     assert run(AnalyzerContext.of([]), [analysis]) == ()
 
@@ -97,6 +114,6 @@ def test_what_depends_on_who_is_there_is_left_out_of_a_running_mesh() -> None:
     def always(_: AnalyzerContext) -> tuple[Finding, ...]:
         return (Finding("IST0127", CODES["IST0127"].level, "m"),)
 
-    analysis = Analyzer("x", "y", ("IST0127",), always, offline=True)
+    analysis = Analyzer("x", "y", (CODES["IST0127"],), always, offline=True)
     assert run(AnalyzerContext.of([], complete=False), [analysis]) == ()
     assert len(run(AnalyzerContext.of([]), [analysis])) == 1

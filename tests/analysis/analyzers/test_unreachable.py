@@ -6,7 +6,8 @@ import pytest
 
 from meshd.analysis.analyzers.context import AnalyzerContext
 from meshd.analysis.analyzers.istio.virtual_services import unreachable
-from meshd.analysis.analyzers.registry import ISTIO_ANALYZERS, run
+from meshd.analysis.analyzers.registry import run
+from tests.analysis.analyzers.groups import ISTIO_ANALYZERS
 from tests.config.validation.cases import LOADER, text
 
 ROUTE = "route: [{destination: {host: a}}]"

@@ -6,9 +6,9 @@ from typing import TypeVar
 
 import pytest
 
+from meshd.analysis.analyzers.registry import CODES
 from meshd.app.control.explain import Explainer
 from meshd.app.control.program import console_handlers
-from meshd.config.model.codes import CODES
 from meshd.control.ca.issuer import Refusal
 from tests.analysis.describe.test_service import HOST, MESH
 from tests.config.model.documents import documents

@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
-from meshd.analysis.analyzers.istio.help import FindingHelp
+from meshd.analysis.analyzers.registry import CODES
 from meshd.cli.analyze.report import MOST_ALIKE, Style, lines, log_line, log_lines, summary
 from meshd.config.kinds.problems import Level
+from meshd.config.model.codes import Code
 from meshd.config.model.findings import Finding
 from meshd.config.yaml.document import Origin
 
@@ -24,7 +25,11 @@ def test_columns_are_aligned_within_a_file() -> None:
 
 
 def test_long_lines_are_broken_at_words() -> None:
-    assert list(lines([ERROR], {"IST0101": FindingHelp("m", "do this and that and more")}, Style(width=32))) == [
+    assert list(
+        lines(
+            [ERROR], {"IST0101": Code("IST0101", "n", Level.ERROR, "m", "do this and that and more")}, Style(width=32)
+        )
+    ) == [
         "f.yaml",
         "  10:3  Error  IST0101  Gateway a/b",
         "        one two three four five",
@@ -46,7 +51,7 @@ def test_many_alike_are_counted() -> None:
     many = [
         Finding("IST0118", Level.INFO, "m", f"Service a/{number}", Origin("f", number, 1)) for number in range(1, 9)
     ]
-    written = list(lines(many, {}, Style()))
+    written = list(lines(many, CODES, Style()))
     assert sum("IST0118  Service" in line for line in written) == MOST_ALIKE
     assert "  5 more IST0118 PortNameIsNotUnderNamingConvention (all with -o json)" in written
     errors = [
@@ -57,7 +62,7 @@ def test_many_alike_are_counted() -> None:
 
 def test_what_meshd_cannot_do_hides_no_mistake() -> None:
     many = [Finding("MD0003", Level.WARNING, "m", f"EnvoyFilter a/{n}", Origin("f", n, 1)) for n in range(1, 9)]
-    written = list(lines([*many, ERROR], {}, Style()))
+    written = list(lines([*many, ERROR], CODES, Style()))
     assert sum("MD0003  EnvoyFilter" in line for line in written) == MOST_ALIKE
     assert "  5 more MD0003 KindNotSupported (all with -o json)" in written
 

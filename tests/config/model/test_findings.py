@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from meshd.config.kinds.problems import Level
-from meshd.config.model.codes import CODES, documentation_url
+from meshd.config.model.codes import documentation_url
 from meshd.config.model.findings import Finding
 from meshd.config.yaml.document import Origin
 
@@ -35,7 +35,6 @@ def test_json() -> None:
         "documentationUrl": "https://istio.io/latest/docs/reference/config/analysis/ist0106/",
     }
     assert documentation_url("MD0001") == "docs/reference/analysis.md#md0001"
-    assert documentation_url("MD9999") == ""
 
 
 def test_one_line_whatever_it_is_made_of() -> None:
@@ -49,9 +48,3 @@ def test_order() -> None:
     late = Finding("IST0106", Level.ERROR, "m", origin=Origin("b"))
     early = Finding("IST0106", Level.ERROR, "m", origin=Origin("a"))
     assert sorted([info, late, early], key=lambda finding: finding.sort_key) == [early, late, info]
-
-
-def test_codes_have_names() -> None:
-    assert Finding("IST0101", Level.ERROR, "m").name == "ReferencedResourceNotFound"
-    assert len({code.name for code in CODES.values()}) == len(CODES)
-    assert Finding("MD9999", Level.ERROR, "m").name == ""

@@ -16,12 +16,11 @@ from typing import Any
 
 import attrs
 
-from meshd.analysis.analyzers.help import FINDING_HELP
+from meshd.analysis.analyzers.registry import CODES
 from meshd.analysis.describe.service import service_view
 from meshd.analysis.explain.hops import explain
 from meshd.analysis.explain.request import ExplainRequest
 from meshd.analysis.explain.text import rows
-from meshd.config.model.codes import CODES
 from meshd.control.api.operator.console import page
 from meshd.control.api.proxy.handlers import Answer
 from meshd.net.http.headers import Headers
@@ -111,7 +110,7 @@ def answers(mesh: str = "bookinfo") -> dict[str, tuple[int, Any]]:
         "/debug/findings": (200, [each.to_json() for each in FINDINGS]),
         "/debug/advice": (
             200,
-            {code: {"name": CODES[code].name, **attrs.asdict(each)} for code, each in FINDING_HELP.items()},
+            {code: {"name": each.name, "meaning": each.meaning, "remedy": each.remedy} for code, each in CODES.items()},
         ),
         "/debug/service": (200, attrs.asdict(service_view(WORLD, REVIEWS))),  # type: ignore[arg-type]
         "/debug/explain": (200, explained),

@@ -13,11 +13,12 @@ from typing import Final
 
 import attrs
 
-from meshd.analysis.analyzers.context import AnalyzerContext, findings_of
+from meshd.analysis.analyzers.context import Analyzer, AnalyzerContext, findings_of
 from meshd.config.kinds.conversion import Converter
 from meshd.config.kinds.fields import FALSE, TRUE
 from meshd.config.kinds.mesh.proxy_config import ProxyConfig
-from meshd.config.kinds.problems import FIELD_NOT_SUPPORTED, Level, Problem, warning
+from meshd.config.kinds.problems import Level, Problem
+from meshd.config.model.codes import NOT_SUPPORTED, Code
 from meshd.config.model.findings import Finding
 from meshd.config.validation.mesh import proxy_config
 from meshd.config.yaml.document import Document, Path
@@ -25,7 +26,38 @@ from meshd.config.yaml.parser import parse
 from meshd.control.kubernetes.injection.annotations import unused_settings
 from meshd.errors import ConfigError
 
-# The annotations that Istio defines, with the kinds on which they have an effect and their maturity.
+MISPLACED: Final = Code(
+    "IST0107",
+    "MisplacedAnnotation",
+    Level.WARNING,
+    "An annotation of Istio is on a kind for which it has no effect.",
+    "Move it to the kind that the message names. For pods of a Deployment, use spec.template.metadata.",
+)
+UNKNOWN: Final = Code(
+    "IST0108",
+    "UnknownAnnotation",
+    Level.WARNING,
+    "An annotation has a prefix of Istio, but Istio does not define it.",
+    "Correct its name or remove it.",
+)
+INVALID: Final = Code(
+    "IST0125",
+    "InvalidAnnotation",
+    Level.WARNING,
+    "An annotation has an invalid value.",
+    "Use the format that the message names.",
+)
+DEPRECATED: Final = Code(
+    "IST0135", "DeprecatedAnnotation", Level.INFO, "An annotation is deprecated.", "Use its replacement."
+)
+ALPHA: Final = Code(
+    "IST0136",
+    "AlphaAnnotation",
+    Level.INFO,
+    "An annotation belongs to an alpha feature. This analysis runs only on request (--analyzer).",
+    "Do not rely on the feature in production.",
+)
+
 
 ANY: Final = "Any"
 
@@ -131,8 +163,6 @@ def is_istios(name: str) -> bool:
     return name == "kubernetes.io/ingress.class" or name.partition("/")[0].endswith("istio.io")
 
 
-# Checks the values of Istio's annotations.
-
 _QUANTITY: Final = re.compile(r"[+-]?(\d+(\.\d*)?|\.\d+)([numkMGTPE]|[KMGTPE]i|[eE][+-]?\d+)?", re.ASCII)
 _INTERFACE: Final = re.compile(r"[a-zA-Z][a-zA-Z0-9_.\-]{0,14}")
 """Linux limits the name of a network interface to 15 characters."""
@@ -236,14 +266,6 @@ _CHECKS: Final[dict[str, Callable[[str], str]]] = {
 """The check for each annotation. It returns why a value is invalid; "" if it is valid."""
 
 
-# Checks Istio's annotations on Kubernetes resources: name, kind and value.
-
-MISPLACED = "IST0107"
-UNKNOWN = "IST0108"
-INVALID = "IST0125"
-DEPRECATED = "IST0135"
-ALPHA = "IST0136"
-
 SET_BY_ISTIO: Final = frozenset({"gateway.istio.io/controller-version", "istio.io/rev", "sidecar.istio.io/status"})
 """Annotations that Istio itself sets, on any kind."""
 SET_BY_CNI: Final = frozenset(
@@ -271,13 +293,13 @@ def unused_annotations(facts: AnalyzerContext) -> Iterable[Finding]:
         path: Path = (*workload.path[:-1], "metadata", "annotations")
         try:
             problems = [
-                warning((*path, name), f'"{name}": {text}', code=FIELD_NOT_SUPPORTED)
+                NOT_SUPPORTED.problem((*path, name), f'"{name}": {text}')
                 for name, text in unused_settings(workload.annotations)
             ]
         except ConfigError as error:
             # For a Pod, ``invalid_annotations`` reports this.
             message = f"injection refuses these pods: {error}"
-            problems = [] if workload.is_pod else [warning(path, message, code=INVALID)]
+            problems = [] if workload.is_pod else [INVALID.problem(path, message)]
         yield from findings_of(workload.document, problems)
 
 
@@ -299,12 +321,12 @@ def _judge(document: Document) -> Iterator[Problem]:
         path: Path = ("metadata", "annotations", name)
         known = ANNOTATIONS.get(name)
         if known is None:
-            yield warning(path, f'Istio has no annotation "{name}": check the spelling', code=UNKNOWN)
+            yield UNKNOWN.problem(path, f'Istio has no annotation "{name}": check the spelling')
             continue
         # With both the annotation and the new label, the annotation is there for older versions.
         if known.deprecated and not (name == INJECT and INJECT in document.labels):
             instead = f'; use the label "{INJECT}" instead' if name == INJECT else ""
-            yield Problem(DEPRECATED, Level.INFO, path, f'the annotation "{name}" is deprecated{instead}')
+            yield DEPRECATED.problem(path, f'the annotation "{name}" is deprecated{instead}')
         if ANY in known.kinds:
             continue
         if document.kind not in known.kinds:
@@ -312,11 +334,11 @@ def _judge(document: Document) -> Iterator[Problem]:
             where = (
                 " (here: in the metadata of the pod template)" if "Pod" in known.kinds and _templated(document) else ""
             )
-            yield warning(path, f'"{name}" has no effect here: use it on {kinds}{where}', code=MISPLACED)
+            yield MISPLACED.problem(path, f'"{name}" has no effect here: use it on {kinds}{where}')
             continue
         wrong = why_invalid(name, value)
         if wrong:
-            yield warning(path, f'"{name}": {wrong}', at_value=True, code=INVALID)
+            yield INVALID.problem(path, f'"{name}": {wrong}', at_value=True)
 
 
 def _templated(document: Document) -> bool:
@@ -330,9 +352,7 @@ def _alpha(document: Document) -> Iterator[Problem]:
             continue
         if name in SET_BY_CNI and document.kind == "Pod" and not _has_init_container(document):
             continue
-        yield Problem(
-            ALPHA,
-            Level.INFO,
+        yield ALPHA.problem(
             ("metadata", "annotations", name),
             f'"{name}" belongs to an alpha feature, which may be incomplete and may change',
         )
@@ -341,3 +361,27 @@ def _alpha(document: Document) -> Iterator[Problem]:
 def _has_init_container(document: Document) -> bool:
     containers = document.resource.get("spec", "initContainers") if document.resource is not None else ()
     return isinstance(containers, tuple) and any(each.get("name") == "istio-init" for each in containers)
+
+
+ANALYZERS: Final = (
+    Analyzer(
+        "annotations.K8sAnalyzer",
+        "annotations of Istio exist, are on the right kind and have a valid value",
+        (MISPLACED, UNKNOWN, INVALID, DEPRECATED),
+        invalid_annotations,
+    ),
+    Analyzer(
+        "meshd.PodAnnotations",
+        "annotations of pods have the effect that they have in Istio",
+        (NOT_SUPPORTED, INVALID),
+        unused_annotations,
+    ),
+    Analyzer(
+        "maturity.AlphaAnalyzer",
+        "no annotation belongs to an alpha feature",
+        (ALPHA,),
+        alpha_annotations,
+        offline=True,
+        on_request=True,
+    ),
+)

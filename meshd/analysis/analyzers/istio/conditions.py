@@ -8,14 +8,22 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 from typing import Any, Final
 
-from meshd.analysis.analyzers.context import AnalyzerContext, findings_of
+from meshd.analysis.analyzers.context import Analyzer, AnalyzerContext, findings_of
 from meshd.config.kinds.fields import Map, look_up
-from meshd.config.kinds.problems import Problem, warning
+from meshd.config.kinds.problems import Level, Problem
 from meshd.config.kinds.registry import GATEWAY_API, NETWORKING, SECURITY
+from meshd.config.model.codes import Code
 from meshd.config.model.findings import Finding
 from meshd.config.yaml.document import Document, Path
 
-NEGATIVE_CONDITION = "IST0171"
+NEGATIVE_CONDITION: Final = Code(
+    "IST0171",
+    "NegativeConditionStatus",
+    Level.WARNING,
+    "A controller reports a failure in the status of a resource.",
+    "The message contains the reason.",
+)
+
 
 _GATEWAY: Final = frozenset({"Accepted", "Programmed", "ResolvedRefs"})
 _BOUND: Final = frozenset({"istio.io/WaypointBound"})
@@ -50,10 +58,8 @@ def _judge(document: Document, types: frozenset[str]) -> Iterator[Problem]:
         if condition.get("status") == "False" or partly:
             why = str(condition.get("message") or "")
             told_by = f"{kind} is {condition.get('status')} ({reason})" if reason else f"{kind} is False"
-            yield warning(
-                path,
-                f"the resource's status reports a problem: {told_by}{': ' + why if why else ''}",
-                code=NEGATIVE_CONDITION,
+            yield NEGATIVE_CONDITION.problem(
+                path, f"the resource's status reports a problem: {told_by}{': ' + why if why else ''}"
             )
 
 
@@ -68,3 +74,13 @@ def _listed(value: Any, path: Path) -> Iterator[tuple[Path, Map[str, Any]]]:
     for index, each in enumerate(value if isinstance(value, tuple) else ()):
         if isinstance(each, Map):
             yield (*path, index), each
+
+
+ANALYZERS: Final = (
+    Analyzer(
+        "conditions.ConditionAnalyzer",
+        "no controller reports a failure in the status of a resource",
+        (NEGATIVE_CONDITION,),
+        conditions,
+    ),
+)

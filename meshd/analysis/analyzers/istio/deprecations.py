@@ -6,16 +6,25 @@ Source: Istio's ``analyzers/deprecation`` and ``analyzers/telemetry/lightstep.go
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
+from typing import Final
 
-from meshd.analysis.analyzers.context import AnalyzerContext, findings_of
+from meshd.analysis.analyzers.context import Analyzer, AnalyzerContext, finding_of, findings_of
 from meshd.config.kinds.networking.proxies import Sidecar
 from meshd.config.kinds.networking.virtual_service import VirtualService
-from meshd.config.kinds.problems import Problem, warning
+from meshd.config.kinds.problems import Level, Problem
 from meshd.config.kinds.telemetry import Telemetry
+from meshd.config.model.codes import Code
 from meshd.config.model.findings import Finding
 from meshd.config.yaml.document import Document
 
-DEPRECATED = "IST0002"
+DEPRECATED: Final = Code(
+    "IST0002",
+    "Deprecated",
+    Level.WARNING,
+    "A resource uses a field or kind that Istio has deprecated or removed.",
+    "Use the replacement that the message names.",
+)
+
 
 GONE = frozenset({"ClusterRbacConfig", "RbacConfig", "ServiceRole", "ServiceRoleBinding"})
 """Kinds of ``rbac.istio.io``."""
@@ -29,21 +38,21 @@ def deprecated_fields(facts: AnalyzerContext) -> Iterable[Finding]:
         policy = document.resource.outboundTrafficPolicy
         if policy is not None and policy.egressProxy is not None:
             path = ("spec", "outboundTrafficPolicy", "egressProxy")
-            yield from findings_of(document, (warning(path, "egressProxy is deprecated and ignored", code=DEPRECATED),))
+            yield finding_of(document, DEPRECATED.problem(path, "egressProxy is deprecated and ignored"))
     # Istio checks these definitions only in a cluster.
     for document in () if facts.complete else facts.kind("CustomResourceDefinition", "apiextensions.k8s.io"):
         spec = document.resource
         kind = spec.get("spec", "names", "kind")
         if spec.get("spec", "group") == "rbac.istio.io" and kind in GONE:
             message = f"the kind {kind} of rbac.istio.io no longer exists: use AuthorizationPolicy"
-            yield from findings_of(document, (warning(("spec", "names", "kind"), message, code=DEPRECATED),))
+            yield finding_of(document, DEPRECATED.problem(("spec", "names", "kind"), message))
 
 
 def _percent(document: Document) -> Iterator[Problem]:
     for index, route in enumerate(document.resource.http):
         if route.fault is not None and route.fault.delay is not None and route.fault.delay.percent:
             path = ("spec", "http", index, "fault", "delay", "percent")
-            yield warning(path, "percent is deprecated: use percentage.value", code=DEPRECATED)
+            yield DEPRECATED.problem(path, "percent is deprecated: use percentage.value")
 
 
 def lightstep(facts: AnalyzerContext) -> Iterable[Finding]:
@@ -57,4 +66,17 @@ def lightstep(facts: AnalyzerContext) -> Iterable[Finding]:
                     message = (
                         f'the provider "{provider.name}" uses lightstep, which no longer exists: use opentelemetry'
                     )
-                    yield from findings_of(document, (warning(path, message, code=DEPRECATED),))
+                    yield finding_of(document, DEPRECATED.problem(path, message))
+
+
+ANALYZERS: Final = (
+    Analyzer(
+        "deprecation.FieldAnalyzer",
+        "no resource uses features that Istio has removed or deprecated",
+        (DEPRECATED,),
+        deprecated_fields,
+    ),
+    Analyzer(
+        "telemetry.LightstepAnalyzer", "no Telemetry uses Lightstep's own tracing protocol", (DEPRECATED,), lightstep
+    ),
+)

@@ -8,20 +8,52 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Mapping
 from typing import Final
 
-from meshd.analysis.analyzers.context import AnalyzerContext, findings_of
+from meshd.analysis.analyzers.context import Analyzer, AnalyzerContext, findings_of
 from meshd.config.kinds.networking.destination_rule import ClientTLSmode, ClientTLSSettings, DestinationRule, Subset
-from meshd.config.kinds.problems import Problem, error, warning
+from meshd.config.kinds.problems import Level, Problem
+from meshd.config.model.codes import Code
 from meshd.config.model.discovery.kubernetes import KnownWorkload, labels_text
 from meshd.config.model.discovery.workloads import selects
 from meshd.config.model.findings import Finding
 from meshd.config.model.hosts import is_wildcard
 from meshd.config.yaml.document import Document, Path
 
-UNVERIFIED = "IST0128"
-UNVERIFIED_ON_PORT = "IST0129"
-SUBSET_SELECTS_NOTHING = "IST0173"
-SUBSET_OF_OTHERS = "MD0066"
-UNKNOWN_HOST = "IST0174"
+UNVERIFIED: Final = Code(
+    "IST0128",
+    "NoServerCertificateVerificationDestinationLevel",
+    Level.WARNING,
+    "A DestinationRule configures TLS without the certificates to trust.",
+    "Set caCertificates (and subjectAltNames).",
+)
+UNVERIFIED_ON_PORT: Final = Code(
+    "IST0129",
+    "NoServerCertificateVerificationPortLevel",
+    Level.WARNING,
+    "A DestinationRule configures TLS for one port without the certificates to trust.",
+    "Set caCertificates (and subjectAltNames) in these portLevelSettings.",
+)
+SUBSET_SELECTS_NOTHING: Final = Code(
+    "IST0173",
+    "DestinationRuleSubsetNotSelectPods",
+    Level.ERROR,
+    "A subset of a DestinationRule selects no workload. Requests for it get 503.",
+    "Correct its labels, deploy that version, or remove the subset.",
+)
+UNKNOWN_HOST: Final = Code(
+    "IST0174",
+    "UnknownDestinationRuleHost",
+    Level.WARNING,
+    "No service has the host of a DestinationRule.",
+    "Correct the host. A short name belongs to the namespace of the rule.",
+)
+SUBSET_OF_OTHERS: Final = Code(
+    "MD0066",
+    "SubsetOfOthers",
+    Level.WARNING,
+    "The labels of a subset select workloads of other services, but none of its own. Requests for the subset get 503.",
+    "Correct the labels, deploy that version, or remove the subset.",
+)
+
 
 ZONE: Final = "topology.kubernetes.io/zone"
 OF_THE_NODE: Final = (
@@ -44,11 +76,10 @@ def _unselected(facts: AnalyzerContext, document: Document) -> Iterator[Problem]
     host = facts.hosts.resolve(rule.host, document.namespace)
     found = facts.known.find(rule.host, document)
     if found is None and not (is_wildcard(host) and facts.hosts.exists(host)):
-        yield warning(
+        yield UNKNOWN_HOST.problem(
             ("spec", "host"),
             f"{facts.hosts.why_hidden(host, document.namespace) or f'no service has the host {host}'}; this rule has no effect",
             at_value=True,
-            code=UNKNOWN_HOST,
         )
         return
     if not rule.subsets:
@@ -76,16 +107,16 @@ def _has_others(host: str, subset: Subset, path: Path) -> Problem:
         f'the labels of the subset "{subset.name}" ({labels_text(subset.labels)}) select only workloads '
         f"of other services, and none of {host}"
     )
-    return warning(path, f"{message}: requests for it get 503", code=SUBSET_OF_OTHERS)
+    return SUBSET_OF_OTHERS.problem(path, f"{message}: requests for it get 503")
 
 
 def _selects_nothing(subset: Subset, path: Path, *, needed: bool) -> Problem:
     message = f'no workload has the labels of subset "{subset.name}" ({labels_text(subset.labels)})'
     if needed:
-        return error(path, f"{message}: requests for it get 503", code=SUBSET_SELECTS_NOTHING, at_value=False)
+        return SUBSET_SELECTS_NOTHING.problem(path, f"{message}: requests for it get 503")
     # Operators define the subset of a new version before they start it.
     message += ": start a workload with these labels before a route sends requests to it"
-    return warning(path, message, code=SUBSET_SELECTS_NOTHING)
+    return SUBSET_SELECTS_NOTHING.problem(path, message, level=Level.WARNING)
 
 
 def _pods(facts: AnalyzerContext, labels: Mapping[str, str]) -> Iterator[Mapping[str, str]]:
@@ -152,14 +183,14 @@ def _unverified(document: Document) -> Iterator[Problem]:
     from_secret = rule.workloadSelector is not None
     if _trusts_anybody(policy.tls, from_secret=from_secret):
         assert policy.tls is not None
-        yield warning((*path, "tls", "mode"), _message(rule.host, policy.tls), at_value=True, code=UNVERIFIED)
+        yield UNVERIFIED.problem((*path, "tls", "mode"), _message(rule.host, policy.tls), at_value=True)
     for index, settings in enumerate(policy.portLevelSettings):
         if _trusts_anybody(settings.tls, from_secret=from_secret):
             assert settings.tls is not None
             number = settings.port.number if settings.port is not None else 0
             message = _message(f"{rule.host}:{number}", settings.tls)
             where = (*path, "portLevelSettings", index, "tls", "mode")
-            yield warning(where, message, at_value=True, code=UNVERIFIED_ON_PORT)
+            yield UNVERIFIED_ON_PORT.problem(where, message, at_value=True)
 
 
 def _trusts_anybody(tls: ClientTLSSettings | None, *, from_secret: bool) -> bool:
@@ -178,3 +209,19 @@ def _message(host: str, tls: ClientTLSSettings) -> str:
         f"{tls.mode.value} TLS to {host} has no caCertificates, so proxies accept every certificate that "
         "a CA of the operating system has signed, and no others"
     )
+
+
+ANALYZERS: Final = (
+    Analyzer(
+        "destinationrule.CaCertificateAnalyzer",
+        "TLS settings for a server name the certificates to trust",
+        (UNVERIFIED, UNVERIFIED_ON_PORT),
+        unverified_server_certificates,
+    ),
+    Analyzer(
+        "destinationrule.PodNotSelectedAnalyzer",
+        "hosts of DestinationRules exist, and their subsets select workloads",
+        (SUBSET_SELECTS_NOTHING, UNKNOWN_HOST, SUBSET_OF_OTHERS),
+        unselected,
+    ),
+)

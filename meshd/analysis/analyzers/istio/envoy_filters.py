@@ -8,20 +8,60 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 from typing import Any, Final
 
-from meshd.analysis.analyzers.context import AnalyzerContext, findings_of
+from meshd.analysis.analyzers.context import Analyzer, AnalyzerContext, finding_of, findings_of
 from meshd.config.kinds.fields import look_up
-from meshd.config.kinds.problems import Problem, error, warning
+from meshd.config.kinds.problems import Level, Problem
 from meshd.config.kinds.registry import NETWORKING
 from meshd.config.kinds.security import AuthorizationPolicy
+from meshd.config.model.codes import Code
 from meshd.config.model.findings import Finding
 from meshd.config.yaml.document import Document, Path
 
-RELATIVE = "IST0151"
-REPLACE = "IST0152"
-ADD = "IST0153"
-REMOVE = "IST0154"
-RELATIVE_WITH_VERSION = "IST0155"
-CLEARS_ROUTE = "IST0178"
+RELATIVE: Final = Code(
+    "IST0151",
+    "EnvoyFilterUsesRelativeOperation",
+    Level.WARNING,
+    "A patch of an EnvoyFilter is relative to other patches, but their order is not defined.",
+    "Set priority, or use INSERT_FIRST or ADD.",
+)
+REPLACE: Final = Code(
+    "IST0152",
+    "EnvoyFilterUsesReplaceOperationIncorrectly",
+    Level.ERROR,
+    "An EnvoyFilter uses REPLACE for a part that does not support it.",
+    "Use MERGE, or REMOVE and ADD.",
+)
+ADD: Final = Code(
+    "IST0153",
+    "EnvoyFilterUsesAddOperationIncorrectly",
+    Level.ERROR,
+    "An EnvoyFilter uses ADD for a part that does not support it. The patch is ignored.",
+    "Use MERGE.",
+)
+REMOVE: Final = Code(
+    "IST0154",
+    "EnvoyFilterUsesRemoveOperationIncorrectly",
+    Level.ERROR,
+    "An EnvoyFilter uses REMOVE for a part that does not support it. The patch is ignored.",
+    "Change the part with MERGE.",
+)
+RELATIVE_WITH_VERSION: Final = Code(
+    "IST0155",
+    "EnvoyFilterUsesRelativeOperationWithProxyVersion",
+    Level.WARNING,
+    "A relative patch without a priority changes a filter that another patch changes only for some proxy versions.",
+    "Set priority, or use INSERT_FIRST or ADD.",
+)
+CLEARS_ROUTE: Final = Code(
+    "IST0178",
+    "EnvoyFilterMayClearRouteCache",
+    Level.WARNING,
+    "An EnvoyFilter adds a filter to gateways, and an AuthorizationPolicy applies to an HTTPRoute. The filter may "
+    "move a request to another route after authorization.",
+    "Use a filter that does not change the parts of a request that decide its route, or apply the policy to the "
+    "Gateway.",
+)
+
 
 ROUTES: Final = frozenset({"ROUTE_CONFIGURATION", "HTTP_ROUTE"})
 REPLACEABLE: Final = frozenset({"HTTP_FILTER", "NETWORK_FILTER", "VIRTUAL_HOST"})
@@ -69,16 +109,20 @@ def _operation(document: Document, patch: Any, path: Path, *, versioned: bool) -
     match operation:
         case "ADD":
             if target in ROUTES:
-                yield error(where, "ADD has no effect for ROUTE_CONFIGURATION and HTTP_ROUTE: use MERGE", code=ADD)
+                yield ADD.problem(
+                    where, "ADD has no effect for ROUTE_CONFIGURATION and HTTP_ROUTE: use MERGE", at_value=True
+                )
             return
         case "REMOVE":
             if target in ROUTES:
-                yield error(where, "REMOVE has no effect for ROUTE_CONFIGURATION and HTTP_ROUTE", code=REMOVE)
+                yield REMOVE.problem(
+                    where, "REMOVE has no effect for ROUTE_CONFIGURATION and HTTP_ROUTE", at_value=True
+                )
                 return
         case "REPLACE":
             if target not in REPLACEABLE:
                 message = "REPLACE has an effect only for HTTP_FILTER, NETWORK_FILTER and VIRTUAL_HOST"
-                yield error(where, message, code=REPLACE)
+                yield REPLACE.problem(where, message, at_value=True)
                 return
         case "INSERT_BEFORE" | "INSERT_AFTER":
             pass
@@ -90,10 +134,10 @@ def _operation(document: Document, patch: Any, path: Path, *, versioned: bool) -
         message = (
             "this relative operation has no priority, and other patches change the same filter for some proxy versions"
         )
-        yield warning(where, f"{message}: it may not be applied during an upgrade", code=RELATIVE_WITH_VERSION)
+        yield RELATIVE_WITH_VERSION.problem(where, f"{message}: it may not be applied during an upgrade")
     else:
         message = "this relative operation has no priority, so its effect depends on the order of the EnvoyFilters"
-        yield warning(where, f"{message}: set spec.priority, or use INSERT_FIRST or ADD", code=RELATIVE)
+        yield RELATIVE.problem(where, f"{message}: set spec.priority, or use INSERT_FIRST or ADD")
 
 
 def route_caches(facts: AnalyzerContext) -> Iterable[Finding]:
@@ -110,11 +154,27 @@ def route_caches(facts: AnalyzerContext) -> Iterable[Finding]:
         for index, patch in enumerate(listed if isinstance(listed, tuple) else ()):
             added = look_up(patch, "applyTo") == "HTTP_FILTER" and look_up(patch, "patch", "operation") in ADDING
             if added and look_up(patch, "match", "context") not in SIDECARS:
-                problem = warning(("spec", "configPatches", index), message, code=CLEARS_ROUTE)
-                yield from findings_of(document, (problem,))
+                problem = CLEARS_ROUTE.problem(("spec", "configPatches", index), message)
+                yield finding_of(document, problem)
                 break
 
 
 def _is_for_route(policy: AuthorizationPolicy) -> bool:
     targets = (*policy.targetRefs, *((policy.targetRef,) if policy.targetRef is not None else ()))
     return any(target.kind == "HTTPRoute" for target in targets)
+
+
+ANALYZERS: Final = (
+    Analyzer(
+        "envoyfilter.EnvoyPatchAnalyzer",
+        "patches of EnvoyFilters have an effect that does not depend on their order",
+        (RELATIVE, REPLACE, ADD, REMOVE, RELATIVE_WITH_VERSION),
+        patches,
+    ),
+    Analyzer(
+        "envoyfilter.RouteCacheAnalyzer",
+        "no filter of an EnvoyFilter can move requests past the policies of a route",
+        (CLEARS_ROUTE,),
+        route_caches,
+    ),
+)

@@ -9,20 +9,48 @@ import re
 from collections.abc import Iterable, Mapping
 from typing import Any, Final
 
-from meshd.analysis.analyzers.context import AnalyzerContext, findings_of
+from meshd.analysis.analyzers.context import Analyzer, AnalyzerContext, finding_of
 from meshd.config.kinds.fields import UntypedResource, look_up
-from meshd.config.kinds.problems import error, warning
+from meshd.config.kinds.problems import Level
 from meshd.config.kinds.registry import EXTENSIONS, GATEWAY_API
 from meshd.config.kinds.security import AuthorizationPolicy, RequestAuthentication
 from meshd.config.kinds.telemetry import Telemetry
+from meshd.config.model.codes import Code
 from meshd.config.model.discovery.workloads import selects
 from meshd.config.model.findings import Finding
 from meshd.config.yaml.document import Document
 
-INEFFECTIVE_SELECTOR = "IST0166"
-OLD_DEFINITION = "IST0176"
-UNSUPPORTED_VERSION = "IST0156"
-SOON_UNSUPPORTED = "IST0172"
+UNSUPPORTED_VERSION: Final = Code(
+    "IST0156",
+    "UnsupportedGatewayAPIVersion",
+    Level.ERROR,
+    "An installed definition of the Gateway API lacks the version that Istio reads. This analysis runs only on "
+    "request (--analyzer).",
+    "Install a newer release of the Gateway API's definitions.",
+)
+INEFFECTIVE_SELECTOR: Final = Code(
+    "IST0166",
+    "IneffectiveSelector",
+    Level.WARNING,
+    "A policy selects the pods of a Gateway of the Gateway API by labels. This has no effect.",
+    "Use targetRefs.",
+)
+SOON_UNSUPPORTED: Final = Code(
+    "IST0172",
+    "FutureUnsupportedGatewayAPIVersion",
+    Level.WARNING,
+    "An installed definition of the Gateway API lacks the version that later releases of Istio read. This analysis "
+    "runs only on request (--analyzer).",
+    "Install a newer release of the Gateway API's definitions before you upgrade Istio.",
+)
+OLD_DEFINITION: Final = Code(
+    "IST0176",
+    "GatewayAPICRDVersionBelowMinimum",
+    Level.WARNING,
+    "An installed definition of the Gateway API belongs to a release that Istio does not read.",
+    "Install a newer release of the Gateway API's definitions.",
+)
+
 
 READ_AS_BETA: Final = frozenset({"Gateway", "GatewayClass", "HTTPRoute", "ReferenceGrant"})
 STABLE: Final = frozenset({"Gateway", "GatewayClass", "HTTPRoute", "GRPCRoute"})
@@ -60,7 +88,7 @@ def selectors(facts: AnalyzerContext) -> Iterable[Finding]:
         met = {each[GATEWAY_NAME] for each in pods.get(document.namespace, ()) if selects(selector.items(), each)}
         for gateway in sorted(met):
             message = f"a selector has no effect on the Gateway {gateway} of the Gateway API: use targetRefs"
-            yield from findings_of(document, (warning(("spec", "selector"), message, code=INEFFECTIVE_SELECTOR),))
+            yield finding_of(document, INEFFECTIVE_SELECTOR.problem(("spec", "selector"), message))
 
 
 def _selector(document: Document) -> Mapping[str, str] | None:
@@ -91,7 +119,7 @@ def definitions(facts: AnalyzerContext) -> Iterable[Finding]:
                 "Gateway API"
             )
             path = ("metadata", "annotations", BUNDLE_VERSION)
-            yield from findings_of(document, (warning(path, message, at_value=True, code=OLD_DEFINITION),))
+            yield finding_of(document, OLD_DEFINITION.problem(path, message, at_value=True))
 
 
 def versions(facts: AnalyzerContext) -> Iterable[Finding]:
@@ -108,7 +136,30 @@ def versions(facts: AnalyzerContext) -> Iterable[Finding]:
                 f"{kind} is available as {has}, but Istio reads v1beta1: install a release of the Gateway API "
                 "that has it"
             )
-            yield from findings_of(document, (error(("spec", "versions"), why, code=UNSUPPORTED_VERSION),))
+            yield finding_of(document, UNSUPPORTED_VERSION.problem(("spec", "versions"), why, at_value=True))
         if kind in STABLE and "v1" not in served:
             why = f"{kind} is available as {has}, but later releases of Istio read only v1: upgrade the Gateway API"
-            yield from findings_of(document, (warning(("spec", "versions"), why, code=SOON_UNSUPPORTED),))
+            yield finding_of(document, SOON_UNSUPPORTED.problem(("spec", "versions"), why))
+
+
+ANALYZERS: Final = (
+    Analyzer(
+        "k8sgateway.CRDVersionAnalyzer",
+        "the installed definitions of the Gateway API are new enough",
+        (OLD_DEFINITION,),
+        definitions,
+    ),
+    Analyzer(
+        "k8sgateway.SelectorAnalyzer",
+        "policies select Gateways of the Gateway API by targetRefs",
+        (INEFFECTIVE_SELECTOR,),
+        selectors,
+    ),
+    Analyzer(
+        "precheck.GatewayAPIVersions",
+        "definitions of the Gateway API have the versions that Istio reads",
+        (UNSUPPORTED_VERSION, SOON_UNSUPPORTED),
+        versions,
+        on_request=True,
+    ),
+)

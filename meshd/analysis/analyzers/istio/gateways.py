@@ -9,19 +9,49 @@ from collections.abc import Iterable, Iterator
 from datetime import datetime
 from typing import Final, TypeAlias
 
-from meshd.analysis.analyzers.context import AnalyzerContext, findings_of
+from meshd.analysis.analyzers.context import Analyzer, AnalyzerContext, finding_of, findings_of
 from meshd.analysis.analyzers.istio.services import ServiceIndex
+from meshd.analysis.analyzers.istio.virtual_services import NOT_FOUND
 from meshd.config.kinds.fields import Map
 from meshd.config.kinds.kubernetes import Secret, Service
 from meshd.config.kinds.networking.proxies import Gateway, ServerTLSSettings
-from meshd.config.kinds.problems import Problem, error, warning
+from meshd.config.kinds.problems import Level, Problem
+from meshd.config.model.codes import Code
 from meshd.config.model.discovery.kubernetes import GATEWAY_LABELS, GATEWAY_NAMESPACE, KnownWorkload, labels_text
 from meshd.config.model.discovery.workloads import selects
 from meshd.config.model.findings import Finding
 from meshd.config.model.secrets import value_of
 from meshd.config.yaml.document import Document, Path
 
-# Checks whether a gateway can use the certificate in a Secret.
+SAME_CERTIFICATE: Final = Code(
+    "IST0138",
+    "GatewayDuplicateCertificate",
+    Level.WARNING,
+    "Two Gateways of a workload use the same certificate, so a client may send requests for one over its connection "
+    "to the other.",
+    "Put their servers into one Gateway, or use separate certificates.",
+)
+CONFLICTING: Final = Code(
+    "IST0145",
+    "ConflictingGateways",
+    Level.ERROR,
+    "Several Gateways of one workload have the same hosts on the same port. The workload uses only one of them.",
+    "Merge their servers, or use different hosts or ports.",
+)
+BAD_CREDENTIAL: Final = Code(
+    "IST0161",
+    "InvalidGatewayCredential",
+    Level.ERROR,
+    "The Secret of a Gateway has no usable certificate and key.",
+    "Put a valid certificate chain into tls.crt and its key into tls.key.",
+)
+PORT_NOT_ON_SERVICE: Final = Code(
+    "IST0162",
+    "GatewayPortNotDefinedOnService",
+    Level.WARNING,
+    "A Gateway listens on a port that no Service of its workload has.",
+    "Add the port to the Service, or correct the port of the Gateway.",
+)
 
 
 def why_unusable(secret: Secret, now: datetime | None) -> str:
@@ -49,14 +79,6 @@ def why_unusable(secret: Secret, now: datetime | None) -> str:
         return "its certificate cannot be read"
     return worst.about("its certificate")
 
-
-# Checks Gateways: their workloads, ports and certificates, and conflicts between them.
-
-NOT_FOUND = "IST0101"
-SAME_CERTIFICATE = "IST0138"
-CONFLICTING = "IST0145"
-BAD_CREDENTIAL = "IST0161"
-PORT_NOT_ON_SERVICE = "IST0162"
 
 USUAL_PORTS: Final = frozenset({80, 443, 8080, 8443, 15012, 15017, 15021, 15443, 31400})
 """The ports of the Service of Istio's own ingress gateway, in its older and newer releases.
@@ -92,12 +114,11 @@ def _ports(facts: AnalyzerContext, services: ServiceIndex, document: Document) -
         number = server.port.number
         if number not in offered and number not in told_of:
             told_of.add(number)
-            yield warning(
+            yield PORT_NOT_ON_SERVICE.problem(
                 ("spec", "servers", index, "port", "number"),
                 f"no Service of the workload ({labels_text(gateway.selector)}) has port {number}, so clients "
                 "cannot reach this port through a Service",
                 at_value=True,
-                code=PORT_NOT_ON_SERVICE,
             )
 
 
@@ -122,7 +143,7 @@ def _number(target: int | str | None) -> int:
 def _no_workload(gateway: Gateway) -> Problem:
     selector = labels_text(gateway.selector)
     message = f"no workload has the labels {selector}, so no gateway serves this Gateway resource"
-    return error(("spec", "selector"), message, code=NOT_FOUND)
+    return NOT_FOUND.problem(("spec", "selector"), message, at_value=True)
 
 
 def credentials(facts: AnalyzerContext) -> Iterable[Finding]:
@@ -161,14 +182,14 @@ def _credential(facts: AnalyzerContext, place: Path, namespace: str, name: str) 
         message = (
             f'there is no Secret "{name}" in namespace {namespace}, where the gateway reads it: TLS handshakes fail'
         )
-        yield error(place, message, code=NOT_FOUND)
+        yield NOT_FOUND.problem(place, message, at_value=True)
 
 
 def unusable_credential(facts: AnalyzerContext, place: Path, namespace: str, name: str) -> Iterator[Problem]:
     """The reason why a gateway cannot use the certificate of an existing Secret."""
     why = why_unusable(facts.secrets[namespace, name], facts.now)
     if why:
-        yield error(place, f"the Secret {namespace}/{name} is not usable: {why}", code=BAD_CREDENTIAL)
+        yield BAD_CREDENTIAL.problem(place, f"the Secret {namespace}/{name} is not usable: {why}", at_value=True)
 
 
 def same_certificates(facts: AnalyzerContext) -> Iterable[Finding]:
@@ -190,13 +211,12 @@ def same_certificates(facts: AnalyzerContext) -> Iterable[Finding]:
             if other is not document and gateway.selector.items() <= other.resource.selector.items()
         }
         for other in sorted(others.values(), key=lambda each: (each.namespace, each.name)):
-            problem = warning(
+            problem = SAME_CERTIFICATE.problem(
                 ("metadata", "name"),
                 f"{document.namespace}/{document.name} and {other.namespace}/{other.name} use the same "
                 "certificate: clients that reuse an HTTP/2 connection for both may get 404",
-                code=SAME_CERTIFICATE,
             )
-            yield from findings_of(document, (problem,))
+            yield finding_of(document, problem)
 
 
 def _certificate(tls: ServerTLSSettings | None) -> tuple[str, ...]:
@@ -242,12 +262,10 @@ def _conflicts(
             if other is not document
         }
         if rivals:
-            yield error(
+            yield CONFLICTING.problem(
                 ("spec", "servers", index),
                 f"conflicts with {', '.join(sorted(rivals))}: both have the same workload "
                 f"({labels_text(gateway.selector)}), port {number} and hosts ({', '.join(server.hosts)})",
-                code=CONFLICTING,
-                at_value=False,
             )
 
 
@@ -263,3 +281,33 @@ def _same_workload(facts: AnalyzerContext, one: Selector, other: Selector) -> bo
     return wider.items() <= narrower.items() and any(
         known.document is not None or narrower.keys() <= {"istio"} for known in facts.pods.select(narrower)
     )
+
+
+ANALYZERS: Final = (
+    Analyzer(
+        "gateway.CertificateAnalyzer",
+        "Gateways of one workload do not share a certificate",
+        (SAME_CERTIFICATE,),
+        same_certificates,
+    ),
+    Analyzer(
+        "gateway.ConflictingGatewayAnalyzer",
+        "Gateways of one workload do not have the same hosts on one port",
+        (CONFLICTING,),
+        conflicts,
+    ),
+    Analyzer(
+        "gateway.IngressGatewayPortAnalyzer",
+        "a Service of the gateway's workload has the ports of each Gateway",
+        (NOT_FOUND, PORT_NOT_ON_SERVICE),
+        workload_ports,
+        offline=True,
+    ),
+    Analyzer(
+        "gateway.SecretAnalyzer",
+        "the certificates of Gateways exist and are usable",
+        (NOT_FOUND, BAD_CREDENTIAL),
+        credentials,
+        offline=True,
+    ),
+)

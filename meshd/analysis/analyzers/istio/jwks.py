@@ -8,14 +8,22 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Any, Final
 
-from meshd.analysis.analyzers.context import AnalyzerContext, findings_of
+from meshd.analysis.analyzers.context import Analyzer, AnalyzerContext, finding_of
 from meshd.config.kinds.fields import look_up
-from meshd.config.kinds.problems import warning
+from meshd.config.kinds.problems import Level
 from meshd.config.kinds.security import RequestAuthentication
+from meshd.config.model.codes import Code
 from meshd.config.model.findings import Finding
 from meshd.config.yaml.document import Document
 
-UNRESTRICTED_FETCH = "IST0175"
+UNRESTRICTED_FETCH: Final = Code(
+    "IST0175",
+    "JwksUriFetchUnrestricted",
+    Level.WARNING,
+    "istiod fetches keys from every URL in a RequestAuthentication, even from addresses in the internal network.",
+    "Set BLOCKED_CIDRS_IN_JWKS_URIS in the environment of istiod.",
+)
+
 
 BLOCKED: Final = "BLOCKED_CIDRS_IN_JWKS_URIS"
 """Environment variable of istiod: addresses from which it fetches no keys."""
@@ -34,7 +42,7 @@ def blocked_addresses(facts: AnalyzerContext) -> Iterable[Finding]:
         if len(names) > MOST_NAMES:
             listed = f"{listed} and {len(names) - MOST_NAMES} more"
         message = f"istiod fetches keys from every URL in {listed}: set {BLOCKED}"
-        yield from findings_of(document, (warning(("metadata", "name"), message, code=UNRESTRICTED_FETCH),))
+        yield finding_of(document, UNRESTRICTED_FETCH.problem(("metadata", "name"), message))
 
 
 def _is_blocked(document: Document) -> bool:
@@ -44,3 +52,14 @@ def _is_blocked(document: Document) -> bool:
         for container in (containers if isinstance(containers, tuple) else ())
         for variable in look_up(container, "env") or ()
     )
+
+
+ANALYZERS: Final = (
+    Analyzer(
+        "authn.BlockedCIDRsAnalyzer",
+        "istiod does not fetch keys from internal addresses",
+        (UNRESTRICTED_FETCH,),
+        blocked_addresses,
+        offline=True,
+    ),
+)

@@ -6,22 +6,62 @@ Source: Istio's ``analyzers/authz``, ``analyzers/sidecar`` and ``analyzers/telem
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from typing import Any, TypeAlias
+from typing import Any, Final, TypeAlias
 
-from meshd.analysis.analyzers.context import AnalyzerContext, findings_of
+from meshd.analysis.analyzers.context import Analyzer, AnalyzerContext, finding_of, findings_of
 from meshd.analysis.analyzers.istio.injection import in_mesh, is_ambient, is_ambient_namespace
+from meshd.analysis.analyzers.istio.virtual_services import NOT_FOUND
 from meshd.config.kinds.networking.proxies import Sidecar
-from meshd.config.kinds.problems import Problem, error, warning
+from meshd.config.kinds.problems import Level, Problem
 from meshd.config.kinds.security import AuthorizationPolicy
 from meshd.config.kinds.telemetry import Telemetry
+from meshd.config.model.codes import Code
 from meshd.config.model.discovery.kubernetes import KnownWorkload, labels_text
 from meshd.config.model.findings import Finding
 from meshd.config.yaml.document import Document, Path
 
-# Checks security policies: the workloads that they select, and the addresses from which istiod fetches keys.
-
-NOT_FOUND = "IST0101"
-NO_WORKLOADS = "IST0127"
+SIDECARS_FOR_ONE_WORKLOAD: Final = Code(
+    "IST0110",
+    "ConflictingSidecarWorkloadSelectors",
+    Level.ERROR,
+    "Several Sidecars select the same workload, but a workload can have only one.",
+    "Change the selectors so that they select different workloads, or merge the Sidecars.",
+)
+SIDECARS_WITHOUT_SELECTOR: Final = Code(
+    "IST0111",
+    "MultipleSidecarsWithoutWorkloadSelectors",
+    Level.ERROR,
+    "A namespace has several Sidecars without a workloadSelector.",
+    "Keep one, and add a workloadSelector to the others.",
+)
+NO_WORKLOADS: Final = Code(
+    "IST0127",
+    "NoMatchingWorkloadsFound",
+    Level.WARNING,
+    "An AuthorizationPolicy selects no known workload.",
+    "Correct its selector or namespace, or also pass the files that contain the workloads.",
+)
+TELEMETRIES_FOR_ONE_WORKLOAD: Final = Code(
+    "IST0159",
+    "ConflictingTelemetryWorkloadSelectors",
+    Level.ERROR,
+    "Several Telemetries select the same workload, but a workload can have only one.",
+    "Change the selectors so that they select different workloads, or merge the Telemetries.",
+)
+TELEMETRIES_WITHOUT_SELECTOR: Final = Code(
+    "IST0160",
+    "MultipleTelemetriesWithoutWorkloadSelectors",
+    Level.ERROR,
+    "A namespace has several Telemetries for all its workloads.",
+    "Merge them, or add a selector to all but one.",
+)
+INEFFECTIVE: Final = Code(
+    "IST0167",
+    "IneffectivePolicy",
+    Level.WARNING,
+    "A Sidecar selects workloads that run in ambient mode, without sidecars.",
+    "Remove the Sidecar, or take the workloads out of ambient mode.",
+)
 
 
 def authorization(facts: AnalyzerContext) -> Iterable[Finding]:
@@ -47,11 +87,7 @@ def _workloads(facts: AnalyzerContext, document: Document) -> Iterator[Problem]:
     where = "the mesh" if for_all else f"namespace {document.namespace}"
     whom = f"with the labels {labels_text(selector)}" if selector else "at all"
     path = ("spec", "selector") if policy.selector is not None else ("metadata", "namespace")
-    yield warning(
-        path,
-        f"no workload {whom} in {where} is part of the mesh, so the policy has no effect",
-        code=NO_WORKLOADS,
-    )
+    yield NO_WORKLOADS.problem(path, f"no workload {whom} in {where} is part of the mesh, so the policy has no effect")
 
 
 def _namespaces(facts: AnalyzerContext, document: Document) -> Iterator[Problem]:
@@ -64,7 +100,9 @@ def _namespaces(facts: AnalyzerContext, document: Document) -> Iterator[Problem]
                 for place, name in enumerate(getattr(each.source, field)):
                     if not any(_means(name, namespace) for namespace in facts.namespaces):
                         path = ("spec", "rules", index, "from", at, "source", field, place)
-                        yield error(path, f'there is no namespace "{name}", so no caller matches it', code=NOT_FOUND)
+                        yield NOT_FOUND.problem(
+                            path, f'there is no namespace "{name}", so no caller matches it', at_value=True
+                        )
 
 
 def _means(written: str, namespace: str) -> bool:
@@ -77,15 +115,6 @@ def _means(written: str, namespace: str) -> bool:
         return namespace.startswith(written[:-1])
     return namespace.lower() == written.lower()
 
-
-# Checks that each Sidecar and Telemetry selects a workload, and that no workload has two of them.
-
-SIDECARS_FOR_ONE_WORKLOAD = "IST0110"
-SIDECARS_WITHOUT_SELECTOR = "IST0111"
-
-TELEMETRIES_FOR_ONE_WORKLOAD = "IST0159"
-TELEMETRIES_WITHOUT_SELECTOR = "IST0160"
-INEFFECTIVE = "IST0167"
 
 Chosen: TypeAlias = tuple[Document, Mapping[str, str]]
 """A resource and the labels of the workloads that it selects."""
@@ -101,7 +130,7 @@ def sidecars(facts: AnalyzerContext) -> Iterable[Finding]:
             chosen.append((document, selector.labels))
         elif is_ambient_namespace(facts.namespaces.get(document.namespace)):
             message = "the Sidecar has no effect: the pods of its namespace run in ambient mode, without sidecars"
-            yield from findings_of(document, (warning(("metadata", "name"), message, code=INEFFECTIVE),))
+            yield finding_of(document, INEFFECTIVE.problem(("metadata", "name"), message))
         else:
             for_all.append(document)
     yield from _several(for_all, SIDECARS_WITHOUT_SELECTOR)
@@ -120,9 +149,7 @@ def _chosen_sidecars(facts: AnalyzerContext, chosen: Sequence[Chosen]) -> Iterat
                     message = (
                         f"the Sidecar has no effect on {known.name}, which runs in ambient mode, without a sidecar"
                     )
-                    yield from findings_of(
-                        document, (warning(("spec", "workloadSelector"), message, code=INEFFECTIVE),)
-                    )
+                    yield finding_of(document, INEFFECTIVE.problem(("spec", "workloadSelector"), message))
         elif len(documents) > 1:
             yield from _conflict(documents, known, SIDECARS_FOR_ONE_WORKLOAD)
 
@@ -156,7 +183,7 @@ def _missing(facts: AnalyzerContext, chosen: Iterable[Chosen], path: Path) -> It
     for document, selector in chosen:
         if not facts.pods.select(selector, document.namespace):
             message = f"no workload of namespace {document.namespace} has the labels {labels_text(selector)}"
-            yield from findings_of(document, (error(path, message, code=NOT_FOUND),))
+            yield finding_of(document, NOT_FOUND.problem(path, message, at_value=True))
 
 
 def _shared(facts: AnalyzerContext, chosen: Iterable[Chosen]) -> Iterator[tuple[KnownWorkload, tuple[Document, ...]]]:
@@ -174,16 +201,16 @@ def _shared(facts: AnalyzerContext, chosen: Iterable[Chosen]) -> Iterator[tuple[
         yield known, tuple(documents)
 
 
-def _conflict(documents: Sequence[Document], known: KnownWorkload, code: str) -> Iterator[Finding]:
+def _conflict(documents: Sequence[Document], known: KnownWorkload, code: Code) -> Iterator[Finding]:
     names = ", ".join(sorted(document.name for document in documents))
     message = (
         f"{names} in namespace {known.namespace} all select the workload {known.name}, but only one of them can apply"
     )
     for document in documents:
-        yield from findings_of(document, (error(("metadata", "name"), message, at_value=False, code=code),))
+        yield finding_of(document, code.problem(("metadata", "name"), message))
 
 
-def _several(documents: Iterable[Document], code: str) -> Iterator[Finding]:
+def _several(documents: Iterable[Document], code: Code) -> Iterator[Finding]:
     by_namespace: dict[str, list[Any]] = {}
     for document in documents:
         by_namespace.setdefault(document.namespace, []).append(document)
@@ -194,4 +221,34 @@ def _several(documents: Iterable[Document], code: str) -> Iterator[Finding]:
                 f"{names} in namespace {namespace} have no selector, but only one of them can apply to all workloads"
             )
             for document in found:
-                yield from findings_of(document, (error(("metadata", "name"), message, at_value=False, code=code),))
+                yield finding_of(document, code.problem(("metadata", "name"), message))
+
+
+ANALYZERS: Final = (
+    Analyzer(
+        "authz.AuthorizationPoliciesAnalyzer",
+        "workloads and namespaces of AuthorizationPolicies exist",
+        (NOT_FOUND, NO_WORKLOADS),
+        authorization,
+        offline=True,
+    ),
+    Analyzer(
+        "sidecar.SelectorAnalyzer",
+        "each Sidecar selects a workload, no workload has two Sidecars, and a namespace has only one default",
+        (NOT_FOUND, SIDECARS_FOR_ONE_WORKLOAD, SIDECARS_WITHOUT_SELECTOR, INEFFECTIVE),
+        sidecars,
+    ),
+    Analyzer(
+        "telemetry.DefaultSelectorAnalyzer",
+        "a namespace has only one Telemetry for all its workloads",
+        (TELEMETRIES_WITHOUT_SELECTOR,),
+        default_telemetries,
+    ),
+    Analyzer(
+        "telemetry.SelectorAnalyzer",
+        "each Telemetry selects a workload, and no workload has two Telemetries",
+        (NOT_FOUND, TELEMETRIES_FOR_ONE_WORKLOAD),
+        telemetries,
+        offline=True,
+    ),
+)

@@ -11,13 +11,14 @@ from typing import Any, Final
 
 import attrs
 
-from meshd.analysis.analyzers.context import AnalyzerContext, findings_of
+from meshd.analysis.analyzers.context import Analyzer, AnalyzerContext, finding_of, findings_of
 from meshd.analysis.analyzers.istio.annotations import INJECT
 from meshd.analysis.analyzers.istio.injection import in_mesh
 from meshd.config.kinds.fields import Map, look_up
 from meshd.config.kinds.kubernetes import ConfigMap, Secret, Service, ServicePort
 from meshd.config.kinds.networking.entries import ServiceEntry
-from meshd.config.kinds.problems import Level, Problem, error, warning
+from meshd.config.kinds.problems import Level, Problem
+from meshd.config.model.codes import Code
 from meshd.config.model.discovery.kubernetes import PROXY, KnownWorkload
 from meshd.config.model.discovery.networks import LABEL, is_local
 from meshd.config.model.discovery.services import HEADLESS, Protocol, protocol_of
@@ -25,11 +26,71 @@ from meshd.config.model.discovery.workloads import selects
 from meshd.config.model.findings import Finding
 from meshd.config.yaml.document import Document, Path
 
-# Checks Deployments and Pods: the services that select them, and the user that runs their containers.
+SEVERAL_PROTOCOLS: Final = Code(
+    "IST0116",
+    "DeploymentAssociatedToMultipleServices",
+    Level.WARNING,
+    "Several Services of one Deployment use the same port number with different protocols.",
+    "Use one protocol for the port, or different port numbers.",
+)
+NOT_BY_CONVENTION: Final = Code(
+    "IST0118",
+    "PortNameIsNotUnderNamingConvention",
+    Level.INFO,
+    "A port of a Service does not declare its protocol, so proxies must detect it on every connection.",
+    "Name the port PROTOCOL or PROTOCOL-SUFFIX (http, http2, grpc, tls, tcp ...), or set appProtocol.",
+)
+UNKNOWN_REGISTRY: Final = Code(
+    "IST0126",
+    "UnknownMeshNetworksServiceRegistry",
+    Level.ERROR,
+    "MeshNetworks has a registry that is not a known cluster.",
+    "Correct fromRegistry, or add the Secret of that cluster.",
+)
+ADDRESSES_REQUIRED: Final = Code(
+    "IST0134",
+    "ServiceEntryAddressesRequired",
+    Level.WARNING,
+    "A ServiceEntry has a TCP port but no addresses, so proxies cannot distinguish its traffic from other traffic on "
+    "that port.",
+    "Set addresses, or enable automatic address allocation.",
+)
+CONFLICTING_PORTS: Final = Code(
+    "IST0137",
+    "DeploymentConflictingPorts",
+    Level.WARNING,
+    "Several Services forward different port numbers to the same port of a Deployment.",
+    "Use one port number in all of them.",
+)
+RESERVED_USER: Final = Code(
+    "IST0144",
+    "InvalidApplicationUID",
+    Level.WARNING,
+    "An application runs as user 1337, the user of the sidecar. The sidecar does not capture its traffic.",
+    "Set another runAsUser.",
+)
+EXTERNAL_NAME: Final = Code(
+    "IST0150",
+    "ExternalNameServiceTypeInvalidPortName",
+    Level.WARNING,
+    "The name of a port of an ExternalName Service is tcp, or does not start with a protocol.",
+    "Start the port name with the protocol, for example http or tls.",
+)
+INCONSISTENT: Final = Code(
+    "IST0170",
+    "MultiClusterInconsistentService",
+    Level.WARNING,
+    "A Service differs between clusters.",
+    "Use the same ports and type in all clusters.",
+)
+CONFLICTING_PROTOCOL: Final = Code(
+    "IST0177",
+    "ConflictingServiceEntryProtocol",
+    Level.WARNING,
+    "Several ServiceEntries define different protocols for the same port of a host.",
+    "Use one protocol, or separate the ServiceEntries with exportTo.",
+)
 
-SEVERAL_PROTOCOLS = "IST0116"
-CONFLICTING_PORTS = "IST0137"
-RESERVED_USER = "IST0144"
 
 PROXY_USER: Final = 1337
 """The user of the sidecar. The sidecar does not capture traffic of processes with this user ID."""
@@ -81,11 +142,10 @@ def _protocols(document: Document, services: list[Document]) -> Iterator[Problem
     for number, protocols in sorted(ports.items()):
         if len(protocols) > 1:
             names = ", ".join(sorted({name for each in protocols.values() for name in each}))
-            yield warning(
+            yield SEVERAL_PROTOCOLS.problem(
                 ("metadata", "name"),
                 f"the Services {names} use port {number} of {document.name} with different protocols "
                 f"({', '.join(sorted(protocols))})",
-                code=SEVERAL_PROTOCOLS,
             )
 
 
@@ -99,11 +159,10 @@ def _target_ports(document: Document, services: list[Document]) -> Iterator[Prob
         if len(ports) > 1:
             names = ", ".join(sorted(ports.values()))
             numbers = ", ".join(str(number) for number in sorted(ports))
-            yield warning(
+            yield CONFLICTING_PORTS.problem(
                 ("metadata", "name"),
                 f"the Services {names} forward different ports ({numbers}) to target port {target} of "
                 f"{document.name}: a sidecar can distinguish them only by the port number",
-                code=CONFLICTING_PORTS,
             )
 
 
@@ -125,13 +184,12 @@ def application_user(facts: AnalyzerContext) -> Iterable[Finding]:
             # All containers need the same correction, so they share one finding.
             place, _ = paths[0]
             names = ", ".join(name for _, name in paths)
-            problem = warning(
+            problem = RESERVED_USER.problem(
                 place,
                 f"{names} runs as user {PROXY_USER}, the user of the sidecar, so its traffic would bypass the mesh",
                 at_value=True,
-                code=RESERVED_USER,
             )
-            yield from findings_of(document, (problem,))
+            yield finding_of(document, problem)
 
 
 def _reserved(known: KnownWorkload) -> Iterator[tuple[Path, str]]:
@@ -151,14 +209,10 @@ def is_control_plane(document: Document) -> bool:
     return "istio" in document.labels or document.labels.get("release") == "istio"
 
 
-# Checks the names of Services' ports, from which Istio derives the protocol.
-
 MANAGED: Final = "gateway.istio.io/managed"
 CONTROLLERS: Final = frozenset({f"istio.io-{kind}-controller" for kind in ("gateway", "mesh", "eastwest")})
 """Controllers that create the Services of Gateways of the Gateway API. Users do not name these ports."""
 
-NOT_BY_CONVENTION = "IST0118"
-EXTERNAL_NAME = "IST0150"
 
 ALSO_KNOWN: Final = frozenset({"http_proxy", "udp"})
 """Protocols that a port name may have, but that are no separate protocol here."""
@@ -181,7 +235,7 @@ def _names(document: Document) -> Iterator[Problem]:
             message = (
                 "the name of a port of an ExternalName Service must start with its protocol, and that must not be tcp: "
             )
-            yield warning(path, f"{message}otherwise the port also gets traffic for other services", code=EXTERNAL_NAME)
+            yield EXTERNAL_NAME.problem(path, f"{message}otherwise the port also gets traffic for other services")
         elif unsaid:
             target = port.targetPort if port.targetPort is not None else port.port
             named = f'the name "{port.name}"' if port.name else "no name"
@@ -189,7 +243,7 @@ def _names(document: Document) -> Iterator[Problem]:
                 f"port {port.port} (targetPort {target}) has {named}, which does not declare a protocol, so "
                 "proxies must detect it; "
             )
-            yield Problem(NOT_BY_CONVENTION, Level.INFO, path, f"{message}name it PROTOCOL[-SUFFIX] or set appProtocol")
+            yield NOT_BY_CONVENTION.problem(path, f"{message}name it PROTOCOL[-SUFFIX] or set appProtocol")
 
 
 def _is_unsaid(port: ServicePort) -> bool:
@@ -200,11 +254,6 @@ def _is_unsaid(port: ServicePort) -> bool:
         return False
     return protocol_of(port.port, port.name, port.appProtocol) is Protocol.AUTO
 
-
-# Checks ServiceEntries: necessary addresses, and one protocol for each port.
-
-ADDRESSES_REQUIRED = "IST0134"
-CONFLICTING_PROTOCOL = "IST0177"
 
 CAPTURE: Final = "ISTIO_META_DNS_CAPTURE"
 ALLOCATE: Final = ("ISTIO_META_DNS_AUTO_ALLOCATE", "PILOT_ENABLE_IP_AUTOALLOCATE")
@@ -225,11 +274,10 @@ def addresses(facts: AnalyzerContext) -> Iterable[Finding]:
 def _addresses(document: Document) -> Iterator[Problem]:
     for index, port in enumerate(document.resource.ports):
         if port.protocol.upper() in {"", "TCP"}:
-            yield warning(
+            yield ADDRESSES_REQUIRED.problem(
                 ("spec", "ports", index),
                 "a port with the protocol TCP, or without a protocol, needs addresses in its ServiceEntry: "
                 "without them, proxies treat all traffic on that port as traffic for this host",
-                code=ADDRESSES_REQUIRED,
             )
 
 
@@ -259,16 +307,15 @@ def protocols(facts: AnalyzerContext) -> Iterable[Finding]:
                 name = str(claim.document.key)
                 if name not in reported:
                     reported.add(name)
-                    yield from findings_of(claim.document, (_conflict(together, host, number),))
+                    yield finding_of(claim.document, _conflict(together, host, number))
 
 
 def _conflict(claims: list[_Claim], host: str, number: int) -> Problem:
     names = ", ".join(sorted({f"{claim.document.namespace}/{claim.document.name}" for claim in claims}))
     spoken = ", ".join(sorted({claim.protocol or "none" for claim in claims}))
-    return warning(
+    return CONFLICTING_PROTOCOL.problem(
         ("metadata", "name"),
         f"{names} define different protocols ({spoken}) for port {number} of {host}: proxies use one of them for all",
-        code=CONFLICTING_PROTOCOL,
     )
 
 
@@ -278,11 +325,6 @@ def _scopes(export_to: tuple[str, ...], own: str) -> set[str]:
         return {"*"}
     return {own if each == "." else each for each in export_to}
 
-
-# Checks the networks of several clusters, and the services that several clusters have.
-
-UNKNOWN_REGISTRY = "IST0126"
-INCONSISTENT = "IST0170"
 
 BUILT_IN: Final = frozenset({"Mock", "Kubernetes", "External"})
 NAME: Final = "meshnetworks"
@@ -303,7 +345,7 @@ def mesh_networks(facts: AnalyzerContext) -> Iterable[Finding]:
                 if registry is not None and registry not in known:
                     path = ("data", "meshNetworks", "networks", name, "endpoints", index, "fromRegistry")
                     message = f'"{registry}" in network {name} is not a known cluster: no Secret gives access to it'
-                    for finding in findings_of(document, (error(path, message, code=UNKNOWN_REGISTRY),)):
+                    for finding in findings_of(document, (UNKNOWN_REGISTRY.problem(path, message, at_value=True),)):
                         yield attrs.evolve(finding, resource=f"MeshNetworks {document.namespace}/{NAME}")
 
 
@@ -318,7 +360,7 @@ def services(facts: AnalyzerContext) -> Iterable[Finding]:
         if differing:
             reasons = "; ".join(sorted({reason for found in differing.values() for reason in found}))
             message = f"this service differs in {', '.join(sorted(differing))}: {reasons}"
-            yield from findings_of(document, (warning(("spec",), message, code=INCONSISTENT),))
+            yield finding_of(document, INCONSISTENT.problem(("spec",), message))
 
 
 def _differences(one: Service, other: Service) -> tuple[str, ...]:
@@ -333,3 +375,46 @@ def _differences(one: Service, other: Service) -> tuple[str, ...]:
 
 def _ports(service: Service) -> frozenset[tuple[str, int, str, str]]:
     return frozenset((each.name, each.port, each.protocol or "TCP", each.appProtocol) for each in service.ports)
+
+
+ANALYZERS: Final = (
+    Analyzer(
+        "deployment.ApplicationUIDAnalyzer",
+        "no application runs as the user of the sidecar",
+        (RESERVED_USER,),
+        application_user,
+    ),
+    Analyzer(
+        "deployment.ServiceAssociationAnalyzer",
+        "all Services of a Deployment use its ports in the same way",
+        (SEVERAL_PROTOCOLS, CONFLICTING_PORTS),
+        service_association,
+    ),
+    Analyzer(
+        "multicluster.MeshNetworksAnalyzer",
+        "registries in MeshNetworks are known clusters",
+        (UNKNOWN_REGISTRY,),
+        mesh_networks,
+    ),
+    Analyzer(
+        "services.MultiClusterServiceAnalyzer", "a service is the same in all its clusters", (INCONSISTENT,), services
+    ),
+    Analyzer(
+        "service.PortNameAnalyzer",
+        "ports of Services declare their protocol",
+        (NOT_BY_CONVENTION, EXTERNAL_NAME),
+        port_names,
+    ),
+    Analyzer(
+        "serviceentry.ConflictingServiceEntryProtocolAnalyzer",
+        "ServiceEntries agree on the protocol of each port of a host",
+        (CONFLICTING_PROTOCOL,),
+        protocols,
+    ),
+    Analyzer(
+        "serviceentry.ProtocolAddressesAnalyzer",
+        "ServiceEntries have addresses if the proxy needs them",
+        (ADDRESSES_REQUIRED,),
+        addresses,
+    ),
+)

@@ -6,13 +6,21 @@ Source: Istio's ``analyzers/telemetry``.
 from __future__ import annotations
 
 from collections.abc import Iterable
+from typing import Final
 
-from meshd.analysis.analyzers.context import AnalyzerContext, findings_of
-from meshd.config.kinds.problems import warning
+from meshd.analysis.analyzers.context import Analyzer, AnalyzerContext, finding_of
+from meshd.config.kinds.problems import Level
 from meshd.config.kinds.telemetry import Telemetry
+from meshd.config.model.codes import Code
 from meshd.config.model.findings import Finding
 
-NO_EMPTY_PROVIDERS = "IST0157"
+NO_EMPTY_PROVIDERS: Final = Code(
+    "IST0157",
+    "InvalidTelemetryProvider",
+    Level.WARNING,
+    "A Telemetry enables access logs, but neither the Telemetry nor MeshConfig has a provider.",
+    "Set providers, or defaultProviders.accessLogging in MeshConfig.",
+)
 
 
 def telemetry_providers(facts: AnalyzerContext) -> Iterable[Finding]:
@@ -27,4 +35,9 @@ def telemetry_providers(facts: AnalyzerContext) -> Iterable[Finding]:
                     "access logging has no provider here and no default provider in MeshConfig, so it is ignored: "
                     "set providers"
                 )
-                yield from findings_of(document, (warning(path, message, code=NO_EMPTY_PROVIDERS),))
+                yield finding_of(document, NO_EMPTY_PROVIDERS.problem(path, message))
+
+
+ANALYZERS: Final = (
+    Analyzer("telemetry.ProviderAnalyzer", "access logs have a provider", (NO_EMPTY_PROVIDERS,), telemetry_providers),
+)

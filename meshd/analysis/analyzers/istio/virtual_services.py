@@ -11,11 +11,11 @@ Source of the other analyses: ``gateways.go``, ``jwtclaimroute.go``, ``conflicti
 from __future__ import annotations
 
 from collections.abc import Callable, Hashable, Iterable, Iterator, Mapping, Sequence
-from typing import TypeAlias
+from typing import Final, TypeAlias
 
 import attrs
 
-from meshd.analysis.analyzers.context import AnalyzerContext, findings_of
+from meshd.analysis.analyzers.context import Analyzer, AnalyzerContext, finding_of, findings_of
 from meshd.analysis.analyzers.index import HostIndex, destinations
 from meshd.analysis.analyzers.istio.destination_rules import labels_behind
 from meshd.config.kinds.fields import StringMatch
@@ -28,9 +28,10 @@ from meshd.config.kinds.networking.virtual_service import (
     TLSRoute,
     VirtualService,
 )
-from meshd.config.kinds.problems import Level, Problem, error, warning
+from meshd.config.kinds.problems import Level, Problem
 from meshd.config.kinds.registry import GATEWAY_API, NETWORKING
 from meshd.config.kinds.security import RequestAuthentication
+from meshd.config.model.codes import Code
 from meshd.config.model.discovery.workloads import selects
 from meshd.config.model.findings import Finding
 from meshd.config.model.hosts import NameIndex
@@ -38,10 +39,77 @@ from meshd.config.validation.matches import is_claim
 from meshd.config.yaml.document import Document, Key, Origin, Path
 from meshd.text import similar_names
 
-# Finds rules and matches that no request can reach, because an earlier one matches it.
-
-UNREACHABLE = "IST0130"
-INEFFECTIVE = "IST0131"
+NOT_FOUND: Final = Code(
+    "IST0101",
+    "ReferencedResourceNotFound",
+    Level.ERROR,
+    "A resource refers to a host, subset, port, gateway, selector, Secret or namespace that does not exist.",
+    "Correct the name, create the missing resource, or also pass the files that contain it.",
+)
+CONFLICTING_HOSTS: Final = Code(
+    "IST0109",
+    "ConflictingMeshGatewayVirtualServiceHosts",
+    Level.ERROR,
+    "Several VirtualServices have the same host for the same sidecars. Sidecars use only the oldest of them.",
+    "Merge them into one, or separate them with exportTo or gateways.",
+)
+PORT_REQUIRED: Final = Code(
+    "IST0112",
+    "VirtualServiceDestinationPortSelectorRequired",
+    Level.ERROR,
+    "A route has a service with several ports as its destination, but no port number.",
+    "Set destination.port.number.",
+)
+UNREACHABLE: Final = Code(
+    "IST0130",
+    "VirtualServiceUnreachableRule",
+    Level.WARNING,
+    "Earlier rules of a VirtualService match every request that this rule matches.",
+    "Move the rule up, or remove it.",
+)
+INEFFECTIVE: Final = Code(
+    "IST0131",
+    "VirtualServiceIneffectiveMatch",
+    Level.INFO,
+    "An earlier rule of the VirtualService has the same match, or a shorter prefix that includes it.",
+    "Put the longer prefix first, or remove the match.",
+)
+HOST_NOT_IN_GATEWAY: Final = Code(
+    "IST0132",
+    "VirtualServiceHostNotFoundInGateway",
+    Level.WARNING,
+    "A VirtualService is bound to a Gateway that serves none of its hosts.",
+    "Add the host to a server of the Gateway, or correct the host or the gateway name.",
+)
+SUBSET_PASSED_BY: Final = Code(
+    "IST0140",
+    "IngressRouteRulesNotAffected",
+    Level.WARNING,
+    "A VirtualService for a gateway routes to a host without a subset. Another VirtualService routes this host by "
+    "subsets, but it applies only to sidecars.",
+    "Set the subsets in the VirtualService of the gateway, too.",
+)
+NOT_AUTHENTICATED: Final = Code(
+    "IST0149",
+    "JwtClaimBasedRoutingWithoutRequestAuthN",
+    Level.ERROR,
+    "A route matches claims of a token, but the gateway does not verify tokens.",
+    "Create a RequestAuthentication for the gateway's workload.",
+)
+INTERNAL_GATEWAY: Final = Code(
+    "IST0165",
+    "ReferencedInternalGateway",
+    Level.WARNING,
+    "A VirtualService refers to a Gateway that Istio generated from a Gateway of the Gateway API.",
+    "Attach an HTTPRoute to the original Gateway instead.",
+)
+HOST_WITHOUT_GATEWAY: Final = Code(
+    "MD0080",
+    "HostWithoutGateway",
+    Level.WARNING,
+    "None of the gateways of a VirtualService serves this host, though they serve its other hosts.",
+    "Add the host to a Gateway, or remove it.",
+)
 
 
 def unreachable_rules(facts: AnalyzerContext) -> Iterable[Finding]:
@@ -82,7 +150,7 @@ def _unreachable(routes: Sequence[HTTPRoute | TLSRoute | TCPRoute], path: Path) 
                 continue
             earlier += 1
             message = f"match {_called(match, at)} of rule {called} has no effect: rule {same} has the same match"
-            yield Problem(INEFFECTIVE, Level.INFO, (*here, "match", at), message)
+            yield INEFFECTIVE.problem((*here, "match", at), message)
         if earlier == len(route.match):
             yield _rule(here, called, "earlier rules have all its matches")
 
@@ -94,7 +162,7 @@ def _called(part: object, index: int) -> str:
 
 
 def _rule(path: Path, called: str, why: str) -> Problem:
-    return warning(path, f"rule {called} is never used: {why}", code=UNREACHABLE)
+    return UNREACHABLE.problem(path, f"rule {called} is never used: {why}")
 
 
 def _conditions(match: object) -> Hashable:
@@ -137,9 +205,7 @@ def _overlapping(routes: Sequence[HTTPRoute]) -> Iterator[Problem]:
                 continue
             for earlier in _beginnings(seen, prefix.prefix):
                 if _covers(earlier, prefix):
-                    yield Problem(
-                        INEFFECTIVE,
-                        Level.INFO,
+                    yield INEFFECTIVE.problem(
                         ("spec", "http", index, "match", at),
                         f"match {prefix.called} (prefix {prefix.prefix}) is included in the earlier match "
                         f"{earlier.called} (prefix {earlier.prefix})",
@@ -188,13 +254,6 @@ def _all_cover(earlier: Mapping[str, str], later: Mapping[str, str]) -> bool:
     return earlier.keys() == later.keys() and all(text.startswith(later[name]) for name, text in earlier.items())
 
 
-# Checks the gateways of VirtualServices: they must exist and serve the hosts.
-
-NOT_FOUND = "IST0101"
-HOST_NOT_IN_GATEWAY = "IST0132"
-INTERNAL_GATEWAY = "IST0165"
-HOST_WITHOUT_GATEWAY = "MD0080"
-
 INTERNAL = "~istio-autogenerated-k8s-gateway~"
 """Part of the names of Gateways that Istio generates from Gateways of the Gateway API."""
 
@@ -217,13 +276,15 @@ def _gateways(facts: AnalyzerContext, served: _Served, document: Document) -> It
             continue
         if INTERNAL in (name.partition("/")[2] or name):
             message = f'"{name}" is a Gateway that Istio generated, so its name may change'
-            yield warning(path, message, at_value=True, code=INTERNAL_GATEWAY)
+            yield INTERNAL_GATEWAY.problem(path, message, at_value=True)
             continue
         key = gateway_key(name, document.namespace)
         if not served.knows(key):
             if any(facts.has("Gateway", group, *key) for group in (NETWORKING, GATEWAY_API)):
                 continue  # It exists, but it is invalid.
-            yield error(path, f'there is no gateway "{name}", so these routes have no effect there', code=NOT_FOUND)
+            yield NOT_FOUND.problem(
+                path, f'there is no gateway "{name}", so these routes have no effect there', at_value=True
+            )
         if not any(served.serves(key, host, document.namespace) for host in service.hosts):
             yield _not_served(service.hosts, "/".join(key), path)
 
@@ -280,7 +341,7 @@ def hosts_without_gateway(facts: AnalyzerContext) -> Iterable[Finding]:
         for host in lost:
             path = ("spec", "hosts", service.hosts.index(host))
             message = f"none of the gateways {', '.join(service.gateways)} serves {host}"
-            yield from findings_of(document, (warning(path, message, at_value=True, code=HOST_WITHOUT_GATEWAY),))
+            yield finding_of(document, HOST_WITHOUT_GATEWAY.problem(path, message, at_value=True))
 
 
 def _not_served(names: Sequence[str], gateway: str, path: Path) -> Problem:
@@ -288,7 +349,7 @@ def _not_served(names: Sequence[str], gateway: str, path: Path) -> Problem:
         f"the gateway {gateway} serves no host of this VirtualService ({', '.join(names)}), so its "
         "routes have no effect there"
     )
-    return warning(path, message, at_value=True, code=HOST_NOT_IN_GATEWAY)
+    return HOST_NOT_IN_GATEWAY.problem(path, message, at_value=True)
 
 
 def gateway_key(name: str, namespace: str) -> tuple[str, str]:
@@ -300,11 +361,6 @@ def gateway_key(name: str, namespace: str) -> tuple[str, str]:
     if len(parts) > 2 and parts[2] == "svc":
         return (parts[1], parts[0])
     return (namespace, name)
-
-
-# Finds routes that match claims of a token which no policy verifies.
-
-NOT_AUTHENTICATED = "IST0149"
 
 
 def claim_routes(facts: AnalyzerContext) -> Iterable[Finding]:
@@ -346,18 +402,11 @@ def _unverified(
         for known in facts.pods.select(gateway.selector):
             asked = (*selectors.get(facts.mesh.root_namespace, ()), *selectors.get(known.namespace, ()))
             if not any(selects(selector.items(), known.labels) for selector in asked):
-                yield error(
+                yield NOT_AUTHENTICATED.problem(
                     path,
                     f"the route matches {name} at {'/'.join(key)}, but no RequestAuthentication verifies tokens for "
                     f"its workload {known.namespace}/{known.name}, so the claim is never present",
-                    at_value=False,
-                    code=NOT_AUTHENTICATED,
                 )
-
-
-# Finds two VirtualServices with the same host for one sidecar, which uses only the older one.
-
-CONFLICTING_HOSTS = "IST0109"
 
 
 EVERYWHERE = "*"
@@ -402,8 +451,8 @@ def _by_object(claim: tuple[Document, int]) -> tuple[Origin, int]:
 def _conflict(host: str, document: Document, index: int, rivals: Iterable[Document]) -> Finding:
     names = ",".join(sorted(f"{each.namespace}/{each.name}" for each in rivals))
     return Finding(
-        CONFLICTING_HOSTS,
-        Level.ERROR,
+        CONFLICTING_HOSTS.code,
+        CONFLICTING_HOSTS.level,
         f"{names} all define {host} for the same sidecars, which use only the oldest of them: merge them",
         str(document.key),
         document.origin_of(("spec", "hosts", index)),
@@ -417,11 +466,6 @@ def _scopes(document: Document) -> Iterable[str]:
         return (EVERYWHERE,)
     return sorted({document.namespace if each == "." else each for each in export_to})
 
-
-# Checks the destinations of VirtualServices: their hosts, ports and subsets must exist.
-
-PORT_REQUIRED = "IST0112"
-SUBSET_PASSED_BY = "IST0140"
 
 MOST_NAMES = 2000
 """The most services among which to search for a similar name."""
@@ -469,7 +513,7 @@ def _host(facts: AnalyzerContext, document: Document, target: Destination, path:
         if not hidden:
             remedy = _full_name(facts.hosts, target.host, document.namespace)
             message = f'no service has the host "{target.host}"{remedy}: {_effect(path)}'
-        yield error((*path, "host"), message, code=NOT_FOUND)
+        yield NOT_FOUND.problem((*path, "host"), message, at_value=True)
         return
     if found.ports is None:
         return
@@ -477,12 +521,10 @@ def _host(facts: AnalyzerContext, document: Document, target: Destination, path:
     if target.port is not None:
         if target.port.number not in found.ports:
             message = f"{target.host} has no port {target.port.number}, only {listed or 'none'}: {_effect(path)}"
-            yield error((*path, "port", "number"), message, code=NOT_FOUND)
+            yield NOT_FOUND.problem((*path, "port", "number"), message, at_value=True)
     elif len(found.ports) > 1 and found.written:
-        yield error(
-            (*path, "host"),
-            f"{target.host} has several ports ({listed}): set destination.port.number",
-            code=PORT_REQUIRED,
+        yield PORT_REQUIRED.problem(
+            (*path, "host"), f"{target.host} has several ports ({listed}): set destination.port.number", at_value=True
         )
 
 
@@ -514,12 +556,11 @@ def _passed_by(
             for other in with_subsets.get(each.destination.host, ()):
                 if _chooses_everything(facts, other, each.destination.host):
                     continue
-                yield warning(
+                yield SUBSET_PASSED_BY.problem(
                     ("spec", "http", index, "route", at, "destination", "host"),
                     f"the subsets that VirtualService {other.namespace}/{other.name} selects for this host do not "
                     "apply to requests from a gateway: set the subset here",
                     at_value=True,
-                    code=SUBSET_PASSED_BY,
                 )
 
 
@@ -540,10 +581,10 @@ def _full_name(known: HostIndex, written: str, namespace: str) -> str:
 def _subset(facts: AnalyzerContext, document: Document, target: Destination, path: Path) -> Iterator[Problem]:
     host = facts.hosts.resolve(target.host, document.namespace)
     if target.subset and not facts.hosts.has_subset(host, target.subset):
-        yield error(
+        yield NOT_FOUND.problem(
             (*path, "subset"),
             f'no DestinationRule defines the subset "{target.subset}" of {target.host}: {_effect(path)}',
-            code=NOT_FOUND,
+            at_value=True,
         )
 
 
@@ -561,3 +602,50 @@ def _chooses_everything(facts: AnalyzerContext, document: Document, written: str
     return bool(workloads) and all(
         each is not None and all(selects(each.items(), workload) for workload in workloads) for each in labels
     )
+
+
+ANALYZERS: Final = (
+    Analyzer(
+        "schema.ValidationAnalyzer.VirtualService",
+        "requests can reach every rule and match of a VirtualService",
+        (UNREACHABLE, INEFFECTIVE),
+        unreachable_rules,
+    ),
+    Analyzer(
+        "virtualservice.ConflictingMeshGatewayHostsAnalyzer",
+        "VirtualServices for the same sidecars do not share a host",
+        (CONFLICTING_HOSTS,),
+        conflicting_hosts,
+    ),
+    Analyzer(
+        "virtualservice.DestinationHostAnalyzer",
+        "destinations of VirtualServices exist and are unambiguous",
+        (NOT_FOUND, PORT_REQUIRED, SUBSET_PASSED_BY),
+        destination_hosts,
+    ),
+    Analyzer(
+        "virtualservice.DestinationRuleAnalyzer",
+        "subsets in VirtualServices are defined",
+        (NOT_FOUND,),
+        destination_subsets,
+    ),
+    Analyzer(
+        "virtualservice.GatewayAnalyzer",
+        "gateways of VirtualServices exist and serve their hosts",
+        (NOT_FOUND, HOST_NOT_IN_GATEWAY, INTERNAL_GATEWAY),
+        gateways,
+    ),
+    Analyzer(
+        "virtualservice.JWTClaimRouteAnalyzer",
+        "claims that routes use come from a verified token",
+        (NOT_AUTHENTICATED,),
+        claim_routes,
+        offline=True,
+    ),
+    Analyzer(
+        "meshd.HostWithoutGateway",
+        "at least one gateway of a VirtualService serves each of its hosts",
+        (HOST_WITHOUT_GATEWAY,),
+        hosts_without_gateway,
+    ),
+)

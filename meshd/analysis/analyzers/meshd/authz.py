@@ -11,9 +11,9 @@ from typing import Final
 
 import attrs
 
-from meshd.analysis.analyzers.context import AnalyzerContext, findings_of, meshd_problem
+from meshd.analysis.analyzers.context import Analyzer, AnalyzerContext, findings_of
 from meshd.analysis.analyzers.index import DescribedWorkload, ServedPort, SortedLabels
-from meshd.config.kinds.problems import Problem
+from meshd.config.kinds.problems import Level, Problem
 from meshd.config.kinds.security import (
     Action,
     AuthorizationPolicy,
@@ -23,14 +23,41 @@ from meshd.config.kinds.security import (
     Rule,
     Source,
 )
+from meshd.config.model.codes import Code
 from meshd.config.model.discovery.services import Protocol
 from meshd.config.model.findings import Finding
 from meshd.config.yaml.document import Document, Path
 
-IDENTITY_WITHOUT_MTLS: Final = "MD0052"
-REQUESTS_ON_TCP: Final = "MD0053"
-SERVICE_PORT: Final = "MD0057"
-AUTHORIZER_NOT_CALLED: Final = "MD0098"
+IDENTITY_WITHOUT_MTLS: Final = Code(
+    "MD0052",
+    "IdentityWithoutMutualTls",
+    Level.WARNING,
+    "A rule checks the identity of callers on ports that accept plaintext, where callers have no identity.",
+    "Set the ports to STRICT.",
+)
+REQUESTS_ON_TCP: Final = Code(
+    "MD0053",
+    "RequestsOnTcpPort",
+    Level.WARNING,
+    "A rule uses request attributes on ports where the proxy sees no requests. There, an ALLOW rule allows no "
+    "connections, and a DENY rule denies more than intended.",
+    "Set the HTTP ports in to.operation.ports, and use rules without request attributes for the other ports.",
+)
+SERVICE_PORT: Final = Code(
+    "MD0057",
+    "ServicePortInPolicy",
+    Level.WARNING,
+    "A policy uses the port of a Service, but policies apply to the port of the workload.",
+    "Use the targetPort.",
+)
+AUTHORIZER_NOT_CALLED: Final = Code(
+    "MD0098",
+    "PassesUnasked",
+    Level.WARNING,
+    "A policy with action CUSTOM applies to ports without HTTP requests, but its provider only checks HTTP requests.",
+    "Use a provider with gRPC, or another policy for these ports.",
+)
+
 
 IDENTITY: Final = ("principals", "namespaces", "serviceAccounts", "trustDomains")
 NOT_IDENTITY: Final = ("notPrincipals", "notNamespaces", "notServiceAccounts", "notTrustDomains")
@@ -107,23 +134,20 @@ def _identities(policy: AuthorizationPolicy, modes: set[MutualTLSMode]) -> Itera
             positive = _given(source, IDENTITY) if source is not None else []
             negative = _given(source, NOT_IDENTITY) if source is not None else []
             if policy.action is Action.ALLOW and positive and plain_only:
-                yield meshd_problem(
-                    IDENTITY_WITHOUT_MTLS,
+                yield IDENTITY_WITHOUT_MTLS.problem(
                     (*path, positive[0]),
                     "this rule never allows a caller: its ports accept only plaintext (PeerAuthentication DISABLE), "
                     "so callers have no identity; use PERMISSIVE or STRICT, or ipBlocks",
                 )
             elif policy.action is Action.DENY and positive and not negative and plain_too:
-                yield meshd_problem(
-                    IDENTITY_WITHOUT_MTLS,
+                yield IDENTITY_WITHOUT_MTLS.problem(
                     (*path, positive[0]),
                     f"a caller can bypass this rule with plaintext, which the ports accept ({_modes(modes)}): it "
                     "then has no identity and is not denied; set the ports to STRICT, or deny every caller except "
                     "the allowed ones",
                 )
             elif policy.action is Action.ALLOW and negative and not positive and plain_too:
-                yield meshd_problem(
-                    IDENTITY_WITHOUT_MTLS,
+                yield IDENTITY_WITHOUT_MTLS.problem(
                     (*path, negative[0]),
                     f"callers that use plaintext, which the ports accept ({_modes(modes)}), have no identity, so this rule allows them; "
                     'set the ports to STRICT, or add principals: ["*"]',
@@ -205,8 +229,7 @@ def _on_tcp(
                 continue
             where = f"port {served.number} of {served.service.name} ({served.port.protocol.value})"
             if policy.action is Action.DENY:
-                yield meshd_problem(
-                    REQUESTS_ON_TCP,
+                yield REQUESTS_ON_TCP.problem(
                     ("spec", "rules", index),
                     f"on {where} the proxy sees no requests, so this rule denies there without regard to its request "
                     "attributes: set the HTTP ports in to.operation.ports, or name the port http-... if it uses "
@@ -214,8 +237,7 @@ def _on_tcp(
                 )
                 break
             if (known.namespace, known.labels, served.number) not in surviving:
-                yield meshd_problem(
-                    REQUESTS_ON_TCP,
+                yield REQUESTS_ON_TCP.problem(
                     ("spec", "rules", index),
                     f"on {where} the proxy sees no requests, so neither this rule nor another one allows connections "
                     "there, and all are refused; add a rule for that port without hosts, methods, paths and tokens",
@@ -254,8 +276,7 @@ def _passing(policy: AuthorizationPolicy, provider: str, reach: PolicyPorts) -> 
     meant = [rule for rule in policy.rules if not _about_requests(rule)]
     for _, served in reach.ports:
         if _is_opaque(served) and any(_is_for(rule, served.number) for rule in meant):
-            yield meshd_problem(
-                AUTHORIZER_NOT_CALLED,
+            yield AUTHORIZER_NOT_CALLED.problem(
                 ("spec", "provider"),
                 f"connections to port {served.number} of {served.service.name} ({served.port.protocol.value}) "
                 f"pass without a check: {provider} uses HTTP and only checks requests; use a provider with gRPC "
@@ -282,10 +303,31 @@ def _service_ports(reach: PolicyPorts, asked: Iterable[tuple[str, Path]]) -> Ite
     for port, path in asked:
         if port in targets and port not in own:
             meant = " or ".join(sorted(targets[port]))
-            yield meshd_problem(
-                SERVICE_PORT,
+            yield SERVICE_PORT.problem(
                 path,
                 f"{port} is the port of a Service, but policies apply to the port of the workload, so this never "
                 f"matches; use {meant} (its targetPort)",
                 at_value=not str(path[1]).startswith("portLevel"),
             )
+
+
+ANALYZERS: Final = (
+    Analyzer(
+        "meshd.Unasked",
+        "external authorizers get all requests of their policies",
+        (AUTHORIZER_NOT_CALLED,),
+        authorizer_not_called,
+    ),
+    Analyzer(
+        "meshd.Identities", "rules with identities apply to ports with mTLS", (IDENTITY_WITHOUT_MTLS,), identities
+    ),
+    Analyzer(
+        "meshd.RequestsOnTcp",
+        "rules with request attributes apply to ports with an HTTP protocol",
+        (REQUESTS_ON_TCP,),
+        requests_on_tcp,
+    ),
+    Analyzer(
+        "meshd.PolicyPorts", "policies use the ports of workloads, not of services", (SERVICE_PORT,), service_ports
+    ),
+)

@@ -13,17 +13,39 @@ from typing import Final
 
 import attrs
 
-from meshd.analysis.analyzers.context import AnalyzerContext, findings_of, meshd_problem
+from meshd.analysis.analyzers.context import Analyzer, AnalyzerContext, findings_of
 from meshd.config.kinds.mesh.config import NormalizationType
-from meshd.config.kinds.problems import Problem
+from meshd.config.kinds.problems import Level, Problem
 from meshd.config.kinds.security import Action, AuthorizationPolicy, Operation, Rule, Source
+from meshd.config.model.codes import Code
 from meshd.config.model.findings import Finding
 from meshd.config.model.routing.request_values import encoded_in_paths
 from meshd.config.yaml.document import Path
 
-NEVER_MATCHES: Final = "MD0054"
-SLIPS_THROUGH: Final = "MD0055"
-HOST_WITHOUT_PORT: Final = "MD0056"
+NEVER_MATCHES: Final = Code(
+    "MD0054",
+    "PolicyNeverMatches",
+    Level.WARNING,
+    "A value of an AuthorizationPolicy matches no request, so its rule has no effect.",
+    "Write the value as it appears in requests: methods in capital letters, normalized paths with their first slash "
+    "and without a query.",
+)
+SLIPS_THROUGH: Final = Code(
+    "MD0055",
+    "PathSlipsThrough",
+    Level.WARNING,
+    "Requests can reach a denied path by writing it differently.",
+    "List the allowed paths instead, or set a stronger pathNormalization in MeshConfig. Also add the path with a "
+    "slash at its end.",
+)
+HOST_WITHOUT_PORT: Final = Code(
+    "MD0056",
+    "HostWithoutPort",
+    Level.WARNING,
+    "Where Istio's own proxies run, requests can reach a denied host by adding a port to the Host header.",
+    "Add the host with :* as well.",
+)
+
 
 NONE, BASE = NormalizationType.NONE, NormalizationType.BASE
 MERGE, DECODE = NormalizationType.MERGE_SLASHES, NormalizationType.DECODE_AND_MERGE_SLASHES
@@ -114,8 +136,7 @@ def _source(source: Source, path: Path) -> Iterator[Problem]:
     for name in ("principals", "notPrincipals"):
         for index, value in enumerate(getattr(source, name)):
             if "*" not in value and ("/" not in value or re.match(r"/?ns/", value)):
-                yield meshd_problem(
-                    NEVER_MATCHES,
+                yield NEVER_MATCHES.problem(
                     (*path, name, index),
                     f'"{value}" is not a possible principal of a caller: write "cluster.local/ns/NAMESPACE/sa/ACCOUNT", '
                     'or "*" with the beginning or the end of a principal',
@@ -130,8 +151,7 @@ def _contrary(value: Source | Operation, names: Iterable[str], path: Path) -> It
         wanted = set(getattr(value, name))
         excluded = set(getattr(value, f"not{name[0].upper()}{name[1:]}"))
         if wanted and (wanted <= excluded or "*" in excluded):
-            yield meshd_problem(
-                NEVER_MATCHES,
+            yield NEVER_MATCHES.problem(
                 (*path, name),
                 f"this never matches: not{name[0].upper()}{name[1:]} excludes all values of {name}; remove one of them",
             )
@@ -142,8 +162,7 @@ def _operation(operation: Operation, action: Action, mode: NormalizationType, pa
     for name in ("methods", "notMethods"):
         for index, value in enumerate(getattr(operation, name)):
             if value != value.upper():
-                yield meshd_problem(
-                    NEVER_MATCHES,
+                yield NEVER_MATCHES.problem(
                     (*path, name, index),
                     f'"{value}" matches no request: methods are case-sensitive; write "{value.upper()}"',
                     at_value=True,
@@ -154,8 +173,7 @@ def _operation(operation: Operation, action: Action, mode: NormalizationType, pa
     for name in ("hosts", "notHosts"):
         for index, value in enumerate(getattr(operation, name)):
             if "/" in value:
-                yield meshd_problem(
-                    NEVER_MATCHES,
+                yield NEVER_MATCHES.problem(
                     (*path, name, index),
                     f'"{value}" matches no host: write it without a scheme and a path',
                     at_value=True,
@@ -181,7 +199,7 @@ def _path(value: str, mode: NormalizationType, path: Path) -> Iterator[Problem]:
                 why = f"{reason} (pathNormalization {mode.value})"
                 break
     if why:
-        yield meshd_problem(NEVER_MATCHES, path, f'"{value}" matches no request: {why}', at_value=True)
+        yield NEVER_MATCHES.problem(path, f'"{value}" matches no request: {why}', at_value=True)
 
 
 def _slipping(values: tuple[str, ...], mode: NormalizationType, path: Path) -> Iterator[Problem]:
@@ -200,8 +218,7 @@ def _slipping(values: tuple[str, ...], mode: NormalizationType, path: Path) -> I
         exact = [] if value.endswith(("*", "/")) else [f"{value}/"]
         samples += [each for each in exact if not any(_matches(other, each) for other in listed)]
         if samples:
-            yield meshd_problem(
-                SLIPS_THROUGH,
+            yield SLIPS_THROUGH.problem(
                 (*path, index),
                 f"{_quoted(samples)} {'bypasses' if len(samples) == 1 else 'bypass'} this rule and reach{'es' if len(samples) == 1 else ''} a server that may treat {'it' if len(samples) == 1 else 'them'} as "
                 f'"{value}": {_remedy(value, mode, exact=bool(exact) and samples[-1] == exact[0])}',
@@ -244,8 +261,7 @@ def _without_port(values: tuple[str, ...], path: Path) -> Iterator[Problem]:
             if value.startswith("*")
             else f'add "{value}:*" and "{value}.", or better list the allowed hosts'
         )
-        yield meshd_problem(
-            HOST_WITHOUT_PORT,
+        yield HOST_WITHOUT_PORT.problem(
             (*path, index),
             f'in Istio, requests with "Host: {sample}:80" and "Host: {sample}." bypass this rule, because '
             f"Istio compares the host as it is sent; meshd denies them, too; {remedy}",
@@ -257,8 +273,17 @@ def _conditions(rule: Rule, path: Path) -> Iterator[Problem]:
     for index, condition in enumerate(rule.when):
         wanted, excluded = set(condition.values), set(condition.notValues)
         if wanted and (wanted <= excluded or "*" in excluded):
-            yield meshd_problem(
-                NEVER_MATCHES,
+            yield NEVER_MATCHES.problem(
                 (*path, "when", index, "values"),
                 f"this never matches: notValues excludes all values of {condition.key}; remove one of them",
             )
+
+
+ANALYZERS: Final = (
+    Analyzer(
+        "meshd.PolicyValues",
+        "values in policies match requests, and requests cannot bypass them",
+        (NEVER_MATCHES, SLIPS_THROUGH, HOST_WITHOUT_PORT),
+        policy_values,
+    ),
+)

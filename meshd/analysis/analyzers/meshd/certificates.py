@@ -12,8 +12,8 @@ from typing import TYPE_CHECKING, Any, Final
 
 import attrs
 
-from meshd.analysis.analyzers.context import AnalyzerContext, findings_of, meshd_problem
-from meshd.analysis.analyzers.istio.gateways import unusable_credential, why_unusable
+from meshd.analysis.analyzers.context import Analyzer, AnalyzerContext, finding_of, findings_of
+from meshd.analysis.analyzers.istio.gateways import BAD_CREDENTIAL, unusable_credential, why_unusable
 from meshd.analysis.analyzers.istio.virtual_services import gateway_key
 from meshd.config.kinds.fields import UntypedResource, look_up
 from meshd.config.kinds.gateway_api.gateway import FrontendTLSConfig, GatewayTLSConfig, ListenerSet
@@ -28,8 +28,9 @@ from meshd.config.kinds.networking.destination_rule import (
 )
 from meshd.config.kinds.networking.proxies import Gateway, Server, ServerTLSmode, ServerTLSSettings
 from meshd.config.kinds.networking.virtual_service import VirtualService
-from meshd.config.kinds.problems import Problem
+from meshd.config.kinds.problems import Level, Problem
 from meshd.config.kinds.registry import INGRESS
+from meshd.config.model.codes import Code
 from meshd.config.model.findings import Finding
 from meshd.config.model.gateway_api.backends import Grants
 from meshd.config.model.gateway_api.tls import backend_certificate
@@ -43,13 +44,55 @@ if TYPE_CHECKING:
     from meshd.certs.tls.served import CertificateProblem
     from meshd.certs.x509.parser import CertificateFields
 
-UNUSABLE: Final = "MD0140"
-EXPIRES_SOON: Final = "MD0141"
-OTHER_HOST: Final = "MD0142"
-INCOMPLETE_CHAIN: Final = "MD0143"
+CREDENTIAL_UNUSED: Final = Code(
+    "MD0045",
+    "CredentialUnused",
+    Level.INFO,
+    "A Secret in the namespace of the gateways has a certificate that no Gateway uses.",
+    "Set it as a credentialName, or remove it.",
+)
+GATEWAY_CERTIFICATE_UNUSABLE: Final = Code(
+    "MD0076",
+    "GatewayCertificateUnusable",
+    Level.WARNING,
+    "A certificate in a resource of the Gateway API cannot be used. Connections that need it are refused, because "
+    "proxies never accept a peer without verification.",
+    "Correct the name, or correct the Secret (tls.crt, tls.key) or ConfigMap (ca.crt).",
+)
+UNUSABLE: Final = Code(
+    "MD0140",
+    "CertificateUnusable",
+    Level.ERROR,
+    "A certificate cannot be used: it has expired, is not valid yet, belongs to another key, or cannot be read. The "
+    "other side refuses it, or no server can be verified with it.",
+    "Renew it, or use the key with which it was requested.",
+)
+EXPIRES_SOON: Final = Code(
+    "MD0141",
+    "CertificateExpiresSoon",
+    Level.WARNING,
+    "A certificate expires in less than two weeks. If cert-manager renews it, the renewal has failed.",
+    "Renew the certificate before that time. Gateways use the new one without a restart.",
+)
+OTHER_HOST: Final = Code(
+    "MD0142",
+    "CertificateOfOtherHost",
+    Level.WARNING,
+    "The certificate of a gateway is not valid for one of its hosts. Browsers and other clients refuse it there.",
+    "Request a certificate with these names as subjectAltName, or correct the hosts of the Gateway.",
+)
+INCOMPLETE_CHAIN: Final = Code(
+    "MD0143",
+    "CertificateChainIncomplete",
+    Level.WARNING,
+    "A gateway does not send the certificate of the intermediate CA that signed its own certificate. Many clients, "
+    "such as curl, then refuse it, although some browsers accept it.",
+    "Append the certificate of the intermediate CA to tls.crt, after the certificate of the server.",
+)
 
-CODES: Final = {"expires-soon": EXPIRES_SOON, "other-host": OTHER_HOST, "incomplete-chain": INCOMPLETE_CHAIN}
-"""The codes of problems. All others make a certificate unusable."""
+
+FAULT_CODES: Final = {"expires-soon": EXPIRES_SOON, "other-host": OTHER_HOST, "incomplete-chain": INCOMPLETE_CHAIN}
+"""The codes of faults. All others make a certificate unusable."""
 
 RENEWED_BY: Final = "cert-manager.io/certificate-name"
 """The annotation of Secrets whose certificate a program renews."""
@@ -160,9 +203,9 @@ class CertificateLookup:
 
 
 def _problem(path: Path, name: str, problem: CertificateProblem) -> Problem:
-    code = CODES.get(problem.fault.value, UNUSABLE)
+    code = FAULT_CODES.get(problem.fault.value, UNUSABLE)
     message = f"{problem.about(f'the certificate of {name}')}; {problem.fix}"
-    return meshd_problem(code, path, message if name in message else f"{name}: {message}", at_value=True)
+    return code.problem(path, message if name in message else f"{name}: {message}", at_value=True)
 
 
 def of_gateways(facts: AnalyzerContext) -> Iterable[Finding]:
@@ -357,8 +400,6 @@ def _of_client(
         yield from look.bundle((*path, "caCertificates"), f"the file {tls.caCertificates}", text)
 
 
-CREDENTIAL_UNUSED: Final = "MD0045"
-
 CERTIFICATE_KEYS: Final = frozenset({"tls.crt", "cert"})
 
 
@@ -375,16 +416,13 @@ def credentials(facts: AnalyzerContext) -> Iterable[Finding]:
         names = {document.name, document.name.removesuffix(CA_SUFFIX)}
         holds = CERTIFICATE_KEYS & {*secret.data, *secret.stringData}
         if document.namespace in places and holds and not names & used:
-            yield from findings_of(
+            yield finding_of(
                 document,
-                [
-                    meshd_problem(
-                        CREDENTIAL_UNUSED,
-                        ("metadata", "name"),
-                        "no Gateway uses this certificate as its credentialName: use it, or remove it",
-                        at_value=True,
-                    )
-                ],
+                CREDENTIAL_UNUSED.problem(
+                    ("metadata", "name"),
+                    "no Gateway uses this certificate as its credentialName: use it, or remove it",
+                    at_value=True,
+                ),
             )
 
 
@@ -435,9 +473,6 @@ def _volumes(value: Any) -> tuple[Any, ...]:
     return found if isinstance(found, tuple) else ()
 
 
-GATEWAY_CERTIFICATE_UNUSABLE: Final = "MD0076"
-
-
 def gateways(facts: AnalyzerContext) -> Iterable[Finding]:
     """Finds certificates of Gateways and ListenerSets that cannot be used."""
     for document in (*facts.all(KubernetesGateway), *facts.all(ListenerSet)):
@@ -458,10 +493,8 @@ def _certificates(facts: AnalyzerContext, document: Document) -> Iterator[Proble
             because = _fault_of_secret(facts, each.namespace or document.namespace, each.name)
             if because:
                 path: Path = ("spec", "listeners", index, "tls", "certificateRefs", at)
-                yield meshd_problem(
-                    GATEWAY_CERTIFICATE_UNUSABLE,
-                    path,
-                    f"the gateway cannot send this certificate to clients: {because}",
+                yield GATEWAY_CERTIFICATE_UNUSABLE.problem(
+                    path, f"the gateway cannot send this certificate to clients: {because}"
                 )
 
 
@@ -474,7 +507,7 @@ def _frontends(facts: AnalyzerContext, document: Document, frontend: FrontendTLS
             because = fault_of_referenced_authorities(facts, each.kind, each.namespace or document.namespace, each.name)
             if because:
                 here = (*path, "validation", "caCertificateRefs", index)
-                yield meshd_problem(GATEWAY_CERTIFICATE_UNUSABLE, here, f"it cannot verify any client: {because}")
+                yield GATEWAY_CERTIFICATE_UNUSABLE.problem(here, f"it cannot verify any client: {because}")
 
 
 def _shown(facts: AnalyzerContext, document: Document) -> Iterator[Problem]:
@@ -488,9 +521,7 @@ def _shown(facts: AnalyzerContext, document: Document) -> Iterator[Problem]:
             because = f"a {reference.kind} is not a Secret"
     if because:
         path: Path = ("spec", "tls", "backend", "clientCertificateRef")
-        yield meshd_problem(
-            GATEWAY_CERTIFICATE_UNUSABLE, path, f"the gateway sends no certificate to backends: {because}"
-        )
+        yield GATEWAY_CERTIFICATE_UNUSABLE.problem(path, f"the gateway sends no certificate to backends: {because}")
 
 
 def knows_kind_in(facts: AnalyzerContext, kind: str, namespace: str) -> bool:
@@ -532,3 +563,44 @@ def fault_of_referenced_authorities(facts: AnalyzerContext, kind: str, namespace
     except (IdentityError, ValueError):
         fault = "its certificates cannot be read"
     return f"{kind} {namespace}/{name}: {fault}" if fault else ""
+
+
+ANALYZERS: Final = (
+    Analyzer(
+        "meshd.Credentials",
+        "gateways use the certificates in their namespace",
+        (CREDENTIAL_UNUSED,),
+        credentials,
+        offline=True,
+    ),
+    Analyzer(
+        "meshd.GatewayCertificates",
+        "certificates in resources of the Gateway API exist and are usable",
+        (GATEWAY_CERTIFICATE_UNUSABLE,),
+        gateways,
+    ),
+    Analyzer(
+        "meshd.ServedCertificates",
+        "clients accept the certificates of gateways, for all their hosts and for long enough",
+        (BAD_CREDENTIAL, UNUSABLE, EXPIRES_SOON, OTHER_HOST, INCOMPLETE_CHAIN),
+        of_gateways,
+    ),
+    Analyzer(
+        "meshd.ListenerCertificates",
+        "the same for listeners of the Gateway API",
+        (UNUSABLE, EXPIRES_SOON, OTHER_HOST, INCOMPLETE_CHAIN),
+        of_listeners,
+    ),
+    Analyzer(
+        "meshd.IngressCertificates",
+        "the same for Ingresses",
+        (UNUSABLE, EXPIRES_SOON, OTHER_HOST, INCOMPLETE_CHAIN),
+        of_ingresses,
+    ),
+    Analyzer(
+        "meshd.ClientCertificates",
+        "servers accept the certificates of DestinationRules, and CA certificates have not expired",
+        (UNUSABLE, EXPIRES_SOON, INCOMPLETE_CHAIN),
+        of_clients,
+    ),
+)

@@ -18,23 +18,59 @@ from typing import Final
 
 import attrs
 
-from meshd.analysis.analyzers.context import AnalyzerContext, findings_of, meshd_problem
+from meshd.analysis.analyzers.context import Analyzer, AnalyzerContext, finding_of, findings_of
 from meshd.analysis.analyzers.index import destinations
 from meshd.analysis.analyzers.meshd.visibility import viewers
 from meshd.config.compiler.clusters import outlier_detection
 from meshd.config.kinds.networking.destination_rule import DestinationRule, OutlierDetection, TrafficPolicy
 from meshd.config.kinds.networking.proxies import Gateway, ServerTLSmode
 from meshd.config.kinds.networking.virtual_service import Destination, VirtualService
-from meshd.config.kinds.problems import Problem
+from meshd.config.kinds.problems import Level, Problem
 from meshd.config.model import hosts
+from meshd.config.model.codes import Code
 from meshd.config.model.discovery.services import Source
 from meshd.config.model.findings import Finding
 from meshd.config.model.routing.rules import DestinationRules
 from meshd.config.yaml.document import Document, Path
 
-# Finds outlier detection that can never eject an endpoint.
-
-NEVER_EJECTS: Final = "MD0094"
+SUBSET_UNUSED: Final = Code(
+    "MD0033",
+    "SubsetUnused",
+    Level.INFO,
+    "A subset has no route, although other subsets of its host have one.",
+    "Remove the subset, or add a route to it.",
+)
+MERGED: Final = Code(
+    "MD0034",
+    "DestinationRulesMerged",
+    Level.WARNING,
+    "Several DestinationRules of one namespace have the same host. Only the first trafficPolicy applies, and of each "
+    "subset only the first definition.",
+    "Merge them into one rule. The first rule is the oldest, or else the first by name.",
+)
+SUBSET_NOT_SEEN: Final = Code(
+    "MD0047",
+    "SubsetNotVisible",
+    Level.WARNING,
+    "Callers do not use the DestinationRule that defines a subset: it is not visible to them, or another rule has "
+    "priority.",
+    "Define the subset in the DestinationRule that applies to these callers, or export the rule that defines it.",
+)
+NEVER_EJECTS: Final = Code(
+    "MD0094",
+    "NobodyEjected",
+    Level.INFO,
+    "Outlier detection may eject only a part of all endpoints, by default 10 %. With fewer than ten endpoints, this "
+    "is less than one.",
+    "Set maxEjectionPercent, for example to 50, or to 100 if no response is better than a failing server.",
+)
+NOT_INHERITED: Final = Code(
+    "MD0096",
+    "PortWithoutSettings",
+    Level.INFO,
+    "A port has its own settings in a DestinationRule, so the rule's other settings do not apply to it.",
+    "Repeat the settings that the port needs in its portLevelSettings.",
+)
 
 
 def never_ejected(facts: AnalyzerContext) -> Iterable[Finding]:
@@ -77,17 +113,11 @@ def _blocks(policy: TrafficPolicy) -> Iterator[tuple[Path, OutlierDetection]]:
 def _problem(path: Path, settings: OutlierDetection, host: str, count: int) -> Problem:
     percent = outlier_detection(settings).max_ejection_percent
     said = "maxEjectionPercent is" if settings.maxEjectionPercent else "without maxEjectionPercent, it is"
-    return meshd_problem(
-        NEVER_EJECTS,
+    return NEVER_EJECTS.problem(
         path,
         f"outlier detection can never eject an endpoint of {host}: {said} {percent}, which is less than "
         f"one of {count} endpoints; set at least {ceil(100 / count)}",
     )
-
-
-# Finds settings of a DestinationRule that do not apply to a port, because the port has its own settings.
-
-NOT_INHERITED: Final = "MD0096"
 
 
 def not_inherited(facts: AnalyzerContext) -> Iterable[Finding]:
@@ -110,8 +140,7 @@ def _of_ports(above: tuple[TrafficPolicy, ...], policy: TrafficPolicy, path: Pat
     for index, settings in enumerate(policy.portLevelSettings):
         lost = [name for name in _telling(above) if getattr(settings, name) is None]
         if lost and settings.port is not None:
-            yield meshd_problem(
-                NOT_INHERITED,
+            yield NOT_INHERITED.problem(
                 (*path, "portLevelSettings", index),
                 f"port {settings.port.number} does not use the {' and the '.join(lost)} of the other ports, "
                 "because the settings of a port replace all others; repeat them here if the port needs them",
@@ -129,13 +158,6 @@ def _telling(above: tuple[TrafficPolicy, ...]) -> Iterator[str]:
         yield "outlierDetection"
     if any(each.loadBalancer is not None and each.loadBalancer.consistentHash is not None for each in above):
         yield "loadBalancer"
-
-
-# Finds conflicts between DestinationRules, and subsets that VirtualServices cannot use.
-
-SUBSET_UNUSED: Final = "MD0033"
-MERGED: Final = "MD0034"
-SUBSET_NOT_SEEN: Final = "MD0047"
 
 
 def overridden_destination_rules(facts: AnalyzerContext) -> Iterable[Finding]:
@@ -168,8 +190,7 @@ def _merged(host: str, documents: list[Document]) -> Iterator[Finding]:
 
 
 def _ignored(path: Path, what: str, host: str, first: Document) -> Problem:
-    return meshd_problem(
-        MERGED,
+    return MERGED.problem(
         path,
         f"{what} not apply: DestinationRule {first.namespace}/{first.name} ({first.origin}) has the same "
         f"host {host}, already defines it and has priority (older, or first by name); merge the two",
@@ -194,16 +215,13 @@ def unused_subsets(facts: AnalyzerContext) -> Iterable[Finding]:
         host = facts.hosts.resolve(document.resource.host, document.namespace)
         for index, subset in enumerate(document.resource.subsets):
             if host in used and subset.name not in used[host]:
-                yield from findings_of(
+                yield finding_of(
                     document,
-                    [
-                        meshd_problem(
-                            SUBSET_UNUSED,
-                            ("spec", "subsets", index),
-                            f'no route uses the subset "{subset.name}", although other subsets of {host} have routes: remove '
-                            "it, or add a route",
-                        )
-                    ],
+                    SUBSET_UNUSED.problem(
+                        ("spec", "subsets", index),
+                        f'no route uses the subset "{subset.name}", although other subsets of {host} have routes: remove '
+                        "it, or add a route",
+                    ),
                 )
 
 
@@ -281,10 +299,34 @@ def _unseen(seen: _Seen, document: Document, target: Destination, path: Path) ->
             f"caller's namespace, then in the service's, then in {facts.mesh.root_namespace}, and it must be "
             "exported; move or export it"
         )
-        yield meshd_problem(
-            SUBSET_NOT_SEEN,
+        yield SUBSET_NOT_SEEN.problem(
             (*path, "subset"),
             f'callers in namespace {viewer} get 503 for the subset "{target.subset}": {why}',
             at_value=True,
         )
         return
+
+
+ANALYZERS: Final = (
+    Analyzer(
+        "meshd.DestinationRulesTogether",
+        "no DestinationRule overrides another one of the same host",
+        (MERGED,),
+        overridden_destination_rules,
+    ),
+    Analyzer(
+        "meshd.Ejections",
+        "outlier detection can eject at least one endpoint",
+        (NEVER_EJECTS,),
+        never_ejected,
+        offline=True,
+    ),
+    Analyzer("meshd.UnusedSubsets", "every subset has a route", (SUBSET_UNUSED,), unused_subsets, offline=True),
+    Analyzer(
+        "meshd.UnseenSubsets",
+        "callers see the DestinationRule that defines a subset",
+        (SUBSET_NOT_SEEN,),
+        unseen_subsets,
+    ),
+    Analyzer("meshd.PortSettings", "no port loses settings because it has its own", (NOT_INHERITED,), not_inherited),
+)

@@ -8,15 +8,29 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Final
 
-from meshd.analysis.analyzers.context import AnalyzerContext, findings_of, meshd_problem
-from meshd.config.kinds.problems import Problem
+from meshd.analysis.analyzers.context import Analyzer, AnalyzerContext, finding_of
+from meshd.config.kinds.problems import Level, Problem
 from meshd.config.kinds.security import Action, AuthorizationPolicy
+from meshd.config.model.codes import Code
 from meshd.config.model.findings import Finding
 from meshd.config.model.providers import unusable_provider_reason
 from meshd.config.yaml.document import Document
 
-SEVERAL_AUTHORIZERS: Final = "MD0060"
-NO_AUTHORIZER: Final = "MD0097"
+SEVERAL_AUTHORIZERS: Final = Code(
+    "MD0060",
+    "SeveralAuthorizers",
+    Level.WARNING,
+    "Two policies set different external authorizers for the same workloads. These workloads deny every request that "
+    "the policies match.",
+    "Use one provider.",
+)
+NO_AUTHORIZER: Final = Code(
+    "MD0097",
+    "NobodyToAsk",
+    Level.WARNING,
+    "A policy with action CUSTOM denies every request that it matches, because its provider is not usable.",
+    "Define the provider in the extensionProviders of MeshConfig, with an existing service.",
+)
 
 
 def authorizers(facts: AnalyzerContext) -> Iterable[Finding]:
@@ -35,7 +49,7 @@ def authorizers(facts: AnalyzerContext) -> Iterable[Finding]:
         ]
         others = sorted({f"{e.namespace}/{e.name}" for e in rivals if _provider(e) != _provider(document)})
         if others:
-            yield from findings_of(document, [_several(document, others)])
+            yield finding_of(document, _several(document, others))
 
 
 def missing_authorizers(facts: AnalyzerContext) -> Iterable[Finding]:
@@ -45,12 +59,11 @@ def missing_authorizers(facts: AnalyzerContext) -> Iterable[Finding]:
         why = unusable_provider_reason(facts.mesh, frozenset((name,))) if name else ""
         if why:
             message = f"every request that this policy matches is denied, because its provider is not usable: {why}"
-            yield from findings_of(document, [meshd_problem(NO_AUTHORIZER, ("spec", "provider"), message)])
+            yield finding_of(document, NO_AUTHORIZER.problem(("spec", "provider"), message))
 
 
 def _several(document: Document, others: list[str]) -> Problem:
-    return meshd_problem(
-        SEVERAL_AUTHORIZERS,
+    return SEVERAL_AUTHORIZERS.problem(
         ("spec", "provider"),
         f"its workloads deny every request that a CUSTOM policy matches: AuthorizationPolicy {', '.join(others)} uses "
         f'another provider than "{_provider(document)}" for them, but a workload can have only one; use the same',
@@ -67,3 +80,9 @@ def _scope(document: Document) -> tuple[tuple[str, str], ...]:
     policy: AuthorizationPolicy = document.resource
     labels = policy.selector.matchLabels if policy.selector is not None else {}
     return tuple(sorted(labels.items()))
+
+
+ANALYZERS: Final = (
+    Analyzer("meshd.Authorizers", "each workload has one external authorizer", (SEVERAL_AUTHORIZERS,), authorizers),
+    Analyzer("meshd.Providers", "external authorizers exist", (NO_AUTHORIZER,), missing_authorizers),
+)

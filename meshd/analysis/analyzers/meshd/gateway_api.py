@@ -9,7 +9,7 @@ from collections.abc import Iterable, Iterator, Mapping
 from itertools import chain
 from typing import Any, Final
 
-from meshd.analysis.analyzers.context import AnalyzerContext, findings_of, meshd_problem
+from meshd.analysis.analyzers.context import Analyzer, AnalyzerContext, findings_of
 from meshd.config.kinds.gateway_api.gateway import Gateway, GatewayClass, ListenerSet
 from meshd.config.kinds.gateway_api.references import (
     BackendObjectReference,
@@ -18,8 +18,9 @@ from meshd.config.kinds.gateway_api.references import (
     ReferenceGrant,
 )
 from meshd.config.kinds.gateway_api.routes import GRPCRoute, HTTPRoute, TCPRoute, TLSRoute
-from meshd.config.kinds.problems import Problem
+from meshd.config.kinds.problems import Level, Problem
 from meshd.config.kinds.registry import GATEWAY_API
+from meshd.config.model.codes import Code
 from meshd.config.model.findings import Finding
 from meshd.config.model.gateway_api import infrastructure
 from meshd.config.model.gateway_api.annotations import GATEWAY_NAME
@@ -38,10 +39,37 @@ from meshd.config.model.gateway_api.tls import certificates_of
 from meshd.config.model.hosts import service_host
 from meshd.config.yaml.document import Document, Key, Path
 
-NOT_ATTACHED: Final = "MD0062"
-NOT_REACHABLE: Final = "MD0063"
-NOT_SERVED: Final = "MD0064"
-OF_ANOTHER: Final = "MD0065"
+NOT_ATTACHED: Final = Code(
+    "MD0062",
+    "RouteNotAttached",
+    Level.WARNING,
+    "One of the parentRefs of a Gateway API route does not match any listener, so the route has no effect there.",
+    "Correct the name, the sectionName or the hostnames, or extend the listener's allowedRoutes.",
+)
+NOT_REACHABLE: Final = Code(
+    "MD0063",
+    "BackendNotReachable",
+    Level.WARNING,
+    "Requests to a backend of a route get 500, because the backend does not exist or the route may not refer to it.",
+    "Correct its name and port, or add a ReferenceGrant to its namespace.",
+)
+NOT_SERVED: Final = Code(
+    "MD0064",
+    "ListenerNotServed",
+    Level.WARNING,
+    "No gateway serves a listener of a Gateway: the listener has no certificate that it may use, or gateways of this "
+    "mesh do not support the class of the Gateway.",
+    "Refer to a Secret in the Gateway's namespace, add a ReferenceGrant to the Secret's namespace, or use a supported "
+    "class.",
+)
+OF_ANOTHER: Final = Code(
+    "MD0065",
+    "GatewayOfAnother",
+    Level.INFO,
+    "Another controller manages a Gateway, so gateways of this mesh ignore it.",
+    "If this is intended, do nothing. Otherwise use a class whose controller is istio.io/gateway-controller.",
+)
+
 
 GatewayServices = Mapping[tuple[str, str], str]
 """Services that external controllers create for Gateways: the Gateway by the namespace and name of the Service."""
@@ -87,13 +115,13 @@ def _attached(facts: AnalyzerContext, document: Document, places: tuple[Place, .
             if host not in facts.mesh.by_host:
                 because = f"there is no Service {namespace}/{parent.name}"
         if because:
-            yield meshd_problem(NOT_ATTACHED, ("spec", "parentRefs", index), f"this has no effect: {because}")
+            yield NOT_ATTACHED.problem(("spec", "parentRefs", index), f"this has no effect: {because}")
     if document.resource.useDefaultGateways is DefaultScope.ALL:
         gateways = facts.kind("Gateway", GATEWAY_API)
         # Without any Gateway here, the Gateways are kept elsewhere.
         if gateways and not any(is_default_gateway(each) for each in gateways):
-            yield meshd_problem(
-                NOT_ATTACHED, ("spec", "useDefaultGateways"), "this has no effect: no Gateway has defaultScope: All"
+            yield NOT_ATTACHED.problem(
+                ("spec", "useDefaultGateways"), "this has no effect: no Gateway has defaultScope: All"
             )
 
 
@@ -132,7 +160,7 @@ def _reached(
         for path, reference in chain(_of_requests(rule, here), _of_copies(rule, here)):
             because = _why_not_there(facts, reference, referrer, backends, made)
             if because:
-                yield meshd_problem(NOT_REACHABLE, path, because)
+                yield NOT_REACHABLE.problem(path, because)
 
 
 def _of_requests(rule: Any, path: Path) -> Iterator[tuple[Path, BackendObjectReference]]:
@@ -206,7 +234,7 @@ def _unserved_set(
     path: Path = ("spec", "parentRef")
     if gateway is None:
         if key not in facts.unusable and any(each.namespace == key.namespace for each in facts.all(Gateway)):
-            yield meshd_problem(NOT_SERVED, path, f"no gateway listens here: there is no {key}")
+            yield NOT_SERVED.problem(path, f"no gateway listens here: there is no {key}")
         return
     if not serves_gateway_class(gateway.resource, classes):
         return  # The finding of the Gateway reports this.
@@ -216,14 +244,14 @@ def _unserved_set(
             f"no gateway listens here: {key} accepts no listeners of the namespace {document.namespace} "
             "(allowedListeners)"
         )
-        yield meshd_problem(NOT_SERVED, path, message)
+        yield NOT_SERVED.problem(path, message)
         return
     for index, listener in enumerate(document.resource.listeners):
         if listener.protocol in ROUTES and (document.key, index) not in there:
             because = "it may not use any of its certificates"
             if listener.tls is None or any(True for _ in certificates_of(listener, document, _grants(facts))):
                 because = f"another listener of {key} has port {listener.port}, for the same host or another protocol"
-            yield meshd_problem(NOT_SERVED, ("spec", "listeners", index), f"no gateway listens here: {because}")
+            yield NOT_SERVED.problem(("spec", "listeners", index), f"no gateway listens here: {because}")
 
 
 def _grants(facts: AnalyzerContext) -> Grants:
@@ -234,13 +262,26 @@ def _unserved(document: Document, classes: dict[str, GatewayClass], there: set[t
     name = document.resource.gatewayClassName
     path: Path = ("spec", "gatewayClassName")
     if name in UNSERVED_CLASSES:
-        yield meshd_problem(NOT_SERVED, path, f"gateways of this mesh do not support the class {name}", at_value=True)
+        yield NOT_SERVED.problem(path, f"gateways of this mesh do not support the class {name}", at_value=True)
     elif not serves_gateway_class(document.resource, classes):
         who = classes[name].controllerName
-        yield meshd_problem(OF_ANOTHER, path, f"the class {name} belongs to the controller {who}", at_value=True)
+        yield OF_ANOTHER.problem(path, f"the class {name} belongs to the controller {who}", at_value=True)
     else:
         for index, listener in enumerate(document.resource.listeners):
             if listener.protocol in ROUTES and listener.tls is not None and (document.key, index) not in there:
                 at: Path = ("spec", "listeners", index, "tls")
                 because = "it may not use any of its certificates or CA certificates"
-                yield meshd_problem(NOT_SERVED, at, f"no gateway listens here: {because}")
+                yield NOT_SERVED.problem(at, f"no gateway listens here: {because}")
+
+
+ANALYZERS: Final = (
+    Analyzer(
+        "meshd.GatewayRoutes",
+        "routes of the Gateway API have a listener and a backend",
+        (NOT_ATTACHED, NOT_REACHABLE),
+        routes,
+    ),
+    Analyzer(
+        "meshd.GatewayListeners", "gateways serve the listeners of the Gateway API", (NOT_SERVED, OF_ANOTHER), listeners
+    ),
+)

@@ -12,8 +12,9 @@ from typing import Final
 
 import attrs
 
-from meshd.analysis.analyzers.context import AnalyzerContext, findings_of, meshd_problem
+from meshd.analysis.analyzers.context import Analyzer, AnalyzerContext, findings_of
 from meshd.analysis.analyzers.index import destinations
+from meshd.analysis.analyzers.istio.virtual_services import PORT_REQUIRED
 from meshd.analysis.analyzers.meshd.routes.shadowing import (
     CoveredMatch,
     EarlierMatchIndex,
@@ -23,18 +24,45 @@ from meshd.analysis.analyzers.meshd.routes.shadowing import (
 from meshd.analysis.analyzers.meshd.visibility import NETWORKING, gateway_names
 from meshd.config.kinds.networking.proxies import Gateway, Server, ServerTLSmode
 from meshd.config.kinds.networking.virtual_service import HTTPRoute, VirtualService
-from meshd.config.kinds.problems import Problem, error
+from meshd.config.kinds.problems import Level, Problem
 from meshd.config.model import hosts
+from meshd.config.model.codes import Code
 from meshd.config.model.discovery.services import Protocol
 from meshd.config.model.findings import Finding
 from meshd.config.model.hosts import MESH, NameIndex
 from meshd.config.yaml.document import Document, Key, Path
 
-# Checks Gateways and their VirtualServices: hosts without routes, and routes for another protocol.
+HOST_WITHOUT_ROUTES: Final = Code(
+    "MD0041",
+    "GatewayHostWithoutRoutes",
+    Level.INFO,
+    "A gateway accepts requests for a host, but no VirtualService has routes for it.",
+    "Create the VirtualService, or remove the host.",
+)
+REDIRECT_ONLY: Final = Code(
+    "MD0042",
+    "GatewayOnlyRedirects",
+    Level.WARNING,
+    "A gateway only redirects the hosts of a VirtualService to https, but no server serves https for them.",
+    "Add a server with protocol HTTPS and a certificate for these hosts.",
+)
+WRONG_PROTOCOL: Final = Code(
+    "MD0043",
+    "RulesOfWrongProtocol",
+    Level.WARNING,
+    "All http, tls or tcp rules of a VirtualService are unused, because the ports use another protocol.",
+    "Correct the protocol of the port (by its name or appProtocol, or in the Gateway), or use the matching type of "
+    "rules.",
+)
+SHADOWED_AT_GATEWAY: Final = Code(
+    "MD0044",
+    "RuleShadowedAtGateway",
+    Level.WARNING,
+    "At a gateway, a rule of a VirtualService is never used, because an older VirtualService of the same host matches "
+    "all its requests.",
+    "Merge them into one VirtualService. Its rules then apply in the order of the file.",
+)
 
-HOST_WITHOUT_ROUTES: Final = "MD0041"
-REDIRECT_ONLY: Final = "MD0042"
-WRONG_PROTOCOL: Final = "MD0043"
 
 HTTP_PROTOCOLS: Final = frozenset({"HTTP", "HTTP2", "GRPC", "GRPC-WEB"})
 
@@ -135,8 +163,7 @@ def hosts_without_routes(facts: AnalyzerContext) -> Iterable[Finding]:
 def _without_routes(path: Path, host: str, server: Server, *, any_bound: bool) -> Problem:
     answer = "404" if form_of(server) is VirtualServiceRuleType.HTTP else "a closed connection"
     bound = "that is bound to this gateway has this host" if any_bound else "is bound to this gateway"
-    return meshd_problem(
-        HOST_WITHOUT_ROUTES,
+    return HOST_WITHOUT_ROUTES.problem(
         path,
         f"clients that call {host} on port {server.port.number} get {answer}: no VirtualService {bound}; "
         "create one, or remove the host",
@@ -160,8 +187,7 @@ def _bindings(facts: AnalyzerContext, servers: _Servers, document: Document) -> 
     admitted = [each.server for each in serving if each.admitted]
     in_mesh = not service.gateways or MESH in service.gateways
     if admitted and not in_mesh and all(each.tls is not None and each.tls.httpsRedirect for each in admitted):
-        yield meshd_problem(
-            REDIRECT_ONLY,
+        yield REDIRECT_ONLY.problem(
             ("spec", "gateways"),
             "none of these routes is used: for these hosts, the servers of its gateways only redirect to "
             "https, and none serves https; add a server with protocol HTTPS and a certificate",
@@ -206,8 +232,7 @@ def _wrong_protocol(
     ):
         if rules and form not in forms:
             whose = "the ports of its hosts" if in_mesh else "the servers of its gateways for its hosts"
-            yield meshd_problem(
-                WRONG_PROTOCOL,
+            yield WRONG_PROTOCOL.problem(
                 ("spec", form.value),
                 f"none of these {form.value} rules is used: {whose} use {there} rules; "
                 + _remedy(form, in_mesh=in_mesh),
@@ -227,11 +252,6 @@ def _remedy(form: VirtualServiceRuleType, *, in_mesh: bool) -> str:
     if form is VirtualServiceRuleType.TLS:
         return "let the server pass TLS through (mode PASSTHROUGH), or use the matching type of rules"
     return "set the server's protocol to TCP, or use the matching type of rules"
-
-
-# Finds rules that are lost because a gateway merges several VirtualServices of one host.
-
-SHADOWED_AT_GATEWAY: Final = "MD0044"
 
 
 def shadowed_at_gateways(facts: AnalyzerContext) -> Iterable[Finding]:
@@ -276,16 +296,12 @@ def _at(gateway: str, route: HTTPRoute, document: Document) -> Iterator[CoveredM
 
 def _lost(gateway: str, host: str, index: int, places: list[Place]) -> Problem:
     others = sorted({f"rule {place.rule} of VirtualService {place.owner}" for place in places})
-    return meshd_problem(
-        SHADOWED_AT_GATEWAY,
+    return SHADOWED_AT_GATEWAY.problem(
         ("spec", "http", index),
         f"rule {index} is never used for {host} at gateway {gateway}: {' and '.join(others)} matches all "
         "its requests and comes first, because that VirtualService is older (or first by name); merge "
         "the VirtualServices, or make the other match more specific",
     )
-
-
-# Finds TCP and TLS rules of several VirtualServices for the same port of a gateway.
 
 
 def connections_shadowed_at_gateways(facts: AnalyzerContext) -> Iterable[Finding]:
@@ -333,17 +349,11 @@ def _of_port(gateway: str, port: int, form: VirtualServiceRuleType, documents: l
 
 def _lost_connections(gateway: str, port: int, rule: tuple[str, int], others: list[str]) -> Problem:
     kind, index = rule
-    return meshd_problem(
-        SHADOWED_AT_GATEWAY,
+    return SHADOWED_AT_GATEWAY.problem(
         ("spec", kind, index),
         f"{kind} rule {index} is never used at port {port} of gateway {gateway}: VirtualService {' and '.join(others)} "
         "gets all its connections, because it is older (or first by name); use another port for each service",
     )
-
-
-# Finds destinations without a port, of which the gateway cannot choose one.
-
-PORT_REQUIRED: Final = "IST0112"
 
 
 def unclear_ports_of_registered_services(facts: AnalyzerContext) -> Iterable[Finding]:
@@ -367,9 +377,38 @@ def unclear_ports_of_registered_services(facts: AnalyzerContext) -> Iterable[Fin
                     f"{target.host} has several ports ({listed}), but not port {lost[0]} of the gateway: set "
                     "destination.port.number"
                 )
-                problems.append(error((*path, "host"), message, code=PORT_REQUIRED))
+                problems.append(PORT_REQUIRED.problem((*path, "host"), message, at_value=True))
         yield from findings_of(document, problems)
 
 
 def _redirects(bound: _Bound) -> bool:
     return bound.server.tls is not None and bound.server.tls.httpsRedirect
+
+
+ANALYZERS: Final = (
+    Analyzer(
+        "meshd.GatewayConnections",
+        "VirtualServices do not share a TCP port of a gateway",
+        (SHADOWED_AT_GATEWAY,),
+        connections_shadowed_at_gateways,
+    ),
+    Analyzer(
+        "meshd.GatewayDestinationPorts",
+        "gateways know the port of each destination",
+        (PORT_REQUIRED,),
+        unclear_ports_of_registered_services,
+    ),
+    Analyzer("meshd.GatewayHosts", "every host of a gateway has routes", (HOST_WITHOUT_ROUTES,), hosts_without_routes),
+    Analyzer(
+        "meshd.GatewayBindings",
+        "gateways serve more than redirects, and their protocol matches the rules bound to them",
+        (REDIRECT_ONLY, WRONG_PROTOCOL),
+        bindings,
+    ),
+    Analyzer(
+        "meshd.GatewayMerging",
+        "VirtualServices of one host at one gateway do not hide each other's rules",
+        (SHADOWED_AT_GATEWAY,),
+        shadowed_at_gateways,
+    ),
+)

@@ -7,13 +7,21 @@ from typing import Final
 
 import attrs
 
-from meshd.analysis.analyzers.context import AnalyzerContext, findings_of, meshd_problem
+from meshd.analysis.analyzers.context import Analyzer, AnalyzerContext, finding_of
 from meshd.config.kinds.problems import Level
 from meshd.config.kinds.registry import INGRESS
+from meshd.config.model.codes import Code
 from meshd.config.model.findings import Finding
 from meshd.config.model.routing.ingress import CLASS, CONTROLLER, controllers, is_ours
 
-NO_CLASS: Final = "MD0071"
+NO_CLASS: Final = Code(
+    "MD0071",
+    "IngressClassNotFound",
+    Level.WARNING,
+    "The IngressClass of an Ingress does not exist, so no gateway serves the Ingress. The level is Info if the files "
+    "contain no IngressClass, because it may be in the cluster.",
+    "Correct ingressClassName, or create the IngressClass with the controller istio.io/ingress-controller.",
+)
 
 
 def missing_classes(facts: AnalyzerContext) -> Iterable[Finding]:
@@ -36,6 +44,9 @@ def missing_classes(facts: AnalyzerContext) -> Iterable[Finding]:
             f"the IngressClass {name} does not exist, so the gateways of this mesh do not serve this Ingress: if they "
             f"should, {mend}"
         )
-        found = meshd_problem(NO_CLASS, ("spec", "ingressClassName"), message, at_value=True)
+        found = NO_CLASS.problem(("spec", "ingressClassName"), message, at_value=True)
         # Without any class in the files, the classes of other controllers are probably in the cluster.
-        yield from findings_of(document, [found if classes else attrs.evolve(found, level=Level.INFO)])
+        yield finding_of(document, found if classes else attrs.evolve(found, level=Level.INFO))
+
+
+ANALYZERS: Final = (Analyzer("meshd.IngressClasses", "the classes of Ingresses exist", (NO_CLASS,), missing_classes),)

@@ -5,12 +5,13 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 from typing import Final
 
-from meshd.analysis.analyzers.context import AnalyzerContext, findings_of, meshd_problem
+from meshd.analysis.analyzers.context import Analyzer, AnalyzerContext, finding_of, findings_of
 from meshd.analysis.analyzers.istio.injection import AMBIENT, DATAPLANE_MODE, in_mesh, is_ambient_namespace
 from meshd.config.kinds.networking.virtual_service import VirtualService
-from meshd.config.kinds.problems import FIELD_NOT_SUPPORTED, Problem
+from meshd.config.kinds.problems import Level, Problem
 from meshd.config.kinds.registry import INGRESS
 from meshd.config.kinds.security import AuthorizationPolicy
+from meshd.config.model.codes import NOT_SUPPORTED, Code
 from meshd.config.model.findings import Finding
 from meshd.config.model.gateway_api.http_routes import route_losses
 from meshd.config.model.losses.ingress import ingress_losses
@@ -21,9 +22,31 @@ from meshd.config.model.losses.targets import Targets
 from meshd.config.model.routing.ingress import controllers, is_ours
 from meshd.config.yaml.document import Document, Path
 
-NOT_ENFORCED: Final = "MD0160"
-ACCEPTED: Final = "MD0161"
-AMBIENT_MODE: Final = "MD0162"
+NOT_ENFORCED: Final = Code(
+    "MD0160",
+    "ProtectionNotEnforced",
+    Level.ERROR,
+    "A resource could refuse requests, but meshd cannot carry it out: for example, an EnvoyFilter with a login, or an "
+    "Ingress with the annotation auth-url. The proxies refuse all traffic that it selects.",
+    "Replace it by a policy that meshd supports. If the traffic needs no protection, give the resource the annotation "
+    '`meshd.dev/accept-unenforced: "true"`.',
+)
+ACCEPTED: Final = Code(
+    "MD0161",
+    "LossAccepted",
+    Level.INFO,
+    "meshd cannot carry out a protection, and the annotation `meshd.dev/accept-unenforced` accepts this.",
+)
+AMBIENT_MODE: Final = Code(
+    "MD0162",
+    "AmbientMode",
+    Level.ERROR,
+    "A namespace or a pod has the label for Istio's ambient mode. meshd gives such pods no proxy, so they accept all "
+    "callers, whatever the policies are.",
+    "Give the namespace the label istio-injection=enabled, and restart its pods. If Istio still serves it, give it "
+    'the annotation `meshd.dev/accept-unenforced: "true"`.',
+)
+
 
 _ACCEPT: Final = f'add the annotation {ACCEPT}: "true"'
 
@@ -51,11 +74,10 @@ def loss_problem(document: Document, loss: Loss) -> Problem:
     """The finding for a loss."""
     lost = f"meshd cannot carry out {loss.what}"
     if not loss.protects:
-        return meshd_problem(FIELD_NOT_SUPPORTED, loss.path, f"{lost}: it has no effect")
+        return NOT_SUPPORTED.problem(loss.path, f"{lost}: it has no effect")
     if accepts(document):
-        return meshd_problem(ACCEPTED, loss.path, f"{lost}, and serves the traffic without it, as {ACCEPT} allows")
-    return meshd_problem(
-        NOT_ENFORCED,
+        return ACCEPTED.problem(loss.path, f"{lost}, and serves the traffic without it, as {ACCEPT} allows")
+    return NOT_ENFORCED.problem(
         loss.path,
         f"{lost}, which could refuse requests, so the proxies refuse all traffic that it selects: "
         f"{f'replace it by {loss.instead}' if loss.instead else 'remove it'}, or {_ACCEPT} to serve this traffic "
@@ -68,8 +90,7 @@ def _experimental_conditions(document: Document) -> Iterator[Problem]:
     for index, rule in enumerate(document.resource.rules):
         for at, condition in enumerate(rule.when):
             if condition.key.startswith("experimental."):
-                yield meshd_problem(
-                    ACCEPTED if accepts(document) else NOT_ENFORCED,
+                yield (ACCEPTED if accepts(document) else NOT_ENFORCED).problem(
                     ("spec", "rules", index, "when", at, "key"),
                     f"meshd cannot evaluate {condition.key}, so this rule refuses every request that it might refuse",
                 )
@@ -79,23 +100,32 @@ def ambient(facts: AnalyzerContext) -> Iterable[Finding]:
     """Finds namespaces and pods that rely on ambient mode, and therefore have no proxy."""
     for document in facts.kind("Namespace"):
         if is_ambient_namespace(document):
-            yield from findings_of(document, [_without_proxy(document, ("metadata",), "the pods of this namespace")])
+            yield finding_of(document, _without_proxy(document, ("metadata",), "the pods of this namespace"))
     for known in facts.pods.everything:
         namespace = facts.namespaces.get(known.namespace)
         if known.document is None or known.labels.get(DATAPLANE_MODE) != AMBIENT or is_ambient_namespace(namespace):
             continue
         if not known.has_proxy and (namespace is None or not in_mesh(known, facts)):
             metadata = (*known.path[:-1], "metadata")
-            yield from findings_of(known.document, [_without_proxy(known.document, metadata, "these pods")])
+            yield finding_of(known.document, _without_proxy(known.document, metadata, "these pods"))
 
 
 def _without_proxy(document: Document, metadata: Path, pods: str) -> Problem:
     path = (*metadata, "labels", DATAPLANE_MODE)
     lost = f"meshd has no ambient mode, so {pods} have no proxy, and no policy protects them"
     if accepts(document):
-        return meshd_problem(ACCEPTED, path, f"{lost}, as {ACCEPT} allows")
-    return meshd_problem(
-        AMBIENT_MODE,
-        path,
-        f"{lost}: give the namespace the label istio-injection=enabled and restart them, or {_ACCEPT}",
+        return ACCEPTED.problem(path, f"{lost}, as {ACCEPT} allows")
+    return AMBIENT_MODE.problem(
+        path, f"{lost}: give the namespace the label istio-injection=enabled and restart them, or {_ACCEPT}"
     )
+
+
+ANALYZERS: Final = (
+    Analyzer(
+        "meshd.Unenforced",
+        "meshd can carry out all configuration that could refuse a request",
+        (NOT_SUPPORTED, NOT_ENFORCED, ACCEPTED),
+        unenforced,
+    ),
+    Analyzer("meshd.Ambient", "no workload relies on ambient mode", (ACCEPTED, AMBIENT_MODE), ambient),
+)

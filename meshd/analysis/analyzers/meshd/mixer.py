@@ -5,10 +5,11 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 from typing import Final
 
-from meshd.analysis.analyzers.context import AnalyzerContext, findings_of, meshd_problem
-from meshd.analysis.analyzers.meshd.losses import loss_problem
+from meshd.analysis.analyzers.context import Analyzer, AnalyzerContext, findings_of
+from meshd.analysis.analyzers.meshd.losses import ACCEPTED, NOT_ENFORCED, loss_problem
 from meshd.config.kinds.mixer import AdapterInfo, Handler, Instance, Rule, Template
-from meshd.config.kinds.problems import Problem
+from meshd.config.kinds.problems import Level, Problem
+from meshd.config.model.codes import Code
 from meshd.config.model.findings import Finding
 from meshd.config.model.losses.loss import Loss
 from meshd.config.model.mixer.adapters import RemoteAdapterIndex
@@ -24,9 +25,15 @@ from meshd.config.model.mixer.rules import (
 )
 from meshd.config.yaml.document import Document, Path
 
-# Finds rules of Istio 1.4 whose handlers and instances do not exist.
-
-MISSING_PART: Final = "MD0099"
+MISSING_PART: Final = Code(
+    "MD0099",
+    "MixerPartMissing",
+    Level.ERROR,
+    "A rule of Istio 1.4 refers to a handler or instance that does not exist, or these refer to an adapter or "
+    "template that does not exist. The action does not run.",
+    "Correct the name: use the name, or name.namespace for one in another namespace. `mixgen` creates the resources "
+    "of external adapters and templates.",
+)
 
 
 def ineffective_mixer_actions(facts: AnalyzerContext) -> Iterable[Finding]:
@@ -59,11 +66,8 @@ def ineffective_mixer_actions(facts: AnalyzerContext) -> Iterable[Finding]:
                     found.append(loss_problem(document, loss))
                 elif name.partition(".")[0] not in there:
                     text = f'there is no {what} "{name}", so this action does not take place and every request passes'
-                    found.append(meshd_problem(MISSING_PART, path, text, at_value=True))
+                    found.append(MISSING_PART.problem(path, text, at_value=True))
         yield from findings_of(document, found)
-
-
-# Checks handlers and instances of Istio 1.4 whose adapters are external programs.
 
 
 def invalid_mixer_adapters(facts: AnalyzerContext) -> Iterable[Finding]:
@@ -81,7 +85,7 @@ def invalid_mixer_adapters(facts: AnalyzerContext) -> Iterable[Finding]:
 
 
 def _as_remark(problem: Problem) -> Problem:
-    return meshd_problem(MISSING_PART, problem.path, problem.message, at_value=problem.at_value)
+    return MISSING_PART.problem(problem.path, problem.message, at_value=problem.at_value)
 
 
 def _of_rule(mixer: Mixer, document: Document) -> Iterator[Problem]:
@@ -96,6 +100,22 @@ def _of_rule(mixer: Mixer, document: Document) -> Iterator[Problem]:
                 f'the adapter of "{action.handler}" does not support the template of "{name}", so it does not '
                 "get this instance"
             )
-            yield meshd_problem(MISSING_PART, path, text, at_value=True)
+            yield MISSING_PART.problem(path, text, at_value=True)
     for lost, why in invalid_header_values(mixer, document):
-        yield meshd_problem(MISSING_PART, lost, f"the header does not change: {why}", at_value=True)
+        yield MISSING_PART.problem(lost, f"the header does not change: {why}", at_value=True)
+
+
+ANALYZERS: Final = (
+    Analyzer(
+        "meshd.MixerParts",
+        "handlers and instances in the rules of Istio 1.4 exist",
+        (MISSING_PART, NOT_ENFORCED, ACCEPTED),
+        ineffective_mixer_actions,
+    ),
+    Analyzer(
+        "meshd.MixerPrograms",
+        "external adapters of Istio 1.4 have their templates and settings",
+        (MISSING_PART,),
+        invalid_mixer_adapters,
+    ),
+)

@@ -14,7 +14,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Mapping
 from typing import Any, Final, TypeAlias
 
-from meshd.analysis.analyzers.context import AnalyzerContext, findings_of, meshd_problem
+from meshd.analysis.analyzers.context import Analyzer, AnalyzerContext, finding_of, findings_of
 from meshd.analysis.analyzers.index import WORKLOAD_KINDS
 from meshd.config.extensions.registry import POLICY_KINDS
 from meshd.config.kinds.fields import UntypedResource
@@ -22,17 +22,42 @@ from meshd.config.kinds.kubernetes import Service
 from meshd.config.kinds.networking.destination_rule import DestinationRule
 from meshd.config.kinds.networking.entries import ServiceEntry
 from meshd.config.kinds.networking.proxies import ProxyConfig
-from meshd.config.kinds.problems import Problem
+from meshd.config.kinds.problems import Level, Problem
 from meshd.config.kinds.security import AuthorizationPolicy, PeerAuthentication, RequestAuthentication
+from meshd.config.model.codes import Code
 from meshd.config.model.discovery.kubernetes import labels_text
 from meshd.config.model.findings import Finding
 from meshd.config.yaml.document import Document, Path
 
-# Checks the scopes of policies: selectors without workloads, and several policies for one scope.
+SELECTS_NOTHING: Final = Code(
+    "MD0049",
+    "SelectorMatchesNothing",
+    Level.WARNING,
+    "A policy selects no known workload.",
+    "Correct the labels of the selector, or remove the policy.",
+)
+ROOT_SELECTOR: Final = Code(
+    "MD0050",
+    "SelectorInRootNamespace",
+    Level.WARNING,
+    "A PeerAuthentication of the root namespace has a selector, so it does not apply to the whole mesh.",
+    "Remove the selector, or move the policy to the namespace of the workloads.",
+)
+BEHIND_AN_OLDER: Final = Code(
+    "MD0051",
+    "PolicyBehindOlder",
+    Level.WARNING,
+    "Several PeerAuthentications select the same workloads, but only the oldest applies.",
+    "Merge them into one.",
+)
+PROTECTS_NO_WORKLOAD: Final = Code(
+    "MD0068",
+    "ProtectsNobody",
+    Level.WARNING,
+    "A security policy selects no known workload: its namespace has none, or none with its labels.",
+    "Correct its namespace or its selector. For the whole mesh, put it into the root namespace without a selector.",
+)
 
-SELECTS_NOTHING: Final = "MD0049"
-ROOT_SELECTOR: Final = "MD0050"
-BEHIND_AN_OLDER: Final = "MD0051"
 
 FIELDS: Final[Mapping[type, tuple[str, ...]]] = {
     PeerAuthentication: ("selector", "matchLabels"),
@@ -63,7 +88,7 @@ def selectors(facts: AnalyzerContext) -> Iterable[Finding]:
             labels = _labels(document.resource, field)
             path: Path = ("spec", field[0])
             if labels and kind is PeerAuthentication and document.namespace == root:
-                yield from findings_of(document, [_in_root(path, root)])
+                yield finding_of(document, _in_root(path, root))
             elif labels and not unsure:
                 yield from findings_of(document, _selects_nothing(facts, document, labels, path))
     for document in facts.all(UntypedResource):
@@ -102,8 +127,7 @@ def _selects_nothing(
     if there and not found and not any(each.namespace == space or far for each in facts.pods.select(labels)):
         pairs = ", ".join(f"{key}={value}" for key, value in sorted(labels.items()))
         where = "any namespace" if far and space == facts.mesh.root_namespace else f"namespace {space}"
-        yield meshd_problem(
-            SELECTS_NOTHING,
+        yield SELECTS_NOTHING.problem(
             path,
             f"this has no effect: no known workload in {where} has the labels {pairs}; correct the labels, "
             "or remove the resource",
@@ -111,8 +135,7 @@ def _selects_nothing(
 
 
 def _in_root(path: Path, root: str) -> Problem:
-    return meshd_problem(
-        ROOT_SELECTOR,
+    return ROOT_SELECTOR.problem(
         path,
         f"with a selector, this applies at most to workloads of {root}, not to the whole mesh: remove "
         "the selector for a mesh-wide rule, or move the resource to the workloads' namespace",
@@ -128,22 +151,17 @@ def duplicate_peer_authentications(facts: AnalyzerContext) -> Iterable[Finding]:
     for documents in scopes.values():
         first, *others = sorted(documents, key=lambda each: each.seniority)
         for document in others:
-            yield from findings_of(document, [_behind(first)])
+            yield finding_of(document, _behind(first))
 
 
 def _behind(first: Document) -> Problem:
-    return meshd_problem(
-        BEHIND_AN_OLDER,
+    return BEHIND_AN_OLDER.problem(
         ("metadata", "name"),
         f"this has no effect: PeerAuthentication {first.namespace}/{first.name} ({first.origin}) selects "
         "the same workloads and is older (or first by name), and only that one applies; merge the two",
         at_value=True,
     )
 
-
-# Finds security policies that apply to no workload.
-
-PROTECTS_NO_WORKLOAD: Final = "MD0068"
 
 Expected: TypeAlias = dict[str, dict[tuple[str, ...], set[tuple[str, ...]]]]
 """Selectors of Services by namespace: the names of the labels, and all their values."""
@@ -178,8 +196,7 @@ def _unprotected(facts: AnalyzerContext, document: Document, expected: Expected)
     whom = f"no workload with {labels_text(labels)}" if labels else "no workload"
     where = "in any namespace" if everywhere else f"in namespace {space}"
     path = ("spec", "selector") if labels else ("metadata", "namespace")
-    yield meshd_problem(
-        PROTECTS_NO_WORKLOAD,
+    yield PROTECTS_NO_WORKLOAD.problem(
         path,
         f"this policy protects no workload: {whom} is known {where}; correct the policy, or move it to "
         "the namespace of its workloads",
@@ -203,3 +220,15 @@ def _awaited(expected: Expected, namespace: str, labels: Mapping[str, str]) -> b
         for ordered, values in expected.get(namespace, {}).items()
         for names in (set(ordered),)
     )
+
+
+ANALYZERS: Final = (
+    Analyzer("meshd.Selectors", "selectors match workloads", (SELECTS_NOTHING, ROOT_SELECTOR), selectors, offline=True),
+    Analyzer("meshd.Protection", "security policies apply to some workload", (PROTECTS_NO_WORKLOAD,), unprotected),
+    Analyzer(
+        "meshd.OlderPolicies",
+        "each scope has one PeerAuthentication",
+        (BEHIND_AN_OLDER,),
+        duplicate_peer_authentications,
+    ),
+)

@@ -12,17 +12,27 @@ from typing import Final
 
 import attrs
 
-from meshd.analysis.analyzers.context import AnalyzerContext, findings_of, meshd_problem
+from meshd.analysis.analyzers.context import Analyzer, AnalyzerContext, finding_of
 from meshd.analysis.analyzers.index import destinations
 from meshd.config.kinds.networking.proxies import Gateway
 from meshd.config.kinds.networking.virtual_service import VirtualService
 from meshd.config.kinds.problems import Level
 from meshd.config.kinds.security import Action, AuthorizationPolicy, Rule
+from meshd.config.model.codes import Code
 from meshd.config.model.findings import Finding
 from meshd.config.model.hosts import MESH
 from meshd.config.yaml.document import Document
 
-PREFLIGHT: Final = "MD0146"
+PREFLIGHT: Final = Code(
+    "MD0146",
+    "PreflightRefused",
+    Level.WARNING,
+    "A policy allows only requests with a token. Before a web page calls another origin, the browser sends a "
+    "preflight request (OPTIONS) without a token, and gets 403. The level is Info if no route has a corsPolicy.",
+    "Add a rule that allows the method OPTIONS, if web pages of other origins call the service.",
+)
+
+
 OPTIONS: Final = frozenset({"OPTIONS", "*"})
 
 
@@ -41,13 +51,12 @@ def refused_preflights(facts: AnalyzerContext) -> Iterable[Finding]:
         level = _level(facts, document)
         if level is None:
             continue
-        problem = meshd_problem(
-            PREFLIGHT,
+        problem = PREFLIGHT.problem(
             ("spec", "rules", index),
             "this policy also refuses the CORS preflight requests of browsers, which have no token; if web pages of "
             "other origins send these requests, add a rule with to: [{operation: {methods: [OPTIONS]}}]",
         )
-        yield from findings_of(document, [attrs.evolve(problem, level=level)])
+        yield finding_of(document, attrs.evolve(problem, level=level))
 
 
 def requires_token(rule: Rule) -> bool:
@@ -133,3 +142,13 @@ def _reaches(facts: AnalyzerContext, document: Document, namespace: str) -> bool
 def _hosts_of(facts: AnalyzerContext, document: Document) -> set[str]:
     """The hosts to which a VirtualService sends requests."""
     return {facts.hosts.resolve(target.host, document.namespace) for _, target in destinations(document.resource)}
+
+
+ANALYZERS: Final = (
+    Analyzer(
+        "meshd.Preflights",
+        "policies that require a token allow the preflight requests of browsers",
+        (PREFLIGHT,),
+        refused_preflights,
+    ),
+)

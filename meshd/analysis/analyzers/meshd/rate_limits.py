@@ -5,17 +5,31 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 from typing import Final
 
-from meshd.analysis.analyzers.context import AnalyzerContext, findings_of, meshd_problem
+from meshd.analysis.analyzers.context import Analyzer, AnalyzerContext, findings_of
 from meshd.config.compiler.policies.authn import rules_for
 from meshd.config.extensions.rate_limit import Descriptor, Limit, RateLimit
-from meshd.config.kinds.problems import Problem
+from meshd.config.kinds.problems import Level, Problem
+from meshd.config.model.codes import Code
 from meshd.config.model.findings import Finding
 from meshd.config.model.providers import find_service
 from meshd.config.yaml.document import Document, Path
 from meshd.errors import ConfigError
 
-NEVER_COUNTS: Final = "MD0110"
-WITHOUT_TOKENS: Final = "MD0111"
+NEVER_COUNTS: Final = Code(
+    "MD0110",
+    "NobodyCounts",
+    Level.WARNING,
+    "The counting service of a RateLimit does not exist. Requests pass without a limit, or all are refused.",
+    "Correct its host or port, or create a Service or ServiceEntry for it.",
+)
+WITHOUT_TOKENS: Final = Code(
+    "MD0111",
+    "LimitWithoutTokens",
+    Level.WARNING,
+    "A RateLimit distinguishes requests by their tokens, but its workloads verify no tokens.",
+    "Create a RequestAuthentication for the same workloads.",
+)
+
 
 TOKENS: Final = "request.auth."
 
@@ -36,7 +50,7 @@ def _service(facts: AnalyzerContext, document: Document) -> Iterator[Problem]:
         find_service(facts.mesh, said.host, said.port, document.namespace)
     except ConfigError as error:
         then = "refused" if said.failureModeDeny else "allowed without a limit"
-        yield meshd_problem(NEVER_COUNTS, ("spec", "service", "host"), f"requests are {then}: {error.message}")
+        yield NEVER_COUNTS.problem(("spec", "service", "host"), f"requests are {then}: {error.message}")
 
 
 def _tokens(facts: AnalyzerContext, document: Document) -> Iterator[Problem]:
@@ -44,8 +58,7 @@ def _tokens(facts: AnalyzerContext, document: Document) -> Iterator[Problem]:
     if not asking or _verifies(facts, document):
         return
     for path, attribute, then in asking:
-        yield meshd_problem(
-            WITHOUT_TOKENS,
+        yield WITHOUT_TOKENS.problem(
             path,
             f"no request has {attribute}, because these workloads verify no tokens: {then}; create a "
             "RequestAuthentication for the same workloads",
@@ -81,3 +94,13 @@ def _verifies(facts: AnalyzerContext, document: Document) -> bool:
     places = {(each.namespace, each.labels) for each in known} or {(document.namespace, tuple(sorted(labels.items())))}
     mesh = facts.mesh
     return any(rules_for(mesh.request_authentications, *place, mesh.root_namespace) for place in places)
+
+
+ANALYZERS: Final = (
+    Analyzer(
+        "meshd.RateLimits",
+        "the counters of rate limits exist, and limits can distinguish requests",
+        (NEVER_COUNTS, WITHOUT_TOKENS),
+        rate_limits,
+    ),
+)

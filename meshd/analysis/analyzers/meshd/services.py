@@ -14,11 +14,12 @@ from typing import Final
 
 import attrs
 
-from meshd.analysis.analyzers.context import AnalyzerContext, findings_of, meshd_problem
+from meshd.analysis.analyzers.context import Analyzer, AnalyzerContext, finding_of, findings_of
 from meshd.analysis.analyzers.index import WORKLOAD_KINDS, destinations
 from meshd.config.kinds.networking.entries import ServiceEntry, WorkloadEntry
 from meshd.config.kinds.networking.virtual_service import VirtualService
 from meshd.config.kinds.problems import Level, Problem
+from meshd.config.model.codes import Code
 from meshd.config.model.discovery.services import Protocol, Service, Source, from_kubernetes, protocol_of
 from meshd.config.model.discovery.workloads import (
     APP_PORT,
@@ -33,11 +34,66 @@ from meshd.config.model.resource import NamedResource
 from meshd.config.model.routing.rules import MESH, gateways_of
 from meshd.config.yaml.document import Document, Path
 
-# Finds ServiceEntries that conflict with others or with Services: a host or an address twice, and short hosts.
-
-OVERLAP: Final = "MD0038"
-SHORT_HOST: Final = "MD0039"
-SHARED_ADDRESS: Final = "MD0040"
+SERVICE_WITHOUT_ENDPOINTS: Final = Code(
+    "MD0037",
+    "ServiceWithoutEndpoints",
+    Level.WARNING,
+    "Routes have a Service as their destination whose selector matches no known workload.",
+    "Correct the selector, or the labels of the workloads.",
+)
+OVERLAP: Final = Code(
+    "MD0038",
+    "ServiceEntriesOverlap",
+    Level.WARNING,
+    "Two resources declare the same host differently. Where both are visible, only one of them applies.",
+    "Keep one. A Service has priority over a ServiceEntry, and an older resource over a newer one.",
+)
+SHORT_HOST: Final = Code(
+    "MD0039",
+    "ServiceEntryShortHost",
+    Level.WARNING,
+    "A ServiceEntry has a host without a dot. Rules interpret such a name as a Service of their own namespace.",
+    "Write the host with its domain.",
+)
+SHARED_ADDRESS: Final = Code(
+    "MD0040",
+    "AddressShared",
+    Level.WARNING,
+    "Two hosts have the same address and TCP port, so proxies cannot distinguish their connections.",
+    "Give each host its own address or port.",
+)
+SERVER_FIRST: Final = Code(
+    "MD0058",
+    "ServerFirstPortSniffed",
+    Level.WARNING,
+    "Connections to a port hang: its server sends first, but the proxy waits for data of the client to detect the "
+    "protocol.",
+    "Declare the port as tcp, by its name or by appProtocol.",
+)
+ANOTHER_PORT: Final = Code(
+    "MD0093",
+    "ApplicationAtAnotherPort",
+    Level.WARNING,
+    "The sidecar of an application has joined a Service, but the Service does not have the port of the application.",
+    "Start the application at the Service's targetPort (several on one machine: at 127.0.0.1, 127.0.0.2 ...), or set "
+    "its port as targetPort.",
+)
+SAME_HOST: Final = Code(
+    "MD0095",
+    "RoutedTwice",
+    Level.WARNING,
+    "A service has rules in a VirtualService and in routes of the Gateway API. Each caller uses only one of the two.",
+    "Put all rules into one of them, and remove the other.",
+)
+SHARED_TCP_PORT: Final = Code(
+    "MD0145",
+    "TcpPortShared",
+    Level.WARNING,
+    "Two Services have the same TCP port and no address. A sidecar that captures connections sees only the port, and "
+    "sends all connections to one of them. Clients that use `--bind` are not affected. Kubernetes gives each Service "
+    "an address, so the level is Info if the files may be for a cluster.",
+    "Use different ports, set a clusterIP, or start the sidecars with --dns, which gives each Service an address.",
+)
 
 
 def overlaps(facts: AnalyzerContext) -> Iterable[Finding]:
@@ -58,8 +114,7 @@ def overlaps(facts: AnalyzerContext) -> Iterable[Finding]:
 
 def _short(facts: AnalyzerContext, document: Document, host: str, index: int) -> Problem:
     full = facts.hosts.resolve(host, document.namespace)
-    return meshd_problem(
-        SHORT_HOST,
+    return SHORT_HOST.problem(
         ("spec", "hosts", index),
         f'the short host "{host}" is used literally, but rules with "{host}" mean {full} and do not find '
         f'it: write the host with its domain, as in "{full}"',
@@ -71,8 +126,7 @@ def _beside_service(facts: AnalyzerContext, document: Document, host: str, index
     """A Kubernetes Service with the same host, which has priority."""
     for service in facts.mesh.by_host.get(host, ()):
         if service.registry and _meet(document, service.export_to, service.namespace):
-            yield meshd_problem(
-                OVERLAP,
+            yield OVERLAP.problem(
                 ("spec", "hosts", index),
                 f"Service {service.namespace}/{service.name} has the same host {host} and has priority: where "
                 "both are visible, its endpoints and settings apply, not these; remove one of them, or use a "
@@ -102,8 +156,7 @@ def _beside(document: Document, host: str, index: int, declared: list[Document])
     differing = _differences(document.resource, first.resource)
     if differing:
         verb = "applies" if len(differing) == 1 else "apply"
-        yield meshd_problem(
-            OVERLAP,
+        yield OVERLAP.problem(
             ("spec", "hosts", index),
             f"ServiceEntry {first.namespace}/{first.name} ({first.origin}) has the same host {host} and is "
             f"older (or first by name): where both are visible, its {' and '.join(differing)} {verb}, not "
@@ -142,8 +195,7 @@ def _shared(document: Document, claims: dict[tuple[str, int], list[Service]]) ->
             first = others[0] if len(others) > 1 else None
             if first is None or first.host in entry.hosts or not _meet(document, first.export_to, first.namespace):
                 continue
-            yield meshd_problem(
-                SHARED_ADDRESS,
+            yield SHARED_ADDRESS.problem(
                 ("spec", "addresses", index),
                 f"connections to {address} port {port.number} go to {first.host} (namespace {first.namespace}), "
                 "which is older, because a proxy cannot distinguish the two hosts on a TCP port; give each host "
@@ -153,9 +205,6 @@ def _shared(document: Document, claims: dict[tuple[str, int], list[Service]]) ->
             break
 
 
-# Finds Services whose TCP connections a sidecar cannot distinguish.
-
-SHARED_TCP_PORT: Final = "MD0145"
 OUTSIDE_KUBERNETES: Final = frozenset({"WorkloadEntry", "WorkloadGroup", "ServiceEntry"})
 """Kinds that describe workloads on machines."""
 
@@ -194,19 +243,13 @@ def _same_tcp_port(document: Document, claims: dict[int, dict[tuple[str, str], S
         first = next(seen, own)
         if first is own:
             continue
-        yield meshd_problem(
-            SHARED_TCP_PORT,
+        yield SHARED_TCP_PORT.problem(
             ("spec", "ports", index),
             f"{first.name} (namespace {first.namespace}) has the same TCP port {port.port}, and neither Service has an "
             "address: outside Kubernetes, a sidecar that captures connections sends those for "
             f"{own.name} to {first.name}; give one of them another port, set clusterIP, or start the sidecars with --dns",
         )
 
-
-# Finds service ports without an application, and ports on which client and server wait for each other.
-
-SERVER_FIRST: Final = "MD0058"
-ANOTHER_PORT: Final = "MD0093"
 
 NUMBERS: Final = {
     21: "FTP",
@@ -250,8 +293,7 @@ def _server_first(document: Document, ports: Iterable[tuple[int, int, str]]) -> 
         spoken = NUMBERS.get(number) or next((each for each in NAMES if each in name.lower().split("-")), "")
         if spoken:
             path: Path = ("spec", "ports", index)
-            yield meshd_problem(
-                SERVER_FIRST,
+            yield SERVER_FIRST.problem(
                 path,
                 f"connections to port {number} hang: in {spoken} the server sends first, but the proxy waits for data of the client to detect the protocol; "
                 f'name the port "tcp-{name or spoken.lower()}" or set '
@@ -276,25 +318,19 @@ def workload_port_mismatches(facts: AnalyzerContext) -> Iterable[Finding]:
             if not any(backends for _, backends in backends_of_workloads(service, (workload,)))
         ]
         if missed and service.ports:
-            yield from findings_of(document, [_at_other_ports(missed, [port.target for port in service.ports])])
+            yield finding_of(document, _at_other_ports(missed, [port.target for port in service.ports]))
 
 
 def _at_other_ports(missed: list[Workload], targets: list[int | str]) -> Problem:
     first = min(missed, key=lambda each: each.name)
     more = f" (and {len(missed) - 1} more)" if len(missed) > 1 else ""
-    return meshd_problem(
-        ANOTHER_PORT,
+    return ANOTHER_PORT.problem(
         ("spec", "ports"),
         f"this Service sends no requests to {first.name}{more}: that application listens on port "
         f"{first.app_port}, but the Service has the target port {' and '.join(map(str, targets))}; start "
         "the application there (several on one machine: at 127.0.0.1, 127.0.0.2 ...), or set its port "
         "as targetPort",
     )
-
-
-# Finds services whose routes are defined twice: in a VirtualService and in routes of the Gateway API.
-
-SAME_HOST: Final = "MD0095"
 
 
 def services_with_two_kinds_of_routes(facts: AnalyzerContext) -> Iterable[Finding]:
@@ -318,16 +354,12 @@ def _rivals(
         host = facts.hosts.resolve(written, document.namespace)
         route = routes.get(host)
         if route is not None:
-            yield meshd_problem(
-                SAME_HOST,
+            yield SAME_HOST.problem(
                 ("spec", "hosts", index),
                 f"{route} is also for {host}, and each caller uses only one of the two: in namespace "
                 f"{route.namespace} the {route.kind}, elsewhere the older one; put all rules into one of them",
                 at_value=True,
             )
-
-
-SERVICE_WITHOUT_ENDPOINTS: Final = "MD0037"
 
 
 def without_endpoints(facts: AnalyzerContext) -> Iterable[Finding]:
@@ -348,16 +380,13 @@ def without_endpoints(facts: AnalyzerContext) -> Iterable[Finding]:
     for document in facts.kind("Service"):
         if (document.namespace, document.name) in lost:
             labels = ", ".join(f"{key}={value}" for key, value in sorted(document.resource.selector.items()))
-            yield from findings_of(
+            yield finding_of(
                 document,
-                [
-                    meshd_problem(
-                        SERVICE_WITHOUT_ENDPOINTS,
-                        ("spec", "selector"),
-                        f"requests to this Service get 503: no known workload in namespace {document.namespace} has the "
-                        f"labels {labels}; correct the selector or the labels",
-                    )
-                ],
+                SERVICE_WITHOUT_ENDPOINTS.problem(
+                    ("spec", "selector"),
+                    f"requests to this Service get 503: no known workload in namespace {document.namespace} has the "
+                    f"labels {labels}; correct the selector or the labels",
+                ),
             )
 
 
@@ -366,3 +395,44 @@ def _selects_nothing(facts: AnalyzerContext, service: Service) -> bool:
         return False
     backends = facts.mesh.backends.get((service.host, service.namespace), ())
     return not facts.workloads.of_service(service) and not any(each for _, each in backends)
+
+
+ANALYZERS: Final = (
+    Analyzer(
+        "meshd.SharedTcpPorts",
+        "sidecars can distinguish the TCP connections of all Services",
+        (SHARED_TCP_PORT,),
+        shared_tcp_ports,
+    ),
+    Analyzer(
+        "meshd.RoutedTwice",
+        "no service has both a VirtualService and routes of the Gateway API",
+        (SAME_HOST,),
+        services_with_two_kinds_of_routes,
+    ),
+    Analyzer(
+        "meshd.Endpoints",
+        "services with routes have workloads",
+        (SERVICE_WITHOUT_ENDPOINTS,),
+        without_endpoints,
+        offline=True,
+    ),
+    Analyzer(
+        "meshd.ServiceEntries", "no host is declared twice or without its domain", (OVERLAP, SHORT_HOST), overlaps
+    ),
+    Analyzer(
+        "meshd.SharedAddresses", "no two hosts share an address and a TCP port", (SHARED_ADDRESS,), shared_addresses
+    ),
+    Analyzer(
+        "meshd.ServerFirst",
+        "the proxy need not detect the protocol of ports where the server sends first",
+        (SERVER_FIRST,),
+        server_first,
+    ),
+    Analyzer(
+        "meshd.ApplicationPorts",
+        "services have the ports of the applications whose sidecars have registered",
+        (ANOTHER_PORT,),
+        workload_port_mismatches,
+    ),
+)

@@ -5,20 +5,35 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Final
 
-from meshd.analysis.analyzers.context import AnalyzerContext, findings_of, meshd_problem
+from meshd.analysis.analyzers.context import Analyzer, AnalyzerContext, findings_of
 from meshd.config.compiler.policies.selection import provider_named
 from meshd.config.compiler.telemetry.logs import remote_of
 from meshd.config.kinds.kubernetes import ConfigMap
 from meshd.config.kinds.mesh.config import MeshConfig
 from meshd.config.kinds.mesh.providers import ExtensionProvider, all_providers
-from meshd.config.kinds.problems import Problem
+from meshd.config.kinds.problems import Level, Problem
 from meshd.config.kinds.telemetry import ProviderRef, Telemetry
+from meshd.config.model.codes import Code
 from meshd.config.model.findings import Finding
 from meshd.config.yaml.document import Path
 
-# Finds traces that have no usable provider.
-
-NO_TRACE_COLLECTOR: Final = "MD0106"
+NO_TRACE_COLLECTOR: Final = Code(
+    "MD0106",
+    "NobodyHearsOfTraces",
+    Level.WARNING,
+    "Traces have no usable provider: none is set, or it is not defined, meshd does not support it, or its service "
+    "does not exist.",
+    "Define the provider in the extensionProviders of MeshConfig as opentelemetry or zipkin, with an existing service.",
+)
+NO_PROVIDER: Final = Code(
+    "MD0120",
+    "ProviderToldNothing",
+    Level.WARNING,
+    "The provider of a Telemetry is not defined, meshd does not support it, or its service does not exist. It gets no "
+    "metrics or access logs.",
+    "For metrics, use prometheus. For access logs, use a provider with envoyFileAccessLog (such as the built-in "
+    "envoy), or with envoyOtelAls, envoyHttpAls or envoyTcpAls and an existing service.",
+)
 
 
 def collectors(facts: AnalyzerContext) -> Iterable[Finding]:
@@ -46,13 +61,13 @@ def _of_telemetry(facts: AnalyzerContext, telemetry: Telemetry, *, somebody: boo
             why = "no provider is set here or in MeshConfig's defaultProviders"
             if facts.mesh.config.defaultConfig.tracing is not None:
                 why += "; if a Telemetry configures tracing, defaultConfig.tracing does not apply (as in Istio)"
-            yield meshd_problem(NO_TRACE_COLLECTOR, path, f"these traces are not sent: {why}")
+            yield NO_TRACE_COLLECTOR.problem(path, f"these traces are not sent: {why}")
 
 
 def _without_collector(facts: AnalyzerContext, named: Iterable[tuple[tuple[str | int, ...], str]]) -> Iterator[Problem]:
     for path, name in named:
         if name and (why := _why_no_collector(facts, name)):
-            yield meshd_problem(NO_TRACE_COLLECTOR, path, f"these traces are not sent: {why}", at_value=True)
+            yield NO_TRACE_COLLECTOR.problem(path, f"these traces are not sent: {why}", at_value=True)
 
 
 def _why_no_collector(facts: AnalyzerContext, name: str) -> str:
@@ -76,9 +91,6 @@ def provider_host_problem(facts: AnalyzerContext, service: str) -> str:
     return ""
 
 
-# Finds Telemetries whose providers are not usable.
-
-NO_PROVIDER: Final = "MD0120"
 _METRICS: Final = ("prometheus",)
 _LOGS: Final = ("envoyFileAccessLog", "envoyOtelAls", "envoyHttpAls", "envoyTcpAls")
 
@@ -105,7 +117,7 @@ def _each(named: Sequence[ProviderRef], path: Path, facts: AnalyzerContext, want
         if not why and provider is not None and (remote := remote_of(provider)) is not None:
             why = provider_host_problem(facts, remote.service)
         if reference.name and why:
-            yield meshd_problem(NO_PROVIDER, (*path, "providers", index, "name"), why, at_value=True)
+            yield NO_PROVIDER.problem((*path, "providers", index, "name"), why, at_value=True)
 
 
 def _why_useless(name: str, provider: ExtensionProvider | None, config: MeshConfig, wanted: Sequence[str]) -> str:
@@ -119,3 +131,14 @@ def _why_useless(name: str, provider: ExtensionProvider | None, config: MeshConf
 
 def _is_one(provider: ExtensionProvider, wanted: Sequence[str]) -> bool:
     return any(getattr(provider, kind) is not None for kind in wanted)
+
+
+ANALYZERS: Final = (
+    Analyzer(
+        "meshd.TelemetryProviders",
+        "the providers of Telemetries exist, and meshd can send data to them",
+        (NO_PROVIDER,),
+        providers,
+    ),
+    Analyzer("meshd.Collectors", "traces have a provider", (NO_TRACE_COLLECTOR,), collectors),
+)

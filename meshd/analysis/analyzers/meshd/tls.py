@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 from typing import TYPE_CHECKING, Final
 
-from meshd.analysis.analyzers.context import AnalyzerContext, findings_of, meshd_problem
+from meshd.analysis.analyzers.context import Analyzer, AnalyzerContext, finding_of, findings_of
 from meshd.analysis.analyzers.index import destinations
 from meshd.analysis.analyzers.meshd.authz import ports_of_policy
 from meshd.analysis.analyzers.meshd.certificates import (
@@ -26,9 +26,10 @@ from meshd.config.kinds.networking.destination_rule import (
     TrafficPolicy,
 )
 from meshd.config.kinds.networking.virtual_service import VirtualService
-from meshd.config.kinds.problems import Problem
+from meshd.config.kinds.problems import Level, Problem
 from meshd.config.kinds.registry import NETWORKING
 from meshd.config.kinds.security import AuthorizationPolicy, MutualTLSMode
+from meshd.config.model.codes import Code
 from meshd.config.model.discovery.services import Port, Service, Source
 from meshd.config.model.findings import Finding
 from meshd.config.model.gateway_api.conversion import ResolvedPolicyTarget, resolve_policy_targets
@@ -39,11 +40,39 @@ from meshd.config.yaml.document import Document, Path
 if TYPE_CHECKING:
     from meshd.config.compiler.policies.authn import EffectiveMtlsMode
 
-# Finds DestinationRules whose TLS mode the server does not accept, and application TLS on PERMISSIVE ports.
+TLS_CONFLICT: Final = Code(
+    "MD0036",
+    "TlsModesConflict",
+    Level.WARNING,
+    "A DestinationRule sets a TLS mode that the service's PeerAuthentication does not accept. Every call is refused.",
+    "Remove tls from the DestinationRule. Proxies then choose mTLS automatically for each workload.",
+)
+APPLICATION_TLS: Final = Code(
+    "MD0059",
+    "ApplicationTlsOnPermissivePort",
+    Level.INFO,
+    "An application uses its own TLS on a port that also accepts callers without mTLS. Policies cannot see the "
+    "identity or the requests of these callers.",
+    "Set the port to STRICT, or let the proxy handle TLS.",
+)
+WITHOUT_EFFECT: Final = Code(
+    "MD0077",
+    "BackendTLSPolicyWithoutEffect",
+    Level.WARNING,
+    "A BackendTLSPolicy has no effect: its target does not exist, or an older policy or a DestinationRule has "
+    "priority.",
+    "Correct the target's name or sectionName, or remove one of the two.",
+)
+DOUBLE_TLS: Final = Code(
+    "MD0148",
+    "EncryptedTwice",
+    Level.WARNING,
+    "A DestinationRule encrypts the calls to a port with the protocol HTTPS or TLS. Applications encrypt these calls "
+    "themselves, so the server gets TLS inside TLS, and the calls fail or hang.",
+    "If applications call `https://`, remove tls from the rule. If they call `http://`, change the protocol of the "
+    "port to HTTP, and set targetPort: 443 in the ServiceEntry.",
+)
 
-TLS_CONFLICT: Final = "MD0036"
-APPLICATION_TLS: Final = "MD0059"
-DOUBLE_TLS: Final = "MD0148"
 
 SOMEWHERE_ELSE: Final = ""
 """A namespace without relation to a rule or a service."""
@@ -146,7 +175,7 @@ def _problem(service: Service, port: Port, path: Path, tls: ClientTLSSettings, o
     else:
         why = f"port {port.number} of {service.host} accepts only plaintext{policy}, but {tls.mode.value} sends mTLS"
         remedy = "use DISABLE, or remove tls so that proxies choose the mode automatically"
-    return meshd_problem(TLS_CONFLICT, (*path, "mode"), f"every call is refused: {why}; {remedy}", at_value=True)
+    return TLS_CONFLICT.problem((*path, "mode"), f"every call is refused: {why}; {remedy}", at_value=True)
 
 
 def double_tls(facts: AnalyzerContext) -> Iterable[Finding]:
@@ -188,8 +217,7 @@ def _routed_ports(facts: AnalyzerContext) -> set[tuple[str, int]]:
 
 
 def _encrypted_twice(host: str, port: Port, path: Path, tls: ClientTLSSettings) -> Problem:
-    return meshd_problem(
-        DOUBLE_TLS,
+    return DOUBLE_TLS.problem(
         (*path, "mode"),
         f"calls to port {port.number} of {host} are encrypted twice, and fail: applications encrypt them themselves "
         f"(protocol {port.protocol.upper()}), and {tls.mode.value} encrypts them again; remove tls, or change the "
@@ -220,19 +248,13 @@ def _application_tls(facts: AnalyzerContext, document: Document, policy: Documen
                 continue
             decided = facts.workloads.behind(service, port)
             if any(each.mode is MutualTLSMode.PERMISSIVE for each in decided):
-                yield meshd_problem(
-                    APPLICATION_TLS,
+                yield APPLICATION_TLS.problem(
                     ("spec", "ports", numbers.index(port.number)),
                     f"the application uses its own TLS on port {port.number}, and the port is PERMISSIVE: the proxy "
                     "cannot decrypt the TLS of callers without a sidecar, so AuthorizationPolicy "
                     f"{policy.namespace}/{policy.name} sees neither their identity nor their requests; set the port "
                     "to STRICT, or let the proxy handle TLS",
                 )
-
-
-# Finds BackendTLSPolicies without a target, or without usable CA certificates.
-
-WITHOUT_EFFECT: Final = "MD0077"
 
 
 def policies(facts: AnalyzerContext) -> Iterable[Finding]:
@@ -246,8 +268,8 @@ def policies(facts: AnalyzerContext) -> Iterable[Finding]:
         missing = aim.fault.startswith("there is no ") and not knows_kind_in(facts, "Service", aim.policy.namespace)
         fault = aim.fault or _overruled(facts, rules, aim)
         if fault and not missing:
-            problem = meshd_problem(WITHOUT_EFFECT, ("spec", "targetRefs", aim.index), f"this has no effect: {fault}")
-            yield from findings_of(aim.policy, (problem,))
+            problem = WITHOUT_EFFECT.problem(("spec", "targetRefs", aim.index), f"this has no effect: {fault}")
+            yield finding_of(aim.policy, problem)
         elif facts.mesh.peer_authentications:
             yield from findings_of(aim.policy, _opposed(facts, aim))
     for document in documents:
@@ -257,9 +279,8 @@ def policies(facts: AnalyzerContext) -> Iterable[Finding]:
             if each.kind == "ConfigMap":
                 because = fault_of_referenced_authorities(facts, each.kind, document.namespace, each.name)
             if because:
-                yield from findings_of(
-                    document,
-                    (meshd_problem(GATEWAY_CERTIFICATE_UNUSABLE, path, f"it cannot verify any backend: {because}"),),
+                yield finding_of(
+                    document, GATEWAY_CERTIFICATE_UNUSABLE.problem(path, f"it cannot verify any backend: {because}")
                 )
 
 
@@ -292,5 +313,28 @@ def _opposed(facts: AnalyzerContext, aim: ResolvedPolicyTarget) -> Iterator[Prob
                     f"every call is refused: port {port.number} of {service.host} accepts only the mesh's mTLS; "
                     "remove the policy, and proxies use mTLS automatically"
                 )
-                yield meshd_problem(TLS_CONFLICT, ("spec", "targetRefs", aim.index), message)
+                yield TLS_CONFLICT.problem(("spec", "targetRefs", aim.index), message)
                 return
+
+
+ANALYZERS: Final = (
+    Analyzer("meshd.TlsConflicts", "client and server of a call use the same TLS mode", (TLS_CONFLICT,), tls_conflicts),
+    Analyzer(
+        "meshd.DoubleTls",
+        "DestinationRules do not encrypt calls that applications encrypt themselves",
+        (DOUBLE_TLS,),
+        double_tls,
+    ),
+    Analyzer(
+        "meshd.ApplicationTls",
+        "the proxy can decrypt the traffic that policies control",
+        (APPLICATION_TLS,),
+        application_tls,
+    ),
+    Analyzer(
+        "meshd.BackendTLSPolicies",
+        "BackendTLSPolicies have a target and CA certificates",
+        (TLS_CONFLICT, GATEWAY_CERTIFICATE_UNUSABLE, WITHOUT_EFFECT),
+        policies,
+    ),
+)

@@ -5,16 +5,31 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 from typing import Final
 
-from meshd.analysis.analyzers.context import AnalyzerContext, findings_of, meshd_problem
+from meshd.analysis.analyzers.context import Analyzer, AnalyzerContext, finding_of, findings_of
 from meshd.analysis.analyzers.index import destinations
 from meshd.config.kinds.networking.virtual_service import Destination, VirtualService
-from meshd.config.kinds.problems import Problem
+from meshd.config.kinds.problems import Level, Problem
 from meshd.config.model import hosts
+from meshd.config.model.codes import Code
 from meshd.config.model.findings import Finding
 from meshd.config.model.hosts import MESH, NameIndex, gateway_name, visible
 from meshd.config.yaml.document import Document, Key, Path
 
-# Determines the namespaces in which a VirtualService applies.
+HOST_NOT_SEEN: Final = Code(
+    "MD0046",
+    "HostNotVisible",
+    Level.WARNING,
+    "A destination exists, but it is not exported to the namespace in which the rule applies.",
+    "Add that namespace to the exportTo of the Service or ServiceEntry.",
+)
+WILDCARD_TAKES_SERVICES: Final = Code(
+    "MD0048",
+    "WildcardTakesServices",
+    Level.INFO,
+    "A wildcard host of a VirtualService also applies to services of other namespaces.",
+    "List the intended hosts.",
+)
+
 
 NETWORKING = "networking.istio.io"
 
@@ -59,11 +74,6 @@ def _gateways_at(service: VirtualService, path: Path) -> tuple[str, ...]:
     return service.gateways
 
 
-# Finds hosts that are not visible to their callers, and wildcards that include other services.
-
-HOST_NOT_SEEN: Final = "MD0046"
-WILDCARD_TAKES_SERVICES: Final = "MD0048"
-
 MOST_NAMES: Final = 3
 """The most names in one message. The message counts the rest."""
 
@@ -88,7 +98,7 @@ def _unseen(facts: AnalyzerContext, document: Document, target: Destination, pat
     if blind:
         reason = facts.hosts.why_hidden(host, blind[0])
         message = f"callers in namespace {blind[0]} get 503: {reason}"
-        yield meshd_problem(HOST_NOT_SEEN, (*path, "host"), message, at_value=True)
+        yield HOST_NOT_SEEN.problem((*path, "host"), message, at_value=True)
 
 
 def wildcards(facts: AnalyzerContext) -> Iterable[Finding]:
@@ -116,15 +126,25 @@ def wildcards(facts: AnalyzerContext) -> Iterable[Finding]:
             and not hosts.is_wildcard(service.host)
         )
         if taken:
-            yield from findings_of(document, [_takes(pattern, index, taken)])
+            yield finding_of(document, _takes(pattern, index, taken))
 
 
 def _takes(pattern: str, index: int, taken: list[str]) -> Problem:
     more = f" and {len(taken) - MOST_NAMES} more" if len(taken) > MOST_NAMES else ""
-    return meshd_problem(
-        WILDCARD_TAKES_SERVICES,
+    return WILDCARD_TAKES_SERVICES.problem(
         ("spec", "hosts", index),
         f'"{pattern}" also matches the services {", ".join(taken[:MOST_NAMES])}{more} of other '
         "namespaces, where requests without a matching rule get 404; list the intended hosts",
         at_value=True,
     )
+
+
+ANALYZERS: Final = (
+    Analyzer("meshd.UnseenHosts", "callers can see the hosts of their destinations", (HOST_NOT_SEEN,), unseen_hosts),
+    Analyzer(
+        "meshd.Wildcards",
+        "wildcard hosts do not include other services by accident",
+        (WILDCARD_TAKES_SERVICES,),
+        wildcards,
+    ),
+)

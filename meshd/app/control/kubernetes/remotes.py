@@ -216,7 +216,7 @@ class RemoteClusters:
 
         No resource defines the name of the own cluster, but MeshNetworks may contain it.
         """
-        return finding.code != UNKNOWN_REGISTRY or not finding.message.startswith(f'"{self.home}" in network ')
+        return finding.code != UNKNOWN_REGISTRY.code or not finding.message.startswith(f'"{self.home}" in network ')
 
     def _access(self, name: str) -> KubeAccess:
         if name not in self._joined:

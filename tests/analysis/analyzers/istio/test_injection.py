@@ -6,7 +6,8 @@ import json
 
 import pytest
 
-from meshd.analysis.analyzers.istio.injection import automatic_images, images, injection
+from meshd.analysis.analyzers.istio.injection import images, injection
+from meshd.analysis.analyzers.istio.webhooks import automatic_images
 from tests.analysis.analyzers.istio.cases import deployment, istio, join, mesh, namespace, pod, said
 
 PROXY = "containers: [{name: app, image: app}, {name: istio-proxy, image: hub/proxyv2:1}]"

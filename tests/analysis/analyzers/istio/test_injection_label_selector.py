@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from meshd.analysis.analyzers.istio.injection import matches
+from meshd.analysis.analyzers.istio.webhooks import matches
 from meshd.config.kinds.fields import freeze
 
 LABELS = {"a": "b", "c": ""}

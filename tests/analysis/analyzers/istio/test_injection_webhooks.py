@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from meshd.analysis.analyzers.istio.injection import external_control_plane, injectors
+from meshd.analysis.analyzers.istio.webhooks import external_control_plane, injectors
 from tests.analysis.analyzers.istio.cases import ask, join, said, service
 
 ISTIOD = service("istiod", "{port: 443}", namespace="istio-system")

@@ -7,10 +7,10 @@ import json
 import yaml
 
 from meshd.analysis.analyzers.context import AnalyzerContext
-from meshd.analysis.analyzers.meshd.registry import MESHD_ANALYZERS
 from meshd.analysis.analyzers.registry import run
 from meshd.config.documents.source import read_entries
 from meshd.config.kinds.problems import Level
+from tests.analysis.analyzers.groups import MESHD_ANALYZERS
 from tests.config.validation.cases import LOADER
 from tests.corpus import corpus_path
 

@@ -9,18 +9,45 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 from typing import Final
 
-from meshd.analysis.analyzers.context import AnalyzerContext, findings_of, meshd_problem
+from meshd.analysis.analyzers.context import Analyzer, AnalyzerContext, findings_of
 from meshd.config.kinds.networking.virtual_service import HTTPRoute, VirtualService
-from meshd.config.kinds.problems import Problem
+from meshd.config.kinds.problems import Level, Problem
+from meshd.config.model.codes import Code
 from meshd.config.model.findings import Finding
 from meshd.config.model.hosts import visible
 from meshd.config.model.routing.delegates import merge_matches
 from meshd.config.yaml.document import Document, Path
 
-NOT_FOUND: Final = "MD0029"
-UNUSABLE: Final = "MD0030"
-CONTRADICTS: Final = "MD0031"
-UNUSED: Final = "MD0032"
+NOT_FOUND: Final = Code(
+    "MD0029",
+    "DelegateNotFound",
+    Level.ERROR,
+    "The delegate VirtualService of a rule does not exist.",
+    "Create the delegate, correct its name or namespace, or write a route.",
+)
+UNUSABLE: Final = Code(
+    "MD0030",
+    "DelegateUnusable",
+    Level.ERROR,
+    "A delegate is not valid: it has hosts, has delegates itself, is part of a cycle, or is not exported.",
+    "A delegate needs http rules with routes, must have no hosts and no gateways, and must be visible in the "
+    "namespace of the rule that uses it.",
+)
+CONTRADICTS: Final = Code(
+    "MD0031",
+    "DelegateRuleContradicts",
+    Level.WARNING,
+    "A rule of a delegate matches requests that the delegating rule does not match. The delegate's rule is ignored.",
+    "Make its matches part of the delegating rule's matches: use a longer prefix, and the same headers or more.",
+)
+UNUSED: Final = Code(
+    "MD0032",
+    "DelegateUnused",
+    Level.WARNING,
+    "A VirtualService without hosts is a delegate, but no VirtualService uses it.",
+    "Use it as a delegate, or give it hosts.",
+)
+
 
 NETWORKING: Final = "networking.istio.io"
 
@@ -53,8 +80,7 @@ def _of_root(
     found = known.get(name)
     if found is None:
         if not facts.has("VirtualService", NETWORKING, *name):
-            yield meshd_problem(
-                NOT_FOUND,
+            yield NOT_FOUND.problem(
                 path,
                 f"the delegate VirtualService {text} does not exist, so this rule is skipped and later rules "
                 "apply; create the delegate, or write a route",
@@ -62,29 +88,25 @@ def _of_root(
         return
     target: VirtualService = found.resource
     if circle := _circle(known, name, (document.namespace, document.name)):
-        yield meshd_problem(
-            UNUSABLE,
+        yield UNUSABLE.problem(
             path,
             f"the delegates form a cycle ({' to '.join('/'.join(each) for each in circle)}), so none of "
             "these rules is used; a delegate needs its own routes",
         )
     elif target.hosts:
-        yield meshd_problem(
-            UNUSABLE,
+        yield UNUSABLE.problem(
             path,
             f"{text} has hosts, so it is not a delegate and this rule is not used: remove its hosts and "
             "gateways, or write a route here",
         )
     elif any(route.delegate is not None for route in target.http):
-        yield meshd_problem(
-            UNUSABLE,
+        yield UNUSABLE.problem(
             path,
             f"the delegate {text} has delegates itself, but there is only one level: the rules with these "
             "delegates are not used; use their delegates here directly",
         )
     elif not visible(target.exportTo, found.namespace, document.namespace):
-        yield meshd_problem(
-            UNUSABLE,
+        yield UNUSABLE.problem(
             path,
             f"the delegate {text} is not exported to namespace {document.namespace}, so this rule is not used: "
             f'add "{document.namespace}" to its exportTo',
@@ -112,8 +134,7 @@ def _circle(known: dict[Name, Document], start: Name, root: Name) -> tuple[Name,
 def _of_delegate(document: Document, roots: list[tuple[Document, HTTPRoute]]) -> Iterator[Problem]:
     service: VirtualService = document.resource
     if not roots:
-        yield meshd_problem(
-            UNUSED,
+        yield UNUSED.problem(
             ("metadata", "name"),
             "this VirtualService has no hosts and is not used as a delegate, so it has no effect: give it "
             "hosts, or use it as a delegate",
@@ -124,9 +145,18 @@ def _of_delegate(document: Document, roots: list[tuple[Document, HTTPRoute]]) ->
         contrary = [root for root, outer in roots if merge_matches(outer.match, route.match) is None]
         if contrary:
             names = ", ".join(sorted(f"{root.namespace}/{root.name}" for root in contrary))
-            yield meshd_problem(
-                CONTRADICTS,
+            yield CONTRADICTS.problem(
                 ("spec", "http", index),
                 f"rule {index} matches requests that the delegating rule of {names} does not match, so it is "
                 "ignored there: its matches must be part of that rule's matches (a longer prefix, more headers)",
             )
+
+
+ANALYZERS: Final = (
+    Analyzer(
+        "meshd.Delegates",
+        "delegates exist, are valid, match their rule and are used",
+        (NOT_FOUND, UNUSABLE, CONTRADICTS, UNUSED),
+        delegates,
+    ),
+)

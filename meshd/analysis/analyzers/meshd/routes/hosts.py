@@ -9,15 +9,25 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 from typing import Final
 
-from meshd.analysis.analyzers.context import AnalyzerContext, findings_of, meshd_problem
+from meshd.analysis.analyzers.context import Analyzer, AnalyzerContext, findings_of
 from meshd.config.kinds.networking.virtual_service import VirtualService
-from meshd.config.kinds.problems import Problem
+from meshd.config.kinds.problems import Level, Problem
+from meshd.config.model.codes import Code
 from meshd.config.model.findings import Finding
 from meshd.config.model.hosts import MESH, is_wildcard
 from meshd.config.yaml.document import Document
 from meshd.text import similar_names
 
-MISSPELT: Final = "MD0144"
+MISSPELT: Final = Code(
+    "MD0144",
+    "HostMisspelt",
+    Level.WARNING,
+    "No service has the host of a VirtualService, but the name is similar to that of a service. The routes have no "
+    "effect on requests to that service.",
+    "Correct the host, or create the service.",
+)
+
+
 MOST_NAMES: Final = 2000
 """The most hosts among which to search for a similar one."""
 SIMILAR: Final = 0.7
@@ -45,8 +55,7 @@ def _of_hosts(facts: AnalyzerContext, document: Document) -> Iterator[Problem]:
             continue
         meant = _meant(host, facts.mesh.by_host)
         if meant:
-            yield meshd_problem(
-                MISSPELT,
+            yield MISSPELT.problem(
                 ("spec", "hosts", index),
                 f'no service has the host "{written}", so these routes have no effect; did you mean '
                 f'"{_as_written(meant, written, document.namespace, facts.mesh.domain)}"?',
@@ -97,3 +106,8 @@ def typing_mistakes(one: str, other: str) -> int:
 def _as_written(host: str, written: str, namespace: str, domain: str) -> str:
     """The known host in the form in which the user wrote the other one."""
     return host.removesuffix(f".{namespace}.svc.{domain}") if "." not in written else host
+
+
+ANALYZERS: Final = (
+    Analyzer("meshd.MisspeltHosts", "hosts of VirtualServices are not misspelt", (MISSPELT,), misspelt_hosts),
+)

@@ -12,9 +12,10 @@ from typing import Final
 
 import attrs
 
-from meshd.analysis.analyzers.context import AnalyzerContext, findings_of, meshd_problem
+from meshd.analysis.analyzers.context import Analyzer, AnalyzerContext, findings_of
 from meshd.analysis.analyzers.meshd.authz_values import mode_of
-from meshd.analysis.analyzers.meshd.routes.paths import NEVER_MATCHES, has_alternatives, split_regex
+from meshd.analysis.analyzers.meshd.routes.paths import NEVER_MATCHES
+from meshd.analysis.analyzers.meshd.routes.regex import has_alternatives, split_regex
 from meshd.config.kinds.fields import StringMatch
 from meshd.config.kinds.gateway_api.routes import HTTPRoute as KubernetesHTTPRoute
 from meshd.config.kinds.gateway_api.routes import MatchType, PathMatchType
@@ -66,7 +67,7 @@ def _connections(service: VirtualService) -> Iterator[tuple[Path, TLSMatchAttrib
 
 
 def _never(path: Path, value: object, why: str) -> Problem:
-    return meshd_problem(NEVER_MATCHES, path, f'"{value}" matches no request: {why}', at_value=True)
+    return NEVER_MATCHES.problem(path, f'"{value}" matches no request: {why}', at_value=True)
 
 
 def _of_request(match: HTTPMatchRequest, mode: str, path: Path) -> Iterator[Problem]:
@@ -185,7 +186,7 @@ class _Places:
             listed = ", ".join(map(str, sorted(self.ports)))
             owner = "service" if self.gateways == {MESH} else "gateway"
             why = f"no {owner} of this VirtualService has port {port}, only {listed}, so this match has no effect"
-            yield meshd_problem(NEVER_MATCHES, (*path, "port"), why, at_value=True)
+            yield NEVER_MATCHES.problem((*path, "port"), why, at_value=True)
         elsewhere = [each for each in gateways if model_hosts.gateway_name(each, self.namespace) not in self.gateways]
         if self.gateways and gateways and len(elsewhere) == len(gateways):
             why = "the VirtualService is not bound to this gateway; add it to spec.gateways, or correct its name"
@@ -246,3 +247,19 @@ def impossible_matches_of_http_routes(facts: AnalyzerContext) -> Iterable[Findin
                     if each.type is MatchType.EXACT and (why := why_no_query(each.value)):
                         problems.append(_never((*here, "queryParams", number, "value"), each.value, why))
         yield from findings_of(document, problems)
+
+
+ANALYZERS: Final = (
+    Analyzer(
+        "meshd.ImpossibleMatches",
+        "at least one request can fulfil each match of a VirtualService",
+        (NEVER_MATCHES,),
+        impossible_matches,
+    ),
+    Analyzer(
+        "meshd.ImpossibleHTTPRouteMatches",
+        "the same for HTTPRoutes",
+        (NEVER_MATCHES,),
+        impossible_matches_of_http_routes,
+    ),
+)

@@ -10,135 +10,60 @@ from typing import Final
 
 import attrs
 
-from meshd.analysis.analyzers.context import AnalyzerContext, findings_of, meshd_problem
+from meshd.analysis.analyzers.context import Analyzer, AnalyzerContext, findings_of
+from meshd.analysis.analyzers.meshd.routes.regex import RegexParts, has_bare_dot, split_regex
 from meshd.config.kinds.fields import StringMatch
 from meshd.config.kinds.networking.virtual_service import HTTPMatchRequest, HTTPRoute, VirtualService
-from meshd.config.kinds.problems import Problem
+from meshd.config.kinds.problems import Level, Problem
+from meshd.config.model.codes import Code
 from meshd.config.model.findings import Finding
 from meshd.config.yaml.document import Path
 
-# Derives properties of a regular expression from its text, without running it.
+PREFIX_WITHIN_WORD: Final = Code(
+    "MD0012",
+    "PrefixWithinWord",
+    Level.INFO,
+    "A prefix such as /api also matches /apix, because a prefix need not end at a slash.",
+    "Match exact /api and prefix /api/ instead.",
+)
+REWRITE_JOINS_BADLY: Final = Code(
+    "MD0013",
+    "RewriteJoinsBadly",
+    Level.WARNING,
+    "A rewrite replaces a prefix with a slash at its end by one without, or the reverse. The resulting paths have two "
+    "slashes or lack one.",
+    "Use a slash at the end of both or of neither. If necessary, match the exact path separately.",
+)
+NEVER_MATCHES: Final = Code(
+    "MD0014",
+    "NeverMatches",
+    Level.WARNING,
+    "No request has the path of this match: it does not begin with a slash, or it contains a query.",
+    "Write the path from its first slash up to the question mark. Match queries with queryParams.",
+)
+REGEX_ANCHORS: Final = Code(
+    "MD0015",
+    "RegexMisunderstood",
+    Level.WARNING,
+    "A regular expression must match the whole text, but this one looks like a search for a part of it. Or a dot in a "
+    "host matches any character.",
+    'Add ".*" where other text may precede or follow, and write "\\." for a dot.',
+)
+REGEX_NOT_NEEDED: Final = Code(
+    "MD0016",
+    "RegexNotNeeded",
+    Level.INFO,
+    "A regular expression does the same as exact or prefix.",
+    "Use exact or prefix. They are faster and easier to read.",
+)
+REGEX_LARGE: Final = Code(
+    "MD0017",
+    "RegexLarge",
+    Level.INFO,
+    "A regular expression compiles to a very large program, and every request that reaches this rule must run it.",
+    "Use smaller repetitions, or several prefixes.",
+)
 
-_META = frozenset(".[]()*+?{}|^$\\")
-_QUANTIFIERS = frozenset("*+?{")
-
-
-@attrs.frozen
-class RegexParts:
-    """An expression that must match the whole text.
-
-    ``literal`` is the beginning of every matching text. ``rest`` is the expression after it, "" if there is none.
-    """
-
-    literal: str
-    rest: str
-
-    @property
-    def exact(self) -> bool:
-        """Whether it matches only one text, the literal."""
-        return not self.rest
-
-    @property
-    def prefix(self) -> bool:
-        """Whether it matches every text that begins with the literal."""
-        return self.rest == ".*"
-
-
-def split_regex(pattern: str) -> RegexParts:
-    """Splits an expression into its literal beginning and the rest."""
-    text = pattern.removeprefix("^")
-    if text.endswith("$") and not text.endswith("\\$"):
-        text = text[:-1]
-    if has_alternatives(text):
-        return RegexParts("", text)
-    literal: list[str] = []
-    at = 0
-    while at < len(text):
-        character, width = _literal_at(text, at)
-        if not width:
-            break
-        literal.append(character)
-        at += width
-    if at < len(text) and text[at] in _QUANTIFIERS and literal:
-        # The quantifier applies to the last character, which may then be absent.
-        at -= 1 if text[at - 2 : at - 1] != "\\" else 2
-        literal.pop()
-    return RegexParts("".join(literal), text[at:])
-
-
-def _literal_at(text: str, at: int) -> tuple[str, int]:
-    """The literal character at a position, and its width in the expression; 0 if there is none."""
-    character = text[at]
-    if character == "\\":
-        escaped = text[at + 1 : at + 2]
-        # Letters and digits after a backslash are classes, anchors and groups.
-        return (escaped, 2) if escaped and not escaped.isalnum() else ("", 0)
-    return ("", 0) if character in _META else (character, 1)
-
-
-def has_alternatives(text: str) -> bool:
-    """Whether the whole expression is an alternative (``a|b``), or a part that matters for its beginning."""
-    depth = 0
-    for character in _outside_classes(text):
-        if character == "(":
-            depth += 1
-        elif character == ")":
-            depth -= 1
-        elif character == "|" and depth == 0:
-            return True
-    return False
-
-
-def has_bare_dot(text: str) -> bool:
-    """Whether a ``.`` between two letters or digits matches any character, as in ``example.com``."""
-    plain = [*_outside_classes(text), ""]
-    return any(
-        here == "." and before.isalnum() and after.isalnum()
-        for before, here, after in zip(plain, plain[1:], plain[2:], strict=False)
-    )
-
-
-def _outside_classes(text: str) -> list[str]:
-    """The literal characters and operators: those that are neither escaped nor inside ``[...]``.
-
-    An escaped character or a class is one empty item.
-    """
-    found: list[str] = []
-    at = 0
-    while at < len(text):
-        character = text[at]
-        if character == "\\":
-            found.append("")
-            at += 2
-        elif character == "[":
-            found.append("")
-            at = _class_end(text, at)
-        else:
-            found.append(character)
-            at += 1
-    return found
-
-
-def _class_end(text: str, start: int) -> int:
-    """The end of the class that begins at ``start``."""
-    at = start + 1
-    if text[at : at + 1] == "^":
-        at += 1
-    if text[at : at + 1] == "]":
-        at += 1
-    while at < len(text) and text[at] != "]":
-        at += 2 if text[at] == "\\" else 1
-    return at + 1
-
-
-# Finds paths in routes whose effect may differ from the intention: prefixes, rewrites, regular expressions.
-
-PREFIX_WITHIN_WORD: Final = "MD0012"
-REWRITE_JOINS_BADLY: Final = "MD0013"
-NEVER_MATCHES: Final = "MD0014"
-REGEX_ANCHORS: Final = "MD0015"
-REGEX_NOT_NEEDED: Final = "MD0016"
-REGEX_LARGE: Final = "MD0017"
 
 LARGE_PROGRAM: Final = 1000
 """Instructions of RE2, about forty times those of an ordinary expression.
@@ -205,8 +130,7 @@ def _prefix(elsewhere: _Elsewhere, match: HTTPMatchRequest, index: int, path: Pa
     if not prefix or not prefix[-1].isalnum() or elsewhere.knows_slash(prefix, index):
         return
     if elsewhere.would_differ(prefix, index):
-        yield meshd_problem(
-            PREFIX_WITHIN_WORD,
+        yield PREFIX_WITHIN_WORD.problem(
             (*path, "uri", "prefix"),
             f'the prefix "{prefix}" also matches "{prefix}x", which a later rule would handle differently, '
             f'because a prefix need not end at a slash; to exclude it, match exact "{prefix}" and prefix '
@@ -233,8 +157,7 @@ def _rewrite(route: HTTPRoute, path: Path) -> Iterator[Problem]:
         remedy = (f'write the prefix as "{old}/"' if new.endswith("/") else f'write the rewrite as "{new}/"') + (
             f', after a match of exact "{old}" if you need it' if new.endswith("/") else ""
         )
-        yield meshd_problem(
-            REWRITE_JOINS_BADLY,
+        yield REWRITE_JOINS_BADLY.problem(
             (*path, "rewrite", "uri"),
             f'"{sample}" becomes "{new}{sample[len(old) :]}", because "{new}" replaces exactly "{old}"; {remedy}',
             at_value=True,
@@ -250,15 +173,11 @@ def _plain_path(match: HTTPMatchRequest, path: Path) -> Iterator[Problem]:
             continue
         here = (*path, "uri", name)
         if not value.startswith("/") and value != "*":
-            yield meshd_problem(
-                NEVER_MATCHES,
-                here,
-                f'"{value}" matches no request: paths begin with a slash, as in "/{value}"',
-                at_value=True,
+            yield NEVER_MATCHES.problem(
+                here, f'"{value}" matches no request: paths begin with a slash, as in "/{value}"', at_value=True
             )
         elif "?" in value:
-            yield meshd_problem(
-                NEVER_MATCHES,
+            yield NEVER_MATCHES.problem(
                 here,
                 f'"{value}" matches no request: the compared path ends before the "?"; use queryParams',
                 at_value=True,
@@ -280,16 +199,14 @@ def _regex(value: StringMatch, path: Path, field: str) -> Iterator[Problem]:
     pattern = value.regex or ""
     shape = split_regex(pattern)
     if field == "uri" and shape.literal and not shape.literal.startswith("/"):
-        yield meshd_problem(
-            NEVER_MATCHES,
+        yield NEVER_MATCHES.problem(
             path,
             f'"{pattern}" matches no path: it must match the whole path, which begins with a slash; write '
             f'".*{pattern}" for paths that end with it, or begin it with "/"',
             at_value=True,
         )
     elif _thinks_of_searching(pattern):
-        yield meshd_problem(
-            REGEX_ANCHORS,
+        yield REGEX_ANCHORS.problem(
             path,
             f'"{pattern}" must match the whole text, not a part of it, so it only matches "{shape.literal}"; '
             'add ".*" where other text may precede or follow, or use exact',
@@ -297,20 +214,18 @@ def _regex(value: StringMatch, path: Path, field: str) -> Iterator[Problem]:
         )
     elif _is_plain(shape, pattern):
         better = f'exact: "{shape.literal}"' if shape.exact else f'prefix: "{shape.literal}"'
-        yield meshd_problem(
-            REGEX_NOT_NEEDED, path, f'"{pattern}" does the same as {better}, which is faster: use that', at_value=True
+        yield REGEX_NOT_NEEDED.problem(
+            path, f'"{pattern}" does the same as {better}, which is faster: use that', at_value=True
         )
     elif field == "authority" and has_bare_dot(pattern):
-        yield meshd_problem(
-            REGEX_ANCHORS,
+        yield REGEX_ANCHORS.problem(
             path,
             f'in "{pattern}", "." matches any character, so other hosts match, too: write it as "\\."',
             at_value=True,
         )
     size = _program_size(pattern)
     if size > LARGE_PROGRAM:
-        yield meshd_problem(
-            REGEX_LARGE,
+        yield REGEX_LARGE.problem(
             path,
             f"the expression compiles to {size} instructions, and every request that reaches this rule must "
             "run them: use fewer or smaller repetitions, or prefix and exact",
@@ -340,3 +255,13 @@ def _program_size(pattern: str) -> int:
         return int(re2.compile(pattern.encode(), options).programsize)
     except re2.error:
         return 0
+
+
+ANALYZERS: Final = (
+    Analyzer(
+        "meshd.RoutePaths",
+        "prefixes, rewrites and regular expressions match what their author probably expects",
+        (PREFIX_WITHIN_WORD, REWRITE_JOINS_BADLY, NEVER_MATCHES, REGEX_ANCHORS, REGEX_NOT_NEEDED, REGEX_LARGE),
+        route_paths,
+    ),
+)

@@ -14,8 +14,8 @@ import re
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Final
 
-from meshd.analysis.analyzers.context import AnalyzerContext, findings_of, meshd_problem
-from meshd.analysis.analyzers.meshd.routes.paths import has_bare_dot, split_regex
+from meshd.analysis.analyzers.context import Analyzer, AnalyzerContext, findings_of
+from meshd.analysis.analyzers.meshd.routes.regex import has_bare_dot, split_regex
 from meshd.config.kinds.fields import Duration, Percent
 from meshd.config.kinds.networking.destination_rule import ConnectionPoolSettings, DestinationRule
 from meshd.config.kinds.networking.virtual_service import (
@@ -29,18 +29,95 @@ from meshd.config.kinds.networking.virtual_service import (
     RouteDestination,
     VirtualService,
 )
-from meshd.config.kinds.problems import Problem
+from meshd.config.kinds.problems import Level, Problem
 from meshd.config.model import hosts
+from meshd.config.model.codes import Code
 from meshd.config.model.discovery.services import Source
 from meshd.config.model.findings import Finding
 from meshd.config.yaml.document import Document, Path
 from meshd.durations import format_duration
 
-# Checks the headers of routes: changes without effect, a wrong Host, and CORS that allows too many origins.
+RETRIES_OUTLAST_TIMEOUT: Final = Code(
+    "MD0018",
+    "RetriesOutlastTimeout",
+    Level.WARNING,
+    "The attempts of a route do not fit into its timeout. If a server does not respond, there is no time left for "
+    "another attempt.",
+    "Set a timeout longer than perTryTimeout times (attempts + 1), or reduce one of these.",
+)
+UNSAFE_RETRIES: Final = Code(
+    "MD0019",
+    "UnsafeRetries",
+    Level.WARNING,
+    "Failed POST or PATCH requests are repeated, even if the server may already have processed them.",
+    "Retry such requests only on connect-failure and refused-stream, or do not retry them.",
+)
+FAULT_FOR_EVERYONE: Final = Code(
+    "MD0020",
+    "FaultForEveryone",
+    Level.WARNING,
+    "Fault injection affects every request of a rule that applies to all callers.",
+    "Reduce the percentage, or match a header that only test requests have.",
+)
+NOT_FOR_FAULTS: Final = Code(
+    "MD0021",
+    "FaultBeforeTimeouts",
+    Level.WARNING,
+    "The fault of a rule cannot test the timeout and retries of the same rule, because faults are injected before the "
+    "first attempt.",
+    "Inject the fault into the calls that the called service makes itself, or let the service fail.",
+)
+CONNECTING_OUTLASTS_TIMEOUT: Final = Code(
+    "MD0022",
+    "ConnectingOutlastsTimeout",
+    Level.INFO,
+    "Connecting to a server may take longer than the timeout of the whole request, so there is no time left to try "
+    "another server.",
+    "Set a connectTimeout in the DestinationRule that is much shorter than the route's timeout.",
+)
+WEIGHTS_ARE_NO_PERCENT: Final = Code(
+    "MD0023",
+    "WeightsAreNoPercentages",
+    Level.WARNING,
+    "Weights look like percentages, but their sum is not 100. The real shares differ from the numbers.",
+    "Correct the numbers. Each weight is a share of the sum of all weights.",
+)
+WEIGHT_WITHOUT_EFFECT: Final = Code(
+    "MD0024",
+    "WeightWithoutEffect",
+    Level.WARNING,
+    "The only destination of a route has a weight, which has no effect.",
+    "Remove the weight, or add the other destination.",
+)
+MIRROR_WITHOUT_EFFECT: Final = Code(
+    "MD0025",
+    "MirrorWithoutEffect",
+    Level.WARNING,
+    "A mirror gets no requests, has no destination, or copies requests to the destination that gets them anyway.",
+    "Set a percentage above 0, set the destination of the mirror, or remove the mirror.",
+)
+EDIT_WITHOUT_EFFECT: Final = Code(
+    "MD0026",
+    "HeaderEditWithoutEffect",
+    Level.WARNING,
+    "A header change has no effect, or another change overrides it.",
+    "Remove the change, or make it where it has an effect.",
+)
+HOST_KEPT: Final = Code(
+    "MD0027",
+    "HostKept",
+    Level.INFO,
+    "Requests to a host outside the mesh keep the Host header of another host. Its servers usually reject them.",
+    "Add rewrite.authority with the destination's host.",
+)
+CORS_TOO_OPEN: Final = Code(
+    "MD0028",
+    "CorsTooOpen",
+    Level.WARNING,
+    "More origins than intended may send requests with the user's cookies and read the responses.",
+    "List the origins with exact, or remove allowCredentials.",
+)
 
-EDIT_WITHOUT_EFFECT: Final = "MD0026"
-HOST_KEPT: Final = "MD0027"
-CORS_TOO_OPEN: Final = "MD0028"
 
 OF_THE_CONNECTION: Final = frozenset(
     {"connection", "content-length", "keep-alive", "proxy-connection", "te", "transfer-encoding", "upgrade"}
@@ -82,16 +159,14 @@ def _useless(headers: Headers | None, path: Path) -> Iterator[Problem]:
             continue
         for index, name in enumerate(operations.remove):
             if name.lower() in OF_THE_CONNECTION:
-                yield meshd_problem(
-                    EDIT_WITHOUT_EFFECT,
+                yield EDIT_WITHOUT_EFFECT.problem(
                     (*path, side, "remove", index),
                     f"removing {name} has no effect, because every proxy writes this header for its own connection; "
                     "remove the entry",
                 )
         for name in operations.add:
             if name.lower() in HOST_NAMES and side == "request":
-                yield meshd_problem(
-                    EDIT_WITHOUT_EFFECT,
+                yield EDIT_WITHOUT_EFFECT.problem(
                     (*path, side, "add", name),
                     f"adding {name} has no effect, because a request has only one host; to replace it, use set or "
                     "rewrite.authority",
@@ -111,16 +186,14 @@ def _overridden(route: Headers | None, destination: Headers | None, path: Path) 
         for name in inner.set if inner is not None else ():
             here = (*path, side, "set", name)
             if side == "request" and name.lower() in HOST_NAMES:
-                yield meshd_problem(
-                    EDIT_WITHOUT_EFFECT,
+                yield EDIT_WITHOUT_EFFECT.problem(
                     here,
                     f"setting {name} for one of several destinations has no effect: a route can only set one host "
                     "for all destinations, with rewrite.authority or its own headers; write a separate rule for "
                     "each host",
                 )
             elif outer is not None and name.lower() in {each.lower() for each in outer.set}:
-                yield meshd_problem(
-                    EDIT_WITHOUT_EFFECT,
+                yield EDIT_WITHOUT_EFFECT.problem(
                     here,
                     f"the route also sets {name}, and with several destinations its value applies last: remove one "
                     "of the two",
@@ -138,8 +211,7 @@ def _host_kept(facts: AnalyzerContext, document: Document, route: HTTPRoute, pat
             continue
         found = facts.mesh.by_host.get(wanted, ())
         if found and all(each.external and not each.registry and each.source is Source.DNS for each in found):
-            yield meshd_problem(
-                HOST_KEPT,
+            yield HOST_KEPT.problem(
                 (*path, "route", index, "destination", "host"),
                 f"{wanted} gets requests with the Host header of the caller "
                 f"({service.hosts[0] if service.hosts else '*'}), which servers outside the mesh usually reject; "
@@ -167,16 +239,14 @@ def _cors(policy: CorsPolicy, path: Path) -> Iterator[Problem]:
         if origin.exact == "*" or origin.regex in {".*", ".+", "*"} or origin.prefix in {"http", "http://", "https://"}:
             yield _anybody(here)
         elif origin.prefix is not None and not _has_port(origin.prefix):
-            yield meshd_problem(
-                CORS_TOO_OPEN,
+            yield CORS_TOO_OPEN.problem(
                 (*here, "prefix"),
                 f'the prefix "{origin.prefix}" also allows "{origin.prefix}.evil.example", with the user\'s '
                 "cookies: use exact",
                 at_value=True,
             )
         elif origin.regex and (has_bare_dot(origin.regex) or _open_at_left(origin.regex)):
-            yield meshd_problem(
-                CORS_TOO_OPEN,
+            yield CORS_TOO_OPEN.problem(
                 (*here, "regex"),
                 f'"{origin.regex}" also matches similar hosts, with the user\'s cookies: '
                 'write each dot as "\\.", and put one before the name that ".*" may precede',
@@ -185,8 +255,7 @@ def _cors(policy: CorsPolicy, path: Path) -> Iterator[Problem]:
 
 
 def _anybody(path: Path) -> Problem:
-    return meshd_problem(
-        CORS_TOO_OPEN,
+    return CORS_TOO_OPEN.problem(
         path,
         "every website may send requests with the user's cookies and read the responses, because of "
         "allowCredentials: list the intended origins",
@@ -202,12 +271,6 @@ def _open_at_left(pattern: str) -> bool:
     rest = split_regex(pattern).rest
     return any(rest.startswith(each) and rest[2:3].isalnum() for each in (".*", ".+"))
 
-
-# Finds weights and mirrors of routes whose effect differs from their numbers.
-
-WEIGHTS_ARE_NO_PERCENT: Final = "MD0023"
-WEIGHT_WITHOUT_EFFECT: Final = "MD0024"
-MIRROR_WITHOUT_EFFECT: Final = "MD0025"
 
 LEAST_SUM: Final = 50
 """Larger sums were probably meant as percentages; smaller ones as proportions such as 3 to 1."""
@@ -238,8 +301,7 @@ def _weights(
     if len(destinations) == 1:
         here = (*path, 0, "weight")
         if document.has(here) and total != 100:
-            yield meshd_problem(
-                WEIGHT_WITHOUT_EFFECT,
+            yield WEIGHT_WITHOUT_EFFECT.problem(
                 here,
                 f"the only destination gets all requests, whatever its weight ({total}): remove the weight, or "
                 "add the other destination",
@@ -247,18 +309,15 @@ def _weights(
             )
     elif total >= LEAST_SUM and total != 100 and all(each.weight >= 0 for each in destinations):
         shares = ", ".join(f"{each.weight / total:.1%}" for each in destinations)
-        yield meshd_problem(
-            WEIGHTS_ARE_NO_PERCENT,
-            path,
-            f"the sum of the weights is {total}, not 100; the real shares are {shares}",
+        yield WEIGHTS_ARE_NO_PERCENT.problem(
+            path, f"the sum of the weights is {total}, not 100; the real shares are {shares}"
         )
 
 
 def _mirrors(route: HTTPRoute, path: Path) -> Iterator[Problem]:
     percents = [name for name in ("mirrorPercentage", "mirrorPercent") if getattr(route, name) is not None]
     if percents and route.mirror is None:
-        yield meshd_problem(
-            MIRROR_WITHOUT_EFFECT,
+        yield MIRROR_WITHOUT_EFFECT.problem(
             (*path, percents[0]),
             f"{percents[0]} has no effect without mirror"
             + ("; in mirrors, each entry has its own percentage" if route.mirrors else ""),
@@ -272,8 +331,7 @@ def _mirrors(route: HTTPRoute, path: Path) -> Iterator[Problem]:
         found.append(((*path, "mirrors", index), policy.destination, share))
     for here, target, percent in found:
         if percent == 0:
-            yield meshd_problem(
-                MIRROR_WITHOUT_EFFECT,
+            yield MIRROR_WITHOUT_EFFECT.problem(
                 here,
                 "this mirrors 0 % of the requests, so it has no effect; increase the percentage or remove the mirror",
             )
@@ -283,21 +341,12 @@ def _mirrors(route: HTTPRoute, path: Path) -> Iterator[Problem]:
 
 def _to_itself(route: HTTPRoute, target: Destination, path: Path) -> Iterator[Problem]:
     if len(route.route) == 1 and route.route[0].destination == target:
-        yield meshd_problem(
-            MIRROR_WITHOUT_EFFECT,
+        yield MIRROR_WITHOUT_EFFECT.problem(
             path,
             f"the mirror has the same destination as the requests ({target.host}), which gets each request "
             "twice; use another host or subset",
         )
 
-
-# Finds timeouts, retries and faults of routes that do not fit together.
-
-RETRIES_OUTLAST_TIMEOUT: Final = "MD0018"
-UNSAFE_RETRIES: Final = "MD0019"
-FAULT_FOR_EVERYONE: Final = "MD0020"
-NOT_FOR_FAULTS: Final = "MD0021"
-CONNECTING_OUTLASTS_TIMEOUT: Final = "MD0022"
 
 UNSAFE_METHODS: Final = frozenset({"POST", "PATCH"})
 """A repeated request may take effect twice (RFC 9110, section 9.2.2)."""
@@ -347,8 +396,7 @@ def _retries(route: HTTPRoute, path: Path) -> Iterator[Problem]:
     conditions = [word.strip() for word in re.split(",", retries.retryOn)]
     risky = [word for word in conditions if word in AFTER_THE_FACT]
     if risky and unsafe:
-        yield meshd_problem(
-            UNSAFE_RETRIES,
+        yield UNSAFE_RETRIES.problem(
             (*path, "retries", "retryOn"),
             f"a {' or '.join(sorted(unsafe))} that failed with {', '.join(risky)} may have taken effect, and is repeated: "
             'retry only on "connect-failure,refused-stream", or set attempts: 0',
@@ -366,8 +414,7 @@ def _outlasting(retries: HTTPRetry, attempts: int, timeout: Duration | None, pat
     if not timeout or not each:
         return
     if each >= timeout:
-        yield meshd_problem(
-            RETRIES_OUTLAST_TIMEOUT,
+        yield RETRIES_OUTLAST_TIMEOUT.problem(
             (*path, "perTryTimeout"),
             f"perTryTimeout {format_duration(each)} is not shorter than the route's timeout "
             f"{format_duration(timeout)}, so there is never a second attempt after a timeout; set a timeout "
@@ -376,8 +423,7 @@ def _outlasting(retries: HTTPRetry, attempts: int, timeout: Duration | None, pat
         )
     elif attempts * each >= timeout:
         fit = int(timeout / each - 1e-9)
-        yield meshd_problem(
-            RETRIES_OUTLAST_TIMEOUT,
+        yield RETRIES_OUTLAST_TIMEOUT.problem(
             (*path, "attempts"),
             f"{attempts} retries of {format_duration(each)} each do not fit into the route's timeout "
             f"{format_duration(timeout)}: if attempts time out, only {fit} can begin; set a timeout of "
@@ -396,8 +442,7 @@ def _faults(route: HTTPRoute, path: Path) -> Iterator[Problem]:
     )
     if fault.abort is not None and everyone and _share(fault.abort.percentage) >= 100:
         answer = fault.abort.httpStatus if fault.abort.httpStatus is not None else fault.abort.grpcStatus
-        yield meshd_problem(
-            FAULT_FOR_EVERYONE,
+        yield FAULT_FOR_EVERYONE.problem(
             (*path, "fault", "abort"),
             f"every request of this rule gets {answer} and reaches no server: reduce the percentage, or "
             "match the intended requests by a header",
@@ -406,23 +451,20 @@ def _faults(route: HTTPRoute, path: Path) -> Iterator[Problem]:
     if delay is not None and delay.fixedDelay and everyone:
         share = _share(delay.percentage) if delay.percentage is not None else float(delay.percent or 0)
         if share >= 100:
-            yield meshd_problem(
-                FAULT_FOR_EVERYONE,
+            yield FAULT_FOR_EVERYONE.problem(
                 (*path, "fault", "delay"),
                 f"every request of this rule waits {format_duration(delay.fixedDelay)}: reduce the percentage, "
                 "or match the intended requests by a header",
             )
     if route.timeout and delay is not None and (delay.fixedDelay or 0.0) >= route.timeout:
-        yield meshd_problem(
-            NOT_FOR_FAULTS,
+        yield NOT_FOR_FAULTS.problem(
             (*path, "timeout"),
             "the timeout does not include the rule's own delay of "
             f"{format_duration(delay.fixedDelay or Duration(0))}, because it starts after the delay; to test "
             "the timeout, use a slow server",
         )
     if route.retries is not None and route.retries.attempts and fault.abort is not None:
-        yield meshd_problem(
-            NOT_FOR_FAULTS,
+        yield NOT_FOR_FAULTS.problem(
             (*path, "retries"),
             "aborts of the same rule are not retried, only responses of servers; to test retries, use a failing server",
         )
@@ -462,11 +504,33 @@ def _connecting(
         host = facts.hosts.resolve(destination.destination.host, document.namespace)
         found = connecting.get((document.namespace, host))
         if found is not None and found >= route.timeout:
-            yield meshd_problem(
-                CONNECTING_OUTLASTS_TIMEOUT,
+            yield CONNECTING_OUTLASTS_TIMEOUT.problem(
                 (*path, "route", index, "destination"),
                 f"connecting to {host} may take {format_duration(found)} (connectTimeout of its "
                 f"DestinationRule), but the route's timeout is {format_duration(route.timeout)}: if a server "
                 "does not respond, there is no time to try another one; reduce connectTimeout",
             )
             return
+
+
+ANALYZERS: Final = (
+    Analyzer(
+        "meshd.RouteTimes",
+        "timeouts, retries and faults of a route fit together",
+        (RETRIES_OUTLAST_TIMEOUT, UNSAFE_RETRIES, FAULT_FOR_EVERYONE, NOT_FOR_FAULTS, CONNECTING_OUTLASTS_TIMEOUT),
+        route_times,
+    ),
+    Analyzer(
+        "meshd.RouteShares",
+        "weights and mirrors have the effect that their numbers suggest",
+        (WEIGHTS_ARE_NO_PERCENT, WEIGHT_WITHOUT_EFFECT, MIRROR_WITHOUT_EFFECT),
+        route_shares,
+    ),
+    Analyzer(
+        "meshd.RouteHeaders",
+        "header changes have an effect, the Host is rewritten where necessary, and CORS allows only the intended "
+        "origins",
+        (EDIT_WITHOUT_EFFECT, HOST_KEPT, CORS_TOO_OPEN),
+        route_headers,
+    ),
+)

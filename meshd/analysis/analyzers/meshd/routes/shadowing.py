@@ -19,9 +19,9 @@ from typing import Final
 
 import attrs
 
-from meshd.analysis.analyzers.context import AnalyzerContext, findings_of, meshd_problem
+from meshd.analysis.analyzers.context import Analyzer, AnalyzerContext, findings_of
 from meshd.analysis.analyzers.istio.virtual_services import unreachable
-from meshd.analysis.analyzers.meshd.routes.paths import split_regex
+from meshd.analysis.analyzers.meshd.routes.regex import split_regex
 from meshd.config.kinds.fields import StringMatch
 from meshd.config.kinds.networking.virtual_service import (
     HTTPMatchRequest,
@@ -32,15 +32,29 @@ from meshd.config.kinds.networking.virtual_service import (
     TLSRoute,
     VirtualService,
 )
-from meshd.config.kinds.problems import Problem
+from meshd.config.kinds.problems import Level, Problem
 from meshd.config.model import hosts
+from meshd.config.model.codes import Code
 from meshd.config.model.findings import Finding
 from meshd.config.model.routing.rules import MESH, gateway_name
 from meshd.config.yaml.document import Document, Path
 from meshd.errors import ConfigError
 from meshd.protocol.snapshot.regex import full_match
 
-# Determines whether one match includes all requests of another.
+SHADOWED_RULE: Final = Code(
+    "MD0010",
+    "ShadowedRule",
+    Level.WARNING,
+    "Earlier rules match every request that this rule matches, so it is never used.",
+    "Put the more specific rule first. meshd uses the first rule that matches, in the order of the file.",
+)
+SHADOWED_MATCH: Final = Code(
+    "MD0011",
+    "ShadowedMatch",
+    Level.INFO,
+    "An earlier match includes every request of this match, so it has no effect.",
+    "Remove the match, or put its rule before the other one.",
+)
 
 
 class Kind(Enum):
@@ -260,11 +274,6 @@ def _of_proxy(
     return names, frozenset(match.sourceLabels.items()), match.sourceNamespace
 
 
-# Finds rules and matches that are never used, because earlier ones include all their requests.
-
-SHADOWED_RULE: Final = "MD0010"
-SHADOWED_MATCH: Final = "MD0011"
-
 MOST_COMPARISONS: Final = 50_000
 """The most comparisons between the matches of one list of rules.
 
@@ -409,8 +418,7 @@ def _of_rule(path: Path, route: Route, routes: Sequence[Route], places: Sequence
     named = " and ".join(f"rule {number}{_named(routes[number])}" for number in rules)
     verb = "matches" if len(rules) == 1 else "match"
     hint = _word_boundary(route, routes, places)
-    return meshd_problem(
-        SHADOWED_RULE,
+    return SHADOWED_RULE.problem(
         path,
         f"rule {index}{_named(route)} is never used: {named} before it {verb} all its requests{hint}; "
         f"put it before {'that one' if len(rules) == 1 else 'those'}, or remove it",
@@ -441,7 +449,7 @@ def _of_matches(
                 f"the earlier rule {found.rule}{_named(routes[found.rule])} matches all its requests{hint}; put "
                 "this rule before that one, or remove the match"
             )
-        yield meshd_problem(SHADOWED_MATCH, here, f"match {at} of rule {path[-1]} is never used: {why}")
+        yield SHADOWED_MATCH.problem(here, f"match {at} of rule {path[-1]} is never used: {why}")
 
 
 def _named(route: Route) -> str:
@@ -468,3 +476,13 @@ def _word_boundary(route: Route, routes: Sequence[Route], places: Sequence[Place
 
 def _at_boundary(prefix: str, path: str) -> bool:
     return prefix.endswith("/") or len(path) == len(prefix) or path[len(prefix)] in "/?"
+
+
+ANALYZERS: Final = (
+    Analyzer(
+        "meshd.Shadowed",
+        "no rule or match of a VirtualService is unused because earlier ones include it",
+        (SHADOWED_RULE, SHADOWED_MATCH),
+        shadowed_rules,
+    ),
+)

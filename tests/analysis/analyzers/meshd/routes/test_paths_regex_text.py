@@ -7,7 +7,7 @@ import re2
 from hypothesis import given
 from hypothesis import strategies as st
 
-from meshd.analysis.analyzers.meshd.routes.paths import has_alternatives, has_bare_dot, split_regex
+from meshd.analysis.analyzers.meshd.routes.regex import has_alternatives, has_bare_dot, split_regex
 
 
 @pytest.mark.parametrize(

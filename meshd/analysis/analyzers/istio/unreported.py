@@ -1,0 +1,58 @@
+"""Istio's finding codes that meshd never reports. Users can still suppress them and look them up. Pure."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from meshd.config.kinds.problems import Level
+from meshd.config.model.codes import Code
+
+_CLUSTER: Final = "It concerns an installation in a cluster, and files do not describe that."
+_RELEASES: Final = "It compares releases of Istio's control plane."
+
+UNREPORTED: Final = (
+    Code(
+        "IST0001",
+        "InternalError",
+        Level.ERROR,
+        "The analysis itself failed.",
+        "Report the failure together with the configuration.",
+        why_not="An internal error ends the command instead.",
+    ),
+    Code(
+        "IST0141",
+        "InsufficientPermissions",
+        Level.ERROR,
+        "The user who installs Istio lacks a permission.",
+        why_not=_CLUSTER,
+    ),
+    Code(
+        "IST0142",
+        "UnsupportedKubernetesVersion",
+        Level.ERROR,
+        "The Kubernetes release of the cluster is too old.",
+        why_not=_CLUSTER,
+    ),
+    Code(
+        "IST0143",
+        "LocalhostListener",
+        Level.ERROR,
+        "An application listens only on localhost, although a Service exposes its port.",
+        "Let the application listen on all addresses.",
+        why_not="Files do not show on which addresses a process listens.",
+    ),
+    Code(
+        "IST0168",
+        "UnknownUpgradeCompatibility",
+        Level.WARNING,
+        "A setting changed between releases.",
+        why_not=_RELEASES,
+    ),
+    Code(
+        "IST0169",
+        "UpdateIncompatibility",
+        Level.WARNING,
+        "A setting has another value than in an earlier release.",
+        why_not=_RELEASES,
+    ),
+)

@@ -1,0 +1,324 @@
+"""Istio's webhooks: only one injects each pod, its service exists, and it replaces the image "auto". Pure.
+
+URLs of webhooks are checked by the rules of Go, which accept a lot: a single word, a URL without a host, an empty
+text.
+
+Source: Istio's ``analyzers/webhook``, ``analyzers/externalcontrolplane`` and ``analyzers/injection``.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable, Iterator, Mapping
+from typing import Any, Final
+
+import attrs
+
+from meshd.analysis.analyzers.context import Analyzer, AnalyzerContext, finding_of, findings_of
+from meshd.analysis.analyzers.istio.injection import INJECTION, REVISION
+from meshd.config.kinds.fields import Map, look_up
+from meshd.config.kinds.problems import Level, Problem
+from meshd.config.kinds.registry import ADMISSION
+from meshd.config.model.codes import Code
+from meshd.config.model.discovery.kubernetes import PROXY
+from meshd.config.model.findings import Finding
+from meshd.config.model.hosts import is_ip
+from meshd.config.yaml.document import Document, Path
+
+INVALID_WEBHOOK: Final = Code(
+    "IST0139",
+    "InvalidWebhook",
+    Level.ERROR,
+    "A webhook of Istio selects the same pods as another one, or its service does not exist.",
+    "Correct its selectors or its service. Remove webhooks of deleted revisions.",
+)
+AUTO_WITHOUT_INJECTION: Final = Code(
+    "IST0146",
+    "ImageAutoWithoutInjectionWarning",
+    Level.WARNING,
+    "A Deployment relies on injection to set the proxy image, but no webhook of Istio selects its pods.",
+    "Label its namespace or its pods for injection.",
+)
+AUTO_IN_POD: Final = Code(
+    "IST0147",
+    "ImageAutoWithoutInjectionError",
+    Level.ERROR,
+    'A pod still has the image "auto", which injection should have replaced.',
+    "Repair the webhook, then create the pod again.",
+)
+BAD_ADDRESS: Final = Code(
+    "IST0163",
+    "InvalidExternalControlPlaneConfig",
+    Level.WARNING,
+    "A webhook of an external control plane has no address, or its address is not a valid URL.",
+    "Correct clientConfig.url.",
+)
+ADDRESS_IS_NO_NAME: Final = Code(
+    "IST0164",
+    "ExternalControlPlaneAddressIsNotAHostname",
+    Level.INFO,
+    "A webhook of an external control plane has an IP address instead of a hostname.",
+    "Give the control plane a hostname.",
+)
+
+
+def matches(selector: Any, labels: Mapping[str, str]) -> bool:
+    """Whether the selector matches the labels. No selector matches everything; an invalid selector matches nothing."""
+    if selector is None:
+        return True
+    wanted = look_up(selector, "matchLabels") or Map()
+    if not isinstance(wanted, Map) or any(labels.get(key) != value for key, value in wanted.items()):
+        return False
+    return all(_expression(each, labels) for each in expressions(selector))
+
+
+def expressions(selector: Any) -> Iterator[Any]:
+    """Its ``matchExpressions``."""
+    listed = look_up(selector, "matchExpressions")
+    yield from listed if isinstance(listed, tuple) else ()
+
+
+def _expression(expression: Any, labels: Mapping[str, str]) -> bool:
+    key, values = str(look_up(expression, "key")), look_up(expression, "values") or ()
+    match look_up(expression, "operator"):
+        case "In":
+            return labels.get(key) in values if key in labels else False
+        case "NotIn":
+            return key not in labels or labels[key] not in values
+        case "Exists":
+            return key in labels
+        case "DoesNotExist":
+            return key not in labels
+        case _:
+            return False
+
+
+_SCHEME: Final = re.compile(r"([a-zA-Z][a-zA-Z0-9+.\-]*):")
+_CONTROL: Final = re.compile(r"[\x00-\x1f\x7f]")
+_HOST: Final = re.compile(r"[A-Za-z0-9\-_.~!$&'()*+,;=:\[\]<>\"\u0080-\U0010ffff]*")
+_USER: Final = re.compile(r"[A-Za-z0-9\-._:~!$&'()*+,;=%@]*")
+_BAD_ESCAPE: Final = re.compile(r"%(?![0-9a-fA-F]{2})")
+_PORT: Final = re.compile(r"(:[0-9]*)?")
+
+
+@attrs.frozen
+class Url:
+    """The result of reading a URL.
+
+    ``host`` has no brackets and no port; it is "" if the URL has no host. ``wrong`` is the reason why the URL is
+    invalid, or "".
+    """
+
+    host: str = ""
+    wrong: str = ""
+
+
+def read_url(text: str) -> Url:
+    """The host of a URL."""
+    if _CONTROL.search(text):
+        return Url(wrong="it contains a control character")
+    text = text.partition("#")[0]
+    if text.startswith(":"):
+        return Url(wrong="it has no scheme before the colon")
+    scheme = _SCHEME.match(text)
+    rest = (text[scheme.end() :] if scheme is not None else text).partition("?")[0]
+    if not rest.startswith("/"):
+        if scheme is None and ":" in rest.partition("/")[0]:
+            return Url(wrong="it has no scheme, such as https://")
+        return Url()
+    if rest.startswith("//") and (scheme is not None or not rest.startswith("///")):
+        authority, slash, path = rest[2:].partition("/")
+        return (
+            Url(wrong="its path contains an invalid escape sequence")
+            if _BAD_ESCAPE.search(slash + path)
+            else _host(authority)
+        )
+    return Url(wrong="its path contains an invalid escape sequence") if _BAD_ESCAPE.search(rest) else Url()
+
+
+def _host(authority: str) -> Url:
+    user, at, host = authority.rpartition("@")
+    if at and not _USER.fullmatch(user):
+        return Url(wrong="the user name before the @ is invalid")
+    if host.startswith("["):
+        address, bracket, port = host[1:].rpartition("]")
+        if not bracket:
+            return Url(wrong="a bracket is missing")
+    else:
+        address, colon, port = host.rpartition(":") if ":" in host else (host, "", "")
+        port = colon + port
+    if not _PORT.fullmatch(port):
+        return Url(wrong=f'"{port[1:]}" is not a port')
+    return Url(address) if _HOST.fullmatch(address) else Url(wrong="its host contains an invalid character")
+
+
+_NAMESPACE_LABELS: Final[tuple[dict[str, str], ...]] = ({}, {INJECTION: "enabled"}, {INJECTION: "disabled"})
+_OBJECT_LABELS: Final[tuple[dict[str, str], ...]] = (
+    {},
+    {"sidecar.istio.io/inject": "true"},
+    {"sidecar.istio.io/inject": "false"},
+)
+
+
+def hooks(document: Document) -> Iterator[tuple[Path, Any]]:
+    """The webhooks of a configuration, with their places."""
+    listed = document.resource.get("webhooks")
+    for index, hook in enumerate(listed if isinstance(listed, tuple) else ()):
+        yield ("webhooks", index), hook
+
+
+def injectors(facts: AnalyzerContext) -> Iterable[Finding]:
+    """Finds pods that two webhooks would inject, and webhooks whose service does not exist."""
+    documents = [
+        document
+        for document in facts.kind("MutatingWebhookConfiguration", ADMISSION)
+        if _revisions(document)
+        or any(str(look_up(hook, "name") or "").endswith("istio.io") for _, hook in hooks(document))
+    ]
+    every = [(document, path, hook) for document in documents for path, hook in hooks(document)]
+    revisions = sorted({revision for document in documents for revision in _revisions(document)})
+    overlaps: dict[int, set[tuple[str, ...]]] = {}
+    for namespace in _with_revisions(_NAMESPACE_LABELS, revisions):
+        for labels in _with_revisions(_OBJECT_LABELS, revisions):
+            found = [
+                index
+                for index, (_, _, hook) in enumerate(every)
+                if matches(look_up(hook, "namespaceSelector"), namespace)
+                and matches(look_up(hook, "objectSelector"), labels)
+            ]
+            names = sorted({_named(every[index]) for index in found})
+            for index in found if len(names) > 1 else ():
+                others = tuple(name for name in names if name != _named(every[index]))
+                overlaps.setdefault(index, set()).add(others)
+    for index, (document, path, hook) in enumerate(every):
+        yield from findings_of(document, _injector(facts, hook, path, sorted(overlaps.get(index, ()))))
+
+
+def _named(entry: tuple[Document, Path, Any]) -> str:
+    return f"{entry[0].name}/{look_up(entry[2], 'name')}"
+
+
+def _injector(facts: AnalyzerContext, hook: Any, path: Path, overlaps: list[tuple[str, ...]]) -> Iterator[Problem]:
+    for others in overlaps:
+        message = f"this webhook selects the same pods as {', '.join(others)}, so they would be injected twice"
+        yield INVALID_WEBHOOK.problem((*path, "name"), message, at_value=True)
+    service = look_up(hook, "clientConfig", "service")
+    if service is not None:
+        namespace, name = str(look_up(service, "namespace") or ""), str(look_up(service, "name") or "")
+        if not facts.has("Service", "", namespace, name):
+            message = f"there is no Service {namespace}/{name}, so this webhook does not work"
+            yield INVALID_WEBHOOK.problem((*path, "clientConfig", "service"), message, at_value=True)
+
+
+def _with_revisions(labels: tuple[dict[str, str], ...], revisions: list[str]) -> Iterator[dict[str, str]]:
+    yield from labels
+    for revision in revisions:
+        for each in labels:
+            yield {**each, REVISION: revision}
+
+
+def _revisions(document: Document) -> set[str]:
+    """The revisions in a configuration."""
+    found = {document.labels[REVISION]} if REVISION in document.labels else set()
+    for _, hook in hooks(document):
+        for field in ("namespaceSelector", "objectSelector"):
+            selector = look_up(hook, field)
+            exact = look_up(selector, "matchLabels", REVISION)
+            if exact is not None:
+                found.add(str(exact))
+            for expression in expressions(selector):
+                if look_up(expression, "key") == REVISION:
+                    found.update(str(value) for value in look_up(expression, "values") or ())
+    return found
+
+
+def external_control_plane(facts: AnalyzerContext) -> Iterable[Finding]:
+    """Checks the addresses at which a cluster reaches an external control plane."""
+    for kind in ("ValidatingWebhookConfiguration", "MutatingWebhookConfiguration"):
+        for document in facts.kind(kind, ADMISSION):
+            if _is_istios(kind, document.name):
+                for path, hook in hooks(document):
+                    yield from findings_of(document, _address(hook, path))
+
+
+def _is_istios(kind: str, name: str) -> bool:
+    if kind == "MutatingWebhookConfiguration":
+        return name.startswith("istio-sidecar-injector")
+    return name == "istiod-default-validator" or name.startswith("istio-validator")
+
+
+def _address(hook: Any, path: Path) -> Iterator[Problem]:
+    url, name = look_up(hook, "clientConfig", "url"), look_up(hook, "name")
+    if url is None:
+        if look_up(hook, "clientConfig", "service") is None:
+            yield BAD_ADDRESS.problem((*path, "clientConfig"), f"the webhook {name} has no address")
+        return
+    where: Path = (*path, "clientConfig", "url")
+    read = read_url(str(url))
+    if read.wrong:
+        message = f'"{url}" of the webhook {name} is not a valid URL: {read.wrong}'
+        yield BAD_ADDRESS.problem(where, message, at_value=True)
+    elif is_ip(read.host):
+        message = f"{read.host} is an IP address instead of a hostname, which is not suitable for production"
+        yield ADDRESS_IS_NO_NAME.problem(where, f"the webhook {name}: {message}", at_value=True)
+
+
+def automatic_images(facts: AnalyzerContext) -> Iterable[Finding]:
+    """Finds pods with ``image: auto`` that no injection replaces."""
+    injectors = [
+        hook
+        for document in facts.kind("MutatingWebhookConfiguration", ADMISSION)
+        for _, hook in hooks(document)
+        if str(look_up(hook, "name") or "").endswith("istio.io")
+    ]
+    for known in facts.pods.everything:
+        document = known.document
+        index = next((at for at, each in enumerate(known.containers) if _is_automatic(each)), None)
+        if document is None or index is None:
+            continue
+        path = (*known.path, "containers", index, "image")
+        if document.kind == "Pod":
+            message = (
+                'injection did not replace the image "auto", so the pod cannot run: repair injection, then '
+                "create the pod again"
+            )
+            yield finding_of(document, AUTO_IN_POD.problem(path, message, at_value=True))
+        elif document.kind == "Deployment":
+            namespace = facts.namespaces.get(known.namespace)
+            labels = namespace.labels if namespace is not None else {}
+            if not any(
+                matches(look_up(hook, "namespaceSelector"), labels)
+                and matches(look_up(hook, "objectSelector"), known.labels)
+                for hook in injectors
+            ):
+                message = 'injection would replace the image "auto", but no webhook of Istio selects these pods'
+                problem = AUTO_WITHOUT_INJECTION.problem(path, message, at_value=True)
+                yield finding_of(document, problem)
+
+
+def _is_automatic(container: Mapping[str, Any]) -> bool:
+    return (container.get("name"), container.get("image")) == (PROXY, "auto")
+
+
+ANALYZERS: Final = (
+    Analyzer(
+        "externalcontrolplane.ExternalControlPlaneAnalyzer",
+        "webhooks of an external control plane have an address",
+        (BAD_ADDRESS, ADDRESS_IS_NO_NAME),
+        external_control_plane,
+    ),
+    Analyzer(
+        "injection.ImageAutoAnalyzer",
+        'injection replaces the image "auto"',
+        (AUTO_WITHOUT_INJECTION, AUTO_IN_POD),
+        automatic_images,
+        offline=True,
+    ),
+    Analyzer(
+        "webhook.Analyzer",
+        "no pod is injected by two webhooks, and the service of each webhook exists",
+        (INVALID_WEBHOOK,),
+        injectors,
+        offline=True,
+    ),
+)

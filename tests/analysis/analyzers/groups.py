@@ -1,0 +1,8 @@
+"""The analyzers that Istio has, too, and those that only meshd has."""
+
+from __future__ import annotations
+
+from meshd.analysis.analyzers.registry import ANALYZERS
+
+ISTIO_ANALYZERS = tuple(each for each in ANALYZERS if each.run.__module__.startswith("meshd.analysis.analyzers.istio."))
+MESHD_ANALYZERS = tuple(each for each in ANALYZERS if each not in ISTIO_ANALYZERS)
