@@ -32,7 +32,7 @@ def no_file(_path: str) -> str:
 class AnalyzerContext:
     """All resources of one analysis.
 
-    ``documents`` are all readable resources. ``refused`` has the keys of those that are invalid: analyses check them,
+    ``documents`` are all readable resources. ``refused`` has the keys of those that are invalid: analyzers check them,
     but they are not part of the mesh. ``unusable`` has resources that exist but could not be read, so no finding
     reports them as missing. ``known_hosts`` exist, although no resource declares them.
     """
@@ -42,7 +42,7 @@ class AnalyzerContext:
     unusable: frozenset[Key] = frozenset()
     known_hosts: frozenset[str] = frozenset()
     now: datetime | None = None
-    """The current time, to find expired certificates. With None, analyses do not check expiry."""
+    """The current time, to find expired certificates. With None, analyzers do not check expiry."""
     broken: tuple[Document, ...] = ()
     """Resources that could not be read. Only their metadata and status are known."""
     complete: bool = True
@@ -66,11 +66,11 @@ class AnalyzerContext:
         read_file: Callable[[str], str] = no_file,
     ) -> AnalyzerContext:
         """Creates the context from valid and invalid resources."""
-        judged = tuple(document for document in refused if document.resource is not None)
+        readable = tuple(document for document in refused if document.resource is not None)
         broken = tuple(document for document in refused if document.resource is None)
         return cls(
-            (*(document for document in documents if not document.stands_in), *judged),
-            frozenset(document.key for document in judged),
+            (*(document for document in documents if not document.stands_in), *readable),
+            frozenset(document.key for document in readable),
             frozenset(unusable).union(document.key for document in broken),
             frozenset(known_hosts),
             now,
@@ -92,15 +92,15 @@ class AnalyzerContext:
         key = Key(group, kind, namespace, name)
         return key in self.by_key or key in self.unusable or key in self.expected
 
-    def lost(self, *kinds: str) -> bool:
+    def has_unreadable(self, *kinds: str) -> bool:
         """Whether some resource of these kinds could not be read.
 
-        An analysis then cannot conclude that a setting is missing.
+        An analyzer then cannot conclude that a setting is missing.
         """
         return any(key.kind in kinds for key in self.unusable)
 
     def metadata_of(self, name: str, group: str = "") -> Iterator[Document]:
-        """The same resources, and those that could not be read: for analyses that use only metadata and status."""
+        """The same resources, and those that could not be read: for analyzers that use only metadata and status."""
         yield from self.kind(name, group)
         yield from (each for each in self.broken if (each.key.group, each.kind) == (group, name))
 
@@ -120,7 +120,7 @@ class AnalyzerContext:
         return HostIndex.of(self.documents, self.mesh, self.known_hosts, self.refused)
 
     @cached_property
-    def known(self) -> IstioHostIndex:
+    def istio_hosts(self) -> IstioHostIndex:
         """The known hosts, as Istio's analyzers see them."""
         return IstioHostIndex(self.documents, self.mesh.domain, self.known_hosts)
 

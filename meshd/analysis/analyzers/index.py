@@ -5,7 +5,7 @@ the rule's own ``exportTo``, or else from the rule's namespace. Wildcards are ch
 own namespace. Source: Istio's ``analyzers/util/service_lookup.go``.
 
 A workload is known if a resource describes it: Pods, the templates of Deployments and similar kinds, WorkloadEntries,
-WorkloadGroups, and endpoints of ServiceEntries. A directory with only rules has no workloads, so analyses do not
+WorkloadGroups, and endpoints of ServiceEntries. A directory with only rules has no workloads, so analyzers do not
 report selectors that match none.
 """
 
@@ -13,13 +13,14 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from functools import cached_property
+from operator import itemgetter
 from typing import TYPE_CHECKING, Final
 
 import attrs
 
 from meshd.config.kinds.fields import Labels, Map
 from meshd.config.kinds.kubernetes import Service as KubernetesService
-from meshd.config.kinds.networking.destination_rule import DestinationRule
+from meshd.config.kinds.networking.destination_rule import ClientTLSSettings, DestinationRule, TrafficPolicy
 from meshd.config.kinds.networking.entries import ServiceEntry, WorkloadGroup
 from meshd.config.kinds.networking.virtual_service import (
     Destination,
@@ -43,9 +44,6 @@ if TYPE_CHECKING:
     from meshd.config.compiler.policies.authn import EffectiveMtlsMode
 
 
-# The destinations of VirtualServices, and where each of them is written.
-
-
 def destinations(service: VirtualService) -> Iterator[tuple[Path, Destination]]:
     """Every destination of every route, with its place."""
     for index, route in enumerate(service.http):
@@ -63,26 +61,37 @@ def destinations(service: VirtualService) -> Iterator[tuple[Path, Destination]]:
                 yield ("spec", kind, index, "route", at, "destination"), weighted.destination
 
 
-def _idle(service: VirtualService) -> set[int]:
+def tls_blocks(rule: DestinationRule) -> Iterator[tuple[Path, ClientTLSSettings, int | None]]:
+    """Every ``tls`` block with its place and its port: 0 for all other ports, None if its port is missing."""
+    policies: list[tuple[Path, TrafficPolicy | None]] = [(("spec", "trafficPolicy"), rule.trafficPolicy)]
+    policies += [(("spec", "subsets", at, "trafficPolicy"), each.trafficPolicy) for at, each in enumerate(rule.subsets)]
+    for path, policy in policies:
+        if policy is None:
+            continue
+        if policy.tls is not None:
+            yield (*path, "tls"), policy.tls, 0
+        for at, each in enumerate(policy.portLevelSettings):
+            if each.tls is not None:
+                yield (*path, "portLevelSettings", at, "tls"), each.tls, each.port.number if each.port else None
+
+
+def _unweighted(service: VirtualService) -> set[int]:
     """The ``id`` of each destination that gets no requests, because its weight is 0."""
-    several: list[Sequence[HTTPRouteDestination | RouteDestination]] = []
-    several += (each.route for each in service.http)
-    several += (each.route for each in service.tls)
-    several += (each.route for each in service.tcp)
-    return {id(each.destination) for route in several if len(route) > 1 for each in route if not each.weight}
-
-
-# The known hosts, subsets and ports.
+    routes: list[Sequence[HTTPRouteDestination | RouteDestination]] = []
+    routes += (each.route for each in service.http)
+    routes += (each.route for each in service.tls)
+    routes += (each.route for each in service.tcp)
+    return {id(each.destination) for route in routes if len(route) > 1 for each in route if not each.weight}
 
 
 @attrs.frozen(eq=False)
 class HostIndex:
-    """The known hosts, subsets and ports. ``RequestAttributes`` creates it."""
+    """The known hosts, subsets and ports."""
 
     mesh: Mesh
     known_hosts: frozenset[str]
     subsets: dict[str, set[str]]
-    """Ports by host, as a DestinationRule resolves the host."""
+    """The names of subsets by the resolved host of their DestinationRule."""
     named: dict[str, str]
     """The services of the mesh by the first part of their name. If several have the same, it is the first in
     alphabetical order."""
@@ -115,25 +124,18 @@ class HostIndex:
             (hosts.resolve(target.host, document.namespace, mesh.domain), target.subset)
             for document in documents
             if isinstance(document.resource, VirtualService)
-            for idle in (_idle(document.resource),)
+            for unweighted in (_unweighted(document.resource),)
             for _, target in destinations(document.resource)
-            if target.subset and id(target) not in idle
+            if target.subset and id(target) not in unweighted
         }
         named = {
             host.partition(".")[0]: host for host in sorted(mesh.by_host, reverse=True) if host.endswith(mesh.domain)
         }
-        return cls(
-            mesh,
-            frozenset(known_hosts) | broken,
-            subsets,
-            named,
-            labels,
-            frozenset(routed),
-        )
+        return cls(mesh, frozenset(known_hosts) | broken, subsets, named, labels, frozenset(routed))
 
     @cached_property
     def _wildcards(self) -> NameIndex[str]:
-        """Hosts of services that are an alias of another host."""
+        """The hosts of services that are wildcards."""
         return NameIndex((host, host) for host in self.mesh.by_host if hosts.is_wildcard(host))
 
     @cached_property
@@ -175,8 +177,6 @@ class HostIndex:
         return any(subset in subsets for subsets in self._rules.covering(host))
 
 
-# The hosts that can be destinations, as Istio's analyzers see them.
-
 EVERYWHERE = "*"
 
 
@@ -196,13 +196,13 @@ UNSPECIFIED_HOST = ListedHost(None, written=False)
 
 
 class IstioHostIndex:
-    """All known hosts. ``RequestAttributes`` creates it. It never changes."""
+    """All known hosts. It never changes."""
 
     def __init__(self, documents: Iterable[Document], domain: str, others: Iterable[str] = ()) -> None:
         """Reads all resources once. ``others`` are hosts that exist, although no resource declares them."""
         self._domain = domain
         self._others = NameIndex((host, host) for host in others)
-        self._shown: dict[tuple[str, str], ListedHost] = {}
+        self._visible: dict[tuple[str, str], ListedHost] = {}
         """By namespace, or ``EVERYWHERE``, and host."""
         services = []
         for document in documents:
@@ -213,7 +213,7 @@ class IstioHostIndex:
         for document in services:  # If a Service and another resource declare the same host, the Service has priority.
             self._add_service(document, document.resource)
         self._wildcards: dict[tuple[str, str], ListedHost] = {
-            (scope, host[1:]): listed for (scope, host), listed in self._shown.items() if is_wildcard(host)
+            (scope, host[1:]): listed for (scope, host), listed in self._visible.items() if is_wildcard(host)
         }
         self._lengths = sorted({len(end) for _, end in self._wildcards}, reverse=True)
 
@@ -221,25 +221,25 @@ class IstioHostIndex:
         selector = entry.workloadSelector.labels if entry.workloadSelector is not None else Map()
         listed = ListedHost(tuple(port.number for port in entry.ports), selector, document.marks is not None)
         for host in entry.hosts:
-            self._show(document, resolve(host, document.namespace, self._domain), entry.exportTo, listed)
+            self._export(document, resolve(host, document.namespace, self._domain), entry.exportTo, listed)
 
     def _add_service(self, document: Document, service: KubernetesService) -> None:
         listed = ListedHost(tuple(port.port for port in service.ports), written=document.marks is not None)
-        shown = document.annotations.get(EXPORT_TO, "")
-        scopes = [each.strip() for each in shown.split(",")] if shown else []
-        self._show(document, service_host(document.name, document.namespace, self._domain), scopes, listed)
+        annotation = document.annotations.get(EXPORT_TO, "")
+        scopes = [each.strip() for each in annotation.split(",")] if annotation else []
+        self._export(document, service_host(document.name, document.namespace, self._domain), scopes, listed)
 
-    def _show(self, document: Document, host: str, scopes: Iterable[str], listed: ListedHost) -> None:
+    def _export(self, document: Document, host: str, scopes: Iterable[str], listed: ListedHost) -> None:
         for scope in scopes or (EVERYWHERE,):
-            self._shown[document.namespace if scope == "." else scope, host] = listed
+            self._visible[document.namespace if scope == "." else scope, host] = listed
 
     def find(self, host: str, rule: Document) -> ListedHost | None:
         """The host that a rule can use as a destination; None if it does not exist or is not visible."""
         full = resolve(host, rule.namespace, self._domain)
         scopes = [rule.namespace if each == "." else each for each in rule.resource.exportTo] or [rule.namespace]
         for scope in (EVERYWHERE, *scopes):
-            if (scope, full) in self._shown:
-                return self._shown[scope, full]
+            if (scope, full) in self._visible:
+                return self._visible[scope, full]
         name = host.removeprefix("*")
         for length in self._lengths:
             if length <= len(name):
@@ -248,8 +248,6 @@ class IstioHostIndex:
                         return found
         return UNSPECIFIED_HOST if any(self._others.covering(full)) else None
 
-
-# The known workloads, the policies and services that select them, and the traffic that their ports accept.
 
 WORKLOAD_KINDS: Final = (*TEMPLATES, "Pod", "ServiceEntry", "WorkloadEntry", "WorkloadGroup")
 """Kinds that describe workloads."""
@@ -282,30 +280,30 @@ class ServedPort:
 
 
 class WorkloadLookup:
-    """The index of all known workloads. ``RequestAttributes`` creates it. It never changes."""
+    """The index of all known workloads. It never changes."""
 
     def __init__(self, documents: Iterable[Document], mesh: Mesh) -> None:
         self._mesh = mesh
         self._by_label: dict[tuple[str, str, str], list[DescribedWorkload]] = {}
         self.by_namespace: dict[str, list[DescribedWorkload]] = {}
         for document in documents:
-            for known in _described(document):
-                self.by_namespace.setdefault(known.namespace, []).append(known)
-                for key, value in known.labels:
-                    self._by_label.setdefault((known.namespace, key, value), []).append(known)
-        self._decided: dict[tuple[str, SortedLabels, int], EffectiveMtlsMode] = {}
+            for workload in _workloads_of(document):
+                self.by_namespace.setdefault(workload.namespace, []).append(workload)
+                for key, value in workload.labels:
+                    self._by_label.setdefault((workload.namespace, key, value), []).append(workload)
+        self._mtls_modes: dict[tuple[str, SortedLabels, int], EffectiveMtlsMode] = {}
 
     def selected(self, namespace: str, labels: Mapping[str, str]) -> list[DescribedWorkload]:
         """The known workloads of a namespace with all these labels. The root namespace means all namespaces."""
-        spaces = self.by_namespace if namespace == self._mesh.root_namespace else (namespace,)
-        return [known for space in spaces for known in self.within(space, labels)]
+        namespaces = self.by_namespace if namespace == self._mesh.root_namespace else (namespace,)
+        return [known for space in namespaces for known in self.within(space, labels)]
 
     def within(self, namespace: str, labels: Mapping[str, str]) -> list[DescribedWorkload]:
         """The known workloads of exactly one namespace with all these labels."""
         if not labels:
             return self.by_namespace.get(namespace, [])
         candidates = min((self._by_label.get((namespace, *pair), []) for pair in labels.items()), key=len)
-        return [known for known in candidates if selects(labels.items(), known.mapping)]
+        return [workload for workload in candidates if selects(labels.items(), workload.mapping)]
 
     def knows(self, namespace: str) -> bool:
         """Whether any workload of a namespace is known. The root namespace means all namespaces."""
@@ -325,12 +323,12 @@ class WorkloadLookup:
                 found.setdefault((service.namespace, *pair), []).append(service)
         return found
 
-    def ports(self, known: DescribedWorkload) -> list[ServedPort]:
+    def ports(self, workload: DescribedWorkload) -> list[ServedPort]:
         """The service ports on a workload."""
         found = []
-        for pair in known.labels:
-            for service in self._services.get((known.namespace, *pair), ()):
-                if selects(service.selector, known.mapping):
+        for pair in workload.labels:
+            for service in self._services.get((workload.namespace, *pair), ()):
+                if selects(service.selector, workload.mapping):
                     found += [ServedPort(service, port, number_of(port)) for port in service.ports]
         return found
 
@@ -345,26 +343,29 @@ class WorkloadLookup:
             found.setdefault((policy.namespace, *pair), []).append((rank, policy))
         return found
 
-    def _concerning(self, namespace: str, labels: SortedLabels) -> tuple[NamedResource[PeerAuthentication], ...]:
+    def _peer_authentications(
+        self, namespace: str, labels: SortedLabels
+    ) -> tuple[NamedResource[PeerAuthentication], ...]:
         """The PeerAuthentications that may apply to a workload, oldest first."""
         spaces = dict.fromkeys((self._mesh.root_namespace, namespace))
         keys = [(space, *pair) for space in spaces for pair in (("", ""), *labels)]
         return tuple(
-            policy for _, policy in sorted((each for key in keys for each in self._policies.get(key, ())), key=_rank)
+            policy
+            for _, policy in sorted((each for key in keys for each in self._policies.get(key, ())), key=itemgetter(0))
         )
 
     def decided(self, namespace: str, labels: SortedLabels, port: int) -> EffectiveMtlsMode:
         """The mTLS mode of a workload's port, with the PeerAuthentication that sets it."""
-        # The package contains the whole compiler. Most analyses do not need it.
+        # The package contains the whole compiler. Most analyzers do not need it.
         from meshd.config.compiler.policies.authn import effective_mtls_mode, peer_authentications_for
 
         key = (namespace, labels, port)
-        if key not in self._decided:
+        if key not in self._mtls_modes:
             policies = peer_authentications_for(
-                self._concerning(namespace, labels), namespace, self._mesh.root_namespace
+                self._peer_authentications(namespace, labels), namespace, self._mesh.root_namespace
             )
-            self._decided[key] = effective_mtls_mode(policies, namespace, labels, port)
-        return self._decided[key]
+            self._mtls_modes[key] = effective_mtls_mode(policies, namespace, labels, port)
+        return self._mtls_modes[key]
 
     def mode(self, namespace: str, labels: SortedLabels, port: int) -> MutualTLSMode:
         """The mTLS mode of a workload's port."""
@@ -372,12 +373,15 @@ class WorkloadLookup:
 
     def behind(self, service: Service, port: Port) -> list[EffectiveMtlsMode]:
         """The mTLS modes of the workloads behind a service's port. If no workload is known, the selector decides."""
-        labels = {known.labels for known in self.of_service(service)} or {service.selector}
+        labels = {workload.labels for workload in self.of_service(service)} or {service.selector}
         return [self.decided(service.namespace, each, number_of(port)) for each in sorted(labels)]
 
 
-def _rank(ranked: tuple[int, NamedResource[PeerAuthentication]]) -> int:
-    return ranked[0]
+def exported_to(export_to: Sequence[str], namespace: str) -> list[str]:
+    """The namespaces that see a resource of this namespace; only ``EVERYWHERE`` if all do."""
+    if not export_to or EVERYWHERE in export_to:
+        return [EVERYWHERE]
+    return sorted({namespace if each == "." else each for each in export_to})
 
 
 def number_of(port: Port) -> int:
@@ -385,10 +389,12 @@ def number_of(port: Port) -> int:
     return port.target if isinstance(port.target, int) else 0
 
 
-def _described(document: Document) -> Iterator[DescribedWorkload]:
-    known = known_of(document)
-    if known is not None:
-        yield DescribedWorkload(document.kind, known.namespace, known.name, tuple(sorted(known.labels.items())))
+def _workloads_of(document: Document) -> Iterator[DescribedWorkload]:
+    workload = known_of(document)
+    if workload is not None:
+        yield DescribedWorkload(
+            document.kind, workload.namespace, workload.name, tuple(sorted(workload.labels.items()))
+        )
         return
     for labels in _labels(document.resource):
         yield DescribedWorkload(document.kind, document.namespace, document.name, tuple(sorted(labels.items())))

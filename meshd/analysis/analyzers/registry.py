@@ -117,37 +117,37 @@ AT_EACH_PLACE: Final = frozenset(
 """Codes that Istio reports for every line, even if the resource and the message are the same."""
 
 
-def run(facts: AnalyzerContext, analyses: Iterable[Analyzer] = ANALYZERS) -> tuple[Finding, ...]:
+def run(context: AnalyzerContext, analyzers: Iterable[Analyzer] = ANALYZERS) -> tuple[Finding, ...]:
     """All findings of these analyzers, errors first, then by place.
 
     Several equal findings for one resource become one finding at the first place, except for codes that Istio reports
     for every line. Istio's analyzers ignore the namespaces of Kubernetes itself.
     """
     places: dict[tuple[str, Level, str, str, int], list[Finding]] = {}
-    for analysis in analyses:
-        if analysis.offline and not facts.complete:
+    for analyzer in analyzers:
+        if analyzer.offline and not context.complete:
             continue
-        for finding in analysis.run(facts):
-            if finding.code.startswith("IST") and _namespace(finding.resource) in IGNORED_NAMESPACES:
+        for finding in analyzer.run(context):
+            if finding.code.startswith("IST") and _namespace_of(finding.resource) in IGNORED_NAMESPACES:
                 continue
             line = finding.origin.line if finding.code in AT_EACH_PLACE else 0
             key = (finding.code, finding.level, finding.resource, finding.message, line)
             places.setdefault(key, []).append(finding)
-    return tuple(sorted((_once(each) for each in places.values()), key=lambda finding: finding.sort_key))
+    return tuple(sorted((_merge(each) for each in places.values()), key=lambda finding: finding.sort_key))
 
 
-def _namespace(resource: str) -> str:
+def _namespace_of(resource: str) -> str:
     """The namespace of a resource, for example of ``Service default/shop``. For a Namespace, it is its own name."""
     kind, _, name = resource.partition(" ")
     namespace, slash, _ = name.partition("/")
     return namespace if slash or kind == "Namespace" else ""
 
 
-def _once(alike: list[Finding]) -> Finding:
+def _merge(findings: list[Finding]) -> Finding:
     """Merges findings that differ only in their place."""
-    if len(alike) == 1:
-        return alike[0]
-    first, *others = sorted({finding.origin: finding for finding in alike}.values(), key=lambda each: each.origin)
+    if len(findings) == 1:
+        return findings[0]
+    first, *others = sorted({finding.origin: finding for finding in findings}.values(), key=lambda each: each.origin)
     lines = [str(each.origin.line) for each in others if each.origin.line]
     if not lines:
         return first

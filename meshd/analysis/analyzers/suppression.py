@@ -58,9 +58,9 @@ def suppressions_from_annotations(documents: Iterable[Document]) -> dict[str, fr
     """The codes that each resource suppresses, by the name of the resource in findings."""
     found: dict[str, frozenset[str]] = {}
     for document in documents:
-        said = document.annotations.get(SUPPRESS)
-        if said:
-            found[str(document.key)] = frozenset(code.strip() for code in said.split(","))
+        value = document.annotations.get(SUPPRESS)
+        if value:
+            found[str(document.key)] = frozenset(code.strip() for code in value.split(","))
     return found
 
 

@@ -15,9 +15,7 @@ import attrs
 
 from meshd.text import printable
 
-# The description of a service or a workload. Pure values, with the types of JSON.
-
-LOOKED_AT = "detected automatically"
+DETECTED = "detected automatically"
 """The protocol of a port without a declared one."""
 
 
@@ -62,7 +60,7 @@ class WorkloadLine:
     name: str
     namespace: str = ""
     address: str = ""
-    """"" if no resource contains it."""
+    """Empty if no resource contains it."""
     labels: dict[str, str] = attrs.field(factory=dict)
     service_account: str = ""
     locality: str = ""
@@ -204,15 +202,13 @@ class Description:
     @property
     def resources(self) -> frozenset[str]:
         """The resources in the description."""
-        said = (self.routing, self.routes, self.destinations, self.mutual_tls, self.authentications, self.policies)
-        return frozenset(each.resource for lines in said for each in lines if each.resource)
+        sections = (self.routing, self.routes, self.destinations, self.mutual_tls, self.authentications, self.policies)
+        return frozenset(each.resource for lines in sections for each in lines if each.resource)
 
     def to_json(self) -> dict[str, Any]:
         """The form for programs."""
         return attrs.asdict(self)
 
-
-# Prints a description as text.
 
 LEAST_WIDTH = 60
 MOST_LINES = 20
@@ -220,19 +216,19 @@ MOST_LINES = 20
 HOUR = 3600.0
 
 
-def description_text(found: Description, width: int, now: float) -> Iterator[str]:
+def description_text(description: Description, width: int, now: float) -> Iterator[str]:
     """The lines of the page.
 
     Args:
-        found: The description.
+        description: The description.
         width: Columns of the terminal.
         now: Seconds since the epoch, to show how long certificates are valid.
     """
     width = max(width, LEAST_WIDTH)
-    yield from _wrapped(f"{found.kind} {found.name}{_at(found.file)}", "", width)
-    if found.services:
-        yield from _wrapped(f"serves {', '.join(found.services)}", "", width)
-    for title, lines in _sections(found, now):
+    yield from _wrapped(f"{description.kind} {description.name}{_at(description.file)}", "", width)
+    if description.services:
+        yield from _wrapped(f"serves {', '.join(description.services)}", "", width)
+    for title, lines in _sections(description, now):
         listed = list(lines)
         if not listed:
             continue
@@ -245,24 +241,24 @@ def description_text(found: Description, width: int, now: float) -> Iterator[str
             yield f"  and {len(listed) - MOST_LINES} more (-o json shows all)"
 
 
-def _sections(found: Description, now: float) -> Sequence[tuple[str, Iterable[str]]]:
+def _sections(description: Description, now: float) -> Sequence[tuple[str, Iterable[str]]]:
     return (
-        ("Surprises", found.surprises),
-        ("Ports", (f"{each.port} {each.name or '-'}, {each.protocol}, to {each.target}" for each in found.ports)),
+        ("Surprises", description.surprises),
+        ("Ports", (f"{each.port} {each.name or '-'}, {each.protocol}, to {each.target}" for each in description.ports)),
         (
-            "Proxy" if found.kind in {"workload", "gateway"} else "Workloads",
-            (_workload(each, now) for each in found.workloads),
+            "Proxy" if description.kind in {"workload", "gateway"} else "Workloads",
+            (_workload(each, now) for each in description.workloads),
         ),
-        ("Routes (the first match applies)", _routes(found.routing, gateways=False)),
-        ("From gateways", _routes(found.routing, gateways=True)),
-        ("Destination rules", _destinations(found)),
-        ("Mutual TLS", (*_mutual(found.mutual_tls), *_overruled(found))),
-        ("Policies, in the order in which proxies apply them", map(_policy, found.policies)),
+        ("Routes (the first match applies)", _routes(description.routing, gateways=False)),
+        ("From gateways", _routes(description.routing, gateways=True)),
+        ("Destination rules", _destinations(description)),
+        ("Mutual TLS", (*_mutual(description.mutual_tls), *_overridden(description))),
+        ("Policies, in the order in which proxies apply them", map(_policy, description.policies)),
         (
             "Findings",
             (
                 f"{each['level'].lower()} {each['code']}: {each['message']}{_at(each['reference'])}"
-                for each in found.findings
+                for each in description.findings
             ),
         ),
     )
@@ -286,7 +282,7 @@ def _workload(line: WorkloadLine, now: float) -> str:
     version = line.labels.get("version", "")
     left = line.certificate_expiry - now
     certificate = "certificate has expired" if left <= 0 else f"certificate for {_duration(left)}"
-    said = (
+    parts = (
         f"version {version}"
         if version and not line.name.startswith(f"{line.name.partition('-')[0]}-{version}")
         else "",
@@ -299,7 +295,7 @@ def _workload(line: WorkloadLine, now: float) -> str:
         f"gets no requests: {line.trouble}" if line.trouble else "",
         line.ejected,
     )
-    return ", ".join((f"{line.name}{f' at {line.address}' if line.address else ''}", *filter(None, said)))
+    return ", ".join((f"{line.name}{f' at {line.address}' if line.address else ''}", *filter(None, parts)))
 
 
 def _duration(seconds: float) -> str:
@@ -323,8 +319,8 @@ def _rule(rule: RuleLine) -> str:
     return "; ".join(filter(None, (f"{rule.match} -> {rule.to}", *rule.faults, timeout, retries)))
 
 
-def _destinations(found: Description) -> Iterator[str]:
-    for rule in found.destinations:
+def _destinations(description: Description) -> Iterator[str]:
+    for rule in description.destinations:
         settings = f", sets {', '.join(rule.settings)}" if rule.settings else ""
         yield f"{rule.resource}{settings}{_at(rule.file)}"
         for subset in rule.subsets:
@@ -335,18 +331,18 @@ def _destinations(found: Description) -> Iterator[str]:
 
 def _mutual(lines: Sequence[MutualLine]) -> Iterator[str]:
     """One line for each resource that sets a mode, with the ports where the modes differ."""
-    alike: dict[tuple[str, str, str], list[int]] = {}
+    ports_by_source: dict[tuple[str, str, str], list[int]] = {}
     for line in lines:
-        alike.setdefault((line.mode, line.resource, line.file), []).append(line.port)
-    for (mode, resource, file), ports in alike.items():
-        where = f" at port {', '.join(map(str, dict.fromkeys(ports)))}" if len(alike) > 1 else ""
+        ports_by_source.setdefault((line.mode, line.resource, line.file), []).append(line.port)
+    for (mode, resource, file), ports in ports_by_source.items():
+        where = f" at port {', '.join(map(str, dict.fromkeys(ports)))}" if len(ports_by_source) > 1 else ""
         yield f"{mode}{where}, by {resource or 'default'}{_at(file)}"
 
 
-def _overruled(found: Description) -> Iterator[str]:
-    deciding = {line.resource for line in found.mutual_tls}
-    for line in found.authentications:
-        if found.mutual_tls and line.resource not in deciding:
+def _overridden(description: Description) -> Iterator[str]:
+    deciding = {line.resource for line in description.mutual_tls}
+    for line in description.authentications:
+        if description.mutual_tls and line.resource not in deciding:
             yield f"without effect here: {_policy(line)}"
 
 

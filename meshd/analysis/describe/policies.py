@@ -21,15 +21,15 @@ from meshd.config.yaml.document import parse_path
 EVERYTHING = Rule()
 
 
-def mutual_tls(world: MeshConfiguration, whose: PolicySubject, ports: Iterable[int]) -> tuple[MutualLine, ...]:
+def mutual_tls(config: MeshConfiguration, subject: PolicySubject, ports: Iterable[int]) -> tuple[MutualLine, ...]:
     """The mTLS mode of each port of a workload."""
-    policies = peer_authentications_for(world.mesh.peer_authentications, whose.namespace, world.mesh.root_namespace)
+    policies = peer_authentications_for(config.mesh.peer_authentications, subject.namespace, config.mesh.root_namespace)
     found = []
     for port in ports:
-        decided = effective_mtls_mode(policies, whose.namespace, whose.labels, port)
-        resource = str(decided.policy) if decided.policy is not None else ""
-        file = world.places.of(resource, parse_path(decided.path)) if resource else ""
-        found.append(MutualLine(port, decided.mode.value, resource, file))
+        effective = effective_mtls_mode(policies, subject.namespace, subject.labels, port)
+        resource = str(effective.policy) if effective.policy is not None else ""
+        file = config.places.of(resource, parse_path(effective.path)) if resource else ""
+        found.append(MutualLine(port, effective.mode.value, resource, file))
     return tuple(found)
 
 
@@ -38,72 +38,72 @@ def is_strict(lines: Iterable[MutualLine]) -> bool:
     return any(line.mode == MutualTLSMode.STRICT for line in lines)
 
 
-def authentications(world: MeshConfiguration, workloads: Iterable[PolicySubject]) -> tuple[PolicyLine, ...]:
+def authentications(config: MeshConfiguration, workloads: Iterable[PolicySubject]) -> tuple[PolicyLine, ...]:
     """The PeerAuthentications that select some workloads, the mesh-wide one first."""
 
-    def about(whose: PolicySubject) -> Iterator[NamedResource[Any]]:
-        known = dict(whose.labels)
+    def about(subject: PolicySubject) -> Iterator[NamedResource[Any]]:
+        known = dict(subject.labels)
         for policy in peer_authentications_for(
-            world.mesh.peer_authentications, whose.namespace, world.mesh.root_namespace
+            config.mesh.peer_authentications, subject.namespace, config.mesh.root_namespace
         ):
             selector = policy.resource.selector
             if selector is None or selects(selector.matchLabels.items(), known):
                 yield policy
 
-    return tuple(_lines(world, workloads, about))
+    return tuple(_lines(config, workloads, about))
 
 
-def policies_of(world: MeshConfiguration, workloads: Iterable[PolicySubject]) -> tuple[PolicyLine, ...]:
+def policies_of(config: MeshConfiguration, workloads: Iterable[PolicySubject]) -> tuple[PolicyLine, ...]:
     """The other policies of some workloads."""
     # All workloads have the same order: by kind, then by namespace and name.
     order = {kind: place for place, kind in enumerate(_ORDER)}
-    everybody = tuple(workloads)
+    subjects = tuple(workloads)
     lines = _lines(
-        world, everybody, partial(_in_order, world.mesh), lambda policy: order.get(_rank(policy), len(order))
+        config, subjects, partial(_in_order, config.mesh), lambda policy: order.get(_rank(policy), len(order))
     )
-    return (*_closure_lines(world, everybody), *lines)
+    return (*_closure_lines(config, subjects), *lines)
 
 
-def _closure_lines(world: MeshConfiguration, workloads: tuple[PolicySubject, ...]) -> Iterator[PolicyLine]:
+def _closure_lines(config: MeshConfiguration, workloads: tuple[PolicySubject, ...]) -> Iterator[PolicyLine]:
     """The resources for these workloads that meshd cannot carry out."""
-    whom: dict[str, dict[str, None]] = {}
-    for closure in world.mesh.closures:
+    affected: dict[str, dict[str, None]] = {}
+    for closure in config.mesh.closures:
         selected, named = closure.selection.workloads, CLOSURE.fullmatch(closure.name)
         if named is None or selected.gateway or not isinstance(closure.selection.traffic, Chains):
             continue
-        for whose in workloads:
-            if selected.namespace in {"", whose.namespace} and selects(selected.labels, dict(whose.labels)):
-                whom.setdefault(f"{named[1]} {named[2]}", {})[whose.name] = None
-    for name, some in whom.items():
-        only = () if len(some) == len({each.name for each in workloads}) else tuple(some)
+        for subject in workloads:
+            if selected.namespace in {"", subject.namespace} and selects(selected.labels, dict(subject.labels)):
+                affected.setdefault(f"{named[1]} {named[2]}", {})[subject.name] = None
+    for name, selected_by in affected.items():
+        only = () if len(selected_by) == len({each.name for each in workloads}) else tuple(selected_by)
         yield PolicyLine(
-            name, "meshd cannot carry it out, and refuses the traffic that it selects", world.places.of(name), only
+            name, "meshd cannot carry it out, and refuses the traffic that it selects", config.places.of(name), only
         )
 
 
 def _lines(
-    world: MeshConfiguration,
+    config: MeshConfiguration,
     workloads: Iterable[PolicySubject],
-    held_by: Callable[[PolicySubject], Iterable[NamedResource[Any]]],
+    policies_for: Callable[[PolicySubject], Iterable[NamedResource[Any]]],
     rank: Callable[[NamedResource[Any]], int] = lambda _: 0,
 ) -> Iterator[PolicyLine]:
-    everybody = tuple(workloads)
-    whom: dict[str, list[PolicySubject]] = {}
+    subjects = tuple(workloads)
+    affected: dict[str, list[PolicySubject]] = {}
     found: dict[str, NamedResource[Any]] = {}
     # Most workloads of a service have the same labels.
     known: dict[tuple[str, Labels], dict[str, NamedResource[Any]]] = {}
-    for whose in everybody:
-        alike = (whose.namespace, whose.labels)
-        if alike not in known:
-            known[alike] = {str(policy): policy for policy in held_by(whose)}
-            found |= known[alike]
-        for name in known[alike]:
-            whom.setdefault(name, []).append(whose)
+    for subject in subjects:
+        key = (subject.namespace, subject.labels)
+        if key not in known:
+            known[key] = {str(policy): policy for policy in policies_for(subject)}
+            found |= known[key]
+        for name in known[key]:
+            affected.setdefault(name, []).append(subject)
     for name, policy in sorted(found.items(), key=lambda each: rank(each[1])):
-        some = whom[name]
-        only = () if len(some) == len(everybody) else tuple(dict.fromkeys(each.name for each in some))
-        called = tuple(dict.fromkeys(each.called for each in some if each.called))
-        yield PolicyLine(name, _does(policy), world.places.of(name), only, called)
+        selected = affected[name]
+        only = () if len(selected) == len(subjects) else tuple(dict.fromkeys(each.name for each in selected))
+        called = tuple(dict.fromkeys(each.endpoint_name for each in selected if each.endpoint_name))
+        yield PolicyLine(name, _effect(policy), config.places.of(name), only, called)
 
 
 _ORDER = (
@@ -121,14 +121,14 @@ _ORDER = (
 """As in ``policy/chain.py``. For AuthorizationPolicies, it is their action. Other kinds come last."""
 
 
-def _in_order(mesh: Mesh, whose: PolicySubject) -> Iterator[NamedResource[Any]]:
+def _in_order(mesh: Mesh, subject: PolicySubject) -> Iterator[NamedResource[Any]]:
     everything: tuple[Iterable[NamedResource[Any]], ...] = (
         mesh.request_authentications,
         mesh.authorization_policies,
         mesh.extensions,
     )
     for policies in everything:
-        yield from policies_for_workload(policies, whose.namespace, whose.labels, mesh.root_namespace)
+        yield from policies_for_workload(policies, subject.namespace, subject.labels, mesh.root_namespace)
 
 
 def _rank(policy: NamedResource[Any]) -> str:
@@ -136,7 +136,7 @@ def _rank(policy: NamedResource[Any]) -> str:
     return spec.action.value if isinstance(spec, AuthorizationPolicy) else policy.kind
 
 
-def _does(policy: NamedResource[Any]) -> str:
+def _effect(policy: NamedResource[Any]) -> str:
     spec = policy.resource
     if isinstance(spec, PeerAuthentication):
         ports = (f"{each.mode.value} at port {port}" for port, each in spec.portLevelMtls.items())
@@ -144,34 +144,34 @@ def _does(policy: NamedResource[Any]) -> str:
     if not isinstance(spec, AuthorizationPolicy):
         return "dry run" if policy.dry_run else ""
     rules = f"{len(spec.rules)} rule{'' if len(spec.rules) == 1 else 's'}"
-    said = {
+    effect = {
         Action.ALLOW: f"allows requests by {rules}" if spec.rules else "allows no requests",
         Action.DENY: f"denies requests by {rules}" if spec.rules else "denies no requests",
         Action.AUDIT: f"audits requests by {rules}",
         Action.CUSTOM: f"calls {spec.provider.name if spec.provider else 'no provider'}, by {rules}",
     }[spec.action]
     if spec.action is Action.DENY and EVERYTHING in spec.rules:
-        said = "denies all requests"
+        effect = "denies all requests"
     if spec.action is Action.ALLOW and EVERYTHING in spec.rules:
-        said = "allows all requests"
-    said = f"{said}; it is invalid, so it denies requests in case of doubt" if policy.stands_in else said
-    return f"{said}; dry run" if policy.dry_run else said
+        effect = "allows all requests"
+    effect = f"{effect}; it is invalid, so it denies requests in case of doubt" if policy.stands_in else effect
+    return f"{effect}; dry run" if policy.dry_run else effect
 
 
-def deny_all_reason(world: MeshConfiguration, whose: PolicySubject) -> str:
+def deny_all_reason(config: MeshConfiguration, subject: PolicySubject) -> str:
     """The policy that denies every request, "" if there is none: a DENY for all, or ALLOW policies that allow none."""
     own = tuple(
         policies_for_workload(
-            world.mesh.authorization_policies, whose.namespace, whose.labels, world.mesh.root_namespace
+            config.mesh.authorization_policies, subject.namespace, subject.labels, config.mesh.root_namespace
         )
     )
-    counting: Mapping[Action, list[NamedResource[AuthorizationPolicy]]] = {
+    by_action: Mapping[Action, list[NamedResource[AuthorizationPolicy]]] = {
         action: [each for each in own if each.resource.action is action and not each.dry_run] for action in Action
     }
-    for each in counting[Action.DENY]:
+    for each in by_action[Action.DENY]:
         if EVERYTHING in each.resource.rules:
             return f"{each} denies all requests"
-    allow = counting[Action.ALLOW]
+    allow = by_action[Action.ALLOW]
     if allow and not any(each.resource.rules for each in allow):
         return f"{allow[0]} allows no requests{', and no other ALLOW policy does' if len(allow) > 1 else ''}"
     return ""

@@ -39,41 +39,41 @@ class ProxyRoute:
     route: Route
 
 
-def routes_to_service(world: MeshConfiguration, service: Service) -> tuple[ProxyRoute, ...]:
+def routes_to_service(config: MeshConfiguration, service: Service) -> tuple[ProxyRoute, ...]:
     """The routes of requests to a service: in sidecars of its own namespace, then in the running gateways."""
-    tables = world.snapshot(own_scope(world, service)).route_tables
+    tables = config.snapshot(own_scope(config, service)).route_tables
     hosts = (host for table in tables for host in table.virtual_hosts if host.service == service.host)
     found = [ProxyRoute(SIDECARS, host.domains, route) for host in hosts for route in host.routes]
-    for scope in world.proxies:
+    for scope in config.proxies:
         if scope.kind == GATEWAY:
-            found += (each for each in routes_of_gateway(world, scope) if _leads_to(each.route, service))
+            found += (each for each in routes_of_gateway(config, scope) if _leads_to(each.route, service))
     return tuple(found)
 
 
-def routes_of_gateway(world: MeshConfiguration, scope: ProxyAttributes) -> tuple[ProxyRoute, ...]:
+def routes_of_gateway(config: MeshConfiguration, scope: ProxyAttributes) -> tuple[ProxyRoute, ...]:
     """All routes of a running gateway."""
-    hosts = (host for table in world.snapshot(scope).route_tables for host in table.virtual_hosts)
+    hosts = (host for table in config.snapshot(scope).route_tables for host in table.virtual_hosts)
     return tuple(ProxyRoute(scope.name, host.domains, route) for host in hosts for route in host.routes)
 
 
-def own_scope(world: MeshConfiguration, service: Service) -> ProxyAttributes:
+def own_scope(config: MeshConfiguration, service: Service) -> ProxyAttributes:
     """A sidecar of the service's own namespace."""
-    return ProxyAttributes(namespace=service.namespace, trust_domain=world.trust_domain)
+    return ProxyAttributes(namespace=service.namespace, trust_domain=config.trust_domain)
 
 
-def routes(world: MeshConfiguration, ways: Iterable[ProxyRoute]) -> tuple[RouteLine, ...]:
+def routes(config: MeshConfiguration, proxy_routes: Iterable[ProxyRoute]) -> tuple[RouteLine, ...]:
     """The routes as proxies have them."""
-    return tuple(dict.fromkeys(_route(world, each) for each in ways))
+    return tuple(dict.fromkeys(_route(config, each) for each in proxy_routes))
 
 
-def _route(world: MeshConfiguration, taken: ProxyRoute) -> RouteLine:
-    route = taken.route
+def _route(config: MeshConfiguration, proxy_route: ProxyRoute) -> RouteLine:
+    route = proxy_route.route
     found = RouteLine(
-        taken.at,
-        taken.hosts,
+        proxy_route.at,
+        proxy_route.hosts,
         describe_route_match(route.match),
         resource=route.origin.resource,
-        file=_place(world, route),
+        file=_place(config, route),
         faults=_faults(route),
     )
     match route.action:
@@ -88,65 +88,69 @@ def _route(world: MeshConfiguration, taken: ProxyRoute) -> RouteLine:
             return attrs.evolve(found, instead=f"responds with {status}, without an upstream")
 
 
-def _place(world: MeshConfiguration, route: Route) -> str:
+def _place(config: MeshConfiguration, route: Route) -> str:
     origin = route.origin
-    return world.places.rule(origin.resource, origin.rule, origin.match, origin.section) if origin.resource else ""
+    return config.places.rule(origin.resource, origin.rule, origin.match, origin.section) if origin.resource else ""
 
 
 def _faults(route: Route) -> tuple[str, ...]:
     return tuple(text for each in route.filters if isinstance(each, Fault) for text in fault_texts(each))
 
 
-def routing(world: MeshConfiguration, service: Service, ways: Iterable[ProxyRoute]) -> tuple[RoutingLine, ...]:
+def routing(config: MeshConfiguration, service: Service, proxy_routes: Iterable[ProxyRoute]) -> tuple[RoutingLine, ...]:
     """The resources with these routes, those for sidecars first.
 
     For gateways, also resources that no running gateway has.
     """
-    inside = by_document(world, (each for each in ways if each.at == SIDECARS), service.host)
-    return (*inside, *_of_connections(world, service, inside), *_of_gateways(world, service))
+    inside = by_document(config, (each for each in proxy_routes if each.at == SIDECARS), service.host)
+    return (*inside, *_of_connections(config, service, inside), *_of_gateways(config, service))
 
 
-def by_document(world: MeshConfiguration, ways: Iterable[ProxyRoute], host: str = "") -> tuple[RoutingLine, ...]:
+def by_document(
+    config: MeshConfiguration, proxy_routes: Iterable[ProxyRoute], host: str = ""
+) -> tuple[RoutingLine, ...]:
     """The rules of each resource. ``host`` is the host of the service, which the text omits."""
     rules: dict[str, dict[RuleLine, None]] = {}
     hosts: dict[str, dict[str, None]] = {}
-    for each in ways:
+    for each in proxy_routes:
         if resource := each.route.origin.resource:
-            rules.setdefault(resource, {})[_rule(world, each.route, host)] = None
+            rules.setdefault(resource, {})[_rule(config, each.route, host)] = None
             # Sidecars reach a service by its own names.
             hosts.setdefault(resource, {}).update(dict.fromkeys(each.hosts if each.at != SIDECARS else ()))
     return tuple(
-        RoutingLine(resource, world.places.of(resource), hosts=tuple(hosts[resource]), rules=tuple(found)[:MOST_RULES])
+        RoutingLine(resource, config.places.of(resource), hosts=tuple(hosts[resource]), rules=tuple(found)[:MOST_RULES])
         for resource, found in rules.items()
     )
 
 
-def _of_connections(world: MeshConfiguration, service: Service, inside: Iterable[RoutingLine]) -> Iterator[RoutingLine]:
+def _of_connections(
+    config: MeshConfiguration, service: Service, inside: Iterable[RoutingLine]
+) -> Iterator[RoutingLine]:
     """Rules for connections are not part of the HTTP routes."""
     known = {each.resource for each in inside}
-    for bound in virtual_services(world.mesh, service.namespace):
+    for bound in virtual_services(config.mesh, service.namespace):
         spec = bound.rule.resource
         of_service = str(bound.rule) not in known and any(covers(each, service.host) for each in bound.hosts)
         if of_service and (spec.tls or spec.tcp):
-            yield RoutingLine(str(bound.rule), world.places.of(str(bound.rule)), hosts=bound.hosts)
+            yield RoutingLine(str(bound.rule), config.places.of(str(bound.rule)), hosts=bound.hosts)
 
 
-def _of_gateways(world: MeshConfiguration, service: Service) -> Iterator[RoutingLine]:
-    compilation = world.compilation(ProxyAttributes(kind=GATEWAY, namespace=service.namespace))
-    for rule in world.mesh.virtual_services:
+def _of_gateways(config: MeshConfiguration, service: Service) -> Iterator[RoutingLine]:
+    compilation = config.compilation(ProxyAttributes(kind=GATEWAY, namespace=service.namespace))
+    for rule in config.mesh.virtual_services:
         gateways = tuple(each for each in gateways_of(rule) if each != MESH)
-        if not gateways or service.host not in _destinations(world, rule):
+        if not gateways or service.host not in _destinations(config, rule):
             continue
         compiled = (route for gateway in gateways for route in compilation.routes(rule, 0, gateway))
-        rules = dict.fromkeys(_rule(world, route, service.host) for route in compiled if _leads_to(route, service))
+        rules = dict.fromkeys(_rule(config, route, service.host) for route in compiled if _leads_to(route, service))
         hosts = tuple(rule.resource.hosts)
-        yield RoutingLine(str(rule), world.places.of(str(rule)), gateways, hosts, tuple(rules)[:MOST_RULES])
+        yield RoutingLine(str(rule), config.places.of(str(rule)), gateways, hosts, tuple(rules)[:MOST_RULES])
 
 
-def _destinations(world: MeshConfiguration, rule: NamedResource[VirtualService]) -> set[str]:
+def _destinations(config: MeshConfiguration, rule: NamedResource[VirtualService]) -> set[str]:
     spec = rule.resource
     routes = (each for some in (spec.http, spec.tls, spec.tcp) for one in some for each in one.route)
-    return {resolve(each.destination.host, rule.namespace, world.mesh.domain) for each in routes}
+    return {resolve(each.destination.host, rule.namespace, config.mesh.domain) for each in routes}
 
 
 def _leads_to(route: Route, service: Service) -> bool:
@@ -155,8 +159,8 @@ def _leads_to(route: Route, service: Service) -> bool:
     )
 
 
-def _rule(world: MeshConfiguration, route: Route, host: str) -> RuleLine:
-    found = RuleLine(match_text(route.match, values=True), _target(route, host), _place(world, route), _faults(route))
+def _rule(config: MeshConfiguration, route: Route, host: str) -> RuleLine:
+    found = RuleLine(match_text(route.match, values=True), _target(route, host), _place(config, route), _faults(route))
     if not isinstance(route.action, Forward):
         return found
     retries = retries_text(route.action.retry)
@@ -181,24 +185,24 @@ def _named(cluster: str, own: str) -> str:
     return f"{found.host} {found.subset}".rstrip()
 
 
-def destinations(world: MeshConfiguration, service: Service) -> tuple[DestinationLine, ...]:
+def destinations(config: MeshConfiguration, service: Service) -> tuple[DestinationLine, ...]:
     """The DestinationRules of a service that its own namespace sees."""
-    rules = world.compilation(own_scope(world, service)).destination_rules(service)
+    rules = config.compilation(own_scope(config, service)).destination_rules(service)
     found = []
     for rule in rules:
         subsets = tuple(
-            SubsetLine(each.name, dict(each.labels), _count(world, service, each.labels.items()))
+            SubsetLine(each.name, dict(each.labels), _count(config, service, each.labels.items()))
             for each in rule.resource.subsets
         )
         policy = rule.resource.trafficPolicy
         names = ("loadBalancer", "connectionPool", "outlierDetection", "tls", "portLevelSettings", "tunnel")
         settings = tuple(name for name in names if policy is not None and getattr(policy, name))
-        found.append(DestinationLine(str(rule), world.places.of(str(rule)), subsets, settings))
+        found.append(DestinationLine(str(rule), config.places.of(str(rule)), subsets, settings))
     return tuple(found)
 
 
-def _count(world: MeshConfiguration, service: Service, labels: Iterable[tuple[str, str]]) -> int:
+def _count(config: MeshConfiguration, service: Service, labels: Iterable[tuple[str, str]]) -> int:
     wanted = tuple(labels)
     if service.selector:
-        return len(world.behind(service, wanted))
-    return len({each.host for each in backends(world, service) if selects(wanted, each.labels)})
+        return len(config.behind(service, wanted))
+    return len({each.host for each in backends(config, service) if selects(wanted, each.labels)})

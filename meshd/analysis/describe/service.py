@@ -7,7 +7,7 @@ from collections.abc import Iterable
 import attrs
 
 from meshd.analysis.describe.format import (
-    LOOKED_AT,
+    DETECTED,
     Description,
     DestinationLine,
     EndpointLine,
@@ -44,12 +44,12 @@ class AppliedResource:
     whom: tuple[str, ...]
     does: str = ""
     everybody: bool = True
-    """The workloads to which it may apply."""
+    """Whether it applies to all workloads of the service."""
 
 
 @attrs.frozen
 class ServiceView:
-    """See ``GET /debug/service``."""
+    """The response of ``GET /debug/service``."""
 
     host: str
     namespace: str
@@ -66,22 +66,22 @@ class ServiceView:
 
 
 def service_view(
-    world: MeshConfiguration, host: str, namespace: str = "", nodes: Iterable[NodeStatus] = ()
+    config: MeshConfiguration, host: str, namespace: str = "", nodes: Iterable[NodeStatus] = ()
 ) -> ServiceView | None:
     """The description of a service by its host, or of a running gateway by its workload.
 
     If several services have the host, it is the one of the namespace, else the first. None: there is none.
     """
-    services = world.mesh.by_host.get(host, ())
+    services = config.mesh.by_host.get(host, ())
     service = next((each for each in services if each.namespace == namespace), next(iter(services), None))
     if service is not None:
-        return _portrait(of_service(world, service, by_name(nodes)), host)
-    gateways = (scope for scope in world.proxies if scope.kind == GATEWAY)
+        return _view_of(of_service(config, service, by_name(nodes)), host)
+    gateways = (scope for scope in config.proxies if scope.kind == GATEWAY)
     gateway = next((each for each in gateways if (each.name, each.namespace) == (host, namespace)), None)
-    return None if gateway is None else _portrait(of_gateway(world, gateway, by_name(nodes)), host)
+    return None if gateway is None else _view_of(of_gateway(config, gateway, by_name(nodes)), host)
 
 
-def _portrait(found: Description, host: str) -> ServiceView:
+def _view_of(found: Description, host: str) -> ServiceView:
     rules = (AppliedResource(each.resource, each.file, (CALLERS,)) for each in found.destinations)
     policies = (*found.authentications, *found.policies)
     return ServiceView(
@@ -107,5 +107,5 @@ def _portrait(found: Description, host: str) -> ServiceView:
 
 
 def _port(line: PortLine) -> ServedPort:
-    protocol = "AUTO" if line.protocol == LOOKED_AT else line.protocol
+    protocol = "AUTO" if line.protocol == DETECTED else line.protocol
     return ServedPort(line.port, line.name, protocol, line.target)

@@ -7,7 +7,7 @@ from collections.abc import Iterable, Iterator, Sequence
 import attrs
 
 from meshd.analysis.describe import policies
-from meshd.analysis.describe.format import LOOKED_AT, Description, MutualLine, PortLine
+from meshd.analysis.describe.format import DETECTED, Description, MutualLine, PortLine
 from meshd.analysis.describe.routing import (
     by_document,
     destinations,
@@ -37,44 +37,42 @@ from meshd.errors import ConfigError
 from meshd.protocol.messages.proxy import NodeStatus
 from meshd.text import similar_names
 
-# Finds the service or workload that a user's name refers to.
-
 MOST_NAMED = 20
-MOST_ALIKE = 3
-ALIKE = 0.75
+MOST_SIMILAR = 3
+SIMILARITY = 0.75
 """The ratio of ``difflib`` from which a similar name is suggested."""
 LONGEST = 80
 """The characters of a name that are compared."""
 
 
-def service_named(world: MeshConfiguration, name: str, namespace: str) -> Service | None:
+def service_named(config: MeshConfiguration, name: str, namespace: str) -> Service | None:
     """A service by a name that callers in a namespace use for it, or by ``namespace/name``."""
     space, slash, bare = name.partition("/")
     viewer, wanted = (space, bare) if slash else (namespace, name)
     wanted = wanted.lower().removesuffix(".")
-    fitting = [host for host in world.mesh.by_host if wanted in service_aliases(host, viewer, world.mesh.domain)]
+    fitting = [host for host in config.mesh.by_host if wanted in service_aliases(host, viewer, config.mesh.domain)]
     # A service of the own namespace has priority over an external host that consists of one word.
-    found = (world.mesh.service(host, viewer) or world.mesh.by_host[host][0] for host in sorted(fitting, key=len))
+    found = (config.mesh.service(host, viewer) or config.mesh.by_host[host][0] for host in sorted(fitting, key=len))
     return next(found, None)
 
 
-def only_service(world: MeshConfiguration, name: str) -> Service | None:
+def only_service(config: MeshConfiguration, name: str) -> Service | None:
     """The only service that callers of its own namespace know by this name."""
-    wanted, domain = name.lower(), world.mesh.domain
+    wanted, domain = name.lower(), config.mesh.domain
     found = {
-        each.host: each for each in world.mesh.services if wanted in service_aliases(each.host, each.namespace, domain)
+        each.host: each for each in config.mesh.services if wanted in service_aliases(each.host, each.namespace, domain)
     }
     return next(iter(found.values())) if len(found) == 1 else None
 
 
-def workload_named(world: MeshConfiguration, name: str, namespace: str) -> KnownWorkload | None:
+def workload_named(config: MeshConfiguration, name: str, namespace: str) -> KnownWorkload | None:
     """A workload: ``reviews-v1``, ``default/reviews-v1``, a proxy's name in ``proxy-status``, or a SPIFFE ID."""
     if (identity := without_spiffe(name)) != name:
-        owned = (each for each in world.pods.everything if each.document is not None)
+        owned = (each for each in config.pods.everything if each.document is not None)
         return next((each for each in owned if f"{each.namespace}/{account_of(each)}" == identity), None)
     space, slash, bare = name.partition("/")
     wanted = bare if slash else name
-    described = [each for each in world.pods.everything if each.document is not None]
+    described = [each for each in config.pods.everything if each.document is not None]
     for each in described:
         if each.namespace == (space if slash else namespace) and each.name == wanted:
             return each
@@ -88,63 +86,62 @@ def workload_named(world: MeshConfiguration, name: str, namespace: str) -> Known
     )
 
 
-def _proxy_name(known: KnownWorkload) -> str:
+def _proxy_name(workload: KnownWorkload) -> str:
     """The entry of a registered sidecar.
 
     Its name consists of node and service account; ``proxy-status`` shows node and namespace.
     """
-    return f"{known.name.rpartition('.')[0]}.{known.namespace}"
+    return f"{workload.name.rpartition('.')[0]}.{workload.namespace}"
 
 
-def gateway_named(world: MeshConfiguration, name: str, namespace: str) -> ProxyAttributes | None:
+def gateway_named(config: MeshConfiguration, name: str, namespace: str) -> ProxyAttributes | None:
     """A running gateway, by its own name or its name in ``proxy-status``, in any namespace if the name is unique."""
     space, slash, bare = name.partition("/")
     wanted = bare if slash else name
-    there = [
+    candidates = [
         each
-        for each in world.proxies
+        for each in config.proxies
         if each.kind == GATEWAY and (wanted == each.name or wanted.startswith(f"{each.name}."))
     ]
-    for each in there:
+    for each in candidates:
         if each.namespace == (space if slash else namespace) or wanted.endswith(f".{each.namespace}"):
             return each
-    return there[0] if not slash and len({each.namespace for each in there}) == 1 else None
+    return candidates[0] if not slash and len({each.namespace for each in candidates}) == 1 else None
 
 
-def unknown_name_error(world: MeshConfiguration, name: str, namespace: str) -> ConfigError:
+def unknown_name_error(config: MeshConfiguration, name: str, namespace: str) -> ConfigError:
     """Why a name is unknown, with similar names or all names."""
-    known = dict(_known(world))
+    known = dict(_known(config))
     bare = name.rpartition("/")[2].partition(".")[0][:LONGEST]
     every, whole_name = set(known.values()), name.rpartition("/")[2][:LONGEST]
-    alike = [near for said in (whole_name, bare) for near in similar_names(said, every, most=MOST_ALIKE, cutoff=ALIKE)]
-    meant = [whole for whole, own in known.items() if own in alike]
-    meant.sort(key=lambda whole: known[whole] != bare)
+    similar = [
+        near for part in (whole_name, bare) for near in similar_names(part, every, most=MOST_SIMILAR, cutoff=SIMILARITY)
+    ]
+    candidates = [whole for whole, own in known.items() if own in similar]
+    candidates.sort(key=lambda whole: known[whole] != bare)
     more = ", ..." if len(known) > MOST_NAMED else ""
     hint = f"there are: {', '.join([*known][:MOST_NAMED])}{more}" if known else "there is none"
-    if meant:
-        hint = f"did you mean {' or '.join(meant[:MOST_ALIKE])}?"
+    if candidates:
+        hint = f"did you mean {' or '.join(candidates[:MOST_SIMILAR])}?"
     where = "" if "/" in name or "." in name else f" in the namespace {namespace}"
     return ConfigError(f"no service or workload has the name {name[:LONGEST]!r}{where}; {hint}")
 
 
-def _known(world: MeshConfiguration) -> Iterator[tuple[str, str]]:
+def _known(config: MeshConfiguration) -> Iterator[tuple[str, str]]:
     """All names that ``describe`` accepts, with and without the namespace."""
-    for service in world.mesh.services:
+    for service in config.mesh.services:
         own = service.name if service.registry else service.host
         yield f"{own}.{service.namespace}" if service.registry else own, own
-    for each in world.pods.everything:
+    for each in config.pods.everything:
         if each.document is not None:
             yield f"{each.namespace}/{each.name}", each.name.partition(".")[0]
-    for scope in world.proxies:
+    for scope in config.proxies:
         if scope.kind == GATEWAY:
             yield f"{scope.namespace}/{scope.name}", scope.name
 
 
-# Collects everything that applies to one service or workload.
-
-
 def describe(
-    world: MeshConfiguration,
+    config: MeshConfiguration,
     name: str,
     namespace: str,
     findings: Iterable[Finding] = (),
@@ -153,7 +150,7 @@ def describe(
     """The description of a service or workload.
 
     Args:
-        world: The configuration.
+        config: The configuration.
         name: The name of a service, as callers in ``namespace`` use it, or of a workload or proxy.
         namespace: The namespace for names without one.
         findings: The findings of the configuration. The description contains those of its resources.
@@ -163,20 +160,20 @@ def describe(
         ConfigError: No service or workload has this name.
     """
     running = by_name(nodes)
-    service = service_named(world, name, namespace)
+    service = service_named(config, name, namespace)
     if service is not None:
-        found = of_service(world, service, running)
-    elif (known := workload_named(world, name, namespace)) is not None:
-        found = _of_workload(world, known, running)
-    elif (gateway := gateway_named(world, name, namespace)) is not None:
-        found = of_gateway(world, gateway, running)
-    elif (service := only_service(world, name)) is not None:
-        found = of_service(world, service, running)
+        found = of_service(config, service, running)
+    elif (known := workload_named(config, name, namespace)) is not None:
+        found = _of_workload(config, known, running)
+    elif (gateway := gateway_named(config, name, namespace)) is not None:
+        found = of_gateway(config, gateway, running)
+    elif (service := only_service(config, name)) is not None:
+        found = of_service(config, service, running)
     elif any(matches_workload_name(name, each.name, each.namespace, each.service) for each in running.values()):
         calls = f"`meshd proxy-config routes {name}` shows the routes of its calls"
         raise ConfigError(f"{name} is a proxy that only sends requests and has no service: {calls}")
     else:
-        raise unknown_name_error(world, name, namespace)
+        raise unknown_name_error(config, name, namespace)
     return attrs.evolve(found, findings=_concerning(findings, found))
 
 
@@ -191,14 +188,16 @@ def _hosts(found: Description) -> tuple[str, ...]:
     return found.services if found.kind in {"workload", "gateway"} else (found.name,)
 
 
-def of_service(world: MeshConfiguration, service: Service, nodes: RunningProxies) -> Description:
+def of_service(config: MeshConfiguration, service: Service, nodes: RunningProxies) -> Description:
     """The description of a service, without the findings of its resources."""
-    kind, file = _written(world, service)
-    served = workloads_of_service(world, service, nodes)
-    whose = tuple(each.whose for each in served)
+    kind, file = _source(config, service)
+    served = workloads_of_service(config, service, nodes)
+    subjects = tuple(each.subject for each in served)
     # If the service has no workload, the policies are those for its selector.
-    meant = whose or ((PolicySubject("", service.namespace, service.selector),) if service.selector else ())
-    ways = routes_to_service(world, service)
+    policy_subjects = subjects or (
+        (PolicySubject("", service.namespace, service.selector),) if service.selector else ()
+    )
+    proxy_routes = routes_to_service(config, service)
     found = Description(
         kind=kind,
         name=service.host,
@@ -208,60 +207,60 @@ def of_service(world: MeshConfiguration, service: Service, nodes: RunningProxies
             PortLine(
                 port.number,
                 port.name,
-                LOOKED_AT if port.protocol == "AUTO" else port.protocol.value,
-                _target(world, service, port),
+                DETECTED if port.protocol == "AUTO" else port.protocol.value,
+                _target(config, service, port),
             )
             for port in service.ports
         ),
         workloads=tuple(each.line for each in served),
-        endpoints=tuple(endpoints(world, service)),
-        routing=routing(world, service, ways),
-        routes=routes(world, ways),
-        destinations=destinations(world, service),
-        mutual_tls=_mutual(world, service, meant),
-        authentications=policies.authentications(world, meant),
-        policies=policies.policies_of(world, meant),
+        endpoints=tuple(endpoints(config, service)),
+        routing=routing(config, service, proxy_routes),
+        routes=routes(config, proxy_routes),
+        destinations=destinations(config, service),
+        mutual_tls=_mutual(config, service, policy_subjects),
+        authentications=policies.authentications(config, policy_subjects),
+        policies=policies.policies_of(config, policy_subjects),
     )
-    return attrs.evolve(found, surprises=tuple(_surprises(world, service, found, whose)))
+    return attrs.evolve(found, surprises=tuple(_surprises(config, service, found, subjects)))
 
 
-def _target(world: MeshConfiguration, service: Service, port: Port) -> str:
+def _target(config: MeshConfiguration, service: Service, port: Port) -> str:
     """The application ports behind a service port. Each workload may have its own."""
-    listed = world.mesh.backends.get((service.host, service.namespace), ())
+    listed = config.mesh.backends.get((service.host, service.namespace), ())
     own = {each.app_port for number, some in listed if number == port.number for each in some}
     return " or ".join(map(str, sorted(own))) or str(port.target)
 
 
-def _written(world: MeshConfiguration, service: Service) -> tuple[str, str]:
+def _source(config: MeshConfiguration, service: Service) -> tuple[str, str]:
     resource = f"Service {service.namespace}/{service.name}"
     if service.registry:
-        return "Service", world.places.of(resource)
-    for document in world.documents:
+        return "Service", config.places.of(resource)
+    for document in config.documents:
         own = document.kind == "ServiceEntry" and document.namespace == service.namespace
         if own and service.host in document.resource.hosts:
-            return "ServiceEntry", world.places.of(str(document.key))
+            return "ServiceEntry", config.places.of(str(document.key))
     return "ServiceEntry", ""
 
 
-def _mutual(world: MeshConfiguration, service: Service, whose: Sequence[PolicySubject]) -> tuple[MutualLine, ...]:
-    ports = {each.app_port for each in backends(world, service)}
+def _mutual(config: MeshConfiguration, service: Service, subjects: Sequence[PolicySubject]) -> tuple[MutualLine, ...]:
+    ports = {each.app_port for each in backends(config, service)}
     ports = ports or {port.target if isinstance(port.target, int) else port.number for port in service.ports}
-    lines = (line for each in whose for line in policies.mutual_tls(world, each, sorted(ports)))
+    lines = (line for each in subjects for line in policies.mutual_tls(config, each, sorted(ports)))
     return tuple(dict.fromkeys(lines))
 
 
 def _surprises(
-    world: MeshConfiguration, service: Service, found: Description, whose: Sequence[PolicySubject]
+    config: MeshConfiguration, service: Service, found: Description, subjects: Sequence[PolicySubject]
 ) -> Iterator[str]:
     if not found.workloads:
-        unwell = world.mesh.unwell.get((service.host, service.namespace), "")
-        if world.complete or unwell:
+        unwell = config.mesh.unwell.get((service.host, service.namespace), "")
+        if config.complete or unwell:
             yield f"the service has no available workload{f' ({unwell})' if unwell else ''}: calls get 503"
         elif service.selector:
             yield f"no known workload has its labels {', '.join(f'{key}={value}' for key, value in service.selector)}"
     elif all(each.trouble for each in found.workloads):
         yield "none of its workloads is healthy"
-    yield from _refused(world, whose)
+    yield from _refused(config, subjects)
     for rule in found.destinations:
         for subset in rule.subsets:
             if not subset.workloads and found.workloads:
@@ -272,52 +271,52 @@ def _surprises(
         yield f"mutual TLS is required, but {', '.join(without)} has no sidecar for it"
 
 
-def _refused(world: MeshConfiguration, whose: Sequence[PolicySubject]) -> Iterator[str]:
-    said: dict[str, list[str]] = {}
-    for each in whose:
-        if why := policies.deny_all_reason(world, each):
-            said.setdefault(why, []).append(each.name)
-    for why, names in said.items():
-        yield why if len(names) == len(whose) else f"{why} at {', '.join(dict.fromkeys(names))}"
+def _refused(config: MeshConfiguration, subjects: Sequence[PolicySubject]) -> Iterator[str]:
+    by_reason: dict[str, list[str]] = {}
+    for each in subjects:
+        if why := policies.deny_all_reason(config, each):
+            by_reason.setdefault(why, []).append(each.name)
+    for why, names in by_reason.items():
+        yield why if len(names) == len(subjects) else f"{why} at {', '.join(dict.fromkeys(names))}"
 
 
-def _of_workload(world: MeshConfiguration, known: KnownWorkload, nodes: RunningProxies) -> Description:
-    served = workload(world, known, nodes)
+def _of_workload(config: MeshConfiguration, known: KnownWorkload, nodes: RunningProxies) -> Description:
+    served = workload(config, known, nodes)
     services = [
         each
-        for each in world.mesh.services
+        for each in config.mesh.services
         if each.selector and each.namespace == known.namespace and selects(each.selector, known.labels)
     ]
     own = known.annotations.get(APP_PORT, "")
     targets = {port.target if isinstance(port.target, int) else port.number for each in services for port in each.ports}
     ports = {int(own)} if own.isdigit() else targets
-    surprises = [] if services or not world.complete else ["no service selects it"]
+    surprises = [] if services or not config.complete else ["no service selects it"]
     return Description(
         kind="workload",
         name=f"{known.namespace}/{served.line.name}",
         namespace=known.namespace,
-        file=world.places.of(str(known.document.key)) if known.document is not None else "",
+        file=config.places.of(str(known.document.key)) if known.document is not None else "",
         services=tuple(each.host for each in services),
-        surprises=(*surprises, *_refused(world, [served.whose])),
+        surprises=(*surprises, *_refused(config, [served.subject])),
         workloads=(served.line,),
-        mutual_tls=policies.mutual_tls(world, served.whose, sorted(ports)),
-        authentications=policies.authentications(world, [served.whose]),
-        policies=policies.policies_of(world, [served.whose]),
+        mutual_tls=policies.mutual_tls(config, served.subject, sorted(ports)),
+        authentications=policies.authentications(config, [served.subject]),
+        policies=policies.policies_of(config, [served.subject]),
     )
 
 
-def of_gateway(world: MeshConfiguration, scope: ProxyAttributes, nodes: RunningProxies) -> Description:
+def of_gateway(config: MeshConfiguration, scope: ProxyAttributes, nodes: RunningProxies) -> Description:
     """A running gateway, even if no resource describes it."""
-    ways = routes_of_gateway(world, scope)
-    whose = PolicySubject(scope.name, scope.namespace, scope.labels, scope.name)
+    proxy_routes = routes_of_gateway(config, scope)
+    subject = PolicySubject(scope.name, scope.namespace, scope.labels, scope.name)
     return Description(
         kind="gateway",
         name=f"{scope.namespace}/{scope.name}",
         namespace=scope.namespace,
-        surprises=tuple(_refused(world, [whose])),
+        surprises=tuple(_refused(config, [subject])),
         workloads=tuple(gateways_running(scope, nodes)),
-        routing=by_document(world, ways),
-        routes=routes(world, ways),
-        authentications=policies.authentications(world, [whose]),
-        policies=policies.policies_of(world, [whose]),
+        routing=by_document(config, proxy_routes),
+        routes=routes(config, proxy_routes),
+        authentications=policies.authentications(config, [subject]),
+        policies=policies.policies_of(config, [subject]),
     )

@@ -30,12 +30,12 @@ def by_name(nodes: Iterable[NodeStatus]) -> RunningProxies:
 
 @attrs.frozen
 class PolicySubject:
-    """A workload with the data that policies need. ``called`` is the name of its endpoints."""
+    """A workload with the data that policies need. ``endpoint_name`` is the name of its endpoints."""
 
     name: str
     namespace: str
     labels: Labels
-    called: str = ""
+    endpoint_name: str = ""
 
 
 @attrs.frozen
@@ -43,42 +43,42 @@ class ServiceWorkload:
     """One workload of a service: its line in the description, and the data that policies need."""
 
     line: WorkloadLine
-    whose: PolicySubject
+    subject: PolicySubject
 
 
 def workloads_of_service(
-    world: MeshConfiguration, service: Service, nodes: RunningProxies
+    config: MeshConfiguration, service: Service, nodes: RunningProxies
 ) -> tuple[ServiceWorkload, ...]:
     """The workloads behind a service, or its endpoints if no workload is described."""
-    found = tuple(workload(world, each, nodes) for each in world.behind(service))
-    return found or tuple(_endpoint_alone(world, service, each) for each in backends(world, service))
+    found = tuple(workload(config, each, nodes) for each in config.behind(service))
+    return found or tuple(_bare_endpoint(config, service, each) for each in backends(config, service))
 
 
-def workload(world: MeshConfiguration, known: KnownWorkload, nodes: RunningProxies) -> ServiceWorkload:
-    """One workload."""
-    port = known.annotations.get(INBOUND_PORT, "")
+def workload(config: MeshConfiguration, workload: KnownWorkload, nodes: RunningProxies) -> ServiceWorkload:
+    """The line of one workload, and the data that policies need."""
+    port = workload.annotations.get(INBOUND_PORT, "")
     # The name of a registered workload consists of its proxy's name and its service account.
-    name = known.name.rpartition(".")[0] if port else known.name
-    node = nodes.get((known.namespace, name))
-    address = address_of(known)
-    document = known.document
+    name = workload.name.rpartition(".")[0] if port else workload.name
+    node = nodes.get((workload.namespace, name))
+    address = address_of(workload)
+    document = workload.document
     entry = from_document(document) if document and isinstance(document.resource, WorkloadEntry) else None
     line = WorkloadLine(
         name=name,
-        namespace=known.namespace,
+        namespace=workload.namespace,
         address=_at(address, port) if port else address,
-        labels={key: value for key, value in known.labels.items() if "/" not in key},
-        service_account=account_of(known),
-        locality=entry.locality if entry is not None else locality_of(known.labels),
-        sidecar=not why_no_sidecar(world, known),
+        labels={key: value for key, value in workload.labels.items() if "/" not in key},
+        service_account=account_of(workload),
+        locality=entry.locality if entry is not None else locality_of(workload.labels),
+        sidecar=not why_no_sidecar(config, workload),
         trouble=entry.unwell if entry is not None else "",
-        ejected=_ejected(world, address, port) if address else "",
+        ejected=_ejected(config, address, port) if address else "",
         status=node.status if node is not None else "",
         certificate_expiry=node.certificate_expiry if node is not None else 0.0,
-        cluster=_cluster(world, "" if document is None else document.cluster),
+        cluster=_cluster(config, "" if document is None else document.cluster),
     )
-    called = from_pod(document).name if document is not None and document.kind == "Pod" else known.name
-    return ServiceWorkload(line, PolicySubject(name, known.namespace, tuple(known.labels.items()), called))
+    endpoint_name = from_pod(document).name if document is not None and document.kind == "Pod" else workload.name
+    return ServiceWorkload(line, PolicySubject(name, workload.namespace, tuple(workload.labels.items()), endpoint_name))
 
 
 def gateways_running(scope: ProxyAttributes, nodes: RunningProxies) -> Iterator[WorkloadLine]:
@@ -96,33 +96,33 @@ def gateways_running(scope: ProxyAttributes, nodes: RunningProxies) -> Iterator[
             )
 
 
-def backends(world: MeshConfiguration, service: Service) -> tuple[Backend, ...]:
+def backends(config: MeshConfiguration, service: Service) -> tuple[Backend, ...]:
     """The addresses at which callers reach a service, each once."""
-    listed = world.mesh.backends.get((service.host, service.namespace), ())
+    listed = config.mesh.backends.get((service.host, service.namespace), ())
     return tuple({(each.host, each.port, each.cluster): each for _, some in listed for each in some}.values())
 
 
-def _cluster(world: MeshConfiguration, name: str) -> str:
+def _cluster(config: MeshConfiguration, name: str) -> str:
     """The cluster, if the mesh has several; "" is the control plane's own."""
-    return (name or world.mesh.home) if world.mesh.clusters else ""
+    return (name or config.mesh.home) if config.mesh.clusters else ""
 
 
-def endpoints(world: MeshConfiguration, service: Service) -> Iterator[EndpointLine]:
-    """The same, with the proxies that have ejected them."""
-    for backend in backends(world, service):
+def endpoints(config: MeshConfiguration, service: Service) -> Iterator[EndpointLine]:
+    """The endpoints of a service, with the proxies that have ejected them."""
+    for backend in backends(config, service):
         at = _at(backend.host, backend.port)
         ejected = tuple(
-            EndpointEjection(name, out.why, out.seconds)
-            for name, out in _out(world)
-            if out.host == at and out.cluster.endswith(f"|{service.host}")
+            EndpointEjection(name, ejected_host.why, ejected_host.seconds)
+            for name, ejected_host in _ejections(config)
+            if ejected_host.host == at and ejected_host.cluster.endswith(f"|{service.host}")
         )
         version = backend.labels.get("version", "")
         address = f"{backend.host}:{backend.port}"
-        place, account, cluster = backend.locality, backend.service_account, _cluster(world, backend.cluster)
+        place, account, cluster = backend.locality, backend.service_account, _cluster(config, backend.cluster)
         yield EndpointLine(backend.name, address, version, place, account, ejected, cluster)
 
 
-def _endpoint_alone(world: MeshConfiguration, service: Service, backend: Backend) -> ServiceWorkload:
+def _bare_endpoint(config: MeshConfiguration, service: Service, backend: Backend) -> ServiceWorkload:
     line = WorkloadLine(
         name=backend.name or backend.host,
         namespace=backend.namespace,
@@ -131,12 +131,12 @@ def _endpoint_alone(world: MeshConfiguration, service: Service, backend: Backend
         service_account=backend.service_account,
         locality=backend.locality,
         sidecar=backend.mtls,
-        ejected=_ejected(world, backend.host, str(backend.port)),
-        cluster=_cluster(world, backend.cluster),
+        ejected=_ejected(config, backend.host, str(backend.port)),
+        cluster=_cluster(config, backend.cluster),
     )
-    called = backend.name or f"{backend.host}:{backend.port}"
+    endpoint_name = backend.name or f"{backend.host}:{backend.port}"
     namespace = backend.namespace or service.namespace
-    return ServiceWorkload(line, PolicySubject(line.name, namespace, tuple(backend.labels.items()), called))
+    return ServiceWorkload(line, PolicySubject(line.name, namespace, tuple(backend.labels.items()), endpoint_name))
 
 
 def _at(host: str, port: int | str) -> str:
@@ -144,17 +144,21 @@ def _at(host: str, port: int | str) -> str:
     return f"{literal}:{port}" if port else literal
 
 
-def _out(world: MeshConfiguration) -> Iterator[tuple[str, Ejected]]:
-    return ((witness.name, out) for witness in world.witnesses for out in witness.ejections.hosts)
+def _ejections(config: MeshConfiguration) -> Iterator[tuple[str, Ejected]]:
+    return ((proxy.name, ejected_host) for proxy in config.witnesses for ejected_host in proxy.ejections.hosts)
 
 
-def _ejected(world: MeshConfiguration, host: str, port: str) -> str:
+def _ejected(config: MeshConfiguration, host: str, port: str) -> str:
     """The proxies that have ejected an endpoint, at any port if its port is unknown."""
     at = _at(host, port)
-    said = [(name, out) for name, out in _out(world) if at == (out.host if port else out.host.rpartition(":")[0])]
-    if not said:
+    ejections = [
+        (name, ejected_host)
+        for name, ejected_host in _ejections(config)
+        if at == (ejected_host.host if port else ejected_host.host.rpartition(":")[0])
+    ]
+    if not ejections:
         return ""
-    more = f" and {len(said) - MOST_NAMED} others" if len(said) > MOST_NAMED else ""
-    _, longest = max(said, key=lambda pair: pair[1].seconds)
-    names = ", ".join(dict.fromkeys(name for name, _ in said[:MOST_NAMED]))
+    more = f" and {len(ejections) - MOST_NAMED} others" if len(ejections) > MOST_NAMED else ""
+    _, longest = max(ejections, key=lambda pair: pair[1].seconds)
+    names = ", ".join(dict.fromkeys(name for name, _ in ejections[:MOST_NAMED]))
     return f"ejected by {names}{more} after {longest.why}, for {longest.seconds} s more"

@@ -7,25 +7,23 @@ clients cannot connect to the server, or requests get 503. Files on the proxy's 
 from __future__ import annotations
 
 from collections.abc import Iterator
-from typing import Final
 
 import attrs
 
 from meshd.analysis.analyzers.istio.gateways import why_unusable
-from meshd.analysis.explain.config import MeshConfiguration
+from meshd.analysis.explain.config import MeshConfiguration, find_cluster
 from meshd.analysis.explain.decision import Decision, DecisionStep, Verdict
+from meshd.analysis.explain.endpoints import UNAVAILABLE
 from meshd.config.model.proxy import ProxyAttributes
 from meshd.config.model.secrets import CA_SUFFIX, OF_CONFIG_MAP, find_secret, place_of, secret_at, value_of
 from meshd.protocol.snapshot.cluster import TlsMode, UpstreamTls
 from meshd.protocol.snapshot.listener import DownstreamTls
 from meshd.protocol.snapshot.matches import single_secrets
 
-UNAVAILABLE: Final = 503
 
-
-def with_unusable_certificates(world: MeshConfiguration, scope: ProxyAttributes, decision: Decision) -> Decision:
+def with_unusable_certificates(config: MeshConfiguration, scope: ProxyAttributes, decision: Decision) -> Decision:
     """The decision, or a failed connection if a certificate is missing."""
-    snapshot = world.snapshot(scope)
+    snapshot = config.snapshot(scope)
     served = (
         chain.tls
         for listener in snapshot.listeners
@@ -33,7 +31,7 @@ def with_unusable_certificates(world: MeshConfiguration, scope: ProxyAttributes,
         for chain in listener.every_chain
         if chain.name == decision.filter_chain and chain.tls is not None
     )
-    reason = next((why for tls in served if (why := _server_fault(world, scope, tls))), "")
+    reason = next((why for tls in served if (why := _server_fault(config, scope, tls))), "")
     if reason:
         step = DecisionStep("tls", -1, matched=False, because=reason, name=decision.filter_chain)
         # The handshake comes before everything that the other steps show.
@@ -47,8 +45,8 @@ def with_unusable_certificates(world: MeshConfiguration, scope: ProxyAttributes,
         )
     if decision.verdict is not Verdict.ALLOW:
         return decision
-    cluster = next((each for each in snapshot.clusters if each.name == decision.cluster), None)
-    if cluster is None or cluster.tls is None or not (reason := _client_fault(world, scope, cluster.tls)):
+    cluster = find_cluster(snapshot, decision.cluster)
+    if cluster is None or cluster.tls is None or not (reason := _client_fault(config, scope, cluster.tls)):
         return decision
     status = UNAVAILABLE if decision.route_config else 0
     verdict = Verdict.NO_HEALTHY_UPSTREAM if status else Verdict.RESET
@@ -59,71 +57,69 @@ def with_unusable_certificates(world: MeshConfiguration, scope: ProxyAttributes,
     )
 
 
-def assumed_certificate(world: MeshConfiguration, scope: ProxyAttributes, decision: Decision) -> str:
+def assumed_certificate(config: MeshConfiguration, scope: ProxyAttributes, decision: Decision) -> str:
     """The Secret or ConfigMap that the request needs for TLS to its destination, if no resource contains it; else ""."""
-    cluster = next((each for each in world.snapshot(scope).clusters if each.name == decision.cluster), None)
+    cluster = config.cluster(scope, decision.cluster)
     tls = cluster.tls if cluster is not None and decision.verdict is Verdict.ALLOW else None
     if tls is None or tls.mode not in {TlsMode.SIMPLE, TlsMode.MUTUAL}:
         return ""
     for name in (tls.credential, *single_secrets(tls.validation)):
-        if place_of(name, scope.namespace) and secret_at(world.mesh.secrets, name, scope.namespace) is None:
-            return (
-                f"assuming that {_shown(name, scope.namespace)} exists, because this configuration does not contain it"
-            )
+        if place_of(name, scope.namespace) and secret_at(config.mesh.secrets, name, scope.namespace) is None:
+            return f"assuming that {_resource_name(name, scope.namespace)} exists, because this configuration does not contain it"
     return ""
 
 
-def _server_fault(world: MeshConfiguration, scope: ProxyAttributes, tls: DownstreamTls) -> str:
+def _server_fault(config: MeshConfiguration, scope: ProxyAttributes, tls: DownstreamTls) -> str:
     """Why the proxy cannot accept TLS connections; "" if it can, or if this is unknown."""
-    faults = [_fault(world, scope, name) for name in (tls.certificate, *tls.certificates)]
+    faults = [_fault(config, scope, name) for name in (tls.certificate, *tls.certificates)]
     if tls.certificates and not all(faults):
         # The server uses the certificates that exist.
         faults = []
     if tls.validation and not tls.trust_anyone:
-        faults.append(_authorities_fault(world, scope, tls.validation))
+        faults.append(_authorities_fault(config, scope, tls.validation))
     return next(filter(None, faults), "")
 
 
-def _client_fault(world: MeshConfiguration, scope: ProxyAttributes, tls: UpstreamTls) -> str:
-    """The same for TLS connections to a server."""
+def _client_fault(config: MeshConfiguration, scope: ProxyAttributes, tls: UpstreamTls) -> str:
+    """Why the proxy cannot open TLS connections to a server; "" if it can, or if this is unknown."""
     if tls.mode not in {TlsMode.SIMPLE, TlsMode.MUTUAL}:
         return ""
-    fault = _fault(world, scope, tls.credential) if tls.credential else ""
+    fault = _fault(config, scope, tls.credential) if tls.credential else ""
     if fault or not tls.validation or tls.insecure_skip_verify:
         return fault
-    secret = secret_at(world.mesh.secrets, tls.validation, scope.namespace)
+    secret = secret_at(config.mesh.secrets, tls.validation, scope.namespace)
     if secret is not None and value_of(secret, "tls.crt", "cert") and not value_of(secret, "ca.crt", "cacert"):
         # The certificate authorities of the operating system verify the server.
         return ""
-    return _authorities_fault(world, scope, tls.validation)
+    return _authorities_fault(config, scope, tls.validation)
 
 
-def _authorities_fault(world: MeshConfiguration, scope: ProxyAttributes, names: str) -> str:
+def _authorities_fault(config: MeshConfiguration, scope: ProxyAttributes, names: str) -> str:
     """Why none of several sources has CA certificates."""
-    faults = list(_faults_of_authorities(world, scope, names))
+    faults = list(_faults_of_authorities(config, scope, names))
     return faults[0] if faults and all(faults) else ""
 
 
-def _faults_of_authorities(world: MeshConfiguration, scope: ProxyAttributes, names: str) -> Iterator[str]:
+def _faults_of_authorities(config: MeshConfiguration, scope: ProxyAttributes, names: str) -> Iterator[str]:
     for name in single_secrets(names):
-        if fault := _absence(world, scope, name):
+        if fault := _why_missing(config, scope, name):
             yield fault
             continue
-        secret = find_secret(world.mesh.secrets, scope, name, world.mesh.gateway_secrets)
+        secret = find_secret(config.mesh.secrets, scope, name, config.mesh.gateway_secrets)
         lacking = secret is not None and not secret.ca
-        yield f"{_shown(name, scope.namespace)} has no CA certificates (ca.crt)" if lacking else ""
+        yield f"{_resource_name(name, scope.namespace)} has no CA certificates (ca.crt)" if lacking else ""
 
 
-def _fault(world: MeshConfiguration, scope: ProxyAttributes, name: str) -> str:
+def _fault(config: MeshConfiguration, scope: ProxyAttributes, name: str) -> str:
     """Why a certificate with its key cannot be used."""
-    if fault := _absence(world, scope, name):
+    if fault := _why_missing(config, scope, name):
         return fault
-    secret = secret_at(world.mesh.secrets, name, scope.namespace)
+    secret = secret_at(config.mesh.secrets, name, scope.namespace)
     fault = why_unusable(secret, None) if secret is not None else ""
-    return f"{_shown(name, scope.namespace)}: {fault}" if fault else ""
+    return f"{_resource_name(name, scope.namespace)}: {fault}" if fault else ""
 
 
-def _absence(world: MeshConfiguration, scope: ProxyAttributes, name: str) -> str:
+def _why_missing(config: MeshConfiguration, scope: ProxyAttributes, name: str) -> str:
     """Why a Secret or ConfigMap certainly does not exist for this proxy.
 
     If the resources contain no others of this namespace, they may be kept elsewhere.
@@ -133,18 +129,18 @@ def _absence(world: MeshConfiguration, scope: ProxyAttributes, name: str) -> str
         return ""
     namespace, plain = place
     if "/" in namespace:
-        # ``gateway_api/istio_conversion.py`` writes this for references that can never have a target.
+        # The conversion of the Gateway API writes this for references that can never have a target.
         return f"its CA certificates would be in a {namespace.partition('/')[2]}, but proxies read them only from ConfigMaps"
-    shown = _shown(name, scope.namespace)
-    if secret_at(world.mesh.secrets, name, scope.namespace) is not None:
-        usable = find_secret(world.mesh.secrets, scope, name, world.mesh.gateway_secrets) is not None
+    shown = _resource_name(name, scope.namespace)
+    if secret_at(config.mesh.secrets, name, scope.namespace) is not None:
+        usable = find_secret(config.mesh.secrets, scope, name, config.mesh.gateway_secrets) is not None
         return "" if usable else f"no ReferenceGrant allows the gateway to use {shown}"
     kind = "ConfigMap" if plain.startswith(OF_CONFIG_MAP) else "Secret"
-    known = world.complete or any(each.kind == kind and each.namespace == namespace for each in world.documents)
+    known = config.complete or any(each.kind == kind and each.namespace == namespace for each in config.documents)
     return f"there is no {shown}" if known else ""
 
 
-def _shown(name: str, namespace: str) -> str:
+def _resource_name(name: str, namespace: str) -> str:
     """``Secret default/web``."""
     found = place_of(name, namespace)
     assert found is not None

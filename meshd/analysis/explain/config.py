@@ -9,14 +9,14 @@ from typing import Final
 
 import attrs
 
+from meshd.analysis.analyzers.istio.annotations import INJECT
 from meshd.analysis.analyzers.istio.injection import AMBIENT, DATAPLANE_MODE, IGNORED_NAMESPACES, INJECTION, REVISION
 from meshd.analysis.explain.decision import ConnectionSecurity, Decision, DecisionStep, RouteTaken
 from meshd.config.compiler.clusters import rules_of
 from meshd.config.compiler.snapshot import ResultCache, compile_snapshot
-from meshd.config.compiler.view import ProxyView as Compilation
+from meshd.config.compiler.view import ProxyView
 from meshd.config.kinds.fields import Map
 from meshd.config.kinds.networking.entries import WorkloadEntry
-from meshd.config.kinds.networking.virtual_service import VirtualService
 from meshd.config.kinds.registry import GATEWAY_API
 from meshd.config.model.discovery.kubernetes import KnownWorkload, PodFacts, known_of, service_account_of
 from meshd.config.model.discovery.services import Service, Source
@@ -24,13 +24,11 @@ from meshd.config.model.discovery.workloads import selects
 from meshd.config.model.gateway_api import infrastructure
 from meshd.config.model.mesh import Mesh
 from meshd.config.model.proxy import ProxyAttributes
-from meshd.config.yaml.document import Document, Origin
+from meshd.config.yaml.document import Document, Origin, Path
 from meshd.protocol.messages.reports import Ejections
 from meshd.protocol.snapshot.cluster import Cluster
 from meshd.protocol.snapshot.root import Snapshot
 from meshd.proxy.upstream.inbound import CALLED_HOST, with_original_destinations
-
-# Finds the file and line of a resource or rule: ``VirtualService default/reviews``, rule 1, is ``vs.yaml:12``.
 
 POLICY: Final = re.compile(r"ns\[([^\]]*)\]-policy\[([^\]]*)\]")
 """The form of a policy's name in response code details."""
@@ -59,8 +57,6 @@ RULES: Final = {
 
 OF_GATEWAY_API: Final = frozenset({"HTTPRoute", "GRPCRoute"})
 """Kinds whose rules have ``matches``. Those of a VirtualService have a ``match``."""
-
-Path = tuple[str | int, ...]
 
 
 class ResourcePositions:
@@ -133,11 +129,10 @@ class ResourcePositions:
             return step
         return attrs.evolve(step, file=self.rule(step.resource, step.rule, step.match, step.section))
 
-    def rules_of(self, resource: str) -> int:
-        """The number of HTTP rules of a VirtualService."""
-        document = self.document(resource)
-        spec = document.resource if document is not None else None
-        return len(spec.http) if isinstance(spec, VirtualService) else 0
+
+def find_cluster(snapshot: Snapshot, name: str) -> Cluster | None:
+    """The cluster with this name."""
+    return next((each for each in snapshot.clusters if each.name == name), None)
 
 
 def file_and_line(origin: Origin) -> str:
@@ -150,8 +145,6 @@ def first_resource_name(text: str) -> str:
     found = NAMED.search(text)
     return f"{found[1]} {found[2]}/{found[3]}" if found else ""
 
-
-# The input of all explanations: the resources, their mesh, and the compiled snapshots.
 
 Labels = tuple[tuple[str, str], ...]
 
@@ -191,7 +184,7 @@ class MeshConfiguration:
     banned: Mapping[str, str] = attrs.field(factory=dict)
     """Banned identities, with the reason."""
     places: ResourcePositions = attrs.field(init=False)
-    _memo: ResultCache = attrs.field(factory=ResultCache, init=False)
+    _cache: ResultCache = attrs.field(factory=ResultCache, init=False)
     _snapshots: dict[ProxyAttributes, Snapshot] = attrs.field(factory=dict, init=False)
     _pods: PodFacts | None = attrs.field(default=None, init=False)
 
@@ -211,15 +204,15 @@ class MeshConfiguration:
 
     def separate(self) -> MeshConfiguration:
         """A copy that another thread can use at the same time."""
-        twin = copy(self)
-        twin._memo, twin._snapshots = ResultCache(), {}
-        return twin
+        other = copy(self)
+        other._cache, other._snapshots = ResultCache(), {}
+        return other
 
     def with_mesh(self, mesh: Mesh) -> MeshConfiguration:
         """The same resources and workloads with another mesh, for example one with only some of the services."""
-        twin = self.separate()
-        twin.mesh, twin._pods = mesh, self.pods
-        return twin
+        other = self.separate()
+        other.mesh, other._pods = mesh, self.pods
+        return other
 
     def changed(self, documents: tuple[Document, ...], mesh: Mesh) -> MeshConfiguration:
         """The configuration after a change of the resources. ``mesh`` is the mesh of the new ones."""
@@ -244,17 +237,21 @@ class MeshConfiguration:
         if found is None:
             if len(self._snapshots) >= MOST_SCOPES:
                 self._snapshots.clear()
-                self._memo = ResultCache()
-            found = compile_snapshot(self.mesh, scope, self._memo)
+                self._cache = ResultCache()
+            found = compile_snapshot(self.mesh, scope, self._cache)
             if scope.app_host == CALLED_HOST and not scope.app_ports:
                 # A sidecar with captured traffic makes the same change.
                 found = with_original_destinations(found)
             self._snapshots[scope] = found
         return found
 
-    def compilation(self, scope: ProxyAttributes) -> Compilation:
+    def cluster(self, scope: ProxyAttributes, name: str) -> Cluster | None:
+        """A cluster in the snapshot of a proxy."""
+        return find_cluster(self.snapshot(scope), name)
+
+    def compilation(self, scope: ProxyAttributes) -> ProxyView:
         """The indexes that the compiler creates for a proxy."""
-        return Compilation(self.mesh, scope, self._memo)
+        return ProxyView(self.mesh, scope, self._cache)
 
     def service(self, cluster: Cluster, scope: ProxyAttributes) -> Service | None:
         """The service of a cluster, as a proxy sees it."""
@@ -284,28 +281,25 @@ class MeshConfiguration:
         if not service.selector:
             # A ServiceEntry contains its endpoints. Those of a Service may be in other files.
             return not service.registry
-        everyone = self.behind(service)
+        workloads = self.behind(service)
         # Templates contain the labels of future pods.
-        return bool(everyone) and not self.behind(service, self.subset_labels(service, cluster.subset, scope) or ())
+        return bool(workloads) and not self.behind(service, self.subset_labels(service, cluster.subset, scope) or ())
 
 
-# Data of workloads: their service account, their address, and whether they have a sidecar.
-
-INJECT: Final = "sidecar.istio.io/inject"
 TLS_MODE: Final = "security.istio.io/tlsMode"
 
 
-def account_of(known: KnownWorkload) -> str:
+def account_of(workload: KnownWorkload) -> str:
     """The service account of a workload."""
-    resource = known.document.resource if known.document is not None else None
+    resource = workload.document.resource if workload.document is not None else None
     if isinstance(resource, WorkloadEntry):
         return resource.serviceAccount
-    return service_account_of(known.spec)
+    return service_account_of(workload.spec)
 
 
-def address_of(known: KnownWorkload) -> str:
+def address_of(workload: KnownWorkload) -> str:
     """The address of a workload, "" if no resource contains it."""
-    document = known.document
+    document = workload.document
     if document is None:
         return ""
     if isinstance(document.resource, WorkloadEntry):
@@ -313,37 +307,37 @@ def address_of(known: KnownWorkload) -> str:
     return str(document.status.get("podIP") or "") if document.kind == "Pod" else ""
 
 
-def why_no_sidecar(world: MeshConfiguration, known: KnownWorkload) -> str:
+def why_no_sidecar(config: MeshConfiguration, workload: KnownWorkload) -> str:
     """Why a workload has no sidecar and will get none; "" if it has one.
 
     If the files do not have the Namespace of a future pod, it counts as one with injection.
     """
-    document = known.document
-    if document is None or known.has_proxy:
+    document = workload.document
+    if document is None or workload.has_proxy:
         return ""
-    if (known.labels.get(INJECT) or known.annotations.get(INJECT)) == "false":
+    if (workload.labels.get(INJECT) or workload.annotations.get(INJECT)) == "false":
         return f"it has {INJECT}: false"
     if isinstance(document.resource, WorkloadEntry):
-        mode = known.labels.get(TLS_MODE)
+        mode = workload.labels.get(TLS_MODE)
         meshed = mode == "istio" if mode is not None else bool(document.resource.serviceAccount)
-        asks = "true" in (known.labels.get(INJECT), known.annotations.get(INJECT))
+        asks = "true" in (workload.labels.get(INJECT), workload.annotations.get(INJECT))
         return "" if meshed or asks else f"its WorkloadEntry has no service account, or {TLS_MODE} is not istio"
-    if known.labels.get(TLS_MODE) == "istio":
+    if workload.labels.get(TLS_MODE) == "istio":
         return ""
     if document.kind == "Pod" and document.status.get("podIP"):
         return "its pod runs without one"
-    if known.spec.get("hostNetwork") is True or known.namespace in IGNORED_NAMESPACES:
+    if workload.spec.get("hostNetwork") is True or workload.namespace in IGNORED_NAMESPACES:
         return "pods with hostNetwork and those of Kubernetes itself get none"
-    return _why_not_injected(known, world.places.document(f"Namespace /{known.namespace}"))
+    return _why_not_injected(workload, config.places.document(f"Namespace /{workload.namespace}"))
 
 
-def _why_not_injected(known: KnownWorkload, namespace: Document | None) -> str:
+def _why_not_injected(workload: KnownWorkload, namespace: Document | None) -> str:
     """The rules of the selectors of the injection webhooks."""
     labels = namespace.labels if namespace is not None else Map[str, str]()
     if INJECTION in labels:
         return "" if labels[INJECTION] == "enabled" else f"its namespace has {INJECTION}={labels[INJECTION]}"
-    if REVISION in labels or REVISION in known.labels or known.labels.get(INJECT) == "true":
+    if REVISION in labels or REVISION in workload.labels or workload.labels.get(INJECT) == "true":
         return ""
-    if AMBIENT in (labels.get(DATAPLANE_MODE), known.labels.get(DATAPLANE_MODE)):
+    if AMBIENT in (labels.get(DATAPLANE_MODE), workload.labels.get(DATAPLANE_MODE)):
         return "it relies on ambient mode, which meshd does not have"
     return "" if namespace is None else f"its namespace does not have the label {INJECTION}=enabled"

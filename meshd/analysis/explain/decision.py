@@ -13,8 +13,6 @@ from meshd.protocol.snapshot.filters import Fault
 from meshd.protocol.snapshot.matches import HeaderOperations
 from meshd.protocol.snapshot.route import RetryPolicy, Session
 
-# The decision of one proxy about one call, with all its reasons.
-
 
 class Verdict(StrEnum):
     """The result of the call, as far as this proxy decides it."""
@@ -92,15 +90,6 @@ class Preference:
     """Whether they get requests while the others are healthy."""
     because: str
 
-    def to_json(self) -> dict[str, Any]:
-        """The form for ``-o json``."""
-        return {
-            "endpoints": list(self.endpoints),
-            "locality": self.locality,
-            "used": self.used,
-            "because": self.because,
-        }
-
 
 @attrs.frozen
 class EjectedEndpoint:
@@ -113,16 +102,6 @@ class EjectedEndpoint:
     """The deciding proxies that ejected it; () if only other proxies did."""
     others: int
     """The number of other proxies that ejected it."""
-
-    def to_json(self) -> dict[str, Any]:
-        """The form for ``-o json``."""
-        return {
-            "endpoint": self.endpoint,
-            "because": self.because,
-            "seconds": self.seconds,
-            "by": list(self.by),
-            "others": self.others,
-        }
 
 
 @attrs.frozen
@@ -217,9 +196,9 @@ class Decision:
             "destinations": [{"cluster": each.cluster, "percent": each.percent} for each in self.shares],
             "endpoints": list(self.endpoints),
             "limits": self.limits.breakers(),
-            "preferences": [each.to_json() for each in self.preferences],
+            "preferences": [{**attrs.asdict(each), "endpoints": list(each.endpoints)} for each in self.preferences],
             "gateways": [{"address": address, "network": network} for address, network in self.entrances],
-            "ejected": [each.to_json() for each in self.ejected],
+            "ejected": [{**attrs.asdict(each), "by": list(each.by)} for each in self.ejected],
             "mtls": self.mtls.mode,
             "mtls_because": {"why": self.mtls.because, "resource": self.mtls.resource, "file": self.mtls.file},
             "timeout": self.timeout,
@@ -272,9 +251,6 @@ def _fault(fault: Fault | None) -> dict[str, Any] | None:
             "percent": abort.percent.per_million / 10_000,
         },
     }
-
-
-# The workload that receives a call.
 
 
 @attrs.frozen

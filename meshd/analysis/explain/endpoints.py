@@ -8,7 +8,7 @@ from typing import Final
 
 import attrs
 
-from meshd.analysis.explain.config import MeshConfiguration
+from meshd.analysis.explain.config import MeshConfiguration, find_cluster
 from meshd.analysis.explain.decision import ConnectionSecurity, Decision, Preference, Verdict
 from meshd.analysis.explain.request import Call
 from meshd.analysis.explain.routing import end_decision
@@ -39,8 +39,6 @@ from meshd.proxy.upstream.discovery import unknown_endpoint_reason, workload_nam
 from meshd.proxy.upstream.hosts import no_endpoints_reason
 from meshd.proxy.upstream.weights import OVERPROVISIONING
 
-# Explains which endpoints of a cluster get requests if priorities, localities or zones matter.
-
 ENOUGH: Final = math.ceil(100 * 100 / OVERPROVISIONING)
 """The percentage of healthy endpoints that is enough for the whole load: 72."""
 _NAMES: Final = ("region", "zone", "subzone")
@@ -60,7 +58,7 @@ def preferences(cluster: Cluster, endpoints: Sequence[Endpoint]) -> tuple[Prefer
     found = []
     for (priority, locality), members in sorted(groups.items()):
         whole = sum(group[0].locality_weight for (other, _), group in groups.items() if other == priority)
-        reasons = [_instead(priority, _difference(first, locality), ejects=ejects)] if priority else []
+        reasons = [_failover_text(priority, _difference(first, locality), ejects=ejects)] if priority else []
         if members[0].locality_weight:
             reasons.append(
                 f"{100 * members[0].locality_weight / whole:.3g} % of the requests {'then' if priority else ''}"
@@ -78,19 +76,19 @@ def preferences(cluster: Cluster, endpoints: Sequence[Endpoint]) -> tuple[Prefer
     return tuple(found)
 
 
-def with_excluded_localities(world: MeshConfiguration, scope: ProxyAttributes, decision: Decision) -> Decision:
+def with_excluded_localities(config: MeshConfiguration, scope: ProxyAttributes, decision: Decision) -> Decision:
     """A decision that also shows the endpoints that the proxy did not get, because their localities get no share."""
-    cluster = next((each for each in world.snapshot(scope).clusters if each.name == decision.cluster), None)
-    service = world.service(cluster, scope) if cluster is not None else None
+    cluster = config.cluster(scope, decision.cluster)
+    service = config.service(cluster, scope) if cluster is not None else None
     if cluster is None or service is None:
         return decision
-    compilation = world.compilation(scope)
-    view = dict(compilation.views(service)).get(cluster.name)
-    if view is None or not view.shares:
+    compilation = config.compilation(scope)
+    proxy = dict(compilation.views(service)).get(cluster.name)
+    if proxy is None or not proxy.shares:
         return decision
-    labels = world.subset_labels(service, cluster.subset, scope) or ()
+    labels = config.subset_labels(service, cluster.subset, scope) or ()
     found: dict[str, list[str]] = {}
-    for backend in dict(world.mesh.backends[service.host, service.namespace]).get(cluster.port, ()):
+    for backend in dict(config.mesh.backends[service.host, service.namespace]).get(cluster.port, ()):
         address = str(Address(backend.host, backend.port))
         if address not in decision.endpoints and selects(labels, backend.labels):
             found.setdefault(backend.locality, []).append(address)
@@ -104,7 +102,7 @@ def with_excluded_localities(world: MeshConfiguration, scope: ProxyAttributes, d
     return attrs.evolve(decision, preferences=(*decision.preferences, *left))
 
 
-def _instead(priority: int, difference: str, *, ejects: bool) -> str:
+def _failover_text(priority: int, difference: str, *, ejects: bool) -> str:
     if not ejects:
         # Unhealthy endpoints count until they are removed.
         return f"{difference}, used if no earlier endpoint is left"
@@ -120,8 +118,6 @@ def _difference(first: str, locality: str) -> str:
     return f"another {name}" if (name := next(named, "")) else "fewer labels in common with the caller"
 
 
-# The upstream part of a decision: its cluster, the endpoints, and the TLS mode.
-
 UNAVAILABLE: Final = 503
 
 
@@ -134,13 +130,12 @@ def select_endpoints(
 ) -> Decision:
     """Adds endpoints and TLS mode, or the reason why no endpoint can respond."""
     name = decision.cluster
-    cluster = next((each for each in snapshot.clusters if each.name == name), None)
+    cluster = find_cluster(snapshot, name)
     status = UNAVAILABLE if decision.route_config else 0
     if cluster is None:
         status = status and (decision.missing_status or status)
         reason = missing_destination_reason(snapshot.clusters, name, decision.missing)
-        record(Step("cluster", -1, matched=False, because=reason, name=name))
-        return attrs.evolve(end_decision(decision, Verdict.NO_HEALTHY_UPSTREAM, reason, status), flags=("NC",))
+        return _fail(decision, record, reason, status, "NC")
     endpoints = next((group.endpoints for group in snapshot.endpoints if group.cluster == name), ())
     shown = tuple(str(Address(each.host, each.port)) for each in endpoints)
     preferred = preferences(cluster, endpoints)
@@ -155,13 +150,18 @@ def select_endpoints(
         return attrs.evolve(end_decision(decision, Verdict.RESET, reason, status), flags=("UH",))
     if cluster.discovery is not Discovery.ORIGINAL_DESTINATION and not endpoints and endpoints_known(cluster):
         reason = no_endpoints_reason(cluster)
-        record(Step("cluster", -1, matched=False, because=reason, name=name))
-        return attrs.evolve(end_decision(decision, Verdict.NO_HEALTHY_UPSTREAM, reason, status), flags=("UH",))
+        return _fail(decision, record, reason, status)
     because = _where(cluster, shown)
     if cluster.outlier_detection is not None:
         because += f"; {_ejected(cluster.outlier_detection, 0 if cluster.discovery is Discovery.DNS else len(shown))}"
     record(Step("cluster", -1, matched=True, because=because, name=name))
     return decision
+
+
+def _fail(decision: Decision, record: Recorder, reason: str, status: int, flag: str = "UH") -> Decision:
+    """Ends a decision at its cluster."""
+    record(Step("cluster", -1, matched=False, because=reason, name=decision.cluster))
+    return attrs.evolve(end_decision(decision, Verdict.NO_HEALTHY_UPSTREAM, reason, status), flags=(flag,))
 
 
 def with_missing_mirrors(snapshot: Snapshot, decision: Decision) -> Decision:
@@ -182,28 +182,26 @@ def send_to_named_host(
     snapshot: Snapshot, mode: Direction, call: Call, decision: Decision, record: Recorder
 ) -> Decision:
     """Selects one workload of a headless service, if the client did, as ``proxy/upstream/discovery.py`` does."""
-    cluster = next((each for each in snapshot.clusters if each.name == decision.cluster), None)
+    cluster = find_cluster(snapshot, decision.cluster)
     if cluster is None or not cluster.headless or mode is not Direction.OUTBOUND or not decision.endpoints:
         return decision
     endpoints = next(group.endpoints for group in snapshot.endpoints if group.cluster == cluster.name)
     authority = (decision.rewritten.host or call.authority) if decision.route_config else ""
     name = workload_name(cluster, authority.encode())
-    meant = [each for each in endpoints if name and each.hostname == name]
-    meant = meant or [each for each in endpoints if call.address and each.host == call.address]
-    if not meant and name:
+    selected = [each for each in endpoints if name and each.hostname == name]
+    selected = selected or [each for each in endpoints if call.address and each.host == call.address]
+    if not selected and name:
         reason = unknown_endpoint_reason(cluster, name)
-        record(Step("cluster", -1, matched=False, because=reason, name=cluster.name))
-        refusal = end_decision(decision, Verdict.NO_HEALTHY_UPSTREAM, reason, UNAVAILABLE)
-        return attrs.evolve(refusal, flags=("UH",))
-    if len(meant) != 1:
+        return _fail(decision, record, reason, UNAVAILABLE)
+    if len(selected) != 1:
         return decision
     record(Step("cluster", -1, matched=True, because="the workload that the client selected", name=cluster.name))
-    return attrs.evolve(decision, endpoints=(str(Address(meant[0].host, meant[0].port)),))
+    return attrs.evolve(decision, endpoints=(str(Address(selected[0].host, selected[0].port)),))
 
 
 def send_to_application(snapshot: Snapshot, request: RequestHead, decision: Decision, record: Recorder) -> Decision:
     """Refuses calls to unknown hosts with a name of the mesh, as the proxy does (``proxy/capture/records.py``)."""
-    cluster = next((each for each in snapshot.clusters if each.name == decision.cluster), None)
+    cluster = find_cluster(snapshot, decision.cluster)
     if cluster is None or cluster.discovery is not Discovery.ORIGINAL_DESTINATION:
         return decision
     try:
@@ -213,9 +211,7 @@ def send_to_application(snapshot: Snapshot, request: RequestHead, decision: Deci
     reason = unreachable_port_reason(snapshot.clusters, wanted.host, wanted.port, snapshot.telemetry.node.namespace)
     if not reason:
         return decision
-    record(Step("cluster", -1, matched=False, because=reason, name=cluster.name))
-    refusal = end_decision(decision, Verdict.NO_HEALTHY_UPSTREAM, reason, UNAVAILABLE)
-    return attrs.evolve(refusal, flags=("UH",))
+    return _fail(decision, record, reason, UNAVAILABLE)
 
 
 def explain_blocked_host(snapshot: Snapshot, request: RequestHead, decision: Decision) -> Decision:
@@ -236,7 +232,7 @@ def _where(cluster: Cluster, endpoints: tuple[str, ...]) -> str:
         known = f"{len(endpoints)} endpoints" if len(endpoints) > 1 else "one endpoint"
         known += " by name" if cluster.discovery is Discovery.DNS else ""
         known += ", an address for each connection" if cluster.logical_dns else ""
-    hashed = _hashed(cluster.hashing) if cluster.hashing is not None else ""
+    hashed = _hash_input(cluster.hashing) if cluster.hashing is not None else ""
     warmup = cluster.warmup if cluster.hashing is None and cluster.balancing is not Balancing.RANDOM else None
     warming = f"; a new endpoint gets its full share after {warmup.duration:g} s" if warmup is not None else ""
     return f"{known}; a hash of {hashed} selects one" if hashed else f"{known}{warming}"
@@ -252,15 +248,15 @@ def _ejected(detection: OutlierDetection, count: int) -> str:
         "gateway errors": detection.consecutive_gateway_errors,
         "failed connections or timeouts": detection.consecutive_local_errors,
     }
-    said = " or ".join(f"{number} {what}" for what, number in rows.items() if number)
-    if not said:
+    text = " or ".join(f"{number} {what}" for what, number in rows.items() if number)
+    if not text:
         return "no endpoint is ever ejected, because no errors are counted"
     if 0 < count * detection.max_ejection_percent < 100:
         return f"none of the {count} endpoints is ever ejected: maxEjectionPercent is {detection.max_ejection_percent}"
-    return f"{said} in a row eject an endpoint"
+    return f"{text} in a row eject an endpoint"
 
 
-def _hashed(hashing: Hashing) -> str:
+def _hash_input(hashing: Hashing) -> str:
     """The input of the hash that selects an endpoint; "" if there is none."""
     if hashing.cookie is not None:
         return f"the cookie {hashing.cookie.name}"
@@ -269,7 +265,7 @@ def _hashed(hashing: Hashing) -> str:
     return "the client's address" if hashing.source else ""
 
 
-def _called(tls: UpstreamTls, service: str, *, by_requests: bool) -> str:
+def _server_name_text(tls: UpstreamTls, service: str, *, by_requests: bool) -> str:
     """The server name for a server outside the mesh, and whether the proxy verifies it.
 
     Opaque connections have no name.
@@ -285,29 +281,29 @@ def upstream_connection_security(
 ) -> ConnectionSecurity:
     """The TLS mode for the cluster's endpoints. ``by_requests``: the proxy sends requests, not bytes."""
     tls = cluster.tls
-    said = cluster.tls_reason
+    reason = cluster.tls_reason
     if tls is None or tls.mode is TlsMode.DISABLE:
         passed = cluster.discovery is Discovery.ORIGINAL_DESTINATION and not cluster.service
-        return ConnectionSecurity("disable", said or ("forwarded unchanged" if passed else "TLS is disabled"))
+        return ConnectionSecurity("disable", reason or ("forwarded unchanged" if passed else "TLS is disabled"))
     if tls.mode is TlsMode.SIMPLE:
         return ConnectionSecurity(
             "simple",
-            f"{said or 'a DestinationRule asks for TLS'}; {_called(tls, cluster.service, by_requests=by_requests)}",
+            f"{reason or 'a DestinationRule asks for TLS'}; {_server_name_text(tls, cluster.service, by_requests=by_requests)}",
         )
     if tls.mode is TlsMode.MUTUAL:
         return ConnectionSecurity(
             "mutual",
-            f"{said or 'a DestinationRule asks for mTLS'}; {_called(tls, cluster.service, by_requests=by_requests)}",
+            f"{reason or 'a DestinationRule asks for mTLS'}; {_server_name_text(tls, cluster.service, by_requests=by_requests)}",
         )
     if tls.mode is not TlsMode.AUTO:
-        return ConnectionSecurity("mutual", said or "a DestinationRule sets mTLS")
+        return ConnectionSecurity("mutual", reason or "a DestinationRule sets mTLS")
     if not endpoints:
         return ConnectionSecurity("mutual", "automatic: mTLS to endpoints of the mesh")
-    able = sum(each.mtls for each in endpoints)
-    if able == len(endpoints):
+    with_mtls = sum(each.mtls for each in endpoints)
+    if with_mtls == len(endpoints):
         return ConnectionSecurity("mutual", "automatic: every endpoint accepts mesh mTLS")
-    if able:
+    if with_mtls:
         return ConnectionSecurity(
-            "mutual", f"automatic: {able} of {len(endpoints)} endpoints accept mesh mTLS, the others get plaintext"
+            "mutual", f"automatic: {with_mtls} of {len(endpoints)} endpoints accept mesh mTLS, the others get plaintext"
         )
     return ConnectionSecurity("disable", "automatic: no endpoint is known to accept mesh mTLS")

@@ -62,8 +62,6 @@ from meshd.protocol.snapshot.matches import Direction, Recorder, Step
 from meshd.protocol.snapshot.matching import host_of, text
 from meshd.protocol.snapshot.root import Snapshot
 
-# Decides one call at one proxy, step by step.
-
 
 def decide(
     snapshot: Snapshot, mode: Direction, call: Call, endpoints_known: Callable[[Cluster], bool] = lambda _cluster: True
@@ -77,19 +75,19 @@ def decide(
         endpoints_known: Whether a cluster with an empty list has no endpoints. If False, its endpoints are unknown.
     """
     steps: list[Step] = []
-    decision, taken = accept_connection(snapshot, mode, call, Decision(), steps.append)
+    decision, accepted = accept_connection(snapshot, mode, call, Decision(), steps.append)
     passed_on = False
-    if taken is not None:
-        if taken.chain.tcp is not None:
-            decision = _opaque(taken.chain.tcp, decision, steps.append)
-            passed_on = call.tls is not Tls.PLAINTEXT and taken.chain.tls is None
+    if accepted is not None:
+        if accepted.chain.tcp is not None:
+            decision = _opaque(accepted.chain.tcp, decision, steps.append)
+            passed_on = call.tls is not Tls.PLAINTEXT and accepted.chain.tls is None
         else:
-            decision, exchange = decide_http_request(snapshot, call, taken, decision, steps.append)
-            if taken.chain.http is not None and taken.chain.http.route_by_port:
+            decision, exchange = decide_http_request(snapshot, call, accepted, decision, steps.append)
+            if accepted.chain.http is not None and accepted.chain.http.route_by_port:
                 decision = send_to_application(snapshot, exchange.request, decision, steps.append)
             decision = explain_blocked_host(snapshot, exchange.request, decision)
         if decision.cluster and decision.verdict is Verdict.ALLOW:
-            info = attrs.evolve(taken.info, server_name=taken.info.server_name or call.host)
+            info = attrs.evolve(accepted.info, server_name=accepted.info.server_name or call.host)
             decision = select_endpoints(snapshot, info, decision, steps.append, endpoints_known)
             decision = send_to_named_host(snapshot, mode, call, decision, steps.append)
             decision = with_missing_mirrors(snapshot, decision)
@@ -98,8 +96,8 @@ def decide(
             decision = attrs.evolve(
                 decision, mtls=ConnectionSecurity(own, "the proxy forwards the client's own TLS unchanged")
             )
-    seen = tuple(_seen(each) for each in steps)
-    return attrs.evolve(decision, steps=seen)
+    decision_steps = tuple(_decision_step(each) for each in steps)
+    return attrs.evolve(decision, steps=decision_steps)
 
 
 def _opaque(proxy: TcpProxy, decision: Decision, record: Recorder) -> Decision:
@@ -117,22 +115,19 @@ def _opaque(proxy: TcpProxy, decision: Decision, record: Recorder) -> Decision:
     return attrs.evolve(decision, route=RouteTaken("", origin.resource, origin.rule, origin.match, origin.section))
 
 
-def _seen(step: Step) -> DecisionStep:
+def _decision_step(step: Step) -> DecisionStep:
     section = step.at if step.at in {"tls", "tcp"} and step.resource else "http"
     return DecisionStep(step.at, step.rule, step.matched, step.because, step.name, step.resource, step.match, section)
 
 
-# Finds the endpoints of a decision that are gateways to other networks.
-
-
-def with_endpoint_networks(world: MeshConfiguration, decision: Decision) -> Decision:
+def with_endpoint_networks(config: MeshConfiguration, decision: Decision) -> Decision:
     """The decision with the networks behind its endpoints."""
-    known = {str(Address(*way)): network for network, ways in world.mesh.networks.gateways for way in ways}
+    known = {
+        str(Address(*address)): network for network, addresses in config.mesh.networks.gateways for address in addresses
+    }
     found = tuple((each, known[each]) for each in decision.endpoints if each in known)
     return attrs.evolve(decision, entrances=found) if found else decision
 
-
-# Follows a call from proxy to proxy.
 
 MOST_HOPS: Final = 5
 """A client, an egress gateway, an east-west gateway, a server: a longer path is a loop."""
@@ -162,98 +157,98 @@ class Hop:
         return "; ".join(self.notes)
 
 
-def hop(world: MeshConfiguration, view: DecidingProxy, call: Call) -> Hop:
+def hop(config: MeshConfiguration, proxy: DecidingProxy, call: Call) -> Hop:
     """The decision of one proxy."""
-    scope = view.scope
-    decision = decide(world.snapshot(scope), view.mode, call, lambda cluster: world.endpoints_known(cluster, scope))
-    decision = with_excluded_localities(world, scope, with_unusable_certificates(world, scope, decision))
-    decision = with_endpoint_networks(world, decision)
-    decision = with_ejections(world, view.mode, scope, decision)
-    missing = why_unknown(world, view, call, decision)
-    assumed = assumed_certificate(world, scope, decision)
-    notes = (*view.notes, *filter(None, (missing, assumed, without_ejected_endpoints(world, scope))))
-    decision = without_banned(world, view, call, with_responsible_resources(world, view, call, decision))
-    found = Hop(view, call, decision, notes)
-    return found if view.mode is Direction.INBOUND else _as_servers_speak(world, found)
+    scope = proxy.scope
+    decision = decide(config.snapshot(scope), proxy.mode, call, lambda cluster: config.endpoints_known(cluster, scope))
+    decision = with_excluded_localities(config, scope, with_unusable_certificates(config, scope, decision))
+    decision = with_endpoint_networks(config, decision)
+    decision = with_ejections(config, proxy.mode, scope, decision)
+    missing = why_unknown(config, proxy, call, decision)
+    assumed = assumed_certificate(config, scope, decision)
+    notes = (*proxy.notes, *filter(None, (missing, assumed, without_ejected_endpoints(config, scope))))
+    decision = without_banned(config, proxy, call, with_responsible_resources(config, proxy, call, decision))
+    found = Hop(proxy, call, decision, notes)
+    return found if proxy.mode is Direction.INBOUND else _with_automatic_tls(config, found)
 
 
-def _as_servers_speak(world: MeshConfiguration, found: Hop) -> Hop:
+def _with_automatic_tls(config: MeshConfiguration, found: Hop) -> Hop:
     """Sets automatic TLS for endpoints that no resource lists, as their future workloads will accept it."""
-    cluster, decision = _cluster(world, found), found.decision
+    cluster, decision = config.cluster(found.view.scope, found.decision.cluster), found.decision
     if cluster is None or cluster.tls is None or cluster.tls.mode is not TlsMode.AUTO or decision.endpoints:
         return found
-    service = world.service(cluster, found.view.scope)
-    servers = _servers(world, found, cluster, service) if service is not None else []
-    if not servers or any(takes_mtls(world, each) for each in servers):
+    service = config.service(cluster, found.view.scope)
+    servers = _servers(config, found, cluster, service) if service is not None else []
+    if not servers or any(takes_mtls(config, each) for each in servers):
         return found
-    return attrs.evolve(found, decision=attrs.evolve(decision, mtls=plaintext_to(world, servers[0])))
+    return attrs.evolve(found, decision=attrs.evolve(decision, mtls=plaintext_to(config, servers[0])))
 
 
-def trace_hops(world: MeshConfiguration, view: DecidingProxy, call: Call, *, further: bool = True) -> tuple[Hop, ...]:
+def trace_hops(config: MeshConfiguration, proxy: DecidingProxy, call: Call, *, further: bool = True) -> tuple[Hop, ...]:
     """The hops of a call, beginning with the first proxy. Only one, unless ``further`` is set."""
-    plain = _without_rules(world) if view.absent else world
-    hops = [_direct_hop(plain, view, call) if view.absent else hop(world, view, call)]
+    plain = _without_rules(config) if proxy.absent else config
+    hops = [_direct_hop(plain, proxy, call) if proxy.absent else hop(config, proxy, call)]
     while further and len(hops) < MOST_HOPS and hops[-1].view.mode is not Direction.INBOUND:
-        destination = _destination(plain if len(hops) == 1 else world, hops[-1])
+        destination = _destination(plain if len(hops) == 1 else config, hops[-1])
         if destination is None:
             break
         cluster, service = destination
-        servers = _servers(world, hops[-1], cluster, service)
+        servers = _servers(config, hops[-1], cluster, service)
         if not servers:
-            hops[-1] = _with_unchecked_policies(world, hops[-1], service)
+            hops[-1] = _with_unchecked_policies(config, hops[-1], service)
         with_sidecar = [each for each in servers if each.sidecar][:MOST_SERVERS]
-        hops[-1] = _with_missing_sidecars(world, hops[-1], service, servers)
+        hops[-1] = _with_missing_sidecars(config, hops[-1], service, servers)
         if not with_sidecar:
             break
-        hops.append(_next(world, hops[-1], cluster, service, with_sidecar))
+        hops.append(_next(config, hops[-1], cluster, service, with_sidecar))
     return tuple(hops)
 
 
-def _without_rules(world: MeshConfiguration) -> MeshConfiguration:
+def _without_rules(config: MeshConfiguration) -> MeshConfiguration:
     """The configuration in which a sidecar finds the same servers as an application without one."""
     rules: dict[str, Any] = dict.fromkeys(
         ("virtual_services", "destination_rules", "backend_tls", "sidecars", "closures"), ()
     )
-    return world.with_mesh(
-        attrs.evolve(world.mesh, config=MeshConfig(rootNamespace=world.mesh.root_namespace), **rules)
+    return config.with_mesh(
+        attrs.evolve(config.mesh, config=MeshConfig(rootNamespace=config.mesh.root_namespace), **rules)
     )
 
 
-def _direct_hop(world: MeshConfiguration, view: DecidingProxy, call: Call) -> Hop:
+def _direct_hop(config: MeshConfiguration, proxy: DecidingProxy, call: Call) -> Hop:
     """The connection of an application without a sidecar."""
-    found = hop(world, view, call).decision
+    found = hop(config, proxy, call).decision
     security = ConnectionSecurity("disable", "the caller has no sidecar")
     decision = Decision(verdict=found.verdict, reason=found.reason, cluster=found.cluster, mtls=security)
-    return Hop(view, call, attrs.evolve(decision, shares=found.shares, endpoints=found.endpoints), view.notes)
+    return Hop(proxy, call, attrs.evolve(decision, shares=found.shares, endpoints=found.endpoints), proxy.notes)
 
 
-def _with_missing_sidecars(world: MeshConfiguration, last: Hop, service: Service, servers: list[Server]) -> Hop:
+def _with_missing_sidecars(config: MeshConfiguration, last: Hop, service: Service, servers: list[Server]) -> Hop:
     """Add a note if the namespace has policies, but no proxy of some workloads could apply them."""
-    bare = {each.name for each in servers if not each.sidecar}
-    mesh = world.mesh
+    without_sidecar = {each.name for each in servers if not each.sidecar}
+    mesh = config.mesh
     guarded = {each.namespace for each in mesh.authorization_policies} | {
         each.namespace for each in mesh.peer_authentications
     }
-    if not bare or guarded.isdisjoint((service.namespace, mesh.root_namespace)):
+    if not without_sidecar or guarded.isdisjoint((service.namespace, mesh.root_namespace)):
         return last
-    why = next((why_no_sidecar(world, each) for each in world.behind(service) if each.name in bare), "")
-    note = f"no policy protects {service.namespace}/{min(bare)}, because it has no sidecar{f': {why}' if why else ''}"
+    why = next((why_no_sidecar(config, each) for each in config.behind(service) if each.name in without_sidecar), "")
+    note = f"no policy protects {service.namespace}/{min(without_sidecar)}, because it has no sidecar{f': {why}' if why else ''}"
     return attrs.evolve(last, notes=(*last.notes, note))
 
 
-def _destination(world: MeshConfiguration, last: Hop) -> tuple[Cluster, Service] | None:
+def _destination(config: MeshConfiguration, last: Hop) -> tuple[Cluster, Service] | None:
     """The cluster and the service of a call that is forwarded to workloads of the mesh."""
-    cluster = _cluster(world, last)
+    cluster = config.cluster(last.view.scope, last.decision.cluster)
     if last.decision.verdict is not Verdict.ALLOW or cluster is None or cluster.external:
         return None
-    service = world.service(cluster, last.view.scope)
+    service = config.service(cluster, last.view.scope)
     return (cluster, service) if service is not None and service.source is Source.WORKLOADS else None
 
 
-def _with_unchecked_policies(world: MeshConfiguration, last: Hop, service: Service) -> Hop:
+def _with_unchecked_policies(config: MeshConfiguration, last: Hop, service: Service) -> Hop:
     """Add a note for a service without a known workload. Its access policies may still deny the call."""
-    namespaces = (service.namespace, world.mesh.root_namespace)
-    if not any(each.namespace in namespaces for each in world.mesh.authorization_policies):
+    namespaces = (service.namespace, config.mesh.root_namespace)
+    if not any(each.namespace in namespaces for each in config.mesh.authorization_policies):
         return last
     note = (
         f"no workload of {service.host} is known, so its access policies are not checked; "
@@ -262,19 +257,19 @@ def _with_unchecked_policies(world: MeshConfiguration, last: Hop, service: Servi
     return attrs.evolve(last, notes=(*last.notes, note))
 
 
-def _next(world: MeshConfiguration, last: Hop, cluster: Cluster, service: Service, servers: list[Server]) -> Hop:
+def _next(config: MeshConfiguration, last: Hop, cluster: Cluster, service: Service, servers: list[Server]) -> Hop:
     """The next hop after a forwarded call: the worst result of the workloads there, with a note if they differ."""
     found: dict[tuple[object, ...], Hop] = {}
     for server in servers:
         key = (server.namespace, server.labels, server.account, server.port)
         if key not in found:
-            found[key] = _arrive(world, last, cluster, server)
+            found[key] = _hop_at(config, last, cluster, server)
     hops = list(found.values())
     worst = next((each for each in hops if each.decision.verdict not in SERVED), hops[0])
-    alike = sum((each.decision.verdict, each.decision.status) == _outcome(worst) for each in hops)
-    if alike == len(hops):
+    same = sum((each.decision.verdict, each.decision.status) == _outcome(worst) for each in hops)
+    if same == len(hops):
         return worst
-    note = f"this applies to {alike} of the {len(hops)} workloads behind {service.host}; the others decide differently"
+    note = f"this applies to {same} of the {len(hops)} workloads behind {service.host}; the others decide differently"
     return attrs.evolve(worst, notes=(*worst.notes, note))
 
 
@@ -282,38 +277,35 @@ def _outcome(hop: Hop) -> tuple[Verdict, int]:
     return hop.decision.verdict, hop.decision.status
 
 
-def _cluster(world: MeshConfiguration, last: Hop) -> Cluster | None:
-    clusters = world.snapshot(last.view.scope).clusters
-    return next((each for each in clusters if each.name == last.decision.cluster), None)
-
-
-def _servers(world: MeshConfiguration, last: Hop, cluster: Cluster, service: Service) -> list[Server]:
+def _servers(config: MeshConfiguration, last: Hop, cluster: Cluster, service: Service) -> list[Server]:
     """The workloads behind a cluster: those with an address, else those that templates will create."""
     port = service.port(cluster.port)
-    listed = dict(world.mesh.backends.get((service.host, service.namespace), ())).get(cluster.port, ())
-    left_alone = {each.endpoint for each in last.decision.ejected if each.by}
+    listed = dict(config.mesh.backends.get((service.host, service.namespace), ())).get(cluster.port, ())
+    ejected = {each.endpoint for each in last.decision.ejected if each.by}
     # If all are ejected, the proxy may use any of them again.
-    wanted = set(last.decision.endpoints) - left_alone or set(last.decision.endpoints)
+    wanted = set(last.decision.endpoints) - ejected or set(last.decision.endpoints)
     backends = [each for each in listed if str(Address(each.host, each.port)) in wanted]
     if any(each.labels or each.mtls for each in backends):
         return [_of_backend(each) for each in backends]
     if port is None:
         return []
-    labels = world.subset_labels(service, cluster.subset, last.view.scope) or ()
-    known = [_of_known(world, each, port) for each in world.behind(service, labels)]
-    return known or _gateways_behind(world, service, port)
+    labels = config.subset_labels(service, cluster.subset, last.view.scope) or ()
+    known = [_of_workload(config, each, port) for each in config.behind(service, labels)]
+    return known or _gateways_behind(config, service, port)
 
 
-def _gateways_behind(world: MeshConfiguration, service: Service, port: Port) -> list[Server]:
+def _gateways_behind(config: MeshConfiguration, service: Service, port: Port) -> list[Server]:
     """The gateway that a Service selects, if no resource describes its workload.
 
     Gateways are installed separately from the configuration.
     """
-    if not service.selector or not is_gateway(world, dict(service.selector)):
+    if not service.selector or not is_gateway(config, dict(service.selector)):
         return []
     number = port.target if isinstance(port.target, int) else port.number
-    door = gateway_behind_service(world, service)
-    return [Server(service.name, service.namespace, door.labels, door.account, "", number, sidecar=True, gateway=True)]
+    proxies = gateway_behind_service(config, service)
+    return [
+        Server(service.name, service.namespace, proxies.labels, proxies.account, "", number, sidecar=True, gateway=True)
+    ]
 
 
 def _of_backend(backend: Backend) -> Server:
@@ -328,31 +320,31 @@ def _of_backend(backend: Backend) -> Server:
     )
 
 
-def _of_known(world: MeshConfiguration, known: KnownWorkload, port: Port) -> Server:
-    number = port.target if isinstance(port.target, int) else _named_port(known, port)
+def _of_workload(config: MeshConfiguration, workload: KnownWorkload, port: Port) -> Server:
+    number = port.target if isinstance(port.target, int) else _named_port(workload, port)
     return Server(
-        known.name,
-        known.namespace,
-        tuple(known.labels.items()),
-        account_of(known),
-        address_of(known),
+        workload.name,
+        workload.namespace,
+        tuple(workload.labels.items()),
+        account_of(workload),
+        address_of(workload),
         number,
-        sidecar=is_gateway(world, dict(known.labels)) or not why_no_sidecar(world, known),
-        gateway=is_gateway(world, dict(known.labels)) and known.labels.get(TLS_MODE) != "istio",
+        sidecar=is_gateway(config, dict(workload.labels)) or not why_no_sidecar(config, workload),
+        gateway=is_gateway(config, dict(workload.labels)) and workload.labels.get(TLS_MODE) != "istio",
         app_ports=(number,) if isinstance(port.target, str) else (),
     )
 
 
-def _named_port(known: KnownWorkload, port: Port) -> int:
-    for container in known.containers:
+def _named_port(workload: KnownWorkload, port: Port) -> int:
+    for container in workload.containers:
         for each in container.get("ports") or ():
             if each.get("name") == port.target and isinstance(each.get("containerPort"), int):
                 return int(each["containerPort"])
     return port.number
 
 
-def _arrive(world: MeshConfiguration, last: Hop, cluster: Cluster, server: Server) -> Hop:
-    gateway = is_gateway(world, dict(server.labels))
+def _hop_at(config: MeshConfiguration, last: Hop, cluster: Cluster, server: Server) -> Hop:
+    gateway = is_gateway(config, dict(server.labels))
     scope = ProxyAttributes(
         kind="gateway" if gateway else "sidecar",
         namespace=server.namespace,
@@ -365,15 +357,15 @@ def _arrive(world: MeshConfiguration, last: Hop, cluster: Cluster, server: Serve
     )
     mode = Direction.GATEWAY if gateway else Direction.INBOUND
     name = printed_name(server.name, server.namespace, server.account)
-    return hop(world, DecidingProxy(mode, scope, name), _carried(world, last, cluster, server, mode))
+    return hop(config, DecidingProxy(mode, scope, name), _forwarded_call(config, last, cluster, server, mode))
 
 
-def _carried(world: MeshConfiguration, last: Hop, cluster: Cluster, server: Server, mode: Direction) -> Call:
+def _forwarded_call(config: MeshConfiguration, last: Hop, cluster: Cluster, server: Server, mode: Direction) -> Call:
     """The call as the last proxy forwards it."""
     call, decision, tls = last.call, last.decision, cluster.tls
     automatic = tls is not None and tls.mode is TlsMode.AUTO
     mesh = decision.mtls.mode == "mutual" and tls is not None and tls.mode in {TlsMode.AUTO, TlsMode.ISTIO_MUTUAL}
-    mesh = mesh and (not automatic or takes_mtls(world, server))
+    mesh = mesh and (not automatic or takes_mtls(config, server))
     plain = tls is None or automatic or decision.mtls.mode == "disable"
     secured = Tls.MTLS if mesh else Tls.PLAINTEXT if plain else Tls.TLS
     kept = cluster.follows_clients and call.protocol is Protocol.HTTP2
@@ -390,21 +382,21 @@ def _carried(world: MeshConfiguration, last: Hop, cluster: Cluster, server: Serv
         target=decision.rewritten.path or call.target,
         headers=decision.headers or call.headers,
         address=server.address,
-        port=server.port if mode is Direction.INBOUND else _gateway_port(cluster, server),
+        port=server.port if mode is Direction.INBOUND else server.port or cluster.port,
         protocol=protocol,
         tls=secured,
         sni=call.sni if passed_on else "" if secured is Tls.PLAINTEXT else _server_name(cluster, call, decision),
         alpn=offered,
         peer=last.view.scope.identity if mesh else call.peer if passed_on else "",
         client=last.view.scope.address,
-        caller=_introduced(last.view.scope) if mesh else None,
+        caller=_peer_metadata(last.view.scope) if mesh else None,
     )
 
 
-def _introduced(caller: ProxyAttributes) -> Peer:
+def _peer_metadata(caller: ProxyAttributes) -> Peer:
     """The data that a sidecar sends about its workload."""
-    told = peer_of(dict(caller.labels), workload=caller.name, namespace=caller.namespace, principal=caller.identity)
-    return attrs.evolve(told, labels=caller.labels)
+    peer = peer_of(dict(caller.labels), workload=caller.name, namespace=caller.namespace, principal=caller.identity)
+    return attrs.evolve(peer, labels=caller.labels)
 
 
 def _server_name(cluster: Cluster, call: Call, decision: Decision) -> str:
@@ -415,12 +407,6 @@ def _server_name(cluster: Cluster, call: Call, decision: Decision) -> str:
         return ""
     return cluster.tls.sni or ("" if cluster.service.startswith("*") else cluster.service)
 
-
-def _gateway_port(cluster: Cluster, server: Server) -> int:
-    return server.port or cluster.port
-
-
-# Explains calls: the main function of this package.
 
 BROKEN_CONNECTION = 503
 """The response of a client's sidecar if the server's sidecar resets the connection."""
@@ -485,7 +471,7 @@ class Explanation:
         }
 
 
-def explain(world: MeshConfiguration, question: ExplainRequest) -> Explanation:
+def explain(config: MeshConfiguration, request: ExplainRequest) -> Explanation:
     """Explains what happens to a call.
 
     With ``mode``, it is the decision of exactly one proxy. Otherwise the result follows the call to the server.
@@ -494,11 +480,11 @@ def explain(world: MeshConfiguration, question: ExplainRequest) -> Explanation:
         InvalidRequestSpec: The call is invalid, or its proxy is unknown.
         ConfigError: The configuration is not usable.
     """
-    asked = question.call()
-    view = find_proxy(world, question, asked)
-    view = attrs.evolve(view, scope=attrs.evolve(view.scope, trust_domain=world.trust_domain))
-    call = resolve_call_address(world, view, infer_call_addresses(asked, view))
-    if not question.mode:
-        view, call = map_gateway_service_port(world, view, call)
-    hops = trace_hops(world, view, call, further=not question.mode)
-    return Explanation(question, hops)
+    call_as_written = request.call()
+    proxy = find_proxy(config, request, call_as_written)
+    proxy = attrs.evolve(proxy, scope=attrs.evolve(proxy.scope, trust_domain=config.trust_domain))
+    call = resolve_call_address(config, proxy, infer_call_addresses(call_as_written, proxy))
+    if not request.mode:
+        proxy, call = map_gateway_service_port(config, proxy, call)
+    hops = trace_hops(config, proxy, call, further=not request.mode)
+    return Explanation(request, hops)

@@ -24,96 +24,94 @@ from meshd.net.address import is_ip_literal
 from meshd.protocol.snapshot.matches import Direction
 from meshd.text import similar_names
 
-# Resolves names as a client does before it connects.
 
-
-def is_called(service: Service, name: str, world: MeshConfiguration, view: DecidingProxy) -> bool:
+def is_called(service: Service, name: str, config: MeshConfiguration, proxy: DecidingProxy) -> bool:
     """Whether a client can use this name for a service, or for a workload of a headless one."""
-    names = domains(service.host, view.scope.namespace, world.mesh.domain)
+    names = domains(service.host, proxy.scope.namespace, config.mesh.domain)
     if name in names or covers(service.host, name):
         return True
     return service.headless and name.partition(".")[2] in names
 
 
-def resolve_call_address(world: MeshConfiguration, view: DecidingProxy, call: Call) -> Call:
+def resolve_call_address(config: MeshConfiguration, proxy: DecidingProxy, call: Call) -> Call:
     """A call with the address of its host, if a sidecar uses addresses to distinguish services."""
-    if view.mode is not Direction.OUTBOUND or call.address or is_ip_literal(call.host):
+    if proxy.mode is not Direction.OUTBOUND or call.address or is_ip_literal(call.host):
         return call
-    seen = world.compilation(view.scope).services.values()
-    service = next((each for each in seen if is_called(each, call.host, world, view)), None)
-    address = "" if service is None else _address(world, call, service)
+    services = config.compilation(proxy.scope).services.values()
+    service = next((each for each in services if is_called(each, call.host, config, proxy)), None)
+    address = "" if service is None else _address(config, call, service)
     return attrs.evolve(call, address=address) if address else call
 
 
-def _address(world: MeshConfiguration, call: Call, service: Service) -> str:
+def _address(config: MeshConfiguration, call: Call, service: Service) -> str:
     if not service.headless:
         return next(filter(is_ip, service.addresses), "")
     if call.protocol is not Protocol.TCP:
         # Requests contain their host. An address would select one workload.
         return ""
-    backends = dict(world.mesh.backends[service.host, service.namespace]).get(call.port, ())
+    backends = dict(config.mesh.backends[service.host, service.namespace]).get(call.port, ())
     wanted = call.host.partition(".")[0]
     named = [each for each in backends if each.hostname.lower() == wanted]
     return next((each.host for each in (*named, *backends) if is_ip(each.host)), "")
 
 
-# Explains why a sidecar does not know the host of a call.
-
-FOR_STRANGERS: Final = frozenset({PASSTHROUGH, BLACK_HOLE, DYNAMIC_DNS, ALLOW_ANY, BLOCK_ALL, ALLOW_ANY_DYNAMIC_DNS})
+FOR_UNKNOWN_HOSTS: Final = frozenset(
+    {PASSTHROUGH, BLACK_HOLE, DYNAMIC_DNS, ALLOW_ANY, BLOCK_ALL, ALLOW_ANY_DYNAMIC_DNS}
+)
 """The clusters and virtual hosts for calls to unknown hosts."""
 
 
-def why_unknown(world: MeshConfiguration, view: DecidingProxy, call: Call, decision: Decision) -> str:
+def why_unknown(config: MeshConfiguration, proxy: DecidingProxy, call: Call, decision: Decision) -> str:
     """Why a sidecar does not know the host of a call; "" if it does."""
-    if view.mode is not Direction.OUTBOUND or not {decision.cluster, decision.virtual_host} & FOR_STRANGERS:
+    if proxy.mode is not Direction.OUTBOUND or not {decision.cluster, decision.virtual_host} & FOR_UNKNOWN_HOSTS:
         return ""
     if is_ip_literal(call.host):
         return ""
-    known = [each for each in world.mesh.services if is_called(each, call.host, world, view)]
+    known = [each for each in config.mesh.services if is_called(each, call.host, config, proxy)]
     if not known:
-        called = sorted({_from_anywhere(each) for each in world.mesh.services if _own_name(each) == call.host.lower()})
+        called = sorted(
+            {_qualified_name(each) for each in config.mesh.services if _own_name(each) == call.host.lower()}
+        )
         if called:
-            return (
-                f"in the namespace {view.scope.namespace}, the name of the service {call.host} is {' or '.join(called)}"
-            )
-        more = "" if world.complete else ": if another file defines it, pass that file with --file"
-        return f"no Service or ServiceEntry has the host {call.host}{_like(world, call.host)}{more}"
+            return f"in the namespace {proxy.scope.namespace}, the name of the service {call.host} is {' or '.join(called)}"
+        more = "" if config.complete else ": if another file defines it, pass that file with --file"
+        return f"no Service or ServiceEntry has the host {call.host}{_similar_service(config, call.host)}{more}"
     ports = sorted({port.number for service in known for port in service.ports})
     if call.port not in ports:
         return f"{known[0].host} has no port {call.port}, only {', '.join(map(str, ports)) or 'none'}"
-    return _in_the_way(world, view, known[0])
+    return _why_unused(config, proxy, known[0])
 
 
 def _own_name(service: Service) -> str:
     """The name of a service in its own namespace. From other namespaces, a name with dots means another host."""
-    return _from_anywhere(service).removesuffix(f".{service.namespace}")
+    return _qualified_name(service).removesuffix(f".{service.namespace}")
 
 
-def _from_anywhere(service: Service) -> str:
+def _qualified_name(service: Service) -> str:
     return service.host.lower().partition(".svc.")[0]
 
 
-def _like(world: MeshConfiguration, host: str) -> str:
+def _similar_service(config: MeshConfiguration, host: str) -> str:
     """A service with a similar name."""
     names = {
-        name: None for each in world.mesh.services for name in (each.name, f"{each.name}.{each.namespace}", each.host)
+        name: None for each in config.mesh.services for name in (each.name, f"{each.name}.{each.namespace}", each.host)
     }
     close = similar_names(host, names, cutoff=0.75)
     return f", but there is {close[0]}" if close else ""
 
 
-def _in_the_way(world: MeshConfiguration, view: DecidingProxy, service: Service) -> str:
+def _why_unused(config: MeshConfiguration, proxy: DecidingProxy, service: Service) -> str:
     """Why an existing service does not take part in the decision."""
-    namespace = view.scope.namespace
-    if hidden := hidden_host_reason((service,), namespace, world.mesh.config.defaultServiceExportTo):
+    namespace = proxy.scope.namespace
+    if hidden := hidden_host_reason((service,), namespace, config.mesh.config.defaultServiceExportTo):
         return hidden
-    compilation = world.compilation(view.scope)
+    compilation = config.compilation(proxy.scope)
     sidecar = compilation.sidecar
     # A sidecar also knows the destinations of its routes, but its application cannot call them by their own names.
     outside = service.host not in compilation.services or not service.headless
     if outside and sidecar is not None and sidecar.sidecar is not None:
         return f"{service.host} is not visible here, because no egress host of {sidecar.sidecar} includes it"
-    if service.headless and not any(backends for _, backends in world.mesh.backends[service.host, service.namespace]):
+    if service.headless and not any(backends for _, backends in config.mesh.backends[service.host, service.namespace]):
         return (
             f"{service.host} is headless: proxies use the addresses of its workloads, and this configuration "
             "contains none; a running control plane knows them"

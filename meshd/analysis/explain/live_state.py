@@ -20,19 +20,17 @@ from meshd.protocol.messages.reports import Ejected
 from meshd.protocol.snapshot.matches import Direction
 from meshd.protocol.snapshot.root import Snapshot
 
-# Finds callers that the server's proxy refuses because their identity is banned.
-
 BEFORE: Final = frozenset({"listener", "gateway", "chain"})
 """The steps before a proxy checks the client's certificate."""
 
 
-def without_banned(world: MeshConfiguration, view: DecidingProxy, call: Call, decision: Decision) -> Decision:
+def without_banned(config: MeshConfiguration, proxy: DecidingProxy, call: Call, decision: Decision) -> Decision:
     """A decision that ends at the handshake, if the client's identity is banned."""
-    if view.mode is Direction.OUTBOUND or call.tls is not Tls.MTLS or call.peer not in world.banned:
+    if proxy.mode is Direction.OUTBOUND or call.tls is not Tls.MTLS or call.peer not in config.banned:
         return decision
-    if not _judged(world.snapshot(view.scope), decision):
+    if not _verifies_clients(config.snapshot(proxy.scope), decision):
         return decision
-    why = world.banned[call.peer]
+    why = config.banned[call.peer]
     reason = (
         f"the identity {call.peer} is banned from the mesh{f': {why}' if why else ''}; `meshd cert "
         "unban` removes the ban"
@@ -43,58 +41,58 @@ def without_banned(world: MeshConfiguration, view: DecidingProxy, call: Call, de
         reason=reason,
         listener=decision.listener,
         filter_chain=decision.filter_chain,
-        mtls=decision.mtls if view.mode is Direction.INBOUND else ConnectionSecurity(),
+        mtls=decision.mtls if proxy.mode is Direction.INBOUND else ConnectionSecurity(),
         steps=(*passed, DecisionStep("tls", -1, matched=False, because=reason)),
     )
 
 
-def _judged(snapshot: Snapshot, decision: Decision) -> bool:
+def _verifies_clients(snapshot: Snapshot, decision: Decision) -> bool:
     """Whether the listener requires a client certificate."""
     chains = (chain for each in snapshot.listeners if each.name == decision.listener for chain in each.every_chain)
     named = (chain.tls for chain in chains if chain.name == decision.filter_chain)
     return any(tls is not None and tls.validation for tls in named)
 
 
-# Adds to a decision the endpoints that running proxies have ejected.
-
 MOST_NAMED: Final = 10
 """The most proxies that the text names for one endpoint."""
 
 
-def with_ejections(world: MeshConfiguration, mode: Direction, scope: ProxyAttributes, decision: Decision) -> Decision:
+def with_ejections(config: MeshConfiguration, mode: Direction, scope: ProxyAttributes, decision: Decision) -> Decision:
     """A decision with the ejected endpoints of its cluster, by the deciding proxies and by others."""
-    if mode is Direction.INBOUND or not world.witnesses or not decision.cluster:
+    if mode is Direction.INBOUND or not config.witnesses or not decision.cluster:
         return decision
-    own = {each.name for each in _own(world, scope)}
+    own = {each.name for each in _deciding_proxies(config, scope)}
     found: dict[str, list[tuple[RunningProxy, Ejected]]] = {}
-    for witness in world.witnesses:
-        for each in witness.ejections.hosts:
-            if _meant(each, decision, own=witness.name in own):
-                found.setdefault(each.host, []).append((witness, each))
-    return attrs.evolve(decision, ejected=tuple(_out(host, said, own) for host, said in sorted(found.items())))
+    for proxy in config.witnesses:
+        for each in proxy.ejections.hosts:
+            if _is_of_cluster(each, decision, own=proxy.name in own):
+                found.setdefault(each.host, []).append((proxy, each))
+    return attrs.evolve(
+        decision, ejected=tuple(_ejected_endpoint(host, reports, own) for host, reports in sorted(found.items()))
+    )
 
 
-def without_ejected_endpoints(world: MeshConfiguration, scope: ProxyAttributes) -> str:
+def without_ejected_endpoints(config: MeshConfiguration, scope: ProxyAttributes) -> str:
     """The number of ejected endpoints that a proxy does not report by name, as text; "" if there are none."""
-    more = [each for each in _own(world, scope) if each.ejections.more]
-    said = ", ".join(f"{each.name} has ejected {each.ejections.more} more endpoints" for each in more[:MOST_NAMED])
-    return f"{said} that are not listed here: see /clusters on its admin port" if said else ""
+    more = [each for each in _deciding_proxies(config, scope) if each.ejections.more]
+    text = ", ".join(f"{each.name} has ejected {each.ejections.more} more endpoints" for each in more[:MOST_NAMED])
+    return f"{text} that are not listed here: see /clusters on its admin port" if text else ""
 
 
-def _own(world: MeshConfiguration, scope: ProxyAttributes) -> Iterator[RunningProxy]:
+def _deciding_proxies(config: MeshConfiguration, scope: ProxyAttributes) -> Iterator[RunningProxy]:
     """The proxies that make the decision. One workload may have several."""
-    alike = [each for each in world.witnesses if _whose(each.scope) == _whose(scope)]
+    same_identity = [each for each in config.witnesses if _identity(each.scope) == _identity(scope)]
     labels = set(scope.labels)
-    exactly = [each for each in alike if labels.issuperset(each.scope.labels)]
-    yield from exactly or alike
+    exactly = [each for each in same_identity if labels.issuperset(each.scope.labels)]
+    yield from exactly or same_identity
 
 
-def _whose(scope: ProxyAttributes) -> tuple[str, str, str]:
+def _identity(scope: ProxyAttributes) -> tuple[str, str, str]:
     # The user need not know the trust domain.
     return scope.kind, scope.namespace, scope.service_account
 
 
-def _meant(each: Ejected, decision: Decision, *, own: bool) -> bool:
+def _is_of_cluster(each: Ejected, decision: Decision, *, own: bool) -> bool:
     """Whether an endpoint belongs to the decision's cluster.
 
     Other proxies may have it in the cluster of another subset.
@@ -108,9 +106,9 @@ def _service(cluster: str) -> str:
     return cluster.rpartition("|")[2]
 
 
-def _out(host: str, said: list[tuple[RunningProxy, Ejected]], own: set[str]) -> EjectedEndpoint:
-    here = [(witness, each) for witness, each in said if witness.name in own]
-    _, longest = max(here or said, key=lambda pair: pair[1].seconds)
-    names = tuple(witness.name for witness, _ in here)
-    others = {witness.name for witness, _ in said} - own
+def _ejected_endpoint(host: str, reports: list[tuple[RunningProxy, Ejected]], own: set[str]) -> EjectedEndpoint:
+    here = [(proxy, each) for proxy, each in reports if proxy.name in own]
+    _, longest = max(here or reports, key=lambda pair: pair[1].seconds)
+    names = tuple(proxy.name for proxy, _ in here)
+    others = {proxy.name for proxy, _ in reports} - own
     return EjectedEndpoint(host, longest.why, longest.seconds, names[:MOST_NAMED], len(others))

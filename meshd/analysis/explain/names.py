@@ -15,7 +15,7 @@ from meshd.config.model.discovery.kubernetes import KnownWorkload
 from meshd.config.model.proxy import ProxyAttributes
 from meshd.text import similar_names
 
-ALIKE: Final = 0.7
+SIMILARITY: Final = 0.7
 
 
 def printed_name(name: str, namespace: str, account: str) -> str:
@@ -32,19 +32,19 @@ def running_proxy(proxies: Iterable[ProxyAttributes], name: str, namespace: str)
     """The running proxy with a name of ``proxy-status``; ``namespace`` applies to names without one."""
     found: tuple[int, ProxyAttributes | None] = (0, None)
     for each in proxies:
-        called = _without_namespace(name, each.namespace, namespace)
+        bare_name = _without_namespace(name, each.namespace, namespace)
         for own in _names(each):
             # The longest name is the most specific one: ``shop-v2`` also begins like the proxy ``shop``.
-            if called and len(own) > found[0] and _is_node(called, own):
+            if bare_name and len(own) > found[0] and _is_node(bare_name, own):
                 found = len(own), each
     return found[1]
 
 
 def described_workload(workloads: Iterable[KnownWorkload], name: str, namespace: str) -> KnownWorkload | None:
-    """The same for a workload in the resources."""
+    """The workload in the resources with a name of ``proxy-status``."""
     for each in workloads:
-        called = _without_namespace(name, each.namespace, namespace)
-        if called and called in {each.name, each.labels.get("app", ""), account_of(each)}:
+        bare_name = _without_namespace(name, each.namespace, namespace)
+        if bare_name and bare_name in {each.name, each.labels.get("app", ""), account_of(each)}:
             return each
     return None
 
@@ -59,12 +59,12 @@ def _without_namespace(name: str, own: str, default: str) -> str:
     return bare if slash or own == default else ""
 
 
-def _is_node(called: str, own: str) -> bool:
+def _is_node(bare_name: str, own: str) -> bool:
     """Whether this is ``own``, its name with machine and port, or one of its pods."""
-    if called == own:
+    if bare_name == own:
         return True
-    head, _, port = called.rpartition(".")
-    return (port.isdigit() and f"{head}.".startswith(f"{own}.")) or called.startswith(f"{own}-")
+    head, _, port = bare_name.rpartition(".")
+    return (port.isdigit() and f"{head}.".startswith(f"{own}.")) or bare_name.startswith(f"{own}-")
 
 
 def _names(proxy: ProxyAttributes) -> Iterator[str]:
@@ -79,12 +79,12 @@ def _names(proxy: ProxyAttributes) -> Iterator[str]:
         yield app
 
 
-def similar_proxy(world: MeshConfiguration, name: str, namespace: str) -> str:
+def similar_proxy(config: MeshConfiguration, name: str, namespace: str) -> str:
     """The existing name that is most similar to a wrong one, as in ``default/reviews``; "" if there is none."""
-    known = {f"{each.namespace}/{own}": None for each in world.proxies for own in (each.name, each.service_account)}
+    known = {f"{each.namespace}/{own}": None for each in config.proxies for own in (each.name, each.service_account)}
     known |= {
-        f"{each.namespace}/{own}": None for each in world.pods.everything for own in (each.name, account_of(each))
+        f"{each.namespace}/{own}": None for each in config.pods.everything for own in (each.name, account_of(each))
     }
     wanted = name if "/" in name else f"{namespace}/{name}"
-    found = similar_names(wanted, known, cutoff=ALIKE)
+    found = similar_names(wanted, known, cutoff=SIMILARITY)
     return found[0] if found else ""

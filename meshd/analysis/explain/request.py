@@ -20,11 +20,9 @@ from meshd.net.address import Address, is_ip_literal
 from meshd.protocol.snapshot.cluster import Peer
 from meshd.text import similar_names
 
-# A call to explain: one request or connection.
-
 
 class InvalidRequestSpec(ConfigError):
-    """The user's question is invalid. The mesh itself may have no problem."""
+    """The user's request is invalid. The mesh itself may have no problem."""
 
 
 Choice = TypeVar("Choice", bound=StrEnum)
@@ -123,13 +121,13 @@ class Call:
         return SNIFFED[self.protocol] if self.tls is Tls.PLAINTEXT else self.alpn
 
     @classmethod
-    def of(cls, method: str, url: str, told: RequestOptions = RequestOptions()) -> Call:
+    def of(cls, method: str, url: str, options: RequestOptions = RequestOptions()) -> Call:
         """A call from its text form.
 
         Args:
             method: ``GET``; any word without spaces.
             url: ``http://reviews:9080/reviews/0``; ``https`` means TLS, ``tcp`` opaque bytes; no scheme means http.
-            told: The other options.
+            options: The other options.
 
         Raises:
             InvalidRequestSpec: The call is not possible. The message says what to write instead.
@@ -137,21 +135,21 @@ class Call:
         if not _METHOD.fullmatch(method):
             raise InvalidRequestSpec(f"{method!r} is not an HTTP method: expected a word such as GET")
         scheme, authority, target = _read_url(url)
-        headers = tuple(_header(name, value) for name, value in told.headers)
+        headers = tuple(_header(name, value) for name, value in options.headers)
         named = [value for name, value in headers if name == "host"]
-        protocol = _one_of(Protocol, told.protocol, Protocol.TCP if scheme == "tcp" else Protocol.HTTP, "--protocol")
+        protocol = _one_of(Protocol, options.protocol, Protocol.TCP if scheme == "tcp" else Protocol.HTTP, "--protocol")
         # Only TLS has a server name.
-        tls = _one_of(Tls, told.tls, Tls.TLS if scheme == "https" or told.sni else Tls.PLAINTEXT, "--tls")
-        address, port = _where(authority, scheme, told.address)
+        tls = _one_of(Tls, options.tls, Tls.TLS if scheme == "https" or options.sni else Tls.PLAINTEXT, "--tls")
+        address, port = _where(authority, scheme, options.address)
         if named:
             authority = named[-1]
         host = split_authority(authority)[0]
         # A sidecar (--peer) sends no server name. Other https clients send it like a browser, even with a client
         # certificate.
-        as_browser = tls is Tls.TLS or (tls is Tls.MTLS and scheme == "https" and not told.peer)
-        if told.peer and tls is not Tls.MTLS:
+        as_browser = tls is Tls.TLS or (tls is Tls.MTLS and scheme == "https" and not options.peer)
+        if options.peer and tls is not Tls.MTLS:
             raise InvalidRequestSpec(
-                f"--peer {told.peer} needs --tls mtls: only mesh mTLS proves the caller's identity"
+                f"--peer {options.peer} needs --tls mtls: only mesh mTLS proves the caller's identity"
             )
         return cls(
             method=method,
@@ -162,10 +160,10 @@ class Call:
             headers=tuple(pair for pair in headers if pair[0] != "host"),
             protocol=protocol,
             tls=tls,
-            sni=told.sni or (host if as_browser and not is_ip_literal(host) else ""),
-            alpn=_alpn(told.alpn, tls, WEB_ALPN[protocol] if as_browser else MESH_ALPN[protocol]),
-            peer=_spiffe(told.peer),
-            client=_ip(told.client, "--client"),
+            sni=options.sni or (host if as_browser and not is_ip_literal(host) else ""),
+            alpn=_alpn(options.alpn, tls, WEB_ALPN[protocol] if as_browser else MESH_ALPN[protocol]),
+            peer=_spiffe(options.peer),
+            client=_ip(options.client, "--client"),
         )
 
 
@@ -225,12 +223,12 @@ def _ip(text: str, flag: str) -> str:
     return text
 
 
-def _alpn(said: str, tls: Tls, usual: tuple[str, ...]) -> tuple[str, ...]:
-    if not said:
+def _alpn(text: str, tls: Tls, usual: tuple[str, ...]) -> tuple[str, ...]:
+    if not text:
         return () if tls is Tls.PLAINTEXT else usual
     if tls is Tls.PLAINTEXT:
         raise InvalidRequestSpec("--alpn needs TLS: add --tls tls or --tls mtls")
-    return tuple(each.strip() for each in said.split(",") if each.strip())
+    return tuple(each.strip() for each in text.split(",") if each.strip())
 
 
 def _header(name: str, value: str) -> tuple[str, str]:
@@ -250,24 +248,19 @@ def _spiffe(peer: str) -> str:
     return peer
 
 
-def _one_of(kind: type[Choice], said: str, default: Choice, flag: str) -> Choice:
+def _one_of(kind: type[Choice], text: str, default: Choice, flag: str) -> Choice:
     try:
-        return kind(said.lower()) if said else default
+        return kind(text.lower()) if text else default
     except ValueError:
-        raise InvalidRequestSpec(f"{flag} {said!r}: expected {', '.join(kind)}") from None
+        raise InvalidRequestSpec(f"{flag} {text!r}: expected {', '.join(kind)}") from None
 
-
-# The options of a call to explain, from flags or from a line of a file.
 
 MODES: Final = ("outbound", "inbound", "gateway")
 
 
 @attrs.frozen
 class ExplainRequest:
-    """A call, and the proxy whose decision to explain; "" means "not set".
-
-    See ``docs/how-to/explain-a-request.md``.
-    """
+    """A call, and the proxy whose decision to explain; "" means "not set"."""
 
     method: str = "GET"
     url: str = ""
@@ -305,33 +298,33 @@ class ExplainRequest:
         return Call.of(self.method, self.url, self.told)
 
     @classmethod
-    def of(cls, said: Mapping[str, Any]) -> ExplainRequest:
+    def of(cls, values: Mapping[str, Any]) -> ExplainRequest:
         """The options from plain data. The keys are the names of the flags without dashes.
 
         Raises:
             InvalidRequestSpec: A key is unknown, a value has the wrong type, or there is no URL.
         """
-        unknown = [key for key in said if key not in KEYS]
+        unknown = [key for key in values if key not in KEYS]
         if unknown:
             close = similar_names(str(unknown[0]), KEYS)
             hint = f"; did you mean {close[0]!r}?" if close else f": known are {', '.join(KEYS)}"
             raise InvalidRequestSpec(f"{unknown[0]!r} is not an option of a call{hint}")
-        if not said.get("url"):
+        if not values.get("url"):
             raise InvalidRequestSpec("a call needs a url")
-        told = RequestOptions(
-            headers=(*_pairs(said.get("headers"), "headers", ":"), *_token(said.get("claims"))),
-            **{key: _text(said, key) for key in _TOLD},
+        options = RequestOptions(
+            headers=(*_pairs(values.get("headers"), "headers", ":"), *token_header(values.get("claims"))),
+            **{key: _text(values, key) for key in _OPTION_KEYS},
         )
         return cls(
-            method=_text(said, "method") or "GET",
-            url=_text(said, "url"),
-            sender=_text(said, "from"),
-            through=_text(said, "through"),
-            mode=_text(said, "mode"),
-            labels=_pairs(said.get("labels"), "labels", "="),
-            namespace=_text(said, "namespace"),
-            proxy_ip=_text(said, "proxy-ip"),
-            told=told,
+            method=_text(values, "method") or "GET",
+            url=_text(values, "url"),
+            sender=_text(values, "from"),
+            through=_text(values, "through"),
+            mode=_text(values, "mode"),
+            labels=_pairs(values.get("labels"), "labels", "="),
+            namespace=_text(values, "namespace"),
+            proxy_ip=_text(values, "proxy-ip"),
+            told=options,
         )
 
     def to_data(self) -> dict[str, Any]:
@@ -346,12 +339,12 @@ class ExplainRequest:
             "namespace": self.namespace,
             "proxy-ip": self.proxy_ip,
             "headers": [f"{name}: {value}" for name, value in self.told.headers],
-            **{key: getattr(self.told, key) for key in _TOLD},
+            **{key: getattr(self.told, key) for key in _OPTION_KEYS},
         }
         return {key: value for key, value in data.items() if value}
 
 
-_TOLD: Final = ("address", "protocol", "tls", "sni", "alpn", "peer", "client")
+_OPTION_KEYS: Final = ("address", "protocol", "tls", "sni", "alpn", "peer", "client")
 KEYS: Final = (
     "method",
     "url",
@@ -363,7 +356,7 @@ KEYS: Final = (
     "proxy-ip",
     "headers",
     "claims",
-    *_TOLD,
+    *_OPTION_KEYS,
 )
 
 
@@ -376,8 +369,8 @@ def _texts(values: Iterable[Any]) -> Iterator[str]:
             yield from _texts(value)
 
 
-def _text(said: Mapping[str, Any], key: str) -> str:
-    value = said.get(key)
+def _text(values: Mapping[str, Any], key: str) -> str:
+    value = values.get(key)
     if value is None:
         return ""
     if key == "alpn" and isinstance(value, list):
@@ -402,7 +395,7 @@ def _pairs(value: Any, key: str, mark: str) -> tuple[tuple[str, str], ...]:
     return tuple(found)
 
 
-def _token(claims: Any) -> tuple[tuple[str, str], ...]:
+def token_header(claims: Any) -> tuple[tuple[str, str], ...]:
     """The header with which a caller sends a token with these claims: a mapping, or JSON."""
     if claims is None:
         return ()

@@ -52,29 +52,27 @@ from meshd.protocol.snapshot.route import DirectResponse, Forward, Route, RouteT
 from meshd.proxy.http.headers import ForwardingHeaders
 from meshd.proxy.http.router import CompiledVirtualHost, RouteEntry, Target, misdirected
 
-# Runs the filters of the proxy for an explanation, with a recorder.
-
 FAULT: Final = "fault"
 """The filter that has its own line in every explanation."""
 
 
-class _Never:
+class _HighestRandom:
     """A random source that always returns its highest value."""
 
     def random(self) -> float:
         return 1.0 - 2**-53
 
 
-FILTER_CONTEXT: Final = FilterContext(rng=_Never())
+FILTER_CONTEXT: Final = FilterContext(rng=_HighestRandom())
 """For filters without state."""
 
 
 def first_filter_reply(specifications: Collection[FilterSpec], exchange: Exchange, record: Recorder) -> Reply | None:
     """The first response of one of the filters. They change the headers of the request as in a proxy."""
-    for each in build_filters(specifications, FilterContext(rng=_Never())):
+    for each in build_filters(specifications, FilterContext(rng=_HighestRandom())):
         if waits(each.item) and not hasattr(each.item, "explain"):
             continue
-        reply = _ask(each.item, exchange, record)  # type: ignore[arg-type]
+        reply = _run_filter(each.item, exchange, record)  # type: ignore[arg-type]
         if reply is not None:
             if each.name != FAULT:
                 _record_answer(each, reply, record)
@@ -82,7 +80,7 @@ def first_filter_reply(specifications: Collection[FilterSpec], exchange: Exchang
     return None
 
 
-def _ask(item: HeadFilter, exchange: Exchange, record: Recorder) -> Reply | None:
+def _run_filter(item: HeadFilter, exchange: Exchange, record: Recorder) -> Reply | None:
     explain = getattr(item, "explain", None)
     answer: Reply | None = explain(exchange, record) if explain is not None else item.request(exchange)
     return answer
@@ -92,9 +90,6 @@ def _record_answer(each: Named, reply: Reply, record: Recorder) -> None:
     if getattr(each.item, "explain", None) is None:
         because = reply.reason or f"responds with {reply.status}"
         record(Step("filter", -1, matched=True, because=because, name=each.name))
-
-
-# Finds the listener, filter chain, TLS mode and connection policies of a connection.
 
 
 @attrs.frozen
@@ -124,10 +119,10 @@ def accept_connection(
             decision, Verdict.RESET, f"no filter chain of {listener.name} matches this connection"
         ), None
     decision = attrs.evolve(decision, filter_chain=chain.name)
-    wrong = _tls_mistake(chain.tls, call) or _protocol_mistake(chain, call)
-    if wrong:
-        record(Step("tls" if chain.tls is not None else "chain", -1, matched=False, because=wrong, name=chain.name))
-        return end_decision(decision, Verdict.RESET, wrong), None
+    mistake = _tls_mistake(chain.tls, call) or _protocol_mistake(chain, call)
+    if mistake:
+        record(Step("tls" if chain.tls is not None else "chain", -1, matched=False, because=mistake, name=chain.name))
+        return end_decision(decision, Verdict.RESET, mistake), None
     info = _info(mode, listener, chain, call)
     for item in build_connection_filters(chain.filters, FILTER_CONTEXT):
         explain = getattr(item, "explain", None)
@@ -236,21 +231,19 @@ def _inbound_tls(chain: FilterChain, call: Call) -> ConnectionSecurity:
     return ConnectionSecurity("simple", "the proxy terminates TLS")
 
 
-# The HTTP part of an explanation: the route of a request, and its action.
-
 NEW_REQUEST_ID = b"(a new one)"
 
 
 def decide_http_request(
-    snapshot: Snapshot, call: Call, taken: AcceptedConnection, decision: Decision, record: Recorder
+    snapshot: Snapshot, call: Call, accepted: AcceptedConnection, decision: Decision, record: Recorder
 ) -> tuple[Decision, Exchange]:
     """Decides a request on an HTTP filter chain.
 
     ``decision.cluster`` is set if the proxy forwards the request.
     """
-    manager = taken.chain.http
+    manager = accepted.chain.http
     assert manager is not None
-    exchange = _exchange(call, taken.info, manager)
+    exchange = _exchange(call, accepted.info, manager)
     head = exchange.request
     try:
         head.target = normalizer(manager.path_normalization)(head.target)
@@ -266,7 +259,7 @@ def decide_http_request(
     if reply is not None:
         return _answered(decision, _verdict_of(reply), reply), exchange
     entry: RouteEntry | Reply
-    elsewhere = misdirected(taken.listener, taken.chain, head.authority)
+    elsewhere = misdirected(accepted.listener, accepted.chain, head.authority)
     if elsewhere is not None:
         record(Step("connection", -1, matched=False, because=elsewhere.reason))
         entry = elsewhere
@@ -281,7 +274,7 @@ def decide_http_request(
     if isinstance(entry, Reply):
         verdict = Verdict.REDIRECT if entry.status == 301 else Verdict.NO_ROUTE
         return _answered(decision, verdict, entry), exchange
-    return _act(entry, exchange, decision, record), exchange
+    return _apply_route(entry, exchange, decision, record), exchange
 
 
 def _exchange(call: Call, info: ConnectionInfo, manager: HttpManager) -> Exchange:
@@ -332,8 +325,8 @@ def _find(
     _record_routes(host, head, record)
     if isinstance(found, RouteEntry):
         origin = found.route.origin
-        taken = RouteTaken(found.route.name, origin.resource, origin.rule, origin.match)
-        decision = attrs.evolve(decision, route=taken)
+        route = RouteTaken(found.route.name, origin.resource, origin.rule, origin.match)
+        decision = attrs.evolve(decision, route=route)
     return found, decision
 
 
@@ -372,19 +365,19 @@ def _verdict_of(reply: Reply) -> Verdict:
     """
     if any(name == b"location" for name, _ in reply.headers):
         return Verdict.REDIRECT
-    meant = reply.status < 400 or reply.detail == "fault_filter_abort"
-    return Verdict.DIRECT_RESPONSE if meant else Verdict.DENY
+    intended = reply.status < 400 or reply.detail == "fault_filter_abort"
+    return Verdict.DIRECT_RESPONSE if intended else Verdict.DENY
 
 
-def _act(entry: RouteEntry, exchange: Exchange, decision: Decision, record: Recorder) -> Decision:
+def _apply_route(entry: RouteEntry, exchange: Exchange, decision: Decision, record: Recorder) -> Decision:
     route = entry.route
     fault = next((each for each in route.filters if isinstance(each, Fault)), None)
     decision = attrs.evolve(decision, fault=fault, response_headers=route.response_headers)
     reply = first_filter_reply(route.filters, exchange, record)
-    marks = _cross_origin(route, exchange, reply, record)
+    cors_headers = _cross_origin(route, exchange, reply, record)
     if reply is not None:
         answered = _answered(decision, _verdict_of(reply), reply)
-        return attrs.evolve(answered, response_headers=_then(marks, answered.response_headers))
+        return attrs.evolve(answered, response_headers=_concatenate(cors_headers, answered.response_headers))
     if isinstance(route.action, DirectResponse) and route.action.reason:
         return _answered(decision, Verdict.DENY, entry.reply(exchange))
     if entry.forward is None:
@@ -393,7 +386,7 @@ def _act(entry: RouteEntry, exchange: Exchange, decision: Decision, record: Reco
         redirect = any(name == b"location" for name, _ in reply.headers)
         return _answered(decision, Verdict.REDIRECT if redirect else Verdict.DIRECT_RESPONSE, reply)
     decision = _forward(entry, entry.forward, exchange, decision)
-    return attrs.evolve(decision, response_headers=_then(marks, decision.response_headers))
+    return attrs.evolve(decision, response_headers=_concatenate(cors_headers, decision.response_headers))
 
 
 def _cross_origin(route: Route, exchange: Exchange, reply: Reply | None, record: Recorder) -> HeaderOperations:
@@ -438,7 +431,7 @@ def _forward(entry: RouteEntry, forward: Forward, exchange: Exchange, decision: 
             host=_whole(head.authority) if head.authority != authority else "",
         ),
         headers=tuple((_whole(name), _whole(value)) for name, value in _fields(head)),
-        response_headers=_then(weighted.response_headers, entry.route.response_headers),
+        response_headers=_concatenate(weighted.response_headers, entry.route.response_headers),
     )
 
 
@@ -455,6 +448,6 @@ def heaviest(entry: RouteEntry, forward: Forward) -> tuple[Target, WeightedClust
     return entry.targets[at], forward.clusters[at]
 
 
-def _then(first: HeaderOperations, second: HeaderOperations) -> HeaderOperations:
+def _concatenate(first: HeaderOperations, second: HeaderOperations) -> HeaderOperations:
     """Both, in order."""
     return HeaderOperations((*first.remove, *second.remove), (*first.set, *second.set), (*first.add, *second.add))

@@ -26,7 +26,7 @@ from meshd.text import printable
 WIDEST: Final = 76
 """Texts up to this length have their places in one column."""
 
-MOST_ALIKE: Final = 8
+MOST_MISMATCHES: Final = 8
 """The most lines of one kind that did not match. The output counts the rest."""
 
 LABELS: Final = {
@@ -56,7 +56,7 @@ LIMITS: Final = {
     "max_retries": "retries",
 }
 
-OF_COURSE: Final = frozenset(
+USUAL_HEADERS: Final = frozenset(
     {
         "x-request-id",
         "x-forwarded-proto",
@@ -77,7 +77,7 @@ SHORT: Final = 72
 LONGEST: Final = 256
 """The most characters of a header."""
 
-JUDGES: Final = frozenset({"authorization", "filter", "path"})
+DENYING_STEPS: Final = frozenset({"authorization", "filter", "path"})
 """The steps that can refuse a call."""
 
 
@@ -115,19 +115,19 @@ class TextStyle:
 
 def explanation_text(explanation: Explanation, *, verbose: bool = False, colour: bool = False) -> str:
     """The complete text, without a line break at its end."""
-    paint = TextStyle(colour)
+    style = TextStyle(colour)
     first = explanation.hops[0]
-    said = [paint.bold(f"{first.call.method} {printable(first.call.url)}"), ""]
-    said += [_outcome(explanation, paint)]
+    lines = [style.bold(f"{first.call.method} {printable(first.call.url)}"), ""]
+    lines += [_outcome(explanation, style)]
     for number, hop in enumerate(explanation.hops, 1):
-        said += ["", f"{number}. {printable(str(hop.view))}"]
-        said += [f"   {paint.dim(f'({printable(note)})')}" for note in hop.notes]
-        said += _table(list(_lines(hop, verbose=verbose)), paint)
-    return "\n".join(said)
+        lines += ["", f"{number}. {printable(str(hop.view))}"]
+        lines += [f"   {style.dim(f'({printable(note)})')}" for note in hop.notes]
+        lines += _table(list(_lines(hop, verbose=verbose)), style)
+    return "\n".join(lines)
 
 
 def rows(explanation: Explanation, *, verbose: bool = False) -> dict[str, Any]:
-    """The same as plain data for a web page: the sentence, and the lines of each hop."""
+    """An explanation as plain data for a web page: the sentence, and the lines of each hop."""
     hops = [
         {
             "proxy": printable(str(hop.view)),
@@ -139,12 +139,12 @@ def rows(explanation: Explanation, *, verbose: bool = False) -> dict[str, Any]:
     return {"outcome": _sentence(explanation), "hops": hops}
 
 
-def _outcome(explanation: Explanation, paint: TextStyle) -> str:
+def _outcome(explanation: Explanation, style: TextStyle) -> str:
     """The verdict and its sentence."""
     verdict = explanation.verdict
     status = f" {explanation.status}" if explanation.status else ""
     head = f"{verdict.value}{status}"
-    return f"{(paint.good if explanation.served else paint.bad)(head)}: {_sentence(explanation)}"
+    return f"{(style.good if explanation.served else style.bad)(head)}: {_sentence(explanation)}"
 
 
 def _sentence(explanation: Explanation) -> str:
@@ -156,8 +156,8 @@ def _provided(explanation: Explanation) -> str:
     if not explanation.served:
         return ""
     steps = (step for hop in explanation.hops for step in hop.decision.steps)
-    asked = dict.fromkeys(printable(step.name) for step in steps if step.at == "provider")
-    return f", if {' and '.join(asked)} {'allows' if len(asked) == 1 else 'allow'} it" if asked else ""
+    providers = dict.fromkeys(printable(step.name) for step in steps if step.at == "provider")
+    return f", if {' and '.join(providers)} {'allows' if len(providers) == 1 else 'allow'} it" if providers else ""
 
 
 def _ending(explanation: Explanation) -> str:
@@ -174,33 +174,33 @@ def _ending(explanation: Explanation) -> str:
     return f"it goes to {cluster_text(decision.cluster)}"
 
 
-def _table(lines: list[Line], paint: TextStyle) -> list[str]:
+def _table(lines: list[Line], style: TextStyle) -> list[str]:
     label = max((len(line.label) for line in lines), default=0)
     width = max((len(line.text) for line in lines if line.file and len(line.text) <= WIDEST), default=0)
-    return [_row(line, label, width, paint) for line in lines]
+    return [_row(line, label, width, style) for line in lines]
 
 
-def _row(line: Line, label: int, width: int, paint: TextStyle) -> str:
+def _row(line: Line, label: int, width: int, style: TextStyle) -> str:
     text = line.text.ljust(width) if line.file else line.text
     row = f" {line.mark or ' '} {line.label.ljust(label)}  {text}"
     place = f"  {line.file}" if line.file else ""
     if line.mark == "-":
-        return paint.dim(f"{row}{place}".rstrip())
+        return style.dim(f"{row}{place}".rstrip())
     if line.mark == ">":
-        return f"{paint.bold(row.rstrip() if not place else row)}{place}"
+        return f"{style.bold(row.rstrip() if not place else row)}{place}"
     return f"{row}{place}".rstrip()
 
 
 def _lines(hop: Hop, *, verbose: bool) -> Iterator[Line]:
     decision = hop.decision
     deciding = _deciding(decision)
-    alike: dict[str, int] = {}
+    mismatches: dict[str, int] = {}
     for index, step in enumerate(decision.steps):
         if not step.matched and index != deciding:
-            alike[step.at] = alike.get(step.at, 0) + 1
-            if not verbose and (step.at in QUIET or alike[step.at] > MOST_ALIKE):
-                if alike[step.at] == MOST_ALIKE + 1 and step.at not in QUIET:
-                    more = sum(each.at == step.at and not each.matched for each in decision.steps) - MOST_ALIKE
+            mismatches[step.at] = mismatches.get(step.at, 0) + 1
+            if not verbose and (step.at in QUIET or mismatches[step.at] > MOST_MISMATCHES):
+                if mismatches[step.at] == MOST_MISMATCHES + 1 and step.at not in QUIET:
+                    more = sum(each.at == step.at and not each.matched for each in decision.steps) - MOST_MISMATCHES
                     yield Line("", f"and {more} more that do not match (-v shows them)", mark="-")
                 continue
         yield _line(step, deciding=index == deciding, verbose=verbose)
@@ -209,7 +209,7 @@ def _lines(hop: Hop, *, verbose: bool) -> Iterator[Line]:
     if decision.verdict is Verdict.NO_ROUTE:
         yield Line("no route", decision.reason, mark=">")
     if decision.verdict is Verdict.ALLOW:
-        yield from _going_up(decision, hop.call, verbose=verbose)
+        yield from _upstream_lines(decision, hop.call, verbose=verbose)
     else:
         yield from _faults(decision)
         if decision.mtls.because:
@@ -226,7 +226,7 @@ def _deciding(decision: Decision) -> int:
         wanted = {"route", "virtual_host"} if decision.route_config else {"chain", "tls", "tcp"}
         return max((index for index, step in enumerate(steps) if step.matched and step.at in wanted), default=-1)
     if decision.verdict is Verdict.DENY:
-        return max((index for index, step in enumerate(steps) if step.at in JUDGES), default=-1)
+        return max((index for index, step in enumerate(steps) if step.at in DENYING_STEPS), default=-1)
     return max((index for index, step in enumerate(steps) if not step.matched), default=-1)
 
 
@@ -252,7 +252,7 @@ def _line(step: DecisionStep, *, deciding: bool, verbose: bool) -> Line:
     return Line(LABELS.get(step.at, step.at), text, step.file, mark)
 
 
-def _going_up(decision: Decision, call: Call, *, verbose: bool) -> Iterator[Line]:
+def _upstream_lines(decision: Decision, call: Call, *, verbose: bool) -> Iterator[Line]:
     if len(decision.shares) > 1:
         yield from (Line("weight", f"{each.percent:g} % {each.cluster}") for each in decision.shares)
     if decision.endpoints and not decision.preferences:
@@ -266,7 +266,7 @@ def _going_up(decision: Decision, call: Call, *, verbose: bool) -> Iterator[Line
         yield Line("" if index else "endpoints", text, mark="" if each.used else "-")
     for address, network in decision.entrances:
         yield Line("gateway", f"{address} is a gateway to the network {printable(network)}, and forwards mutual TLS")
-    yield from (Line("ejected", _out(each), mark="-" if each.by else "") for each in decision.ejected)
+    yield from (Line("ejected", _ejection_text(each), mark="-" if each.by else "") for each in decision.ejected)
     if decision.mtls.mode:
         yield _mtls(decision)
     if decision.rewritten.path:
@@ -284,11 +284,15 @@ def _going_up(decision: Decision, call: Call, *, verbose: bool) -> Iterator[Line
     yield from _headers(decision, call, verbose=verbose)
 
 
-def _out(out: EjectedEndpoint) -> str:
+def _ejection_text(ejected: EjectedEndpoint) -> str:
     """The proxies that have ejected an endpoint, the reason, and the duration."""
-    others = f"{out.others} other {'proxy' if out.others == 1 else 'proxies'}" if out.others else ""
-    who = f"by {_several(out.by, 3)}{f' and {others}' if others else ''}" if out.by else f"not here, but by {others}"
-    return printable(f"{out.endpoint} {who}, after {out.because}, for {out.seconds} s more")
+    others = f"{ejected.others} other {'proxy' if ejected.others == 1 else 'proxies'}" if ejected.others else ""
+    who = (
+        f"by {_several(ejected.by, 3)}{f' and {others}' if others else ''}"
+        if ejected.by
+        else f"not here, but by {others}"
+    )
+    return printable(f"{ejected.endpoint} {who}, after {ejected.because}, for {ejected.seconds} s more")
 
 
 def _limits(breakers: Mapping[str, int | float]) -> str:
@@ -355,12 +359,12 @@ def _headers(decision: Decision, call: Call, *, verbose: bool) -> Iterator[Line]
     if verbose:
         yield from (Line("header", f"{name}: {_brief(value)}") for name, value in decision.headers)
     elif decision.route_config:
-        came, goes = set(call.headers), set(decision.headers)
+        received, sent = set(call.headers), set(decision.headers)
         for name, value in decision.headers:
-            if (name, value) not in came and name not in OF_COURSE:
+            if (name, value) not in received and name not in USUAL_HEADERS:
                 yield Line("request", f"{name}: {_brief(value)}")
         for name in dict.fromkeys(name for name, _ in call.headers):
-            if not any(name == each for each, _ in goes):
+            if not any(name == each for each, _ in sent):
                 yield Line("request", f"{name} is removed")
     yield from _responses(decision)
 

@@ -38,7 +38,7 @@ ROUNDING: Final = 1.0
 class Owner:
     """A workload, and the time in which it has its addresses."""
 
-    known: KnownWorkload
+    workload: KnownWorkload
     identity: str
     gateway: bool
     passthrough: bool
@@ -52,11 +52,11 @@ class Owner:
 class AddressOwners:
     """The workloads of a configuration by their addresses."""
 
-    def __init__(self, world: MeshConfiguration) -> None:
+    def __init__(self, config: MeshConfiguration) -> None:
         self._owners: dict[str, list[Owner]] = {}
-        for known in world.pods.everything:
+        for known in config.pods.everything:
             if addresses := _addresses(known):
-                owner = _owner(world, known)
+                owner = _owner(config, known)
                 for address in addresses:
                     self._owners.setdefault(address, []).append(owner)
         self._changes = sorted(
@@ -85,11 +85,15 @@ class AddressOwners:
         return None if isinstance(found, str) else found
 
 
-def runs_proxy(world: MeshConfiguration, known: KnownWorkload) -> bool:
+def runs_proxy(config: MeshConfiguration, workload: KnownWorkload) -> bool:
     """Whether a workload has a sidecar now, or its future pods may get one."""
-    if known.document is None or known.document.status.get("phase") in FINISHED or known.spec.get("hostNetwork"):
+    if (
+        workload.document is None
+        or workload.document.status.get("phase") in FINISHED
+        or workload.spec.get("hostNetwork")
+    ):
         return False
-    return not why_no_sidecar(world, known)
+    return not why_no_sidecar(config, workload)
 
 
 @lru_cache(maxsize=16_384)
@@ -104,14 +108,14 @@ def usual_address(text: str) -> str:
     return str(address.ipv4_mapped or address)
 
 
-def _addresses(known: KnownWorkload) -> set[str]:
-    status = known.document.status if known.document is not None else {}
-    listed = (address_of(known), *(look_up(each, "ip") for each in _items(status.get("podIPs"))))
+def _addresses(workload: KnownWorkload) -> set[str]:
+    status = workload.document.status if workload.document is not None else {}
+    listed = (address_of(workload), *(look_up(each, "ip") for each in _items(status.get("podIPs"))))
     return {usual_address(each) for each in listed if each and isinstance(each, str)}
 
 
-def _owner(world: MeshConfiguration, known: KnownWorkload) -> Owner:
-    document = known.document
+def _owner(config: MeshConfiguration, workload: KnownWorkload) -> Owner:
+    document = workload.document
     assert document is not None
     status: Mapping[str, Any] = document.status if document.kind == "Pod" else {}
     # A pod gets a new address with a new sandbox, for example after a restart of its node.
@@ -124,19 +128,19 @@ def _owner(world: MeshConfiguration, known: KnownWorkload) -> Owner:
     ends = [look_up(each, "state", "terminated", "finishedAt") for each in _items(status.get("containerStatuses"))]
     finished = status.get("phase") in FINISHED
     passthrough = any(
-        selects(gateway.resource.selector.items(), known.labels)
-        for gateway in world.mesh.gateways
+        selects(gateway.resource.selector.items(), workload.labels)
+        for gateway in config.mesh.gateways
         if gateway.resource.selector
         and any(server.tls is not None and server.tls.mode == "AUTO_PASSTHROUGH" for server in gateway.resource.servers)
     )
     return Owner(
-        known,
-        spiffe_id(world.trust_domain, known.namespace, account_of(known) or "default").removeprefix("spiffe://"),
-        is_gateway(world, dict(known.labels)),
+        workload,
+        spiffe_id(config.trust_domain, workload.namespace, account_of(workload) or "default").removeprefix("spiffe://"),
+        is_gateway(config, dict(workload.labels)),
         passthrough,
         since=_latest((created, status.get("startTime"), *sandboxes)),
         until=_latest(ends) + ROUNDING if finished else math.inf,
-        of_node=bool(known.spec.get("hostNetwork")) or status.get("hostIP") == address_of(known),
+        of_node=bool(workload.spec.get("hostNetwork")) or status.get("hostIP") == address_of(workload),
     )
 
 

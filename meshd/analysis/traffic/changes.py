@@ -11,6 +11,7 @@ from typing import Final
 
 import attrs
 
+from meshd.analysis.explain.config import Labels
 from meshd.config.extensions.registry import POLICY_KINDS
 from meshd.config.kinds.fields import WorkloadSelector
 from meshd.config.kinds.networking.destination_rule import DestinationRule
@@ -33,8 +34,6 @@ POLICIES: Final = frozenset(
 )
 """Kinds that affect only calls to workloads in their namespace; in the root namespace, all calls."""
 WITHOUT_EFFECT: Final = frozenset({"Telemetry"})
-
-Labels = tuple[tuple[str, str], ...]
 
 
 @attrs.frozen

@@ -102,7 +102,7 @@ def compare(
     recorded = tuple(calls)
     changed = ChangedResources.between(before.documents, after.documents, before.mesh.root_namespace)
     concerned = concerned_calls(recorded, changed, before, after)
-    callers = [(world, Callers.of(world)) for world in ((before, after) if concerned else ())]
+    callers = [(config, Callers.of(config)) for config in ((before, after) if concerned else ())]
     affected: list[AffectedCalls] = []
     unknown: list[tuple[RecordedCalls, str]] = []
     left_out: list[RecordedCalls] = []
@@ -112,8 +112,8 @@ def compare(
             left_out += group
             continue
         names = frozenset(filter(None, hosts))
-        sides = tuple(narrowed(world, known, names) for world, known in callers)
-        parts = ComparedParts.of(*(side.world.mesh for side in sides))
+        sides = tuple(narrowed(config, known, names) for config, known in callers)
+        parts = ComparedParts.of(*(side.config.mesh for side in sides))
         for each in group:
             progress(done := done + 1, len(concerned))
             if expired():
@@ -223,7 +223,7 @@ def _effects(
 ) -> Iterator[Effect]:
     if before == after:
         return
-    rule = _blamed((after, before), changed)
+    rule = _responsible_rule((after, before), changed)
     if before.served != after.served or not after.served:
         if (before.served, before.status) != (after.served, after.status):
             yield _decided(before, after, _succeeded(calls.kind), rule)
@@ -276,7 +276,7 @@ def _at_least(upto: float) -> float:
     return TIMES[at - 1] if at else 0.0
 
 
-def _blamed(outcomes: Iterable[CallOutcome], changed: ChangedResources) -> Rule | None:
+def _responsible_rule(outcomes: Iterable[CallOutcome], changed: ChangedResources) -> Rule | None:
     """The rule that most likely causes the difference: a changed one, if the explanations mention one."""
     rules = [rule for outcome in outcomes for rule in outcome.rules]
     return next((rule for rule in rules if rule.resource in changed.names), next(iter(rules), None))

@@ -38,7 +38,7 @@ _UNRECORDED_KINDS: Final = {
     "EnvoyFilter": "the decisions of its filters",
     "WasmPlugin": "the decisions of its code",
 }
-_PLACES: Final = (
+_COLLECTIONS: Final = (
     "virtual_services",
     "authorization_policies",
     "request_authentications",
@@ -62,11 +62,11 @@ class ComparedParts:
     @classmethod
     def of(cls, *meshes: Mesh) -> ComparedParts:
         """The parts that the rules of at least one mesh compare."""
-        found = _Collected()
+        found = _Collector()
         for mesh in meshes:
-            for place in _PLACES:
+            for place in _COLLECTIONS:
                 for rule in getattr(mesh, place):
-                    found.look(rule.resource)
+                    found.collect(rule.resource)
         return cls(_fixed(found.headers), _fixed(found.claims), _fixed(found.queries), tuple(found.paths))
 
 
@@ -89,7 +89,7 @@ def unrecorded_inputs(kind: str, resource: object) -> Iterator[str]:
 
 
 @attrs.define
-class _Collected:
+class _Collector:
     """The parts found so far. The keys of the inner mappings are the examples, in their order."""
 
     headers: dict[str, dict[str, None]] = attrs.field(factory=dict)
@@ -97,7 +97,7 @@ class _Collected:
     queries: dict[str, dict[str, None]] = attrs.field(factory=dict)
     paths: dict[str, None] = attrs.field(factory=dict)
 
-    def look(self, resource: object) -> None:
+    def collect(self, resource: object) -> None:
         for node in _nodes(resource):
             if isinstance(node, HTTPMatchRequest):
                 self._match(node)

@@ -161,17 +161,17 @@ class AccessLogReader:
     """Collects the calls of any number of log lines.
 
     Args:
-        world: The configuration, with the services and the workloads.
+        config: The configuration, with the services and the workloads.
         headers: The headers that rules compare. Logs have only ``user-agent``.
         fold_names: Whether to fold a segment with many different names, as a proposed policy does.
     """
 
     def __init__(
-        self, world: MeshConfiguration, headers: frozenset[str] = frozenset(), *, fold_names: bool = False
+        self, config: MeshConfiguration, headers: frozenset[str] = frozenset(), *, fold_names: bool = False
     ) -> None:
-        self._world = world
+        self._world = config
         self._user_agent = USER_AGENT in headers
-        self._owners = AddressOwners(world)
+        self._owners = AddressOwners(config)
         self.lines = 0
         """The number of lines that are entries of an access log, also of those that cannot be used."""
         self._unused: dict[str, _Unused] = {}
@@ -258,9 +258,9 @@ class AccessLogReader:
         """The namespaces with an application whose log is missing."""
         seen = set(map(_application, self._writers))
         return frozenset(
-            known.namespace
-            for known in self._world.pods.everything
-            if runs_proxy(self._world, known) and _application(known) not in seen
+            workload.namespace
+            for workload in self._world.pods.everything
+            if runs_proxy(self._world, workload) and _application(workload) not in seen
         )
 
     def missing_pods(self) -> Iterator[str]:
@@ -294,14 +294,14 @@ class AccessLogReader:
         writer = self._owners.at(_split(entry.upstream_local)[0], entry.time) if direction != "inbound" else None
         host, port = _split(entry.authority)
         # A gateway that responds itself has no upstream connection.
-        door = writer or server
-        if door is not None and door.gateway and direction != "inbound":
-            self._writers.add(door.known)
-            gateway = f"{door.known.namespace}/{door.known.name}"
+        owner = writer or server
+        if owner is not None and owner.gateway and direction != "inbound":
+            self._writers.add(owner.workload)
+            gateway = f"{owner.workload.namespace}/{owner.workload.name}"
             ends = _Ends(host or entry.server_name, local_port, gateway=gateway)
             yield _View(self._arrived, ends, inbound=True)
             if cluster_host and entry.method:
-                ends = _Ends(cluster_host, cluster_port, door.identity, other_host(host, cluster_host))
+                ends = _Ends(cluster_host, cluster_port, owner.identity, other_host(host, cluster_host))
                 yield _View(self._forwarded, ends, inbound=False)
             return
         called = called_service(entry.server_name[: 2 * LONGEST])
@@ -312,7 +312,7 @@ class AccessLogReader:
         if not direction and server is not None:
             raise UnusableLine(NO_CLUSTER)
         sender = writer or self._caller(entry)
-        self._writers.add(sender.known)
+        self._writers.add(sender.workload)
         service = cluster_host or host or entry.server_name or address
         ends = _Ends(service, cluster_port or port or local_port, sender.identity, other_host(host, service))
         tally = self._sent if NOT_SENT.isdisjoint(entry.flags.split(",")) else self._arrived
@@ -321,7 +321,7 @@ class AccessLogReader:
     def _inbound_ends(self, entry: LogEntry, called: tuple[str, int] | None, server: Owner | None) -> _Ends:
         """The ends in a line of a service's sidecar. ``called``: the service in the server name of mutual TLS."""
         if server is not None:
-            self._writers.add(server.known)
+            self._writers.add(server.workload)
         service, port = called or self._called(entry, server)
         self._logged.add(service)
         caller = entry.identity
@@ -330,7 +330,7 @@ class AccessLogReader:
                 self._behind_proxy.add(service)
             owner = self._caller(entry)
             if owner.passthrough:
-                raise UnusableLine(PASSED_THROUGH, owner.known.name)
+                raise UnusableLine(PASSED_THROUGH, owner.workload.name)
             caller = owner.identity
         return _Ends(service, port, caller, other_host(_split(entry.authority)[0], service))
 
@@ -338,11 +338,13 @@ class AccessLogReader:
         """The service and port of a call without the mesh's server name, from a client without a sidecar."""
         local = _split(entry.local)[1]
         if server is not None and (server, local) not in self._by_port:
-            known = server.known
+            workload = server.workload
             self._by_port[server, local] = [
                 (service, port.number)
                 for service in self._world.mesh.services
-                if service.namespace == known.namespace and service.selector and selects(service.selector, known.labels)
+                if service.namespace == workload.namespace
+                and service.selector
+                and selects(service.selector, workload.labels)
                 for port in service.ports
                 if local in target_ports(self._world, service, port.number)
             ]
@@ -393,14 +395,14 @@ def _refused(entry: LogEntry, *, inbound: bool) -> bool:
     return entry.details != "via_upstream" or (not inbound and entry.status == 403)
 
 
-def _pods(world: MeshConfiguration, service: Service) -> set[KnownWorkload]:
-    return {each for each in world.behind(service) if each.is_pod and runs_proxy(world, each)}
+def _pods(config: MeshConfiguration, service: Service) -> set[KnownWorkload]:
+    return {each for each in config.behind(service) if each.is_pod and runs_proxy(config, each)}
 
 
-def _application(known: KnownWorkload) -> tuple[str, str, str]:
+def _application(workload: KnownWorkload) -> tuple[str, str, str]:
     """What the instances of one application have in common."""
-    name = known.labels.get("app") or known.labels.get("app.kubernetes.io/name") or known.name
-    return known.namespace, account_of(known), name
+    name = workload.labels.get("app") or workload.labels.get("app.kubernetes.io/name") or workload.name
+    return workload.namespace, account_of(workload), name
 
 
 def _folded_agent(text: str) -> str:

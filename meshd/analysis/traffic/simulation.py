@@ -19,9 +19,8 @@ from meshd.analysis.explain.decision import SERVED, Decision
 from meshd.analysis.explain.first_hop import DecidingProxy, infer_call_addresses, is_gateway
 from meshd.analysis.explain.hops import Explanation, Hop, explain, hop, trace_hops
 from meshd.analysis.explain.hosts import resolve_call_address
-from meshd.analysis.explain.request import Call, ExplainRequest, RequestOptions, Tls
+from meshd.analysis.explain.request import Call, ExplainRequest, RequestOptions, Tls, token_header
 from meshd.analysis.traffic.variants import PossibleRequest
-from meshd.certs.jwt.tokens import make_unsigned_token
 from meshd.config.kinds.networking.virtual_service import VirtualService
 from meshd.config.kinds.security import AuthorizationPolicy
 from meshd.config.model.discovery.services import Service
@@ -90,20 +89,20 @@ class Callers:
     """The services to which gateways send requests with another path."""
 
     @classmethod
-    def of(cls, world: MeshConfiguration) -> Callers:
+    def of(cls, config: MeshConfiguration) -> Callers:
         """The workloads that resources describe, and the running proxies."""
         sidecars: dict[Account, ProxyAttributes] = {}
-        gateways = {(each.namespace, each.service_account) for each in world.proxies if each.kind == "gateway"}
-        for known in world.pods.everything:
-            account = (known.namespace, account_of(known))
-            if is_gateway(world, dict(known.labels)):
+        gateways = {(each.namespace, each.service_account) for each in config.proxies if each.kind == "gateway"}
+        for workload in config.pods.everything:
+            account = (workload.namespace, account_of(workload))
+            if is_gateway(config, dict(workload.labels)):
                 gateways.add(account)
-            labels = tuple(known.labels.items())
-            scope = ProxyAttributes("sidecar", *account, known.name, labels, address_of(known))
+            labels = tuple(workload.labels.items())
+            scope = ProxyAttributes("sidecar", *account, workload.name, labels, address_of(workload))
             sidecars.setdefault(account, scope)
-        for running in world.proxies:
+        for running in config.proxies:
             sidecars.setdefault((running.namespace, running.service_account), running)
-        return cls(sidecars, frozenset(gateways), _rewritten_by_gateways(world.mesh))
+        return cls(sidecars, frozenset(gateways), _rewritten_by_gateways(config.mesh))
 
     def is_gateway(self, caller: str) -> bool:
         """Whether gateways use an identity."""
@@ -126,18 +125,18 @@ class Callers:
 class CallConfiguration:
     """The part of a configuration that concerns calls to some hosts. See ``narrowed``."""
 
-    world: MeshConfiguration
+    config: MeshConfiguration
     callers: Callers
     _focused: dict[str, MeshConfiguration] = attrs.field(factory=dict, init=False)
     """The configurations without splits, by their cluster."""
 
     @cached_property
     def plain(self) -> MeshConfiguration:
-        """The same without the routes of sidecars.
+        """The configuration without the routes of sidecars.
 
         They do not apply to calls from gateways and clients without a sidecar.
         """
-        return self.world.with_mesh(attrs.evolve(self.world.mesh, virtual_services=(), destination_rules=()))
+        return self.config.with_mesh(attrs.evolve(self.config.mesh, virtual_services=(), destination_rules=()))
 
     def outcome(self, kind: CallKind, request: PossibleRequest) -> CallOutcome:
         """What happens to one request of a kind.
@@ -145,7 +144,7 @@ class CallConfiguration:
         Raises:
             ConfigError: The configuration does not have enough data for this call.
         """
-        told = _options(request)
+        options = _options(request)
         if kind.gateway:
             return _outcome((self._at_gateway(kind.gateway, kind.service, kind.port, kind.method, request),))
         from_gateway = self.callers.is_gateway(kind.caller)
@@ -153,11 +152,11 @@ class CallConfiguration:
         method, rest = kind.method or "GET", f":{kind.port}{path}"
         scheme = "http" if kind.method else "tcp"
         self._check_workloads(kind.service)
-        view = self.callers.view(kind.caller, self.world.trust_domain)
+        proxy = self.callers.view(kind.caller, self.config.trust_domain)
         if kind.caller and not from_gateway:
-            call = Call.of(method, f"{scheme}://{self._called_host(kind)}{rest}", told)
-            return self._at_every_destination(kind, view, call)
-        hops = _hops(self.plain, view, Call.of(method, f"{scheme}://{kind.service}{rest}", told))
+            call = Call.of(method, f"{scheme}://{self._called_host(kind)}{rest}", options)
+            return self._at_every_destination(kind, proxy, call)
+        hops = _hops(self.plain, proxy, Call.of(method, f"{scheme}://{kind.service}{rest}", options))
         arrived = next((each for each in hops if each.view.mode is Direction.INBOUND), None)
         if arrived is not None and not kind.caller:
             unproven = attrs.evolve(arrived.call, tls=Tls.PLAINTEXT, alpn=(), sni="", peer="", caller=None)
@@ -165,16 +164,16 @@ class CallConfiguration:
         # Without a known workload with a sidecar, nothing decides about the call.
         return CallOutcome() if arrived is None else _outcome((arrived,))
 
-    def _at_every_destination(self, kind: CallKind, view: DecidingProxy, call: Call) -> CallOutcome:
+    def _at_every_destination(self, kind: CallKind, proxy: DecidingProxy, call: Call) -> CallOutcome:
         """The outcome of a call from a sidecar. An explanation alone follows only the largest share of a split."""
-        hops = _hops(self.world, view, call)
+        hops = _hops(self.config, proxy, call)
         first = hops[0].decision
         shares = [each for each in first.shares if each.percent and each.cluster not in dict(first.missing)]
         if len(shares) < 2 or first.verdict not in SERVED:
             return _outcome(hops)
         # The calls to the other services of a split have their own kinds.
         shares = [each for each in shares if each.cluster.endswith(f"|{kind.service}")] or shares
-        outcomes = [_outcome((hops[0], *_hops(self._only(each.cluster), view, call)[1:])) for each in shares]
+        outcomes = [_outcome((hops[0], *_hops(self._only(each.cluster), proxy, call)[1:])) for each in shares]
         served = next((each for each in outcomes if each.served), None)
         if served is None:
             return outcomes[0]
@@ -187,8 +186,8 @@ class CallConfiguration:
         """The configuration in which each split with this destination has no other one."""
         if cluster not in self._focused:
             *_, subset, host = f"|{cluster}".split("|")
-            rules = tuple(_without_splits(rule, host, subset) for rule in self.world.mesh.virtual_services)
-            self._focused[cluster] = self.world.with_mesh(attrs.evolve(self.world.mesh, virtual_services=rules))
+            rules = tuple(_without_splits(rule, host, subset) for rule in self.config.mesh.virtual_services)
+            self._focused[cluster] = self.config.with_mesh(attrs.evolve(self.config.mesh, virtual_services=rules))
         return self._focused[cluster]
 
     def arrived_path(self, kind: CallKind, request: PossibleRequest) -> str:
@@ -198,14 +197,14 @@ class CallConfiguration:
             ConfigError: It is not known.
         """
         if not self.callers.is_gateway(kind.caller):
-            view = self.callers.view(kind.caller, self.world.trust_domain)
+            proxy = self.callers.view(kind.caller, self.config.trust_domain)
             url = f"http://{self._called_host(kind)}:{kind.port}{request.path}"
-            first = _hops(self.world, view, Call.of(kind.method, url, _options(request)))[0]
+            first = _hops(self.config, proxy, Call.of(kind.method, url, _options(request)))[0]
             return first.decision.rewritten.path.partition("?")[0] or request.path
         if not kind.method or kind.service not in self.callers.rewritten:
             return request.path
         gateway = "/".join((namespace_of(kind.caller), self.callers.name_of(kind.caller)))
-        ports = {server.port.number for each in self.world.mesh.gateways for server in each.resource.servers}
+        ports = {server.port.number for each in self.config.mesh.gateways for server in each.resource.servers}
         hops = [self._at_gateway(gateway, kind.host or kind.service, port, kind.method, request) for port in ports]
         paths = {
             each.decision.rewritten.path.partition("?")[0] or request.path
@@ -222,24 +221,26 @@ class CallConfiguration:
         hops = []
         for scheme in ("http", "https") if method else ("tcp", "https"):
             url = f"{scheme}://{host or 'unknown.invalid'}:{port}{request.path}"
-            asked = ExplainRequest(method or "GET", url, through=name, namespace=space, told=_options(request))
-            hops.append(explain(self.world, asked).hops[0])
+            explain_request = ExplainRequest(
+                method or "GET", url, through=name, namespace=space, told=_options(request)
+            )
+            hops.append(explain(self.config, explain_request).hops[0])
             if hops[-1].decision.status or hops[-1].decision.verdict in SERVED:
                 return hops[-1]
         return hops[0]
 
     def _check_workloads(self, host: str) -> None:
         """Policies apply to workloads. Without them, it is not known which policies apply to a call."""
-        if ".svc." in host and host not in self.world.mesh.by_host:
+        if ".svc." in host and host not in self.config.mesh.by_host:
             raise ConfigError(f"the configuration has no service {host}")
-        services = [each for each in self.world.mesh.by_host.get(host, ()) if each.selector]
-        if services and not any(_service_labels(self.world, each) for each in services):
+        services = [each for each in self.config.mesh.by_host.get(host, ()) if each.selector]
+        if services and not any(_service_labels(self.config, each) for each in services):
             raise ConfigError(f"the configuration has no workload of {host}, so its policies are not known")
 
     def _called_host(self, kind: CallKind) -> str:
         """The host that the caller used, if a route or a service has it. Callers may send any Host header."""
         host = resolve(kind.host, namespace_of(kind.caller))
-        mesh = self.world.mesh
+        mesh = self.config.mesh
         rules = (rule for rule in mesh.virtual_services if MESH in gateways_of(rule))
         routed = (resolve(each, rule.namespace) for rule in rules for each in rule.resource.hosts)
         return (
@@ -247,8 +248,8 @@ class CallConfiguration:
         )
 
 
-def _hops(world: MeshConfiguration, view: DecidingProxy, call: Call) -> tuple[Hop, ...]:
-    return trace_hops(world, view, resolve_call_address(world, view, infer_call_addresses(call, view)))
+def _hops(config: MeshConfiguration, proxy: DecidingProxy, call: Call) -> tuple[Hop, ...]:
+    return trace_hops(config, proxy, resolve_call_address(config, proxy, infer_call_addresses(call, proxy)))
 
 
 def _rewritten_by_gateways(mesh: Mesh) -> frozenset[str]:
@@ -279,13 +280,7 @@ def _without_splits(rule: NamedResource[VirtualService], host: str, subset: str)
 
 
 def _options(request: PossibleRequest) -> RequestOptions:
-    return RequestOptions(headers=(*request.headers, *_token(request)))
-
-
-def _token(request: PossibleRequest) -> tuple[tuple[str, str], ...]:
-    if not request.claims:
-        return ()
-    return (("authorization", f"Bearer {make_unsigned_token(dict(request.claims))}"),)
+    return RequestOptions(headers=(*request.headers, *token_header(dict(request.claims) or None)))
 
 
 def _outcome(hops: tuple[Hop, ...]) -> CallOutcome:
@@ -341,19 +336,19 @@ def _rules(decisions: Iterable[Decision]) -> Iterator[Rule]:
         yield from (rule for _, rule in sorted(considered, key=lambda each: not each[0]))
 
 
-def narrowed(world: MeshConfiguration, callers: Callers, hosts: frozenset[str]) -> CallConfiguration:
+def narrowed(config: MeshConfiguration, callers: Callers, hosts: frozenset[str]) -> CallConfiguration:
     """The part of a configuration that concerns calls to some hosts.
 
     The snapshots of a proxy for all services of a large mesh need seconds.
     """
-    mesh = world.mesh
+    mesh = config.mesh
     rules = tuple(rule for rule in mesh.virtual_services if concerns_hosts(rule, hosts))
     mesh = _with_services(attrs.evolve(mesh, virtual_services=rules), hosts.union(*map(_destinations, rules)))
-    labels = _workload_labels(world, mesh.services)
+    labels = _workload_labels(config, mesh.services)
     mesh = attrs.evolve(
         mesh, authorization_policies=tuple(each for each in mesh.authorization_policies if _concerns(each, labels))
     )
-    return CallConfiguration(world.with_mesh(mesh), callers)
+    return CallConfiguration(config.with_mesh(mesh), callers)
 
 
 def concerns_hosts(rule: NamedResource[VirtualService], hosts: frozenset[str]) -> bool:
@@ -399,20 +394,20 @@ def _with_address(service: Service) -> Service:
     return attrs.evolve(service, addresses=(f"{UNKNOWN_ADDRESSES}.{high}.{low}",))
 
 
-def _workload_labels(world: MeshConfiguration, services: Iterable[Service]) -> tuple[Mapping[str, str], ...]:
+def _workload_labels(config: MeshConfiguration, services: Iterable[Service]) -> tuple[Mapping[str, str], ...]:
     """The labels of the workloads behind services, and of gateways."""
-    found: list[Mapping[str, str]] = [dict(each.labels) for each in world.proxies if each.kind == "gateway"]
-    found += [known.labels for known in world.pods.everything if is_gateway(world, dict(known.labels))]
+    found: list[Mapping[str, str]] = [dict(each.labels) for each in config.proxies if each.kind == "gateway"]
+    found += [workload.labels for workload in config.pods.everything if is_gateway(config, dict(workload.labels))]
     for service in services:
-        found += _service_labels(world, service)
+        found += _service_labels(config, service)
     return tuple(found)
 
 
-def _service_labels(world: MeshConfiguration, service: Service) -> list[Mapping[str, str]]:
+def _service_labels(config: MeshConfiguration, service: Service) -> list[Mapping[str, str]]:
     """The labels of the workloads behind a service."""
-    backends = world.mesh.backends.get((service.host, service.namespace), ())
+    backends = config.mesh.backends.get((service.host, service.namespace), ())
     registered = [each.labels for _, group in backends for each in group]
-    return [*(each.labels for each in world.behind(service)), *registered]
+    return [*(each.labels for each in config.behind(service)), *registered]
 
 
 def _concerns(policy: NamedResource[AuthorizationPolicy], labels: tuple[Mapping[str, str], ...]) -> bool:

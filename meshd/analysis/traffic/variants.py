@@ -33,12 +33,7 @@ class PossibleRequest:
 
 
 def possible_requests(kind: CallKind, parts: ComparedParts) -> tuple[PossibleRequest, ...]:
-    """The requests of a kind. The first one has nothing that is not in the record.
-
-    Args:
-        kind: The kind.
-        parts: What the rules compare.
-    """
+    """The requests of a kind. The first one has nothing that is not in the record."""
     headers = tuple((name, value.replace(FOLDED, VARIABLE)) for name, value in kind.headers if value)
     claims = tuple((name, value.replace(FOLDED, VARIABLE)) for name, value in kind.claims if value)
     first = PossibleRequest(_usual_path(kind.path), headers, claims)
@@ -107,8 +102,8 @@ def _paths(folded: str, examples: Iterable[str]) -> Iterator[str]:
         return
     segments = folded.split("/")
     for example in examples if FOLDED in segments else ():
-        said = example.partition("?")[0].split("/")
-        pairs = tuple(zip(segments, said, strict=False))
+        parts = example.partition("?")[0].split("/")
+        pairs = tuple(zip(segments, parts, strict=False))
         if all(here in {FOLDED, there} for here, there in pairs[:-1]):
             named = [there for here, there in pairs if here == FOLDED]
             values = iter([each if fold_value(each) == FOLDED else VARIABLE for each in named])

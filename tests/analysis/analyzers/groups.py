@@ -5,4 +5,4 @@ from __future__ import annotations
 from meshd.analysis.analyzers.registry import ANALYZERS
 
 ISTIO_ANALYZERS = tuple(each for each in ANALYZERS if each.run.__module__.startswith("meshd.analysis.analyzers.istio."))
-MESHD_ANALYZERS = tuple(each for each in ANALYZERS if each not in ISTIO_ANALYZERS)
+MESHD_ANALYZERS = tuple(each for each in ANALYZERS if each.name.startswith("meshd."))

@@ -42,8 +42,8 @@ def test_the_same_is_found(case: dict[str, Any]) -> None:
     mesh = case.get("meshConfigFile")
     files = [corpus_path(f"istio/{file}") for file in case["inputFiles"]]
     loaded = load(files, corpus_path(f"istio/{mesh}") if mesh else None)
-    facts = AnalyzerContext.of(loaded.documents, refused=loaded.refused, unusable=loaded.unusable, now=NOW)
-    found = Counter((each.code, each.level.value, each.resource) for each in run(facts, chosen))
+    context_of = AnalyzerContext.of(loaded.documents, refused=loaded.refused, unusable=loaded.unusable, now=NOW)
+    found = Counter((each.code, each.level.value, each.resource) for each in run(context_of, chosen))
     assert found == Counter((each["code"], each["level"], resource_of(each)) for each in case["expected"])
 
 
@@ -64,7 +64,7 @@ def test_the_words_are_our_own() -> None:
     said: set[str] = set()
     for file in sorted(corpus_path("istio/pkg/config/analysis/analyzers/testdata").rglob("*.yaml")):
         loaded = load([file])
-        facts = AnalyzerContext.of(loaded.documents, refused=loaded.refused, unusable=loaded.unusable, now=NOW)
-        said |= {finding.message.lower() for finding in run(facts, ALL_ANALYZERS)}
+        context_of = AnalyzerContext.of(loaded.documents, refused=loaded.refused, unusable=loaded.unusable, now=NOW)
+        said |= {finding.message.lower() for finding in run(context_of, ALL_ANALYZERS)}
     assert len(said) > 100
     assert [(phrase, message) for phrase in phrases for message in said if phrase in message] == []

@@ -15,7 +15,7 @@ import pytest
 
 from meshd.analysis.analyzers.context import AnalyzerContext
 from meshd.analysis.analyzers.registry import ANALYZERS
-from tests.analysis.analyzers.meshd.cases import facts, policy, rule, service, virtual_service, workload
+from tests.analysis.analyzers.meshd.cases import context_of, policy, rule, service, virtual_service, workload
 from tests.config.validation.cases import text
 from tests.counting import calls
 
@@ -148,7 +148,7 @@ def work(run: Callable[[AnalyzerContext], Any], known: AnalyzerContext) -> int:
 def test_growth(shape: Callable[[int], list[str]]) -> None:
     # What several analyses look up is made by whichever comes first; here each makes its own.
     sources = [shape(size) for size in (SIZE, 2 * SIZE, 4 * SIZE)]
-    read = [facts(*source) for source in sources]
+    read = [context_of(*source) for source in sources]
     too_much = []
     for analysis in ANALYZERS:
         small, middle, large = (work(analysis.run, AnalyzerContext.of(each.documents, refused=[])) for each in read)

@@ -181,30 +181,30 @@ def _mode(value: str) -> str:
 
 
 def _number(value: str) -> str:
-    good = value.isascii() and value.isdigit() and int(value) < 2**32
-    return "" if good else f'"{value}" is not a whole number'
+    valid = value.isascii() and value.isdigit() and int(value) < 2**32
+    return "" if valid else f'"{value}" is not a whole number'
 
 
-def _truth(value: str) -> str:
+def _boolean(value: str) -> str:
     return "" if value in TRUE | FALSE else f'"{value}" is not true or false'
 
 
 def _port(value: str) -> str:
     text = value.strip()
-    good = text.isascii() and text.isdigit() and int(text) < 65536
-    return "" if good else f'"{text}" is not a port'
+    valid = text.isascii() and text.isdigit() and int(text) < 65536
+    return "" if valid else f'"{text}" is not a port'
 
 
 def _ports(value: str) -> str:
     texts = value.strip().split(",") if value.strip() else []
-    return next((wrong for text in texts if (wrong := _port(text))), "")
+    return next((reason for text in texts if (reason := _port(text))), "")
 
 
 def _ports_or_all(value: str) -> str:
     return "" if value == "*" else _ports(value)
 
 
-def _blocks(value: str) -> str:
+def _ranges(value: str) -> str:
     for text in value.split(",") if value else ():
         try:
             ipaddress.ip_network(text, strict=False)
@@ -215,8 +215,8 @@ def _blocks(value: str) -> str:
     return ""
 
 
-def _blocks_or_all(value: str) -> str:
-    return "" if value == "*" else _blocks(value)
+def _ranges_or_all(value: str) -> str:
+    return "" if value == "*" else _ranges(value)
 
 
 def _interfaces(value: str) -> str:
@@ -230,22 +230,22 @@ def _quantity(value: str) -> str:
     return "" if _QUANTITY.fullmatch(value) else f'"{value}" is not a quantity such as 100m or 128Mi'
 
 
-def _proxy(value: str) -> str:
+def _proxy_config(value: str) -> str:
     """Checks a ProxyConfig in YAML. Like Istio, it ignores unknown fields."""
     parsed = parse(value)
     if parsed.mistakes:
         return f"it is not valid YAML: {parsed.mistakes[0]}"
     config, problems = _CONVERTER.structure(parsed.trees[0].value if parsed.trees else None, ProxyConfig)
-    wrong = [each for each in problems if each.level is Level.ERROR and not each.message.startswith("unknown field")]
+    errors = [each for each in problems if each.level is Level.ERROR and not each.message.startswith("unknown field")]
     if config is not None:
-        wrong += [each for each in proxy_config(config, (), "") if each.level is Level.ERROR]
-    return wrong[0].text if wrong else ""
+        errors += [each for each in proxy_config(config, (), "") if each.level is Level.ERROR]
+    return errors[0].text if errors else ""
 
 
 _CHECKS: Final[dict[str, Callable[[str], str]]] = {
     "istio.io/reroute-virtual-interfaces": _interfaces,
-    "prometheus.istio.io/merge-metrics": _truth,
-    "proxy.istio.io/config": _proxy,
+    "prometheus.istio.io/merge-metrics": _boolean,
+    "proxy.istio.io/config": _proxy_config,
     "readiness.status.sidecar.istio.io/failureThreshold": _number,
     "readiness.status.sidecar.istio.io/initialDelaySeconds": _number,
     "readiness.status.sidecar.istio.io/periodSeconds": _number,
@@ -257,10 +257,10 @@ _CHECKS: Final[dict[str, Callable[[str], str]]] = {
     "status.sidecar.istio.io/port": _port,
     "traffic.sidecar.istio.io/excludeInboundPorts": _ports,
     "traffic.sidecar.istio.io/excludeInterfaces": _interfaces,
-    "traffic.sidecar.istio.io/excludeOutboundIPRanges": _blocks,
+    "traffic.sidecar.istio.io/excludeOutboundIPRanges": _ranges,
     "traffic.sidecar.istio.io/excludeOutboundPorts": _ports,
     "traffic.sidecar.istio.io/includeInboundPorts": _ports_or_all,
-    "traffic.sidecar.istio.io/includeOutboundIPRanges": _blocks_or_all,
+    "traffic.sidecar.istio.io/includeOutboundIPRanges": _ranges_or_all,
     "traffic.sidecar.istio.io/kubevirtInterfaces": _interfaces,
 }
 """The check for each annotation. It returns why a value is invalid; "" if it is valid."""
@@ -279,15 +279,15 @@ SET_BY_CNI: Final = frozenset(
 """Annotations that Istio's CNI plug-in writes into every pod."""
 
 
-def invalid_annotations(facts: AnalyzerContext) -> Iterable[Finding]:
+def invalid_annotations(context: AnalyzerContext) -> Iterable[Finding]:
     """Finds annotations that are unknown, deprecated, on the wrong kind, or invalid."""
-    for document in _annotated(facts):
-        yield from findings_of(document, _judge(document))
+    for document in _annotated(context):
+        yield from findings_of(document, _check(document))
 
 
-def unused_annotations(facts: AnalyzerContext) -> Iterable[Finding]:
+def unused_annotations(context: AnalyzerContext) -> Iterable[Finding]:
     """Finds annotations of pods and pod templates that do not have their effect of Istio."""
-    for workload in facts.pods.everything:
+    for workload in context.pods.everything:
         if workload.document is None:
             continue
         path: Path = (*workload.path[:-1], "metadata", "annotations")
@@ -303,52 +303,47 @@ def unused_annotations(facts: AnalyzerContext) -> Iterable[Finding]:
         yield from findings_of(workload.document, problems)
 
 
-def alpha_annotations(facts: AnalyzerContext) -> Iterable[Finding]:
+def alpha_annotations(context: AnalyzerContext) -> Iterable[Finding]:
     """Finds annotations of alpha features."""
-    for document in _annotated(facts):
+    for document in _annotated(context):
         yield from findings_of(document, _alpha(document))
 
 
-def _annotated(facts: AnalyzerContext) -> Iterator[Document]:
+def _annotated(context: AnalyzerContext) -> Iterator[Document]:
     for kind, group in (("Namespace", ""), ("Service", ""), ("Pod", ""), ("Deployment", "apps")):
-        yield from (document for document in facts.metadata_of(kind, group) if document.annotations)
+        yield from (document for document in context.metadata_of(kind, group) if document.annotations)
 
 
-def _judge(document: Document) -> Iterator[Problem]:
+def _check(document: Document) -> Iterator[Problem]:
     for name, value in document.annotations.items():
         if not is_istios(name) or name in SET_BY_ISTIO:
             continue
         path: Path = ("metadata", "annotations", name)
-        known = ANNOTATIONS.get(name)
-        if known is None:
+        annotation = ANNOTATIONS.get(name)
+        if annotation is None:
             yield UNKNOWN.problem(path, f'Istio has no annotation "{name}": check the spelling')
             continue
         # With both the annotation and the new label, the annotation is there for older versions.
-        if known.deprecated and not (name == INJECT and INJECT in document.labels):
+        if annotation.deprecated and not (name == INJECT and INJECT in document.labels):
             instead = f'; use the label "{INJECT}" instead' if name == INJECT else ""
             yield DEPRECATED.problem(path, f'the annotation "{name}" is deprecated{instead}')
-        if ANY in known.kinds:
+        if ANY in annotation.kinds:
             continue
-        if document.kind not in known.kinds:
-            kinds = ", ".join(known.kinds)
-            where = (
-                " (here: in the metadata of the pod template)" if "Pod" in known.kinds and _templated(document) else ""
-            )
+        if document.kind not in annotation.kinds:
+            kinds = ", ".join(annotation.kinds)
+            in_template = "Pod" in annotation.kinds and document.kind == "Deployment"
+            where = " (here: in the metadata of the pod template)" if in_template else ""
             yield MISPLACED.problem(path, f'"{name}" has no effect here: use it on {kinds}{where}')
             continue
-        wrong = why_invalid(name, value)
-        if wrong:
-            yield INVALID.problem(path, f'"{name}": {wrong}', at_value=True)
-
-
-def _templated(document: Document) -> bool:
-    return document.kind == "Deployment"
+        reason = why_invalid(name, value)
+        if reason:
+            yield INVALID.problem(path, f'"{name}": {reason}', at_value=True)
 
 
 def _alpha(document: Document) -> Iterator[Problem]:
     for name in document.annotations:
-        known = ANNOTATIONS.get(name)
-        if known is None or not known.alpha or name in SET_BY_ISTIO:
+        annotation = ANNOTATIONS.get(name)
+        if annotation is None or not annotation.alpha or name in SET_BY_ISTIO:
             continue
         if name in SET_BY_CNI and document.kind == "Pod" and not _has_init_container(document):
             continue

@@ -40,15 +40,15 @@ WATCHED: Final[dict[tuple[str, str], frozenset[str]]] = {
 """The types of condition for which False means a failure, by group and kind."""
 
 
-def conditions(facts: AnalyzerContext) -> Iterable[Finding]:
+def conditions(context: AnalyzerContext) -> Iterable[Finding]:
     """Finds conditions that report a failure."""
     for (group, kind), types in WATCHED.items():
-        for document in facts.metadata_of(kind, group):
+        for document in context.metadata_of(kind, group):
             if document.status:
-                yield from findings_of(document, _judge(document, types))
+                yield from findings_of(document, _failures(document, types))
 
 
-def _judge(document: Document, types: frozenset[str]) -> Iterator[Problem]:
+def _failures(document: Document, types: frozenset[str]) -> Iterator[Problem]:
     for path, condition in _conditions(document):
         kind, reason = str(condition.get("type") or ""), str(condition.get("reason") or "")
         if kind not in types:
@@ -57,9 +57,9 @@ def _judge(document: Document, types: frozenset[str]) -> Iterator[Problem]:
         partly = kind == "WaypointAccepted" and reason == "PartiallyInvalid"
         if condition.get("status") == "False" or partly:
             why = str(condition.get("message") or "")
-            told_by = f"{kind} is {condition.get('status')} ({reason})" if reason else f"{kind} is False"
+            summary = f"{kind} is {condition.get('status')} ({reason})" if reason else f"{kind} is False"
             yield NEGATIVE_CONDITION.problem(
-                path, f"the resource's status reports a problem: {told_by}{': ' + why if why else ''}"
+                path, f"the resource's status reports a problem: {summary}{': ' + why if why else ''}"
             )
 
 

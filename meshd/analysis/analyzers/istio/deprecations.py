@@ -26,24 +26,24 @@ DEPRECATED: Final = Code(
 )
 
 
-GONE = frozenset({"ClusterRbacConfig", "RbacConfig", "ServiceRole", "ServiceRoleBinding"})
+REMOVED_KINDS = frozenset({"ClusterRbacConfig", "RbacConfig", "ServiceRole", "ServiceRoleBinding"})
 """Kinds of ``rbac.istio.io``."""
 
 
-def deprecated_fields(facts: AnalyzerContext) -> Iterable[Finding]:
+def deprecated_fields(context: AnalyzerContext) -> Iterable[Finding]:
     """Finds fields that have a replacement or no effect, and definitions of removed kinds."""
-    for document in facts.all(VirtualService):
+    for document in context.all(VirtualService):
         yield from findings_of(document, _percent(document))
-    for document in facts.all(Sidecar):
+    for document in context.all(Sidecar):
         policy = document.resource.outboundTrafficPolicy
         if policy is not None and policy.egressProxy is not None:
             path = ("spec", "outboundTrafficPolicy", "egressProxy")
             yield finding_of(document, DEPRECATED.problem(path, "egressProxy is deprecated and ignored"))
     # Istio checks these definitions only in a cluster.
-    for document in () if facts.complete else facts.kind("CustomResourceDefinition", "apiextensions.k8s.io"):
+    for document in () if context.complete else context.kind("CustomResourceDefinition", "apiextensions.k8s.io"):
         spec = document.resource
         kind = spec.get("spec", "names", "kind")
-        if spec.get("spec", "group") == "rbac.istio.io" and kind in GONE:
+        if spec.get("spec", "group") == "rbac.istio.io" and kind in REMOVED_KINDS:
             message = f"the kind {kind} of rbac.istio.io no longer exists: use AuthorizationPolicy"
             yield finding_of(document, DEPRECATED.problem(("spec", "names", "kind"), message))
 
@@ -55,10 +55,10 @@ def _percent(document: Document) -> Iterator[Problem]:
             yield DEPRECATED.problem(path, "percent is deprecated: use percentage.value")
 
 
-def lightstep(facts: AnalyzerContext) -> Iterable[Finding]:
+def lightstep(context: AnalyzerContext) -> Iterable[Finding]:
     """Finds tracing with Lightstep's own protocol."""
-    providers = {each.name for each in facts.mesh.config.extensionProviders if each.lightstep is not None}
-    for document in facts.all(Telemetry) if providers else ():
+    providers = {each.name for each in context.mesh.config.extensionProviders if each.lightstep is not None}
+    for document in context.all(Telemetry) if providers else ():
         for index, tracing in enumerate(document.resource.tracing):
             for at, provider in enumerate(tracing.providers):
                 if provider.name in providers:

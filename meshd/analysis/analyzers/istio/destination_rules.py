@@ -56,7 +56,7 @@ SUBSET_OF_OTHERS: Final = Code(
 
 
 ZONE: Final = "topology.kubernetes.io/zone"
-OF_THE_NODE: Final = (
+NODE_LABELS: Final = (
     "topology.kubernetes.io/region",
     ZONE,
     "topology.istio.io/subzone",
@@ -65,27 +65,27 @@ OF_THE_NODE: Final = (
 HOSTNAME: Final = "kubernetes.io/hostname"
 
 
-def unselected(facts: AnalyzerContext) -> Iterable[Finding]:
+def unselected_subsets(context: AnalyzerContext) -> Iterable[Finding]:
     """Finds hosts that do not exist and subsets that select no workload."""
-    for document in facts.all(DestinationRule):
-        yield from findings_of(document, _unselected(facts, document))
+    for document in context.all(DestinationRule):
+        yield from findings_of(document, _unselected(context, document))
 
 
-def _unselected(facts: AnalyzerContext, document: Document) -> Iterator[Problem]:
+def _unselected(context: AnalyzerContext, document: Document) -> Iterator[Problem]:
     rule: DestinationRule = document.resource
-    host = facts.hosts.resolve(rule.host, document.namespace)
-    found = facts.known.find(rule.host, document)
-    if found is None and not (is_wildcard(host) and facts.hosts.exists(host)):
+    host = context.hosts.resolve(rule.host, document.namespace)
+    found = context.istio_hosts.find(rule.host, document)
+    if found is None and not (is_wildcard(host) and context.hosts.exists(host)):
         yield UNKNOWN_HOST.problem(
             ("spec", "host"),
-            f"{facts.hosts.why_hidden(host, document.namespace) or f'no service has the host {host}'}; this rule has no effect",
+            f"{context.hosts.why_hidden(host, document.namespace) or f'no service has the host {host}'}; this rule has no effect",
             at_value=True,
         )
         return
     if not rule.subsets:
         return
-    workloads, certain = labels_behind(facts, host)
-    if not workloads and not facts.complete:
+    workloads, certain = labels_behind(context, host)
+    if not workloads and not context.complete:
         return  # No workload of the host is running yet.
     selector = found.selector if found is not None else {}
     for index, subset in enumerate(rule.subsets):
@@ -93,16 +93,16 @@ def _unselected(facts: AnalyzerContext, document: Document) -> Iterator[Problem]
         if not labels or any(selects(subset.labels.items(), each) for each in workloads):
             continue
         path: Path = ("spec", "subsets", index)
-        if any(selects(labels.items(), each) for each in _pods(facts, labels)):
+        if any(selects(labels.items(), each) for each in _pods(context, labels)):
             # Istio only checks whether any pod has the labels.
-            yield _has_others(host, subset, path)
-        elif certain or not workloads or facts.pods.pods or (host, subset.name) in facts.hosts.routed:
+            yield _selects_others(host, subset, path)
+        elif certain or not workloads or context.pods.pods or (host, subset.name) in context.hosts.routed:
             # For files, the level is the same as in Istio.
-            needed = facts.complete or (host, subset.name) in facts.hosts.routed
+            needed = context.complete or (host, subset.name) in context.hosts.routed
             yield _selects_nothing(subset, path, needed=needed)
 
 
-def _has_others(host: str, subset: Subset, path: Path) -> Problem:
+def _selects_others(host: str, subset: Subset, path: Path) -> Problem:
     message = (
         f'the labels of the subset "{subset.name}" ({labels_text(subset.labels)}) select only workloads '
         f"of other services, and none of {host}"
@@ -119,15 +119,15 @@ def _selects_nothing(subset: Subset, path: Path, *, needed: bool) -> Problem:
     return SUBSET_SELECTS_NOTHING.problem(path, message, level=Level.WARNING)
 
 
-def _pods(facts: AnalyzerContext, labels: Mapping[str, str]) -> Iterator[Mapping[str, str]]:
+def _pods(context: AnalyzerContext, labels: Mapping[str, str]) -> Iterator[Mapping[str, str]]:
     """The labels of the pods in any namespace that may have these labels."""
-    own = {key: value for key, value in labels.items() if key not in (*OF_THE_NODE, HOSTNAME)}
-    for known in facts.pods.select(own):
-        if known.document is not None and known.document.kind == "Pod":
-            yield _with_node(facts, known)
+    own = {key: value for key, value in labels.items() if key not in (*NODE_LABELS, HOSTNAME)}
+    for workload in context.pods.select(own):
+        if workload.document is not None and workload.document.kind == "Pod":
+            yield _with_node(context, workload)
 
 
-def labels_behind(facts: AnalyzerContext, host: str) -> tuple[list[Mapping[str, str]], bool]:
+def labels_behind(context: AnalyzerContext, host: str) -> tuple[list[Mapping[str, str]], bool]:
     """The labels of the workloads of a host, or of all pods if the workloads of the host are unknown.
 
     The second value is True if these workloads are running, or if none are. A Deployment only describes future pods:
@@ -135,41 +135,41 @@ def labels_behind(facts: AnalyzerContext, host: str) -> tuple[list[Mapping[str, 
     """
     found: list[Mapping[str, str]] = []
     certain = False
-    for service in facts.hosts.services(host):
-        for _, backends in facts.mesh.backends.get((service.host, service.namespace), ()):
+    for service in context.hosts.services(host):
+        for _, backends in context.mesh.backends.get((service.host, service.namespace), ()):
             running = [backend.labels for backend in backends if backend.labels]
             found += running
             certain = certain or bool(running)
-        for known in facts.pods.select(dict(service.selector), service.namespace) if service.selector else ():
-            if known.document is not None and known.document.kind != "WorkloadEntry":
-                certain = certain or known.is_pod
-                found.append(_with_node(facts, known))
+        for workload in context.pods.select(dict(service.selector), service.namespace) if service.selector else ():
+            if workload.document is not None and workload.document.kind != "WorkloadEntry":
+                certain = certain or workload.is_pod
+                found.append(_with_node(context, workload))
     if found:
         return found, certain
-    services = facts.hosts.services(host)
-    anybody = [
-        _with_node(facts, known)
-        for known in facts.pods.pods
-        if any(service.registry or selects(service.selector, known.labels) for service in services)
+    services = context.hosts.services(host)
+    candidates = [
+        _with_node(context, workload)
+        for workload in context.pods.pods
+        if any(service.registry or selects(service.selector, workload.labels) for service in services)
     ]
-    return anybody, bool(services)
+    return candidates, bool(services)
 
 
-def _with_node(facts: AnalyzerContext, known: KnownWorkload) -> Mapping[str, str]:
+def _with_node(context: AnalyzerContext, workload: KnownWorkload) -> Mapping[str, str]:
     """The labels of a pod, with those that it gets from its node."""
-    name = known.spec.get("nodeName")
+    name = workload.spec.get("nodeName")
     if not name or not isinstance(name, str):
-        return known.labels
-    node = facts.nodes.get(name)
+        return workload.labels
+    node = context.nodes.get(name)
     place = node.labels if node is not None else {}
     # A subzone has no meaning without a zone.
-    keys = OF_THE_NODE if place.get(ZONE) else OF_THE_NODE[:1]
-    return {**known.labels, **{key: place[key] for key in keys if place.get(key)}, HOSTNAME: name}
+    keys = NODE_LABELS if place.get(ZONE) else NODE_LABELS[:1]
+    return {**workload.labels, **{key: place[key] for key in keys if place.get(key)}, HOSTNAME: name}
 
 
-def unverified_server_certificates(facts: AnalyzerContext) -> Iterable[Finding]:
+def unverified_server_certificates(context: AnalyzerContext) -> Iterable[Finding]:
     """Finds TLS connections to servers whose certificate is not verified."""
-    for document in facts.all(DestinationRule):
+    for document in context.all(DestinationRule):
         yield from findings_of(document, _unverified(document))
 
 
@@ -181,11 +181,11 @@ def _unverified(document: Document) -> Iterator[Problem]:
     path: Path = ("spec", "trafficPolicy")
     # A sidecar uses certificates of a Secret only if the rule has a workloadSelector.
     from_secret = rule.workloadSelector is not None
-    if _trusts_anybody(policy.tls, from_secret=from_secret):
+    if _lacks_ca_certificates(policy.tls, from_secret=from_secret):
         assert policy.tls is not None
         yield UNVERIFIED.problem((*path, "tls", "mode"), _message(rule.host, policy.tls), at_value=True)
     for index, settings in enumerate(policy.portLevelSettings):
-        if _trusts_anybody(settings.tls, from_secret=from_secret):
+        if _lacks_ca_certificates(settings.tls, from_secret=from_secret):
             assert settings.tls is not None
             number = settings.port.number if settings.port is not None else 0
             message = _message(f"{rule.host}:{number}", settings.tls)
@@ -193,7 +193,7 @@ def _unverified(document: Document) -> Iterator[Problem]:
             yield UNVERIFIED_ON_PORT.problem(where, message, at_value=True)
 
 
-def _trusts_anybody(tls: ClientTLSSettings | None, *, from_secret: bool) -> bool:
+def _lacks_ca_certificates(tls: ClientTLSSettings | None, *, from_secret: bool) -> bool:
     return (
         tls is not None
         and tls.mode in {ClientTLSmode.SIMPLE, ClientTLSmode.MUTUAL}
@@ -222,6 +222,6 @@ ANALYZERS: Final = (
         "destinationrule.PodNotSelectedAnalyzer",
         "hosts of DestinationRules exist, and their subsets select workloads",
         (SUBSET_SELECTS_NOTHING, UNKNOWN_HOST, SUBSET_OF_OTHERS),
-        unselected,
+        unselected_subsets,
     ),
 )

@@ -70,11 +70,11 @@ ADDING: Final = frozenset({"ADD", "INSERT_FIRST", "INSERT_BEFORE", "INSERT_AFTER
 SIDECARS: Final = frozenset({"SIDECAR_INBOUND", "SIDECAR_OUTBOUND"})
 
 
-def patches(facts: AnalyzerContext) -> Iterable[Finding]:
+def patches(context: AnalyzerContext) -> Iterable[Finding]:
     """Finds operations that have no effect on their target, and relative operations without a priority."""
     versioned: set[tuple[str, str]] = set()
     # In the order in which they are written. Otherwise invalid resources would come last.
-    for document in sorted(facts.kind("EnvoyFilter", NETWORKING), key=lambda each: each.origin):
+    for document in sorted(context.kind("EnvoyFilter", NETWORKING), key=lambda each: each.origin):
         yield from findings_of(document, _patches(document, versioned))
 
 
@@ -140,16 +140,16 @@ def _operation(document: Document, patch: Any, path: Path, *, versioned: bool) -
         yield RELATIVE.problem(where, f"{message}: set spec.priority, or use INSERT_FIRST or ADD")
 
 
-def route_caches(facts: AnalyzerContext) -> Iterable[Finding]:
+def route_caches(context: AnalyzerContext) -> Iterable[Finding]:
     """Finds filters for gateways that can move a request to another route, past the policies of its route."""
-    policy = next((each for each in facts.all(AuthorizationPolicy) if _is_for_route(each.resource)), None)
+    policy = next((each for each in context.all(AuthorizationPolicy) if _is_for_route(each.resource)), None)
     if policy is None:
         return
     message = (
         "this filter may change a request so that it takes another route than the one for which "
         f"{policy.key} authorized it"
     )
-    for document in facts.kind("EnvoyFilter", NETWORKING):
+    for document in context.kind("EnvoyFilter", NETWORKING):
         listed = document.resource.get("spec", "configPatches")
         for index, patch in enumerate(listed if isinstance(listed, tuple) else ()):
             added = look_up(patch, "applyTo") == "HTTP_FILTER" and look_up(patch, "patch", "operation") in ADDING

@@ -70,23 +70,23 @@ MINIMUM: Final = {
 _VERSION: Final = re.compile(r"v?(\d+)(?:\.(\d+))?(?:\.(\d+))?(?:[-+].*)?")
 
 
-def selectors(facts: AnalyzerContext) -> Iterable[Finding]:
+def selectors(context: AnalyzerContext) -> Iterable[Finding]:
     """Finds policies that select the pods of a Gateway by label. Only ``targetRefs`` has an effect for them."""
     pods: dict[str, list[Mapping[str, str]]] = {}
-    for known in facts.pods.everything:
-        if GATEWAY_NAME in known.labels:
-            pods.setdefault(known.namespace, []).append(known.labels)
+    for workload in context.pods.everything:
+        if GATEWAY_NAME in workload.labels:
+            pods.setdefault(workload.namespace, []).append(workload.labels)
     if not pods:
         return
     policies = [
-        document for kind in (AuthorizationPolicy, RequestAuthentication, Telemetry) for document in facts.all(kind)
+        document for kind in (AuthorizationPolicy, RequestAuthentication, Telemetry) for document in context.all(kind)
     ]
-    for document in (*policies, *facts.kind("WasmPlugin", EXTENSIONS)):
+    for document in (*policies, *context.kind("WasmPlugin", EXTENSIONS)):
         selector = _selector(document)
         if selector is None:
             continue
-        met = {each[GATEWAY_NAME] for each in pods.get(document.namespace, ()) if selects(selector.items(), each)}
-        for gateway in sorted(met):
+        gateways = {each[GATEWAY_NAME] for each in pods.get(document.namespace, ()) if selects(selector.items(), each)}
+        for gateway in sorted(gateways):
             message = f"a selector has no effect on the Gateway {gateway} of the Gateway API: use targetRefs"
             yield finding_of(document, INEFFECTIVE_SELECTOR.problem(("spec", "selector"), message))
 
@@ -105,9 +105,9 @@ def _selector(document: Document) -> Mapping[str, str] | None:
     return found
 
 
-def definitions(facts: AnalyzerContext) -> Iterable[Finding]:
+def definitions(context: AnalyzerContext) -> Iterable[Finding]:
     """Finds definitions of the Gateway API that are too old for Istio."""
-    for document in facts.kind("CustomResourceDefinition", "apiextensions.k8s.io"):
+    for document in context.kind("CustomResourceDefinition", "apiextensions.k8s.io"):
         minimum = MINIMUM.get(document.name)
         installed = _VERSION.fullmatch(document.annotations.get(BUNDLE_VERSION, ""))
         if minimum is None or installed is None:
@@ -122,23 +122,25 @@ def definitions(facts: AnalyzerContext) -> Iterable[Finding]:
             yield finding_of(document, OLD_DEFINITION.problem(path, message, at_value=True))
 
 
-def versions(facts: AnalyzerContext) -> Iterable[Finding]:
+def versions(context: AnalyzerContext) -> Iterable[Finding]:
     """Finds definitions of the Gateway API that lack the versions that Istio reads."""
-    for document in facts.kind("CustomResourceDefinition", "apiextensions.k8s.io"):
+    for document in context.kind("CustomResourceDefinition", "apiextensions.k8s.io"):
         definition: UntypedResource = document.resource
         if definition.get("spec", "group") != GATEWAY_API:
             continue
         kind, listed = definition.get("spec", "names", "kind"), definition.get("spec", "versions")
         served = {look_up(each, "name") for each in listed or () if look_up(each, "served")}
-        has = ", ".join(sorted(str(each) for each in served)) or "none"
+        available = ", ".join(sorted(str(each) for each in served)) or "none"
         if kind in READ_AS_BETA and "v1beta1" not in served:
             why = (
-                f"{kind} is available as {has}, but Istio reads v1beta1: install a release of the Gateway API "
+                f"{kind} is available as {available}, but Istio reads v1beta1: install a release of the Gateway API "
                 "that has it"
             )
             yield finding_of(document, UNSUPPORTED_VERSION.problem(("spec", "versions"), why, at_value=True))
         if kind in STABLE and "v1" not in served:
-            why = f"{kind} is available as {has}, but later releases of Istio read only v1: upgrade the Gateway API"
+            why = (
+                f"{kind} is available as {available}, but later releases of Istio read only v1: upgrade the Gateway API"
+            )
             yield finding_of(document, SOON_UNSUPPORTED.problem(("spec", "versions"), why))
 
 

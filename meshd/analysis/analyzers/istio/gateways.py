@@ -57,7 +57,7 @@ PORT_NOT_ON_SERVICE: Final = Code(
 def why_unusable(secret: Secret, now: datetime | None) -> str:
     """Why a gateway cannot use the certificate of a Secret; "" if it can.
 
-    Istio does not compare the certificate with its key. ``meshd_analyzers.certificates`` does.
+    Istio does not compare the certificate with its key. ``analyzers/meshd/certificates.py`` does.
 
     Args:
         secret: The Secret.
@@ -72,48 +72,48 @@ def why_unusable(secret: Secret, now: datetime | None) -> str:
     from meshd.certs.tls.served import CertificateFault, ServedCertificate, problems_of_certificate
 
     found = problems_of_certificate(ServedCertificate(chain=certificate), now.timestamp() if now is not None else None)
-    worst = next((each for each in found if each.fatal), None)
-    if worst is None:
+    fatal = next((each for each in found if each.fatal), None)
+    if fatal is None:
         return ""
-    if worst.fault is CertificateFault.UNREADABLE:
+    if fatal.fault is CertificateFault.UNREADABLE:
         return "its certificate cannot be read"
-    return worst.about("its certificate")
+    return fatal.about("its certificate")
 
 
-USUAL_PORTS: Final = frozenset({80, 443, 8080, 8443, 15012, 15017, 15021, 15443, 31400})
+DEFAULT_PORTS: Final = frozenset({80, 443, 8080, 8443, 15012, 15017, 15021, 15443, 31400})
 """The ports of the Service of Istio's own ingress gateway, in its older and newer releases.
 
 Istio's analysis knows only four of them, and reports port 8080 of its own Bookinfo example.
 """
 
 
-def workload_ports(facts: AnalyzerContext) -> Iterable[Finding]:
+def workload_ports(context: AnalyzerContext) -> Iterable[Finding]:
     """Finds Gateways without a workload, and ports that no Service of the workload has."""
-    services = ServiceIndex(facts.all(Service))
-    for document in facts.all(Gateway):
-        yield from findings_of(document, _ports(facts, services, document))
+    services = ServiceIndex(context.all(Service))
+    for document in context.all(Gateway):
+        yield from findings_of(document, _ports(context, services, document))
 
 
-def _ports(facts: AnalyzerContext, services: ServiceIndex, document: Document) -> Iterator[Problem]:
+def _ports(context: AnalyzerContext, services: ServiceIndex, document: Document) -> Iterator[Problem]:
     gateway: Gateway = document.resource
-    workloads = facts.pods.select(gateway.selector)
+    workloads = context.pods.select(gateway.selector)
     if not workloads:
         yield _no_workload(gateway)
         return
-    offered = set(USUAL_PORTS if _is_usual(facts, gateway, workloads) else ())
-    for known in workloads:
-        for service in services.in_front_of(known):
+    offered = set(DEFAULT_PORTS if _has_default_service(context, gateway, workloads) else ())
+    for workload in workloads:
+        for service in services.selecting(workload):
             for port in service.resource.ports:
                 if port.protocol in {"", "TCP"}:
                     # A Gateway may use either number: proxies translate a Service's port to its target port.
                     offered |= {port.port, _number(port.targetPort) or port.port}
-    if not offered and all(known.document is not None and not known.is_pod for known in workloads):
+    if not offered and all(workload.document is not None and not workload.is_pod for workload in workloads):
         return
-    told_of: set[int] = set()
+    reported: set[int] = set()
     for index, server in enumerate(gateway.servers):
         number = server.port.number
-        if number not in offered and number not in told_of:
-            told_of.add(number)
+        if number not in offered and number not in reported:
+            reported.add(number)
             yield PORT_NOT_ON_SERVICE.problem(
                 ("spec", "servers", index, "port", "number"),
                 f"no Service of the workload ({labels_text(gateway.selector)}) has port {number}, so clients "
@@ -122,15 +122,16 @@ def _ports(facts: AnalyzerContext, services: ServiceIndex, document: Document) -
             )
 
 
-def _is_usual(facts: AnalyzerContext, gateway: Gateway, workloads: Iterable[KnownWorkload]) -> bool:
+def _has_default_service(context: AnalyzerContext, gateway: Gateway, workloads: Iterable[KnownWorkload]) -> bool:
     """Whether the Service of Istio's own ingress gateway selects one of them, although no resource describes it.
 
     Its default workload counts even if other workloads have the same label.
     """
-    if facts.has("Service", "", GATEWAY_NAMESPACE, "istio-ingressgateway"):
+    if context.has("Service", "", GATEWAY_NAMESPACE, "istio-ingressgateway"):
         return False
     return selects(gateway.selector.items(), GATEWAY_LABELS) or any(
-        known.namespace == GATEWAY_NAMESPACE and known.labels.get("istio") == "ingressgateway" for known in workloads
+        workload.namespace == GATEWAY_NAMESPACE and workload.labels.get("istio") == "ingressgateway"
+        for workload in workloads
     )
 
 
@@ -146,15 +147,15 @@ def _no_workload(gateway: Gateway) -> Problem:
     return NOT_FOUND.problem(("spec", "selector"), message, at_value=True)
 
 
-def credentials(facts: AnalyzerContext) -> Iterable[Finding]:
+def credentials(context: AnalyzerContext) -> Iterable[Finding]:
     """Finds Secrets that do not exist or have no usable certificate."""
-    for document in facts.all(Gateway):
-        yield from findings_of(document, _credentials(facts, document))
+    for document in context.all(Gateway):
+        yield from findings_of(document, _credentials(context, document))
 
 
-def _credentials(facts: AnalyzerContext, document: Document) -> Iterator[Problem]:
+def _credentials(context: AnalyzerContext, document: Document) -> Iterator[Problem]:
     gateway: Gateway = document.resource
-    workloads = facts.pods.select(gateway.selector)
+    workloads = context.pods.select(gateway.selector)
     if not workloads:
         yield _no_workload(gateway)
         return
@@ -171,33 +172,35 @@ def _credentials(facts: AnalyzerContext, document: Document) -> Iterator[Problem
         for place, name in named:
             space, slash, short = name.partition("/")
             for each in (space,) if slash else namespaces:
-                yield from _credential(facts, place, each, short if slash else name)
+                yield from _credential(context, place, each, short if slash else name)
 
 
-def _credential(facts: AnalyzerContext, place: Path, namespace: str, name: str) -> Iterator[Problem]:
-    secret = facts.secrets.get((namespace, name))
+def _credential(context: AnalyzerContext, place: Path, namespace: str, name: str) -> Iterator[Problem]:
+    secret = context.secrets.get((namespace, name))
     if secret is not None:
-        yield from unusable_credential(facts, place, namespace, name)
-    elif not facts.has("Secret", "", namespace, name):
+        yield from unusable_credential(context, place, namespace, name)
+    elif not context.has("Secret", "", namespace, name):
         message = (
             f'there is no Secret "{name}" in namespace {namespace}, where the gateway reads it: TLS handshakes fail'
         )
         yield NOT_FOUND.problem(place, message, at_value=True)
 
 
-def unusable_credential(facts: AnalyzerContext, place: Path, namespace: str, name: str) -> Iterator[Problem]:
+def unusable_credential(context: AnalyzerContext, place: Path, namespace: str, name: str) -> Iterator[Problem]:
     """The reason why a gateway cannot use the certificate of an existing Secret."""
-    why = why_unusable(facts.secrets[namespace, name], facts.now)
+    why = why_unusable(context.secrets[namespace, name], context.now)
     if why:
         yield BAD_CREDENTIAL.problem(place, f"the Secret {namespace}/{name} is not usable: {why}", at_value=True)
 
 
-def same_certificates(facts: AnalyzerContext) -> Iterable[Finding]:
+def same_certificates(context: AnalyzerContext) -> Iterable[Finding]:
     """Finds one certificate in two Gateways of a workload.
 
     Clients then reuse an HTTP/2 connection for hosts of the other Gateway.
     """
-    with_tls = [document for document in facts.all(Gateway) if any(server.tls for server in document.resource.servers)]
+    with_tls = [
+        document for document in context.all(Gateway) if any(server.tls for server in document.resource.servers)
+    ]
     by_certificate: dict[tuple[str, ...], list[Document]] = {}
     for document in with_tls:
         for identity in {each for server in document.resource.servers if (each := _certificate(server.tls))}:
@@ -235,41 +238,41 @@ Claim: TypeAlias = tuple[int, str, str]
 Selector: TypeAlias = Map[str, str]
 
 
-def conflicts(facts: AnalyzerContext) -> Iterable[Finding]:
+def conflicts(context: AnalyzerContext) -> Iterable[Finding]:
     """Finds Gateways of one workload that have the same host on the same port."""
     claims: dict[Claim, dict[Selector, list[Document]]] = {}
-    for document in facts.all(Gateway):
+    for document in context.all(Gateway):
         for server in document.resource.servers:
             for host in server.hosts:
-                book = claims.setdefault((server.port.number, server.bind, host), {})
-                book.setdefault(document.resource.selector, []).append(document)
-    for document in facts.all(Gateway):
-        yield from findings_of(document, _conflicts(facts, document, claims))
+                by_selector = claims.setdefault((server.port.number, server.bind, host), {})
+                by_selector.setdefault(document.resource.selector, []).append(document)
+    for document in context.all(Gateway):
+        yield from findings_of(document, _conflicts(context, document, claims))
 
 
 def _conflicts(
-    facts: AnalyzerContext, document: Document, claims: dict[Claim, dict[Selector, list[Document]]]
+    context: AnalyzerContext, document: Document, claims: dict[Claim, dict[Selector, list[Document]]]
 ) -> Iterator[Problem]:
     gateway: Gateway = document.resource
     for index, server in enumerate(gateway.servers):
         number = server.port.number
-        rivals = {
+        conflicting = {
             f"{other.namespace}/{other.name}"
             for host in server.hosts
             for selector, others in claims[number, server.bind, host].items()
-            if _same_workload(facts, gateway.selector, selector)
+            if _same_workload(context, gateway.selector, selector)
             for other in others
             if other is not document
         }
-        if rivals:
+        if conflicting:
             yield CONFLICTING.problem(
                 ("spec", "servers", index),
-                f"conflicts with {', '.join(sorted(rivals))}: both have the same workload "
+                f"conflicts with {', '.join(sorted(conflicting))}: both have the same workload "
                 f"({labels_text(gateway.selector)}), port {number} and hosts ({', '.join(server.hosts)})",
             )
 
 
-def _same_workload(facts: AnalyzerContext, one: Selector, other: Selector) -> bool:
+def _same_workload(context: AnalyzerContext, one: Selector, other: Selector) -> bool:
     """Whether two selectors select the same workload.
 
     They do if they are equal, or if one adds labels and some workload has all of them.
@@ -279,7 +282,7 @@ def _same_workload(facts: AnalyzerContext, one: Selector, other: Selector) -> bo
     narrower, wider = (one, other) if len(one) > len(other) else (other, one)
     # Only one label of Istio's default gateway is certain.
     return wider.items() <= narrower.items() and any(
-        known.document is not None or narrower.keys() <= {"istio"} for known in facts.pods.select(narrower)
+        workload.document is not None or narrower.keys() <= {"istio"} for workload in context.pods.select(narrower)
     )
 
 

@@ -68,27 +68,27 @@ IGNORED_NAMESPACES: Final = frozenset({"kube-system", "kube-public", "kube-node-
 """Namespaces of Kubernetes itself, which never get sidecars."""
 
 
-def in_mesh(known: KnownWorkload, facts: AnalyzerContext) -> bool:
+def in_mesh(workload: KnownWorkload, context: AnalyzerContext) -> bool:
     """Whether a workload has a sidecar.
 
     A workload that is not a pod (a WorkloadEntry, the ingress gateway) always counts as part of the mesh. If there
     are no Namespace resources, the future pods of a Deployment count too, because meshes outside clusters do not need
     Namespaces. A Pod that already exists without a sidecar does not count.
     """
-    if known.document is None or known.document.kind == "WorkloadEntry" or known.has_proxy:
+    if workload.document is None or workload.document.kind == "WorkloadEntry" or workload.has_proxy:
         return True
-    for said in (known.labels.get(INJECT), known.annotations.get(INJECT)):
-        if said is not None:
-            return said == "true"
-    namespace = facts.namespaces.get(known.namespace)
+    for value in (workload.labels.get(INJECT), workload.annotations.get(INJECT)):
+        if value is not None:
+            return value == "true"
+    namespace = context.namespaces.get(workload.namespace)
     if namespace is None:
-        return not facts.namespaces and known.document.kind != "Pod"
+        return not context.namespaces and workload.document.kind != "Pod"
     return namespace.labels.get(INJECTION) == "enabled"
 
 
-def is_ambient(known: KnownWorkload) -> bool:
+def is_ambient(workload: KnownWorkload) -> bool:
     """Whether a pod runs in ambient mode, without a sidecar."""
-    return known.annotations.get("ambient.istio.io/redirection") == "enabled"
+    return workload.annotations.get("ambient.istio.io/redirection") == "enabled"
 
 
 def is_ambient_namespace(namespace: Document | None) -> bool:
@@ -104,37 +104,37 @@ INJECTOR: Final = "istio-sidecar-injector"
 """Name of the ConfigMap with the settings of injection. The one of a revision has ``-REVISION`` at its end."""
 
 
-def injection(facts: AnalyzerContext) -> Iterable[Finding]:
+def injection(context: AnalyzerContext) -> Iterable[Finding]:
     """Finds contradictory or missing labels of namespaces, and pods without their sidecar."""
     by_default = {
         name: look_up_json(values, "sidecarInjectorWebhook", "enableNamespacesByDefault") is True
-        for name, values in _injectors(facts)
+        for name, values in _injectors(context)
     }
     injected: set[str] = set()
-    for document in facts.kind("Namespace"):
+    for document in context.kind("Namespace"):
         if document.name != ISTIO_SYSTEM:
             yield from findings_of(document, _namespace(document, by_default))
             if document.labels.get(INJECTION) == "enabled" and document.labels.get(DATAPLANE_MODE) != AMBIENT:
                 injected.add(document.name)
-    for known in facts.pods.pods:
-        if known.namespace in injected and _lacks_proxy(known):
-            assert known.document is not None
+    for workload in context.pods.pods:
+        if workload.namespace in injected and _lacks_proxy(workload):
+            assert workload.document is not None
             message = "the pod has no sidecar, although its namespace uses injection: restart the pod"
-            yield finding_of(known.document, MISSING_PROXY.problem(("metadata", "name"), message))
+            yield finding_of(workload.document, MISSING_PROXY.problem(("metadata", "name"), message))
 
 
 def _namespace(document: Document, by_default: dict[str, bool]) -> Iterator[Problem]:
     labels = document.labels
-    said = labels.get(INJECTION)
-    present = [INJECTION] if said is not None else []
-    if said is None or said == "enabled":
+    value = labels.get(INJECTION)
+    present = [INJECTION] if value is not None else []
+    if value is None or value == "enabled":
         present += [name for name in (REVISION, DATAPLANE_MODE) if name in labels]
     if len(present) > 1:
         listed = ", ".join(f"{name}={labels[name]}" for name in present)
         yield SEVERAL_LABELS.problem(
             ("metadata", "labels"), f"the namespace has several labels that control injection ({listed}): keep one"
         )
-    if labels.get(DATAPLANE_MODE) == AMBIENT or said or REVISION in labels:
+    if labels.get(DATAPLANE_MODE) == AMBIENT or value or REVISION in labels:
         return
     if by_default.get(_injector_name(labels.get(REVISION, ""))):
         message = "the namespace uses injection, because Istio is installed with enableNamespacesByDefault"
@@ -147,14 +147,14 @@ def _namespace(document: Document, by_default: dict[str, bool]) -> Iterator[Prob
     yield NOT_INJECTED.problem(("metadata", "name"), message)
 
 
-def _lacks_proxy(known: KnownWorkload) -> bool:
-    said = known.labels.get(INJECT, known.annotations.get(INJECT, ""))
-    return said.lower() != "false" and not known.spec.get("hostNetwork") and not known.has_proxy
+def _lacks_proxy(workload: KnownWorkload) -> bool:
+    value = workload.labels.get(INJECT, workload.annotations.get(INJECT, ""))
+    return value.lower() != "false" and not workload.spec.get("hostNetwork") and not workload.has_proxy
 
 
-def _injectors(facts: AnalyzerContext) -> Iterator[tuple[str, Any]]:
+def _injectors(context: AnalyzerContext) -> Iterator[tuple[str, Any]]:
     """The name and values of every ConfigMap with settings of injection."""
-    for document in facts.all(ConfigMap):
+    for document in context.all(ConfigMap):
         if document.name.startswith(INJECTOR):
             try:
                 yield document.name, json.loads(document.resource.data.get("values", ""))
@@ -173,15 +173,15 @@ def _injector_name(revision: str) -> str:
     return INJECTOR if revision in {"", "default"} else f"{INJECTOR}-{revision}"
 
 
-def images(facts: AnalyzerContext) -> Iterable[Finding]:
+def images(context: AnalyzerContext) -> Iterable[Finding]:
     """Finds namespaces whose pods run another proxy image than the current one."""
-    wanted = {name: _image(values) for name, values in _injectors(facts)}
+    wanted = {name: _image(values) for name, values in _injectors(context)}
     if not wanted:
         return
     outdated: dict[str, list[str]] = {}
-    for known in facts.pods.pods:
-        namespace = facts.namespaces.get(known.namespace)
-        if namespace is None or known.annotations.get("sidecar.istio.io/proxyImage"):
+    for workload in context.pods.pods:
+        namespace = context.namespaces.get(workload.namespace)
+        if namespace is None or workload.annotations.get("sidecar.istio.io/proxyImage"):
             continue
         revision = namespace.labels.get(REVISION)
         if revision is None and namespace.labels.get(INJECTION) != "enabled":
@@ -189,15 +189,15 @@ def images(facts: AnalyzerContext) -> Iterable[Finding]:
         image = wanted.get(_injector_name(revision or ""))
         if image is None:
             continue
-        good = {image, f"{image}-{_image_type(facts, known)}"}
+        current = {image, f"{image}-{_image_type(context, workload)}"}
         running = [
-            each.get("image") for each in (*known.containers, *known.init_containers) if each.get("name") == PROXY
+            each.get("image") for each in (*workload.containers, *workload.init_containers) if each.get("name") == PROXY
         ]
-        if any(each not in good for each in running):
-            outdated.setdefault(known.namespace, []).append(known.name)
+        if any(each not in current for each in running):
+            outdated.setdefault(workload.namespace, []).append(workload.name)
     for name, pods in sorted(outdated.items()):
         message = f"these pods run an outdated proxy image: {', '.join(sorted(pods))}; restart them"
-        yield finding_of(facts.namespaces[name], IMAGE_MISMATCH.problem(("metadata", "name"), message))
+        yield finding_of(context.namespaces[name], IMAGE_MISMATCH.problem(("metadata", "name"), message))
 
 
 def _image(values: Any) -> str:
@@ -208,24 +208,24 @@ def _image(values: Any) -> str:
     return f"{hub}/{image}:{tag}"
 
 
-def _image_type(facts: AnalyzerContext, known: KnownWorkload) -> str:
+def _image_type(context: AnalyzerContext, workload: KnownWorkload) -> str:
     """The image type, such as ``distroless``.
 
     It comes from the pod's annotation, else from the most specific ProxyConfig, else from MeshConfig.
     """
-    image = facts.mesh.config.defaultConfig.image
-    said = [(-1, image.imageType if image is not None else "")]
-    for document in facts.all(ProxyConfig):
+    image = context.mesh.config.defaultConfig.image
+    candidates = [(-1, image.imageType if image is not None else "")]
+    for document in context.all(ProxyConfig):
         config: ProxyConfig = document.resource
-        if config.image is None or document.namespace not in {known.namespace, facts.mesh.root_namespace}:
+        if config.image is None or document.namespace not in {workload.namespace, context.mesh.root_namespace}:
             continue
         selector = config.selector.matchLabels if config.selector is not None else {}
-        if selects(selector.items(), known.labels):
-            rank = 2 if selector else int(document.namespace == known.namespace)
-            said.append((rank, config.image.imageType))
-    own = parse(known.annotations.get("proxy.istio.io/config", "")).trees
-    said += [(3, str(look_up_json(tree.value, "image", "imageType") or "")) for tree in own]
-    _, nearest = max((each for each in said if each[1]), key=lambda each: each[0], default=(0, ""))
+        if selects(selector.items(), workload.labels):
+            rank = 2 if selector else int(document.namespace == workload.namespace)
+            candidates.append((rank, config.image.imageType))
+    own = parse(workload.annotations.get("proxy.istio.io/config", "")).trees
+    candidates += [(3, str(look_up_json(tree.value, "image", "imageType") or "")) for tree in own]
+    _, nearest = max((each for each in candidates if each[1]), key=lambda each: each[0], default=(0, ""))
     return "" if nearest == "default" else nearest
 
 

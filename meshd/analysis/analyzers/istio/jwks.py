@@ -32,10 +32,10 @@ MOST_NAMES: Final = 5
 """The most names of policies in one message."""
 
 
-def blocked_addresses(facts: AnalyzerContext) -> Iterable[Finding]:
+def blocked_addresses(context: AnalyzerContext) -> Iterable[Finding]:
     """Finds an istiod that fetches keys from every URL in a RequestAuthentication."""
-    names = sorted(f"{each.namespace}/{each.name}" for each in facts.all(RequestAuthentication))
-    for document in facts.kind("Deployment", "apps") if names else ():
+    names = sorted(f"{each.namespace}/{each.name}" for each in context.all(RequestAuthentication))
+    for document in context.kind("Deployment", "apps") if names else ():
         if document.labels.get("app") != "istiod" or _is_blocked(document):
             continue
         listed = ", ".join(names[:MOST_NAMES])

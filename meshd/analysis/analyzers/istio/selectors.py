@@ -6,7 +6,7 @@ Source: Istio's ``analyzers/authz``, ``analyzers/sidecar`` and ``analyzers/telem
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from typing import Any, Final, TypeAlias
+from typing import Final, TypeAlias
 
 from meshd.analysis.analyzers.context import Analyzer, AnalyzerContext, finding_of, findings_of
 from meshd.analysis.analyzers.istio.injection import in_mesh, is_ambient, is_ambient_namespace
@@ -64,48 +64,50 @@ INEFFECTIVE: Final = Code(
 )
 
 
-def authorization(facts: AnalyzerContext) -> Iterable[Finding]:
+def authorization(context: AnalyzerContext) -> Iterable[Finding]:
     """Finds policies that select no workload, and namespaces that do not exist."""
-    for document in facts.all(AuthorizationPolicy):
-        yield from findings_of(document, _workloads(facts, document))
-        yield from findings_of(document, _namespaces(facts, document))
+    for document in context.all(AuthorizationPolicy):
+        yield from findings_of(document, _workloads(context, document))
+        yield from findings_of(document, _namespaces(context, document))
 
 
-def _workloads(facts: AnalyzerContext, document: Document) -> Iterator[Problem]:
+def _workloads(context: AnalyzerContext, document: Document) -> Iterator[Problem]:
     policy: AuthorizationPolicy = document.resource
     if policy.targetRef is not None or policy.targetRefs:
         return
-    if all(known.document is None for known in facts.pods.everything):
+    if all(workload.document is None for workload in context.pods.everything):
         return  # The workloads are unknown.
-    for_all = document.namespace == facts.mesh.root_namespace
+    for_all = document.namespace == context.mesh.root_namespace
     if policy.selector is None and for_all:
         return
     selector = policy.selector.matchLabels if policy.selector is not None else {}
-    candidates = facts.pods.select(selector, None if for_all else document.namespace)
-    if any(in_mesh(known, facts) or is_ambient(known) for known in candidates):
+    candidates = context.pods.select(selector, None if for_all else document.namespace)
+    if any(in_mesh(workload, context) or is_ambient(workload) for workload in candidates):
         return
     where = "the mesh" if for_all else f"namespace {document.namespace}"
-    whom = f"with the labels {labels_text(selector)}" if selector else "at all"
+    condition = f"with the labels {labels_text(selector)}" if selector else "at all"
     path = ("spec", "selector") if policy.selector is not None else ("metadata", "namespace")
-    yield NO_WORKLOADS.problem(path, f"no workload {whom} in {where} is part of the mesh, so the policy has no effect")
+    yield NO_WORKLOADS.problem(
+        path, f"no workload {condition} in {where} is part of the mesh, so the policy has no effect"
+    )
 
 
-def _namespaces(facts: AnalyzerContext, document: Document) -> Iterator[Problem]:
-    if not facts.namespaces:
+def _namespaces(context: AnalyzerContext, document: Document) -> Iterator[Problem]:
+    if not context.namespaces:
         return  # The namespaces are unknown.
     policy: AuthorizationPolicy = document.resource
     for index, rule in enumerate(policy.rules):
         for at, each in enumerate(rule.from_):
             for field in ("namespaces", "notNamespaces") if each.source is not None else ():
                 for place, name in enumerate(getattr(each.source, field)):
-                    if not any(_means(name, namespace) for namespace in facts.namespaces):
+                    if not any(_matches_namespace(name, namespace) for namespace in context.namespaces):
                         path = ("spec", "rules", index, "from", at, "source", field, place)
                         yield NOT_FOUND.problem(
                             path, f'there is no namespace "{name}", so no caller matches it', at_value=True
                         )
 
 
-def _means(written: str, namespace: str) -> bool:
+def _matches_namespace(written: str, namespace: str) -> bool:
     """Whether a namespace in a policy, such as ``*-prod`` or ``team-*``, matches this one."""
     if written == "*":
         return True
@@ -116,102 +118,102 @@ def _means(written: str, namespace: str) -> bool:
     return namespace.lower() == written.lower()
 
 
-Chosen: TypeAlias = tuple[Document, Mapping[str, str]]
+Selection: TypeAlias = tuple[Document, Mapping[str, str]]
 """A resource and the labels of the workloads that it selects."""
 
 
-def sidecars(facts: AnalyzerContext) -> Iterable[Finding]:
+def sidecars(context: AnalyzerContext) -> Iterable[Finding]:
     """Finds Sidecars that select no workload or the same workload, and several defaults of one namespace."""
     for_all: list[Document] = []
-    chosen: list[Chosen] = []
-    for document in facts.all(Sidecar):
+    selections: list[Selection] = []
+    for document in context.all(Sidecar):
         selector = document.resource.workloadSelector
         if selector is not None and selector.labels:
-            chosen.append((document, selector.labels))
-        elif is_ambient_namespace(facts.namespaces.get(document.namespace)):
+            selections.append((document, selector.labels))
+        elif is_ambient_namespace(context.namespaces.get(document.namespace)):
             message = "the Sidecar has no effect: the pods of its namespace run in ambient mode, without sidecars"
             yield finding_of(document, INEFFECTIVE.problem(("metadata", "name"), message))
         else:
             for_all.append(document)
-    yield from _several(for_all, SIDECARS_WITHOUT_SELECTOR)
-    if facts.complete:
-        yield from _chosen_sidecars(facts, chosen)
+    yield from _several_defaults(for_all, SIDECARS_WITHOUT_SELECTOR)
+    if context.complete:
+        yield from _selecting_sidecars(context, selections)
 
 
-def _chosen_sidecars(facts: AnalyzerContext, chosen: Sequence[Chosen]) -> Iterator[Finding]:
-    yield from _missing(facts, chosen, ("spec", "workloadSelector"))
+def _selecting_sidecars(context: AnalyzerContext, selections: Sequence[Selection]) -> Iterator[Finding]:
+    yield from _missing(context, selections, ("spec", "workloadSelector"))
     ineffective: set[str] = set()
-    for known, documents in _shared(facts, chosen):
-        if is_ambient(known):
+    for workload, documents in _shared(context, selections):
+        if is_ambient(workload):
             for document in documents:
                 if str(document.key) not in ineffective:
                     ineffective.add(str(document.key))
                     message = (
-                        f"the Sidecar has no effect on {known.name}, which runs in ambient mode, without a sidecar"
+                        f"the Sidecar has no effect on {workload.name}, which runs in ambient mode, without a sidecar"
                     )
                     yield finding_of(document, INEFFECTIVE.problem(("spec", "workloadSelector"), message))
         elif len(documents) > 1:
-            yield from _conflict(documents, known, SIDECARS_FOR_ONE_WORKLOAD)
+            yield from _conflict(documents, workload, SIDECARS_FOR_ONE_WORKLOAD)
 
 
-def telemetries(facts: AnalyzerContext) -> Iterable[Finding]:
+def telemetries(context: AnalyzerContext) -> Iterable[Finding]:
     """Finds Telemetries that select no workload or the same workload."""
-    chosen = [
+    selections = [
         (document, document.resource.selector.matchLabels)
-        for document in facts.all(Telemetry)
+        for document in context.all(Telemetry)
         if document.resource.selector is not None and document.resource.selector.matchLabels
     ]
-    yield from _missing(facts, chosen, ("spec", "selector"))
-    for known, documents in _shared(facts, chosen):
+    yield from _missing(context, selections, ("spec", "selector"))
+    for workload, documents in _shared(context, selections):
         if len(documents) > 1:
-            yield from _conflict(documents, known, TELEMETRIES_FOR_ONE_WORKLOAD)
+            yield from _conflict(documents, workload, TELEMETRIES_FOR_ONE_WORKLOAD)
 
 
-def default_telemetries(facts: AnalyzerContext) -> Iterable[Finding]:
+def default_telemetries(context: AnalyzerContext) -> Iterable[Finding]:
     """Finds several Telemetries for all workloads of one namespace."""
     without = [
-        each for each in facts.all(Telemetry) if each.resource.selector is None and not _has_target(each.resource)
+        each for each in context.all(Telemetry) if each.resource.selector is None and not _has_target(each.resource)
     ]
-    yield from _several(without, TELEMETRIES_WITHOUT_SELECTOR)
+    yield from _several_defaults(without, TELEMETRIES_WITHOUT_SELECTOR)
 
 
 def _has_target(telemetry: Telemetry) -> bool:
     return telemetry.targetRef is not None or bool(telemetry.targetRefs)
 
 
-def _missing(facts: AnalyzerContext, chosen: Iterable[Chosen], path: Path) -> Iterator[Finding]:
-    for document, selector in chosen:
-        if not facts.pods.select(selector, document.namespace):
+def _missing(context: AnalyzerContext, selections: Iterable[Selection], path: Path) -> Iterator[Finding]:
+    for document, selector in selections:
+        if not context.pods.select(selector, document.namespace):
             message = f"no workload of namespace {document.namespace} has the labels {labels_text(selector)}"
             yield finding_of(document, NOT_FOUND.problem(path, message, at_value=True))
 
 
-def _shared(facts: AnalyzerContext, chosen: Iterable[Chosen]) -> Iterator[tuple[KnownWorkload, tuple[Document, ...]]]:
+def _shared(
+    context: AnalyzerContext, selections: Iterable[Selection]
+) -> Iterator[tuple[KnownWorkload, tuple[Document, ...]]]:
     """Every selected workload, with the resources that select it.
 
     A Deployment counts only if none of its pods are known.
     """
     found: dict[int, tuple[KnownWorkload, list[Document]]] = {}
-    for document, selector in chosen:
-        selected = facts.pods.select(selector, document.namespace)
-        pods = [known for known in selected if known.is_pod]
-        for known in pods or selected:
-            found.setdefault(id(known), (known, []))[1].append(document)
-    for known, documents in found.values():
-        yield known, tuple(documents)
+    for document, selector in selections:
+        selected = context.pods.select(selector, document.namespace)
+        pods = [workload for workload in selected if workload.is_pod]
+        for workload in pods or selected:
+            found.setdefault(id(workload), (workload, []))[1].append(document)
+    for workload, documents in found.values():
+        yield workload, tuple(documents)
 
 
-def _conflict(documents: Sequence[Document], known: KnownWorkload, code: Code) -> Iterator[Finding]:
+def _conflict(documents: Sequence[Document], workload: KnownWorkload, code: Code) -> Iterator[Finding]:
     names = ", ".join(sorted(document.name for document in documents))
-    message = (
-        f"{names} in namespace {known.namespace} all select the workload {known.name}, but only one of them can apply"
-    )
+    message = f"{names} in namespace {workload.namespace} all select the workload {workload.name}, but only one of them can apply"
     for document in documents:
         yield finding_of(document, code.problem(("metadata", "name"), message))
 
 
-def _several(documents: Iterable[Document], code: Code) -> Iterator[Finding]:
-    by_namespace: dict[str, list[Any]] = {}
+def _several_defaults(documents: Iterable[Document], code: Code) -> Iterator[Finding]:
+    by_namespace: dict[str, list[Document]] = {}
     for document in documents:
         by_namespace.setdefault(document.namespace, []).append(document)
     for namespace, found in sorted(by_namespace.items()):

@@ -12,6 +12,7 @@ from typing import Any, Final
 import attrs
 
 from meshd.analysis.analyzers.context import Analyzer, AnalyzerContext, finding_of, findings_of
+from meshd.analysis.analyzers.index import exported_to
 from meshd.analysis.analyzers.istio.annotations import INJECT
 from meshd.analysis.analyzers.istio.injection import in_mesh
 from meshd.config.kinds.fields import Map, look_up
@@ -98,16 +99,16 @@ PROXY_USER: Final = 1337
 WAYPOINT: Final = ("gateway.istio.io/managed", "istio.io-mesh-controller")
 
 
-def service_association(facts: AnalyzerContext) -> Iterable[Finding]:
+def service_association(context: AnalyzerContext) -> Iterable[Finding]:
     """Finds Services that use the ports of one Deployment in contradictory ways."""
-    services = ServiceIndex(facts.all(Service))
-    for known in facts.pods.everything:
-        document = known.document
+    services = ServiceIndex(context.all(Service))
+    for workload in context.pods.everything:
+        document = workload.document
         if document is None or document.kind != "Deployment" or document.labels.get(WAYPOINT[0]) == WAYPOINT[1]:
             continue
-        if not in_mesh(known, facts):
+        if not in_mesh(workload, context):
             continue
-        own = services.in_front_of(known)
+        own = services.selecting(workload)
         yield from findings_of(document, _protocols(document, own))
         yield from findings_of(document, _target_ports(document, own))
 
@@ -123,13 +124,13 @@ class ServiceIndex:
                 self._by_pair.setdefault((service.namespace, key, value), []).append(service)
                 break
 
-    def in_front_of(self, known: KnownWorkload) -> list[Document]:
+    def selecting(self, workload: KnownWorkload) -> list[Document]:
         """The services that select a workload, by name."""
         found = [
             service
-            for key, value in known.labels.items()
-            for service in self._by_pair.get((known.namespace, key, value), ())
-            if selects(service.resource.selector.items(), known.labels)
+            for key, value in workload.labels.items()
+            for service in self._by_pair.get((workload.namespace, key, value), ())
+            if selects(service.resource.selector.items(), workload.labels)
         ]
         return sorted(found, key=lambda service: service.name)
 
@@ -170,16 +171,16 @@ def _name(document: Document) -> str:
     return f"{document.namespace}/{document.name}"
 
 
-def application_user(facts: AnalyzerContext) -> Iterable[Finding]:
+def application_user(context: AnalyzerContext) -> Iterable[Finding]:
     """Finds applications that run as the user of the sidecar."""
-    for known in facts.pods.everything:
-        document = known.document
+    for workload in context.pods.everything:
+        document = workload.document
         if document is None or document.kind not in {"Pod", "Deployment"} or is_control_plane(document):
             continue
         # Without a sidecar, the user ID has no special meaning. The control plane of meshd runs that way.
-        if known.labels.get(INJECT) == "false":
+        if workload.labels.get(INJECT) == "false":
             continue
-        paths = list(_reserved(known))
+        paths = list(_reserved(workload))
         if paths:
             # All containers need the same correction, so they share one finding.
             place, _ = paths[0]
@@ -192,15 +193,15 @@ def application_user(facts: AnalyzerContext) -> Iterable[Finding]:
             yield finding_of(document, problem)
 
 
-def _reserved(known: KnownWorkload) -> Iterator[tuple[Path, str]]:
-    if look_up(known.spec, "securityContext", "runAsUser") == PROXY_USER:
-        yield (*known.path, "securityContext", "runAsUser"), "the pod"
-    containers: Any = known.spec.get("containers")
+def _reserved(workload: KnownWorkload) -> Iterator[tuple[Path, str]]:
+    if look_up(workload.spec, "securityContext", "runAsUser") == PROXY_USER:
+        yield (*workload.path, "securityContext", "runAsUser"), "the pod"
+    containers: Any = workload.spec.get("containers")
     for index, container in enumerate(containers if isinstance(containers, tuple) else ()):
         if not isinstance(container, Map) or container.get("name") in {PROXY, "istio-operator"}:
             continue
         if look_up(container, "securityContext", "runAsUser") == PROXY_USER:
-            place = (*known.path, "containers", index, "securityContext", "runAsUser")
+            place = (*workload.path, "containers", index, "securityContext", "runAsUser")
             yield place, f'the container "{container.get("name")}"'
 
 
@@ -218,9 +219,9 @@ ALSO_KNOWN: Final = frozenset({"http_proxy", "udp"})
 """Protocols that a port name may have, but that are no separate protocol here."""
 
 
-def port_names(facts: AnalyzerContext) -> Iterable[Finding]:
+def port_names(context: AnalyzerContext) -> Iterable[Finding]:
     """Finds ports whose protocol the proxy must detect."""
-    for document in facts.all(Service):
+    for document in context.all(Service):
         if not is_control_plane(document) and document.labels.get(MANAGED) not in CONTROLLERS:
             yield from findings_of(document, _names(document))
 
@@ -229,14 +230,14 @@ def _names(document: Document) -> Iterator[Problem]:
     service: Service = document.resource
     alias = service.type == "ExternalName"
     for index, port in enumerate(service.ports):
-        unsaid = _is_unsaid(port)
+        undeclared = _lacks_protocol(port)
         path = ("spec", "ports", index)
-        if alias and (unsaid or port.name == "tcp"):
+        if alias and (undeclared or port.name == "tcp"):
             message = (
                 "the name of a port of an ExternalName Service must start with its protocol, and that must not be tcp: "
             )
             yield EXTERNAL_NAME.problem(path, f"{message}otherwise the port also gets traffic for other services")
-        elif unsaid:
+        elif undeclared:
             target = port.targetPort if port.targetPort is not None else port.port
             named = f'the name "{port.name}"' if port.name else "no name"
             message = (
@@ -246,11 +247,11 @@ def _names(document: Document) -> Iterator[Problem]:
             yield NOT_BY_CONVENTION.problem(path, f"{message}name it PROTOCOL[-SUFFIX] or set appProtocol")
 
 
-def _is_unsaid(port: ServicePort) -> bool:
+def _lacks_protocol(port: ServicePort) -> bool:
     if port.protocol.upper() == "UDP":
         return False
-    said = port.appProtocol or port.name
-    if said.lower().partition("-")[0] in ALSO_KNOWN:
+    name = port.appProtocol or port.name
+    if name.lower().partition("-")[0] in ALSO_KNOWN:
         return False
     return protocol_of(port.port, port.name, port.appProtocol) is Protocol.AUTO
 
@@ -260,12 +261,12 @@ ALLOCATE: Final = ("ISTIO_META_DNS_AUTO_ALLOCATE", "PILOT_ENABLE_IP_AUTOALLOCATE
 """Either of them, together with ``CAPTURE``, gives every host its own address."""
 
 
-def addresses(facts: AnalyzerContext) -> Iterable[Finding]:
+def addresses(context: AnalyzerContext) -> Iterable[Finding]:
     """Finds TCP ports of hosts without an address: a proxy cannot distinguish their traffic from other traffic."""
-    metadata = facts.mesh.config.defaultConfig.proxyMetadata
+    metadata = context.mesh.config.defaultConfig.proxyMetadata
     if metadata.get(CAPTURE) == "true" and any(metadata.get(name) == "true" for name in ALLOCATE):
         return
-    for document in facts.all(ServiceEntry):
+    for document in context.all(ServiceEntry):
         # The status has the addresses that a control plane has allocated.
         if not document.resource.addresses and not document.status.get("addresses"):
             yield from findings_of(document, _addresses(document))
@@ -287,12 +288,12 @@ class _Claim:
     document: Document
 
 
-def protocols(facts: AnalyzerContext) -> Iterable[Finding]:
+def protocols(context: AnalyzerContext) -> Iterable[Finding]:
     """Finds the same host and port with different protocols, as seen from one namespace."""
     claims: dict[tuple[str, int], dict[str, list[_Claim]]] = {}
-    for document in facts.all(ServiceEntry):
+    for document in context.all(ServiceEntry):
         entry: ServiceEntry = document.resource
-        for scope in _scopes(entry.exportTo, document.namespace):
+        for scope in exported_to(entry.exportTo, document.namespace):
             for host in entry.hosts:
                 for port in entry.ports:
                     claim = _Claim(port.protocol.upper(), document)
@@ -300,30 +301,23 @@ def protocols(facts: AnalyzerContext) -> Iterable[Finding]:
     reported: set[str] = set()
     for (host, number), scopes in sorted(claims.items()):
         for scope in scopes:
-            together = [*scopes[scope], *(scopes.get("*", ()) if scope != "*" else ())]
-            if len({claim.protocol for claim in together}) < 2:
+            visible = [*scopes[scope], *(scopes.get("*", ()) if scope != "*" else ())]
+            if len({claim.protocol for claim in visible}) < 2:
                 continue
-            for claim in together:
+            for claim in visible:
                 name = str(claim.document.key)
                 if name not in reported:
                     reported.add(name)
-                    yield finding_of(claim.document, _conflict(together, host, number))
+                    yield finding_of(claim.document, _conflict(visible, host, number))
 
 
 def _conflict(claims: list[_Claim], host: str, number: int) -> Problem:
-    names = ", ".join(sorted({f"{claim.document.namespace}/{claim.document.name}" for claim in claims}))
-    spoken = ", ".join(sorted({claim.protocol or "none" for claim in claims}))
+    names = ", ".join(sorted({_name(claim.document) for claim in claims}))
+    protocol_names = ", ".join(sorted({claim.protocol or "none" for claim in claims}))
     return CONFLICTING_PROTOCOL.problem(
         ("metadata", "name"),
-        f"{names} define different protocols ({spoken}) for port {number} of {host}: proxies use one of them for all",
+        f"{names} define different protocols ({protocol_names}) for port {number} of {host}: proxies use one of them for all",
     )
-
-
-def _scopes(export_to: tuple[str, ...], own: str) -> set[str]:
-    """The namespaces that see the ServiceEntry; ``*`` means all."""
-    if not export_to or "*" in export_to:
-        return {"*"}
-    return {own if each == "." else each for each in export_to}
 
 
 BUILT_IN: Final = frozenset({"Mock", "Kubernetes", "External"})
@@ -331,13 +325,13 @@ NAME: Final = "meshnetworks"
 """Istio's name for the resource with the network settings."""
 
 
-def mesh_networks(facts: AnalyzerContext) -> Iterable[Finding]:
+def mesh_networks(context: AnalyzerContext) -> Iterable[Finding]:
     """Finds registries in MeshNetworks that are not known clusters."""
     known = set(BUILT_IN)
-    for document in facts.all(Secret):
+    for document in context.all(Secret):
         if document.labels.get(LABEL) == "true":
             known |= {*document.resource.data, *document.resource.stringData}
-    for document in facts.all(ConfigMap):
+    for document in context.all(ConfigMap):
         networks = document.resource.meshNetworks
         for name, network in networks.networks.items() if networks is not None else ():
             for index, endpoints in enumerate(network.endpoints):
@@ -349,11 +343,11 @@ def mesh_networks(facts: AnalyzerContext) -> Iterable[Finding]:
                         yield attrs.evolve(finding, resource=f"MeshNetworks {document.namespace}/{NAME}")
 
 
-def services(facts: AnalyzerContext) -> Iterable[Finding]:
+def services(context: AnalyzerContext) -> Iterable[Finding]:
     """Finds services that differ between clusters, so that the result of a call depends on the cluster of the caller."""
-    config = facts.mesh.config
-    for document in facts.all(Service):
-        if is_local(f"{document.name}.{document.namespace}.svc.{facts.mesh.domain}", config.serviceSettings):
+    config = context.mesh.config
+    for document in context.all(Service):
+        if is_local(f"{document.name}.{document.namespace}.svc.{context.mesh.domain}", config.serviceSettings):
             continue  # Callers always use the service of their own cluster.
         others = {each.cluster: _differences(document.resource, each.resource) for each in document.elsewhere}
         differing = {name: found for name, found in others.items() if found}
@@ -370,7 +364,7 @@ def _differences(one: Service, other: Service) -> tuple[str, ...]:
         ("the types differ", one.type or "ClusterIP", other.type or "ClusterIP"),
         ("the ports differ", _ports(one), _ports(other)),
     )
-    return tuple(reason for reason, mine, theirs in compared if mine != theirs)
+    return tuple(reason for reason, value, other_value in compared if value != other_value)
 
 
 def _ports(service: Service) -> frozenset[tuple[str, int, str, str]]:

@@ -23,11 +23,11 @@ NO_EMPTY_PROVIDERS: Final = Code(
 )
 
 
-def telemetry_providers(facts: AnalyzerContext) -> Iterable[Finding]:
+def telemetry_providers(context: AnalyzerContext) -> Iterable[Finding]:
     """Finds access logging without a provider in the Telemetry or in MeshConfig."""
-    if facts.mesh.config.defaultProviders.accessLogging:
+    if context.mesh.config.defaultProviders.accessLogging:
         return
-    for document in facts.all(Telemetry):
+    for document in context.all(Telemetry):
         for index, logging in enumerate(document.resource.accessLogging):
             if not logging.disabled and not logging.providers:
                 path = ("spec", "accessLogging", index)

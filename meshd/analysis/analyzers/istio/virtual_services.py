@@ -11,12 +11,13 @@ Source of the other analyses: ``gateways.go``, ``jwtclaimroute.go``, ``conflicti
 from __future__ import annotations
 
 from collections.abc import Callable, Hashable, Iterable, Iterator, Mapping, Sequence
+from operator import itemgetter
 from typing import Final, TypeAlias
 
 import attrs
 
 from meshd.analysis.analyzers.context import Analyzer, AnalyzerContext, finding_of, findings_of
-from meshd.analysis.analyzers.index import HostIndex, destinations
+from meshd.analysis.analyzers.index import EVERYWHERE, HostIndex, destinations, exported_to
 from meshd.analysis.analyzers.istio.destination_rules import labels_behind
 from meshd.config.kinds.fields import StringMatch
 from meshd.config.kinds.networking.proxies import Gateway
@@ -34,7 +35,7 @@ from meshd.config.kinds.security import RequestAuthentication
 from meshd.config.model.codes import Code
 from meshd.config.model.discovery.workloads import selects
 from meshd.config.model.findings import Finding
-from meshd.config.model.hosts import NameIndex
+from meshd.config.model.hosts import MESH, NameIndex
 from meshd.config.validation.matches import is_claim
 from meshd.config.yaml.document import Document, Key, Origin, Path
 from meshd.text import similar_names
@@ -81,7 +82,7 @@ HOST_NOT_IN_GATEWAY: Final = Code(
     "A VirtualService is bound to a Gateway that serves none of its hosts.",
     "Add the host to a server of the Gateway, or correct the host or the gateway name.",
 )
-SUBSET_PASSED_BY: Final = Code(
+SUBSET_BYPASSED: Final = Code(
     "IST0140",
     "IngressRouteRulesNotAffected",
     Level.WARNING,
@@ -112,14 +113,14 @@ HOST_WITHOUT_GATEWAY: Final = Code(
 )
 
 
-def unreachable_rules(facts: AnalyzerContext) -> Iterable[Finding]:
+def unreachable_rules(context: AnalyzerContext) -> Iterable[Finding]:
     """Finds rules of VirtualServices that are never used, and matches that have no effect."""
-    for document in facts.all(VirtualService):
+    for document in context.all(VirtualService):
         yield from findings_of(document, unreachable(document))
 
 
 def unreachable(document: Document) -> Iterator[Problem]:
-    """The same for one VirtualService."""
+    """The unused rules and matches of one VirtualService."""
     service: VirtualService = document.resource
     yield from _unreachable(service.http, ("spec", "http"))
     yield from _unreachable(service.tls, ("spec", "tls"))
@@ -129,40 +130,40 @@ def unreachable(document: Document) -> Iterator[Problem]:
 
 def _unreachable(routes: Sequence[HTTPRoute | TLSRoute | TCPRoute], path: Path) -> Iterator[Problem]:
     """Each message has no more detail than Istio's, so that equal findings are reported only once, as in Istio."""
-    taken: dict[Hashable, str] = {}
+    first_rule: dict[Hashable, str] = {}
     everything = False
     for index, route in enumerate(routes):
-        here, called = (*path, index), _called(route, index)
+        here, label = (*path, index), _label(route, index)
         if not route.match:
             if everything:
-                yield _rule(here, called, "an earlier rule without matches also matches every request")
+                yield _rule(here, label, "an earlier rule without matches also matches every request")
             everything = True
             continue
         if everything:
-            yield _rule(here, called, "an earlier rule without matches matches every request")
+            yield _rule(here, label, "an earlier rule without matches matches every request")
             continue
         earlier = 0
         for at, match in enumerate(route.match):
             conditions = _conditions(match)
-            same = taken.setdefault(conditions, "")
+            same = first_rule.setdefault(conditions, "")
             if not same:
-                taken[conditions] = called
+                first_rule[conditions] = label
                 continue
             earlier += 1
-            message = f"match {_called(match, at)} of rule {called} has no effect: rule {same} has the same match"
+            message = f"match {_label(match, at)} of rule {label} has no effect: rule {same} has the same match"
             yield INEFFECTIVE.problem((*here, "match", at), message)
         if earlier == len(route.match):
-            yield _rule(here, called, "earlier rules have all its matches")
+            yield _rule(here, label, "earlier rules have all its matches")
 
 
-def _called(part: object, index: int) -> str:
+def _label(part: object, index: int) -> str:
     """The name of a rule or a match, or its index if it has none."""
     name = getattr(part, "name", "")
     return f'"{name}"' if name else str(index)
 
 
-def _rule(path: Path, called: str, why: str) -> Problem:
-    return UNREACHABLE.problem(path, f"rule {called} is never used: {why}")
+def _rule(path: Path, label: str, why: str) -> Problem:
+    return UNREACHABLE.problem(path, f"rule {label} is never used: {why}")
 
 
 def _conditions(match: object) -> Hashable:
@@ -184,7 +185,7 @@ class _Prefix:
     method: str
     authority: str
     others: tuple[Mapping[str, str], Mapping[str, str], Mapping[str, str]]
-    called: str
+    label: str
     """The names of the match and its rule."""
 
 
@@ -203,17 +204,17 @@ def _overlapping(routes: Sequence[HTTPRoute]) -> Iterator[Problem]:
             prefix = _prefix(match, route, index, at)
             if prefix is None:
                 continue
-            for earlier in _beginnings(seen, prefix.prefix):
+            for earlier in _shorter_prefixes(seen, prefix.prefix):
                 if _covers(earlier, prefix):
                     yield INEFFECTIVE.problem(
                         ("spec", "http", index, "match", at),
-                        f"match {prefix.called} (prefix {prefix.prefix}) is included in the earlier match "
-                        f"{earlier.called} (prefix {earlier.prefix})",
+                        f"match {prefix.label} (prefix {prefix.prefix}) is included in the earlier match "
+                        f"{earlier.label} (prefix {earlier.prefix})",
                     )
             seen.setdefault(prefix.prefix, []).append(prefix)
 
 
-def _beginnings(seen: Mapping[str, list[_Prefix]], path: str) -> list[_Prefix]:
+def _shorter_prefixes(seen: Mapping[str, list[_Prefix]], path: str) -> list[_Prefix]:
     """The earlier matches whose prefix is a shorter beginning of this path, in their order."""
     found = [each for length in range(1, len(path)) for each in seen.get(path[:length], ())]
     return sorted(found, key=lambda each: (each.rule, each.match))
@@ -228,8 +229,8 @@ def _prefix(match: HTTPMatchRequest, route: HTTPRoute, rule: int, at: int) -> _P
         {name: _text(each) for name, each in match.withoutHeaders.items()},
     )
     method = _text(match.method) or "=GET"
-    called = f"{_called(match, at)} of rule {_called(route, rule)}"
-    return _Prefix(rule, at, match.uri.prefix, match.port, method, _text(match.authority), others, called)
+    label = f"{_label(match, at)} of rule {_label(route, rule)}"
+    return _Prefix(rule, at, match.uri.prefix, match.port, method, _text(match.authority), others, label)
 
 
 def _text(match: StringMatch | None) -> str:
@@ -257,18 +258,16 @@ def _all_cover(earlier: Mapping[str, str], later: Mapping[str, str]) -> bool:
 INTERNAL = "~istio-autogenerated-k8s-gateway~"
 """Part of the names of Gateways that Istio generates from Gateways of the Gateway API."""
 
-MESH = "mesh"
 
-
-def gateways(facts: AnalyzerContext) -> Iterable[Finding]:
+def gateways(context: AnalyzerContext) -> Iterable[Finding]:
     """Finds gateways that do not exist, that serve none of the hosts, or that Istio generated."""
-    served = _Served(facts)
-    for document in facts.all(VirtualService):
+    served = _GatewayHosts(context)
+    for document in context.all(VirtualService):
         if document.resource.gateways:
-            yield from findings_of(document, _gateways(facts, served, document))
+            yield from findings_of(document, _gateways(context, served, document))
 
 
-def _gateways(facts: AnalyzerContext, served: _Served, document: Document) -> Iterator[Problem]:
+def _gateways(context: AnalyzerContext, served: _GatewayHosts, document: Document) -> Iterator[Problem]:
     service: VirtualService = document.resource
     for index, name in enumerate(service.gateways):
         path = ("spec", "gateways", index)
@@ -280,7 +279,7 @@ def _gateways(facts: AnalyzerContext, served: _Served, document: Document) -> It
             continue
         key = gateway_key(name, document.namespace)
         if not served.knows(key):
-            if any(facts.has("Gateway", group, *key) for group in (NETWORKING, GATEWAY_API)):
+            if any(context.has("Gateway", group, *key) for group in (NETWORKING, GATEWAY_API)):
                 continue  # It exists, but it is invalid.
             yield NOT_FOUND.problem(
                 path, f'there is no gateway "{name}", so these routes have no effect there', at_value=True
@@ -289,14 +288,14 @@ def _gateways(facts: AnalyzerContext, served: _Served, document: Document) -> It
             yield _not_served(service.hosts, "/".join(key), path)
 
 
-class _Served:
+class _GatewayHosts:
     """The hosts that gateways serve, and the namespaces of the VirtualServices for which they do.
 
     Each gateway is indexed once.
     """
 
-    def __init__(self, facts: AnalyzerContext) -> None:
-        self._facts = facts
+    def __init__(self, context: AnalyzerContext) -> None:
+        self._facts = context
         self._by_gateway: dict[tuple[str, str], NameIndex[str] | None] = {}
 
     def knows(self, key: tuple[str, str]) -> bool:
@@ -327,18 +326,20 @@ class _Served:
         return [(each.hostname or "*", "") for each in gateway.resource.listeners]
 
 
-def hosts_without_gateway(facts: AnalyzerContext) -> Iterable[Finding]:
+def hosts_without_gateway(context: AnalyzerContext) -> Iterable[Finding]:
     """Finds hosts that none of a VirtualService's gateways serves, although they serve its other hosts."""
-    served = _Served(facts)
-    for document in facts.all(VirtualService):
+    served = _GatewayHosts(context)
+    for document in context.all(VirtualService):
         service: VirtualService = document.resource
         if not service.gateways or MESH in service.gateways:
             continue
         keys = [gateway_key(name, document.namespace) for name in service.gateways]
-        lost = [host for host in service.hosts if not any(served.serves(key, host, document.namespace) for key in keys)]
-        if len(lost) == len(service.hosts) or not all(served.knows(key) for key in keys):
+        unserved = [
+            host for host in service.hosts if not any(served.serves(key, host, document.namespace) for key in keys)
+        ]
+        if len(unserved) == len(service.hosts) or not all(served.knows(key) for key in keys):
             continue
-        for host in lost:
+        for host in unserved:
             path = ("spec", "hosts", service.hosts.index(host))
             message = f"none of the gateways {', '.join(service.gateways)} serves {host}"
             yield finding_of(document, HOST_WITHOUT_GATEWAY.problem(path, message, at_value=True))
@@ -363,17 +364,17 @@ def gateway_key(name: str, namespace: str) -> tuple[str, str]:
     return (namespace, name)
 
 
-def claim_routes(facts: AnalyzerContext) -> Iterable[Finding]:
+def claim_routes(context: AnalyzerContext) -> Iterable[Finding]:
     """Finds claims in matches for gateways whose workloads verify no tokens."""
     selectors: dict[str, list[Mapping[str, str]]] = {}
-    for document in facts.all(RequestAuthentication):
+    for document in context.all(RequestAuthentication):
         selector = document.resource.selector
         selectors.setdefault(document.namespace, []).append(selector.matchLabels if selector is not None else {})
-    gateways = {(document.namespace, document.name): document.resource for document in facts.all(Gateway)}
-    for document in facts.all(VirtualService):
+    gateways = {(document.namespace, document.name): document.resource for document in context.all(Gateway)}
+    for document in context.all(VirtualService):
         found = next(_claims(document.resource), None)
         if found is not None:
-            yield from findings_of(document, _unverified(facts, document, found, gateways, selectors))
+            yield from findings_of(document, _unverified(context, document, found, gateways, selectors))
 
 
 def _claims(service: VirtualService) -> Iterator[tuple[Path, str]]:
@@ -387,7 +388,7 @@ def _claims(service: VirtualService) -> Iterator[tuple[Path, str]]:
 
 
 def _unverified(
-    facts: AnalyzerContext,
+    context: AnalyzerContext,
     document: Document,
     claim: tuple[Path, str],
     gateways: Mapping[tuple[str, str], Gateway],
@@ -399,21 +400,17 @@ def _unverified(
         gateway = gateways.get(key)
         if written == MESH or gateway is None:
             continue
-        for known in facts.pods.select(gateway.selector):
-            asked = (*selectors.get(facts.mesh.root_namespace, ()), *selectors.get(known.namespace, ()))
-            if not any(selects(selector.items(), known.labels) for selector in asked):
+        for workload in context.pods.select(gateway.selector):
+            verifying = (*selectors.get(context.mesh.root_namespace, ()), *selectors.get(workload.namespace, ()))
+            if not any(selects(selector.items(), workload.labels) for selector in verifying):
                 yield NOT_AUTHENTICATED.problem(
                     path,
                     f"the route matches {name} at {'/'.join(key)}, but no RequestAuthentication verifies tokens for "
-                    f"its workload {known.namespace}/{known.name}, so the claim is never present",
+                    f"its workload {workload.namespace}/{workload.name}, so the claim is never present",
                 )
 
 
-EVERYWHERE = "*"
-"""The scope of VirtualServices that all namespaces see."""
-
-
-def conflicting_hosts(facts: AnalyzerContext) -> Iterable[Finding]:
+def conflicting_hosts(context: AnalyzerContext) -> Iterable[Finding]:
     """Finds hosts that two VirtualServices define for the sidecars of one namespace.
 
     It reports each VirtualService once. Two VirtualServices that all namespaces see conflict only if the host is
@@ -421,97 +418,80 @@ def conflicting_hosts(facts: AnalyzerContext) -> Iterable[Finding]:
     matches the other's host.
     """
     claims: dict[tuple[str, str], list[tuple[Document, int]]] = {}
-    for document in facts.all(VirtualService):
+    for document in context.all(VirtualService):
         service: VirtualService = document.resource
         if service.gateways and MESH not in service.gateways:
             continue
         for index, written in enumerate(service.hosts):
-            host = facts.hosts.resolve(written, document.namespace)
-            for scope in _scopes(document):
+            host = context.hosts.resolve(written, document.namespace)
+            for scope in exported_to(service.exportTo, document.namespace):
                 claims.setdefault((scope, host), []).append((document, index))
     public = NameIndex((host, claimants) for (scope, host), claimants in claims.items() if scope == EVERYWHERE)
     reported: set[Origin] = set()
-    for (scope, host), claimants in sorted(claims.items(), key=_by_name):
+    for (scope, host), claimants in sorted(claims.items(), key=itemgetter(0)):
         wider = [] if scope == EVERYWHERE else [claim for each in public.overlapping(host) for claim in each]
-        rivals = {document.key: document for document, _ in (*claimants, *wider)}
-        for document, index in sorted((*claimants, *wider), key=_by_object) if len(rivals) > 1 else ():
+        conflicting = {document.key: document for document, _ in (*claimants, *wider)}
+        for document, index in sorted((*claimants, *wider), key=_by_object) if len(conflicting) > 1 else ():
             if document.origin not in reported:
                 reported.add(document.origin)
-                yield _conflict(host, document, index, rivals.values())
-
-
-def _by_name(entry: tuple[tuple[str, str], object]) -> tuple[str, str]:
-    return entry[0]
+                yield _conflict(host, document, index, conflicting.values())
 
 
 def _by_object(claim: tuple[Document, int]) -> tuple[Origin, int]:
     return claim[0].origin, claim[1]
 
 
-def _conflict(host: str, document: Document, index: int, rivals: Iterable[Document]) -> Finding:
-    names = ",".join(sorted(f"{each.namespace}/{each.name}" for each in rivals))
-    return Finding(
-        CONFLICTING_HOSTS.code,
-        CONFLICTING_HOSTS.level,
-        f"{names} all define {host} for the same sidecars, which use only the oldest of them: merge them",
-        str(document.key),
-        document.origin_of(("spec", "hosts", index)),
-    )
-
-
-def _scopes(document: Document) -> Iterable[str]:
-    """The namespaces that see a VirtualService."""
-    export_to = document.resource.exportTo
-    if not export_to or EVERYWHERE in export_to:
-        return (EVERYWHERE,)
-    return sorted({document.namespace if each == "." else each for each in export_to})
+def _conflict(host: str, document: Document, index: int, conflicting: Iterable[Document]) -> Finding:
+    names = ",".join(sorted(f"{each.namespace}/{each.name}" for each in conflicting))
+    message = f"{names} all define {host} for the same sidecars, which use only the oldest of them: merge them"
+    return finding_of(document, CONFLICTING_HOSTS.problem(("spec", "hosts", index), message))
 
 
 MOST_NAMES = 2000
 """The most services among which to search for a similar name."""
 
 
-def destination_hosts(facts: AnalyzerContext) -> Iterable[Finding]:
+def destination_hosts(context: AnalyzerContext) -> Iterable[Finding]:
     """Finds hosts and ports that do not exist, missing port numbers, and subsets that do not apply at a gateway."""
-    with_subsets = _with_subsets(facts)
-    for document in facts.all(VirtualService):
-        yield from findings_of(document, _of_each(facts, document, _host))
+    with_subsets = _with_subsets(context)
+    for document in context.all(VirtualService):
+        yield from findings_of(document, _of_each(context, document, _host))
         if document.resource.gateways:
-            yield from findings_of(document, _passed_by(facts, document, with_subsets))
+            yield from findings_of(document, _bypassed_subsets(context, document, with_subsets))
 
 
-def destination_subsets(facts: AnalyzerContext) -> Iterable[Finding]:
+def destination_subsets(context: AnalyzerContext) -> Iterable[Finding]:
     """Finds subsets that no DestinationRule defines."""
-    for document in facts.all(VirtualService):
-        yield from findings_of(document, _of_each(facts, document, _subset))
+    for document in context.all(VirtualService):
+        yield from findings_of(document, _of_each(context, document, _subset))
 
 
 Check: TypeAlias = Callable[[AnalyzerContext, Document, Destination, Path], Iterator[Problem]]
 
 
-def _of_each(facts: AnalyzerContext, document: Document, check: Check) -> Iterator[Problem]:
+def _of_each(context: AnalyzerContext, document: Document, check: Check) -> Iterator[Problem]:
     """The problems of each destination.
 
     Istio has no line numbers for ``mirrors``, so it reports equal problems of them once.
     """
-    said: set[str] = set()
+    reported: set[str] = set()
     for path, destination in destinations(document.resource):
-        for problem in check(facts, document, destination, path):
+        for problem in check(context, document, destination, path):
             if "mirrors" not in path:
                 yield problem
-            elif problem.message not in said:
-                said.add(problem.message)
+            elif problem.message not in reported:
+                reported.add(problem.message)
                 yield problem
 
 
-def _host(facts: AnalyzerContext, document: Document, target: Destination, path: Path) -> Iterator[Problem]:
-    found = facts.known.find(target.host, document)
+def _host(context: AnalyzerContext, document: Document, target: Destination, path: Path) -> Iterator[Problem]:
+    found = context.istio_hosts.find(target.host, document)
     if found is None:
         # Istio has another message for mirrors, but the meaning is the same.
-        hidden = facts.hosts.why_hidden(facts.hosts.resolve(target.host, document.namespace), document.namespace)
+        hidden = context.hosts.why_hidden(context.hosts.resolve(target.host, document.namespace), document.namespace)
         message = f"{hidden}; until then, {_effect(path)}"
         if not hidden:
-            remedy = _full_name(facts.hosts, target.host, document.namespace)
+            remedy = _full_name(context.hosts, target.host, document.namespace)
             message = f'no service has the host "{target.host}"{remedy}: {_effect(path)}'
         yield NOT_FOUND.problem((*path, "host"), message, at_value=True)
         return
@@ -534,10 +514,10 @@ def _effect(path: Path) -> str:
     return "the proxy cannot mirror requests to it, so the copies are lost" if mirrored else "requests for it get 503"
 
 
-def _with_subsets(facts: AnalyzerContext) -> dict[str, list[Document]]:
+def _with_subsets(context: AnalyzerContext) -> dict[str, list[Document]]:
     """VirtualServices that route one of their own hosts by subsets, by that host."""
     found: dict[str, list[Document]] = {}
-    for document in facts.all(VirtualService):
+    for document in context.all(VirtualService):
         service: VirtualService = document.resource
         routed = {each.destination.host for route in service.http for each in route.route if each.destination.subset}
         for host in sorted(routed.intersection(service.hosts)):
@@ -545,8 +525,8 @@ def _with_subsets(facts: AnalyzerContext) -> dict[str, list[Document]]:
     return found
 
 
-def _passed_by(
-    facts: AnalyzerContext, document: Document, with_subsets: dict[str, list[Document]]
+def _bypassed_subsets(
+    context: AnalyzerContext, document: Document, with_subsets: dict[str, list[Document]]
 ) -> Iterator[Problem]:
     """Finds routes of a gateway to a host whose subsets another VirtualService selects, but only for sidecars."""
     for index, route in enumerate(document.resource.http):
@@ -554,9 +534,9 @@ def _passed_by(
             if each.destination.subset:
                 continue
             for other in with_subsets.get(each.destination.host, ()):
-                if _chooses_everything(facts, other, each.destination.host):
+                if _chooses_everything(context, other, each.destination.host):
                     continue
-                yield SUBSET_PASSED_BY.problem(
+                yield SUBSET_BYPASSED.problem(
                     ("spec", "http", index, "route", at, "destination", "host"),
                     f"the subsets that VirtualService {other.namespace}/{other.name} selects for this host do not "
                     "apply to requests from a gateway: set the subset here",
@@ -564,23 +544,23 @@ def _passed_by(
                 )
 
 
-def _full_name(known: HostIndex, written: str, namespace: str) -> str:
+def _full_name(index: HostIndex, written: str, namespace: str) -> str:
     """The full name of a short host, or a similar host that exists. Hosts that the namespace cannot use are named as such."""
-    host = known.resolve(written, namespace)
+    host = index.resolve(written, namespace)
     name = written.partition(".")[0]
-    alike = [name] if name in known.named else []
-    if not alike and len(known.named) <= MOST_NAMES:
-        alike = similar_names(name, known.named, cutoff=0.8)
-    if alike:
-        meant = known.named[alike[0]]
-        hidden = known.why_hidden(meant, namespace)
-        return f" ({hidden})" if hidden else f" (did you mean {meant}?)"
+    similar = [name] if name in index.named else []
+    if not similar and len(index.named) <= MOST_NAMES:
+        similar = similar_names(name, index.named, cutoff=0.8)
+    if similar:
+        similar_host = index.named[similar[0]]
+        hidden = index.why_hidden(similar_host, namespace)
+        return f" ({hidden})" if hidden else f" (did you mean {similar_host}?)"
     return f" (that is {host})" if host != written else ""
 
 
-def _subset(facts: AnalyzerContext, document: Document, target: Destination, path: Path) -> Iterator[Problem]:
-    host = facts.hosts.resolve(target.host, document.namespace)
-    if target.subset and not facts.hosts.has_subset(host, target.subset):
+def _subset(context: AnalyzerContext, document: Document, target: Destination, path: Path) -> Iterator[Problem]:
+    host = context.hosts.resolve(target.host, document.namespace)
+    if target.subset and not context.hosts.has_subset(host, target.subset):
         yield NOT_FOUND.problem(
             (*path, "subset"),
             f'no DestinationRule defines the subset "{target.subset}" of {target.host}: {_effect(path)}',
@@ -588,17 +568,17 @@ def _subset(facts: AnalyzerContext, document: Document, target: Destination, pat
         )
 
 
-def _chooses_everything(facts: AnalyzerContext, document: Document, written: str) -> bool:
+def _chooses_everything(context: AnalyzerContext, document: Document, written: str) -> bool:
     """Whether each subset that a VirtualService selects for a host contains all existing workloads."""
-    host = facts.hosts.resolve(written, document.namespace)
-    workloads, _ = labels_behind(facts, host)
+    host = context.hosts.resolve(written, document.namespace)
+    workloads, _ = labels_behind(context, host)
     chosen = {
         each.destination.subset
         for route in document.resource.http
         for each in route.route
         if each.destination.host == written
     }
-    labels = [facts.hosts.subset_labels.get((host, subset)) for subset in chosen]
+    labels = [context.hosts.subset_labels.get((host, subset)) for subset in chosen]
     return bool(workloads) and all(
         each is not None and all(selects(each.items(), workload) for workload in workloads) for each in labels
     )
@@ -620,7 +600,7 @@ ANALYZERS: Final = (
     Analyzer(
         "virtualservice.DestinationHostAnalyzer",
         "destinations of VirtualServices exist and are unambiguous",
-        (NOT_FOUND, PORT_REQUIRED, SUBSET_PASSED_BY),
+        (NOT_FOUND, PORT_REQUIRED, SUBSET_BYPASSED),
         destination_hosts,
     ),
     Analyzer(

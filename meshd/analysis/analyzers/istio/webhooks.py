@@ -15,6 +15,7 @@ from typing import Any, Final
 import attrs
 
 from meshd.analysis.analyzers.context import Analyzer, AnalyzerContext, finding_of, findings_of
+from meshd.analysis.analyzers.istio.annotations import INJECT
 from meshd.analysis.analyzers.istio.injection import INJECTION, REVISION
 from meshd.config.kinds.fields import Map, look_up
 from meshd.config.kinds.problems import Level, Problem
@@ -105,58 +106,58 @@ _PORT: Final = re.compile(r"(:[0-9]*)?")
 class Url:
     """The result of reading a URL.
 
-    ``host`` has no brackets and no port; it is "" if the URL has no host. ``wrong`` is the reason why the URL is
+    ``host`` has no brackets and no port; it is "" if the URL has no host. ``error`` is the reason why the URL is
     invalid, or "".
     """
 
     host: str = ""
-    wrong: str = ""
+    error: str = ""
 
 
-def read_url(text: str) -> Url:
+def parse_url(text: str) -> Url:
     """The host of a URL."""
     if _CONTROL.search(text):
-        return Url(wrong="it contains a control character")
+        return Url(error="it contains a control character")
     text = text.partition("#")[0]
     if text.startswith(":"):
-        return Url(wrong="it has no scheme before the colon")
+        return Url(error="it has no scheme before the colon")
     scheme = _SCHEME.match(text)
     rest = (text[scheme.end() :] if scheme is not None else text).partition("?")[0]
     if not rest.startswith("/"):
         if scheme is None and ":" in rest.partition("/")[0]:
-            return Url(wrong="it has no scheme, such as https://")
+            return Url(error="it has no scheme, such as https://")
         return Url()
     if rest.startswith("//") and (scheme is not None or not rest.startswith("///")):
         authority, slash, path = rest[2:].partition("/")
         return (
-            Url(wrong="its path contains an invalid escape sequence")
+            Url(error="its path contains an invalid escape sequence")
             if _BAD_ESCAPE.search(slash + path)
             else _host(authority)
         )
-    return Url(wrong="its path contains an invalid escape sequence") if _BAD_ESCAPE.search(rest) else Url()
+    return Url(error="its path contains an invalid escape sequence") if _BAD_ESCAPE.search(rest) else Url()
 
 
 def _host(authority: str) -> Url:
     user, at, host = authority.rpartition("@")
     if at and not _USER.fullmatch(user):
-        return Url(wrong="the user name before the @ is invalid")
+        return Url(error="the user name before the @ is invalid")
     if host.startswith("["):
         address, bracket, port = host[1:].rpartition("]")
         if not bracket:
-            return Url(wrong="a bracket is missing")
+            return Url(error="a bracket is missing")
     else:
         address, colon, port = host.rpartition(":") if ":" in host else (host, "", "")
         port = colon + port
     if not _PORT.fullmatch(port):
-        return Url(wrong=f'"{port[1:]}" is not a port')
-    return Url(address) if _HOST.fullmatch(address) else Url(wrong="its host contains an invalid character")
+        return Url(error=f'"{port[1:]}" is not a port')
+    return Url(address) if _HOST.fullmatch(address) else Url(error="its host contains an invalid character")
 
 
 _NAMESPACE_LABELS: Final[tuple[dict[str, str], ...]] = ({}, {INJECTION: "enabled"}, {INJECTION: "disabled"})
 _OBJECT_LABELS: Final[tuple[dict[str, str], ...]] = (
     {},
-    {"sidecar.istio.io/inject": "true"},
-    {"sidecar.istio.io/inject": "false"},
+    {INJECT: "true"},
+    {INJECT: "false"},
 )
 
 
@@ -167,45 +168,45 @@ def hooks(document: Document) -> Iterator[tuple[Path, Any]]:
         yield ("webhooks", index), hook
 
 
-def injectors(facts: AnalyzerContext) -> Iterable[Finding]:
+def injectors(context: AnalyzerContext) -> Iterable[Finding]:
     """Finds pods that two webhooks would inject, and webhooks whose service does not exist."""
     documents = [
         document
-        for document in facts.kind("MutatingWebhookConfiguration", ADMISSION)
+        for document in context.kind("MutatingWebhookConfiguration", ADMISSION)
         if _revisions(document)
         or any(str(look_up(hook, "name") or "").endswith("istio.io") for _, hook in hooks(document))
     ]
-    every = [(document, path, hook) for document in documents for path, hook in hooks(document)]
+    webhooks = [(document, path, hook) for document in documents for path, hook in hooks(document)]
     revisions = sorted({revision for document in documents for revision in _revisions(document)})
     overlaps: dict[int, set[tuple[str, ...]]] = {}
     for namespace in _with_revisions(_NAMESPACE_LABELS, revisions):
         for labels in _with_revisions(_OBJECT_LABELS, revisions):
             found = [
                 index
-                for index, (_, _, hook) in enumerate(every)
+                for index, (_, _, hook) in enumerate(webhooks)
                 if matches(look_up(hook, "namespaceSelector"), namespace)
                 and matches(look_up(hook, "objectSelector"), labels)
             ]
-            names = sorted({_named(every[index]) for index in found})
+            names = sorted({_named(webhooks[index]) for index in found})
             for index in found if len(names) > 1 else ():
-                others = tuple(name for name in names if name != _named(every[index]))
+                others = tuple(name for name in names if name != _named(webhooks[index]))
                 overlaps.setdefault(index, set()).add(others)
-    for index, (document, path, hook) in enumerate(every):
-        yield from findings_of(document, _injector(facts, hook, path, sorted(overlaps.get(index, ()))))
+    for index, (document, path, hook) in enumerate(webhooks):
+        yield from findings_of(document, _injector(context, hook, path, sorted(overlaps.get(index, ()))))
 
 
 def _named(entry: tuple[Document, Path, Any]) -> str:
     return f"{entry[0].name}/{look_up(entry[2], 'name')}"
 
 
-def _injector(facts: AnalyzerContext, hook: Any, path: Path, overlaps: list[tuple[str, ...]]) -> Iterator[Problem]:
+def _injector(context: AnalyzerContext, hook: Any, path: Path, overlaps: list[tuple[str, ...]]) -> Iterator[Problem]:
     for others in overlaps:
         message = f"this webhook selects the same pods as {', '.join(others)}, so they would be injected twice"
         yield INVALID_WEBHOOK.problem((*path, "name"), message, at_value=True)
     service = look_up(hook, "clientConfig", "service")
     if service is not None:
         namespace, name = str(look_up(service, "namespace") or ""), str(look_up(service, "name") or "")
-        if not facts.has("Service", "", namespace, name):
+        if not context.has("Service", "", namespace, name):
             message = f"there is no Service {namespace}/{name}, so this webhook does not work"
             yield INVALID_WEBHOOK.problem((*path, "clientConfig", "service"), message, at_value=True)
 
@@ -232,10 +233,10 @@ def _revisions(document: Document) -> set[str]:
     return found
 
 
-def external_control_plane(facts: AnalyzerContext) -> Iterable[Finding]:
+def external_control_plane(context: AnalyzerContext) -> Iterable[Finding]:
     """Checks the addresses at which a cluster reaches an external control plane."""
     for kind in ("ValidatingWebhookConfiguration", "MutatingWebhookConfiguration"):
-        for document in facts.kind(kind, ADMISSION):
+        for document in context.kind(kind, ADMISSION):
             if _is_istios(kind, document.name):
                 for path, hook in hooks(document):
                     yield from findings_of(document, _address(hook, path))
@@ -254,29 +255,29 @@ def _address(hook: Any, path: Path) -> Iterator[Problem]:
             yield BAD_ADDRESS.problem((*path, "clientConfig"), f"the webhook {name} has no address")
         return
     where: Path = (*path, "clientConfig", "url")
-    read = read_url(str(url))
-    if read.wrong:
-        message = f'"{url}" of the webhook {name} is not a valid URL: {read.wrong}'
+    parsed = parse_url(str(url))
+    if parsed.error:
+        message = f'"{url}" of the webhook {name} is not a valid URL: {parsed.error}'
         yield BAD_ADDRESS.problem(where, message, at_value=True)
-    elif is_ip(read.host):
-        message = f"{read.host} is an IP address instead of a hostname, which is not suitable for production"
+    elif is_ip(parsed.host):
+        message = f"{parsed.host} is an IP address instead of a hostname, which is not suitable for production"
         yield ADDRESS_IS_NO_NAME.problem(where, f"the webhook {name}: {message}", at_value=True)
 
 
-def automatic_images(facts: AnalyzerContext) -> Iterable[Finding]:
+def automatic_images(context: AnalyzerContext) -> Iterable[Finding]:
     """Finds pods with ``image: auto`` that no injection replaces."""
     injectors = [
         hook
-        for document in facts.kind("MutatingWebhookConfiguration", ADMISSION)
+        for document in context.kind("MutatingWebhookConfiguration", ADMISSION)
         for _, hook in hooks(document)
         if str(look_up(hook, "name") or "").endswith("istio.io")
     ]
-    for known in facts.pods.everything:
-        document = known.document
-        index = next((at for at, each in enumerate(known.containers) if _is_automatic(each)), None)
+    for workload in context.pods.everything:
+        document = workload.document
+        index = next((at for at, each in enumerate(workload.containers) if _is_automatic(each)), None)
         if document is None or index is None:
             continue
-        path = (*known.path, "containers", index, "image")
+        path = (*workload.path, "containers", index, "image")
         if document.kind == "Pod":
             message = (
                 'injection did not replace the image "auto", so the pod cannot run: repair injection, then '
@@ -284,11 +285,11 @@ def automatic_images(facts: AnalyzerContext) -> Iterable[Finding]:
             )
             yield finding_of(document, AUTO_IN_POD.problem(path, message, at_value=True))
         elif document.kind == "Deployment":
-            namespace = facts.namespaces.get(known.namespace)
+            namespace = context.namespaces.get(workload.namespace)
             labels = namespace.labels if namespace is not None else {}
             if not any(
                 matches(look_up(hook, "namespaceSelector"), labels)
-                and matches(look_up(hook, "objectSelector"), known.labels)
+                and matches(look_up(hook, "objectSelector"), workload.labels)
                 for hook in injectors
             ):
                 message = 'injection would replace the image "auto", but no webhook of Istio selects these pods'

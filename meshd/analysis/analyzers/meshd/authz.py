@@ -64,8 +64,8 @@ NOT_IDENTITY: Final = ("notPrincipals", "notNamespaces", "notServiceAccounts", "
 IDENTITY_KEYS: Final = frozenset(
     {"source.principal", "source.namespace", "source.serviceAccount", "source.trustDomain"}
 )
-OF_REQUESTS: Final = ("hosts", "notHosts", "methods", "notMethods", "paths", "notPaths")
-OF_TOKENS: Final = ("requestPrincipals", "notRequestPrincipals")
+REQUEST_FIELDS: Final = ("hosts", "notHosts", "methods", "notMethods", "paths", "notPaths")
+TOKEN_FIELDS: Final = ("requestPrincipals", "notRequestPrincipals")
 
 
 @attrs.frozen
@@ -77,39 +77,39 @@ class PolicyPorts:
     ports: tuple[tuple[DescribedWorkload, ServedPort], ...] = ()
 
 
-def ports_of_policy(facts: AnalyzerContext, document: Document) -> PolicyPorts | None:
-    """The reach of a policy; None if it has targets instead of workloads."""
+def ports_of_policy(context: AnalyzerContext, document: Document) -> PolicyPorts | None:
+    """The workloads and ports of a policy; None if it has targets instead of workloads."""
     policy: AuthorizationPolicy | PeerAuthentication = document.resource
     if isinstance(policy, AuthorizationPolicy) and (policy.targetRef is not None or policy.targetRefs):
         return None
     selector = dict(policy.selector.matchLabels) if policy.selector is not None else {}
     # Workloads of a namespace with the same labels are checked once.
-    known = {(each.namespace, each.labels): each for each in facts.workloads.selected(document.namespace, selector)}
+    known = {(each.namespace, each.labels): each for each in context.workloads.selected(document.namespace, selector)}
     if not known:
         return PolicyPorts(((document.namespace, tuple(sorted(selector.items()))),))
     return PolicyPorts(
         tuple((each.namespace, each.labels) for each in known.values()),
-        tuple((each, served) for each in known.values() for served in facts.workloads.ports(each)),
+        tuple((each, served) for each in known.values() for served in context.workloads.ports(each)),
     )
 
 
-def identities(facts: AnalyzerContext) -> Iterable[Finding]:
+def identities(context: AnalyzerContext) -> Iterable[Finding]:
     """Finds rules with identities on ports that accept callers without one."""
-    if not facts.all(PeerAuthentication):
+    if not context.all(PeerAuthentication):
         return  # No resource configures mTLS here, so it is configured elsewhere.
-    for document in facts.all(AuthorizationPolicy):
-        reach = ports_of_policy(facts, document) if _asks_identity(document.resource) else None
-        if reach is not None:
+    for document in context.all(AuthorizationPolicy):
+        scope = ports_of_policy(context, document) if _uses_identity(document.resource) else None
+        if scope is not None:
             modes = {
-                facts.workloads.mode(each.namespace, each.labels, served.number) for each, served in reach.ports
-            } or {facts.workloads.mode(namespace, labels, 0) for namespace, labels in reach.labels}
+                context.workloads.mode(each.namespace, each.labels, served.number) for each, served in scope.ports
+            } or {context.workloads.mode(namespace, labels, 0) for namespace, labels in scope.labels}
             yield from findings_of(document, _identities(document.resource, modes))
 
 
-def _asks_identity(policy: AuthorizationPolicy) -> bool:
-    return any(_given(source, (*IDENTITY, *NOT_IDENTITY)) for rule in policy.rules for source in _sources(rule)) or any(
-        condition.key in IDENTITY_KEYS for rule in policy.rules for condition in rule.when
-    )
+def _uses_identity(policy: AuthorizationPolicy) -> bool:
+    return any(
+        _set_fields(source, (*IDENTITY, *NOT_IDENTITY)) for rule in policy.rules for source in _sources(rule)
+    ) or any(condition.key in IDENTITY_KEYS for rule in policy.rules for condition in rule.when)
 
 
 def _sources(rule: Rule) -> Iterator[Source]:
@@ -120,7 +120,7 @@ def _operations(rule: Rule) -> Iterator[Operation]:
     return (each.operation for each in rule.to if each.operation is not None)
 
 
-def _given(value: Source | Operation, names: Sequence[str]) -> list[str]:
+def _set_fields(value: Source | Operation, names: Sequence[str]) -> list[str]:
     return [name for name in names if getattr(value, name)]
 
 
@@ -131,8 +131,8 @@ def _identities(policy: AuthorizationPolicy, modes: set[MutualTLSMode]) -> Itera
         for at, each in enumerate(rule.from_):
             source = each.source
             path: Path = ("spec", "rules", index, "from", at, "source")
-            positive = _given(source, IDENTITY) if source is not None else []
-            negative = _given(source, NOT_IDENTITY) if source is not None else []
+            positive = _set_fields(source, IDENTITY) if source is not None else []
+            negative = _set_fields(source, NOT_IDENTITY) if source is not None else []
             if policy.action is Action.ALLOW and positive and plain_only:
                 yield IDENTITY_WITHOUT_MTLS.problem(
                     (*path, positive[0]),
@@ -160,17 +160,17 @@ def _modes(modes: set[MutualTLSMode]) -> str:
     )
 
 
-def requests_on_tcp(facts: AnalyzerContext) -> Iterable[Finding]:
+def requests_on_tcp(context: AnalyzerContext) -> Iterable[Finding]:
     """Finds rules with request attributes for ports on which the proxy sees no requests."""
-    if facts.lost("AuthorizationPolicy"):
+    if context.has_unreadable("AuthorizationPolicy"):
         return  # An unreadable policy may allow connections that the others do not.
-    documents = [each for each in facts.all(AuthorizationPolicy) if _in_force(each)]
-    reaches = [(each, reach) for each in documents if (reach := ports_of_policy(facts, each)) is not None]
-    surviving = _surviving(reaches)
-    for document, reach in reaches:
-        opaque = [(known, served) for known, served in reach.ports if _is_opaque(served)]
+    documents = [each for each in context.all(AuthorizationPolicy) if _in_force(each)]
+    scopes = [(each, scope) for each in documents if (scope := ports_of_policy(context, each)) is not None]
+    allowed = _allowed_tcp_ports(scopes)
+    for document, scope in scopes:
+        opaque = [(workload, served) for workload, served in scope.ports if _is_opaque(served)]
         if opaque:
-            yield from findings_of(document, _on_tcp(document.resource, opaque, surviving))
+            yield from findings_of(document, _on_tcp(document.resource, opaque, allowed))
 
 
 def _in_force(document: Document) -> bool:
@@ -182,25 +182,25 @@ def _is_opaque(served: ServedPort) -> bool:
     return bool(served.number) and (served.port.protocol is Protocol.TCP or served.port.protocol.tls)
 
 
-def _surviving(reaches: Sequence[tuple[Document, PolicyPorts]]) -> set[tuple[str, SortedLabels, int]]:
+def _allowed_tcp_ports(scopes: Sequence[tuple[Document, PolicyPorts]]) -> set[tuple[str, SortedLabels, int]]:
     """The ports without requests to which some ALLOW rule still applies."""
     found: set[tuple[str, SortedLabels, int]] = set()
-    for document, reach in reaches:
+    for document, scope in scopes:
         policy: AuthorizationPolicy = document.resource
         if policy.action is not Action.ALLOW:
             continue
-        for known, served in reach.ports:
+        for workload, served in scope.ports:
             if _is_opaque(served) and any(
                 not _about_requests(rule) and _is_for(rule, served.number) for rule in policy.rules
             ):
-                found.add((known.namespace, known.labels, served.number))
+                found.add((workload.namespace, workload.labels, served.number))
     return found
 
 
 def _about_requests(rule: Rule) -> bool:
     return (
-        any(_given(operation, OF_REQUESTS) for operation in _operations(rule))
-        or any(_given(source, OF_TOKENS) for source in _sources(rule))
+        any(_set_fields(operation, REQUEST_FIELDS) for operation in _operations(rule))
+        or any(_set_fields(source, TOKEN_FIELDS) for source in _sources(rule))
         or any(condition.key.startswith("request.") for condition in rule.when)
     )
 
@@ -219,12 +219,12 @@ def _is_for(rule: Rule, port: int) -> bool:
 def _on_tcp(
     policy: AuthorizationPolicy,
     opaque: Sequence[tuple[DescribedWorkload, ServedPort]],
-    surviving: set[tuple[str, SortedLabels, int]],
+    allowed: set[tuple[str, SortedLabels, int]],
 ) -> Iterator[Problem]:
     for index, rule in enumerate(policy.rules):
         if not _about_requests(rule):
             continue
-        for known, served in opaque:
+        for workload, served in opaque:
             if not _is_for(rule, served.number):
                 continue
             where = f"port {served.number} of {served.service.name} ({served.port.protocol.value})"
@@ -236,7 +236,7 @@ def _on_tcp(
                     "HTTP",
                 )
                 break
-            if (known.namespace, known.labels, served.number) not in surviving:
+            if (workload.namespace, workload.labels, served.number) not in allowed:
                 yield REQUESTS_ON_TCP.problem(
                     ("spec", "rules", index),
                     f"on {where} the proxy sees no requests, so neither this rule nor another one allows connections "
@@ -245,37 +245,39 @@ def _on_tcp(
                 break
 
 
-def service_ports(facts: AnalyzerContext) -> Iterable[Finding]:
+def service_ports(context: AnalyzerContext) -> Iterable[Finding]:
     """Finds ports of services in fields that need ports of workloads."""
-    for document in facts.all(AuthorizationPolicy):
-        asked = list(_asked(document.resource))
-        reach = ports_of_policy(facts, document) if asked else None
-        if reach is not None:
-            yield from findings_of(document, _service_ports(reach, asked))
-    for document in facts.all(PeerAuthentication):
+    for document in context.all(AuthorizationPolicy):
+        ports = list(_named_ports(document.resource))
+        scope = ports_of_policy(context, document) if ports else None
+        if scope is not None:
+            yield from findings_of(document, _service_ports(scope, ports))
+    for document in context.all(PeerAuthentication):
         policy: PeerAuthentication = document.resource
         keys = [(number, ("spec", "portLevelMtls", number)) for number in policy.portLevelMtls]
         if keys:
-            reach = ports_of_policy(facts, document)
-            if reach is not None:
-                yield from findings_of(document, _service_ports(reach, keys))
+            scope = ports_of_policy(context, document)
+            if scope is not None:
+                yield from findings_of(document, _service_ports(scope, keys))
 
 
-def authorizer_not_called(facts: AnalyzerContext) -> Iterable[Finding]:
+def authorizer_not_called(context: AnalyzerContext) -> Iterable[Finding]:
     """Finds CUSTOM rules for ports without requests, for which an HTTP provider is never called."""
-    speaking_http = {each.name for each in facts.mesh.config.extensionProviders if each.envoyExtAuthzHttp is not None}
-    for document in facts.all(AuthorizationPolicy):
+    http_providers = {
+        each.name for each in context.mesh.config.extensionProviders if each.envoyExtAuthzHttp is not None
+    }
+    for document in context.all(AuthorizationPolicy):
         policy: AuthorizationPolicy = document.resource
         named = policy.provider.name if policy.action is Action.CUSTOM and policy.provider is not None else ""
-        reach = ports_of_policy(facts, document) if named in speaking_http else None
-        if reach is not None:
-            yield from findings_of(document, _passing(policy, named, reach))
+        scope = ports_of_policy(context, document) if named in http_providers else None
+        if scope is not None:
+            yield from findings_of(document, _unchecked_ports(policy, named, scope))
 
 
-def _passing(policy: AuthorizationPolicy, provider: str, reach: PolicyPorts) -> Iterator[Problem]:
-    meant = [rule for rule in policy.rules if not _about_requests(rule)]
-    for _, served in reach.ports:
-        if _is_opaque(served) and any(_is_for(rule, served.number) for rule in meant):
+def _unchecked_ports(policy: AuthorizationPolicy, provider: str, scope: PolicyPorts) -> Iterator[Problem]:
+    rules = [rule for rule in policy.rules if not _about_requests(rule)]
+    for _, served in scope.ports:
+        if _is_opaque(served) and any(_is_for(rule, served.number) for rule in rules):
             yield AUTHORIZER_NOT_CALLED.problem(
                 ("spec", "provider"),
                 f"connections to port {served.number} of {served.service.name} ({served.port.protocol.value}) "
@@ -284,7 +286,7 @@ def _passing(policy: AuthorizationPolicy, provider: str, reach: PolicyPorts) -> 
             )
 
 
-def _asked(policy: AuthorizationPolicy) -> Iterator[tuple[str, Path]]:
+def _named_ports(policy: AuthorizationPolicy) -> Iterator[tuple[str, Path]]:
     for index, rule in enumerate(policy.rules):
         for at, each in enumerate(rule.to):
             for name in ("ports", "notPorts"):
@@ -293,20 +295,20 @@ def _asked(policy: AuthorizationPolicy) -> Iterator[tuple[str, Path]]:
                     yield port, ("spec", "rules", index, "to", at, "operation", name, number)
 
 
-def _service_ports(reach: PolicyPorts, asked: Iterable[tuple[str, Path]]) -> Iterator[Problem]:
+def _service_ports(scope: PolicyPorts, ports: Iterable[tuple[str, Path]]) -> Iterator[Problem]:
     targets: dict[str, set[str]] = {}
-    for _, served in reach.ports:
+    for _, served in scope.ports:
         if not served.number:
             return  # A port with only a name may be any number.
         targets.setdefault(str(served.port.number), set()).add(str(served.number))
     own = {number for numbers in targets.values() for number in numbers}
-    for port, path in asked:
+    for port, path in ports:
         if port in targets and port not in own:
-            meant = " or ".join(sorted(targets[port]))
+            correct = " or ".join(sorted(targets[port]))
             yield SERVICE_PORT.problem(
                 path,
                 f"{port} is the port of a Service, but policies apply to the port of the workload, so this never "
-                f"matches; use {meant} (its targetPort)",
+                f"matches; use {correct} (its targetPort)",
                 at_value=not str(path[1]).startswith("portLevel"),
             )
 

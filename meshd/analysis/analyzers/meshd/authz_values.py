@@ -30,7 +30,7 @@ NEVER_MATCHES: Final = Code(
     "Write the value as it appears in requests: methods in capital letters, normalized paths with their first slash "
     "and without a query.",
 )
-SLIPS_THROUGH: Final = Code(
+PATH_BYPASSED: Final = Code(
     "MD0055",
     "PathSlipsThrough",
     Level.WARNING,
@@ -53,10 +53,10 @@ ORDER: Final = (NONE, BASE, MERGE, DECODE)
 """From the weakest to the strongest."""
 
 
-def mode_of(facts: AnalyzerContext) -> NormalizationType:
+def mode_of(context: AnalyzerContext) -> NormalizationType:
     """The path normalization of the mesh."""
-    chosen = facts.mesh.config.pathNormalization.normalization
-    return BASE if chosen is NormalizationType.DEFAULT else chosen
+    mode = context.mesh.config.pathNormalization.normalization
+    return BASE if mode is NormalizationType.DEFAULT else mode
 
 
 @attrs.frozen
@@ -114,10 +114,10 @@ NEVER_NORMAL: Final = (
 """Text that no normalized path contains, the weakest mode for which this is true, and the correct spelling."""
 
 
-def policy_values(facts: AnalyzerContext) -> Iterable[Finding]:
+def policy_values(context: AnalyzerContext) -> Iterable[Finding]:
     """Finds values that match nothing, and values that requests can easily bypass."""
-    mode = mode_of(facts)
-    for document in facts.all(AuthorizationPolicy):
+    mode = mode_of(context)
+    for document in context.all(AuthorizationPolicy):
         policy: AuthorizationPolicy = document.resource
         problems: list[Problem] = []
         for index, rule in enumerate(policy.rules):
@@ -142,10 +142,10 @@ def _source(source: Source, path: Path) -> Iterator[Problem]:
                     'or "*" with the beginning or the end of a principal',
                     at_value=True,
                 )
-    yield from _contrary(source, ("principals", "namespaces", "serviceAccounts", "requestPrincipals"), path)
+    yield from _fully_excluded(source, ("principals", "namespaces", "serviceAccounts", "requestPrincipals"), path)
 
 
-def _contrary(value: Source | Operation, names: Iterable[str], path: Path) -> Iterator[Problem]:
+def _fully_excluded(value: Source | Operation, names: Iterable[str], path: Path) -> Iterator[Problem]:
     """Finds lists whose values are all excluded again."""
     for name in names:
         wanted = set(getattr(value, name))
@@ -158,7 +158,7 @@ def _contrary(value: Source | Operation, names: Iterable[str], path: Path) -> It
 
 
 def _operation(operation: Operation, action: Action, mode: NormalizationType, path: Path) -> Iterator[Problem]:
-    yield from _contrary(operation, ("hosts", "ports", "methods", "paths"), path)
+    yield from _fully_excluded(operation, ("hosts", "ports", "methods", "paths"), path)
     for name in ("methods", "notMethods"):
         for index, value in enumerate(getattr(operation, name)):
             if value != value.upper():
@@ -180,7 +180,7 @@ def _operation(operation: Operation, action: Action, mode: NormalizationType, pa
                 )
     denied = "paths" if action is Action.DENY else "notPaths"
     if action in {Action.ALLOW, Action.DENY}:
-        yield from _slipping(getattr(operation, denied), mode, (*path, denied))
+        yield from _bypassed_paths(getattr(operation, denied), mode, (*path, denied))
         hosts = "hosts" if action is Action.DENY else "notHosts"
         yield from _without_port(getattr(operation, hosts), (*path, hosts))
 
@@ -202,7 +202,7 @@ def _path(value: str, mode: NormalizationType, path: Path) -> Iterator[Problem]:
         yield NEVER_MATCHES.problem(path, f'"{value}" matches no request: {why}', at_value=True)
 
 
-def _slipping(values: tuple[str, ...], mode: NormalizationType, path: Path) -> Iterator[Problem]:
+def _bypassed_paths(values: tuple[str, ...], mode: NormalizationType, path: Path) -> Iterator[Problem]:
     """Finds denied paths that requests can reach with another spelling."""
     listed = set(values)
     for index, value in enumerate(values):
@@ -218,7 +218,7 @@ def _slipping(values: tuple[str, ...], mode: NormalizationType, path: Path) -> I
         exact = [] if value.endswith(("*", "/")) else [f"{value}/"]
         samples += [each for each in exact if not any(_matches(other, each) for other in listed)]
         if samples:
-            yield SLIPS_THROUGH.problem(
+            yield PATH_BYPASSED.problem(
                 (*path, index),
                 f"{_quoted(samples)} {'bypasses' if len(samples) == 1 else 'bypass'} this rule and reach{'es' if len(samples) == 1 else ''} a server that may treat {'it' if len(samples) == 1 else 'them'} as "
                 f'"{value}": {_remedy(value, mode, exact=bool(exact) and samples[-1] == exact[0])}',
@@ -283,7 +283,7 @@ ANALYZERS: Final = (
     Analyzer(
         "meshd.PolicyValues",
         "values in policies match requests, and requests cannot bypass them",
-        (NEVER_MATCHES, SLIPS_THROUGH, HOST_WITHOUT_PORT),
+        (NEVER_MATCHES, PATH_BYPASSED, HOST_WITHOUT_PORT),
         policy_values,
     ),
 )

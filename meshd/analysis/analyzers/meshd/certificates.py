@@ -1,6 +1,6 @@
 """Certificates in Secrets and files that Gateways, DestinationRules and the MeshConfig name: missing and unused ones, and those that clients or servers refuse, now or soon. Pure.
 
-``meshd.certs.tls.served`` decides about each certificate. The analyses need the current time, and load
+``meshd.certs.tls.served`` decides about each certificate. The analyzers need the current time, and load
 the library for certificates only if there is one.
 """
 
@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Any, Final
 import attrs
 
 from meshd.analysis.analyzers.context import Analyzer, AnalyzerContext, finding_of, findings_of
+from meshd.analysis.analyzers.index import tls_blocks
 from meshd.analysis.analyzers.istio.gateways import BAD_CREDENTIAL, unusable_credential, why_unusable
 from meshd.analysis.analyzers.istio.virtual_services import gateway_key
 from meshd.config.kinds.fields import UntypedResource, look_up
@@ -24,7 +25,6 @@ from meshd.config.kinds.networking.destination_rule import (
     ClientTLSmode,
     ClientTLSSettings,
     DestinationRule,
-    TrafficPolicy,
 )
 from meshd.config.kinds.networking.proxies import Gateway, Server, ServerTLSmode, ServerTLSSettings
 from meshd.config.kinds.networking.virtual_service import VirtualService
@@ -113,7 +113,7 @@ def _fields(pem: str) -> list[tuple[str, CertificateFields]]:
 
 
 @attrs.frozen
-class Material:
+class KeyPair:
     """A certificate of a Secret or of files. ``name`` describes its place."""
 
     name: str
@@ -126,13 +126,13 @@ class Material:
 class CertificateLookup:
     """Finds the certificates that resources name."""
 
-    facts: AnalyzerContext
+    context: AnalyzerContext
 
     @cached_property
     def secrets(self) -> dict[str, dict[str, Document]]:
         """The Secrets by name and namespace."""
         found: dict[str, dict[str, Document]] = {}
-        for document in self.facts.all(Secret):
+        for document in self.context.all(Secret):
             found.setdefault(document.name, {})[document.namespace] = document
         return found
 
@@ -140,7 +140,7 @@ class CertificateLookup:
     def authorities(self) -> dict[bytes, dict[str, None]]:
         """The CA certificates of all Secrets by their names: intermediates of chains, and trusted ones."""
         found: dict[bytes, dict[str, None]] = {}
-        for document in self.facts.all(Secret):
+        for document in self.context.all(Secret):
             chain = _fields(value_of(document.resource, "tls.crt", "cert"))
             for text, fields in (*chain[1:], *_fields(value_of(document.resource, "ca.crt", "cacert"))):
                 found.setdefault(fields.subject, {})[text] = None
@@ -160,28 +160,28 @@ class CertificateLookup:
         found = self.secrets.get(short if slash else name, {})
         if slash:
             return found.get(space)
-        there = [found[each] for each in namespaces if each in found]
-        return there[0] if there else next(iter(found.values())) if len(found) == 1 else None
+        candidates = [found[each] for each in namespaces if each in found]
+        return candidates[0] if candidates else next(iter(found.values())) if len(found) == 1 else None
 
-    def of_secret(self, document: Document) -> Material:
+    def of_secret(self, document: Document) -> KeyPair:
         """The certificate of a Secret."""
         secret: Secret = document.resource
         certificate, key = value_of(secret, "tls.crt", "cert"), value_of(secret, "tls.key", "key")
         name = f"the Secret {document.namespace}/{document.name}"
-        return Material(name, certificate, key, RENEWED_BY in document.annotations)
+        return KeyPair(name, certificate, key, RENEWED_BY in document.annotations)
 
-    def of_files(self, certificate: str, key: str) -> Material | None:
+    def of_files(self, certificate: str, key: str) -> KeyPair | None:
         """The certificate of files; None if this machine does not have them."""
-        text = self.facts.read_file(certificate) if certificate else ""
-        return Material(f"the file {certificate}", text, self.facts.read_file(key) if key else "") if text else None
+        text = self.context.read_file(certificate) if certificate else ""
+        return KeyPair(f"the file {certificate}", text, self.context.read_file(key) if key else "") if text else None
 
     def problems(
-        self, path: Path, served: Material, hosts: tuple[str, ...] = (), others: tuple[str, ...] = ()
+        self, path: Path, served: KeyPair, hosts: tuple[str, ...] = (), others: tuple[str, ...] = ()
     ) -> Iterator[Problem]:
         """The problems of a certificate with a key, in the form of findings."""
         from meshd.certs.tls.served import ServedCertificate, problems_of_certificate
 
-        assert self.facts.now is not None
+        assert self.context.now is not None
         certificate = ServedCertificate(
             chain=served.chain,
             key=served.key,
@@ -190,15 +190,15 @@ class CertificateLookup:
             known=self.issuers_of(served.chain),
             renewed=served.renewed,
         )
-        found = problems_of_certificate(certificate, self.facts.now.timestamp())
+        found = problems_of_certificate(certificate, self.context.now.timestamp())
         yield from (_problem(path, served.name, each) for each in found)
 
     def bundle(self, path: Path, name: str, text: str) -> Iterator[Problem]:
         """The problems of CA certificates."""
         from meshd.certs.tls.served import problems_of_authorities
 
-        assert self.facts.now is not None
-        found = problems_of_authorities(text, self.facts.now.timestamp()) if text else ()
+        assert self.context.now is not None
+        found = problems_of_authorities(text, self.context.now.timestamp()) if text else ()
         yield from (_problem(path, name, each) for each in found)
 
 
@@ -208,45 +208,45 @@ def _problem(path: Path, name: str, problem: CertificateProblem) -> Problem:
     return code.problem(path, message if name in message else f"{name}: {message}", at_value=True)
 
 
-def of_gateways(facts: AnalyzerContext) -> Iterable[Finding]:
+def of_gateways(context: AnalyzerContext) -> Iterable[Finding]:
     """Finds certificates of Gateways that clients refuse."""
-    if facts.now is None:
+    if context.now is None:
         return
-    look = CertificateLookup(facts)
-    documents = facts.all(Gateway)
-    called = _hosts_of_virtual_services(facts) if documents else {}
+    lookup = CertificateLookup(context)
+    documents = context.all(Gateway)
+    called = _hosts_of_virtual_services(context) if documents else {}
     servers = _servers_by_port(documents)
     for document in documents:
         hosts = called.get((document.namespace, document.name), ())
         for index, server in enumerate(document.resource.servers):
             if server.tls is not None and server.tls.mode in TERMINATED:
-                found = _of_server(look, document, index, _called(server, hosts, servers))
+                found = _of_server(lookup, document, index, _served_hosts(server, hosts, servers))
                 yield from findings_of(document, found)
 
 
-def of_ingresses(facts: AnalyzerContext) -> Iterable[Finding]:
+def of_ingresses(context: AnalyzerContext) -> Iterable[Finding]:
     """Finds certificates of Ingresses that clients refuse, if the gateways of this mesh serve them."""
-    if facts.now is None:
+    if context.now is None:
         return
-    look = CertificateLookup(facts)
-    ingresses = [each for each in facts.kind("Ingress", INGRESS) if each.resource.get("spec", "tls")]
-    classes = controllers(facts.kind("IngressClass", INGRESS))
+    lookup = CertificateLookup(context)
+    ingresses = [each for each in context.kind("Ingress", INGRESS) if each.resource.get("spec", "tls")]
+    classes = controllers(context.kind("IngressClass", INGRESS))
     for document in ingresses:
-        if not is_ours(document, classes, facts.mesh.config):
+        if not is_ours(document, classes, context.mesh.config):
             continue
         for index, each in enumerate(document.resource.get("spec", "tls")):
             name, hosts = look_up(each, "secretName"), look_up(each, "hosts")
-            secret = look.secret(str(name), ROOT_NAMESPACE, document.namespace) if name else None
+            secret = lookup.secret(str(name), ROOT_NAMESPACE, document.namespace) if name else None
             if secret is not None:
                 served = tuple(map(str, hosts)) if isinstance(hosts, tuple) else ()
-                problems = look.problems(("spec", "tls", index, "secretName"), look.of_secret(secret), served)
+                problems = lookup.problems(("spec", "tls", index, "secretName"), lookup.of_secret(secret), served)
                 yield from findings_of(document, problems)
 
 
-def _hosts_of_virtual_services(facts: AnalyzerContext) -> dict[tuple[str, str], tuple[str, ...]]:
+def _hosts_of_virtual_services(context: AnalyzerContext) -> dict[tuple[str, str], tuple[str, ...]]:
     """The hosts without a wildcard that VirtualServices have at each Gateway."""
     found: dict[tuple[str, str], list[str]] = {}
-    for document in facts.all(VirtualService):
+    for document in context.all(VirtualService):
         hosts = [host for host in document.resource.hosts if "*" not in host and "." in host]
         for name in document.resource.gateways:
             found.setdefault(gateway_key(name, document.namespace), []).extend(hosts)
@@ -263,159 +263,148 @@ def _servers_by_port(documents: Iterable[Document]) -> dict[int, NameIndex[int]]
     return {port: NameIndex(pairs) for port, pairs in found.items()}
 
 
-def _called(server: Server, hosts: tuple[str, ...], servers: dict[int, NameIndex[int]]) -> tuple[str, ...]:
+def _served_hosts(server: Server, hosts: tuple[str, ...], servers: dict[int, NameIndex[int]]) -> tuple[str, ...]:
     """The hosts for which clients need a certificate.
 
     For a wildcard, these are the hosts with routes, unless another server has them.
     """
     own = tuple(host.rpartition("/")[2] for host in server.hosts)
-    wild = [host for host in own if host.startswith("*")]
-    routed = [host for host in hosts if any(host.endswith(each[1:]) for each in wild)]
+    wildcards = [host for host in own if host.startswith("*")]
+    routed = [host for host in hosts if any(host.endswith(each[1:]) for each in wildcards)]
     index = servers[server.port.number]
     return (*own, *(host for host in routed if all(each == id(server) for each in index.covering(host))))
 
 
-def _of_server(look: CertificateLookup, document: Document, index: int, hosts: tuple[str, ...]) -> Iterator[Problem]:
+def _of_server(lookup: CertificateLookup, document: Document, index: int, hosts: tuple[str, ...]) -> Iterator[Problem]:
     tls: ServerTLSSettings = document.resource.servers[index].tls
     path: Path = ("spec", "servers", index, "tls")
-    spaces = (*dict.fromkeys(each.namespace for each in look.facts.pods.select(document.resource.selector)),)
-    found: list[tuple[Path, Material]] = []
+    namespaces = (*dict.fromkeys(each.namespace for each in lookup.context.pods.select(document.resource.selector)),)
+    found: list[tuple[Path, KeyPair]] = []
     named = [((*path, "credentialName"), tls.credentialName)]
     named += [((*path, "credentialNames", at), each) for at, each in enumerate(tls.credentialNames)]
     for place, name in named:
-        secret = look.secret(name, *spaces, document.namespace) if name else None
+        secret = lookup.secret(name, *namespaces, document.namespace) if name else None
         if secret is None:
             continue
-        unusable = tuple(unusable_credential(look.facts, place, secret.namespace, secret.name))
+        unusable = tuple(unusable_credential(lookup.context, place, secret.namespace, secret.name))
         yield from unusable
         if not unusable:
-            found.append((place, look.of_secret(secret)))
+            found.append((place, lookup.of_secret(secret)))
         if tls.mode in VERIFIES_CLIENTS and not tls.caCertCredentialName:
-            yield from _authorities(look, place, name, (*spaces, document.namespace))
+            yield from _authorities(lookup, place, name, (*namespaces, document.namespace))
     if tls.caCertCredentialName and tls.mode in VERIFIES_CLIENTS:
         yield from _authorities(
-            look, (*path, "caCertCredentialName"), tls.caCertCredentialName, (*spaces, document.namespace)
+            lookup, (*path, "caCertCredentialName"), tls.caCertCredentialName, (*namespaces, document.namespace)
         )
     if not any(name for _, name in named):
-        found += _files_of(look, path, tls)
+        found += _files_of(lookup, path, tls)
         if tls.caCertificates and tls.mode in VERIFIES_CLIENTS:
-            text = look.facts.read_file(tls.caCertificates)
-            yield from look.bundle((*path, "caCertificates"), f"the file {tls.caCertificates}", text)
-    yield from _judged(look, found, hosts)
+            text = lookup.context.read_file(tls.caCertificates)
+            yield from lookup.bundle((*path, "caCertificates"), f"the file {tls.caCertificates}", text)
+    yield from _server_problems(lookup, found, hosts)
 
 
-def _files_of(look: CertificateLookup, path: Path, tls: ServerTLSSettings) -> Iterator[tuple[Path, Material]]:
+def _files_of(lookup: CertificateLookup, path: Path, tls: ServerTLSSettings) -> Iterator[tuple[Path, KeyPair]]:
     places = [((*path, "serverCertificate"), tls.serverCertificate, tls.privateKey)]
     places += [
         ((*path, "tlsCertificates", at, "serverCertificate"), each.serverCertificate, each.privateKey)
         for at, each in enumerate(tls.tlsCertificates)
     ]
     for place, certificate, key in places:
-        material = look.of_files(certificate, key)
-        if material is not None:
-            yield place, material
+        key_pair = lookup.of_files(certificate, key)
+        if key_pair is not None:
+            yield place, key_pair
 
 
-def _judged(look: CertificateLookup, found: list[tuple[Path, Material]], hosts: tuple[str, ...]) -> Iterator[Problem]:
+def _server_problems(
+    lookup: CertificateLookup, found: list[tuple[Path, KeyPair]], hosts: tuple[str, ...]
+) -> Iterator[Problem]:
     """The problems of all certificates of a server. Each client gets the one for its host."""
-    for at, (place, material) in enumerate(found):
-        others = tuple(each.chain for _, each in found if each is not material)
-        yield from look.problems(place, material, () if at else hosts, others)
+    for at, (place, key_pair) in enumerate(found):
+        others = tuple(each.chain for _, each in found if each is not key_pair)
+        yield from lookup.problems(place, key_pair, () if at else hosts, others)
 
 
-def _authorities(look: CertificateLookup, path: Path, name: str, spaces: tuple[str, ...]) -> Iterator[Problem]:
+def _authorities(lookup: CertificateLookup, path: Path, name: str, namespaces: tuple[str, ...]) -> Iterator[Problem]:
     """The problems of the CA certificates that belong to a Secret: its own, or those of another Secret."""
     for each in (f"{name.removesuffix(CA_SUFFIX)}{CA_SUFFIX}", name):
-        secret = look.secret(each, *spaces)
+        secret = lookup.secret(each, *namespaces)
         text = value_of(secret.resource, "ca.crt", "cacert") if secret is not None else ""
         if secret is not None and text:
-            yield from look.bundle(path, f"the Secret {secret.namespace}/{secret.name}", text)
+            yield from lookup.bundle(path, f"the Secret {secret.namespace}/{secret.name}", text)
             return
 
 
-def of_listeners(facts: AnalyzerContext) -> Iterable[Finding]:
+def of_listeners(context: AnalyzerContext) -> Iterable[Finding]:
     """Finds certificates of the Gateway API that clients refuse."""
-    if facts.now is None:
+    if context.now is None:
         return
-    look = CertificateLookup(facts)
-    for document in (*facts.all(KubernetesGateway), *facts.all(ListenerSet)):
+    lookup = CertificateLookup(context)
+    for document in (*context.all(KubernetesGateway), *context.all(ListenerSet)):
         for index, listener in enumerate(document.resource.listeners):
-            found: list[tuple[Path, Material]] = []
+            found: list[tuple[Path, KeyPair]] = []
             for at, each in enumerate(listener.tls.certificateRefs if listener.tls is not None else ()):
-                secret = look.secrets.get(each.name, {}).get(each.namespace or document.namespace)
+                secret = lookup.secrets.get(each.name, {}).get(each.namespace or document.namespace)
                 # ``gateways`` reports those that cannot be used.
-                if secret is not None and each.kind == "Secret" and not why_unusable(secret.resource, facts.now):
+                if secret is not None and each.kind == "Secret" and not why_unusable(secret.resource, context.now):
                     place = ("spec", "listeners", index, "tls", "certificateRefs", at)
-                    found.append((place, look.of_secret(secret)))
+                    found.append((place, lookup.of_secret(secret)))
             hosts = (listener.hostname,) if listener.hostname else ()
-            yield from findings_of(document, _judged(look, found, hosts))
+            yield from findings_of(document, _server_problems(lookup, found, hosts))
 
 
-def of_clients(facts: AnalyzerContext) -> Iterable[Finding]:
+def of_clients(context: AnalyzerContext) -> Iterable[Finding]:
     """Finds certificates of DestinationRules that servers refuse, and CA certificates that have expired."""
-    if facts.now is None:
+    if context.now is None:
         return
-    look = CertificateLookup(facts)
-    for document in facts.all(DestinationRule):
-        yield from findings_of(document, _of_rule(look, document))
-    for document in facts.all(ConfigMap):
+    lookup = CertificateLookup(context)
+    for document in context.all(DestinationRule):
+        for path, tls, _ in tls_blocks(document.resource):
+            yield from findings_of(document, _of_client(lookup, document, path, tls))
+    for document in context.all(ConfigMap):
         if (document.namespace, document.name) != (ROOT_NAMESPACE, CONFIG_MAP) or document.resource.mesh is None:
             continue
         for each in document.resource.mesh.caCertificates:
-            problems = look.bundle(("data", "mesh"), "caCertificates in the MeshConfig", each.pem or "")
+            problems = lookup.bundle(("data", "mesh"), "caCertificates in the MeshConfig", each.pem or "")
             yield from findings_of(document, problems)
 
 
-def _of_rule(look: CertificateLookup, document: Document) -> Iterator[Problem]:
-    rule: DestinationRule = document.resource
-    policies: list[tuple[Path, TrafficPolicy | None]] = [(("spec", "trafficPolicy"), rule.trafficPolicy)]
-    policies += [(("spec", "subsets", at, "trafficPolicy"), each.trafficPolicy) for at, each in enumerate(rule.subsets)]
-    for path, policy in policies:
-        if policy is None:
-            continue
-        yield from _of_client(look, document, (*path, "tls"), policy.tls)
-        for at, each in enumerate(policy.portLevelSettings):
-            yield from _of_client(look, document, (*path, "portLevelSettings", at, "tls"), each.tls)
-
-
-def _of_client(
-    look: CertificateLookup, document: Document, path: Path, tls: ClientTLSSettings | None
-) -> Iterator[Problem]:
-    if tls is None or tls.mode not in {ClientTLSmode.SIMPLE, ClientTLSmode.MUTUAL}:
+def _of_client(lookup: CertificateLookup, document: Document, path: Path, tls: ClientTLSSettings) -> Iterator[Problem]:
+    if tls.mode not in {ClientTLSmode.SIMPLE, ClientTLSmode.MUTUAL}:
         return
     if tls.credentialName:
         place = (*path, "credentialName")
-        secret = look.secret(tls.credentialName, document.namespace)
+        secret = lookup.secret(tls.credentialName, document.namespace)
         if secret is not None and tls.mode is ClientTLSmode.MUTUAL:
-            own = look.of_secret(secret)
-            yield from look.problems(place, own) if own.chain else ()
+            own = lookup.of_secret(secret)
+            yield from lookup.problems(place, own) if own.chain else ()
         if not tls.insecureSkipVerify:
-            yield from _authorities(look, place, tls.credentialName, (document.namespace,))
+            yield from _authorities(lookup, place, tls.credentialName, (document.namespace,))
         return
-    material = look.of_files(tls.clientCertificate, tls.privateKey) if tls.mode is ClientTLSmode.MUTUAL else None
-    if material is not None:
-        yield from look.problems((*path, "clientCertificate"), material)
+    key_pair = lookup.of_files(tls.clientCertificate, tls.privateKey) if tls.mode is ClientTLSmode.MUTUAL else None
+    if key_pair is not None:
+        yield from lookup.problems((*path, "clientCertificate"), key_pair)
     if tls.caCertificates and not tls.insecureSkipVerify:
-        text = look.facts.read_file(tls.caCertificates)
-        yield from look.bundle((*path, "caCertificates"), f"the file {tls.caCertificates}", text)
+        text = lookup.context.read_file(tls.caCertificates)
+        yield from lookup.bundle((*path, "caCertificates"), f"the file {tls.caCertificates}", text)
 
 
 CERTIFICATE_KEYS: Final = frozenset({"tls.crt", "cert"})
 
 
-def credentials(facts: AnalyzerContext) -> Iterable[Finding]:
+def credentials(context: AnalyzerContext) -> Iterable[Finding]:
     """Finds Secrets with a certificate in the namespaces of gateways to which no resource refers."""
-    gateways = {name for document in facts.all(Gateway) for name in _of_gateway(document)}
-    if not gateways or facts.lost("Gateway", "DestinationRule"):
+    gateways = {name for document in context.all(Gateway) for name in _of_gateway(document)}
+    if not gateways or context.has_unreadable("Gateway", "DestinationRule"):
         return
-    used = gateways | {name for document in facts.documents for name in _of_others(document)}
-    secrets = facts.all(Secret)
+    used = gateways | {name for document in context.documents for name in _of_others(document)}
+    secrets = context.all(Secret)
     places = {document.namespace for document in secrets if document.name in gateways}
     for document in secrets:
         secret: Secret = document.resource
         names = {document.name, document.name.removesuffix(CA_SUFFIX)}
-        holds = CERTIFICATE_KEYS & {*secret.data, *secret.stringData}
-        if document.namespace in places and holds and not names & used:
+        has_certificate = CERTIFICATE_KEYS & {*secret.data, *secret.stringData}
+        if document.namespace in places and has_certificate and not names & used:
             yield finding_of(
                 document,
                 CREDENTIAL_UNUSED.problem(
@@ -437,20 +426,17 @@ def _of_others(document: Document) -> Iterator[str]:
     """The names of Secrets in other resources."""
     resource = document.resource
     if isinstance(resource, DestinationRule):
-        policies = [resource.trafficPolicy, *(subset.trafficPolicy for subset in resource.subsets)]
-        for policy in policies:
-            blocks = [] if policy is None else [policy.tls, *(each.tls for each in policy.portLevelSettings)]
-            yield from (tls.credentialName for tls in blocks if tls is not None and tls.credentialName)
+        yield from (tls.credentialName for _, tls, _ in tls_blocks(resource) if tls.credentialName)
     elif isinstance(resource, KubernetesGateway | ListenerSet):
-        tls = (listener.tls for listener in resource.listeners)
-        yield from (each.name for settings in tls if settings is not None for each in settings.certificateRefs)
+        blocks = (listener.tls for listener in resource.listeners)
+        yield from (each.name for settings in blocks if settings is not None for each in settings.certificateRefs)
         if isinstance(resource, KubernetesGateway) and resource.tls is not None:
-            yield from _of_both_sides(resource.tls)
+            yield from _of_gateway_tls(resource.tls)
     elif isinstance(resource, UntypedResource):
         yield from _named(resource.content)
 
 
-def _of_both_sides(tls: GatewayTLSConfig) -> Iterator[str]:
+def _of_gateway_tls(tls: GatewayTLSConfig) -> Iterator[str]:
     """The certificates that a Gateway sends to backends, and those with which it verifies clients."""
     if tls.backend is not None and tls.backend.clientCertificateRef is not None:
         yield tls.backend.clientCertificateRef.name
@@ -473,83 +459,85 @@ def _volumes(value: Any) -> tuple[Any, ...]:
     return found if isinstance(found, tuple) else ()
 
 
-def gateways(facts: AnalyzerContext) -> Iterable[Finding]:
+def gateways(context: AnalyzerContext) -> Iterable[Finding]:
     """Finds certificates of Gateways and ListenerSets that cannot be used."""
-    for document in (*facts.all(KubernetesGateway), *facts.all(ListenerSet)):
-        yield from findings_of(document, _certificates(facts, document))
-    for document in facts.all(KubernetesGateway):
+    for document in (*context.all(KubernetesGateway), *context.all(ListenerSet)):
+        yield from findings_of(document, _certificates(context, document))
+    for document in context.all(KubernetesGateway):
         tls = document.resource.tls
         if tls is not None and tls.frontend is not None:
-            yield from findings_of(document, _frontends(facts, document, tls.frontend))
+            yield from findings_of(document, _frontends(context, document, tls.frontend))
         if tls is not None and tls.backend is not None and tls.backend.clientCertificateRef is not None:
-            yield from findings_of(document, _shown(facts, document))
+            yield from findings_of(document, _backend_certificate(context, document))
 
 
-def _certificates(facts: AnalyzerContext, document: Document) -> Iterator[Problem]:
+def _certificates(context: AnalyzerContext, document: Document) -> Iterator[Problem]:
     for index, listener in enumerate(document.resource.listeners):
         for at, each in enumerate(listener.tls.certificateRefs if listener.tls is not None else ()):
             if (each.group or "core", each.kind) != ("core", "Secret"):
                 continue  # Another finding reports that no gateway serves the listener.
-            because = _fault_of_secret(facts, each.namespace or document.namespace, each.name)
-            if because:
+            reason = _fault_of_secret(context, each.namespace or document.namespace, each.name)
+            if reason:
                 path: Path = ("spec", "listeners", index, "tls", "certificateRefs", at)
                 yield GATEWAY_CERTIFICATE_UNUSABLE.problem(
-                    path, f"the gateway cannot send this certificate to clients: {because}"
+                    path, f"the gateway cannot send this certificate to clients: {reason}"
                 )
 
 
-def _frontends(facts: AnalyzerContext, document: Document, frontend: FrontendTLSConfig) -> Iterator[Problem]:
+def _frontends(context: AnalyzerContext, document: Document, frontend: FrontendTLSConfig) -> Iterator[Problem]:
     at: Path = ("spec", "tls", "frontend")
     places = [((*at, "default"), frontend.default)]
     places += [((*at, "perPort", index, "tls"), each.tls) for index, each in enumerate(frontend.perPort)]
     for path, tls in places:
         for index, each in enumerate(tls.validation.caCertificateRefs if tls.validation is not None else ()):
-            because = fault_of_referenced_authorities(facts, each.kind, each.namespace or document.namespace, each.name)
-            if because:
+            reason = fault_of_referenced_authorities(
+                context, each.kind, each.namespace or document.namespace, each.name
+            )
+            if reason:
                 here = (*path, "validation", "caCertificateRefs", index)
-                yield GATEWAY_CERTIFICATE_UNUSABLE.problem(here, f"it cannot verify any client: {because}")
+                yield GATEWAY_CERTIFICATE_UNUSABLE.problem(here, f"it cannot verify any client: {reason}")
 
 
-def _shown(facts: AnalyzerContext, document: Document) -> Iterator[Problem]:
+def _backend_certificate(context: AnalyzerContext, document: Document) -> Iterator[Problem]:
     """Checks a Gateway's own certificate for backends."""
     reference = document.resource.tls.backend.clientCertificateRef
     namespace = reference.namespace or document.namespace
-    because = _fault_of_secret(facts, namespace, reference.name)
-    if not backend_certificate(document, Grants(facts.all(ReferenceGrant))):
-        because = f"{document} may not refer to it: a ReferenceGrant in the namespace {namespace} must allow this"
+    reason = _fault_of_secret(context, namespace, reference.name)
+    if not backend_certificate(document, Grants(context.all(ReferenceGrant))):
+        reason = f"{document} may not refer to it: a ReferenceGrant in the namespace {namespace} must allow this"
         if reference.kind != "Secret":
-            because = f"a {reference.kind} is not a Secret"
-    if because:
+            reason = f"a {reference.kind} is not a Secret"
+    if reason:
         path: Path = ("spec", "tls", "backend", "clientCertificateRef")
-        yield GATEWAY_CERTIFICATE_UNUSABLE.problem(path, f"the gateway sends no certificate to backends: {because}")
+        yield GATEWAY_CERTIFICATE_UNUSABLE.problem(path, f"the gateway sends no certificate to backends: {reason}")
 
 
-def knows_kind_in(facts: AnalyzerContext, kind: str, namespace: str) -> bool:
+def knows_kind_in(context: AnalyzerContext, kind: str, namespace: str) -> bool:
     """Whether resources of this kind are part of the analysed ones.
 
     If a namespace has none, they are kept elsewhere.
     """
-    return not facts.lost(kind) and any(each.namespace == namespace for each in facts.kind(kind))
+    return not context.has_unreadable(kind) and any(each.namespace == namespace for each in context.kind(kind))
 
 
-def _fault_of_secret(facts: AnalyzerContext, namespace: str, name: str) -> str:
+def _fault_of_secret(context: AnalyzerContext, namespace: str, name: str) -> str:
     """The problem with a Secret's certificate; "" if there is none, or if this is unknown."""
-    found = facts.secrets.get((namespace, name))
+    found = context.secrets.get((namespace, name))
     if found is not None:
-        return why_unusable(found, facts.now)
-    missing = knows_kind_in(facts, "Secret", namespace) and not facts.has("Secret", "", namespace, name)
+        return why_unusable(found, context.now)
+    missing = knows_kind_in(context, "Secret", namespace) and not context.has("Secret", "", namespace, name)
     return f"there is no Secret {namespace}/{name}" if missing else ""
 
 
-def fault_of_referenced_authorities(facts: AnalyzerContext, kind: str, namespace: str, name: str) -> str:
+def fault_of_referenced_authorities(context: AnalyzerContext, kind: str, namespace: str, name: str) -> str:
     """The problem with CA certificates in a ConfigMap or a Secret; "" if there is none, or if this is unknown."""
     if kind not in {"ConfigMap", "Secret"}:
         return ""
     resource = next(
-        (each.resource for each in facts.kind(kind) if (each.namespace, each.name) == (namespace, name)), None
+        (each.resource for each in context.kind(kind) if (each.namespace, each.name) == (namespace, name)), None
     )
     if resource is None:
-        return f"there is no {kind} {namespace}/{name}" if knows_kind_in(facts, kind, namespace) else ""
+        return f"there is no {kind} {namespace}/{name}" if knows_kind_in(context, kind, namespace) else ""
     secret = Secret(stringData=resource.data) if isinstance(resource, ConfigMap) else resource
     text = value_of(secret, "ca.crt", "cacert")
     if not text:
@@ -559,7 +547,7 @@ def fault_of_referenced_authorities(facts: AnalyzerContext, kind: str, namespace
     from meshd.errors import IdentityError
 
     try:
-        fault = fault_of_roots(text, facts.now.timestamp() if facts.now is not None else 0.0, pinned=True)
+        fault = fault_of_roots(text, context.now.timestamp() if context.now is not None else 0.0, pinned=True)
     except (IdentityError, ValueError):
         fault = "its certificates cannot be read"
     return f"{kind} {namespace}/{name}: {fault}" if fault else ""

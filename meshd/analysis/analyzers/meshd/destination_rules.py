@@ -73,14 +73,14 @@ NOT_INHERITED: Final = Code(
 )
 
 
-def never_ejected(facts: AnalyzerContext) -> Iterable[Finding]:
+def never_ejected(context: AnalyzerContext) -> Iterable[Finding]:
     """Finds hosts with so few endpoints that the percentage is less than one of them."""
-    for document in facts.all(DestinationRule):
+    for document in context.all(DestinationRule):
         rule: DestinationRule = document.resource
         if rule.trafficPolicy is None:
             continue
-        host = facts.hosts.resolve(rule.host, document.namespace)
-        count = _endpoints(facts, host)
+        host = context.hosts.resolve(rule.host, document.namespace)
+        count = _endpoints(context, host)
         problems = [
             _problem(path, settings, host, count)
             for path, settings in _blocks(rule.trafficPolicy)
@@ -90,13 +90,13 @@ def never_ejected(facts: AnalyzerContext) -> Iterable[Finding]:
         yield from findings_of(document, problems)
 
 
-def _endpoints(facts: AnalyzerContext, host: str) -> int:
+def _endpoints(context: AnalyzerContext, host: str) -> int:
     """The most endpoints on any port of the host; 0 if they are only known from DNS."""
     ports = [
         port
-        for service in facts.mesh.by_host.get(host, ())
+        for service in context.mesh.by_host.get(host, ())
         if service.source is Source.WORKLOADS
-        for port in facts.mesh.backends.get((host, service.namespace), ())
+        for port in context.mesh.backends.get((host, service.namespace), ())
     ]
     return max((len(backends) for _, backends in ports), default=0)
 
@@ -112,33 +112,33 @@ def _blocks(policy: TrafficPolicy) -> Iterator[tuple[Path, OutlierDetection]]:
 
 def _problem(path: Path, settings: OutlierDetection, host: str, count: int) -> Problem:
     percent = outlier_detection(settings).max_ejection_percent
-    said = "maxEjectionPercent is" if settings.maxEjectionPercent else "without maxEjectionPercent, it is"
+    setting = "maxEjectionPercent is" if settings.maxEjectionPercent else "without maxEjectionPercent, it is"
     return NEVER_EJECTS.problem(
         path,
-        f"outlier detection can never eject an endpoint of {host}: {said} {percent}, which is less than "
+        f"outlier detection can never eject an endpoint of {host}: {setting} {percent}, which is less than "
         f"one of {count} endpoints; set at least {ceil(100 / count)}",
     )
 
 
-def not_inherited(facts: AnalyzerContext) -> Iterable[Finding]:
+def not_inherited(context: AnalyzerContext) -> Iterable[Finding]:
     """Finds circuit breakers, outlier detection and hashes that apply to all ports except those with their own settings."""
-    for document in facts.all(DestinationRule):
-        yield from findings_of(document, _lost(document.resource))
+    for document in context.all(DestinationRule):
+        yield from findings_of(document, _not_inherited(document.resource))
 
 
-def _lost(rule: DestinationRule) -> Iterator[Problem]:
+def _not_inherited(rule: DestinationRule) -> Iterator[Problem]:
     whole = rule.trafficPolicy
     if whole is not None:
         yield from _of_ports((whole,), whole, ("spec", "trafficPolicy"))
     for index, subset in enumerate(rule.subsets):
         if subset.trafficPolicy is not None:
-            above = (subset.trafficPolicy, *([whole] if whole is not None else []))
-            yield from _of_ports(above, subset.trafficPolicy, ("spec", "subsets", index, "trafficPolicy"))
+            inherited = (subset.trafficPolicy, *([whole] if whole is not None else []))
+            yield from _of_ports(inherited, subset.trafficPolicy, ("spec", "subsets", index, "trafficPolicy"))
 
 
-def _of_ports(above: tuple[TrafficPolicy, ...], policy: TrafficPolicy, path: Path) -> Iterator[Problem]:
+def _of_ports(inherited: tuple[TrafficPolicy, ...], policy: TrafficPolicy, path: Path) -> Iterator[Problem]:
     for index, settings in enumerate(policy.portLevelSettings):
-        lost = [name for name in _telling(above) if getattr(settings, name) is None]
+        lost = [name for name in _important_blocks(inherited) if getattr(settings, name) is None]
         if lost and settings.port is not None:
             yield NOT_INHERITED.problem(
                 (*path, "portLevelSettings", index),
@@ -147,26 +147,26 @@ def _of_ports(above: tuple[TrafficPolicy, ...], policy: TrafficPolicy, path: Pat
             )
 
 
-def _telling(above: tuple[TrafficPolicy, ...]) -> Iterator[str]:
+def _important_blocks(inherited: tuple[TrafficPolicy, ...]) -> Iterator[str]:
     """The blocks whose loss matters.
 
     Simple load balancing is not among them, because its algorithms are similar.
     """
-    if any(each.connectionPool is not None for each in above):
+    if any(each.connectionPool is not None for each in inherited):
         yield "connectionPool"
-    if any(each.outlierDetection is not None for each in above):
+    if any(each.outlierDetection is not None for each in inherited):
         yield "outlierDetection"
-    if any(each.loadBalancer is not None and each.loadBalancer.consistentHash is not None for each in above):
+    if any(each.loadBalancer is not None and each.loadBalancer.consistentHash is not None for each in inherited):
         yield "loadBalancer"
 
 
-def overridden_destination_rules(facts: AnalyzerContext) -> Iterable[Finding]:
+def overridden_destination_rules(context: AnalyzerContext) -> Iterable[Finding]:
     """Finds settings of DestinationRules that do not apply, because an earlier rule of the same host has priority."""
     groups: dict[tuple[str, str, tuple[str, ...]], list[Document]] = {}
-    for document in facts.all(DestinationRule):
+    for document in context.all(DestinationRule):
         rule: DestinationRule = document.resource
         if rule.workloadSelector is None:
-            host = facts.hosts.resolve(rule.host, document.namespace)
+            host = context.hosts.resolve(rule.host, document.namespace)
             groups.setdefault((document.namespace, host, tuple(sorted(rule.exportTo))), []).append(document)
     for (_, host, _), documents in groups.items():
         if len(documents) > 1:
@@ -197,22 +197,22 @@ def _ignored(path: Path, what: str, host: str, first: Document) -> Problem:
     )
 
 
-def unused_subsets(facts: AnalyzerContext) -> Iterable[Finding]:
+def unused_subsets(context: AnalyzerContext) -> Iterable[Finding]:
     """Finds subsets without a route, if other subsets of the host have routes."""
-    passing = any(
+    passthrough = any(
         server.tls is not None and server.tls.mode is ServerTLSmode.AUTO_PASSTHROUGH
-        for document in facts.all(Gateway)
+        for document in context.all(Gateway)
         for server in document.resource.servers
     )
-    if passing or facts.lost("VirtualService", "Gateway"):
+    if passthrough or context.has_unreadable("VirtualService", "Gateway"):
         return  # Such a gateway forwards to every subset, by server name.
     used: dict[str, set[str]] = {}
-    for document in facts.all(VirtualService):
+    for document in context.all(VirtualService):
         for _, target in destinations(document.resource):
             if target.subset:
-                used.setdefault(facts.hosts.resolve(target.host, document.namespace), set()).add(target.subset)
-    for document in facts.all(DestinationRule):
-        host = facts.hosts.resolve(document.resource.host, document.namespace)
+                used.setdefault(context.hosts.resolve(target.host, document.namespace), set()).add(target.subset)
+    for document in context.all(DestinationRule):
+        host = context.hosts.resolve(document.resource.host, document.namespace)
         for index, subset in enumerate(document.resource.subsets):
             if host in used and subset.name not in used[host]:
                 yield finding_of(
@@ -226,23 +226,23 @@ def unused_subsets(facts: AnalyzerContext) -> Iterable[Finding]:
 
 
 @attrs.frozen(eq=False)
-class _Seen:
+class _VisibleRules:
     """The DestinationRules that each namespace sees. Each host and namespace is looked up once."""
 
-    facts: AnalyzerContext
+    context: AnalyzerContext
     rules: DestinationRules
     private: frozenset[tuple[str, str]]
     """Namespaces, with the subsets that rules for some of their workloads define."""
     refused: frozenset[tuple[str, str]]
     """Hosts, with the subsets of invalid rules."""
-    known: dict[tuple[str, str], tuple[tuple[str, frozenset[str]], ...] | None] = attrs.field(factory=dict)
+    cache: dict[tuple[str, str], tuple[tuple[str, frozenset[str]], ...] | None] = attrs.field(factory=dict)
 
     def of(self, host: str, viewer: str) -> tuple[tuple[str, frozenset[str]], ...] | None:
         """The rules that apply to a host, by name, with their subsets; None if the host is not visible."""
         key = (host, viewer)
-        if key not in self.known:
-            service = self.facts.mesh.service(host, viewer)
-            self.known[key] = (
+        if key not in self.cache:
+            service = self.context.mesh.service(host, viewer)
+            self.cache[key] = (
                 None
                 if service is None
                 else tuple(
@@ -250,45 +250,49 @@ class _Seen:
                     for rule in self.rules.find(service, viewer, ())
                 )
             )
-        return self.known[key]
+        return self.cache[key]
 
 
-def unseen_subsets(facts: AnalyzerContext) -> Iterable[Finding]:
+def unseen_subsets(context: AnalyzerContext) -> Iterable[Finding]:
     """Finds subsets whose DestinationRule is not visible to the caller, or does not have priority."""
-    if facts.lost("DestinationRule"):
+    if context.has_unreadable("DestinationRule"):
         return
     private = frozenset(
         (document.namespace, subset.name)
-        for document in facts.all(DestinationRule)
+        for document in context.all(DestinationRule)
         if document.resource.workloadSelector is not None
         for subset in document.resource.subsets
     )
     # Another finding reports the mistake in a rejected rule.
     refused = frozenset(
-        (facts.hosts.resolve(document.resource.host, document.namespace), subset.name)
-        for document in facts.all(DestinationRule)
-        if document.key in facts.refused
+        (context.hosts.resolve(document.resource.host, document.namespace), subset.name)
+        for document in context.all(DestinationRule)
+        if document.key in context.refused
         for subset in document.resource.subsets
     )
-    seen = _Seen(facts, DestinationRules(facts.mesh), private, refused)
-    for document in facts.all(VirtualService):
+    visible_rules = _VisibleRules(context, DestinationRules(context.mesh), private, refused)
+    for document in context.all(VirtualService):
         problems: list[Problem] = []
         for path, target in destinations(document.resource):
             if target.subset:
-                problems += _unseen(seen, document, target, path)
+                problems += _unseen(visible_rules, document, target, path)
         yield from findings_of(document, problems)
 
 
-def _unseen(seen: _Seen, document: Document, target: Destination, path: Path) -> Iterator[Problem]:
-    facts = seen.facts
-    host = facts.hosts.resolve(target.host, document.namespace)
-    if hosts.is_wildcard(host) or (host, target.subset) in seen.refused:
+def _unseen(visible_rules: _VisibleRules, document: Document, target: Destination, path: Path) -> Iterator[Problem]:
+    context = visible_rules.context
+    host = context.hosts.resolve(target.host, document.namespace)
+    if hosts.is_wildcard(host) or (host, target.subset) in visible_rules.refused:
         return
-    if not facts.hosts.has_subset(host, target.subset):
+    if not context.hosts.has_subset(host, target.subset):
         return
-    for viewer in viewers(facts, document, path):
-        rules = seen.of(host, viewer)
-        if rules is None or (viewer, target.subset) in seen.private or any(target.subset in own for _, own in rules):
+    for viewer in viewers(context, document, path):
+        rules = visible_rules.of(host, viewer)
+        if (
+            rules is None
+            or (viewer, target.subset) in visible_rules.private
+            or any(target.subset in own for _, own in rules)
+        ):
             continue
         names = " and ".join(name for name, _ in rules)
         why = (
@@ -296,7 +300,7 @@ def _unseen(seen: _Seen, document: Document, target: Destination, path: Path) ->
             "the caller's namespace replaces the service's own; define the subset there, too"
             if rules
             else "the DestinationRule that defines it is not visible there: proxies search for a rule in the "
-            f"caller's namespace, then in the service's, then in {facts.mesh.root_namespace}, and it must be "
+            f"caller's namespace, then in the service's, then in {context.mesh.root_namespace}, and it must be "
             "exported; move or export it"
         )
         yield SUBSET_NOT_SEEN.problem(

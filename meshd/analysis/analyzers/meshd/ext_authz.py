@@ -33,30 +33,30 @@ NO_AUTHORIZER: Final = Code(
 )
 
 
-def authorizers(facts: AnalyzerContext) -> Iterable[Finding]:
+def authorizers(context: AnalyzerContext) -> Iterable[Finding]:
     """Finds workloads with two external authorizers. Istio then denies all their requests."""
-    custom = [each for each in facts.all(AuthorizationPolicy) if _provider(each)]
+    custom = [each for each in context.all(AuthorizationPolicy) if _provider(each)]
     by_scope: dict[tuple[str, tuple[tuple[str, str], ...]], list[Document]] = {}
     for document in custom:
         by_scope.setdefault((document.namespace, _scope(document)), []).append(document)
-    root = facts.mesh.root_namespace
+    root = context.mesh.root_namespace
     for document in custom:
         space, labels = document.namespace, _scope(document)
-        rivals = [
+        overlapping = [
             *by_scope.get((space, labels), ()),
             *(by_scope.get((space, ()), ()) if labels else ()),
             *(by_scope.get((root, ()), ()) if space != root else ()),
         ]
-        others = sorted({f"{e.namespace}/{e.name}" for e in rivals if _provider(e) != _provider(document)})
+        others = sorted({f"{e.namespace}/{e.name}" for e in overlapping if _provider(e) != _provider(document)})
         if others:
             yield finding_of(document, _several(document, others))
 
 
-def missing_authorizers(facts: AnalyzerContext) -> Iterable[Finding]:
+def missing_authorizers(context: AnalyzerContext) -> Iterable[Finding]:
     """Finds policies whose provider is not defined or not usable."""
-    for document in facts.all(AuthorizationPolicy):
+    for document in context.all(AuthorizationPolicy):
         name = _provider(document)
-        why = unusable_provider_reason(facts.mesh, frozenset((name,))) if name else ""
+        why = unusable_provider_reason(context.mesh, frozenset((name,))) if name else ""
         if why:
             message = f"every request that this policy matches is denied, because its provider is not usable: {why}"
             yield finding_of(document, NO_AUTHORIZER.problem(("spec", "provider"), message))

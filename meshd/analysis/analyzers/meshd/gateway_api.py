@@ -77,47 +77,48 @@ GatewayServices = Mapping[tuple[str, str], str]
 KINDS: Final[tuple[type, ...]] = (HTTPRoute, GRPCRoute, TLSRoute, TCPRoute)
 
 
-def served_gateway_listeners(facts: AnalyzerContext) -> tuple[Place, ...]:
+def served_gateway_listeners(context: AnalyzerContext) -> tuple[Place, ...]:
     """The listeners that gateways serve."""
     wanted = (Gateway, ListenerSet, GatewayClass, ReferenceGrant)
-    kinds = {kind.__name__: facts.all(kind) for kind in (*wanted, *KINDS)}
-    return listeners_of(kinds, facts.kind("Namespace"))
+    kinds = {kind.__name__: context.all(kind) for kind in (*wanted, *KINDS)}
+    return listeners_of(kinds, context.kind("Namespace"))
 
 
-def routes(facts: AnalyzerContext) -> Iterable[Finding]:
+def routes(context: AnalyzerContext) -> Iterable[Finding]:
     """Checks each parent and each backend of the routes."""
-    documents = [document for kind in KINDS for document in facts.all(kind)]
+    documents = [document for kind in KINDS for document in context.all(kind)]
     if not documents:
         return
-    places = served_gateway_listeners(facts)
-    grants = _grants(facts)
-    made = {
+    places = served_gateway_listeners(context)
+    grants = _grants(context)
+    generated = {
         (each.namespace, each.name): each.resource.selector[GATEWAY_NAME]
-        for each in infrastructure.services(facts.documents)
+        for each in infrastructure.services(context.documents)
     }
     for document in documents:
-        yield from findings_of(document, _attached(facts, document, places))
+        yield from findings_of(document, _check_parents(context, document, places))
         anywhere = document.resource.useDefaultGateways is DefaultScope.ALL
-        atop = anywhere or any(parent_gateway(parent) for parent in document.resource.parentRefs)
+        at_gateway = anywhere or any(parent_gateway(parent) for parent in document.resource.parentRefs)
         yield from findings_of(
-            document, _reached(facts, document, Backends(grants, facts.mesh.domain, enforced=atop), made)
+            document,
+            _check_backends(context, document, Backends(grants, context.mesh.domain, enforced=at_gateway), generated),
         )
 
 
-def _attached(facts: AnalyzerContext, document: Document, places: tuple[Place, ...]) -> Iterator[Problem]:
+def _check_parents(context: AnalyzerContext, document: Document, places: tuple[Place, ...]) -> Iterator[Problem]:
     for index, parent in enumerate(document.resource.parentRefs):
         namespace = parent.namespace or document.namespace
-        because = ""
+        reason = ""
         if parent_gateway(parent):
-            because = _why_not_at(facts, document, parent, places)
-        elif parent_service(parent) and parent.kind == "Service" and _tells(facts, namespace):
-            host = service_host(parent.name, namespace, facts.mesh.domain)
-            if host not in facts.mesh.by_host:
-                because = f"there is no Service {namespace}/{parent.name}"
-        if because:
-            yield NOT_ATTACHED.problem(("spec", "parentRefs", index), f"this has no effect: {because}")
+            reason = _why_unattached(context, document, parent, places)
+        elif parent_service(parent) and parent.kind == "Service" and _knows_services(context, namespace):
+            host = service_host(parent.name, namespace, context.mesh.domain)
+            if host not in context.mesh.by_host:
+                reason = f"there is no Service {namespace}/{parent.name}"
+        if reason:
+            yield NOT_ATTACHED.problem(("spec", "parentRefs", index), f"this has no effect: {reason}")
     if document.resource.useDefaultGateways is DefaultScope.ALL:
-        gateways = facts.kind("Gateway", GATEWAY_API)
+        gateways = context.kind("Gateway", GATEWAY_API)
         # Without any Gateway here, the Gateways are kept elsewhere.
         if gateways and not any(is_default_gateway(each) for each in gateways):
             yield NOT_ATTACHED.problem(
@@ -125,20 +126,22 @@ def _attached(facts: AnalyzerContext, document: Document, places: tuple[Place, .
             )
 
 
-def _why_not_at(facts: AnalyzerContext, document: Document, parent: ParentReference, places: tuple[Place, ...]) -> str:
+def _why_unattached(
+    context: AnalyzerContext, document: Document, parent: ParentReference, places: tuple[Place, ...]
+) -> str:
     """Why a route matches no listener of a Gateway or ListenerSet; "" if it matches one, or if this is unknown."""
     key = Key(GATEWAY_API, parent.kind, parent.namespace or document.namespace, parent.name)
-    if key not in facts.by_key:
+    if key not in context.by_key:
         # Without any Gateway of that namespace here, they are kept elsewhere.
-        told_of = any(each.namespace == key.namespace for each in facts.kind(parent.kind, GATEWAY_API))
-        return f"there is no {key}" if told_of and key not in facts.unusable else ""
-    mine = [place for place in places if place.owner.key == key]
-    taking = [place for place in mine if place.takes(document, parent)]
-    if not mine or any(any(place.hosts_of(_hosts(document))) for place in taking):
+        has_others = any(each.namespace == key.namespace for each in context.kind(parent.kind, GATEWAY_API))
+        return f"there is no {key}" if has_others and key not in context.unusable else ""
+    listeners_of_parent = [place for place in places if place.owner.key == key]
+    accepting = [place for place in listeners_of_parent if place.takes(document, parent)]
+    if not listeners_of_parent or any(any(place.hosts_of(_hosts(document))) for place in accepting):
         return ""  # Another finding reports the problems of the listeners.
-    if taking:
+    if accepting:
         return f"no listener of {key} has any of its hostnames"
-    named = [place for place in mine if parent.sectionName in {None, "", place.listener.name}]
+    named = [place for place in listeners_of_parent if parent.sectionName in {None, "", place.listener.name}]
     if not named:
         return f'{key} has no listener "{parent.sectionName}"'
     if all(place.namespaces is not None and document.namespace not in place.namespaces for place in named):
@@ -151,31 +154,31 @@ def _hosts(document: Document) -> tuple[str, ...]:
     return found
 
 
-def _reached(
-    facts: AnalyzerContext, document: Document, backends: Backends, made: GatewayServices
+def _check_backends(
+    context: AnalyzerContext, document: Document, backends: Backends, generated: GatewayServices
 ) -> Iterator[Problem]:
     referrer = Referrer(document.kind, document.namespace, document.name)
     for index, rule in enumerate(document.resource.rules):
         here: Path = ("spec", "rules", index)
-        for path, reference in chain(_of_requests(rule, here), _of_copies(rule, here)):
-            because = _why_not_there(facts, reference, referrer, backends, made)
-            if because:
-                yield NOT_REACHABLE.problem(path, because)
+        for path, reference in chain(_backends(rule, here), _mirror_backends(rule, here)):
+            reason = _why_unreachable(context, reference, referrer, backends, generated)
+            if reason:
+                yield NOT_REACHABLE.problem(path, reason)
 
 
-def _of_requests(rule: Any, path: Path) -> Iterator[tuple[Path, BackendObjectReference]]:
+def _backends(rule: Any, path: Path) -> Iterator[tuple[Path, BackendObjectReference]]:
     for index, reference in enumerate(rule.backendRefs):
         yield (*path, "backendRefs", index), reference
 
 
-def _of_copies(rule: Any, path: Path) -> Iterator[tuple[Path, BackendObjectReference]]:
+def _mirror_backends(rule: Any, path: Path) -> Iterator[tuple[Path, BackendObjectReference]]:
     for index, each in enumerate(getattr(rule, "filters", ())):
         if each.requestMirror is not None:
             yield (*path, "filters", index, "requestMirror", "backendRef"), each.requestMirror.backendRef
 
 
-def _why_not_there(
-    facts: AnalyzerContext, reference: Any, referrer: Referrer, backends: Backends, made: GatewayServices
+def _why_unreachable(
+    context: AnalyzerContext, reference: Any, referrer: Referrer, backends: Backends, generated: GatewayServices
 ) -> str:
     destination = backends.destination(reference, referrer)
     if destination.host == NOT_PERMITTED:
@@ -188,57 +191,57 @@ def _why_not_there(
             # The validation of the route reports this.
             return ""
         return f"a {reference.kind} of {reference.group or 'v1'} cannot be a backend"
-    services = facts.mesh.by_host.get(destination.host, ())
+    services = context.mesh.by_host.get(destination.host, ())
     namespace = reference.namespace or referrer.namespace
-    if reference.kind == "Service" and _tells(facts, namespace):
+    if reference.kind == "Service" and _knows_services(context, namespace):
         if not services:
-            own = made.get((namespace, reference.name))
-            told = f"there is no Service {namespace}/{reference.name}"
+            own = generated.get((namespace, reference.name))
+            reason = f"there is no Service {namespace}/{reference.name}"
             return (
-                f"{told}: create the Service of the Gateway {own} yourself, because no controller does it here"
+                f"{reason}: create the Service of the Gateway {own} yourself, because no controller does it here"
                 if own
-                else told
+                else reason
             )
         if all(service.port(reference.port) is None for service in services):
             return f"{destination.host} has no port {reference.port}"
     return ""
 
 
-def _tells(facts: AnalyzerContext, namespace: str) -> bool:
+def _knows_services(context: AnalyzerContext, namespace: str) -> bool:
     """Whether the Services of a namespace are part of the analysed resources.
 
     If there are none, they are kept elsewhere.
     """
-    return not facts.lost("Service") and any(each.namespace == namespace for each in facts.mesh.services)
+    return not context.has_unreadable("Service") and any(each.namespace == namespace for each in context.mesh.services)
 
 
-def listeners(facts: AnalyzerContext) -> Iterable[Finding]:
+def listeners(context: AnalyzerContext) -> Iterable[Finding]:
     """Finds Gateways and listeners that no gateway serves."""
-    classes = {document.name: document.resource for document in facts.all(GatewayClass)}
-    there = {(place.owner.key, place.index) for place in served_gateway_listeners(facts)}
-    for document in facts.all(Gateway):
-        yield from findings_of(document, _unserved(document, classes, there))
-    for document in facts.all(ListenerSet):
-        yield from findings_of(document, _unserved_set(facts, document, classes, there))
+    classes = {document.name: document.resource for document in context.all(GatewayClass)}
+    served = {(place.owner.key, place.index) for place in served_gateway_listeners(context)}
+    for document in context.all(Gateway):
+        yield from findings_of(document, _unserved(document, classes, served))
+    for document in context.all(ListenerSet):
+        yield from findings_of(document, _unserved_set(context, document, classes, served))
 
 
 def _unserved_set(
-    facts: AnalyzerContext, document: Document, classes: dict[str, GatewayClass], there: set[tuple[Key, int]]
+    context: AnalyzerContext, document: Document, classes: dict[str, GatewayClass], served: set[tuple[Key, int]]
 ) -> Iterator[Problem]:
     """Finds ListenerSets that their Gateway rejects completely or in part."""
     parent = gateway_of_listener_set(document)
     if parent is None:
         return
     key = Key(GATEWAY_API, "Gateway", *parent)
-    gateway = facts.by_key.get(key)
+    gateway = context.by_key.get(key)
     path: Path = ("spec", "parentRef")
     if gateway is None:
-        if key not in facts.unusable and any(each.namespace == key.namespace for each in facts.all(Gateway)):
+        if key not in context.unusable and any(each.namespace == key.namespace for each in context.all(Gateway)):
             yield NOT_SERVED.problem(path, f"no gateway listens here: there is no {key}")
         return
     if not serves_gateway_class(gateway.resource, classes):
         return  # The finding of the Gateway reports this.
-    labels = {name: each.labels for name, each in facts.namespaces.items()}
+    labels = {name: each.labels for name, each in context.namespaces.items()}
     if not allows(gateway, document.namespace, labels):
         message = (
             f"no gateway listens here: {key} accepts no listeners of the namespace {document.namespace} "
@@ -247,31 +250,31 @@ def _unserved_set(
         yield NOT_SERVED.problem(path, message)
         return
     for index, listener in enumerate(document.resource.listeners):
-        if listener.protocol in ROUTES and (document.key, index) not in there:
-            because = "it may not use any of its certificates"
-            if listener.tls is None or any(True for _ in certificates_of(listener, document, _grants(facts))):
-                because = f"another listener of {key} has port {listener.port}, for the same host or another protocol"
-            yield NOT_SERVED.problem(("spec", "listeners", index), f"no gateway listens here: {because}")
+        if listener.protocol in ROUTES and (document.key, index) not in served:
+            reason = "it may not use any of its certificates"
+            if listener.tls is None or any(True for _ in certificates_of(listener, document, _grants(context))):
+                reason = f"another listener of {key} has port {listener.port}, for the same host or another protocol"
+            yield NOT_SERVED.problem(("spec", "listeners", index), f"no gateway listens here: {reason}")
 
 
-def _grants(facts: AnalyzerContext) -> Grants:
-    return Grants(facts.all(ReferenceGrant))
+def _grants(context: AnalyzerContext) -> Grants:
+    return Grants(context.all(ReferenceGrant))
 
 
-def _unserved(document: Document, classes: dict[str, GatewayClass], there: set[tuple[Key, int]]) -> Iterator[Problem]:
+def _unserved(document: Document, classes: dict[str, GatewayClass], served: set[tuple[Key, int]]) -> Iterator[Problem]:
     name = document.resource.gatewayClassName
     path: Path = ("spec", "gatewayClassName")
     if name in UNSERVED_CLASSES:
         yield NOT_SERVED.problem(path, f"gateways of this mesh do not support the class {name}", at_value=True)
     elif not serves_gateway_class(document.resource, classes):
-        who = classes[name].controllerName
-        yield OF_ANOTHER.problem(path, f"the class {name} belongs to the controller {who}", at_value=True)
+        controller = classes[name].controllerName
+        yield OF_ANOTHER.problem(path, f"the class {name} belongs to the controller {controller}", at_value=True)
     else:
         for index, listener in enumerate(document.resource.listeners):
-            if listener.protocol in ROUTES and listener.tls is not None and (document.key, index) not in there:
+            if listener.protocol in ROUTES and listener.tls is not None and (document.key, index) not in served:
                 at: Path = ("spec", "listeners", index, "tls")
-                because = "it may not use any of its certificates or CA certificates"
-                yield NOT_SERVED.problem(at, f"no gateway listens here: {because}")
+                reason = "it may not use any of its certificates or CA certificates"
+                yield NOT_SERVED.problem(at, f"no gateway listens here: {reason}")
 
 
 ANALYZERS: Final = (

@@ -21,10 +21,11 @@ from meshd.analysis.analyzers.meshd.routes.shadowing import (
     Place,
     covered_matches_of_route,
 )
-from meshd.analysis.analyzers.meshd.visibility import NETWORKING, gateway_names
+from meshd.analysis.analyzers.meshd.visibility import gateway_names
 from meshd.config.kinds.networking.proxies import Gateway, Server, ServerTLSmode
 from meshd.config.kinds.networking.virtual_service import HTTPRoute, VirtualService
 from meshd.config.kinds.problems import Level, Problem
+from meshd.config.kinds.registry import NETWORKING
 from meshd.config.model import hosts
 from meshd.config.model.codes import Code
 from meshd.config.model.discovery.services import Protocol
@@ -67,7 +68,7 @@ SHADOWED_AT_GATEWAY: Final = Code(
 HTTP_PROTOCOLS: Final = frozenset({"HTTP", "HTTP2", "GRPC", "GRPC-WEB"})
 
 
-class VirtualServiceRuleType(Enum):
+class RuleType(Enum):
     """The type of a VirtualService's rules that a port uses."""
 
     HTTP = "http"
@@ -75,19 +76,19 @@ class VirtualServiceRuleType(Enum):
     TCP = "tcp"
 
 
-def form_of(server: Server) -> VirtualServiceRuleType | None:
+def rule_type_of(server: Server) -> RuleType | None:
     """The type of rules that a gateway's server uses; None if it uses none."""
     protocol = server.port.protocol.upper()
     if protocol in HTTP_PROTOCOLS:
-        return VirtualServiceRuleType.HTTP
+        return RuleType.HTTP
     mode = server.tls.mode if server.tls is not None else ServerTLSmode.PASSTHROUGH
     if mode is ServerTLSmode.AUTO_PASSTHROUGH:
         return None
     if protocol == "HTTPS" and mode is not ServerTLSmode.PASSTHROUGH:
-        return VirtualServiceRuleType.HTTP
+        return RuleType.HTTP
     if protocol in {"HTTPS", "TLS"} and mode is ServerTLSmode.PASSTHROUGH:
-        return VirtualServiceRuleType.TLS
-    return VirtualServiceRuleType.TCP
+        return RuleType.TLS
+    return RuleType.TCP
 
 
 @attrs.frozen
@@ -103,24 +104,26 @@ class _Bound:
 class _Servers:
     """The servers of every gateway by their hosts. Each gateway is indexed once."""
 
-    facts: AnalyzerContext
+    context: AnalyzerContext
     _by_gateway: dict[tuple[str, str], NameIndex[tuple[Server, str]] | None] = attrs.field(factory=dict)
 
     def serving(self, document: Document) -> list[_Bound] | None:
         """The servers whose hosts overlap with those of a VirtualService; None if a gateway is unknown."""
         found: list[_Bound] = []
         for name in gateway_names(document):
-            gateway = self.facts.by_key.get(Key(NETWORKING, "Gateway", *name))
+            gateway = self.context.by_key.get(Key(NETWORKING, "Gateway", *name))
             index = self._index(name, gateway)
             if gateway is None or index is None:
                 return None
-            met: dict[int, _Bound] = {}
+            by_server: dict[int, _Bound] = {}
             for host in document.resource.hosts:
                 for server, written in index.overlapping(host):
-                    before = met.get(id(server))
+                    before = by_server.get(id(server))
                     admitted = _admits(written, gateway.namespace, document.namespace)
-                    met[id(server)] = _Bound(gateway, server, admitted or (before is not None and before.admitted))
-            found += met.values()
+                    by_server[id(server)] = _Bound(
+                        gateway, server, admitted or (before is not None and before.admitted)
+                    )
+            found += by_server.values()
         return found
 
     def _index(self, name: tuple[str, str], gateway: Document | None) -> NameIndex[tuple[Server, str]] | None:
@@ -137,20 +140,20 @@ def _admits(host: str, owner: str, namespace: str) -> bool:
     return not slash or space == "*" or (space == "." and owner == namespace) or space == namespace
 
 
-def hosts_without_routes(facts: AnalyzerContext) -> Iterable[Finding]:
+def hosts_without_routes(context: AnalyzerContext) -> Iterable[Finding]:
     """Finds hosts of gateways for which no VirtualService has routes."""
-    if facts.lost("VirtualService"):
+    if context.has_unreadable("VirtualService"):
         return  # An unreadable VirtualService may be bound to any gateway.
     bound: dict[tuple[str, str], list[Document]] = {}
-    for document in facts.all(VirtualService):
+    for document in context.all(VirtualService):
         for name in gateway_names(document):
             bound.setdefault(name, []).append(document)
-    for gateway in facts.all(Gateway):
+    for gateway in context.all(Gateway):
         services = bound.get((gateway.namespace, gateway.name), [])
         names = NameIndex((host, each.namespace) for each in services for host in each.resource.hosts)
         problems: list[Problem] = []
         for index, server in enumerate(gateway.resource.servers):
-            if form_of(server) is None or (server.tls is not None and server.tls.httpsRedirect):
+            if rule_type_of(server) is None or (server.tls is not None and server.tls.httpsRedirect):
                 continue
             for at, host in enumerate(server.hosts):
                 spaces = names.overlapping(host.rpartition("/")[2])
@@ -161,7 +164,7 @@ def hosts_without_routes(facts: AnalyzerContext) -> Iterable[Finding]:
 
 
 def _without_routes(path: Path, host: str, server: Server, *, any_bound: bool) -> Problem:
-    answer = "404" if form_of(server) is VirtualServiceRuleType.HTTP else "a closed connection"
+    answer = "404" if rule_type_of(server) is RuleType.HTTP else "a closed connection"
     bound = "that is bound to this gateway has this host" if any_bound else "is bound to this gateway"
     return HOST_WITHOUT_ROUTES.problem(
         path,
@@ -171,15 +174,15 @@ def _without_routes(path: Path, host: str, server: Server, *, any_bound: bool) -
     )
 
 
-def bindings(facts: AnalyzerContext) -> Iterable[Finding]:
+def bindings(context: AnalyzerContext) -> Iterable[Finding]:
     """Finds VirtualServices whose gateways only redirect, or use another protocol."""
-    servers = _Servers(facts)
-    for document in facts.all(VirtualService):
+    servers = _Servers(context)
+    for document in context.all(VirtualService):
         if document.resource.hosts:
-            yield from findings_of(document, _bindings(facts, servers, document))
+            yield from findings_of(document, _bindings(context, servers, document))
 
 
-def _bindings(facts: AnalyzerContext, servers: _Servers, document: Document) -> Iterator[Problem]:
+def _bindings(context: AnalyzerContext, servers: _Servers, document: Document) -> Iterator[Problem]:
     service: VirtualService = document.resource
     serving = servers.serving(document)
     if serving is None:
@@ -193,108 +196,105 @@ def _bindings(facts: AnalyzerContext, servers: _Servers, document: Document) -> 
             "https, and none serves https; add a server with protocol HTTPS and a certificate",
         )
         return
-    forms = {form_of(server) for server in admitted}
+    rule_types = {rule_type_of(server) for server in admitted}
     if in_mesh:
-        own_forms = _in_mesh(facts, document)
-        if own_forms is None:
+        sidecar_types = _in_mesh(context, document)
+        if sidecar_types is None:
             return
-        forms |= own_forms
-    if forms:
-        yield from _wrong_protocol(service, forms, in_mesh=in_mesh)
+        rule_types |= sidecar_types
+    if rule_types:
+        yield from _wrong_protocol(service, rule_types, in_mesh=in_mesh)
 
 
-def _in_mesh(facts: AnalyzerContext, document: Document) -> set[VirtualServiceRuleType | None] | None:
+def _in_mesh(context: AnalyzerContext, document: Document) -> set[RuleType | None] | None:
     """The types of rules that sidecars use for the services of its hosts; None if unknown."""
-    found: set[VirtualServiceRuleType | None] = set()
+    found: set[RuleType | None] = set()
     for host in document.resource.hosts:
-        services = facts.hosts.services(facts.hosts.resolve(host, document.namespace))
+        services = context.hosts.services(context.hosts.resolve(host, document.namespace))
         protocols = {port.protocol for service in services for port in service.ports}
         if not protocols or Protocol.AUTO in protocols or hosts.is_wildcard(host):
             return None
-        found |= {_form_of_port(protocol) for protocol in protocols}
+        found |= {_rule_type_of_port(protocol) for protocol in protocols}
     return found
 
 
-def _form_of_port(protocol: Protocol) -> VirtualServiceRuleType:
+def _rule_type_of_port(protocol: Protocol) -> RuleType:
     if protocol.http:
-        return VirtualServiceRuleType.HTTP
-    return VirtualServiceRuleType.TLS if protocol.tls else VirtualServiceRuleType.TCP
+        return RuleType.HTTP
+    return RuleType.TLS if protocol.tls else RuleType.TCP
 
 
-def _wrong_protocol(
-    service: VirtualService, forms: set[VirtualServiceRuleType | None], *, in_mesh: bool
-) -> Iterator[Problem]:
-    there = " and ".join(sorted(form.value for form in forms if form is not None)) or "no"
-    for form, rules in (
-        (VirtualServiceRuleType.HTTP, service.http),
-        (VirtualServiceRuleType.TLS, service.tls),
-        (VirtualServiceRuleType.TCP, service.tcp),
+def _wrong_protocol(service: VirtualService, rule_types: set[RuleType | None], *, in_mesh: bool) -> Iterator[Problem]:
+    used = " and ".join(sorted(rule_type.value for rule_type in rule_types if rule_type is not None)) or "no"
+    for rule_type, rules in (
+        (RuleType.HTTP, service.http),
+        (RuleType.TLS, service.tls),
+        (RuleType.TCP, service.tcp),
     ):
-        if rules and form not in forms:
+        if rules and rule_type not in rule_types:
             whose = "the ports of its hosts" if in_mesh else "the servers of its gateways for its hosts"
             yield WRONG_PROTOCOL.problem(
-                ("spec", form.value),
-                f"none of these {form.value} rules is used: {whose} use {there} rules; "
-                + _remedy(form, in_mesh=in_mesh),
+                ("spec", rule_type.value),
+                f"none of these {rule_type.value} rules is used: {whose} use {used} rules; "
+                + _remedy(rule_type, in_mesh=in_mesh),
             )
 
 
-def _remedy(form: VirtualServiceRuleType, *, in_mesh: bool) -> str:
+def _remedy(rule_type: RuleType, *, in_mesh: bool) -> str:
     if in_mesh:
-        prefix = {
-            VirtualServiceRuleType.HTTP: "http",
-            VirtualServiceRuleType.TLS: "tls",
-            VirtualServiceRuleType.TCP: "tcp",
-        }[form]
-        return f'name the service\'s port "{prefix}-..." (or set appProtocol), or use the matching type of rules'
-    if form is VirtualServiceRuleType.HTTP:
+        return (
+            f'name the service\'s port "{rule_type.value}-..." (or set appProtocol), or use the matching type of rules'
+        )
+    if rule_type is RuleType.HTTP:
         return "set the server's protocol to HTTP, or to HTTPS with a mode that terminates TLS (SIMPLE, MUTUAL)"
-    if form is VirtualServiceRuleType.TLS:
+    if rule_type is RuleType.TLS:
         return "let the server pass TLS through (mode PASSTHROUGH), or use the matching type of rules"
     return "set the server's protocol to TCP, or use the matching type of rules"
 
 
-def shadowed_at_gateways(facts: AnalyzerContext) -> Iterable[Finding]:
+def shadowed_at_gateways(context: AnalyzerContext) -> Iterable[Finding]:
     """Finds rules whose requests all match another VirtualService of the same host at a gateway."""
     groups: dict[tuple[str, str, str], list[Document]] = {}
-    for document in facts.all(VirtualService):
+    for document in context.all(VirtualService):
         if document.resource.http:
             for name in gateway_names(document):
                 for host in document.resource.hosts:
                     groups.setdefault((*name, host), []).append(document)
-    said: set[tuple[object, int]] = set()
+    reported: set[tuple[object, int]] = set()
     for (namespace, gateway, host), documents in groups.items():
         if len(documents) > 1:
-            yield from _of_group(f"{namespace}/{gateway}", host, documents, said)
+            yield from _of_group(f"{namespace}/{gateway}", host, documents, reported)
 
 
-def _of_group(gateway: str, host: str, documents: list[Document], said: set[tuple[object, int]]) -> Iterator[Finding]:
+def _of_group(
+    gateway: str, host: str, documents: list[Document], reported: set[tuple[object, int]]
+) -> Iterator[Finding]:
     earlier, last = EarlierMatchIndex(), EarlierMatchIndex()
     for document in sorted(documents, key=lambda each: each.seniority):
         pending: list[tuple[bool, CoveredMatch, Place]] = []
         problems: list[Problem] = []
         for index, route in enumerate(document.resource.http):
-            matches = [taken for taken in _at(gateway, route, document) if taken is not None]
-            covers = [(last if taken.everything else earlier).covering(taken) for taken in matches]
-            if matches and all(covers) and (document.key, index) not in said:
-                said.add((document.key, index))
-                problems.append(_lost(gateway, host, index, [place for place in covers if place is not None]))
+            matches = [match for match in _at(gateway, route, document) if match is not None]
+            covers = [(last if match.everything else earlier).covering(match) for match in matches]
+            if matches and all(covers) and (document.key, index) not in reported:
+                reported.add((document.key, index))
+                problems.append(_shadowed_rule(gateway, host, index, [place for place in covers if place is not None]))
             if route.delegate is None:
                 owner = f"{document.namespace}/{document.name}"
-                pending += [(taken.everything, taken, Place(index, -1, owner)) for taken in matches]
-        for everything, taken, place in pending:
-            (last if everything else earlier).add(taken, place)
+                pending += [(match.everything, match, Place(index, -1, owner)) for match in matches]
+        for everything, match, place in pending:
+            (last if everything else earlier).add(match, place)
         yield from findings_of(document, problems)
 
 
 def _at(gateway: str, route: HTTPRoute, document: Document) -> Iterator[CoveredMatch | None]:
     """The requests that a rule's matches cover at one gateway; None for matches that do not apply there."""
     only = frozenset((gateway,))
-    for taken in covered_matches_of_route(route, document):
-        yield attrs.evolve(taken, gateways=only) if gateway in taken.gateways else None
+    for match in covered_matches_of_route(route, document):
+        yield attrs.evolve(match, gateways=only) if gateway in match.gateways else None
 
 
-def _lost(gateway: str, host: str, index: int, places: list[Place]) -> Problem:
+def _shadowed_rule(gateway: str, host: str, index: int, places: list[Place]) -> Problem:
     others = sorted({f"rule {place.rule} of VirtualService {place.owner}" for place in places})
     return SHADOWED_AT_GATEWAY.problem(
         ("spec", "http", index),
@@ -304,50 +304,50 @@ def _lost(gateway: str, host: str, index: int, places: list[Place]) -> Problem:
     )
 
 
-def connections_shadowed_at_gateways(facts: AnalyzerContext) -> Iterable[Finding]:
+def connections_shadowed_at_gateways(context: AnalyzerContext) -> Iterable[Finding]:
     """Finds tcp and tls rules whose connections all match another VirtualService at the same port of a gateway.
 
     Such connections have no host, so the hosts of the VirtualServices do not distinguish them.
     """
-    servers = _Servers(facts)
-    groups: dict[tuple[str, int, VirtualServiceRuleType], list[Document]] = {}
-    for document in facts.all(VirtualService):
+    servers = _Servers(context)
+    groups: dict[tuple[str, int, RuleType], list[Document]] = {}
+    for document in context.all(VirtualService):
         if not (document.resource.tcp or document.resource.tls):
             continue
         for bound in servers.serving(document) or ():
-            form = form_of(bound.server)
-            if bound.admitted and form in {VirtualServiceRuleType.TCP, VirtualServiceRuleType.TLS}:
-                key = (f"{bound.gateway.namespace}/{bound.gateway.name}", bound.server.port.number, form)
+            rule_type = rule_type_of(bound.server)
+            if bound.admitted and rule_type in {RuleType.TCP, RuleType.TLS}:
+                key = (f"{bound.gateway.namespace}/{bound.gateway.name}", bound.server.port.number, rule_type)
                 others = groups.setdefault(key, [])
                 if document not in others:
                     others.append(document)
-    for (gateway, port, form), documents in groups.items():
+    for (gateway, port, rule_type), documents in groups.items():
         if len(documents) > 1:
-            yield from _of_port(gateway, port, form, documents)
+            yield from _of_port(gateway, port, rule_type, documents)
 
 
-def _of_port(gateway: str, port: int, form: VirtualServiceRuleType, documents: list[Document]) -> Iterator[Finding]:
+def _of_port(gateway: str, port: int, rule_type: RuleType, documents: list[Document]) -> Iterator[Finding]:
     earlier = EarlierMatchIndex()
     for document in sorted(documents, key=lambda each: each.seniority):
         pending: list[tuple[CoveredMatch, Place]] = []
         problems: list[Problem] = []
-        for index, route in enumerate(getattr(document.resource, form.value)):
+        for index, route in enumerate(getattr(document.resource, rule_type.value)):
             matches = [
-                attrs.evolve(taken, gateways=frozenset((gateway,)), port=0)
-                for taken in covered_matches_of_route(route, document)
-                if gateway in taken.gateways and taken.port in {0, port}
+                attrs.evolve(match, gateways=frozenset((gateway,)), port=0)
+                for match in covered_matches_of_route(route, document)
+                if gateway in match.gateways and match.port in {0, port}
             ]
-            covers = [earlier.covering(taken) for taken in matches]
+            covers = [earlier.covering(match) for match in matches]
             if matches and all(covers):
                 others = sorted({place.owner for place in covers if place is not None})
-                problems.append(_lost_connections(gateway, port, (form.value, index), others))
-            pending += [(taken, Place(index, -1, f"{document.namespace}/{document.name}")) for taken in matches]
-        for taken, place in pending:
-            earlier.add(taken, place)
+                problems.append(_shadowed_connections(gateway, port, (rule_type.value, index), others))
+            pending += [(match, Place(index, -1, f"{document.namespace}/{document.name}")) for match in matches]
+        for match, place in pending:
+            earlier.add(match, place)
         yield from findings_of(document, problems)
 
 
-def _lost_connections(gateway: str, port: int, rule: tuple[str, int], others: list[str]) -> Problem:
+def _shadowed_connections(gateway: str, port: int, rule: tuple[str, int], others: list[str]) -> Problem:
     kind, index = rule
     return SHADOWED_AT_GATEWAY.problem(
         ("spec", kind, index),
@@ -356,18 +356,18 @@ def _lost_connections(gateway: str, port: int, rule: tuple[str, int], others: li
     )
 
 
-def unclear_ports_of_registered_services(facts: AnalyzerContext) -> Iterable[Finding]:
+def unclear_ports_of_registered_services(context: AnalyzerContext) -> Iterable[Finding]:
     """Finds destinations of gateways that name no port, if registered workloads serve several other ports.
 
     Istio's analysis reports the same for Services that a user has written.
     """
-    servers = _Servers(facts)
-    for document in facts.all(VirtualService):
+    servers = _Servers(context)
+    for document in context.all(VirtualService):
         if not document.resource.gateways or MESH in document.resource.gateways:
             continue
         problems: list[Problem] = []
         for path, target in destinations(document.resource):
-            known = facts.known.find(target.host, document) if target.port is None else None
+            known = context.istio_hosts.find(target.host, document) if target.port is None else None
             if known is None or known.written or known.ports is None or len(known.ports) < 2:
                 continue
             arriving = {bound.server.port.number for bound in servers.serving(document) or () if not _redirects(bound)}

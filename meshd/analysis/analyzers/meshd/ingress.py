@@ -24,25 +24,25 @@ NO_CLASS: Final = Code(
 )
 
 
-def missing_classes(facts: AnalyzerContext) -> Iterable[Finding]:
+def missing_classes(context: AnalyzerContext) -> Iterable[Finding]:
     """Finds Ingresses that no gateway serves, because their class does not exist."""
-    if facts.lost("IngressClass"):
+    if context.has_unreadable("IngressClass"):
         return
-    classes = controllers(facts.kind("IngressClass", INGRESS))
+    classes = controllers(context.kind("IngressClass", INGRESS))
     own = sorted(name for name, controller in classes.items() if controller == CONTROLLER)
-    for document in facts.kind("Ingress", INGRESS):
+    for document in context.kind("Ingress", INGRESS):
         name = str(document.resource.get("spec", "ingressClassName") or "")
         if (
             not name
             or name in classes
             or CLASS in document.annotations
-            or is_ours(document, classes, facts.mesh.config)
+            or is_ours(document, classes, context.mesh.config)
         ):
             continue
-        mend = f"use {' or '.join(own)}" if own else f"create it with the controller {CONTROLLER}"
+        hint = f"use {' or '.join(own)}" if own else f"create it with the controller {CONTROLLER}"
         message = (
             f"the IngressClass {name} does not exist, so the gateways of this mesh do not serve this Ingress: if they "
-            f"should, {mend}"
+            f"should, {hint}"
         )
         found = NO_CLASS.problem(("spec", "ingressClassName"), message, at_value=True)
         # Without any class in the files, the classes of other controllers are probably in the cluster.

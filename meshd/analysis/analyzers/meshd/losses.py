@@ -51,12 +51,12 @@ AMBIENT_MODE: Final = Code(
 _ACCEPT: Final = f'add the annotation {ACCEPT}: "true"'
 
 
-def unenforced(facts: AnalyzerContext) -> Iterable[Finding]:
+def unenforced(context: AnalyzerContext) -> Iterable[Finding]:
     """Finds the losses of all resources."""
-    config = facts.mesh.config
-    targets = Targets(facts.kind, config)
-    classes = controllers(facts.kind("IngressClass", INGRESS))
-    for document in facts.documents:
+    config = context.mesh.config
+    targets = Targets(context.kind, config)
+    classes = controllers(context.kind("IngressClass", INGRESS))
+    for document in context.documents:
         losses = losses_of(document, targets)
         if (document.key.group, document.kind) == (INGRESS, "Ingress") and is_ours(document, classes, config):
             losses = ingress_losses(document)
@@ -66,7 +66,7 @@ def unenforced(facts: AnalyzerContext) -> Iterable[Finding]:
             served = (document.kind, document.namespace, document.name) in targets.served_routes
             losses = route_losses(document) if served else ()
         yield from findings_of(document, (loss_problem(document, each) for each in losses))
-    for document in facts.all(AuthorizationPolicy):
+    for document in context.all(AuthorizationPolicy):
         yield from findings_of(document, _experimental_conditions(document) if can_refuse(document) else ())
 
 
@@ -96,18 +96,22 @@ def _experimental_conditions(document: Document) -> Iterator[Problem]:
                 )
 
 
-def ambient(facts: AnalyzerContext) -> Iterable[Finding]:
+def ambient(context: AnalyzerContext) -> Iterable[Finding]:
     """Finds namespaces and pods that rely on ambient mode, and therefore have no proxy."""
-    for document in facts.kind("Namespace"):
+    for document in context.kind("Namespace"):
         if is_ambient_namespace(document):
             yield finding_of(document, _without_proxy(document, ("metadata",), "the pods of this namespace"))
-    for known in facts.pods.everything:
-        namespace = facts.namespaces.get(known.namespace)
-        if known.document is None or known.labels.get(DATAPLANE_MODE) != AMBIENT or is_ambient_namespace(namespace):
+    for workload in context.pods.everything:
+        namespace = context.namespaces.get(workload.namespace)
+        if (
+            workload.document is None
+            or workload.labels.get(DATAPLANE_MODE) != AMBIENT
+            or is_ambient_namespace(namespace)
+        ):
             continue
-        if not known.has_proxy and (namespace is None or not in_mesh(known, facts)):
-            metadata = (*known.path[:-1], "metadata")
-            yield finding_of(known.document, _without_proxy(known.document, metadata, "these pods"))
+        if not workload.has_proxy and (namespace is None or not in_mesh(workload, context)):
+            metadata = (*workload.path[:-1], "metadata")
+            yield finding_of(workload.document, _without_proxy(workload.document, metadata, "these pods"))
 
 
 def _without_proxy(document: Document, metadata: Path, pods: str) -> Problem:

@@ -36,14 +36,14 @@ MISSING_PART: Final = Code(
 )
 
 
-def ineffective_mixer_actions(facts: AnalyzerContext) -> Iterable[Finding]:
+def ineffective_mixer_actions(context: AnalyzerContext) -> Iterable[Finding]:
     """Finds actions without effect, because their handler or instance does not exist."""
-    mixer = facts.mesh.mixer
-    if facts.lost(*OF_MIXER):
+    mixer = context.mesh.mixer
+    if context.has_unreadable(*OF_MIXER):
         return
     # Some exist without an effect. Another finding reports those.
-    there = {each.name for kind in (Handler, Instance) for each in facts.all(kind)}
-    for document in facts.all(Rule):
+    defined = {each.name for kind in (Handler, Instance) for each in context.all(kind)}
+    for document in context.all(Rule):
         found = []
         for index, action in enumerate(document.resource.actions):
             here = ("spec", "actions", index)
@@ -64,27 +64,29 @@ def ineffective_mixer_actions(facts: AnalyzerContext) -> Iterable[Finding]:
                 if checks:
                     loss = Loss(path, f'the check with the missing or unsupported {what} "{name}"')
                     found.append(loss_problem(document, loss))
-                elif name.partition(".")[0] not in there:
+                elif name.partition(".")[0] not in defined:
                     text = f'there is no {what} "{name}", so this action does not take place and every request passes'
                     found.append(MISSING_PART.problem(path, text, at_value=True))
         yield from findings_of(document, found)
 
 
-def invalid_mixer_adapters(facts: AnalyzerContext) -> Iterable[Finding]:
+def invalid_mixer_adapters(context: AnalyzerContext) -> Iterable[Finding]:
     """Finds missing templates and adapters, invalid settings, and the resulting problems of rules."""
-    if facts.lost(*OF_MIXER):
+    if context.has_unreadable(*OF_MIXER):
         return
     kinds = {"handler": Handler, "instance": Instance, "template": Template, "adapter": AdapterInfo}
     parts: dict[tuple[str, str, str], Document] = {
-        (kind, each.namespace, each.name): each for kind in ("handler", "instance") for each in facts.all(kinds[kind])
+        (kind, each.namespace, each.name): each for kind in ("handler", "instance") for each in context.all(kinds[kind])
     }
-    for kind, said, problems in RemoteAdapterIndex({name: facts.all(cls) for name, cls in kinds.items()}).problems():
-        yield from findings_of(parts[kind, said.namespace, said.name], map(_as_remark, problems))
-    for document in facts.all(Rule):
-        yield from findings_of(document, _of_rule(facts.mesh.mixer, document))
+    for kind, resource, problems in RemoteAdapterIndex(
+        {name: context.all(cls) for name, cls in kinds.items()}
+    ).problems():
+        yield from findings_of(parts[kind, resource.namespace, resource.name], map(_as_missing_part, problems))
+    for document in context.all(Rule):
+        yield from findings_of(document, _of_rule(context.mesh.mixer, document))
 
 
-def _as_remark(problem: Problem) -> Problem:
+def _as_missing_part(problem: Problem) -> Problem:
     return MISSING_PART.problem(problem.path, problem.message, at_value=problem.at_value)
 
 
@@ -101,8 +103,8 @@ def _of_rule(mixer: Mixer, document: Document) -> Iterator[Problem]:
                 "get this instance"
             )
             yield MISSING_PART.problem(path, text, at_value=True)
-    for lost, why in invalid_header_values(mixer, document):
-        yield MISSING_PART.problem(lost, f"the header does not change: {why}", at_value=True)
+    for header_path, why in invalid_header_values(mixer, document):
+        yield MISSING_PART.problem(header_path, f"the header does not change: {why}", at_value=True)
 
 
 ANALYZERS: Final = (

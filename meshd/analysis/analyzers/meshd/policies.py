@@ -43,7 +43,7 @@ ROOT_SELECTOR: Final = Code(
     "A PeerAuthentication of the root namespace has a selector, so it does not apply to the whole mesh.",
     "Remove the selector, or move the policy to the namespace of the workloads.",
 )
-BEHIND_AN_OLDER: Final = Code(
+OVERRIDDEN: Final = Code(
     "MD0051",
     "PolicyBehindOlder",
     Level.WARNING,
@@ -79,23 +79,23 @@ FROM_ROOT_FOR_ALL: Final = (RequestAuthentication, ProxyConfig, *(kind.resource 
 """Kinds whose selector in the root namespace applies to workloads of all namespaces."""
 
 
-def selectors(facts: AnalyzerContext) -> Iterable[Finding]:
+def selectors(context: AnalyzerContext) -> Iterable[Finding]:
     """Finds selectors that match no known workload, and selectors in the root namespace that limit a policy to it."""
-    root = facts.mesh.root_namespace
-    unsure = facts.lost(*WORKLOAD_KINDS)
+    root = context.mesh.root_namespace
+    incomplete = context.has_unreadable(*WORKLOAD_KINDS)
     for kind, field in FIELDS.items():
-        for document in facts.all(kind):
+        for document in context.all(kind):
             labels = _labels(document.resource, field)
             path: Path = ("spec", field[0])
             if labels and kind is PeerAuthentication and document.namespace == root:
                 yield finding_of(document, _in_root(path, root))
-            elif labels and not unsure:
-                yield from findings_of(document, _selects_nothing(facts, document, labels, path))
-    for document in facts.all(UntypedResource):
+            elif labels and not incomplete:
+                yield from findings_of(document, _selects_nothing(context, document, labels, path))
+    for document in context.all(UntypedResource):
         labels = selector_of(document) or {}
-        if labels and not unsure:
+        if labels and not incomplete:
             path = ("spec", FOREIGN_FIELDS[document.kind][0])
-            yield from findings_of(document, _selects_nothing(facts, document, labels, path))
+            yield from findings_of(document, _selects_nothing(context, document, labels, path))
 
 
 def selector_of(document: Document) -> Mapping[str, str] | None:
@@ -115,18 +115,22 @@ def _labels(resource: Any, field: tuple[str, ...]) -> Mapping[str, str]:
 
 
 def _selects_nothing(
-    facts: AnalyzerContext, document: Document, labels: Mapping[str, str], path: Path
+    context: AnalyzerContext, document: Document, labels: Mapping[str, str], path: Path
 ) -> Iterator[Problem]:
-    far = isinstance(document.resource, (*FROM_ROOT_FOR_ALL, UntypedResource))
-    known = facts.workloads
+    mesh_wide = isinstance(document.resource, (*FROM_ROOT_FOR_ALL, UntypedResource))
+    workloads = context.workloads
     space = document.namespace
-    if far:
-        there, found = known.knows(space), known.selected(space, labels)
+    if mesh_wide:
+        has_workloads, found = workloads.knows(space), workloads.selected(space, labels)
     else:
-        there, found = bool(known.by_namespace.get(space)), known.within(space, labels)
-    if there and not found and not any(each.namespace == space or far for each in facts.pods.select(labels)):
+        has_workloads, found = bool(workloads.by_namespace.get(space)), workloads.within(space, labels)
+    if (
+        has_workloads
+        and not found
+        and not any(each.namespace == space or mesh_wide for each in context.pods.select(labels))
+    ):
         pairs = ", ".join(f"{key}={value}" for key, value in sorted(labels.items()))
-        where = "any namespace" if far and space == facts.mesh.root_namespace else f"namespace {space}"
+        where = "any namespace" if mesh_wide and space == context.mesh.root_namespace else f"namespace {space}"
         yield SELECTS_NOTHING.problem(
             path,
             f"this has no effect: no known workload in {where} has the labels {pairs}; correct the labels, "
@@ -142,20 +146,20 @@ def _in_root(path: Path, root: str) -> Problem:
     )
 
 
-def duplicate_peer_authentications(facts: AnalyzerContext) -> Iterable[Finding]:
+def duplicate_peer_authentications(context: AnalyzerContext) -> Iterable[Finding]:
     """Finds several PeerAuthentications of one scope. Only the oldest applies."""
     scopes: dict[tuple[str, tuple[tuple[str, str], ...]], list[Document]] = {}
-    for document in facts.all(PeerAuthentication):
+    for document in context.all(PeerAuthentication):
         labels = tuple(sorted(_labels(document.resource, FIELDS[PeerAuthentication]).items()))
         scopes.setdefault((document.namespace, labels), []).append(document)
     for documents in scopes.values():
         first, *others = sorted(documents, key=lambda each: each.seniority)
         for document in others:
-            yield finding_of(document, _behind(first))
+            yield finding_of(document, _overridden(first))
 
 
-def _behind(first: Document) -> Problem:
-    return BEHIND_AN_OLDER.problem(
+def _overridden(first: Document) -> Problem:
+    return OVERRIDDEN.problem(
         ("metadata", "name"),
         f"this has no effect: PeerAuthentication {first.namespace}/{first.name} ({first.origin}) selects "
         "the same workloads and is older (or first by name), and only that one applies; merge the two",
@@ -167,45 +171,45 @@ Expected: TypeAlias = dict[str, dict[tuple[str, ...], set[tuple[str, ...]]]]
 """Selectors of Services by namespace: the names of the labels, and all their values."""
 
 
-def unprotected(facts: AnalyzerContext) -> Iterable[Finding]:
+def unprotected(context: AnalyzerContext) -> Iterable[Finding]:
     """Finds policies for workloads that do not exist."""
-    if not facts.workloads.by_namespace or facts.lost(*WORKLOAD_KINDS):
+    if not context.workloads.by_namespace or context.has_unreadable(*WORKLOAD_KINDS):
         return  # The workloads are unknown.
-    expected: Expected = {} if facts.complete else _expected(facts)
+    expected: Expected = {} if context.complete else _expected(context)
     kinds = (PeerAuthentication, RequestAuthentication)
-    for kind in kinds if facts.complete else (*kinds, AuthorizationPolicy):
-        for document in facts.all(kind):
-            yield from findings_of(document, _unprotected(facts, document, expected))
+    for kind in kinds if context.complete else (*kinds, AuthorizationPolicy):
+        for document in context.all(kind):
+            yield from findings_of(document, _unprotected(context, document, expected))
 
 
-def _unprotected(facts: AnalyzerContext, document: Document, expected: Expected) -> Iterator[Problem]:
+def _unprotected(context: AnalyzerContext, document: Document, expected: Expected) -> Iterator[Problem]:
     policy: Any = document.resource
     if not isinstance(policy, PeerAuthentication) and (policy.targetRef is not None or policy.targetRefs):
         return
     labels = policy.selector.matchLabels if policy.selector is not None else {}
     space = document.namespace
-    everywhere = space == facts.mesh.root_namespace
+    everywhere = space == context.mesh.root_namespace
     if everywhere and (not labels or isinstance(policy, PeerAuthentication)):
         return
-    if facts.complete and facts.workloads.knows(space):
+    if context.complete and context.workloads.knows(space):
         return
-    if facts.workloads.selected(space, labels) or facts.pods.select(labels, None if everywhere else space):
+    if context.workloads.selected(space, labels) or context.pods.select(labels, None if everywhere else space):
         return
-    if _awaited(expected, space, labels):
+    if _is_expected(expected, space, labels):
         return
-    whom = f"no workload with {labels_text(labels)}" if labels else "no workload"
+    subject = f"no workload with {labels_text(labels)}" if labels else "no workload"
     where = "in any namespace" if everywhere else f"in namespace {space}"
     path = ("spec", "selector") if labels else ("metadata", "namespace")
     yield PROTECTS_NO_WORKLOAD.problem(
         path,
-        f"this policy protects no workload: {whom} is known {where}; correct the policy, or move it to "
+        f"this policy protects no workload: {subject} is known {where}; correct the policy, or move it to "
         "the namespace of its workloads",
     )
 
 
-def _expected(facts: AnalyzerContext) -> Expected:
+def _expected(context: AnalyzerContext) -> Expected:
     found: Expected = {}
-    for document in facts.all(Service):
+    for document in context.all(Service):
         selector = sorted(document.resource.selector.items())
         if selector:
             names, values = zip(*selector, strict=True)
@@ -213,7 +217,7 @@ def _expected(facts: AnalyzerContext) -> Expected:
     return found
 
 
-def _awaited(expected: Expected, namespace: str, labels: Mapping[str, str]) -> bool:
+def _is_expected(expected: Expected, namespace: str, labels: Mapping[str, str]) -> bool:
     """Whether some Service expects workloads to which a policy may apply: its selector does not contradict the policy's."""
     return any(
         not names <= labels.keys() or tuple(labels[name] for name in ordered) in values
@@ -228,7 +232,7 @@ ANALYZERS: Final = (
     Analyzer(
         "meshd.OlderPolicies",
         "each scope has one PeerAuthentication",
-        (BEHIND_AN_OLDER,),
+        (OVERRIDDEN,),
         duplicate_peer_authentications,
     ),
 )

@@ -36,19 +36,19 @@ PREFLIGHT: Final = Code(
 OPTIONS: Final = frozenset({"OPTIONS", "*"})
 
 
-def refused_preflights(facts: AnalyzerContext) -> Iterable[Finding]:
+def refused_preflights(context: AnalyzerContext) -> Iterable[Finding]:
     """Finds ALLOW policies whose rules all require a token, and that no rule for OPTIONS accompanies."""
     policies = [
         each
-        for each in facts.all(AuthorizationPolicy)
+        for each in context.all(AuthorizationPolicy)
         if each.resource.action is Action.ALLOW and each.annotations.get("istio.io/dry-run") != "true"
     ]
-    open_ones = [each for each in policies if any(map(admits_preflights, each.resource.rules))]
+    permissive = [each for each in policies if any(map(admits_preflights, each.resource.rules))]
     for document in policies:
         index = next((at for at, rule in enumerate(document.resource.rules) if requires_token(rule)), None)
-        if index is None or any(_concerns_too(facts, other, document) for other in open_ones):
+        if index is None or any(_overlaps(context, other, document) for other in permissive):
             continue
-        level = _level(facts, document)
+        level = _level(context, document)
         if level is None:
             continue
         problem = PREFLIGHT.problem(
@@ -89,59 +89,59 @@ def _targets(document: Document) -> frozenset[tuple[str, str]]:
     return frozenset((each.kind, each.name) for each in references)
 
 
-def _concerns_too(facts: AnalyzerContext, other: Document, document: Document) -> bool:
+def _overlaps(context: AnalyzerContext, other: Document, document: Document) -> bool:
     """Whether another policy may allow preflights for the same workloads."""
     if other is document:
         return True
-    if other.namespace not in {document.namespace, facts.mesh.root_namespace}:
+    if other.namespace not in {document.namespace, context.mesh.root_namespace}:
         return False
-    mine, theirs = _targets(document), _targets(other)
-    if mine or theirs:
-        return bool(mine & theirs)
+    targets, other_targets = _targets(document), _targets(other)
+    if targets or other_targets:
+        return bool(targets & other_targets)
     both = {**_selector(document), **_selector(other)}
     return both.items() >= _selector(document).items() and both.items() >= _selector(other).items()
 
 
-def _level(facts: AnalyzerContext, document: Document) -> Level | None:
+def _level(context: AnalyzerContext, document: Document) -> Level | None:
     """How certain it is that browsers send preflights; None if no browser reaches the policy with one.
 
     A CORS policy of a route shows that web pages call a service.
     """
-    cors = [each for each in facts.all(VirtualService) if any(rule.corsPolicy for rule in each.resource.http)]
-    at_gateway = _is_for_gateways(facts, document)
+    cors = [each for each in context.all(VirtualService) if any(rule.corsPolicy for rule in each.resource.http)]
+    at_gateway = _is_for_gateways(context, document)
     if at_gateway:
         return Level.WARNING if any(set(each.resource.gateways) - {MESH} for each in cors) else Level.INFO
     selector = _selector(document).items()
     services = {
         service.host
-        for service in facts.mesh.services
+        for service in context.mesh.services
         if service.selector
         and dict(service.selector).items() >= selector
-        and _reaches(facts, document, service.namespace)
+        and _reaches(context, document, service.namespace)
     }
-    routed = [each for each in facts.all(VirtualService) if services & _hosts_of(facts, each)]
+    routed = [each for each in context.all(VirtualService) if services & _hosts_of(context, each)]
     if any(each in cors and set(each.resource.gateways) - {MESH} for each in routed):
         return None
     if any(each in cors for each in routed):
         return Level.WARNING
     behind_gateway = any(set(each.resource.gateways) - {MESH} for each in routed)
-    return Level.INFO if behind_gateway or not facts.all(Gateway) else None
+    return Level.INFO if behind_gateway or not context.all(Gateway) else None
 
 
-def _is_for_gateways(facts: AnalyzerContext, document: Document) -> bool:
+def _is_for_gateways(context: AnalyzerContext, document: Document) -> bool:
     if any(kind == "Gateway" for kind, _ in _targets(document)):
         return True
     selector = _selector(document).items()
-    return bool(selector) and any(each.resource.selector.items() >= selector for each in facts.all(Gateway))
+    return bool(selector) and any(each.resource.selector.items() >= selector for each in context.all(Gateway))
 
 
-def _reaches(facts: AnalyzerContext, document: Document, namespace: str) -> bool:
-    return document.namespace in {namespace, facts.mesh.root_namespace}
+def _reaches(context: AnalyzerContext, document: Document, namespace: str) -> bool:
+    return document.namespace in {namespace, context.mesh.root_namespace}
 
 
-def _hosts_of(facts: AnalyzerContext, document: Document) -> set[str]:
+def _hosts_of(context: AnalyzerContext, document: Document) -> set[str]:
     """The hosts to which a VirtualService sends requests."""
-    return {facts.hosts.resolve(target.host, document.namespace) for _, target in destinations(document.resource)}
+    return {context.hosts.resolve(target.host, document.namespace) for _, target in destinations(document.resource)}
 
 
 ANALYZERS: Final = (

@@ -34,39 +34,39 @@ WITHOUT_TOKENS: Final = Code(
 TOKENS: Final = "request.auth."
 
 
-def rate_limits(facts: AnalyzerContext) -> Iterable[Finding]:
+def rate_limits(context: AnalyzerContext) -> Iterable[Finding]:
     """Finds services that do not exist, and token attributes that no request has."""
-    for document in facts.all(RateLimit):
-        yield from findings_of(document, _service(facts, document))
-        if not facts.lost("RequestAuthentication"):
-            yield from findings_of(document, _tokens(facts, document))
+    for document in context.all(RateLimit):
+        yield from findings_of(document, _service(context, document))
+        if not context.has_unreadable("RequestAuthentication"):
+            yield from findings_of(document, _tokens(context, document))
 
 
-def _service(facts: AnalyzerContext, document: Document) -> Iterator[Problem]:
-    said = document.resource.service
-    if said is None or facts.lost("Service", "ServiceEntry"):
+def _service(context: AnalyzerContext, document: Document) -> Iterator[Problem]:
+    service = document.resource.service
+    if service is None or context.has_unreadable("Service", "ServiceEntry"):
         return
     try:
-        find_service(facts.mesh, said.host, said.port, document.namespace)
+        find_service(context.mesh, service.host, service.port, document.namespace)
     except ConfigError as error:
-        then = "refused" if said.failureModeDeny else "allowed without a limit"
-        yield NEVER_COUNTS.problem(("spec", "service", "host"), f"requests are {then}: {error.message}")
+        effect = "refused" if service.failureModeDeny else "allowed without a limit"
+        yield NEVER_COUNTS.problem(("spec", "service", "host"), f"requests are {effect}: {error.message}")
 
 
-def _tokens(facts: AnalyzerContext, document: Document) -> Iterator[Problem]:
-    asking = list(_asking(document.resource))
-    if not asking or _verifies(facts, document):
+def _tokens(context: AnalyzerContext, document: Document) -> Iterator[Problem]:
+    fields = list(_token_fields(document.resource))
+    if not fields or _verifies(context, document):
         return
-    for path, attribute, then in asking:
+    for path, attribute, effect in fields:
         yield WITHOUT_TOKENS.problem(
             path,
-            f"no request has {attribute}, because these workloads verify no tokens: {then}; create a "
+            f"no request has {attribute}, because these workloads verify no tokens: {effect}; create a "
             "RequestAuthentication for the same workloads",
             at_value=True,
         )
 
 
-def _asking(policy: RateLimit) -> Iterator[tuple[Path, str, str]]:
+def _token_fields(policy: RateLimit) -> Iterator[tuple[Path, str, str]]:
     """The fields that use attributes of a token, and the effect if there is none."""
     parts: list[tuple[Path, Limit | Descriptor]] = [
         (("spec", "limits", index), limit) for index, limit in enumerate(policy.limits)
@@ -86,13 +86,13 @@ def _asking(policy: RateLimit) -> Iterator[tuple[Path, str, str]]:
         yield from (each for each in found if each[1].startswith(TOKENS))
 
 
-def _verifies(facts: AnalyzerContext, document: Document) -> bool:
+def _verifies(context: AnalyzerContext, document: Document) -> bool:
     """Whether any of its workloads verifies tokens."""
     selector = document.resource.selector
     labels = dict(selector.matchLabels) if selector is not None else {}
-    known = facts.workloads.selected(document.namespace, labels)
+    known = context.workloads.selected(document.namespace, labels)
     places = {(each.namespace, each.labels) for each in known} or {(document.namespace, tuple(sorted(labels.items())))}
-    mesh = facts.mesh
+    mesh = context.mesh
     return any(rules_for(mesh.request_authentications, *place, mesh.root_namespace) for place in places)
 
 

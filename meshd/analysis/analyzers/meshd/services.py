@@ -96,24 +96,24 @@ SHARED_TCP_PORT: Final = Code(
 )
 
 
-def overlaps(facts: AnalyzerContext) -> Iterable[Finding]:
+def overlaps(context: AnalyzerContext) -> Iterable[Finding]:
     """Finds hosts that are declared twice, and hosts without a domain."""
     declared: dict[str, list[Document]] = {}
-    for document in facts.all(ServiceEntry):
+    for document in context.all(ServiceEntry):
         for host in dict.fromkeys(document.resource.hosts):
             declared.setdefault(host, []).append(document)
-    for document in facts.all(ServiceEntry):
+    for document in context.all(ServiceEntry):
         problems: list[Problem] = []
         for index, host in enumerate(document.resource.hosts):
             if "." not in host and ":" not in host and host != "*":
-                problems.append(_short(facts, document, host, index))
-            problems += _beside_service(facts, document, host, index)
-            problems += _beside(document, host, index, declared[host])
+                problems.append(_short(context, document, host, index))
+            problems += _overlap_with_service(context, document, host, index)
+            problems += _overlap_with_entry(document, host, index, declared[host])
         yield from findings_of(document, problems)
 
 
-def _short(facts: AnalyzerContext, document: Document, host: str, index: int) -> Problem:
-    full = facts.hosts.resolve(host, document.namespace)
+def _short(context: AnalyzerContext, document: Document, host: str, index: int) -> Problem:
+    full = context.hosts.resolve(host, document.namespace)
     return SHORT_HOST.problem(
         ("spec", "hosts", index),
         f'the short host "{host}" is used literally, but rules with "{host}" mean {full} and do not find '
@@ -122,10 +122,10 @@ def _short(facts: AnalyzerContext, document: Document, host: str, index: int) ->
     )
 
 
-def _beside_service(facts: AnalyzerContext, document: Document, host: str, index: int) -> Iterator[Problem]:
+def _overlap_with_service(context: AnalyzerContext, document: Document, host: str, index: int) -> Iterator[Problem]:
     """A Kubernetes Service with the same host, which has priority."""
-    for service in facts.mesh.by_host.get(host, ()):
-        if service.registry and _meet(document, service.export_to, service.namespace):
+    for service in context.mesh.by_host.get(host, ()):
+        if service.registry and _visible_together(document, service.export_to, service.namespace):
             yield OVERLAP.problem(
                 ("spec", "hosts", index),
                 f"Service {service.namespace}/{service.name} has the same host {host} and has priority: where "
@@ -136,7 +136,7 @@ def _beside_service(facts: AnalyzerContext, document: Document, host: str, index
             return
 
 
-def _meet(document: Document, export_to: tuple[str, ...], owner: str) -> bool:
+def _visible_together(document: Document, export_to: tuple[str, ...], owner: str) -> bool:
     """Whether some namespace sees both."""
     entry: ServiceEntry = document.resource
     spaces = {document.namespace, owner, *entry.exportTo, *export_to} - {".", "~", "*"}
@@ -146,12 +146,12 @@ def _meet(document: Document, export_to: tuple[str, ...], owner: str) -> bool:
     )
 
 
-def _beside(document: Document, host: str, index: int, declared: list[Document]) -> Iterator[Problem]:
+def _overlap_with_entry(document: Document, host: str, index: int, declared: list[Document]) -> Iterator[Problem]:
     """An older ServiceEntry of the same host with different settings."""
     if len(declared) < 2:
         return
     first = min(declared, key=lambda each: each.seniority)
-    if first is document or not _meet(document, first.resource.exportTo, first.namespace):
+    if first is document or not _visible_together(document, first.resource.exportTo, first.namespace):
         return
     differing = _differences(document.resource, first.resource)
     if differing:
@@ -173,15 +173,15 @@ def _differences(one: ServiceEntry, other: ServiceEntry) -> list[str]:
     return [name for name in ("resolution", "location") if getattr(one, name) != getattr(other, name)]
 
 
-def shared_addresses(facts: AnalyzerContext) -> Iterable[Finding]:
+def shared_addresses(context: AnalyzerContext) -> Iterable[Finding]:
     """Finds an address and TCP port that belong to two hosts. Only one of them gets the connections."""
     claims: dict[tuple[str, int], list[Service]] = {}
-    for service in facts.mesh.services:
+    for service in context.mesh.services:
         for port in service.ports:
             if port.protocol is Protocol.TCP:
                 for address in filter(None, service.addresses_at(port.number)):
                     claims.setdefault((address, port.number), []).append(service)
-    for document in facts.all(ServiceEntry):
+    for document in context.all(ServiceEntry):
         yield from findings_of(document, _shared(document, claims))
 
 
@@ -193,7 +193,11 @@ def _shared(document: Document, claims: dict[tuple[str, int], list[Service]]) ->
                 continue
             others = claims.get((address, port.number), [])
             first = others[0] if len(others) > 1 else None
-            if first is None or first.host in entry.hosts or not _meet(document, first.export_to, first.namespace):
+            if (
+                first is None
+                or first.host in entry.hosts
+                or not _visible_together(document, first.export_to, first.namespace)
+            ):
                 continue
             yield SHARED_ADDRESS.problem(
                 ("spec", "addresses", index),
@@ -209,23 +213,23 @@ OUTSIDE_KUBERNETES: Final = frozenset({"WorkloadEntry", "WorkloadGroup", "Servic
 """Kinds that describe workloads on machines."""
 
 
-def shared_tcp_ports(facts: AnalyzerContext) -> Iterable[Finding]:
+def shared_tcp_ports(context: AnalyzerContext) -> Iterable[Finding]:
     """Finds Services without an address that have the same TCP port as another one.
 
     In a Kubernetes cluster every Service gets its own address, so files with pods or namespaces are not checked. Files
     with only Services may be for a cluster, too.
     """
-    described = {known.document.kind for known in facts.pods.everything if known.document is not None}
-    if facts.namespaces or described - OUTSIDE_KUBERNETES:
+    described = {workload.document.kind for workload in context.pods.everything if workload.document is not None}
+    if context.namespaces or described - OUTSIDE_KUBERNETES:
         return
     claims: dict[int, dict[tuple[str, str], Service]] = {}
-    for service in sorted(facts.mesh.services, key=lambda each: each.host):
+    for service in sorted(context.mesh.services, key=lambda each: each.host):
         if service.registry and service.source is Source.WORKLOADS and not (service.headless or service.addresses):
             for port in service.ports:
                 if port.protocol is Protocol.TCP:
                     claims.setdefault(port.number, {})[service.namespace, service.name] = service
-    certain = not facts.complete or bool(facts.all(WorkloadEntry))
-    for document in facts.kind("Service"):
+    certain = not context.complete or bool(context.all(WorkloadEntry))
+    for document in context.kind("Service"):
         # A registered Service is often called by `--bind`, which does not need an address.
         level = Level.WARNING if certain and document.marks is not None else Level.INFO
         problems = _same_tcp_port(document, claims)
@@ -234,13 +238,13 @@ def shared_tcp_ports(facts: AnalyzerContext) -> Iterable[Finding]:
 
 def _same_tcp_port(document: Document, claims: dict[int, dict[tuple[str, str], Service]]) -> Iterator[Problem]:
     for index, port in enumerate(document.resource.ports):
-        rivals = claims.get(port.port, {})
-        own = rivals.get((document.namespace, document.name))
+        services = claims.get(port.port, {})
+        own = services.get((document.namespace, document.name))
         if own is None:
             continue
         # The sidecar uses the first host in alphabetical order.
-        seen = (each for each in rivals.values() if visible(each.export_to, each.namespace, own.namespace))
-        first = next(seen, own)
+        candidates = (each for each in services.values() if visible(each.export_to, each.namespace, own.namespace))
+        first = next(candidates, own)
         if first is own:
             continue
         yield SHARED_TCP_PORT.problem(
@@ -270,16 +274,16 @@ NAMES: Final = ("ftp", "ssh", "sftp", "telnet", "smtp", "pop3", "imap", "nntp", 
 """Usual names of such ports, if the name is not a known protocol."""
 
 
-def server_first(facts: AnalyzerContext) -> Iterable[Finding]:
+def server_first(context: AnalyzerContext) -> Iterable[Finding]:
     """Finds ports with protocol detection whose server sends first."""
-    for document in facts.kind("Service"):
+    for document in context.kind("Service"):
         ports = from_kubernetes(document).ports
         numbers = [port.port for port in document.resource.ports]
-        said = [
+        detected = [
             (numbers.index(port.number), port.number, port.name) for port in ports if port.protocol is Protocol.AUTO
         ]
-        yield from findings_of(document, _server_first(document, said))
-    for document in facts.all(ServiceEntry):
+        yield from findings_of(document, _server_first(document, detected))
+    for document in context.all(ServiceEntry):
         listed = [
             (index, port.number, port.name)
             for index, port in enumerate(document.resource.ports)
@@ -290,27 +294,27 @@ def server_first(facts: AnalyzerContext) -> Iterable[Finding]:
 
 def _server_first(document: Document, ports: Iterable[tuple[int, int, str]]) -> Iterable[Problem]:
     for index, number, name in ports:
-        spoken = NUMBERS.get(number) or next((each for each in NAMES if each in name.lower().split("-")), "")
-        if spoken:
+        protocol = NUMBERS.get(number) or next((each for each in NAMES if each in name.lower().split("-")), "")
+        if protocol:
             path: Path = ("spec", "ports", index)
             yield SERVER_FIRST.problem(
                 path,
-                f"connections to port {number} hang: in {spoken} the server sends first, but the proxy waits for data of the client to detect the protocol; "
-                f'name the port "tcp-{name or spoken.lower()}" or set '
+                f"connections to port {number} hang: in {protocol} the server sends first, but the proxy waits for data of the client to detect the protocol; "
+                f'name the port "tcp-{name or protocol.lower()}" or set '
                 f"{'appProtocol: tcp' if document.kind == 'Service' else 'protocol: TCP'}",
             )
 
 
-def workload_port_mismatches(facts: AnalyzerContext) -> Iterable[Finding]:
+def workload_port_mismatches(context: AnalyzerContext) -> Iterable[Finding]:
     """Finds Services that do not have the port at which the application of a registered workload listens."""
     # The health of the workload does not matter for its port.
     registered = [
         attrs.evolve(from_document(each), unwell="")
-        for each in facts.all(WorkloadEntry)
+        for each in context.all(WorkloadEntry)
         if APP_PORT in each.annotations
     ]
     index = WorkloadIndex(registered)
-    for document in facts.kind("Service") if registered else ():
+    for document in context.kind("Service") if registered else ():
         service = from_kubernetes(document)
         missed = [
             workload
@@ -333,25 +337,25 @@ def _at_other_ports(missed: list[Workload], targets: list[int | str]) -> Problem
     )
 
 
-def services_with_two_kinds_of_routes(facts: AnalyzerContext) -> Iterable[Finding]:
+def services_with_two_kinds_of_routes(context: AnalyzerContext) -> Iterable[Finding]:
     """Finds hosts of VirtualServices for sidecars that an HTTPRoute or GRPCRoute also has."""
     routes = {
         host: rule
-        for rule in reversed(facts.mesh.virtual_services)
+        for rule in reversed(context.mesh.virtual_services)
         if rule.gateway_api and rule.resource.http and MESH in gateways_of(rule)
         for host in rule.resource.hosts
     }
-    for document in facts.all(VirtualService) if routes else ():
+    for document in context.all(VirtualService) if routes else ():
         service: VirtualService = document.resource
         if service.http and (not service.gateways or MESH in service.gateways):
-            yield from findings_of(document, _rivals(facts, document, routes))
+            yield from findings_of(document, _routed_twice(context, document, routes))
 
 
-def _rivals(
-    facts: AnalyzerContext, document: Document, routes: dict[str, NamedResource[VirtualService]]
+def _routed_twice(
+    context: AnalyzerContext, document: Document, routes: dict[str, NamedResource[VirtualService]]
 ) -> Iterator[Problem]:
     for index, written in enumerate(document.resource.hosts):
-        host = facts.hosts.resolve(written, document.namespace)
+        host = context.hosts.resolve(written, document.namespace)
         route = routes.get(host)
         if route is not None:
             yield SAME_HOST.problem(
@@ -362,23 +366,23 @@ def _rivals(
             )
 
 
-def without_endpoints(facts: AnalyzerContext) -> Iterable[Finding]:
+def without_endpoints(context: AnalyzerContext) -> Iterable[Finding]:
     """Finds services with routes that select no known workload."""
-    if facts.lost(*WORKLOAD_KINDS):
+    if context.has_unreadable(*WORKLOAD_KINDS):
         return
     wanted = {
-        facts.hosts.resolve(target.host, document.namespace)
-        for document in facts.all(VirtualService)
+        context.hosts.resolve(target.host, document.namespace)
+        for document in context.all(VirtualService)
         for _, target in destinations(document.resource)
     }
-    lost = {
+    without_workloads = {
         (service.namespace, service.name)
         for host in wanted
-        for service in facts.mesh.by_host.get(host, ())
-        if service.registry and service.source is Source.WORKLOADS and _selects_nothing(facts, service)
+        for service in context.mesh.by_host.get(host, ())
+        if service.registry and service.source is Source.WORKLOADS and _selects_nothing(context, service)
     }
-    for document in facts.kind("Service"):
-        if (document.namespace, document.name) in lost:
+    for document in context.kind("Service"):
+        if (document.namespace, document.name) in without_workloads:
             labels = ", ".join(f"{key}={value}" for key, value in sorted(document.resource.selector.items()))
             yield finding_of(
                 document,
@@ -390,11 +394,11 @@ def without_endpoints(facts: AnalyzerContext) -> Iterable[Finding]:
             )
 
 
-def _selects_nothing(facts: AnalyzerContext, service: Service) -> bool:
-    if not service.selector or not facts.workloads.knows(service.namespace):
+def _selects_nothing(context: AnalyzerContext, service: Service) -> bool:
+    if not service.selector or not context.workloads.knows(service.namespace):
         return False
-    backends = facts.mesh.backends.get((service.host, service.namespace), ())
-    return not facts.workloads.of_service(service) and not any(each for _, each in backends)
+    backends = context.mesh.backends.get((service.host, service.namespace), ())
+    return not context.workloads.of_service(service) and not any(each for _, each in backends)
 
 
 ANALYZERS: Final = (

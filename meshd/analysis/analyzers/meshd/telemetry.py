@@ -36,42 +36,44 @@ NO_PROVIDER: Final = Code(
 )
 
 
-def collectors(facts: AnalyzerContext) -> Iterable[Finding]:
+def collectors(context: AnalyzerContext) -> Iterable[Finding]:
     """Finds tracing providers that are not defined, not supported, or whose service does not exist."""
-    defaults = facts.mesh.config.defaultProviders.tracing
-    telemetries = facts.all(Telemetry)
-    somebody = bool(defaults) or any(entry.providers for each in telemetries for entry in each.resource.tracing)
+    defaults = context.mesh.config.defaultProviders.tracing
+    telemetries = context.all(Telemetry)
+    has_provider = bool(defaults) or any(entry.providers for each in telemetries for entry in each.resource.tracing)
     for document in telemetries:
-        yield from findings_of(document, _of_telemetry(facts, document.resource, somebody=somebody))
-    for document in facts.all(ConfigMap):
-        if document.resource.mesh is facts.mesh.config:
+        yield from findings_of(document, _of_telemetry(context, document.resource, has_provider=has_provider))
+    for document in context.all(ConfigMap):
+        if document.resource.mesh is context.mesh.config:
             path = ("data", "mesh", "defaultProviders", "tracing")
             yield from findings_of(
-                document, _without_collector(facts, [((*path, index), name) for index, name in enumerate(defaults)])
+                document, _without_collector(context, [((*path, index), name) for index, name in enumerate(defaults)])
             )
 
 
-def _of_telemetry(facts: AnalyzerContext, telemetry: Telemetry, *, somebody: bool) -> Iterator[Problem]:
-    """``somebody``: some resource of the mesh has a tracing provider, which may also apply here."""
+def _of_telemetry(context: AnalyzerContext, telemetry: Telemetry, *, has_provider: bool) -> Iterator[Problem]:
+    """``has_provider``: some resource of the mesh has a tracing provider, which may also apply here."""
     for index, entry in enumerate(telemetry.tracing):
         path = ("spec", "tracing", index)
         named = [((*path, "providers", at, "name"), provider.name) for at, provider in enumerate(entry.providers)]
-        yield from _without_collector(facts, named)
-        if not somebody and not entry.disableSpanReporting:
+        yield from _without_collector(context, named)
+        if not has_provider and not entry.disableSpanReporting:
             why = "no provider is set here or in MeshConfig's defaultProviders"
-            if facts.mesh.config.defaultConfig.tracing is not None:
+            if context.mesh.config.defaultConfig.tracing is not None:
                 why += "; if a Telemetry configures tracing, defaultConfig.tracing does not apply (as in Istio)"
             yield NO_TRACE_COLLECTOR.problem(path, f"these traces are not sent: {why}")
 
 
-def _without_collector(facts: AnalyzerContext, named: Iterable[tuple[tuple[str | int, ...], str]]) -> Iterator[Problem]:
+def _without_collector(
+    context: AnalyzerContext, named: Iterable[tuple[tuple[str | int, ...], str]]
+) -> Iterator[Problem]:
     for path, name in named:
-        if name and (why := _why_no_collector(facts, name)):
+        if name and (why := _why_no_collector(context, name)):
             yield NO_TRACE_COLLECTOR.problem(path, f"these traces are not sent: {why}", at_value=True)
 
 
-def _why_no_collector(facts: AnalyzerContext, name: str) -> str:
-    config = facts.mesh.config
+def _why_no_collector(context: AnalyzerContext, name: str) -> str:
+    config = context.mesh.config
     provider = provider_named(name, config)
     if provider is None:
         known = [each.name for each in config.extensionProviders if each.opentelemetry or each.zipkin]
@@ -80,13 +82,13 @@ def _why_no_collector(facts: AnalyzerContext, name: str) -> str:
     collector = provider.opentelemetry or provider.zipkin
     if collector is None:
         return f"meshd does not support the provider {name} for traces; use opentelemetry or zipkin"
-    return provider_host_problem(facts, collector.service)
+    return provider_host_problem(context, collector.service)
 
 
-def provider_host_problem(facts: AnalyzerContext, service: str) -> str:
+def provider_host_problem(context: AnalyzerContext, service: str) -> str:
     """The problem with a provider's ``[namespace/]host``; "" if there is none."""
     host = service.rpartition("/")[2]
-    if host.endswith(f".{facts.mesh.domain}") and host not in facts.mesh.by_host:
+    if host.endswith(f".{context.mesh.domain}") and host not in context.mesh.by_host:
         return f"its service {host} does not exist; for a collector outside the mesh, use its own hostname or address"
     return ""
 
@@ -95,41 +97,43 @@ _METRICS: Final = ("prometheus",)
 _LOGS: Final = ("envoyFileAccessLog", "envoyOtelAls", "envoyHttpAls", "envoyTcpAls")
 
 
-def providers(facts: AnalyzerContext) -> Iterable[Finding]:
+def providers(context: AnalyzerContext) -> Iterable[Finding]:
     """Finds providers of metrics and access logs that are not defined, not supported, or whose service does not exist."""
-    for document in facts.all(Telemetry):
+    for document in context.all(Telemetry):
         spec: Telemetry = document.resource
-        yield from findings_of(document, _useless(spec, facts))
+        yield from findings_of(document, _unusable_providers(spec, context))
 
 
-def _useless(spec: Telemetry, facts: AnalyzerContext) -> Iterator[Problem]:
+def _unusable_providers(spec: Telemetry, context: AnalyzerContext) -> Iterator[Problem]:
     for index, metrics in enumerate(spec.metrics):
-        yield from _each(metrics.providers, ("spec", "metrics", index), facts, _METRICS)
+        yield from _check_providers(metrics.providers, ("spec", "metrics", index), context, _METRICS)
     for index, logging in enumerate(spec.accessLogging):
         if not logging.disabled:
-            yield from _each(logging.providers, ("spec", "accessLogging", index), facts, _LOGS)
+            yield from _check_providers(logging.providers, ("spec", "accessLogging", index), context, _LOGS)
 
 
-def _each(named: Sequence[ProviderRef], path: Path, facts: AnalyzerContext, wanted: Sequence[str]) -> Iterator[Problem]:
+def _check_providers(
+    named: Sequence[ProviderRef], path: Path, context: AnalyzerContext, wanted: Sequence[str]
+) -> Iterator[Problem]:
     for index, reference in enumerate(named):
-        provider = provider_named(reference.name, facts.mesh.config)
-        why = _why_useless(reference.name, provider, facts.mesh.config, wanted)
+        provider = provider_named(reference.name, context.mesh.config)
+        why = _why_unusable(reference.name, provider, context.mesh.config, wanted)
         if not why and provider is not None and (remote := remote_of(provider)) is not None:
-            why = provider_host_problem(facts, remote.service)
+            why = provider_host_problem(context, remote.service)
         if reference.name and why:
             yield NO_PROVIDER.problem((*path, "providers", index, "name"), why, at_value=True)
 
 
-def _why_useless(name: str, provider: ExtensionProvider | None, config: MeshConfig, wanted: Sequence[str]) -> str:
+def _why_unusable(name: str, provider: ExtensionProvider | None, config: MeshConfig, wanted: Sequence[str]) -> str:
     if provider is None:
-        known = [each.name for each in all_providers(config.extensionProviders) if _is_one(each, wanted)]
+        known = [each.name for each in all_providers(config.extensionProviders) if _has_kind(each, wanted)]
         return f"there is no provider {name}: define it in MeshConfig's extensionProviders, or use {' or '.join(known)}"
-    if not _is_one(provider, wanted):
+    if not _has_kind(provider, wanted):
         return f"meshd does not support this provider here: use one with {' or '.join(wanted)}"
     return ""
 
 
-def _is_one(provider: ExtensionProvider, wanted: Sequence[str]) -> bool:
+def _has_kind(provider: ExtensionProvider, wanted: Sequence[str]) -> bool:
     return any(getattr(provider, kind) is not None for kind in wanted)
 
 

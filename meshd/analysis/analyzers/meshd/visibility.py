@@ -9,6 +9,7 @@ from meshd.analysis.analyzers.context import Analyzer, AnalyzerContext, finding_
 from meshd.analysis.analyzers.index import destinations
 from meshd.config.kinds.networking.virtual_service import Destination, VirtualService
 from meshd.config.kinds.problems import Level, Problem
+from meshd.config.kinds.registry import NETWORKING
 from meshd.config.model import hosts
 from meshd.config.model.codes import Code
 from meshd.config.model.findings import Finding
@@ -31,9 +32,6 @@ WILDCARD_TAKES_SERVICES: Final = Code(
 )
 
 
-NETWORKING = "networking.istio.io"
-
-
 def gateway_names(document: Document, gateways: Iterable[str] | None = None) -> tuple[tuple[str, str], ...]:
     """Namespace and name of the gateways of a VirtualService (or of the given ones), without the sidecars."""
     named = document.resource.gateways if gateways is None else gateways
@@ -41,14 +39,14 @@ def gateway_names(document: Document, gateways: Iterable[str] | None = None) -> 
     return tuple((name.partition("/")[0], name.partition("/")[2]) for name in full)
 
 
-def viewers(facts: AnalyzerContext, document: Document, path: Path) -> tuple[str, ...]:
+def viewers(context: AnalyzerContext, document: Document, path: Path) -> tuple[str, ...]:
     """The known namespaces of proxies that certainly apply one of its rules.
 
     For sidecars, this is its own namespace; for gateways, the namespaces of the workloads that they select, if any
     are known.
 
     Args:
-        facts: All resources.
+        context: All resources.
         document: The VirtualService.
         path: The path of a field in the rule.
     """
@@ -58,11 +56,11 @@ def viewers(facts: AnalyzerContext, document: Document, path: Path) -> tuple[str
     if (not gateways or MESH in gateways) and visible(service.exportTo, document.namespace, document.namespace):
         found[document.namespace] = None
     for namespace, name in gateway_names(document, gateways):
-        gateway = facts.by_key.get(Key(NETWORKING, "Gateway", namespace, name))
+        gateway = context.by_key.get(Key(NETWORKING, "Gateway", namespace, name))
         if gateway is not None and gateway.resource.selector:
-            for known in facts.pods.select(gateway.resource.selector):
-                if visible(service.exportTo, document.namespace, known.namespace):
-                    found[known.namespace] = None
+            for workload in context.pods.select(gateway.resource.selector):
+                if visible(service.exportTo, document.namespace, workload.namespace):
+                    found[workload.namespace] = None
     return tuple(found)
 
 
@@ -78,34 +76,34 @@ MOST_NAMES: Final = 3
 """The most names in one message. The message counts the rest."""
 
 
-def unseen_hosts(facts: AnalyzerContext) -> Iterable[Finding]:
+def unseen_hosts(context: AnalyzerContext) -> Iterable[Finding]:
     """Finds destinations that exist but are not exported to the namespace in which the rule applies."""
-    for document in facts.all(VirtualService):
+    for document in context.all(VirtualService):
         problems: list[Problem] = []
         for path, target in destinations(document.resource):
-            problems += _unseen(facts, document, target, path)
+            problems += _unseen(context, document, target, path)
         yield from findings_of(document, problems)
 
 
-def _unseen(facts: AnalyzerContext, document: Document, target: Destination, path: Path) -> Iterator[Problem]:
-    host = facts.hosts.resolve(target.host, document.namespace)
-    found = facts.mesh.by_host.get(host, ())
+def _unseen(context: AnalyzerContext, document: Document, target: Destination, path: Path) -> Iterator[Problem]:
+    host = context.hosts.resolve(target.host, document.namespace)
+    found = context.mesh.by_host.get(host, ())
     if not found or not all(each.export_to for each in found):
         # A host that is exported to all namespaces is visible to every caller.
         return
-    seeing = viewers(facts, document, path)
-    blind = [viewer for viewer in seeing if not any(visible(e.export_to, e.namespace, viewer) for e in found)]
-    if blind:
-        reason = facts.hosts.why_hidden(host, blind[0])
-        message = f"callers in namespace {blind[0]} get 503: {reason}"
+    namespaces = viewers(context, document, path)
+    excluded = [viewer for viewer in namespaces if not any(visible(e.export_to, e.namespace, viewer) for e in found)]
+    if excluded:
+        reason = context.hosts.why_hidden(host, excluded[0])
+        message = f"callers in namespace {excluded[0]} get 503: {reason}"
         yield HOST_NOT_SEEN.problem((*path, "host"), message, at_value=True)
 
 
-def wildcards(facts: AnalyzerContext) -> Iterable[Finding]:
+def wildcards(context: AnalyzerContext) -> Iterable[Finding]:
     """Finds wildcard hosts for sidecars that include services of other namespaces without their own rules."""
     exact: set[str] = set()
     patterns: list[tuple[Document, int, str]] = []
-    for document in facts.all(VirtualService):
+    for document in context.all(VirtualService):
         service: VirtualService = document.resource
         if service.gateways and MESH not in service.gateways:
             continue
@@ -113,27 +111,27 @@ def wildcards(facts: AnalyzerContext) -> Iterable[Finding]:
             if hosts.is_wildcard(host):
                 patterns.append((document, index, host))
             else:
-                exact.add(facts.hosts.resolve(host, document.namespace))
+                exact.add(context.hosts.resolve(host, document.namespace))
     if not patterns:
         return
-    services = NameIndex((service.host, service) for service in facts.mesh.services)
+    services = NameIndex((service.host, service) for service in context.mesh.services)
     for document, index, pattern in patterns:
-        taken = sorted(
+        covered = sorted(
             service.host
             for service in services.covered(pattern)
             if service.host not in exact
             and service.namespace != document.namespace
             and not hosts.is_wildcard(service.host)
         )
-        if taken:
-            yield finding_of(document, _takes(pattern, index, taken))
+        if covered:
+            yield finding_of(document, _covers_services(pattern, index, covered))
 
 
-def _takes(pattern: str, index: int, taken: list[str]) -> Problem:
-    more = f" and {len(taken) - MOST_NAMES} more" if len(taken) > MOST_NAMES else ""
+def _covers_services(pattern: str, index: int, covered: list[str]) -> Problem:
+    more = f" and {len(covered) - MOST_NAMES} more" if len(covered) > MOST_NAMES else ""
     return WILDCARD_TAKES_SERVICES.problem(
         ("spec", "hosts", index),
-        f'"{pattern}" also matches the services {", ".join(taken[:MOST_NAMES])}{more} of other '
+        f'"{pattern}" also matches the services {", ".join(covered[:MOST_NAMES])}{more} of other '
         "namespaces, where requests without a matching rule get 404; list the intended hosts",
         at_value=True,
     )

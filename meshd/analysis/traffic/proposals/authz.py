@@ -11,7 +11,7 @@ from typing import Final
 
 import attrs
 
-from meshd.analysis.explain.config import MeshConfiguration
+from meshd.analysis.explain.config import Labels, MeshConfiguration
 from meshd.analysis.traffic.fields import ComparedParts
 from meshd.analysis.traffic.names import calls_text, short_service, some
 from meshd.analysis.traffic.proposals.paths import SEGMENT, has_pattern, path_patterns, with_any_name
@@ -49,7 +49,6 @@ _NO_PATTERN: Final = "their paths are too many, too long or not valid; add rules
 _REWRITTEN: Final = "a route changes some paths in an unknown way, so their service gets no policy"
 _STRAY: Final = "they are connections without a request at a port for HTTP, and a rule would allow every request"
 
-Labels = tuple[tuple[str, str], ...]
 Ports = tuple[int, ...]
 
 
@@ -114,7 +113,7 @@ class _Arrival:
 
 
 def propose_policies(
-    world: MeshConfiguration,
+    config: MeshConfiguration,
     calls: Iterable[RecordedCalls],
     wanted: Callable[[Service], bool] = lambda _service: True,
     *,
@@ -123,21 +122,21 @@ def propose_policies(
     """The policies for recorded calls.
 
     Args:
-        world: The configuration. It must have the called services.
+        config: The configuration. It must have the called services.
         calls: The calls.
         wanted: Selects the services for which to propose a policy.
         complete: Selects the namespaces in which all calls to other workloads are refused.
     """
     arrivals: list[_Arrival] = []
     left_out: dict[str, list[RecordedCalls]] = {}
-    rewrites = _Rewrites(world)
+    rewrites = _Rewrites(config)
     for each in calls:
-        found = _arrival(world, each, wanted, rewrites)
+        found = _arrival(config, each, wanted, rewrites)
         if isinstance(found, _Arrival):
             arrivals.append(found)
         else:
             left_out.setdefault(found, []).append(each)
-    unknown = with_same_workloads(world, frozenset(each.kind.service for each in left_out.get(_REWRITTEN, ())))
+    unknown = with_same_workloads(config, frozenset(each.kind.service for each in left_out.get(_REWRITTEN, ())))
     requests = {(each.service.host, each.calls.kind.port) for each in arrivals if each.calls.kind.method}
     groups: dict[tuple[str, Labels], list[_Arrival]] = {}
     for arrival in arrivals:
@@ -148,18 +147,18 @@ def propose_policies(
             left_out.setdefault(_STRAY, []).append(arrival.calls)
         else:
             groups.setdefault((service.namespace, service.selector), []).append(arrival)
-    several = _with_several_ports(world.mesh.services)
-    policies = [_policy(world, key[1], group, several=key in several) for key, group in sorted(groups.items())]
+    several = _with_several_ports(config.mesh.services)
+    policies = [_policy(config, key[1], group, several=key in several) for key, group in sorted(groups.items())]
     # A policy without a selector in the root namespace would apply to the whole mesh.
-    stay_open = {world.mesh.root_namespace, *(each.namespace for each in world.mesh.services if each.host in unknown)}
+    stay_open = {config.mesh.root_namespace, *(each.namespace for each in config.mesh.services if each.host in unknown)}
     for namespace in filter(complete, sorted({namespace for namespace, _ in groups} - stay_open)):
-        policies += _for_the_rest(world, namespace)
-    named = _with_unique_names(world, policies)
+        policies += _for_the_rest(config, namespace)
+    named = _with_unique_names(config, policies)
     outside = sum(each.count for each in left_out.pop(_OUTSIDE, ()))
     # Policies for services do not affect these requests. The calls that the gateway makes for them have their own kinds.
     left_out.pop(_AT_GATEWAY, None)
     notes = [f"there is no rule for {calls_text(each)}: {reason}" for reason, each in left_out.items()]
-    return PolicyProposal(named, outside, (*notes, *_width_notes(named), *_effect_notes(world, named)))
+    return PolicyProposal(named, outside, (*notes, *_width_notes(named), *_effect_notes(config, named)))
 
 
 def has_rule(kind: CallKind) -> bool:
@@ -170,11 +169,11 @@ def has_rule(kind: CallKind) -> bool:
 
 
 def _arrival(
-    world: MeshConfiguration, calls: RecordedCalls, wanted: Callable[[Service], bool], rewrites: _Rewrites
+    config: MeshConfiguration, calls: RecordedCalls, wanted: Callable[[Service], bool], rewrites: _Rewrites
 ) -> _Arrival | str:
     """The calls at the workloads of their service, or the reason why they get no rule."""
     kind = calls.kind
-    service = next(iter(world.mesh.by_host.get(kind.service, ())), None)
+    service = next(iter(config.mesh.by_host.get(kind.service, ())), None)
     if kind.gateway or kind.refused:
         return _AT_GATEWAY if kind.gateway else _REFUSED
     if service is None or not service.selector:
@@ -197,17 +196,17 @@ def _is_http(service: Service, number: int) -> bool:
 class _Rewrites:
     """Finds the paths with which calls arrive. A record has the path that the caller sent."""
 
-    world: MeshConfiguration
+    config: MeshConfiguration
     _callers: Callers = attrs.field(init=False)
     _rules: tuple[NamedResource[VirtualService], ...] = attrs.field(init=False)
     """The VirtualServices with rewrites. Most meshes have only few."""
     _known: dict[frozenset[str], CallConfiguration] = attrs.field(factory=dict, init=False)
 
     def __attrs_post_init__(self) -> None:
-        self._callers = Callers.of(self.world)
+        self._callers = Callers.of(self.config)
         self._rules = tuple(
             rule
-            for rule in self.world.mesh.virtual_services
+            for rule in self.config.mesh.virtual_services
             if any(route.rewrite is not None for route in rule.resource.http)
         )
 
@@ -228,20 +227,20 @@ class _Rewrites:
             return kind.path
         if hosts not in self._known:
             # A policy that refuses the call now would hide its route.
-            world = self.world.with_mesh(attrs.evolve(self.world.mesh, authorization_policies=()))
-            world.complete = False
-            self._known[hosts] = narrowed(world, self._callers, hosts)
+            config = self.config.with_mesh(attrs.evolve(self.config.mesh, authorization_policies=()))
+            config.complete = False
+            self._known[hosts] = narrowed(config, self._callers, hosts)
         (request, *_) = possible_requests(kind, ComparedParts())
         path = self._known[hosts].arrived_path(kind, attrs.evolve(request, path=kind.path.replace(FOLDED, _MARK)))
         return "/".join(FOLDED if _MARK in each else each for each in path.split("/"))
 
 
-def _policy(world: MeshConfiguration, selector: Labels, arrivals: list[_Arrival], *, several: bool) -> ProposedPolicy:
+def _policy(config: MeshConfiguration, selector: Labels, arrivals: list[_Arrival], *, several: bool) -> ProposedPolicy:
     """The policy for the workloads of one selector. ``several``: see ``_with_several_ports``."""
     services = {each.service.host: each.service for each in arrivals}
     first = min(services.values(), key=lambda service: (len(service.name), service.name))
     used = {(each.service.host, each.calls.kind.port) for each in arrivals}
-    targets = {(host, port): tuple(sorted(target_ports(world, services[host], port))) for host, port in used}
+    targets = {(host, port): tuple(sorted(target_ports(config, services[host], port))) for host, port in used}
     operations: dict[str, dict[tuple[str, Ports], list[_Arrival]]] = {}
     for each in arrivals:
         kind = each.calls.kind
@@ -296,27 +295,27 @@ def _with_several_ports(services: Iterable[Service]) -> frozenset[tuple[str, Lab
     return frozenset(workloads for workloads, found in targets.items() if len(found) > 1)
 
 
-def _for_the_rest(world: MeshConfiguration, namespace: str) -> Iterator[ProposedPolicy]:
+def _for_the_rest(config: MeshConfiguration, namespace: str) -> Iterator[ProposedPolicy]:
     """The policies for workloads without recorded calls: they refuse all. Gateways accept requests from outside."""
     yield ProposedPolicy(NOTHING, namespace)
-    running = [dict(each.labels) for each in world.proxies if each.kind == "gateway" and each.namespace == namespace]
-    known = [each.labels for each in world.pods.select({}, namespace)]
-    selectors = {tuple(each.resource.selector.items()) for each in world.mesh.gateways if each.resource.selector}
+    running = [dict(each.labels) for each in config.proxies if each.kind == "gateway" and each.namespace == namespace]
+    known = [each.labels for each in config.pods.select({}, namespace)]
+    selectors = {tuple(each.resource.selector.items()) for each in config.mesh.gateways if each.resource.selector}
     for selector in sorted(selectors):
         gateways = [labels for labels in (*running, *known) if selects(selector, labels)]
         # A policy that allows everything would cancel the gateway's own policies, such as a list of addresses.
-        if gateways and not any(_allowing(world, namespace, gateways)):
+        if gateways and not any(_allowing(config, namespace, gateways)):
             yield ProposedPolicy(selector[0][1].lower().replace("_", "-"), namespace, selector, everything=True)
 
 
 def _allowing(
-    world: MeshConfiguration, namespace: str, workloads: Sequence[Mapping[str, str]]
+    config: MeshConfiguration, namespace: str, workloads: Sequence[Mapping[str, str]]
 ) -> Iterator[NamedResource[AuthorizationPolicy]]:
     """The ALLOW policies in force that may apply to one of these workloads."""
-    for policy in world.mesh.authorization_policies:
+    for policy in config.mesh.authorization_policies:
         spec = policy.resource
         if (
-            policy.namespace in {namespace, world.mesh.root_namespace}
+            policy.namespace in {namespace, config.mesh.root_namespace}
             and spec.action is Action.ALLOW
             and not policy.dry_run
         ):
@@ -325,9 +324,9 @@ def _allowing(
                 yield policy
 
 
-def _with_unique_names(world: MeshConfiguration, policies: Iterable[ProposedPolicy]) -> tuple[ProposedPolicy, ...]:
+def _with_unique_names(config: MeshConfiguration, policies: Iterable[ProposedPolicy]) -> tuple[ProposedPolicy, ...]:
     """The policies with different names. Each may replace only an ALLOW policy for the same workloads."""
-    present = {(each.namespace, each.name): each.resource for each in world.mesh.authorization_policies}
+    present = {(each.namespace, each.name): each.resource for each in config.mesh.authorization_policies}
     taken: set[tuple[str, str]] = set()
     found = []
     for policy in policies:
@@ -365,14 +364,14 @@ def _width_notes(policies: Sequence[ProposedPolicy]) -> Iterator[str]:
         yield f"these patterns allow every path with as many segments, such as /admin: {some(wide)}"
 
 
-def _effect_notes(world: MeshConfiguration, policies: Sequence[ProposedPolicy]) -> Iterator[str]:
+def _effect_notes(config: MeshConfiguration, policies: Sequence[ProposedPolicy]) -> Iterator[str]:
     """Notes about present policies, and about services that the proposal closes."""
     names = {(each.namespace, each.name) for each in policies}
     replaced: dict[str, bool] = {}
     wider: dict[str, bool] = {}
     for policy in policies:
-        known = world.pods.select(dict(policy.selector), policy.namespace)
-        for old in _allowing(world, policy.namespace, [dict(policy.selector), *(each.labels for each in known)]):
+        known = config.pods.select(dict(policy.selector), policy.namespace)
+        for old in _allowing(config, policy.namespace, [dict(policy.selector), *(each.labels for each in known)]):
             if old.resource.rules:
                 (replaced if (old.namespace, old.name) in names else wider)[f"{old.namespace}/{old.name}"] = True
     if replaced:
@@ -382,7 +381,7 @@ def _effect_notes(world: MeshConfiguration, policies: Sequence[ProposedPolicy]) 
     selectors = {(each.namespace, each.selector) for each in policies}
     closed = [
         short_service(each.host)
-        for each in world.mesh.services
+        for each in config.mesh.services
         if each.selector and (each.namespace, ()) in selectors and (each.namespace, each.selector) not in selectors
     ]
     if closed:

@@ -61,19 +61,19 @@ def valid_documents(text: str, file: str, namespace: str = "default") -> Iterato
 
 
 def before_and_after(
-    world: MeshConfiguration, new: Iterable[Document], kept: IncrementalCache | None
+    config: MeshConfiguration, new: Iterable[Document], kept: IncrementalCache | None
 ) -> tuple[MeshConfiguration, MeshConfiguration]:
     """The configuration without and with new resources."""
-    documents = tuple({each.key: each for each in (*world.documents, *new)}.values())
-    mesh = Mesh.of(documents, kept or IncrementalCache(), jwks=world.mesh.jwks, home=world.mesh.home)
-    before, after = world.separate(), world.changed(documents, mesh)
+    documents = tuple({each.key: each for each in (*config.documents, *new)}.values())
+    mesh = Mesh.of(documents, kept or IncrementalCache(), jwks=config.mesh.jwks, home=config.mesh.home)
+    before, after = config.separate(), config.changed(documents, mesh)
     # The calls happened, so an endpoint that is missing now does not matter.
     before.complete = after.complete = False
     return before, after
 
 
 def check_proposal(
-    world: MeshConfiguration, text: str, calls: Sequence[RecordedCalls], simulation: Simulation
+    config: MeshConfiguration, text: str, calls: Sequence[RecordedCalls], simulation: Simulation
 ) -> CheckResult:
     """Read a proposal as `meshd apply` does, and evaluate the calls with it.
 
@@ -84,10 +84,10 @@ def check_proposal(
         new = tuple(valid_documents(text, "proposal"))
     except ConfigError as error:
         raise ConfigError(f"the proposal is not printed, because it is not valid: {error}") from error
-    before, after = before_and_after(world, new, simulation.kept)
-    changed = ChangedResources.between(before.documents, after.documents, world.mesh.root_namespace)
+    before, after = before_and_after(config, new, simulation.kept)
+    changed = ChangedResources.between(before.documents, after.documents, config.mesh.root_namespace)
     concerned = concerned_calls(calls, changed, before, after)
-    callers = Callers.of(world)
+    callers = Callers.of(config)
     result, done = CheckResult(), 0
     for hosts, group in busiest_first(concerned):
         if simulation.expired():

@@ -54,7 +54,7 @@ class Proposal:
 
 def propose(
     kind: str,
-    world: MeshConfiguration,
+    config: MeshConfiguration,
     calls: Sequence[RecordedCalls],
     name: str,
     gaps: Gaps = Gaps(),
@@ -65,7 +65,7 @@ def propose(
 
     Args:
         kind: One of ``NONE``.
-        world: The configuration.
+        config: The configuration.
         calls: The calls.
         name: The service or namespace; "" for the whole mesh.
         gaps: What the calls do not show.
@@ -76,18 +76,18 @@ def propose(
     """
     if kind not in NONE:
         raise ConfigError(f"{kind!r} is not a proposal: expected {', '.join(NONE)}")
-    notes = list(_gap_notes(kind, world, calls, name, gaps))
+    notes = list(_gap_notes(kind, config, calls, name, gaps))
     # The notes of the proposal already name the calls for which no rule is possible.
     checked = [each for each in calls if kind != POLICIES or has_rule(each.kind)]
     while True:
-        draft = _draft(kind, world, calls, name, gaps)
+        draft = _draft(kind, config, calls, name, gaps)
         if not draft.text:
             raise ConfigError("; ".join((NONE[kind].format(name or "the mesh"), *notes, *draft.notes)))
-        result = check_proposal(world, draft.text, checked, simulation)
+        result = check_proposal(config, draft.text, checked, simulation)
         broken = [each for each in result.broken if each.kind.status < 400]
         if not broken:
             break
-        wider = _with_gaps(kind, world, gaps, broken)
+        wider = _with_gaps(kind, config, gaps, broken)
         if wider == gaps:
             raise ConfigError(f"the proposal is not printed, because it would break {calls_text(broken)}")
         gaps = wider
@@ -105,45 +105,45 @@ def propose(
     return attrs.evolve(draft, notes=tuple(notes))
 
 
-def _draft(kind: str, world: MeshConfiguration, calls: Sequence[RecordedCalls], name: str, gaps: Gaps) -> Proposal:
-    named, complete = selected_services(name, world.mesh)
-    hosts = frozenset(service.host for service in world.mesh.services if named(service))
+def _draft(kind: str, config: MeshConfiguration, calls: Sequence[RecordedCalls], name: str, gaps: Gaps) -> Proposal:
+    named, complete = selected_services(name, config.mesh)
+    hosts = frozenset(service.host for service in config.mesh.services if named(service))
     if kind == SIDECARS:
         # With logs, the callers' own lines show all that they call. A record has only the reports of the services.
         visible = frozenset() if gaps.cure else gaps.services
         texts = propose_sidecars(
-            world, calls, lambda service: named(service) and service.namespace not in gaps.namespaces, visible
+            config, calls, lambda service: named(service) and service.namespace not in gaps.namespaces, visible
         )
         return Proposal("---\n".join(texts))
     if kind != POLICIES:
         function = propose_timeouts if kind == "timeouts" else propose_outlier_detection
         known = hosts - gaps.services
-        return Proposal("---\n".join(function(world, calls, lambda service: service.host in known)))
+        return Proposal("---\n".join(function(config, calls, lambda service: service.host in known)))
     # A policy applies to workloads, so it must also allow the calls to their other services.
-    hosts = with_same_workloads(world, hosts) - gaps.services
-    namespaces = {service.namespace for service in world.mesh.services if complete and named(service)}
-    namespaces -= gaps.namespaces | {each.namespace for each in world.mesh.services if each.host in gaps.services}
-    found = propose_policies(world, calls, lambda service: service.host in hosts, complete=namespaces.__contains__)
+    hosts = with_same_workloads(config, hosts) - gaps.services
+    namespaces = {service.namespace for service in config.mesh.services if complete and named(service)}
+    namespaces -= gaps.namespaces | {each.namespace for each in config.mesh.services if each.host in gaps.services}
+    found = propose_policies(config, calls, lambda service: service.host in hosts, complete=namespaces.__contains__)
     return Proposal(proposal_yaml(found), found.outside, found.notes)
 
 
-def _with_gaps(kind: str, world: MeshConfiguration, gaps: Gaps, broken: Sequence[RecordedCalls]) -> Gaps:
+def _with_gaps(kind: str, config: MeshConfiguration, gaps: Gaps, broken: Sequence[RecordedCalls]) -> Gaps:
     """The gaps with everything whose resources can affect these calls."""
     if kind == SIDECARS:
         return attrs.evolve(gaps, namespaces=gaps.namespaces.union(namespace_of(each.kind.caller) for each in broken))
     hosts = frozenset(each.kind.service for each in broken)
     gateways = {each.kind.gateway.partition("/")[0] for each in broken if each.kind.gateway}
-    services = gaps.services | (with_same_workloads(world, hosts) if kind == POLICIES else hosts)
+    services = gaps.services | (with_same_workloads(config, hosts) if kind == POLICIES else hosts)
     return Gaps(services, gaps.namespaces | gateways, gaps.cure)
 
 
 def _gap_notes(
-    kind: str, world: MeshConfiguration, calls: Sequence[RecordedCalls], name: str, gaps: Gaps
+    kind: str, config: MeshConfiguration, calls: Sequence[RecordedCalls], name: str, gaps: Gaps
 ) -> Iterator[str]:
-    named, complete = selected_services(name, world.mesh)
+    named, complete = selected_services(name, config.mesh)
     if not gaps.cure:
         return
-    services = [each for each in world.mesh.services if named(each)]
+    services = [each for each in config.mesh.services if named(each)]
     if kind == SIDECARS:
         callers = {namespace_of(each.kind.caller) for each in calls}
         if namespaces := sorted(gaps.namespaces & callers & {each.namespace for each in services}):

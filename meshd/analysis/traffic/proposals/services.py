@@ -32,12 +32,12 @@ def selected_services(name: str, mesh: Mesh) -> tuple[Callable[[Service], bool],
     raise ConfigError(f"there is no service and no namespace {name!r}{suggestion(name, known)}")
 
 
-def with_same_workloads(world: MeshConfiguration, hosts: frozenset[str]) -> frozenset[str]:
+def with_same_workloads(config: MeshConfiguration, hosts: frozenset[str]) -> frozenset[str]:
     """These hosts, and those of all services that share a workload with one of them."""
     users: dict[object, set[str]] = {}
     shared: dict[str, list[object]] = {}
-    for service in world.mesh.services:
-        for key in ((service.namespace, service.selector), *world.behind(service)) if service.selector else ():
+    for service in config.mesh.services:
+        for key in ((service.namespace, service.selector), *config.behind(service)) if service.selector else ():
             users.setdefault(key, set()).add(service.host)
             shared.setdefault(service.host, []).append(key)
     found, waiting = set(hosts), list(hosts)
@@ -49,20 +49,20 @@ def with_same_workloads(world: MeshConfiguration, hosts: frozenset[str]) -> froz
     return frozenset(found)
 
 
-def target_ports(world: MeshConfiguration, service: Service, number: int) -> frozenset[int]:
+def target_ports(config: MeshConfiguration, service: Service, number: int) -> frozenset[int]:
     """The ports of the workloads behind a port of a service. Policies compare these."""
     port = service.port(number)
     if port is None:
         return frozenset()
-    backends = dict(world.mesh.backends.get((service.host, service.namespace), ())).get(number, ())
+    backends = dict(config.mesh.backends.get((service.host, service.namespace), ())).get(number, ())
     if backends:
         return frozenset(each.app_port for each in backends)
     if isinstance(port.target, int):
         return frozenset({port.target})
     return frozenset(
         int(each["containerPort"])
-        for known in world.behind(service)
-        for container in known.containers
+        for workload in config.behind(service)
+        for container in workload.containers
         for each in container.get("ports") or ()
         if each.get("name") == port.target and isinstance(each.get("containerPort"), int)
     )

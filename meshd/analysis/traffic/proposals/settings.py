@@ -33,17 +33,17 @@ Wanted = Callable[[Service], bool]
 
 
 def propose_sidecars(
-    world: MeshConfiguration, calls: Iterable[RecordedCalls], wanted: Wanted, unknown: frozenset[str] = frozenset()
+    config: MeshConfiguration, calls: Iterable[RecordedCalls], wanted: Wanted, unknown: frozenset[str] = frozenset()
 ) -> Iterator[str]:
     """A Sidecar for each namespace with callers: their proxies get only the services that they call.
 
     Args:
-        world: The configuration.
+        config: The configuration.
         calls: The calls.
         wanted: Selects the namespaces by their services.
         unknown: Services whose calls are not recorded. They stay visible for all callers.
     """
-    mesh = world.mesh
+    mesh = config.mesh
     called: dict[str, list[RecordedCalls]] = {}
     for each in calls:
         if namespace := namespace_of(each.kind.caller):
@@ -62,17 +62,17 @@ def propose_sidecars(
         visible = ["./*", f"{mesh.root_namespace}/*", *sorted(elsewhere)]
         yield _document(
             f"The callers in this namespace use {counted(len(hosts), 'service')}. {_basis(called[namespace])}.",
-            ("networking.istio.io/v1", "Sidecar", "default", namespace),
+            ("Sidecar", "default", namespace),
             {"egress": [{"hosts": visible}]},
         )
 
 
-def propose_timeouts(world: MeshConfiguration, calls: Iterable[RecordedCalls], wanted: Wanted) -> Iterator[str]:
+def propose_timeouts(config: MeshConfiguration, calls: Iterable[RecordedCalls], wanted: Wanted) -> Iterator[str]:
     """A VirtualService with a timeout for each service with enough requests."""
-    rules = world.mesh.virtual_services
+    rules = config.mesh.virtual_services
     taken: set[tuple[str, str]] = set()
     routed = {resolve(host, rule.namespace) for rule in rules for host in rule.resource.hosts}
-    for service, requests in _requests(world, calls, wanted):
+    for service, requests in _requests(config, calls, wanted):
         total = sum(sum(each.counts) for each in requests)
         if total < ENOUGH or any(covers(host, service.host) for host in routed):
             continue
@@ -84,12 +84,7 @@ def propose_timeouts(world: MeshConfiguration, calls: Iterable[RecordedCalls], w
         timeout = max(LEAST_TIMEOUT, math.ceil(slowest * MARGIN / 1000))
         yield _document(
             f"99.9 % of the requests take at most {slowest:g} ms; the timeout is {MARGIN} times as long. {_basis(requests)}.",
-            (
-                "networking.istio.io/v1",
-                "VirtualService",
-                _free_name(world, "VirtualService", service, taken),
-                service.namespace,
-            ),
+            ("VirtualService", _free_name(config, "VirtualService", service, taken), service.namespace),
             {
                 "hosts": [service.host],
                 "http": [_route(service, port, timeout) for port in (ports if len(service.ports) > 1 else [0])],
@@ -104,11 +99,11 @@ def _route(service: Service, port: int, timeout: int) -> dict[str, object]:
     return {**match, "timeout": f"{timeout}s", "route": [{"destination": destination}]}
 
 
-def _free_name(world: MeshConfiguration, kind: str, service: Service, taken: set[tuple[str, str]]) -> str:
+def _free_name(config: MeshConfiguration, kind: str, service: Service, taken: set[tuple[str, str]]) -> str:
     """A name that replaces no resource, such as the VirtualService of a gateway with the name of the service."""
     stem = name = service.name.strip("*.")
     number = 1
-    while (service.namespace, name) in taken or world.places.document(f"{kind} {service.namespace}/{name}"):
+    while (service.namespace, name) in taken or config.places.document(f"{kind} {service.namespace}/{name}"):
         number += 1
         name = f"{stem}-{number}"
     taken.add((service.namespace, name))
@@ -116,13 +111,13 @@ def _free_name(world: MeshConfiguration, kind: str, service: Service, taken: set
 
 
 def propose_outlier_detection(
-    world: MeshConfiguration, calls: Iterable[RecordedCalls], wanted: Wanted
+    config: MeshConfiguration, calls: Iterable[RecordedCalls], wanted: Wanted
 ) -> Iterator[str]:
     """A DestinationRule for each service with failed requests, so that its callers avoid failing endpoints."""
-    rules = world.mesh.destination_rules
+    rules = config.mesh.destination_rules
     taken: set[tuple[str, str]] = set()
     ruled = {resolve(rule.resource.host, rule.namespace) for rule in rules}
-    for service, requests in _requests(world, calls, wanted):
+    for service, requests in _requests(config, calls, wanted):
         failed = sum(each.count for each in requests if each.kind.status >= 500)
         if not failed or any(covers(host, service.host) for host in ruled):
             continue
@@ -131,12 +126,7 @@ def propose_outlier_detection(
         yield _document(
             f"{failed:,} requests failed ({share:.2g} %). Callers stop to use an endpoint after 5 failures in a row."
             f" {_basis(requests)}.",
-            (
-                "networking.istio.io/v1",
-                "DestinationRule",
-                _free_name(world, "DestinationRule", service, taken),
-                service.namespace,
-            ),
+            ("DestinationRule", _free_name(config, "DestinationRule", service, taken), service.namespace),
             {"host": service.host, "trafficPolicy": {"outlierDetection": detection}},
         )
 
@@ -156,7 +146,7 @@ def quantile(calls: Iterable[RecordedCalls], share: float) -> float:
 
 
 def _requests(
-    world: MeshConfiguration, calls: Iterable[RecordedCalls], wanted: Wanted
+    config: MeshConfiguration, calls: Iterable[RecordedCalls], wanted: Wanted
 ) -> Iterator[tuple[Service, list[RecordedCalls]]]:
     """The HTTP requests that reached each service."""
     found: dict[str, list[RecordedCalls]] = {}
@@ -164,7 +154,7 @@ def _requests(
         if each.kind.method and not each.kind.gateway and not each.kind.refused:
             found.setdefault(each.kind.service, []).append(each)
     for host in sorted(found):
-        service = next(iter(world.mesh.by_host.get(host, ())), None)
+        service = next(iter(config.mesh.by_host.get(host, ())), None)
         if service is not None and wanted(service):
             yield service, found[host]
 
@@ -174,7 +164,7 @@ def _basis(calls: Sequence[RecordedCalls]) -> str:
     return f"Based on {counted(count, 'call')} since {minute_text(min(each.first for each in calls))}"
 
 
-def _document(comment: str, names: tuple[str, str, str, str], spec: object) -> str:
-    version, kind, name, namespace = names
+def _document(comment: str, names: tuple[str, str, str], spec: object) -> str:
+    kind, name, namespace = names
     metadata = flow_yaml({"name": name, "namespace": namespace})
-    return f"# {comment}\napiVersion: {version}\nkind: {kind}\nmetadata: {metadata}\nspec: {flow_yaml(spec)}\n"
+    return f"# {comment}\napiVersion: networking.istio.io/v1\nkind: {kind}\nmetadata: {metadata}\nspec: {flow_yaml(spec)}\n"

@@ -10,7 +10,7 @@ from meshd.app.config_files import load
 from meshd.config.model.findings import Finding
 
 
-def facts(source: str, *, complete: bool = True, now: datetime | None = None) -> AnalyzerContext:
+def context_of(source: str, *, complete: bool = True, now: datetime | None = None) -> AnalyzerContext:
     """The facts of a text; what breaks a rule is judged too."""
     loaded = load(["-"], stdin=source)
     return AnalyzerContext.of(
@@ -20,7 +20,7 @@ def facts(source: str, *, complete: bool = True, now: datetime | None = None) ->
 
 def ask(analysis: Callable[[AnalyzerContext], Iterable[Finding]], source: str, **others: object) -> list[Finding]:
     """What an analysis finds, in the order of the text."""
-    return sorted(analysis(facts(source, **others)), key=lambda finding: (finding.origin, finding.message))
+    return sorted(analysis(context_of(source, **others)), key=lambda finding: (finding.origin, finding.message))
 
 
 def said(analysis: Callable[[AnalyzerContext], Iterable[Finding]], source: str, **others: object) -> list[str]:

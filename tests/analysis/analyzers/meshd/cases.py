@@ -10,7 +10,7 @@ from meshd.config.model.findings import Finding
 from tests.config.validation.cases import LOADER, text
 
 
-def facts(*sources: str) -> AnalyzerContext:
+def context_of(*sources: str) -> AnalyzerContext:
     """Facts of documents as a user writes them, those that break a rule of their own among the refused."""
     source = "---\n".join(textwrap.dedent(each) for each in sources)
     entries = read_entries(LOADER, source, "f.yaml")
@@ -24,7 +24,7 @@ def facts(*sources: str) -> AnalyzerContext:
 
 def findings(run: Run, *sources: str) -> list[Finding]:
     """Everything one analysis finds, in its own order."""
-    return list(run(facts(*sources)))
+    return list(run(context_of(*sources)))
 
 
 def codes(run: Run, *sources: str) -> list[str]:

@@ -12,7 +12,7 @@ from meshd.analysis.analyzers.cert_files import read_certificates_and_keys
 from meshd.analysis.analyzers.context import AnalyzerContext, Run
 from meshd.analysis.analyzers.meshd.certificates import of_clients, of_gateways, of_ingresses, of_listeners
 from meshd.analysis.analyzers.registry import analyze
-from tests.analysis.analyzers.meshd.cases import facts, rule
+from tests.analysis.analyzers.meshd.cases import context_of, rule
 from tests.certs.pki import DAY, TestCa, make_ca
 
 NOW = 1_800_000_000.0
@@ -56,7 +56,7 @@ def gateway(tls: str = "mode: SIMPLE, credentialName: cert", hosts: str = "shop.
 
 def found(run: Run, *sources: str, files: dict[str, str] | None = None) -> list[str]:
     """The code, the line and the message of each finding."""
-    known = facts(*sources)
+    known = context_of(*sources)
     reader = (files or {}).get
     context = AnalyzerContext.of(known.documents, now=TIME, read_file=lambda path: reader(path, ""))
     return [f"{each.code} {each.origin.line} {each.message}" for each in run(context)]
@@ -94,7 +94,7 @@ def test_an_intermediate_that_another_secret_has() -> None:
 
 
 def test_the_running_mesh_reports_it_too() -> None:
-    documents = facts(gateway(), secret(end=-DAY)).documents
+    documents = context_of(gateway(), secret(end=-DAY)).documents
     assert [each.code for each in analyze(documents, now=TIME) if each.code == "IST0161"] == ["IST0161"]
     assert [each.code for each in analyze(documents) if each.code == "IST0161"] == []
 

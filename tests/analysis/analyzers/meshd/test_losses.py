@@ -59,5 +59,5 @@ def deployment(labels: dict[str, str]) -> str:
     ids=lambda value: value if len(value) < 20 else "resource",
 )
 def test_findings(text: str, found: str) -> None:
-    facts = AnalyzerContext(documents(text))
-    assert ", ".join(f"{each.level} {each.code}" for each in (*unenforced(facts), *ambient(facts))) == found
+    context_of = AnalyzerContext(documents(text))
+    assert ", ".join(f"{each.level} {each.code}" for each in (*unenforced(context_of), *ambient(context_of))) == found

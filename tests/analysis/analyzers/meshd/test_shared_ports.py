@@ -10,7 +10,7 @@ from meshd.analysis.analyzers.meshd.gateways import (
     unclear_ports_of_registered_services,
 )
 from meshd.analysis.analyzers.meshd.services import shared_tcp_ports
-from tests.analysis.analyzers.meshd.cases import facts, findings, service, virtual_service, workload
+from tests.analysis.analyzers.meshd.cases import context_of, findings, service, virtual_service, workload
 
 TCP = "{name: tcp, port: 5432}"
 TWO = (service("db", TCP), service("other", TCP))
@@ -65,7 +65,7 @@ def test_the_port_of_a_registered_service() -> None:
     ports = "{name: http, port: 80}, {name: more, port: 8080}"
     route = virtual_service("route: [{destination: {host: a}}]", hosts="a.example.com", more="gateways: [door]")
     door = GATEWAY.replace("number: 5001, name: more, protocol: TCP", "number: 443, name: more, protocol: HTTP")
-    known = facts(service("a", ports), route, door.replace("number: 5000, name: tcp", "number: 80, name: tcp"))
+    known = context_of(service("a", ports), route, door.replace("number: 5000, name: tcp", "number: 80, name: tcp"))
     registered = [attrs.evolve(each, marks=None) if each.kind == "Service" else each for each in known.documents]
     [finding] = unclear_ports_of_registered_services(AnalyzerContext.of(registered))
     assert finding.code == "IST0112"

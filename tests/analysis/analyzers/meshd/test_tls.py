@@ -95,10 +95,10 @@ def test_policies(text: str, said: str) -> None:
 
 def test_conformance() -> None:
     """What the Gateway API's own cases want in the status of Gateways whose TLS cannot work."""
-    facts = AnalyzerContext.of(
+    context_of = AnalyzerContext.of(
         documents(corpus_path("gateway-api/conformance/tests/gateway-invalid-tls-configuration.yaml").read_text())
     )
-    found = {each.resource.rpartition("/")[2]: each.message for each in (*gateways(facts), *listeners(facts))}
+    found = {each.resource.rpartition("/")[2]: each.message for each in (*gateways(context_of), *listeners(context_of))}
     assert {name.removeprefix("gateway-certificate-"): message for name, message in found.items()} == {
         "nonexistent-secret": "the gateway cannot send this certificate to clients: there is no Secret "
         "gateway-conformance-infra/nonexistent-certificate",

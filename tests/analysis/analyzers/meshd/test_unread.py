@@ -21,7 +21,7 @@ from tests.analysis.analyzers.meshd import (
     test_policies,
     test_visibility,
 )
-from tests.analysis.analyzers.meshd.cases import facts, rule, virtual_service, workload
+from tests.analysis.analyzers.meshd.cases import context_of, rule, virtual_service, workload
 from tests.analysis.analyzers.meshd.routes import test_delegates
 
 
@@ -75,6 +75,6 @@ from tests.analysis.analyzers.meshd.routes import test_delegates
     ids=lambda value: getattr(value, "__name__", ""),
 )
 def test_nothing_is_concluded(run: Run, sources: tuple[str, ...], kind: str) -> None:
-    known = facts(*sources)
+    known = context_of(*sources)
     assert len(list(run(known))) == 1
     assert list(run(AnalyzerContext.of(known.documents, unusable=[Key("", kind, "default", "unread")]))) == []

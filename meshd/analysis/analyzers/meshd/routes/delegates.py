@@ -12,6 +12,7 @@ from typing import Final
 from meshd.analysis.analyzers.context import Analyzer, AnalyzerContext, findings_of
 from meshd.config.kinds.networking.virtual_service import HTTPRoute, VirtualService
 from meshd.config.kinds.problems import Level, Problem
+from meshd.config.kinds.registry import NETWORKING
 from meshd.config.model.codes import Code
 from meshd.config.model.findings import Finding
 from meshd.config.model.hosts import visible
@@ -49,14 +50,12 @@ UNUSED: Final = Code(
 )
 
 
-NETWORKING: Final = "networking.istio.io"
-
 Name = tuple[str, str]
 
 
-def delegates(facts: AnalyzerContext) -> Iterable[Finding]:
+def delegates(context: AnalyzerContext) -> Iterable[Finding]:
     """Finds delegates that do not exist or are not usable, and delegates that no VirtualService uses."""
-    documents = facts.all(VirtualService)
+    documents = context.all(VirtualService)
     known: dict[Name, Document] = {(document.namespace, document.name): document for document in documents}
     named: dict[Name, list[tuple[Document, HTTPRoute]]] = {}
     for document in documents:
@@ -65,21 +64,21 @@ def delegates(facts: AnalyzerContext) -> Iterable[Finding]:
             if route.delegate is not None:
                 name = (route.delegate.namespace or document.namespace, route.delegate.name)
                 named.setdefault(name, []).append((document, route))
-                problems += _of_root(facts, known, document, name, ("spec", "http", index, "delegate"))
+                problems += _of_root(context, known, document, name, ("spec", "http", index, "delegate"))
         yield from findings_of(document, problems)
     for document in documents:
         roots = named.get((document.namespace, document.name), [])
-        if not document.resource.hosts and (roots or not facts.lost("VirtualService")):
+        if not document.resource.hosts and (roots or not context.has_unreadable("VirtualService")):
             yield from findings_of(document, _of_delegate(document, roots))
 
 
 def _of_root(
-    facts: AnalyzerContext, known: dict[Name, Document], document: Document, name: Name, path: Path
+    context: AnalyzerContext, known: dict[Name, Document], document: Document, name: Name, path: Path
 ) -> Iterator[Problem]:
     text = "/".join(name)
     found = known.get(name)
     if found is None:
-        if not facts.has("VirtualService", NETWORKING, *name):
+        if not context.has("VirtualService", NETWORKING, *name):
             yield NOT_FOUND.problem(
                 path,
                 f"the delegate VirtualService {text} does not exist, so this rule is skipped and later rules "
@@ -87,10 +86,10 @@ def _of_root(
             )
         return
     target: VirtualService = found.resource
-    if circle := _circle(known, name, (document.namespace, document.name)):
+    if cycle := _cycle(known, name, (document.namespace, document.name)):
         yield UNUSABLE.problem(
             path,
-            f"the delegates form a cycle ({' to '.join('/'.join(each) for each in circle)}), so none of "
+            f"the delegates form a cycle ({' to '.join('/'.join(each) for each in cycle)}), so none of "
             "these rules is used; a delegate needs its own routes",
         )
     elif target.hosts:
@@ -113,21 +112,21 @@ def _of_root(
         )
 
 
-def _circle(known: dict[Name, Document], start: Name, root: Name) -> tuple[Name, ...]:
+def _cycle(known: dict[Name, Document], start: Name, root: Name) -> tuple[Name, ...]:
     """The path from a VirtualService through its delegates back to itself; () if there is none."""
-    trail: list[tuple[Name, ...]] = [(root, start)]
+    pending: list[tuple[Name, ...]] = [(root, start)]
     seen = {start}
-    while trail:
-        way = trail.pop()
-        if way[-1] == root:
-            return way
-        document = known.get(way[-1])
+    while pending:
+        chain = pending.pop()
+        if chain[-1] == root:
+            return chain
+        document = known.get(chain[-1])
         for route in document.resource.http if document is not None else ():
             if route.delegate is not None:
-                following = (route.delegate.namespace or way[-1][0], route.delegate.name)
+                following = (route.delegate.namespace or chain[-1][0], route.delegate.name)
                 if following == root or following not in seen:
                     seen.add(following)
-                    trail.append((*way, following))
+                    pending.append((*chain, following))
     return ()
 
 
@@ -142,9 +141,9 @@ def _of_delegate(document: Document, roots: list[tuple[Document, HTTPRoute]]) ->
         )
         return
     for index, route in enumerate(service.http):
-        contrary = [root for root, outer in roots if merge_matches(outer.match, route.match) is None]
-        if contrary:
-            names = ", ".join(sorted(f"{root.namespace}/{root.name}" for root in contrary))
+        contradicting = [root for root, outer in roots if merge_matches(outer.match, route.match) is None]
+        if contradicting:
+            names = ", ".join(sorted(f"{root.namespace}/{root.name}" for root in contradicting))
             yield CONTRADICTS.problem(
                 ("spec", "http", index),
                 f"rule {index} matches requests that the delegating rule of {names} does not match, so it is "

@@ -38,32 +38,32 @@ LEAST: Final = 4
 """Letters. Shorter names are too often similar by chance."""
 
 
-def misspelt_hosts(facts: AnalyzerContext) -> Iterable[Finding]:
+def misspelt_hosts(context: AnalyzerContext) -> Iterable[Finding]:
     """Finds hosts that probably mean another one."""
-    if facts.lost("Service", "ServiceEntry"):
+    if context.has_unreadable("Service", "ServiceEntry"):
         return
-    for document in facts.all(VirtualService):
+    for document in context.all(VirtualService):
         service: VirtualService = document.resource
         if not service.gateways or MESH in service.gateways:
-            yield from findings_of(document, _of_hosts(facts, document))
+            yield from findings_of(document, _of_hosts(context, document))
 
 
-def _of_hosts(facts: AnalyzerContext, document: Document) -> Iterator[Problem]:
+def _of_hosts(context: AnalyzerContext, document: Document) -> Iterator[Problem]:
     for index, written in enumerate(document.resource.hosts):
-        host = facts.hosts.resolve(written, document.namespace)
-        if is_wildcard(host) or facts.hosts.exists(host) or len(facts.mesh.by_host) > MOST_NAMES:
+        host = context.hosts.resolve(written, document.namespace)
+        if is_wildcard(host) or context.hosts.exists(host) or len(context.mesh.by_host) > MOST_NAMES:
             continue
-        meant = _meant(host, facts.mesh.by_host)
-        if meant:
+        intended = _intended_host(host, context.mesh.by_host)
+        if intended:
             yield MISSPELT.problem(
                 ("spec", "hosts", index),
                 f'no service has the host "{written}", so these routes have no effect; did you mean '
-                f'"{_as_written(meant, written, document.namespace, facts.mesh.domain)}"?',
+                f'"{_as_written(intended, written, document.namespace, context.mesh.domain)}"?',
                 at_value=True,
             )
 
 
-def _meant(host: str, known: Iterable[str]) -> str:
+def _intended_host(host: str, known: Iterable[str]) -> str:
     """The known host that differs from this one only by typing mistakes; "" if there is none."""
     candidates = similar_names(host, known, most=5, cutoff=SIMILAR)
     return next((each for each in candidates if is_misspelt(host, each)), "")
@@ -74,9 +74,9 @@ def is_misspelt(host: str, known: str) -> bool:
 
     Names that differ in their digits, such as ``db-1`` and ``db-2``, are different on purpose.
     """
-    mine, others = host.split("."), known.split(".")
-    different = [(one, other) for one, other in zip(mine, others, strict=False) if one != other]
-    if len(mine) != len(others) or len(different) != 1:
+    parts, others = host.split("."), known.split(".")
+    different = [(one, other) for one, other in zip(parts, others, strict=False) if one != other]
+    if len(parts) != len(others) or len(different) != 1:
         return False
     one, other = different[0]
     if min(len(one), len(other)) < LEAST or _without_digits(one) == _without_digits(other):

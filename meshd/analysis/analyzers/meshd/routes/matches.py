@@ -28,9 +28,8 @@ from meshd.config.kinds.networking.virtual_service import (
 )
 from meshd.config.kinds.problems import Problem
 from meshd.config.kinds.registry import NETWORKING
-from meshd.config.model import hosts as model_hosts
 from meshd.config.model.findings import Finding
-from meshd.config.model.hosts import MESH
+from meshd.config.model.hosts import MESH, covers, gateway_name
 from meshd.config.model.routing.request_values import METHODS, SCHEMES, why_no_host, why_no_path, why_no_query
 from meshd.config.validation.matches import CLAIM_PREFIX
 from meshd.config.yaml.document import Document, Key, Path
@@ -40,21 +39,21 @@ from meshd.protocol.snapshot.regex import full_match
 _CANNOT_BE_IN_PATH: Final = re.compile(r"[^!-~]|#")
 
 
-def impossible_matches(facts: AnalyzerContext) -> Iterable[Finding]:
+def impossible_matches(context: AnalyzerContext) -> Iterable[Finding]:
     """Finds matches of VirtualServices that no request and no connection fulfils."""
-    mode = mode_of(facts).value
-    for document in facts.all(VirtualService):
+    mode = mode_of(context).value
+    for document in context.all(VirtualService):
         service: VirtualService = document.resource
-        places = _Places.of(facts, document)
+        entrypoints = _Entrypoints.of(context, document)
         problems: list[Problem] = []
         for index, route in enumerate(service.http):
             for at, match in enumerate(route.match):
                 here: Path = ("spec", "http", index, "match", at)
                 problems += _of_request(match, mode, here)
-                problems += _of_host(match, service.hosts, places, here)
-                problems += places.problems(match.port, match.gateways, here)
+                problems += _of_host(match, service.hosts, entrypoints, here)
+                problems += entrypoints.problems(match.port, match.gateways, here)
         for path, connection in _connections(service):
-            problems += places.problems(connection.port, connection.gateways, path)
+            problems += entrypoints.problems(connection.port, connection.gateways, path)
         yield from findings_of(document, problems)
 
 
@@ -132,9 +131,9 @@ def _of_word(match: StringMatch, known: tuple[str, ...], path: Path) -> Iterator
         yield _never((*path, "exact"), "", f"every request has a {path[-1]}; write one, such as {known[0]}")
     if not text or any(_matches(form, text, each) for each in known):
         return
-    meant = [each for each in known if _matches(form, text.lower(), each.lower())]
-    if meant and not (form == "regex" and "\\" in text):
-        yield _never((*path, form), text, f"upper and lower case matter; write {' or '.join(meant[:2])}")
+    intended = [each for each in known if _matches(form, text.lower(), each.lower())]
+    if intended and not (form == "regex" and "\\" in text):
+        yield _never((*path, form), text, f"upper and lower case matter; write {' or '.join(intended[:2])}")
     elif path[-1] == "scheme":
         yield _never((*path, form), text, f"the scheme is {' or '.join(known)}")
 
@@ -161,7 +160,7 @@ def _of_header(match: StringMatch, path: Path) -> Iterator[Problem]:
 
 
 @attrs.frozen
-class _Places:
+class _Entrypoints:
     """The ports at which the requests of a VirtualService arrive; None if they are not certain."""
 
     ports: frozenset[int] | None
@@ -169,13 +168,13 @@ class _Places:
     namespace: str
 
     @classmethod
-    def of(cls, facts: AnalyzerContext, document: Document) -> _Places:
+    def of(cls, context: AnalyzerContext, document: Document) -> _Entrypoints:
         service: VirtualService = document.resource
-        names = frozenset(model_hosts.gateway_name(name, document.namespace) for name in service.gateways or (MESH,))
+        names = frozenset(gateway_name(name, document.namespace) for name in service.gateways or (MESH,))
         ports: set[int] = set()
         certain = bool(service.hosts)
         for name in names:
-            found = _ports_of_services(facts, document) if name == MESH else _ports_of_gateway(facts, name)
+            found = _ports_of_services(context, document) if name == MESH else _ports_of_gateway(context, name)
             certain = certain and bool(found)
             ports |= found
         return cls(frozenset(ports) if certain else None, names if service.hosts else frozenset(), document.namespace)
@@ -187,32 +186,34 @@ class _Places:
             owner = "service" if self.gateways == {MESH} else "gateway"
             why = f"no {owner} of this VirtualService has port {port}, only {listed}, so this match has no effect"
             yield NEVER_MATCHES.problem((*path, "port"), why, at_value=True)
-        elsewhere = [each for each in gateways if model_hosts.gateway_name(each, self.namespace) not in self.gateways]
+        elsewhere = [each for each in gateways if gateway_name(each, self.namespace) not in self.gateways]
         if self.gateways and gateways and len(elsewhere) == len(gateways):
             why = "the VirtualService is not bound to this gateway; add it to spec.gateways, or correct its name"
             yield _never((*path, "gateways"), ", ".join(gateways), why)
 
 
-def _ports_of_gateway(facts: AnalyzerContext, name: str) -> set[int]:
+def _ports_of_gateway(context: AnalyzerContext, name: str) -> set[int]:
     """The ports of a Gateway; none if it is unknown."""
     namespace, _, short = name.partition("/")
-    gateway = facts.by_key.get(Key(NETWORKING, "Gateway", namespace, short))
+    gateway = context.by_key.get(Key(NETWORKING, "Gateway", namespace, short))
     return {server.port.number for server in gateway.resource.servers} if gateway is not None else set()
 
 
-def _ports_of_services(facts: AnalyzerContext, document: Document) -> set[int]:
+def _ports_of_services(context: AnalyzerContext, document: Document) -> set[int]:
     """The ports of the VirtualService's own hosts; none if one of them is unknown."""
     found: set[int] = set()
     for host in document.resource.hosts:
-        services = facts.mesh.by_host.get(facts.hosts.resolve(host, document.namespace), ())
+        services = context.mesh.by_host.get(context.hosts.resolve(host, document.namespace), ())
         if not services:
             return set()
         found |= {port.number for service in services for port in service.ports}
-    listeners = (egress.port for each in facts.all(Sidecar) for egress in each.resource.egress)
+    listeners = (egress.port for each in context.all(Sidecar) for egress in each.resource.egress)
     return found | {port.number for port in listeners if port is not None}
 
 
-def _of_host(match: HTTPMatchRequest, hosts: tuple[str, ...], places: _Places, path: Path) -> Iterator[Problem]:
+def _of_host(
+    match: HTTPMatchRequest, hosts: tuple[str, ...], entrypoints: _Entrypoints, path: Path
+) -> Iterator[Problem]:
     """A condition on the Host header that is not possible, or that contradicts the hosts of the VirtualService."""
     written = match.authority.exact if match.authority is not None else None
     here = (*path, "authority", "exact")
@@ -220,21 +221,21 @@ def _of_host(match: HTTPMatchRequest, hosts: tuple[str, ...], places: _Places, p
         yield _never(here, "", "every request has a host; leave out authority for all hosts")
     if written and (why := why_no_host(written)):
         yield _never(here, written, why)
-    elif written and hosts and places.gateways and MESH not in places.gateways:
+    elif written and hosts and entrypoints.gateways and MESH not in entrypoints.gateways:
         name = re.sub(r":\d*$", "", written).lower()
-        if not any(model_hosts.covers(each.lower(), name) for each in hosts):
+        if not any(covers(each.lower(), name) for each in hosts):
             yield _never(here, written, f"this VirtualService only gets requests for {', '.join(hosts[:3])}")
-    if MESH in places.gateways and len(places.gateways) == 1:
+    if MESH in entrypoints.gateways and len(entrypoints.gateways) == 1:
         for name in match.headers:
             if name.lower().startswith(CLAIM_PREFIX):
                 why = "only gateways can use claims of a token for routes, and this VirtualService is for sidecars"
                 yield _never((*path, "headers", name), name, why)
 
 
-def impossible_matches_of_http_routes(facts: AnalyzerContext) -> Iterable[Finding]:
-    """Finds the same in HTTPRoutes."""
-    mode = mode_of(facts).value
-    for document in facts.all(KubernetesHTTPRoute):
+def impossible_matches_of_http_routes(context: AnalyzerContext) -> Iterable[Finding]:
+    """Finds matches of HTTPRoutes that no request fulfils."""
+    mode = mode_of(context).value
+    for document in context.all(KubernetesHTTPRoute):
         problems: list[Problem] = []
         for index, rule in enumerate(document.resource.rules):
             for at, match in enumerate(rule.matches):

@@ -72,25 +72,25 @@ A request may have to run all of them.
 """
 
 
-def route_paths(facts: AnalyzerContext) -> Iterable[Finding]:
+def route_paths(context: AnalyzerContext) -> Iterable[Finding]:
     """Checks how the rules of VirtualServices compare and rewrite paths."""
-    for document in facts.all(VirtualService):
+    for document in context.all(VirtualService):
         service: VirtualService = document.resource
         yield from findings_of(document, _of_service(service))
 
 
 def _of_service(service: VirtualService) -> Iterator[Problem]:
-    elsewhere = _Elsewhere(service.http)
+    prefixes = _PrefixIndex(service.http)
     for index, route in enumerate(service.http):
         here: Path = ("spec", "http", index)
         for at, match in enumerate(route.match):
             yield from _regexes(match, (*here, "match", at))
             yield from _plain_path(match, (*here, "match", at))
-            yield from _prefix(elsewhere, match, index, (*here, "match", at))
+            yield from _prefix(prefixes, match, index, (*here, "match", at))
         yield from _rewrite(route, here)
 
 
-class _Elsewhere:
+class _PrefixIndex:
     """The prefixes and actions of all rules, to find the effect of a later rule on a path. It never changes."""
 
     def __init__(self, routes: tuple[HTTPRoute, ...]) -> None:
@@ -120,16 +120,16 @@ def _prefixes(route: HTTPRoute) -> set[str]:
     """The path prefixes that a rule matches; "" means every path."""
     if not route.match:
         return {""}
-    taken = (("" if match.uri is None else match.uri.prefix) for match in route.match)
-    return {prefix for prefix in taken if prefix is not None}
+    prefixes = (("" if match.uri is None else match.uri.prefix) for match in route.match)
+    return {prefix for prefix in prefixes if prefix is not None}
 
 
-def _prefix(elsewhere: _Elsewhere, match: HTTPMatchRequest, index: int, path: Path) -> Iterator[Problem]:
+def _prefix(prefixes: _PrefixIndex, match: HTTPMatchRequest, index: int, path: Path) -> Iterator[Problem]:
     """Finds prefixes that end within a word, if another rule would handle the longer words differently."""
     prefix = match.uri.prefix if match.uri is not None else None
-    if not prefix or not prefix[-1].isalnum() or elsewhere.knows_slash(prefix, index):
+    if not prefix or not prefix[-1].isalnum() or prefixes.knows_slash(prefix, index):
         return
-    if elsewhere.would_differ(prefix, index):
+    if prefixes.would_differ(prefix, index):
         yield PREFIX_WITHIN_WORD.problem(
             (*path, "uri", "prefix"),
             f'the prefix "{prefix}" also matches "{prefix}x", which a later rule would handle differently, '
@@ -197,23 +197,23 @@ def _regexes(match: HTTPMatchRequest, path: Path) -> Iterator[Problem]:
 
 def _regex(value: StringMatch, path: Path, field: str) -> Iterator[Problem]:
     pattern = value.regex or ""
-    shape = split_regex(pattern)
-    if field == "uri" and shape.literal and not shape.literal.startswith("/"):
+    parts = split_regex(pattern)
+    if field == "uri" and parts.literal and not parts.literal.startswith("/"):
         yield NEVER_MATCHES.problem(
             path,
             f'"{pattern}" matches no path: it must match the whole path, which begins with a slash; write '
             f'".*{pattern}" for paths that end with it, or begin it with "/"',
             at_value=True,
         )
-    elif _thinks_of_searching(pattern):
+    elif _looks_like_search(pattern):
         yield REGEX_ANCHORS.problem(
             path,
-            f'"{pattern}" must match the whole text, not a part of it, so it only matches "{shape.literal}"; '
+            f'"{pattern}" must match the whole text, not a part of it, so it only matches "{parts.literal}"; '
             'add ".*" where other text may precede or follow, or use exact',
             at_value=True,
         )
-    elif _is_plain(shape, pattern):
-        better = f'exact: "{shape.literal}"' if shape.exact else f'prefix: "{shape.literal}"'
+    elif _is_plain(parts, pattern):
+        better = f'exact: "{parts.literal}"' if parts.exact else f'prefix: "{parts.literal}"'
         yield REGEX_NOT_NEEDED.problem(
             path, f'"{pattern}" does the same as {better}, which is faster: use that', at_value=True
         )
@@ -233,14 +233,14 @@ def _regex(value: StringMatch, path: Path, field: str) -> Iterator[Problem]:
         )
 
 
-def _thinks_of_searching(pattern: str) -> bool:
+def _looks_like_search(pattern: str) -> bool:
     """Whether it has an anchor on only one side and otherwise only letters, as in an expression for a search."""
     begins, ends = pattern.startswith("^"), pattern.endswith("$") and not pattern.endswith("\\$")
     return begins != ends and split_regex(pattern).exact and split_regex(pattern).literal != ""
 
 
-def _is_plain(shape: RegexParts, pattern: str) -> bool:
-    return bool(shape.literal) and (shape.exact or shape.prefix) and pattern != "*"
+def _is_plain(parts: RegexParts, pattern: str) -> bool:
+    return bool(parts.literal) and (parts.exact or parts.prefix) and pattern != "*"
 
 
 def _program_size(pattern: str) -> int:

@@ -10,7 +10,6 @@ injected before the first attempt. Source: Envoy's router.
 
 from __future__ import annotations
 
-import re
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Final
 
@@ -119,7 +118,7 @@ CORS_TOO_OPEN: Final = Code(
 )
 
 
-OF_THE_CONNECTION: Final = frozenset(
+HOP_HEADERS: Final = frozenset(
     {"connection", "content-length", "keep-alive", "proxy-connection", "te", "transfer-encoding", "upgrade"}
 )
 """Headers that each proxy writes for its own connection."""
@@ -127,38 +126,38 @@ OF_THE_CONNECTION: Final = frozenset(
 HOST_NAMES: Final = frozenset({"host", ":authority"})
 
 
-def route_headers(facts: AnalyzerContext) -> Iterable[Finding]:
+def route_headers(context: AnalyzerContext) -> Iterable[Finding]:
     """Checks header changes, host rewrites and CORS policies of VirtualServices."""
-    for document in facts.all(VirtualService):
-        yield from findings_of(document, _of_service(facts, document))
+    for document in context.all(VirtualService):
+        yield from findings_of(document, _of_service(context, document))
 
 
-def _of_service(facts: AnalyzerContext, document: Document) -> Iterator[Problem]:
+def _of_service(context: AnalyzerContext, document: Document) -> Iterator[Problem]:
     service: VirtualService = document.resource
     for index, route in enumerate(service.http):
         here: Path = ("spec", "http", index)
         yield from _edits(route, here)
-        yield from _host_kept(facts, document, route, here)
+        yield from _host_kept(context, document, route, here)
         if route.corsPolicy is not None and route.corsPolicy.allowCredentials:
             yield from _cors(route.corsPolicy, (*here, "corsPolicy"))
 
 
 def _edits(route: HTTPRoute, path: Path) -> Iterator[Problem]:
-    yield from _useless(route.headers, (*path, "headers"))
+    yield from _ineffective_edits(route.headers, (*path, "headers"))
     for index, destination in enumerate(route.route):
         here = (*path, "route", index, "headers")
-        yield from _useless(destination.headers, here)
+        yield from _ineffective_edits(destination.headers, here)
         if len(route.route) > 1:
             yield from _overridden(route.headers, destination.headers, here)
 
 
-def _useless(headers: Headers | None, path: Path) -> Iterator[Problem]:
+def _ineffective_edits(headers: Headers | None, path: Path) -> Iterator[Problem]:
     for side in ("request", "response"):
         operations: HeaderOperations | None = getattr(headers, side) if headers is not None else None
         if operations is None:
             continue
         for index, name in enumerate(operations.remove):
-            if name.lower() in OF_THE_CONNECTION:
+            if name.lower() in HOP_HEADERS:
                 yield EDIT_WITHOUT_EFFECT.problem(
                     (*path, side, "remove", index),
                     f"removing {name} has no effect, because every proxy writes this header for its own connection; "
@@ -200,16 +199,16 @@ def _overridden(route: Headers | None, destination: Headers | None, path: Path) 
                 )
 
 
-def _host_kept(facts: AnalyzerContext, document: Document, route: HTTPRoute, path: Path) -> Iterator[Problem]:
+def _host_kept(context: AnalyzerContext, document: Document, route: HTTPRoute, path: Path) -> Iterator[Problem]:
     """Finds external hosts that get requests with the Host header of another host."""
     service: VirtualService = document.resource
     if _rewrites(route) or route.delegate is not None:
         return
     for index, destination in enumerate(route.route):
-        wanted = facts.hosts.resolve(destination.destination.host, document.namespace)
+        wanted = context.hosts.resolve(destination.destination.host, document.namespace)
         if hosts.is_wildcard(wanted) or any(hosts.covers(host, wanted) for host in service.hosts):
             continue
-        found = facts.mesh.by_host.get(wanted, ())
+        found = context.mesh.by_host.get(wanted, ())
         if found and all(each.external and not each.registry and each.source is Source.DNS for each in found):
             yield HOST_KEPT.problem(
                 (*path, "route", index, "destination", "host"),
@@ -233,11 +232,11 @@ def _cors(policy: CorsPolicy, path: Path) -> Iterator[Problem]:
     """Finds policies that let more origins than intended read responses with the user's cookies."""
     for index, text in enumerate(policy.allowOrigin):
         if text == "*":
-            yield _anybody((*path, "allowOrigin", index))
+            yield _any_origin((*path, "allowOrigin", index))
     for index, origin in enumerate(policy.allowOrigins):
         here = (*path, "allowOrigins", index)
         if origin.exact == "*" or origin.regex in {".*", ".+", "*"} or origin.prefix in {"http", "http://", "https://"}:
-            yield _anybody(here)
+            yield _any_origin(here)
         elif origin.prefix is not None and not _has_port(origin.prefix):
             yield CORS_TOO_OPEN.problem(
                 (*here, "prefix"),
@@ -254,7 +253,7 @@ def _cors(policy: CorsPolicy, path: Path) -> Iterator[Problem]:
             )
 
 
-def _anybody(path: Path) -> Problem:
+def _any_origin(path: Path) -> Problem:
     return CORS_TOO_OPEN.problem(
         path,
         "every website may send requests with the user's cookies and read the responses, because of "
@@ -276,9 +275,9 @@ LEAST_SUM: Final = 50
 """Larger sums were probably meant as percentages; smaller ones as proportions such as 3 to 1."""
 
 
-def route_shares(facts: AnalyzerContext) -> Iterable[Finding]:
+def route_shares(context: AnalyzerContext) -> Iterable[Finding]:
     """Checks weights and mirrors of VirtualServices."""
-    for document in facts.all(VirtualService):
+    for document in context.all(VirtualService):
         yield from findings_of(document, _weights_and_mirrors(document))
 
 
@@ -351,7 +350,7 @@ def _to_itself(route: HTTPRoute, target: Destination, path: Path) -> Iterator[Pr
 UNSAFE_METHODS: Final = frozenset({"POST", "PATCH"})
 """A repeated request may take effect twice (RFC 9110, section 9.2.2)."""
 
-AFTER_THE_FACT: Final = frozenset(
+UNSAFE_CONDITIONS: Final = frozenset(
     {
         "5xx",
         "gateway-error",
@@ -370,17 +369,17 @@ AFTER_THE_FACT: Final = frozenset(
 """Conditions that are also true if the server may already have processed the request."""
 
 
-def route_times(facts: AnalyzerContext) -> Iterable[Finding]:
+def route_times(context: AnalyzerContext) -> Iterable[Finding]:
     """Checks timeouts, retries and faults of VirtualServices."""
-    connecting = _connect_timeouts(facts)
-    for document in facts.all(VirtualService):
+    connecting = _connect_timeouts(context)
+    for document in context.all(VirtualService):
         service: VirtualService = document.resource
         problems: list[Problem] = []
         for index, route in enumerate(service.http):
             here: Path = ("spec", "http", index)
             problems += _faults(route, here)
             problems += _retries(route, here)
-            problems += _connecting(facts, document, route, here, connecting)
+            problems += _connecting(context, document, route, here, connecting)
         yield from findings_of(document, problems)
 
 
@@ -388,13 +387,13 @@ def _retries(route: HTTPRoute, path: Path) -> Iterator[Problem]:
     retries = route.retries
     if retries is None or not retries.attempts:
         return
-    yield from _outlasting(retries, retries.attempts, route.timeout, (*path, "retries"))
-    methods = {_method(match.method.exact) for match in route.match if match.method is not None}
+    yield from _retries_beyond_timeout(retries, retries.attempts, route.timeout, (*path, "retries"))
+    methods = {match.method.exact or "" for match in route.match if match.method is not None}
     unsafe = methods & UNSAFE_METHODS
     if not route.match or any(match.method is None for match in route.match) or methods != unsafe:
         return
-    conditions = [word.strip() for word in re.split(",", retries.retryOn)]
-    risky = [word for word in conditions if word in AFTER_THE_FACT]
+    conditions = [word.strip() for word in retries.retryOn.split(",")]
+    risky = [word for word in conditions if word in UNSAFE_CONDITIONS]
     if risky and unsafe:
         yield UNSAFE_RETRIES.problem(
             (*path, "retries", "retryOn"),
@@ -404,11 +403,9 @@ def _retries(route: HTTPRoute, path: Path) -> Iterator[Problem]:
         )
 
 
-def _method(exact: str | None) -> str:
-    return exact or ""
-
-
-def _outlasting(retries: HTTPRetry, attempts: int, timeout: Duration | None, path: Path) -> Iterator[Problem]:
+def _retries_beyond_timeout(
+    retries: HTTPRetry, attempts: int, timeout: Duration | None, path: Path
+) -> Iterator[Problem]:
     """Finds attempts that can never begin, because earlier ones use up the route's timeout."""
     each = retries.perTryTimeout
     if not timeout or not each:
@@ -474,23 +471,23 @@ def _share(percentage: Percent | None) -> float:
     return percentage.value if percentage is not None else 0.0
 
 
-def _connect_timeouts(facts: AnalyzerContext) -> dict[tuple[str, str], Duration]:
+def _connect_timeouts(context: AnalyzerContext) -> dict[tuple[str, str], Duration]:
     """The connect timeouts of DestinationRules for complete hosts, by namespace and host."""
     found: dict[tuple[str, str], Duration] = {}
-    for document in facts.all(DestinationRule):
+    for document in context.all(DestinationRule):
         rule: DestinationRule = document.resource
         policy = rule.trafficPolicy
         pool: ConnectionPoolSettings | None = policy.connectionPool if policy is not None else None
         if policy is None or pool is None or pool.tcp is None or not pool.tcp.connectTimeout:
             continue
         if rule.workloadSelector is None and not policy.portLevelSettings:
-            host = facts.hosts.resolve(rule.host, document.namespace)
+            host = context.hosts.resolve(rule.host, document.namespace)
             found.setdefault((document.namespace, host), pool.tcp.connectTimeout)
     return found
 
 
 def _connecting(
-    facts: AnalyzerContext,
+    context: AnalyzerContext,
     document: Document,
     route: HTTPRoute,
     path: Path,
@@ -501,7 +498,7 @@ def _connecting(
     if not route.timeout or (retries is not None and (not retries.attempts or retries.perTryTimeout)):
         return
     for index, destination in enumerate(route.route):
-        host = facts.hosts.resolve(destination.destination.host, document.namespace)
+        host = context.hosts.resolve(destination.destination.host, document.namespace)
         found = connecting.get((document.namespace, host))
         if found is not None and found >= route.timeout:
             yield CONNECTING_OUTLASTS_TIMEOUT.problem(

@@ -78,7 +78,7 @@ class TextMatcher:
 
     @cached_property
     def matches(self) -> Callable[[bytes], object]:
-        """The source of a regular expression."""
+        """The compiled regular expression; it matches nothing if it is invalid."""
         try:
             return full_match(self.value)
         except ConfigError:
@@ -95,14 +95,14 @@ class TextMatcher:
             return same or (
                 other.kind is Kind.EXACT and not other.ignore_case and bool(self.matches(other.value.encode()))
             )
-        mine, theirs = self.value, other.literal
-        if other.ignore_case and not self.ignore_case and mine.lower() != mine.upper():
+        own, others = self.value, other.literal
+        if other.ignore_case and not self.ignore_case and own.lower() != own.upper():
             return False
         if self.ignore_case:
-            mine, theirs = mine.lower(), theirs.lower()
+            own, others = own.lower(), others.lower()
         if self.kind is Kind.EXACT:
-            return other.kind is Kind.EXACT and mine == theirs
-        return theirs.startswith(mine)
+            return other.kind is Kind.EXACT and own == others
+        return others.startswith(own)
 
 
 ANY = TextMatcher(Kind.ANY)
@@ -131,12 +131,12 @@ def _of_text(match: StringMatch | None, *, ignore_case: bool = False) -> TextMat
     if match.prefix is not None:
         return TextMatcher(Kind.PREFIX, match.prefix, match.prefix, ignore_case)
     pattern = match.regex or ""
-    shape = split_regex(pattern)
-    if shape.exact:
-        return TextMatcher(Kind.EXACT, shape.literal, shape.literal)
-    if shape.prefix:
-        return TextMatcher(Kind.PREFIX, shape.literal, shape.literal)
-    return TextMatcher(Kind.REGEX, pattern, shape.literal)
+    parts = split_regex(pattern)
+    if parts.exact:
+        return TextMatcher(Kind.EXACT, parts.literal, parts.literal)
+    if parts.prefix:
+        return TextMatcher(Kind.PREFIX, parts.literal, parts.literal)
+    return TextMatcher(Kind.REGEX, pattern, parts.literal)
 
 
 @attrs.frozen
@@ -170,7 +170,7 @@ class CoveredMatch:
             and self.namespace in {"", other.namespace}
             and _all_covered(self.headers, other.headers)
             and _all_covered(self.query, other.query)
-            and _none_let_in(self.without, other.without)
+            and _exclusions_covered(self.without, other.without)
             and _names_covered(self.server_names, other.server_names)
             and _subnets_covered(self.subnets, other.subnets)
         )
@@ -187,13 +187,13 @@ class CoveredMatch:
         )
 
 
-def _all_covered(mine: Mapping[str, TextMatcher], theirs: Mapping[str, TextMatcher]) -> bool:
-    return all(text.covers(theirs.get(name, ANY)) for name, text in mine.items())
+def _all_covered(own: Mapping[str, TextMatcher], others: Mapping[str, TextMatcher]) -> bool:
+    return all(text.covers(others.get(name, ANY)) for name, text in own.items())
 
 
-def _none_let_in(mine: Mapping[str, TextMatcher], theirs: Mapping[str, TextMatcher]) -> bool:
+def _exclusions_covered(own: Mapping[str, TextMatcher], others: Mapping[str, TextMatcher]) -> bool:
     """Compares exclusions: the exclusion of the other match must include this one."""
-    return all(name in theirs and _excludes(theirs[name], text) for name, text in mine.items())
+    return all(name in others and _excludes(others[name], text) for name, text in own.items())
 
 
 def _excludes(wider: TextMatcher, text: TextMatcher) -> bool:
@@ -205,16 +205,16 @@ def _excludes(wider: TextMatcher, text: TextMatcher) -> bool:
     return wider.covers(text)
 
 
-def _names_covered(mine: Sequence[str], theirs: Sequence[str]) -> bool:
-    if not mine:
+def _names_covered(own: Sequence[str], others: Sequence[str]) -> bool:
+    if not own:
         return True
-    return bool(theirs) and all(any(hosts.covers(one, name) for one in mine) for name in theirs)
+    return bool(others) and all(any(hosts.covers(one, name) for one in own) for name in others)
 
 
-def _subnets_covered(mine: Sequence[str], theirs: Sequence[str]) -> bool:
-    if not mine:
+def _subnets_covered(own: Sequence[str], others: Sequence[str]) -> bool:
+    if not own:
         return True
-    return bool(theirs) and all(any(_within(each, one) for one in mine) for each in theirs)
+    return bool(others) and all(any(_within(each, one) for one in own) for each in others)
 
 
 def _within(inner: str, outer: str) -> bool:
@@ -301,70 +301,70 @@ class EarlierMatchIndex:
     """
 
     def __init__(self) -> None:
-        self._filed: dict[object, list[tuple[CoveredMatch, Place]]] = {}
+        self._by_key: dict[object, list[tuple[CoveredMatch, Place]]] = {}
         self.comparisons = 0
 
-    def add(self, taken: CoveredMatch, place: Place) -> None:
+    def add(self, covered: CoveredMatch, place: Place) -> None:
         """Adds a match."""
-        key = min(_needs(taken), key=lambda each: len(self._filed.get(each, ())))
-        self._filed.setdefault(key, []).append((taken, place))
+        key = min(_index_keys(covered), key=lambda each: len(self._by_key.get(each, ())))
+        self._by_key.setdefault(key, []).append((covered, place))
 
-    def covering(self, taken: CoveredMatch) -> Place | None:
+    def covering(self, covered: CoveredMatch) -> Place | None:
         """An earlier match that includes everything of this one."""
-        for key in _has(taken):
-            for other, place in self._filed.get(key, ()):
+        for key in _lookup_keys(covered):
+            for other, place in self._by_key.get(key, ()):
                 if self.comparisons >= MOST_COMPARISONS:
                     return None
                 self.comparisons += 1
-                if other.covers(taken):
+                if other.covers(covered):
                     return place
         return None
 
 
-def _needs(taken: CoveredMatch) -> list[object]:
+def _index_keys(covered: CoveredMatch) -> list[object]:
     """The properties that every match included in this one must have.
 
     Each of them is a possible key of the index.
     """
     found: list[object] = []
-    if taken.path.kind is not Kind.ANY:
-        literal = taken.path.literal
-        exact = taken.path.kind is Kind.EXACT
+    if covered.path.kind is not Kind.ANY:
+        literal = covered.path.literal
+        exact = covered.path.kind is Kind.EXACT
         found.append(("path", literal.lower()) if exact else ("begins", literal.lower()))
-    for kind, texts in (("header", taken.headers), ("query", taken.query)):
+    for kind, texts in (("header", covered.headers), ("query", covered.query)):
         for name, text in texts.items():
             found.append((kind, name, text.literal) if text.kind is Kind.EXACT else (kind, name))
-    if taken.method.kind is Kind.EXACT:
-        found.append(("method", taken.method.value))
-    if taken.port:
-        found.append(("port", taken.port))
-    found += [("name", name) for name in taken.server_names[:1] if len(taken.server_names) == 1 and name[0] != "*"]
+    if covered.method.kind is Kind.EXACT:
+        found.append(("method", covered.method.value))
+    if covered.port:
+        found.append(("port", covered.port))
+    found += [("name", name) for name in covered.server_names[:1] if len(covered.server_names) == 1 and name[0] != "*"]
     return found or [()]
 
 
-def _has(taken: CoveredMatch) -> Iterator[object]:
+def _lookup_keys(covered: CoveredMatch) -> Iterator[object]:
     """All keys under which a match that includes this one may be stored."""
-    literal = taken.path.literal.lower()
-    if taken.path.kind is Kind.EXACT:
+    literal = covered.path.literal.lower()
+    if covered.path.kind is Kind.EXACT:
         yield ("path", literal)
-    if taken.path.kind is not Kind.ANY:
+    if covered.path.kind is not Kind.ANY:
         yield from (("begins", literal[:length]) for length in range(len(literal) + 1))
-    for kind, texts in (("header", taken.headers), ("query", taken.query)):
+    for kind, texts in (("header", covered.headers), ("query", covered.query)):
         for name, text in texts.items():
             yield (kind, name)
             if text.kind is Kind.EXACT:
                 yield (kind, name, text.literal)
-    if taken.method.kind is Kind.EXACT:
-        yield ("method", taken.method.value)
-    if taken.port:
-        yield ("port", taken.port)
-    yield from (("name", name) for name in taken.server_names)
+    if covered.method.kind is Kind.EXACT:
+        yield ("method", covered.method.value)
+    if covered.port:
+        yield ("port", covered.port)
+    yield from (("name", name) for name in covered.server_names)
     yield ()
 
 
-def shadowed_rules(facts: AnalyzerContext) -> Iterable[Finding]:
+def shadowed_rules(context: AnalyzerContext) -> Iterable[Finding]:
     """Finds rules and matches of VirtualServices that earlier ones include."""
-    for document in facts.all(VirtualService):
+    for document in context.all(VirtualService):
         yield from findings_of(document, shadowed(document))
 
 
@@ -381,8 +381,8 @@ def shadowed(document: Document) -> Iterator[Problem]:
     found = [problem for kind, routes in lists for problem in _of_list(document, routes, ("spec", kind))]
     if found:
         # Istio's codes are computed last, because mostly there is nothing to report.
-        said = {problem.path for problem in unreachable(document)}
-        yield from (problem for problem in found if problem.path not in said and problem.path[:3] not in said)
+        reported = {problem.path for problem in unreachable(document)}
+        yield from (problem for problem in found if problem.path not in reported and problem.path[:3] not in reported)
 
 
 def _of_list(document: Document, routes: Sequence[Route], path: Path) -> Iterator[Problem]:
@@ -390,15 +390,15 @@ def _of_list(document: Document, routes: Sequence[Route], path: Path) -> Iterato
     for index, route in enumerate(routes):
         here = (*path, index)
         matches = covered_matches_of_route(route, document)
-        covers = [earlier.covering(taken) for taken in matches]
+        covers = [earlier.covering(covered) for covered in matches]
         if all(covers):
             yield _of_rule(here, route, routes, [place for place in covers if place is not None])
         elif route.match:
             yield from _of_matches(here, routes, matches, covers)
         if isinstance(route, HTTPRoute) and route.delegate is not None:
             continue  # It includes only the requests of its delegate, and that may be none.
-        for at, taken in enumerate(matches):
-            earlier.add(taken, Place(index, at if route.match else -1))
+        for at, covered in enumerate(matches):
+            earlier.add(covered, Place(index, at if route.match else -1))
 
 
 def covered_matches_of_route(route: Route, document: Document) -> list[CoveredMatch]:
@@ -435,10 +435,10 @@ def _of_matches(
     own = EarlierMatchIndex()
     if len(matches) == 1 and covers[0] is None:
         return
-    for at, (taken, place) in enumerate(zip(matches, covers, strict=True)):
+    for at, (covered, place) in enumerate(zip(matches, covers, strict=True)):
         here = (*path, "match", at)
-        found = place or own.covering(taken)
-        own.add(taken, Place(int(path[-1]), at))
+        found = place or own.covering(covered)
+        own.add(covered, Place(int(path[-1]), at))
         if found is None:
             continue
         if found.rule == path[-1]:
@@ -467,10 +467,10 @@ def _word_boundary(route: Route, routes: Sequence[Route], places: Sequence[Place
         uri = other.match[place.match].uri
         prefix = uri.prefix if uri is not None else None
         for at, match in enumerate(route.match):
-            mine = (match.uri.exact or match.uri.prefix) if match.uri is not None else None
+            path = (match.uri.exact or match.uri.prefix) if match.uri is not None else None
             wanted = only is None or at == only
-            if wanted and prefix and mine and mine.startswith(prefix) and not _at_boundary(prefix, mine):
-                return f' (the prefix "{prefix}" also matches "{mine}", because a prefix need not end at a slash)'
+            if wanted and prefix and path and path.startswith(prefix) and not _at_boundary(prefix, path):
+                return f' (the prefix "{prefix}" also matches "{path}", because a prefix need not end at a slash)'
     return ""
 
 
