@@ -71,7 +71,7 @@ def policy(name: str, spec: str, kind: str = "AuthorizationPolicy") -> str:
     return f"\n---\napiVersion: security.istio.io/v1\nkind: {kind}\nmetadata: {{name: {name}}}\nspec: {spec}\n"
 
 
-def told(text: str = BASE, name: str = "reviews", namespace: str = "default") -> Description:
+def described(text: str = BASE, name: str = "reviews", namespace: str = "default") -> Description:
     found = documents(text)
     return describe(MeshConfiguration.of(found, complete=True), name, namespace, analyze(found))
 
@@ -88,7 +88,7 @@ def told(text: str = BASE, name: str = "reviews", namespace: str = "default") ->
     ],
 )
 def test_a_service_by_all_its_names(name: str, namespace: str) -> None:
-    found = told(name=name, namespace=namespace)
+    found = described(name=name, namespace=namespace)
     assert (found.kind, found.name) == ("Service", "reviews.default.svc.cluster.local")
     assert [(each.port, each.protocol, each.target) for each in found.ports] == [(80, "HTTP", "9080")]
     assert [(each.name, each.address) for each in found.workloads] == [
@@ -121,7 +121,7 @@ spec: {hosts: [reviews], http: [{route: [{destination: {host: reviews}}], %s}]}
     ],
 )
 def test_a_route_shows_its_timeout_and_retries(settings: str, shown: str) -> None:
-    (line,) = (each for each in description_text(told(BASE + WITH_SETTINGS % settings), 200, 0) if "->" in each)
+    (line,) = (each for each in description_text(described(BASE + WITH_SETTINGS % settings), 200, 0) if "->" in each)
     assert line.partition("-> all requests")[2].partition(" (")[0] == shown
 
 
@@ -135,7 +135,7 @@ def test_a_route_shows_its_timeout_and_retries(settings: str, shown: str) -> Non
 )
 def test_nobody_is_said_with_who_was_meant(name: str, hint: str) -> None:
     with pytest.raises(ConfigError, match=hint):
-        told(name=name, namespace="other")
+        described(name=name, namespace="other")
 
 
 def test_names_with_dots_and_names_of_several() -> None:
@@ -143,16 +143,16 @@ def test_names_with_dots_and_names_of_several() -> None:
     places = (("shop.eu", "default"), ("shop", "eu"), ("cart.eu", "prod"), ("twin", "one"), ("twin", "two"))
     text = "\n---\n".join(service % place for place in places)
     found = {
-        name: told(text, name).name.removesuffix(".svc.cluster.local")
+        name: described(text, name).name.removesuffix(".svc.cluster.local")
         for name in ("shop.eu", "prod/cart.eu", "cart.eu")
     }
     assert found == {"shop.eu": "shop.eu", "prod/cart.eu": "cart.eu.prod", "cart.eu": "cart.eu.prod"}
     with pytest.raises(ConfigError, match=r"did you mean twin\.one or twin\.two\?"):
-        told(text, "twin")
+        described(text, "twin")
 
 
 def test_routes_are_in_the_order_in_which_they_count() -> None:
-    inside, outside = told(BASE + ROUTING).routing
+    inside, outside = described(BASE + ROUTING).routing
     assert (inside.resource, inside.gateways) == ("VirtualService default/reviews", ())
     assert [(rule.match, rule.to) for rule in inside.rules] == [
         ("header end-user: jason", "v4"),
@@ -167,7 +167,7 @@ def test_routes_are_in_the_order_in_which_they_count() -> None:
 
 
 def test_a_subset_without_workloads_surprises_and_is_found() -> None:
-    found = told(BASE + ROUTING)
+    found = described(BASE + ROUTING)
     (rule,) = found.destinations
     assert [(each.name, each.workloads) for each in rule.subsets] == [("v1", 1), ("v4", 0)]
     (surprise,) = found.surprises
@@ -186,7 +186,7 @@ def test_a_subset_without_workloads_surprises_and_is_found() -> None:
     ],
 )
 def test_who_refuses_everybody_is_said_first(spec: str, surprise: str) -> None:
-    assert told(BASE + policy("p", spec)).surprises == ((surprise,) if surprise else ())
+    assert described(BASE + policy("p", spec)).surprises == ((surprise,) if surprise else ())
 
 
 def test_policies_are_in_the_order_in_which_requests_meet_them() -> None:
@@ -200,7 +200,7 @@ def test_policies_are_in_the_order_in_which_requests_meet_them() -> None:
         + policy("tokens", "{jwtRules: [{issuer: a, jwks: '{\"keys\": []}'}]}", "RequestAuthentication")
         + policy("elsewhere", "{selector: {matchLabels: {app: other}}}")
     )
-    found = told(text).policies
+    found = described(text).policies
     assert [(each.resource.partition("/")[2], each.does, each.only) for each in found] == [
         ("tokens", "", ()),
         ("deny", "denies requests by 1 rule", ("reviews-v1",)),
@@ -209,16 +209,16 @@ def test_policies_are_in_the_order_in_which_requests_meet_them() -> None:
 
 
 def test_mutual_tls_and_who_says_so() -> None:
-    (line,) = told(BASE + policy("strict", "{mtls: {mode: STRICT}}", "PeerAuthentication")).mutual_tls
+    (line,) = described(BASE + policy("strict", "{mtls: {mode: STRICT}}", "PeerAuthentication")).mutual_tls
     assert (line.port, line.mode, line.resource) == (9080, "STRICT", "PeerAuthentication default/strict")
-    assert [each.mode for each in told().mutual_tls] == ["PERMISSIVE"]
+    assert [each.mode for each in described().mutual_tls] == ["PERMISSIVE"]
 
 
 def test_who_is_overruled() -> None:
     text = policy("mesh", "{mtls: {mode: STRICT}}", "PeerAuthentication").replace(
         "name: mesh", "name: mesh, namespace: istio-system"
     )
-    found = told(BASE + text + policy("own", "{mtls: {mode: PERMISSIVE}}", "PeerAuthentication"))
+    found = described(BASE + text + policy("own", "{mtls: {mode: PERMISSIVE}}", "PeerAuthentication"))
     assert [(each.resource, each.does) for each in found.authentications] == [
         ("PeerAuthentication istio-system/mesh", "STRICT"),
         ("PeerAuthentication default/own", "PERMISSIVE"),
@@ -229,27 +229,27 @@ def test_who_is_overruled() -> None:
 
 @pytest.mark.parametrize("name", ["istio-system/ingress", "ingress.web-1.istio-system", "ingress"])
 def test_a_gateway_that_runs(name: str) -> None:
-    world = MeshConfiguration.of(documents(BASE + ROUTING + DOOR), complete=True)
-    world.proxies = (ProxyAttributes("gateway", "istio-system", name="ingress", labels=(("app", "door"),)),)
+    config = MeshConfiguration.of(documents(BASE + ROUTING + DOOR), complete=True)
+    config.proxies = (ProxyAttributes("gateway", "istio-system", name="ingress", labels=(("app", "door"),)),)
     node = NodeStatus(
         "ingress.web-1", "istio-system", "i", "gateway", "ingress", "", "SYNCED", *[""] * 3, 0, 0, True, ""
     )
-    found = describe(world, name, "default", (), (node,))
+    found = describe(config, name, "default", (), (node,))
     assert (found.kind, found.name) == ("gateway", "istio-system/ingress")
     assert [(each.name, each.status) for each in found.workloads] == [("ingress.web-1", "SYNCED")]
     (rules,) = found.routing
     assert rules.hosts == ("reviews.example",)
     assert [(each.match, each.to) for each in rules.rules] == [("/r*", "reviews.default.svc.cluster.local")]
     with pytest.raises(ConfigError, match="istio-system/ingress"):
-        describe(world, "nobody", "default")
+        describe(config, "nobody", "default")
 
 
 def test_what_proxies_say_of_a_workload() -> None:
-    world = MeshConfiguration.of(documents(BASE), complete=True)
+    config = MeshConfiguration.of(documents(BASE), complete=True)
     out = Ejected("outbound|80||reviews.default.svc.cluster.local", "10.0.0.3:9080", "5 errors in a row", 20)
-    world.witnesses = (RunningProxy("web.default", ProxyAttributes(), Ejections((out,))),)
+    config.witnesses = (RunningProxy("web.default", ProxyAttributes(), Ejections((out,))),)
     node = NodeStatus("reviews-v1", "default", "reviews", "sidecar", "", "", "STALE", "", "", "", 0.0, 7200.0, True, "")
-    found = describe(world, "default/reviews-v1", "default", (), (node,))
+    found = describe(config, "default/reviews-v1", "default", (), (node,))
     assert (found.kind, found.services) == ("workload", ("reviews.default.svc.cluster.local",))
     (line,) = found.workloads
     assert (line.status, line.certificate_expiry) == ("STALE", 7200.0)
@@ -258,7 +258,7 @@ def test_what_proxies_say_of_a_workload() -> None:
 
 
 def test_ports_lead_to_where_instances_listen() -> None:
-    assert [port.target for port in told().ports] == ["9080"]
+    assert [port.target for port in described().ports] == ["9080"]
     own = """
 apiVersion: networking.istio.io/v1
 kind: ServiceEntry
@@ -269,7 +269,7 @@ spec:
   ports: [{number: 80, name: http, protocol: HTTP}]
   endpoints: [{address: 10.0.0.3, ports: {http: 8081}}, {address: 10.0.0.4, ports: {http: 8082}}]
 """
-    assert [port.target for port in told(own, "hello.example").ports] == ["8081 or 8082"]
+    assert [port.target for port in described(own, "hello.example").ports] == ["8081 or 8082"]
 
 
 def test_a_mere_client_is_no_service() -> None:
@@ -282,13 +282,13 @@ def test_a_mere_client_is_no_service() -> None:
 
 def test_nobody_serves_it() -> None:
     service = BASE.partition("---")[0]
-    assert told(service).surprises == ("the service has no available workload: calls get 503",)
+    assert described(service).surprises == ("the service has no available workload: calls get 503",)
     (surprise,) = describe(MeshConfiguration.of(documents(service)), "reviews", "default").surprises
     assert surprise == "no known workload has its labels app=reviews"
 
 
 def test_a_page_fits_its_width_and_strangers_text_stays_text() -> None:
-    found = told(BASE + ROUTING + policy("p", "{}"))
+    found = described(BASE + ROUTING + policy("p", "{}"))
     lines = list(description_text(found, 80, 0.0))
     assert max(map(len, lines)) <= 80
     assert lines[0].startswith("Service reviews.default.svc.cluster.local")

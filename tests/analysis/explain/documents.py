@@ -58,18 +58,18 @@ spec:
 """
 
 
-def world(*texts: str, complete: bool = False) -> MeshConfiguration:
+def configuration(*texts: str, complete: bool = False) -> MeshConfiguration:
     """Documents as explanations look them up."""
     return MeshConfiguration.of(documents("\n---\n".join((SERVICES, *texts))), complete=complete)
 
 
 def place(needle: str, text: str) -> str:
-    """``file:line`` of the first line of ``told``'s documents that holds a text."""
+    """``file:line`` of the first line of ``explained``'s documents that holds a text."""
     lines = f"{SERVICES}\n---\n{text}".splitlines()
     return f"test.yaml:{next(number for number, line in enumerate(lines, 1) if needle in line)}"
 
 
-def told(text: str = "", url: str = "http://reviews/", /, **said: str | list[str]) -> Explanation:
+def explained(text: str = "", url: str = "http://reviews/", /, **options: str | list[str]) -> Explanation:
     """What happens to a call in the small mesh with more documents."""
-    data = {key.rstrip("_").replace("_", "-"): value for key, value in said.items()}
-    return explain(world(*([text] if text else [])), ExplainRequest.of({"url": url, **data}))
+    data = {key.rstrip("_").replace("_", "-"): value for key, value in options.items()}
+    return explain(configuration(*([text] if text else [])), ExplainRequest.of({"url": url, **data}))

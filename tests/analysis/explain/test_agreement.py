@@ -216,10 +216,10 @@ async def compare(mesh: Mesh, dice: Dice, caller: Any, rounds: int) -> set[Verdi
         await mesh.settled()
         # Connections of chains that have left may serve one request more, for as long as a drain takes.
         await mesh.sleep(60)
-        world = MeshConfiguration.of(mesh.control.program.pipeline.documents, complete=True)
+        configuration = MeshConfiguration.of(mesh.control.program.pipeline.documents, complete=True)
         for _ in range(4):
             question = dice.request()
-            found = explain(world, question)
+            found = explain(configuration, question)
             answer = await mesh.call(caller, question.method, question.url, headers=dict(question.told.headers))
             verdicts.add(found.verdict)
             try:

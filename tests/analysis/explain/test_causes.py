@@ -6,11 +6,11 @@ import attrs
 import pytest
 
 from meshd.analysis.explain.causes import tls_path
-from meshd.analysis.explain.decision import Verdict
+from meshd.analysis.explain.decision import DecisionStep, Verdict
 from meshd.analysis.explain.hops import Explanation, explain
 from meshd.analysis.explain.request import ExplainRequest
 from meshd.config.kinds.networking.destination_rule import DestinationRule
-from tests.analysis.explain.documents import place, told, world
+from tests.analysis.explain.documents import configuration, explained, place
 from tests.config.model.documents import documents
 
 RULE = """
@@ -63,8 +63,8 @@ spec:
 """
 
 
-def called(text: str, **said: str) -> Explanation:
-    return told(text, "http://reviews/", **{"from_": "default/web", **said})
+def called(text: str, **result: str) -> Explanation:
+    return explained(text, "http://reviews/", **{"from_": "default/web", **result})
 
 
 def test_a_client_s_rule_is_named_with_its_line() -> None:
@@ -82,7 +82,7 @@ kind: ServiceEntry
 metadata: {name: db}
 spec: {hosts: [db.example], ports: [{number: 5432, name: tcp, protocol: TCP}], resolution: DNS, location: MESH_EXTERNAL}
 """
-    opaque = told(bytes_to, "tcp://db.example:5432", from_="default/web").hops[0].decision.mtls
+    opaque = explained(bytes_to, "tcp://db.example:5432", from_="default/web").hops[0].decision.mtls
     assert opaque.because.endswith("the proxy sends as db.example")
     lax = called(RULE.replace("SIMPLE", "SIMPLE, sni: other, insecureSkipVerify: true")).hops[0].decision.mtls
     assert lax.because.endswith("the proxy sends as other, and accepts any server certificate")
@@ -150,13 +150,13 @@ data:
 )
 def test_a_client_of_a_trust_domain_that_nobody_knows(domain: str, strange: bool) -> None:
     peer = f"spiffe://{domain}/ns/a/sa/b"
-    found = told(SETTINGS, "http://reviews:9080/", mode="inbound", labels=["app=reviews"], tls="mtls", peer=peer)
+    found = explained(SETTINGS, "http://reviews:9080/", mode="inbound", labels=["app=reviews"], tls="mtls", peer=peer)
     because = found.hops[0].decision.mtls.because
     assert because.endswith("MeshConfig's caCertificates must have its root certificates") is strange, because
 
 
 def test_who_was_taken_back_is_told_so_and_not_that_a_policy_lets_him_in() -> None:
-    mesh = world()
+    mesh = configuration()
     question = ExplainRequest.of({"url": "http://reviews/", "from": "default/guest"})
     assert explain(mesh, question).served
     mesh.trust_domain = "example.org"
@@ -167,3 +167,95 @@ def test_who_was_taken_back_is_told_so_and_not_that_a_policy_lets_him_in() -> No
     assert not found.deciding.decision.cluster
     other = attrs.evolve(question, sender="default/other")
     assert explain(mesh, other).served
+
+
+def virtual_service(spec: str, name: str = "reviews", namespace: str = "default") -> str:
+    return f"""
+apiVersion: networking.istio.io/v1
+kind: VirtualService
+metadata: {{name: {name}, namespace: {namespace}}}
+spec: {{{spec}}}
+"""
+
+
+def routes(text: str, **result: str) -> list[DecisionStep]:
+    steps = explained(text, "http://reviews.default/", **{"from_": "default/web", **result}).hops[0].decision.steps
+    return [step for step in steps if step.at in {"route", "virtual_service"}]
+
+
+ANYWHERE = "route: [{destination: {host: reviews.default.svc.cluster.local}}]"
+
+
+def test_each_reason_why_a_rule_is_not_here() -> None:
+    text = virtual_service(
+        "hosts: [reviews], http: ["
+        f"{{match: [{{sourceLabels: {{app: ghost}}}}], {ANYWHERE}}}, "
+        f"{{match: [{{sourceNamespace: shop}}, {{port: 81}}], {ANYWHERE}}}, "
+        f"{{match: [{{gateways: [door]}}], {ANYWHERE}}}, "
+        f"{{match: [{{uri: {{exact: /x}}}}], {ANYWHERE}}}, "
+        f"{{{ANYWHERE}}}, {{{ANYWHERE}}}]"
+    )
+    found = routes(text)
+    assert [(step.rule, step.matched, step.because) for step in found] == [
+        (0, False, "not for this proxy: sourceLabels app: ghost, but this is web"),
+        (1, False, "not for this proxy: sourceNamespace shop, but this is default; port 81, but this is 80"),
+        (2, False, "not for this proxy: gateways door, but this is mesh"),
+        (3, False, "uri: exact '/x' != '/'"),
+        (4, True, "matches every request"),
+    ]
+    assert [step.file for step in found] == [place("sourceLabels", text)] * 5
+
+
+def test_when_no_rule_is_taken_those_behind_are_told_too() -> None:
+    found = routes(
+        virtual_service(
+            "hosts: [reviews], http: ["
+            f"{{match: [{{uri: {{exact: /x}}}}], {ANYWHERE}}}, {{match: [{{port: 81}}], {ANYWHERE}}}]"
+        )
+    )
+    assert [(step.rule, step.because) for step in found] == [
+        (0, "uri: exact '/x' != '/'"),
+        (1, "not for this proxy: port 81, but this is 80"),
+    ]
+
+
+def test_virtual_services_without_a_part_say_why() -> None:
+    cases = {
+        "gateways: [door]": "it applies to default/door, but this is a sidecar (mesh)",
+        "exportTo: [shop]": "its exportTo does not include namespace default",
+        "match: []": "VirtualService default/a has this host",
+    }
+    first = virtual_service(f"hosts: [reviews], http: [{{{ANYWHERE}}}]", "a")
+    for more, why in cases.items():
+        other = virtual_service(
+            f"hosts: [reviews], http: [{{{ANYWHERE}}}]{'' if 'match' in more else f', {more}'}", "b"
+        )
+        found = [step for step in routes(f"{first}\n---\n{other}") if step.at == "virtual_service"]
+        assert [(step.resource, step.because) for step in found] == [
+            ("VirtualService default/b", f"has no effect here: {why}")
+        ]
+
+
+def test_a_virtual_service_for_others_only() -> None:
+    text = virtual_service(f"hosts: [reviews], http: [{{match: [{{sourceLabels: {{app: ghost}}}}], {ANYWHERE}}}]")
+    stranger, default = routes(text)
+    assert stranger.because == "has no effect here: not for this proxy: sourceLabels app: ghost, but this is web"
+    assert (default.resource, default.matched) == ("", True)
+    bytes_only = virtual_service("hosts: [reviews], tcp: [{route: [{destination: {host: reviews}}]}]")
+    assert routes(bytes_only)[0].because == "has no effect here: it has no http rules"
+
+
+def test_a_delegate_s_rules_are_its_own() -> None:
+    root = virtual_service(
+        "hosts: [reviews], http: [{match: [{uri: {prefix: /}}], delegate: {name: inner}}]",
+        "outer",
+    )
+    inner = virtual_service(
+        f"http: [{{match: [{{sourceLabels: {{app: ghost}}}}], {ANYWHERE}}}, {{match: [{{uri: {{prefix: /}}}}], {ANYWHERE}}}]",
+        "inner",
+    )
+    found = routes(f"{root}\n---\n{inner}")
+    assert [(step.resource, step.rule, step.matched) for step in found] == [
+        ("VirtualService default/inner", 0, False),
+        ("VirtualService default/inner", 1, True),
+    ]

@@ -9,7 +9,7 @@ import pytest
 
 from meshd.analysis.explain.hops import explain
 from meshd.analysis.explain.request import ExplainRequest
-from tests.analysis.explain.documents import world
+from tests.analysis.explain.documents import configuration
 from tests.certs.pki import make_ca
 
 GATEWAY = """
@@ -69,7 +69,7 @@ spec: {{host: plain, trafficPolicy: {{tls: {{{tls}}}}}}}
 
 
 def result(*texts: str, url: str = "http://x/", complete: bool = False) -> dict[str, Any]:
-    found = world(GATEWAY, *texts, complete=complete)
+    found = configuration(GATEWAY, *texts, complete=complete)
     return explain(found, ExplainRequest("GET", url, through="ingressgateway", namespace="default")).to_json()
 
 
@@ -128,7 +128,7 @@ spec: {parentRefs: [{name: g}], rules: [{backendRefs: [REF]}]}
         ("{name: a, namespace: b, port: 80}", "no ReferenceGrant there allows this"),
         ("{name: a, kind: Foo, group: x.y, port: 80}", "something that cannot be a backend"),
     ):
-        found = world(route.replace("REF", reference))
+        found = configuration(route.replace("REF", reference))
         said = explain(found, ExplainRequest("GET", "http://x/", through="g")).to_json()
         assert said["status"] == 500
         assert why in said["reason"]

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from meshd.analysis.explain.text import explanation_text
-from tests.analysis.explain.documents import told
+from tests.analysis.explain.documents import explained
 
 PLACES = """
 apiVersion: networking.istio.io/v1
@@ -67,7 +67,7 @@ spec: {host: shop.example, trafficPolicy: {%s}}
     ],
 )
 def test_preferences(policy: str, expected: list[str]) -> None:
-    found = told(PLACES % policy, "http://shop.example/", mode="outbound", labels=["istio-locality=europe.a"])
+    found = explained(PLACES % policy, "http://shop.example/", mode="outbound", labels=["istio-locality=europe.a"])
     shown = found.hops[0].decision.to_json()["preferences"]
     assert sorted(f"{each['locality']}: {each['because']}" for each in shown) == sorted(expected)
     idle = ("used if", "no share")
@@ -77,7 +77,7 @@ def test_preferences(policy: str, expected: list[str]) -> None:
 
 def test_a_share_of_nobody() -> None:
     policy = "loadBalancer: {localityLbSetting: {distribute: [{from: europe, to: {asia: 100}}]}}"
-    found = told(PLACES % policy, "http://shop.example/", mode="outbound", labels=["istio-locality=europe.a"])
+    found = explained(PLACES % policy, "http://shop.example/", mode="outbound", labels=["istio-locality=europe.a"])
     assert (found.status, found.reason) == (
         503,
         "distribute sends all requests to localities where shop.example has no endpoint",

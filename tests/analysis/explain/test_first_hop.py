@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from tests.analysis.explain.documents import told
+from meshd.analysis.explain.request import InvalidRequestSpec
+from tests.analysis.explain.documents import explained
 
 NAMED = "gateway.networking.k8s.io/gateway-name"
 URL = "http://shop.example.com/"
@@ -28,7 +29,7 @@ spec: {{parentRefs: [{{name: edge}}], rules: [{{filters: [{{type: RequestRedirec
     ("annotations", "account"), [("", "edge-istio"), ("gateway.istio.io/service-account: porter", "porter")]
 )
 def test_it_runs_beside_its_gateway_as_a_controller_starts_it(annotations: str, account: str) -> None:
-    view = told(edge(annotations=annotations), URL, through="edge").hops[0].view
+    view = explained(edge(annotations=annotations), URL, through="edge").hops[0].view
     assert (view.scope.namespace, view.scope.service_account) == ("shop", account)
     assert dict(view.scope.labels)[NAMED] == "edge"
     assert view.notes == (
@@ -46,8 +47,8 @@ spec:
   targetRefs: [{group: gateway.networking.k8s.io, kind: Gateway, name: edge}]
   rules: [{from: [{source: {ipBlocks: [10.1.0.0/16]}}]}]
 """
-    assert told(edge() + policy, URL, through="edge", client="10.2.0.1").verdict == "deny"
-    assert told(edge() + policy, URL, through="edge", client="10.1.0.1").verdict == "redirect"
+    assert explained(edge() + policy, URL, through="edge", client="10.2.0.1").verdict == "deny"
+    assert explained(edge() + policy, URL, through="edge", client="10.1.0.1").verdict == "redirect"
 
 
 def test_policies_ask_for_the_older_label_too() -> None:
@@ -59,8 +60,8 @@ metadata: {name: nobody, namespace: shop}
 spec: {selector: {matchLabels: {istio.io/gateway-name: edge, tier: front}}}
 """
     labelled = edge(", infrastructure: {labels: {tier: front}}")
-    assert told(labelled + policy, URL, through="edge").verdict == "deny"
-    assert told(edge() + policy, URL, through="edge").verdict == "redirect"
+    assert explained(labelled + policy, URL, through="edge").verdict == "deny"
+    assert explained(edge() + policy, URL, through="edge").verdict == "redirect"
 
 
 OUTSIDE = """
@@ -94,7 +95,7 @@ spec:
     ("annotations", "service"), [("", "exit-istio"), ("gateway.istio.io/name-override: way-out", "way-out")]
 )
 def test_routes_know_the_service_that_a_controller_makes(annotations: str, service: str) -> None:
-    found = told(OUTSIDE % (annotations, service), "http://news.example/", from_="default/web")
+    found = explained(OUTSIDE % (annotations, service), "http://news.example/", from_="default/web")
     assert [hop.decision.cluster for hop in found.hops] == [
         f"outbound|80||{service}.default.svc.cluster.local",
         "outbound|80||news.example",
@@ -116,14 +117,14 @@ metadata: {name: door, namespace: shop}
 spec: {template: {metadata: {labels: {app: door}}, spec: {serviceAccountName: porter}}}
 """
     address = ", addresses: [{type: Hostname, value: door.shop.svc.cluster.local}]"
-    found = told(edge(address) + service, URL, through="edge").hops[0]
+    found = explained(edge(address) + service, URL, through="edge").hops[0]
     assert (found.view.scope.service_account, found.decision.listener) == ("porter", "0.0.0.0_8080")
 
 
 def test_namesakes_are_told_apart_by_their_namespace() -> None:
     text = edge() + "---" + edge(namespace="vault")
     for namespace in ("shop", "vault"):
-        assert told(text, URL, through=f"{namespace}/edge").hops[0].view.scope.namespace == namespace
+        assert explained(text, URL, through=f"{namespace}/edge").hops[0].view.scope.namespace == namespace
 
 
 CORS = """
@@ -140,16 +141,132 @@ spec:
 
 def test_what_browsers_are_told() -> None:
     origin = ("access-control-allow-origin", "https://a.example")
-    found = told(CORS, headers=["origin: https://a.example"]).hops[0].decision
+    found = explained(CORS, headers=["origin: https://a.example"]).hops[0].decision
     assert found.response_headers.set == (("vary", "origin"), origin)
     asked = ["origin: https://a.example", "access-control-request-method: GET"]
-    found = told(CORS, method="OPTIONS", headers=asked).hops[0].decision
+    found = explained(CORS, method="OPTIONS", headers=asked).hops[0].decision
     assert found.response_headers.set == (
         ("access-control-allow-methods", "GET"),
         ("access-control-max-age", "3600"),
         ("vary", "origin"),
         origin,
     )
-    found = told(CORS, headers=["origin: https://b.example"]).hops[0].decision
+    found = explained(CORS, headers=["origin: https://b.example"]).hops[0].decision
     assert found.response_headers.set == (("vary", "origin"),)
     assert any("'https://b.example' is not allowed" in step.because for step in found.steps)
+
+
+DOOR = """
+apiVersion: networking.istio.io/v1
+kind: Gateway
+metadata: {name: door, namespace: edge}
+spec:
+  selector: {istio: ingressgateway}
+  servers:
+  - {port: {number: 80, name: http, protocol: HTTP}, hosts: [shop.example.com]}
+---
+apiVersion: apps/v1
+kind: Deployment
+metadata: {name: istio-ingressgateway, namespace: edge}
+spec:
+  template:
+    metadata: {labels: {istio: ingressgateway, app: door}}
+    spec: {serviceAccountName: doorman}
+"""
+
+
+def test_a_service_account_s_sidecar() -> None:
+    view = explained(from_="default/reader").hops[0].view
+    assert str(view) == "sidecar of default/reader, outbound"
+    assert (view.scope.namespace, view.scope.service_account, view.scope.name) == ("default", "reader", "reviews-v1")
+    assert dict(view.scope.labels) == {"app": "reviews", "version": "v1"}
+    assert view.notes == ("several workloads run as default/reader; this is reviews-v1",)
+
+
+def test_people_name_workloads_too() -> None:
+    view = explained(from_="web").hops[0].view
+    assert (view.scope.namespace, view.scope.service_account, view.scope.name) == ("default", "default", "web")
+    assert not view.notes
+
+
+def test_somebody_unknown_has_no_labels_unless_they_are_given() -> None:
+    view = explained(from_="shop/ghost").hops[0].view
+    assert view.scope.identity == "spiffe://cluster.local/ns/shop/sa/ghost"
+    assert "no workload of shop/ghost is known" in view.notes[0]
+    view = explained(from_="shop/ghost", labels=["app=ghost"], proxy_ip="10.0.0.9").hops[0].view
+    assert (dict(view.scope.labels), view.scope.address, view.notes) == ({"app": "ghost"}, "10.0.0.9", ())
+
+
+def test_a_gateway_by_its_label_its_object_or_its_workload() -> None:
+    for name in ("ingressgateway", "door", "edge/door", "istio-ingressgateway"):
+        view = explained(DOOR, "http://shop.example.com/", through=name).hops[0].view
+        assert (view.scope.kind, view.scope.namespace, view.scope.service_account) == ("gateway", "edge", "doorman")
+        assert dict(view.scope.labels) == {"istio": "ingressgateway", "app": "door"}
+        assert view.notes == ()
+
+
+def test_a_gateway_that_nobody_describes_is_where_istio_puts_it() -> None:
+    view = explained(through="eastwestgateway").hops[0].view
+    assert (view.scope.namespace, dict(view.scope.labels)) == ("istio-system", {"istio": "eastwestgateway"})
+    assert view.notes == ("no Gateway selects eastwestgateway",)
+
+
+def test_without_a_word_the_gateway_that_takes_the_host_or_a_sidecar() -> None:
+    view = explained(DOOR, "http://shop.example.com/").hops[0].view
+    assert str(view) == "gateway edge/door"
+    assert "because a Gateway has this host" in view.notes[0]
+    rule = """
+---
+apiVersion: networking.istio.io/v1
+kind: VirtualService
+metadata: {name: door, namespace: edge}
+spec: {hosts: [shop.example.com], gateways: [door], http: [{redirect: {uri: /}}]}
+"""
+    everybody = DOOR.replace("hosts: [shop.example.com]", "hosts: ['*']")
+    namesake = rule.replace("shop.", "reviews.")
+    assert str(explained(everybody + namesake, "http://reviews.example.com/").hops[0].view) == "gateway edge/door"
+    assert str(explained(everybody + rule, "http://shop.example.com/").hops[0].view) == "gateway edge/door"
+    assert "outbound" in str(explained(everybody + rule, "http://other.example.com/").hops[0].view)
+    view = explained(DOOR, "http://reviews/", namespace="default").hops[0].view
+    assert str(view) == "sidecar of default/anybody, outbound"
+
+
+def test_exactly_one_proxy() -> None:
+    found = explained(mode="inbound", labels=["app=reviews"], url="http://reviews:9080/")
+    assert len(found.hops) == 1
+    assert found.hops[0].decision.listener == "virtualInbound"
+    found = explained(from_="default/web", mode="outbound")
+    assert len(found.hops) == 1
+    assert found.hops[0].decision.listener == "0.0.0.0_80"
+    found = explained(
+        DOOR, "http://shop.example.com/", mode="gateway", labels=["istio=ingressgateway"], namespace="edge"
+    )
+    assert found.hops[0].decision.listener == "0.0.0.0_80"
+
+
+def test_a_gateway_s_service_maps_ports() -> None:
+    service = """
+apiVersion: v1
+kind: Service
+metadata: {name: door, namespace: edge}
+spec:
+  selector: {istio: ingressgateway}
+  ports: [{name: http, port: 80, targetPort: 8080}]
+"""
+    found = explained(f"{DOOR}\n---\n{service}", "http://shop.example.com/", through="door")
+    assert found.hops[0].decision.listener == "0.0.0.0_8080"
+    assert found.hops[0].note == "the gateway's Service maps port 80 to 8080"
+    exact = explained(
+        f"{DOOR}\n---\n{service}",
+        "http://shop.example.com/",
+        mode="gateway",
+        labels=["istio=ingressgateway"],
+        namespace="edge",
+    )
+    assert exact.verdict == "no-listener"
+
+
+@pytest.mark.parametrize("sender", ["/x", "x/", "a/b/c"])
+def test_nobody(sender: str) -> None:
+    with pytest.raises(InvalidRequestSpec, match="is invalid: expected"):
+        explained(from_=sender)

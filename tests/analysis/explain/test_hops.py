@@ -2,14 +2,20 @@
 
 from __future__ import annotations
 
+import json
+
 import pytest
+from hypothesis import given, settings
+from hypothesis import strategies as st
 
 from meshd.analysis.explain.config import MeshConfiguration
-from meshd.analysis.explain.decision import Verdict
+from meshd.analysis.explain.decision import SERVED, Verdict
 from meshd.analysis.explain.hops import explain
-from meshd.analysis.explain.request import ExplainRequest
+from meshd.analysis.explain.request import MODES, ExplainRequest, InvalidRequestSpec, RequestOptions
 from meshd.analysis.explain.text import explanation_text
-from tests.analysis.explain.documents import DATABASES, told, world
+from tests.analysis.explain.documents import DATABASES, configuration, explained
+from tests.config.compiler.test_closures import envoy_filter, login, security
+from tests.config.compiler.test_endpoints import BOTH
 
 ONLY_V2_REFUSES = """
 apiVersion: security.istio.io/v1
@@ -42,7 +48,7 @@ spec: {{address: 10.0.0.3, ports: {{http: 8888}}, labels: {{app: reviews}}{more}
 
 
 def test_the_server_gets_what_the_client_s_sidecar_sends() -> None:
-    found = told(from_="default/web")
+    found = explained(from_="default/web")
     client, server = found.hops
     assert str(server.view) == "sidecar of default/reviews-v1, inbound"
     assert (server.call.port, server.call.peer) == (9080, "spiffe://cluster.local/ns/default/sa/default")
@@ -55,14 +61,14 @@ def test_the_server_gets_what_the_client_s_sidecar_sends() -> None:
 
 def test_a_wish_for_another_protocol_chooses_a_route_and_travels_on() -> None:
     rule = SUBSETS.replace("http: [{route", "http: [{match: [{headers: {upgrade: {exact: websocket}}}], route")
-    client, server = told(rule, headers={"Upgrade": "websocket"}).hops
+    client, server = explained(rule, headers={"Upgrade": "websocket"}).hops
     assert client.decision.cluster == "outbound|80|v1|reviews.default.svc.cluster.local"
     assert ("upgrade", "websocket") in server.call.headers
-    assert told(rule).verdict is Verdict.NO_ROUTE
+    assert explained(rule).verdict is Verdict.NO_ROUTE
 
 
 def test_one_of_several_workloads_that_refuses_is_told() -> None:
-    found = told(ONLY_V2_REFUSES, from_="default/web")
+    found = explained(ONLY_V2_REFUSES, from_="default/web")
     assert (found.verdict, found.status) == (Verdict.DENY, 403)
     assert str(found.deciding.view) == "sidecar of default/reviews-v2, inbound"
     assert found.deciding.note == (
@@ -90,7 +96,7 @@ def test_one_of_several_workloads_that_refuses_is_told() -> None:
     ],
 )
 def test_what_the_mesh_does_not_know_is_said(url: str, note: str) -> None:
-    hop = told(from_="default/web", url=url).hops[0]
+    hop = explained(from_="default/web", url=url).hops[0]
     assert hop.note.startswith(note)
     assert bool(hop.note) == bool(note)
 
@@ -109,14 +115,14 @@ metadata: {name: nobody, namespace: %s}
 
 @pytest.mark.parametrize(("namespace", "noted"), [("default", True), ("istio-system", True), ("other", False)])
 def test_policies_that_are_not_checked_are_noted(namespace: str, noted: bool) -> None:
-    found = told(WITHOUT_WORKLOADS % namespace, "http://ratings/", from_="default/web")
+    found = explained(WITHOUT_WORKLOADS % namespace, "http://ratings/", from_="default/web")
     assert found.verdict is Verdict.ALLOW
     assert ("its access policies are not checked" in explanation_text(found)) is noted
-    assert "not checked" not in explanation_text(told(WITHOUT_WORKLOADS % namespace, from_="default/web"))
+    assert "not checked" not in explanation_text(explained(WITHOUT_WORKLOADS % namespace, from_="default/web"))
 
 
 def test_a_running_mesh_needs_an_instance_and_no_file() -> None:
-    running = MeshConfiguration.of(world(WITHOUT_WORKLOADS % "default").documents, complete=True)
+    running = MeshConfiguration.of(configuration(WITHOUT_WORKLOADS % "default").documents, complete=True)
     found = explain(running, ExplainRequest.of({"url": "http://ratings/", "from": "default/web"}))
     assert (found.status, "has no endpoints" in found.reason) == (503, True)
     assert "add a file" not in explanation_text(found)
@@ -158,18 +164,18 @@ PRIVATE = ", annotations: {networking.istio.io/exportTo: .}"
     ],
 )
 def test_what_is_in_the_way_of_a_service_that_there_is(hidden: str, url: str, note: str) -> None:
-    found = told(hidden, url, from_="default/web").hops[0].note
+    found = explained(hidden, url, from_="default/web").hops[0].note
     assert note in found
     assert bool(note) == bool(found)
 
 
 def test_only_the_subset_s_workloads_are_asked() -> None:
-    found = told(f"{ONLY_V2_REFUSES}\n---\n{SUBSETS}", from_="default/web")
+    found = explained(f"{ONLY_V2_REFUSES}\n---\n{SUBSETS}", from_="default/web")
     assert (found.verdict, str(found.hops[1].view)) == (Verdict.ALLOW, "sidecar of default/reviews-v1, inbound")
 
 
 def test_workloads_with_addresses_go_before_templates() -> None:
-    found = told(ENTRY.format(more=", serviceAccount: vm"), from_="default/web")
+    found = explained(ENTRY.format(more=", serviceAccount: vm"), from_="default/web")
     assert found.hops[0].decision.endpoints == ("10.0.0.3:8888",)
     server = found.hops[1]
     assert (str(server.view), server.call.address, server.call.port) == (
@@ -191,11 +197,14 @@ spec: {clusterIP: None, selector: {app: db}, ports: [{port: 80, name: http}]}
 
 
 def test_a_workload_that_is_called_by_its_name_gets_the_call() -> None:
-    found = told(HEADLESS, url="http://db-1.db/", from_="default/web")
+    found = explained(HEADLESS, url="http://db-1.db/", from_="default/web")
     assert found.hops[0].decision.endpoints == ("10.0.0.8:80",)
     assert found.hops[1].call.address == "10.0.0.8"
-    assert told(HEADLESS, url="http://db/", from_="default/web", address="10.0.0.7").hops[1].call.address == "10.0.0.7"
-    nobody = told(HEADLESS, url="http://db-2.db/", from_="default/web")
+    assert (
+        explained(HEADLESS, url="http://db/", from_="default/web", address="10.0.0.7").hops[1].call.address
+        == "10.0.0.7"
+    )
+    nobody = explained(HEADLESS, url="http://db-2.db/", from_="default/web")
     assert (nobody.status, nobody.hops[0].decision.reason) == (
         503,
         "no endpoint of db.default.svc.cluster.local is called db-2",
@@ -203,7 +212,7 @@ def test_a_workload_that_is_called_by_its_name_gets_the_call() -> None:
 
 
 def test_a_workload_without_a_sidecar_decides_nothing() -> None:
-    found = told(ENTRY.format(more=""), from_="default/web")
+    found = explained(ENTRY.format(more=""), from_="default/web")
     assert len(found.hops) == 1
     assert found.hops[0].decision.mtls.mode == "disable"
 
@@ -219,7 +228,7 @@ spec:
   resolution: DNS
   ports: [{number: 80, name: http, protocol: HTTP}]
 """
-    found = told(entry, "http://api.example.com/", from_="default/web")
+    found = explained(entry, "http://api.example.com/", from_="default/web")
     assert len(found.hops) == 1
     assert found.hops[0].decision.cluster == "outbound|80||api.example.com"
 
@@ -277,7 +286,7 @@ spec:
 
 
 def test_by_way_of_an_egress_gateway() -> None:
-    found = told(EGRESS, "http://api.example.com/x", from_="default/web")
+    found = explained(EGRESS, "http://api.example.com/x", from_="default/web")
     assert [str(hop.view) for hop in found.hops] == [
         "sidecar of default/web, outbound",
         "gateway istio-system/egress",
@@ -295,12 +304,12 @@ def test_a_circle_is_given_up() -> None:
         "route: [{destination: {host: api.example.com}}]",
         "route: [{destination: {host: egress.istio-system.svc.cluster.local}}]",
     )
-    assert len(told(circle, "http://api.example.com/x", from_="default/web").hops) == 5
+    assert len(explained(circle, "http://api.example.com/x", from_="default/web").hops) == 5
 
 
 def test_a_control_plane_knows_that_there_is_nobody() -> None:
     question = ExplainRequest.of({"url": "http://reviews/", "from": "default/web"})
-    found = explain(world(complete=True), question)
+    found = explain(configuration(complete=True), question)
     assert (found.verdict, found.status) == (Verdict.NO_HEALTHY_UPSTREAM, 503)
     assert (
         found.reason
@@ -318,7 +327,7 @@ spec:
   selector: {app: reviews}
   ports: [{name: tcp, port: 5432, targetPort: 5432}]
 """
-    found = told(service, "tcp://db:5432", from_="default/web")
+    found = explained(service, "tcp://db:5432", from_="default/web")
     assert [hop.decision.cluster for hop in found.hops] == [
         "outbound|5432||db.default.svc.cluster.local",
         "inbound|5432||",
@@ -328,11 +337,11 @@ spec:
 
 def test_a_service_is_not_passed_on_at_a_port_that_it_lacks() -> None:
     """By name, at the sidecar's own port; who was captured on his way to an address goes there."""
-    found = told("", "http://reviews:9999/", from_="default/web", address="127.0.0.1:15001")
+    found = explained("", "http://reviews:9999/", from_="default/web", address="127.0.0.1:15001")
     assert (found.verdict, found.status) == (Verdict.NO_HEALTHY_UPSTREAM, 503)
     assert found.reason.startswith("reviews is a service of the mesh without a port 9999; its ports are ")
-    assert told("", "http://reviews:9999/", from_="default/web").verdict is Verdict.ALLOW
-    elsewhere = told("", "http://reviews.example.com:9999/", from_="default/web", address="127.0.0.1:15001")
+    assert explained("", "http://reviews:9999/", from_="default/web").verdict is Verdict.ALLOW
+    elsewhere = explained("", "http://reviews.example.com:9999/", from_="default/web", address="127.0.0.1:15001")
     assert elsewhere.verdict is Verdict.ALLOW
 
 
@@ -364,7 +373,7 @@ spec:
 
 
 def test_a_gateway_that_is_installed_apart_is_passed_too() -> None:
-    found = told(INSTALLED_APART, "http://a.example/", from_="default/web")
+    found = explained(INSTALLED_APART, "http://a.example/", from_="default/web")
     assert str(found.hops[1].view) == "gateway istio-system/out"
     assert found.status == 204
     left = next(step for step in found.hops[1].decision.steps if step.at == "route")
@@ -393,12 +402,12 @@ spec:
 
 @pytest.mark.parametrize(("version", "verdict"), [("v3", Verdict.DENY), ("v2", Verdict.ALLOW)])
 def test_the_server_learns_the_caller_s_labels(version: str, verdict: Verdict) -> None:
-    found = told(CALLERS_LABELS, from_="default/web", labels=[f"version={version}"])
+    found = explained(CALLERS_LABELS, from_="default/web", labels=[f"version={version}"])
     assert found.hops[-1].decision.verdict is verdict
 
 
 def test_who_is_called_otherwise_from_elsewhere_is_said() -> None:
-    hop = told(from_="far/web", url="http://reviews/").hops[0]
+    hop = explained(from_="far/web", url="http://reviews/").hops[0]
     assert hop.note.endswith("in the namespace far, the name of the service reviews is reviews.default")
 
 
@@ -412,7 +421,7 @@ spec: {egress: [{hosts: ["*/*"]}], outboundTrafficPolicy: {mode: REGISTRY_ONLY}}
 
 @pytest.mark.parametrize("url", ["http://api.example.com/", "tcp://api.example.com:5432", "https://api.example.com/"])
 def test_a_blocked_host_has_the_same_reason_as_at_the_proxy(url: str) -> None:
-    found = told(BLOCKED, url, from_="default/web")
+    found = explained(BLOCKED, url, from_="default/web")
     assert "api.example.com is not a service of the mesh" in found.reason
     assert "outboundTrafficPolicy is REGISTRY_ONLY: add a ServiceEntry" in found.reason
     assert "BlackHole" not in explanation_text(found, verbose=True)
@@ -420,4 +429,197 @@ def test_a_blocked_host_has_the_same_reason_as_at_the_proxy(url: str) -> None:
 
 @pytest.mark.parametrize("url", ["http://api.example.com/", "tcp://api.example.com:5432"])
 def test_texts_do_not_have_the_names_of_special_clusters(url: str) -> None:
-    assert "PassthroughCluster" not in explanation_text(told("", url, from_="default/web"), verbose=True)
+    assert "PassthroughCluster" not in explanation_text(explained("", url, from_="default/web"), verbose=True)
+
+
+def test_a_gateway_is_named_with_its_network() -> None:
+    found = explained(BOTH, "http://web/", mode="outbound", labels=["topology.istio.io/network=east"])
+    text = explanation_text(found)
+    assert "gateway       192.0.2.2:15443 is a gateway to the network west, and forwards mutual TLS" in text
+    decision = found.hops[0].decision.to_json()
+    assert {each["address"] for each in decision["gateways"]} == {"192.0.2.2:15443", "192.0.2.3:443"}
+
+
+WORLD = configuration(
+    """
+apiVersion: networking.istio.io/v1
+kind: Gateway
+metadata: {name: door}
+spec:
+  selector: {istio: ingressgateway}
+  servers:
+  - {port: {number: 80, name: http, protocol: HTTP}, hosts: ["*"]}
+  - port: {number: 443, name: https, protocol: HTTPS}
+    hosts: ["*"]
+    tls: {mode: MUTUAL, credentialName: door}
+  - {port: {number: 15443, name: tls, protocol: TLS}, hosts: ["*.local"], tls: {mode: AUTO_PASSTHROUGH}}
+---
+apiVersion: networking.istio.io/v1
+kind: VirtualService
+metadata: {name: reviews}
+spec:
+  hosts: [reviews, "*.example.com"]
+  gateways: [mesh, door]
+  http:
+  - match: [{uri: {regex: "/(a|b)+"}, queryParams: {q: {prefix: "1"}}}]
+    redirect: {authority: new.example}
+  - match: [{headers: {x: {regex: ".*"}}}]
+    route: [{destination: {host: reviews}}]
+---
+apiVersion: security.istio.io/v1
+kind: AuthorizationPolicy
+metadata: {name: some}
+spec: {rules: [{from: [{source: {ipBlocks: [10.0.0.0/8]}}]}, {to: [{operation: {hosts: ["*"]}}]}]}
+"""
+)
+
+URLS = st.one_of(
+    st.text(max_size=30),
+    st.builds(
+        "{}://{}{}{}".format,
+        st.sampled_from(["http", "https", "tcp"]),
+        st.sampled_from(["reviews", "a.example.com", "10.0.0.1", "[::1]", "bücher", "x" * 300]),
+        st.sampled_from(["", ":80", ":443", ":15443", ":15006"]),
+        st.text(st.characters(codec="utf-8"), max_size=12).map(lambda text: f"/{text}"),
+    ),
+)
+WORDS = st.sampled_from(["", "", "", "x", "10.0.0.1", "a/b"])
+
+
+@settings(max_examples=150, deadline=None)
+@given(
+    url=URLS,
+    method=st.sampled_from(["GET", "POST", "CONNECT", "", "x y"]),
+    mode=st.sampled_from(["", "", *MODES]),
+    sender=st.sampled_from(["", "", "default/web", "a"]),
+    through=st.sampled_from(["", "", "ingressgateway"]),
+    headers=st.lists(
+        st.tuples(st.sampled_from(["x", "host", "Content-Type", ":authority", "é"]), st.text(max_size=8)), max_size=3
+    ),
+    address=st.sampled_from(["", "", ":443", "10.0.0.1:80", "::1", "nowhere"]),
+    protocol=st.sampled_from(["", "http", "http2", "tcp", "udp"]),
+    tls=st.sampled_from(["", "plaintext", "tls", "mtls"]),
+    sni=st.sampled_from(["", "", "a.example.com", "outbound_.80_._.reviews.default.svc.cluster.local", "é"]),
+    alpn=st.sampled_from(["", "", "h2", "istio", ","]),
+    peer=st.sampled_from(["", "", "spiffe://cluster.local/ns/a/sa/b", "spiffe://", "x"]),
+    client=WORDS,
+)
+def test_whatever_is_asked(url: str, method: str, mode: str, sender: str, through: str, **result: object) -> None:
+    try:
+        question = ExplainRequest(
+            method, url, sender, through, mode, told=RequestOptions(**{**result, "headers": tuple(result["headers"])})
+        )
+        found = explain(WORLD, question)
+    except InvalidRequestSpec:
+        return
+    assert found.served == (found.verdict in SERVED)
+    assert json.loads(json.dumps(found.to_json()))["verdict"] == found.verdict
+    assert found.verdict.value in explanation_text(found, verbose=True)
+    # Who refuses says why; a status is what meshd answers.
+    assert found.served or found.reason
+    assert found.status == 0 or 200 <= found.status < 600
+
+
+def test_the_call_s_verdict_is_the_first_refusal_s() -> None:
+    found = explained(
+        """
+apiVersion: security.istio.io/v1
+kind: AuthorizationPolicy
+metadata: {name: nobody}
+spec: {}
+""",
+        from_="default/web",
+    )
+    document = found.to_json()
+    assert (document["verdict"], document["status"]) == ("deny", 403)
+    assert document["decided_by"] == "sidecar of default/reviews-v1, inbound"
+    # The rest is the asked proxy's own.
+    assert document["cluster"] == "outbound|80||reviews.default.svc.cluster.local"
+    (server,) = document["next"]
+    assert (server["verdict"], server["status"], server["listener"]) == ("deny", 403, "virtualInbound")
+
+
+TRACED = """
+apiVersion: v1
+kind: ConfigMap
+metadata: {name: istio, namespace: istio-system}
+data:
+  mesh: |
+    enableTracing: true
+    extensionProviders: [{name: otel, opentelemetry: {service: reviews.default.svc.cluster.local, port: 80}}]
+---
+apiVersion: telemetry.istio.io/v1
+kind: Telemetry
+metadata: {name: traces, namespace: istio-system}
+spec: {tracing: [{providers: [{name: otel}], randomSamplingPercentage: 10}]}
+"""
+
+
+@pytest.mark.parametrize(
+    ("headers", "result"),
+    [
+        ([], "10 % of the requests without a trace are sampled"),
+        (["x-request-id: 00000001-0000-4000-8000-000000000000"], "sampled: its x-request-id is among the 10 %"),
+        (
+            ["x-request-id: 00000fff-0000-4000-8000-000000000000"],
+            "not sampled: its x-request-id is not among the 10 %",
+        ),
+        (["x-envoy-force-trace: 1"], "sampled: a header of the request asks for it"),
+        ([f"traceparent: 00-{'a' * 32}-{'b' * 16}-01"], "sampled: its trace headers say so"),
+        ([f"traceparent: 00-{'a' * 32}-{'b' * 16}-00"], "not sampled: its trace headers say so"),
+    ],
+)
+def test_it_says_whether_a_collector_is_told(headers: list[str], result: str) -> None:
+    decision = explained(TRACED, from_="default/web", headers=headers).hops[0].decision
+    assert [(step.name, step.because) for step in decision.steps if step.at == "tracing"] == [("otel", result)]
+
+
+def test_without_a_collector_nothing_is_said_of_traces() -> None:
+    assert "tracing" not in {step.at for step in explained(from_="default/web").hops[0].decision.steps}
+
+
+NOBODY = security("AuthorizationPolicy", {})
+NAMESPACE = "apiVersion: v1\nkind: Namespace\nmetadata: {name: %s, labels: {%s}}\n---\n"
+CALLER = """
+apiVersion: apps/v1
+kind: Deployment
+metadata: {name: batch, namespace: jobs}
+spec: {template: {metadata: {labels: {app: batch}}, spec: {}}}
+---
+apiVersion: networking.istio.io/v1
+kind: VirtualService
+metadata: {name: reviews}
+spec: {hosts: [reviews], http: [{directResponse: {status: 418}}]}
+---
+"""
+
+
+@pytest.mark.parametrize(
+    ("labels", "why"),
+    [
+        ("istio-injection: disabled", "its namespace has istio-injection=disabled"),
+        ("istio.io/dataplane-mode: ambient", "it relies on ambient mode"),
+        ("", "its namespace does not have the label"),
+        ("istio-injection: enabled", ""),
+        ("istio.io/rev: default", ""),
+    ],
+)
+def test_a_server_without_a_sidecar_denies_nothing(labels: str, why: str) -> None:
+    found = explained(NAMESPACE % ("default", labels) + NOBODY, "http://reviews.default/", from_="other/client")
+    assert found.verdict is (Verdict.ALLOW if why else Verdict.DENY)
+    assert (f"because it has no sidecar: {why}" in explanation_text(found)) == bool(why)
+
+
+@pytest.mark.parametrize(("mode", "verdict"), [("PERMISSIVE", Verdict.ALLOW), ("STRICT", Verdict.RESET)])
+def test_a_caller_without_a_sidecar_uses_no_routes_and_no_mutual_tls(mode: str, verdict: Verdict) -> None:
+    text = NAMESPACE % ("jobs", "") + CALLER + security("PeerAuthentication", {"mtls": {"mode": mode}})
+    found = explained(text, "http://reviews.default/", from_="jobs/batch")
+    assert found.verdict is verdict
+    assert "1. application of jobs/batch, without a sidecar" in explanation_text(found)
+
+
+@pytest.mark.parametrize("context", ["SIDECAR_INBOUND", "SIDECAR_OUTBOUND"])
+def test_a_refusal_names_its_resource(context: str) -> None:
+    found = explained(envoy_filter(login(context)), from_="default/web")
+    assert (found.verdict, found.status) == (Verdict.DENY, 403)
+    assert "meshd cannot carry out the filter login of EnvoyFilter default/guard" in found.reason

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from tests.analysis.explain.documents import DATABASES, told
+from tests.analysis.explain.documents import DATABASES, explained
 
 SERVICES = (
     """
@@ -32,7 +32,7 @@ spec: {clusterIP: None, selector: {app: db}, ports: [{port: 5432, name: tcp}]}
     ],
 )
 def test_a_name_leads_to_its_address(url: str, listener: str, cluster: str) -> None:
-    decision = told(SERVICES, url, from_="default/web").hops[0].decision
+    decision = explained(SERVICES, url, from_="default/web").hops[0].decision
     assert (decision.listener, decision.cluster) == (listener, cluster)
 
 
@@ -60,8 +60,9 @@ metadata: {name: v}
 spec: {hosts: [reviews], http: [{route: [{destination: {host: shown.b.svc.cluster.local}}], mirror: {host: nobody}}]}
 """
     assert (
-        "the annotation networking.istio.io/exportTo of Service b/vault" in told(hidden, "http://vault.b/").hops[0].note
+        "the annotation networking.istio.io/exportTo of Service b/vault"
+        in explained(hidden, "http://vault.b/").hops[0].note
     )
-    assert "no egress host of Sidecar default/few includes it" in told(hidden, "http://shown.b/").hops[0].note
-    [mirror] = told(hidden, "http://reviews/").hops[0].decision.mirrors
+    assert "no egress host of Sidecar default/few includes it" in explained(hidden, "http://shown.b/").hops[0].note
+    [mirror] = explained(hidden, "http://reviews/").hops[0].decision.mirrors
     assert "nobody.default.svc.cluster.local does not exist" in mirror.missing

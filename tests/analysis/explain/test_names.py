@@ -10,7 +10,7 @@ from meshd.analysis.explain.names import printed_name
 from meshd.analysis.explain.request import ExplainRequest
 from meshd.app.state import node_name
 from meshd.config.model.proxy import ProxyAttributes
-from tests.analysis.explain.documents import SERVICES, told, world
+from tests.analysis.explain.documents import SERVICES, configuration, explained
 
 
 def sidecar(name: str, version: str = "", **more: str) -> ProxyAttributes:
@@ -28,7 +28,7 @@ PROXIES = (
 
 
 def view(name: str, namespace: str = "") -> ProxyAttributes:
-    mesh = world(SERVICES)
+    mesh = configuration(SERVICES)
     mesh.proxies = PROXIES
     asked = {"url": "http://reviews/", "from": name, **({"namespace": namespace} if namespace else {})}
     return explain(mesh, ExplainRequest.of(asked)).hops[0].view.scope
@@ -56,23 +56,23 @@ def test_a_running_proxy(name: str, proxy: int) -> None:
 
 
 def test_a_workload_of_the_resources() -> None:
-    assert told(from_="reviews-v2.default").hops[0].view.scope.name == "reviews-v2"
+    assert explained(from_="reviews-v2.default").hops[0].view.scope.name == "reviews-v2"
 
 
 def test_the_nearest_name_for_a_wrong_one() -> None:
-    assert "a similar name is default/reviews-v1" in told(from_="default/review-v1").hops[0].note
-    assert "similar" not in told(from_="default/ghost").hops[0].note
+    assert "a similar name is default/reviews-v1" in explained(from_="default/review-v1").hops[0].note
+    assert "similar" not in explained(from_="default/ghost").hops[0].note
 
 
 def test_the_spiffe_id_of_a_workload() -> None:
     identity = "spiffe://cluster.local/ns/default/sa/reader"
-    explanation = told("", "http://reviews/", from_=identity)
+    explanation = explained("", "http://reviews/", from_=identity)
     assert explanation.hops[0].view.scope.service_account == "reader"
     assert explanation.hops[0].view.scope.name == "reviews-v1"
-    known = workload_named(world(), identity, "other")
+    known = workload_named(configuration(), identity, "other")
     assert known is not None
     assert known.name == "reviews-v1"
-    assert workload_named(world(), "spiffe://cluster.local/ns/default/sa/nobody", "default") is None
+    assert workload_named(configuration(), "spiffe://cluster.local/ns/default/sa/nobody", "default") is None
 
 
 def test_names_are_printed_as_in_proxy_status() -> None:

@@ -35,16 +35,16 @@ def gateway(name: str, *servers: str, **meta: str) -> str:
     return kind("Gateway", name=name, **meta) + f"spec: {{selector: {{istio: ingressgateway}}, servers: [{listed}]}}\n"
 
 
-def asked(text: str, url: str, **said: Any) -> dict[str, Any]:
+def asked(text: str, url: str, **result: Any) -> dict[str, Any]:
     """What one proxy decides; a sidecar's outbound side unless it is said."""
     question = ExplainRequest.of(
-        {"mode": "outbound", "url": url, **{key.replace("_", "-"): each for key, each in said.items()}}
+        {"mode": "outbound", "url": url, **{key.replace("_", "-"): each for key, each in result.items()}}
     )
     return explain(MeshConfiguration.of(documents(text)), question).to_json()
 
 
-def cluster(text: str, url: str, **said: Any) -> str:
-    found: str = asked(text, url, **said)["cluster"]
+def cluster(text: str, url: str, **result: Any) -> str:
+    found: str = asked(text, url, **result)["cluster"]
     return found
 
 
@@ -217,8 +217,8 @@ def test_egress_listeners_have_istio_s_names() -> None:
     assert asked(text + bound, "http://a.com:70/")["listener"] == "0.0.0.0_70"
 
 
-def through(text: str, url: str, **said: Any) -> dict[str, Any]:
-    return asked(text, url, mode="gateway", labels=["istio=ingressgateway"], **said)
+def through(text: str, url: str, **result: Any) -> dict[str, Any]:
+    return asked(text, url, mode="gateway", labels=["istio=ingressgateway"], **result)
 
 
 SECURE = 'port: {number: 443, name: https, protocol: HTTPS}, hosts: ["a.com"], tls: {mode: SIMPLE, credentialName: a}'

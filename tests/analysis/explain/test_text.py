@@ -2,14 +2,19 @@
 
 from __future__ import annotations
 
+import os
 import re
+import shlex
+from pathlib import Path
 
 import pytest
+from typer.testing import CliRunner
 
 from meshd.analysis.explain.hops import explain
 from meshd.analysis.explain.request import ExplainRequest
 from meshd.analysis.explain.text import explanation_text
-from tests.analysis.explain.documents import told, world
+from meshd.cli.commands import application
+from tests.analysis.explain.documents import configuration, explained
 
 RULES = """
 apiVersion: networking.istio.io/v1
@@ -28,7 +33,7 @@ spec:
 
 
 def test_many_rules_that_do_not_match_are_counted() -> None:
-    found = told(RULES, "http://reviews/11", from_="default/web")
+    found = explained(RULES, "http://reviews/11", from_="default/web")
     short, whole = explanation_text(found), explanation_text(found, verbose=True)
     assert short.count("\n - rule ") == 8
     assert re.search(r"\n - +and 3 more that do not match \(-v shows them\)\n > rule 11", short)
@@ -38,7 +43,7 @@ def test_many_rules_that_do_not_match_are_counted() -> None:
 
 
 def test_verbose_shows_chains_and_headers() -> None:
-    found = told("", "http://reviews/", from_="default/web")
+    found = explained("", "http://reviews/", from_="default/web")
     short, whole = explanation_text(found), explanation_text(found, verbose=True)
     assert " - filter chain" not in short
     assert " - filter chain  virtualInbound" in whole
@@ -57,12 +62,12 @@ spec:
   - backendRefs: [{name: reviews, port: 80}]
     sessionPersistence: {sessionName: stay, absoluteTimeout: 1h}
 """
-    text = explanation_text(told(rule, "http://reviews/", from_="default/web"))
+    text = explanation_text(explained(rule, "http://reviews/", from_="default/web"))
     assert "   session       uses the same endpoint again by the cookie stay, for 3600 s\n" in text
 
 
 def test_colours_only_where_they_are_wanted() -> None:
-    found = told(RULES, "http://reviews/1", from_="default/web")
+    found = explained(RULES, "http://reviews/1", from_="default/web")
     assert "\x1b" not in explanation_text(found)
     lines = explanation_text(found, colour=True).splitlines()
     (taken,) = (line for line in lines if " > " in line)
@@ -71,7 +76,7 @@ def test_colours_only_where_they_are_wanted() -> None:
     assert passed.startswith("\x1b[2m")
     assert any(line.startswith("\x1b[1;32mdirect-response 200\x1b[0m") for line in lines)
     assert any(
-        "\x1b[1;31mno-route 404\x1b[0m" in line for line in explanation_text(told(RULES), colour=True).splitlines()
+        "\x1b[1;31mno-route 404\x1b[0m" in line for line in explanation_text(explained(RULES), colour=True).splitlines()
     )
 
 
@@ -81,7 +86,7 @@ def test_nothing_of_a_stranger_reaches_the_terminal_as_it_is(verbose: bool) -> N
         {"url": "http://evil.example/\x1b[2J?\x07", "headers": {"x-evil": "\x1b]0;gotcha\x07"}}
     )
     text = explanation_text(
-        explain(world(RULES.replace("- match: [{uri: {exact: /1}}]", "- name: r")), question), verbose=verbose
+        explain(configuration(RULES.replace("- match: [{uri: {exact: /1}}]", "- name: r")), question), verbose=verbose
     )
     assert all(character.isprintable() or character == "\n" for character in text)
 
@@ -105,7 +110,7 @@ spec:
     mirrorPercentage: {value: 2.5}
     fault: {abort: {percentage: {value: 0.1}, grpcStatus: UNAVAILABLE}}
 """
-    text = explanation_text(told(rule, "http://reviews/x", from_="default/web", headers=["end-user: jason"]))
+    text = explanation_text(explained(rule, "http://reviews/x", from_="default/web", headers=["end-user: jason"]))
     for line in (
         "path          rewritten to /new/x",
         "host          rewritten to other.example",
@@ -128,11 +133,45 @@ spec:
   host: reviews
   trafficPolicy: {connectionPool: {tcp: {maxConnections: 1}, http: {http1MaxPendingRequests: 2, maxRetries: 3}}%s}
 """
-    found = told(rule % "", "http://reviews/", from_="default/web")
+    found = explained(rule % "", "http://reviews/", from_="default/web")
     assert (
         "limits        concurrently at most 1 connections, 2 requests waiting for a connection, 3 retries\n"
         in explanation_text(found)
     )
-    found = told(rule % ", retryBudget: {percent: 12.5}", "http://reviews/", from_="default/web")
+    found = explained(rule % ", retryBudget: {percent: 12.5}", "http://reviews/", from_="default/web")
     assert "2 requests waiting for a connection, 12.5 % retries, but at least 3\n" in explanation_text(found)
     assert found.hops[0].decision.to_json()["limits"]["max_pending_requests"] == 2
+
+
+app = application()
+
+FOLDER = Path(__file__).parents[2] / "golden" / "explain"
+RULE = re.compile(r"^-{10,}$\n?", re.MULTILINE)
+STORIES = sorted(FOLDER.glob("*.txt"))
+
+
+def tell(path: Path, directory: Path, monkeypatch: pytest.MonkeyPatch, *more: str) -> tuple[str, str, str, int]:
+    """The command, what it should print, what it prints, and its exit code."""
+    command, expected, config = RULE.split(path.read_text())
+    (directory / "mesh.yaml").write_text(config)
+    monkeypatch.chdir(directory)
+    arguments = shlex.split(command.removeprefix("$ meshd "))
+    result = CliRunner().invoke(app, [*arguments, *more])
+    assert result.exception is None or isinstance(result.exception, SystemExit), result.exception
+    return command.strip(), expected.strip(), result.output.strip(), result.exit_code
+
+
+@pytest.mark.parametrize("path", STORIES, ids=lambda path: path.stem)
+def test_story(path: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    command, expected, found, code = tell(path, tmp_path, monkeypatch)
+    found = f"{found}\n\nexit code {code}"
+    if os.environ.get("MESHD_UPDATE_GOLDEN"):
+        source = RULE.split(path.read_text())[2]
+        rule = "-" * 40
+        path.write_text(f"{command}\n{rule}\n{found}\n{rule}\n{source}")
+        return
+    assert found == expected
+
+
+def test_there_are_stories() -> None:
+    assert len(STORIES) >= 15

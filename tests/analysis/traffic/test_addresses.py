@@ -57,6 +57,6 @@ SANDBOX = {"type": "PodReadyToStartContainers", "status": "True", "lastTransitio
     ],
 )
 def test_the_caller_at_ten(pods: list[dict[str, Any]], expected: str) -> None:
-    world = MeshConfiguration.of(documents("\n---\n".join(map(json.dumps, pods))))
-    found = AddressOwners(world).find(ADDRESS, datetime.fromisoformat(at(10)).timestamp())
-    assert (found if isinstance(found, str) else found.known.name) == expected
+    config = MeshConfiguration.of(documents("\n---\n".join(map(json.dumps, pods))))
+    found = AddressOwners(config).find(ADDRESS, datetime.fromisoformat(at(10)).timestamp())
+    assert (found if isinstance(found, str) else found.workload.name) == expected

@@ -23,7 +23,7 @@ def ask(analysis: Callable[[AnalyzerContext], Iterable[Finding]], source: str, *
     return sorted(analysis(context_of(source, **others)), key=lambda finding: (finding.origin, finding.message))
 
 
-def said(analysis: Callable[[AnalyzerContext], Iterable[Finding]], source: str, **others: object) -> list[str]:
+def summaries(analysis: Callable[[AnalyzerContext], Iterable[Finding]], source: str, **others: object) -> list[str]:
     """``IST0101 Gateway default/x 7`` for each finding: code, object, line."""
     return [f"{each.code} {each.resource} {each.origin.line}" for each in ask(analysis, source, **others)]
 

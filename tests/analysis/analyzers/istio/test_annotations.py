@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from meshd.analysis.analyzers.istio.annotations import ANNOTATIONS, alpha_annotations, invalid_annotations
-from tests.analysis.analyzers.istio.cases import ask, deployment, join, namespace, pod, said, service
+from tests.analysis.analyzers.istio.cases import ask, deployment, join, namespace, pod, service, summaries
 
 
 def on_pod(annotation: str, labels: str = "") -> str:
@@ -26,7 +26,7 @@ def test_misplaced() -> None:
         on_pod("networking.istio.io/exportTo: x"),
         deployment("d", "a: b").replace("namespace: default}", "annotations: {sidecar.istio.io/inject: 'true'}}", 1),
     )
-    assert said(invalid_annotations, source) == [
+    assert summaries(invalid_annotations, source) == [
         "IST0107 Namespace ns 3",
         "IST0107 Service default/s 7",
         "IST0107 Pod default/p 12",
@@ -37,23 +37,27 @@ def test_misplaced() -> None:
 
 def test_in_the_right_place() -> None:
     assert (
-        said(invalid_annotations, on_pod("sidecar.istio.io/proxyCPU: '1', galley.istio.io/analyze-suppress: '*'")) == []
+        summaries(invalid_annotations, on_pod("sidecar.istio.io/proxyCPU: '1', galley.istio.io/analyze-suppress: '*'"))
+        == []
     )
-    assert said(invalid_annotations, namespace("ns", annotations="galley.istio.io/analyze-suppress: '*'")) == []
+    assert summaries(invalid_annotations, namespace("ns", annotations="galley.istio.io/analyze-suppress: '*'")) == []
 
 
 @pytest.mark.parametrize(
     "annotation", ["istio.io/rev: x", "gateway.istio.io/controller-version: '5'", "sidecar.istio.io/status: x"]
 )
 def test_what_istio_writes_itself(annotation: str) -> None:
-    assert said(invalid_annotations, namespace("ns", annotations=annotation)) == []
-    assert said(alpha_annotations, on_pod(annotation)) == []
+    assert summaries(invalid_annotations, namespace("ns", annotations=annotation)) == []
+    assert summaries(alpha_annotations, on_pod(annotation)) == []
 
 
 def test_deprecated() -> None:
-    assert said(invalid_annotations, on_pod("sidecar.istio.io/discoveryAddress: x")) == ["IST0135 Pod default/p 3"]
-    assert said(invalid_annotations, on_pod("sidecar.istio.io/inject: 'true'")) == ["IST0135 Pod default/p 3"]
-    assert said(invalid_annotations, on_pod("sidecar.istio.io/inject: 'true'", "sidecar.istio.io/inject: 'true'")) == []
+    assert summaries(invalid_annotations, on_pod("sidecar.istio.io/discoveryAddress: x")) == ["IST0135 Pod default/p 3"]
+    assert summaries(invalid_annotations, on_pod("sidecar.istio.io/inject: 'true'")) == ["IST0135 Pod default/p 3"]
+    assert (
+        summaries(invalid_annotations, on_pod("sidecar.istio.io/inject: 'true'", "sidecar.istio.io/inject: 'true'"))
+        == []
+    )
 
 
 @pytest.mark.parametrize(
@@ -80,20 +84,20 @@ def test_deprecated() -> None:
     ],
 )
 def test_values(name: str, good: str, bad: str) -> None:
-    assert said(invalid_annotations, on_pod(f"{name}: '{good}'")) == []
-    assert said(invalid_annotations, on_pod(f"{name}: '{bad}'")) == ["IST0125 Pod default/p 3"]
+    assert summaries(invalid_annotations, on_pod(f"{name}: '{good}'")) == []
+    assert summaries(invalid_annotations, on_pod(f"{name}: '{bad}'")) == ["IST0125 Pod default/p 3"]
 
 
 def test_alpha_features() -> None:
     source = on_pod("sidecar.istio.io/status: x, sidecar.istio.io/logLevel: debug, sidecar.istio.io/inject: 'true'")
-    assert said(alpha_annotations, source) == ["IST0136 Pod default/p 3"]
+    assert summaries(alpha_annotations, source) == ["IST0136 Pod default/p 3"]
 
 
 def test_what_the_network_plug_in_writes_is_no_choice_of_the_user() -> None:
     annotations = "annotations: {traffic.sidecar.istio.io/includeInboundPorts: '*'}"
-    assert said(alpha_annotations, pod("p", metadata=annotations)) == []
+    assert summaries(alpha_annotations, pod("p", metadata=annotations)) == []
     by_init = pod("p", metadata=annotations, spec="initContainers: [{name: istio-init, image: x}]")
-    assert said(alpha_annotations, by_init) == ["IST0136 Pod default/p 3"]
+    assert summaries(alpha_annotations, by_init) == ["IST0136 Pod default/p 3"]
 
 
 def test_the_table_has_names_once() -> None:

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import pytest
 
-from meshd.analysis.analyzers.istio.destination_rules import unselected, unverified_server_certificates
+from meshd.analysis.analyzers.istio.destination_rules import unselected_subsets, unverified_server_certificates
 from meshd.config.kinds.problems import Level
-from tests.analysis.analyzers.istio.cases import ask, deployment, istio, join, pod, said, service
+from tests.analysis.analyzers.istio.cases import ask, deployment, istio, join, pod, service, summaries
 
 SHOP = service("shop", "{port: 80, name: http}", selector="app: shop")
 RULE = istio("DestinationRule", "r", "{host: shop, subsets: [{name: v1, labels: {version: v1}}]}")
@@ -15,10 +15,11 @@ NOTHING_SELECTED = ["IST0173 DestinationRule default/r 4"]
 
 
 def test_hosts() -> None:
-    assert said(unselected, RULE) == ["IST0174 DestinationRule default/r 4"]
+    assert summaries(unselected_subsets, RULE) == ["IST0174 DestinationRule default/r 4"]
     elsewhere = SHOP.replace("name: shop,", "name: shop, annotations: {networking.istio.io/exportTo: '.'},")
-    assert said(
-        unselected, join(elsewhere.replace("default", "prod"), RULE.replace("shop,", "shop.prod.svc.cluster.local,"))
+    assert summaries(
+        unselected_subsets,
+        join(elsewhere.replace("default", "prod"), RULE.replace("shop,", "shop.prod.svc.cluster.local,")),
     ) == ["IST0174 DestinationRule default/r 9"]
 
 
@@ -35,12 +36,15 @@ def test_hosts() -> None:
     ],
 )
 def test_subsets(workload: str, expected: list[str]) -> None:
-    assert said(unselected, join(RULE, SHOP, workload)) == expected
+    assert summaries(unselected_subsets, join(RULE, SHOP, workload)) == expected
 
 
 def test_a_subset_with_a_route_needs_a_workload_now() -> None:
     """Where only Deployments are known, other subsets are taken for those of versions to come."""
-    assert said(unselected, join(RULE, SHOP, deployment("d", "app: shop, version: v2"), ROUTE)) == NOTHING_SELECTED
+    assert (
+        summaries(unselected_subsets, join(RULE, SHOP, deployment("d", "app: shop, version: v2"), ROUTE))
+        == NOTHING_SELECTED
+    )
 
 
 @pytest.mark.parametrize(
@@ -56,29 +60,29 @@ def test_only_a_subset_that_gets_requests_is_an_error(route: str, level: Level) 
     """Before a canary release, the subset of the new version exists, and the new version does not run yet."""
     rules = istio("VirtualService", "v", f"{{hosts: [shop], http: [{{route: {route}}}]}}") if route else ""
     source = join(RULE, SHOP, pod("p", "app: shop"), *filter(None, [rules]))
-    (found,) = ask(unselected, source, complete=False)
+    (found,) = ask(unselected_subsets, source, complete=False)
     assert (found.code, found.level) == ("IST0173", level)
-    assert [each.level for each in ask(unselected, source)] == [Level.ERROR], "for files, as in Istio"
+    assert [each.level for each in ask(unselected_subsets, source)] == [Level.ERROR], "for files, as in Istio"
 
 
 def test_a_running_mesh_waits_for_its_workloads() -> None:
-    assert said(unselected, join(RULE, SHOP), complete=False) == []
+    assert summaries(unselected_subsets, join(RULE, SHOP), complete=False) == []
 
 
 def test_labels_of_the_node() -> None:
     rule = RULE.replace("{version: v1}", "{topology.kubernetes.io/zone: z1}")
     node = "apiVersion: v1\nkind: Node\nmetadata: {name: node, labels: {topology.kubernetes.io/zone: z1}}\n"
     there = pod("p", "app: shop", spec="nodeName: node")
-    assert said(unselected, join(rule, SHOP, there, node)) == []
-    assert said(unselected, join(rule, SHOP, there)) == NOTHING_SELECTED
+    assert summaries(unselected_subsets, join(rule, SHOP, there, node)) == []
+    assert summaries(unselected_subsets, join(rule, SHOP, there)) == NOTHING_SELECTED
     by_name = RULE.replace("{version: v1}", "{kubernetes.io/hostname: node}")
-    assert said(unselected, join(by_name, SHOP, there)) == []
-    assert said(unselected, join(by_name, SHOP, pod("p", "app: shop"))) == NOTHING_SELECTED
+    assert summaries(unselected_subsets, join(by_name, SHOP, there)) == []
+    assert summaries(unselected_subsets, join(by_name, SHOP, pod("p", "app: shop"))) == NOTHING_SELECTED
     subzone = RULE.replace("{version: v1}", "{topology.istio.io/subzone: s}")
     with_subzone = node.replace("labels: {", "labels: {topology.istio.io/subzone: s, ")
-    assert said(unselected, join(subzone, SHOP, there, with_subzone)) == []
+    assert summaries(unselected_subsets, join(subzone, SHOP, there, with_subzone)) == []
     without_zone = with_subzone.replace("topology.kubernetes.io/zone", "zone")
-    assert said(unselected, join(subzone, SHOP, there, without_zone)) == NOTHING_SELECTED
+    assert summaries(unselected_subsets, join(subzone, SHOP, there, without_zone)) == NOTHING_SELECTED
 
 
 ENTRY = "{hosts: [shop], ports: [{number: 80, name: h, protocol: HTTP}], resolution: STATIC%s}"
@@ -96,7 +100,7 @@ ENTRY = "{hosts: [shop], ports: [{number: 80, name: h, protocol: HTTP}], resolut
 def test_subsets_of_service_entries(selector: str, labels: str, expected: list[str]) -> None:
     rule = RULE.replace("host: shop", "host: shop.example.com")
     entry = istio("ServiceEntry", "e", (ENTRY % selector).replace("[shop]", "[shop.example.com]"))
-    assert said(unselected, join(rule, entry, pod("p", labels))) == expected
+    assert summaries(unselected_subsets, join(rule, entry, pod("p", labels))) == expected
 
 
 TLS = "{host: a.example.com, trafficPolicy: {%s}%s}"
@@ -122,5 +126,5 @@ TLS = "{host: a.example.com, trafficPolicy: {%s}%s}"
     ],
 )
 def test_whose_certificates_are_believed(policy: str, others: str, expected: list[str]) -> None:
-    found = said(unverified_server_certificates, istio("DestinationRule", "r", TLS % (policy, others)))
+    found = summaries(unverified_server_certificates, istio("DestinationRule", "r", TLS % (policy, others)))
     assert found == [f"{code} DestinationRule default/r 4" for code in expected]

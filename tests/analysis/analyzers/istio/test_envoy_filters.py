@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from meshd.analysis.analyzers.istio.envoy_filters import patches, route_caches
-from tests.analysis.analyzers.istio.cases import ask, istio, join, said
+from tests.analysis.analyzers.istio.cases import ask, istio, join, summaries
 
 
 def patch(operation: str, target: str, *, value: str = "{name: a}", match: str = "") -> str:
@@ -42,8 +42,8 @@ def test_operations(operation: str, target: str, code: str | None) -> None:
 
 
 def test_a_priority_orders_what_is_relative() -> None:
-    assert said(patches, envoy_filter("f", patch("INSERT_BEFORE", "HTTP_FILTER"), priority=1)) == []
-    assert len(said(patches, envoy_filter("f", patch("ADD", "HTTP_ROUTE"), priority=1))) == 1
+    assert summaries(patches, envoy_filter("f", patch("INSERT_BEFORE", "HTTP_FILTER"), priority=1)) == []
+    assert len(summaries(patches, envoy_filter("f", patch("ADD", "HTTP_ROUTE"), priority=1))) == 1
 
 
 VERSION = "proxy: {proxyVersion: '^1.11.*'}"
@@ -51,28 +51,28 @@ VERSION = "proxy: {proxyVersion: '^1.11.*'}"
 
 def test_a_filter_that_another_changes_for_some_versions() -> None:
     one = envoy_filter("one", patch("ADD", "HTTP_FILTER", match=VERSION))
-    assert said(patches, join(one, envoy_filter("two", patch("INSERT_BEFORE", "HTTP_FILTER")))) == [
+    assert summaries(patches, join(one, envoy_filter("two", patch("INSERT_BEFORE", "HTTP_FILTER")))) == [
         "IST0155 EnvoyFilter default/two 9"
     ]
     other = envoy_filter("two", patch("INSERT_BEFORE", "HTTP_FILTER", value="{name: b}"))
-    assert said(patches, join(one, other)) == ["IST0151 EnvoyFilter default/two 9"]
+    assert summaries(patches, join(one, other)) == ["IST0151 EnvoyFilter default/two 9"]
 
 
 def test_a_filter_may_be_named_by_where_it_is_put() -> None:
     chain = "listener: {filterChain: {filter: {name: a}}}"
     one = envoy_filter("one", patch("ADD", "HTTP_FILTER", value="{x: z}", match=f"{VERSION}, {chain}"))
     two = envoy_filter("two", patch("INSERT_BEFORE", "HTTP_FILTER", value="{x: z}", match=chain))
-    assert said(patches, join(one, two)) == ["IST0155 EnvoyFilter default/two 9"]
+    assert summaries(patches, join(one, two)) == ["IST0155 EnvoyFilter default/two 9"]
     # A name that is written and one that is looked for are never taken for the same.
     written = envoy_filter("two", patch("INSERT_BEFORE", "HTTP_FILTER", value="{name: a}"))
-    assert said(patches, join(one, written)) == ["IST0151 EnvoyFilter default/two 9"]
+    assert summaries(patches, join(one, written)) == ["IST0151 EnvoyFilter default/two 9"]
 
 
 @pytest.mark.parametrize(
     "spec", ["{}", "{configPatches: [{applyTo: CLUSTER}]}", "{configPatches: x}", "{configPatches: [1]}"]
 )
 def test_nonsense(spec: str) -> None:
-    assert said(patches, istio("EnvoyFilter", "f", spec)) == []
+    assert summaries(patches, istio("EnvoyFilter", "f", spec)) == []
 
 
 @pytest.mark.parametrize(
@@ -91,4 +91,4 @@ def test_a_filter_may_lead_past_the_policy_of_a_route(target: str, kind: str, co
         f"spec: {{targetRefs: [{{group: gateway.networking.k8s.io, kind: {kind}, name: shop}}], rules: [{{}}]}}\n"
     )
     added = envoy_filter("f", patch("INSERT_FIRST", target, match=f"context: {context}"))
-    assert said(route_caches, join(policy, added)) == (["IST0178 EnvoyFilter default/f 9"] if told else [])
+    assert summaries(route_caches, join(policy, added)) == (["IST0178 EnvoyFilter default/f 9"] if told else [])

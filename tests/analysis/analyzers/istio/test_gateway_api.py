@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from meshd.analysis.analyzers.istio.gateway_api import definitions, selectors, versions
-from tests.analysis.analyzers.istio.cases import ask, istio, join, pod, said
+from tests.analysis.analyzers.istio.cases import ask, istio, join, pod, summaries
 
 GATEWAY = pod("g", "gateway.networking.k8s.io/gateway-name: bookinfo, app: a")
 SPECS = {
@@ -25,11 +25,11 @@ def test_selectors_of_policies(kind: str) -> None:
     [finding] = ask(selectors, join(GATEWAY, chosen))
     assert (finding.code, finding.resource) == ("IST0166", f"{kind} default/p")
     assert "bookinfo" in finding.message
-    assert said(selectors, join(GATEWAY, policy("selector: {matchLabels: {app: b}}"))) == []
-    assert said(selectors, join(GATEWAY, policy("selector: {matchLabels: {app: a}}", namespace="other"))) == []
-    assert said(selectors, join(pod("g", "app: a"), chosen)) == []
+    assert summaries(selectors, join(GATEWAY, policy("selector: {matchLabels: {app: b}}"))) == []
+    assert summaries(selectors, join(GATEWAY, policy("selector: {matchLabels: {app: a}}", namespace="other"))) == []
+    assert summaries(selectors, join(pod("g", "app: a"), chosen)) == []
     target = "targetRefs: [{group: gateway.networking.k8s.io, kind: Gateway, name: bookinfo}]"
-    assert said(selectors, join(GATEWAY, policy(target))) == []
+    assert summaries(selectors, join(GATEWAY, policy(target))) == []
 
 
 def crd(name: str, version: str) -> str:

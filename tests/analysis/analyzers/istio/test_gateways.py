@@ -9,7 +9,7 @@ import pytest
 import trustme
 
 from meshd.analysis.analyzers.istio.gateways import conflicts, credentials, same_certificates, workload_ports
-from tests.analysis.analyzers.istio.cases import ask, deployment, istio, join, pod, said, service
+from tests.analysis.analyzers.istio.cases import ask, deployment, istio, join, pod, service, summaries
 
 MINE = "gate: mine"
 AT = "{name: p%d, number: %d, protocol: HTTP}"
@@ -33,7 +33,7 @@ def test_a_gateway_without_a_workload() -> None:
         "IST0101",
         "no workload has the labels gate=mine, so no gateway serves this Gateway resource",
     )
-    assert said(credentials, gateway("g")) == ["IST0101 Gateway default/g 4"]
+    assert summaries(credentials, gateway("g")) == ["IST0101 Gateway default/g 4"]
 
 
 @pytest.mark.parametrize(
@@ -48,7 +48,7 @@ def test_a_gateway_without_a_workload() -> None:
 )
 def test_ports_of_services(port: int, target: str, number: int, expected: list[str]) -> None:
     front = service("s", f"{{port: {port}, targetPort: {target}}}", selector=MINE)
-    assert said(workload_ports, join(gateway("g", number), POD, front)) == expected
+    assert summaries(workload_ports, join(gateway("g", number), POD, front)) == expected
 
 
 def test_services_elsewhere_and_for_others_do_not_count() -> None:
@@ -57,37 +57,39 @@ def test_services_elsewhere_and_for_others_do_not_count() -> None:
         service("t", "{port: 80}", selector="gate: yours"),
         service("u", "{port: 80, protocol: UDP}", selector=MINE),
     ]
-    assert said(workload_ports, join(gateway("g"), POD, *others)) == ["IST0162 Gateway default/g 4"]
+    assert summaries(workload_ports, join(gateway("g"), POD, *others)) == ["IST0162 Gateway default/g 4"]
 
 
 def test_a_port_is_told_once() -> None:
     server = '{port: {name: %s, number: 80, protocol: HTTP}, hosts: ["%s.example.com"]}'
     two = istio("Gateway", "g", f"{{selector: {{{MINE}}}, servers: [{server % ('a', 'a')}, {server % ('b', 'b')}]}}")
-    assert said(workload_ports, join(two, POD)) == ["IST0162 Gateway default/g 4"]
+    assert summaries(workload_ports, join(two, POD)) == ["IST0162 Gateway default/g 4"]
 
 
 def test_the_ingress_gateway_is_there_though_nobody_says_so() -> None:
     usual = "istio: ingressgateway"
     for number in (80, 443, 8080, 8443, 31400):
-        assert said(workload_ports, gateway("g", number, selector=usual)) == []
-    assert said(workload_ports, gateway("g", 8003, selector=usual)) == ["IST0162 Gateway default/g 4"]
+        assert summaries(workload_ports, gateway("g", number, selector=usual)) == []
+    assert summaries(workload_ports, gateway("g", 8003, selector=usual)) == ["IST0162 Gateway default/g 4"]
     own = deployment("ingress", usual, namespace="istio-system")
     front = service("ingress", "{port: 8003}", selector=usual, namespace="istio-system")
-    assert said(workload_ports, join(gateway("g", 8003, selector=usual), own, front)) == []
-    assert said(workload_ports, join(gateway("g", 80, selector=usual), own, front)) == []
+    assert summaries(workload_ports, join(gateway("g", 8003, selector=usual), own, front)) == []
+    assert summaries(workload_ports, join(gateway("g", 80, selector=usual), own, front)) == []
     itself = front.replace("name: ingress,", "name: istio-ingressgateway,")
-    assert said(workload_ports, join(gateway("g", 80, selector=usual), own, itself)) == ["IST0162 Gateway default/g 4"]
-    assert said(workload_ports, join(gateway("g", 80, selector=usual), itself)) == ["IST0162 Gateway default/g 4"]
+    assert summaries(workload_ports, join(gateway("g", 80, selector=usual), own, itself)) == [
+        "IST0162 Gateway default/g 4"
+    ]
+    assert summaries(workload_ports, join(gateway("g", 80, selector=usual), itself)) == ["IST0162 Gateway default/g 4"]
     labelled = pod("p", "gate: mine, istio: ingressgateway", namespace="istio-system")
-    assert said(workload_ports, join(gateway("g", 80, selector="gate: mine"), labelled)) == []
+    assert summaries(workload_ports, join(gateway("g", 80, selector="gate: mine"), labelled)) == []
     elsewhere = pod("p", usual, namespace="prod")
-    assert said(workload_ports, join(gateway("g", 80, selector=usual), elsewhere)) == []
+    assert summaries(workload_ports, join(gateway("g", 80, selector=usual), elsewhere)) == []
     mine = (gateway("g", 80, selector="gate: mine"), pod("p", "gate: mine, istio: ingressgateway"))
-    assert said(workload_ports, join(*mine)) == ["IST0162 Gateway default/g 4"]
+    assert summaries(workload_ports, join(*mine)) == ["IST0162 Gateway default/g 4"]
 
 
 def test_a_deployment_without_any_service_may_be_reached_otherwise() -> None:
-    assert said(workload_ports, join(gateway("g"), deployment("d", MINE))) == []
+    assert summaries(workload_ports, join(gateway("g"), deployment("d", MINE))) == []
 
 
 def secret(name: str, namespace: str = "default", **data: bytes) -> str:
@@ -109,12 +111,12 @@ def material() -> tuple[bytes, bytes]:
 def test_secrets_stand_where_the_gateway_runs(material: tuple[bytes, bytes]) -> None:
     certificate, key = material
     here = secret("cert", **{"tls.crt": certificate, "tls.key": key})
-    assert said(credentials, join(HTTPS, POD, here), now=NOW) == []
-    assert said(credentials, join(HTTPS, POD, secret("cert", cert=certificate, key=key)), now=NOW) == []
+    assert summaries(credentials, join(HTTPS, POD, here), now=NOW) == []
+    assert summaries(credentials, join(HTTPS, POD, secret("cert", cert=certificate, key=key)), now=NOW) == []
     elsewhere = here.replace("namespace: default", "namespace: other")
-    assert said(credentials, join(HTTPS, POD, elsewhere)) == ["IST0101 Gateway default/g 4"]
+    assert summaries(credentials, join(HTTPS, POD, elsewhere)) == ["IST0101 Gateway default/g 4"]
     there = gateway("g", 443, tls=SIMPLE, ns="other")
-    assert said(credentials, join(there, POD, here), now=NOW) == []
+    assert summaries(credentials, join(there, POD, here), now=NOW) == []
 
 
 def test_every_namespace_with_such_a_gateway_needs_the_secret(material: tuple[bytes, bytes]) -> None:
@@ -124,15 +126,15 @@ def test_every_namespace_with_such_a_gateway_needs_the_secret(material: tuple[by
     [finding] = ask(credentials, join(both, here), now=NOW)
     assert 'no Secret "cert" in namespace other' in finding.message
     there = here.replace("namespace: default", "namespace: other")
-    assert said(credentials, join(both, here, there), now=NOW) == []
+    assert summaries(credentials, join(both, here, there), now=NOW) == []
 
 
 def test_a_secret_may_be_named_with_its_namespace(material: tuple[bytes, bytes]) -> None:
     certificate, key = material
     there = secret("cert", "other", **{"tls.crt": certificate, "tls.key": key})
     named = gateway("g", 443, tls="mode: SIMPLE, credentialName: other/cert")
-    assert said(credentials, join(named, POD, there), now=NOW) == []
-    assert said(credentials, join(named, POD), now=NOW) == ["IST0101 Gateway default/g 4"]
+    assert summaries(credentials, join(named, POD, there), now=NOW) == []
+    assert summaries(credentials, join(named, POD), now=NOW) == ["IST0101 Gateway default/g 4"]
 
 
 def test_secrets_that_are_of_no_use(material: tuple[bytes, bytes]) -> None:
@@ -150,19 +152,24 @@ def test_secrets_that_are_of_no_use(material: tuple[bytes, bytes]) -> None:
     for year, why in ((3100, "has expired"), (1990, "is not valid yet")):
         [finding] = ask(credentials, join(HTTPS, POD, whole), now=datetime(year, 1, 1, tzinfo=UTC))
         assert why in finding.message
-    assert said(credentials, join(HTTPS, POD, whole)) == []
+    assert summaries(credentials, join(HTTPS, POD, whole)) == []
 
 
 def test_the_same_certificate_in_two_gateways() -> None:
     one, two = gateway("one", 443, tls=SIMPLE), gateway("two", 443, tls=SIMPLE)
-    assert said(same_certificates, join(one, two)) == ["IST0138 Gateway default/one 3", "IST0138 Gateway default/two 8"]
+    assert summaries(same_certificates, join(one, two)) == [
+        "IST0138 Gateway default/one 3",
+        "IST0138 Gateway default/two 8",
+    ]
     narrower = gateway("two", 443, tls=SIMPLE, selector=f"{MINE}, more: x")
-    assert said(same_certificates, join(one, narrower)) == ["IST0138 Gateway default/one 3"]
-    assert said(same_certificates, join(one, gateway("two", 443, tls=SIMPLE.replace("cert", "other")))) == []
-    assert said(same_certificates, join(one, gateway("two", 443, tls=SIMPLE, selector="gate: yours"))) == []
+    assert summaries(same_certificates, join(one, narrower)) == ["IST0138 Gateway default/one 3"]
+    assert summaries(same_certificates, join(one, gateway("two", 443, tls=SIMPLE.replace("cert", "other")))) == []
+    assert summaries(same_certificates, join(one, gateway("two", 443, tls=SIMPLE, selector="gate: yours"))) == []
     files = "mode: SIMPLE, serverCertificate: /a, privateKey: /b"
-    assert len(said(same_certificates, join(gateway("one", 443, tls=files), gateway("two", 443, tls=files)))) == 2
-    assert said(same_certificates, join(gateway("one", 443, tls=files), gateway("two", 443, tls=files + "x"))) == []
+    assert len(summaries(same_certificates, join(gateway("one", 443, tls=files), gateway("two", 443, tls=files)))) == 2
+    assert (
+        summaries(same_certificates, join(gateway("one", 443, tls=files), gateway("two", 443, tls=files + "x"))) == []
+    )
 
 
 BOTH = ["IST0145 Gateway default/one 4", "IST0145 Gateway default/two 9"]
@@ -184,13 +191,13 @@ BOTH = ["IST0145 Gateway default/one 4", "IST0145 Gateway default/two 9"]
     ],
 )
 def test_conflicts(one: dict[str, object], two: dict[str, object], expected: list[str]) -> None:
-    assert said(conflicts, join(gateway("one", **one), gateway("two", **two))) == expected
+    assert summaries(conflicts, join(gateway("one", **one), gateway("two", **two))) == expected
 
 
 def test_a_workload_that_two_selectors_mean() -> None:
     two = (gateway("one"), gateway("two", selector="gate: mine, more: x"))
-    assert said(conflicts, join(*two, pod("p", "gate: mine, more: x"))) == BOTH
-    assert said(conflicts, join(*two, POD)) == []
+    assert summaries(conflicts, join(*two, pod("p", "gate: mine, more: x"))) == BOTH
+    assert summaries(conflicts, join(*two, POD)) == []
 
 
 def test_gateways_at_addresses_of_their_own() -> None:
@@ -198,8 +205,8 @@ def test_gateways_at_addresses_of_their_own() -> None:
         gateway(name).replace("hosts:", f"bind: {at}, hosts:")
         for name, at in (("one", "127.0.0.1"), ("two", "127.0.0.2"))
     )
-    assert said(conflicts, join(here, there)) == []
-    assert said(conflicts, join(here, there.replace("0.0.2", "0.0.1"))) == BOTH
+    assert summaries(conflicts, join(here, there)) == []
+    assert summaries(conflicts, join(here, there.replace("0.0.2", "0.0.1"))) == BOTH
 
 
 def test_gateways_conflict_across_namespaces() -> None:
@@ -213,4 +220,4 @@ def test_gateways_conflict_across_namespaces() -> None:
 def test_a_gateway_does_not_conflict_with_itself() -> None:
     server = "{port: {name: %s, number: 80, protocol: HTTP}, hosts: [a.example.com]}"
     two = istio("Gateway", "g", f"{{selector: {{{MINE}}}, servers: [{server % 'a'}, {server % 'b'}]}}")
-    assert said(conflicts, two) == []
+    assert summaries(conflicts, two) == []

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from meshd.analysis.analyzers.istio.jwks import blocked_addresses
-from tests.analysis.analyzers.istio.cases import ask, deployment, istio, join, said
+from tests.analysis.analyzers.istio.cases import ask, deployment, istio, join, summaries
 
 AUTHENTICATION = istio("RequestAuthentication", "r", "{jwtRules: [{issuer: x, jwksUri: 'https://a.b.c/k'}]}")
 
@@ -20,10 +20,10 @@ def test_where_keys_may_be_fetched() -> None:
     assert (finding.code, finding.resource) == ("IST0175", "Deployment istio-system/istiod")
     assert "default/r" in finding.message
     blocked = "{name: BLOCKED_CIDRS_IN_JWKS_URIS, value: 10.0.0.0/8}"
-    assert said(blocked_addresses, join(istiod(blocked), AUTHENTICATION)) == []
-    assert len(said(blocked_addresses, join(istiod(blocked.replace("10.0.0.0/8", "''")), AUTHENTICATION))) == 1
-    assert said(blocked_addresses, istiod()) == []
-    assert said(blocked_addresses, join(deployment("d", "a: b"), AUTHENTICATION)) == []
+    assert summaries(blocked_addresses, join(istiod(blocked), AUTHENTICATION)) == []
+    assert len(summaries(blocked_addresses, join(istiod(blocked.replace("10.0.0.0/8", "''")), AUTHENTICATION))) == 1
+    assert summaries(blocked_addresses, istiod()) == []
+    assert summaries(blocked_addresses, join(deployment("d", "a: b"), AUTHENTICATION)) == []
 
 
 def test_many_policies_are_counted() -> None:

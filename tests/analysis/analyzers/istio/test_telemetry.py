@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from meshd.analysis.analyzers.istio.telemetry import telemetry_providers
-from tests.analysis.analyzers.istio.cases import istio, join, mesh, said
+from tests.analysis.analyzers.istio.cases import istio, join, mesh, summaries
 
 
 def telemetry(logging: str) -> str:
@@ -12,8 +12,8 @@ def telemetry(logging: str) -> str:
 
 def test_access_logs_to_nobody() -> None:
     nobody = telemetry("{disabled: false}")
-    assert said(telemetry_providers, nobody) == ["IST0157 Telemetry default/t 4"]
-    assert said(telemetry_providers, telemetry("{providers: [{name: envoy}]}")) == []
-    assert said(telemetry_providers, telemetry("{disabled: true}")) == []
+    assert summaries(telemetry_providers, nobody) == ["IST0157 Telemetry default/t 4"]
+    assert summaries(telemetry_providers, telemetry("{providers: [{name: envoy}]}")) == []
+    assert summaries(telemetry_providers, telemetry("{disabled: true}")) == []
     default = mesh("defaultProviders: {accessLogging: [envoy]}")
-    assert said(telemetry_providers, join(nobody, default)) == []
+    assert summaries(telemetry_providers, join(nobody, default)) == []

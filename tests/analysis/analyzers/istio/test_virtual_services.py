@@ -13,7 +13,7 @@ from meshd.analysis.analyzers.istio.virtual_services import (
     hosts_without_gateway,
 )
 from meshd.analysis.analyzers.meshd.gateways import hosts_without_routes
-from tests.analysis.analyzers.istio.cases import ask, deployment, istio, join, pod, said, service
+from tests.analysis.analyzers.istio.cases import ask, deployment, istio, join, pod, service, summaries
 
 
 def route(
@@ -42,7 +42,7 @@ LOST = ["IST0101 VirtualService default/v 4"]
     ],
 )
 def test_destinations(destination: str, known: str, expected: list[str]) -> None:
-    assert said(destination_hosts, join(route(destination), known)) == expected
+    assert summaries(destination_hosts, join(route(destination), known)) == expected
 
 
 @pytest.mark.parametrize(
@@ -60,16 +60,16 @@ def test_what_was_meant(host: str, hint: str) -> None:
 
 def test_mirrors_are_destinations_too() -> None:
     spec = "{hosts: [a.b.c], http: [{route: [{destination: {host: shop}}], mirrors: [{destination: {host: x.b.c}}]}]}"
-    assert said(destination_hosts, join(istio("VirtualService", "v", spec), SHOP)) == LOST
+    assert summaries(destination_hosts, join(istio("VirtualService", "v", spec), SHOP)) == LOST
     spec = spec.replace("mirrors: [{destination: {host: x.b.c}}]", "mirror: {host: shop, subset: v1}")
-    assert said(destination_subsets, join(istio("VirtualService", "v", spec), SHOP)) == LOST
+    assert summaries(destination_subsets, join(istio("VirtualService", "v", spec), SHOP)) == LOST
 
 
 def test_of_mirrors_the_same_is_said_once() -> None:
     one = "{route: [{destination: {host: shop}}], mirrors: [{destination: {host: x.b.c, subset: s}}]}"
     source = join(istio("VirtualService", "v", f"{{hosts: [a.b.c], http: [{one},\n {one}]}}"), SHOP)
-    assert said(destination_hosts, source) == LOST
-    assert said(destination_subsets, source) == LOST
+    assert summaries(destination_hosts, source) == LOST
+    assert summaries(destination_subsets, source) == LOST
 
 
 def entry(export_to: str, host: str = "out.example.com") -> str:
@@ -90,17 +90,17 @@ def entry(export_to: str, host: str = "out.example.com") -> str:
 )
 def test_hosts_that_are_not_shown_to_everybody(export_to: str, rule: str, namespace: str, known: bool) -> None:
     source = join(route("host: out.example.com", others=rule, ns=namespace), entry(export_to))
-    assert len(said(destination_hosts, source)) == (0 if known else 1)
+    assert len(summaries(destination_hosts, source)) == (0 if known else 1)
 
 
 def test_a_wildcard_entry_is_seen_from_the_rules_own_namespace() -> None:
     rule = route("host: x.example.com", others=", exportTo: [here]", ns="there")
-    assert said(destination_hosts, join(rule, entry("'.'", "*.example.com"))) == []
-    assert len(said(destination_hosts, join(rule, entry("'.'", "x.example.com")))) == 1
+    assert summaries(destination_hosts, join(rule, entry("'.'", "*.example.com"))) == []
+    assert len(summaries(destination_hosts, join(rule, entry("'.'", "x.example.com")))) == 1
 
 
 def test_a_wildcard_entry_has_its_hosts() -> None:
-    assert said(destination_hosts, join(route("host: x.example.com"), entry("'*'", "*.example.com"))) == []
+    assert summaries(destination_hosts, join(route("host: x.example.com"), entry("'*'", "*.example.com"))) == []
 
 
 @pytest.mark.parametrize(
@@ -117,7 +117,7 @@ def test_entries_say_which_ports_their_hosts_have(host: str, expected: list[str]
     """Those of a wildcard too; and a name without a dot is in the entry's own namespace."""
     ports = "{number: 25, name: smtp, protocol: TCP}, {number: 587, name: submit, protocol: TCP}"
     several = istio("ServiceEntry", "e", f"{{hosts: ['*.example.com', depot], ports: [{ports}]}}")
-    assert said(destination_hosts, join(route(f"host: {host}"), several)) == expected
+    assert summaries(destination_hosts, join(route(f"host: {host}"), several)) == expected
 
 
 RULE = istio("DestinationRule", "r", "{host: shop, subsets: [{name: v1, labels: {version: v1}}]}")
@@ -131,17 +131,17 @@ def test_a_gateway_passes_subsets_by() -> None:
     found = ask(destination_hosts, join(GATED, SIDECARS, RULE, shop, v2))
     assert [(each.code, each.resource) for each in found] == [("IST0140", "VirtualService default/v")]
     only = deployment("d", "app: shop, version: v1")
-    assert said(destination_hosts, join(GATED, SIDECARS, RULE, shop, only)) == []
+    assert summaries(destination_hosts, join(GATED, SIDECARS, RULE, shop, only)) == []
     named = GATED.replace("host: shop}", "host: shop, subset: v1}")
-    assert said(destination_hosts, join(named, SIDECARS, RULE, shop, v2)) == []
-    assert said(destination_hosts, join(route("host: shop"), SIDECARS, RULE, shop, v2)) == []
+    assert summaries(destination_hosts, join(named, SIDECARS, RULE, shop, v2)) == []
+    assert summaries(destination_hosts, join(route("host: shop"), SIDECARS, RULE, shop, v2)) == []
 
 
 def test_subsets() -> None:
-    assert said(destination_subsets, join(SIDECARS, RULE, SHOP)) == []
-    assert len(said(destination_subsets, join(SIDECARS, SHOP))) == 1
-    assert len(said(destination_subsets, SIDECARS)) == 1
-    assert len(said(destination_subsets, join(SIDECARS.replace("subset: v1", "subset: v9"), RULE))) == 1
+    assert summaries(destination_subsets, join(SIDECARS, RULE, SHOP)) == []
+    assert len(summaries(destination_subsets, join(SIDECARS, SHOP))) == 1
+    assert len(summaries(destination_subsets, SIDECARS)) == 1
+    assert len(summaries(destination_subsets, join(SIDECARS.replace("subset: v1", "subset: v9"), RULE))) == 1
 
 
 def gateway(hosts: str, ns: str = "default", selector: str = "a: b") -> str:
@@ -175,14 +175,14 @@ def test_gateways(name: str, hosts: str, expected: list[str]) -> None:
 
 def test_a_virtual_service_that_is_broken_is_not_missing_at_its_gateway() -> None:
     good = route("host: shop", others=", gateways: [g]")
-    assert said(hosts_without_routes, join(gateway("a.example.com"), good)) == []
-    assert said(hosts_without_routes, join(gateway("a.example.com"), good.replace("http:", "htpp:"))) == []
-    assert said(hosts_without_routes, gateway("a.example.com")) == ["MD0041 Gateway default/g 4"]
+    assert summaries(hosts_without_routes, join(gateway("a.example.com"), good)) == []
+    assert summaries(hosts_without_routes, join(gateway("a.example.com"), good.replace("http:", "htpp:"))) == []
+    assert summaries(hosts_without_routes, gateway("a.example.com")) == ["MD0041 Gateway default/g 4"]
 
 
 def test_a_gateway_that_is_broken_is_not_missing() -> None:
     broken = gateway("a.example.com").replace("servers:", "serverss:")
-    assert said(gateways, join(route("host: shop", others=", gateways: [g]"), broken)) == []
+    assert summaries(gateways, join(route("host: shop", others=", gateways: [g]"), broken)) == []
 
 
 @pytest.mark.parametrize(
@@ -200,12 +200,14 @@ def test_gateways_of_the_gateway_api(listener: str, expected: list[str]) -> None
 
 def test_single_hosts_that_no_gateway_serves() -> None:
     two = route("host: shop", others=", gateways: [g]", hosts="a.example.com, b.example.com")
-    assert said(gateways, join(two, gateway("a.example.com"))) == []
-    assert said(hosts_without_gateway, join(two, gateway("a.example.com"))) == ["MD0080 VirtualService default/v 4"]
-    assert said(hosts_without_gateway, join(two, gateway("'*.example.com'"))) == []
-    assert said(hosts_without_gateway, join(two, gateway("x.example.com"))) == []
+    assert summaries(gateways, join(two, gateway("a.example.com"))) == []
+    assert summaries(hosts_without_gateway, join(two, gateway("a.example.com"))) == [
+        "MD0080 VirtualService default/v 4"
+    ]
+    assert summaries(hosts_without_gateway, join(two, gateway("'*.example.com'"))) == []
+    assert summaries(hosts_without_gateway, join(two, gateway("x.example.com"))) == []
     with_mesh = two.replace("[g]", "[g, mesh]")
-    assert said(hosts_without_gateway, join(with_mesh, gateway("a.example.com"))) == []
+    assert summaries(hosts_without_gateway, join(with_mesh, gateway("a.example.com"))) == []
 
 
 @pytest.mark.parametrize(
@@ -244,7 +246,7 @@ def test_a_conflict_is_told_once_of_each() -> None:
         "VirtualService default/two",
     ]
     itself = route("host: x.y.z", hosts="shop, shop.default.svc.cluster.local")
-    assert said(conflicting_hosts, itself) == []
+    assert summaries(conflicting_hosts, itself) == []
 
 
 CLAIM = (
@@ -272,13 +274,15 @@ def authentication(selector: str = "", ns: str = "default") -> str:
 def test_claims_must_be_verified(policy: str, verified: bool) -> None:
     base = [istio("VirtualService", "v", CLAIM), gateway("'*'"), pod("p", "a: b")]
     expected = [] if verified else ["IST0149 VirtualService default/v 4"]
-    assert said(claim_routes, join(*base, policy)) == expected
+    assert summaries(claim_routes, join(*base, policy)) == expected
 
 
 def test_claims_are_asked_at_gateways_that_are_there() -> None:
-    assert said(claim_routes, join(istio("VirtualService", "v", CLAIM), pod("p", "a: b"))) == []
+    assert summaries(claim_routes, join(istio("VirtualService", "v", CLAIM), pod("p", "a: b"))) == []
     without = CLAIM.replace("headers", "withoutHeaders")
-    assert len(said(claim_routes, join(istio("VirtualService", "v", without), gateway("'*'"), pod("p", "a: b")))) == 1
+    assert (
+        len(summaries(claim_routes, join(istio("VirtualService", "v", without), gateway("'*'"), pod("p", "a: b")))) == 1
+    )
 
 
 HIDDEN = service(

@@ -35,7 +35,7 @@ spec: {parentRefs: [{%s}], hostnames: [%s], rules: [{backendRefs: [{%s}]}]}
 """
 
 
-def said(
+def summaries(
     *,
     kind: str = "HTTPRoute",
     space: str = "shop",
@@ -61,8 +61,8 @@ def test_a_route_for_default_gateways_wants_one() -> None:
 
 
 def test_what_works_is_not_told() -> None:
-    assert said() == []
-    assert said(parent="group: '', kind: Service, name: cart") == []
+    assert summaries() == []
+    assert summaries(parent="group: '', kind: Service, name: cart") == []
 
 
 @pytest.mark.parametrize(
@@ -75,13 +75,13 @@ def test_what_works_is_not_told() -> None:
     ],
 )
 def test_parents(parent: str, because: str) -> None:
-    assert said(parent=parent) == [f"MD0062 this has no effect: {because}"]
+    assert summaries(parent=parent) == [f"MD0062 this has no effect: {because}"]
 
 
 def test_hosts_and_namespaces_of_listeners() -> None:
-    [hosts] = said(host="other.com")
+    [hosts] = summaries(host="other.com")
     assert "has any of its hostnames" in hosts
-    [spaces] = said(space="vault", parent="name: edge, namespace: shop", to="name: gold, port: 80")
+    [spaces] = summaries(space="vault", parent="name: edge, namespace: shop", to="name: gold, port: 80")
     assert "accepts routes of the namespace vault" in spaces
 
 
@@ -105,17 +105,17 @@ def test_hosts_and_namespaces_of_listeners() -> None:
     ],
 )
 def test_backends(to: str, because: str) -> None:
-    assert said(to=to) == [f"MD0063 {because}"]
+    assert summaries(to=to) == [f"MD0063 {because}"]
     mirror = f"{{type: RequestMirror, requestMirror: {{backendRef: {{{to}}}}}}}"
-    assert said(to=f"name: cart, port: 80}}], filters: [{mirror}], matches: [{{") == [f"MD0063 {because}"]
+    assert summaries(to=f"name: cart, port: 80}}], filters: [{mirror}], matches: [{{") == [f"MD0063 {because}"]
 
 
 def test_a_backend_without_a_port_is_told_once_by_its_validation() -> None:
-    assert said(to="name: cart") == []
+    assert summaries(to="name: cart") == []
 
 
 def test_within_the_mesh_nobody_asks_for_grants() -> None:
-    assert said(parent="group: '', kind: Service, name: cart", to="name: gold, namespace: vault, port: 80") == []
+    assert summaries(parent="group: '', kind: Service, name: cart", to="name: gold, namespace: vault, port: 80") == []
 
 
 def test_listeners() -> None:

@@ -54,3 +54,28 @@ def test_an_instance_for_another_adapter() -> None:
     rule = OF.format("rule", "r", "actions: [{handler: never, instances: [keyval]}]")
     (line,) = lines(invalid_mixer_adapters, TEMPLATE, INSTANCE, denier, rule)
     assert 'the adapter of "never" does not support the template of "keyval", so it does not get this instance' in line
+
+
+DENIER = OF.format("handler", "never", "compiledAdapter: denier")
+NOTHING = OF.format("checknothing", "all", "")
+
+
+def rule(handler: str, instance: str) -> str:
+    return OF.format("rule", "r", f"actions: [{{handler: {handler}, instances: [{instance}]}}]")
+
+
+def test_names_are_found_in_every_form() -> None:
+    for handler in ("never", "never.default", "never.denier", "never.denier.default"):
+        assert lines(ineffective_mixer_actions, DENIER, NOTHING, rule(handler, "all.checknothing")) == []
+
+
+def test_what_is_missing_is_named() -> None:
+    found = lines(ineffective_mixer_actions, DENIER, NOTHING, rule("other", "all.elsewhere"))
+    assert [line.startswith("MD0099") for line in found] == [True, True]
+    assert 'there is no handler "other"' in found[0]
+    assert 'there is no instance "all.elsewhere"' in found[1]
+
+
+def test_an_adapter_without_effect_is_there() -> None:
+    tells = OF.format("handler", "prom", "compiledAdapter: prometheus")
+    assert lines(ineffective_mixer_actions, tells, NOTHING, rule("prom", "all")) == []

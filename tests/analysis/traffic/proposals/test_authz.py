@@ -44,9 +44,9 @@ def recorded(*kinds: CallKind, count: int = 1000) -> list[RecordedCalls]:
     return [RecordedCalls(kind, count, 1.0, 2.0) for kind in kinds]
 
 
-def allowed(world: MeshConfiguration, kinds: Iterable[CallKind]) -> set[CallKind]:
+def allowed(config: MeshConfiguration, kinds: Iterable[CallKind]) -> set[CallKind]:
     """The kinds whose requests are served."""
-    found = narrowed(world, Callers.of(world), frozenset(kind.service for kind in kinds))
+    found = narrowed(config, Callers.of(config), frozenset(kind.service for kind in kinds))
     requests = {kind: possible_requests(kind, ComparedParts())[0] for kind in kinds}
     return {kind for kind, request in requests.items() if found.outcome(kind, request).served}
 
@@ -69,8 +69,8 @@ EVERY_CALL = [
 @given(st.sets(st.sampled_from(EVERY_CALL), min_size=1))
 def test_exactly_the_recorded_calls_are_allowed(kinds: set[CallKind]) -> None:
     text = proposal_yaml(propose_policies(configuration(*MESH), recorded(*sorted(kinds, key=str))))
-    world = configuration(*MESH, text)
-    assert allowed(world, EVERY_CALL) == kinds
+    config = configuration(*MESH, text)
+    assert allowed(config, EVERY_CALL) == kinds
 
 
 def test_a_method_and_a_connection() -> None:

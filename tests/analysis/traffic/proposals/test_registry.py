@@ -27,7 +27,7 @@ def path(text: str) -> CallKind:
     return attrs.evolve(GET, path=text)
 
 
-def said(proposal: Proposal, text: str) -> bool:
+def has_note(proposal: Proposal, text: str) -> bool:
     return any(text in note for note in proposal.notes)
 
 
@@ -42,8 +42,8 @@ def said(proposal: Proposal, text: str) -> bool:
     ],
 )
 def test_other_paths_are_refused(seen: list[str], other: str) -> None:
-    world = configuration(SERVICES, proposed(*map(path, seen)).text)
-    assert allowed(world, [*map(path, seen), path(other)]) == set(map(path, seen))
+    config = configuration(SERVICES, proposed(*map(path, seen)).text)
+    assert allowed(config, [*map(path, seen), path(other)]) == set(map(path, seen))
 
 
 @pytest.mark.parametrize(
@@ -52,7 +52,7 @@ def test_other_paths_are_refused(seen: list[str], other: str) -> None:
 def test_calls_that_no_rule_can_name(kind: CallKind) -> None:
     found = proposed(GET, kind)
     assert 'to: [{operation: {methods: [GET], paths: ["/reviews/{*}"], ports: ["9080"]}}]' in found.text
-    assert said(found, "there is no rule for 1,000 calls")
+    assert has_note(found, "there is no rule for 1,000 calls")
 
 
 def test_a_connection_to_a_port_for_http() -> None:
@@ -62,14 +62,18 @@ def test_a_connection_to_a_port_for_http() -> None:
 
 def test_a_refused_call_that_a_pattern_includes() -> None:
     found = proposed(GET, attrs.evolve(path("/reviews/all"), status=403, refused=True))
-    assert said(found, "no policy refuses some calls that were refused: 1,000 calls (page → reviews GET /reviews/all)")
+    assert has_note(
+        found, "no policy refuses some calls that were refused: 1,000 calls (page → reviews GET /reviews/all)"
+    )
 
 
 def test_present_policies() -> None:
     deny = policy("[{to: [{operation: {methods: [DELETE]}}]}]", "DENY")
     assert "name: reviews-2" in proposed(GET, more=deny).text
-    assert said(proposed(GET, more=policy("[{}]")), "replaces default/reviews")
-    assert said(proposed(GET, more=policy("[{}]").replace("name: reviews", "name: all")), "stay allowed: default/all")
+    assert has_note(proposed(GET, more=policy("[{}]")), "replaces default/reviews")
+    assert has_note(
+        proposed(GET, more=policy("[{}]").replace("name: reviews", "name: all")), "stay allowed: default/all"
+    )
 
 
 def test_a_gateway_keeps_its_own_policy() -> None:
@@ -80,16 +84,16 @@ def test_a_gateway_keeps_its_own_policy() -> None:
 
 
 def test_the_root_namespace_is_never_closed() -> None:
-    world = configuration(SERVICES.replace("metadata: {name", "metadata: {namespace: istio-system, name"))
+    config = configuration(SERVICES.replace("metadata: {name", "metadata: {namespace: istio-system, name"))
     calls = recorded(attrs.evolve(GET, service=GET.service.replace("default", "istio-system")))
-    assert "allow-nothing" not in propose("policies", world, calls, "").text
+    assert "allow-nothing" not in propose("policies", config, calls, "").text
 
 
 def test_another_service_of_the_same_workloads() -> None:
     other = SERVICES.partition("---")[0].replace("name: reviews", "name: old").replace("app: reviews", "version: v1")
     kinds = [GET, attrs.evolve(path("/old"), service=GET.service.replace("reviews", "old"))]
-    world = configuration(SERVICES, other, proposed(*kinds, more=other, name="reviews").text)
-    assert allowed(world, kinds) == set(kinds)
+    config = configuration(SERVICES, other, proposed(*kinds, more=other, name="reviews").text)
+    assert allowed(config, kinds) == set(kinds)
 
 
 @pytest.mark.slow
@@ -109,7 +113,7 @@ def test_a_policy_that_would_refuse_its_calls_is_left_out() -> None:
     assert [line for line in found.text.splitlines() if "name:" in line] == [
         "metadata: {name: one, namespace: default}"
     ]
-    assert said(found, "because they would break 1,000 calls (page → reviews GET /a/../b)")
+    assert has_note(found, "because they would break 1,000 calls (page → reviews GET /a/../b)")
 
 
 def test_an_invalid_proposal_is_an_error() -> None:
@@ -119,7 +123,7 @@ def test_an_invalid_proposal_is_an_error() -> None:
 
 def test_the_time_of_the_simulation_is_over() -> None:
     found = propose("policies", configuration(SERVICES), recorded(GET), "", simulation=Simulation(lambda: True))
-    assert said(found, "not tested with 1,000 calls (page → reviews GET /reviews/*): the time was over")
+    assert has_note(found, "not tested with 1,000 calls (page → reviews GET /reviews/*): the time was over")
 
 
 def test_a_timeout_replaces_no_route() -> None:
@@ -170,7 +174,7 @@ def from_log(directory: Path, *lines: dict[str, Any], kind: str = "policies") ->
 def test_only_workloads_with_a_log_get_a_policy(tmp_path: Path, lines: list[dict[str, Any]], names: list[str]) -> None:
     found = from_log(tmp_path, *lines)
     assert [each.name for each in configuration(found.text).documents] == names
-    assert said(found, "other workloads in shop stay open") == ("allow-nothing" not in names)
+    assert has_note(found, "other workloads in shop stay open") == ("allow-nothing" not in names)
 
 
 def test_a_sidecar_needs_the_logs_of_all_callers(tmp_path: Path) -> None:
@@ -183,7 +187,7 @@ def test_many_names_are_a_variable(tmp_path: Path) -> None:
     lines = [logs.INBOUND | {"path": f"/users/u{first}x{second}"} for first in range(50) for second in range(50)]
     found = from_log(tmp_path, *lines, logs.INBOUND | {"path": "/health"})
     assert 'paths: [/health, "/users/{*}"]' in found.text
-    assert (said(found, "allow every name: /users/{*}"), said(found, "no rule")) == (True, False)
+    assert (has_note(found, "allow every name: /users/{*}"), has_note(found, "no rule")) == (True, False)
 
 
 def test_one_number_allows_no_name(tmp_path: Path) -> None:

@@ -23,8 +23,8 @@ CALLS = [
 
 
 def proposed(kind: str, *more: str, name: str = "", unknown: frozenset[str] = frozenset()) -> str:
-    world = MeshConfiguration.of(documents("\n---\n".join((SERVICES, SHOP, *more))))
-    text = propose(kind, world, CALLS, name, Gaps(unknown)).text
+    config = MeshConfiguration.of(documents("\n---\n".join((SERVICES, SHOP, *more))))
+    text = propose(kind, config, CALLS, name, Gaps(unknown)).text
     # Every proposal is valid configuration.
     assert documents(text)
     return text

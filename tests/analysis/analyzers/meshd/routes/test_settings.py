@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import pytest
 
-from meshd.analysis.analyzers.meshd.routes.settings import route_times
+from meshd.analysis.analyzers.meshd.routes.settings import route_headers, route_shares, route_times
 from tests.analysis.analyzers.meshd.cases import codes, lines, rule, virtual_service
+from tests.config.validation.cases import text
 
 TO = "route: [{destination: {host: a}}]"
 
@@ -124,3 +125,155 @@ def test_connecting_in_time(fields: str, spec: str) -> None:
 
 def test_nothing_to_say() -> None:
     assert codes(route_times, virtual_service(TO)) == []
+
+
+TWO = "route: [{destination: {host: a}, headers: {request: {set: {%s: v}}}}, {destination: {host: b}, weight: 1}]"
+
+
+@pytest.mark.parametrize("name", ["Connection", "transfer-encoding", "content-length"])
+def test_removing_what_each_proxy_writes_anew(name: str) -> None:
+    [line] = lines(route_headers, virtual_service(f"{TO}, headers: {{response: {{remove: [x, {name}]}}}}"))
+    assert line.startswith("MD0026 7:")
+    assert f"removing {name} has no effect" in line
+
+
+def test_the_host_of_one_of_several() -> None:
+    [line] = lines(route_headers, virtual_service(TWO % "Host"))
+    assert line.startswith("MD0026 7:")
+    assert "a route can only set one host for all destinations" in line
+
+
+def test_what_the_route_sets_as_well() -> None:
+    route = (TWO % "x-a") + ", headers: {request: {set: {X-A: w}}}"
+    [line] = lines(route_headers, virtual_service(route))
+    assert "the route also sets x-a" in line
+
+
+@pytest.mark.parametrize(
+    "fields",
+    [
+        f"{TO}, headers: {{request: {{set: {{x: v}}, remove: [y]}}}}",
+        "route: [{destination: {host: a}, headers: {request: {set: {Host: v}}}}]",
+        TWO % "x-a",
+        TO,
+    ],
+)
+def test_edits_that_work(fields: str) -> None:
+    assert codes(route_headers, virtual_service(fields)) == []
+
+
+ENTRY = text(
+    "ServiceEntry",
+    "{hosts: [api.example.com], ports: [{number: 443, name: https, protocol: HTTPS}], resolution: DNS}",
+    name="entry",
+)
+OUT = "route: [{destination: {host: api.example.com}}]"
+
+
+def test_a_host_of_somebody_else() -> None:
+    [line] = lines(route_headers, virtual_service(OUT, hosts="shop.example.org"), ENTRY)
+    assert line.startswith("MD0027 7:")
+    assert "with the Host header of the caller (shop.example.org)" in line
+    assert "add rewrite: {authority: api.example.com}" in line
+
+
+@pytest.mark.parametrize(
+    ("route", "hosts"),
+    [
+        (OUT, "api.example.com"),
+        (OUT, "'*.example.com'"),
+        (f"{OUT}, rewrite: {{authority: api.example.com}}", "shop.example.org"),
+        (f"{OUT}, headers: {{request: {{set: {{host: api.example.com}}}}}}", "shop.example.org"),
+        (TO, "shop.example.org"),
+    ],
+)
+def test_a_host_that_is_right(route: str, hosts: str) -> None:
+    assert codes(route_headers, virtual_service(route, hosts=hosts), ENTRY) == []
+
+
+@pytest.mark.parametrize(
+    ("origins", "why"),
+    [
+        ("allowOrigins: [{exact: '*'}]", "every website"),
+        ("allowOrigins: [{regex: '.*'}]", "every website"),
+        ("allowOrigins: [{prefix: 'https://'}]", "every website"),
+        ("allowOrigin: ['*']", "every website"),
+        ("allowOrigins: [{prefix: 'https://a.example'}]", '"https://a.example.evil.example"'),
+        (r"allowOrigins: [{regex: 'https://.*example\.com'}]", "matches similar hosts"),
+        ("allowOrigins: [{regex: 'https://(a|b).example.com'}]", "matches similar hosts"),
+    ],
+)
+def test_origins_let_in_too_freely(origins: str, why: str) -> None:
+    [line] = lines(route_headers, virtual_service(f"{TO}, corsPolicy: {{{origins}, allowCredentials: true}}"))
+    assert line.startswith("MD0028 7:")
+    assert why in line
+
+
+@pytest.mark.parametrize(
+    "policy",
+    [
+        "{allowOrigins: [{exact: '*'}]}",
+        "{allowOrigins: [{exact: 'https://a.example'}], allowCredentials: true}",
+        "{allowOrigins: [{prefix: 'https://a.example:8443'}], allowCredentials: true}",
+        r"{allowOrigins: [{regex: 'https://(.*\.)?a\.example'}], allowCredentials: true}",
+    ],
+)
+def test_origins_that_are_meant(policy: str) -> None:
+    assert codes(route_headers, virtual_service(f"{TO}, corsPolicy: {policy}")) == []
+
+
+def weighted(*weights: int | None) -> str:
+    each = [
+        f"{{destination: {{host: h{at}}}{'' if weight is None else f', weight: {weight}'}}}"
+        for at, weight in enumerate(weights)
+    ]
+    return f"route: [{', '.join(each)}]"
+
+
+@pytest.mark.parametrize("kind", ["http", "tcp", "tls"])
+def test_weights_that_are_no_percentages(kind: str) -> None:
+    match = "match: [{sniHosts: [a]}], " if kind == "tls" else ""
+    [line] = lines(route_shares, virtual_service(match + weighted(80, 10), kind=kind))
+    assert line.startswith("MD0023 7:")
+    assert "the sum of the weights is 90, not 100; the real shares are 88.9%, 11.1%" in line
+
+
+@pytest.mark.parametrize("weights", [(80, 20), (100, 0), (3, 1), (None,), (100,), (0, 0)])
+def test_weights_that_are_fine(weights: tuple[int | None, ...]) -> None:
+    assert lines(route_shares, virtual_service(weighted(*weights))) == []
+
+
+@pytest.mark.parametrize("weight", [0, 50])
+def test_the_weight_of_the_only_destination(weight: int) -> None:
+    [line] = lines(route_shares, virtual_service(weighted(weight)))
+    assert line.startswith("MD0024 7:")
+    assert f"whatever its weight ({weight})" in line
+
+
+@pytest.mark.parametrize(
+    ("fields", "why"),
+    [
+        ("mirror: {host: b}, mirrorPercentage: {value: 0}", "this mirrors 0 %"),
+        ("mirror: {host: b}, mirrorPercent: 0", "this mirrors 0 %"),
+        ("mirrors: [{destination: {host: b}, percentage: {value: 0}}]", "this mirrors 0 %"),
+        ("mirrorPercentage: {value: 10}", "mirrorPercentage has no effect without mirror"),
+        ("mirrors: [{destination: {host: b}}], mirrorPercentage: {value: 10}", "in mirrors, each entry has its own"),
+        ("mirror: {host: a}", "gets each request twice"),
+    ],
+)
+def test_mirrors_without_effect(fields: str, why: str) -> None:
+    [line] = lines(route_shares, virtual_service(f"{TO}, {fields}"))
+    assert line.startswith("MD0025 7:")
+    assert why in line
+
+
+@pytest.mark.parametrize(
+    "fields",
+    [
+        "mirror: {host: b}",
+        "mirror: {host: b}, mirrorPercentage: {value: 0.5}",
+        "mirrors: [{destination: {host: a, subset: v2}, percentage: {value: 5}}]",
+    ],
+)
+def test_mirrors_that_are_fine(fields: str) -> None:
+    assert lines(route_shares, virtual_service(f"{TO}, {fields}")) == []

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from meshd.analysis.analyzers.meshd.policies import unprotected
-from tests.analysis.analyzers.istio.cases import istio, join, pod, said, service
+from tests.analysis.analyzers.istio.cases import istio, join, pod, service, summaries
 
 SHOP = pod("p", "app: shop, version: v1")
 SPECS = {
@@ -38,8 +38,8 @@ def test_in_a_running_mesh(kind: str, selector: str, namespace: str, alone: bool
     source = policy(kind, selector, namespace)
     line = 4 if selector else 3
     expected = [f"MD0068 {kind} {namespace}/x {line}"] if alone else []
-    assert said(unprotected, join(source, SHOP), complete=False) == expected
-    assert said(unprotected, source, complete=False) == []
+    assert summaries(unprotected, join(source, SHOP), complete=False) == expected
+    assert summaries(unprotected, source, complete=False) == []
 
 
 @pytest.mark.parametrize(
@@ -49,17 +49,17 @@ def test_in_a_running_mesh(kind: str, selector: str, namespace: str, alone: bool
 def test_a_service_waits_for_its_workloads(selector: str, awaited: bool) -> None:
     cart = service("cart", "{port: 80}", selector="app: cart", namespace="new")
     source = join(policy("PeerAuthentication", selector, "new"), cart, SHOP)
-    assert (said(unprotected, source, complete=False) == []) is awaited
+    assert (summaries(unprotected, source, complete=False) == []) is awaited
 
 
 @pytest.mark.parametrize("kind", SPECS)
 def test_of_files_others_say_the_rest(kind: str) -> None:
     """Istio's own analyzer of AuthorizationPolicies, and MD0049 of selectors where somebody lives."""
     expected = [] if kind == "AuthorizationPolicy" else [f"MD0068 {kind} empty/x 3"]
-    assert said(unprotected, join(policy(kind, "", "empty"), SHOP)) == expected
-    assert said(unprotected, join(policy(kind, "app: other"), SHOP)) == []
+    assert summaries(unprotected, join(policy(kind, "", "empty"), SHOP)) == expected
+    assert summaries(unprotected, join(policy(kind, "app: other"), SHOP)) == []
 
 
 def test_targets_are_no_workloads() -> None:
     spec = "{targetRefs: [{kind: Service, group: '', name: a}], jwtRules: [{issuer: i}]}"
-    assert said(unprotected, join(istio("RequestAuthentication", "x", spec, namespace="empty"), SHOP)) == []
+    assert summaries(unprotected, join(istio("RequestAuthentication", "x", spec, namespace="empty"), SHOP)) == []

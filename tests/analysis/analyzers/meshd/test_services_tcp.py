@@ -16,24 +16,24 @@ TCP = "{name: tcp, port: 5432}"
 TWO = (service("db", TCP), service("other", TCP))
 
 
-def said(*sources: str) -> list[str]:
+def summaries(*sources: str) -> list[str]:
     return [f"{each.level.value} {each.resource}" for each in findings(shared_tcp_ports, *sources)]
 
 
 def test_two_databases() -> None:
-    assert said(*TWO) == ["Info Service default/other"]
-    assert said(*TWO, workload("w", "app: db")) == ["Warning Service default/other"]
+    assert summaries(*TWO) == ["Info Service default/other"]
+    assert summaries(*TWO, workload("w", "app: db")) == ["Warning Service default/other"]
     [finding] = findings(shared_tcp_ports, *TWO)
     assert "sends those for other to db" in finding.message
 
 
 def test_services_that_a_sidecar_distinguishes() -> None:
-    assert said(service("db", TCP), service("other", "{name: tcp, port: 5433}")) == []
-    assert said(service("db", "{name: http, port: 80}"), service("other", "{name: http, port: 80}")) == []
+    assert summaries(service("db", TCP), service("other", "{name: tcp, port: 5433}")) == []
+    assert summaries(service("db", "{name: http, port: 80}"), service("other", "{name: http, port: 80}")) == []
     with_address = service("other", TCP).replace("{ports:", "{clusterIP: 10.0.0.1, ports:")
-    assert said(service("db", TCP), with_address) == []
+    assert summaries(service("db", TCP), with_address) == []
     namespace = "apiVersion: v1\nkind: Namespace\nmetadata: {name: default}\n"
-    assert said(*TWO, namespace) == []
+    assert summaries(*TWO, namespace) == []
 
 
 GATEWAY = """

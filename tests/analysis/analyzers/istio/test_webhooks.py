@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import pytest
 
-from meshd.analysis.analyzers.istio.webhooks import external_control_plane, injectors
-from tests.analysis.analyzers.istio.cases import ask, join, said, service
+from meshd.analysis.analyzers.istio.webhooks import external_control_plane, injectors, matches
+from meshd.config.kinds.fields import freeze
+from tests.analysis.analyzers.istio.cases import ask, join, service, summaries
 
 ISTIOD = service("istiod", "{port: 443}", namespace="istio-system")
 
@@ -35,7 +36,7 @@ NOT_LEGACY = (
 
 
 def test_one_injector_for_one_pod() -> None:
-    assert said(injectors, join(ISTIOD, webhook("one", LEGACY), webhook("two", NOT_LEGACY))) == []
+    assert summaries(injectors, join(ISTIOD, webhook("one", LEGACY), webhook("two", NOT_LEGACY))) == []
 
 
 def test_two_injectors_for_one_pod() -> None:
@@ -48,19 +49,19 @@ def test_two_injectors_for_one_pod() -> None:
 
 
 def test_a_webhook_without_selectors_takes_everything() -> None:
-    assert len(said(injectors, join(ISTIOD, webhook("one"), webhook("two", LEGACY)))) == 2
+    assert len(summaries(injectors, join(ISTIOD, webhook("one"), webhook("two", LEGACY)))) == 2
 
 
 def test_webhooks_of_others_are_nobodys_business() -> None:
-    assert said(injectors, join(webhook("one", hook="a.example.com"), webhook("two", hook="b.example.com"))) == []
+    assert summaries(injectors, join(webhook("one", hook="a.example.com"), webhook("two", hook="b.example.com"))) == []
     by_label = webhook("one", hook="a.example.com", labels="istio.io/rev: canary")
-    assert said(injectors, by_label) == ["IST0139 MutatingWebhookConfiguration one 5"]
+    assert summaries(injectors, by_label) == ["IST0139 MutatingWebhookConfiguration one 5"]
 
 
 def test_the_service_behind() -> None:
     [finding] = ask(injectors, webhook("one"))
     assert "istio-system/istiod" in finding.message
-    assert said(injectors, webhook("one", client="url: 'https://a.example.com'")) == []
+    assert summaries(injectors, webhook("one", client="url: 'https://a.example.com'")) == []
 
 
 @pytest.mark.parametrize(
@@ -74,7 +75,7 @@ def test_the_service_behind() -> None:
     ],
 )
 def test_whose_address_is_looked_at(kind: str, name: str, expected: int) -> None:
-    assert len(said(external_control_plane, webhook(name, kind=kind, client=""))) == expected
+    assert len(summaries(external_control_plane, webhook(name, kind=kind, client=""))) == expected
 
 
 @pytest.mark.parametrize(
@@ -95,3 +96,30 @@ def test_whose_address_is_looked_at(kind: str, name: str, expected: int) -> None
 def test_addresses(client: str, code: str | None) -> None:
     source = webhook("istio-sidecar-injector", client=client)
     assert [each.code for each in ask(external_control_plane, source)] == ([code] if code else [])
+
+
+LABELS = {"a": "b", "c": ""}
+
+
+@pytest.mark.parametrize(
+    ("selector", "expected"),
+    [
+        (None, True),
+        ({}, True),
+        ({"matchLabels": {"a": "b"}}, True),
+        ({"matchLabels": {"a": "x"}}, False),
+        ({"matchLabels": {"a": "b", "x": "y"}}, False),
+        ({"matchLabels": "nonsense"}, False),
+        ({"matchExpressions": [{"key": "a", "operator": "In", "values": ["x", "b"]}]}, True),
+        ({"matchExpressions": [{"key": "x", "operator": "In", "values": ["x"]}]}, False),
+        ({"matchExpressions": [{"key": "a", "operator": "NotIn", "values": ["b"]}]}, False),
+        ({"matchExpressions": [{"key": "x", "operator": "NotIn", "values": ["b"]}]}, True),
+        ({"matchExpressions": [{"key": "c", "operator": "Exists"}]}, True),
+        ({"matchExpressions": [{"key": "c", "operator": "DoesNotExist"}]}, False),
+        ({"matchExpressions": [{"key": "x", "operator": "DoesNotExist"}]}, True),
+        ({"matchExpressions": [{"key": "x", "operator": "Magic"}]}, False),
+        ({"matchLabels": {"a": "b"}, "matchExpressions": [{"key": "x", "operator": "Exists"}]}, False),
+    ],
+)
+def test_selectors(selector: object, expected: bool) -> None:
+    assert matches(freeze(selector), LABELS) is expected

@@ -15,7 +15,7 @@ from meshd.analysis.analyzers.meshd.services import without_endpoints
 from meshd.config.yaml.document import Key
 from tests.analysis.analyzers.meshd import (
     test_authz,
-    test_certificates_credentials,
+    test_certificates_unused,
     test_destination_rules,
     test_gateways,
     test_policies,
@@ -49,9 +49,9 @@ from tests.analysis.analyzers.meshd.routes import test_delegates
         (
             credentials,
             (
-                test_certificates_credentials.GATEWAY,
-                test_certificates_credentials.secret("used"),
-                test_certificates_credentials.secret("other"),
+                test_certificates_unused.GATEWAY,
+                test_certificates_unused.secret("used"),
+                test_certificates_unused.secret("other"),
             ),
             "Gateway",
         ),

@@ -61,10 +61,10 @@ def test_the_words_are_our_own() -> None:
         if len((phrase := part.strip(" .:()\"'").lower()).split()) >= 3
     }
     assert len(phrases) > 60
-    said: set[str] = set()
+    result: set[str] = set()
     for file in sorted(corpus_path("istio/pkg/config/analysis/analyzers/testdata").rglob("*.yaml")):
         loaded = load([file])
         context_of = AnalyzerContext.of(loaded.documents, refused=loaded.refused, unusable=loaded.unusable, now=NOW)
-        said |= {finding.message.lower() for finding in run(context_of, ALL_ANALYZERS)}
-    assert len(said) > 100
-    assert [(phrase, message) for phrase in phrases for message in said if phrase in message] == []
+        result |= {finding.message.lower() for finding in run(context_of, ALL_ANALYZERS)}
+    assert len(result) > 100
+    assert [(phrase, message) for phrase in phrases for message in result if phrase in message] == []

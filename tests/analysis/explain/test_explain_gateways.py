@@ -33,16 +33,16 @@ spec:
 
 @pytest.mark.parametrize("through", ["edge", "shop/edge", "ingressgateway"])
 def test_where_a_decision_comes_from(through: str) -> None:
-    world = MeshConfiguration.of(documents(TEXT))
-    said = explain(world, ExplainRequest("GET", "http://a.example.com/basket", through=through)).to_json()
-    assert said["route"]["resource"] == "HTTPRoute shop/r"
-    assert said["route"]["file"].endswith(":17")
-    [listener] = [step for step in said["steps"] if step["at"] == "gateway"]
+    configuration = MeshConfiguration.of(documents(TEXT))
+    result = explain(configuration, ExplainRequest("GET", "http://a.example.com/basket", through=through)).to_json()
+    assert result["route"]["resource"] == "HTTPRoute shop/r"
+    assert result["route"]["file"].endswith(":17")
+    [listener] = [step for step in result["steps"] if step["at"] == "gateway"]
     assert (listener["resource"], listener["file"].rpartition(":")[2]) == ("Gateway shop/edge", "7")
 
 
 def test_a_destination_that_does_not_exist() -> None:
-    said = explain(
+    result = explain(
         MeshConfiguration.of(documents(TEXT)), ExplainRequest("GET", "http://a.example.com/other", through="edge")
     ).to_json()
-    assert said["status"] == 500
+    assert result["status"] == 500
