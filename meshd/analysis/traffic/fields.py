@@ -38,16 +38,8 @@ _UNRECORDED_KINDS: Final = {
     "EnvoyFilter": "the decisions of its filters",
     "WasmPlugin": "the decisions of its code",
 }
-_COLLECTIONS: Final = (
-    "virtual_services",
-    "authorization_policies",
-    "request_authentications",
-    "rate_limits",
-    "access_lists",
-    "header_policies",
-    "quotas",
-)
-"""The collections of the mesh whose rules compare requests."""
+_POLICY_KINDS: Final = ("RateLimit", "AccessList", "HeaderPolicy", "Quota")
+"""The kinds of meshd whose rules compare requests."""
 
 
 @attrs.frozen
@@ -64,9 +56,14 @@ class ComparedParts:
         """The parts that the rules of at least one mesh compare."""
         found = _Collector()
         for mesh in meshes:
-            for place in _COLLECTIONS:
-                for rule in getattr(mesh, place):
-                    found.collect(rule.resource)
+            policies = (each for kind in _POLICY_KINDS for each in mesh.extensions if each.kind == kind)
+            for rule in (
+                *mesh.virtual_services,
+                *mesh.authorization_policies,
+                *mesh.request_authentications,
+                *policies,
+            ):
+                found.collect(rule.resource)
         return cls(_fixed(found.headers), _fixed(found.claims), _fixed(found.queries), tuple(found.paths))
 
 
