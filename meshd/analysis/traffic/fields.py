@@ -17,6 +17,7 @@ from meshd.config.kinds.fields import StringMatch
 from meshd.config.kinds.networking.virtual_service import HTTPMatchRequest
 from meshd.config.kinds.security import AuthorizationPolicy, Condition, JWTRule, Operation, Source
 from meshd.config.model.mesh import Mesh
+from meshd.config.model.resource import NamedResource
 
 Examples = Mapping[str, tuple[str, ...]]
 """Examples by the name of the part."""
@@ -57,12 +58,12 @@ class ComparedParts:
         found = _Collector()
         for mesh in meshes:
             policies = (each for kind in _POLICY_KINDS for each in mesh.extensions if each.kind == kind)
-            for rule in (
+            istio: tuple[NamedResource[Any], ...] = (
                 *mesh.virtual_services,
                 *mesh.authorization_policies,
                 *mesh.request_authentications,
-                *policies,
-            ):
+            )
+            for rule in (*istio, *policies):
                 found.collect(rule.resource)
         return cls(_fixed(found.headers), _fixed(found.claims), _fixed(found.queries), tuple(found.paths))
 
