@@ -320,11 +320,9 @@ def test_too_little_memory() -> None:
 
 LATER = {
     "ext_authz/filter.py": "``_refusal`` adds the reason",
-    "ext_authz/http_check_messages.py": "``_refusal`` adds the reason",
-    "ext_authz/grpc_check_messages.py": "``_refusal`` adds the reason",
-    "mixer/grpc_adapters.py": "``_refusal`` of the check adds the reason",
-    "dns_server.py": "a DNS response",
-    "mesh_dns_records.py": "a DNS response",
+    "ext_authz/http.py": "``_refusal`` adds the reason",
+    "ext_authz/grpc.py": "``_refusal`` adds the reason",
+    "mixer/grpc.py": "``_refusal`` of the check adds the reason",
 }
 
 
@@ -341,6 +339,11 @@ def test_every_reply_in_the_source_has_a_reason() -> None:
 
 
 def _replies(path: Path) -> Iterator[ast.Call]:
-    for node in ast.walk(ast.parse(path.read_text(encoding="utf-8"))):
+    nodes = list(ast.walk(ast.parse(path.read_text(encoding="utf-8"))))
+    imports = (node for node in nodes if isinstance(node, ast.ImportFrom) and node.module == "meshd.exchange")
+    # The agent and the DNS proxy have other classes with this name.
+    if not any(alias.name == "Reply" for node in imports for alias in node.names):
+        return
+    for node in nodes:
         if isinstance(node, ast.Call) and isinstance(node.func, ast.Name) and node.func.id == "Reply":
             yield node
