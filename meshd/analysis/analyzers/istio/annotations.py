@@ -23,7 +23,12 @@ from meshd.config.model.findings import Finding
 from meshd.config.validation.mesh import proxy_config
 from meshd.config.yaml.document import Document, Path
 from meshd.config.yaml.parser import parse
-from meshd.control.kubernetes.injection.annotations import unused_settings
+from meshd.control.kubernetes.injection.annotations import (
+    INTERCEPTION_MODES,
+    is_interface_name,
+    is_port,
+    unused_settings,
+)
 from meshd.errors import ConfigError
 
 MISPLACED: Final = Code(
@@ -164,8 +169,6 @@ def is_istios(name: str) -> bool:
 
 
 _QUANTITY: Final = re.compile(r"[+-]?(\d+(\.\d*)?|\.\d+)([numkMGTPE]|[KMGTPE]i|[eE][+-]?\d+)?", re.ASCII)
-_INTERFACE: Final = re.compile(r"[a-zA-Z][a-zA-Z0-9_.\-]{0,14}")
-"""Linux limits the name of a network interface to 15 characters."""
 
 _CONVERTER: Final = Converter(protobuf=True)
 
@@ -177,11 +180,11 @@ def why_invalid(name: str, value: str) -> str:
 
 
 def _mode(value: str) -> str:
-    return "" if value in {"REDIRECT", "TPROXY", "NONE"} else f'"{value}" is not REDIRECT, TPROXY or NONE'
+    return "" if value in INTERCEPTION_MODES else f'"{value}" is not REDIRECT, TPROXY or NONE'
 
 
 def _number(value: str) -> str:
-    valid = value.isascii() and value.isdigit() and int(value) < 2**32
+    valid = value.isascii() and value.isdigit() and len(value) <= 10 and int(value) < 2**32
     return "" if valid else f'"{value}" is not a whole number'
 
 
@@ -191,8 +194,7 @@ def _boolean(value: str) -> str:
 
 def _port(value: str) -> str:
     text = value.strip()
-    valid = text.isascii() and text.isdigit() and int(text) < 65536
-    return "" if valid else f'"{text}" is not a port'
+    return "" if is_port(text) else f'"{text}" is not a port'
 
 
 def _ports(value: str) -> str:
@@ -222,7 +224,7 @@ def _ranges_or_all(value: str) -> str:
 def _interfaces(value: str) -> str:
     names = [name.strip() for name in value.split(",")] if value else []
     return next(
-        (f'"{name}" is not a valid name of a network interface' for name in names if not _INTERFACE.fullmatch(name)), ""
+        (f'"{name}" is not a valid name of a network interface' for name in names if not is_interface_name(name)), ""
     )
 
 

@@ -25,6 +25,7 @@ CONFIG: Final = "proxy.istio.io/config"
 """A ProxyConfig in YAML, which overrides that of the mesh."""
 TEMPLATES: Final = "inject.istio.io/templates"
 INTERCEPTION: Final = "sidecar.istio.io/interceptionMode"
+INTERCEPTION_MODES: Final = ("REDIRECT", "TPROXY", "NONE")
 LOG_LEVEL: Final = "sidecar.istio.io/logLevel"
 IMAGE: Final = "sidecar.istio.io/proxyImage"
 DNS_CAPTURE: Final = "ISTIO_META_DNS_CAPTURE"
@@ -122,7 +123,7 @@ def proxy_settings(annotations: Annotations, mesh_metadata: Mapping[str, str]) -
     """
     config = _proxy_config(annotations)
     mode = annotations.get(INTERCEPTION) or config.get("interceptionMode") or "REDIRECT"
-    if mode not in ("REDIRECT", "TPROXY", "NONE"):
+    if mode not in INTERCEPTION_MODES:
         raise invalid(INTERCEPTION, f"{mode!r} is not an interception mode: use REDIRECT or NONE")
     try:
         duration = config.get("terminationDrainDuration")
@@ -157,9 +158,19 @@ def _items(text: str) -> list[str]:
     return [item for each in text.split(",") if (item := each.strip())]
 
 
+def is_port(text: str) -> bool:
+    """Whether Istio accepts a text as a port."""
+    return text.isascii() and text.isdigit() and len(text) < 10 and int(text) < 65536
+
+
+def is_interface_name(name: str) -> bool:
+    """Whether Istio accepts the name of a network interface. Linux limits it to 15 characters."""
+    return _INTERFACE.fullmatch(name) is not None
+
+
 def _ports(text: str) -> list[str]:
     for port in _items(text):
-        if not (port.isascii() and port.isdigit() and len(port) < 10 and int(port) < 65536):
+        if not is_port(port):
             raise ValueError(f"{port!r} is not a port: expected numbers separated by commas, as in 80,443")
     # Istio accepts the port 0, which matches no connection.
     return [str(int(port)) for port in _items(text) if int(port)]
@@ -175,7 +186,7 @@ def _ranges(text: str) -> list[str]:
 
 def _interfaces(text: str) -> list[str]:
     for name in _items(text):
-        if not _INTERFACE.fullmatch(name):
+        if not is_interface_name(name):
             raise ValueError(f"{name!r} is not the name of a network interface")
     return _items(text)
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from meshd.analysis.analyzers.istio.annotations import ANNOTATIONS, alpha_annotations, invalid_annotations
+from meshd.analysis.analyzers.istio.annotations import ANNOTATIONS, alpha_annotations, invalid_annotations, why_invalid
 from tests.analysis.analyzers.istio.cases import ask, deployment, join, namespace, pod, service, summaries
 
 
@@ -103,3 +103,8 @@ def test_what_the_network_plug_in_writes_is_no_choice_of_the_user() -> None:
 def test_the_table_has_names_once() -> None:
     assert len(ANNOTATIONS) > 60
     assert all(name == each.name and each.kinds for name, each in ANNOTATIONS.items())
+
+
+@pytest.mark.parametrize("name", ["status.sidecar.istio.io/port", "readiness.status.sidecar.istio.io/periodSeconds"])
+def test_a_number_with_too_many_digits_for_python_is_invalid(name: str) -> None:
+    assert why_invalid(name, "1" * 5000)
