@@ -1,4 +1,4 @@
-"""Durations in Go's format, such as `1h30m`, `2.5s` and `100ms`. Pure."""
+"""Durations in Go's format, such as `1h30m`, `2.5s` and `100ms`, and in rough forms for people. Pure."""
 
 from __future__ import annotations
 
@@ -7,6 +7,8 @@ import re
 _UNITS = {"ns": 1e-9, "us": 1e-6, "µs": 1e-6, "μs": 1e-6, "ms": 1e-3, "s": 1.0, "m": 60.0, "h": 3600.0}
 _PART = re.compile(r"([0-9]+\.?[0-9]*|\.[0-9]+)(ns|us|µs|μs|ms|s|m|h)")
 _WHOLE = re.compile(rf"[-+]?(?:{_PART.pattern})+")
+
+_WORDS = ((86400, "day"), (3600, "hour"), (60, "minute"), (1, "second"))
 
 LONGEST = 315_576_000_000.0
 """Maximum seconds: ten thousand years, the limit of protobuf."""
@@ -40,3 +42,32 @@ def _plain(number: float) -> str:
     """Format without an exponent, with nanoseconds."""
     text = f"{number:.9f}".rstrip("0").rstrip(".")
     return "0" if text == "-0" else text
+
+
+def truncated_duration(seconds: float) -> str:
+    """Whole units of the largest size that fits: ``1 hour`` for 119 minutes."""
+    for size, unit in _WORDS:
+        if count := int(abs(seconds) // size):
+            return _counted(count, unit)
+    return "a moment"
+
+
+def rounded_duration(seconds: float) -> str:
+    """The nearest number of the largest unit that fits about twice: ``90 minutes``, ``2 hours``."""
+    size, unit = next((each for each in _WORDS if seconds >= 1.95 * each[0]), _WORDS[-1])
+    return _counted(round(seconds / size), unit)
+
+
+def hours_or_minutes(seconds: float) -> str:
+    """``90 min``, ``23 h``."""
+    return f"{seconds / 3600:.0f} h" if seconds >= 7200 else f"{seconds / 60:.0f} min"
+
+
+def compact_duration(seconds: int) -> str:
+    """For a column of a table: ``42s``, ``12m``, ``3h``, ``2d``."""
+    size, unit = next((each for each in _WORDS if seconds >= 2 * each[0]), _WORDS[-1])
+    return f"{seconds // size}{unit[0]}"
+
+
+def _counted(count: int, unit: str) -> str:
+    return f"{count} {unit}{'' if count == 1 else 's'}"

@@ -13,6 +13,7 @@ from typing import Annotated, Any, TextIO
 import typer
 
 from meshd.cli.options.parsers import chosen
+from meshd.durations import compact_duration
 
 FORMATS = ("table", "json", "yaml")
 GAP = "   "
@@ -114,10 +115,7 @@ def age(since: str, now: float) -> str:
     import datetime
 
     seconds = max(0, int(now - datetime.datetime.fromisoformat(since).timestamp()))
-    for unit, length, enough in (("s", 1, 120), ("m", 60, 7200), ("h", 3600, 172800)):
-        if seconds < enough:
-            return f"{seconds // length}{unit}"
-    return f"{seconds // 86400}d"
+    return compact_duration(seconds)
 
 
 def cell(value: object) -> str:

@@ -13,6 +13,7 @@ from typing import Any
 
 import attrs
 
+from meshd.durations import hours_or_minutes
 from meshd.text import printable
 
 DETECTED = "detected automatically"
@@ -213,7 +214,6 @@ class Description:
 LEAST_WIDTH = 60
 MOST_LINES = 20
 """The most lines of one section. The page counts the rest."""
-HOUR = 3600.0
 
 
 def description_text(description: Description, width: int, now: float) -> Iterator[str]:
@@ -281,7 +281,7 @@ def _at(file: str) -> str:
 def _workload(line: WorkloadLine, now: float) -> str:
     version = line.labels.get("version", "")
     left = line.certificate_expiry - now
-    certificate = "certificate has expired" if left <= 0 else f"certificate for {_duration(left)}"
+    certificate = "certificate has expired" if left <= 0 else f"certificate for {hours_or_minutes(left)}"
     parts = (
         f"version {version}"
         if version and not line.name.startswith(f"{line.name.partition('-')[0]}-{version}")
@@ -296,10 +296,6 @@ def _workload(line: WorkloadLine, now: float) -> str:
         line.ejected,
     )
     return ", ".join((f"{line.name}{f' at {line.address}' if line.address else ''}", *filter(None, parts)))
-
-
-def _duration(seconds: float) -> str:
-    return f"{seconds / HOUR:.0f} h" if seconds >= 2 * HOUR else f"{seconds / 60:.0f} min"
 
 
 def _routes(lines: Iterable[RoutingLine], *, gateways: bool) -> Iterator[str]:

@@ -30,7 +30,8 @@ from meshd.certs.x509.crypto import (
     load_certificates,
     load_der,
 )
-from meshd.certs.x509.inspection import PURPOSES, key_text, span
+from meshd.certs.x509.inspection import PURPOSES, key_text
+from meshd.durations import truncated_duration
 from meshd.errors import IdentityError
 from meshd.net.address import is_ip_literal
 
@@ -127,11 +128,11 @@ def _of_times(path: Sequence[x509.Certificate], now: float) -> Iterator[Fault]:
         begin, end = each.not_valid_before_utc.timestamp(), each.not_valid_after_utc.timestamp()
         whose = "it" if at == 0 else f"the authority {_quoted_name(each)} above it"
         if now > end:
-            yield Fault("expired", f"{whose} expired {span(now - end)} ago, at {utc_text(end)}", CLOCKS)
+            yield Fault("expired", f"{whose} expired {truncated_duration(now - end)} ago, at {utc_text(end)}", CLOCKS)
         elif now < begin:
             yield Fault(
                 "not-yet-valid",
-                f"{whose} is not valid before {utc_text(begin)}, which is {span(begin - now)} from now by this "
+                f"{whose} is not valid before {utc_text(begin)}, which is {truncated_duration(begin - now)} from now by this "
                 "machine's clock",
                 "correct the clock of this machine or of the authority: they differ",
             )

@@ -25,6 +25,7 @@ from cryptography.x509.oid import ExtendedKeyUsageOID
 
 from meshd.certs.x509.crypto import alt_names, extension, facts_of, load_der, spki
 from meshd.certs.x509.parser import INTEGER, SEQUENCE, items
+from meshd.durations import truncated_duration
 from meshd.errors import IdentityError
 from meshd.text import NotText, read_text
 
@@ -34,7 +35,6 @@ PURPOSES: Final = {
     ExtendedKeyUsageOID.ANY_EXTENDED_KEY_USAGE: "any",
 }
 _USES = ("digital_signature", "content_commitment", "key_encipherment", "key_agreement", "key_cert_sign", "crl_sign")
-_SPANS = ((86400.0, "days"), (3600.0, "hours"), (60.0, "minutes"), (1.0, "seconds"))
 
 
 @attrs.frozen
@@ -120,15 +120,6 @@ def _signature(certificate: x509.Certificate) -> str:
     return algorithm.name if algorithm is not None else "built in"
 
 
-def span(seconds: float) -> str:
-    """Return a duration in its largest unit: ``3 hours``."""
-    for size, unit in _SPANS:
-        count = int(abs(seconds) // size)
-        if count:
-            return f"{count} {unit if count > 1 else unit[:-1]}"
-    return "a moment"
-
-
 def lines(description: Description, now: float) -> Iterator[tuple[str, str]]:
     """Yield the lines for users: a label, and its text."""
     yield (
@@ -150,10 +141,10 @@ def lines(description: Description, now: float) -> Iterator[tuple[str, str]]:
 
 def _validity_text(found: Description, now: float) -> str:
     if now > found.not_after:
-        return f"expired {span(now - found.not_after)} ago"
+        return f"expired {truncated_duration(now - found.not_after)} ago"
     if now < found.not_before:
-        return f"not valid for another {span(found.not_before - now)}"
-    return f"{span(found.not_after - now)} left"
+        return f"not valid for another {truncated_duration(found.not_before - now)}"
+    return f"{truncated_duration(found.not_after - now)} left"
 
 
 def _time(seconds: float) -> str:

@@ -13,6 +13,7 @@ from meshd.certs.renewal import Freshness
 from meshd.certs.spiffe.svid import Identity, utc_text
 from meshd.certs.x509.parser import certificates_of
 from meshd.control.ca.signing.expiry import expired
+from meshd.durations import rounded_duration
 from meshd.protocol.messages.health import (
     CONTROL,
     ENOUGH,
@@ -25,7 +26,6 @@ from meshd.protocol.messages.health import (
     Line,
     RecentRequests,
     counted,
-    duration,
     first,
     report,
 )
@@ -215,9 +215,7 @@ def check_findings(findings: Sequence[Found], part: str = CONTROL) -> Line:
 def check_clock(offset: float) -> Iterator[Line]:
     """Compare the clocks. ``offset``: the seconds by which this machine is ahead of the control plane."""
     if abs(offset) > CLOCK_TOLERANCE:
-        text = (
-            f"the clock is {duration(abs(offset))} {'ahead of' if offset > 0 else 'behind'} that of the control plane"
-        )
+        text = f"the clock is {rounded_duration(abs(offset))} {'ahead of' if offset > 0 else 'behind'} that of the control plane"
         yield Line(HERE, WARNING, text, mend=SET_CLOCK)
 
 

@@ -58,14 +58,6 @@ def first(details: Sequence[str]) -> tuple[str, ...]:
     return (*details[:MOST_DETAILS], *((f"and {more} more",) if more > 0 else ()))
 
 
-def duration(seconds: float) -> str:
-    """A rough duration for people."""
-    for unit, name in ((DAY, "day"), (HOUR, "hour"), (60.0, "minute")):
-        if seconds >= 1.95 * unit:
-            return counted(round(seconds / unit), name)
-    return counted(round(seconds), "second")
-
-
 def report(part: str, state: str, text: str, problems: Iterable[str], mend: str) -> Iterator[Line]:
     """Yield a line if there are problems. Empty texts are no problems."""
     if details := tuple(filter(None, problems)):

@@ -12,7 +12,8 @@ from typing import Final
 import attrs
 
 from meshd.certs.renewal import Rotation
-from meshd.protocol.messages.health import CONTROL, DAY, ERROR, OK, WARNING, Line, duration
+from meshd.durations import rounded_duration
+from meshd.protocol.messages.health import CONTROL, DAY, ERROR, OK, WARNING, Line
 
 ROOT_SOON: Final = 30 * DAY
 """All proxies must learn a new root before it can sign, so its warning comes early."""
@@ -61,10 +62,10 @@ def check_chain(chain: SigningChain, now: float) -> Iterator[Line]:
     if chain.source != "vault":
         yield _judge(CA, left, CA_SOON, chain.source)
     elif left < Rotation().alarm * (chain.ends - chain.begins):
-        when = f"expires in {duration(left)}" if left > 0 else "has expired"
+        when = f"expires in {rounded_duration(left)}" if left > 0 else "has expired"
         yield Line(CONTROL, ERROR, f"{CA} {when}, and Vault has not renewed it", mend=EXPIRED_HINTS["vault"])
     else:
-        yield Line(CONTROL, OK, f"{CA} is valid for {duration(left)}, and is renewed automatically")
+        yield Line(CONTROL, OK, f"{CA} is valid for {rounded_duration(left)}, and is renewed automatically")
 
 
 def expired(name: str, source: str) -> Line:
@@ -77,6 +78,6 @@ def _judge(name: str, left: float, soon: float, source: str) -> Line:
     if left <= 0:
         return expired(name, source)
     if left >= soon:
-        return Line(CONTROL, OK, f"{name} is valid for {duration(left)}")
-    text = f"{name} expires in {duration(left)}; then all connections in the mesh fail"
+        return Line(CONTROL, OK, f"{name} is valid for {rounded_duration(left)}")
+    text = f"{name} expires in {rounded_duration(left)}; then all connections in the mesh fail"
     return Line(CONTROL, ERROR if left < IMMINENT else WARNING, text, mend=CURES[source])
