@@ -10,9 +10,9 @@ from trio.testing import MockClock
 
 from meshd.app.control.acme import LEASE, SharedHosts, StoredTurn
 from meshd.control.replicas.agreement import SingleControlPlane
-from tests.certs.acme.test_renewer import NAME, Setup, until
+from tests.certs.acme.test_renewer import NAME, Setup, setup, until
 
-__all__ = ["world"]
+__all__ = ["setup"]
 
 
 def turn(state: Path, name: str) -> StoredTurn:
