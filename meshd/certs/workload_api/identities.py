@@ -14,9 +14,7 @@ import attrs
 from meshd.certs.spiffe.svid import Identity
 from meshd.certs.x509.roots import TrustBundle
 from meshd.errors import MeshdError
-from meshd.protocol.messages.node import Entry, Selectors
-
-__all__ = ["Entry", "JwtIdentity", "Keyring", "KeyringSnapshot", "Selectors", "TokenUnavailable"]
+from meshd.protocol.messages.node import Entry
 
 
 @attrs.frozen(eq=False)

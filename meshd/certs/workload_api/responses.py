@@ -16,9 +16,10 @@ import attrs
 
 from meshd.certs.spiffe.id import SCHEME
 from meshd.certs.spiffe.svid import Identity
-from meshd.certs.workload_api.identities import Entry, JwtIdentity, KeyringSnapshot
+from meshd.certs.workload_api.identities import JwtIdentity, KeyringSnapshot
 from meshd.certs.workload_api.messages import SECRETS, WORKLOAD
 from meshd.certs.x509.roots import TrustBundle, der, split_pem
+from meshd.protocol.messages.node import Entry
 
 _BLOCK = re.compile(r"-----BEGIN [A-Z0-9 ]+-----(.+?)-----END", re.DOTALL)
 

@@ -25,7 +25,7 @@ from google.protobuf.message import DecodeError
 from meshd.certs.spiffe.id import SpiffeId
 from meshd.certs.workload_api import responses
 from meshd.certs.workload_api.attestation import NO_IDENTITY, AttestedCaller, check_ready
-from meshd.certs.workload_api.identities import Entry, JwtIdentity, Keyring, KeyringSnapshot, TokenUnavailable
+from meshd.certs.workload_api.identities import JwtIdentity, Keyring, KeyringSnapshot, TokenUnavailable
 from meshd.certs.workload_api.messages import SECRETS, WORKLOAD
 from meshd.certs.workload_api.responses import (
     Found,
@@ -42,6 +42,7 @@ from meshd.errors import IdentityError, MeshdError
 from meshd.net.grpc.calls import Method, ServerCall
 from meshd.net.grpc.wire import CallFailed, Code
 from meshd.net.log_limit import LogLimit
+from meshd.protocol.messages.node import Entry
 
 SECONDS = 1.0
 log = logging.getLogger(__name__)

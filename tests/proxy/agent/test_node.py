@@ -17,7 +17,7 @@ from meshd.app.control.ca import steps_of
 from meshd.certs.authority import Lifetimes, Subject, make_root
 from meshd.certs.jwt.tokens import read_token
 from meshd.certs.spiffe.federation import FederatedTrust, write_federated_roots
-from meshd.certs.workload_api.identities import Entry, KeyringSnapshot, Selectors, TokenUnavailable
+from meshd.certs.workload_api.identities import KeyringSnapshot, TokenUnavailable
 from meshd.certs.x509.crypto import LocalKeyMaker, accept, describe
 from meshd.config.extensions.workload_identity import ProcessSelectors, WorkloadIdentity
 from meshd.config.model.resource import NamedResource
@@ -27,6 +27,7 @@ from meshd.errors import IdentityError, StartError
 from meshd.net.address import Address
 from meshd.net.backoff import Rate
 from meshd.net.memory import MemoryNetwork, StaticResolver
+from meshd.protocol.messages.node import Entry, Selectors
 from meshd.proxy.agent import node_svids
 from meshd.proxy.agent.client import ControlPlaneConnectionStatus
 from meshd.proxy.agent.node import NodeAgent
