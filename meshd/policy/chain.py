@@ -16,7 +16,7 @@ from typing import Any
 import attrs
 
 from meshd.errors import ConfigError
-from meshd.exchange import ForConnections, Named, waits
+from meshd.exchange import ForConnections, Named
 from meshd.policy.authz.filter import ConnectionAuthorization, RequestAuthorization
 from meshd.policy.context import FilterContext
 from meshd.policy.cors import CrossOrigin
@@ -44,16 +44,6 @@ from meshd.protocol.snapshot.filters import (
 from meshd.protocol.snapshot.mixer_rules import MixerRules
 from meshd.protocol.snapshot.tracing import Tracing
 from meshd.telemetry.metrics.prometheus import Registry
-
-__all__ = [
-    "FILTERS",
-    "FilterContext",
-    "FilterRegistration",
-    "Named",
-    "build_connection_filters",
-    "build_filters",
-    "waits",
-]
 
 Factory = Callable[[Any, FilterContext], Any]
 """Creates the filter of a specification; None if it has nothing to do. May raise ``ConfigError``."""

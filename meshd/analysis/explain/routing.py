@@ -27,12 +27,13 @@ from meshd.analysis.explain.decision import (
 )
 from meshd.analysis.explain.request import Call, Protocol, Tls
 from meshd.errors import ProtocolError
-from meshd.exchange import ConnectionInfo, Denial, Exchange, HeadFilter, Reply, namespace_of
+from meshd.exchange import ConnectionInfo, Denial, Exchange, HeadFilter, Named, Reply, namespace_of, waits
 from meshd.net.abc import TlsInfo
 from meshd.net.address import Address
 from meshd.net.http.headers import Headers, RequestHead, ResponseHead
 from meshd.net.http.validation import normalizer
-from meshd.policy.chain import FilterContext, Named, build_connection_filters, build_filters, waits
+from meshd.policy.chain import build_connection_filters, build_filters
+from meshd.policy.context import FilterContext
 from meshd.policy.cors import ALLOW_ORIGIN, ORIGIN, CrossOrigin
 from meshd.protocol.snapshot.chains import VIRTUAL_INBOUND, ConnectionFacts, select_chain, select_listener
 from meshd.protocol.snapshot.filters import Cors, ExternalAuthorization, Fault, FilterSpec, HeaderPolicies, TokenRules
