@@ -14,7 +14,7 @@ from meshd.config.kinds.problems import SYNTAX_ERROR, Level
 from meshd.config.model.findings import CANNOT_BE_READ, Finding, of_loading, of_problem
 from meshd.config.validation.registry import validate
 from meshd.config.yaml.document import Origin
-from meshd.config.yaml.loader import Loaded, Loader
+from meshd.config.yaml.loader import Loader, LoadResult
 from meshd.errors import UNUSABLE, StartError
 from meshd.text import NotText, read_text
 
@@ -98,7 +98,7 @@ def apply_settings(loader: Loader, entries: list[Entry], findings: list[Finding]
     entries.append(Entry(document.key, document, (), math.inf, document.origin.file))
 
 
-def _settings(loader: Loader, text: str, file: str, name: str) -> Loaded:
+def _settings(loader: Loader, text: str, file: str, name: str) -> LoadResult:
     """Settings from a plain file, or from the ConfigMap in which Istio keeps them."""
     for loaded in loader.load(text, file):
         if loaded.key is not None and loaded.key.kind == "ConfigMap":

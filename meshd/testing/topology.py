@@ -14,7 +14,7 @@ from meshd.config.kinds.conversion import suggestion
 from meshd.config.kinds.kubernetes import Service as KubernetesService
 from meshd.config.kinds.networking.destination_rule import DestinationRule
 from meshd.config.kinds.networking.virtual_service import VirtualService
-from meshd.config.model.discovery.kubernetes import known_of, service_account_of
+from meshd.config.model.discovery.kubernetes import known_workload, service_account_of
 from meshd.config.model.discovery.workloads import selects
 from meshd.config.model.hosts import overlaps, resolve, service_host
 from meshd.config.yaml.document import Document
@@ -238,7 +238,7 @@ def _pods(
 ) -> Iterator[tuple[Mapping[str, str], str]]:
     """Labels and service account of the Deployments and similar resources that a Service selects."""
     for document in documents:
-        known = known_of(document) if document.kind in CONTROLLERS and document.namespace == namespace else None
+        known = known_workload(document) if document.kind in CONTROLLERS and document.namespace == namespace else None
         if known is not None and selects(service.selector.items(), known.labels):
             yield known.labels, service_account_of(known.spec)
 

@@ -17,7 +17,7 @@ from meshd.analysis.analyzers.index import HostIndex, IstioHostIndex, WorkloadLo
 from meshd.config.kinds.kubernetes import Secret
 from meshd.config.kinds.problems import Problem
 from meshd.config.model.codes import Code
-from meshd.config.model.discovery.kubernetes import PodFacts
+from meshd.config.model.discovery.kubernetes import WorkloadInventory
 from meshd.config.model.findings import Finding, of_problem
 from meshd.config.model.mesh import Mesh
 from meshd.config.yaml.document import Document, Key
@@ -140,9 +140,9 @@ class AnalyzerContext:
         return {(document.namespace, document.name): document.resource for document in self.all(Secret)}
 
     @cached_property
-    def pods(self) -> PodFacts:
+    def pods(self) -> WorkloadInventory:
         """Pods and resources that create pods, with containers and annotations, as Istio's analyzers see them."""
-        return PodFacts.of(self.documents)
+        return WorkloadInventory.of(self.documents)
 
     @cached_property
     def workloads(self) -> WorkloadLookup:

@@ -32,7 +32,7 @@ from meshd.config.kinds.networking.virtual_service import (
 )
 from meshd.config.kinds.security import MutualTLSMode, PeerAuthentication
 from meshd.config.model import hosts
-from meshd.config.model.discovery.kubernetes import TEMPLATES, known_of
+from meshd.config.model.discovery.kubernetes import TEMPLATES, known_workload
 from meshd.config.model.discovery.services import EXPORT_TO, Port, Service, hidden_host_reason
 from meshd.config.model.discovery.workloads import selects
 from meshd.config.model.hosts import NameIndex, is_wildcard, resolve, service_host
@@ -390,7 +390,7 @@ def number_of(port: Port) -> int:
 
 
 def _workloads_of(document: Document) -> Iterator[DescribedWorkload]:
-    workload = known_of(document)
+    workload = known_workload(document)
     if workload is not None:
         yield DescribedWorkload(
             document.kind, workload.namespace, workload.name, tuple(sorted(workload.labels.items()))

@@ -20,16 +20,16 @@ from meshd.analysis.explain.request import Call, Tls
 from meshd.config.compiler.clusters import rules_of
 from meshd.config.compiler.policies.authn import EffectiveMtlsMode, effective_mtls_mode, peer_authentications_for
 from meshd.config.compiler.policies.selection import telemetries_for
-from meshd.config.compiler.routes.matches import Place, concerns
-from meshd.config.compiler.servers import merged, servers_of
+from meshd.config.compiler.routes.matches import MatchContext, concerns
+from meshd.config.compiler.servers import merge_servers, servers_of
 from meshd.config.compiler.view import targets_of
 from meshd.config.kinds.networking.destination_rule import DestinationRule, TrafficPolicy
 from meshd.config.kinds.networking.virtual_service import HTTPMatchRequest, HTTPRoute, VirtualService
 from meshd.config.kinds.security import MutualTLSMode
-from meshd.config.model.hosts import covers, gateway_name, resolve, visible
+from meshd.config.model.hosts import MESH, covers, gateway_name, resolve, visible
 from meshd.config.model.proxy import GATEWAY, ProxyAttributes
 from meshd.config.model.resource import NamedResource
-from meshd.config.model.routing.rules import MESH, gateways_of
+from meshd.config.model.routing.rules import gateways_of
 from meshd.config.yaml.document import Path, parse_path
 from meshd.protocol.snapshot.cluster import Cluster
 from meshd.protocol.snapshot.matches import Direction
@@ -63,7 +63,7 @@ def omitted_rules(
     present = {(route.origin.resource, route.origin.rule) for route in host.routes}
     # A gateway may listen on another port than its server has. Rules use the server's port.
     named = host.name.rpartition(":")[2]
-    place = Place(
+    place = MatchContext(
         int(named) if named.isdecimal() else port, gateways_here(config, scope), scope.namespace, scope.labels
     )
     rules: list[OmittedRule] = []
@@ -108,7 +108,7 @@ def _is_for(config: MeshConfiguration, rule: NamedResource[VirtualService], host
 
 
 def _omitted(
-    rule: NamedResource[VirtualService], origins: Origins, present: set[tuple[str, int]], place: Place
+    rule: NamedResource[VirtualService], origins: Origins, present: set[tuple[str, int]], place: MatchContext
 ) -> Iterator[OmittedRule]:
     for position, (resource, index) in enumerate(origins):
         if (resource, index) not in present:
@@ -118,14 +118,14 @@ def _omitted(
             )
 
 
-def _why_not_here(http: HTTPRoute, owner: str, place: Place) -> str:
+def _why_not_here(http: HTTPRoute, owner: str, place: MatchContext) -> str:
     here = [each for each in http.match if concerns(each, owner, place)]
     if http.match and not here:
         return "not for this proxy: " + "; ".join(_mismatches(http.match, place))
     return "no request can match it: an earlier rule matches everything, or it has no action"
 
 
-def _mismatches(matches: Iterable[HTTPMatchRequest], place: Place) -> Iterator[str]:
+def _mismatches(matches: Iterable[HTTPMatchRequest], place: MatchContext) -> Iterator[str]:
     for match in matches:
         labels = dict(place.labels)
         if match.port and match.port != place.port:
@@ -141,7 +141,7 @@ def _mismatches(matches: Iterable[HTTPMatchRequest], place: Place) -> Iterator[s
             )
 
 
-def _why_unused(rule: NamedResource[VirtualService], place: Place, winner: str) -> str:
+def _why_unused(rule: NamedResource[VirtualService], place: MatchContext, winner: str) -> str:
     """Why a VirtualService for these hosts has no routes here."""
     bound = gateways_of(rule)
     if not set(bound).intersection(place.gateways):
@@ -343,7 +343,7 @@ def _servers(
     if listener is None:
         return
     scope = proxy.scope
-    found = merged(servers_of(config.mesh.gateways, scope, targets_of(config.mesh, scope)))
+    found = merge_servers(servers_of(config.mesh.gateways, scope, targets_of(config.mesh, scope)))
     placed = found.get((listener.host, listener.port), [])
     name = call.sni or call.host
     matching = [each for each in placed if any(covers(host, name) for _, host in each.hosts)]

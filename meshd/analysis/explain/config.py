@@ -12,13 +12,14 @@ import attrs
 from meshd.analysis.analyzers.istio.annotations import INJECT
 from meshd.analysis.analyzers.istio.injection import AMBIENT, DATAPLANE_MODE, IGNORED_NAMESPACES, INJECTION, REVISION
 from meshd.analysis.explain.decision import ConnectionSecurity, Decision, DecisionStep, RouteTaken
+from meshd.config.compiler.cache import ResultCache
 from meshd.config.compiler.clusters import rules_of
-from meshd.config.compiler.snapshot import ResultCache, compile_snapshot
+from meshd.config.compiler.snapshot import compile_snapshot
 from meshd.config.compiler.view import ProxyView
 from meshd.config.kinds.fields import Map
 from meshd.config.kinds.networking.entries import WorkloadEntry
 from meshd.config.kinds.registry import GATEWAY_API
-from meshd.config.model.discovery.kubernetes import KnownWorkload, PodFacts, known_of, service_account_of
+from meshd.config.model.discovery.kubernetes import KnownWorkload, WorkloadInventory, known_workload, service_account_of
 from meshd.config.model.discovery.services import Service, Source
 from meshd.config.model.discovery.workloads import selects
 from meshd.config.model.gateway_api import infrastructure
@@ -186,7 +187,7 @@ class MeshConfiguration:
     places: ResourcePositions = attrs.field(init=False)
     _cache: ResultCache = attrs.field(factory=ResultCache, init=False)
     _snapshots: dict[ProxyAttributes, Snapshot] = attrs.field(factory=dict, init=False)
-    _pods: PodFacts | None = attrs.field(default=None, init=False)
+    _pods: WorkloadInventory | None = attrs.field(default=None, init=False)
 
     def __attrs_post_init__(self) -> None:
         self.places = ResourcePositions(self.documents)
@@ -220,15 +221,15 @@ class MeshConfiguration:
         found.banned = self.banned
         old, new = ({id(each): each for each in listed} for listed in (self.documents, documents))
         different = [each for one, other in ((old, new), (new, old)) for at, each in one.items() if at not in other]
-        if not any(map(known_of, different)):
+        if not any(map(known_workload, different)):
             found._pods = self.pods
         return found
 
     @property
-    def pods(self) -> PodFacts:
+    def pods(self) -> WorkloadInventory:
         """The workloads in the resources."""
         if self._pods is None:
-            self._pods = PodFacts.of(self.documents)
+            self._pods = WorkloadInventory.of(self.documents)
         return self._pods
 
     def snapshot(self, scope: ProxyAttributes) -> Snapshot:

@@ -83,7 +83,7 @@ def with_excluded_localities(config: MeshConfiguration, scope: ProxyAttributes, 
     if cluster is None or service is None:
         return decision
     compilation = config.compilation(scope)
-    proxy = dict(compilation.views(service)).get(cluster.name)
+    proxy = dict(compilation.localities(service)).get(cluster.name)
     if proxy is None or not proxy.shares:
         return decision
     labels = config.subset_labels(service, cluster.subset, scope) or ()

@@ -21,7 +21,7 @@ from meshd.config.compiler.http import ConnectionSettings, with_grpc_web
 from meshd.config.compiler.inbound import MESH_ALPN, InboundPolicies, SnapshotPart
 from meshd.config.compiler.routes.matches import catches_all
 from meshd.config.compiler.routes.tcp import tcp_route, tls_routes
-from meshd.config.compiler.servers import GatewayServerOnPort, merged, servers_of
+from meshd.config.compiler.servers import GatewayServerOnPort, merge_servers, servers_of
 from meshd.config.compiler.tls import downstream_tls, with_certificate, with_revocation_lists
 from meshd.config.compiler.view import ProxyView, targets_of
 from meshd.config.kinds.networking.proxies import ServerTLSmode
@@ -196,7 +196,7 @@ def compile_gateway(view: ProxyView, inbound_policies: InboundPolicies) -> Snaps
     """The complete configuration of a gateway."""
     mesh, scope = view.mesh, view.scope
     context = _Context(view, inbound_policies, ConnectionSettings.of(view.own_config))
-    by_address = merged(servers_of(mesh.gateways, scope, targets_of(mesh, scope)))
+    by_address = merge_servers(servers_of(mesh.gateways, scope, targets_of(mesh, scope)))
     listeners: list[Listener] = []
     tables: dict[str, RouteTable] = {}
     for (anywhere, port), placed in by_address.items():

@@ -172,7 +172,7 @@ def _translated(number: int, targets: Iterable[Target]) -> int:
     return next(found, number)
 
 
-def merged(placed: Iterable[GatewayServerOnPort]) -> dict[tuple[str, int], list[GatewayServerOnPort]]:
+def merge_servers(placed: Iterable[GatewayServerOnPort]) -> dict[tuple[str, int], list[GatewayServerOnPort]]:
     """Servers by address and port. In a conflict, the first one counts."""
     found: dict[tuple[str, int], list[GatewayServerOnPort]] = {}
     plain: dict[tuple[str, int], GatewayServerOnPort] = {}

@@ -39,7 +39,7 @@ from meshd.config.compiler.locality import (
 )
 from meshd.config.compiler.policies import authn
 from meshd.config.compiler.routes.http import Destinations, compile_routes, destinations_by_host, needs_of
-from meshd.config.compiler.routes.matches import Place
+from meshd.config.compiler.routes.matches import MatchContext
 from meshd.config.compiler.routes.missing import KnownService, known_service
 from meshd.config.compiler.tls import MtlsSupport, mtls_support_of
 from meshd.config.compiler.visibility import scope_for, services_of_gateway, services_of_sidecar
@@ -297,13 +297,13 @@ class ProxyView:
         """The properties of this proxy that the names of services depend on."""
         return Naming(self.scope.namespace, self.mesh.domain)
 
-    def place(self, rule: NamedResource[VirtualService], port: int, gateway: str = MESH) -> Place:
+    def place(self, rule: NamedResource[VirtualService], port: int, gateway: str = MESH) -> MatchContext:
         """The place for which a rule is compiled.
 
         It has no labels if the rule reads none, so that proxies can share the result.
         """
         labels = self.scope.labels if self.memo.call(needs_of, rule, self.mesh.domain).labels else ()
-        return Place(port, (gateway,), self.scope.namespace, labels)
+        return MatchContext(port, (gateway,), self.scope.namespace, labels)
 
     def destinations(self, rule: NamedResource[VirtualService]) -> Destinations:
         """The data about services that a rule needs."""
@@ -393,7 +393,9 @@ class ProxyView:
     def clusters(self, service: Service) -> tuple[Cluster, ...]:
         """All clusters of a service."""
         found = self._clusters(service)
-        least = tuple((name, locality.least) for name, locality in self.views(service) if locality.least is not None)
+        least = tuple(
+            (name, locality.least) for name, locality in self.localities(service) if locality.least is not None
+        )
         if not least or not self._zones.callers:
             return found
         return self.memo.call(with_zones, found, self._zones, least)
@@ -403,7 +405,7 @@ class ProxyView:
             compile_clusters, service, self.destination_rules(service), self.client, self.peers(service)
         )
 
-    def views(self, service: Service) -> tuple[tuple[str, ProxyLocalitySettings], ...]:
+    def localities(self, service: Service) -> tuple[tuple[str, ProxyLocalitySettings], ...]:
         """The proxy's locality settings for those clusters of a service that have any."""
         if not self._uses_locality:
             return ()
@@ -490,7 +492,7 @@ class ProxyView:
             backends,
             subsets,
             self.policies(service.namespace),
-            Caller(self.scope.trust_domain, self.views(service), network_access, node),
+            Caller(self.scope.trust_domain, self.localities(service), network_access, node),
         )
 
     def policies(self, namespace: str) -> tuple[authn.Policy, ...]:

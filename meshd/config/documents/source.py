@@ -14,7 +14,7 @@ from meshd.config.kinds.problems import NO_OBJECT, Level
 from meshd.config.model.findings import Finding, of_loading, of_problem
 from meshd.config.validation.registry import validate
 from meshd.config.yaml.document import Document, Key
-from meshd.config.yaml.loader import Loaded, Loader
+from meshd.config.yaml.loader import Loader, LoadResult
 
 _SLASH = re.compile("/")
 
@@ -127,7 +127,7 @@ def read_entries(loader: Loader, text: bytes | str, file: str, rank: float = WRI
     return tuple(entry_of(loader, loaded, rank) for loaded in loader.load(text, file))
 
 
-def entry_of(loader: Loader, loaded: Loaded, rank: float = WRITTEN) -> Entry:
+def entry_of(loader: Loader, loaded: LoadResult, rank: float = WRITTEN) -> Entry:
     """Validate an object that was read."""
     findings = of_loading(loaded)
     document, refused = loaded.document, loaded.without_resource

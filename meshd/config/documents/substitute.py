@@ -38,7 +38,7 @@ from meshd.config.model.mixer.rules import CHECKING, PERMISSION_DENIED
 from meshd.config.validation.registry import validate
 from meshd.config.validation.selectors import TARGETS
 from meshd.config.yaml.document import Document, Key, Path
-from meshd.config.yaml.loader import ENVELOPE, Loaded, Loader
+from meshd.config.yaml.loader import ENVELOPE, Loader, LoadResult
 from meshd.text import similar_names
 
 SELECTION_FIELDS: Final = ("selector", "targetRef", "targetRefs", "workloadSelector")
@@ -54,7 +54,7 @@ _REFUSING_RULE: Final = re.compile(r"'status': '?[45][0-9][0-9]|'abort'|'externa
 Spec = Mapping[str, Any]
 
 
-def restrictive_policy(loader: Loader, loaded: Loaded) -> Document | None:
+def restrictive_policy(loader: Loader, loaded: LoadResult) -> Document | None:
     """The substitute that applies until the operator corrects a resource; None if there is none."""
     key, value = loaded.key, loaded.value
     if key is None or value is None:
@@ -98,7 +98,7 @@ def _annotations(value: Mapping[str, Any]) -> dict[str, str]:
     return {str(name): _text(each) for name, each in _fields(value["metadata"].get("annotations")).items()}
 
 
-def _plain(loaded: Loaded, spec: Spec) -> Document:
+def _plain(loaded: LoadResult, spec: Spec) -> Document:
     key, value = loaded.key, loaded.value
     assert key is not None
     assert value is not None
@@ -107,7 +107,7 @@ def _plain(loaded: Loaded, spec: Spec) -> Document:
     return attrs.evolve(document, annotations=annotations, marks=loaded.marks, stands_in=True)
 
 
-def _read(loader: Loader, loaded: Loaded, spec: Spec) -> tuple[Document | None, set[Path]]:
+def _read(loader: Loader, loaded: LoadResult, spec: Spec) -> tuple[Document | None, set[Path]]:
     """The substitute with this content if it is valid, and the paths of its errors."""
     key, value = loaded.key, loaded.value
     assert key is not None

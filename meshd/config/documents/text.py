@@ -23,7 +23,7 @@ from meshd.config.extensions.registry import KINDS
 from meshd.config.kinds.fields import Map, Metadata, UntypedResource
 from meshd.config.kinds.registry import kind_of
 from meshd.config.yaml.document import Document, Key, Origin
-from meshd.config.yaml.loader import Loaded, Loader
+from meshd.config.yaml.loader import Loader, LoadResult
 from meshd.config.yaml.parser import parse, parts
 from meshd.durations import format_duration
 from meshd.text import NotText, read_text
@@ -133,7 +133,7 @@ class _ListedTexts:
     """The first line and the text of each document."""
     _lines: dict[int, list[str]] = attrs.field(factory=dict)
 
-    def text_of(self, item: Loaded, document: int) -> str:
+    def text_of(self, item: LoadResult, document: int) -> str:
         """The text of an item as a document of its own; "" if it cannot be cut out of the list."""
         first_line, text = self.documents[document]
         if document not in self._lines:
@@ -200,7 +200,7 @@ def _tidy(part: str) -> str:
     return (part[start.end() :] if start else part).strip("\n") + "\n"
 
 
-def _is_listed(loaded: Loaded, part: str) -> bool:
+def _is_listed(loaded: LoadResult, part: str) -> bool:
     """Whether an object is an item of a ``kind: List``, so that its document contains more."""
     return "List" in part and _value_of(part) != loaded.value
 

@@ -27,7 +27,7 @@ from meshd.config.migration.results import (
 from meshd.config.migration.rules import RuleConverter
 from meshd.config.migration.security import SecurityConverter
 from meshd.config.migration.selectors import MeshWorkloads
-from meshd.config.model.discovery.kubernetes import known_of
+from meshd.config.model.discovery.kubernetes import known_workload
 from meshd.config.model.discovery.services import from_kubernetes
 from meshd.config.model.mixer.rules import Mixer, find
 from meshd.config.model.resource import NamedResource
@@ -83,7 +83,7 @@ def convert(texts: Iterable[Text], *, namespace: str, root_namespace: str) -> Co
             if each.document is None and not each.named and problem.level is Level.ERROR
         ]
         usable = [each.document for each in loaded if each.document is not None]
-        pods += [pod for each in usable if (pod := known_of(each)) is not None]
+        pods += [pod for each in usable if (pod := known_workload(each)) is not None]
         services += [from_kubernetes(each) for each in usable if isinstance(each.resource, KubernetesService)]
         known = {each.origin: each for each in loaded}
         for value, origin in _objects(text):

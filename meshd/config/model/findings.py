@@ -9,7 +9,7 @@ import attrs
 from meshd.config.kinds.problems import Level, Problem
 from meshd.config.model.codes import documentation_url
 from meshd.config.yaml.document import Document, Origin, format_path
-from meshd.config.yaml.loader import Loaded
+from meshd.config.yaml.loader import LoadResult
 from meshd.text import printable
 
 DEFINED_TWICE = "MD0006"
@@ -70,7 +70,7 @@ def of_problem(problem: Problem, document: Document) -> Finding:
     return Finding(problem.code, problem.level, problem.message, str(document.key), origin, format_path(problem.path))
 
 
-def of_loading(loaded: Loaded) -> tuple[Finding, ...]:
+def of_loading(loaded: LoadResult) -> tuple[Finding, ...]:
     """The findings from reading a document."""
     return tuple(
         Finding(

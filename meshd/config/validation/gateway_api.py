@@ -51,7 +51,7 @@ from meshd.config.kinds.gateway_api.routes import (
 )
 from meshd.config.kinds.problems import FIELD_NOT_SUPPORTED, Problem, error, warning
 from meshd.config.model.discovery.services import TOKEN
-from meshd.config.model.gateway_api.conversion import SYSTEM
+from meshd.config.model.gateway_api.backend_tls import SYSTEM
 from meshd.config.model.gateway_api.listeners import ROUTES, WITHOUT_HOSTS, gateway_of_listener_set, route_kinds
 from meshd.config.model.gateway_api.routes import parent_gateway, parent_service
 from meshd.config.model.gateway_api.tls import (

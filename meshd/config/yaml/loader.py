@@ -1,6 +1,6 @@
 """Reads documents from YAML text, and from objects of a Kubernetes API server. Pure.
 
-``Loader`` reads a text and returns a ``Loaded`` for each object in it, in order, whether it is usable or not. It
+``Loader`` reads a text and returns a ``LoadResult`` for each object in it, in order, whether it is usable or not. It
 splits a ``kind: List`` into its items.
 
 A Kubernetes API server sends objects as JSON, so they have no line numbers: their origin is the address of the
@@ -148,7 +148,7 @@ def status_of(kind: Kind, value: dict[str, Any]) -> Map[str, Any]:
 
 
 @attrs.frozen
-class Loaded:
+class LoadResult:
     """One object of a text.
 
     ``document`` is None if the object cannot be used. ``key`` is None if even the identity of the object is unknown.
@@ -221,7 +221,7 @@ class Loader:
         self._settings = SettingsReader(limits)
         self._kinds = {(kind.group, kind.name): kind for kind in (*KINDS, *FOREIGN_KINDS)}
 
-    def load(self, source: bytes | str, file: str) -> tuple[Loaded, ...]:
+    def load(self, source: bytes | str, file: str) -> tuple[LoadResult, ...]:
         """All objects of a text, and all mistakes in it, in order.
 
         Args:
@@ -234,10 +234,10 @@ class Loader:
         found = [loaded for tree in parsed.trees for loaded in self._objects(tree, text)]
         for mistake in parsed.mistakes:
             problem = Problem(SYNTAX_ERROR, Level.ERROR, (), str(mistake))
-            found.append(Loaded(Origin(file, mistake.line, mistake.column), problems=(problem,)))
+            found.append(LoadResult(Origin(file, mistake.line, mistake.column), problems=(problem,)))
         return tuple(sorted(found, key=lambda loaded: (loaded.origin.line, loaded.origin.column)))
 
-    def load_settings(self, source: str, file: str, name: str) -> Loaded:
+    def load_settings(self, source: str, file: str, name: str) -> LoadResult:
         """A file that contains only a MeshConfig or MeshNetworks, as the ConfigMap that would contain it.
 
         Args:
@@ -250,9 +250,9 @@ class Loader:
         origin = Origin(file, 1, 1)
         document = Document.of(resource, SETTINGS_NAME, namespace=SETTINGS_NAMESPACE, origin=origin, marks=marks)
         usable = None if any_error(problems) else document
-        return Loaded(origin, usable, document.key, str(document.key), tuple(condense(problems)), marks)
+        return LoadResult(origin, usable, document.key, str(document.key), tuple(condense(problems)), marks)
 
-    def _objects(self, tree: Tree, text: _Text) -> Iterator[Loaded]:
+    def _objects(self, tree: Tree, text: _Text) -> Iterator[LoadResult]:
         value = tree.value
         if isinstance(value, dict) and is_list(value):
             for index, item in enumerate(value["items"]):
@@ -262,9 +262,9 @@ class Loader:
             return
         yield self._object(value, tree.marks, Origin(text.file, *tree.place), text)
 
-    def _object(self, value: Any, marks: Positions, origin: Origin, text: _Text) -> Loaded:
-        def refused(*problems: Problem, named: str = "") -> Loaded:
-            return Loaded(origin, named=named, problems=problems, marks=marks)
+    def _object(self, value: Any, marks: Positions, origin: Origin, text: _Text) -> LoadResult:
+        def refused(*problems: Problem, named: str = "") -> LoadResult:
+            return LoadResult(origin, named=named, problems=problems, marks=marks)
 
         if problems := hints.object_problems(value):
             return refused(*problems)
@@ -300,9 +300,11 @@ class Loader:
             return self._with_settings(loaded, loaded.document, text)
         return loaded
 
-    def _load_unknown(self, value: dict[str, Any], problem: Problem, marks: Positions, origin: Origin) -> Loaded:
+    def _load_unknown(self, value: dict[str, Any], problem: Problem, marks: Positions, origin: Origin) -> LoadResult:
         """An object of an unknown kind or version. If a protecting kind was meant, it has the key of that kind."""
-        loaded = Loaded(origin, named=name_of(value["kind"], value, self.namespace), problems=(problem,), marks=marks)
+        loaded = LoadResult(
+            origin, named=name_of(value["kind"], value, self.namespace), problems=(problem,), marks=marks
+        )
         candidates = (
             kind
             for kind in self._kinds.values()
@@ -315,7 +317,7 @@ class Loader:
         corrected = {**value, "apiVersion": kind.api_version, "kind": kind.name}
         return attrs.evolve(loaded, key=key_of(kind, value, self.namespace), value=corrected)
 
-    def _with_settings(self, loaded: Loaded, document: Document, text: _Text) -> Loaded:
+    def _with_settings(self, loaded: LoadResult, document: Document, text: _Text) -> LoadResult:
         assert document.marks is not None
         resource, marks, problems = self._settings.read(document.resource, document.marks, text.lines)
         usable = None if any_error(problems) else attrs.evolve(document, resource=resource, marks=marks)
@@ -324,7 +326,7 @@ class Loader:
 
     def _load_known(
         self, kind: Kind, api_version: str, value: dict[str, Any], marks: Positions, origin: Origin
-    ) -> Loaded:
+    ) -> LoadResult:
         problems: list[Problem] = []
         metadata, found = self._converter.structure(value.get("metadata"), Metadata, ("metadata",))
         problems += found
@@ -359,9 +361,9 @@ class Loader:
                 document = None
         problems = condense(redact_secrets(kind, problems))
         named = str(key) if key is not None else name_of(kind.name, value, self.namespace)
-        return Loaded(origin, document, key, named, tuple(problems), marks, without_resource, readable, value)
+        return LoadResult(origin, document, key, named, tuple(problems), marks, without_resource, readable, value)
 
-    def load_again(self, loaded: Loaded, value: dict[str, Any]) -> Loaded:
+    def load_again(self, loaded: LoadResult, value: dict[str, Any]) -> LoadResult:
         """An object with a changed value, at the position of the original.
 
         Args:
@@ -458,7 +460,7 @@ class _TooDeep(Exception):
 class ObjectLoader(Loader):
     """A ``Loader`` for texts that are JSON, with one object each."""
 
-    def load(self, source: bytes | str, file: str) -> tuple[Loaded, ...]:
+    def load(self, source: bytes | str, file: str) -> tuple[LoadResult, ...]:
         """The object of a text, or the reason why it cannot be read.
 
         Args:
@@ -478,8 +480,8 @@ class ObjectLoader(Loader):
         return tuple(self._objects(Tree(value, marks, NOWHERE), _Text(file, source)))
 
 
-def _refused(file: str, message: str) -> tuple[Loaded, ...]:
-    return (Loaded(Origin(file), problems=(Problem(SYNTAX_ERROR, Level.ERROR, (), message),)),)
+def _refused(file: str, message: str) -> tuple[LoadResult, ...]:
+    return (LoadResult(Origin(file), problems=(Problem(SYNTAX_ERROR, Level.ERROR, (), message),)),)
 
 
 def _marks(value: Any, levels: int) -> Node:

@@ -11,7 +11,7 @@ from meshd.config.extensions.registry import KINDS
 from meshd.config.kinds.fields import Map, StringMatch, UntypedResource, freeze, full_name, full_names, look_up
 from meshd.config.kinds.registry import FOREIGN_KINDS, Kind, kind_of
 from meshd.config.model.mesh import Mesh
-from meshd.config.yaml.loader import Loaded, Loader
+from meshd.config.yaml.loader import Loader, LoadResult
 from meshd.protocol.snapshot.matching import without_root
 
 DEPLOYMENT = """\
@@ -29,7 +29,7 @@ status: {replicas: 3}
 """
 
 
-def load(text: str) -> Loaded:
+def load(text: str) -> LoadResult:
     [loaded] = Loader().load(text, "f.yaml")
     return loaded
 

@@ -17,7 +17,7 @@ from meshd.config.kinds.networking.proxies import Gateway
 from meshd.config.kinds.problems import Level
 from meshd.config.kinds.registry import GATEWAY_API, Kind
 from meshd.config.yaml.document import Key
-from meshd.config.yaml.loader import Loaded, Loader, ObjectLoader
+from meshd.config.yaml.loader import Loader, LoadResult, ObjectLoader
 from meshd.config.yaml.parser import Limits, parse
 from tests.config.kinds.test_conversion import SHAPES
 
@@ -290,7 +290,7 @@ EXAMPLES = sorted((Path(__file__).parents[3] / "examples").rglob("*.yaml"))
 PLACE = "kubernetes://default/VirtualService/reviews"
 
 
-def plain(loaded: Loaded) -> object:
+def plain(loaded: LoadResult) -> object:
     """All but the places."""
     document = loaded.document
     return (

@@ -29,7 +29,7 @@ from meshd.config.model.gateway_api.conversion import listeners_of
 from meshd.config.model.gateway_api.listeners import (
     ROUTES,
     UNSERVED_CLASSES,
-    Place,
+    GatewayListener,
     allows,
     gateway_of_listener_set,
     serves_gateway_class,
@@ -77,7 +77,7 @@ GatewayServices = Mapping[tuple[str, str], str]
 KINDS: Final[tuple[type, ...]] = (HTTPRoute, GRPCRoute, TLSRoute, TCPRoute)
 
 
-def served_gateway_listeners(context: AnalyzerContext) -> tuple[Place, ...]:
+def served_gateway_listeners(context: AnalyzerContext) -> tuple[GatewayListener, ...]:
     """The listeners that gateways serve."""
     wanted = (Gateway, ListenerSet, GatewayClass, ReferenceGrant)
     kinds = {kind.__name__: context.all(kind) for kind in (*wanted, *KINDS)}
@@ -105,7 +105,9 @@ def routes(context: AnalyzerContext) -> Iterable[Finding]:
         )
 
 
-def _check_parents(context: AnalyzerContext, document: Document, places: tuple[Place, ...]) -> Iterator[Problem]:
+def _check_parents(
+    context: AnalyzerContext, document: Document, places: tuple[GatewayListener, ...]
+) -> Iterator[Problem]:
     for index, parent in enumerate(document.resource.parentRefs):
         namespace = parent.namespace or document.namespace
         reason = ""
@@ -127,7 +129,7 @@ def _check_parents(context: AnalyzerContext, document: Document, places: tuple[P
 
 
 def _why_unattached(
-    context: AnalyzerContext, document: Document, parent: ParentReference, places: tuple[Place, ...]
+    context: AnalyzerContext, document: Document, parent: ParentReference, places: tuple[GatewayListener, ...]
 ) -> str:
     """Why a route matches no listener of a Gateway or ListenerSet; "" if it matches one, or if this is unknown."""
     key = Key(GATEWAY_API, parent.kind, parent.namespace or document.namespace, parent.name)

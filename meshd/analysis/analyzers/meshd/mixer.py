@@ -15,7 +15,7 @@ from meshd.config.model.losses.loss import Loss
 from meshd.config.model.mixer.adapters import RemoteAdapterIndex
 from meshd.config.model.mixer.rules import (
     OF_MIXER,
-    TELLING,
+    REPORTING,
     HandlerOrInstance,
     Mixer,
     accepts_instance,
@@ -56,7 +56,7 @@ def ineffective_mixer_actions(context: AnalyzerContext) -> Iterable[Finding]:
             ]
             checks = any(is_broken_check(mixer, action.handler, each, document.namespace) for each in action.instances)
             for what, name, known, path in named:
-                if name.split(".")[1:2] and name.split(".")[1] in TELLING:
+                if name.split(".")[1:2] and name.split(".")[1] in REPORTING:
                     # This kind only reports requests. Another finding says that it has no effect.
                     continue
                 if find(known, name, document.namespace) is not None:

@@ -29,9 +29,9 @@ from meshd.config.model.discovery.workloads import (
     from_document,
 )
 from meshd.config.model.findings import Finding
-from meshd.config.model.hosts import visible
+from meshd.config.model.hosts import MESH, visible
 from meshd.config.model.resource import NamedResource
-from meshd.config.model.routing.rules import MESH, gateways_of
+from meshd.config.model.routing.rules import gateways_of
 from meshd.config.yaml.document import Document, Path
 
 SERVICE_WITHOUT_ENDPOINTS: Final = Code(

@@ -31,7 +31,7 @@ from meshd.config.kinds.security import AuthorizationPolicy, MutualTLSMode
 from meshd.config.model.codes import Code
 from meshd.config.model.discovery.services import Port, Service, Source
 from meshd.config.model.findings import Finding
-from meshd.config.model.gateway_api.conversion import ResolvedPolicyTarget, resolve_policy_targets
+from meshd.config.model.gateway_api.backend_tls import ResolvedPolicyTarget, resolve_policy_targets
 from meshd.config.model.hosts import NameIndex, is_wildcard
 from meshd.config.model.routing.rules import DestinationRules
 from meshd.config.yaml.document import Document, Path

@@ -25,8 +25,9 @@ from meshd.app.settings import MeshFiles
 from meshd.certs.spiffe.id import SpiffeId
 from meshd.certs.spiffe.svid import IdentitySource, Secret
 from meshd.certs.storage import SecretMaterial
+from meshd.config.compiler.cache import ResultCache
 from meshd.config.compiler.policies.selection import policies_in_other_namespaces
-from meshd.config.compiler.snapshot import ResultCache, compile_snapshot
+from meshd.config.compiler.snapshot import compile_snapshot
 from meshd.config.documents.directory import DirectoryStore
 from meshd.config.documents.merge import EffectiveSourceSet, Merged, apply_source_set, combine
 from meshd.config.documents.version import Change

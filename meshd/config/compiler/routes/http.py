@@ -17,7 +17,14 @@ from typing import Final
 import attrs
 
 from meshd.config.compiler import names
-from meshd.config.compiler.routes.matches import ANY_PATH, Place, catches_all, concerns, route_match, string_match
+from meshd.config.compiler.routes.matches import (
+    ANY_PATH,
+    MatchContext,
+    catches_all,
+    concerns,
+    route_match,
+    string_match,
+)
 from meshd.config.compiler.routes.missing import INVALID_REFERENCES, KnownService, missing_reason
 from meshd.config.kinds.fields import Percent as ApiPercent
 from meshd.config.kinds.networking.virtual_service import (
@@ -348,7 +355,9 @@ def needs_of(rule: NamedResource[VirtualService], domain: str) -> Needs:
     return Needs(destination_hosts(rule, domain), reads_labels(rule))
 
 
-def compile_routes(rule: NamedResource[VirtualService], place: Place, destinations: Destinations) -> tuple[Route, ...]:
+def compile_routes(
+    rule: NamedResource[VirtualService], place: MatchContext, destinations: Destinations
+) -> tuple[Route, ...]:
     """The routes of a VirtualService for one port of one proxy, in order, up to the first that matches everything.
 
     The result is empty if none of its rules applies to this proxy and port: then the host is served as if it had no
@@ -386,7 +395,7 @@ def _without_cluster(route: Route) -> Route:
 
 
 def _route(
-    http: HTTPRoute, match: HTTPMatchRequest | None, owner: str, place: Place, destinations: Destinations
+    http: HTTPRoute, match: HTTPMatchRequest | None, owner: str, place: MatchContext, destinations: Destinations
 ) -> Route | None:
     matched = RouteMatch() if match is None else route_match(match, tokens=place.gateways != (MESH,))
     if matched is None:
@@ -427,7 +436,7 @@ def _response_route(
     return Route(name, match, action, filters, request_headers=changed.request, response_headers=changed.response)
 
 
-def _forward(http: HTTPRoute, owner: str, place: Place, destinations: Destinations) -> Forward:
+def _forward(http: HTTPRoute, owner: str, place: MatchContext, destinations: Destinations) -> Forward:
     clusters = _clusters(http, owner, place, destinations)
     hashed = len(clusters) == 1 and clusters[0].cluster in destinations.hashed
     return Forward(
@@ -451,7 +460,9 @@ def _session(http: HTTPRoute, owner: str, destinations: Destinations) -> Session
     return next((sessions[host] for host in hosts if host in sessions), None)
 
 
-def _clusters(http: HTTPRoute, owner: str, place: Place, destinations: Destinations) -> tuple[WeightedCluster, ...]:
+def _clusters(
+    http: HTTPRoute, owner: str, place: MatchContext, destinations: Destinations
+) -> tuple[WeightedCluster, ...]:
     routed = http.route
     if len(routed) == 1:
         return (WeightedCluster(destinations.cluster(routed[0].destination, owner, place.port)),)
@@ -467,7 +478,7 @@ def _clusters(http: HTTPRoute, owner: str, place: Place, destinations: Destinati
     return tuple(found)
 
 
-def _mirrors(http: HTTPRoute, owner: str, place: Place, destinations: Destinations) -> tuple[Mirror, ...]:
+def _mirrors(http: HTTPRoute, owner: str, place: MatchContext, destinations: Destinations) -> tuple[Mirror, ...]:
     found = []
     if http.mirror is not None:
         share = http.mirrorPercentage

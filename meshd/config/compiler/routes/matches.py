@@ -22,7 +22,7 @@ ANY_PATH = StringMatch(MatchKind.PREFIX, "/")
 
 
 @attrs.frozen
-class Place:
+class MatchContext:
     """The properties of the proxy that rules can use.
 
     ``gateways`` is ``("mesh",)`` for a sidecar, else the gateway's ``ns/name``.
@@ -47,7 +47,7 @@ class SourceMatchFields(Protocol):
     def sourceNamespace(self) -> str: ...  # noqa: N802 - Istio's spelling
 
 
-def concerns(match: SourceMatchFields, owner: str, place: Place) -> bool:
+def concerns(match: SourceMatchFields, owner: str, place: MatchContext) -> bool:
     """Whether a match applies to this proxy and port. If it names gateways, only they count."""
     if match.port and match.port != place.port:
         return False
@@ -59,7 +59,7 @@ def concerns(match: SourceMatchFields, owner: str, place: Place) -> bool:
     return match.sourceNamespace in {"", place.namespace}
 
 
-def concerns_connection(match: SourceMatchFields, owner: str, place: Place) -> bool:
+def concerns_connection(match: SourceMatchFields, owner: str, place: MatchContext) -> bool:
     """Whether a match of a tls or tcp rule applies.
 
     Unlike in http rules, the gateways are checked in addition to the other fields, and for a gateway the labels of

@@ -11,7 +11,7 @@ from typing import Final
 import attrs
 
 from meshd.config.compiler.routes.http import Destinations
-from meshd.config.compiler.routes.matches import Place, concerns_connection
+from meshd.config.compiler.routes.matches import MatchContext, concerns_connection
 from meshd.config.kinds.networking.virtual_service import (
     L4MatchAttributes,
     RouteDestination,
@@ -34,7 +34,9 @@ class SniRoute:
     proxy: TcpProxy
 
 
-def tls_routes(rule: NamedResource[VirtualService], place: Place, destinations: Destinations) -> Iterator[SniRoute]:
+def tls_routes(
+    rule: NamedResource[VirtualService], place: MatchContext, destinations: Destinations
+) -> Iterator[SniRoute]:
     """The tls rules of a VirtualService for one port of one proxy, in order."""
     bound = BoundVirtualService(rule, place, destinations)
     for index, tls in enumerate(rule.resource.tls):
@@ -43,7 +45,7 @@ def tls_routes(rule: NamedResource[VirtualService], place: Place, destinations: 
                 yield SniRoute(match.sniHosts, bound.proxy(tls.route, "tls", index, number))
 
 
-def tcp_route(rule: NamedResource[VirtualService], place: Place, destinations: Destinations) -> TcpProxy | None:
+def tcp_route(rule: NamedResource[VirtualService], place: MatchContext, destinations: Destinations) -> TcpProxy | None:
     """The first tcp rule of a VirtualService that applies to this proxy and port."""
     bound = BoundVirtualService(rule, place, destinations)
     for index, tcp in enumerate(rule.resource.tcp):
@@ -57,7 +59,7 @@ class BoundVirtualService:
     """A VirtualService for a service's connections, with the proxy and port for which it is compiled."""
 
     rule: NamedResource[VirtualService]
-    place: Place
+    place: MatchContext
     destinations: Destinations
 
     def proxy(self, routed: tuple[RouteDestination, ...], section: str, index: int, match: int = -1) -> TcpProxy:

@@ -91,15 +91,15 @@ class KnownWorkload:
 
 
 @attrs.frozen(eq=False)
-class PodFacts:
+class WorkloadInventory:
     """The known workloads."""
 
     everything: tuple[KnownWorkload, ...]
 
     @classmethod
-    def of(cls, documents: Iterable[Document]) -> PodFacts:
+    def of(cls, documents: Iterable[Document]) -> WorkloadInventory:
         """Collect the workloads of all documents."""
-        found = [known for document in documents if (known := known_of(document)) is not None]
+        found = [known for document in documents if (known := known_workload(document)) is not None]
         if not any(selects((("istio", "ingressgateway"),), each.labels) for each in found):
             spec = Map({"serviceAccountName": GATEWAY_ACCOUNT})
             found.append(KnownWorkload(GATEWAY_NAMESPACE, "istio-ingressgateway", GATEWAY_LABELS, spec=spec))
@@ -141,7 +141,7 @@ class PodFacts:
         return found
 
 
-def known_of(document: Document) -> KnownWorkload | None:
+def known_workload(document: Document) -> KnownWorkload | None:
     """The workload that a document or its template describes; None if it describes none."""
     resource = document.resource
     if isinstance(resource, WorkloadEntry):

@@ -79,7 +79,7 @@ def accepted_kinds(listener: Listener) -> frozenset[str]:
 
 
 @attrs.frozen(eq=False)
-class Place:
+class GatewayListener:
     """A listener and its context."""
 
     gateway: Document
@@ -171,7 +171,7 @@ def attachable_listeners(
     classes: Iterable[Document],
     namespaces: Mapping[str, Labels],
     grants: Grants,
-) -> tuple[Place, ...]:
+) -> tuple[GatewayListener, ...]:
     """All listeners to which routes can be attached.
 
     Args:
@@ -182,7 +182,7 @@ def attachable_listeners(
         grants: The ReferenceGrants.
     """
     controllers = {each.name: each.resource for each in classes}
-    found: list[Place] = []
+    found: list[GatewayListener] = []
     for document in gateways:
         if serves_gateway_class(document.resource, controllers):
             found += _places(document, merge_listener_sets(document, sets, namespaces).accepted, namespaces, grants)
@@ -271,7 +271,7 @@ def _can_share_port(one: Listener, other: Listener) -> bool:
 
 def _places(
     gateway: Document, written: Sequence[tuple[Document, int]], namespaces: Mapping[str, Labels], grants: Grants
-) -> Iterator[Place]:
+) -> Iterator[GatewayListener]:
     certificate = backend_certificate(gateway, grants)
     listeners: list[Listener] = [owner.resource.listeners[index] for owner, index in written]
     for at, ((owner, index), listener) in enumerate(zip(written, listeners, strict=True)):
@@ -286,7 +286,7 @@ def _places(
             if other != at and each.port == listener.port and _can_share_port(each, listener)
         )
         allowed = _allowed(listener.allowedRoutes, owner.namespace, namespaces)
-        yield Place(gateway, owner, index, allowed, tls, other_hosts, certificate, usable)
+        yield GatewayListener(gateway, owner, index, allowed, tls, other_hosts, certificate, usable)
 
 
 def _allowed(allowed: AllowedRoutes, own: str, namespaces: Mapping[str, Labels]) -> frozenset[str] | None:

@@ -26,7 +26,7 @@ from meshd.config.kinds.networking.virtual_service import (
 from meshd.config.kinds.registry import NETWORKING
 from meshd.config.model.gateway_api.backends import Backends, Referrer
 from meshd.config.model.gateway_api.http_routes import Rule, at_port, http_rules, in_order
-from meshd.config.model.gateway_api.listeners import ATTACHABLE, Place
+from meshd.config.model.gateway_api.listeners import ATTACHABLE, GatewayListener
 from meshd.config.model.hosts import MESH, covers, narrower, service_host
 from meshd.config.model.resource import NamedResource
 from meshd.config.yaml.document import Document
@@ -68,7 +68,7 @@ def parent_gateway(parent: ParentReference) -> bool:
     return parent.group == GROUP and parent.kind in ATTACHABLE
 
 
-def attached_listeners(route: Document, places: Iterable[Place]) -> tuple[Place, ...]:
+def attached_listeners(route: Document, places: Iterable[GatewayListener]) -> tuple[GatewayListener, ...]:
     """The listeners that a route is attached to, each once."""
     parents = [each for each in route.resource.parentRefs if parent_gateway(each)]
     anywhere = route.resource.useDefaultGateways is DefaultScope.ALL
@@ -91,7 +91,7 @@ def is_default_gateway(gateway: Document) -> bool:
 
 
 def gateway_http_virtual_services(
-    routes: Iterable[Document], places: tuple[Place, ...], backends: Backends
+    routes: Iterable[Document], places: tuple[GatewayListener, ...], backends: Backends
 ) -> Iterator[NamedResource[VirtualService]]:
     """The VirtualServices of gateways for HTTPRoutes and GRPCRoutes, the oldest first: one for each listener and host."""
     found: dict[tuple[str, str], VirtualServiceBuilder] = {}
@@ -116,7 +116,7 @@ def gateway_http_virtual_services(
 
 
 def gateway_tcp_virtual_services(
-    routes: Iterable[Document], places: tuple[Place, ...], backends: Backends
+    routes: Iterable[Document], places: tuple[GatewayListener, ...], backends: Backends
 ) -> Iterator[NamedResource[VirtualService]]:
     """The VirtualServices of gateways for TLSRoutes and TCPRoutes, the oldest first."""
     for document in routes:
@@ -128,7 +128,7 @@ def gateway_tcp_virtual_services(
                 )
 
 
-def _gateway_stream(document: Document, place: Place, backends: Backends) -> VirtualService | None:
+def _gateway_stream(document: Document, place: GatewayListener, backends: Backends) -> VirtualService | None:
     referrer = Referrer(document.kind, document.namespace, document.name)
     hosts = ["*"]
     if document.kind == "TLSRoute":

@@ -65,7 +65,7 @@ TEMPLATES: Final[Mapping[str, type]] = {
     "logentry": LogEntry,
 }
 """Adapters and templates by name; the names are also those of their kinds."""
-TELLING: Final = frozenset(
+REPORTING: Final = frozenset(
     [
         "bypass",
         "circonus",
@@ -176,7 +176,7 @@ def find(parts: Iterable[HandlerOrInstance], reference: str, namespace: str) -> 
 
 def unusable(path: Path, what: str, name: str, known: Iterable[str]) -> Problem:
     """The finding for an adapter or template that meshd does not support."""
-    if name in TELLING:
+    if name in REPORTING:
         why = f"meshd does not support Mixer's {what} {name}: it has no effect; proxies have Istio's metrics and access logs"
         return warning(path, why, code=FIELD_NOT_SUPPORTED)
     if name in ENFORCING:

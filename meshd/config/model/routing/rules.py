@@ -17,16 +17,6 @@ from meshd.config.model.hosts import MESH, NameIndex, gateway_name, is_wildcard,
 from meshd.config.model.mesh import Mesh
 from meshd.config.model.resource import NamedResource
 
-__all__ = [
-    "MESH",
-    "DestinationRules",
-    "HostIndex",
-    "VisibleVirtualService",
-    "gateway_name",
-    "gateways_of",
-    "virtual_services",
-]
-
 Rule = TypeVar("Rule")
 
 

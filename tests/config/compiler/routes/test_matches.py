@@ -4,14 +4,14 @@ from __future__ import annotations
 
 import pytest
 
-from meshd.config.compiler.routes.matches import Place, catches_all, concerns, route_match, string_match
+from meshd.config.compiler.routes.matches import MatchContext, catches_all, concerns, route_match, string_match
 from meshd.config.kinds.fields import Map
 from meshd.config.kinds.fields import StringMatch as Api
 from meshd.config.kinds.networking.virtual_service import HTTPMatchRequest
 from meshd.protocol.snapshot.matches import HeaderMatch, MatchKind, StringMatch
 from meshd.protocol.snapshot.route import RouteMatch
 
-PLACE = Place(80, ("mesh",), "client", (("app", "a"), ("version", "v1")))
+PLACE = MatchContext(80, ("mesh",), "client", (("app", "a"), ("version", "v1")))
 
 
 @pytest.mark.parametrize(
@@ -35,7 +35,7 @@ def test_concerns(match: HTTPMatchRequest, *, expected: bool) -> None:
 
 
 def test_a_gateway_is_named_by_its_namespace() -> None:
-    at_gateway = Place(80, ("owner/gw",), "istio-system", ())
+    at_gateway = MatchContext(80, ("owner/gw",), "istio-system", ())
     assert concerns(HTTPMatchRequest(gateways=("gw",)), "owner", at_gateway)
     assert not concerns(HTTPMatchRequest(gateways=("gw",)), "other", at_gateway)
 

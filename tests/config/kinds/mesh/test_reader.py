@@ -14,7 +14,7 @@ from meshd.config.kinds.mesh.config import (
 )
 from meshd.config.kinds.mesh.providers import BUILT_IN, ExtensionProvider, all_providers
 from meshd.config.kinds.problems import Level
-from meshd.config.yaml.loader import Loaded, Loader
+from meshd.config.yaml.loader import Loader, LoadResult
 
 CONFIG_MAP = """\
 apiVersion: v1
@@ -36,12 +36,12 @@ data:
 """
 
 
-def load(text: str, loader: Loader | None = None) -> Loaded:
+def load(text: str, loader: Loader | None = None) -> LoadResult:
     [loaded] = (loader or Loader()).load(text, "istio.yaml")
     return loaded
 
 
-def problem_lines(loaded: Loaded) -> list[str]:
+def problem_lines(loaded: LoadResult) -> list[str]:
     return [f"{loaded.origin_of(problem)} {problem.level.lower()} {problem.text}" for problem in loaded.problems]
 
 

@@ -36,7 +36,7 @@ from meshd.config.kinds.problems import Level, Problem
 from meshd.config.model import hosts
 from meshd.config.model.codes import Code
 from meshd.config.model.findings import Finding
-from meshd.config.model.routing.rules import MESH, gateway_name
+from meshd.config.model.hosts import MESH, gateway_name
 from meshd.config.yaml.document import Document, Path
 from meshd.errors import ConfigError
 from meshd.protocol.snapshot.regex import full_match

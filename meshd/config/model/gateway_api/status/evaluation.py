@@ -22,12 +22,13 @@ from meshd.config.kinds.gateway_api.gateway import Listener
 from meshd.config.kinds.gateway_api.references import LocalObjectReference, ParentReference
 from meshd.config.kinds.registry import GATEWAY_API, NETWORKING
 from meshd.config.model.gateway_api.annotations import CONFIG_MAP
+from meshd.config.model.gateway_api.backend_tls import ResolvedPolicyTarget, resolve_policy_targets
 from meshd.config.model.gateway_api.backends import Grants, Reference, Referrer, Target
-from meshd.config.model.gateway_api.conversion import ResolvedPolicyTarget, parents_of, resolve_policy_targets
+from meshd.config.model.gateway_api.conversion import parents_of
 from meshd.config.model.gateway_api.features import SUPPORTED_FEATURES
 from meshd.config.model.gateway_api.listeners import (
     ROUTES,
-    Place,
+    GatewayListener,
     accepted_kinds,
     allows,
     gateway_of_listener_set,
@@ -159,7 +160,7 @@ def refused(reason: str, message: str) -> Condition:
     return Condition("Accepted", reason, message, holds=False)
 
 
-def accepted_by(places: Iterable[Place], route: Document, parent: ParentReference) -> Condition:
+def accepted_by(places: Iterable[GatewayListener], route: Document, parent: ParentReference) -> Condition:
     """The condition of a route for one parent. It is accepted if any listener of the parent accepts it."""
     why = min((not_attached_reason(place, route, parent) for place in places), key=REASON_ORDER.index)
     if not why:
@@ -167,7 +168,7 @@ def accepted_by(places: Iterable[Place], route: Document, parent: ParentReferenc
     return refused(why, MESSAGES[why].format(kind=route.kind, namespace=route.namespace))
 
 
-def not_attached_reason(place: Place, route: Document, parent: ParentReference) -> str:
+def not_attached_reason(place: GatewayListener, route: Document, parent: ParentReference) -> str:
     """The reason why a route is not attached to a listener; "" if it is attached."""
     if parent.port not in {None, place.listener.port} or parent.sectionName not in {None, "", place.listener.name}:
         return NO_PARENT
@@ -318,7 +319,7 @@ class _Evaluator:
         self._labels = {each.name: each.labels for each in others.get("Namespace", ())}
         self._sets = kinds.get("ListenerSet", ())
         self._grants = Grants(kinds.get("ReferenceGrant", ()))
-        self._places: dict[tuple[str, str, str], list[Place]] = {}
+        self._places: dict[tuple[str, str, str], list[GatewayListener]] = {}
         for place in parents_of(kinds, others.get("Namespace", ())):
             owner = place.owner
             # Istio does not report listeners of a ListenerSet that cannot be served.
@@ -413,7 +414,7 @@ class _Evaluator:
         ]
 
     @staticmethod
-    def _is_attached(route: Document, place: Place | None) -> bool:
+    def _is_attached(route: Document, place: GatewayListener | None) -> bool:
         if place is None:
             return False
         owner = (place.owner.kind, place.owner.namespace, place.owner.name)
