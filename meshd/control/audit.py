@@ -4,8 +4,7 @@ The file is append-only, has the mode 0600, and is flushed after each line. A li
 node, the action, the serial number, and the reason for the decision. It never contains a key, a token or a request.
 If the audit log cannot be written, the action is rejected, so that nothing is signed without a record.
 
-This module also lists the certificates that are still valid. This is only necessary for a ban, which is rare.
-Therefore no separate list is kept.
+Bans need the certificates that are still valid. They are rare, so they read the log, and no separate list is kept.
 """
 
 from __future__ import annotations

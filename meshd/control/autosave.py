@@ -2,14 +2,22 @@
 
 from __future__ import annotations
 
+import json
 import logging
 import math
 from collections.abc import Callable
+from pathlib import Path
+from typing import TypeVar
 
 import trio
 
+from meshd.certs import files
+from meshd.errors import ConfigError
+from meshd.protocol.snapshot.codec import Codecs
+
 log = logging.getLogger(__name__)
 
+T = TypeVar("T")
 SECONDS = 1.0
 RETRY_INTERVAL = 5 * SECONDS
 """Time between two attempts when the disk rejects a write."""
@@ -17,6 +25,21 @@ SAVE_INTERVAL = 0.2 * SECONDS
 """Time between a change and the write, and between two writes."""
 SAVE_SHARE = 20
 """After a slow write, the next one starts after this multiple of its duration."""
+
+
+def load_json(path: Path, kind: type[T], limit: int, warning: str, *, lenient: bool = False) -> T | None:
+    """Read a saved value. Return None if there is no file, or log the warning if the file cannot be used."""
+    try:
+        data = files.read(path, limit=limit)
+        return None if data is None else Codecs(lenient=lenient).of(kind).read(json.loads(data), "")
+    except (OSError, ValueError, RecursionError, ConfigError) as error:
+        log.warning(warning, extra={"file": str(path), "error": str(error)})
+        return None
+
+
+def save_json(path: Path, kind: type[T], value: T) -> None:
+    """Write a value for ``load_json``. Raises OSError."""
+    files.write(path, json.dumps(Codecs().of(kind).write(value)).encode())
 
 
 async def keep_saved(changed: Callable[[], trio.Event], save: Callable[[], None], what: str) -> None:

@@ -49,11 +49,15 @@ class Client:
     def __init__(self, control: ControlRig, identity: Identity | None = None, network: Network | None = None) -> None:
         holder = IdentityHolder(identity)
         clock = control.clock
-        world = AgentDependencies(network or control.network, StaticResolver({}), Random(1), LocalKeyMaker(), clock)
+        context = AgentDependencies(network or control.network, StaticResolver({}), Random(1), LocalKeyMaker(), clock)
         trust = BootstrapTrust(control.authority.bundle.pem, "cluster.local")
         contexts = TlsContexts(holder, wall_clock=clock)
         self.channel = Channel(
-            ControlPlaneFailover((CONTROL,)), world, contexts, AgentLimits(), trust=lambda: None if identity else trust
+            ControlPlaneFailover((CONTROL,)),
+            context,
+            contexts,
+            AgentLimits(),
+            trust=lambda: None if identity else trust,
         )
 
     async def ask(self, method: str, path: str, body: object = b"", **headers: str) -> Answer:

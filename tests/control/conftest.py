@@ -13,7 +13,7 @@ from tests.proxy.agent.rig import Clock, ControlRig, snapshot
 
 @pytest.fixture
 async def control(tmp_path: Path, nursery: trio.Nursery) -> ControlRig:
-    rig = ControlRig(MemoryNetwork(), tmp_path / "control", Clock())
-    await rig.start(nursery)
-    rig.publish(reviews=snapshot("one"), ratings=snapshot("for-ratings"))
-    return rig
+    control_plane = ControlRig(MemoryNetwork(), tmp_path / "control", Clock())
+    await control_plane.start(nursery)
+    control_plane.publish(reviews=snapshot("one"), ratings=snapshot("for-ratings"))
+    return control_plane

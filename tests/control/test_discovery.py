@@ -37,9 +37,9 @@ def test_written_and_found(tmp_path: Path) -> None:
 def test_one_of_a_newer_release_is_understood_and_ours_by_the_first(tmp_path: Path) -> None:
     mine = make()
     discovery.write(tmp_path, mine)
-    said = json.loads((tmp_path / discovery.FILE).read_text())
-    assert set(said) == {"url", "trust_domain", "bundle", "secret", "pid", "started", "console", "state"}
-    (tmp_path / discovery.FILE).write_text(json.dumps({**said, "later": 1}))
+    content = json.loads((tmp_path / discovery.FILE).read_text())
+    assert set(content) == {"url", "trust_domain", "bundle", "secret", "pid", "started", "console", "state"}
+    (tmp_path / discovery.FILE).write_text(json.dumps({**content, "later": 1}))
     assert discovery.find(tmp_path) == mine
 
 

@@ -29,13 +29,12 @@ from meshd.config.model.mesh import Mesh
 from meshd.config.model.proxy import ProxyAttributes
 from meshd.config.model.secrets import find_secret
 from meshd.control import discovery
-from meshd.control.api.context import ApiContext
+from meshd.control.api.context import ApiContext, OrderedCertificates
 from meshd.control.api.operator.credentials import OPERATORS, Access, OperatorStore
 from meshd.control.api.proxy.nodes import NodeAgentApi
 from meshd.control.api.requests import Handler
 from meshd.control.api.server import ControlApi
 from meshd.control.audit import AuditLog
-from meshd.control.ca.acme import OrderedCertificates
 from meshd.control.ca.attestation import AttestationMethods, NodeAttestation, Review
 from meshd.control.ca.authority import Authority
 from meshd.control.ca.bundle import BundleEndpoint

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Iterable
+from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 
 import attrs
 
@@ -11,7 +11,6 @@ from meshd.config.model.proxy import ProxyAttributes
 from meshd.control.api.operator.credentials import Access
 from meshd.control.api.proxy.handlers import PollLimits, SecretLookup
 from meshd.control.api.requests import Refusal, Routes
-from meshd.control.ca.acme import OrderedCertificates
 from meshd.control.ca.authority import Authority
 from meshd.control.ca.issuer import Issuer, Review
 from meshd.control.ca.tokens import TokenStore
@@ -25,7 +24,8 @@ from meshd.control.sources.sidecars.workloads import Workload
 from meshd.control.store.apply import ConfigurationChanger
 from meshd.net.backoff import Rate
 from meshd.protocol.messages.health import HealthResponse
-from meshd.protocol.messages.proxy import MAX_MESSAGE, NodeStatus
+from meshd.protocol.messages.proxy import MAX_MESSAGE, NodeStatus, SecretResponse
+from meshd.protocol.snapshot.encoder import Half
 from meshd.protocol.snapshot.formats import FIRST
 
 SECONDS = 1.0
@@ -50,12 +50,24 @@ async def _no_checks(_identity: str) -> HealthResponse:
 
 @attrs.define(eq=False)
 class HealthChecks:
-    """``app/control`` sets these functions when it has created the parts to check."""
+    """The control plane sets these functions when it has created the parts to check."""
 
     answer: Callable[[str], Awaitable[HealthResponse]] = _no_checks
     """Runs all checks for a SPIFFE ID, or for an operator ("")."""
     webhooks: Callable[[], str] = str
     """Returns why the webhook configurations of the cluster cannot be updated."""
+
+
+@attrs.define(eq=False)
+class OrderedCertificates:
+    """The certificates of gateways that the control plane orders itself. With ``--acme``, it sets these functions."""
+
+    add: Callable[[Half, ProxyAttributes], Half] = lambda half, _scope: half
+    """Adds them to a proxy's own part of its configuration."""
+    secret: Callable[[str], SecretResponse | None] = lambda _name: None
+    """Returns a certificate by its name in the configuration."""
+    rows: Callable[[], Sequence[Mapping[str, str]]] = tuple
+    """Returns one row for each host, for operators."""
 
 
 @attrs.frozen

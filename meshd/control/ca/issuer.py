@@ -240,7 +240,6 @@ class ControlIdentity:
     # Only an operator can replace an expired CA, so more frequent attempts would not help.
     _rotation: Rotation = Rotation(retry_expired=Rotation().retry_most)
     _ttl: float = 0.0
-    # All mutable state.
     current: Identity | None = attrs.field(default=None, init=False)
 
     def renew(self) -> None:

@@ -48,7 +48,7 @@ function morph(old, fresh) {
   let place = old.firstChild;
   for (const child of [...fresh.childNodes]) {
     let found = child.dataset?.key ? keyed.get(child.dataset.key) : place;
-    if (!found || !alike(found, child)) {
+    if (!found || !sameElement(found, child)) {
       old.insertBefore(child, place);
       continue;
     }
@@ -69,7 +69,7 @@ function morph(old, fresh) {
   }
 }
 
-const alike = (one, other) => one.nodeName === other.nodeName && one.dataset?.key === other.dataset?.key;
+const sameElement = (one, other) => one.nodeName === other.nodeName && one.dataset?.key === other.dataset?.key;
 
 function sameAttributes(old, fresh) {
   for (const { name } of [...old.attributes]) {

@@ -2,7 +2,7 @@
 
 import { ask, Trouble } from "./api.js";
 import { h, named, renew } from "./dom.js";
-import { failed, told } from "./parts.js";
+import { failed, withCode } from "./parts.js";
 
 const METHODS = ["GET", "POST", "PUT", "PATCH", "DELETE", "HEAD", "OPTIONS"];
 const VERDICTS = {
@@ -33,7 +33,7 @@ export function explain({ query }, { signal: closed }) {
     try {
       const body = { calls: [question()], rows: { verbose: asked.verbose !== null } };
       const [answer] = await ask("debug/explain", { body, signal: closed });
-      renew(result, story(answer));
+      renew(result, explanationView(answer));
     } catch (error) {
       if (closed.aborted) return;
       if (!(error instanceof Trouble)) throw error;
@@ -65,15 +65,15 @@ export function explain({ query }, { signal: closed }) {
   };
 }
 
-function story({ served, explanation: { verdict, status, decided_by: decider }, rows }) {
+function explanationView({ served, explanation: { verdict, status, decided_by: decider }, rows }) {
   return [
     h(`section.card.finding.${served ? "good" : "bad"}`, {},
       h("h2", {}, VERDICTS[verdict] ?? verdict, status > 0 && `, with ${status}`),
-      h("p", {}, told(sentence(rows.outcome))),
+      h("p", {}, withCode(sentence(rows.outcome))),
       !served && h("p.hint", {}, "Decided by the ", named(decider), ".")),
     h("ol.way", {}, rows.hops.map((hop, at) => h("li.card", {},
       h("h2", {}, `${at + 1}. `, named(hop.proxy)),
-      hop.notes.map((note) => h("p.hint", {}, told(note.replace("--from NAMESPACE/ACCOUNT", '"From"')))),
+      hop.notes.map((note) => h("p.hint", {}, withCode(note.replace("--from NAMESPACE/ACCOUNT", '"From"')))),
       h("ul.steps", {}, hop.lines.map(line))))),
   ];
 }

@@ -3,7 +3,7 @@
 import { ask } from "./api.js";
 import { h, named, renew } from "./dom.js";
 import * as format from "./format.js";
-import { told } from "./parts.js";
+import { withCode } from "./parts.js";
 import { proxyProblems } from "./proxies.js";
 
 const LEVELS = [["Error", "bad"], ["Warning", "fair"], ["Info", "note"]];
@@ -43,8 +43,8 @@ function proxyCard({ level, title, details, fix }) {
   const [, state] = LEVELS.find(([name]) => name === level);
   return h(`section.card.finding.${state}`, { "data-key": `proxies ${title.replace(/^\S+ /, "")}` },
     h("h2", {}, h(`span.level.${state}`, {}, level), " ", title),
-    details.map((each) => h("p", {}, told(each))),
-    fix && h("p.mend", {}, h("strong", {}, "How to fix it: "), told(fix)),
+    details.map((each) => h("p", {}, withCode(each))),
+    fix && h("p.mend", {}, h("strong", {}, "How to fix it: "), withCode(fix)),
   );
 }
 
@@ -54,7 +54,7 @@ function card({ code, level, message, origin, reference, documentationUrl }, adv
   return h(`section.card.finding.${state}`, { "data-key": `${code} ${reference} ${at}` },
     h("h2", {}, h(`span.level.${state}`, {}, level === "Info" ? "Note" : level), " ", named(origin || advice?.name || code)),
     h("p", {}, named(message)),
-    advice?.remedy && h("p.mend", {}, h("strong", {}, "How to fix it: "), told(advice.remedy)),
+    advice?.remedy && h("p.mend", {}, h("strong", {}, "How to fix it: "), withCode(advice.remedy)),
     h("p.hint", {},
       reference && [h("span.code.place", {}, named(reference)), " · "],
       outside ? h("a", { href: documentationUrl, rel: "noreferrer", target: "_blank" }, code, h("span.unseen", {}, " in Istio's documentation")) : code,

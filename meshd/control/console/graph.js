@@ -4,10 +4,10 @@
 const TROUBLE = 0.05;
 
 /** From this share of denied requests, the state is "fair", although a policy may intend it. */
-const TURNED_AWAY = 0.1;
+const REFUSED_SHARE = 0.1;
 
 /** "good", "fair" (some requests fail, or many are denied) or "bad". */
-export const health = (errors, refused = 0) => (errors >= TROUBLE ? "bad" : errors > 0 || refused >= TURNED_AWAY ? "fair" : "good");
+export const health = (errors, refused = 0) => (errors >= TROUBLE ? "bad" : errors > 0 || refused >= REFUSED_SHARE ? "fair" : "good");
 
 /** The service of a workload, or the workload itself if it has none. */
 export const keyOf = (node) => node.service || node.id;

@@ -58,7 +58,7 @@ function arrange(boxes, lines, space) {
   const turned = backwards(boxes, apart);
   const ends = (line) => (turned.has(line.id) ? [line.target, line.source] : [line.source, line.target]);
   const layerOf = layers(boxes, apart.map(ends));
-  const { rows, ways } = threads(boxes, apart, ends, layerOf);
+  const { rows, ways } = placeVertices(boxes, apart, ends, layerOf);
   order(rows);
   straighten(rows);
   return measured(rows, ways, lines, turned, space);
@@ -125,18 +125,18 @@ function layers(boxes, pairs) {
 }
 
 /** Boxes are in even rows. Each line has a point in every row that it crosses; one of them is the place of its label. */
-function threads(boxes, lines, ends, layerOf) {
+function placeVertices(boxes, lines, ends, layerOf) {
   const rows = Array.from({ length: 2 * Math.max(...layerOf.values()) + 1 }, () => []);
-  const beads = new Map();
-  const put = (row, bead) => {
-    Object.assign(bead, { row, before: [], after: [], at: 0 });
-    rows[row].push(bead);
-    return bead;
+  const vertices = new Map();
+  const put = (row, vertex) => {
+    Object.assign(vertex, { row, before: [], after: [], at: 0 });
+    rows[row].push(vertex);
+    return vertex;
   };
-  for (const box of boxes) beads.set(box.id, put(2 * layerOf.get(box.id), { ...box, box: true }));
+  for (const box of boxes) vertices.set(box.id, put(2 * layerOf.get(box.id), { ...box, box: true }));
   const ways = new Map();
   for (const line of lines) {
-    const [from, to] = ends(line).map((id) => beads.get(id));
+    const [from, to] = ends(line).map((id) => vertices.get(id));
     const way = [from];
     // Place the label beside the caller, where it is easy to find.
     const labelled = to.row - from.row > 2 && from.after.length > 8 ? to.row - 1 : from.row + 1;
@@ -156,16 +156,16 @@ function threads(boxes, lines, ends, layerOf) {
 
 /** Reduces crossings: moves every point to the middle of its neighbours, in both directions, and keeps the best order. */
 function order(rows) {
-  const number = () => rows.forEach((row) => row.forEach((bead, at) => (bead.at = at)));
+  const number = () => rows.forEach((row) => row.forEach((vertex, at) => (vertex.at = at)));
   number();
   let best = rows.map((row) => [...row]);
   let fewest = crossings(rows);
   for (let sweep = 0; sweep < SWEEPS && fewest; sweep++) {
     const forth = sweep % 2 === 0;
     for (const row of forth ? rows : [...rows].reverse()) {
-      for (const bead of row) bead.wish = middle(forth ? bead.before : bead.after, bead.at);
-      row.sort((one, other) => one.wish - other.wish || one.at - other.at);
-      row.forEach((bead, at) => (bead.at = at));
+      for (const vertex of row) vertex.preferred = middle(forth ? vertex.before : vertex.after, vertex.at);
+      row.sort((one, other) => one.preferred - other.preferred || one.at - other.at);
+      row.forEach((vertex, at) => (vertex.at = at));
     }
     const found = crossings(rows);
     if (found < fewest) {
@@ -177,8 +177,8 @@ function order(rows) {
   number();
 }
 
-function middle(beads, otherwise) {
-  return beads.length ? beads.reduce((sum, bead) => sum + bead.at, 0) / beads.length : otherwise;
+function middle(vertices, otherwise) {
+  return vertices.length ? vertices.reduce((sum, vertex) => sum + vertex.at, 0) / vertices.length : otherwise;
 }
 
 /** How many pairs of lines cross between neighbouring rows: inversions, counted by a tree (Barth et al. 2002). */
@@ -188,8 +188,8 @@ function crossings(rows) {
     const size = rows[at].length;
     const tree = new Array(size + 1).fill(0);
     let seen = 0;
-    for (const bead of rows[at - 1]) {
-      const targets = bead.after.map((each) => each.at);
+    for (const vertex of rows[at - 1]) {
+      const targets = vertex.after.map((each) => each.at);
       for (const target of targets) {
         let smaller = 0;
         for (let node = target + 1; node > 0; node -= node & -node) smaller += tree[node];
@@ -208,18 +208,18 @@ function crossings(rows) {
 function straighten(rows) {
   for (const row of rows) {
     let edge = 0;
-    for (const bead of row) {
-      bead.place = edge + bead.across / 2;
-      edge += bead.across + gap(bead, bead);
+    for (const vertex of row) {
+      vertex.place = edge + vertex.across / 2;
+      edge += vertex.across + gap(vertex, vertex);
     }
   }
   for (let sweep = 0; sweep < SWEEPS; sweep++) {
     const forth = sweep % 2 === 0;
     for (const row of forth ? rows : [...rows].reverse()) {
-      for (const bead of row) {
-        const near = forth ? bead.before : bead.after;
-        bead.wish = near.length ? near.reduce((sum, each) => sum + each.place, 0) / near.length : bead.place;
-        bead.weight = near.length ? (bead.box ? 1 : 2) : 0.1;
+      for (const vertex of row) {
+        const near = forth ? vertex.before : vertex.after;
+        vertex.preferred = near.length ? near.reduce((sum, each) => sum + each.place, 0) / near.length : vertex.place;
+        vertex.weight = near.length ? (vertex.box ? 1 : 2) : 0.1;
       }
       settle(row);
     }
@@ -232,32 +232,32 @@ const gap = (one, other) => (one.box && other.box ? GAP.box : GAP.line);
 function settle(row) {
   const blocks = [];
   let offset = 0;
-  row.forEach((bead, at) => {
-    if (at) offset += (row[at - 1].across + bead.across) / 2 + gap(row[at - 1], bead);
-    bead.offset = offset;
-    let block = { beads: [bead], weight: bead.weight, sum: bead.weight * (bead.wish - offset) };
+  row.forEach((vertex, at) => {
+    if (at) offset += (row[at - 1].across + vertex.across) / 2 + gap(row[at - 1], vertex);
+    vertex.offset = offset;
+    let block = { vertices: [vertex], weight: vertex.weight, sum: vertex.weight * (vertex.preferred - offset) };
     while (blocks.length && blocks.at(-1).sum / blocks.at(-1).weight > block.sum / block.weight) {
       const last = blocks.pop();
-      block = { beads: last.beads.concat(block.beads), weight: last.weight + block.weight, sum: last.sum + block.sum };
+      block = { vertices: last.vertices.concat(block.vertices), weight: last.weight + block.weight, sum: last.sum + block.sum };
     }
     blocks.push(block);
   });
-  for (const block of blocks) for (const bead of block.beads) bead.place = block.sum / block.weight + bead.offset;
+  for (const block of blocks) for (const vertex of block.vertices) vertex.place = block.sum / block.weight + vertex.offset;
 }
 
 function measured(rows, ways, lines, turned, space) {
   const all = rows.flat();
-  const top = Math.min(...all.map((bead) => bead.place - bead.across / 2));
+  const top = Math.min(...all.map((vertex) => vertex.place - vertex.across / 2));
   const result = { along: 0, across: 0, boxes: new Map(), lines: new Map() };
   let edge = 0;
   for (const row of rows) {
-    const thick = Math.max(...row.map((bead) => bead.along));
-    for (const bead of row) {
-      bead.x = edge + thick / 2;
-      bead.level = bead.label ? bead.along / 3 : !bead.box && bead.row % 2 === 0 ? thick / 2 : 0;
-      bead.y = bead.place - top;
-      result.across = Math.max(result.across, bead.y + bead.across / 2);
-      if (bead.box) result.boxes.set(bead.id, { along: bead.x, across: bead.y });
+    const thick = Math.max(...row.map((vertex) => vertex.along));
+    for (const vertex of row) {
+      vertex.x = edge + thick / 2;
+      vertex.level = vertex.label ? vertex.along / 3 : !vertex.box && vertex.row % 2 === 0 ? thick / 2 : 0;
+      vertex.y = vertex.place - top;
+      result.across = Math.max(result.across, vertex.y + vertex.across / 2);
+      if (vertex.box) result.boxes.set(vertex.id, { along: vertex.x, across: vertex.y });
     }
     result.along = edge + thick;
     edge += thick + space;
@@ -265,9 +265,9 @@ function measured(rows, ways, lines, turned, space) {
   for (const line of lines) {
     const way = ways.get(line.id);
     if (!way) continue;
-    const beads = turned.has(line.id) ? [...way].reverse() : way;
-    const points = beads.map((bead) => ({ along: bead.x, across: bead.y, level: bead.level }));
-    result.lines.set(line.id, { points, label: beads.findIndex((bead) => bead.label) });
+    const vertices = turned.has(line.id) ? [...way].reverse() : way;
+    const points = vertices.map((vertex) => ({ along: vertex.x, across: vertex.y, level: vertex.level }));
+    result.lines.set(line.id, { points, label: vertices.findIndex((vertex) => vertex.label) });
   }
   return result;
 }

@@ -4,7 +4,7 @@ import { ask, credential, Trouble } from "./api.js";
 import { h, renew } from "./dom.js";
 import { count as number, timeOf } from "./format.js";
 import { overview } from "./overview.js";
-import { told } from "./parts.js";
+import { withCode } from "./parts.js";
 import { proxyProblems } from "./proxies.js";
 
 // Only the map is loaded immediately. Other views are loaded when they are opened.
@@ -68,7 +68,7 @@ async function show() {
   }
   pause.hidden = !made.every;
   state.hidden = !made.every;
-  say(null);
+  showError(null);
   content.replaceChildren(made.element);
   made.shown?.();
   // After a click on a link, the focus moves to the beginning of the new view.
@@ -97,13 +97,13 @@ async function refresh() {
   try {
     await made.refresh(signal);
     if (signal.aborted) return;
-    say(null);
+    showError(null);
     countFindings(signal).catch(() => {}); // Where it matters, the view says so.
     state.textContent = paused ? "Paused" : `Live, ${timeOf(Date.now() / 1000)}`;
   } catch (error) {
     if (signal.aborted) return;
     if (!(error instanceof Trouble)) console.error(error);
-    say(error);
+    showError(error);
     state.textContent = "No connection";
   }
   later();
@@ -115,7 +115,7 @@ function later() {
 }
 
 /** The error message for the whole page; null if there is no error. */
-function say(error) {
+function showError(error) {
   if (!error) return renew(trouble);
   const wants = error instanceof Trouble && error.wantsCredential;
   // The control plane explains problems with a credential.
@@ -124,7 +124,7 @@ function say(error) {
   renew(
     trouble,
     h("div.trouble", {},
-      h("p", {}, h("strong", {}, asks ? `${who} is only available to operators.` : error.message), " ", !asks && told(error.mend ?? "")),
+      h("p", {}, h("strong", {}, asks ? `${who} is only available to operators.` : error.message), " ", !asks && withCode(error.mend ?? "")),
       wants && credentialForm(),
     ),
   );
@@ -136,7 +136,7 @@ function credentialForm() {
     h("label", { for: "secret" }, "Operator's credential"),
     h("input", { id: "secret", name: "secret", type: "password", autocomplete: "off", required: true, placeholder: "meshdop1.…" }),
     h("button.first", {}, "Log in"),
-    h("p.hint", {}, told("Create a credential with `meshd operator add NAME --role viewer`. The browser stores it until you close this tab.")),
+    h("p.hint", {}, withCode("Create a credential with `meshd operator add NAME --role viewer`. The browser stores it until you close this tab.")),
     open && h("p.hint.warning", {}, "This connection is not encrypted, so others on the network can read the credential. Use an SSH tunnel to the machine."),
   );
 }

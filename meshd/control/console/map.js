@@ -286,11 +286,11 @@ function labelOf(call, names, placed, { brief }) {
   const failing = lostOf(call);
   const slow = tcp ? "" : `, half within ${format.milliseconds(call.p50_ms)}, 99% within ${format.milliseconds(call.p99_ms)}`;
   const what = tcp ? "connections" : "requests";
-  const told = `${names.get(call.source)} calls ${names.get(call.target)}: ${format.spokenRate(call.rate, what)}${failing}${slow}; ${LOCKS[lockOf(call)]}`;
+  const description = `${names.get(call.source)} calls ${names.get(call.target)}: ${format.spokenRate(call.rate, what)}${failing}${slow}; ${LOCKS[lockOf(call)]}`;
   const size = { ...placed.calls.get(call.id).label, ...placed.label };
   const lost = call.errors > 0 ? ["failed", call.errors] : call.refused > 0 && ["refused", call.refused];
   const figure = lost ? h("strong", {}, icon(lost[0]), format.percent(lost[1])) : tcp ? "TCP" : format.milliseconds(call.p50_ms);
-  return h(`a.call.${state}`, { "data-key": call.id, href: `#/call/${call.id}`, "aria-label": told, title: told, style: at(size) },
+  return h(`a.call.${state}`, { "data-key": call.id, href: `#/call/${call.id}`, "aria-label": description, title: description, style: at(size) },
     h("span", {}, icon(lockOf(call)), !(brief && lost) && h("span", {}, format.rate(call.rate)), !(brief && !lost) && figure),
   );
 }

@@ -6,10 +6,10 @@ import { health } from "./graph.js";
 import { LOCKS, lockOf } from "./map.js";
 
 /** Formats text between backquotes as code. */
-export const told = (text) => text.split("`").map((part, at) => (at % 2 ? h("code", {}, part) : part));
+export const withCode = (text) => text.split("`").map((part, at) => (at % 2 ? h("code", {}, part) : part));
 
 /** A card with an error of the control plane. */
-export const failed = (title, error) => h("section.card.finding.bad", {}, h("h2", {}, title), h("p", {}, told(error.message), " ", error.mend && told(error.mend)));
+export const failed = (title, error) => h("section.card.finding.bad", {}, h("h2", {}, title), h("p", {}, withCode(error.message), " ", error.mend && withCode(error.mend)));
 
 /** "outbound|9080|v2|reviews.default.svc.cluster.local" in readable form. */
 export function hostOf(cluster) {

@@ -2,7 +2,7 @@
 
 import { ask, Trouble } from "./api.js";
 import { h, named, renew } from "./dom.js";
-import { failed, told } from "./parts.js";
+import { failed, withCode } from "./parts.js";
 
 const PASTED = "change.yaml";
 const PATIENCE = 300_000;
@@ -61,8 +61,8 @@ function changes({ changes: found = [], findings = [] }) {
   return h("section.card", {},
     h("h2", {}, found.length ? "Changed resources" : "No resource changes"),
     h("ul.steps", {}, found.map((each) => h("li.seen", {}, h("span.what", {}, each.action), h("span.because", {}, named(each.object), each.problem && h("span.bad", {}, ` ${each.problem}`))))),
-    findings.map((each) => h("p", {}, h("strong", {}, each.level), " ", named(each.origin ?? ""), ": ", told(each.message))),
-    found.length > 0 && h("p.hint", {}, told("To apply the change, run `meshd apply -f FILE --wait`.")));
+    findings.map((each) => h("p", {}, h("strong", {}, each.level), " ", named(each.origin ?? ""), ": ", withCode(each.message))),
+    found.length > 0 && h("p.hint", {}, withCode("To apply the change, run `meshd apply -f FILE --wait`.")));
 }
 
 /** The text of `meshd diff --traffic`. The ID of the example leads to the recorded request. */

@@ -3,7 +3,7 @@
 import { ask, credential, Trouble } from "./api.js";
 import { h, named, renew } from "./dom.js";
 import * as format from "./format.js";
-import { hostOf, table, told } from "./parts.js";
+import { hostOf, table, withCode } from "./parts.js";
 
 const EVERY = 2;
 const LONG = 7 * 86400;
@@ -29,20 +29,20 @@ const statusOf = (record) => h(`span.${stateOf(record) || "plain"}`, {},
   record.method ? String(record.status || "no response") : "connection", record.flags.length > 0 && ` ${record.flags.join(",")}`);
 
 export function requests({ names: [id] }, { ask: refresh }) {
-  return id ? story(id) : list(refresh);
+  return id ? requestView(id) : list(refresh);
 }
 
 /** The instructions if the right is missing, or the control plane does not support this. */
 function refusal(error) {
   if (!(error instanceof Trouble)) throw error;
   if (error.status === 404 || error.status === 405) {
-    return h("section.card", {}, h("h2", {}, "This control plane does not show requests"), h("p", {}, told("Use `meshd tap` on each machine to see the requests of its proxies.")));
+    return h("section.card", {}, h("h2", {}, "This control plane does not show requests"), h("p", {}, withCode("Use `meshd tap` on each machine to see the requests of its proxies.")));
   }
   if (!error.wantsCredential) throw error;
   return h("section.card", {},
     h("h2", {}, "Only editors can see requests"),
     h("p", {}, "Requests may contain personal data. The audit log records who reads them."),
-    h("p", {}, told("Run `meshd operator add NAME --role editor` on the control plane's machine, and enter the printed credential:")),
+    h("p", {}, withCode("Run `meshd operator add NAME --role editor` on the control plane's machine, and enter the printed credential:")),
     h("form.credential", { id: "editor" },
       h("label", { for: "secret" }, "Editor's credential"),
       h("input", { id: "secret", name: "secret", type: "password", autocomplete: "off", required: true, placeholder: "meshdop1.…" }),
@@ -110,14 +110,14 @@ function rows(answer) {
   ];
 }
 
-function story(id) {
+function requestView(id) {
   const element = h("div.page", {}, h("h1", {}, "A request"));
   const view = { title: "A request", element };
   view.refresh = async (signal) => {
     try {
       const answer = await ask("debug/requests", { body: { id, since: LONG, limit: 1000 }, signal });
       const hops = flat(answer).sort((one, other) => began(one) - began(other) || (one.record.direction === "inbound") - (other.record.direction === "inbound"));
-      renew(element, hops.length ? storyOf(hops) : forgotten(id));
+      renew(element, hops.length ? hopDetails(hops) : forgotten(id));
     } catch (error) {
       if (signal.aborted) throw error;
       renew(element, h("h1", {}, "A request"), refusal(error));
@@ -132,7 +132,7 @@ const forgotten = (id) => [
   h("section.card", {}, h("p", {}, "No proxy has a record of ", h("span.code", {}, named(id)), ". Each proxy records only its last requests, some hundreds."), h("a", { href: "#/requests" }, "The last requests")),
 ];
 
-function storyOf(hops) {
+function hopDetails(hops) {
   const first = hops[0].record;
   const deciding = hops.filter(decides);
   const whole = { begin: began(hops[0]), end: Math.max(...hops.map(({ record }) => record.ended)) };

@@ -98,7 +98,7 @@ function endpoints(box, answer, settings, now) {
   return table("Endpoints", ["Workload", "Address", "Health", "Place", "Identity", "Certificate until"], [...rows.map(([endpoint, node]) => [
     named(endpoint?.name || node?.name || "without a name"),
     named(endpoint?.address ?? node.address),
-    wellness(endpoint, node, settings !== null && box.kind === "sidecar", node ? absence(reasons, node) : ""),
+    endpointHealth(endpoint, node, settings !== null && box.kind === "sidecar", node ? absence(reasons, node) : ""),
     [endpoint?.locality, endpoint?.cluster && `cluster ${endpoint.cluster}`].filter(Boolean).join(", "),
     node ? named(`${node.namespace}/${node.service_account}`) : endpoint.account,
     node && node.certificate_expiry > 0 && expiry(node.certificate_expiry, now),
@@ -107,7 +107,7 @@ function endpoints(box, answer, settings, now) {
   ])]);
 }
 
-function wellness(endpoint, node, listed, away) {
+function endpointHealth(endpoint, node, listed, away) {
   if (away) return h("span.bad", {}, `not connected: ${away}`);
   if (endpoint?.ejected.length) {
     const [first] = endpoint.ejected;

@@ -312,7 +312,6 @@ class CallReports:
 
     @property
     def accounts(self) -> tuple[Account, ...]:
-        """All accounts."""
         return tuple(self._accounts.values())
 
     @property

@@ -67,7 +67,6 @@ class PodIndex:
 
     @classmethod
     def of(cls, pods: tuple[Document, ...], home: str = "") -> PodIndex:
-        """Index the pods."""
         by_address: dict[Key, list[Document]] = {}
         by_hostname: dict[Key, list[Document]] = {}
         for pod in pods:

@@ -11,7 +11,6 @@ the registrations.
 
 from __future__ import annotations
 
-import json
 import logging
 import math
 from collections import Counter
@@ -21,21 +20,19 @@ from pathlib import Path
 import attrs
 import trio
 
-from meshd.certs import files
 from meshd.config.documents.source import ListedClusters, SourceSet
 from meshd.config.model.cache import IncrementalCache
 from meshd.config.model.proxy import ProxyAttributes
 from meshd.config.yaml.document import Document
-from meshd.control.autosave import keep_saved
+from meshd.control.autosave import keep_saved, load_json, save_json
 from meshd.control.registry.pods import PodIndex
 from meshd.control.registry.silent import SilentNodes
 from meshd.control.registry.status import Node, NodeKey, absence, has_failed, row, scope_of
 from meshd.control.sources.sidecars.workloads import Workload, documents
-from meshd.errors import ConfigError, MeshdError
+from meshd.errors import MeshdError
 from meshd.protocol.messages.certs import FileCertificates
 from meshd.protocol.messages.proxy import START_PERIOD, Absent, NodeStatus, PollStatus, Registration
 from meshd.protocol.messages.reports import Ejections, Troubles
-from meshd.protocol.snapshot.codec import Codecs
 from meshd.protocol.snapshot.formats import FORMAT
 
 log = logging.getLogger(__name__)
@@ -433,15 +430,8 @@ class NodeFile:
 
         Call this inside trio, before ``run``.
         """
-        try:
-            data = files.read(self._path, limit=MAX_FILE)
-            saved = () if data is None else Codecs().of(tuple[_Saved, ...]).read(json.loads(data), "")
-        except (OSError, ValueError, RecursionError, ConfigError) as error:
-            log.warning(
-                "the stored registrations cannot be used and are ignored",
-                extra={"file": str(self._path), "error": str(error)},
-            )
-            return 0
+        warning = "the stored registrations cannot be used and are ignored"
+        saved = load_json(self._path, tuple[_Saved, ...], MAX_FILE, warning) or ()
         for each in saved:
             workload = Workload(each.namespace, each.service_account, each.name, each.registration, each.home)
             self._nodes.restore(NodeKey(each.spiffe_id, each.name), workload, each.trust_domain)
@@ -455,8 +445,7 @@ class NodeFile:
         await keep_saved(lambda: self._nodes.changed, self._save, "registrations")
 
     def _save(self) -> None:
-        saved = tuple(_saved(node) for node in self._nodes)
-        files.write(self._path, json.dumps(Codecs().of(tuple[_Saved, ...]).write(saved)).encode())
+        save_json(self._path, tuple[_Saved, ...], tuple(_saved(node) for node in self._nodes))
 
 
 def _saved(node: Node) -> _Saved:

@@ -6,27 +6,19 @@ passed, also after a restart of the control plane. An injected proxy stays only 
 
 from __future__ import annotations
 
-import json
-import logging
 from collections.abc import Callable
 from pathlib import Path
 
 import attrs
 import trio
 
-from meshd.certs import files
 from meshd.config.model.hosts import service_aliases, service_host
-from meshd.control.autosave import keep_saved
+from meshd.control.autosave import keep_saved, load_json, save_json
 from meshd.control.registry.pods import is_injected
 from meshd.control.registry.status import Node, NodeKey, row, workload_of
 from meshd.control.sources.sidecars.workloads import Workload
-from meshd.errors import ConfigError
 from meshd.protocol.messages.operator import GraphNode
 from meshd.protocol.messages.proxy import NodeStatus, Silent
-from meshd.protocol.snapshot.codec import Codecs
-
-log = logging.getLogger(__name__)
-
 
 MIB = 1024 * 1024
 HOURS = 3600.0
@@ -97,16 +89,8 @@ class SilentNodes:
         """Restore the list of the previous process."""
         if self._path is None:
             return
-        try:
-            data = files.read(self._path, limit=MAX_SILENT_FILE)
-            codec = Codecs(lenient=True).of(tuple[_SavedSilentNode, ...])
-            saved = () if data is None else codec.read(json.loads(data), "")
-        except (OSError, ValueError, RecursionError, ConfigError) as error:
-            log.warning(
-                "the stored list of silent proxies cannot be used and is ignored",
-                extra={"file": str(self._path), "error": str(error)},
-            )
-            return
+        warning = "the stored list of silent proxies cannot be used and is ignored"
+        saved = load_json(self._path, tuple[_SavedSilentNode, ...], MAX_SILENT_FILE, warning, lenient=True) or ()
         self._silent = {NodeKey(each.spiffe_id, each.node.name): Silent(each.node, each.since) for each in saved}
         known = (each for each in saved if each.workload != NO_WORKLOAD)
         self._workloads = {NodeKey(each.spiffe_id, each.node.name): each.workload for each in known}
@@ -191,7 +175,7 @@ class SilentNodes:
                 )
                 for key, each in self._silent.items()
             )
-            files.write(self._path, json.dumps(Codecs().of(tuple[_SavedSilentNode, ...]).write(saved)).encode())
+            save_json(self._path, tuple[_SavedSilentNode, ...], saved)
 
 
 def _full_name(silent: Silent) -> str:

@@ -388,9 +388,9 @@ class EtcdState:
         return contents
 
     def _note(self, name: str, revision: int, *, gone: bool) -> None:
-        here, there = (self._gone, self._revisions) if gone else (self._revisions, self._gone)
+        here, other = (self._gone, self._revisions) if gone else (self._revisions, self._gone)
         here[name] = revision
-        there.pop(name, None)
+        other.pop(name, None)
 
     async def read_all(self, past: ChangeLog) -> dict[str, bytes]:
         """Return all files."""

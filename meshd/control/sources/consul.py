@@ -77,13 +77,13 @@ class Agent:
 
     Args:
         service: Returns the address and the present credential.
-        client_context: The network, resolver and clocks for requests.
+        context: The network, resolver and clocks for requests.
         datacenter: "" for the agent's own.
     """
 
-    def __init__(self, service: Callable[[], Service], client_context: ClientContext, datacenter: str = "") -> None:
+    def __init__(self, service: Callable[[], Service], context: ClientContext, datacenter: str = "") -> None:
         self._service = service
-        self._client_context = client_context
+        self._context = context
         self._query: Mapping[str, str] = {"dc": datacenter} if datacenter else {}
         # All mutable state: the clients with the last credential, one of them for blocking queries, and whether any
         # request has succeeded.
@@ -109,7 +109,7 @@ class Agent:
             try:
                 answer = await self._ask(path, current.query, waiting=True)
             except ServiceError:
-                current = current.anew()
+                current = current.reset()
                 raise
             return current.after(_text(answer, INDEX))
 
@@ -175,7 +175,7 @@ class Agent:
                 if not temporary or not self._known or now - since >= PATIENCE:
                     raise
             failures += 1
-            await trio.sleep(PAUSES.after(failures, self._client_context.rng.random()))
+            await trio.sleep(PAUSES.after(failures, self._context.rng.random()))
 
     def _read(self, read: Callable[[bytes], T], answer: ClientResponse) -> T:
         try:
@@ -203,9 +203,7 @@ class Agent:
         # Retries happen in this class, and never with an index that may come from other servers.
         once = attrs.evolve(service.limits, tries=1)
         blocking = attrs.evolve(once, answer=LONGEST, total=LONGEST)
-        quick, waiting = (
-            ServiceClient(attrs.evolve(service, limits=each), self._client_context) for each in (once, blocking)
-        )
+        quick, waiting = (ServiceClient(attrs.evolve(service, limits=each), self._context) for each in (once, blocking))
         return quick, waiting
 
 
@@ -249,16 +247,14 @@ class ConsulSource:
     Args:
         name: The registry's URL.
         service: Returns the agent with its present credential.
-        client_context: The network, resolver and clocks for requests.
+        context: The network, resolver and clocks for requests.
         datacenter: "" for the agent's own.
     """
 
-    def __init__(
-        self, name: str, service: Callable[[], Service], client_context: ClientContext, datacenter: str = ""
-    ) -> None:
+    def __init__(self, name: str, service: Callable[[], Service], context: ClientContext, datacenter: str = "") -> None:
         self.name = name
         self._service = service
-        self._client_context = client_context
+        self._context = context
         self._datacenter = datacenter
         # All mutable state: the index of each query, until when the servers may have incomplete data, the content of
         # each service, and the resulting resources; whether the service ``consul`` was ever visible; the services with
@@ -273,9 +269,9 @@ class ConsulSource:
         self._absent: dict[str, float] = {}
 
     async def run(self, publish: Callable[[SourceSet], None]) -> None:
-        agent = Agent(self._service, self._client_context, self._datacenter)
+        agent = Agent(self._service, self._context, self._datacenter)
         changes = _Changes()
-        self._indexes = {path: index.anew() for path, index in self._indexes.items()}
+        self._indexes = {path: index.reset() for path, index in self._indexes.items()}
         try:
             async with trio.open_nursery() as nursery:
                 for path in CHANGES:
@@ -394,7 +390,6 @@ class _Changes:
         self._event = trio.Event()
 
     def set(self) -> None:
-        """Set the event."""
         self._event.set()
 
     async def wait(self, most: float) -> None:

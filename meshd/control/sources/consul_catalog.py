@@ -139,7 +139,7 @@ class Index:
         # A query with the index 1 always waits, even if the content does not exist yet.
         return Index(max(1, number), max(1, number))
 
-    def anew(self) -> Index:
+    def reset(self) -> Index:
         """Return the state after a failure.
 
         The next server may have older data, and would otherwise wait until it has reached the index.

@@ -67,13 +67,13 @@ class NomadApi:
 
     Args:
         service: Returns the address and the present credential.
-        client_context: The network, resolver and clocks for requests.
+        context: The network, resolver and clocks for requests.
         region: "" for the agent's own.
     """
 
-    def __init__(self, service: Callable[[], Service], client_context: ClientContext, region: str) -> None:
+    def __init__(self, service: Callable[[], Service], context: ClientContext, region: str) -> None:
         self._service = service
-        self._client_context = client_context
+        self._context = context
         self._region = {"region": region} if region else {}
         # All mutable state: the last credential, and its client.
         self._current: Service | None = None
@@ -93,7 +93,7 @@ class NomadApi:
             limits = attrs.evolve(service.limits, answer=LONGEST, total=LONGEST, tries=1)
             self._current, self._client = (
                 service,
-                ServiceClient(attrs.evolve(service, limits=limits), self._client_context),
+                ServiceClient(attrs.evolve(service, limits=limits), self._context),
             )
 
     async def get(self, path: str, read: Callable[[bytes], T], **query: str) -> tuple[T, int]:
@@ -124,7 +124,7 @@ class NomadSource:
     Args:
         name: The registry's URL.
         service: Returns the agent with its present credential.
-        client_context: The network, resolver and clocks for requests.
+        context: The network, resolver and clocks for requests.
         namespace: "" for all that the token may read.
         region: "" for the agent's own.
     """
@@ -133,12 +133,12 @@ class NomadSource:
         self,
         name: str,
         service: Callable[[], Service],
-        client_context: ClientContext,
+        context: ClientContext,
         namespace: str = "",
         region: str = "",
     ) -> None:
         self.name = name
-        self._make_api = partial(NomadApi, service, client_context, region)
+        self._make_api = partial(NomadApi, service, context, region)
         self._namespace = namespace or "*"
         # All mutable state, which is kept between runs: the instances of each service, the last results of the checks,
         # the services that the token may not read any more, and the resources.

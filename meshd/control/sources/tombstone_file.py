@@ -6,7 +6,6 @@
 from __future__ import annotations
 
 import json
-import logging
 from collections.abc import Callable
 from pathlib import Path
 from typing import TypeVar
@@ -21,7 +20,7 @@ from meshd.config.model.findings import Finding
 from meshd.config.model.hosts import service_aliases
 from meshd.config.model.mesh import Mesh
 from meshd.config.yaml.document import Document
-from meshd.control.autosave import keep_saved
+from meshd.control.autosave import keep_saved, load_json, save_json
 from meshd.control.sources.sidecars.history import SavedHistory, SidecarHistory
 from meshd.control.sources.tombstones import (
     DeclaredHosts,
@@ -31,11 +30,6 @@ from meshd.control.sources.tombstones import (
     is_protected,
     undeclared,
 )
-from meshd.errors import ConfigError
-from meshd.protocol.snapshot.codec import Codecs
-
-log = logging.getLogger(__name__)
-
 
 T = TypeVar("T")
 
@@ -175,23 +169,16 @@ class ServiceMemory:
         self._changed = trio.Event()
 
     def _save(self) -> None:
-        saved = Codecs().of(tuple[KnownService, ...]).write(tuple(self._known.values()))
-        files.write(self._path, json.dumps(saved).encode())
+        save_json(self._path, tuple[KnownService, ...], tuple(self._known.values()))
         if self._clusters or self._path.with_name(CLUSTERS).exists():
             files.write(self._path.with_name(CLUSTERS), json.dumps(list(self._clusters.items())).encode())
         history, path = self.sidecars.saved, self._path.with_name(SIDECARS)
         if history != SavedHistory() or path.exists():
-            files.write(path, json.dumps(Codecs().of(SavedHistory).write(history)).encode())
+            save_json(path, SavedHistory, history)
 
 
 def _read(path: Path, kind: type[T]) -> T | None:
-    try:
-        data = files.read(path, limit=MAX_FILE)
-        return None if data is None else Codecs().of(kind).read(json.loads(data), "")
-    except (OSError, ValueError, RecursionError, ConfigError) as error:
-        log.warning(
-            "the stored services cannot be read: calls to services that were removed since then may be sent "
-            "in plain text",
-            extra={"file": str(path), "error": str(error)},
-        )
-        return None
+    warning = (
+        "the stored services cannot be read: calls to services that were removed since then may be sent in plain text"
+    )
+    return load_json(path, kind, MAX_FILE, warning)

@@ -134,7 +134,7 @@ def place_of(key: Key) -> str:
     return "/".join(filter(None, (APPLIED, key.namespace, f"{kind}-{name}.yaml")))
 
 
-MOST_TOLD: Final = 10
+MOST_REASONS: Final = 10
 """The highest number of reasons in one error message."""
 
 
@@ -143,8 +143,8 @@ class ChangeNotPossible(MeshdError):
 
     def __init__(self, code: str, reasons: Iterable[str]) -> None:
         found = list(reasons)
-        more = len(found) - MOST_TOLD
-        super().__init__("; ".join(found[:MOST_TOLD]) + (f"; and {more} more" if more > 0 else ""))
+        more = len(found) - MOST_REASONS
+        super().__init__("; ".join(found[:MOST_REASONS]) + (f"; and {more} more" if more > 0 else ""))
         self.code = code
 
 

@@ -129,8 +129,8 @@ async def test_a_proxy_of_the_first_release_knows_no_revocation_lists(control: C
     (directory / "ca-crl.pem").write_text(make_crl(load_ca(directory)))
     assert control.authority.reload()
     # It would fetch the same roots again after every poll.
-    told, news = await bundles()
-    assert (told, news != roots) == (roots, True)
+    reported, news = await bundles()
+    assert (reported, news != roots) == (roots, True)
     listed, _ = await behind(control)
     assert [(each["name"], each["left_out"]) for each in listed] == [("old", ["revocation lists of the mesh's CA"])]
 
@@ -164,13 +164,13 @@ async def test_while_a_proxy_is_renewed_each_process_gets_its_own(control: Contr
     assert {cluster.subset for cluster in (await configured(older, again, "a")).clusters} == {""}
 
 
-@pytest.mark.parametrize("said", ["99", "99999999999999999999", "x", "-1", "0", ""])
+@pytest.mark.parametrize("content", ["99", "99999999999999999999", "x", "-1", "0", ""])
 @pytest.mark.slow
-async def test_a_format_of_the_future_or_none_at_all(control: ControlRig, said: str) -> None:
+async def test_a_format_of_the_future_or_none_at_all(control: ControlRig, content: str) -> None:
     proxy = await registered(control, "reviews-1")
-    answer = await proxy.ask("GET", "/v1/config", meshd_node="reviews-1", meshd_format=said)
+    answer = await proxy.ask("GET", "/v1/config", meshd_node="reviews-1", meshd_format=content)
     clusters = (await configured(proxy, answer, "reviews-1")).clusters
-    assert {cluster.subset for cluster in clusters} == {"v1" if said == "99" else ""}
+    assert {cluster.subset for cluster in clusters} == {"v1" if content == "99" else ""}
 
 
 async def test_findings_are_for_administrators(control: ControlRig) -> None:

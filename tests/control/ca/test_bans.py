@@ -29,9 +29,9 @@ def test_a_ban_counts_at_once_and_for_every_reader(tmp_path: Path, caplog: pytes
     assert [each.name for each in bans.all] == ["vm7", REVIEWS]
     assert bans.identities() == {REVIEWS: "stolen"}, "for explanations"
     assert bans.changed(), "proxies have not been told, whoever else has looked"
-    told = read_banned(bans.text())
+    reported = read_banned(bans.text())
     assert not bans.changed()
-    assert (told.identities, told.serials) == ({REVIEWS}, {0xAB12}), "what has ended is told to nobody"
+    assert (reported.identities, reported.serials) == ({REVIEWS}, {0xAB12}), "what has ended is told to nobody"
     assert other.remove(IDENTITY, REVIEWS)
     assert not other.remove(IDENTITY, REVIEWS)
     assert [each.name for each in bans.all] == ["vm7"]

@@ -37,7 +37,7 @@ class Publisher:
 
 
 @attrs.define
-class Rig:
+class Harness:
     domains: Domains
     publisher: Publisher
     told: list[FederatedTrust]
@@ -48,51 +48,51 @@ class Rig:
 
 
 @pytest.fixture
-def make(tmp_path: Path, nursery: trio.Nursery) -> Callable[..., Rig]:
-    def make(**ids: str) -> Rig:
-        publisher, told = Publisher(), list[FederatedTrust]()
+def make(tmp_path: Path, nursery: trio.Nursery) -> Callable[..., Harness]:
+    def make(**ids: str) -> Harness:
+        publisher, reported = Publisher(), list[FederatedTrust]()
         endpoint_ids = {name.replace("_", "."): spiffe_id for name, spiffe_id in ids.items()}
-        domains = Domains(tmp_path / "domains", "cluster.local", endpoint_ids, publisher.fetch, told.append)
+        domains = Domains(tmp_path / "domains", "cluster.local", endpoint_ids, publisher.fetch, reported.append)
         nursery.start_soon(domains.run)
-        return Rig(domains, publisher, told)
+        return Harness(domains, publisher, reported)
 
     return make
 
 
-async def test_roots_that_are_given_count_at_once(autojump_clock: object, make: Callable[..., Rig]) -> None:
-    rig = make()
-    rig.domains.adopt(
+async def test_roots_that_are_given_count_at_once(autojump_clock: object, make: Callable[..., Harness]) -> None:
+    harness = make()
+    harness.domains.adopt(
         (GIVEN, CertificateData(pem=SECOND.pem, trustDomains=("other.example",)), CertificateData(OWN.pem))
     )
-    assert rig.roots == {"other.example": FIRST.pem + SECOND.pem}
-    assert rig.told[-1].roots == (OWN.pem,), "who names no domain means the mesh's own"
-    rig.domains.adopt((CertificateData(pem=FIRST.issue(REVIEWS).chain_pem, trustDomains=("other.example",)),))
-    assert rig.roots == {}, "a workload vouches for nobody"
+    assert harness.roots == {"other.example": FIRST.pem + SECOND.pem}
+    assert harness.told[-1].roots == (OWN.pem,), "who names no domain means the mesh's own"
+    harness.domains.adopt((CertificateData(pem=FIRST.issue(REVIEWS).chain_pem, trustDomains=("other.example",)),))
+    assert harness.roots == {}, "a workload vouches for nobody"
 
 
 async def test_a_published_bundle_is_kept_fresh(
-    autojump_clock: object, make: Callable[..., Rig], caplog: pytest.LogCaptureFixture
+    autojump_clock: object, make: Callable[..., Harness], caplog: pytest.LogCaptureFixture
 ) -> None:
-    rig = make()
-    rig.domains.adopt((PUBLISHED,))
+    harness = make()
+    harness.domains.adopt((PUBLISHED,))
     await trio.sleep(2.5 * FIRST_RETRY_INTERVAL)
-    assert len(rig.publisher.asked) == 3
+    assert len(harness.publisher.asked) == 3
     assert [vars(each)["error"] for each in caplog.records] == ["nobody is there"], "once, not for each try"
-    assert [each.message for each in rig.domains.findings] == [
+    assert [each.message for each in harness.domains.findings] == [
         "the roots of other.example cannot be fetched: nobody is there"
     ]
-    rig.publisher.answer = write_bundle([FIRST.pem], 1, refresh=60)
+    harness.publisher.answer = write_bundle([FIRST.pem], 1, refresh=60)
     await trio.sleep(FIRST_RETRY_INTERVAL)
-    assert rig.roots == {"other.example": FIRST.pem}
-    assert rig.domains.findings == ()
+    assert harness.roots == {"other.example": FIRST.pem}
+    assert harness.domains.findings == ()
     key = {"kty": "EC", "kid": "1", "use": "jwt-svid"}
-    rig.publisher.answer = write_bundle([SECOND.pem], 2, refresh=60, tokens=[key])
+    harness.publisher.answer = write_bundle([SECOND.pem], 2, refresh=60, tokens=[key])
     await trio.sleep(60)
-    assert rig.roots == {"other.example": SECOND.pem}
-    assert rig.told[-1].tokens == (("other.example", '{"keys":[{"kid":"1","kty":"EC"}]}'),)
-    rig.publisher.answer = None
+    assert harness.roots == {"other.example": SECOND.pem}
+    assert harness.told[-1].tokens == (("other.example", '{"keys":[{"kid":"1","kty":"EC"}]}'),)
+    harness.publisher.answer = None
     await trio.sleep(3600)
-    assert rig.roots == {"other.example": SECOND.pem}, "the last one stays in force"
+    assert harness.roots == {"other.example": SECOND.pem}, "the last one stays in force"
 
     again = make()
     again.domains.adopt((PUBLISHED,))
@@ -107,25 +107,25 @@ async def test_a_published_bundle_is_kept_fresh(
 
 
 async def test_an_endpoint_proves_itself_by_the_roots_that_it_published(
-    autojump_clock: object, make: Callable[..., Rig]
+    autojump_clock: object, make: Callable[..., Harness]
 ) -> None:
     """SPIFFE Federation, section 5.2.2.4."""
     server = "spiffe://other.example/bundles"
-    rig = make(other_example=server)
-    rig.publisher.answer = write_bundle([SECOND.pem], 1, refresh=60)
-    rig.domains.adopt((PUBLISHED, GIVEN))
+    harness = make(other_example=server)
+    harness.publisher.answer = write_bundle([SECOND.pem], 1, refresh=60)
+    harness.domains.adopt((PUBLISHED, GIVEN))
     await trio.sleep(70)
-    assert [each.roots for _, each in rig.publisher.asked] == [FIRST.pem, SECOND.pem]
-    assert {each.spiffe_id for _, each in rig.publisher.asked} == {server}
-    assert rig.roots == {"other.example": SECOND.pem}, "the first roots have done their work"
+    assert [each.roots for _, each in harness.publisher.asked] == [FIRST.pem, SECOND.pem]
+    assert {each.spiffe_id for _, each in harness.publisher.asked} == {server}
+    assert harness.roots == {"other.example": SECOND.pem}, "the first roots have done their work"
 
 
 async def test_an_endpoint_that_nobody_can_judge_is_not_asked(
-    autojump_clock: object, make: Callable[..., Rig], caplog
+    autojump_clock: object, make: Callable[..., Harness], caplog
 ) -> None:
-    rig = make(other_example="spiffe://other.example/bundles")
-    rig.domains.adopt((PUBLISHED,))
+    harness = make(other_example="spiffe://other.example/bundles")
+    harness.domains.adopt((PUBLISHED,))
     await trio.sleep(1)
-    assert rig.publisher.asked == []
-    (told,) = caplog.records
-    assert "add the first roots of other.example to caCertificates as pem" in vars(told)["error"]
+    assert harness.publisher.asked == []
+    (reported,) = caplog.records
+    assert "add the first roots of other.example to caCertificates as pem" in vars(reported)["error"]

@@ -55,7 +55,7 @@ def edge(
     return GraphEdge(source.id, target.id, protocol, rate, errors, *slow, 2000 * rate, mutual_tls, minutes)
 
 
-def told(nodes: list[GraphNode], edges: list[GraphEdge]) -> GraphResponse:
+def reported(nodes: list[GraphNode], edges: list[GraphEdge]) -> GraphResponse:
     return GraphResponse(NOW, 60.0, tuple(nodes), tuple(edges))
 
 
@@ -65,7 +65,7 @@ def bookinfo(failing: float = 0.0) -> GraphResponse:
     gateway = node("istio-ingressgateway", "istio-system", "gateway")
     page, ratings = node("productpage-v1"), node("ratings-v1")
     details, reviews = [node(f"details-v{n}") for n in (1, 2)], [node(f"reviews-v{n}") for n in (1, 2, 3)]
-    return told(
+    return reported(
         [clients, gateway, page, *details, *reviews, ratings],
         [
             edge(clients, gateway, 12.4, failing / 4, 21.0, mutual_tls=0.0),
@@ -100,7 +100,7 @@ def shop(services: int = 100) -> GraphResponse:
     edges += [edge(each, busy, 3.0) for each in members[:14] if (each.id, busy.id) not in known]
     edges.append(edge(busy, members[2], 0.2))
     silent = [node(f"old-{word}", "legacy") for word in words[:4]]
-    return told([*gateways, *members, *silent], edges)
+    return reported([*gateways, *members, *silent], edges)
 
 
 def strange() -> GraphResponse:
@@ -112,7 +112,7 @@ def strange() -> GraphResponse:
     )
     database, host = outside("db.example:5432"), outside("https://api.example/%2F../?a=b#c")
     nobody = attrs.evolve(arabic, id="nobody", name="", kind="service")
-    return told(
+    return reported(
         [evil, arabic, long, database, host, nobody],
         [
             edge(evil, nobody, 0.1, 1.0),
@@ -171,7 +171,7 @@ MESHES = {
     "bookinfo": bookinfo(),
     "failing": bookinfo(0.38),
     "shop": shop(),
-    "empty": told([], []),
+    "empty": reported([], []),
     "strange": strange(),
 }
 

@@ -33,11 +33,11 @@ PLACES = """async ([answer, down]) => {
 def test_it_shows_who_calls_whom_and_what_fails(look: Open) -> None:
     page = look()
     call = page.get_by_role("link", name="productpage calls reviews")
-    told = call.get_attribute("aria-label")
-    assert told is not None
-    assert "12 requests a second" in told
-    assert "13% failed" in told
-    assert "mutual TLS" in told
+    reported = call.get_attribute("aria-label")
+    assert reported is not None
+    assert "12 requests a second" in reported
+    assert "13% failed" in reported
+    assert "mutual TLS" in reported
     assert "bad" in (page.get_by_role("link", name="reviews, service").get_attribute("class") or "")
     page.get_by_text("4 calls fail").wait_for()
 

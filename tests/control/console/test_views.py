@@ -17,10 +17,10 @@ def test_findings_say_where_and_how_to_mend_them(look: Open, control: FakeContro
     page = look("findings")
     first = page.locator(".finding", has_text="IST0101").first
     first.wait_for()
-    said = first.inner_text()
-    assert "Error VirtualService default/reviews" in said
-    assert "mesh/reviews.yaml:14:22" in said
-    assert "How to fix it: Correct the name" in said
+    content = first.inner_text()
+    assert "Error VirtualService default/reviews" in content
+    assert "mesh/reviews.yaml:14:22" in content
+    assert "How to fix it: Correct the name" in content
     assert "https://istio.io/" in str(first.get_by_role("link").get_attribute("href"))
     page.get_by_text("<b>nothing</b>").wait_for()
     page.get_by_role("link", name="Findings 3 with 2 errors").wait_for()
@@ -48,7 +48,7 @@ def test_proxies_and_certificates_with_problems_are_findings(look: Open, control
     control.answers["/debug/findings"] = (200, [])
     page = look("findings")
     page.get_by_role("heading", name="Error 1 silent proxy").wait_for()
-    said = page.locator(".page").inner_text()
+    content = page.locator(".page").inner_text()
     for text in (
         "ratings-v1.web-1.9080.default: no request since",
         "Error 1 proxy is not connected\n\nreviews-v2.web-1.9080.default: its connection ended",
@@ -56,8 +56,8 @@ def test_proxies_and_certificates_with_problems_are_findings(look: Open, control
         "Warning 1 certificate that some clients refuse, now or soon",
         "3 errors, 1 warning",
     ):
-        assert text in said, said
-    assert "edge/good" not in said
+        assert text in content, content
+    assert "edge/good" not in content
     page.get_by_role("link", name="Findings 4 with 3 errors").wait_for()
     control.answers["/debug/nodes"] = (200, NodesResponse((well,)))
     page.clock.fast_forward(30_000)

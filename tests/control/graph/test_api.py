@@ -21,9 +21,9 @@ SEEN = {"protocol": "http", "requests": 50, "secure": True, "times": [10.0], "co
 LOCAL = {"authorization": f"Bearer {LOCAL_SECRET}"}
 
 
-async def tell(control: ControlRig, *rows: dict[str, Any], account: str = "reviews", **said: Any) -> int:
+async def tell(control: ControlRig, *rows: dict[str, Any], account: str = "reviews", **content: Any) -> int:
     proxy = Client(control, identity_of(control, account))
-    registration = {**REGISTRATION, "service": account, "labels": [["version", "v1"]], **said}
+    registration = {**REGISTRATION, "service": account, "labels": [["version", "v1"]], **content}
     answer = await proxy.ask("PUT", "/v1/registration", registration, meshd_node=f"{account}-1")
     assert answer.headers.get(b"meshd-signals") == b"5"
     report = {"seconds": 5.0, "seen": list(rows)}

@@ -46,15 +46,15 @@ GATEWAY = GraphNode("default/ingress", "ingress", "default", "gateway")
 
 
 def seen(way: str, other: GraphNode | None, requests: int = 60, *, took: float = 10.0, **more: Any) -> Seen:
-    said = {"workload": other.name, "namespace": other.namespace} if other is not None else {}
+    content = {"workload": other.name, "namespace": other.namespace} if other is not None else {}
     usual = {"protocol": "http", "times": (took,), "counts": (requests,), "secure": True}
-    return Seen(way, **{**usual, **said, "requests": requests, **more})
+    return Seen(way, **{**usual, **content, "requests": requests, **more})
 
 
-def picture(*told: tuple[GraphNode, Seen]) -> dict[str, GraphEdge]:
+def picture(*reported: tuple[GraphNode, Seen]) -> dict[str, GraphEdge]:
     """What each has seen in the minute before."""
     memory = CallReports()
-    for teller, each in told:
+    for teller, each in reported:
         memory.add(teller.id, teller, Signals(60.0, (each,)), NOW)
     found = (edge_of(each, window(NOW, 60, 0, 0)) for each in build_graph_edges(memory.accounts, memory.nodes))
     return {f"{edge.source} {edge.target} {edge.protocol}": edge for edge in found}
@@ -158,10 +158,12 @@ FIGURES = st.dictionaries(st.integers(0, 50), st.integers(1, 2**53), max_size=10
 
 
 def test_what_a_proxy_tells_is_counted() -> None:
-    told = Seen(SERVER, "http", secure=True, requests=3, errors=5, bytes=10, times=(10.0, 9.0, 1e9), counts=(1, 1, 1))
+    reported = Seen(
+        SERVER, "http", secure=True, requests=3, errors=5, bytes=10, times=(10.0, 9.0, 1e9), counts=(1, 1, 1)
+    )
     at = TIMES.index(10.0)
     expected = {REQUESTS: 3, ERRORS: 3, SECURE: 3, ARRIVED: 3, BYTES: 10, FASTEST + at: 2, FASTEST + len(TIMES): 1}
-    assert figures_of(told) == expected
+    assert figures_of(reported) == expected
 
 
 @given(FIGURES)

@@ -111,12 +111,12 @@ async def test_a_missing_right_is_named(
     cluster = Cluster(refuse={"leases": 403})
     nursery.start_soon(cluster.election("one").run)
     await trio.sleep(60)
-    (said,) = [each for each in caplog.records if each.levelno == logging.WARNING]
-    assert 'grant "get", "create" and "update" on leases' in said.__dict__["error"]
+    (content,) = [each for each in caplog.records if each.levelno == logging.WARNING]
+    assert 'grant "get", "create" and "update" on leases' in content.__dict__["error"]
 
 
 @attrs.define
-class Rig:
+class Harness:
     """A writer whose objects are one class."""
 
     cluster: Cluster
@@ -134,11 +134,11 @@ class Rig:
 
 async def test_a_status_is_written_once(nursery: trio.Nursery, autojump_clock: MockClock) -> None:
     there = {"metadata": {"name": "meshd", "generation": 1, "resourceVersion": "x"}, "spec": {}}
-    rig = Rig(Cluster({PATH: there}))
-    nursery.start_soon(rig.writer().run)
+    harness = Harness(Cluster({PATH: there}))
+    nursery.start_soon(harness.writer().run)
     await trio.sleep(60)
-    assert rig.cluster.writes.count(PATH) == 1
-    (condition,) = rig.cluster.objects[PATH]["status"]["conditions"]
+    assert harness.cluster.writes.count(PATH) == 1
+    (condition,) = harness.cluster.objects[PATH]["status"]["conditions"]
     assert (condition["status"], condition["observedGeneration"]) == ("True", 1)
 
 
@@ -153,32 +153,34 @@ async def test_a_field_that_an_older_definition_drops_is_not_written_again(
                 value = {**value, "status": kept}
             return await super().exchange(method, path, value)
 
-    rig = Rig(Older({PATH: {"metadata": {"name": "meshd", "generation": 1, "resourceVersion": "x"}, "spec": {}}}))
-    rig.features = ("Gateway",)
-    nursery.start_soon(rig.writer().run)
+    harness = Harness(
+        Older({PATH: {"metadata": {"name": "meshd", "generation": 1, "resourceVersion": "x"}, "spec": {}}})
+    )
+    harness.features = ("Gateway",)
+    nursery.start_soon(harness.writer().run)
     await trio.sleep(60)
-    assert rig.cluster.writes.count(PATH) == 1
+    assert harness.cluster.writes.count(PATH) == 1
 
 
 async def test_what_was_judged_of_an_older_object_is_not_written(
     nursery: trio.Nursery, autojump_clock: MockClock
 ) -> None:
     there = {"metadata": {"name": "meshd", "generation": 2, "resourceVersion": "x"}, "spec": {}}
-    rig = Rig(Cluster({PATH: there}))
-    nursery.start_soon(rig.writer().run)
+    harness = Harness(Cluster({PATH: there}))
+    nursery.start_soon(harness.writer().run)
     await trio.sleep(30)
-    assert PATH not in rig.cluster.writes
-    rig.generation = 2
+    assert PATH not in harness.cluster.writes
+    harness.generation = 2
     await trio.sleep(30)
-    assert rig.cluster.writes.count(PATH) == 1
+    assert harness.cluster.writes.count(PATH) == 1
 
 
 async def test_a_missing_right_to_write_is_named_once(
     nursery: trio.Nursery, autojump_clock: MockClock, caplog: pytest.LogCaptureFixture
 ) -> None:
     there = {"metadata": {"name": "meshd", "generation": 1, "resourceVersion": "x"}, "spec": {}}
-    rig = Rig(Cluster({PATH: there}, refuse={"gatewayclasses": 403}))
-    nursery.start_soon(rig.writer().run)
+    harness = Harness(Cluster({PATH: there}, refuse={"gatewayclasses": 403}))
+    nursery.start_soon(harness.writer().run)
     await trio.sleep(60)
     assert caplog.text.count('grant "get" on gatewayclasses and "update" on gatewayclasses/status') == 1
 
@@ -189,9 +191,9 @@ async def test_a_credential_that_cannot_be_read_ends_nothing(
     def unreadable() -> Service:
         raise ConfigError("/run/token cannot be read: No such file or directory")
 
-    world = ClientContext(MemoryNetwork(), StaticResolver({}), Timers(), Random(1), trio.current_time, client_tls)
-    election = attrs.evolve(Cluster().election("one"), server=ApiServer(unreadable, world))
+    context = ClientContext(MemoryNetwork(), StaticResolver({}), Timers(), Random(1), trio.current_time, client_tls)
+    election = attrs.evolve(Cluster().election("one"), server=ApiServer(unreadable, context))
     nursery.start_soon(election.run)
     await trio.sleep(60)
-    (said,) = [each for each in caplog.records if each.levelno == logging.WARNING]
-    assert "/run/token cannot be read" in said.__dict__["error"]
+    (content,) = [each for each in caplog.records if each.levelno == logging.WARNING]
+    assert "/run/token cannot be read" in content.__dict__["error"]

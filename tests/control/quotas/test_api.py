@@ -51,8 +51,8 @@ def asked(*asks: dict[str, object], allowance: str = "Quota default/plans") -> d
     return {"questions": [{"allowance": allowance, "asks": list(asks)}]}
 
 
-async def lease(client: Client, node: str = "one", **said: object) -> Any:
-    answer = await client.ask("POST", "/v1/leases", asked({"key": "a", "holder": "1", **said}), meshd_node=node)
+async def lease(client: Client, node: str = "one", **content: object) -> Any:
+    answer = await client.ask("POST", "/v1/leases", asked({"key": "a", "holder": "1", **content}), meshd_node=node)
     (reply,) = answer.json["replies"]
     (found,) = reply["leases"]
     return found
@@ -85,7 +85,7 @@ async def test_a_quota_that_has_just_changed_is_counted_as_it_is_now(control: Co
 
 
 @pytest.mark.parametrize(
-    "said",
+    "content",
     [
         {"used": -1},
         {"used": 2**60},
@@ -96,11 +96,11 @@ async def test_a_quota_that_has_just_changed_is_counted_as_it_is_now(control: Co
         {"ago": -1.0},
     ],
 )
-async def test_nonsense_is_refused_with_its_place(control: ControlRig, said: dict[str, object]) -> None:
+async def test_nonsense_is_refused_with_its_place(control: ControlRig, content: dict[str, object]) -> None:
     client = await join(control)
-    answer = await client.ask("POST", "/v1/leases", asked({"key": "a", "holder": "1", **said}), meshd_node="one")
+    answer = await client.ask("POST", "/v1/leases", asked({"key": "a", "holder": "1", **content}), meshd_node="one")
     assert (answer.status, answer.code) == (400, "bad_request")
-    assert next(iter(said)) in answer.json["message"]
+    assert next(iter(content)) in answer.json["message"]
 
 
 def test_the_largest_question_fits_into_a_request() -> None:
@@ -110,7 +110,7 @@ def test_the_largest_question_fits_into_a_request() -> None:
     assert len(write(LeaseRequest(questions))) <= MAX_MESSAGE
 
 
-async def told(control: ControlRig, method: str, path: str, body: object = b"", role: Role = Role.VIEWER) -> Answer:
+async def reported(control: ControlRig, method: str, path: str, body: object = b"", role: Role = Role.VIEWER) -> Answer:
     _, credential = control.operators.add("ann", role)
     return await Client(control).ask(method, path, body, authorization=f"Bearer {credential}")
 
@@ -120,11 +120,11 @@ async def test_operators_see_who_has_used_how_much(control: ControlRig, autojump
     name = "sk_l~" + "0" * 20
     for key, used in (("alice", 7), ("bob", 9), (name, 8)):
         await client.ask("POST", "/v1/leases", asked({"key": key, "holder": "1", "used": used}), meshd_node="one")
-    (row,) = (await told(control, "GET", "/v1/quotas")).json["quotas"]
+    (row,) = (await reported(control, "GET", "/v1/quotas")).json["quotas"]
     assert (row["name"], row["amount"], row["per"], row["consumers"]) == ("default/plans", 100, "day", 3)
     assert row["begun"] <= control.clock() < row["ends"]
     assert [(each["consumer"], each["used"]) for each in row["used"]] == [("bob", 9), (name, 8), ("alice", 7)]
-    (row,) = (await told(control, "POST", "/v1/quotas", {"name": "default/plans", "consumer": ["alice"]})).json[
+    (row,) = (await reported(control, "POST", "/v1/quotas", {"name": "default/plans", "consumer": ["alice"]})).json[
         "quotas"
     ]
     assert row["used"] == [{"consumer": "alice", "used": 7}]
@@ -137,7 +137,7 @@ async def test_all_consumers_are_listed_on_request(control: ControlRig, more: di
     for first in range(0, 130, 10):
         asks = ({"key": f"customer-{n}", "holder": "1", "used": 1 + n // 2} for n in range(first, first + 10))
         await client.ask("POST", "/v1/leases", asked(*asks), meshd_node="one")
-    (row,) = (await told(control, "POST", "/v1/quotas", {"name": "default/plans", **more})).json["quotas"]
+    (row,) = (await reported(control, "POST", "/v1/quotas", {"name": "default/plans", **more})).json["quotas"]
     assert (row["consumers"], len({each["consumer"] for each in row["used"]})) == (130, shown)
     assert row["used"][0]["used"] == 65
 
@@ -146,7 +146,9 @@ async def test_a_consumer_is_found_by_the_whole_secret(control: ControlRig) -> N
     client = await join(control)
     key = consumer_name(BY, [SECRET.encode()])
     await client.ask("POST", "/v1/leases", asked({"key": key, "holder": "1", "used": 3}), meshd_node="one")
-    (row,) = (await told(control, "POST", "/v1/quotas", {"name": "default/plans", "consumer": [SECRET]})).json["quotas"]
+    (row,) = (await reported(control, "POST", "/v1/quotas", {"name": "default/plans", "consumer": [SECRET]})).json[
+        "quotas"
+    ]
     assert row["used"] == [{"consumer": key, "used": 3}]
     assert SECRET not in json.dumps(row)
 
@@ -155,8 +157,8 @@ async def test_an_editor_lets_a_consumer_begin_anew(control: ControlRig) -> None
     client = await join(control)
     await lease(client, used=100)
     body = {"name": "default/plans", "consumer": ["a"]}
-    assert (await told(control, "POST", "/v1/quotas/reset", body)).code == "not_admin"
-    (row,) = (await told(control, "POST", "/v1/quotas/reset", body, Role.EDITOR)).json["quotas"]
+    assert (await reported(control, "POST", "/v1/quotas/reset", body)).code == "not_admin"
+    (row,) = (await reported(control, "POST", "/v1/quotas/reset", body, Role.EDITOR)).json["quotas"]
     assert row["used"] == [{"consumer": "a", "used": 0}]
     assert (await lease(client, used=100, wanted=5, needed=5))["granted"] == 5
     assert '"quota_reset"' in (control.state / "audit.log").read_text()
@@ -171,6 +173,6 @@ async def test_an_editor_lets_a_consumer_begin_anew(control: ControlRig) -> None
     ],
 )
 async def test_what_is_asked_wrongly_is_told(control: ControlRig, body: dict[str, object], message: str) -> None:
-    answer = await told(control, "POST", "/v1/quotas", body)
+    answer = await reported(control, "POST", "/v1/quotas", body)
     assert answer.status == 400
     assert message in answer.json["message"]

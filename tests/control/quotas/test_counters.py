@@ -25,10 +25,10 @@ async def test_a_killed_process_loses_less_than_a_second(
     autojump_clock: MockClock, tmp_path: Path, nursery: trio.Nursery
 ) -> None:
     path = tmp_path / "state" / "quotas.jsonl"
-    bank = SharedQuotas(path, clock)
-    nursery.start_soon(bank.run)
+    quotas = SharedQuotas(path, clock)
+    nursery.start_soon(quotas.run)
     for used in range(1, 21):
-        bank.lend(PLANS, [Ask("alice", "a", used=used)])
+        quotas.lend(PLANS, [Ask("alice", "a", used=used)])
         await trio.sleep(0.1)
     # Nobody closes anything.
     assert SharedQuotas(path, clock).used(PLANS)["alice"] >= 17
@@ -54,10 +54,10 @@ async def test_the_file_is_written_anew_when_most_of_it_is_old(
     monkeypatch.setattr(counters, "LEAST", 2000)
     monkeypatch.setattr(leases, "SLICE", 2)
     path = tmp_path / "quotas.jsonl"
-    bank = SharedQuotas(path, clock)
-    nursery.start_soon(bank.run)
+    quotas = SharedQuotas(path, clock)
+    nursery.start_soon(quotas.run)
     for used in range(1, 200):
-        bank.lend(PLANS, [Ask(name, "a", used=used) for name in ("alice", "bob", "carol", "dave", "eve")])
+        quotas.lend(PLANS, [Ask(name, "a", used=used) for name in ("alice", "bob", "carol", "dave", "eve")])
         await trio.sleep(0.21)
         assert path.stat().st_size < 5000
     await trio.sleep(1)
@@ -69,9 +69,9 @@ async def test_a_full_disk_is_tried_again(
 ) -> None:
     (tmp_path / "state").write_text("no directory")
     path = tmp_path / "state" / "quotas.jsonl"
-    bank = SharedQuotas(path, clock)
-    nursery.start_soon(bank.run)
-    bank.lend(PLANS, [Ask("alice", "a", used=5)])
+    quotas = SharedQuotas(path, clock)
+    nursery.start_soon(quotas.run)
+    quotas.lend(PLANS, [Ask("alice", "a", used=5)])
     await trio.sleep(10)
     assert "the quotas cannot be written to disk" in caplog.text
     (tmp_path / "state").unlink()

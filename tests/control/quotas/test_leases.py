@@ -14,8 +14,8 @@ NOON = 1_767_268_800.0
 DAY = 86_400.0
 
 
-def ask(account: Account, allowance: Allowance, now: float = 0.0, holder: str = "a", **said: int) -> Lease:
-    return account.answer(allowance, Ask("alice", holder, **said), now, NOON + now)
+def ask(account: Account, allowance: Allowance, now: float = 0.0, holder: str = "a", **content: int) -> Lease:
+    return account.answer(allowance, Ask("alice", holder, **content), now, NOON + now)
 
 
 def need(number: int) -> dict[str, int]:

@@ -44,10 +44,10 @@ def pod(
 
 
 def register(nodes: Nodes, labels: dict[str, str], hostname: str = "db-0", **fields: Any) -> Node:
-    said = Registration(**{"labels": tuple(labels.items()), "address": ADDRESS, **fields})
-    name = node_name(hostname, said.service, labels.get("version", "") if said.kind == "sidecar" else "", 15006)
+    content = Registration(**{"labels": tuple(labels.items()), "address": ADDRESS, **fields})
+    name = node_name(hostname, content.service, labels.get("version", "") if content.kind == "sidecar" else "", 15006)
     key = NodeKey("spiffe://cluster.local/ns/default/sa/db", name)
-    return nodes.register(key, Workload("default", "db", name, said), "cluster.local", 0.0)
+    return nodes.register(key, Workload("default", "db", name, content), "cluster.local", 0.0)
 
 
 def role_of(node: Node) -> str | None:
@@ -217,10 +217,10 @@ async def test_a_silent_proxy_stays_as_long_as_its_pod(nursery: trio.Nursery, au
 
 @pytest.mark.parametrize("forbidden", [False, True])
 async def test_forbidden_pods_are_not_listed(nursery: trio.Nursery, autojump_clock: MockClock, forbidden: bool) -> None:
-    server, world = await serve(nursery)
+    server, context = await serve(nursery)
     if forbidden:
         server.refuse["pods"] = 403
-    rig = make_rig(server, world, nursery)
+    rig = make_rig(server, context, nursery)
     await rig.start()
     await trio.sleep(60)
     assert (rig.sets[-1].cluster, rig.sets[-1].listed) == ("", not forbidden)

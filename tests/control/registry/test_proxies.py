@@ -29,8 +29,8 @@ def key(name: str = "n1", account: str = "reviews") -> NodeKey:
     return NodeKey(f"spiffe://{DOMAIN}/ns/default/sa/{account}", name)
 
 
-def enter(nodes: Nodes, name: str = "n1", account: str = "reviews", **said: object) -> Node:
-    settings = {"service": "reviews", "address": "10.0.0.5", "inbound_port": 15006, "app_port": 9080, **said}
+def enter(nodes: Nodes, name: str = "n1", account: str = "reviews", **content: object) -> Node:
+    settings = {"service": "reviews", "address": "10.0.0.5", "inbound_port": 15006, "app_port": 9080, **content}
     registration = Registration(**settings)  # type: ignore[arg-type]
     return nodes.register(key(name, account), Workload("default", account, name, registration), DOMAIN, 7.0)
 
@@ -166,8 +166,8 @@ async def test_rows_are_in_order(nodes: Nodes) -> None:
 async def test_what_is_beside_the_control_plane_is_found_by_other_machines(nodes: Nodes) -> None:
     """It has registered from loopback, where they would find themselves."""
 
-    def come(name: str, via: str = "", **said: object) -> Node:
-        settings = {"service": name, "address": "127.0.0.1", "inbound_port": 15006, "app_port": 9080, **said}
+    def come(name: str, via: str = "", **content: object) -> Node:
+        settings = {"service": name, "address": "127.0.0.1", "inbound_port": 15006, "app_port": 9080, **content}
         workload = Workload("default", name, name, Registration(**settings))  # type: ignore[arg-type]
         return nodes.register(key(name, name), workload, DOMAIN, 7.0, via=via)
 
@@ -198,9 +198,9 @@ async def test_two_machines_of_one_hostname_are_no_proxy_that_moves(
         return [finding.message for finding in duplicate_name_findings(nodes.duplicates)]
 
     assert come("10.0.0.5", "10.0.0.6", "10.0.0.6") == [], "its machine has another address by now"
-    (said,) = come("10.0.0.5")
-    assert "two proxies have the name n1, at 10.0.0.5 and 10.0.0.6" in said
-    assert come("10.0.0.6") == [said]
+    (content,) = come("10.0.0.5")
+    assert "two proxies have the name n1, at 10.0.0.5 and 10.0.0.6" in content
+    assert come("10.0.0.6") == [content]
     assert [record.message for record in caplog.records].count("two machines have the same hostname") == 1
     await trio.sleep(nodes.limits.ttl)
     assert come("10.0.0.5") == []
@@ -349,8 +349,8 @@ async def test_a_disk_that_has_room_again_gets_what_it_missed(
     (tmp_path / "later").mkdir()
     await trio.sleep(10)
     assert [each["name"] for each in json.loads((tmp_path / "later" / "nodes.json").read_bytes())] == ["a"]
-    said = [record.getMessage() for record in caplog.records if "disk" in record.getMessage()]
-    assert said == [
+    content = [record.getMessage() for record in caplog.records if "disk" in record.getMessage()]
+    assert content == [
         "the registrations cannot be written to disk; the control plane retries",
         "the registrations can be written to disk again",
     ]

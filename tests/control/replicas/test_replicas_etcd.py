@@ -19,37 +19,37 @@ from meshd.net.address import Address
 from meshd.net.clients.etcd import Compare, EtcdClient
 from meshd.net.clients.service import ServiceError
 from tests.control.replicas.fake_etcd import FakeEtcd
-from tests.control.replicas.test_transactions import WEB, Plane
+from tests.control.replicas.test_transactions import WEB, ControlNode
 from tests.etcd_server import Etcd, cluster, etcd, needs_etcd
 
 pytestmark = [pytest.mark.slow, needs_etcd]
 
 
-def client_of(world: ProcessDependencies, *servers: Etcd, login: tuple[str, str] | None = None) -> EtcdClient:
-    outside = client_context(world)
+def client_of(context: ProcessDependencies, *servers: Etcd, login: tuple[str, str] | None = None) -> EtcdClient:
+    outside = client_context(context)
     at = EtcdSettings(tuple(Address("127.0.0.1", server.port) for server in servers))
     return EtcdClient([attrs.evolve(each, limits=LIMITS) for each in services_of(at)], login, outside)
 
 
-def real(path: Path, world: ProcessDependencies, *servers: Etcd) -> Plane:
-    plane = Plane(FakeEtcd(), path)
-    plane.replica.copy.etcd.client = client_of(world, *servers)
-    return plane
+def real(path: Path, context: ProcessDependencies, *servers: Etcd) -> ControlNode:
+    control_node = ControlNode(FakeEtcd(), path)
+    control_node.replica.copy.etcd.client = client_of(context, *servers)
+    return control_node
 
 
-async def until_agreed(plane: Plane) -> None:
+async def until_agreed(control_node: ControlNode) -> None:
     with trio.fail_after(30):
         while True:
             try:
-                return await plane.replica.settle(lambda: None)
+                return await control_node.replica.settle(lambda: None)
             except SharedStateUnavailable:
                 await trio.sleep(0.1)
 
 
 async def test_keys_leases_and_watches(tmp_path: Path) -> None:
     with etcd(tmp_path) as server:
-        async with open_dependencies() as world:
-            client = client_of(world, server)
+        async with open_dependencies() as context:
+            client = client_of(context, server)
             lease = await client.grant(1)
             assert await client.keep_alive(lease)
             first = await client.change([Compare("a")], {"a": b"1", "b": b"2", "c": b"3"}, leases={"c": lease})
@@ -74,9 +74,9 @@ async def test_keys_leases_and_watches(tmp_path: Path) -> None:
 
 async def test_control_planes_agree_whatever_becomes_of_their_etcd(tmp_path: Path) -> None:
     with etcd(tmp_path / "etcd") as server:
-        async with open_dependencies() as world, trio.open_nursery() as nursery:
-            one = await real(tmp_path / "one", world, server).start(nursery)
-            other = await real(tmp_path / "other", world, server).start(nursery)
+        async with open_dependencies() as context, trio.open_nursery() as nursery:
+            one = await real(tmp_path / "one", context, server).start(nursery)
+            other = await real(tmp_path / "other", context, server).start(nursery)
             text = (await one.replica.settle(lambda: one.tokens.create("default", "web")))[1]
             server.kill()
             shutil.copytree(server.directory / "data", tmp_path / "backup")
@@ -92,39 +92,39 @@ async def test_control_planes_agree_whatever_becomes_of_their_etcd(tmp_path: Pat
             shutil.rmtree(server.directory / "data")
             shutil.copytree(tmp_path / "backup", server.directory / "data")
             server.start()
-            for plane in (other, one):
-                await until_agreed(plane)
-                await plane.replica.settle(plane.refuses(WEB))
-                assert "used already" in await plane.redeem(text, "another")
+            for control_node in (other, one):
+                await until_agreed(control_node)
+                await control_node.replica.settle(control_node.refuses(WEB))
+                assert "used already" in await control_node.redeem(text, "another")
             # Compacted while one was away.
             other.scope.cancel()
             assert await one.replica.settle(lambda: one.bans.all)
             await one.ban("spiffe://cluster.local/ns/default/sa/shop")
             revision = server.ask("kv/range", {"key": "YQ=="})["header"]["revision"]
             server.ask("kv/compaction", {"revision": revision})
-            again = await real(tmp_path / "other", world, server).start(nursery)
+            again = await real(tmp_path / "other", context, server).start(nursery)
             await again.replica.settle(again.refuses("spiffe://cluster.local/ns/default/sa/shop"))
             nursery.cancel_scope.cancel()
 
 
 async def test_a_majority_decides(tmp_path: Path) -> None:
     with cluster(tmp_path / "etcd") as servers:
-        async with open_dependencies() as world, trio.open_nursery() as nursery:
-            one = await real(tmp_path / "one", world, *servers).start(nursery)
-            other = await real(tmp_path / "other", world, *reversed(servers)).start(nursery)
+        async with open_dependencies() as context, trio.open_nursery() as nursery:
+            one = await real(tmp_path / "one", context, *servers).start(nursery)
+            other = await real(tmp_path / "other", context, *reversed(servers)).start(nursery)
             text = (await one.replica.settle(lambda: one.tokens.create("default", "web")))[1]
             servers[0].kill()
             await until_agreed(one)
             assert await one.redeem(text, "key") == "issued"
             servers[1].kill()
             # The last one still knows everything, and must not be believed.
-            for plane in (one, other):
+            for control_node in (one, other):
                 with pytest.raises(SharedStateUnavailable):
-                    await plane.redeem(text, "another")
+                    await control_node.redeem(text, "another")
             servers[1].launch()
-            for plane in (one, other):
-                await until_agreed(plane)
-                assert "used already" in await plane.redeem(text, "another")
+            for control_node in (one, other):
+                await until_agreed(control_node)
+                assert "used already" in await control_node.redeem(text, "another")
             nursery.cancel_scope.cancel()
 
 
@@ -140,16 +140,16 @@ async def test_an_etcd_that_asks_for_a_password(tmp_path: Path) -> None:
         keys = {"permType": "READWRITE", "key": named("state/"), "range_end": named("state0")}
         server.ask("auth/role/grant", {"name": "meshd", "perm": keys})
         server.ask("auth/enable", {})
-        async with open_dependencies() as world, trio.open_nursery() as nursery:
-            plane = real(tmp_path / "one", world, server)
+        async with open_dependencies() as context, trio.open_nursery() as nursery:
+            control_node = real(tmp_path / "one", context, server)
             with pytest.raises(ServiceError):
-                await plane.replica.copy.etcd.read_past()
-            plane.replica.copy.etcd.client.close()
-            plane.replica.copy.etcd.client = client_of(world, server, login=("meshd", "meshd's"))
-            await plane.start(nursery)
-            await plane.ban(WEB)
-            await plane.replica.settle(plane.refuses(WEB))
-            await plane.replica.wait_log()
+                await control_node.replica.copy.etcd.read_past()
+            control_node.replica.copy.etcd.client.close()
+            control_node.replica.copy.etcd.client = client_of(context, server, login=("meshd", "meshd's"))
+            await control_node.start(nursery)
+            await control_node.ban(WEB)
+            await control_node.replica.settle(control_node.refuses(WEB))
+            await control_node.replica.wait_log()
             nursery.cancel_scope.cancel()
 
 
@@ -158,8 +158,8 @@ async def test_tokens_become_old_when_users_change(tmp_path: Path) -> None:
         await trio.run_process(("openssl", *command), cwd=tmp_path, capture_stderr=True)
     tokens = f"jwt,pub-key={tmp_path}/public,priv-key={tmp_path}/key,sign-method=RS256,ttl=10m"
     with etcd(tmp_path / "etcd", "--auth-token", tokens) as server:
-        async with open_dependencies() as world:
-            client = client_of(world, server, login=("root", "pass"))
+        async with open_dependencies() as context:
+            client = client_of(context, server, login=("root", "pass"))
             assert await client.get("a") == (None, 1), "authentication is not enabled yet"
             server.ask("auth/user/add", {"name": "root", "password": "pass"})
             server.ask("auth/role/add", {"name": "root"})
@@ -176,8 +176,8 @@ async def test_tokens_become_old_when_users_change(tmp_path: Path) -> None:
 
 async def test_a_watch_ends_without_a_leader(tmp_path: Path) -> None:
     with cluster(tmp_path) as servers:
-        async with open_dependencies() as world:
-            client = client_of(world, servers[2])
+        async with open_dependencies() as context:
+            client = client_of(context, servers[2])
 
             async def watch() -> None:
                 with pytest.raises(ServiceError, match="no leader"):

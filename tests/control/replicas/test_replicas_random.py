@@ -11,7 +11,7 @@ import trio
 
 from meshd.control.replicas.agreement import SharedStateUnavailable
 from tests.control.replicas.fake_etcd import FakeEtcd
-from tests.control.replicas.test_transactions import WEB, Plane
+from tests.control.replicas.test_transactions import WEB, ControlNode
 
 pytestmark = pytest.mark.slow
 STEPS = 150
@@ -36,7 +36,7 @@ class World:
 
     def __init__(self, path: Path, seed: int) -> None:
         self.rng, self.etcd, self.path = Random(seed), FakeEtcd(), path
-        self.planes: list[Plane] = []
+        self.planes: list[ControlNode] = []
         self.tokens: list[str] = []
         self.given: defaultdict[str, set[str]] = defaultdict(set)
         """The keys that have a certificate by each token."""
@@ -45,10 +45,12 @@ class World:
 
     async def step(self, nursery: trio.Nursery) -> None:
         rng, etcd = self.rng, self.etcd
-        plane = rng.choice(self.planes)
+        control_node = rng.choice(self.planes)
         match rng.choice(EVENTS):
             case "token":
-                make = plane.replica.settle(lambda: plane.tokens.create("default", "web", ttl=86400, prune=False)[1])
+                make = control_node.replica.settle(
+                    lambda: control_node.tokens.create("default", "web", ttl=86400, prune=False)[1]
+                )
                 self.tokens.append(await make)
             case "race" if self.tokens:
                 token = rng.choice(self.tokens)
@@ -57,23 +59,25 @@ class World:
                         race.start_soon(self.redeem, each, token, f"key {rng.random()}")
             case "ban":
                 name = f"{WEB}{rng.randrange(5)}"
-                await plane.ban(name)
+                await control_node.ban(name)
                 self.banned.add(name)
             case "unban":
                 name = f"{WEB}{rng.randrange(5)}"
                 self.banned.discard(name)
-                await plane.replica.settle(lambda: plane.bans.remove("identity", name))
+                await control_node.replica.settle(lambda: control_node.bans.remove("identity", name))
             case "cut":
-                plane.client.cut = True
+                control_node.client.cut = True
                 etcd.tell()
             case "heal":
                 self.heal()
             case "lose":
-                plane.client.loses_answer = True
+                control_node.client.loses_answer = True
             case "restart":
-                plane.scope.cancel()
+                control_node.scope.cancel()
                 await trio.sleep(0.01)
-                self.planes[self.planes.index(plane)] = await Plane(etcd, plane.state).start(nursery)
+                self.planes[self.planes.index(control_node)] = await ControlNode(etcd, control_node.state).start(
+                    nursery
+                )
             case "pause":
                 await trio.sleep(8 * rng.random())
             case "moment":
@@ -84,13 +88,13 @@ class World:
                 etcd.set_back(self.backup)
 
     def heal(self) -> None:
-        for plane in self.planes:
-            plane.client.cut = False
+        for control_node in self.planes:
+            control_node.client.cut = False
 
-    async def redeem(self, plane: Plane, token: str, key: str) -> None:
+    async def redeem(self, control_node: ControlNode, token: str, key: str) -> None:
         await trio.sleep(self.rng.random() / 100)
         try:
-            if await plane.redeem(token, key) == "issued":
+            if await control_node.redeem(token, key) == "issued":
                 self.given[token].add(key)
         except SharedStateUnavailable:
             pass
@@ -100,20 +104,22 @@ class World:
 async def test_whatever_happens(
     tmp_path: Path, autojump_clock: trio.testing.MockClock, nursery: trio.Nursery, seed: int
 ) -> None:
-    world = World(tmp_path, seed)
+    context = World(tmp_path, seed)
     for number in range(3):
-        world.planes.append(await Plane(world.etcd, tmp_path / str(number)).start(nursery))
+        context.planes.append(await ControlNode(context.etcd, tmp_path / str(number)).start(nursery))
     for _ in range(STEPS):
         try:
-            await world.step(nursery)
+            await context.step(nursery)
         except SharedStateUnavailable:
             continue
-    world.heal()
+    context.heal()
     await trio.sleep(30)
-    assert all(len(keys) == 1 for keys in world.given.values())
+    assert all(len(keys) == 1 for keys in context.given.values())
     states = []
-    for plane in world.planes:
-        assert world.banned <= {ban.name for ban in plane.bans.all}
-        files = (path for path in plane.state.glob("*/*") if path.parent.name in {"ca", "roots", "bans", "tokens"})
-        states.append({path.relative_to(plane.state): path.read_bytes() for path in files})
+    for control_node in context.planes:
+        assert context.banned <= {ban.name for ban in control_node.bans.all}
+        files = (
+            path for path in control_node.state.glob("*/*") if path.parent.name in {"ca", "roots", "bans", "tokens"}
+        )
+        states.append({path.relative_to(control_node.state): path.read_bytes() for path in files})
     assert states[0] == states[1] == states[2]

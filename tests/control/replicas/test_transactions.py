@@ -31,7 +31,7 @@ WEB = "spiffe://cluster.local/ns/default/sa/web"
 SEAL = Encryption((b"k" * 32,))
 
 
-class Plane:
+class ControlNode:
     """What a control plane has of the state."""
 
     def __init__(self, etcd: FakeEtcd, state: Path) -> None:
@@ -42,7 +42,7 @@ class Plane:
         self.replica = Replica(copy)
         self.scope = trio.CancelScope()
 
-    async def start(self, nursery: trio.Nursery) -> Plane:
+    async def start(self, nursery: trio.Nursery) -> ControlNode:
         await begin(self.replica.copy, lambda: open_authority(self.state, "cluster.local", self.clock) and None)
         self.tokens = TokenStore(self.state / "tokens", self.clock)
         self.bans = Bans(self.state / "bans", self.clock)
@@ -96,8 +96,8 @@ def etcd() -> FakeEtcd:
     return FakeEtcd()
 
 
-async def two(etcd: FakeEtcd, path: Path, nursery: trio.Nursery) -> tuple[Plane, Plane]:
-    one, other = Plane(etcd, path / "one"), Plane(etcd, path / "other")
+async def two(etcd: FakeEtcd, path: Path, nursery: trio.Nursery) -> tuple[ControlNode, ControlNode]:
+    one, other = ControlNode(etcd, path / "one"), ControlNode(etcd, path / "other")
     async with trio.open_nursery() as starting:
         starting.start_soon(one.start, nursery)
         starting.start_soon(other.start, nursery)
@@ -121,8 +121,8 @@ async def test_a_token_is_taken_once_whatever_two_do_at_the_same_moment(
         text = (await one.replica.settle(lambda: one.tokens.create("default", "web")))[1]
         found: list[str] = []
 
-        async def redeem(plane: Plane, text: str = text, found: list[str] = found) -> None:
-            found.append(await plane.redeem(text, f"key of {plane.state.name}"))
+        async def redeem(control_node: ControlNode, text: str = text, found: list[str] = found) -> None:
+            found.append(await control_node.redeem(text, f"key of {control_node.state.name}"))
 
         async with trio.open_nursery() as both:
             both.start_soon(redeem, one)
@@ -226,8 +226,8 @@ async def test_who_removes_a_directory_lets_nobody_in(
         shutil.rmtree(path) if path.is_dir() else path.unlink()
     await trio.sleep(6)
     assert "the control plane restores the shared files" in caplog.text
-    for plane in (one, other):
-        await plane.replica.settle(plane.refuses(WEB))
+    for control_node in (one, other):
+        await control_node.replica.settle(control_node.refuses(WEB))
     assert one.key == other.key
 
 
@@ -249,26 +249,26 @@ async def test_an_older_backup_lets_nobody_in_again(
     await trio.sleep(1)
     etcd.set_back(backup)
     await trio.sleep(10)
-    for plane in (one, other):
-        await plane.replica.settle(plane.refuses(WEB))
-        assert "used already" in await plane.redeem(text, "another")
-    (said,) = {record.banned_again for record in caplog.records if hasattr(record, "banned_again")} - {"nobody"}
-    assert said == WEB
+    for control_node in (one, other):
+        await control_node.replica.settle(control_node.refuses(WEB))
+        assert "used already" in await control_node.redeem(text, "another")
+    (content,) = {record.banned_again for record in caplog.records if hasattr(record, "banned_again")} - {"nobody"}
+    assert content == WEB
     assert {record.valid_again for record in caplog.records if hasattr(record, "valid_again")} >= {
         "operators/mallory.json"
     }
     # A new etcd under the old address has nothing at all.
     etcd.set_back((1, {}))
     await trio.sleep(10)
-    for plane in (one, other):
-        await plane.replica.settle(plane.refuses(WEB))
+    for control_node in (one, other):
+        await control_node.replica.settle(control_node.refuses(WEB))
     assert "the control plane writes it back from the state directory" in caplog.text
 
 
 async def test_a_single_control_plane_writes_everything_to_an_empty_etcd(
     tmp_path: Path, autojump_clock: trio.testing.MockClock, nursery: trio.Nursery, etcd: FakeEtcd
 ) -> None:
-    one = await Plane(etcd, tmp_path / "one").start(nursery)
+    one = await ControlNode(etcd, tmp_path / "one").start(nursery)
     key = one.key
     text = (await one.replica.settle(lambda: one.tokens.create("default", "web", ttl=3600)))[1]
     await one.replica.settle(lambda: one.operators.add("anna", Role.ADMIN))
@@ -278,7 +278,7 @@ async def test_a_single_control_plane_writes_everything_to_an_empty_etcd(
     assert one.key == key
     assert [each.name for each in one.operators.list()] == ["anna"]
     assert await one.redeem(text, "key") == "issued"
-    other = await Plane(etcd, tmp_path / "other").start(nursery)
+    other = await ControlNode(etcd, tmp_path / "other").start(nursery)
     assert other.key == key
 
 
@@ -292,7 +292,7 @@ async def test_who_starts_on_an_older_backup_knows_which_tokens_were_used(
     one.scope.cancel()
     await trio.sleep(0.1)
     etcd.set_back(backup)
-    again = await Plane(etcd, one.state).start(nursery)
+    again = await ControlNode(etcd, one.state).start(nursery)
     assert "used already" in await again.redeem(text, "another")
 
 
@@ -300,7 +300,7 @@ async def test_who_starts_on_an_older_backup_knows_which_tokens_were_used(
 async def test_a_directory_moves_into_an_etcd_with_all_that_it_has(
     tmp_path: Path, autojump_clock: trio.testing.MockClock, nursery: trio.Nursery, etcd: FakeEtcd
 ) -> None:
-    one, other = Plane(etcd, tmp_path / "one"), Plane(etcd, tmp_path / "other")
+    one, other = ControlNode(etcd, tmp_path / "one"), ControlNode(etcd, tmp_path / "other")
     open_authority(one.state, "cluster.local", one.clock)
     tokens = TokenStore(one.state / "tokens", one.clock)
     text = tokens.create("default", "web")[1]
@@ -317,7 +317,7 @@ async def test_a_directory_moves_into_an_etcd_with_all_that_it_has(
     assert len(list((other.state / "tokens").iterdir())) == 302
     assert other.log[0] == "certificate_issued", "whose certificates live is known to all"
     # Another mesh's directory is not mixed into it.
-    third = Plane(etcd, tmp_path / "third")
+    third = ControlNode(etcd, tmp_path / "third")
     open_authority(third.state, "cluster.local", third.clock)
     with pytest.raises(ConfigError, match="this directory and etcd both have the state of a mesh"):
         await third.start(nursery)
@@ -331,10 +331,10 @@ async def test_a_copy_begins_without_an_etcd_and_a_first_one_waits(
     other.scope.cancel()
     await one.ban(WEB)
     etcd.away = True
-    again = await Plane(etcd, other.state).start(nursery)
+    again = await ControlNode(etcd, other.state).start(nursery)
     assert again.key == one.key
     again.bans.add(Ban(IDENTITY, f"{WEB}2", 1.0))
-    third = Plane(etcd, tmp_path / "third")
+    third = ControlNode(etcd, tmp_path / "third")
     nursery.start_soon(third.start, nursery)
     await trio.sleep(10)
     assert not (third.state / "ca").exists()
@@ -359,16 +359,16 @@ async def test_who_meddles_with_the_etcd_lets_nobody_in(
         etcd.put(key, None)
     etcd.tell()
     await trio.sleep(1)
-    for plane in (one, other):
-        await plane.replica.settle(plane.refuses(WEB))
-        assert "used already" in await plane.redeem(text, "another")
+    for control_node in (one, other):
+        await control_node.replica.settle(control_node.refuses(WEB))
+        assert "used already" in await control_node.redeem(text, "another")
     # Whoever looks at everything puts it back: after each connection that was lost, and now and then.
     one.client.cut = True
     etcd.tell()
     await trio.sleep(0.1)
     one.client.cut = False
     await trio.sleep(6)
-    third = await Plane(etcd, tmp_path / "third").start(nursery)
+    third = await ControlNode(etcd, tmp_path / "third").start(nursery)
     await third.replica.settle(third.refuses(WEB))
     assert "used already" in await third.redeem(text, "another")
 
@@ -378,13 +378,13 @@ async def test_a_new_key_seals_all_that_is_there(
 ) -> None:
     one, other = await two(etcd, tmp_path, nursery)
     await one.ban(WEB)
-    for plane in (one, other):
-        plane.scope.cancel()
-    again = Plane(etcd, one.state)
+    for control_node in (one, other):
+        control_node.scope.cancel()
+    again = ControlNode(etcd, one.state)
     again.replica.copy.etcd.encryption = Encryption((b"n" * 32, *SEAL.keys))
     await again.start(nursery)
     await trio.sleep(10)
-    third = Plane(etcd, tmp_path / "third")
+    third = ControlNode(etcd, tmp_path / "third")
     third.replica.copy.etcd.encryption = Encryption((b"n" * 32,))
     await third.start(nursery)
     await third.replica.settle(third.refuses(WEB))
@@ -400,7 +400,7 @@ async def test_a_control_plane_that_dies_is_not_waited_for(
     await trio.sleep(1)
     there = other.state / "control-planes" / "one.json"
     assert there.exists()
-    third = await Plane(etcd, tmp_path / "third").start(nursery)
+    third = await ControlNode(etcd, tmp_path / "third").start(nursery)
     assert (third.state / "control-planes" / "one.json").exists(), "a change of roots waits for the proxies of all"
     etcd.end_lease(f"lease-{id(one.client)}")
     await trio.sleep(1)
@@ -413,23 +413,23 @@ async def test_all_follow_to_another_root_that_one_has_made(
 ) -> None:
     planes = await two(etcd, tmp_path, nursery)
     before, authorities = planes[0].key, []
-    for plane in planes:
-        authority = open_authority(plane.state, "cluster.local", plane.clock)
-        authority.agreement = plane.replica
-        steps = steps_of(plane.state, "cluster.local", plane.clock, plane.state.name)
+    for control_node in planes:
+        authority = open_authority(control_node.state, "cluster.local", control_node.clock)
+        authority.agreement = control_node.replica
+        steps = steps_of(control_node.state, "cluster.local", control_node.clock, control_node.state.name)
         rotation = RootRotation(authority, steps, (), leaf_life=3600, on_change=lambda: None)
-        plane.replica.copy.on_change = lambda _, rotation=rotation: rotation.look(steps=False)  # type: ignore[misc]
+        control_node.replica.copy.on_change = lambda _, rotation=rotation: rotation.look(steps=False)  # type: ignore[misc]
         nursery.start_soon(rotation.run)
         authorities.append(authority)
     await trio.sleep(6)
-    for plane in planes:
-        plane.clock.skew = 9 * 365 * 86400.0
+    for control_node in planes:
+        control_node.clock.skew = 9 * 365 * 86400.0
     # Both find at the same moment that it is time for another root.
     await trio.sleep(15)
     assert len(set(map(tuple, (sorted(authority.bundle.roots) for authority in authorities)))) == 1
     assert [len(authority.bundle.roots) for authority in authorities] == [2, 2]
-    for plane in planes:
-        plane.clock.skew += 1800
+    for control_node in planes:
+        control_node.clock.skew += 1800
     await trio.sleep(15)
     assert planes[0].key == planes[1].key != before
     assert authorities[0].root == authorities[1].root

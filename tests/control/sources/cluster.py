@@ -54,8 +54,8 @@ REASONS = {
 
 def status(code: int, message: str) -> dict[str, Any]:
     """An error as an API server reports it."""
-    said = {"kind": "Status", "apiVersion": "v1", "metadata": {}, "status": "Failure", "message": message}
-    return said | {"reason": REASONS.get(code, "BadRequest"), "code": code}
+    content = {"kind": "Status", "apiVersion": "v1", "metadata": {}, "status": "Failure", "message": message}
+    return content | {"reason": REASONS.get(code, "BadRequest"), "code": code}
 
 
 class ApiServer:
@@ -184,7 +184,7 @@ class ApiServer:
 
 
 @attrs.define(eq=False)
-class Rig:
+class Harness:
     """A source, who runs it, and what it has published."""
 
     supervisor: Supervisor
@@ -217,12 +217,12 @@ async def serve(nursery: trio.Nursery) -> tuple[ApiServer, ClientContext]:
     return server, ClientContext(network, StaticResolver({}), timers, Random(1), time.time, client_tls)
 
 
-def make_rig(server: ApiServer, world: ClientContext, nursery: trio.Nursery) -> Rig:
+def make_rig(server: ApiServer, context: ClientContext, nursery: trio.Nursery) -> Harness:
     """A source of the server, and who runs it."""
-    made = KubernetesSource(lambda: Service("the API server", f"http://{ADDRESS}"), world)
+    made = KubernetesSource(lambda: Service("the API server", f"http://{ADDRESS}"), context)
     sets: list[SourceSet] = []
     supervisor = Supervisor([made], sets.append, wall_clock=time.time, rng=Random(2))
-    return Rig(supervisor, server, nursery, sets, made)
+    return Harness(supervisor, server, nursery, sets, made)
 
 
 def routes(*names: str) -> set[str]:

@@ -29,7 +29,7 @@ NAME = f"consul://{ADDRESS}"
 
 
 @attrs.define(eq=False)
-class Rig:
+class Harness:
     """A source, who runs it, and what is in force of it."""
 
     supervisor: Supervisor
@@ -60,191 +60,195 @@ async def _serve(nursery: trio.Nursery) -> tuple[Consul, ClientContext]:
 
 
 @pytest.fixture
-async def rig(nursery: trio.Nursery) -> Rig:
-    consul, world = await _serve(nursery)
+async def harness(nursery: trio.Nursery) -> Harness:
+    consul, context = await _serve(nursery)
     merged: list[Merged] = []
 
     def take(now: Merged, _: Change) -> None:
         merged.append(now)
 
     ingest = SourceMerger(take)
-    made = ConsulSource(NAME, lambda: Service("Consul", f"http://{ADDRESS}"), world)
+    made = ConsulSource(NAME, lambda: Service("Consul", f"http://{ADDRESS}"), context)
     supervisor = Supervisor([made], ingest.accept, wall_clock=time.time, rng=Random(2))
     consul.put("reviews", 1)
     consul.put("reviews", 2)
     nursery.start_soon(ingest.run)
     nursery.start_soon(supervisor.run)
     await trio.sleep(2)
-    return Rig(supervisor, consul, merged)
+    return Harness(supervisor, consul, merged)
 
 
-async def test_instances_come_fall_ill_and_go(rig: Rig, autojump_clock: MockClock) -> None:
-    assert rig.called == {"reviews-1", "reviews-2"}
-    assert rig.state == (State.WORKING, "")
-    before = {each.name: each for each in rig.merged[-1].documents}
-    rig.consul.put("ratings", 1)
-    rig.consul.put("reviews", 2, "critical")
+async def test_instances_come_fall_ill_and_go(harness: Harness, autojump_clock: MockClock) -> None:
+    assert harness.called == {"reviews-1", "reviews-2"}
+    assert harness.state == (State.WORKING, "")
+    before = {each.name: each for each in harness.merged[-1].documents}
+    harness.consul.put("ratings", 1)
+    harness.consul.put("reviews", 2, "critical")
     await trio.sleep(1)
-    assert rig.called == {"reviews-1", "ratings-1"}
-    assert all(each is before[each.name] for each in rig.merged[-1].documents if each.name == "reviews.dc1")
-    rig.consul.remove("reviews")
+    assert harness.called == {"reviews-1", "ratings-1"}
+    assert all(each is before[each.name] for each in harness.merged[-1].documents if each.name == "reviews.dc1")
+    harness.consul.remove("reviews")
     await trio.sleep(1)
-    assert rig.called == {"ratings-1"}
+    assert harness.called == {"ratings-1"}
 
 
-async def test_questions_wait_and_nothing_is_read_in_vain(rig: Rig, autojump_clock: MockClock) -> None:
+async def test_questions_wait_and_nothing_is_read_in_vain(harness: Harness, autojump_clock: MockClock) -> None:
     await trio.sleep(sources_consul.RESYNC_INTERVAL / 2)
-    asked = len(rig.consul.upstream.requests)
+    asked = len(harness.consul.upstream.requests)
     await trio.sleep(10 * sources_consul.RESYNC_INTERVAL)
-    assert len(rig.consul.upstream.requests) - asked <= 10 * (2 * 2 + 3), "two that wait, and a reading a minute"
-    assert len(rig.merged) == 1
+    assert len(harness.consul.upstream.requests) - asked <= 10 * (2 * 2 + 3), "two that wait, and a reading a minute"
+    assert len(harness.merged) == 1
 
 
 @pytest.mark.slow
-async def test_a_busy_catalog_is_read_now_and_then(rig: Rig, autojump_clock: MockClock) -> None:
-    asked = len(rig.consul.asked("catalog/services?index"))
+async def test_a_busy_catalog_is_read_now_and_then(harness: Harness, autojump_clock: MockClock) -> None:
+    asked = len(harness.consul.asked("catalog/services?index"))
     for _ in range(1000):
-        rig.consul.tell()
+        harness.consul.tell()
         await trio.sleep(0.1)
-    assert len(rig.consul.asked("catalog/services?index")) - asked < 60
+    assert len(harness.consul.asked("catalog/services?index")) - asked < 60
 
 
-async def test_a_short_absence_is_not_worth_a_word(rig: Rig, autojump_clock: MockClock) -> None:
-    rig.consul.upstream.stop()
+async def test_a_short_absence_is_not_worth_a_word(harness: Harness, autojump_clock: MockClock) -> None:
+    harness.consul.upstream.stop()
     await trio.sleep(PATIENCE / 2)
-    await rig.consul.start()
-    rig.consul.put("reviews", 3)
+    await harness.consul.start()
+    harness.consul.put("reviews", 3)
     await trio.sleep(4)
-    assert rig.called == {"reviews-1", "reviews-2", "reviews-3"}
-    assert rig.supervisor.status[NAME].failures == 0
+    assert harness.called == {"reviews-1", "reviews-2", "reviews-3"}
+    assert harness.supervisor.status[NAME].failures == 0
 
 
 @pytest.mark.slow
-async def test_a_long_absence_is_told_and_changes_nothing(rig: Rig, autojump_clock: MockClock) -> None:
-    rig.consul.upstream.stop()
+async def test_a_long_absence_is_told_and_changes_nothing(harness: Harness, autojump_clock: MockClock) -> None:
+    harness.consul.upstream.stop()
     await trio.sleep(600)
-    state, problem = rig.state
+    state, problem = harness.state
     assert state is State.FAILING
     assert "did not respond" in problem
-    assert rig.called == {"reviews-1", "reviews-2"}
-    await rig.consul.start()
-    rig.consul.remove("reviews", [1])
+    assert harness.called == {"reviews-1", "reviews-2"}
+    await harness.consul.start()
+    harness.consul.remove("reviews", [1])
     await trio.sleep(10)
-    assert rig.called == {"reviews-2"}
-    assert rig.state == (State.WORKING, "")
+    assert harness.called == {"reviews-2"}
+    assert harness.state == (State.WORKING, "")
 
 
 async def test_servers_that_begin_anew_take_nothing_away_before_their_agents_return(
-    rig: Rig, autojump_clock: MockClock
+    harness: Harness, autojump_clock: MockClock
 ) -> None:
-    rig.consul.upstream.stop()
+    harness.consul.upstream.stop()
     await trio.sleep(1)
-    rig.consul.index, rig.consul.services = 3, {"consul": {}}
-    await rig.consul.start()
+    harness.consul.index, harness.consul.services = 3, {"consul": {}}
+    await harness.consul.start()
     await trio.sleep(5)
-    assert rig.called == {"reviews-1", "reviews-2"}
-    state, problem = rig.state
+    assert harness.called == {"reviews-1", "reviews-2"}
+    state, problem = harness.state
     assert state is State.WORKING
     assert "servers have lost data" in problem
-    rig.consul.put("reviews", 2)
-    rig.consul.put("ratings", 1)
+    harness.consul.put("reviews", 2)
+    harness.consul.put("ratings", 1)
     await trio.sleep(5)
-    assert rig.called == {"reviews-1", "reviews-2", "ratings-1"}
+    assert harness.called == {"reviews-1", "reviews-2", "ratings-1"}
     await trio.sleep(sources_consul.AGENTS_RETURN)
-    assert rig.called == {"reviews-2", "ratings-1"}
-    assert rig.state == (State.WORKING, "")
+    assert harness.called == {"reviews-2", "ratings-1"}
+    assert harness.state == (State.WORKING, "")
 
 
-async def test_it_is_noticed_whoever_asks_first(rig: Rig, autojump_clock: MockClock) -> None:
+async def test_it_is_noticed_whoever_asks_first(harness: Harness, autojump_clock: MockClock) -> None:
     await trio.sleep(sources_consul.RESYNC_INTERVAL - 3)
-    rig.consul.index, rig.consul.services = 3, {"consul": {}}
-    asked = len(rig.consul.asked("index="))
+    harness.consul.index, harness.consul.services = 3, {"consul": {}}
+    asked = len(harness.consul.asked("index="))
     await trio.sleep(5)
-    assert len(rig.consul.asked("index=")) == asked, "the questions wait for an index that will not come"
-    assert rig.called == {"reviews-1", "reviews-2"}
-    assert "servers have lost data" in rig.state[1]
+    assert len(harness.consul.asked("index=")) == asked, "the questions wait for an index that will not come"
+    assert harness.called == {"reviews-1", "reviews-2"}
+    assert "servers have lost data" in harness.state[1]
 
 
-async def test_servers_without_a_leader_are_not_believed(rig: Rig, autojump_clock: MockClock) -> None:
-    rig.consul.headers = [(b"x-consul-knownleader", b"false")]
-    rig.consul.remove("reviews")
+async def test_servers_without_a_leader_are_not_believed(harness: Harness, autojump_clock: MockClock) -> None:
+    harness.consul.headers = [(b"x-consul-knownleader", b"false")]
+    harness.consul.remove("reviews")
     await trio.sleep(5)
-    assert rig.called == {"reviews-1", "reviews-2"}
-    rig.consul.headers = [(b"x-consul-knownleader", b"true")]
+    assert harness.called == {"reviews-1", "reviews-2"}
+    harness.consul.headers = [(b"x-consul-knownleader", b"true")]
     await trio.sleep(5)
-    assert rig.called == set()
+    assert harness.called == set()
 
 
-async def test_a_token_that_is_taken_back_takes_no_service_with_it(rig: Rig, autojump_clock: MockClock) -> None:
-    rig.consul.refuse = {"": (403, "ACL not found")}
-    rig.consul.tell()
+async def test_a_token_that_is_taken_back_takes_no_service_with_it(harness: Harness, autojump_clock: MockClock) -> None:
+    harness.consul.refuse = {"": (403, "ACL not found")}
+    harness.consul.tell()
     await trio.sleep(2)
-    assert rig.state == (State.FAILING, "Consul responded with status 403: ACL not found")
-    assert rig.called == {"reviews-1", "reviews-2"}
+    assert harness.state == (State.FAILING, "Consul responded with status 403: ACL not found")
+    assert harness.called == {"reviews-1", "reviews-2"}
 
 
-async def test_a_token_that_sees_nothing_removes_nothing(rig: Rig, autojump_clock: MockClock) -> None:
-    rig.consul.hide("")
+async def test_a_token_that_sees_nothing_removes_nothing(harness: Harness, autojump_clock: MockClock) -> None:
+    harness.consul.hide("")
     await trio.sleep(5)
-    assert rig.called == {"reviews-1", "reviews-2"}
+    assert harness.called == {"reviews-1", "reviews-2"}
     await trio.sleep(10)
-    state, problem = rig.state
+    state, problem = harness.state
     assert state is State.FAILING
     assert problem == (
         "Consul shows no service, not even its own; give the token the rights service:read and node:read"
     )
-    assert rig.called == {"reviews-1", "reviews-2"}
-    rig.consul.show()
-    rig.consul.remove("reviews", [1])
+    assert harness.called == {"reviews-1", "reviews-2"}
+    harness.consul.show()
+    harness.consul.remove("reviews", [1])
     await trio.sleep(6)
-    assert rig.called == {"reviews-2"}
-    assert rig.state == (State.WORKING, "")
+    assert harness.called == {"reviews-2"}
+    assert harness.state == (State.WORKING, "")
 
 
 @pytest.mark.parametrize("marked", [True, False])
-async def test_services_that_the_token_cannot_see_stay(rig: Rig, marked: bool, autojump_clock: MockClock) -> None:
+async def test_services_that_the_token_cannot_see_stay(
+    harness: Harness, marked: bool, autojump_clock: MockClock
+) -> None:
     """Consul does not mark incomplete responses to requests without a token."""
-    rig.consul.put("consul", 1)
-    rig.consul.put("ratings", 1)
-    rig.consul.put("ratings", 2)
+    harness.consul.put("consul", 1)
+    harness.consul.put("ratings", 1)
+    harness.consul.put("ratings", 2)
     await trio.sleep(1)
-    rig.consul.hide("reviews", "consul", marked=marked)
-    rig.consul.remove("ratings", [1])
+    harness.consul.hide("reviews", "consul", marked=marked)
+    harness.consul.remove("ratings", [1])
     await trio.sleep(15)
-    state, problem = rig.state
+    state, problem = harness.state
     assert state is State.WORKING
     assert "the token has no right to read all instances of r" in problem
-    assert rig.called >= {"reviews-1", "reviews-2", "ratings-2"}
-    assert ("ratings-1" in rig.called) is not marked, "an unmarked response may be incomplete for every service"
+    assert harness.called >= {"reviews-1", "reviews-2", "ratings-2"}
+    assert ("ratings-1" in harness.called) is not marked, "an unmarked response may be incomplete for every service"
     # Consul reports no change of rights, so the source reads again by itself.
-    rig.consul.show(quietly=True)
+    harness.consul.show(quietly=True)
     await trio.sleep(sources_consul.HIDDEN_AGAIN + 1)
-    assert rig.called == {"reviews-1", "reviews-2", "ratings-2"}
-    assert rig.state == (State.WORKING, "")
+    assert harness.called == {"reviews-1", "reviews-2", "ratings-2"}
+    assert harness.state == (State.WORKING, "")
 
 
-async def test_nodes_that_the_token_cannot_see_keep_their_instances(rig: Rig, autojump_clock: MockClock) -> None:
-    rig.consul.hidden_instances = {"reviews-2"}
-    rig.consul.tell()
+async def test_nodes_that_the_token_cannot_see_keep_their_instances(
+    harness: Harness, autojump_clock: MockClock
+) -> None:
+    harness.consul.hidden_instances = {"reviews-2"}
+    harness.consul.tell()
     await trio.sleep(5)
-    assert rig.called == {"reviews-1", "reviews-2"}
-    assert "the token has no right to read all instances of reviews: give it" in rig.state[1]
+    assert harness.called == {"reviews-1", "reviews-2"}
+    assert "the token has no right to read all instances of reviews: give it" in harness.state[1]
 
 
-async def test_a_token_for_some_services_notices_their_end(rig: Rig, autojump_clock: MockClock) -> None:
-    rig.consul.put("secret", 1)
-    rig.consul.hide("secret")
-    rig.consul.put("ratings", 1)
+async def test_a_token_for_some_services_notices_their_end(harness: Harness, autojump_clock: MockClock) -> None:
+    harness.consul.put("secret", 1)
+    harness.consul.hide("secret")
+    harness.consul.put("ratings", 1)
     await trio.sleep(1)
-    rig.consul.remove("ratings")
+    harness.consul.remove("ratings")
     await trio.sleep(sources_consul.ABSENT / 2)
-    assert "ratings-1" in rig.called
+    assert "ratings-1" in harness.called
     await trio.sleep(sources_consul.ABSENT)
-    assert "ratings-1" not in rig.called
+    assert "ratings-1" not in harness.called
 
 
 async def test_a_new_credential_is_used_at_once(nursery: trio.Nursery, autojump_clock: MockClock) -> None:
-    consul, world = await _serve(nursery)
+    consul, context = await _serve(nursery)
     consul.put("reviews", 1)
     consul.put("ratings", 1)
     tokens = {"only-ratings": {"reviews"}, "all": set[str]()}
@@ -257,7 +261,7 @@ async def test_a_new_credential_is_used_at_once(nursery: trio.Nursery, autojump_
         return Service("Consul", f"http://{ADDRESS}", headers=(("x-consul-token", token),))
 
     sets: list[SourceSet] = []
-    supervisor = Supervisor([ConsulSource(NAME, read, world)], sets.append, wall_clock=time.time, rng=Random(2))
+    supervisor = Supervisor([ConsulSource(NAME, read, context)], sets.append, wall_clock=time.time, rng=Random(2))
     nursery.start_soon(supervisor.run)
 
     def called() -> set[str]:
@@ -281,10 +285,12 @@ async def test_a_new_credential_is_used_at_once(nursery: trio.Nursery, autojump_
     assert called() == {"ratings-1", "reviews-1", "reviews-2"}
 
 
-async def test_a_server_that_forgets_the_time_is_not_asked_without_end(rig: Rig, autojump_clock: MockClock) -> None:
+async def test_a_server_that_forgets_the_time_is_not_asked_without_end(
+    harness: Harness, autojump_clock: MockClock
+) -> None:
     """Older releases have answered 0, which would not wait."""
-    rig.consul.index = -1
-    rig.consul.tell()
-    asked = len(rig.consul.upstream.requests)
+    harness.consul.index = -1
+    harness.consul.tell()
+    asked = len(harness.consul.upstream.requests)
     await trio.sleep(40)
-    assert len(rig.consul.upstream.requests) - asked < 120
+    assert len(harness.consul.upstream.requests) - asked < 120

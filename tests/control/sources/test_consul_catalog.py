@@ -114,8 +114,8 @@ def test_there_is_nothing_to_say_about_them() -> None:
 
 
 def registered(address: str, port: int, namespace: str = "default", **fields: Any) -> tuple[Document, ...]:
-    said = Registration(service="reviews", address=address, inbound_port=15006, app_port=port, **fields)
-    workload = Workload(namespace, "reviews", f"reviews.{address}.{port}", said, home="10.0.0.9")
+    content = Registration(service="reviews", address=address, inbound_port=15006, app_port=port, **fields)
+    workload = Workload(namespace, "reviews", f"reviews.{address}.{port}", content, home="10.0.0.9")
     return workloads.documents([workload])
 
 
@@ -194,16 +194,16 @@ def test_the_first_question_does_not_wait() -> None:
     assert Index().after("17").query == "index=17&wait=50s"
 
 
-@pytest.mark.parametrize("said", ["0", "", "-3", "seventeen", "²", "9" * 40])
-def test_what_is_no_index_waits_nevertheless(said: str) -> None:
-    assert Index().after(said) == Index(1, 1)
+@pytest.mark.parametrize("content", ["0", "", "-3", "seventeen", "²", "9" * 40])
+def test_what_is_no_index_waits_nevertheless(content: str) -> None:
+    assert Index().after(content) == Index(1, 1)
 
 
 def test_an_older_state_is_noticed_also_after_a_failure() -> None:
     before = Index().after("17")
     assert not before.older(before.after("17"))
     assert before.older(before.after("16"))
-    again = before.anew()
+    again = before.reset()
     assert again.query == "consistent"
     assert again.older(again.after("9"))
     assert not again.older(again.after("18"))

@@ -80,8 +80,8 @@ def follow(nursery: trio.Nursery) -> Follow:
         timers, poller = Timers(), make_poller()
         nursery.start_soon(timers.run)
         nursery.start_soon(poller.run)
-        world = ProcessDependencies(SocketNetwork(poller), timers, Random(1), time.time)
-        sources = sources_of(ControlSettings(store=Path(), registries=(parse(url),)), world)
+        context = ProcessDependencies(SocketNetwork(poller), timers, Random(1), time.time)
+        sources = sources_of(ControlSettings(store=Path(), registries=(parse(url),)), context)
         merged: list[Merged] = []
 
         def take(now: Merged, _: Change) -> None:
@@ -209,8 +209,8 @@ def _essence(answer: Any) -> Any:
 
 
 def _version() -> tuple[int, int]:
-    said = subprocess.run([PROGRAM, "version"], capture_output=True, text=True, check=True).stdout
-    major, minor = (int(part) for part in said.split()[1].removeprefix("v").split(".")[:2])
+    content = subprocess.run([PROGRAM, "version"], capture_output=True, text=True, check=True).stdout
+    major, minor = (int(part) for part in content.split()[1].removeprefix("v").split(".")[:2])
     return major, minor
 
 

@@ -44,7 +44,7 @@ class Registry:
             raise end
 
 
-class Rig:
+class Harness:
     def __init__(self, nursery: trio.Nursery, *sources: Registry, pauses: Backoff = PAUSES) -> None:
         began = trio.current_time()
         self.published: list[SourceSet] = []
@@ -67,15 +67,15 @@ async def test_one_fails_and_the_others_do_not_notice(
     caplog.set_level(logging.INFO)
     lost = ConnectionLost("consul at 127.0.0.1:8500 hung up")
     bad, good = Registry("consul", lost, OSError("no route"), lost, silent=True), Registry("files")
-    rig = Rig(nursery, bad, good)
-    assert rig.status("consul") == SourceStatus("consul", State.WAITING, START)
+    harness = Harness(nursery, bad, good)
+    assert harness.status("consul") == SourceStatus("consul", State.WAITING, START)
     await trio.sleep(1.01)
-    assert rig.status("consul") == SourceStatus("consul", State.FAILING, START + 1, problem=str(lost), failures=1)
-    assert rig.status("files") == SourceStatus("files", State.WORKING, START, objects=1)
+    assert harness.status("consul") == SourceStatus("consul", State.FAILING, START + 1, problem=str(lost), failures=1)
+    assert harness.status("files") == SourceStatus("files", State.WORKING, START, objects=1)
     await trio.sleep(100)
     assert len(good.runs) == 1
-    assert rig.status("consul").state is State.WORKING
-    assert (rig.status("consul").problem, rig.status("consul").failures) == ("", 3)
+    assert harness.status("consul").state is State.WORKING
+    assert (harness.status("consul").problem, harness.status("consul").failures) == ("", 3)
     assert [(each.levelname, each.__dict__["source"]) for each in caplog.records] == [
         ("ERROR", "consul"),
         ("INFO", "consul"),
@@ -84,11 +84,11 @@ async def test_one_fails_and_the_others_do_not_notice(
 
 
 async def test_it_keeps_what_it_had(autojump_clock: MockClock, nursery: trio.Nursery) -> None:
-    rig = Rig(nursery, Registry("consul", ConnectionLost("gone")), pauses=Backoff(10, 10))
+    harness = Harness(nursery, Registry("consul", ConnectionLost("gone")), pauses=Backoff(10, 10))
     await trio.sleep(3)
-    assert rig.status("consul").state is State.FAILING
-    assert rig.status("consul").objects == 2
-    assert len(rig.published) == 1, "nothing tells that its objects are gone"
+    assert harness.status("consul").state is State.FAILING
+    assert harness.status("consul").objects == 2
+    assert len(harness.published) == 1, "nothing tells that its objects are gone"
 
 
 @pytest.mark.parametrize("end", [KeyError("x"), None, ExceptionGroup("", [ConnectionLost("x"), KeyError("y")])])
@@ -96,22 +96,22 @@ async def test_a_bug_is_told_as_one_and_tried_again(
     end: Exception | None, autojump_clock: MockClock, nursery: trio.Nursery, caplog: pytest.LogCaptureFixture
 ) -> None:
     bad, good = Registry("consul", end), Registry("files")
-    rig = Rig(nursery, bad, good)
+    harness = Harness(nursery, bad, good)
     await trio.sleep(1.01)
-    assert rig.status("consul").state is State.FAILING
-    assert BUG in rig.status("consul").problem
+    assert harness.status("consul").state is State.FAILING
+    assert BUG in harness.status("consul").problem
     (record,) = caplog.records
     assert (record.exc_info is not None) == (end is not None)
     await trio.sleep(10)
-    assert rig.status("consul").state is State.WORKING
+    assert harness.status("consul").state is State.WORKING
 
 
 async def test_a_group_of_expected_errors_is_expected(
     autojump_clock: MockClock, nursery: trio.Nursery, caplog: pytest.LogCaptureFixture
 ) -> None:
-    rig = Rig(nursery, Registry("consul", ExceptionGroup("", [ConnectionLost("x")])))
+    harness = Harness(nursery, Registry("consul", ExceptionGroup("", [ConnectionLost("x")])))
     await trio.sleep(1.01)
-    assert rig.status("consul").problem == "x"
+    assert harness.status("consul").problem == "x"
     assert caplog.records[0].exc_info is None
 
 
@@ -119,7 +119,7 @@ async def test_the_pauses_grow_and_begin_anew_after_a_good_time(
     autojump_clock: MockClock, nursery: trio.Nursery
 ) -> None:
     bad = Registry("consul", *(ConnectionLost("x") for _ in range(9)))
-    Rig(nursery, bad, pauses=Backoff(1, 8))
+    Harness(nursery, bad, pauses=Backoff(1, 8))
     await trio.sleep(300)
     waits = [later - earlier - 1 for earlier, later in zip(bad.runs, bad.runs[1:], strict=False)]
     for wait, whole in zip(waits, (1, 2, 4, 8, 8, 8, 8, 8, 8), strict=True):
@@ -132,9 +132,9 @@ async def test_what_it_could_not_read_is_its_problem(autojump_clock: MockClock, 
             publish(SourceSet(self.name, findings=(Finding(CANNOT_BE_READ, Level.ERROR, "cannot be read: gone"),)))
             await trio.sleep_forever()
 
-    rig = Rig(nursery, Half("files"))
+    harness = Harness(nursery, Half("files"))
     await trio.sleep(1)
-    assert rig.status("files") == SourceStatus(
+    assert harness.status("files") == SourceStatus(
         "files", State.WORKING, START, problem="error MD0007: cannot be read: gone"
     )
 

@@ -42,8 +42,8 @@ RESOURCES = (
 class Listening(ApiServer):
     """Notes what is said, and lets the source know of it as a watch would."""
 
-    def __init__(self, service: Callable[[], Service], world: ClientContext, cluster: Cluster) -> None:
-        super().__init__(service, world)
+    def __init__(self, service: Callable[[], Service], context: ClientContext, cluster: Cluster) -> None:
+        super().__init__(service, context)
         self.cluster = cluster
 
     async def exchange(
@@ -51,17 +51,17 @@ class Listening(ApiServer):
     ) -> dict[str, Any]:
         warnings: list[str] = []
         try:
-            said = await super().exchange(method, path, value, kind, warnings.append)
+            content = await super().exchange(method, path, value, kind, warnings.append)
         except ServiceError as error:
             self.cluster.said.append([method, path, error.status, json.loads(error.body), []])
             raise
         for each in warnings if warn is not None else ():
             warn(each)
-        self.cluster.said.append([method, path, 200, said, warnings])
+        self.cluster.said.append([method, path, 200, content, warnings])
         dry = "dryRun=All" in path or (isinstance(value, dict) and "dryRun" in value)
         if method != "GET" and not dry:
-            self.cluster.tell(path, None if method == "DELETE" else json.loads(json.dumps(said)))
-        return said
+            self.cluster.tell(path, None if method == "DELETE" else json.loads(json.dumps(content)))
+        return content
 
 
 class Forgetful:
@@ -83,12 +83,12 @@ class Cluster:
     texts: dict[str, bytes] = attrs.field(factory=dict)
     source: KubernetesSource = attrs.field(init=False)
 
-    def open(self, service: Callable[[], Service], world: ClientContext) -> ClusterStore:
+    def open(self, service: Callable[[], Service], context: ClientContext) -> ClusterStore:
         recording = RecordingMemory(Forgetful(), str, lambda _, fresh: self.texts.update(fresh))
-        self.source = KubernetesSource(service, world, last_good=recording)
+        self.source = KubernetesSource(service, context, last_good=recording)
         for resource in RESOURCES:
             self.source.objects.replace(resource, {})
-        return ClusterStore(self.source, lambda: Listening(service, world, self), self, recording)
+        return ClusterStore(self.source, lambda: Listening(service, context, self), self, recording)
 
     def text(self, digest: str) -> bytes | None:
         return self.texts.get(digest)
@@ -116,9 +116,9 @@ async def play(nursery: trio.Nursery) -> tuple[Cluster, ClusterStore]:
     network, timers = MemoryNetwork(), Timers()
     nursery.start_soon(timers.run)
     await nursery.start(FakeUpstream(behaviour=behave).run, network, ADDRESS)
-    world = ClientContext(network, StaticResolver({}), timers, Random(1), time.time, client_tls)
+    context = ClientContext(network, StaticResolver({}), timers, Random(1), time.time, client_tls)
     cluster = Cluster(lambda *_: None)
-    return cluster, cluster.open(lambda: Service("the API server", f"http://{ADDRESS}"), world)
+    return cluster, cluster.open(lambda: Service("the API server", f"http://{ADDRESS}"), context)
 
 
 def keep(cluster: Cluster) -> None:

@@ -66,10 +66,10 @@ async def work(function: Callable[[], T], /) -> T:
     return function()
 
 
-async def apply(keeper: FakeKeeper, directory: Path, **wish: Any) -> list[str]:
+async def apply(store: FakeKeeper, directory: Path, **options: Any) -> list[str]:
     """Apply the route; returns what the audit log has of it."""
     audit: list[str] = []
-    ground = ChangeDependencies(
+    deps = ChangeDependencies(
         writable=None,
         elsewhere="",
         held=StoreContent,
@@ -80,13 +80,13 @@ async def apply(keeper: FakeKeeper, directory: Path, **wish: Any) -> list[str]:
         settled=lambda: True,
         record=lambda event, **_: audit.append(event),
         work=work,
-        validating=keeper,
+        validating=store,
     )
     history = VersionHistory(History(directory), work, lambda: 0.0)
     history.past = ConfigurationHistory(changes=(Change("1", 0.0),))
-    who = ChangeOptions(Operator("anna", Role.EDITOR), "apply", **wish)
+    who = ChangeOptions(Operator("anna", Role.EDITOR), "apply", **options)
     try:
-        await ConfigurationChanger(ground, history).apply([SentText("sent.yaml", ROUTE)], "default", who)
+        await ConfigurationChanger(deps, history).apply([SentText("sent.yaml", ROUTE)], "default", who)
     except NotWritable:
         audit.append("refused")
     return audit
@@ -94,23 +94,23 @@ async def apply(keeper: FakeKeeper, directory: Path, **wish: Any) -> list[str]:
 
 async def test_what_it_does_not_take_is_not_written(tmp_path: Path) -> None:
     wrong = (Finding("MD0130", Level.ERROR, "no"),)
-    for keeper, code in ((FakeKeeper(refused=wrong), "unusable"), (FakeKeeper(found=wrong), "refused")):
+    for store, code in ((FakeKeeper(refused=wrong), "unusable"), (FakeKeeper(found=wrong), "refused")):
         with pytest.raises(Refused) as raised:
-            await apply(keeper, tmp_path)
-        assert (raised.value.code, raised.value.findings, keeper.written) == (code, wrong, [])
+            await apply(store, tmp_path)
+        assert (raised.value.code, raised.value.findings, store.written) == (code, wrong, [])
     # On what it merely warns of one can insist, and on nothing else.
-    keeper = FakeKeeper(found=wrong)
-    assert await apply(keeper, tmp_path, force=True) == ["configuration_changed"]
-    assert keeper.written == [ApplyOptions(force=True)]
+    store = FakeKeeper(found=wrong)
+    assert await apply(store, tmp_path, force=True) == ["configuration_changed"]
+    assert store.written == [ApplyOptions(force=True)]
     with pytest.raises(Refused):
         await apply(FakeKeeper(refused=wrong), tmp_path, force=True)
 
 
 async def test_a_rehearsal_is_all_that_a_dry_run_is(tmp_path: Path) -> None:
-    keeper = FakeKeeper(found=(Finding("MD0130", Level.ERROR, "no"),))
-    assert (await apply(keeper, tmp_path, dry_run=True), keeper.written) == ([], [])
+    store = FakeKeeper(found=(Finding("MD0130", Level.ERROR, "no"),))
+    assert (await apply(store, tmp_path, dry_run=True), store.written) == ([], [])
 
 
 async def test_the_audit_log_says_what_was_not_done(tmp_path: Path) -> None:
-    said = await apply(FakeKeeper(full=True), tmp_path)
-    assert said == ["configuration_changed", "configuration_not_changed", "refused"]
+    content = await apply(FakeKeeper(full=True), tmp_path)
+    assert content == ["configuration_changed", "configuration_not_changed", "refused"]

@@ -30,7 +30,7 @@ SERVICE = b"apiVersion: v1\nkind: Service\nmetadata: {name: web}\nspec: {ports: 
 OTHER = SERVICE.replace(b"80", b"81")
 
 
-class Plane:
+class ControlNode:
     """What a control plane does with its store."""
 
     def __init__(self, store: EtcdStore) -> None:
@@ -70,17 +70,19 @@ class Plane:
 
 
 @asynccontextmanager
-async def planes(*servers: Etcd, count: int = 2, mark: Path | None = None, **access: Any) -> AsyncIterator[list[Plane]]:
+async def planes(
+    *servers: Etcd, count: int = 2, mark: Path | None = None, **access: Any
+) -> AsyncIterator[list[ControlNode]]:
     at = EtcdSettings(tuple(Address("127.0.0.1", server.port) for server in servers), **access)
-    async with open_dependencies() as world, trio.open_nursery() as nursery:
-        outside = client_context(world)
+    async with open_dependencies() as context, trio.open_nursery() as nursery:
+        outside = client_context(context)
 
         def connect() -> EtcdClient:
             return EtcdClient(services_of(at), at.login, outside)
 
-        found = [Plane(EtcdStore(connect, at.prefix, world.wall_clock, mark=mark)) for _ in range(count)]
-        for plane in found:
-            nursery.start_soon(plane.run)
+        found = [ControlNode(EtcdStore(connect, at.prefix, context.wall_clock, mark=mark)) for _ in range(count)]
+        for control_node in found:
+            nursery.start_soon(control_node.run)
         yield found
         nursery.cancel_scope.cancel()
 
@@ -124,25 +126,27 @@ async def test_what_one_changes_all_have(tmp_path: Path) -> None:
 async def test_of_two_at_once_one_wins_and_the_other_is_told(tmp_path: Path) -> None:
     with etcd(tmp_path) as server:
         async with planes(server) as both:
-            await both[0].until(lambda: all(plane.names == [] for plane in both))
-            told = []
+            await both[0].until(lambda: all(control_node.names == [] for control_node in both))
+            reported = []
 
-            async def change(plane: Plane, name: str) -> None:
+            async def change(control_node: ControlNode, name: str) -> None:
                 text = SERVICE.replace(b"web", name.encode())
                 try:
-                    await plane.store.replace({name: text}, {name: ABSENT})
+                    await control_node.store.replace({name: text}, {name: ABSENT})
                 except ConcurrentChange:
-                    told.append(name)
+                    reported.append(name)
 
             for turn in range(5):
                 async with trio.open_nursery() as nursery:
-                    for index, plane in enumerate(both):
-                        nursery.start_soon(change, plane, f"s{turn}{index}")
+                    for index, control_node in enumerate(both):
+                        nursery.start_soon(change, control_node, f"s{turn}{index}")
                 await both[0].until(lambda: both[0].store.shared == both[1].store.shared)
-            assert len(both[0].store.held.digests) == 10 - len(told)
-            assert told
-            for plane in both:
-                await plane.until(lambda plane=plane: len(plane.names) == 10 - len(told))  # type: ignore[misc]
+            assert len(both[0].store.held.digests) == 10 - len(reported)
+            assert reported
+            for control_node in both:
+                await control_node.until(
+                    lambda control_node=control_node: len(control_node.names) == 10 - len(reported)
+                )  # type: ignore[misc]
 
 
 @needs_etcd

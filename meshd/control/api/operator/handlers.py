@@ -54,12 +54,10 @@ def configuration(context: ApiContext, body: bytes) -> Answer:
     """``POST /v1/configuration``.
 
     Raises:
+        ConfigError: the request is invalid.
         Refusal: the proxy does not exist, or has no configuration.
     """
-    try:
-        wanted = read(ConfigurationRequest, body).proxy
-    except ConfigError as error:
-        raise Refusal(400, "bad_request", str(error)) from error
+    wanted = read(ConfigurationRequest, body).proxy
     try:
         published = context.publisher.current(_find_proxy(context, wanted).scope)
         if published is None:
@@ -131,7 +129,6 @@ class OperatorApiHandlers:
         }
 
     def _restrict(self, role: Role, what: str, answer: OperatorHandler) -> Handler:
-        """Restrict a handler to operators with this role."""
 
         async def handle(request: Request) -> Answer:
             return await answer(request, self._context.access.require(request.caller, role, what))
@@ -310,11 +307,9 @@ async def handle_explain_request(context: ApiContext, body: bytes) -> Answer:
     """Explain requests or describe services.
 
     Raises:
-        Refusal: the question is invalid, or the control plane is not ready.
+        ConfigError: the question is invalid.
+        Refusal: the control plane is not ready.
     """
     if context.explain is None:
         raise Refusal(404, "not_found", "this control plane does not support explanations")
-    try:
-        return uncached(await context.explain(body))
-    except ConfigError as error:
-        raise Refusal(400, "bad_request", str(error)) from error
+    return uncached(await context.explain(body))

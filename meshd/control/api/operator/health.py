@@ -97,7 +97,7 @@ def check_directory(state: Path, audit: AuditLog) -> Iterator[Line]:
 
 @attrs.define(eq=False)
 class Health:
-    """The checks of one control plane. Created by its mode."""
+    """The checks of one control plane."""
 
     context: ApiContext
     rotation: RootRotation

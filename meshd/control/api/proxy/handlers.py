@@ -9,6 +9,7 @@ from __future__ import annotations
 import re
 from collections.abc import Callable, Iterable
 from contextlib import suppress
+from typing import TypeVar
 from urllib.parse import unquote
 
 import attrs
@@ -43,10 +44,11 @@ from meshd.protocol.messages.proxy import (
     read,
     write,
 )
-from meshd.protocol.messages.reports import EJECTED_HEADER, NONE, TROUBLES_HEADER, Ejections, Troubles
+from meshd.protocol.messages.reports import EJECTED_HEADER, NONE, TROUBLES_HEADER, Troubles
 from meshd.protocol.snapshot.decoder import MOST_BYTES, NEWS_HEADER
 from meshd.protocol.snapshot.formats import FORMAT
 
+T = TypeVar("T")
 SECONDS = 1.0
 
 _VERSION = re.compile(rb'(?:W/)?"([0-9a-f]{64})"')
@@ -323,9 +325,9 @@ class Polling:
     def _store_reports(self, node: Node, headers: Headers) -> None:
         """Store the additional reports of a proxy."""
         node.counts_calls = headers.get(CALLS_HEADER) is not None
-        files = headers.get(CERTIFICATES_HEADER)
-        certificates = read(FileCertificates, files, lenient=True) if files is not None else FileCertificates()
-        self._nodes.set_reports(node, _ejections(headers), _troubles(headers), certificates)
+        certificates = _report(headers, CERTIFICATES_HEADER, FileCertificates())
+        ejections, troubles = _report(headers, EJECTED_HEADER, NONE), _report(headers, TROUBLES_HEADER, Troubles())
+        self._nodes.set_reports(node, ejections, troubles, certificates)
 
     def _current(self, scope: ProxyAttributes) -> Published:
         try:
@@ -374,14 +376,10 @@ def _status(headers: Headers) -> PollStatus:
     return read(PollStatus, value) if value is not None else PollStatus()
 
 
-def _ejections(headers: Headers) -> Ejections:
-    value = headers.get(EJECTED_HEADER)
-    return read(Ejections, value, lenient=True) if value is not None else NONE
-
-
-def _troubles(headers: Headers) -> Troubles:
-    value = headers.get(TROUBLES_HEADER)
-    return read(Troubles, value, lenient=True) if value is not None else Troubles()
+def _report(headers: Headers, name: bytes, empty: T) -> T:
+    """Return the report in a header, or ``empty`` without this header."""
+    value = headers.get(name)
+    return empty if value is None else read(type(empty), value, lenient=True)
 
 
 def versions_of(headers: Headers) -> frozenset[str]:

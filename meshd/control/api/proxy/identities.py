@@ -19,13 +19,13 @@ def entries_for(
     found = (
         entry
         for each in identities
-        if any(is_meant(pattern, node) for pattern in each.resource.nodes)
+        if any(matches_node(pattern, node) for pattern in each.resource.nodes)
         and (entry := _entry(each, trust_domain)) is not None
     )
     return tuple(sorted(found, key=lambda entry: entry.name)[:MOST_ENTRIES])
 
 
-def is_meant(pattern: str, node: str) -> bool:
+def matches_node(pattern: str, node: str) -> bool:
     """Whether a machine matches a pattern: ``web-1``, ``web-*``, ``*.example.com`` or ``*``."""
     if pattern == "*":
         return True

@@ -295,9 +295,9 @@ class Vault:
 
     kind = "vault"
 
-    def __init__(self, settings: VaultSettings, client_context: ClientContext) -> None:
+    def __init__(self, settings: VaultSettings, context: ClientContext) -> None:
         self._settings = settings
-        self._client_context = client_context
+        self._context = context
 
     @property
     def origin(self) -> str:
@@ -391,7 +391,7 @@ class Vault:
         trust = Trust(settings.roots, credential=credential)
         url = f"{settings.url.rstrip('/')}/v1/"
         return ServiceClient(
-            Service(f"Vault at {settings.url}", url, headers, trust, limits, PASSING_AT_VAULT), self._client_context
+            Service(f"Vault at {settings.url}", url, headers, trust, limits, PASSING_AT_VAULT), self._context
         )
 
     async def _token(self, client: ServiceClient) -> str:

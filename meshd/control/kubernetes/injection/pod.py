@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import copy
 import json
+import re
 from collections.abc import Iterator, Mapping
 from typing import Any, Final
 
@@ -32,7 +33,6 @@ from meshd.control.kubernetes.injection.annotations import (
     readiness_timing,
     unused_settings,
 )
-from meshd.control.kubernetes.injection.labels import canonical_labels, label_value, workload_name
 from meshd.control.kubernetes.injection.metrics import metrics_settings
 from meshd.control.kubernetes.injection.overrides import (
     AUTO,
@@ -79,6 +79,9 @@ TOKEN_LIFE: Final = 12 * 3600
 """Seconds; the kubelet renews it. Source: Istio's template."""
 LOW_PORTS: Final = {"name": "net.ipv4.ip_unprivileged_port_start", "value": "0"}
 """Lets a proxy that is not root listen at ports below 1024. Pod Security allows it at every level."""
+LONGEST_VALUE: Final = 63
+_SCHEDULED: Final = re.compile(r"(?<=.)-[0-9]{8,10}$")
+"""The suffix that a CronJob adds to the names of its Jobs: the minute."""
 
 
 @attrs.frozen
@@ -388,3 +391,40 @@ def _metadata(metadata: Mapping[str, Any], spec: Mapping[str, Any], sidecar: Sid
         fixed[DISPOSABLE] = ",".join(dict.fromkeys([*disposable, STATE]))
     fixed |= metrics_settings(annotations, merge=sidecar.merges_metrics and not is_gateway(annotations)).annotations
     return {**metadata, "labels": labels, "annotations": defaults | annotations | fixed}
+
+
+def label_value(text: str) -> str:
+    """Shorten a name to a valid value of a label."""
+    return text[:LONGEST_VALUE].strip("-_.")
+
+
+def workload_name(metadata: Mapping[str, Any]) -> str:
+    """Return the name of the Deployment, Rollout, StatefulSet, CronJob or other owner of a pod, else its own name.
+
+    Source: ``GetDeployMetaFromPod`` of Istio's ``pkg/kube``.
+    """
+    labels = part(metadata, "labels")
+    owner: Mapping[str, Any] = next(
+        (each for each in metadata.get("ownerReferences") or () if each.get("controller")), {}
+    )
+    prefix = str(metadata.get("generateName") or "").removesuffix("-")
+    if not prefix:
+        return str(metadata.get("name") or "")
+    name = str(owner.get("name") or prefix)
+    if owner.get("kind") == "Job":
+        return _SCHEDULED.sub("", name)
+    if owner.get("kind") == "ReplicationController":
+        return str(labels.get("deploymentconfig") or name)
+    for label in ("pod-template-hash", "rollouts-pod-template-hash"):
+        if owner.get("kind", "ReplicaSet") == "ReplicaSet" and name.endswith(f"-{labels.get(label)}"):
+            return name.removesuffix(f"-{labels[label]}")
+    return name
+
+
+def canonical_labels(labels: Mapping[str, str], workload: str) -> dict[str, str]:
+    """Return the labels with the name and the version of the pod's service."""
+    name = label_value(labels.get("app.kubernetes.io/name") or labels.get("app") or workload)
+    version = labels.get("app.kubernetes.io/version") or labels.get("version") or "latest"
+    return {"service.istio.io/canonical-revision": version} | (
+        {"service.istio.io/canonical-name": name} if name else {}
+    )

@@ -260,7 +260,6 @@ class Objects:
         return len(objects) <= MOST
 
     def remove(self, resource: Resource, value: Mapping[str, Any]) -> None:
-        """Remove an object."""
         self._objects.get(resource.family, {}).pop(self._address(resource, value["metadata"]), None)
 
     @property

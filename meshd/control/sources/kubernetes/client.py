@@ -52,12 +52,12 @@ class ApiServer:
 
     Args:
         service: Returns the address and the present credential.
-        client_context: The network, resolver and clocks for requests.
+        context: The network, resolver and clocks for requests.
     """
 
-    def __init__(self, service: Callable[[], Service], client_context: ClientContext) -> None:
+    def __init__(self, service: Callable[[], Service], context: ClientContext) -> None:
         self._service = service
-        self._client_context = client_context
+        self._context = context
         # All mutable state: the client with the last credential; None before the first request. Furthermore the number of
         # running watches, the time of the last object from the server, and whether its start has taken long enough.
         self._current: Service | None = None
@@ -235,7 +235,7 @@ class ApiServer:
         if self._client is None or service != self._current:
             # Running requests continue: the server checked their credential when they began.
             self.close()
-            self._current, self._client = service, StreamingServiceClient(service, self._client_context)
+            self._current, self._client = service, StreamingServiceClient(service, self._context)
         return self._client
 
 

@@ -152,7 +152,7 @@ class KubernetesSource:
 
     Args:
         service: Returns the API server with its present credential.
-        client_context: The network, resolver and clocks for requests.
+        context: The network, resolver and clocks for requests.
         settled: Adds resources from outside the store, such as a MeshConfig in a file.
         name: The name as a source.
         watched: The kinds to read.
@@ -165,7 +165,7 @@ class KubernetesSource:
     def __init__(
         self,
         service: Callable[[], Service],
-        client_context: ClientContext,
+        context: ClientContext,
         settled: Callable[[Store], Store] = lambda store: store,
         *,
         name: str = NAME,
@@ -178,7 +178,7 @@ class KubernetesSource:
         work: RunSync = inline,
     ) -> None:
         self._service = service
-        self._client_context = client_context
+        self._context = context
         self._watched = watched
         self._memory = memory
         # All mutable state: the known objects, which are kept between runs, so that unchanged ones are not parsed
@@ -237,7 +237,7 @@ class KubernetesSource:
         return await inline(function)
 
     async def _follow(self, publish: Callable[[SourceSet], None]) -> None:
-        server = ApiServer(self._service, self._client_context)
+        server = ApiServer(self._service, self._context)
         try:
             await server.wait_ready()
             async with trio.open_nursery() as resources_nursery:
@@ -246,7 +246,7 @@ class KubernetesSource:
                     self._watched,
                     self.objects,
                     self._changes.changed,
-                    self._client_context.rng,
+                    self._context.rng,
                     resources_nursery,
                 )
                 await watchers.discover()

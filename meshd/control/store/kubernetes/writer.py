@@ -47,7 +47,7 @@ from meshd.control.store.kubernetes.owners import (
     taken_over,
 )
 from meshd.control.store.plan import (
-    MOST_TOLD,
+    MOST_REASONS,
     Action,
     ChangeNotPossible,
     ConcurrentChange,
@@ -445,8 +445,8 @@ def _unwritten(error: ServiceError, written: WrittenResource | None = None) -> N
 
 def _partly_written(problem: MeshdError, digests: Mapping[str, str]) -> NotWritable:
     done = [str(key_at(address)) for address in digests]
-    more = f" and {len(done) - MOST_TOLD} more" if len(done) > MOST_TOLD else ""
-    named = f"{', '.join(done[:MOST_TOLD])}{more}"
+    more = f" and {len(done) - MOST_REASONS} more" if len(done) > MOST_REASONS else ""
+    named = f"{', '.join(done[:MOST_REASONS])}{more}"
     return NotWritable(f"{problem}; the control plane had already written {named}, and `meshd rollback` reverts that")
 
 

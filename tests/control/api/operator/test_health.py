@@ -37,8 +37,8 @@ async def problems(mesh: Mesh, identity: str = "") -> list[Line]:
 
 async def expect(mesh: Mesh, state: str, cause: str, cure: str, identity: str = "") -> None:
     found = await problems(mesh, identity)
-    said = [(line.state, cause in "\n".join((line.text, *line.details)), cure in line.mend) for line in found]
-    assert said == [(state, True, True)], found
+    content = [(line.state, cause in "\n".join((line.text, *line.details)), cure in line.mend) for line in found]
+    assert content == [(state, True, True)], found
 
 
 async def calls(mesh: Mesh, count: int, url: str = "http://reviews:9080/") -> None:

@@ -90,10 +90,10 @@ async def test_each_role_may_do_what_it_says(control: ControlRig, role: Role) ->
     assert (answer.status, answer.code) == (401, "no_credential")
 
 
-@pytest.mark.parametrize(("shown", "told"), [({}, False), ({"authorization": "Bearer mistaken"}, True)])
-async def test_a_wrong_credential_is_called_one(control: ControlRig, shown: dict[str, str], told: bool) -> None:
+@pytest.mark.parametrize(("shown", "reported"), [({}, False), ({"authorization": "Bearer mistaken"}, True)])
+async def test_a_wrong_credential_is_called_one(control: ControlRig, shown: dict[str, str], reported: bool) -> None:
     answer = await Client(control).ask("GET", "/v1/nodes", **shown)
-    assert (answer.status, "the credential in the request is not valid" in answer.json["message"]) == (403, told)
+    assert (answer.status, "the credential in the request is not valid" in answer.json["message"]) == (403, reported)
 
 
 async def test_an_operator_is_no_workload(control: ControlRig) -> None:

@@ -6,7 +6,7 @@ import pytest
 
 from meshd.config.extensions.workload_identity import ProcessSelectors, WorkloadIdentity
 from meshd.config.model.resource import NamedResource
-from meshd.control.api.proxy.identities import entries_for, is_meant
+from meshd.control.api.proxy.identities import entries_for, matches_node
 from meshd.protocol.messages.node import Entry, Selectors
 
 
@@ -20,7 +20,7 @@ from meshd.protocol.messages.node import Entry, Selectors
     ],
 )
 def test_machines_are_named(pattern: str, meant: set[str], others: set[str]) -> None:
-    assert {node for node in meant | others if is_meant(pattern, node)} == meant
+    assert {node for node in meant | others if matches_node(pattern, node)} == meant
 
 
 def test_entries_are_those_of_the_machine() -> None:

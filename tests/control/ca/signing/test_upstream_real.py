@@ -83,8 +83,8 @@ class Server:
             ("sys/policies/acl/mesh", {"policy": rights}),
             ("auth/approle/role/mesh", {"token_policies": "mesh"}),
         ):
-            status, said = self.ask("POST", path, body)
-            assert status < 300, (path, said)
+            status, content = self.ask("POST", path, body)
+            assert status < 300, (path, content)
         role = self.ask("GET", "auth/approle/role/mesh/role-id")[1]["data"]["role_id"]
         return role, self.ask("POST", "auth/approle/role/mesh/secret-id")[1]["data"]["secret_id"]
 
@@ -124,7 +124,7 @@ def login(server: Server, tmp_path_factory: pytest.TempPathFactory) -> Login:
 
 
 @pytest.fixture
-def world(nursery: trio.Nursery) -> ClientContext:
+def context(nursery: trio.Nursery) -> ClientContext:
     timers, poller = Timers(), make_poller()
     nursery.start_soon(timers.run)
     nursery.start_soon(poller.run)
@@ -132,10 +132,10 @@ def world(nursery: trio.Nursery) -> ClientContext:
 
 
 async def test_it_signs_the_authority_of_the_mesh(
-    server: Server, login: Login, world: ClientContext, tmp_path: Path
+    server: Server, login: Login, context: ClientContext, tmp_path: Path
 ) -> None:
     def renewal(given: Login) -> Renewal:
-        vault = Vault(VaultSettings(server.url, login=given), world)
+        vault = Vault(VaultSettings(server.url, login=given), context)
         return Renewal(vault, tmp_path, "cluster.local", time.time, rng=random.Random(1), ttl=DAY)
 
     with pytest.raises(ConfigError, match=r"responded with status 403: .*permission denied"):
@@ -165,22 +165,22 @@ def test_the_server_in_memory_answers_alike(server: Server, login: Login) -> Non
         ("none/root/sign-intermediate", good, None, True),
     ):
         known = child if path.startswith("auth/token") else ROOT
-        real, said = server.ask("POST", path, theirs or body, known if token else "hvs.unknown")
+        real, content = server.ask("POST", path, theirs or body, known if token else "hvs.unknown")
         headers = {"x-vault-request": "true", "x-vault-token": "hvs.given" if token else "hvs.unknown"}
         lines = Headers.of([(name.encode(), value.encode()) for name, value in headers.items()])
         status, ours = fake.answer("POST", f"/v1/{path}", lines, json.dumps(body).encode())
-        assert status == real, (path, ours, said)
-        assert ours.keys() <= said.keys(), path
+        assert status == real, (path, ours, content)
+        assert ours.keys() <= content.keys(), path
         for part in ("data", "auth"):
-            assert (ours.get(part) or {}).keys() <= (said.get(part) or {}).keys(), (path, part)
+            assert (ours.get(part) or {}).keys() <= (content.get(part) or {}).keys(), (path, part)
 
 
-async def test_an_issuer_that_was_created_a_second_ago(server: Server, world: ClientContext, tmp_path: Path) -> None:
+async def test_an_issuer_that_was_created_a_second_ago(server: Server, context: ClientContext, tmp_path: Path) -> None:
     server.ask("POST", "sys/mounts/young", {"type": "pki"})
     root = {"common_name": "young", "ttl": "700h", "not_before_duration": "2s"}
     assert server.ask("POST", "young/root/generate/internal", root)[0] == 200
     for mount in ("young", "young/issuer/default"):
-        vault = Vault(VaultSettings(server.url, mount, Login(given=ROOT)), world)
+        vault = Vault(VaultSettings(server.url, mount, Login(given=ROOT)), context)
         assert await vault.probe() == ""
         assert "BEGIN" in (await vault.sign(make_key_and_request().csr_pem, "cluster.local", 7 * DAY))[0]
 

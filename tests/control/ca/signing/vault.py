@@ -40,18 +40,20 @@ class FakeVault:
     async def behave(self, stream: ServerStream, received: Received) -> None:
         """As ``FakeUpstream`` wants it."""
         await read_body(stream, received)
-        status, said = self.answer(received.method.decode(), received.target.decode(), received.headers, received.body)
-        await answer(status, json.dumps(said).encode())(stream, received)
+        status, content = self.answer(
+            received.method.decode(), received.target.decode(), received.headers, received.body
+        )
+        await answer(status, json.dumps(content).encode())(stream, received)
 
     def answer(self, method: str, path: str, headers: Any, body: bytes) -> tuple[int, dict[str, Any]]:
         if self.sealed:
             return 503, {"errors": ["Vault is sealed"]}
         if method not in ("POST", "PUT") or headers.get(b"x-vault-request") != b"true":
             return 405, {"errors": ["unsupported operation"]}
-        said = json.loads(body)
+        content = json.loads(body)
         match path.removeprefix("/v1/").split("/"):
             case ["auth", mount, "login"]:
-                return self.login(mount, said)
+                return self.login(mount, content)
         if "hvs.new" in self.tokens and self.behind:
             return self.behind.pop(), {"errors": ["required index state not present"]}
         if (headers.get(b"x-vault-token") or b"").decode() not in self.tokens:
@@ -61,42 +63,44 @@ class FakeVault:
                 self.renewed += 1
                 return 200, {"data": None, "auth": {"client_token": "hvs.given", "lease_duration": 172800}}
             case "/v1/pki/root/sign-intermediate":
-                return self.sign(said)
+                return self.sign(content)
         return 404, {"errors": ["no handler for route"]}
 
-    def login(self, mount: str, said: dict[str, Any]) -> tuple[int, dict[str, Any]]:
+    def login(self, mount: str, content: dict[str, Any]) -> tuple[int, dict[str, Any]]:
         proofs = {
             "approle": {"role_id": "mesh", "secret_id": "s3cret"},
             "kubernetes": {"role": "mesh", "jwt": "s3cret"},
         }
-        if said != proofs.get(mount):
+        if content != proofs.get(mount):
             return 400, {"errors": [f"invalid role or secret ID for {mount}"]}
         self.tokens.add("hvs.new")
         return 200, {"auth": {"client_token": "hvs.new", "lease_duration": 1200, "renewable": True}, "data": None}
 
-    def sign(self, said: dict[str, Any]) -> tuple[int, dict[str, Any]]:
-        if not said.keys() <= SIGN or "csr" not in said or not said.get("common_name"):
+    def sign(self, content: dict[str, Any]) -> tuple[int, dict[str, Any]]:
+        if not content.keys() <= SIGN or "csr" not in content or not content.get("common_name"):
             return 400, {"errors": ["unknown or missing parameter"]}
-        request = x509.load_pem_x509_csr(said["csr"].encode())
+        request = x509.load_pem_x509_csr(content["csr"].encode())
         assert request.is_signature_valid
-        life = min(float(said["ttl"].removesuffix("s")), 30 * DAY)
+        life = min(float(content["ttl"].removesuffix("s")), 30 * DAY)
         now = self.now()
-        if now - float(said["not_before_duration"][:-1]) < self.ca.certificate.not_valid_before_utc.timestamp():
+        if now - float(content["not_before_duration"][:-1]) < self.ca.certificate.not_valid_before_utc.timestamp():
             return 400, {"errors": ["notBefore before signer's notBefore"]}
-        name = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, said["common_name"])])
+        name = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, content["common_name"])])
         builder = x509.CertificateBuilder().subject_name(name).issuer_name(self.ca.certificate.subject)
         made = (
             builder.public_key(request.public_key())
             .serial_number(x509.random_serial_number())
-            .not_valid_before(datetime.fromtimestamp(now - float(said["not_before_duration"].removesuffix("s")), UTC))
+            .not_valid_before(
+                datetime.fromtimestamp(now - float(content["not_before_duration"].removesuffix("s")), UTC)
+            )
             .not_valid_after(datetime.fromtimestamp(now + life, UTC))
-            .add_extension(x509.BasicConstraints(ca=True, path_length=said.get("max_path_length")), critical=True)
+            .add_extension(x509.BasicConstraints(ca=True, path_length=content.get("max_path_length")), critical=True)
             .add_extension(usage(signs=True), critical=True)
             .add_extension(x509.SubjectKeyIdentifier.from_public_key(request.public_key()), critical=False)
             .add_extension(x509.AuthorityKeyIdentifier.from_issuer_public_key(self.ca.key.public_key()), critical=False)
             .sign(self.ca.key, hashes.SHA256())
         )
-        self.signed.append(said)
+        self.signed.append(content)
         root = to_pem(self.ca.certificate)
         data = {
             "certificate": to_pem(made),

@@ -16,8 +16,8 @@ PODS = "api/v1/namespaces/meshd-system/pods"
 
 
 def gateway(name: str, made: str, image: str = "auto", **metadata: Any) -> dict[str, Any]:
-    told = {"name": name, "creationTimestamp": made, "ownerReferences": [{"kind": "ReplicaSet"}], **metadata}
-    return {"metadata": told, "spec": {"containers": [{"name": "istio-proxy", "image": image}]}}
+    reported = {"name": name, "creationTimestamp": made, "ownerReferences": [{"kind": "ReplicaSet"}], **metadata}
+    return {"metadata": reported, "spec": {"containers": [{"name": "istio-proxy", "image": image}]}}
 
 
 class Cluster:

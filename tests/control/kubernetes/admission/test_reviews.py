@@ -33,15 +33,15 @@ def changed(review: dict[str, Any], **spec: Any) -> bytes:
 
 
 def test_a_good_document_is_let_in() -> None:
-    said = answer(validate(read(json.dumps(RULE).encode())))
-    assert said == {"uid": RULE["request"]["uid"], "allowed": True}
+    content = answer(validate(read(json.dumps(RULE).encode())))
+    assert content == {"uid": RULE["request"]["uid"], "allowed": True}
 
 
 def test_a_bad_one_is_refused_with_the_reason() -> None:
-    said = answer(validate(read(changed(RULE, hosts=[], htpp=[]))))
-    assert said["allowed"] is False
-    assert said["status"]["code"] == 422
-    assert said["status"]["message"] == 'spec.htpp: unknown field; did you mean "http"? (IST0106)'
+    content = answer(validate(read(changed(RULE, hosts=[], htpp=[]))))
+    assert content["allowed"] is False
+    assert content["status"]["code"] == 422
+    assert content["status"]["message"] == 'spec.htpp: unknown field; did you mean "http"? (IST0106)'
 
 
 def test_what_is_deleted_is_let_go() -> None:
@@ -54,9 +54,9 @@ def test_what_is_deleted_is_let_go() -> None:
 
 
 def test_a_pod_is_patched() -> None:
-    said = answer(give_sidecar(read(json.dumps(POD).encode()), SIDECAR))
-    assert (said["allowed"], said["patchType"]) == (True, "JSONPatch")
-    metadata, spec = json.loads(base64.b64decode(said["patch"]))
+    content = answer(give_sidecar(read(json.dumps(POD).encode()), SIDECAR))
+    assert (content["allowed"], content["patchType"]) == (True, "JSONPatch")
+    metadata, spec = json.loads(base64.b64decode(content["patch"]))
     assert (metadata["op"], metadata["path"], spec["path"]) == ("add", "/metadata", "/spec")
     assert [each["name"] for each in spec["value"]["initContainers"]] == ["istio-init", "istio-proxy"]
 

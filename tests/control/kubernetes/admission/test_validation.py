@@ -54,10 +54,10 @@ def rule(spec: Any, version: str = "v1", **metadata: Any) -> dict[str, Any]:
 
 def verdict(value: dict[str, Any], cluster: str = CLUSTER, old: dict[str, Any] | None = None) -> str:
     asked = AdmissionRequest("1", "UPDATE" if old else "CREATE", "default", value, old or {})
-    said = answer(validate(asked, Controllers.of(documents(cluster), "default")))
-    if not said["allowed"]:
+    content = answer(validate(asked, Controllers.of(documents(cluster), "default")))
+    if not content["allowed"]:
         return "refused"
-    return "warned" if any(each.startswith(UNUSABLE) for each in said.get("warnings", ())) else "allowed"
+    return "warned" if any(each.startswith(UNUSABLE) for each in content.get("warnings", ())) else "allowed"
 
 
 @pytest.mark.parametrize(

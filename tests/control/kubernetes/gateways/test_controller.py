@@ -74,7 +74,7 @@ def _is_selected(value: Mapping[str, Any], query: Mapping[str, str]) -> bool:
 
 
 @attrs.define
-class Rig:
+class Harness:
     """A controller whose resources a test changes."""
 
     text: str = gateway()
@@ -95,112 +95,114 @@ class Rig:
 
 
 async def test_the_objects_are_written_once(nursery: trio.Nursery, autojump_clock: MockClock) -> None:
-    rig = Rig()
-    nursery.start_soon(rig.controller.run)
+    harness = Harness()
+    nursery.start_soon(harness.controller.run)
     await trio.sleep(200)
-    assert rig.cluster.writes == [f"PATCH {each}" for each in (ACCOUNT, SERVICE, DEPLOYMENT)]
-    (owner,) = rig.cluster.objects[SERVICE]["metadata"]["ownerReferences"]
+    assert harness.cluster.writes == [f"PATCH {each}" for each in (ACCOUNT, SERVICE, DEPLOYMENT)]
+    (owner,) = harness.cluster.objects[SERVICE]["metadata"]["ownerReferences"]
     assert (owner["kind"], owner["name"], owner["uid"]) == ("Gateway", "web", "gateway-uid")
 
 
 async def test_only_the_elected_control_plane_writes(nursery: trio.Nursery, autojump_clock: MockClock) -> None:
-    rig = Rig(elected=False)
-    nursery.start_soon(rig.controller.run)
+    harness = Harness(elected=False)
+    nursery.start_soon(harness.controller.run)
     await trio.sleep(100)
-    assert not rig.cluster.writes
-    rig.elected = True
+    assert not harness.cluster.writes
+    harness.elected = True
     await trio.sleep(2)
-    assert len(rig.cluster.writes) == 3
+    assert len(harness.cluster.writes) == 3
 
 
 async def test_a_control_plane_that_is_not_elected_any_more_stops_writing(
     nursery: trio.Nursery, autojump_clock: MockClock
 ) -> None:
-    rig = Rig(gateway() + gateway().replace("name: web", "name: other"))
-    rig.cluster.objects[GATEWAY.replace("web", "other")] = {
+    harness = Harness(gateway() + gateway().replace("name: web", "name: other"))
+    harness.cluster.objects[GATEWAY.replace("web", "other")] = {
         "metadata": {"name": "other", "namespace": "default", "uid": "other-uid", "generation": 2}
     }
-    exchange = rig.cluster.exchange
+    exchange = harness.cluster.exchange
 
     async def lose(method: str, *others: Any) -> dict[str, Any]:
-        rig.elected = rig.elected and method != "PATCH"
+        harness.elected = harness.elected and method != "PATCH"
         return await exchange(method, *others)
 
-    rig.controller.server = cast("ApiServer", SimpleNamespace(exchange=lose))
-    nursery.start_soon(rig.controller.run)
+    harness.controller.server = cast("ApiServer", SimpleNamespace(exchange=lose))
+    nursery.start_soon(harness.controller.run)
     await trio.sleep(100)
-    assert rig.cluster.writes == [f"PATCH {each}" for each in (ACCOUNT, SERVICE, DEPLOYMENT)]
-    rig.controller.server = cast("ApiServer", rig.cluster)
-    rig.elected = True
+    assert harness.cluster.writes == [f"PATCH {each}" for each in (ACCOUNT, SERVICE, DEPLOYMENT)]
+    harness.controller.server = cast("ApiServer", harness.cluster)
+    harness.elected = True
     await trio.sleep(2)
-    assert DEPLOYMENT.replace("web", "other") in rig.cluster.objects
+    assert DEPLOYMENT.replace("web", "other") in harness.cluster.objects
 
 
 async def test_a_cluster_without_gateways_gets_no_requests(nursery: trio.Nursery, autojump_clock: MockClock) -> None:
-    rig = Rig("")
-    nursery.start_soon(rig.controller.run)
+    harness = Harness("")
+    nursery.start_soon(harness.controller.run)
     await trio.sleep(100)
-    assert not rig.cluster.reads
+    assert not harness.cluster.reads
 
 
 async def test_a_gateway_that_is_being_deleted_gets_no_objects(
     nursery: trio.Nursery, autojump_clock: MockClock
 ) -> None:
     """A finalizer can delay the deletion for a long time."""
-    rig = Rig()
-    rig.cluster.objects[GATEWAY]["metadata"]["deletionTimestamp"] = "2026-01-02T03:04:05Z"
-    nursery.start_soon(rig.controller.run)
+    harness = Harness()
+    harness.cluster.objects[GATEWAY]["metadata"]["deletionTimestamp"] = "2026-01-02T03:04:05Z"
+    nursery.start_soon(harness.controller.run)
     await trio.sleep(100)
-    assert not rig.cluster.writes
-    assert len(rig.cluster.reads) <= 30, "six lists in 30 seconds"
+    assert not harness.cluster.writes
+    assert len(harness.cluster.reads) <= 30, "six lists in 30 seconds"
 
 
 async def test_a_namespace_that_is_being_deleted_is_no_fault(
     nursery: trio.Nursery, autojump_clock: MockClock, caplog: pytest.LogCaptureFixture
 ) -> None:
-    rig = Rig()
+    harness = Harness()
     cause = {"reason": "NamespaceTerminating", "field": "metadata.namespace"}
-    rig.cluster.refuse["PATCH"] = (403, json.dumps({"message": "forbidden", "details": {"causes": [cause]}}))
-    nursery.start_soon(rig.controller.run)
+    harness.cluster.refuse["PATCH"] = (403, json.dumps({"message": "forbidden", "details": {"causes": [cause]}}))
+    nursery.start_soon(harness.controller.run)
     await trio.sleep(100)
-    assert not rig.controller.faults
+    assert not harness.controller.faults
     assert not caplog.records
 
 
 async def test_changed_and_deleted_objects_are_restored(nursery: trio.Nursery, autojump_clock: MockClock) -> None:
-    rig = Rig()
-    nursery.start_soon(rig.controller.run)
+    harness = Harness()
+    nursery.start_soon(harness.controller.run)
     await trio.sleep(2)
-    del rig.cluster.objects[DEPLOYMENT]
-    rig.cluster.objects[SERVICE]["spec"]["type"] = "ClusterIP"
-    rig.cluster.objects[ACCOUNT]["secrets"] = [{"name": "of somebody else"}]
+    del harness.cluster.objects[DEPLOYMENT]
+    harness.cluster.objects[SERVICE]["spec"]["type"] = "ClusterIP"
+    harness.cluster.objects[ACCOUNT]["secrets"] = [{"name": "of somebody else"}]
     await trio.sleep(40)
-    assert rig.cluster.writes[3:] == [f"PATCH {SERVICE}", f"PATCH {DEPLOYMENT}"]
+    assert harness.cluster.writes[3:] == [f"PATCH {SERVICE}", f"PATCH {DEPLOYMENT}"]
 
 
 async def test_objects_of_others_do_not_change(nursery: trio.Nursery, autojump_clock: MockClock) -> None:
-    rig = Rig()
+    harness = Harness()
     own = {"metadata": {"name": "web-meshd", "namespace": "default"}}
-    rig.cluster.objects |= {ACCOUNT: own, DEPLOYMENT: own}
-    nursery.start_soon(rig.controller.run)
+    harness.cluster.objects |= {ACCOUNT: own, DEPLOYMENT: own}
+    nursery.start_soon(harness.controller.run)
     await trio.sleep(100)
-    assert rig.cluster.writes == [f"PATCH {SERVICE}"], "an account of the operator is used as it is"
-    (fault,) = rig.controller.faults.values()
+    assert harness.cluster.writes == [f"PATCH {SERVICE}"], "an account of the operator is used as it is"
+    (fault,) = harness.controller.faults.values()
     assert fault.message.startswith("the Deployment default/web-meshd exists, but does not belong to this Gateway")
 
 
 async def test_gateways_do_not_compete_for_one_name(nursery: trio.Nursery, autojump_clock: MockClock) -> None:
     shared = gateway().replace("labels: {}", "annotations: {gateway.istio.io/service-account: both}")
     override = gateway().replace("labels: {}", "annotations: {gateway.istio.io/name-override: web-meshd}")
-    rig = Rig(shared + shared.replace("name: web", "name: other") + override.replace("name: web,", "name: third,"))
+    harness = Harness(
+        shared + shared.replace("name: web", "name: other") + override.replace("name: web,", "name: third,")
+    )
     for name in ("other", "third"):
         metadata = {"name": name, "namespace": "default", "uid": f"{name}-uid", "generation": 2}
-        rig.cluster.objects[GATEWAY.replace("web", name)] = {"metadata": metadata}
-    nursery.start_soon(rig.controller.run)
+        harness.cluster.objects[GATEWAY.replace("web", name)] = {"metadata": metadata}
+    nursery.start_soon(harness.controller.run)
     await trio.sleep(200)
-    assert len(rig.cluster.writes) == len(set(rig.cluster.writes)), "each object is written once"
-    assert set(rig.controller.faults) == {("default", "third")}
-    assert rig.cluster.objects[SERVICE]["metadata"]["ownerReferences"][0]["name"] == "web"
+    assert len(harness.cluster.writes) == len(set(harness.cluster.writes)), "each object is written once"
+    assert set(harness.controller.faults) == {("default", "third")}
+    assert harness.cluster.objects[SERVICE]["metadata"]["ownerReferences"][0]["name"] == "web"
 
 
 @pytest.mark.parametrize(
@@ -230,99 +232,99 @@ async def test_a_rejected_object_has_a_reason(
     reason: str,
     words: str,
 ) -> None:
-    rig = Rig(gateway() + gateway().replace("name: web", "name: other"))
-    rig.cluster.objects[GATEWAY.replace("web", "other")] = {
+    harness = Harness(gateway() + gateway().replace("name: web", "name: other"))
+    harness.cluster.objects[GATEWAY.replace("web", "other")] = {
         "metadata": {"name": "other", "namespace": "default", "uid": "other-uid", "generation": 2}
     }
-    rig.cluster.refuse[f"PATCH {DEPLOYMENT}"] = (status, message)
-    nursery.start_soon(rig.controller.run)
+    harness.cluster.refuse[f"PATCH {DEPLOYMENT}"] = (status, message)
+    nursery.start_soon(harness.controller.run)
     await trio.sleep(100)
-    fault = rig.controller.faults["default", "web"]
+    fault = harness.controller.faults["default", "web"]
     assert (fault.reason, words in fault.message) == (reason, True), fault
-    assert DEPLOYMENT.replace("web", "other") in rig.cluster.objects, "other Gateways are not affected"
+    assert DEPLOYMENT.replace("web", "other") in harness.cluster.objects, "other Gateways are not affected"
     warnings = [each for each in caplog.records if each.levelno == logging.WARNING]
     assert len(warnings) == 1, "one message for one problem"
-    rig.cluster.refuse.clear()
+    harness.cluster.refuse.clear()
     await trio.sleep(40)
-    assert not rig.controller.faults
-    assert DEPLOYMENT in rig.cluster.objects
+    assert not harness.controller.faults
+    assert DEPLOYMENT in harness.cluster.objects
 
 
 async def test_a_missing_right_for_unused_kinds_does_not_matter(
     nursery: trio.Nursery, autojump_clock: MockClock
 ) -> None:
-    rig = Rig()
-    rig.cluster.refuse["GET apis/autoscaling"] = (403, "forbidden")
-    nursery.start_soon(rig.controller.run)
+    harness = Harness()
+    harness.cluster.refuse["GET apis/autoscaling"] = (403, "forbidden")
+    nursery.start_soon(harness.controller.run)
     await trio.sleep(5)
-    assert DEPLOYMENT in rig.cluster.objects
-    assert not rig.controller.faults
+    assert DEPLOYMENT in harness.cluster.objects
+    assert not harness.controller.faults
 
 
 async def test_a_busy_server_gets_few_requests(nursery: trio.Nursery, autojump_clock: MockClock) -> None:
-    rig = Rig()
-    rig.cluster.refuse["PATCH"] = (429, "too many requests")
+    harness = Harness()
+    harness.cluster.refuse["PATCH"] = (429, "too many requests")
     asked = []
-    exchange = rig.cluster.exchange
+    exchange = harness.cluster.exchange
 
     async def counted(method: str, *others: Any) -> dict[str, Any]:
         asked.append(method)
         return await exchange(method, *others)
 
-    rig.controller.server = cast("ApiServer", SimpleNamespace(exchange=counted))
-    nursery.start_soon(rig.controller.run)
+    harness.controller.server = cast("ApiServer", SimpleNamespace(exchange=counted))
+    nursery.start_soon(harness.controller.run)
     await trio.sleep(150)
     assert 5 <= asked.count("PATCH") <= 15
-    rig.cluster.refuse.clear()
+    harness.cluster.refuse.clear()
     await trio.sleep(31)
-    assert DEPLOYMENT in rig.cluster.objects
+    assert DEPLOYMENT in harness.cluster.objects
 
 
 async def test_a_conflict_delays_only_one_object(nursery: trio.Nursery, autojump_clock: MockClock) -> None:
-    rig = Rig()
-    rig.cluster.refuse[f"PATCH {SERVICE}"] = (409, "the object has been modified")
-    nursery.start_soon(rig.controller.run)
+    harness = Harness()
+    harness.cluster.refuse[f"PATCH {SERVICE}"] = (409, "the object has been modified")
+    nursery.start_soon(harness.controller.run)
     await trio.sleep(1)
-    assert DEPLOYMENT in rig.cluster.objects
-    rig.cluster.refuse.clear()
+    assert DEPLOYMENT in harness.cluster.objects
+    harness.cluster.refuse.clear()
     await trio.sleep(3)
-    assert SERVICE in rig.cluster.objects
+    assert SERVICE in harness.cluster.objects
 
 
 async def test_objects_of_the_earlier_class_are_deleted(nursery: trio.Nursery, autojump_clock: MockClock) -> None:
-    rig = Rig()
-    nursery.start_soon(rig.controller.run)
+    harness = Harness()
+    nursery.start_soon(harness.controller.run)
     await trio.sleep(2)
-    rig.text = CLASS.replace("name: meshd", "name: other") + gateway(kind="other")
+    harness.text = CLASS.replace("name: meshd", "name: other") + gateway(kind="other")
     await trio.sleep(60)
-    assert {each.rpartition("/")[2] for each in rig.cluster.objects} == {"web", "web-other"}
+    assert {each.rpartition("/")[2] for each in harness.cluster.objects} == {"web", "web-other"}
 
 
 async def test_a_refused_removal_is_tried_again(nursery: trio.Nursery, autojump_clock: MockClock) -> None:
     """The cluster has all wanted fields and one more, so only the controller knows that something is left to do."""
-    rig = Rig(gateway(more="infrastructure: {labels: {team: shop}}"))
-    nursery.start_soon(rig.controller.run)
+    harness = Harness(gateway(more="infrastructure: {labels: {team: shop}}"))
+    nursery.start_soon(harness.controller.run)
     await trio.sleep(2)
-    rig.cluster.refuse["PATCH"] = (403, "exceeded quota")
-    rig.text = gateway()
+    harness.cluster.refuse["PATCH"] = (403, "exceeded quota")
+    harness.text = gateway()
     await trio.sleep(40)
-    rig.cluster.refuse.clear()
-    rig.cluster.writes.clear()
+    harness.cluster.refuse.clear()
+    harness.cluster.writes.clear()
     await trio.sleep(40)
-    assert f"PATCH {SERVICE}" in rig.cluster.writes
+    assert f"PATCH {SERVICE}" in harness.cluster.writes
 
 
 async def test_a_missing_right_to_delete_is_reported_once(
     nursery: trio.Nursery, autojump_clock: MockClock, caplog: pytest.LogCaptureFixture
 ) -> None:
-    rig = Rig()
-    nursery.start_soon(rig.controller.run)
+    harness = Harness()
+    nursery.start_soon(harness.controller.run)
     await trio.sleep(2)
-    rig.cluster.refuse["DELETE"] = (403, "not permitted")
-    rig.text = CLASS.replace("name: meshd", "name: other") + gateway(kind="other")
+    harness.cluster.refuse["DELETE"] = (403, "not permitted")
+    harness.text = CLASS.replace("name: meshd", "name: other") + gateway(kind="other")
     await trio.sleep(100)
-    (said,) = [each for each in caplog.records if each.levelno == logging.WARNING]
-    assert "not permitted" in said.__dict__["error"]
+    (content,) = [each for each in caplog.records if each.levelno == logging.WARNING]
+    assert "not permitted" in content.__dict__["error"]
 
 
 async def test_the_class_is_created_if_it_does_not_exist(
@@ -342,13 +344,15 @@ async def test_the_class_is_created_if_it_does_not_exist(
 
 async def test_the_replicas_of_a_patch_do_not_undo_scaling(nursery: trio.Nursery, autojump_clock: MockClock) -> None:
     patch = '{apiVersion: v1, kind: ConfigMap, metadata: {name: web}, data: {deployment: "spec: {replicas: 2}"}}'
-    rig = Rig(gateway(more='infrastructure: {parametersRef: {group: "", kind: ConfigMap, name: web}}') + patch)
-    nursery.start_soon(rig.controller.run)
+    harness = Harness(gateway(more='infrastructure: {parametersRef: {group: "", kind: ConfigMap, name: web}}') + patch)
+    nursery.start_soon(harness.controller.run)
     await trio.sleep(100)
-    assert rig.cluster.writes.count(f"PATCH {DEPLOYMENT}") == 1
-    spec = rig.cluster.objects[DEPLOYMENT]["spec"]
+    assert harness.cluster.writes.count(f"PATCH {DEPLOYMENT}") == 1
+    spec = harness.cluster.objects[DEPLOYMENT]["spec"]
     assert spec["replicas"] == 2
     spec["replicas"] = 5
     await trio.sleep(100)
-    assert "replicas" not in rig.cluster.objects[DEPLOYMENT]["spec"], "the applied object leaves the field to others"
-    assert rig.cluster.writes.count(f"PATCH {DEPLOYMENT}") == 2
+    assert "replicas" not in harness.cluster.objects[DEPLOYMENT]["spec"], (
+        "the applied object leaves the field to others"
+    )
+    assert harness.cluster.writes.count(f"PATCH {DEPLOYMENT}") == 2

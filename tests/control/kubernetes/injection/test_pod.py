@@ -70,9 +70,9 @@ def test_who_gets_one(changed: dict[str, Any], namespace: str, words: str) -> No
 
 
 def test_the_label_counts_more_than_the_annotation() -> None:
-    said = pod(**{"sidecar.istio.io/inject": "false"})
-    said["metadata"]["labels"]["sidecar.istio.io/inject"] = "true"
-    assert injection_skip_reason(said) == ""
+    content = pod(**{"sidecar.istio.io/inject": "false"})
+    content["metadata"]["labels"]["sidecar.istio.io/inject"] = "true"
+    assert injection_skip_reason(content) == ""
 
 
 def test_what_is_no_pod() -> None:
@@ -96,11 +96,11 @@ def test_a_pod_gets_a_sidecar_before_its_application() -> None:
 
 
 def test_telemetry_is_told_what_made_a_pod() -> None:
-    said = pod()
-    said["metadata"] |= {"generateName": "web-7d4b9c-", "labels": {"app": "web", "pod-template-hash": "7d4b9c"}}
-    assert "service.istio.io/workload-name=web" in proxy_of(inject(said, SIDECAR))["args"]
-    said["metadata"] |= {"generateName": "report-29373573-", "ownerReferences": [owner("Job", "report-29373573")]}
-    assert "service.istio.io/workload-name=report" in proxy_of(inject(said, SIDECAR))["args"]
+    content = pod()
+    content["metadata"] |= {"generateName": "web-7d4b9c-", "labels": {"app": "web", "pod-template-hash": "7d4b9c"}}
+    assert "service.istio.io/workload-name=web" in proxy_of(inject(content, SIDECAR))["args"]
+    content["metadata"] |= {"generateName": "report-29373573-", "ownerReferences": [owner("Job", "report-29373573")]}
+    assert "service.istio.io/workload-name=report" in proxy_of(inject(content, SIDECAR))["args"]
 
 
 def test_older_clusters_have_it_as_a_container() -> None:
@@ -148,7 +148,7 @@ SCRAPE = {"prometheus.io/scrape": "true", "prometheus.io/port": "9102", "prometh
 
 
 @pytest.mark.parametrize(
-    ("said", "application", "place"),
+    ("content", "application", "place"),
     [
         ({}, "", "15090/stats/prometheus"),
         (SCRAPE, "9102/own", "15021/stats/prometheus"),
@@ -159,15 +159,15 @@ SCRAPE = {"prometheus.io/scrape": "true", "prometheus.io/port": "9102", "prometh
     ],
 )
 def test_who_scrapes_a_pod_finds_its_metrics_and_the_sidecars(
-    said: dict[str, str], application: str, place: str
+    content: dict[str, str], application: str, place: str
 ) -> None:
-    made = inject(pod(**said), SIDECAR)
+    made = inject(pod(**content), SIDECAR)
     found = made["metadata"]["annotations"]
     assert f"{found['prometheus.io/port']}{found['prometheus.io/path']}" == place
-    told = {each["name"]: each.get("value") for each in proxy_of(made)["env"]}
-    assert told.get("MESHD_SIDECAR_APP_METRICS", "") == application
-    apart = inject(pod(**said), attrs.evolve(SIDECAR, merges_metrics=False))["metadata"]["annotations"]
-    assert not said or said.items() <= apart.items(), "as the mesh's enablePrometheusMerge wants it"
+    reported = {each["name"]: each.get("value") for each in proxy_of(made)["env"]}
+    assert reported.get("MESHD_SIDECAR_APP_METRICS", "") == application
+    apart = inject(pod(**content), attrs.evolve(SIDECAR, merges_metrics=False))["metadata"]["annotations"]
+    assert not content or content.items() <= apart.items(), "as the mesh's enablePrometheusMerge wants it"
 
 
 def test_probes_ask_the_sidecar_which_asks_the_application() -> None:
@@ -183,8 +183,8 @@ def test_probes_ask_the_sidecar_which_asks_the_application() -> None:
     assert web["livenessProbe"]["httpGet"]["path"] == "/app-health/web/livez"
     assert web["startupProbe"] == probes["startupProbe"]
     assert web["lifecycle"]["preStop"]["httpGet"]["path"] == "/app-health/web/prestopz"
-    (told,) = (each["value"] for each in proxy_of(made)["env"] if each["name"] == "MESHD_SIDECAR_APP_PROBES")
-    assert dict(parse(told).by_path) == {
+    (reported,) = (each["value"] for each in proxy_of(made)["env"] if each["name"] == "MESHD_SIDECAR_APP_PROBES")
+    assert dict(parse(reported).by_path) == {
         "/app-health/web/readyz": Probe("https", port=8080, path="/ready", headers=HEADERS),
         "/app-health/web/livez": Probe("tcp", port=9090, timeout=3),
         "/app-health/web/prestopz": Probe("http", port=8080, path="/bye", headers=HEADERS, timeout=math.inf),
@@ -200,9 +200,9 @@ def test_the_author_of_a_pod_may_say_more_of_its_sidecar() -> None:
         "env": [{"name": "HOME", "value": "/x"}],
         "resources": {"limits": {"cpu": 1}},
     }
-    said = pod()
-    said["spec"]["containers"].append(own)
-    made = inject(said, SIDECAR)
+    content = pod()
+    content["spec"]["containers"].append(own)
+    made = inject(content, SIDECAR)
     assert names(made, "containers") == ["web"]
     proxy = proxy_of(made)
     assert (proxy["image"], proxy["resources"]) == ("meshd:1", {**DEFAULT, "limits": {"cpu": 1, "memory": "1Gi"}})
@@ -210,9 +210,9 @@ def test_the_author_of_a_pod_may_say_more_of_its_sidecar() -> None:
 
 
 def test_what_the_api_server_filled_in_nobody_has_said() -> None:
-    said = pod(**{"inject.istio.io/templates": "gateway"})
-    said["spec"]["containers"] = [{"name": PROXY, "image": "auto", "imagePullPolicy": "Always", "resources": {}}]
-    proxy = proxy_of(inject(said, SIDECAR), "containers")
+    content = pod(**{"inject.istio.io/templates": "gateway"})
+    content["spec"]["containers"] = [{"name": PROXY, "image": "auto", "imagePullPolicy": "Always", "resources": {}}]
+    proxy = proxy_of(inject(content, SIDECAR), "containers")
     assert "imagePullPolicy" not in proxy
     assert proxy["resources"]["requests"]["memory"]
 
@@ -240,11 +240,11 @@ def test_a_sidecar_does_not_keep_the_cluster_autoscaler_from_removing_a_node(own
 
 
 def test_a_gateway_is_its_proxy_alone() -> None:
-    said = pod(**{"inject.istio.io/templates": "gateway"})
+    content = pod(**{"inject.istio.io/templates": "gateway"})
     with pytest.raises(ConfigError, match="needs a container with the name istio-proxy"):
-        inject(said, SIDECAR)
-    said["spec"]["containers"] = [{"name": PROXY, "image": "auto"}]
-    made = inject(said, SIDECAR)
+        inject(content, SIDECAR)
+    content["spec"]["containers"] = [{"name": PROXY, "image": "auto"}]
+    made = inject(content, SIDECAR)
     proxy = proxy_of(made, "containers")
     assert proxy["args"][0] == "gateway"
     assert "initContainers" not in made["spec"]
@@ -253,10 +253,10 @@ def test_a_gateway_is_its_proxy_alone() -> None:
 
 
 def test_nothing_that_was_given_is_changed() -> None:
-    said = pod(container={"readinessProbe": {"httpGet": {"port": 8080}}})
-    before = json.dumps(said)
-    inject(said, SIDECAR)
-    assert json.dumps(said) == before
+    content = pod(container={"readinessProbe": {"httpGet": {"port": 8080}}})
+    before = json.dumps(content)
+    inject(content, SIDECAR)
+    assert json.dumps(content) == before
 
 
 @pytest.mark.parametrize(

@@ -38,7 +38,7 @@ spec: {ports: [{name: http, port: 80}]}
 
 
 class Recorded:
-    """Answers as the server did; a watch of pods ends with the deletion that was seen then, once it is ``told``."""
+    """Answers as the server did; a watch of pods ends with the deletion that was seen then, once it is ``reported``."""
 
     def __init__(self) -> None:
         self.told = trio.Event()
@@ -78,8 +78,8 @@ async def test_what_a_server_has_really_said(nursery: trio.Nursery, autojump_clo
     network, timers, recorded = MemoryNetwork(), Timers(), Recorded()
     nursery.start_soon(timers.run)
     await nursery.start(FakeUpstream(behaviour=recorded.behave).run, network, ADDRESS)
-    world = ClientContext(network, StaticResolver({}), timers, Random(1), time.time, client_tls)
-    source = KubernetesSource(lambda: Service("the API server", f"http://{ADDRESS}"), world, watched=SERVICES)
+    context = ClientContext(network, StaticResolver({}), timers, Random(1), time.time, client_tls)
+    source = KubernetesSource(lambda: Service("the API server", f"http://{ADDRESS}"), context, watched=SERVICES)
     sets: list[SourceSet] = []
     nursery.start_soon(source.run, sets.append)
     await trio.sleep(1)

@@ -13,7 +13,7 @@ from meshd.protocol.snapshot.cluster import Discovery
 from tests.config.compiler.rendering import cluster, compiled
 from tests.config.model.discovery.test_kubernetes import HOST, endpoint, part, pod
 from tests.config.model.documents import documents
-from tests.control.sources.sidecars.test_history import FIRST, Plane
+from tests.control.sources.sidecars.test_history import FIRST, ControlNode
 from tests.control.sources.test_consul_catalog import registered
 
 PLAIN, MTLS = {"plain 10.0.0.1:9080"}, {"mtls 10.0.0.1:15006"}
@@ -47,45 +47,47 @@ WRITTEN = {
 }
 
 
-def called(plane: Plane, text: str, *sidecars: Document) -> set[str]:
+def called(control_node: ControlNode, text: str, *sidecars: Document) -> set[str]:
     """The endpoints of port 80. A written Service replaces the generated one."""
     written = documents(text)
     keys = {each.key for each in written}
-    return plane.publish((*written, *(each for each in sidecars if each.key not in keys)), HOST)
+    return control_node.publish((*written, *(each for each in sidecars if each.key not in keys)), HOST)
 
 
 @pytest.mark.parametrize("text", WRITTEN.values(), ids=WRITTEN)
 async def test_plain_text_ends_with_the_first_sidecar(text: str, tmp_path: Path, autojump_clock: MockClock) -> None:
-    first = Plane(tmp_path)
+    first = ControlNode(tmp_path)
     assert called(first, text) == PLAIN
     await first.save_after(lambda: called(first, text, *FIRST))
     assert called(first, text, *FIRST) == MTLS
     assert first.memory.findings == ()
-    for plane in (first, Plane(tmp_path)):
-        assert called(plane, text) == set()
-        (finding,) = plane.memory.findings
+    for control_node in (first, ControlNode(tmp_path)):
+        assert called(control_node, text) == set()
+        (finding,) = control_node.memory.findings
         assert "10.0.0.1:9080" in finding.message
         assert f"`meshd forget {HOST}`" in finding.message
-        assert plane.memory.forget(HOST, "default") == HOST
-        assert called(plane, text) == PLAIN
+        assert control_node.memory.forget(HOST, "default") == HOST
+        assert called(control_node, text) == PLAIN
 
 
 def test_endpoints_do_not_open_a_remembered_service(tmp_path: Path) -> None:
-    plane = Plane(tmp_path)
-    assert called(plane, ENDPOINTS, *FIRST) == MTLS
-    assert called(plane, ENDPOINTS) == set()
+    control_node = ControlNode(tmp_path)
+    assert called(control_node, ENDPOINTS, *FIRST) == MTLS
+    assert called(control_node, ENDPOINTS) == set()
 
 
 def test_an_endpoint_that_changes_to_the_application_is_closed(tmp_path: Path) -> None:
-    plane, others = Plane(tmp_path), (*documents(SERVICE), FIRST[0])
-    assert plane.publish((*others, *documents(workload_entry("10.0.0.2"))), HOST) == MTLS | {"plain 10.0.0.2:9080"}
-    assert plane.publish((*others, *documents(workload_entry())), HOST) == MTLS
+    control_node, others = ControlNode(tmp_path), (*documents(SERVICE), FIRST[0])
+    assert control_node.publish((*others, *documents(workload_entry("10.0.0.2"))), HOST) == MTLS | {
+        "plain 10.0.0.2:9080"
+    }
+    assert control_node.publish((*others, *documents(workload_entry())), HOST) == MTLS
 
 
 def test_loopback_is_the_machine_of_the_control_plane(tmp_path: Path) -> None:
-    plane, text = Plane(tmp_path), SERVICE + workload_entry("127.0.0.2")
-    assert called(plane, text, *registered("127.0.0.1", 9080)) == {"mtls 127.0.0.1:15006"}
-    assert called(plane, text) == set()
+    control_node, text = ControlNode(tmp_path), SERVICE + workload_entry("127.0.0.2")
+    assert called(control_node, text, *registered("127.0.0.1", 9080)) == {"mtls 127.0.0.1:15006"}
+    assert called(control_node, text) == set()
 
 
 @pytest.mark.parametrize(
@@ -94,22 +96,22 @@ def test_loopback_is_the_machine_of_the_control_plane(tmp_path: Path) -> None:
     ids=["another application", "label"],
 )
 def test_other_endpoints_stay(entry: str, port: int, tmp_path: Path) -> None:
-    plane = Plane(tmp_path)
-    assert called(plane, SERVICE + entry, *FIRST) == MTLS | {f"plain 10.0.0.1:{port}"}
-    assert called(plane, SERVICE + entry) == {f"plain 10.0.0.1:{port}"}
-    assert plane.memory.findings == ()
+    control_node = ControlNode(tmp_path)
+    assert called(control_node, SERVICE + entry, *FIRST) == MTLS | {f"plain 10.0.0.1:{port}"}
+    assert called(control_node, SERVICE + entry) == {f"plain 10.0.0.1:{port}"}
+    assert control_node.memory.findings == ()
 
 
 def test_a_pod_in_a_file_keeps_the_port_of_its_sidecar(tmp_path: Path) -> None:
-    plane, text = Plane(tmp_path), SERVICE + pod("a", "10.0.0.1")
-    assert called(plane, text, *FIRST) == MTLS
-    assert called(plane, text) == MTLS
+    control_node, text = ControlNode(tmp_path), SERVICE + pod("a", "10.0.0.1")
+    assert called(control_node, text, *FIRST) == MTLS
+    assert called(control_node, text) == MTLS
 
 
 def test_a_service_that_does_not_select_the_sidecar_never_uses_it(tmp_path: Path) -> None:
-    plane = Plane(tmp_path)
-    assert called(plane, LISTED, *FIRST) == PLAIN
-    assert called(plane, LISTED) == PLAIN
+    control_node = ControlNode(tmp_path)
+    assert called(control_node, LISTED, *FIRST) == PLAIN
+    assert called(control_node, LISTED) == PLAIN
 
 
 # The limits that the threat model states.

@@ -22,7 +22,7 @@ FIRST, SECOND = registered("10.0.0.1", 9080), registered("10.0.0.2", 21007)[:1]
 THREE = attrs.evolve(ONE, id="three", address="10.0.0.3")
 
 
-class Plane:
+class ControlNode:
     """The parts of a control plane between its sources and its mesh."""
 
     def __init__(self, state: Path, registry: Registry = CONSUL) -> None:
@@ -58,64 +58,66 @@ class Plane:
 
 
 @pytest.fixture(params=[CONSUL, NOMAD], ids=lambda each: each.name)
-def plane(tmp_path: Path, request: pytest.FixtureRequest) -> Plane:
-    return Plane(tmp_path, request.param)
+def control_node(tmp_path: Path, request: pytest.FixtureRequest) -> ControlNode:
+    return ControlNode(tmp_path, request.param)
 
 
-def test_an_instance_gets_no_requests_while_its_sidecar_is_stopped(plane: Plane) -> None:
-    assert plane.called((ONE,)) == {"plain 10.0.0.1:9080"}
-    assert plane.called((ONE,), *FIRST) == {"mtls 10.0.0.1:15006"}
-    assert plane.called((ONE,)) == set()
-    assert plane.mesh.unwell[plane.host, "default"] == NO_SIDECAR
-    (finding,) = plane.findings
+def test_an_instance_gets_no_requests_while_its_sidecar_is_stopped(control_node: ControlNode) -> None:
+    assert control_node.called((ONE,)) == {"plain 10.0.0.1:9080"}
+    assert control_node.called((ONE,), *FIRST) == {"mtls 10.0.0.1:15006"}
+    assert control_node.called((ONE,)) == set()
+    assert control_node.mesh.unwell[control_node.host, "default"] == NO_SIDECAR
+    (finding,) = control_node.findings
     assert "10.0.0.1:9080" in finding
-    assert f"`meshd forget {plane.host}`" in finding
-    assert plane.called((ONE,), *FIRST) == {"mtls 10.0.0.1:15006"}
-    assert plane.findings == []
+    assert f"`meshd forget {control_node.host}`" in finding
+    assert control_node.called((ONE,), *FIRST) == {"mtls 10.0.0.1:15006"}
+    assert control_node.findings == []
 
 
-def test_a_service_moves_into_the_mesh_one_instance_after_the_other(plane: Plane) -> None:
-    assert plane.called((ONE, TWO), *FIRST) == {"mtls 10.0.0.1:15006", "plain 10.0.0.2:21007"}
-    assert plane.called((ONE, TWO)) == {"plain 10.0.0.2:21007"}
-    assert plane.called((ONE, TWO), *SECOND) == {"mtls 10.0.0.2:15006"}
-    assert plane.called((ONE, TWO)) == set()
+def test_a_service_moves_into_the_mesh_one_instance_after_the_other(control_node: ControlNode) -> None:
+    assert control_node.called((ONE, TWO), *FIRST) == {"mtls 10.0.0.1:15006", "plain 10.0.0.2:21007"}
+    assert control_node.called((ONE, TWO)) == {"plain 10.0.0.2:21007"}
+    assert control_node.called((ONE, TWO), *SECOND) == {"mtls 10.0.0.2:15006"}
+    assert control_node.called((ONE, TWO)) == set()
 
 
-def test_a_new_instance_waits_for_its_sidecar(plane: Plane) -> None:
-    plane.called((ONE,), *FIRST)
-    assert plane.called((ONE, THREE), *FIRST) == {"mtls 10.0.0.1:15006"}
-    assert plane.called(()) == set()
-    assert plane.called((attrs.evolve(THREE, trouble="it is starting"),)) == set()
-    assert plane.findings == []
-    assert plane.called((THREE,)) == set()
+def test_a_new_instance_waits_for_its_sidecar(control_node: ControlNode) -> None:
+    control_node.called((ONE,), *FIRST)
+    assert control_node.called((ONE, THREE), *FIRST) == {"mtls 10.0.0.1:15006"}
+    assert control_node.called(()) == set()
+    assert control_node.called((attrs.evolve(THREE, trouble="it is starting"),)) == set()
+    assert control_node.findings == []
+    assert control_node.called((THREE,)) == set()
 
 
-def test_a_tag_allows_plain_text_for_one_instance(plane: Plane) -> None:
-    plane.called((ONE,), *FIRST)
+def test_a_tag_allows_plain_text_for_one_instance(control_node: ControlNode) -> None:
+    control_node.called((ONE,), *FIRST)
     tagged = attrs.evolve(THREE, tags=("security.istio.io/tlsMode|disabled",))
-    assert plane.called((ONE, tagged)) == {"plain 10.0.0.3:9080"}
+    assert control_node.called((ONE, tagged)) == {"plain 10.0.0.3:9080"}
 
 
-def test_only_the_full_name_allows_plain_text_again(plane: Plane) -> None:
-    plane.called((ONE,), *FIRST)
-    documents = service_documents(plane.registry, f"{plane.registry.name}://", (ONE,))
-    assert plane.publish(documents, plane.host) == set()
-    assert plane.memory.forget("reviews", "default") == "reviews.default.svc.cluster.local"
-    assert plane.publish(documents, plane.host) == set()
-    assert plane.memory.forget(plane.host, "default") == plane.host
-    assert plane.publish(documents, plane.host) == {"plain 10.0.0.1:9080"}
-    assert plane.findings == []
+def test_only_the_full_name_allows_plain_text_again(control_node: ControlNode) -> None:
+    control_node.called((ONE,), *FIRST)
+    documents = service_documents(control_node.registry, f"{control_node.registry.name}://", (ONE,))
+    assert control_node.publish(documents, control_node.host) == set()
+    assert control_node.memory.forget("reviews", "default") == "reviews.default.svc.cluster.local"
+    assert control_node.publish(documents, control_node.host) == set()
+    assert control_node.memory.forget(control_node.host, "default") == control_node.host
+    assert control_node.publish(documents, control_node.host) == {"plain 10.0.0.1:9080"}
+    assert control_node.findings == []
 
 
-def test_the_registry_may_have_the_port_of_the_sidecar(plane: Plane) -> None:
-    assert plane.called((attrs.evolve(ONE, port=15006),), *FIRST) == {"mtls 10.0.0.1:15006"}
-    assert {each.app_port for _, found in plane.mesh.backends[plane.host, "default"] for each in found} == {9080}
+def test_the_registry_may_have_the_port_of_the_sidecar(control_node: ControlNode) -> None:
+    assert control_node.called((attrs.evolve(ONE, port=15006),), *FIRST) == {"mtls 10.0.0.1:15006"}
+    assert {
+        each.app_port for _, found in control_node.mesh.backends[control_node.host, "default"] for each in found
+    } == {9080}
 
 
 async def test_a_restart_of_the_control_plane_opens_nothing(tmp_path: Path, autojump_clock: MockClock) -> None:
-    first = Plane(tmp_path)
+    first = ControlNode(tmp_path)
     await first.save_after(lambda: first.called((ONE, TWO), *FIRST))
-    assert Plane(tmp_path).called((ONE, TWO, THREE)) == {"plain 10.0.0.2:21007"}
+    assert ControlNode(tmp_path).called((ONE, TWO, THREE)) == {"plain 10.0.0.2:21007"}
 
 
 async def test_a_pod_without_injection_keeps_the_port_of_its_sidecar(tmp_path: Path, autojump_clock: MockClock) -> None:
@@ -123,11 +125,11 @@ async def test_a_pod_without_injection_keeps_the_port_of_its_sidecar(tmp_path: P
         endpoints = kubernetes.part(kubernetes.endpoint("10.0.0.1", name))
         return tuple(kubernetes.documents(kubernetes.SERVICE + endpoints + kubernetes.pod(name, "10.0.0.1")))
 
-    host, first = kubernetes.HOST, Plane(tmp_path)
+    host, first = kubernetes.HOST, ControlNode(tmp_path)
     assert first.publish(cluster("a"), host) == {"plain 10.0.0.1:9080"}
     await first.save_after(lambda: first.publish((*cluster("a"), FIRST[0]), host))
-    for plane in (first, Plane(tmp_path)):
-        assert plane.publish(cluster("a"), host) == {"mtls 10.0.0.1:15006"}
+    for control_node in (first, ControlNode(tmp_path)):
+        assert control_node.publish(cluster("a"), host) == {"mtls 10.0.0.1:15006"}
         # Another pod has got the address.
-        assert plane.publish(cluster("b"), host) == {"plain 10.0.0.1:9080"}
-        assert plane.memory.sidecars.pods == {}
+        assert control_node.publish(cluster("b"), host) == {"plain 10.0.0.1:9080"}
+        assert control_node.memory.sidecars.pods == {}

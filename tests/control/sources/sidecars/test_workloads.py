@@ -27,13 +27,13 @@ from meshd.protocol.messages.proxy import Registration
 from meshd.protocol.snapshot.cluster import Endpoint
 
 
-def workload(node: str = "n1", account: str = "reviews", **said: object) -> Workload:
+def workload(node: str = "n1", account: str = "reviews", **content: object) -> Workload:
     settings: dict[str, object] = {
         "service": "reviews",
         "address": "10.0.0.5",
         "inbound_port": 15006,
         "app_port": 9080,
-        **said,
+        **content,
     }
     return Workload("default", account, node, Registration(**settings))  # type: ignore[arg-type]
 
@@ -97,7 +97,7 @@ def test_who_is_called() -> None:
         ((failing, failing, failing), []),
     ):
         made = documents(
-            [workload(f"n{index}", address=f"10.0.0.{index}", **said) for index, said in enumerate(states)]
+            [workload(f"n{index}", address=f"10.0.0.{index}", **content) for index, content in enumerate(states)]
         )
         found = endpoints(made, "outbound|80||reviews.default.svc.cluster.local")
         assert [endpoint.host for endpoint in found] == [f"10.0.0.{index}" for index in called]

@@ -46,5 +46,7 @@ def test_trouble_is_no_judgement() -> None:
     assert not is_judgement(error(500, "etcdserver: request timed out"))
     assert not is_judgement(ServiceError("the API server", "does not respond"))
     assert right_in(error(403, "exceeded quota")) is None
-    said = 'secrets is forbidden: User "u" cannot patch resource "secrets" in API group "" in the namespace "default"'
-    assert str(right_in(error(403, said))) == "patch secrets of the core group in the namespace default"
+    content = (
+        'secrets is forbidden: User "u" cannot patch resource "secrets" in API group "" in the namespace "default"'
+    )
+    assert str(right_in(error(403, content))) == "patch secrets of the core group in the namespace default"

@@ -84,7 +84,7 @@ async def apply(store: ClusterStore, text: str, *, dry_run: bool = False, force:
     return await store.validate(plan_apply(wanted, present, dry_run=dry_run), ApplyOptions(dry_run, force))
 
 
-def said(rehearsal: DryRunResult) -> list[str]:
+def content(rehearsal: DryRunResult) -> list[str]:
     """Findings by line."""
     found = (*rehearsal.refused, *rehearsal.found)
     return [f"{each.code} {each.origin.line} {each.path}: {each.message}" for each in found]
@@ -126,12 +126,12 @@ async def tell(cluster: Cluster, store: ClusterStore) -> None:
 
 async def _alone(store: ClusterStore) -> None:
     created = await apply(store, ROUTE)
-    assert (actions(created), said(created)) == ([Action.CREATED], [])
+    assert (actions(created), content(created)) == ([Action.CREATED], [])
     await created.write()
     assert actions(await apply(store, ROUTE)) == [Action.UNCHANGED], "in whatever version it was written"
     # What meshd has written alone goes when it is left out.
     changed = await apply(store, SHORTER)
-    assert (actions(changed), said(changed)) == ([Action.CONFIGURED], [])
+    assert (actions(changed), content(changed)) == ([Action.CONFIGURED], [])
     await changed.write()
     (step,) = (await apply(store, ROUTE, dry_run=True)).plan.steps
     assert step.before is not None
@@ -149,20 +149,20 @@ async def _with_others(cluster: Cluster, store: ClusterStore) -> None:
     cluster.do("POST", f"{GROUP}{KUBECTL}", {**theirs, "metadata": {"name": "by-hand"}})
     cluster.do("POST", f"{ROUTES}{KUBECTL}", yaml.safe_load(OTHER))
     # The server fills in a dozen fields of it.
-    assert [(actions(each), said(each)) for each in [await apply(store, OTHER)]] == [([Action.UNCHANGED], [])]
+    assert [(actions(each), content(each)) for each in [await apply(store, OTHER)]] == [([Action.UNCHANGED], [])]
     refused = await apply(store, SHORTER)
-    assert said(refused) == [
+    assert content(refused) == [
         "MD0131 6 spec.http: helm also writes this field, with another value",
         "MD0131 4 spec.exportTo: helm has written this field, and your resource does not contain it",
     ]
     replaced = await apply(store, SHORTER.replace("name: shop, labels: {team: a}", "name: by-hand"))
-    assert said(replaced) == []
+    assert content(replaced) == []
     await replaced.write()
     key = attrs.evolve(KEY, name="by-hand")
     (now,) = (await store.present([key])).objects(address_of(key))
     assert sorted(now.value["spec"]) == ["hosts", "http"]
     forced = await apply(store, SHORTER.replace("team: a", "team: b"), force=True)
-    assert said(forced) == []
+    assert content(forced) == []
     before = forced.plan.steps[0].before
     await forced.write()
     (now,) = (await store.present([KEY])).objects(address_of(KEY))
@@ -192,7 +192,7 @@ async def _warnings(store: ClusterStore) -> None:
     """A policy of the cluster's own."""
     with trio.fail_after(30):
         while True:
-            found = said(await apply(store, ROUTE.replace("name: shop", "name: nobody")))
+            found = content(await apply(store, ROUTE.replace("name: shop", "name: nobody")))
             if found:
                 break
             # It is heeded some time after it was made.
@@ -204,16 +204,16 @@ async def _warnings(store: ClusterStore) -> None:
 
 async def _mistakes(cluster: Cluster, store: ClusterStore) -> None:
     nowhere = ROUTE.replace("name: shop", "name: shop, namespace: nope")
-    assert said(await apply(store, nowhere)) == [
+    assert content(await apply(store, nowhere)) == [
         'MD0130 1 : the cluster rejects the resource: namespaces "nope" not found'
     ]
     wrong = ROUTE.replace("directResponse: {status: 200}", "route: [{weight: 1}]")
-    (finding,) = said(await apply(store, wrong, force=True))
+    (finding,) = content(await apply(store, wrong, force=True))
     assert finding.startswith(
         "MD0130 1 spec.http[0].route[0].destination: the cluster rejects the resource: Required value"
     )
     unknown = ROUTE.replace("- directResponse", "- nonsense: 1\n    directResponse")
-    assert said(await apply(store, unknown)) == [
+    assert content(await apply(store, unknown)) == [
         "MD0130 1 spec.http[0].nonsense: the cluster rejects the resource: field not declared in schema"
     ]
     with pytest.raises(ConcurrentChange, match="has changed since you read it"):
@@ -248,8 +248,8 @@ async def test_what_a_server_has_really_said(nursery: trio.Nursery, autojump_clo
 async def test_a_real_server(tmp_path: Path) -> None:
     with kubernetes(tmp_path) as real:
         _define(real)
-        async with open_dependencies() as world:
-            outside = client_context(world)
+        async with open_dependencies() as context:
+            outside = client_context(context)
             cluster = Cluster(lambda method, path, value: real.ask(method, f"/{path}", value))
             viewer = real.ask("POST", "/api/v1/namespaces/meshd-system/serviceaccounts/control/token", {"spec": {}})
             access = str(real.kubeconfig(viewer["status"]["token"]))
