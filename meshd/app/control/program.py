@@ -213,7 +213,7 @@ class ControlPlane:
         if self._shared is not None:
             yield partial(self._shared.run, self.components)
         if self._upstream_ca is not None:
-            self.components.rotation.above = self._upstream_ca.problem
+            self.components.rotation.upstream_problem = self._upstream_ca.problem
             yield self._upstream_ca.run
 
     def _servers(self, listeners: Listeners) -> Iterator[Task]:
@@ -335,7 +335,7 @@ class ControlPlane:
             self.components.audit.reopen()
         except OSError as error:
             logger.warning("the audit log cannot be opened again", extra={"error": error.strerror})
-        self.components.rotation.look(anew=True)
+        self.components.rotation.refresh(force_reload=True)
 
 
 async def share_state(settings: ControlSettings, state: Path, deps: ProcessDependencies) -> SharedState | None:
@@ -364,7 +364,7 @@ def console_handlers(explainer: Callable[[], Explainer]) -> Mapping[str, Callabl
     async def service(query: Query) -> bytes:
         host = query.get("host", "")
         if not host:
-            raise Refusal(400, "bad_request", "which service?", mend="add ?host=reviews.default.svc.cluster.local")
+            raise Refusal(400, "bad_request", "which service?", hint="add ?host=reviews.default.svc.cluster.local")
         return await explainer().describe_service(host, query.get("namespace", ""))
 
     return {"/debug/service": service, "/debug/advice": finding_help}

@@ -44,15 +44,15 @@ class SharedState:
 
     async def run(self, components: Components) -> None:
         """Update the copy, and inform the control plane's parts about changes, until cancelled."""
-        replica, rotation, previous_problem = self.replica, components.rotation, components.rotation.above
+        replica, rotation, previous_problem = self.replica, components.rotation, components.rotation.upstream_problem
         replica.audit = components.audit
-        rotation.above = lambda: previous_problem() or replica.problem
+        rotation.upstream_problem = lambda: previous_problem() or replica.problem
 
         def on_change(names: frozenset[str]) -> None:
             if any(name.startswith("jwt/") for name in names):
                 components.node_agents.tokens.reload()
             # All proxies get changes of bans and trusted roots at once.
-            rotation.look(steps=False)
+            rotation.refresh(steps=False)
 
         replica.copy.on_change = on_change
         agreed = components.registry.gauge(

@@ -27,14 +27,12 @@ class Refusal(MeshdError):
         retry_after: Seconds after which a retry is useful, 0 if unknown.
     """
 
-    def __init__(
-        self, status: int, code: str, message: str, *, hint: str = "", mend: str = "", retry_after: float = 0.0
-    ) -> None:
+    def __init__(self, status: int, code: str, message: str, *, hint: str = "", retry_after: float = 0.0) -> None:
         super().__init__(message)
         self.status = status
         self.code = code
         self.message = message
-        self.hint = hint or mend
+        self.hint = hint
         self.retry_after = retry_after
 
 

@@ -26,7 +26,7 @@ REFRESH: Final = 30.0
 
 
 class GatewayNames:
-    """A ``Source``. ``heed`` gives it the names to look up."""
+    """A ``Source``. ``set_resources`` gives it the names to look up."""
 
     def __init__(self, resolver: Resolver) -> None:
         self.name = NAME
@@ -36,7 +36,7 @@ class GatewayNames:
         self._known: dict[str, str] = {}
         self._changed = trio.Event()
 
-    def heed(self, source: str, documents: Iterable[Document]) -> bool:
+    def set_resources(self, source: str, documents: Iterable[Document]) -> bool:
         """Set the present resources of a source. Return whether there are names to look up."""
         before = self._names
         self._wanted[source] = names_of_gateways(documents)

@@ -9,7 +9,7 @@ import pytest
 from meshd.analysis.analyzers.registry import CODES
 from meshd.app.control.explain import Explainer
 from meshd.app.control.program import console_handlers
-from meshd.control.ca.issuer import Refusal
+from meshd.control.api.requests import Refusal
 from tests.analysis.describe.test_service import HOST, MESH
 from tests.config.model.documents import documents
 

@@ -22,7 +22,7 @@ from meshd.analysis.explain.hops import explain
 from meshd.analysis.explain.request import ExplainRequest
 from meshd.analysis.explain.text import rows
 from meshd.control.api.operator.console import page
-from meshd.control.api.proxy.handlers import Answer
+from meshd.control.api.requests import Answer
 from meshd.net.http.headers import Headers
 from meshd.protocol.messages.proxy import write
 from tests.analysis.describe.test_service import HOST as REVIEWS

@@ -418,7 +418,7 @@ async def test_all_follow_to_another_root_that_one_has_made(
         authority.agreement = control_node.replica
         steps = steps_of(control_node.state, "cluster.local", control_node.clock, control_node.state.name)
         rotation = RootRotation(authority, steps, (), leaf_life=3600, on_change=lambda: None)
-        control_node.replica.copy.on_change = lambda _, rotation=rotation: rotation.look(steps=False)  # type: ignore[misc]
+        control_node.replica.copy.on_change = lambda _, rotation=rotation: rotation.refresh(steps=False)  # type: ignore[misc]
         nursery.start_soon(rotation.run)
         authorities.append(authority)
     await trio.sleep(6)

@@ -148,7 +148,7 @@ class RemoteClusters:
             return
         if incoming.name == self.store:
             self._update_clusters(documents)
-        named = self.names.heed(incoming.name, documents)
+        named = self.names.set_resources(incoming.name, documents)
         if named and self.names.name not in supervisor.status:
             self._add(self.names)
 
@@ -185,7 +185,7 @@ class RemoteClusters:
         supervisor.remove(name)
         metrics.forget(name)
         merger.leave(name)
-        self.names.heed(name, ())
+        self.names.set_resources(name, ())
         self._documents.pop(name, None)
         self._listed.pop(name, None)
 

@@ -349,7 +349,7 @@ class RootRotation:
         self._nodes = nodes
         self._leaf_life = leaf_life
         self._on_change = on_change
-        self.above: Callable[[], str] = str
+        self.upstream_problem: Callable[[], str] = str
         """Returns why the service above the mesh's CA does not sign any more, if there is one."""
         self.on_root_removed: Callable[[], None] = lambda: None
         """Called ``PROPAGATION_TIME`` seconds after the removal of a root, to end the connections that it has verified."""
@@ -376,24 +376,24 @@ class RootRotation:
         try:
             while True:
                 try:
-                    await self._authority.agreement.settle(self.look)
+                    await self._authority.agreement.settle(self.refresh)
                 except SharedStateUnavailable:
                     # Other control planes may take another step at the same time.
-                    self.look(steps=False)
+                    self.refresh(steps=False)
                 await trio.sleep(CHECK_INTERVAL)
         finally:
             self._steps.reports.end()
 
-    def look(self, *, anew: bool = False, steps: bool = True) -> None:
+    def refresh(self, *, force_reload: bool = False, steps: bool = True) -> None:
         """Read changes, and take the step that is due. After an error, the next check tries again.
 
         Args:
-            anew: Whether to read everything, even without a visible change.
+            force_reload: Whether to read everything, even without a visible change.
             steps: Whether to take steps.
         """
         problem = ""
         try:
-            if anew or self._authority.changed():
+            if force_reload or self._authority.changed():
                 self._reload()
             successor = self._steps.own.successor() if self._is_own else None
             lacking = self._lacking(self._nodes) if successor or self._authority.coming else ProxiesWithoutRoot()
@@ -447,7 +447,7 @@ class RootRotation:
             origin=authority.source.origin,
             root=authority.root,
             not_after=authority.signer.not_after,
-            problem=authority.problem or self.above(),
+            problem=authority.problem or self.upstream_problem(),
             roots=tuple(sorted(map(id_of, authority.bundle.roots))),
             lacking=lacking,
         )

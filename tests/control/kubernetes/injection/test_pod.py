@@ -393,6 +393,14 @@ def test_the_proxy_config_of_a_pod_has_its_effect():
     assert injection_warnings(pod(**{"proxy.istio.io/config": text})) == []
 
 
+def test_a_hook_of_the_pod_replaces_the_injected_hook():
+    own = {"name": PROXY, "image": "auto", "lifecycle": {"postStart": {"sleep": {"seconds": 1}}}}
+    given = pod(**CLASSIC, **{"proxy.istio.io/config": "holdApplicationUntilProxyStarts: true"})
+    given["spec"]["containers"].append(own)
+    # The API server refuses a hook with two handlers.
+    assert proxy_of(inject(given, SIDECAR), "containers")["lifecycle"] == own["lifecycle"]
+
+
 @pytest.mark.parametrize(
     ("made", "words"),
     [
