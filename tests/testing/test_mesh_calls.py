@@ -171,7 +171,7 @@ def test_a_call_that_is_not_awaited_fails_the_test() -> None:
         _ = mesh.call("page", "GET http://page/")
 
     with pytest.raises(
-        RuntimeError, match=r"a call has no await.*test_kit.py:\d+: mesh.call\(..., 'GET http://page/'\)"
+        RuntimeError, match=r"a call has no await.*test_mesh_calls.py:\d+: mesh.call\(..., 'GET http://page/'\)"
     ):
         run_mesh(forgets)
 
@@ -181,7 +181,9 @@ def test_a_test_that_waits_for_ever_is_ended() -> None:
         mesh.service("page")
         await trio.sleep_forever()
 
-    with pytest.raises(RuntimeError, match=r"0.2 real seconds and \d+ simulated ones, and waits at .*test_kit.py:\d+"):
+    with pytest.raises(
+        RuntimeError, match=r"0.2 real seconds and \d+ simulated ones, and waits at .*test_mesh_calls.py:\d+"
+    ):
         run_mesh(waits, patience=0.2)
 
 

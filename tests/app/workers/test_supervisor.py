@@ -83,7 +83,7 @@ def message(data: bytes) -> bytes:
 async def test_how_a_process_ends(deps: ProcessDependencies, code: str, how: str) -> None:
     member = WorkerHandle(Place(0, 2), crew_of(deps), (*QUICK, code), silence=1 if "silent" in how else 60)
     with trio.fail_after(60):
-        assert how in await member.live()
+        assert how in await member.run_once()
     assert member.waiting == "worker 1 has ended"
     assert await member.ask("/clusters") is None
     await member.drain()

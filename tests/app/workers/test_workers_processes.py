@@ -58,7 +58,7 @@ def workers_of(program: Program) -> list[int]:
     """Process ids. Each thread has a list of its own of those it started."""
     lists = Path(f"/proc/{program.process.pid}/task").glob("*/children")
     children = sorted(int(pid) for each in lists for pid in each.read_text().split())
-    return [pid for pid in children if b"workers.worker" in Path(f"/proc/{pid}/cmdline").read_bytes()]
+    return [pid for pid in children if b"workers.program" in Path(f"/proc/{pid}/cmdline").read_bytes()]
 
 
 def alive(pid: int) -> bool:
