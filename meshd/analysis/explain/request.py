@@ -270,7 +270,7 @@ class ExplainRequest:
     labels: tuple[tuple[str, str], ...] = ()
     namespace: str = ""
     proxy_ip: str = ""
-    told: RequestOptions = RequestOptions()
+    options: RequestOptions = RequestOptions()
 
     def __attrs_post_init__(self) -> None:
         try:
@@ -295,7 +295,7 @@ class ExplainRequest:
         Raises:
             InvalidRequestSpec: The options are invalid.
         """
-        return Call.of(self.method, self.url, self.told)
+        return Call.of(self.method, self.url, self.options)
 
     @classmethod
     def of(cls, values: Mapping[str, Any]) -> ExplainRequest:
@@ -324,7 +324,7 @@ class ExplainRequest:
             labels=_pairs(values.get("labels"), "labels", "="),
             namespace=_text(values, "namespace"),
             proxy_ip=_text(values, "proxy-ip"),
-            told=options,
+            options=options,
         )
 
     def to_data(self) -> dict[str, Any]:
@@ -338,8 +338,8 @@ class ExplainRequest:
             "labels": [f"{key}={value}" for key, value in self.labels],
             "namespace": self.namespace,
             "proxy-ip": self.proxy_ip,
-            "headers": [f"{name}: {value}" for name, value in self.told.headers],
-            **{key: getattr(self.told, key) for key in _OPTION_KEYS},
+            "headers": [f"{name}: {value}" for name, value in self.options.headers],
+            **{key: getattr(self.options, key) for key in _OPTION_KEYS},
         }
         return {key: value for key, value in data.items() if value}
 

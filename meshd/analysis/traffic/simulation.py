@@ -222,7 +222,7 @@ class CallConfiguration:
         for scheme in ("http", "https") if method else ("tcp", "https"):
             url = f"{scheme}://{host or 'unknown.invalid'}:{port}{request.path}"
             explain_request = ExplainRequest(
-                method or "GET", url, through=name, namespace=space, told=_options(request)
+                method or "GET", url, through=name, namespace=space, options=_options(request)
             )
             hops.append(explain(self.config, explain_request).hops[0])
             if hops[-1].decision.status or hops[-1].decision.verdict in SERVED:

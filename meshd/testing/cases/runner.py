@@ -81,7 +81,7 @@ def ask(mesh: Mesh, documents: tuple[Document, ...], proxy_call: ProxyCall) -> E
         raise RuntimeError(f"the control plane does not know {proxy_call.proxy.name}")
     config = MeshConfiguration(documents, published, complete=True)
     options = RequestOptions(headers=proxy_call.headers, address=_address(config.snapshot(scope), proxy_call))
-    question = ExplainRequest(proxy_call.method, proxy_call.url, mode=proxy_call.mode.value, told=options)
+    question = ExplainRequest(proxy_call.method, proxy_call.url, mode=proxy_call.mode.value, options=options)
     view = DecidingProxy(proxy_call.mode, scope, proxy_call.name)
     hops = trace_hops(config, view, infer_call_addresses(question.call(), view))
     located = tuple(attrs.evolve(hop, decision=config.places.locate(hop.decision)) for hop in hops)

@@ -172,7 +172,7 @@ class Dice:
         path = self.any(*PATHS)
         host = self.any("reviews", "reviews", "reviews", "reviews.default", "ratings")
         return ExplainRequest(
-            self.any("GET", "POST"), f"http://{host}{path}", "default/productpage", told=RequestOptions(headers)
+            self.any("GET", "POST"), f"http://{host}{path}", "default/productpage", options=RequestOptions(headers)
         )
 
 
@@ -220,7 +220,7 @@ async def compare(mesh: Mesh, dice: Dice, caller: Any, rounds: int) -> set[Verdi
         for _ in range(4):
             question = dice.request()
             found = explain(configuration, question)
-            answer = await mesh.call(caller, question.method, question.url, headers=dict(question.told.headers))
+            answer = await mesh.call(caller, question.method, question.url, headers=dict(question.options.headers))
             verdicts.add(found.verdict)
             try:
                 check(mesh, found, answer)

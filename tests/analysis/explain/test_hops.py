@@ -507,7 +507,12 @@ WORDS = st.sampled_from(["", "", "", "x", "10.0.0.1", "a/b"])
 def test_whatever_is_asked(url: str, method: str, mode: str, sender: str, through: str, **result: object) -> None:
     try:
         question = ExplainRequest(
-            method, url, sender, through, mode, told=RequestOptions(**{**result, "headers": tuple(result["headers"])})
+            method,
+            url,
+            sender,
+            through,
+            mode,
+            options=RequestOptions(**{**result, "headers": tuple(result["headers"])}),
         )
         found = explain(WORLD, question)
     except InvalidRequestSpec:

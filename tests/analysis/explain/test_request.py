@@ -132,13 +132,13 @@ def test_there_and_back_again(question: ExplainRequest) -> None:
 def test_headers_in_each_form() -> None:
     expected = (("a", "1"), ("b", "x: y"))
     for headers in ({"a": 1, "b": "x: y"}, ["a: 1", "b: x: y"], [{"a": 1}, "b: x: y"]):
-        assert ExplainRequest.of({"url": "x", "headers": headers}).told.headers == expected
-    assert ExplainRequest.of({"url": "x", "alpn": ["h2", "http/1.1"]}).told.alpn == "h2,http/1.1"
+        assert ExplainRequest.of({"url": "x", "headers": headers}).options.headers == expected
+    assert ExplainRequest.of({"url": "x", "alpn": ["h2", "http/1.1"]}).options.alpn == "h2,http/1.1"
 
 
 def test_claims_are_a_token() -> None:
     for claims in ({"sub": "anna"}, '{"sub": "anna"}'):
-        ((name, value),) = ExplainRequest.of({"url": "x", "claims": claims}).told.headers
+        ((name, value),) = ExplainRequest.of({"url": "x", "claims": claims}).options.headers
         assert name == "authorization"
         assert read_token(value.removeprefix("Bearer ").encode()).claims == {"sub": "anna"}
 
