@@ -9,11 +9,15 @@ proxies never need it.
 
 from __future__ import annotations
 
-from typing import Any, Final
+from typing import Final
 
 import attrs
 
-from meshd.errors import ConfigError
+from meshd.protocol.messages.validators import (
+    at_most,
+    line_of_at_most,
+    list_of_at_most,
+)
 
 CERTIFICATES_HEADER: Final = b"meshd-certificates"
 """``FileCertificates`` as JSON in ASCII; absent if the proxy serves none from files."""
@@ -24,29 +28,14 @@ LONGEST_NAME: Final = 512
 LONGEST_PROBLEM: Final = 300
 
 
-def _check_line(_: Any, attribute: attrs.Attribute[Any], value: str) -> None:
-    if len(value) > LONGEST_NAME or not value.isprintable():
-        raise ConfigError(f"expected one line of at most {LONGEST_NAME} printable characters", path=attribute.name)
-
-
-def _check_chain(_: Any, attribute: attrs.Attribute[Any], value: str) -> None:
-    if len(value) > MOST_CHAINS:
-        raise ConfigError(f"has a size of {len(value)}; the limit is {MOST_CHAINS}", path=attribute.name)
-
-
-def _check_count(_: Any, attribute: attrs.Attribute[Any], value: tuple[FileCertificate, ...]) -> None:
-    if len(value) > MOST_CERTIFICATES:
-        raise ConfigError(f"{len(value)} certificates; the limit is {MOST_CERTIFICATES}", path=attribute.name)
-
-
 @attrs.frozen
 class FileCertificate:
     """A certificate by its name in the snapshot (``file-cert:CERTIFICATE~KEY``)."""
 
-    name: str = attrs.field(validator=_check_line)
-    chain: str = attrs.field(default="", validator=_check_chain)
+    name: str = attrs.field(validator=line_of_at_most(LONGEST_NAME))
+    chain: str = attrs.field(default="", validator=at_most(MOST_CHAINS))
     """The certificate and its intermediate authorities, PEM; "" if the file cannot be read or is too large."""
-    problem: str = attrs.field(default="", validator=_check_line)
+    problem: str = attrs.field(default="", validator=line_of_at_most(LONGEST_NAME))
     """Why no TLS handshake can succeed, as the proxy sees it: another key, or a file that it cannot read."""
 
 
@@ -54,5 +43,7 @@ class FileCertificate:
 class FileCertificates:
     """All certificates that a proxy serves from files. ``more``: the number of those that did not fit."""
 
-    rows: tuple[FileCertificate, ...] = attrs.field(default=(), validator=_check_count)
+    rows: tuple[FileCertificate, ...] = attrs.field(
+        default=(), validator=list_of_at_most(MOST_CERTIFICATES, "certificates")
+    )
     more: int = 0

@@ -6,12 +6,15 @@ The control plane computes the service graph (``operator.py``) from these report
 from __future__ import annotations
 
 from bisect import bisect_left
-from collections.abc import Callable
 from typing import Any, Final
 
 import attrs
 
 from meshd.errors import ConfigError
+from meshd.protocol.messages.validators import (
+    Check,
+    one_of,
+)
 
 SIGNALS_HEADER = b"meshd-signals"
 """The seconds between two reports, on every response to a registration. Without the header, the control plane accepts no
@@ -60,7 +63,7 @@ def upper_bound(milliseconds: float) -> float:
     return BOUNDS[bisect_left(TIMES, milliseconds)]
 
 
-def printable(longest: int) -> Callable[[Any, attrs.Attribute[Any], str], None]:
+def printable(longest: int) -> Check:
     """A validator for texts with at most this number of characters."""
 
     def check(_: Any, attribute: attrs.Attribute[Any], value: str) -> None:
@@ -68,14 +71,6 @@ def printable(longest: int) -> Callable[[Any, attrs.Attribute[Any], str], None]:
             raise ConfigError(
                 f"expected at most {longest} printable characters, found {value[:80]!r}", path=attribute.name
             )
-
-    return check
-
-
-def _one_of(*members: str) -> Any:
-    def check(_: Any, attribute: attrs.Attribute[Any], value: str) -> None:
-        if value not in members:
-            raise ConfigError(f"expected {' or '.join(members)}, found {value[:80]!r}", path=attribute.name)
 
     return check
 
@@ -108,8 +103,8 @@ class Seen:
     The certificate identifies the reporter. "" stands for unknown properties of the other workload.
     """
 
-    way: str = attrs.field(validator=_one_of(*WAYS))
-    protocol: str = attrs.field(validator=_one_of(*PROTOCOLS))
+    way: str = attrs.field(validator=one_of(*WAYS))
+    protocol: str = attrs.field(validator=one_of(*PROTOCOLS))
     workload: str = attrs.field(default="", validator=_name)
     namespace: str = attrs.field(default="", validator=_name)
     version: str = attrs.field(default="", validator=_name)

@@ -64,8 +64,6 @@ def report(part: str, state: str, text: str, problems: Iterable[str], mend: str)
         yield Line(part, state, text, first(details), mend)
 
 
-# Failed requests.
-
 RECENT: Final = 60.0
 """Older requests do not count, in seconds."""
 ENOUGH: Final = 20

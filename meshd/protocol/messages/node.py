@@ -12,10 +12,11 @@ from typing import Any
 import attrs
 
 from meshd.errors import ConfigError
-from meshd.protocol.messages.proxy import MAX_PEM, at_most
+from meshd.protocol.messages.proxy import MAX_PEM
+from meshd.protocol.messages.validators import (
+    at_most,
+)
 from meshd.protocol.snapshot.codec import Codecs
-
-# The identities that processes of a node may have; the control plane sends them to the node agent.
 
 
 @attrs.frozen
@@ -57,8 +58,6 @@ class Entry:
     dns_names: tuple[str, ...] = ()
     """Additional DNS names in the certificates."""
 
-
-# The additional messages between the control plane and a node agent.
 
 MOST_ENTRIES = 10_000
 """The maximum number of entries for one node."""
@@ -145,15 +144,15 @@ def read_entries(data: bytes) -> tuple[EntriesResponse, tuple[str, ...]]:
         raise ConfigError("expected a JSON object") from error
     response: EntriesResponse = Codecs(lenient=True).of(EntriesResponse).read(plain, "")
     strict = Codecs().of(Entry)
-    entries, aside = [], []
+    entries, reasons = [], []
     for each in listed if isinstance(listed, list) else ():
         try:
             entry: Entry = strict.read(each, "")
             if entry.selectors:
                 entries.append(entry)
         except ConfigError as error:
-            aside.append(str(error))
-    return attrs.evolve(response, entries=tuple(entries)), tuple(aside)
+            reasons.append(str(error))
+    return attrs.evolve(response, entries=tuple(entries)), tuple(reasons)
 
 
 @attrs.frozen

@@ -1,7 +1,7 @@
 """The messages between an operator's commands and the control plane: configuration changes, join tokens, bans and the service graph. Pure values.
 
 The service graph shows which workloads call each other, and with which result. ``meshd graph``, ``meshd top`` and the
-console display it.
+console display it. The rules for messages are those of ``proxy.py``.
 """
 
 from __future__ import annotations
@@ -9,8 +9,6 @@ from __future__ import annotations
 from typing import Final
 
 import attrs
-
-# The messages between operators and the control plane about permissions; rules as in ``proxy.py``.
 
 
 @attrs.frozen
@@ -112,9 +110,6 @@ class ConfigurationResponse:
 
     snapshot: str
 
-
-# The messages between operators and the control plane about the configuration; rules as in
-# ``proxy.py``.
 
 MIB: Final = 1024 * 1024
 MOST_SENT: Final = 129 * MIB
@@ -263,7 +258,7 @@ class PastChange:
     """The edited files."""
     objects: tuple[ObjectChange, ...] = ()
     count: int = 0
-    """The number of resources; ``names`` has only the first ones."""
+    """The number of resources; ``objects`` has only the first ones."""
 
 
 @attrs.frozen
@@ -282,7 +277,7 @@ class WaitRequest:
     seconds: int = 0
 
 
-FOR_GOOD: Final = frozenset({"REFUSED", "HELD_BACK"})
+FINAL_STATES: Final = frozenset({"REFUSED", "HELD_BACK"})
 """The states of proxies that have finally decided against a version."""
 
 
@@ -311,10 +306,7 @@ class WaitResponse:
 
         Then it is useless to wait longer.
         """
-        return bool(self.waiting) and not self.more and all(each.status in FOR_GOOD for each in self.waiting)
-
-
-# The service graph in the form that the control plane sends to operators.
+        return bool(self.waiting) and not self.more and all(each.status in FINAL_STATES for each in self.waiting)
 
 
 @attrs.frozen

@@ -1,4 +1,4 @@
-"""The messages between the control plane and the agent of a proxy, with the validators of their fields. Pure.
+"""The messages between the control plane and the agent of a proxy. Pure.
 
 Every message is a JSON object (``docs/reference/control-api.md``). Rules:
 
@@ -16,64 +16,22 @@ from __future__ import annotations
 
 import json
 import re
-from collections.abc import Callable, Hashable
+from collections.abc import Hashable
 from functools import cache
 from typing import Any, Protocol, TypeVar, cast
 
 import attrs
 
 from meshd.errors import ConfigError
+from meshd.protocol.messages.validators import (
+    at_most,
+    between,
+    matching,
+    one_line,
+    one_of,
+)
 from meshd.protocol.snapshot.codec import Codec, Codecs
 from meshd.protocol.snapshot.formats import FIRST, FORMAT
-
-# Validators for the fields of messages. Their errors name the expected value.
-
-Check = Callable[[Any, "attrs.Attribute[Any]", Any], None]
-"""A validator of attrs; raises ConfigError."""
-
-
-def matching(pattern: re.Pattern[str], expected: str, *, empty: bool = False) -> Check:
-    """The whole text must match a pattern; with ``empty``, an empty text is also valid."""
-
-    def check(_: Any, attribute: attrs.Attribute[Any], value: str) -> None:
-        if not (pattern.fullmatch(value) or (empty and not value)):
-            raise ConfigError(f"expected {expected}, found {value[:80]!r}", path=attribute.name)
-
-    return check
-
-
-def at_most(limit: int) -> Check:
-    """The maximum number of characters or members."""
-
-    def check(_: Any, attribute: attrs.Attribute[Any], value: str | tuple[Any, ...]) -> None:
-        if len(value) > limit:
-            raise ConfigError(f"has a size of {len(value)}; the limit is {limit}", path=attribute.name)
-
-    return check
-
-
-def one_line(_: Any, attribute: attrs.Attribute[Any], value: str) -> None:
-    """One line of printable text, because others write it into their logs."""
-    if not value.isprintable():
-        raise ConfigError("expected one line of printable text", path=attribute.name)
-
-
-def between(low: int, high: int) -> Check:
-    """A number between two others, inclusive."""
-
-    def check(_: Any, attribute: attrs.Attribute[Any], value: int) -> None:
-        if not low <= value <= high:
-            raise ConfigError(f"expected a number from {low} to {high}, found {value}", path=attribute.name)
-
-    return check
-
-
-def one_of(*members: str) -> Check:
-    """One of these texts."""
-    return matching(re.compile("|".join(re.escape(member) for member in members)), " or ".join(members))
-
-
-# The messages between the control plane and an agent, except manifests and parts.
 
 KIB = 1024
 

@@ -2,6 +2,7 @@
 
 Consumers are often identified by a credential. Outside the proxy, such a value has a short form: four characters for
 people, and a hash that distinguishes it from all others. A person who knows the whole value can find its consumer.
+The rules for messages are those of ``proxy.py``.
 """
 
 from __future__ import annotations
@@ -16,8 +17,6 @@ import attrs
 
 from meshd.errors import ConfigError
 from meshd.protocol.snapshot.limits import Ask, Lease
-
-# The start and the end of an hour, a day, a week or a month in a time zone.
 
 PERIODS: Final = ("hour", "day", "week", "month")
 HOUR: Final = 3600
@@ -70,8 +69,6 @@ def period_at(period: str, zone: str, now: float) -> tuple[int, int]:
     return _at(period, zone, int(now) // QUARTER * QUARTER)
 
 
-# The names of consumers in counters, files and commands.
-
 OPEN: Final = 16
 """The maximum length of a header value that is shown unchanged, such as ``gold`` or ``customer-117``. Keys and tokens
 are longer."""
@@ -108,10 +105,6 @@ def consumer_name(by: Iterable[str], values: Iterable[bytes]) -> str:
     """The name of a request's consumer, from the values of its attributes."""
     name = SEPARATOR.join([value_name(attribute, value) for attribute, value in zip(by, values, strict=True)])
     return name if len(name) <= LONGEST_NAME else f"~{_hash(name.encode())}"
-
-
-# The messages of proxies and operators to the control plane about shared limits; rules as in
-# ``proxy.py``.
 
 
 @attrs.frozen

@@ -11,14 +11,15 @@ announce that it supports a ``TapRequest``, so the control plane does not wait f
 from __future__ import annotations
 
 import re
-from collections.abc import Callable
 from typing import Any, Final
 
 import attrs
 
 from meshd.errors import ConfigError
-
-# The messages between control plane, proxies and operators about one past request.
+from meshd.protocol.messages.validators import (
+    Check,
+    between,
+)
 
 MOST_RECORDS: Final = 50
 """The maximum number of records from one proxy."""
@@ -127,8 +128,6 @@ class RecallResponse:
     silent: int
 
 
-# The messages between control plane, proxies and operators about the last requests.
-
 MOST_PROXIES: Final = 16
 """The maximum number of names in one request."""
 MOST_SHOWN: Final = 1000
@@ -137,18 +136,10 @@ MOST_SECONDS: Final = 7 * 86400
 _STATUS: Final = re.compile(r"([0-9]{3}|[1-5]xx)?")
 
 
-def _text(limit: int) -> Callable[[Any, attrs.Attribute[Any], str], None]:
+def _text(limit: int) -> Check:
     def check(_: Any, attribute: attrs.Attribute[Any], value: str) -> None:
         if len(value) > limit or not (value.isascii() and value.isprintable()):
             raise ConfigError(f"expected at most {limit} printable ASCII characters", path=attribute.name)
-
-    return check
-
-
-def _number(low: int, high: int) -> Callable[[Any, attrs.Attribute[Any], float], None]:
-    def check(_: Any, attribute: attrs.Attribute[Any], value: float) -> None:
-        if not low <= value <= high:
-            raise ConfigError(f"expected a number from {low} to {high}, found {value}", path=attribute.name)
 
     return check
 
@@ -178,9 +169,9 @@ class TapRequest:
     status: str = attrs.field(default="", validator=_is_status)
     path: str = attrs.field(default="", validator=_text(256))
     """The beginning of the path."""
-    since: int = attrs.field(default=60, validator=_number(0, MOST_SECONDS))
+    since: int = attrs.field(default=60, validator=between(0, MOST_SECONDS))
     """The length of the searched period in seconds."""
-    limit: int = attrs.field(default=100, validator=_number(1, MOST_SHOWN))
+    limit: int = attrs.field(default=100, validator=between(1, MOST_SHOWN))
     """The maximum number of requests; the newest ones are returned."""
 
 

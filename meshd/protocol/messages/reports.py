@@ -7,13 +7,15 @@ module, because most proxies never need them.
 
 from __future__ import annotations
 
-from typing import Any, Final
+from typing import Final
 
 import attrs
 
-from meshd.errors import ConfigError
-
-# Reports of a proxy to the control plane about its ejected endpoints.
+from meshd.protocol.messages.validators import (
+    between,
+    line_of_at_most,
+    list_of_at_most,
+)
 
 EJECTED_HEADER: Final = b"meshd-ejected"
 """An ``Ejections`` as JSON in ASCII; absent if no endpoint is ejected."""
@@ -24,37 +26,22 @@ LONGEST_EJECTION: Final = 365 * 86400
 """The longest reported time in seconds; longer ejections are reported with this time."""
 
 
-def _check_ejection_text(_: Any, attribute: attrs.Attribute[Any], value: str) -> None:
-    if len(value) > MOST_TEXT or not value.isprintable():
-        raise ConfigError(f"expected one line of at most {MOST_TEXT} printable characters", path=attribute.name)
-
-
-def _count(_: Any, attribute: attrs.Attribute[Any], value: int) -> None:
-    if not 0 <= value <= LONGEST_EJECTION:
-        raise ConfigError(f"expected a number from 0 to {LONGEST_EJECTION}, found {value}", path=attribute.name)
-
-
-def _check_ejection_count(_: Any, attribute: attrs.Attribute[Any], value: tuple[Ejected, ...]) -> None:
-    if len(value) > MOST_EJECTED:
-        raise ConfigError(f"{len(value)} endpoints; the limit is {MOST_EJECTED}", path=attribute.name)
-
-
 @attrs.frozen
 class Ejected:
     """An ejected endpoint of a cluster, with the reason and the remaining seconds."""
 
-    cluster: str = attrs.field(validator=_check_ejection_text)
-    host: str = attrs.field(validator=_check_ejection_text)
-    why: str = attrs.field(validator=_check_ejection_text)
-    seconds: int = attrs.field(validator=_count)
+    cluster: str = attrs.field(validator=line_of_at_most(MOST_TEXT))
+    host: str = attrs.field(validator=line_of_at_most(MOST_TEXT))
+    why: str = attrs.field(validator=line_of_at_most(MOST_TEXT))
+    seconds: int = attrs.field(validator=between(0, LONGEST_EJECTION))
 
 
 @attrs.frozen
 class Ejections:
     """All ejections of one proxy. ``more``: the number of ejections that are not listed."""
 
-    hosts: tuple[Ejected, ...] = attrs.field(default=(), validator=_check_ejection_count)
-    more: int = attrs.field(default=0, validator=_count)
+    hosts: tuple[Ejected, ...] = attrs.field(default=(), validator=list_of_at_most(MOST_EJECTED, "endpoints"))
+    more: int = attrs.field(default=0, validator=between(0, LONGEST_EJECTION))
 
     def __len__(self) -> int:
         return len(self.hosts) + self.more
@@ -72,8 +59,6 @@ class Ejections:
 NONE: Final = Ejections()
 
 
-# Reports of a proxy to the control plane about resources that it cannot apply completely.
-
 TROUBLES_HEADER: Final = b"meshd-troubles"
 """``Troubles`` as JSON in ASCII; absent when there are none."""
 MOST_TROUBLES: Final = 8
@@ -82,29 +67,19 @@ LONGEST_TROUBLE: Final = 300
 """The maximum number of characters for one problem."""
 
 
-def _check_trouble_text(_: Any, attribute: attrs.Attribute[Any], value: str) -> None:
-    if len(value) > LONGEST_TROUBLE or not value.isprintable():
-        raise ConfigError(f"expected one line of at most {LONGEST_TROUBLE} printable characters", path=attribute.name)
-
-
-def _check_trouble_count(_: Any, attribute: attrs.Attribute[Any], value: tuple[Trouble, ...]) -> None:
-    if len(value) > MOST_TROUBLES:
-        raise ConfigError(f"{len(value)} resources; the limit is {MOST_TROUBLES}", path=attribute.name)
-
-
 @attrs.frozen
 class Trouble:
     """A resource (``AccessList default/blocked``) and its problem."""
 
-    resource: str = attrs.field(validator=_check_trouble_text)
-    problem: str = attrs.field(validator=_check_trouble_text)
+    resource: str = attrs.field(validator=line_of_at_most(LONGEST_TROUBLE))
+    problem: str = attrs.field(validator=line_of_at_most(LONGEST_TROUBLE))
 
 
 @attrs.frozen
 class Troubles:
     """All problems of one proxy."""
 
-    rows: tuple[Trouble, ...] = attrs.field(default=(), validator=_check_trouble_count)
+    rows: tuple[Trouble, ...] = attrs.field(default=(), validator=list_of_at_most(MOST_TROUBLES, "resources"))
 
 
 def one_line(text: str) -> str:

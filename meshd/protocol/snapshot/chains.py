@@ -77,7 +77,7 @@ class ConnectionFacts:
     matches."""
 
 
-def select_chain(listener: Listener, facts: ConnectionFacts, record: Recorder | None = None) -> FilterChain | None:
+def select_chain(listener: Listener, connection: ConnectionFacts, record: Recorder | None = None) -> FilterChain | None:
     """The filter chain for a connection; None if the proxy must close the connection.
 
     The criteria have Envoy's order: destination port, destination address (longest prefix), server name (exact, then
@@ -89,18 +89,18 @@ def select_chain(listener: Listener, facts: ConnectionFacts, record: Recorder | 
     """
     chains = listener.chains
     for narrow, missing in _STEPS:
-        narrowed = narrow(chains, facts)
+        narrowed = narrow(chains, connection)
         if not narrowed:
             if record is not None:
                 rest = listener.default_chain
-                why = f"no {'other ' if rest is not None else ''}filter chain is for {missing(facts)}"
+                why = f"no {'other ' if rest is not None else ''}filter chain is for {missing(connection)}"
                 name = rest.name if rest is not None else ""
                 record(Step("chain", -1, matched=rest is not None, because=why, name=name))
             return listener.default_chain
         if record is not None:
             for chain in chains:
                 if chain not in narrowed:
-                    because = f"is for {describe_match(chain.match)}, not {missing(facts)}"
+                    because = f"is for {describe_match(chain.match)}, not {missing(connection)}"
                     at = listener.chains.index(chain)
                     record(Step("chain", at, matched=False, because=because, name=chain.name))
         chains = narrowed
@@ -113,7 +113,7 @@ def select_chain(listener: Listener, facts: ConnectionFacts, record: Recorder | 
     chosen = chains[0]
     if record is not None:
         at = listener.chains.index(chosen)
-        record(Step("chain", at, matched=True, because=describe_facts(facts), name=chosen.name))
+        record(Step("chain", at, matched=True, because=describe_facts(connection), name=chosen.name))
     return chosen
 
 
@@ -131,8 +131,8 @@ def other_owner(listener: Listener, chain: FilterChain, host: str) -> FilterChai
     """
     if chain.tls is None or not host:
         return None
-    facts = ConnectionFacts(listener.port, host.removesuffix("."), transport_protocol="tls")
-    owner = select_chain(listener, facts)
+    connection = ConnectionFacts(listener.port, host.removesuffix("."), transport_protocol="tls")
+    owner = select_chain(listener, connection)
     return None if owner is chain else owner
 
 
@@ -169,15 +169,15 @@ def terminates_tls(listener: Listener, destination_port: int) -> bool:
     return any(chain.tls is not None for chain in chains)
 
 
-def describe_facts(facts: ConnectionFacts) -> str:
+def describe_facts(connection: ConnectionFacts) -> str:
     """The properties of a connection as text for explanations."""
-    address = f"[{facts.destination_ip}]" if ":" in facts.destination_ip else facts.destination_ip
-    parts = [f"to {address}:{facts.destination_port}" if address else f"port {facts.destination_port}"]
-    parts.append(TRANSPORTS.get(facts.transport_protocol, facts.transport_protocol))
-    if facts.server_name:
-        parts.append(f"server name {facts.server_name!r}")
-    if facts.application_protocols:
-        parts.append(f"protocol {', '.join(facts.application_protocols)}")
+    address = f"[{connection.destination_ip}]" if ":" in connection.destination_ip else connection.destination_ip
+    parts = [f"to {address}:{connection.destination_port}" if address else f"port {connection.destination_port}"]
+    parts.append(TRANSPORTS.get(connection.transport_protocol, connection.transport_protocol))
+    if connection.server_name:
+        parts.append(f"server name {connection.server_name!r}")
+    if connection.application_protocols:
+        parts.append(f"protocol {', '.join(connection.application_protocols)}")
     return ", ".join(parts)
 
 
@@ -202,19 +202,19 @@ def _several(names: tuple[str, ...]) -> str:
     return " or ".join(names[:3]) + (f" (and {len(names) - 3} more)" if len(names) > 3 else "")
 
 
-def _by_port(chains: Chains, facts: ConnectionFacts) -> Chains:
-    port = facts.destination_port
+def _by_port(chains: Chains, connection: ConnectionFacts) -> Chains:
+    port = connection.destination_port
     exact = tuple(chain for chain in chains if chain.match.destination_port == port != 0)
     return exact or tuple(chain for chain in chains if not chain.match.destination_port)
 
 
-def _by_address(chains: Chains, facts: ConnectionFacts) -> Chains:
+def _by_address(chains: Chains, connection: ConnectionFacts) -> Chains:
     if not any(chain.match.prefix_ranges for chain in chains):
         return chains
     best: list[FilterChain] = []
     longest = -1
     for chain in chains:
-        length = _prefix(chain.match.prefix_ranges, facts.destination_ip)
+        length = _prefix(chain.match.prefix_ranges, connection.destination_ip)
         if length > longest:
             best, longest = [chain], length
         elif length == longest >= 0:
@@ -234,8 +234,8 @@ def _prefix(ranges: tuple[str, ...], host: str) -> int:
     return max((each.prefixlen for each in networks if each.version == address.version and address in each), default=-1)
 
 
-def _by_server_name(chains: Chains, facts: ConnectionFacts) -> Chains:
-    return chains_for_server_name(chains, facts.server_name)
+def _by_server_name(chains: Chains, connection: ConnectionFacts) -> Chains:
+    return chains_for_server_name(chains, connection.server_name)
 
 
 def chains_for_server_name(chains: Chains, server_name: str) -> Chains:
@@ -251,13 +251,13 @@ def chains_for_server_name(chains: Chains, server_name: str) -> Chains:
     return tuple(chain for chain in chains if not chain.match.server_names or "*" in chain.match.server_names)
 
 
-def _by_transport(chains: Chains, facts: ConnectionFacts) -> Chains:
-    exact = tuple(chain for chain in chains if chain.match.transport_protocol == facts.transport_protocol)
+def _by_transport(chains: Chains, connection: ConnectionFacts) -> Chains:
+    exact = tuple(chain for chain in chains if chain.match.transport_protocol == connection.transport_protocol)
     return exact or tuple(chain for chain in chains if not chain.match.transport_protocol)
 
 
-def _by_application(chains: Chains, facts: ConnectionFacts) -> Chains:
-    for protocol in facts.application_protocols:
+def _by_application(chains: Chains, connection: ConnectionFacts) -> Chains:
+    for protocol in connection.application_protocols:
         found = tuple(chain for chain in chains if protocol in chain.match.application_protocols)
         if found:
             return found
@@ -265,10 +265,13 @@ def _by_application(chains: Chains, facts: ConnectionFacts) -> Chains:
 
 
 _STEPS: Final[tuple[tuple[Callable[[Chains, ConnectionFacts], Chains], Callable[[ConnectionFacts], str]], ...]] = (
-    (_by_port, lambda facts: f"destination port {facts.destination_port}"),
-    (_by_address, lambda facts: f"destination address {facts.destination_ip or 'unknown'}"),
-    (_by_server_name, lambda facts: f"server name {facts.server_name!r}" if facts.server_name else "no server name"),
-    (_by_transport, lambda facts: TRANSPORTS.get(facts.transport_protocol, facts.transport_protocol)),
-    (_by_application, lambda facts: f"protocol {', '.join(facts.application_protocols) or 'unknown'}"),
+    (_by_port, lambda connection: f"destination port {connection.destination_port}"),
+    (_by_address, lambda connection: f"destination address {connection.destination_ip or 'unknown'}"),
+    (
+        _by_server_name,
+        lambda connection: f"server name {connection.server_name!r}" if connection.server_name else "no server name",
+    ),
+    (_by_transport, lambda connection: TRANSPORTS.get(connection.transport_protocol, connection.transport_protocol)),
+    (_by_application, lambda connection: f"protocol {', '.join(connection.application_protocols) or 'unknown'}"),
 )
 """Each step, with the text for the property that it compares."""

@@ -37,8 +37,8 @@ MARK = "?"
 """The end of a name that unknown readers may ignore."""
 
 
-MOST_TOLD = 64
-MOST_OF_A_NAME = 80
+MOST_OMITTED = 64
+LONGEST_NAME = 80
 
 
 class UnknownPart(ConfigError):
@@ -78,17 +78,17 @@ class Codecs:
         # The whole mutable state: the codec of each type, and the parts that were left out or ignored since the last
         # report.
         self._known: dict[typing.Any, Codec] = {}
-        self._without: set[str] = set()
+        self._omitted: set[str] = set()
 
     def take_without(self) -> tuple[str, ...]:
         """The features that were left out and the unknown names that were ignored since the last call."""
-        without, self._without = self._without, set()
-        return tuple(sorted(without))
+        omitted, self._omitted = self._omitted, set()
+        return tuple(sorted(omitted))
 
     def note(self, name: str) -> None:
         """Remember a part that was left out or ignored. Unknown names come from another process, so only a few are kept."""
-        if len(self._without) < MOST_TOLD:
-            self._without.add(name[:MOST_OF_A_NAME])
+        if len(self._omitted) < MOST_OMITTED:
+            self._omitted.add(name[:LONGEST_NAME])
 
     def spell(self, part: str) -> str:
         """The name of a part in the written data."""
@@ -177,9 +177,8 @@ _PRIMITIVES: typing.Final = {
     str: Codec(str, _read_str),
     bool: Codec(bool, _read_bool),
     int: Codec(int, _read_int),
-    float: Codec(
-        lambda value: float(value) + 0.0, _read_float
-    ),  # + 0.0 turns minus zero into zero: the two are equal, so their bytes must be equal.
+    # + 0.0 turns minus zero into zero: the two are equal, so their bytes must be equal.
+    float: Codec(lambda value: float(value) + 0.0, _read_float),
 }
 
 
@@ -210,15 +209,17 @@ def _enum(kind: type[Enum], codecs: Codecs) -> Codec:
     return Codec(write, read)
 
 
-def _those_known(convert: Callable[[typing.Any], typing.Any], values: typing.Iterable[typing.Any]) -> list[typing.Any]:
+def _convert_known(
+    convert: Callable[[typing.Any], typing.Any], values: typing.Iterable[typing.Any]
+) -> list[typing.Any]:
     """The converted values, without those that the reader does not know."""
-    made = []
+    converted = []
     for value in values:
         try:
-            made.append(convert(value))
+            converted.append(convert(value))
         except DoWithout:
             continue
-    return made
+    return converted
 
 
 def _sequence(arguments: tuple[typing.Any, ...], codecs: Codecs) -> Codec:
@@ -231,13 +232,13 @@ def _sequence(arguments: tuple[typing.Any, ...], codecs: Codecs) -> Codec:
             try:
                 return tuple([item.read(each, f"{path}[{index}]") for index, each in enumerate(value)])
             except DoWithout:
-                return tuple(_those_known(lambda at: item.read(value[at], f"{path}[{at}]"), range(len(value))))
+                return tuple(_convert_known(lambda at: item.read(value[at], f"{path}[{at}]"), range(len(value))))
 
         def write_many(values: typing.Any) -> Json:
             try:
                 return [item.write(each) for each in values]
             except DoWithout:
-                return _those_known(item.write, values)
+                return _convert_known(item.write, values)
 
         return Codec(write_many, read_many)
 

@@ -12,7 +12,7 @@ equal bytes everywhere; nothing here depends on the order of a set or a dict.
 This module reads snapshots; ``encoder.py`` writes them.
 
 A response can contain new parts together with the manifest: the manifest is the first line of the response's body,
-and each further line is a new part.
+and each further line is a new part. This saves one request for each level of the tree.
 """
 
 from __future__ import annotations
@@ -29,8 +29,6 @@ from meshd.protocol.snapshot.listener import Listener
 from meshd.protocol.snapshot.merkle import Limits, TreeReader, digest, parse, read_names
 from meshd.protocol.snapshot.root import Probe, SecretRef, Snapshot, Telemetry
 from meshd.protocol.snapshot.route import RouteTable, VirtualHost
-
-# The transport format of a snapshot: canonical JSON parts with their SHA-256 as names, listed in a manifest.
 
 MANIFEST: Final = 1
 """The format of the manifest and its tree. No existing reader accepts another number, so additions to the snapshot never
@@ -282,8 +280,6 @@ def _tables(routes: Branch, hosts: Branch) -> tuple[RouteTable, ...]:
         found.append(made)
     return tuple(found)
 
-
-# New parts of a snapshot in the same response as its manifest. This saves one request for each level of the tree.
 
 NEWS_HEADER: Final = b"meshd-news"
 """On a poll: the maximum size in bytes of new parts that the proxy accepts with a manifest. On its response: the number

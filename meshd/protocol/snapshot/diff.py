@@ -7,16 +7,16 @@ from itertools import compress
 from operator import is_not
 from typing import Final, TypeVar
 
-Thing = TypeVar("Thing")
+T = TypeVar("T")
 
 MOST_REPLACED: Final = 256
 """With more changes than this, the caller rebuilds everything."""
 
-Replaced = list[tuple[Thing, Thing]]
+Replaced = list[tuple[T, T]]
 """The old members, each with its replacement."""
 
 
-def replaced(before: Sequence[Thing], after: Sequence[Thing]) -> Replaced[Thing] | None:
+def replaced(before: Sequence[T], after: Sequence[T]) -> Replaced[T] | None:
     """The changed members with their replacements; None if the lists have different lengths."""
     if len(before) != len(after):
         return None

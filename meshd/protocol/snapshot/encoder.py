@@ -28,8 +28,6 @@ from meshd.protocol.snapshot.limits import Allowance
 from meshd.protocol.snapshot.merkle import Names, Node, canonical, digest, write_digests, write_node
 from meshd.protocol.snapshot.root import Snapshot
 
-# Writes a snapshot in the format of ``decoder.py``.
-
 
 @attrs.frozen
 class Leaf:
@@ -222,11 +220,8 @@ _LEAVES: Final[Mapping[str, Callable[[tuple[Any, ...]], Leaves]]] = {
 }
 
 
-# The shared limits in a snapshot. A proxy may ask only for leases of these.
-
-
 def allowances_of(snapshot: Snapshot) -> Mapping[str, Allowance]:
-    """The shared limits by name."""
+    """The shared limits by name. A proxy may ask only for leases of these."""
     found: dict[str, Allowance] = {}
     for listener in snapshot.listeners:
         for chain in listener.every_chain:
@@ -239,13 +234,11 @@ def allowances_of(snapshot: Snapshot) -> Mapping[str, Allowance]:
     return found
 
 
-# Snapshots in two halves: one that many proxies share, and a small one for each proxy.
-
 T = TypeVar("T")
 
 OVERLAPPING: Final = frozenset({"clusters", "endpoints", "secrets"})
 """Both halves may contain the same names only in these collections; the shared value is used."""
-OF_ONE: Final = frozenset({"concurrency", "probe", "telemetry"})
+NEVER_SHARED: Final = frozenset({"concurrency", "probe", "telemetry"})
 """Collections that are never in the shared half."""
 
 
@@ -258,16 +251,16 @@ class _Branch:
     """The written leaves; ``parts`` also has the nodes of their tree."""
     top: Node | None
     names: Names
-    _met: list[tuple[_Branch, Node | None, dict[str, bytes]]] = attrs.field(factory=list, init=False, repr=False)
+    _last_join: list[tuple[_Branch, Node | None, dict[str, bytes]]] = attrs.field(factory=list, init=False, repr=False)
     """The shared branch of the last join, the top of the joined tree, and its new parts."""
 
     def joined(self, base: _Branch | None, kind: str) -> tuple[Node | None, dict[str, bytes]]:
         """The top of this branch joined with the shared one, and its new parts."""
         if base is None or base.top is None:
             return self.top, {}
-        if not self._met or self._met[0][0] is not base:
-            self._met[:] = [(base, *base.top.joined(_beside(base.written.names, self, kind)))]
-        return self._met[0][1:]
+        if not self._last_join or self._last_join[0][0] is not base:
+            self._last_join[:] = [(base, *base.top.joined(_own_leaves(base.written.names, self, kind)))]
+        return self._last_join[0][1:]
 
     @classmethod
     def write(cls, collection: tuple[Any, ...], written: Written, before: _Branch | None) -> _Branch:
@@ -318,7 +311,7 @@ class Half:
     def _write(self, memo: EncodeMemo, reader: int, before: Mapping[str, _Branch]) -> WrittenHalf:
         branches: dict[str, _Branch] = {}
         for kind, collection in collections_of(self.snapshot).items():
-            if self.place is not None and kind in OF_ONE:
+            if self.place is not None and kind in NEVER_SHARED:
                 continue
             was = before.get(kind)
             if was is None or replaced(was.of, collection) != []:
@@ -377,22 +370,22 @@ class Joined(Encoded):
 
 def join(own: Half, shared: Half | None, memo: EncodeMemo, reader: int) -> Joined:
     """Write a snapshot from two halves. Raises as ``encode``."""
-    mine = own.written(memo, reader)
-    theirs = shared.written(memo, reader) if shared is not None else WrittenHalf({}, {}, frozenset())
-    maps = [theirs.parts, mine.parts]
+    own_half = own.written(memo, reader)
+    shared_half = shared.written(memo, reader) if shared is not None else WrittenHalf({}, {}, frozenset())
+    maps = [shared_half.parts, own_half.parts]
     tops: dict[str, Node] = {}
-    for kind, branch in mine.branches.items():
-        top, new = branch.joined(theirs.branches.get(kind), kind)
+    for kind, branch in own_half.branches.items():
+        top, new = branch.joined(shared_half.branches.get(kind), kind)
         if new:
             maps.append(new)
         if top is not None:
             tops[branch.written.branch] = top
     manifest = write_manifest({name: top.name for name, top in tops.items()}, own.snapshot.trust_domain)
-    left_out = tuple(sorted(mine.left_out | theirs.left_out))
+    left_out = tuple(sorted(own_half.left_out | shared_half.left_out))
     return Joined(digest(manifest), manifest, Parts(*maps), left_out, tops=tops)
 
 
-def _beside(names: Collection[str], own: _Branch, kind: str) -> Names:
+def _own_leaves(names: Collection[str], own: _Branch, kind: str) -> Names:
     """The leaves of the proxy's own half that the shared half does not have."""
     if not any(name in names for name in own.written.names):
         return own.names

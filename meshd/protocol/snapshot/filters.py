@@ -14,8 +14,6 @@ from meshd.protocol.snapshot.matches import HeaderMatch, HeaderOperations, Perce
 from meshd.protocol.snapshot.mixer_rules import MixerRules
 from meshd.protocol.snapshot.tracing import Tracing
 
-# Access lists in the configuration of a proxy.
-
 
 @attrs.frozen
 class AccessList:
@@ -45,9 +43,6 @@ class AccessLists:
     """All access lists of a proxy."""
 
     lists: tuple[AccessList, ...]
-
-
-# HeaderPolicy rules in the configuration of a proxy.
 
 
 @attrs.frozen
@@ -109,9 +104,6 @@ class HeaderPolicies:
     """Whether the proxy must choose the route again after a change."""
 
 
-# Quotas in the configuration of a proxy.
-
-
 @attrs.frozen
 class Quota:
     """An amount for each consumer in a period. The allowance has the name of the resource: ``Quota default/plans``."""
@@ -139,9 +131,6 @@ class Quotas:
     quotas: tuple[Quota, ...]
 
 
-# The specifications of all policy filters.
-
-
 @attrs.frozen
 class Source:
     """Conditions for the caller.
@@ -166,7 +155,7 @@ class Source:
     trust_domains: tuple[StringMatch, ...] = ()
     not_trust_domains: tuple[StringMatch, ...] = ()
     request_principals: tuple[StringMatch, ...] = ()
-    """The principals of verified tokens, compared with ``jwt_claim_lookup.principal``."""
+    """The principals of verified tokens, compared with ``principal`` of ``claims.py``."""
     not_request_principals: tuple[StringMatch, ...] = ()
 
 

@@ -164,7 +164,7 @@ class Listener:
     """An address and the treatment of its connections.
 
     ``port`` is the port in the mesh (15006, 15001, 9080, or the port of a gateway server). The process decides on
-    which port it really listens (``proxy.bindings``). If ``bound`` is False, connections arrive only by transparent
+    which port it really listens (``proxy/addresses.py``). If ``bound`` is False, connections arrive only by transparent
     capture through ``virtualOutbound``.
     """
 

@@ -8,8 +8,6 @@ from typing import Final
 
 import attrs
 
-# Values that several parts of a snapshot use.
-
 
 class Direction(StrEnum):
     """The direction of a listener's requests, seen from the workload."""
@@ -90,9 +88,6 @@ def single_secrets(names: str) -> tuple[str, ...]:
     return (names,) if names.startswith("file-") else tuple(names.split(","))
 
 
-# Conditions for requests and redirects, which both routes and policies use.
-
-
 @attrs.frozen
 class QueryMatch:
     """A condition for the first value of a query parameter, without percent-decoding (Envoy)."""
@@ -127,9 +122,6 @@ class Redirect:
     port_from_request: bool = False
     path: str = ""
     prefix: str | None = None
-
-
-# The record of how a listener, filter chain, virtual host, route or policy was selected.
 
 
 @attrs.frozen

@@ -27,8 +27,6 @@ from meshd.protocol.snapshot.matches import HeaderMatch, MatchKind, Recorder, St
 from meshd.protocol.snapshot.regex import full_match
 from meshd.protocol.snapshot.route import Route, RouteMatch, RouteTable, VirtualHost
 
-# The reference implementation for the choice of the virtual host and the route.
-
 HTTP_PROXY_TABLE: Final = "http_proxy"
 """Istio's name for the route table of all hosts and ports without their own table."""
 
@@ -62,7 +60,7 @@ MOST_COMPARED: Final = 64
 MOST_PORTS: Final = 8
 MOST_NAMED: Final = 3
 """The maximum number of hosts in one reason."""
-ALIKE: Final = 4
+SIMILAR_PREFIX: Final = 4
 """Names whose first letters are equal count as similar; this is the number of letters."""
 
 
@@ -73,7 +71,7 @@ class NoRoute:
     reason: str
 
 
-class _Alone:
+class _SingleValue:
     """One value with the interface of a list of headers."""
 
     __slots__ = ("_value",)
@@ -102,7 +100,7 @@ def headers_for(name: str) -> Callable[[Request], HeaderList]:
     read = ELSEWHERE.get(name)
     if read is None:
         return attrgetter("headers")
-    return lambda request: _Alone(read(request))
+    return lambda request: _SingleValue(read(request))
 
 
 def match_string(match: StringMatch, value: bytes) -> bool:
@@ -209,12 +207,12 @@ def nobody_for(table: RouteTable, authority: bytes) -> str:
     """
     host = text(host_of(authority))
     names = [each.domains[0] for each in table.virtual_hosts[:MOST_COMPARED] if each.domains]
-    start, end = host[:ALIKE].lower(), host.partition(".")[2].lower()
-    alike = [name for name in names if name[:ALIKE] == start or (end and name.partition(".")[2] == end)]
+    start, end = host[:SIMILAR_PREFIX].lower(), host.partition(".")[2].lower()
+    similar = [name for name in names if name[:SIMILAR_PREFIX] == start or (end and name.partition(".")[2] == end)]
     more = f" and {len(table.virtual_hosts) - MOST_NAMED} more" if len(table.virtual_hosts) > MOST_NAMED else ""
     known = (
-        f"similar hosts are {', '.join(alike[:MOST_NAMED])}"
-        if alike
+        f"similar hosts are {', '.join(similar[:MOST_NAMED])}"
+        if similar
         else f"its hosts are {', '.join(names[:MOST_NAMED])}{more}"
     )
     return f"route table {table.name} has no virtual host for {host!r}; {known if names else 'it is empty'}"
@@ -286,10 +284,10 @@ def _claim_failure(claim: HeaderMatch, request: Request) -> str:
     # Only few proxies choose routes by tokens.
     from meshd.protocol.snapshot.claims import claim_path, claims_of, texts
 
-    said = texts(claims_of(request), claim_path(claim.name))
-    if any(match_string(claim.match, each) for each in said) != claim.invert:
+    values = texts(claims_of(request), claim_path(claim.name))
+    if any(match_string(claim.match, each) for each in values) != claim.invert:
         return ""
-    shown = repr(text(b", ".join(said))) if said else "absent"
+    shown = repr(text(b", ".join(values))) if values else "absent"
     return f"claim {claim.name}: {'not ' if claim.invert else ''}{describe(claim.match)}, but it is {shown}"
 
 
@@ -350,12 +348,12 @@ def select_table(tables: Mapping[str, RouteTable], manager: HttpManager, authori
     if port:
         table = tables.get(port.decode("ascii", "replace"), fallback)
         return table if table is not None else NoRoute(_other_ports(tables, authority, port))
-    knowing = knowing_tables(tables.values(), authority)
-    for table in knowing:
-        if table.name == "80" or len(knowing) == 1:
+    candidates = knowing_tables(tables.values(), authority)
+    for table in candidates:
+        if table.name == "80" or len(candidates) == 1:
             return table
-    if knowing:
-        return NoRoute(several_ports(authority, knowing))
+    if candidates:
+        return NoRoute(several_ports(authority, candidates))
     table = tables.get("80", fallback)
     return table if table is not None else NoRoute(f"the mesh has no service {text(host_of(authority))!r}")
 
@@ -373,11 +371,11 @@ def _other_ports(tables: Mapping[str, RouteTable], authority: bytes, port: bytes
 def knowing_tables(tables: Iterable[RouteTable], authority: bytes) -> list[RouteTable]:
     """The tables of single ports that have a host in another domain than ``*``, sorted by port."""
     numbered = [table for table in tables if table.name.isdigit()]
-    found = [(int(table.name), table) for table in numbered if _knows(table, authority)]
+    found = [(int(table.name), table) for table in numbered if _has_host(table, authority)]
     return [table for _, table in sorted(found, key=lambda item: item[0])]
 
 
-def _knows(table: RouteTable, authority: bytes) -> bool:
+def _has_host(table: RouteTable, authority: bytes) -> bool:
     virtual_host = select_virtual_host(table, authority)
     return virtual_host is not None and "*" not in virtual_host.domains
 
@@ -388,8 +386,6 @@ def several_ports(authority: bytes, tables: Iterable[RouteTable]) -> str:
     ports = [table.name for table in tables]
     return f"{host} has several ports ({', '.join(ports)}); add one of them, such as Host: {host}:{ports[0]}"
 
-
-# String and header conditions, compiled to Python functions.
 
 Predicate = Callable[[bytes], object]
 HeaderPredicate = Callable[[HeaderList], object]

@@ -3,14 +3,12 @@
 The control plane reads the descriptors of the templates. A proxy gets only the steps to write one message, so it
 needs neither the descriptors nor a library for them.
 
-``match``, ``value`` and similar fields are expressions (``mixer/``).
+``match``, ``value`` and similar fields are expressions (``policy/mixer/language/``).
 """
 
 from __future__ import annotations
 
 import attrs
-
-# The messages to and from external Mixer adapters.
 
 
 @attrs.frozen
@@ -65,9 +63,6 @@ class MixerRemote:
     gives: bool = False
     """Whether the template has an output."""
     outputs: tuple[MixerOutput, ...] = ()
-
-
-# The reports that Mixer rules of Istio 1.4 define for finished requests.
 
 
 @attrs.frozen

@@ -1,6 +1,6 @@
 """The rules of Istio 1.4's Mixer that a proxy checks before it forwards a request. Pure values.
 
-``match``, ``values`` and similar fields are expressions (``mixer/``).
+``match``, ``values`` and similar fields are expressions (``policy/mixer/language/``).
 """
 
 from __future__ import annotations

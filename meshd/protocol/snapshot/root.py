@@ -20,8 +20,6 @@ if TYPE_CHECKING:
     # Only proxies with Mixer rules import these classes.
     from meshd.protocol.snapshot.mixer_reports import MixerReports
 
-# The metrics and access logs of Telemetry resources, for each side of a request.
-
 
 @attrs.frozen
 class Tag:
@@ -130,9 +128,6 @@ class BothAccessLogs:
 
     client: tuple[LogTarget, ...] = ()
     server: tuple[LogTarget, ...] = ()
-
-
-# The snapshot: the complete compiled configuration of one proxy.
 
 
 @attrs.frozen

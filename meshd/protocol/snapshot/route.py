@@ -89,7 +89,7 @@ class Mirror:
 class Session:
     """All requests of one session go to one endpoint while it exists. The client sends the endpoint with each request.
 
-    The client gets the endpoint in a response, either as a cookie or as a header (Envoy's ``proxy/http/sessions.py``).
+    The client gets the endpoint in a response, either as a cookie or as a header (Envoy's ``stateful_session``).
     """
 
     cookie: str = ""
