@@ -12,7 +12,7 @@ from meshd.cli.options import parsers, shared
 from meshd.cli.options.shared import grouped
 
 
-class Joining(NamedTuple):
+class JoinFlags(NamedTuple):
     """How the machine joins the mesh, and how it proves its identity the first time."""
 
     control: shared.ControlOption = ""
@@ -69,7 +69,7 @@ class Joining(NamedTuple):
         return None if self.certificate is None or self.key is None else MachineCertificate(self.certificate, self.key)
 
 
-class Keeping(NamedTuple):
+class LocalFlags(NamedTuple):
     """Files and addresses of the agent on this machine."""
 
     socket: Annotated[
@@ -113,8 +113,8 @@ class Keeping(NamedTuple):
 @grouped
 def agent(
     *,
-    joining: Joining,
-    keeping: Keeping,
+    join: JoinFlags,
+    local: LocalFlags,
     log_format: shared.LogFormatOption = "text",
     log_level: shared.LogLevelOption = "info",
 ) -> None:
@@ -122,19 +122,17 @@ def agent(
 
     Example: meshd agent --control https://mesh:15012 --ca-hash sha256:... --token-file token
     """
-    certificate = joining.proof()
-    access = shared.control_access(
-        joining.control, joining.token, joining.token_file, joining.trust_bundle, joining.ca_hash
-    )
+    certificate = join.proof()
+    access = shared.control_access(join.control, join.token, join.token_file, join.trust_bundle, join.ca_hash)
     settings = AgentSettings(
         control=access,
-        node=joining.node,
-        socket=keeping.socket,
-        state=keeping.state,
+        node=join.node,
+        socket=local.socket,
+        state=local.state,
         certificate=certificate,
-        kubernetes_token=joining.kubernetes_token,
-        keep_keys=keeping.keep_keys,
-        admin=keeping.admin or Listening(None),
+        kubernetes_token=join.kubernetes_token,
+        keep_keys=local.keep_keys,
+        admin=local.admin or Listening(None),
         logging=shared.logging_of(log_format, log_level),
     )
     from meshd.app.agent.program import run

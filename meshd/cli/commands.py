@@ -50,36 +50,36 @@ GROUPS: Final[Mapping[str, Mapping[str, Entry]]] = {
         "wait": Entry("config.command:wait", "Wait until the proxies run a version"),
         "analyze": Entry("analyze.command:analyze", "Find mistakes in the configuration"),
         "propose": Entry("propose.command:app", "Propose policies that fit the recorded traffic"),
-        "test": Entry("test:play", "Test a configuration with simulated requests"),
+        "test": Entry("test:run_tests", "Test a configuration with simulated requests"),
     },
     "Observe a mesh": {
-        "check": Entry("status.command:check", "Find problems of the mesh, and how to fix them"),
-        "proxy-status": Entry("status.command:proxy_status", "List the proxies and their state"),
-        "proxy-config": Entry("status.command:proxy_config", "Show the configuration of one proxy"),
-        "describe": Entry("explain.command:describe", "Show all configuration of one service"),
+        "check": Entry("check.command:check", "Find problems of the mesh, and how to fix them"),
+        "proxy-status": Entry("proxy_status.command:proxy_status", "List the proxies and their state"),
+        "proxy-config": Entry("proxy_config.command:proxy_config", "Show the configuration of one proxy"),
+        "describe": Entry("describe:describe", "Show all configuration of one service"),
         "explain": Entry("explain.command:explain", "Explain what the mesh does with a request"),
-        "why": Entry("observe.why:why", "Explain what happened to a past request"),
-        "tap": Entry("observe.command:tap", "Show requests as soon as they finish"),
-        "top": Entry("observe.command:top", "Show the busiest, slowest or failing workloads"),
-        "graph": Entry("observe.command:graph", "Show which services call each other"),
-        "quota": Entry("status.command:quota", "Show how much of their quotas consumers have used"),
-        "forget": Entry("status.command:forget", "Remove services and proxies that will not return"),
+        "why": Entry("why.command:why", "Explain what happened to a past request"),
+        "tap": Entry("tap.command:tap", "Show requests as soon as they finish"),
+        "top": Entry("top.command:top", "Show the busiest, slowest or failing workloads"),
+        "graph": Entry("graph.command:graph", "Show which services call each other"),
+        "quota": Entry("quota:quota", "Show how much of their quotas consumers have used"),
+        "forget": Entry("forget:forget", "Remove services and proxies that will not return"),
     },
     "Secure a mesh": {
-        "token": Entry("join.command:app", "Create, list and revoke join tokens"),
+        "token": Entry("token.command:app", "Create, list and revoke join tokens"),
         "operator": Entry("operator.command:app", "Manage who can use the control plane remotely"),
-        "login": Entry("operator.command:login", "Log in to a control plane on another machine"),
-        "logout": Entry("operator.command:logout", "Delete the stored credential"),
+        "login": Entry("login.command:login", "Log in to a control plane on another machine"),
+        "logout": Entry("login.command:logout", "Delete the stored credential"),
         "cert": Entry("cert.command:app", "Show, verify, fetch and ban certificates"),
         "ca": Entry("ca.command:app", "Show and rotate the certificate authority"),
     },
     "Other commands": {
-        "inject": Entry("kubernetes.command:inject", "Add sidecars to the pods in Kubernetes YAML"),
+        "inject": Entry("inject.command:inject", "Add sidecars to the pods in Kubernetes YAML"),
         "create-remote-secret": Entry(
-            "kubernetes.command:create_remote_secret", "Give other Kubernetes clusters access to this one"
+            "remote_secret:create_remote_secret", "Give other Kubernetes clusters access to this one"
         ),
-        "convert": Entry("mixer.command:convert", "Convert Mixer policies of Istio 1.4"),
-        "eval": Entry("mixer.command:evaluate", "Evaluate a Mixer expression of Istio 1.4"),
+        "convert": Entry("convert:convert", "Convert Mixer policies of Istio 1.4"),
+        "eval": Entry("eval.command:evaluate", "Evaluate a Mixer expression of Istio 1.4"),
         "state": Entry("state:app", "Copy the control planes' state to etcd, or from it"),
         "bug-report": Entry("bug_report.command:bug_report", "Collect information for the maintainers"),
         "completion": Entry("completion:completion", "Complete commands and flags in a shell"),
@@ -88,37 +88,9 @@ GROUPS: Final[Mapping[str, Mapping[str, Entry]]] = {
 }
 """The commands by the headings of ``meshd --help``, in its order."""
 COMMANDS: Final[Mapping[str, Entry]] = {name: entry for group in GROUPS.values() for name, entry in group.items()}
-OPERATORS: Final = frozenset(
-    [
-        "join",
-        "apply",
-        "get",
-        "edit",
-        "delete",
-        "diff",
-        "history",
-        "rollback",
-        "wait",
-        "analyze",
-        "propose",
-        "check",
-        "proxy-status",
-        "proxy-config",
-        "describe",
-        "explain",
-        "why",
-        "tap",
-        "top",
-        "graph",
-        "quota",
-        "forget",
-        "token",
-        "operator",
-        "cert",
-        "ca",
-        "state",
-        "bug-report",
-    ]
+OPERATOR_COMMANDS: Final = frozenset(
+    {*GROUPS["Configure a mesh"], *GROUPS["Observe a mesh"], *GROUPS["Secure a mesh"], "join", "state", "bug-report"}
+    - {"test", "login", "logout"}
 )
 """The commands that use a running mesh or its state. The others run proxies, or need no mesh."""
 SETTINGS: Final[Mapping[str, dict[str, Any]]] = {
@@ -163,9 +135,9 @@ class Meshd(Group):
         """Find the command, or suggest commands with a similar name."""
         name = args[0]
         if name not in self.commands and not name.startswith("-"):
-            near = similar_names(name, [*COMMANDS, *ALIASES], most=3)
-            asked = f" Did you mean {' or '.join(map(repr, near))}?" if near else ""
-            ctx.fail(f"No such command {name!r}.{asked}")
+            similar = similar_names(name, [*COMMANDS, *ALIASES], most=3)
+            hint = f" Did you mean {' or '.join(map(repr, similar))}?" if similar else ""
+            ctx.fail(f"No such command {name!r}.{hint}")
         return super().resolve_command(ctx, args)
 
 

@@ -52,7 +52,7 @@ complete -c meshd -f -a '(__meshd_completion)'
 """
 SCRIPTS: Final[Mapping[str, str]] = {"bash": BASH, "zsh": ZSH, "fish": FISH}
 
-Offer = tuple[str, str]
+Completion = tuple[str, str]
 """One possible word, and its meaning."""
 _CHOICE: Final = re.compile(r"[a-z0-9_-]+(\|[a-z0-9_-]+)+")
 
@@ -86,14 +86,14 @@ def completion(
         print(f"{value}\t{about}")
 
 
-def offers(words: Sequence[str]) -> Iterator[Offer]:
+def offers(words: Sequence[str]) -> Iterator[Completion]:
     """The completions of the last word, in order."""
     from meshd.cli.commands import ALIASES, COMMANDS
 
     *before, current = words or ("",)
     name = next((word for word in before if not word.startswith("-")), "")
     if not name:
-        found: Iterable[Offer] = [
+        found: Iterable[Completion] = [
             *((each, entry.about) for each, entry in COMMANDS.items()),
             *((short, COMMANDS[full].about) for short, full in ALIASES.items()),
             ("--help", "Show the list of commands."),
@@ -108,7 +108,7 @@ def offers(words: Sequence[str]) -> Iterator[Offer]:
     yield from (offer for offer in found if offer[0].startswith(prefix))
 
 
-def _of_command(name: str, before: Sequence[str], current: str) -> Iterator[Offer]:
+def _of_command(name: str, before: Sequence[str], current: str) -> Iterator[Completion]:
     from typer.main import get_command
 
     from meshd.cli.commands import application
@@ -129,9 +129,9 @@ def _of_command(name: str, before: Sequence[str], current: str) -> Iterator[Offe
         for spelled in (*each.opts, *each.secondary_opts)
         if each.param_type_name == "option" and not each.hidden
     }
-    awaited = flags.get(left[-1]) if left else None
-    if awaited is not None and not awaited.is_flag:
-        yield from _values(awaited.metavar or "")
+    pending_flag = flags.get(left[-1]) if left else None
+    if pending_flag is not None and not pending_flag.is_flag:
+        yield from _values(pending_flag.metavar or "")
     elif current.startswith("-"):
         shown = {spelled: each for spelled, each in flags.items() if spelled.startswith("--") or current == spelled}
         yield from ((spelled, first_sentence(each.help)) for spelled, each in sorted(shown.items()))
@@ -140,7 +140,7 @@ def _of_command(name: str, before: Sequence[str], current: str) -> Iterator[Offe
         yield from _of_argument(command, flags, left)
 
 
-def _of_argument(command: Any, flags: Mapping[str, Any], before: Sequence[str]) -> Iterator[Offer]:
+def _of_argument(command: Any, flags: Mapping[str, Any], before: Sequence[str]) -> Iterator[Completion]:
     """The completions in the place of an argument."""
     given, value = 0, False
     for word in before:
@@ -155,7 +155,7 @@ def _of_argument(command: Any, flags: Mapping[str, Any], before: Sequence[str]) 
         yield from _values(arguments[min(given, len(arguments) - 1)].metavar or "")
 
 
-def _values(metavar: str) -> Iterator[Offer]:
+def _values(metavar: str) -> Iterator[Completion]:
     if _CHOICE.fullmatch(metavar):
         yield from ((each, "") for each in metavar.split("|"))
     elif metavar in _NAMES:
@@ -167,20 +167,20 @@ def _values(metavar: str) -> Iterator[Offer]:
 
 
 def _kinds() -> Iterable[str]:
-    from meshd.cli.status.command import WORDS
+    from meshd.cli.proxy_config.command import KIND_NAMES
 
-    return WORDS
+    return KIND_NAMES
 
 
 def _proxies() -> Iterator[str]:
     """The names of proxies, as ``proxy-status`` prints them."""
-    from meshd.cli.status.tables import proxy_rows
+    from meshd.cli.proxy_status.rows import proxy_rows
 
     yield from (row["name"] for row in proxy_rows(None)[0])
 
 
 def _services() -> Iterator[str]:
-    from meshd.cli.status.tables import proxy_rows
+    from meshd.cli.proxy_status.rows import proxy_rows
 
     rows, gone = proxy_rows(None)
     yield from (row["service"] for row in rows if row["service"])

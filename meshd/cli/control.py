@@ -15,17 +15,15 @@ from meshd.app.control.settings import CaFiles, ControlSettings, RegistryUrl
 from meshd.app.settings import Listening, MeshFiles
 from meshd.certs.spiffe.id import SpiffeId
 from meshd.cli.options import parsers, shared
-from meshd.cli.options.acme import AcmeOptions
+from meshd.cli.options.acme import AcmeFlags
 from meshd.cli.options.shared import grouped
 from meshd.control.ca.signing.vault import FORMS, Login, VaultSettings
 from meshd.control.kubernetes.admission.service_name import ServiceAddress
 from meshd.errors import ConfigError, IdentityError
 from meshd.protocol.messages.proxy import is_name
 
-# Flags of ``meshd control`` that select the certificate authority (CA).
 
-
-class OwnCa(NamedTuple):
+class CaFlags(NamedTuple):
     """A CA that the operator provides."""
 
     ca_cert: Annotated[
@@ -74,14 +72,14 @@ class OwnCa(NamedTuple):
             return CaFiles.inside(self.ca_dir, self.ca_crl)
         if self.ca_cert is not None and self.ca_key is not None:
             return CaFiles(self.ca_cert, self.ca_key, self.ca_chain, self.ca_crl)
-        for given, name, lacking in (
+        for given, name, missing in (
             (self.ca_cert, "--ca-cert", "--ca-key"),
             (self.ca_key, "--ca-key", "--ca-cert"),
             (self.ca_chain, "--ca-chain", "--ca-cert and --ca-key"),
             (self.ca_crl, "--ca-crl", "--ca-cert and --ca-key"),
         ):
             if given is not None:
-                raise typer.BadParameter(f"this needs {lacking}", param_hint=name)
+                raise typer.BadParameter(f"this needs {missing}", param_hint=name)
         return None
 
 
@@ -101,7 +99,7 @@ def vault_login(text: str) -> Login:
         raise typer.BadParameter(error.message) from error
 
 
-class Vault(NamedTuple):
+class VaultFlags(NamedTuple):
     """A HashiCorp Vault that signs the CA of the mesh."""
 
     vault: Annotated[
@@ -146,7 +144,7 @@ class Vault(NamedTuple):
         ),
     ] = VaultSettings("").ttl
 
-    def signing(self) -> VaultSettings | None:
+    def settings(self) -> VaultSettings | None:
         """The settings of Vault, or None."""
         if self.vault is None:
             if self.vault_login is not None:
@@ -167,9 +165,6 @@ class Vault(NamedTuple):
         )
 
 
-# ``meshd control``.
-
-
 class EndpointId(NamedTuple):
     """A trust domain, and the SPIFFE ID of the server that publishes its bundle."""
 
@@ -186,7 +181,7 @@ def endpoint_id(text: str) -> EndpointId:
         raise typer.BadParameter(f"{error}; expected DOMAIN=spiffe://...") from error
 
 
-def reached(text: str | ServiceAddress) -> ServiceAddress:
+def service_address(text: str | ServiceAddress) -> ServiceAddress:
     """Parse ``NAMESPACE/NAME``."""
     if isinstance(text, ServiceAddress):
         return text
@@ -196,7 +191,7 @@ def reached(text: str | ServiceAddress) -> ServiceAddress:
     return ServiceAddress(namespace, name)
 
 
-def registry_at(text: str) -> RegistryUrl:
+def registry_url(text: str) -> RegistryUrl:
     """Parse ``SCHEME://PLACE``."""
     try:
         return registries.parse(text)
@@ -204,7 +199,7 @@ def registry_at(text: str) -> RegistryUrl:
         raise typer.BadParameter(error.message) from error
 
 
-class Documents(NamedTuple):
+class SourceFlags(NamedTuple):
     """The sources of resources and services."""
 
     store: Annotated[
@@ -220,7 +215,7 @@ class Documents(NamedTuple):
         list[RegistryUrl] | None,
         typer.Option(
             "--registry",
-            parser=registry_at,
+            parser=registry_url,
             metavar="URL",
             help="An additional source of services: kubernetes://[KUBECONFIG], "
             "consul://[HOST:PORT][?dc=DC] or nomad://[HOST:PORT][?namespace=NAMESPACE] (repeatable).",
@@ -228,7 +223,7 @@ class Documents(NamedTuple):
     ] = None
 
 
-class Doors(NamedTuple):
+class ListenFlags(NamedTuple):
     """Addresses of the control plane, and access to them."""
 
     listen: Annotated[
@@ -271,12 +266,12 @@ def resources(text: str) -> str:
     return text
 
 
-def capture_way(text: str) -> str:
+def capture_mode(text: str) -> str:
     """Parse ``init`` or ``node``."""
     return parsers.chosen(text, ("init", "node"))
 
 
-class Admission(NamedTuple):
+class WebhookFlags(NamedTuple):
     """Webhooks for a Kubernetes cluster."""
 
     webhooks: Annotated[
@@ -293,7 +288,7 @@ class Admission(NamedTuple):
         ServiceAddress,
         typer.Option(
             "--webhook-service",
-            parser=reached,
+            parser=service_address,
             metavar="NAMESPACE/NAME",
             help="The Kubernetes Service of this control plane. The cluster calls the webhooks there.",
             show_default="meshd-system/meshd-control",
@@ -325,7 +320,7 @@ class Admission(NamedTuple):
         str,
         typer.Option(
             "--capture",
-            parser=capture_way,
+            parser=capture_mode,
             metavar="init|node",
             help="Who redirects the connections of a pod to its sidecar: an init container, or `meshd capture node`.",
         ),
@@ -348,7 +343,7 @@ class Admission(NamedTuple):
     ] = True
 
 
-class Place(NamedTuple):
+class MeshFlags(NamedTuple):
     """The names of the mesh and its cluster, and the state directory."""
 
     cluster: Annotated[
@@ -383,7 +378,7 @@ class Place(NamedTuple):
     ] = None
 
 
-class Identities(NamedTuple):
+class IdentityFlags(NamedTuple):
     """Identities of workloads."""
 
     trust_domain: Annotated[
@@ -407,7 +402,7 @@ class Identities(NamedTuple):
     ] = 24 * 3600.0
 
 
-class Machines(NamedTuple):
+class NodeFlags(NamedTuple):
     """How machines join the mesh."""
 
     node_ca: Annotated[
@@ -450,16 +445,16 @@ EndpointIdsOption = Annotated[
 @grouped
 def control(
     *,
-    documents: Documents,
-    doors: Doors,
-    admission: Admission,
-    place: Place,
-    identities: Identities,
-    machines: Machines,
-    own: OwnCa,
-    vault: Vault,
+    sources: SourceFlags,
+    listeners: ListenFlags,
+    admission: WebhookFlags,
+    mesh: MeshFlags,
+    identities: IdentityFlags,
+    nodes: NodeFlags,
+    ca: CaFlags,
+    vault: VaultFlags,
     bundle_endpoint_id: EndpointIdsOption = None,
-    automatic: AcmeOptions,
+    acme: AcmeFlags,
     log_format: shared.LogFormatOption = "text",
     log_level: shared.LogLevelOption = "info",
 ) -> None:
@@ -467,18 +462,18 @@ def control(
 
     Example: meshd control --store mesh/
     """
-    check(identities, machines, own, vault)
+    check_flags(identities, nodes, ca, vault)
     settings = attrs.evolve(
-        settings_of(documents, doors, admission, place),
+        settings_of(sources, listeners, admission, mesh),
         trust_domain=identities.trust_domain,
         certificate_ttl=identities.certificate_ttl,
-        node_ca=machines.node_ca,
-        node_kubernetes=machines.node_kubernetes,
-        node_accounts=tuple(machines.node_account or ()),
-        ca=own.files(),
-        vault=vault.signing(),
+        node_ca=nodes.node_ca,
+        node_kubernetes=nodes.node_kubernetes,
+        node_accounts=tuple(nodes.node_account or ()),
+        ca=ca.files(),
+        vault=vault.settings(),
         endpoint_ids=tuple(bundle_endpoint_id or ()),
-        acme=automatic.settings(),
+        acme=acme.settings(),
         logging=shared.logging_of(log_format, log_level),
     )
     if settings.acme is not None and str(settings.store).startswith("kubernetes:"):
@@ -489,31 +484,33 @@ def control(
     run(settings)
 
 
-def check(identities: Identities, machines: Machines, own: OwnCa, vault: Vault) -> None:
+def check_flags(identities: IdentityFlags, nodes: NodeFlags, ca: CaFlags, vault: VaultFlags) -> None:
     """Reject combinations of flags that are not valid."""
     if identities.certificate_ttl < 1.0:
         raise typer.BadParameter("the lifetime must be at least 1 second", param_hint="--certificate-ttl")
-    if bool(machines.node_kubernetes) != bool(machines.node_account):
+    if bool(nodes.node_kubernetes) != bool(nodes.node_account):
         raise typer.BadParameter("give --node-kubernetes and --node-account together", param_hint="--node-account")
-    if vault.vault is not None and (own.ca_cert, own.ca_dir) != (None, None):
+    if vault.vault is not None and (ca.ca_cert, ca.ca_dir) != (None, None):
         raise typer.BadParameter("give --vault or your own CA (--ca-cert, --ca-dir), not both", param_hint="--vault")
 
 
-def settings_of(documents: Documents, doors: Doors, admission: Admission, place: Place) -> ControlSettings:
+def settings_of(
+    sources: SourceFlags, listeners: ListenFlags, admission: WebhookFlags, mesh: MeshFlags
+) -> ControlSettings:
     """The settings for sources, state and addresses."""
-    if place.state_key is not None:
+    if mesh.state_key is not None:
         from meshd.app.control.stores import is_etcd
 
-        if not is_etcd(documents.store):
+        if not is_etcd(sources.store):
             raise typer.BadParameter("this needs --store etcd://HOST:PORT", param_hint="--state-key")
-    plain = ControlSettings(store=documents.store)
+    defaults = ControlSettings(store=sources.store)
     return attrs.evolve(
-        plain,
-        registries=tuple(documents.registry or ()),
-        listen=doors.listen or plain.listen,
-        console=doors.console or plain.console,
-        private_console=doors.private_console,
-        webhooks=admission.webhooks or plain.webhooks,
+        defaults,
+        registries=tuple(sources.registry or ()),
+        listen=listeners.listen or defaults.listen,
+        console=listeners.console or defaults.console,
+        private_console=listeners.private_console,
+        webhooks=admission.webhooks or defaults.webhooks,
         webhook_service=admission.webhook_service,
         proxy_image=admission.proxy_image,
         proxy_resources=admission.proxy_resources,
@@ -521,8 +518,8 @@ def settings_of(documents: Documents, doors: Doors, admission: Admission, place:
         capture=admission.capture,
         revision=admission.revision,
         deploy_gateways=admission.deploy_gateways,
-        cluster=place.cluster,
-        mesh=MeshFiles(place.mesh_config, place.mesh_networks),
-        state=place.state,
-        state_key=place.state_key,
+        cluster=mesh.cluster,
+        mesh=MeshFiles(mesh.mesh_config, mesh.mesh_networks),
+        state=mesh.state,
+        state_key=mesh.state_key,
     )

@@ -8,7 +8,7 @@ import typer
 
 from meshd.app.settings import GatewaySettings, MeshFiles, PortMap, Workload, is_empty_directory
 from meshd.cli.options import parsers, shared
-from meshd.cli.options.acme import AcmeOptions
+from meshd.cli.options.acme import AcmeFlags
 from meshd.cli.options.shared import grouped
 
 INGRESS = parsers.Label("istio", "ingressgateway")
@@ -34,13 +34,13 @@ def gateway(
     config: shared.ConfigOption = None,
     mesh_config: shared.MeshConfigOption = None,
     mesh_networks: shared.MeshNetworksOption = None,
-    reaching: shared.Reaching,
+    control_flags: shared.ControlFlags,
     name: NameOption = "istio-ingressgateway",
     namespace: shared.NamespaceOption = "istio-system",
     service_account: shared.ServiceAccountOption = "",
     label: shared.LabelsOption = None,
-    automatic: AcmeOptions,
-    running: shared.Running,
+    acme_flags: AcmeFlags,
+    proxy_flags: shared.ProxyFlags,
 ) -> None:
     """Run a gateway at the edge of the mesh.
 
@@ -52,11 +52,11 @@ def gateway(
 
     Example with automatic certificates: meshd gateway --config site.yaml --acme you@example.com
     """
-    if reaching.control and not all(map(is_empty_directory, config or ())):
+    if control_flags.control and not all(map(is_empty_directory, config or ())):
         raise typer.BadParameter("give --control or --config, not both", param_hint="--config")
     if not config and (mesh_config or mesh_networks):
         raise typer.BadParameter("this needs --config: a control plane has its own", param_hint="--mesh-config")
-    acme = automatic.settings()
+    acme = acme_flags.settings()
     if acme is not None and not config:
         raise typer.BadParameter("this needs --config", param_hint="--acme")
     from meshd.config.model.discovery.localities import merge_locality_labels
@@ -64,7 +64,7 @@ def gateway(
     labels = merge_locality_labels(dict(label or ()), dict([INGRESS]))
     settings = GatewaySettings(
         ports=tuple(port or ()),
-        control=reaching.access(),
+        control=control_flags.access(),
         workload=Workload(namespace, service_account, name, tuple(sorted(labels.items()))),
         config=tuple(config or ()),
         mesh=MeshFiles(mesh_config, mesh_networks),
@@ -72,4 +72,4 @@ def gateway(
     )
     from meshd.app.proxy.gateway import run
 
-    run(running.told(settings))
+    run(proxy_flags.apply_to(settings))

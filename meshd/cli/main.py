@@ -26,11 +26,11 @@ from pathlib import Path
 from typing import NoReturn
 
 from meshd.attrs_bytecode_cache import BYTECODE
-from meshd.cli.commands import ALIASES, COMMANDS, OPERATORS, application
+from meshd.cli.commands import ALIASES, COMMANDS, OPERATOR_COMMANDS, application
 from meshd.errors import ConfigError, MeshdError, StartError
 
 INTERRUPTED = 130
-OF_MESHD = frozenset({"--version", "--help", "-h"})
+GLOBAL_FLAGS = frozenset({"--version", "--help", "-h"})
 """The flags of ``meshd`` itself."""
 CANNOT_WRITE = frozenset({errno.ENOSPC, errno.EDQUOT, errno.EFBIG, errno.EIO, errno.EBADF})
 """Error numbers of a disk that does not accept output."""
@@ -42,13 +42,13 @@ FILE_PROBLEMS = frozenset(
 
 def main() -> NoReturn:
     """Run the command line and exit with the right code."""
-    mend_output()
-    forget_service_links()
+    prepare_output()
+    remove_service_links()
     try:
         try:
-            sys.argv[1:] = in_order(sys.argv[1:])
+            sys.argv[1:] = normalize_arguments(sys.argv[1:])
             command = sys.argv[1] if sys.argv[1:] and sys.argv[1] in COMMANDS else ""
-            if os.geteuid() == 0 and command in OPERATORS:
+            if os.geteuid() == 0 and command in OPERATOR_COMMANDS:
                 use_mesh_of_services()
             if command and command != "version":
                 BYTECODE.recall()
@@ -67,7 +67,7 @@ def main() -> NoReturn:
     sys.exit(0)
 
 
-def forget_service_links() -> None:
+def remove_service_links() -> None:
     """Remove the environment variables that Kubernetes sets for each Service.
 
     Those of a Service ``meshd-gateway`` have the same names as the variables of our flag ``--port``.
@@ -78,14 +78,14 @@ def forget_service_links() -> None:
 
 
 def use_mesh_of_services() -> None:
-    """See ``cli/sudo.py``."""
+    """Run the command of root as the user of the systemd units (``cli/sudo.py``)."""
     from meshd.cli.sudo import become, find_service_user
 
     if (user := find_service_user(sys.argv[1:], os.environ)) is not None:
         become(user)
 
 
-def in_order(words: list[str]) -> list[str]:
+def normalize_arguments(words: list[str]) -> list[str]:
     """Move the command to the front, with its full name. Flags before it, as kubectl accepts them, move to the end.
 
     ``help COMMAND`` is the same as ``COMMAND --help``.
@@ -93,7 +93,7 @@ def in_order(words: list[str]) -> list[str]:
     first = words[0] if words else ""
     if first == "help":
         words = [*words[1:], "--help"]
-    if first.startswith("-") and first not in OF_MESHD and "--" not in words:
+    if first.startswith("-") and first not in GLOBAL_FLAGS and "--" not in words:
         at = next((at for at, word in enumerate(words) if word in COMMANDS or word in ALIASES), 0)
         words = words[at:] + words[:at]
     return [ALIASES.get(word, word) for word in words[:1]] + words[1:]
@@ -110,13 +110,13 @@ def end(error: BaseException) -> NoReturn:
         fail(cause)
     if isinstance(cause, KeyboardInterrupt):
         sys.exit(INTERRUPTED)
-    if isinstance(cause, BrokenPipeError) and nobody_reads():
+    if isinstance(cause, BrokenPipeError) and is_pipe_closed():
         # The program that reads our output has closed the pipe (`meshd ... | head`). The interpreter must not report an
         # error at exit.
-        give_up_output()
+        discard_output()
         sys.exit(0)
     if isinstance(cause, OSError) and cause.errno in CANNOT_WRITE and cause.filename is None:
-        give_up_output()
+        discard_output()
         print(f"meshd: the output cannot be written: {(cause.strerror or str(cause)).lower()}", file=sys.stderr)
         sys.exit(1)
     if isinstance(cause, OSError) and cause.errno in FILE_PROBLEMS and isinstance(cause.filename, str):
@@ -142,7 +142,7 @@ def only_cause(error: BaseException) -> BaseException:
     return causes[0] if all(type(each) is type(causes[0]) for each in causes) else error
 
 
-def mend_output() -> None:
+def prepare_output() -> None:
     """Make sure that output is possible: stdout may be closed (``>&-``), or its encoding may lack a character."""
     for name in ("stdout", "stderr"):
         if getattr(sys, name) is None:
@@ -151,7 +151,7 @@ def mend_output() -> None:
         getattr(sys, name).reconfigure(errors="backslashreplace")
 
 
-def nobody_reads() -> bool:
+def is_pipe_closed() -> bool:
     """Whether the reader of our output has closed the pipe. A broken connection of ours gives the same error."""
     poll = select.poll()
     for stream in (sys.stdout, sys.stderr):
@@ -159,7 +159,7 @@ def nobody_reads() -> bool:
     return bool(poll.poll(0))
 
 
-def give_up_output() -> None:
+def discard_output() -> None:
     """Discard the buffered output, so that the interpreter reports no error at exit."""
     os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
 

@@ -13,16 +13,18 @@ from typing import Annotated, Any, TextIO
 import typer
 
 from meshd.cli.options.parsers import chosen
-from meshd.durations import compact_duration
 
 FORMATS = ("table", "json", "yaml")
 GAP = "   "
+NUMBER_GAP = "  "
 LEAST_WIDTH = 40
+LEAST_NUMBERS_WIDTH = 80
+LEAST_NAME_WIDTH = 12
 
 
-def output_format(text: str) -> str:
-    """Parse the name of an output format. ``text`` is an old name of ``table``."""
-    return chosen("table" if text == "text" else text, FORMATS)
+def output_format(text: str, others: tuple[str, ...] = ()) -> str:
+    """Parse the name of a usual output format, or of one of ``others``. ``text`` is an old name of ``table``."""
+    return chosen("table" if text == "text" else text, (*FORMATS, *others))
 
 
 OutputOption = Annotated[
@@ -80,42 +82,59 @@ def columns_of_terminal() -> int:
     return shutil.get_terminal_size().columns if sys.stdout.isatty() or os.environ.get("COLUMNS") else 0
 
 
-def table(columns: Sequence[str], rows: Sequence[dict[str, Any]], width: int = 0) -> str:
-    """Format columns as wide as their widest cell, three spaces apart, like istioctl and kubectl.
+def table(columns: Sequence[str], rows: Sequence[dict[str, Any]], width: int = 0, *, names: int = 0) -> str:
+    """Format columns as wide as their widest cell, like istioctl and kubectl.
 
-    If the table is wider than ``width`` (0: no limit), its last columns are printed below each row, unless they are
-    empty.
+    Args:
+        columns: The keys to show.
+        rows: One dictionary per row.
+        width: The length of a line; 0 for no limit. Columns that do not fit are printed below each row, unless they
+            are empty.
+        names: For a table of numbers: how many columns at the left have names. The names are shortened to fit instead,
+            and the other columns are aligned at the right.
     """
     heads = [column.replace("_", " ").upper() for column in columns]
     cells = [[cell(row.get(column)) for column in columns] for row in rows]
     widths = [max(len(line[index]) for line in (heads, *cells)) for index in range(len(columns))]
-    fitting = len(columns)
-    while width and fitting > 1 and sum(widths[:fitting]) + len(GAP) * (fitting - 1) > width:
-        fitting -= 1
+    gap = NUMBER_GAP if names else GAP
+    if width and names:
+        room = max(width, LEAST_NUMBERS_WIDTH) - sum(widths[names:]) - len(gap) * (len(widths) - 1)
+        while sum(widths[:names]) > room and max(widths[:names]) > LEAST_NAME_WIDTH:
+            widths[widths.index(max(widths[:names]))] -= 1
+    elif width:
+        while len(widths) > 1 and sum(widths) + len(gap) * (len(widths) - 1) > width:
+            widths.pop()
 
-    def line(texts: Sequence[str]) -> str:
-        return GAP.join(text.ljust(size) for text, size in zip(texts, widths[:fitting], strict=False)).rstrip()
-
-    lines = [line(heads)]
-    for texts in cells:
-        lines.append(line(texts))
-        below = ", ".join(
-            text if head == "REASON" else f"{head.lower()} {text}"
-            for head, text in zip(heads[fitting:], texts[fitting:], strict=True)
-            if text != "-"
+    lines = []
+    for texts in (heads, *cells):
+        aligned = (
+            text.rjust(size) if 0 < names <= index else _shorten(text, size).ljust(size)
+            for index, (text, size) in enumerate(zip(texts, widths, strict=False))
         )
-        lines += textwrap.wrap(
-            below, max(width, LEAST_WIDTH), initial_indent=GAP, subsequent_indent=GAP, break_on_hyphens=False
-        )
+        lines.append(gap.join(aligned).rstrip())
+        if texts is not heads:
+            lines += _lines_below(heads[len(widths) :], texts[len(widths) :], width)
     return "\n".join(lines)
 
 
-def age(since: str, now: float) -> str:
-    """The time since a moment that a row has as text: ``42s``, ``12m``, ``3h``, ``2d``."""
-    import datetime
+def _lines_below(heads: Sequence[str], texts: Sequence[str], width: int) -> list[str]:
+    """The cells of a row that do not fit into its line."""
+    joined = ", ".join(
+        text if head == "REASON" else f"{head.lower()} {text}"
+        for head, text in zip(heads, texts, strict=True)
+        if text != "-"
+    )
+    return textwrap.wrap(
+        joined, max(width, LEAST_WIDTH), initial_indent=GAP, subsequent_indent=GAP, break_on_hyphens=False
+    )
 
-    seconds = max(0, int(now - datetime.datetime.fromisoformat(since).timestamp()))
-    return compact_duration(seconds)
+
+def _shorten(text: str, width: int) -> str:
+    """Shorten the middle of a name. Its end is more important: a version, or a hash."""
+    if len(text) <= width:
+        return text
+    end = (width - 1) // 3
+    return f"{text[: width - 1 - end]}…{text[len(text) - end :]}"
 
 
 def cell(value: object) -> str:

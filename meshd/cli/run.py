@@ -8,7 +8,15 @@ import typer
 
 from meshd.cli.options import shared
 from meshd.cli.options.shared import grouped
-from meshd.cli.sidecar import Application, Beyond, Places, settings_of, workload_of
+from meshd.cli.sidecar import (
+    AddressFlags,
+    ApplicationFlags,
+    IntegrationFlags,
+    check_flags,
+    settings_of,
+    wait_for_node,
+    workload_of,
+)
 
 
 @grouped
@@ -20,15 +28,15 @@ def run_application(
             metavar="-- COMMAND...", help="The application, with the command that starts it without a mesh."
         ),
     ],
-    application: Application,
-    places: Places,
-    beyond: Beyond,
-    reaching: shared.Reaching,
+    application: ApplicationFlags,
+    addresses: AddressFlags,
+    integration: IntegrationFlags,
+    control_flags: shared.ControlFlags,
     namespace: shared.NamespaceOption = "default",
     service_account: shared.ServiceAccountOption = "",
     label: shared.LabelsOption = None,
     config: shared.ConfigOption = None,
-    running: shared.Running,
+    proxy_flags: shared.ProxyFlags,
 ) -> None:
     """Run an application together with its sidecar.
 
@@ -39,13 +47,15 @@ def run_application(
 
     Example: meshd run --upstream :8080 --service reviews -- python app.py 8080
     """
-    if running.takeover:
+    if proxy_flags.takeover:
         raise typer.BadParameter(
             "`meshd run` does not support this: the new process would start the application again",
             param_hint="--takeover",
         )
-    workload = workload_of(application, beyond, namespace, service_account, label)
-    settings = settings_of(application, places, beyond, reaching, workload=workload, config=config)
+    check_flags(application, addresses, integration, control_flags, config)
+    wait_for_node(integration)
+    workload = workload_of(application, integration, namespace, service_account, label)
+    settings = settings_of(application, addresses, integration, control_flags, workload=workload, config=config)
     from meshd.app.proxy.run import run
 
-    raise typer.Exit(run(running.told(settings), command))
+    raise typer.Exit(run(proxy_flags.apply_to(settings), command))

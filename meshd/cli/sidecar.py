@@ -28,7 +28,7 @@ def probes(text: str) -> AppProbes:
 
 
 def metrics(text: str) -> Probe:
-    """Parse the port and path. See ``app/proxy/health.py``."""
+    """Parse the port and path. See ``app/proxy/app_metrics.py``."""
     from meshd.app.proxy.app_metrics import parse
 
     try:
@@ -45,7 +45,7 @@ def source_address(text: str) -> str:
     return host
 
 
-class Application(NamedTuple):
+class ApplicationFlags(NamedTuple):
     """The service of the sidecar."""
 
     upstream: Annotated[
@@ -86,7 +86,7 @@ class Application(NamedTuple):
     ] = ""
 
 
-class Places(NamedTuple):
+class AddressFlags(NamedTuple):
     """The addresses of the sidecar."""
 
     inbound: Annotated[
@@ -151,7 +151,7 @@ class Places(NamedTuple):
     ] = None
 
 
-class Beyond(NamedTuple):
+class IntegrationFlags(NamedTuple):
     """Integration with the mesh, the kernel and the kubelet."""
 
     group: Annotated[
@@ -221,15 +221,15 @@ class Beyond(NamedTuple):
 @grouped
 def sidecar(
     *,
-    application: Application,
-    places: Places,
-    beyond: Beyond,
-    reaching: shared.Reaching,
+    application: ApplicationFlags,
+    addresses: AddressFlags,
+    integration: IntegrationFlags,
+    control_flags: shared.ControlFlags,
     namespace: shared.NamespaceOption = "default",
     service_account: shared.ServiceAccountOption = "",
     label: shared.LabelsOption = None,
     config: shared.ConfigOption = None,
-    running: shared.Running,
+    proxy_flags: shared.ProxyFlags,
 ) -> None:
     """Run the proxy beside one service (the sidecar).
 
@@ -239,16 +239,26 @@ def sidecar(
 
     Example: meshd sidecar --upstream :8080 --service reviews --version v1
     """
-    workload = workload_of(application, beyond, namespace, service_account, label)
-    settings = settings_of(application, places, beyond, reaching, workload=workload, config=config)
+    check_flags(application, addresses, integration, control_flags, config)
+    wait_for_node(integration)
+    workload = workload_of(application, integration, namespace, service_account, label)
+    settings = settings_of(application, addresses, integration, control_flags, workload=workload, config=config)
     from meshd.app.proxy.sidecar import run
 
-    run(running.told(settings))
+    run(proxy_flags.apply_to(settings))
+
+
+def wait_for_node(integration: IntegrationFlags) -> None:
+    """With ``--node-capture``, block until the node has installed the rules of this pod."""
+    if integration.node_capture:
+        from meshd.cli.capture.status import wait_captured
+
+        wait_captured()
 
 
 def workload_of(
-    application: Application,
-    beyond: Beyond,
+    application: ApplicationFlags,
+    integration: IntegrationFlags,
     namespace: str,
     service_account: str,
     label: list[parsers.Label] | None,
@@ -257,63 +267,54 @@ def workload_of(
     labels = dict(label or [])
     if application.version:
         labels["version"] = application.version
-    return Workload(namespace, service_account, application.service, tuple(sorted(labels.items())), beyond.group)
+    return Workload(namespace, service_account, application.service, tuple(sorted(labels.items())), integration.group)
 
 
 def settings_of(
-    application: Application,
-    places: Places,
-    beyond: Beyond,
-    reaching: shared.Reaching,
+    application: ApplicationFlags,
+    addresses: AddressFlags,
+    integration: IntegrationFlags,
+    control_flags: shared.ControlFlags,
     *,
     workload: Workload,
     config: list[Path] | None,
 ) -> SidecarSettings:
-    """The settings that only sidecars have. Combinations that are not valid are rejected."""
-    _check(application, beyond, reaching, config)
-    if places.plain and (config or reaching.control or beyond.captured):
-        flag = "--config" if config else "--control" if reaching.control else "--captured"
-        raise typer.BadParameter(f"give {flag} or --plain, not both", param_hint="--plain")
-    binds = Counter(f"{each.host.lower()}:{each.port}" for each in places.bind or ())
-    if twice := next((name for name, count in binds.items() if count > 1), None):
-        raise typer.BadParameter(
-            f"{twice} is given twice: a sidecar has one address for each port of a service. "
-            "For all addresses of the machine, use 0.0.0.0:PORT",
-            param_hint="--bind",
-        )
-    if beyond.node_capture:
-        from meshd.cli.capture.status import wait_captured
-
-        wait_captured()
-    plain = SidecarSettings()
+    """The settings that only sidecars have."""
+    defaults = SidecarSettings()
     upstream = application.upstream
     return SidecarSettings(
         upstream=Address(upstream.host or "127.0.0.1", upstream.port) if upstream else None,
         upstream_source=application.upstream_source,
-        captured=beyond.captured,
-        app_probes=beyond.app_probes or plain.app_probes,
-        app_metrics=beyond.app_metrics,
-        istio_agent=beyond.istio_agent or plain.istio_agent,
-        inbound=places.inbound or plain.inbound,
-        plain=places.plain,
-        outbound=places.outbound or plain.outbound,
+        captured=integration.captured,
+        app_probes=integration.app_probes or defaults.app_probes,
+        app_metrics=integration.app_metrics,
+        istio_agent=integration.istio_agent or defaults.istio_agent,
+        inbound=addresses.inbound or defaults.inbound,
+        plain=addresses.plain,
+        outbound=addresses.outbound or defaults.outbound,
         protocol=application.protocol,
-        binds=tuple(places.bind or ()),
-        advertise=places.advertise,
-        dns=places.dns,
-        exec_probes=beyond.exec_probes,
-        control=reaching.access(),
+        binds=tuple(addresses.bind or ()),
+        advertise=addresses.advertise,
+        dns=addresses.dns,
+        exec_probes=integration.exec_probes,
+        control=control_flags.access(),
         workload=workload,
         config=tuple(config or ()),
     )
 
 
-def _check(application: Application, beyond: Beyond, reaching: shared.Reaching, config: list[Path] | None) -> None:
+def check_flags(
+    application: ApplicationFlags,
+    addresses: AddressFlags,
+    integration: IntegrationFlags,
+    control_flags: shared.ControlFlags,
+    config: list[Path] | None,
+) -> None:
     """Reject combinations of flags that are not valid."""
     upstream = application.upstream
-    if upstream is not None and beyond.captured:
+    if upstream is not None and integration.captured:
         raise typer.BadParameter("give --upstream or --captured, not both", param_hint="--captured")
-    if upstream is None and not (application.service or config or beyond.captured):
+    if upstream is None and not (application.service or config or integration.captured):
         message = "give the address of the application, --upstream [HOST]:PORT. If it only sends requests, --service NAME is enough"
         raise typer.BadParameter(message, param_hint="--upstream")
     if upstream is not None and upstream.port == 0:
@@ -325,8 +326,18 @@ def _check(application: Application, beyond: Beyond, reaching: shared.Reaching, 
             "this does not work with --config: the name of the Service's port defines the protocol",
             param_hint="--protocol",
         )
-    if config and reaching.control:
+    if config and control_flags.control:
         raise typer.BadParameter("give --control or --config, not both", param_hint="--config")
+    if addresses.plain and (config or control_flags.control or integration.captured):
+        flag = "--config" if config else "--control" if control_flags.control else "--captured"
+        raise typer.BadParameter(f"give {flag} or --plain, not both", param_hint="--plain")
+    binds = Counter(f"{each.host.lower()}:{each.port}" for each in addresses.bind or ())
+    if duplicate := next((name for name, count in binds.items() if count > 1), None):
+        raise typer.BadParameter(
+            f"{duplicate} is given twice: a sidecar has one address for each port of a service. "
+            "For all addresses of the machine, use 0.0.0.0:PORT",
+            param_hint="--bind",
+        )
 
 
 def _check_source(source: str, upstream: Address | None) -> None:

@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
-import sys
 from pathlib import Path
 from typing import Annotated
 
 import typer
+
+from meshd.cli.output import print_message
 
 app = typer.Typer(
     no_args_is_help=True,
@@ -47,7 +48,7 @@ def load(
     from meshd.app.control.replication import load_state
 
     files = load_state(directory, store, state_key)
-    print(f"meshd: {files} files are in the etcd; from now on {directory} is only a copy", file=sys.stderr)
+    print_message(f"{files} files are in the etcd; from now on {directory} is only a copy")
 
 
 @app.command("save")
@@ -67,4 +68,4 @@ def save(
     from meshd.app.control.replication import save_state
 
     files = save_state(directory, store, state_key)
-    print(f"meshd: {files} files are in {directory}, including the private key of the CA", file=sys.stderr)
+    print_message(f"{files} files are in {directory}, including the private key of the CA")

@@ -18,7 +18,7 @@ from typing import Final
 import attrs
 
 from meshd.app.paths import BOOTED, RUNTIME
-from meshd.cli.commands import OPERATORS
+from meshd.cli.commands import OPERATOR_COMMANDS
 from meshd.errors import StartError
 
 USER: Final = "meshd"
@@ -60,11 +60,11 @@ def find_service_user(words: Sequence[str], environ: Mapping[str, str], *, boote
     Args:
         words: The command and its arguments.
         environ: The environment variables. Each one that names a directory of meshd chooses another mesh.
-        booted: See ``BOOTED``.
+        booted: The directory that exists if systemd runs this machine.
     """
     if (
         not words
-        or words[0] not in OPERATORS
+        or words[0] not in OPERATOR_COMMANDS
         or {"--state", "--help", "-h"} & {word.partition("=")[0] for word in words}
     ):
         return None

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import sys
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from pathlib import Path
@@ -10,9 +9,9 @@ from typing import TYPE_CHECKING, Annotated, NamedTuple
 
 import typer
 
-from meshd.cli.options import shared as options
+from meshd.cli.options import shared
 from meshd.cli.options.shared import grouped
-from meshd.cli.output import OutputOption, emit_data
+from meshd.cli.output import OutputOption, emit_data, print_message
 from meshd.errors import UNUSABLE
 
 if TYPE_CHECKING:
@@ -25,7 +24,7 @@ FAILED = 1
 HIGHEST_SEED = 2**31 - 1
 
 
-class Playing(NamedTuple):
+class TestFlags(NamedTuple):
     """The test cases to run, the configuration, and the output."""
 
     config: Annotated[
@@ -71,7 +70,7 @@ class Playing(NamedTuple):
 
 
 @grouped
-def play(
+def run_tests(
     *,
     paths: Annotated[
         list[Path] | None,
@@ -79,8 +78,8 @@ def play(
             metavar="[PATH]...", exists=True, help="Files with test cases, or directories of them.", show_default=False
         ),
     ] = None,
-    file: options.FilesOption = None,
-    playing: Playing,
+    file: shared.FilesOption = None,
+    flags: TestFlags,
 ) -> None:
     """Test a configuration: run test cases in a simulated mesh inside this process.
 
@@ -98,24 +97,24 @@ def play(
         raise typer.BadParameter("give a file or directory with test cases", param_hint="--file")
     found = read(paths)
     for finding in found.findings:
-        print(f"meshd: {finding}", file=sys.stderr)
+        print_message(str(finding))
     if not found.suites and not found.findings:
         where = ", ".join(map(str, paths))
-        print(f"meshd: {where}: there is no resource of kind MeshTest (apiVersion meshd.dev/v1)", file=sys.stderr)
+        print_message(f"{where}: there is no resource of kind MeshTest (apiVersion meshd.dev/v1)")
         raise typer.Exit(UNUSABLE)
-    selected = [(suite, cases) for suite in found.suites if (cases := _chosen(suite, playing.keyword))]
+    selected = [(suite, cases) for suite in found.suites if (cases := _selected_cases(suite, flags.keyword))]
     if found.suites and not selected:
-        raise typer.BadParameter(f"no case has {playing.keyword!r} in its name", param_hint="-k")
+        raise typer.BadParameter(f"no case has {flags.keyword!r} in its name", param_hint="-k")
     code = 0
-    if playing.list_only:
-        _list(selected, playing.output)
+    if flags.list_only:
+        _list(selected, flags.output)
     elif selected:
-        chosen = Options(tuple(playing.config or ()), playing.mesh_config, playing.mesh_networks, playing.seed)
-        code = _run(selected, chosen, playing.output, playing.junit)
+        chosen = Options(tuple(flags.config or ()), flags.mesh_config, flags.mesh_networks, flags.seed)
+        code = _run(selected, chosen, flags.output, flags.junit)
     raise typer.Exit(UNUSABLE if found.findings else code)
 
 
-def _chosen(suite: Suite, keyword: str) -> list[Case]:
+def _selected_cases(suite: Suite, keyword: str) -> list[Case]:
     wanted = keyword.lower()
     if wanted in suite.name.lower() or wanted in suite.file.name.lower():
         return list(suite.test.cases)
@@ -141,25 +140,25 @@ def _run(selected: Sequence[tuple[Suite, Sequence[Case]]], options: Options, out
     from meshd.testing.cases import results, runner
 
     began = time.perf_counter()
-    played: list[SuiteResult] = []
-    with _silence():
+    suite_results: list[SuiteResult] = []
+    with _without_logs():
         for suite, cases in selected:
-            played.append(runner.play(suite, cases, options))
+            suite_results.append(runner.play(suite, cases, options))
             if output == "table":
-                print("\n".join(results.text(played[-1:])), flush=True)
+                print("\n".join(results.text(suite_results[-1:])), flush=True)
     if output == "table":
-        print(results.summary(played, time.perf_counter() - began))
+        print(results.summary(suite_results, time.perf_counter() - began))
     else:
-        emit_data(output, results.to_json(played))
+        emit_data(output, results.to_json(suite_results))
     if junit is not None:
-        _write(junit, results.junit(played))
-    if any(each.findings for each in played):
+        _write(junit, results.junit(suite_results))
+    if any(each.findings for each in suite_results):
         return UNUSABLE
-    return 0 if all(outcome.passed for each in played for outcome in each.outcomes) else FAILED
+    return 0 if all(outcome.passed for each in suite_results for outcome in each.outcomes) else FAILED
 
 
 @contextmanager
-def _silence() -> Iterator[None]:
+def _without_logs() -> Iterator[None]:
     """Hide the log messages of the proxies: the cases cause errors on purpose."""
     import logging
 

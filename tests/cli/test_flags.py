@@ -229,7 +229,7 @@ def test_errors_are_one_line_and_have_their_code(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("module", ["requests_to_explain", "explain_from_control_plane", "mesh_health_check"])
+@pytest.mark.parametrize("module", ["explain.requests", "explain.remote", "check.mesh"])
 def test_who_asks_a_control_plane_loads_no_compiler(module: str) -> None:
     """It takes a second that nobody has who wants to know what is wrong."""
     code = f"import sys, meshd.cli.{module}; print([each for each in {HEAVY} if each in sys.modules])"

@@ -9,7 +9,7 @@ import sys
 
 import pytest
 
-from meshd.cli.main import end, forget_service_links, in_order
+from meshd.cli.main import end, normalize_arguments, remove_service_links
 from meshd.errors import ConfigError, DirectoryError, StartError
 
 
@@ -74,13 +74,13 @@ def test_one_cause_counts_however_deep_it_is(errors: tuple[BaseException, ...], 
     ],
 )
 def test_commands_as_people_type_them(typed: str, meant: str) -> None:
-    assert in_order(typed.split()) == meant.split()
+    assert normalize_arguments(typed.split()) == meant.split()
 
 
 def test_the_address_of_a_service_is_no_flag(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("MESHD_GATEWAY_PORT", "tcp://10.96.0.7:80")
     monkeypatch.setenv("MESHD_SIDECAR_PORT", "80=:8080")
-    forget_service_links()
+    remove_service_links()
     assert "MESHD_GATEWAY_PORT" not in os.environ
     assert os.environ["MESHD_SIDECAR_PORT"] == "80=:8080"
 

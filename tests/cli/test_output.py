@@ -7,7 +7,8 @@ import json
 import pytest
 import yaml
 
-from meshd.cli.output import age, emit, table
+from meshd.cli.clock import age
+from meshd.cli.output import emit, table
 
 ROWS = [{"name": "reviews", "ready": True, "last_seen": 3}, {"name": "a\x1b[31m\n", "ready": False, "last_seen": None}]
 

@@ -12,7 +12,7 @@ import pytest
 
 from meshd.cli.clients import control
 from meshd.cli.commands import COMMANDS
-from meshd.cli.sudo import BOOTED, HOME, OPERATORS, RUNTIME, ServiceUser, find_service_user
+from meshd.cli.sudo import BOOTED, HOME, OPERATOR_COMMANDS, RUNTIME, ServiceUser, find_service_user
 
 MESHD = pwd.struct_passwd(("meshd", "x", 990, 991, "", str(HOME), "/usr/sbin/nologin"))
 
@@ -28,11 +28,11 @@ def environ(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> dict[str, str]:
 
 
 def test_all_commands_exist() -> None:
-    assert set(COMMANDS) >= OPERATORS
+    assert set(COMMANDS) >= OPERATOR_COMMANDS
 
 
 def test_error_messages_know_the_same_directories() -> None:
-    assert (control.RUNTIME_OF_SERVICES, control.BOOTED) == (RUNTIME, BOOTED)
+    assert (control.RUNTIME, control.BOOTED) == (RUNTIME, BOOTED)
 
 
 @pytest.mark.parametrize("words", [["token", "create"], ["check"], ["join", "https://a:15012#sha256:ab", "t"]])

@@ -7,7 +7,7 @@ from itertools import pairwise
 import pytest
 import trio
 
-from meshd.cli.observe.graph import loads
+from meshd.cli.top.load import loads
 from meshd.protocol.messages.graph import CLIENT, SERVER
 from meshd.protocol.messages.operator import GraphEdge, GraphResponse
 from meshd.protocol.messages.proxy import read

@@ -54,7 +54,7 @@ def analyzer_of(text: str) -> str:
     return name
 
 
-class Shown(NamedTuple):
+class OutputFlags(NamedTuple):
     """Which findings are shown, and which of them make the command fail."""
 
     output: Annotated[
@@ -83,7 +83,7 @@ class Shown(NamedTuple):
     ] = "Info"
 
 
-class Analysed(NamedTuple):
+class AnalysisFlags(NamedTuple):
     """The configuration to analyze, and the rules."""
 
     suppress: Annotated[
@@ -137,7 +137,7 @@ class Analysed(NamedTuple):
     ] = None
 
     def request(self, paths: list[Path] | None) -> Request:
-        """The options of ``Rules``, and which control plane to ask."""
+        """What to analyze, from these flags."""
         from meshd.cli.analyze.runner import Request
 
         return Request(
@@ -170,8 +170,8 @@ def analyze(
             show_default="without PATH, your control plane on this machine, else the one of the last `meshd login`",
         ),
     ] = "",
-    shown: Shown,
-    analysed: Analysed,
+    output_flags: OutputFlags,
+    analysis_flags: AnalysisFlags,
     list_analyzers: Annotated[
         bool, typer.Option("--list-analyzers", "-L", help="List the analyzers and what they check, then exit.")
     ] = False,
@@ -185,17 +185,22 @@ def analyze(
     not respond.
     """
     if list_analyzers:
-        _list(shown.output)
+        _list(output_flags.output)
         return
     paths = [*(file or ()), *(paths or ())]
     if paths and control:
         raise typer.BadParameter("give PATH or --control, not both", param_hint="--control")
-    request = analysed.request(paths)
+    request = analysis_flags.request(paths)
     report, where = _of_files(request) if paths else _of_control_plane(control, request)
-    _print(report, where, [each for each in report.findings if _reaches(each, shown.output_threshold)], shown.output)
+    _print(
+        report,
+        where,
+        [each for each in report.findings if _reaches(each, output_flags.output_threshold)],
+        output_flags.output,
+    )
     if report.unreadable:
         raise typer.Exit(UNUSABLE)
-    if any(_reaches(each, shown.failure_threshold) for each in report.findings):
+    if any(_reaches(each, output_flags.failure_threshold) for each in report.findings):
         raise typer.Exit(PROBLEMS_FOUND)
 
 
@@ -205,9 +210,9 @@ def _of_files(request: Request) -> tuple[Report, str]:
 
     from meshd.cli.analyze.runner import analyse, documents_of, fetch_registered_services
 
-    beside = fetch_registered_services(request.paths)
-    report = analyse(request, datetime.now(UTC), beside)
-    services = sum(document.kind == "Service" for document in beside)
+    registered = fetch_registered_services(request.paths)
+    report = analyse(request, datetime.now(UTC), registered)
+    services = sum(document.kind == "Service" for document in registered)
     where = f" and {services} registered with the control plane that serves them" if services else ""
     return report, documents_of(report) + where
 
@@ -256,8 +261,8 @@ def _list(output: str) -> None:
         for analysis in catalog()
     ]
     if output in {"table", "log"}:
-        people = [{**row, "codes": " ".join(row["codes"])} for row in rows]
-        emit("table", ("name", "codes", "checks_that"), people, empty="there are none")
+        table_rows = [{**row, "codes": " ".join(row["codes"])} for row in rows]
+        emit("table", ("name", "codes", "checks_that"), table_rows, empty="there are none")
     else:
         emit_data(output, rows)
 

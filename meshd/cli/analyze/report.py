@@ -15,16 +15,16 @@ from meshd.text import printable
 COLOURS = {Level.ERROR: "31", Level.WARNING: "33", Level.INFO: "36"}
 BOLD, DIM = "1", "2"
 
-MOST_ALIKE = 3
+MOST_SIMILAR = 3
 """How many findings of level Info with the same code are shown per file, and how many files are named for one message.
 The report only counts the others."""
-OF_MESHD = frozenset({FIELD_NOT_SUPPORTED, KIND_NOT_SUPPORTED})
+UNSUPPORTED = frozenset({FIELD_NOT_SUPPORTED, KIND_NOT_SUPPORTED})
 """Warnings about the limits of meshd, not about errors in the configuration. If there are many, the report only counts
 them, so that they do not hide the errors."""
 COUNTED = frozenset({KIND_OF_NO_CONCERN, NO_OBJECT})
 """Codes of resources that do not configure a mesh. The report only counts them."""
 MOST_NAMES = 3
-"""Codes of files that contain nothing else."""
+"""The number of files that the line about such resources names."""
 
 
 @attrs.frozen
@@ -39,28 +39,30 @@ class Style:
         return f"\x1b[{colour}m{text}\x1b[0m" if self.colour else text
 
 
-def lines(findings: Sequence[Finding], advice: Mapping[str, Code], style: Style) -> Iterator[str]:
+def lines(findings: Sequence[Finding], known_codes: Mapping[str, Code], style: Style) -> Iterator[str]:
     """The whole report without its last line."""
-    passed, shown = _parted(findings)
+    counted, shown = _split_counted(findings)
     files: dict[str, list[Finding]] = {}
     common = _common(shown)
     for finding in sorted(shown, key=lambda each: (each.origin, each.sort_key)):
-        if _gist(finding) not in common:
+        if _message_key(finding) not in common:
             files.setdefault(finding.origin.file, []).append(finding)
     for file, own in files.items():
         yield style.paint(printable(file) or "(nowhere)", BOLD)
-        yield from _file(own, advice, style)
+        yield from _file(own, known_codes, style)
         yield ""
     for (level, code, message), places in common.items():
         yield style.paint(f"{len(places)} files", BOLD)
         yield f"  {style.paint(level, COLOURS[level])}  {code}"
         yield from _wrapped("    ", message, style)
-        yield from _wrapped("    ", _some(places), style)
+        yield from _wrapped("    ", _first_names(places), style)
         yield ""
-    if passed:
-        yield from _wrapped("", _passed_over(passed), style)
+    if counted:
+        yield from _wrapped("", _counted_summary(counted), style)
         yield ""
-    remedies = [(code, advice[code].remedy) for code in _codes(shown) if code in advice and advice[code].remedy]
+    remedies = [
+        (code, known_codes[code].remedy) for code in _codes(shown) if code in known_codes and known_codes[code].remedy
+    ]
     if remedies:
         yield style.paint("How to fix it", BOLD)
         for code, remedy in remedies:
@@ -68,13 +70,13 @@ def lines(findings: Sequence[Finding], advice: Mapping[str, Code], style: Style)
         yield ""
 
 
-def _parted(findings: Sequence[Finding]) -> tuple[list[Finding], list[Finding]]:
+def _split_counted(findings: Sequence[Finding]) -> tuple[list[Finding], list[Finding]]:
     """The findings that are only counted, and the others."""
-    passed = [each for each in findings if each.code in COUNTED and each.level is Level.INFO]
-    return passed, [each for each in findings if each.code not in COUNTED or each.level is not Level.INFO]
+    counted = [each for each in findings if each.code in COUNTED and each.level is Level.INFO]
+    return counted, [each for each in findings if each.code not in COUNTED or each.level is not Level.INFO]
 
 
-def _passed_over(findings: Sequence[Finding]) -> str:
+def _counted_summary(findings: Sequence[Finding]) -> str:
     """One line about all resources that do not configure a mesh."""
     codes = ", ".join(sorted({finding.code for finding in findings}))
     return f"{_without_effect(findings)}, in {_files(findings)} ({codes}; all with -o json)."
@@ -90,7 +92,7 @@ def _files(findings: Sequence[Finding]) -> str:
     return f"{names} and {len(files) - MOST_NAMES} more files" if len(files) > MOST_NAMES else names
 
 
-def _gist(finding: Finding) -> tuple[Level, str, str]:
+def _message_key(finding: Finding) -> tuple[Level, str, str]:
     """The message without its place. A message about one resource also has no code."""
     return (finding.level, "" if finding.resource or not finding.origin.file else finding.code, finding.message)
 
@@ -99,14 +101,14 @@ def _common(findings: Sequence[Finding]) -> dict[tuple[Level, str, str], list[st
     """Messages that are the same in many files, with the names of the files."""
     places: dict[tuple[Level, str, str], dict[str, str]] = {}
     for finding in sorted(findings, key=lambda each: each.origin):
-        places.setdefault(_gist(finding), {}).setdefault(finding.origin.file, str(finding.origin))
-    return {gist: list(files.values()) for gist, files in places.items() if gist[1] and len(files) > MOST_ALIKE}
+        places.setdefault(_message_key(finding), {}).setdefault(finding.origin.file, str(finding.origin))
+    return {key: list(files.values()) for key, files in places.items() if key[1] and len(files) > MOST_SIMILAR}
 
 
-def _some(places: Sequence[str]) -> str:
+def _first_names(places: Sequence[str]) -> str:
     """The first few names."""
-    more = f" and {len(places) - MOST_ALIKE} more" if len(places) > MOST_ALIKE else ""
-    return printable(", ".join(places[:MOST_ALIKE])) + more
+    more = f" and {len(places) - MOST_SIMILAR} more" if len(places) > MOST_SIMILAR else ""
+    return printable(", ".join(places[:MOST_SIMILAR])) + more
 
 
 def _codes(findings: Iterable[Finding]) -> list[str]:
@@ -114,7 +116,7 @@ def _codes(findings: Iterable[Finding]) -> list[str]:
     return list(dict.fromkeys(finding.code for finding in sorted(findings, key=lambda each: each.sort_key)))
 
 
-def _file(findings: Sequence[Finding], advice: Mapping[str, Code], style: Style) -> Iterator[str]:
+def _file(findings: Sequence[Finding], known_codes: Mapping[str, Code], style: Style) -> Iterator[str]:
     shown, hidden = _condensed(findings)
     places = [_place(finding) for finding in shown]
     place_width = max((len(place) for place in places), default=0)
@@ -126,7 +128,7 @@ def _file(findings: Sequence[Finding], advice: Mapping[str, Code], style: Style)
         message = f"{finding.path}: {finding.message}" if finding.path else finding.message
         yield from _wrapped(indent, message, style)
     for code, number in hidden.items():
-        name = advice[code].name if code in advice else ""
+        name = known_codes[code].name if code in known_codes else ""
         yield style.paint(f"  {number} more {code} {name} (all with -o json)", DIM)
 
 
@@ -142,12 +144,12 @@ def _condensed(findings: Sequence[Finding]) -> tuple[list[Finding], dict[str, in
     shown: list[Finding] = []
     seen: dict[str, int] = {}
     for finding in findings:
-        if finding.level is Level.INFO or finding.code in OF_MESHD:
+        if finding.level is Level.INFO or finding.code in UNSUPPORTED:
             seen[finding.code] = seen.get(finding.code, 0) + 1
-            if seen[finding.code] > MOST_ALIKE:
+            if seen[finding.code] > MOST_SIMILAR:
                 continue
         shown.append(finding)
-    return shown, {code: number - MOST_ALIKE for code, number in seen.items() if number > MOST_ALIKE}
+    return shown, {code: number - MOST_SIMILAR for code, number in seen.items() if number > MOST_SIMILAR}
 
 
 def _wrapped(indent: str, text: str, style: Style) -> Iterator[str]:
@@ -178,11 +180,11 @@ def summary(findings: Sequence[Finding], what: str, suppressed: int) -> str:
 
 def log_lines(findings: Sequence[Finding]) -> Iterator[str]:
     """One line per finding, and one line per code for findings that are only counted."""
-    passed, shown = _parted(findings)
+    counted, shown = _split_counted(findings)
     yield from map(log_line, shown)
-    for code in _codes(passed):
-        alike = [each for each in passed if each.code == code]
-        yield f"{Level.INFO.value} [{code}] ({_files(alike)}) {_without_effect(alike)} (all with -o json)"
+    for code in _codes(counted):
+        same_code = [each for each in counted if each.code == code]
+        yield f"{Level.INFO.value} [{code}] ({_files(same_code)}) {_without_effect(same_code)} (all with -o json)"
 
 
 def log_line(finding: Finding) -> str:

@@ -19,7 +19,7 @@ from meshd.analysis.analyzers.registry import ALL_ANALYZERS, ANALYZERS, CODES, r
 from meshd.analysis.analyzers.suppression import Suppression, is_suppressed_by_annotation, suppressions_from_annotations
 from meshd.app.config_files import Loaded, load
 from meshd.app.input import STDIN, standard_input
-from meshd.cli.clients import control
+from meshd.cli.clients.control import CONTROL_LIMITS, api_service, ask_control_plane, find_own
 from meshd.cli.files.lists import findings_of_lists
 from meshd.config.extensions.registry import KINDS
 from meshd.config.kinds.fields import DEFAULT_NAMESPACE
@@ -37,12 +37,10 @@ from meshd.errors import MeshdError
 from meshd.net.clients.service import Service
 from meshd.protocol.messages.proxy import Registration, read
 
-# ``meshd analyze``: reads files and creates a report. Only the reading has side effects.
-
 VALIDATION: Final = "schema.ValidationAnalyzer."
 """The prefix of Istio's names for the validation of a kind."""
 
-ISTIOCTLS: Final = {
+ISTIOCTL_NAMES: Final = {
     "annotations.AlphaAnalyzer": "maturity.AlphaAnalyzer",
     "applicationUID.Analyzer": "deployment.ApplicationUIDAnalyzer",
     "auth.AuthorizationPoliciesAnalyzer": "authz.AuthorizationPoliciesAnalyzer",
@@ -87,13 +85,13 @@ class Report:
     unreadable: bool = False
 
 
-def analyse(request: Request, now: datetime | None = None, beside: tuple[Document, ...] = ()) -> Report:
+def analyse(request: Request, now: datetime | None = None, registered: tuple[Document, ...] = ()) -> Report:
     """Read, validate and analyze.
 
     Args:
         request: What to analyze.
         now: The current time, to find expired certificates.
-        beside: The services that proxies have registered at the control plane of these files.
+        registered: The services that proxies have registered at the control plane of these files.
     """
     stdin = standard_input() if STDIN in (str(path) for path in request.paths) else None
     loaded = load(
@@ -104,21 +102,27 @@ def analyse(request: Request, now: datetime | None = None, beside: tuple[Documen
         namespace=request.namespace or DEFAULT_NAMESPACE,
         recursive=request.recursive,
     )
-    documents = join_groups(drop_redeclared_services((*loaded.documents, *beside))) if beside else loaded.documents
-    facts = AnalyzerContext.of(
+    documents = (
+        join_groups(drop_redeclared_services((*loaded.documents, *registered))) if registered else loaded.documents
+    )
+    context = AnalyzerContext.of(
         documents, refused=loaded.refused, unusable=loaded.unusable, now=now, read_file=read_certificates_and_keys
     )
-    facts = attrs.evolve(facts, expected=loaded.expected)
+    context = attrs.evolve(context, expected=loaded.expected)
     lists = findings_of_lists(loaded.documents)
-    found = [*_of_reading(loaded, request), *lists, *filter(is_user_actionable, run(facts, _chosen(request.analyzers)))]
+    found = [
+        *_validation_findings(loaded, request),
+        *lists,
+        *filter(is_user_actionable, run(context, _chosen(request.analyzers))),
+    ]
     by_annotation = suppressions_from_annotations((*loaded.documents, *loaded.refused))
-    heard, suppressed = select_findings(found, request, by_annotation)
+    selected, suppressed = select_findings(found, request, by_annotation)
     return Report(
-        heard,
+        selected,
         len(loaded.documents) + len(loaded.refused) + len(loaded.unusable),
         loaded.files,
         suppressed,
-        any(is_unreadable(finding) for finding in _of_reading(loaded, request)),
+        any(is_unreadable(finding) for finding in _validation_findings(loaded, request)),
     )
 
 
@@ -127,13 +131,13 @@ def select_findings(
 ) -> tuple[tuple[Finding, ...], int]:
     """The findings that the request selects, in order, and the number of suppressed ones."""
     shown = _shown(sorted(found, key=lambda finding: finding.sort_key), request)
-    heard = tuple(
+    selected = tuple(
         finding
         for finding in shown
         if not is_suppressed_by_annotation(finding, by_annotation)
         and not any(each.covers(finding) for each in request.suppress)
     )
-    return heard, len(shown) - len(heard)
+    return selected, len(shown) - len(selected)
 
 
 def is_unreadable(finding: Finding) -> bool:
@@ -141,7 +145,7 @@ def is_unreadable(finding: Finding) -> bool:
     return finding.code in {SYNTAX_ERROR, CANNOT_BE_READ}
 
 
-def _of_reading(loaded: Loaded, request: Request) -> tuple[Finding, ...]:
+def _validation_findings(loaded: Loaded, request: Request) -> tuple[Finding, ...]:
     """The findings from reading and validating each resource alone."""
     findings: Iterable[Finding] = loaded.findings
     if request.ignore_unknown:
@@ -186,7 +190,7 @@ def catalog() -> tuple[Analyzer, ...]:
 
 def analyzer_named(name: str) -> str | None:
     """The name of an analyzer. istioctl's name is also accepted. None if there is no such analyzer."""
-    own = ISTIOCTLS.get(name, name)
+    own = ISTIOCTL_NAMES.get(name, name)
     return own if own in {analysis.name for analysis in catalog()} else None
 
 
@@ -201,14 +205,12 @@ def documents_of(report: Report) -> str:
     return f"{documents} of {report.files} file{'' if report.files == 1 else 's'}"
 
 
-# Requests of ``meshd analyze`` to a running control plane: its findings, and the registered services.
-
 logger = logging.getLogger(__name__)
 
 OTHERWISE = "analyze its files with `meshd analyze PATH`"
 """The advice if no control plane can give the findings."""
 
-QUICK = attrs.evolve(control.LIMITS, answer=5.0, total=5.0)
+SHORT_LIMITS = attrs.evolve(CONTROL_LIMITS, answer=5.0, total=5.0)
 """Seconds to wait. Files can be analyzed without this response."""
 
 _PLACE = re.compile(r"(.*?)(?::([1-9]\d{0,8}))?(?::([1-9]\d{0,8}))?", re.DOTALL)
@@ -233,13 +235,12 @@ class RemoteFinding(Finding):
     documentation_url: str = ""
 
     def to_json(self) -> dict[str, str]:
-        """See ``Finding``."""
         return {**super().to_json(), "documentationUrl": self.documentation_url}
 
 
 @attrs.frozen
 class Registered:
-    """One element of ``proxy_agent_messages.RegistrationsResponse``. The protocol's own code parses the content."""
+    """One element of ``RegistrationsResponse``. The protocol's own code parses the content."""
 
     namespace: str
     service_account: str
@@ -254,13 +255,13 @@ class Registered:
         Raises:
             ConfigError: it is not valid.
         """
-        said = read(Registration, json.dumps(self.registration).encode(), lenient=True)
-        return Workload(self.namespace, self.service_account, self.node, said, self.home)
+        registration = read(Registration, json.dumps(self.registration).encode(), lenient=True)
+        return Workload(self.namespace, self.service_account, self.node, registration, self.home)
 
 
 @attrs.frozen
 class Registrations:
-    """``proxy_agent_messages.RegistrationsResponse``."""
+    """A ``RegistrationsResponse`` whose registrations are not parsed yet."""
 
     store: str = ""
     workloads: tuple[Registered, ...] = ()
@@ -272,11 +273,11 @@ def fetch_registered_services(paths: Iterable[Path]) -> tuple[Document, ...]:
     Without them, the analysis would report each registered service without a resource as unknown. If the control
     plane does not respond, or is too old for this request, the result is empty.
     """
-    found = control.find_own()
+    found = find_own()
     if found is None:
         return ()
     try:
-        (answer,) = control.ask(control.api(found, QUICK), Registrations, "registrations")
+        (answer,) = ask_control_plane(api_service(found, SHORT_LIMITS), Registrations, "registrations")
         store = Path(answer.store)
         if answer.store and any(store.resolve().is_relative_to(path.resolve()) for path in paths):
             return documents(each.workload for each in answer.workloads)
@@ -295,11 +296,11 @@ def findings_of(service: Service, request: Request) -> Report:
     Raises:
         StartError: the control plane does not return them (exit code 69).
     """
-    (rows,) = control.ask(service, tuple[Row, ...], "findings", otherwise=OTHERWISE)
+    (rows,) = ask_control_plane(service, tuple[Row, ...], "findings", otherwise=OTHERWISE)
     found = [finding_of(row) for row in rows]
-    heard, suppressed = select_findings(found, request)
+    selected, suppressed = select_findings(found, request)
     return Report(
-        heard, documents=0, files=0, suppressed=suppressed, unreadable=any(is_unreadable(each) for each in found)
+        selected, documents=0, files=0, suppressed=suppressed, unreadable=any(is_unreadable(each) for each in found)
     )
 
 

@@ -2,15 +2,15 @@
 
 from __future__ import annotations
 
-import sys
 import time
 from pathlib import Path
 from typing import Annotated
 
 import typer
 
+from meshd.cli.clock import wall_clock
 from meshd.cli.options import shared
-from meshd.cli.output import OutputOption, emit
+from meshd.cli.output import OutputOption, emit, print_message
 
 
 def bug_report(
@@ -35,10 +35,10 @@ def bug_report(
     """
     from meshd.cli.bug_report.archive import gather, listing, write
 
-    now = time.time()  # noqa: TID251 - a one-shot command is its own composition root
+    now = wall_clock()
     found = gather(control)
     if not dry_run:
         path = file or Path(f"meshd-bug-report-{time.strftime('%Y%m%dT%H%M%SZ', time.gmtime(now))}.tar.gz")
         write(found, path, now)
-        print(f"meshd: written to {path}, with this content:", file=sys.stderr)
+        print_message(f"written to {path}, with this content:")
     emit(output, ("file", "bytes", "missing"), list(listing(found)), empty="")

@@ -2,15 +2,14 @@
 
 from __future__ import annotations
 
-import sys
-from datetime import UTC, datetime
 from typing import Annotated, Any
 
 import typer
 
-from meshd.cli.join.command import StateOption
+from meshd.cli.clock import format_time
 from meshd.cli.options.parsers import chosen
-from meshd.cli.output import OutputOption, columns_of_terminal, emit_data, table
+from meshd.cli.options.state import StateOption
+from meshd.cli.output import OutputOption, columns_of_terminal, emit_data, print_message, table
 
 app = typer.Typer(
     no_args_is_help=True, rich_markup_mode=None, help="Show and rotate the certificate authority of the mesh."
@@ -42,16 +41,16 @@ def show(
     if output != "table":
         emit_data(output, found)
         return
-    print("\n".join(f"{name}: {text}" for name, text in _said(found) if text))
-    rows = [row | {name: when(row[name]) for name in ("not_after", "in_use_until")} for row in found["roots"]]
+    print("\n".join(f"{name}: {text}" for name, text in _summary(found) if text))
+    rows = [row | {name: format_time(row[name]) for name in ("not_after", "in_use_until")} for row in found["roots"]]
     print()
     print(table(("state", "not_after", "in_use_until", "hash"), rows, columns_of_terminal()))
 
 
-def _said(found: dict[str, Any]) -> list[tuple[str, str]]:
+def _summary(found: dict[str, Any]) -> list[tuple[str, str]]:
     what = {"own": "meshd's own root", "files": "your own CA"}.get(found["source"], found["source"])
     return [
-        ("signs", f"{what}, in {found['origin']}, until {when(found['not_after'])}"),
+        ("signs", f"{what}, in {found['origin']}, until {format_time(found['not_after'])}"),
         ("control planes", str(found["running"] or "none runs")),
         ("problem", found["problem"]),
         ("these proxies do not trust the next root yet", found["lacking"]),
@@ -90,9 +89,4 @@ def rotate(
         raise typer.BadParameter(f"give one of {', '.join(STEPS)}, or --all for all of them", param_hint="STEP")
     from meshd.cli.ca import rotation
 
-    print(f"meshd: {rotation.rotate(state, what or 'all', force=force)}", file=sys.stderr)
-
-
-def when(timestamp: float) -> str:
-    """Format seconds since the epoch for people."""
-    return datetime.fromtimestamp(timestamp, UTC).strftime("%Y-%m-%d %H:%M:%SZ") if timestamp else ""
+    print_message(rotation.rotate(state, what or "all", force=force))

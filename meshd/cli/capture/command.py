@@ -63,7 +63,7 @@ OWN_PORTS = "15020,15021,15090"
 PORT = {"min": 1, "max": 65535, "metavar": "PORT"}
 
 
-class Taken(NamedTuple):
+class PortFlags(NamedTuple):
     """Which connections are redirected to the sidecar."""
 
     inbound_ports: Annotated[
@@ -122,7 +122,7 @@ class Taken(NamedTuple):
     ] = ""
 
 
-class Proxy(NamedTuple):
+class SidecarFlags(NamedTuple):
     """The user and the ports of the sidecar."""
 
     proxy_uid: Annotated[
@@ -157,7 +157,7 @@ class Proxy(NamedTuple):
     ] = 15008
 
 
-class Names(NamedTuple):
+class DnsFlags(NamedTuple):
     """Capture of DNS queries."""
 
     dns: Annotated[
@@ -177,7 +177,7 @@ class Names(NamedTuple):
     ] = ""
 
 
-class Spared(NamedTuple):
+class ExclusionFlags(NamedTuple):
     """Programs and network interfaces with other rules."""
 
     groups: Annotated[
@@ -206,7 +206,7 @@ class Spared(NamedTuple):
     ] = ""
 
 
-class Packets(NamedTuple):
+class KernelFlags(NamedTuple):
     """Details of the kernel rules."""
 
     inbound_mode: Annotated[
@@ -242,11 +242,11 @@ class Packets(NamedTuple):
 @grouped
 def install(
     *,
-    taken: Taken,
-    proxy: Proxy,
-    questions: Names,
-    spared: Spared,
-    packets: Packets,
+    ports: PortFlags,
+    proxy: SidecarFlags,
+    dns_flags: DnsFlags,
+    exclusions: ExclusionFlags,
+    kernel: KernelFlags,
     ipv6: Annotated[
         bool | None,
         typer.Option("--ipv6/--no-ipv6", help="IPv6 too.", show_default="on, if this machine has an IPv6 address"),
@@ -265,69 +265,74 @@ def install(
 
     Example: sudo meshd capture install --dns --exclude-outbound-ports 22
     """
-    from meshd.cli.capture.kernel import Machine, describe, has_ipv6, install_in_pod
-    from meshd.cli.capture.kernel import install as put_in_place
+    from meshd.cli.capture.kernel import Machine, describe, has_ipv6, install_in_pod, install_rules
 
-    config = config_of(taken, proxy, questions, spared, packets, ipv6=has_ipv6() if ipv6 is None else ipv6)
+    config = config_of(ports, proxy, dns_flags, exclusions, kernel, ipv6=has_ipv6() if ipv6 is None else ipv6)
     if dry_run:
         sys.stdout.write(describe(config))
         return
     is_pod = ipv6 is None and "KUBERNETES_SERVICE_HOST" in os.environ
-    again = (install_in_pod if is_pod else put_in_place)(config, Machine())
-    print(f"meshd: connections are captured{' (earlier rules are replaced)' if again else ''}", file=sys.stderr)
+    replaced = (install_in_pod if is_pod else install_rules)(config, Machine())
+    print(f"meshd: connections are captured{' (earlier rules are replaced)' if replaced else ''}", file=sys.stderr)
 
 
 def config_of(
-    taken: Taken, proxy: Proxy, questions: Names, spared: Spared, packets: Packets, *, ipv6: bool
+    ports: PortFlags,
+    proxy: SidecarFlags,
+    dns_flags: DnsFlags,
+    exclusions: ExclusionFlags,
+    kernel: KernelFlags,
+    *,
+    ipv6: bool,
 ) -> CaptureConfig:
     """The settings of all flags, checked."""
     from meshd.proxy.capture.iptables import CaptureConfig, Mode
 
-    inbound, outbound = ports_or_all(taken.inbound_ports), names_or_all(taken.outbound_ranges)
-    if inbound is not None and taken.exclude_inbound_ports not in {"", OWN_PORTS}:
+    inbound, outbound = ports_or_all(ports.inbound_ports), names_or_all(ports.outbound_ranges)
+    if inbound is not None and ports.exclude_inbound_ports not in {"", OWN_PORTS}:
         raise typer.BadParameter("needs --inbound-ports '*'", param_hint="--exclude-inbound-ports")
-    servers = servers_of(questions)
+    servers = servers_of(dns_flags)
     return CaptureConfig(
         outbound_port=proxy.outbound_port,
         inbound_port=proxy.inbound_port,
         tunnel_port=proxy.tunnel_port,
-        dns_port=questions.dns_port,
+        dns_port=dns_flags.dns_port,
         uids=names(proxy.proxy_uid),
         gids=names(proxy.proxy_gid) or names(proxy.proxy_uid),
-        mode=Mode(packets.inbound_mode),
-        mark=packets.tproxy_mark,
-        route_table=packets.tproxy_route_table,
+        mode=Mode(kernel.inbound_mode),
+        mark=kernel.tproxy_mark,
+        route_table=kernel.tproxy_route_table,
         all_inbound=inbound is None,
         inbound_ports=inbound or (),
-        excluded_inbound_ports=port_list(taken.exclude_inbound_ports),
+        excluded_inbound_ports=port_list(ports.exclude_inbound_ports),
         all_outbound=outbound is None,
         outbound_ranges=outbound or (),
-        excluded_outbound_ranges=names(taken.exclude_outbound_ranges),
-        outbound_ports=port_list(taken.outbound_ports),
-        excluded_outbound_ports=port_list(taken.exclude_outbound_ports),
-        groups=names_or_all(spared.groups),
-        excluded_groups=names(spared.exclude_groups),
-        excluded_interfaces=names(spared.exclude_interfaces),
-        rerouted_interfaces=names(spared.reroute_interfaces),
-        dns=questions.dns,
-        all_dns=questions.dns and servers is None,
+        excluded_outbound_ranges=names(ports.exclude_outbound_ranges),
+        outbound_ports=port_list(ports.outbound_ports),
+        excluded_outbound_ports=port_list(ports.exclude_outbound_ports),
+        groups=names_or_all(exclusions.groups),
+        excluded_groups=names(exclusions.exclude_groups),
+        excluded_interfaces=names(exclusions.exclude_interfaces),
+        rerouted_interfaces=names(exclusions.reroute_interfaces),
+        dns=dns_flags.dns,
+        all_dns=dns_flags.dns and servers is None,
         dns_servers=servers or (),
-        drop_invalid=packets.drop_invalid,
+        drop_invalid=kernel.drop_invalid,
         ipv6=ipv6,
-        loopback=packets.loopback,
+        loopback=kernel.loopback,
     )
 
 
-def servers_of(questions: Names) -> tuple[str, ...] | None:
+def servers_of(dns_flags: DnsFlags) -> tuple[str, ...] | None:
     """The name servers whose queries are captured; None means all."""
     from meshd.cli.capture.kernel import name_servers
 
-    said = names_or_all(questions.dns_servers)
-    if not questions.dns:
+    given = names_or_all(dns_flags.dns_servers)
+    if not dns_flags.dns:
         return ()
-    if said is None:
+    if given is None:
         return None
-    found = said or name_servers()
+    found = given or name_servers()
     if not found:
         raise typer.BadParameter("/etc/resolv.conf has no name server: give --dns-servers", param_hint="--dns")
     return found
@@ -362,15 +367,15 @@ def pod_config(flags: list[str]) -> CaptureConfig:
         raise ConfigError(f"the flag {min(unknown)[:40]!r} is unknown: upgrade the DaemonSet meshd-node")
     if len(words) % 2:
         raise ConfigError(f"the flag {words[-1][:40]!r} has no value")
-    selection = zip(("-b", "-d", "-i", "-x", "-q", "-o"), Taken(), strict=True)
+    selection = zip(("-b", "-d", "-i", "-x", "-q", "-o"), PortFlags(), strict=True)
     try:
         return config_of(
-            Taken(*(values.get(flag, default) for flag, default in selection)),
-            Proxy(values.get("-u", Proxy().proxy_uid), values.get("-g", "")),
+            PortFlags(*(values.get(flag, default) for flag, default in selection)),
+            SidecarFlags(values.get("-u", SidecarFlags().proxy_uid), values.get("-g", "")),
             # The name servers of the node are not those of the pod.
-            Names(dns="--dns" in flags, dns_servers=EVERY),
-            Spared(exclude_interfaces=values.get("-c", ""), reroute_interfaces=values.get("-k", "")),
-            Packets(),
+            DnsFlags(dns="--dns" in flags, dns_servers=EVERY),
+            ExclusionFlags(exclude_interfaces=values.get("-c", ""), reroute_interfaces=values.get("-k", "")),
+            KernelFlags(),
             ipv6=False,
         )
     except typer.BadParameter as error:
@@ -397,10 +402,9 @@ def wait(
 @app.command("remove")
 def remove() -> None:
     """Remove the rules. Connections then go directly to their destinations."""
-    from meshd.cli.capture.kernel import Machine
-    from meshd.cli.capture.kernel import remove as take_away
+    from meshd.cli.capture.kernel import Machine, remove_rules
 
-    found = take_away(Machine())
+    found = remove_rules(Machine())
     print(
         "meshd: connections are no longer captured" if found else "meshd: there were no rules to remove",
         file=sys.stderr,

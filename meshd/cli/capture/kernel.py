@@ -61,7 +61,7 @@ class Run(Protocol):
 
 
 def run_program(command: Sequence[str], given: str = "") -> str:
-    """See ``Run``."""
+    """Run a program of the system, and return its output (a ``Run``)."""
     path = shutil.which(command[0], path=f"{os.environ.get('PATH', '')}:{PROGRAMS}")
     if path is None:
         package = "iproute2" if command[0] == "ip" else "iptables"
@@ -109,7 +109,7 @@ class Machine:
         return self.notes / "capture.json"
 
 
-Noted = Mapping[str, Note]
+Notes = Mapping[str, Note]
 """The notes of an installation, by address family."""
 
 
@@ -132,7 +132,7 @@ def _restore(family: str) -> str:
     return f"{_COMMANDS[family]}-restore --noflush"
 
 
-def install(config: CaptureConfig, machine: Machine) -> bool:
+def install_rules(config: CaptureConfig, machine: Machine) -> bool:
     """Install the rules, and replace existing ones.
 
     Returns:
@@ -147,43 +147,43 @@ def install(config: CaptureConfig, machine: Machine) -> bool:
     if config.mode is Mode.TPROXY:
         raise StartError("sidecars support only the mode REDIRECT: --inbound-mode TPROXY needs --dry-run")
     machine.check()
-    noted = _read(machine)
+    notes = _read(machine)
     families = [("ipv4", wanted.ipv4)]
     before = {"ipv4": _saved("ipv4", machine), "ipv6": _saved_if_there("ipv6", machine)}
     if config.ipv6 or (before["ipv6"] is not None and before["ipv6"].captures):
         families.append(("ipv6", wanted.ipv6))
     rules: dict[str, Note] = {}
     if config.ipv6:
-        # Incoming connections continue from this address (proxy/passthrough.py). IPv4 has all of
+        # Incoming connections continue from this address (proxy/upstream/inbound.py). IPv4 has all of
         # 127.0.0.0/8 for this purpose.
         machine.run(("ip", *_ADDRESS_ON))
-    for family, mine in families:
+    for family, new_rules in families:
         was = before[family] or _saved(family, machine)
-        note = noted.get(family, {})
-        _change(family, render_rule_replacement(was, note, mine), machine)
+        note = notes.get(family, {})
+        _change(family, render_rule_replacement(was, note, new_rules), machine)
         rules[family] = find_added_rules(was, note, _saved(family, machine))
     _write(rules, machine)
     return any(each is not None and each.captures for each in before.values())
 
 
 def install_in_pod(config: CaptureConfig, machine: Machine) -> bool:
-    """As ``install``, with IPv6 if the pod has any such address.
+    """As ``install_rules``, with IPv6 if the pod has any such address.
 
     Pods on one bridge reach each other at their link-local addresses, also in a cluster without IPv6. The kernel of
     such a cluster may lack the tables for IPv6, which gives a warning.
     """
     scopes = ipv6_scopes()
     try:
-        return install(attrs.evolve(config, ipv6=bool(scopes)), machine)
+        return install_rules(attrs.evolve(config, ipv6=bool(scopes)), machine)
     except StartError as error:
         if scopes != {"link"}:
             raise
-        replaced = install(attrs.evolve(config, ipv6=False), machine)
+        replaced = install_rules(attrs.evolve(config, ipv6=False), machine)
         logger.warning("connections to the link-local IPv6 address of a pod are not captured: %s", error)
         return replaced
 
 
-def remove(machine: Machine) -> bool:
+def remove_rules(machine: Machine) -> bool:
     """Remove all rules of meshd.
 
     Returns:
@@ -193,11 +193,11 @@ def remove(machine: Machine) -> bool:
         StartError: the machine does not support it, or a program failed.
     """
     machine.check()
-    noted = _read(machine)
+    notes = _read(machine)
     found = False
     for family in FAMILIES:
         saved = _saved(family, machine) if family == "ipv4" else _saved_if_there(family, machine)
-        text = render_rule_replacement(saved, noted.get(family, {}), NOTHING) if saved is not None else ""
+        text = render_rule_replacement(saved, notes.get(family, {}), NOTHING) if saved is not None else ""
         if text:
             found = True
             _change(family, text, machine)
@@ -234,7 +234,7 @@ def _routes(mark: int, table: int, *, ipv6: bool) -> list[tuple[str, ...]]:
     return commands
 
 
-def _read(machine: Machine) -> Noted:
+def _read(machine: Machine) -> Notes:
     if machine.note is None:
         return {}
     try:
@@ -248,10 +248,10 @@ def _read(machine: Machine) -> Noted:
         return {}
 
 
-def _write(noted: Noted, machine: Machine) -> None:
+def _write(notes: Notes, machine: Machine) -> None:
     if machine.note is None:
         return
-    content = json.dumps({"rules": noted}, indent=1, default=list)
+    content = json.dumps({"rules": notes}, indent=1, default=list)
     try:
         machine.note.parent.mkdir(mode=0o755, parents=True, exist_ok=True)
         machine.note.write_text(content, encoding="utf-8")

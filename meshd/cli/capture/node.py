@@ -201,15 +201,15 @@ def _own_networks() -> frozenset[int]:
         StartError: this process lacks the rights or the view of a node.
     """
     Machine().check()
-    advice = "run it in a privileged container with hostPID, as the DaemonSet of the Helm chart does"
+    hint = "run it in a privileged container with hostPID, as the DaemonSet of the Helm chart does"
     if os.getpid() == 1:
-        raise StartError(f"this program sees no processes of the node: {advice}")
+        raise StartError(f"this program sees no processes of the node: {hint}")
     try:
         with _opened(PROCESSES / "self/ns/net") as network:
             _enter(network)
         return frozenset((PROCESSES / each / "ns/net").stat().st_ino for each in ("self", "1"))
     except OSError as error:
-        raise StartError(f"this program cannot enter the networks of pods ({error.strerror}): {advice}") from error
+        raise StartError(f"this program cannot enter the networks of pods ({error.strerror}): {hint}") from error
 
 
 def run(parse: Parse) -> NoReturn:

@@ -15,8 +15,7 @@ from typing import Any
 import trio
 
 from meshd.app.process.runtime import ProcessDependencies, open_dependencies
-from meshd.cli.clients import control as clients_control
-from meshd.cli.clients.control import hot_restart_directory
+from meshd.cli.clients.control import ask_control_plane, hot_restart_directory, resolve_control_plane
 from meshd.cli.clients.proxy import Proxy, client_of, find
 from meshd.errors import StartError
 from meshd.net.clients.service import ServiceError
@@ -62,22 +61,22 @@ async def _collect(names: Sequence[str]) -> list[dict[str, str]]:
     found: list[dict[str, str]] = []
     problems: list[StartError] = []
 
-    async def ask(world: ProcessDependencies, proxy: Proxy) -> None:
-        async with client_of(world, proxy) as client:
+    async def ask(deps: ProcessDependencies, proxy: Proxy) -> None:
+        async with client_of(deps, proxy) as client:
             try:
                 found.extend(rows_of_page((await client.request("GET", PAGE)).body, str(proxy)))
             except ServiceError as error:
                 if error.status != 404:
                     problems.append(StartError(str(error)))
 
-    async with open_dependencies() as world, trio.open_nursery() as asking:
+    async with open_dependencies() as deps, trio.open_nursery() as nursery:
         try:
             proxies = await find(names, hot_restart_directory(os.environ))
         except StartError as error:
             problems.append(error)
             proxies = ()
         for proxy in proxies:
-            asking.start_soon(ask, world, proxy)
+            nursery.start_soon(ask, deps, proxy)
     if problems:
         # An exception inside of a nursery would be part of a group.
         raise problems[0]
@@ -85,8 +84,8 @@ async def _collect(names: Sequence[str]) -> list[dict[str, str]]:
 
 
 def _of_control_plane(control: str) -> list[dict[str, str]]:
-    service = clients_control.resolve_control_plane(control, otherwise="start a gateway with --acme")
-    (rows,) = clients_control.ask(service, tuple[dict[str, str], ...], "certificates")
+    service = resolve_control_plane(control, otherwise="start a gateway with --acme")
+    (rows,) = ask_control_plane(service, tuple[dict[str, str], ...], "certificates")
     return [complete(row, "control plane") for row in rows]
 
 

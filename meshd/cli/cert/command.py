@@ -2,24 +2,22 @@
 
 from __future__ import annotations
 
-import sys
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any, NamedTuple
 
 import typer
 
-from meshd.cli.join.command import ControlOption, StateOption, place
+from meshd.cli.clock import wall_clock
 from meshd.cli.options import shared
 from meshd.cli.options.shared import grouped
-from meshd.cli.output import OutputOption, cell, emit, emit_data
+from meshd.cli.options.state import ControlOption, StateOption, remote_control_plane
+from meshd.cli.output import OutputOption, cell, emit, emit_data, print_message
 
 if TYPE_CHECKING:
     from meshd.certs.tls.diagnosis import Diagnosis, Fault
     from meshd.cli.cert.verify import CertificateRequirements
     from meshd.protocol.messages.operator import BanRequest
 
-
-# ``meshd cert fetch``.
 
 IdOption = Annotated[
     str,
@@ -80,8 +78,6 @@ def fetch(
     emit(output, ("identity", "expires"), rows, empty="meshd: there is no identity for this program")
 
 
-# ``meshd cert``: show and verify certificates, explain failed TLS handshakes, and ban identities.
-
 PROBLEMS = 1
 
 app = typer.Typer(
@@ -104,7 +100,7 @@ SniOption = Annotated[
 ]
 
 
-class Expected(NamedTuple):
+class ExpectedFlags(NamedTuple):
     """The identity that a certificate must have, and the roots to verify it."""
 
     trust_bundle: Annotated[
@@ -130,8 +126,8 @@ class Expected(NamedTuple):
     ] = ""
     sni: SniOption = ""
 
-    def asked(self) -> CertificateRequirements:
-        """The same settings for the modes."""
+    def requirements(self) -> CertificateRequirements:
+        """The requirements of these flags."""
         if self.id and self.name:
             raise typer.BadParameter("give --id or --name, not both", param_hint="--id")
         from meshd.cli.cert.verify import CertificateRequirements
@@ -148,17 +144,17 @@ def show(target: TargetArgument, sni: SniOption = "", output: OutputOption = "ta
     Example: meshd cert show reviews:15006
     """
     from meshd.certs.x509.inspection import lines
-    from meshd.cli.cert.verify import now, show
+    from meshd.cli.cert.verify import show
 
     found, notes = show(target, sni)
     for note in notes:
-        print(f"meshd: {note}", file=sys.stderr)
+        print_message(note)
     if output != "table":
         emit_data(output, [as_data(each) for each in found])
         return
     for number, each in enumerate(found):
         print(("" if number == 0 else "\n") + cell(each.name))
-        for word, text in lines(each, now()):
+        for word, text in lines(each, wall_clock()):
             print(f"  {word:<11} {cell(text)}")
 
 
@@ -167,7 +163,7 @@ def show(target: TargetArgument, sni: SniOption = "", output: OutputOption = "ta
 def verify(
     *,
     target: TargetArgument,
-    expected: Expected,
+    expected: ExpectedFlags,
     output: OutputOption = "table",
 ) -> None:
     """Verify a certificate as a proxy does. If it is not valid, show the reason and how to fix it.
@@ -178,14 +174,14 @@ def verify(
     """
     from meshd.cli.cert.verify import verify
 
-    found = verify(target, expected.sni, expected.asked())
+    found = verify(target, expected.sni, expected.requirements())
     if output != "table":
         emit_data(
             output, {"believed": not found.faults, "faults": _plain(found.faults), "certificate": as_data(found.leaf)}
         )
     elif found.faults:
         print(f"{cell(found.leaf.name)} is not valid with the roots of {found.where}:")
-        _tell(found.faults)
+        _print_faults(found.faults)
     else:
         print(f"{cell(found.leaf.name)} is valid with the roots of {found.where}")
     if found.faults:
@@ -214,7 +210,7 @@ def explain(
         Path | None, typer.Option("--cert", metavar="FILE", help="Use this client certificate instead of the proxy's.")
     ] = None,
     key: Annotated[Path | None, typer.Option("--key", metavar="FILE", help="The private key of --cert.")] = None,
-    expected: Expected,
+    expected: ExpectedFlags,
     alpn: Annotated[
         str,
         typer.Option(
@@ -239,14 +235,14 @@ def explain(
     from meshd.cli.cert.verify import TlsClientOptions, explain
 
     offered = tuple(filter(None, alpn.split(",")))
-    calling = TlsClientOptions(state=state, certificate=cert, key=key, server_name=expected.sni, alpn=offered)
-    found, as_whom = explain(target, expected.asked(), calling)
+    client = TlsClientOptions(state=state, certificate=cert, key=key, server_name=expected.sni, alpn=offered)
+    found, identity_used = explain(target, expected.requirements(), client)
     if output == "table":
-        print(f"calling {target} as {as_whom or 'nobody: no certificate of a proxy was found'}")
-        _tell_steps(found)
+        print(f"calling {target} as {identity_used or 'nobody: no certificate of a proxy was found'}")
+        _print_steps(found)
     else:
         steps = [{"step": each.name, "ok": each.ok, "text": each.text} for each in found.steps]
-        emit_data(output, {"ok": not found.faults, "as": as_whom, "steps": steps, "faults": _plain(found.faults)})
+        emit_data(output, {"ok": not found.faults, "as": identity_used, "steps": steps, "faults": _plain(found.faults)})
     if found.faults:
         raise typer.Exit(PROBLEMS)
 
@@ -290,18 +286,17 @@ def ban(
 
     Example: meshd cert ban default/reviews --reason "its machine was stolen"
     """
-    from meshd.cli.ca.rotation import ban
+    from meshd.cli.cert.bans import ban
 
-    found = ban(state, _whom(what, node, reason), place(state, control))
+    found = ban(state, _ban_request(what, node, reason), remote_control_plane(state, control))
     live = f"certificates that are still valid: {found.certificates}"
-    print(f"meshd: {found.kind} {found.name} is banned; {live}", file=sys.stderr)
+    print_message(f"{found.kind} {found.name} is banned; {live}")
     if not found.known:
         lift = f"--node {found.name}" if found.kind == "node" else found.name
-        alike = f" Did you mean {' or '.join(f'`meshd cert ban {each}`' for each in found.similar)}?"
-        print(
-            f"meshd: the audit log has no certificate for this {found.kind}, so the ban affects no running proxy. "
-            f"Check the name.{alike if found.similar else ''} `meshd cert unban {lift}` removes the ban",
-            file=sys.stderr,
+        suggestion = f" Did you mean {' or '.join(f'`meshd cert ban {each}`' for each in found.similar)}?"
+        print_message(
+            f"the audit log has no certificate for this {found.kind}, so the ban affects no running proxy. "
+            f"Check the name.{suggestion if found.similar else ''} `meshd cert unban {lift}` removes the ban"
         )
         raise typer.Exit(PROBLEMS)
 
@@ -311,22 +306,22 @@ def unban(
     what: WhatArgument = "", node: NodeOption = "", state: StateOption = None, control: ControlOption = ""
 ) -> None:
     """Remove a ban."""
-    from meshd.cli.ca.rotation import unban
+    from meshd.cli.cert.bans import unban
 
-    found = unban(state, _whom(what, node), place(state, control))
-    print(f"meshd: {found.kind} {found.name} is no longer banned", file=sys.stderr)
+    found = unban(state, _ban_request(what, node), remote_control_plane(state, control))
+    print_message(f"{found.kind} {found.name} is no longer banned")
 
 
 @app.command("banned")
 def banned(state: StateOption = None, control: ControlOption = "", output: OutputOption = "table") -> None:
     """List the banned identities, nodes and certificates."""
     from meshd.certs.spiffe.svid import utc_text
-    from meshd.cli.ca.rotation import banned
+    from meshd.cli.cert.bans import banned
 
     columns = ("kind", "name", "since", "reason")
     rows = [
         {"kind": each.kind, "name": each.name, "since": utc_text(each.since), "reason": each.reason}
-        for each in banned(state, place(state, control))
+        for each in banned(state, remote_control_plane(state, control))
     ]
     emit(output, columns, rows, empty="meshd: there are no bans")
 
@@ -363,7 +358,7 @@ def list_(
         raise typer.Exit(PROBLEMS)
 
 
-def _whom(what: str, node: str, reason: str = "") -> BanRequest:
+def _ban_request(what: str, node: str, reason: str = "") -> BanRequest:
     if bool(what) == bool(node):
         raise typer.BadParameter("give an identity or serial number, or --node NAME")
     from meshd.protocol.messages.operator import BanRequest
@@ -371,15 +366,15 @@ def _whom(what: str, node: str, reason: str = "") -> BanRequest:
     return BanRequest(what, node, reason)
 
 
-def _tell_steps(found: Diagnosis) -> None:
+def _print_steps(found: Diagnosis) -> None:
     for each in found.steps:
         mark = {True: "ok", False: "FAILED", None: "-"}[each.ok]
         print(f"  {each.name:<16} {mark:<7} {cell(each.text) if each.text else ''}".rstrip())
     print("The handshake succeeds." if not found.faults else "The handshake fails:")
-    _tell(found.faults)
+    _print_faults(found.faults)
 
 
-def _tell(faults: tuple[Fault, ...]) -> None:
+def _print_faults(faults: tuple[Fault, ...]) -> None:
     for each in faults:
         print(f"  {cell(each.message)}\n    -> {cell(each.hint)}")
 

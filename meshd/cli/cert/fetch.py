@@ -16,12 +16,13 @@ from typing import Any
 import attrs
 import trio
 
-from meshd.app.process.runtime import ProcessDependencies, expected_error, open_dependencies
+from meshd.app.process.runtime import ProcessDependencies, open_dependencies
 from meshd.app.process.signals import report_signals
 from meshd.app.proxy.discovery import find_agent
-from meshd.certs import files as certs_files
+from meshd.certs.files import write
 from meshd.certs.spiffe.svid import Identity, utc_text
 from meshd.certs.workload_api.messages import WORKLOAD
+from meshd.cli.clients.runner import run_async
 from meshd.errors import UNREACHABLE, MeshdError, StartError
 from meshd.net.grpc.calls import ClientCall, ask
 from meshd.net.http.h2.client import connect_h2
@@ -33,10 +34,9 @@ from meshd.proxy.agent.workload_api import ON_PURPOSE, PATIENT, follow
 
 logger = logging.getLogger(__name__)
 
-SECONDS = 1.0
-PATIENCE = 30 * SECONDS
+TIMEOUT = 30.0
 """Seconds to wait for the first response. The agent may be requesting the certificate at this moment."""
-PAUSE = 5 * SECONDS
+PAUSE = 5.0
 """Seconds between attempts to connect again to the agent."""
 CERTIFICATE, KEY, ROOTS = "certificate.pem", "key.pem", "roots.pem"
 
@@ -62,7 +62,7 @@ class Files:
                 (KEY, identity.key_pem),
                 (CERTIFICATE, identity.chain_pem),
             ):
-                certs_files.write(self.directory / name, text.encode("ascii"))
+                write(self.directory / name, text.encode("ascii"))
         except OSError as error:
             raise StartError(f"--write {self.directory}: {(error.strerror or str(error)).lower()}") from error
         if self.then:
@@ -70,7 +70,7 @@ class Files:
 
     def _run(self) -> None:
         try:
-            done = subprocess.run(shlex.split(self.then), check=False)  # noqa: S603 - whoever runs us has written it
+            done = subprocess.run(shlex.split(self.then), check=False)  # noqa: S603 - the user wrote the command
         except (OSError, ValueError) as error:
             raise StartError(f"--then {self.then!r} cannot be run: {error}") from error
         if done.returncode:
@@ -85,8 +85,8 @@ def agent_of(given: str) -> str:
     """
     path = given or find_agent(os.environ)
     if not path:
-        mend = "run `meshd agent`, or give its socket with --socket or SPIFFE_ENDPOINT_SOCKET"
-        raise StartError(f"no agent runs on this machine for this user: {mend}", exit_code=UNREACHABLE)
+        hint = "run `meshd agent`, or give its socket with --socket or SPIFFE_ENDPOINT_SOCKET"
+        raise StartError(f"no agent runs on this machine for this user: {hint}", exit_code=UNREACHABLE)
     return path
 
 
@@ -134,11 +134,11 @@ def fetch_token(path: str, audiences: Sequence[str], wanted: str = "") -> str:
 
     async def get() -> None:
         request = WORKLOAD.JWTSVIDRequest(audience=audiences, spiffe_id=wanted)
-        async with _world() as (world, network), trio.open_nursery() as connection_nursery:
+        async with _open_network() as (deps, network), trio.open_nursery() as connection_nursery:
             connection = await connect_unix(network, path)
-            client = await connect_h2(connection, connection_nursery, timers=world.timers, limits=PATIENT)
+            client = await connect_h2(connection, connection_nursery, timers=deps.timers, limits=PATIENT)
             call = ClientCall(client.open(), "/SpiffeWorkloadAPI/FetchJWTSVID", "localhost", metadata=(ON_PURPOSE,))
-            with trio.fail_after(PATIENCE):
+            with trio.fail_after(TIMEOUT):
                 answer = WORKLOAD.JWTSVIDResponse.FromString(await ask(call, request.SerializeToString()))
             tokens.append(answer.svids[0].svid)
             connection_nursery.cancel_scope.cancel()
@@ -149,55 +149,48 @@ def fetch_token(path: str, audiences: Sequence[str], wanted: str = "") -> str:
 
 def _run(what: Callable[[], Awaitable[None]]) -> None:
     try:
-        trio.run(what)
-    except BaseExceptionGroup as group:
-        error = expected_error(group)
-        if error is None:
-            raise
-        raise _explained(error) from None
+        run_async(what)
+    except StartError:
+        raise
     except MeshdError as error:
-        raise _explained(error) from error
+        raise StartError(str(error), exit_code=UNREACHABLE) from error
     except trio.TooSlowError as error:
         raise StartError("the agent of this machine does not respond", exit_code=UNREACHABLE) from error
 
 
-def _explained(error: MeshdError) -> MeshdError:
-    return error if isinstance(error, StartError) else StartError(str(error), exit_code=UNREACHABLE)
-
-
 async def _follow(path: str, take: Callable[[Sequence[Identity]], bool]) -> None:
-    more, trouble = True, None
-    async with _world() as (world, network):
-        lender = NodeAgentSocket(path, partial(connect_unix, network, path), world.timers)
-        with trio.fail_after(PATIENCE) as patience:
+    more, failure = True, None
+    async with _open_network() as (deps, network):
+        agent = NodeAgentSocket(path, partial(connect_unix, network, path), deps.timers)
+        with trio.fail_after(TIMEOUT) as timeout:
 
-            def heard(found: Sequence[Identity]) -> bool:
-                nonlocal more, trouble
-                patience.deadline = math.inf
+            def on_identities(found: Sequence[Identity]) -> bool:
+                nonlocal more, failure
+                timeout.deadline = math.inf
                 try:
                     more = take(found)
                 except StartError as error:
                     # This error is ours, not the agent's.
-                    more, trouble = False, error
+                    more, failure = False, error
                 return more
 
             while more:
                 try:
-                    await follow(lender, heard)
+                    await follow(agent, on_identities)
                 except Unreachable:
                     # A process that has an identity keeps it while the agent is updated.
-                    if patience.deadline != math.inf:
+                    if timeout.deadline != math.inf:
                         raise
                     await trio.sleep(PAUSE)
-    if trouble is not None:
-        raise trouble
+    if failure is not None:
+        raise failure
 
 
 @asynccontextmanager
-async def _world() -> AsyncIterator[tuple[ProcessDependencies, SocketNetwork]]:
-    async with open_dependencies() as world:
-        assert isinstance(world.network, SocketNetwork)
-        yield world, world.network
+async def _open_network() -> AsyncIterator[tuple[ProcessDependencies, SocketNetwork]]:
+    async with open_dependencies() as deps:
+        assert isinstance(deps.network, SocketNetwork)
+        yield deps, deps.network
 
 
 def _row(identity: Identity) -> dict[str, Any]:

@@ -125,11 +125,11 @@ def local_mesh_roots() -> Trusted | None:
     running = discovery.find(discovery.runtime_directory(os.environ))
     if running is not None:
         # This import takes half a second, and only this function needs it.
-        from meshd.cli.clients import control
+        from meshd.cli.clients.control import api_service, ask_control_plane
 
         where = f"the control plane at {running.url}"
         try:
-            (answer,) = control.ask(control.api(running), BundleResponse, "bundle")
+            (answer,) = ask_control_plane(api_service(running), BundleResponse, "bundle")
         except MeshdError:
             return Trusted(tuple(load_certificates(running.bundle)), where, (running.trust_domain,))
         return Trusted(

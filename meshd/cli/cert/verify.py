@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import contextlib
 import os
-import time
 import warnings
 from collections.abc import Awaitable, Callable, Iterator
 from pathlib import Path
@@ -18,7 +17,7 @@ from cryptography.hazmat.primitives import serialization
 from cryptography.utils import CryptographyDeprecationWarning
 
 from meshd.app.pem import read_pem
-from meshd.app.process.runtime import expected_error, open_dependencies
+from meshd.app.process.runtime import open_dependencies
 from meshd.certs.spiffe.federation import read_federated_roots
 from meshd.certs.spiffe.id import SCHEME
 from meshd.certs.spiffe.svid import Identity
@@ -38,6 +37,8 @@ from meshd.cli.cert.roots import (
     read_certificates,
     trusted,
 )
+from meshd.cli.clients.runner import run_async
+from meshd.cli.clock import wall_clock
 from meshd.errors import ConfigError, ConnectionLost, IdentityError, MeshdError, ProtocolError, StartError
 from meshd.net.address import Address, is_ip_literal
 from meshd.net.clients.dialer import Dialer
@@ -105,25 +106,25 @@ def show(target: str, server_name: str) -> tuple[list[Description], tuple[str, .
         StartError: there are none.
     """
     found = _certificates(target, server_name)
-    return [describe_one(each) for each in found.certificates], (*found.notes, *_of_keys(found))
+    return [describe_one(each) for each in found.certificates], (*found.notes, *_key_problems(found))
 
 
 @suppress_serial_number_warnings()
-def verify(target: str, server_name: str, asked: CertificateRequirements) -> VerificationResult:
+def verify(target: str, server_name: str, requirements: CertificateRequirements) -> VerificationResult:
     """Verify a certificate with root certificates.
 
     Raises:
         StartError: there is no certificate, or there are no roots.
     """
     found = _certificates(target, server_name)
-    belief = trusted(asked.bundle, asked.ca_hash, found.certificates, web=bool(asked.host))
-    faults = [*faults_of(found.certificates, _expected(asked, belief))]
-    faults += [Fault("other-key", text, "give --cert and --key of the same pair") for text in _of_keys(found)]
-    return VerificationResult(describe_one(found.certificates[0]), tuple(faults), belief.where)
+    trust = trusted(requirements.bundle, requirements.ca_hash, found.certificates, web=bool(requirements.host))
+    faults = [*faults_of(found.certificates, _expected(requirements, trust))]
+    faults += [Fault("other-key", text, "give --cert and --key of the same pair") for text in _key_problems(found)]
+    return VerificationResult(describe_one(found.certificates[0]), tuple(faults), trust.where)
 
 
 @suppress_serial_number_warnings()
-def explain(target: str, asked: CertificateRequirements, calling: TlsClientOptions) -> tuple[Diagnosis, str]:
+def explain(target: str, requirements: CertificateRequirements, options: TlsClientOptions) -> tuple[Diagnosis, str]:
     """Try a handshake as a sidecar does, and return the client identity that was used ("" for none).
 
     Raises:
@@ -132,59 +133,58 @@ def explain(target: str, asked: CertificateRequirements, calling: TlsClientOptio
     at = server_of(target)
     if at is None:
         raise StartError(f"{target!r} is not a server: expected HOST:PORT, as in reviews:15006", exit_code=USAGE)
-    calling = _as_a_sidecar(calling)
-    identity = _identity(calling)
+    options = _as_a_sidecar(options)
+    identity = _identity(options)
     ours = tuple(load_certificates(identity.chain_pem)) if identity else ()
-    if identity is not None and identity.bundle_pem and not (asked.bundle or asked.ca_hash or asked.host):
-        belief = proxy_trusted_roots(identity)
+    if (
+        identity is not None
+        and identity.bundle_pem
+        and not (requirements.bundle or requirements.ca_hash or requirements.host)
+    ):
+        trust = proxy_trusted_roots(identity)
     else:
-        belief = trusted(asked.bundle, asked.ca_hash, (), web=bool(asked.host))
-    expected = attrs.evolve(_expected(asked, belief), purpose="server")
+        trust = trusted(requirements.bundle, requirements.ca_hash, (), web=bool(requirements.host))
+    expected = attrs.evolve(_expected(requirements, trust), purpose="server")
     credential = Credential(identity.chain_pem, identity.key_pem) if identity else None
-    tried = _run(_attempt, at, calling, credential, PATIENCE)
-    found = diagnose(tried, expected, ours=ours, alpn=calling.alpn)
-    if not found.faults and identity is not None and not asked.host:
-        believing = attrs.evolve(
-            identity, bundle_pem=_pem(belief.roots), foreign_pem=belief.foreign, banned=belief.banned
+    result = _run(_attempt, at, options, credential, PATIENCE)
+    found = diagnose(result, expected, ours=ours, alpn=options.alpn)
+    if not found.faults and identity is not None and not requirements.host:
+        verifying_identity = attrs.evolve(
+            identity, bundle_pem=_pem(trust.roots), foreign_pem=trust.foreign, banned=trust.banned
         )
-        found = _truly(found, at, believing, expected, calling)
+        found = _confirm_by_handshake(found, at, verifying_identity, expected, options)
     return found, identity.spiffe_id if identity else ""
 
 
-def _as_a_sidecar(calling: TlsClientOptions) -> TlsClientOptions:
+def _as_a_sidecar(options: TlsClientOptions) -> TlsClientOptions:
     """The protocols that a sidecar offers. A sidecar that also accepts plain text forwards other TLS to its application."""
-    if calling.alpn:
-        return calling
+    if options.alpn:
+        return options
     from meshd.proxy.upstream.pool import ISTIO_HTTP1
 
-    return attrs.evolve(calling, alpn=ISTIO_HTTP1)
+    return attrs.evolve(options, alpn=ISTIO_HTTP1)
 
 
-def _truly(
-    found: Diagnosis, at: Address, identity: Identity, expected: ExpectedCertificate, calling: TlsClientOptions
+def _confirm_by_handshake(
+    found: Diagnosis, at: Address, identity: Identity, expected: ExpectedCertificate, options: TlsClientOptions
 ) -> Diagnosis:
     """The single checks may miss a problem that the handshake finds."""
-    why = _run(_shake_hands, at, identity, expected, calling)
+    why = _run(_handshake, at, identity, expected, options)
     if not why:
         return found
     return attrs.evolve(found, faults=(Fault("refused", why, "see the log of the server's proxy, too"),))
 
 
-def now() -> float:
-    """Seconds since the epoch. A one-shot command reads the clock itself."""
-    return time.time()  # noqa: TID251
-
-
-def _expected(asked: CertificateRequirements, belief: Trusted) -> ExpectedCertificate:
+def _expected(requirements: CertificateRequirements, trust: Trusted) -> ExpectedCertificate:
     return ExpectedCertificate(
-        now=now(),
-        roots=belief.roots,
-        trust_domains=belief.trust_domains,
-        spiffe_id=asked.spiffe_id,
-        host=asked.host,
-        revocations=belief.revocations,
-        foreign=belief.foreign,
-        banned=belief.banned,
+        now=wall_clock(),
+        roots=trust.roots,
+        trust_domains=trust.trust_domains,
+        spiffe_id=requirements.spiffe_id,
+        host=requirements.host,
+        revocations=trust.revocations,
+        foreign=trust.foreign,
+        banned=trust.banned,
         known=known_authorities(os.environ),
     )
 
@@ -202,14 +202,14 @@ def _certificates(target: str, server_name: str) -> CertificateFileContents:
     if at is None:
         return read_certificates(_file_in(path))
     plain = TlsClientOptions(server_name=server_name)
-    tried = _run(_attempt, at, _as_a_sidecar(plain), None, 0.0)
-    if tried.alert == NO_SUCH_PROTOCOL:
-        tried = _run(_attempt, at, plain, None, 0.0)
-    if not tried.chain:
-        why = diagnose(tried, ExpectedCertificate(now=0, roots=())).faults[0]
+    result = _run(_attempt, at, _as_a_sidecar(plain), None, 0.0)
+    if result.alert == NO_SUCH_PROTOCOL:
+        result = _run(_attempt, at, plain, None, 0.0)
+    if not result.chain:
+        why = diagnose(result, ExpectedCertificate(now=0, roots=())).faults[0]
         raise StartError(f"{at} shows no certificate: {why.message}; {why.hint}", exit_code=1)
     try:
-        return CertificateFileContents(tuple(load_der(each) for each in tried.chain))
+        return CertificateFileContents(tuple(load_der(each) for each in result.chain))
     except IdentityError as error:
         raise StartError(f"{at}: {error}", exit_code=1) from error
 
@@ -236,25 +236,25 @@ def server_of(text: str) -> Address | None:
     return found if ":" in text and found.port else None
 
 
-def _of_keys(found: CertificateFileContents) -> Iterator[str]:
+def _key_problems(found: CertificateFileContents) -> Iterator[str]:
     """A private key in the same file must match the certificate."""
     own = {spki(each) for each in found.certificates}
     if found.public_keys and not own & set(found.public_keys):
         yield "the private key in this file belongs to another certificate"
 
 
-def _identity(calling: TlsClientOptions) -> Identity | None:
+def _identity(options: TlsClientOptions) -> Identity | None:
     """The client certificate: from files, from a state directory, or of this user's last proxy; None without one."""
-    if calling.certificate is not None:
-        return _from_files(calling.certificate, calling.key or calling.certificate)
-    if calling.state is None:
+    if options.certificate is not None:
+        return _from_files(options.certificate, options.key or options.certificate)
+    if options.state is None:
         return next((identity for _, identity in proxies(os.environ)), None)
     try:
-        identity = saved_identity(calling.state)
+        identity = saved_identity(options.state)
     except OSError as error:
-        raise StartError(f"--state {calling.state}: {error.strerror}", exit_code=USAGE) from error
+        raise StartError(f"--state {options.state}: {error.strerror}", exit_code=USAGE) from error
     if identity is None:
-        raise StartError(f"--state {calling.state}: {NO_CERTIFICATE}", exit_code=USAGE)
+        raise StartError(f"--state {options.state}: {NO_CERTIFICATE}", exit_code=USAGE)
     return identity
 
 
@@ -273,32 +273,30 @@ def _pem(certificates: tuple[x509.Certificate, ...]) -> str:
     return "".join(each.public_bytes(serialization.Encoding.PEM).decode() for each in certificates)
 
 
-async def _attempt(at: Address, calling: TlsClientOptions, credential: Credential | None, patience: float) -> Attempt:
-    async with open_dependencies() as world:
+async def _attempt(at: Address, options: TlsClientOptions, credential: Credential | None, patience: float) -> Attempt:
+    async with open_dependencies() as deps:
         try:
-            connection = await Dialer(world.network, world.resolver, CONNECT).connect(at.host, at.port)
+            connection = await Dialer(deps.network, deps.resolver, CONNECT).connect(at.host, at.port)
         except MeshdError as error:
             return Attempt(unreachable=str(error))
-        name = calling.server_name or ("" if is_ip_literal(at.host) else at.host)
-        return await attempt(connection, server_name=name, alpn=calling.alpn, credential=credential, patience=patience)
+        name = options.server_name or ("" if is_ip_literal(at.host) else at.host)
+        return await attempt(connection, server_name=name, alpn=options.alpn, credential=credential, patience=patience)
 
 
-async def _shake_hands(
-    at: Address, identity: Identity, expected: ExpectedCertificate, calling: TlsClientOptions
-) -> str:
+async def _handshake(at: Address, identity: Identity, expected: ExpectedCertificate, options: TlsClientOptions) -> str:
     """Verify as a sidecar does. Returns the reason of a failure, or ""."""
     ids = (expected.spiffe_id,) if expected.spiffe_id else ()
     own = expected.trust_domains or (identity.spiffe_id.removeprefix(SCHEME).partition("/")[0],)
     domains = (*own, *read_federated_roots(identity.foreign_pem))
-    async with open_dependencies() as world:
+    async with open_dependencies() as deps:
         try:
-            context = mesh_context(identity, TlsSettings(calling.alpn), server=False, wall_clock=world.wall_clock)
-            connection = await Dialer(world.network, world.resolver, CONNECT).connect(at.host, at.port)
+            context = mesh_context(identity, TlsSettings(options.alpn), server=False, wall_clock=deps.wall_clock)
+            connection = await Dialer(deps.network, deps.resolver, CONNECT).connect(at.host, at.port)
             with trio.fail_after(CONNECT):
                 secured = await wrap_client(
                     connection,
                     context,
-                    server_hostname=calling.server_name or at.host,
+                    server_hostname=options.server_name or at.host,
                     verify=verify_spiffe(ids=ids, trust_domains=domains),
                 )
             secured.close()
@@ -314,9 +312,6 @@ def _run(function: Callable[..., Awaitable[T]], *arguments: object) -> T:
         StartError: it cannot be done with these arguments (exit code 2).
     """
     try:
-        return trio.run(function, *arguments)
-    except BaseExceptionGroup as group:
-        expected = expected_error(group)
-        if expected is None:
-            raise
-        raise StartError(str(expected), exit_code=USAGE) from None
+        return run_async(function, *arguments)
+    except MeshdError as error:
+        raise StartError(str(error), exit_code=USAGE) from None

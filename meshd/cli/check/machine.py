@@ -29,6 +29,7 @@ from meshd.protocol.messages.health import (
     first,
     report,
 )
+from meshd.protocol.messages.operator import Remark
 from meshd.protocol.messages.proxy import START_PERIOD, CertificateStatus
 
 CLOCK_TOLERANCE: Final = 60.0
@@ -40,7 +41,7 @@ JOIN_AGAIN: Final = (
 )
 SET_CLOCK: Final = "correct the clocks of the machines, for example with `sudo timedatectl set-ntp true`"
 REACH: Final = "check whether the control plane runs, its address, and whether a firewall blocks the connection"
-CURES: Final = (
+HINTS: Final = (
     (
         ("is banned",),
         "`meshd cert banned` on the control plane's machine shows the ban, and `meshd cert unban` ends it",
@@ -57,21 +58,6 @@ CURES: Final = (
     (("the node agent",), "start the node agent of this machine, and read its log"),
 )
 """Words in the error of a request to a control plane, and the solution. The first match counts."""
-
-
-@attrs.frozen
-class Found:
-    """A finding, as the control plane returns it."""
-
-    code: str
-    level: str
-    """``Error``, ``Warning`` or ``Info``."""
-    message: str
-    origin: str = ""
-    """The resource."""
-    reference: str = ""
-    """The file and line."""
-    documentation_url: str = attrs.field(default="", alias="documentationUrl")
 
 
 @attrs.frozen
@@ -106,7 +92,7 @@ class LocalProxy:
     """Its name in `meshd proxy-status`."""
     unready: str = ""
     status: ProxyStatus = ProxyStatus()
-    findings: tuple[Found, ...] | None = None
+    findings: tuple[Remark, ...] | None = None
     """About its configuration files; None if it is meant to have a control plane."""
     application: str = ""
     """The problem of its application."""
@@ -193,12 +179,12 @@ class Machine:
         )
 
 
-def cure_of(problem: str) -> str:
+def hint_for(problem: str) -> str:
     """Return the solution for the error of a request to a control plane."""
-    return next((cure for words, cure in CURES if any(each in problem for each in words)), REACH)
+    return next((hint for words, hint in HINTS if any(each in problem for each in words)), REACH)
 
 
-def check_findings(findings: Sequence[Found], part: str = CONTROL) -> Line:
+def check_findings(findings: Sequence[Remark], part: str = CONTROL) -> Line:
     """Check the findings about the configuration."""
     for level, state in (("Error", ERROR), ("Warning", WARNING)):
         found = [
@@ -233,7 +219,7 @@ def check_links(machine: Machine, now: float) -> Iterator[Line]:
             yield attrs.evolve(expired("a CA certificate of the mesh", ""), details=(link.problem,))
         else:
             text = f"this machine cannot use {'one of its control planes' if working else 'its control plane'}"
-            yield Line(CONTROL, WARNING if working else ERROR, text, (link.problem,), cure_of(link.problem))
+            yield Line(CONTROL, WARNING if working else ERROR, text, (link.problem,), hint_for(link.problem))
     for line in dict.fromkeys(_reported(machine, CONTROL)):
         yield attrs.evolve(line, mend=f"for the operator of the control plane: {line.mend}")
 
@@ -249,8 +235,8 @@ def reported_requests(machine: Machine) -> tuple[Line, ...]:
 
 
 def _ca_has_expired(identity: Identity, now: float) -> bool:
-    above = [*certificates_of(identity.chain_pem)[1:2], *certificates_of(identity.bundle_pem)[:1]]
-    return any(fields.not_after <= now for _, fields in above)
+    authorities = [*certificates_of(identity.chain_pem)[1:2], *certificates_of(identity.bundle_pem)[:1]]
+    return any(fields.not_after <= now for _, fields in authorities)
 
 
 def check_identities(machine: Machine, now: float) -> Iterator[Line]:
@@ -259,7 +245,7 @@ def check_identities(machine: Machine, now: float) -> Iterator[Line]:
         identity = each.identity
         if each.problem:
             text = f"the control plane does not accept {identity.spiffe_id}"
-            yield Line(HERE, ERROR, text, (each.problem,), cure_of(each.problem))
+            yield Line(HERE, ERROR, text, (each.problem,), hint_for(each.problem))
         elif (
             each.directory
             and identity.not_after <= now
@@ -271,12 +257,12 @@ def check_identities(machine: Machine, now: float) -> Iterator[Line]:
     running = {each.agent.node for each in machine.proxies if each.agent is not None}
     silent = {name for each in machine.members if each.health for name in each.health.silent}
     stopped = sorted(name for name in silent - running if machine.host in name)
-    mend = "start them again, or run `meshd forget NAME` on the control plane's machine"
-    yield from report(HERE, ERROR, "some proxies of this machine have crashed or lost their link", stopped, mend)
+    hint = "start them again, or run `meshd forget NAME` on the control plane's machine"
+    yield from report(HERE, ERROR, "some proxies of this machine have crashed or lost their link", stopped, hint)
     yield from check_clock(max((each.clock_offset for each in machine.members), key=abs, default=0.0))
     if machine.members and not (machine.proxies or machine.hanging or machine.unseen or machine.agent):
-        mend = "start one with `meshd sidecar --upstream :8080`, or start its systemd unit"
-        yield Line(HERE, WARNING, "this machine has joined the mesh, but no proxy of yours runs", mend=mend)
+        hint = "start one with `meshd sidecar --upstream :8080`, or start its systemd unit"
+        yield Line(HERE, WARNING, "this machine has joined the mesh, but no proxy of yours runs", mend=hint)
 
 
 def check_proxy_readiness(reasons: Mapping[str, str]) -> Line:
@@ -299,8 +285,10 @@ def check_local_proxies(machine: Machine, known: Container[str], *, reachable: b
     if starting := [each.name for each in machine.proxies if each.is_starting]:
         yield Line(HERE, OK, f"{counted(len(starting), 'proxy', 'proxies')} of yours, still starting", first(starting))
     proxies = [each for each in machine.proxies if not each.is_starting]
-    twins = Counter(each.name for each in proxies)
-    reasons = {each.name if twins[each.name] == 1 else f"{each.name} ({each.node})": each.unready for each in proxies}
+    name_counts = Counter(each.name for each in proxies)
+    reasons = {
+        each.name if name_counts[each.name] == 1 else f"{each.name} ({each.node})": each.unready for each in proxies
+    }
     reasons |= {f"process {pid}": "it does not respond: it hangs, or was stopped" for pid in machine.hanging}
     if reasons:
         yield check_proxy_readiness(reasons)
@@ -308,15 +296,15 @@ def check_local_proxies(machine: Machine, known: Container[str], *, reachable: b
         yield Line(HERE, OK, f"{counted(machine.unseen, 'proxy', 'proxies')} with --admin off, not checked here")
     problems: dict[tuple[str, str], list[str]] = {}
     for proxy in proxies:
-        for text, detail, mend in _problems(proxy, reported=proxy.node in known, reachable=reachable):
-            problems.setdefault((text, mend), []).append(f"{proxy.name}: {detail}")
-    for (text, mend), details in problems.items():
-        yield Line(HERE, ERROR, f"{len(details)} of {len(proxies)} {text}", first(details), mend)
+        for text, detail, hint in _problems(proxy, reported=proxy.node in known, reachable=reachable):
+            problems.setdefault((text, hint), []).append(f"{proxy.name}: {detail}")
+    for (text, hint), details in problems.items():
+        yield Line(HERE, ERROR, f"{len(details)} of {len(proxies)} {text}", first(details), hint)
     if findings := tuple(dict.fromkeys(finding for each in proxies for finding in each.findings or ())):
         yield check_findings(findings, HERE)
     if machine.agent_problem:
-        mend = "start it again; if it is no longer needed, remove its socket"
-        yield Line(HERE, ERROR, "the node agent does not run", (machine.agent_problem,), mend)
+        hint = "start it again; if it is no longer needed, remove its socket"
+        yield Line(HERE, ERROR, "the node agent does not run", (machine.agent_problem,), hint)
     elif machine.agent:
         yield Line(HERE, OK, f"the node agent listens at {machine.agent}")
 
@@ -330,12 +318,12 @@ def _problems(proxy: LocalProxy, *, reported: bool, reachable: bool) -> Iterator
     elif agent.certificate == Freshness.NOT_YET:
         yield "have a mesh certificate that is not valid yet", "the clock is behind", SET_CLOCK
     elif agent.problem and reachable:
-        yield "have no working link to the control plane", agent.problem, cure_of(agent.problem)
+        yield "have no working link to the control plane", agent.problem, hint_for(agent.problem)
     if reported:
         return
     if agent.certificate == Freshness.ALARM:
         why = agent.renewal_problem or "the node agent provides no new one"
-        yield "cannot renew their mesh certificate, which expires soon", why, cure_of(why)
+        yield "cannot renew their mesh certificate, which expires soon", why, hint_for(why)
     if agent.refused_reason:
         yield "could not apply their configuration", agent.refused_reason, "correct the errors in their reasons"
     if agent.state_problem:

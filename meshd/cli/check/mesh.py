@@ -21,20 +21,19 @@ from meshd.app.proxy.health import NOT_PROBED
 from meshd.app.state import state_home
 from meshd.certs.x509.crypto import describe
 from meshd.cli.check.machine import (
-    Found,
     Machine,
     check_clock,
     check_findings,
     check_identities,
     check_links,
     check_local_proxies,
-    check_proxy_readiness,
     recorded_requests,
     reported_requests,
 )
-from meshd.cli.check.state import LIMITS, look_at_machine
-from meshd.cli.clients import control as clients_control
-from meshd.cli.status.tables import rows_of
+from meshd.cli.check.state import LIMITS, inspect_machine
+from meshd.cli.clients.control import ask_control_plane, find_own, has_default_control_plane, resolve_control_plane
+from meshd.cli.clock import wall_clock
+from meshd.cli.proxy_status.rows import rows_of
 from meshd.control.ca.signing.expiry import CURES, ROOT_SOON, expired
 from meshd.errors import StartError
 from meshd.net.address import Address, is_loopback
@@ -54,9 +53,8 @@ from meshd.protocol.messages.health import (
     counted,
     first,
 )
+from meshd.protocol.messages.operator import Remark
 from meshd.protocol.messages.proxy import BundleResponse, CertificateStatus, NodesResponse
-
-__all__ = ["DAY", "ERROR", "OK", "WARNING", "Found", "Line", "check", "check_findings", "check_proxy_readiness"]
 
 Row = Mapping[str, Any]
 """A row of ``meshd proxy-status``."""
@@ -66,17 +64,17 @@ T = TypeVar("T")
 def check_root_certificates(ends: Sequence[float], now: float) -> Line:
     """Check the roots of an older control plane, which does not check its CA. ``ends``: when each one expires."""
     left = max(ends, default=0.0) - now
-    mend = f"{CURES['own']}; with your own CA, replace its files"
+    hint = f"{CURES['own']}; with your own CA, replace its files"
     if left <= 0:
-        return Line(CONTROL, ERROR, "all root certificates of the mesh have expired", mend=mend)
+        return Line(CONTROL, ERROR, "all root certificates of the mesh have expired", mend=hint)
     if left < ROOT_SOON:
         text = f"the last root certificate of the mesh expires in {counted(int(left / DAY), 'day')}"
-        return Line(CONTROL, WARNING, text, mend=mend)
+        return Line(CONTROL, WARNING, text, mend=hint)
     return Line(CONTROL, OK, f"the root certificate of the mesh is valid for {counted(int(left / DAY), 'day')}")
 
 
 @attrs.frozen
-class _Look:
+class _ProxyCheck:
     """A check for each proxy."""
 
     why: Callable[[Row], str]
@@ -92,12 +90,12 @@ class _Look:
 def check_proxies(rows: Sequence[Row], gone: Sequence[str], now: float) -> Iterator[Line]:
     """Check whether the proxies are connected, run their configuration, and have a healthy service."""
     if not rows:
-        mend = "start one with `meshd sidecar --upstream :8080 --service NAME`"
-        yield Line(PROXIES, WARNING, "no proxy is connected", mend=mend)
-    for status, what, mend in _AWAY:
+        hint = "start one with `meshd sidecar --upstream :8080 --service NAME`"
+        yield Line(PROXIES, WARNING, "no proxy is connected", mend=hint)
+    for status, what, hint in _DISCONNECTED:
         away = [f"{row['name']}: {row['absent']}" for row in rows if row["status"] == status]
         if away:
-            yield Line(PROXIES, ERROR, f"{len(away)} of {len(rows)} {what}", first(away), mend)
+            yield Line(PROXIES, ERROR, f"{len(away)} of {len(rows)} {what}", first(away), hint)
     # The last known values of the other proxies may be wrong now.
     connected = [row for row in rows if not row["absent"]]
     all_connected = len(connected) == len(rows)
@@ -108,7 +106,7 @@ def check_proxies(rows: Sequence[Row], gone: Sequence[str], now: float) -> Itera
         details = [f"{name}: {why}" for name, why in starting.items()]
         yield Line(PROXIES, OK, f"{len(starting)} of {len(rows)} are starting", first(details))
     running = [row for row in connected if row["name"] not in starting]
-    for each in (*_LOOKS, _certificates(now)) if running else ():
+    for each in (*_PROXY_CHECKS, _certificates(now)) if running else ():
         wrong = [f"{row['name']}: {why}" for row in running if (why := each.why(row))]
         if wrong:
             yield Line(PROXIES, each.state, f"{len(wrong)} of {len(connected)} {each.bad}", first(wrong), each.mend)
@@ -133,7 +131,7 @@ def check_served_certificates(certificates: Sequence[CertificateStatus]) -> Iter
         yield Line(PROXIES, OK, f"{counted(len(certificates), 'certificate')} for clients outside the mesh {good}")
 
 
-_AWAY: Final = (
+_DISCONNECTED: Final = (
     (
         "SILENT",
         "are silent",
@@ -153,7 +151,7 @@ def _starting(rows: Sequence[Row]) -> dict[str, str]:
             continue
         if row["status"] == "NEVER":
             found[row["name"]] = "it waits for its first configuration"
-        elif why := _unwell(row):
+        elif why := _health_problem(row):
             # Without another instance, the callers of the service get errors now.
             if why == NOT_PROBED or (row["namespace"], row["service"]) in served:
                 found[row["name"]] = why
@@ -162,34 +160,34 @@ def _starting(rows: Sequence[Row]) -> dict[str, str]:
     return found
 
 
-def _refusing(row: Row) -> str:
+def _refusal_reason(row: Row) -> str:
     if row["status"] == "NEVER":
         return row["reason"] or "it has not applied any configuration yet"
     return row["reason"] or "it gives no reason" if row["status"] == "REFUSED" else ""
 
 
-def _unwell(row: Row) -> str:
+def _health_problem(row: Row) -> str:
     return row["trouble"] or "the service does not respond" if row["health"] == "UNHEALTHY" else ""
 
 
-def _certificates(now: float) -> _Look:
+def _certificates(now: float) -> _ProxyCheck:
     def ended(row: Row) -> str:
         until = row["certificate"]
         return f"at {until}" if until and datetime.fromisoformat(until).timestamp() <= now else ""
 
-    mend = "`meshd check` on their machines shows the reason and the solution"
+    hint = "`meshd check` on their machines shows the reason and the solution"
     good = ("all have a valid mesh certificate", "the others have a valid mesh certificate")
-    return _Look(ended, good, "have an expired mesh certificate", mend)
+    return _ProxyCheck(ended, good, "have an expired mesh certificate", hint)
 
 
-_LOOKS: Final = (
-    _Look(
-        _refusing,
+_PROXY_CHECKS: Final = (
+    _ProxyCheck(
+        _refusal_reason,
         ("all run their configuration", "the others run their configuration"),
         "could not apply their configuration",
         "correct the errors in their reasons; until then they keep the old configuration",
     ),
-    _Look(
+    _ProxyCheck(
         lambda row: (
             f"runs {row['version']}, not {row['published']}" if row["status"] == "STALE" and row["published"] else ""
         ),
@@ -198,20 +196,20 @@ _LOOKS: Final = (
         "`meshd wait` waits for them",
         WARNING,
     ),
-    _Look(
-        _unwell,
+    _ProxyCheck(
+        _health_problem,
         ("all services respond to their sidecars", "the services of the others respond to their sidecars"),
         "have an unhealthy service",
         "check the service; until then callers use other workloads",
     ),
-    _Look(
+    _ProxyCheck(
         lambda row: counted(row["ejected"], "instance") if row["ejected"] else "",
         None,
         "avoid instances of other services that have failed",
         "`meshd explain` names the instances: repair them, or the network to them",
         WARNING,
     ),
-    _Look(
+    _ProxyCheck(
         lambda row: str(row["held_back"] or ", ".join(row["left_out"])),
         None,
         "have an old release that does not support all of their configuration",
@@ -221,28 +219,26 @@ _LOOKS: Final = (
 )
 
 
-# ``meshd check``: collects the state of the control plane and the proxies.
-
 OTHERWISE = "look at the requests of this machine's proxies with `meshd tap`"
-LOOKS = 6
+ATTEMPTS = 6
 PAUSE = 0.5
 """A start or a change usually ends within these attempts and seconds. Nagios waits 10 seconds for a plugin."""
 
 
-def check(control: str, now: float) -> Iterator[Line]:
+def check_mesh(control: str, now: float) -> Iterator[Line]:
     """The result of each check. Those of one part follow each other.
 
     Args:
-        control: As for ``control_plane_client.resolve_control_plane``.
+        control: As for ``resolve_control_plane``.
         now: Seconds since the epoch.
     """
     known: set[str] = set()
-    operator = bool(control) or clients_control.has_default_control_plane()
+    operator = bool(control) or has_default_control_plane()
     lines = list(_as_operator(control, now, known)) if operator else []
     # The proxies of this machine do not belong to a mesh on another machine.
     if not control:
-        look = partial(trio.run, partial(look_at_machine, now, links=not operator))
-        machine = _settled(look, lambda machine: machine.is_changing)
+        fetch = partial(trio.run, partial(inspect_machine, now, links=not operator))
+        machine = _settled(fetch, lambda machine: machine.is_changing)
         if not operator:
             lines += _as_member(machine, now)
         lines += _of_machine(machine, lines, known)
@@ -250,21 +246,21 @@ def check(control: str, now: float) -> Iterator[Line]:
     return iter(sorted(lines, key=lambda line: parts.index(line.part) if line.part in parts else len(parts)))
 
 
-def _settled(look: Callable[[], T], changing: Callable[[T], bool]) -> T:
+def _settled(fetch: Callable[[], T], changing: Callable[[T], bool]) -> T:
     """Look again while something is starting or getting a change, but only for a moment."""
-    found = look()
-    for _ in range(LOOKS):
+    found = fetch()
+    for _ in range(ATTEMPTS):
         if not changing(found):
             break
         time.sleep(PAUSE)  # noqa: TID251 - a one-shot command has no event loop here
-        found = look()
+        found = fetch()
     return found
 
 
 def _as_operator(control: str, now: float, known: set[str]) -> Iterator[Line]:
     """The lines about the whole mesh. The names of its connected proxies are added to ``known``."""
     try:
-        service = clients_control.resolve_control_plane(control, otherwise=OTHERWISE)
+        service = resolve_control_plane(control, otherwise=OTHERWISE)
         nodes = _settled(partial(_ask, attrs.evolve(service, limits=LIMITS), NodesResponse, "nodes"), _is_changing)
     except StartError as error:
         yield from _without_control_plane(str(error), now, own=not control)
@@ -281,11 +277,11 @@ def _as_operator(control: str, now: float, known: set[str]) -> Iterator[Line]:
 
 
 def _ask(service: Service, kind: type[T], question: str) -> T:
-    return clients_control.ask(service, kind, question)[0]
+    return ask_control_plane(service, kind, question)[0]
 
 
 def _is_changing(nodes: NodesResponse) -> bool:
-    return any(row["status"] == "STALE" or (row["starting"] and _unwell(row)) for row in rows_of(nodes))
+    return any(row["status"] == "STALE" or (row["starting"] and _health_problem(row)) for row in rows_of(nodes))
 
 
 def _of_control_plane(service: Service, now: float) -> Iterator[Line]:
@@ -301,9 +297,9 @@ def _of_control_plane(service: Service, now: float) -> Iterator[Line]:
             yield check_root_certificates([each.not_after for each in roots], now)
     else:
         yield from health.lines
-        yield from check_clock(time.time() - health.at)  # noqa: TID251 - the time of this response
+        yield from check_clock(wall_clock() - health.at)
     try:
-        findings = _ask(service, tuple[Found, ...], "findings")
+        findings = _ask(service, tuple[Remark, ...], "findings")
     except StartError as error:
         if not health.covered or "status 503" not in str(error):
             raise
@@ -329,7 +325,7 @@ def _without_control_plane(problem: str, now: float, *, own: bool) -> Iterator[L
 
 def _own_state() -> Path | None:
     """The state directory of this user's control plane on this machine, also if it does not run."""
-    running = clients_control.find_own()
+    running = find_own()
     state = Path(running.state) if running is not None and running.state else state_home(os.environ) / "control"
     return state if os.path.isdir(state) else None  # noqa: PTH112 - it raises no error without a permission
 
@@ -350,11 +346,11 @@ def _of_machine(machine: Machine, before: Sequence[Line], known: set[str]) -> li
     reachable = not before or any(line.part == CONTROL and line.state == OK for line in before)
     lines = list(check_local_proxies(machine, known, reachable=reachable))
     served = [each for proxy in machine.proxies if proxy.node not in known for each in proxy.served]
-    mend = "renew or correct them; running proxies read changed files"
-    lines += (attrs.evolve(line, part=HERE, mend=line.mend and mend) for line in check_served_certificates(served))
+    hint = "renew or correct them; running proxies read changed files"
+    lines += (attrs.evolve(line, part=HERE, mend=line.mend and hint) for line in check_served_certificates(served))
     # The proxies know the exact reasons, and know them seconds before the control plane does.
-    said = {line.state for line in before if line.part == TRAFFIC}
+    reported_states = {line.state for line in before if line.part == TRAFFIC}
     for line in check_requests(recorded_requests(machine.proxies), "meshd tap"):
-        if line.state != OK or not said:
+        if line.state != OK or not reported_states:
             lines.append(attrs.evolve(line, part=HERE))
     return lines

@@ -23,13 +23,14 @@ from meshd.certs.tls.clients import client_context
 from meshd.certs.tls.contexts import Credential
 from meshd.cli.cert.acme import PAGE, statuses_of_page
 from meshd.cli.check.certs import certificates_of_proxy
-from meshd.cli.check.machine import Found, Link, LocalProxy, Machine, Membership, ProxyStatus
+from meshd.cli.check.machine import Link, LocalProxy, Machine, Membership, ProxyStatus
 from meshd.cli.clients.control import hot_restart_directory
 from meshd.cli.clients.proxy import Proxy, client_of, fetch_recorded_requests, find
 from meshd.errors import StartError
 from meshd.net.clients.http import ServiceClient
 from meshd.net.clients.service import Limits, Service, ServiceError, Trust
 from meshd.protocol.messages.health import ENOUGH, RECENT, HealthResponse
+from meshd.protocol.messages.operator import Remark
 from meshd.protocol.messages.proxy import CONTROL_PATH, NODE_HEADER
 
 LIMITS: Final = Limits(connect=4.0, answer=8.0, total=8.0, tries=1)
@@ -54,16 +55,16 @@ class _Certificates:
     certificates: tuple[_OwnCertificate, ...] = ()
 
 
-async def look_at_machine(now: float, *, links: bool) -> Machine:
+async def inspect_machine(now: float, *, links: bool) -> Machine:
     """Ask all proxies of this user. ``links``: also ask the control planes, with the identities of this machine."""
     hanging: list[int] = []
     directory = hot_restart_directory(os.environ)
-    async with open_dependencies() as world:
+    async with open_dependencies() as deps:
         try:
             found = await find((), directory, hanging.append)
         except StartError:
             found = ()
-        proxies = await _each(found, lambda proxy: _ask_proxy(world, proxy, now))
+        proxies = await _each(found, lambda proxy: _ask_proxy(deps, proxy, now))
         sockets = connect_running_processes(directory)
         for each in sockets:
             each.close()
@@ -74,9 +75,9 @@ async def look_at_machine(now: float, *, links: bool) -> Machine:
             unseen=max(0, len(sockets) - len(proxies) - len(hanging)),
             agent=agent,
             agent_problem=_connect(agent) if agent else "",
-            host=node_name(world.hostname, "", "", 0).removeprefix("sidecar").removesuffix("0"),
+            host=node_name(deps.hostname, "", "", 0).removeprefix("sidecar").removesuffix("0"),
         )
-        return await _with_links(world, machine, now) if links else machine
+        return await _with_links(deps, machine, now) if links else machine
 
 
 async def _each(items: Sequence[T], ask: Callable[[T], Awaitable[R]]) -> tuple[R, ...]:
@@ -102,10 +103,10 @@ def _connect(path: str) -> str:
     return ""
 
 
-async def _ask_proxy(world: ProcessDependencies, proxy: Proxy, now: float) -> LocalProxy:
+async def _ask_proxy(deps: ProcessDependencies, proxy: Proxy, now: float) -> LocalProxy:
     """Older releases and other kinds of proxies lack some of the pages."""
     found = LocalProxy(str(proxy), f"{proxy.node}.{proxy.namespace}")
-    async with client_of(world, proxy) as client:
+    async with client_of(deps, proxy) as client:
         try:
             await client.request("GET", "ready")
         except ServiceError as error:
@@ -115,7 +116,7 @@ async def _ask_proxy(world: ProcessDependencies, proxy: Proxy, now: float) -> Lo
         with suppress(ServiceError):
             found = attrs.evolve(found, status=await client.ask(ProxyStatus, "status"))
         with suppress(ServiceError):
-            found = attrs.evolve(found, findings=await client.ask(tuple[Found, ...], "findings"))
+            found = attrs.evolve(found, findings=await client.ask(tuple[Remark, ...], "findings"))
         with suppress(ServiceError):
             found = attrs.evolve(found, application=(await client.ask(_Application, "application")).trouble)
         with suppress(ServiceError):
@@ -131,7 +132,7 @@ async def _ask_proxy(world: ProcessDependencies, proxy: Proxy, now: float) -> Lo
     return found
 
 
-async def _with_links(world: ProcessDependencies, machine: Machine, now: float) -> Machine:
+async def _with_links(deps: ProcessDependencies, machine: Machine, now: float) -> Machine:
     members = _memberships(machine, os.environ)
     # A running proxy has the newest roots, or else the one with the newest certificate.
     roots = {
@@ -145,7 +146,7 @@ async def _with_links(world: ProcessDependencies, machine: Machine, now: float) 
 
     async def reach(address: str) -> Link:
         try:
-            with closing(_client(world, address, *roots[address])) as client:
+            with closing(_client(deps, address, *roots[address])) as client:
                 await client.request("GET", "bundle")
         except ServiceError as error:
             return Link(address, str(error))
@@ -160,18 +161,18 @@ async def _with_links(world: ProcessDependencies, machine: Machine, now: float) 
             return member
         credential = Credential(identity.chain_pem, identity.key_pem)
         try:
-            with closing(_client(world, address, *roots[address], own=credential, node=member.node)) as client:
+            with closing(_client(deps, address, *roots[address], own=credential, node=member.node)) as client:
                 health = await client.ask(HealthResponse, "health")
         except ServiceError as error:
             # An older control plane does not have the page, but has accepted the certificate.
             return attrs.evolve(member, problem="" if error.status == 404 else str(error))
-        return attrs.evolve(member, health=health, clock_offset=world.wall_clock() - health.at)
+        return attrs.evolve(member, health=health, clock_offset=deps.wall_clock() - health.at)
 
     return attrs.evolve(machine, links=links, members=await _each(members, ask))
 
 
 def _client(
-    world: ProcessDependencies,
+    deps: ProcessDependencies,
     address: str,
     identity: str,
     roots: str,
@@ -182,7 +183,7 @@ def _client(
     trust = Trust(roots, f"spiffe://{SpiffeId.parse(identity).trust_domain}{CONTROL_PATH}", own)
     url, headers = f"https://{address}", ((NODE_HEADER.decode(), node),) if node else ()
     service = Service(f"the control plane at {url}", f"{url}/v1/", headers, trust, LIMITS)
-    return ServiceClient(service, client_context(world))
+    return ServiceClient(service, client_context(deps))
 
 
 def _memberships(machine: Machine, environ: Mapping[str, str]) -> tuple[Membership, ...]:

@@ -17,25 +17,15 @@ from pathlib import Path
 from typing import Final, Protocol, TypeVar
 from urllib.parse import urlsplit
 
-import attrs
-import trio
-
 from meshd.app.hot_restart.protocol import SOCKET_DIRECTORY, connect_running_processes
-from meshd.app.paths import BOOTED, DEMO_LINK
-from meshd.app.paths import RUNTIME as RUNTIME_OF_SERVICES
-from meshd.app.process.runtime import expected_error, open_dependencies
-from meshd.app.state import state_home
-from meshd.certs import files as certs_files
-from meshd.certs.tls.clients import client_context
+from meshd.app.paths import BOOTED, DEMO_LINK, RUNTIME
+from meshd.cli.clients.logins import find_login
+from meshd.cli.clients.runner import open_client, run_async
 from meshd.control import discovery
-from meshd.errors import UNREACHABLE, ConfigError, MeshdError, StartError
+from meshd.errors import UNREACHABLE, MeshdError, StartError
 from meshd.net.address import Address
-from meshd.net.clients.http import ServiceClient
 from meshd.net.clients.service import Limits, Service, ServiceError, Trust, response_error_message
-from meshd.protocol.messages.proxy import CONTROL_PATH
-
-# The default mesh of a command: this user's mesh on this machine, or else that of ``meshd demo``.
-
+from meshd.protocol.messages.proxy import CONTROL_PATH, write
 
 ENABLED_UNIT = Path("/etc/systemd/system/multi-user.target.wants/meshd-control.service")
 """``systemctl enable meshd-control`` creates this link. Its control plane runs as the user ``meshd``."""
@@ -55,15 +45,15 @@ def belongs_to_systemd() -> bool:
 
 def runs_as_service_user() -> bool:
     """Whether this command uses the mesh of the systemd units, for example after `sudo`."""
-    return os.environ.get("MESHD_RUNTIME_DIR") == str(RUNTIME_OF_SERVICES) and BOOTED.is_dir()
+    return os.environ.get("MESHD_RUNTIME_DIR") == str(RUNTIME) and BOOTED.is_dir()
 
 
 def needs_sudo() -> bool:
     """Whether systemd runs meshd on this machine, and this command does not run as its user."""
-    return not os.environ.get("MESHD_RUNTIME_DIR") and BOOTED.is_dir() and RUNTIME_OF_SERVICES.is_dir()
+    return not os.environ.get("MESHD_RUNTIME_DIR") and BOOTED.is_dir() and RUNTIME.is_dir()
 
 
-def runtime_directory(environ: Mapping[str, str], *, tell: bool = False) -> Path:
+def runtime_directory(environ: Mapping[str, str], *, announce: bool = False) -> Path:
     """The runtime directory of the default mesh.
 
     The demo has its own directory, so that no proxy joins it by accident. It is used when nothing else of this user
@@ -71,7 +61,7 @@ def runtime_directory(environ: Mapping[str, str], *, tell: bool = False) -> Path
 
     Args:
         environ: The environment variables, which can name the directory.
-        tell: Print a message when it is the demo's.
+        announce: Print a message when it is the demo's.
     """
     own = discovery.runtime_directory(environ)
     demo = own / DEMO_LINK
@@ -79,20 +69,20 @@ def runtime_directory(environ: Mapping[str, str], *, tell: bool = False) -> Path
         return own
     if discovery.find(demo) is None:
         return own
-    if tell:
-        _say_demo()
+    if announce:
+        _announce_demo()
     return demo.resolve()
 
 
 @functools.cache
-def _say_demo() -> None:
+def _announce_demo() -> None:
     """Print the message once, also if a command sends several requests."""
     log.warning("meshd: using the mesh of `meshd demo`, because you run no other one on this machine")
 
 
-def hot_restart_directory(environ: Mapping[str, str], *, tell: bool = False) -> Path:
-    """The directory of the sockets for successors. ``tell`` as for ``runtime_directory``."""
-    return runtime_directory(environ, tell=tell) / SOCKET_DIRECTORY
+def hot_restart_directory(environ: Mapping[str, str], *, announce: bool = False) -> Path:
+    """The directory of the sockets for successors. ``announce`` as for ``runtime_directory``."""
+    return runtime_directory(environ, announce=announce) / SOCKET_DIRECTORY
 
 
 def _has_proxies(runtime: Path) -> bool:
@@ -102,11 +92,9 @@ def _has_proxies(runtime: Path) -> bool:
     return bool(found)
 
 
-# Requests of one-shot commands to a running control plane: how to find it, and which of its two ports to use.
-
 CONNECT_TIMEOUT = 3.0
 """Seconds to find out whether there is a control plane at an address without a login."""
-LIMITS = Limits(answer=30.0, total=30.0, body=64 * 1024 * 1024)
+CONTROL_LIMITS = Limits(answer=30.0, total=30.0, body=64 * 1024 * 1024)
 """Limits for responses. A user waits for them, and they may contain some hundred thousand proxies."""
 
 ELSEWHERE = " (with MESHD_RUNTIME_DIR set, only one that was started with it is found)"
@@ -133,14 +121,14 @@ class Access(Protocol):
     def secret(self) -> str: ...
 
 
-def find_own(*, tell: bool = False) -> discovery.LocalDescriptor | None:
-    """The control plane of this user on this machine. ``tell``: print a message when it is the demo's."""
-    return discovery.find(runtime_directory(os.environ, tell=tell))
+def find_own(*, announce: bool = False) -> discovery.LocalDescriptor | None:
+    """The control plane of this user on this machine. ``announce``: print a message when it is the demo's."""
+    return discovery.find(runtime_directory(os.environ, announce=announce))
 
 
 def has_default_control_plane() -> bool:
     """Whether there is a default control plane."""
-    return find_own() is not None or find() is not None
+    return find_own() is not None or find_login() is not None
 
 
 def resolve_control_plane(control: str, *, otherwise: str) -> Service:
@@ -155,20 +143,17 @@ def resolve_control_plane(control: str, *, otherwise: str) -> Service:
         StartError: this user cannot use such a control plane (exit code 69).
     """
     if control.startswith("http://"):
-        return console(Address.parse(urlsplit(control).netloc))
-    found: Access | None = find_own(tell=not control)
-    if found is None or (control and _place(control) != _place(found.url)):
+        return console_service(Address.parse(urlsplit(control).netloc))
+    found: Access | None = find_own(announce=not control)
+    if found is None or (control and _address_of(control) != _address_of(found.url)):
         # Most users have their control plane on this machine.
 
-        found = find(control)
+        found = find_login(control)
     if found is None:
         if control:
             _check_listening(control)
-        raise StartError(
-            _none(control, otherwise),
-            exit_code=UNREACHABLE,
-        )
-    return api(found)
+        raise StartError(_not_found_message(control, otherwise), exit_code=UNREACHABLE)
+    return api_service(found)
 
 
 def _check_listening(url: str) -> None:
@@ -179,7 +164,7 @@ def _check_listening(url: str) -> None:
     """
     problem: OSError | None = None
     for each in url.split(","):
-        place = _place(each)
+        place = _address_of(each)
         try:
             socket.create_connection((place.host, place.port), timeout=CONNECT_TIMEOUT).close()
         except OSError as error:
@@ -190,7 +175,7 @@ def _check_listening(url: str) -> None:
         raise unreachable_error(url, OSError((problem.strerror or str(problem)).lower())) from problem
 
 
-def _none(control: str, otherwise: str) -> str:
+def _not_found_message(control: str, otherwise: str) -> str:
     """Why there is no control plane, and how to fix it."""
     if control:
         return (
@@ -215,7 +200,7 @@ def _none(control: str, otherwise: str) -> str:
     )
 
 
-def api(found: Access, limits: Limits = LIMITS) -> Service:
+def api_service(found: Access, limits: Limits = CONTROL_LIMITS) -> Service:
     """The API of a control plane that this user can use."""
     return Service(
         f"the control plane at {found.url}",
@@ -226,20 +211,20 @@ def api(found: Access, limits: Limits = LIMITS) -> Service:
     )
 
 
-def console(at: Address, limits: Limits = LIMITS) -> Service:
+def console_service(at: Address, limits: Limits = CONTROL_LIMITS) -> Service:
     """The console of a control plane."""
     where = Address(at.host or "127.0.0.1", at.port)
     return Service(f"the control plane's console at {where}", f"http://{where}/debug/", limits=limits)
 
 
-def _place(url: str) -> Address:
+def _address_of(url: str) -> Address:
     """Host and port of a URL. All names for this machine give the same result."""
     parts = urlsplit(url)
     host = parts.hostname or ""
     return Address("127.0.0.1" if host in {"localhost", "::1", ""} else host, parts.port or 15012)
 
 
-def ask(
+def ask_control_plane(
     service: Service, kind: type[T], question: str, bodies: Sequence[bytes | None] = (None,), *, otherwise: str = ""
 ) -> list[T]:
     """Send requests, and wait for the responses.
@@ -256,29 +241,19 @@ def ask(
         StartError: there is no usable response (exit code 69).
     """
     try:
-        return trio.run(_ask, service, kind, question, bodies)
-    except BaseExceptionGroup as group:
-        error = expected_error(group)
-        if error is None:
-            raise
-        # The caller may need the details of the rejection.
-        raise request_error(service, otherwise, error) from error
+        return run_async(_ask, service, kind, question, bodies)
     except MeshdError as error:
+        # The caller may need the details of the rejection.
         raise request_error(service, otherwise, error) from error
 
 
 async def _ask(service: Service, kind: type[T], question: str, bodies: Sequence[bytes | None]) -> list[T]:
-    async with open_dependencies() as world:
-        outside = client_context(world)
-        client = ServiceClient(service, outside)
-        try:
-            return [await client.ask(kind, question, body=body) for body in bodies]
-        finally:
-            client.close()
+    async with open_client(service) as client:
+        return [await client.ask(kind, question, body=body) for body in bodies]
 
 
 def request_error(service: Service, otherwise: str, error: MeshdError) -> MeshdError:
-    """The error when a control plane does not answer a request. Parameters as for ``ask``."""
+    """The error when a control plane does not answer a request. Parameters as for ``ask_control_plane``."""
     text = str(error)
     if isinstance(error, ServiceError):
         field = UNKNOWN_FIELD.match(response_error_message(error.body)) if error.status == 400 else None
@@ -297,9 +272,9 @@ def unreachable_error(url: str, error: Exception) -> StartError:
     """The error when nothing responds at an address. ``url`` may have several, separated by commas."""
     why = str(error)
     for each in url.split(","):
-        why = why.removeprefix(f"{_place(each)}: ")
-    mend = "check the address, whether the control plane runs there, and whether a firewall blocks the connection"
-    return StartError(f"no control plane responds at {url}: {why}; {mend}", exit_code=UNREACHABLE)
+        why = why.removeprefix(f"{_address_of(each)}: ")
+    hint = "check the address, whether the control plane runs there, and whether a firewall blocks the connection"
+    return StartError(f"no control plane responds at {url}: {why}; {hint}", exit_code=UNREACHABLE)
 
 
 def _of_control_plane(body: bytes) -> bool:
@@ -310,60 +285,23 @@ def _of_control_plane(body: bytes) -> bool:
         return False
 
 
-# The private files in which ``meshd login`` stores credentials, one for each control plane.
-
-
-@attrs.frozen
-class Login:
-    """The content of a file (``Access``)."""
-
-    url: str
-    trust_domain: str
-    bundle: str
-    secret: str = attrs.field(repr=False)
-
-
-def store_login(login: Login) -> None:
-    """Store a credential. It becomes the last login.
+def ask_operator(
+    control: str,
+    kind: type[T],
+    question: str,
+    request: object = None,
+    *,
+    otherwise: str = "run this on the control plane's machine",
+) -> T:
+    """Send one request to the control plane that the user has named. Parameters as for ``resolve_control_plane``.
 
     Raises:
-        ConfigError: it cannot be written.
+        MeshdError: it rejects the request.
+        StartError: it does not respond, or the operator's role does not allow it (exit code 69).
     """
-    file = _file(login.url)
-    certs_files.ensure_directory(file.parent)
+    service = resolve_control_plane(control, otherwise=otherwise)
     try:
-        certs_files.write(file, json.dumps(attrs.asdict(login)).encode())
-    except OSError as error:
-        raise ConfigError(f"cannot be written: {error.strerror}", origin=str(file)) from error
-
-
-def log_out(url: str) -> bool:
-    """Delete a credential, or with "" the one of the last login. Returns False if there is none."""
-    found = find(url)
-    return found is not None and certs_files.remove(_file(found.url))
-
-
-def find(url: str = "") -> Login | None:
-    """The login at a control plane; with "" the last one."""
-    files = [_file(url)] if url else sorted(_directory().glob("*.json"), key=_age)
-    for file in files:
-        try:
-            return Login(**json.loads(certs_files.read(file) or b"{}"))
-        except (OSError, ValueError, TypeError):
-            continue
-    return None
-
-
-def _directory() -> Path:
-    return state_home(os.environ) / "logins"
-
-
-def _file(url: str) -> Path:
-    return _directory() / f"{url.removeprefix('https://').replace('/', '_')}.json"
-
-
-def _age(file: Path) -> float:
-    try:
-        return -file.stat().st_mtime
-    except OSError:
-        return 0.0
+        (answer,) = ask_control_plane(service, kind, question, [None if request is None else write(request)])
+    except ServiceError as error:
+        raise MeshdError(response_error_message(error.body)) from error
+    return answer

@@ -22,21 +22,20 @@ from meshd.app.process.runtime import ProcessDependencies
 from meshd.certs.tls.clients import client_context
 from meshd.cli.clients.control import needs_sudo
 from meshd.config.model.hosts import matches_workload_name
-from meshd.errors import ConfigError, StartError
+from meshd.errors import UNREACHABLE, ConfigError, StartError
 from meshd.net.address import Address, is_everywhere
 from meshd.net.clients.http import ServiceClient
 from meshd.net.clients.service import Limits, Service, ServiceError
 from meshd.net.handover import Channel
 
-NO_PROXY = 69
 LIMITS = Limits(answer=5.0, total=5.0, tries=1, body=64 * 1024 * 1024)
 """Seconds. The data is in the proxy's memory, so a proxy that needs longer hangs."""
-PATIENCE = 2.0
+GREETING_TIMEOUT = 2.0
 """Seconds for a proxy to return its name. Usually it takes a millisecond, on a busy machine a little longer."""
 _UPSTREAM = re.compile(r"-[^-]*:[0-9]+$")
 
 
-Asked = TypeVar("Asked")
+Key = TypeVar("Key")
 
 
 @attrs.frozen
@@ -68,7 +67,10 @@ class RecordedRequests:
 
 
 async def find(
-    names: Sequence[str], directory: Path, silent: Callable[[int], None] = lambda _pid: None, patience: float = PATIENCE
+    names: Sequence[str],
+    directory: Path,
+    silent: Callable[[int], None] = lambda _pid: None,
+    seconds: float = GREETING_TIMEOUT,
 ) -> tuple[Proxy, ...]:
     """Find the proxies that the user has named.
 
@@ -76,9 +78,9 @@ async def find(
         names: Proxies of this user on this machine (``reviews``, ``reviews-v1``, ``default/reviews-v1``, a process
             ID), or addresses of admin interfaces (``127.0.0.1:15000``). No names mean all of this user's proxies on
             this machine.
-        directory: The directory with the sockets for successors (``handover_socket_directory``).
+        directory: The directory with the sockets for successors (``hot_restart_directory``).
         silent: Gets the processes that do not respond.
-        patience: Seconds to wait for them.
+        seconds: Seconds to wait for them.
 
     Raises:
         StartError: there is no proxy, or none with such a name (exit code 69).
@@ -86,11 +88,11 @@ async def find(
     found = [proxy for name in names if (proxy := _by_address(name)) is not None]
     named = [name for name in names if _by_address(name) is None]
     if named or not names:
-        own = await _running(directory, silent, patience)
+        own = await _running(directory, silent, seconds)
         for name in named or [""]:
-            fitting = [proxy for proxy in own if not name or _is_called(proxy, name)]
+            fitting = [proxy for proxy in own if not name or _has_name(proxy, name)]
             if not fitting:
-                raise StartError(_nobody(name, own), exit_code=NO_PROXY)
+                raise StartError(_not_found_message(name, own), exit_code=UNREACHABLE)
             found += fitting
     return tuple(dict.fromkeys(found))
 
@@ -108,11 +110,11 @@ def _by_address(text: str) -> Proxy | None:
     return Proxy(str(address), "", "", address)
 
 
-async def _running(directory: Path, silent: Callable[[int], None], patience: float) -> list[Proxy]:
+async def _running(directory: Path, silent: Callable[[int], None], seconds: float) -> list[Proxy]:
     found = []
 
-    async def meet(channel: Channel) -> None:
-        with closing(channel), trio.move_on_after(patience) as scope:
+    async def greet(channel: Channel) -> None:
+        with closing(channel), trio.move_on_after(seconds) as scope:
             greeting = await greeting_of(channel)
             if greeting is not None and greeting.admin:
                 found.append(_proxy(greeting))
@@ -121,9 +123,9 @@ async def _running(directory: Path, silent: Callable[[int], None], patience: flo
 
     # A process that hangs must not delay the others.
     channels = {channel: channel.peer_process or 0 for channel in map(Channel, connect_running_processes(directory))}
-    async with trio.open_nursery() as meeting:
+    async with trio.open_nursery() as nursery:
         for channel in channels:
-            meeting.start_soon(meet, channel)
+            nursery.start_soon(greet, channel)
     return sorted(found, key=lambda proxy: (proxy.namespace, proxy.name, proxy.pid))
 
 
@@ -134,14 +136,14 @@ def _proxy(greeting: Greeting) -> Proxy:
     return Proxy(_UPSTREAM.sub("", who.name), who.namespace, who.kind, admin, greeting.pid, greeting.node)
 
 
-def _is_called(proxy: Proxy, name: str) -> bool:
+def _has_name(proxy: Proxy, name: str) -> bool:
     if name == str(proxy.pid) or matches_workload_name(name, proxy.name, proxy.namespace, proxy.node):
         return True
     # `meshd describe` prints the service account after the name.
     return bool(proxy.node) and name.removeprefix(f"{proxy.namespace}/").startswith(f"{proxy.node}.")
 
 
-def _nobody(name: str, own: Sequence[Proxy]) -> str:
+def _not_found_message(name: str, own: Sequence[Proxy]) -> str:
     if not own and needs_sudo():
         return "systemd runs the proxies of this machine as another user: write `sudo` before this command"
     if not own:
@@ -154,16 +156,11 @@ def _nobody(name: str, own: Sequence[Proxy]) -> str:
 
 
 @asynccontextmanager
-async def client_of(world: ProcessDependencies, proxy: Proxy) -> AsyncIterator[ServiceClient]:
+async def client_of(deps: ProcessDependencies, proxy: Proxy) -> AsyncIterator[ServiceClient]:
     """The client for a proxy's admin interface. It closes its connections at the end of the block."""
-    client = ServiceClient(
-        Service(str(proxy), f"http://{proxy.admin}/", limits=LIMITS),
-        client_context(world),
-    )
-    try:
+    service = Service(str(proxy), f"http://{proxy.admin}/", limits=LIMITS)
+    with closing(ServiceClient(service, client_context(deps))) as client:
         yield client
-    finally:
-        client.close()
 
 
 async def fetch_recorded_requests(client: ServiceClient, query: Mapping[str, str]) -> RecordedRequests:
@@ -183,19 +180,19 @@ async def fetch_recorded_requests(client: ServiceClient, query: Mapping[str, str
 
 
 async def ask_all(
-    questions: Mapping[Asked, tuple[ServiceClient, Mapping[str, str]]],
-) -> tuple[dict[Asked, RecordedRequests], dict[Asked, str]]:
+    questions: Mapping[Key, tuple[ServiceClient, Mapping[str, str]]],
+) -> tuple[dict[Key, RecordedRequests], dict[Key, str]]:
     """Ask several proxies at the same time. Returns their requests, and the errors of the others."""
-    answers: dict[Asked, RecordedRequests] = {}
-    silent: dict[Asked, str] = {}
+    answers: dict[Key, RecordedRequests] = {}
+    silent: dict[Key, str] = {}
 
-    async def ask(asked: Asked, client: ServiceClient, query: Mapping[str, str]) -> None:
+    async def ask(key: Key, client: ServiceClient, query: Mapping[str, str]) -> None:
         try:
-            answers[asked] = await fetch_recorded_requests(client, query)
+            answers[key] = await fetch_recorded_requests(client, query)
         except ServiceError as error:
-            silent[asked] = str(error)
+            silent[key] = str(error)
 
-    async with trio.open_nursery() as asking:
-        for asked, question in questions.items():
-            asking.start_soon(ask, asked, *question)
+    async with trio.open_nursery() as nursery:
+        for key, question in questions.items():
+            nursery.start_soon(ask, key, *question)
     return answers, silent

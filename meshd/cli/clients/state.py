@@ -1,22 +1,36 @@
-"""Changes that commands make in a control plane's state directory: replicated to the other control planes, and written to the audit log."""
+"""How commands find a control plane's state directory, and change it.
+
+A change is replicated to the other control planes, and written to the audit log.
+"""
 
 from __future__ import annotations
 
-import time
+import os
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
 import trio
 
+from meshd.app.state import state_home
+from meshd.certs import files
+from meshd.certs.x509.crypto import describe
+from meshd.cli.clients.control import NO_SERVICE, belongs_to_systemd, find_own, runs_as_service_user
+from meshd.cli.clients.logins import find_login
+from meshd.cli.clock import wall_clock
+from meshd.control import discovery
 from meshd.control.audit import AuditLog
-from meshd.control.ca.authority import AUDIT_LOG
+from meshd.control.ca.authority import AUDIT_LOG, SIGNING_ROOT
 from meshd.control.replicas import receipts
 from meshd.control.replicas.sync import FILE, is_kept
-from meshd.errors import UNREACHABLE, StartError
+from meshd.errors import UNREACHABLE, IdentityError, StartError
+from meshd.net.address import Address, is_loopback
+from meshd.net.linux import listens, own_addresses
 
-PATIENCE = 15.0
-LOOK = 0.02
+API_PORT = 15012
+
+REPLICATION_TIMEOUT = 15.0
+POLL_INTERVAL = 0.02
 OWNER = "owner"
 """The name of this user in the API, too (``control/api/operator/credentials.py``)."""
 
@@ -38,20 +52,20 @@ def state_directory_change(state: Path) -> Iterator[Callable[[], None]]:
             exit_code=UNREACHABLE,
         )
 
-    def hand_on() -> None:
-        trio.run(_hand_on, state)
+    def replicate() -> None:
+        trio.run(_wait_for_replication, state)
 
-    yield hand_on
-    hand_on()
+    yield replicate
+    replicate()
 
 
-def write_down(state: Path, event: str, **fields: str) -> None:
+def write_audit_entry(state: Path, event: str, **fields: str) -> None:
     """Write an entry of the audit log for a change by the state directory's own user.
 
     Raises:
         ConfigError, NotWritten: it cannot be written.
     """
-    audit = AuditLog(state / AUDIT_LOG, time.time)  # noqa: TID251 - a one-shot command is its own composition root
+    audit = AuditLog(state / AUDIT_LOG, wall_clock)
     try:
         with audit.holding() as lines:
             audit.write(event, by=OWNER, **fields)
@@ -63,14 +77,90 @@ def write_down(state: Path, event: str, **fields: str) -> None:
         audit.close()
 
 
-async def _hand_on(state: Path) -> None:
-    asked = receipts.ask(state)
-    with trio.move_on_after(PATIENCE):
-        while asked.exists():  # noqa: ASYNC110 - another process removes it
-            await trio.sleep(LOOK)
+async def _wait_for_replication(state: Path) -> None:
+    receipt = receipts.ask(state)
+    with trio.move_on_after(REPLICATION_TIMEOUT):
+        while receipt.exists():  # noqa: ASYNC110 - another process removes it
+            await trio.sleep(POLL_INTERVAL)
         return
-    receipts.acknowledge_replication([asked])
+    receipts.acknowledge_replication([receipt])
     raise StartError(
         f"the change is stored in {state}. The other control planes get it as soon as etcd responds: see the log",
         exit_code=UNREACHABLE,
     )
+
+
+def control_state(given: Path | None) -> Path:
+    """The state directory: the given one, that of this user's running control plane, the default one, or the demo's.
+
+    Raises:
+        StartError: it has no state of a control plane.
+    """
+    state = given or _own_state()
+    if not (state / SIGNING_ROOT).exists():
+        if given is None and belongs_to_systemd():
+            raise StartError(
+                "systemd runs the control plane of this machine as another user: write `sudo` before this command"
+            )
+        if given is None and runs_as_service_user():
+            raise StartError(NO_SERVICE)
+        raise StartError(f"{state} is not the state directory of a control plane: give it with --state DIR")
+    return state
+
+
+def _own_state() -> Path:
+    running = discovery.find(discovery.runtime_directory(os.environ))
+    state = Path(running.state) if running and running.state else state_home(os.environ) / "control"
+    if not (state / SIGNING_ROOT).exists():
+        demo = find_own(announce=True)
+        state = Path(demo.state) if demo and demo.state else state
+    return state
+
+
+def logged_in() -> str:
+    """The control plane of the last ``meshd login``, if this user has none on this machine; else ""."""
+    if (_own_state() / SIGNING_ROOT).exists():
+        return ""
+    found = find_login()
+    return found.url if found else ""
+
+
+def url_for_others(state: Path) -> str:
+    """The address of the control plane for other machines.
+
+    ``HOST`` is a placeholder if this machine does not know it.
+    """
+    running = discovery.find(discovery.runtime_directory(os.environ)) or find_own()
+    if running is not None and running.state and Path(running.state) != state.absolute():
+        running = None
+    url = running.url if running else f"https://127.0.0.1:{API_PORT}"
+    return url if _only_local(url) else _for_others(url)
+
+
+def _only_local(url: str) -> bool:
+    """Whether a control plane of this machine listens only on loopback."""
+    at = Address.parse(url.removeprefix("https://"))
+    return is_loopback(at.host) and listens(at) and not any(listens(Address(each, at.port)) for each in own_addresses())
+
+
+def _for_others(url: str) -> str:
+    """A control plane's URL for another machine."""
+    at = Address.parse(url.removeprefix("https://"))
+    host = next(iter(own_addresses()), "HOST") if is_loopback(at.host) else at.host
+    return f"https://{Address(host, at.port)}"
+
+
+def pin_of(state: Path) -> str:
+    """The value of ``--ca-hash`` for a control plane with this state directory.
+
+    Raises:
+        StartError: there is no certificate.
+    """
+    path = state / SIGNING_ROOT
+    try:
+        pem = files.read(path) or b""
+        return describe(pem.decode("ascii", "replace"))[0].pin
+    except OSError as error:
+        raise StartError(f"{path}: {error.strerror}") from error
+    except IdentityError as error:
+        raise StartError(f"{path} holds no certificate: {error}") from error

@@ -6,7 +6,7 @@ from typing import Final
 
 import attrs
 
-from meshd.cli.clients import control as clients_control
+from meshd.cli.clients.control import CONTROL_LIMITS, ask_control_plane, resolve_control_plane
 from meshd.errors import UNUSABLE, StartError
 from meshd.net.clients.service import ServiceError, response_error_message
 from meshd.protocol.messages.calls import RecordedCallsResponse
@@ -15,7 +15,7 @@ from meshd.protocol.messages.operator import SentText
 from meshd.protocol.messages.proxy import write
 
 OTHERWISE: Final = "use files: --traffic FILE"
-LIMITS: Final = attrs.evolve(clients_control.LIMITS, answer=300.0, total=300.0, tries=1)
+LIMITS: Final = attrs.evolve(CONTROL_LIMITS, answer=300.0, total=300.0, tries=1)
 """Seconds. A change of the whole mesh affects every recorded call."""
 
 
@@ -33,11 +33,11 @@ def propose_from_mesh(kind: str, service: str, seconds: float, control: str) -> 
     return evaluate(TrafficRequest(int(seconds), service=service, proposal=kind), control)
 
 
-def evaluate(asked: TrafficRequest, control: str) -> TrafficResponse:
+def evaluate(request: TrafficRequest, control: str) -> TrafficResponse:
     """Send a request. Raises StartError as ``compare_with_mesh``."""
-    service = attrs.evolve(clients_control.resolve_control_plane(control, otherwise=OTHERWISE), limits=LIMITS)
+    service = attrs.evolve(resolve_control_plane(control, otherwise=OTHERWISE), limits=LIMITS)
     try:
-        (found,) = clients_control.ask(service, TrafficResponse, "traffic", [write(asked)], otherwise=OTHERWISE)
+        (found,) = ask_control_plane(service, TrafficResponse, "traffic", [write(request)], otherwise=OTHERWISE)
     except ServiceError as error:
         raise StartError(response_error_message(error.body), exit_code=UNUSABLE) from error
     return found
@@ -49,7 +49,7 @@ def exported_calls(seconds: float, control: str) -> RecordedCallsResponse:
     Raises:
         StartError: The control plane does not respond (exit code 69).
     """
-    service = clients_control.resolve_control_plane(control, otherwise=OTHERWISE)
+    service = resolve_control_plane(control, otherwise=OTHERWISE)
     question = f"calls?seconds={int(seconds)}" if seconds else "calls"
-    (found,) = clients_control.ask(service, RecordedCallsResponse, question, otherwise=OTHERWISE)
+    (found,) = ask_control_plane(service, RecordedCallsResponse, question, otherwise=OTHERWISE)
     return found

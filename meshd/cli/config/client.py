@@ -19,7 +19,7 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 import attrs
 
-from meshd.cli.clients import control as clients_control
+from meshd.cli.clients.control import CONTROL_LIMITS, ask_control_plane, resolve_control_plane
 from meshd.errors import UNUSABLE, ConfigError, MeshdError, StartError
 from meshd.net.clients.service import ServiceError, response_error_message
 from meshd.protocol.messages.operator import (
@@ -38,13 +38,11 @@ if TYPE_CHECKING:
     from meshd.config.model.findings import Finding
 
 
-# Label selectors in the syntax of ``kubectl -l``.
-
 _PART: Final = re.compile(r"(?:[^,(]|\([^)]*\))+")
 _KEY: Final = r"([A-Za-z0-9][\w./-]*)"
 _SET: Final = re.compile(rf"{_KEY}\s+(in|notin)\s*\(([^()]*)\)")
 _EQUAL: Final = re.compile(rf"{_KEY}\s*(==?|!=)\s*([\w.-]*)")
-_THERE: Final = re.compile(rf"(!?)\s*{_KEY}")
+_EXISTS: Final = re.compile(rf"(!?)\s*{_KEY}")
 
 
 @attrs.frozen
@@ -56,7 +54,7 @@ class LabelRequirement:
     """The values; None means any value."""
     negated: bool = False
 
-    def suits(self, labels: Mapping[str, str]) -> bool:
+    def matches(self, labels: Mapping[str, str]) -> bool:
         """Whether the labels match. A missing label matches all conditions that exclude values."""
         found = self.key in labels if self.values is None else labels.get(self.key) in self.values
         return found is not self.negated
@@ -78,14 +76,12 @@ def _read_requirement(part: str) -> LabelRequirement:
     if found := _EQUAL.fullmatch(part):
         key, sign, value = found.groups()
         return LabelRequirement(key, frozenset({value}), sign == "!=")
-    if found := _THERE.fullmatch(part):
+    if found := _EXISTS.fullmatch(part):
         return LabelRequirement(found[2], None, bool(found[1]))
     raise ConfigError(f"{part[:80]!r} is not a label selector: expected KEY=VALUE, as in app=reviews,version!=v1")
 
 
-# The commands that read and change the configuration of the mesh, through its control plane.
-
-LIMITS: Final = attrs.evolve(clients_control.LIMITS, answer=120.0, total=120.0, tries=1)
+LIMITS: Final = attrs.evolve(CONTROL_LIMITS, answer=120.0, total=120.0, tries=1)
 """Seconds. The control plane analyzes a large mesh completely before it changes it."""
 SECONDS_PER_MIB: Final = 30
 """Additional seconds for a large request. On a busy machine, the control plane needs 10 to 30 seconds for each MiB."""
@@ -111,24 +107,24 @@ class Refused(StartError):
         self.findings = findings
 
 
-def ask(control: str, kind: type[T], question: str, asked: Any = None) -> T:
+def ask(control: str, kind: type[T], question: str, request: Any = None) -> T:
     """Send a request to the control plane.
 
     Args:
-        control: As for ``control_plane_client.resolve_control_plane``.
+        control: As for ``resolve_control_plane``.
         kind: The type of the response.
         question: ``objects``, ``apply``, ...
-        asked: The request.
+        request: The request.
 
     Raises:
         Refused: the control plane rejects the request, and says why.
         StartError: it does not respond, or this user may not use it (exit code 69).
     """
-    body = None if asked is None else write(asked)
+    body = None if request is None else write(request)
     size = len(body or b"") >> 20
     more = SECONDS_PER_MIB * size
     limits = attrs.evolve(LIMITS, answer=LIMITS.answer + more, total=LIMITS.total + more)
-    service = attrs.evolve(clients_control.resolve_control_plane(control, otherwise=OTHERWISE), limits=limits)
+    service = attrs.evolve(resolve_control_plane(control, otherwise=OTHERWISE), limits=limits)
     if body is not None and len(body) > MOST_SENT:
         raise MeshdError(
             f"the request is too large: {len(body)} bytes, the maximum is {MOST_SENT}; send fewer files at a time"
@@ -139,7 +135,7 @@ def ask(control: str, kind: type[T], question: str, asked: Any = None) -> T:
             " them, which can take some minutes\n"
         )
     try:
-        (answer,) = clients_control.ask(service, kind, question, [body], otherwise=OTHERWISE)
+        (answer,) = ask_control_plane(service, kind, question, [body], otherwise=OTHERWISE)
     except ServiceError as error:
         raise _refused(error) from error
     except StartError as error:
@@ -170,16 +166,16 @@ def find(
     found: list[ObjectRow] = []
     for kind, names in objects.items():
         name = names[0] if len(names) == 1 else ""
-        asked = ObjectsRequest(kind, name, namespace, texts or bool(wanted))
-        rows = ask(control, ObjectsResponse, "objects", asked).objects
+        request = ObjectsRequest(kind, name, namespace, texts or bool(wanted))
+        rows = ask(control, ObjectsResponse, "objects", request).objects
         for missing in {*names} - {row.name for row in rows}:
             where = f" in the namespace {namespace}" if namespace else ""
-            raise MeshdError(f"there is no {kind} {missing}{where}{_meant(control, kind, missing)}")
+            raise MeshdError(f"there is no {kind} {missing}{where}{_suggestion(control, kind, missing)}")
         found += (row for row in rows if not names or row.name in names)
-    return tuple(row for row in found if not wanted or _suits(row, wanted))
+    return tuple(row for row in found if not wanted or _has_labels(row, wanted))
 
 
-def _meant(control: str, kind: str, name: str) -> str:
+def _suggestion(control: str, kind: str, name: str) -> str:
     """A suggestion for a name that does not exist."""
     from meshd.config.kinds.conversion import suggestion
 
@@ -188,9 +184,9 @@ def _meant(control: str, kind: str, name: str) -> str:
     return f", but in {', '.join(elsewhere)}" if elsewhere else suggestion(name, {row.name for row in others})
 
 
-def _suits(row: ObjectRow, wanted: Sequence[LabelRequirement]) -> bool:
+def _has_labels(row: ObjectRow, wanted: Sequence[LabelRequirement]) -> bool:
     labels = (json.loads(row.value).get("metadata") or {}).get("labels") or {}
-    return all(each.suits(labels) for each in wanted)
+    return all(each.matches(labels) for each in wanted)
 
 
 def text_to_edit(control: str, kind: str, name: str, namespace: str) -> str:
@@ -213,14 +209,14 @@ def text_to_edit(control: str, kind: str, name: str, namespace: str) -> str:
 
 
 def _refused(error: ServiceError) -> Refused:
-    told: dict[str, Any] = {}
+    body: dict[str, Any] = {}
     try:
         found = json.loads(error.body)
-        told = found if isinstance(found, dict) else {}
-        rows = [Remark(**each) for each in told.get("findings", ())]
+        body = found if isinstance(found, dict) else {}
+        rows = [Remark(**each) for each in body.get("findings", ())]
     except (ValueError, TypeError, RecursionError):
         rows = []
-    exit_code = UNUSABLE if told.get("code") == "unusable" else 1
+    exit_code = UNUSABLE if body.get("code") == "unusable" else 1
     return Refused(response_error_message(error.body, most=4000), findings_of(rows), exit_code)
 
 
@@ -254,13 +250,11 @@ def wait(control: str, version: str, timeout: float) -> WaitResponse:
             return found
 
 
-# ``meshd edit``: opens a text in the user's editor.
-
 EDITORS: Final = ("VISUAL", "EDITOR")
-USUAL: Final = "vi"
+DEFAULT_EDITOR: Final = "vi"
 
 
-def edit(text: str, name: str, environ: Mapping[str, str]) -> tuple[Path, str]:
+def open_editor(text: str, name: str, environ: Mapping[str, str]) -> tuple[Path, str]:
     """Let the user edit a text in a private file. The caller removes the file.
 
     Args:
@@ -274,21 +268,21 @@ def edit(text: str, name: str, environ: Mapping[str, str]) -> tuple[Path, str]:
     Raises:
         StartError: the editor does not exist or has failed, or the file is not text.
     """
-    said = next(filter(None, map(environ.get, EDITORS)), USUAL)
+    editor = next(filter(None, map(environ.get, EDITORS)), DEFAULT_EDITOR)
     # Only this user can read the file, and each file has its own name.
     with tempfile.NamedTemporaryFile("w", prefix=f"{name}-", suffix=".yaml", delete=False, encoding="utf-8") as file:
         file.write(text)
     path = Path(file.name)
     try:
-        ended = subprocess.run([*shlex.split(said), str(path)], check=False)  # noqa: S603  the user's own
+        ended = subprocess.run([*shlex.split(editor), str(path)], check=False)  # noqa: S603  the user's own
         after = read_text(path.read_bytes())
     except (OSError, ValueError, NotText) as error:
         path.unlink(missing_ok=True)
         why = error.strerror if isinstance(error, OSError) else str(error)
-        raise StartError(f"the text cannot be edited with {said!r}: {why}; set EDITOR to another editor") from error
+        raise StartError(f"the text cannot be edited with {editor!r}: {why}; set EDITOR to another editor") from error
     if ended.returncode:
         path.unlink(missing_ok=True)
         raise StartError(
-            f"the editor {said!r} ended with exit code {ended.returncode}: nothing was changed", exit_code=1
+            f"the editor {editor!r} ended with exit code {ended.returncode}: nothing was changed", exit_code=1
         )
     return path, after

@@ -9,24 +9,40 @@ from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
-from meshd.cli.config import output as config_output
+from meshd.cli.config.output import (
+    MOST_PROBLEMS,
+    DryRunOption,
+    ForceOption,
+    NamespaceOption,
+    SelectorOption,
+    TimeoutOption,
+    WaitOption,
+    Wanted,
+    check_not_empty,
+    finish,
+    objects_of,
+    print_rejection,
+    send_change,
+    show_difference,
+    show_findings,
+    wait_for_proxies,
+    warn_of_old_versions,
+)
 from meshd.cli.options import shared
 from meshd.cli.options.traffic import (
     CheckTrafficOption,
-    Compared,
+    ComparisonFlags,
     CurrentOption,
     TrafficOption,
     check_traffic,
     show_effect_on_traffic,
 )
-from meshd.cli.output import OutputOption, cell, columns_of_terminal, emit_data, table
+from meshd.cli.output import OutputOption, cell, columns_of_terminal, emit_data, print_message, table
 from meshd.text import printable
 
 if TYPE_CHECKING:
     from meshd.protocol.messages.operator import ObjectRow, PastChange
 
-
-# ``meshd get``.
 
 LEAST_ORIGIN_WIDTH = 12
 """Minimum number of characters that the table shows of an origin."""
@@ -53,7 +69,7 @@ def get(
     all_namespaces: Annotated[
         bool, typer.Option("--all-namespaces", "-A", help="Show all namespaces, even if the environment sets -n.")
     ] = False,
-    selector: config_output.SelectorOption = "",
+    selector: SelectorOption = "",
     control: shared.AskedControlOption = "",
     output: OutputOption = "table",
 ) -> None:
@@ -63,13 +79,13 @@ def get(
     If another person has changed the resource in the meantime, the control plane rejects it. Values of Secrets are
     never shown.
     """
-    wanted, namespace = config_output.objects_of([kind, *(names or ())], "" if all_namespaces else namespace)
+    wanted, namespace = objects_of([kind, *(names or ())], "" if all_namespaces else namespace)
     from meshd.cli.config.client import find
 
     found = find(control, wanted, namespace, selector, texts=output != "table")
     for row in found:
         if row.note:
-            print(f"meshd: {printable(f'{row.kind} {row.namespace}/{row.name}: {row.note}')}", file=sys.stderr)
+            print_message(printable(f"{row.kind} {row.namespace}/{row.name}: {row.note}"))
     if output == "yaml":
         print("---\n".join(row.text for row in found), end="")
     elif output == "json":
@@ -79,7 +95,7 @@ def get(
     elif found:
         print(_table(found, one_kind=bool(kind) and len({row.kind for row in found}) == 1))
     else:
-        print("meshd: there are no such resources", file=sys.stderr)
+        print_message("there are no such resources")
 
 
 def _table(found: tuple[ObjectRow, ...], *, one_kind: bool) -> str:
@@ -107,17 +123,14 @@ def _origin(origin: str) -> str:
     return head if column.isdigit() and head.rpartition(":")[2].isdigit() else origin
 
 
-# ``meshd apply``.
-
-
 def apply(
     more: shared.MoreFilesArgument = None,
     file: shared.FilesOption = None,
-    namespace: config_output.NamespaceOption = "default",
-    dry_run: config_output.DryRunOption = False,
-    wait: config_output.WaitOption = False,
-    timeout: config_output.TimeoutOption = 60.0,
-    force: config_output.ForceOption = False,
+    namespace: NamespaceOption = "default",
+    dry_run: DryRunOption = False,
+    wait: WaitOption = False,
+    timeout: TimeoutOption = 60.0,
+    force: ForceOption = False,
     since: Annotated[
         str,
         typer.Option(
@@ -139,28 +152,18 @@ def apply(
 
     Example: meshd apply -f routes.yaml --wait
     """
-    paths = [*(file or ()), *(more or ())]
-    if not paths:
-        raise typer.BadParameter("give a file, a directory, or `-`", param_hint="--file")
-    from meshd.cli.config.client import Refused, ask
+    paths = shared.input_paths(file, more)
     from meshd.cli.files.upload import texts_of
-    from meshd.protocol.messages.operator import ChangeRequest, ChangeResponse
+    from meshd.protocol.messages.operator import ChangeRequest
 
-    asked = ChangeRequest(texts_of(paths), namespace=namespace, dry_run=dry_run, force=force, since=since)
+    request = ChangeRequest(texts_of(paths), namespace=namespace, dry_run=dry_run, force=force, since=since)
     if traffic:
-        check_traffic(asked, traffic, control)
-    try:
-        answer = ask(control, ChangeResponse, "apply", asked)
-    except Refused as refused:
-        config_output.refuse(refused)
-    else:
-        config_output.check_some(answer, paths)
-        config_output.finish(answer, control, dry_run=dry_run, wait=wait, timeout=timeout)
-        if not dry_run and any(change.action == "configured" for change in answer.changes):
-            config_output.tell_of_old_versions(asked.texts)
-
-
-# ``meshd edit``.
+        check_traffic(request, traffic, control)
+    answer = send_change(control, "apply", request)
+    check_not_empty(answer, paths)
+    finish(answer, control, dry_run=dry_run, wait=wait, timeout=timeout)
+    if not dry_run and any(change.action == "configured" for change in answer.changes):
+        warn_of_old_versions(request.texts)
 
 
 def edit(
@@ -174,9 +177,9 @@ def edit(
     namespace: Annotated[
         str, typer.Option("--namespace", "-n", metavar="NAME", help="The namespace of the resource.")
     ] = "default",
-    wait: config_output.WaitOption = False,
-    timeout: config_output.TimeoutOption = 60.0,
-    force: config_output.ForceOption = False,
+    wait: WaitOption = False,
+    timeout: TimeoutOption = 60.0,
+    force: ForceOption = False,
     control: shared.AskedControlOption = "",
 ) -> None:
     """Edit a resource of the mesh in your editor, and apply it.
@@ -187,34 +190,31 @@ def edit(
 
     Example: meshd edit vs reviews --wait
     """
-    wanted, namespace = config_output.objects_of([kind, name] if name else [kind], namespace)
+    wanted, namespace = objects_of([kind, name] if name else [kind], namespace)
     named = [(each, one) for each in wanted for one in wanted[each]]
     if len(named) != 1:
         raise typer.BadParameter("name one resource: KIND NAME", param_hint="NAME")
     ((kind, name),) = named
-    from meshd.cli.config.client import Refused, ask, text_to_edit
-    from meshd.cli.config.client import edit as open_editor
+    from meshd.cli.config.client import Refused, ask, open_editor, text_to_edit
     from meshd.protocol.messages.operator import ChangeRequest, ChangeResponse, SentText
 
     before = text_to_edit(control, kind, name, namespace)
     path, after = open_editor(before, f"meshd-{name}", os.environ)
     if after == before or not after.strip():
         path.unlink()
-        print("meshd: nothing was changed", file=sys.stderr)
+        print_message("nothing was changed")
         return
-    asked = ChangeRequest((SentText(str(path), after),), namespace=namespace, force=force)
+    request = ChangeRequest((SentText(str(path), after),), namespace=namespace, force=force)
     try:
-        answer = ask(control, ChangeResponse, "apply", asked)
+        answer = ask(control, ChangeResponse, "apply", request)
     except BaseException as error:
-        print(f"meshd: your text is in {path}", file=sys.stderr)
+        print_message(f"your text is in {path}")
         if isinstance(error, Refused):
-            config_output.refuse(error)
+            show_findings(error.findings)
         raise
     path.unlink()
-    config_output.finish(answer, control, dry_run=False, wait=wait, timeout=timeout)
+    finish(answer, control, dry_run=False, wait=wait, timeout=timeout)
 
-
-# ``meshd delete``.
 
 KindArgument = Annotated[
     str,
@@ -239,15 +239,15 @@ def delete(
     namespace: Annotated[
         str, typer.Option("--namespace", "-n", metavar="NAME", help="The namespace of the resources.")
     ] = "default",
-    selector: config_output.SelectorOption = "",
+    selector: SelectorOption = "",
     everything: Annotated[
         bool, typer.Option("--all", envvar="MESHD_DELETE_ALL", help="Delete all resources of this kind and namespace.")
     ] = False,
     ignore_not_found: IgnoreOption = False,
-    dry_run: config_output.DryRunOption = False,
-    wait: config_output.WaitOption = False,
-    timeout: config_output.TimeoutOption = 60.0,
-    force: config_output.ForceOption = False,
+    dry_run: DryRunOption = False,
+    wait: WaitOption = False,
+    timeout: TimeoutOption = 60.0,
+    force: ForceOption = False,
     control: shared.AskedControlOption = "",
 ) -> None:
     """Delete resources from the configuration of the mesh.
@@ -256,9 +256,7 @@ def delete(
 
     Example: meshd delete vs reviews
     """
-    wanted, namespace = (
-        config_output.objects_of([kind, *(names or ())], namespace) if kind else config_output.Wanted({}, namespace)
-    )
+    wanted, namespace = objects_of([kind, *(names or ())], namespace) if kind else Wanted({}, namespace)
     named = [(each, name) for each in wanted for name in wanted[each]]
     by_label = everything or bool(selector)
     if by_label and (named or not kind):
@@ -269,16 +267,16 @@ def delete(
         raise typer.BadParameter(
             "name the resources: KIND NAME, KIND -l LABELS, KIND --all, or -f FILE", param_hint="KIND"
         )
-    from meshd.cli.config.client import Refused, ask, find
+    from meshd.cli.config.client import find
     from meshd.cli.files.upload import texts_of
-    from meshd.protocol.messages.operator import ChangeRequest, ChangeResponse, ObjectName
+    from meshd.protocol.messages.operator import ChangeRequest, ObjectName
 
     if by_label:
         named = [(row.full_kind, row.name) for row in find(control, wanted, namespace, selector)]
         if not named:
-            print("meshd: there are no such resources", file=sys.stderr)
+            print_message("there are no such resources")
             return
-    asked = ChangeRequest(
+    request = ChangeRequest(
         texts_of(file or ()),
         tuple(ObjectName(kind, name, namespace) for kind, name in named),
         namespace=namespace,
@@ -286,15 +284,9 @@ def delete(
         force=force,
         missing=ignore_not_found,
     )
-    try:
-        answer = ask(control, ChangeResponse, "delete", asked)
-    except Refused as refused:
-        config_output.refuse(refused)
-    else:
-        config_output.finish(answer, control, dry_run=dry_run, wait=wait, timeout=timeout)
+    answer = send_change(control, "delete", request)
+    finish(answer, control, dry_run=dry_run, wait=wait, timeout=timeout)
 
-
-# ``meshd diff``.
 
 DIFFERENT = 1
 TROUBLE = 2
@@ -303,7 +295,7 @@ TROUBLE = 2
 def diff(
     more: shared.MoreFilesArgument = None,
     file: shared.FilesOption = None,
-    namespace: config_output.NamespaceOption = "default",
+    namespace: NamespaceOption = "default",
     traffic: TrafficOption = "",
     current: CurrentOption = None,
     control: shared.AskedControlOption = "",
@@ -319,11 +311,9 @@ def diff(
     With --traffic, the output shows instead which recorded calls would have another result. Exit code 3: calls that
     succeed now would fail.
     """
-    paths = [*(file or ()), *(more or ())]
-    if not paths:
-        raise typer.BadParameter("give a file, a directory, or `-`", param_hint="--file")
+    paths = shared.input_paths(file, more)
     if traffic or current or output != "table":
-        show_effect_on_traffic(Compared(paths, namespace, control, output), traffic, current)
+        show_effect_on_traffic(ComparisonFlags(paths, namespace, control, output), traffic, current)
         return
     from meshd.cli.config.client import Refused, ask, findings_of
     from meshd.cli.files.upload import texts_of
@@ -331,34 +321,29 @@ def diff(
     from meshd.protocol.messages.operator import ChangeRequest, ChangeResponse
 
     try:
-        asked = ChangeRequest(texts_of(paths), namespace=namespace, dry_run=True)
-        answer = ask(control, ChangeResponse, "apply", asked)
+        request = ChangeRequest(texts_of(paths), namespace=namespace, dry_run=True)
+        answer = ask(control, ChangeResponse, "apply", request)
     except Refused as refused:
-        config_output.show_findings(refused.findings)
+        show_findings(refused.findings)
         raise StartError(str(refused), exit_code=max(TROUBLE, refused.exit_code)) from refused
     except (StartError, ConfigError):
         raise
     except MeshdError as error:
         raise StartError(str(error), exit_code=TROUBLE) from error
-    config_output.check_some(answer, paths, TROUBLE)
-    different = config_output.show_difference(answer.changes)
+    check_not_empty(answer, paths, TROUBLE)
+    different = show_difference(answer.changes)
     findings = findings_of(answer.findings)
-    config_output.show_findings(findings)
-    config_output.tell_if_rejected(answer.changes, findings)
+    show_findings(findings)
+    print_rejection(answer.changes, findings)
     left_out = [change.problem for change in answer.changes if change.problem and change.action == "unchanged"]
-    for problem in left_out[: config_output.MOST_TOLD]:
-        print(f"meshd: not compared: {printable(problem)}", file=sys.stderr)
-    if len(left_out) > config_output.MOST_TOLD:
-        print(
-            f"meshd: {len(left_out) - config_output.MOST_TOLD} more resources are not compared",
-            file=sys.stderr,
-        )
+    for problem in left_out[:MOST_PROBLEMS]:
+        print_message(f"not compared: {printable(problem)}")
+    if len(left_out) > MOST_PROBLEMS:
+        print_message(f"{len(left_out) - MOST_PROBLEMS} more resources are not compared")
     if different:
-        print(f"meshd: compared with version {answer.version}", file=sys.stderr)
+        print_message(f"compared with version {answer.version}")
         raise typer.Exit(DIFFERENT)
 
-
-# ``meshd history``.
 
 LEAST_LINE_WIDTH = 80
 MOST_OF_A_NAME = 16
@@ -380,8 +365,8 @@ def history(
     from meshd.cli.config.client import ask
     from meshd.protocol.messages.operator import HistoryRequest, HistoryResponse
 
-    asked = HistoryRequest(version) if version else None
-    found = ask(control, HistoryResponse, "history", asked).changes
+    request = HistoryRequest(version) if version else None
+    found = ask(control, HistoryResponse, "history", request).changes
     if output != "table":
         emit_data(output, [_row(change) for change in found])
     elif not version:
@@ -391,7 +376,7 @@ def history(
         (change,) = found
         row = _row(change)
         print(f"{row['version']} {row['time']} {printable(_by(change))}", file=sys.stderr)
-        if not config_output.show_difference(change.objects):
+        if not show_difference(change.objects):
             for each in change.objects:
                 print(f"{printable(each.object)} {each.action}")
 
@@ -430,9 +415,6 @@ def _line(change: PastChange, width: int) -> dict[str, str]:
     return {"version": row["version"], "when": row["time"], "by": by, "changed": what + more}
 
 
-# ``meshd rollback``.
-
-
 def rollback(
     version: Annotated[
         str,
@@ -442,10 +424,10 @@ def rollback(
             show_default="the one before the current one",
         ),
     ] = "",
-    dry_run: config_output.DryRunOption = False,
-    wait: config_output.WaitOption = False,
-    timeout: config_output.TimeoutOption = 60.0,
-    force: config_output.ForceOption = False,
+    dry_run: DryRunOption = False,
+    wait: WaitOption = False,
+    timeout: TimeoutOption = 60.0,
+    force: ForceOption = False,
     control: shared.AskedControlOption = "",
 ) -> None:
     """Restore an earlier version of the mesh's configuration. This is a new change.
@@ -453,18 +435,10 @@ def rollback(
     Files that were edited by hand since then get their old text back, including comments. You can undo the rollback
     in the same way.
     """
-    from meshd.cli.config.client import Refused, ask
-    from meshd.protocol.messages.operator import ChangeResponse, RollbackRequest
+    from meshd.protocol.messages.operator import RollbackRequest
 
-    try:
-        answer = ask(control, ChangeResponse, "rollback", RollbackRequest(version, dry_run, force))
-    except Refused as refused:
-        config_output.refuse(refused)
-    else:
-        config_output.finish(answer, control, dry_run=dry_run, wait=wait, timeout=timeout)
-
-
-# ``meshd wait``.
+    answer = send_change(control, "rollback", RollbackRequest(version, dry_run, force))
+    finish(answer, control, dry_run=dry_run, wait=wait, timeout=timeout)
 
 
 def wait(
@@ -474,11 +448,11 @@ def wait(
             metavar="[VERSION]", help="The version. `meshd history` shows the versions.", show_default="the current one"
         ),
     ] = "",
-    timeout: config_output.TimeoutOption = 60.0,
+    timeout: TimeoutOption = 60.0,
     control: shared.AskedControlOption = "",
 ) -> None:
     """Wait until all connected proxies run a version of the configuration, or a later one.
 
     Exit code 1: some proxies do not run it in time, or reject it. The output has their names and the reason.
     """
-    config_output.wait_for_proxies(control, version, timeout)
+    wait_for_proxies(control, version, timeout)

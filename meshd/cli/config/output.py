@@ -13,17 +13,16 @@ from typing import TYPE_CHECKING, Annotated, NamedTuple
 import typer
 
 from meshd.cli.options import parsers
-from meshd.cli.output import coloured
+from meshd.cli.output import coloured, print_message
 from meshd.text import printable
 
 if TYPE_CHECKING:
-    from meshd.cli.config.client import Refused
     from meshd.config.model.findings import Finding
     from meshd.protocol.messages.operator import ChangeResponse, ObjectChange, SentText
 
 _VERSION = re.compile(r"\bresourceVersion[\"']?: *[\"']?meshd-")
 NOT_DONE = 1
-MOST_TOLD = 5
+MOST_PROBLEMS = 5
 """Resources with a problem of their own in one output."""
 COLOURS = {"+": "32", "-": "31", "@": "36"}
 
@@ -66,44 +65,38 @@ def finish(answer: ChangeResponse, control: str, *, dry_run: bool, wait: bool, t
     if dry_run:
         problems = [change.problem for change in answer.changes if change.problem]
         for problem in problems:
-            print(f"meshd: {printable(problem)}", file=sys.stderr)
+            print_message(printable(problem))
         if problems or any(finding.level == "Error" for finding in findings):
-            print("meshd: the control plane would reject it", file=sys.stderr)
+            print_message("the control plane would reject it")
             raise typer.Exit(NOT_DONE)
     elif wait:
         wait_for_proxies(control, answer.version, timeout)
     elif any(change.action != "unchanged" for change in answer.changes):
-        print(f"meshd: version {answer.version}", file=sys.stderr)
+        print_message(f"version {answer.version}")
 
 
-def tell_if_rejected(changes: Sequence[ObjectChange], findings: Sequence[Finding]) -> None:
+def print_rejection(changes: Sequence[ObjectChange], findings: Sequence[Finding]) -> None:
     """Print why `meshd apply` would reject changes that a comparison shows."""
     problems = [change.problem for change in changes if change.problem and change.action != "unchanged"]
-    for problem in problems[:MOST_TOLD]:
-        print(f"meshd: {printable(problem)}", file=sys.stderr)
+    for problem in problems[:MOST_PROBLEMS]:
+        print_message(printable(problem))
     if problems:
-        more = len(problems) - MOST_TOLD
+        more = len(problems) - MOST_PROBLEMS
         others = f" (and of {more} more resources)" if more > 0 else ""
-        print(f"meshd: `meshd apply` would reject the files because of this{others}", file=sys.stderr)
+        print_message(f"`meshd apply` would reject the files because of this{others}")
     elif any(finding.level == "Error" for finding in findings):
-        print(
-            "meshd: `meshd apply` would reject the files because of these errors, unless you use --force",
-            file=sys.stderr,
-        )
+        print_message("`meshd apply` would reject the files because of these errors, unless you use --force")
 
 
-def tell_of_old_versions(texts: Sequence[SentText]) -> None:
+def warn_of_old_versions(texts: Sequence[SentText]) -> None:
     """Tell the user about files with the version that `meshd get` printed. It has changed, so they fit only once."""
     old = [text.name for text in texts if _VERSION.search(text.text)]
     if old:
-        names = ", ".join(printable(name) for name in old[:MOST_TOLD])
-        print(
-            f"meshd: before the next change, get the resources again or remove the old resourceVersion from {names}",
-            file=sys.stderr,
-        )
+        names = ", ".join(printable(name) for name in old[:MOST_PROBLEMS])
+        print_message(f"before the next change, get the resources again or remove the old resourceVersion from {names}")
 
 
-def check_some(answer: ChangeResponse, paths: Sequence[Path], exit_code: int = NOT_DONE) -> None:
+def check_not_empty(answer: ChangeResponse, paths: Sequence[Path], exit_code: int = NOT_DONE) -> None:
     """Reject input without any resource. Usually the file is the wrong one, or the program before a pipe has failed."""
     if not answer.changes and not answer.findings:
         from meshd.errors import StartError
@@ -111,10 +104,16 @@ def check_some(answer: ChangeResponse, paths: Sequence[Path], exit_code: int = N
         raise StartError(f"there is no resource in {', '.join(map(str, paths))}", exit_code=exit_code)
 
 
-def refuse(refused: Refused) -> None:
-    """Print why nothing was changed, beginning with the findings."""
-    show_findings(refused.findings)
-    raise refused
+def send_change(control: str, question: str, request: object) -> ChangeResponse:
+    """Send a change. If the control plane rejects it, print its findings before the error."""
+    from meshd.cli.config.client import Refused, ask
+    from meshd.protocol.messages.operator import ChangeResponse
+
+    try:
+        return ask(control, ChangeResponse, question, request)
+    except Refused as refused:
+        show_findings(refused.findings)
+        raise
 
 
 def wait_for_proxies(control: str, version: str, timeout: float) -> None:
@@ -124,17 +123,17 @@ def wait_for_proxies(control: str, version: str, timeout: float) -> None:
     found = wait(control, version, timeout)
     if found.done:
         proxies = "the only proxy runs" if found.proxies == 1 else f"all {found.proxies} proxies run"
-        said = proxies if found.proxies else "there is no proxy that could run"
-        print(f"meshd: {said} version {found.version}", file=sys.stderr)
+        subject = proxies if found.proxies else "there is no proxy that could run"
+        print_message(f"{subject} version {found.version}")
         return
     for each in found.waiting:
         print(f"{printable(each.name)} {each.status}{': ' if each.reason else ''}{printable(each.reason)}")
     if found.more:
         print(f"and {found.more} more")
     count = len(found.waiting) + found.more
-    said = f"{count} of {found.proxies} proxies {'does' if count == 1 else 'do'} not run"
-    said = said if count else "the control plane has not published"
-    print(f"meshd: {said} version {found.version}", file=sys.stderr)
+    subject = f"{count} of {found.proxies} proxies {'does' if count == 1 else 'do'} not run"
+    subject = subject if count else "the control plane has not published"
+    print_message(f"{subject} version {found.version}")
     raise typer.Exit(NOT_DONE)
 
 
@@ -195,8 +194,8 @@ def objects_of(words: Sequence[str], namespace: str) -> Wanted:
             found.setdefault(kind, []).append(name)
     else:
         found = {kind: list(words[1:]) for kind in words[0].split(",")}
-    said = {name.rpartition("/")[0] or namespace for names in found.values() for name in names}
-    if len(said) > 1:
+    namespaces = {name.rpartition("/")[0] or namespace for names in found.values() for name in names}
+    if len(namespaces) > 1:
         raise typer.BadParameter("name resources of only one namespace", param_hint="NAME")
     plain = {kind: [name.rpartition("/")[2] for name in names] for kind, names in found.items()}
-    return Wanted(plain, said.pop() if said else namespace)
+    return Wanted(plain, namespaces.pop() if namespaces else namespace)

@@ -1,1 +1,1 @@
-"""``meshd explain`` and ``meshd describe``."""
+"""``meshd explain``."""

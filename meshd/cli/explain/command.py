@@ -1,32 +1,28 @@
-"""``meshd explain`` and ``meshd describe``: commands that explain what the configuration does."""
+"""``meshd explain``: its flags and its output."""
 
 from __future__ import annotations
 
 import json
-import shutil
 import sys
-import time
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any, NamedTuple
 
 import typer
 
-from meshd.cli.options import parsers, shared
+from meshd.cli.options import parsers
 from meshd.cli.options.shared import grouped
-from meshd.cli.output import OutputOption, coloured, emit_data, output_format
+from meshd.cli.output import coloured, emit_data, output_format, print_message
 
 if TYPE_CHECKING:
     from meshd.analysis.explain.request import ExplainRequest
 
 
-# ``meshd explain``.
-
 NOT_SERVED = 3
 METHODS = frozenset({"GET", "HEAD", "POST", "PUT", "PATCH", "DELETE", "OPTIONS", "CONNECT", "TRACE"})
 
 
-class Whither(NamedTuple):
+class TargetFlags(NamedTuple):
     """The request to explain."""
 
     method: Annotated[
@@ -42,7 +38,7 @@ class Whither(NamedTuple):
     ] = ""
 
     def request(self) -> dict[str, Any]:
-        """The same as ``Question`` needs it. The method is optional, may come second, and may be in lower case."""
+        """The method and the URL for ``ExplainRequest.of``. The method is optional, may come second, and may be in lower case."""
         words = [word for word in (self.method, self.url) if word]
         method = next((word for word in words if word.upper() in METHODS), "")
         if method:
@@ -52,7 +48,7 @@ class Whither(NamedTuple):
         return {"method": method.upper() or "GET", "url": "".join(words)}
 
 
-class Deciding(NamedTuple):
+class SourceFlags(NamedTuple):
     """The source of the configuration."""
 
     file: Annotated[
@@ -77,7 +73,7 @@ class Deciding(NamedTuple):
     ] = ""
 
 
-class Call(NamedTuple):
+class CallFlags(NamedTuple):
     """The caller, the proxy, and the details of the connection that the URL does not define."""
 
     sender: Annotated[
@@ -149,8 +145,8 @@ class Call(NamedTuple):
     ] = ""
     client: Annotated[str, typer.Option("--client", metavar="IP", help="The IP address of the client.")] = ""
 
-    def said(self) -> dict[str, Any]:
-        """The same as ``Question`` needs it."""
+    def values(self) -> dict[str, Any]:
+        """The flags that are set, for ``ExplainRequest.of``."""
         flags = {
             "from": self.sender,
             "through": self.through,
@@ -176,7 +172,7 @@ def optional_format(text: str) -> str:
     return output_format(text) if text else ""
 
 
-class More(NamedTuple):
+class OutputFlags(NamedTuple):
     """Several requests in one run, and the output."""
 
     calls: Annotated[
@@ -204,7 +200,7 @@ class More(NamedTuple):
 
 
 @grouped
-def explain(*, whither: Whither, deciding: Deciding, call: Call, more: More) -> None:
+def explain(*, target: TargetFlags, source: SourceFlags, call: CallFlags, options: OutputFlags) -> None:
     """Explain what the mesh does with a request, rule by rule. It sends no traffic.
 
     It runs the same code that routes and authorizes requests in a proxy. Exit code 0: the request is served; 3: it is
@@ -212,59 +208,64 @@ def explain(*, whither: Whither, deciding: Deciding, call: Call, more: More) -> 
 
     Example: meshd explain GET http://reviews:9080/ --file mesh/ --from default/productpage -H 'end-user: jason'
     """
-    request, flags = whither.request(), call.said()
-    form = more.output or ("json" if more.calls else "table")
-    check(deciding, more, request["url"])
-    place = parsers.asked_control(deciding.control)
+    request, flags = target.request(), call.values()
+    output_type = options.output or ("json" if options.calls else "table")
+    check(source, options, request["url"])
+    place = parsers.asked_control(source.control)
     from meshd.analysis.explain.request import InvalidRequestSpec
     from meshd.cli.explain.requests import question, questions
 
     try:
-        asked = questions(more.calls, flags) if more.calls else (question({**flags, **request}),)
-        texts = {"verbose": more.verbose, "colour": coloured(sys.stdout)} if form == "table" else None
-        files = deciding.file
-        answers = from_files(asked, files, more, texts) if files else from_control(asked, place, texts)
+        requests = questions(options.calls, flags) if options.calls else (question({**flags, **request}),)
+        texts = {"verbose": options.verbose, "colour": coloured(sys.stdout)} if output_type == "table" else None
+        files = source.file
+        if files:
+            answers: Iterable[dict[str, Any]] = from_files(requests, files, options, texts)
+        else:
+            from meshd.cli.explain.remote import ask
+
+            answers = ask(place, requests, texts)
         served = True
         for number, answer in enumerate(answers):
             served = served and answer["served"]
-            show(answer, form, first=not number, several=more.calls is not None)
+            show(answer, output_type, first=not number, several=options.calls is not None)
     except InvalidRequestSpec as error:
         raise typer.BadParameter(error.message) from error
     if not served:
         raise typer.Exit(NOT_SERVED)
 
 
-def check(deciding: Deciding, more: More, url: str) -> None:
+def check(source: SourceFlags, options: OutputFlags, url: str) -> None:
     """Reject combinations of flags that are not valid."""
-    if (more.calls is None) == (not url):
+    if (options.calls is None) == (not url):
         raise typer.BadParameter("give METHOD and URL, or --calls FILE", param_hint="URL")
-    if deciding.file and deciding.control:
+    if source.file and source.control:
         raise typer.BadParameter("give --file or --control, not both", param_hint="--file")
-    if not deciding.file and (more.mesh_config or more.mesh_networks):
+    if not source.file and (options.mesh_config or options.mesh_networks):
         raise typer.BadParameter("--mesh-config and --mesh-networks need --file: a control plane has its own")
 
 
 def from_files(
-    asked: tuple[ExplainRequest, ...], config: Sequence[Path], more: More, texts: dict[str, bool] | None
+    requests: tuple[ExplainRequest, ...], paths: Sequence[Path], options: OutputFlags, texts: dict[str, bool] | None
 ) -> Iterator[dict[str, Any]]:
     """Answer from files. Resources that are not valid are listed on stderr."""
     from meshd.analysis.explain.hops import explain as explain_call
     from meshd.cli.explain.local import load_mesh_configuration, relevant_findings
     from meshd.config.kinds.problems import Level
 
-    world, findings = load_mesh_configuration(config, more.mesh_config, more.mesh_networks)
-    said: set[str] = set()
+    configuration, findings = load_mesh_configuration(paths, options.mesh_config, options.mesh_networks)
+    printed: set[str] = set()
     for finding in findings:
         if finding.level is Level.ERROR:
-            print(f"meshd: ignored: {finding}", file=sys.stderr)
-    if not world.documents:
-        print(f"meshd: there is no configuration in {', '.join(map(str, config))}: the mesh is empty", file=sys.stderr)
-    for question in asked:
-        found = explain_call(world, question)
-        for finding in relevant_findings(findings, found, world):
-            if str(finding) not in said:
-                print(f"meshd: {finding}", file=sys.stderr)
-                said.add(str(finding))
+            print_message(f"ignored: {finding}")
+    if not configuration.documents:
+        print_message(f"there is no configuration in {', '.join(map(str, paths))}: the mesh is empty")
+    for question in requests:
+        found = explain_call(configuration, question)
+        for finding in relevant_findings(findings, found, configuration):
+            if str(finding) not in printed:
+                print_message(str(finding))
+                printed.add(str(finding))
         answer = {"served": found.served, "explanation": found.to_json(), "text": None}
         if texts is not None:
             from meshd.analysis.explain.text import explanation_text
@@ -273,81 +274,13 @@ def from_files(
         yield answer
 
 
-def from_control(asked: tuple[ExplainRequest, ...], place: str, texts: dict[str, bool] | None) -> list[dict[str, Any]]:
-    """Answer from a running control plane. Without an address, it is this user's own on this machine."""
-    from meshd.cli.explain.remote import ask
-
-    return ask(place, asked, texts)
-
-
-def show(answer: dict[str, Any], form: str, *, first: bool, several: bool) -> None:
+def show(answer: dict[str, Any], output_type: str, *, first: bool, several: bool) -> None:
     """Print one answer."""
-    if form == "table":
+    if output_type == "table":
         print(answer["text"] if first else f"\n{answer['text']}")
-    elif form == "yaml":
+    elif output_type == "yaml":
         if several:
             print("---")
         emit_data("yaml", answer["explanation"])
     else:
         print(json.dumps(answer["explanation"], indent=None if several else 2))
-
-
-# ``meshd describe``.
-
-KINDS = frozenset({"service", "svc", "services", "pod", "po", "pods", "workload"})
-"""The words ``service`` and ``pod``, which istioctl and kubectl need before a name. Here they are optional."""
-
-
-NameArgument = Annotated[
-    str,
-    typer.Argument(
-        metavar="SERVICE|WORKLOAD",
-        help="A service: reviews, reviews.default or its full host name. Or a workload, as default/reviews-v1, or the name of a proxy.",
-        show_default=False,
-    ),
-]
-
-
-def describe(
-    name: NameArgument,
-    paths: Annotated[
-        list[Path] | None,
-        typer.Argument(
-            metavar="[PATH]...",
-            help="Files and directories of YAML; `-` is standard input. Without them the control plane is used.",
-            show_default=False,
-        ),
-    ] = None,
-    file: shared.FilesOption = None,
-    namespace: shared.NamespaceOption = "default",
-    control: shared.AskedControlOption = "",
-    output: OutputOption = "table",
-) -> None:
-    """Show the configuration of a service or workload on one page.
-
-    The page has its ports and workloads, the routes of its requests with file and line, subsets, mutual TLS,
-    authorization policies in their order, and findings. Important problems come first, such as a policy that denies
-    all requests, or a subset without workloads. A running control plane adds the state of the proxies and the
-    endpoints that they have ejected.
-    """
-    if name in KINDS and paths and len(paths) == 1 and not paths[0].exists():
-        # istioctl needs the word ``service``: `describe service reviews`.
-        name, paths = str(paths[0]), None
-    kind, slash, bare = name.partition("/")
-    if slash and kind in KINDS:
-        name = bare
-    paths = [*(file or ()), *(paths or ())]
-    if paths and control:
-        raise typer.BadParameter("give PATH or --control, not both", param_hint="--control")
-    from meshd.analysis.describe.format import description_text
-    from meshd.cli.explain.remote import describe_from_control_plane, describe_from_files
-
-    found = (
-        describe_from_files(name, namespace, paths) if paths else describe_from_control_plane(name, namespace, control)
-    )
-    if output != "table":
-        emit_data(output, found.to_json())
-        return
-    now = time.time()  # noqa: TID251 - a one-shot command is its own composition root
-    for line in description_text(found, min(shutil.get_terminal_size().columns, 100), now):
-        print(line)

@@ -36,7 +36,9 @@ def load_mesh_configuration(
     return MeshConfiguration.of(with_lists(loaded.documents)), loaded.findings
 
 
-def relevant_findings(findings: Iterable[Finding], explanation: Explanation, world: MeshConfiguration) -> list[Finding]:
+def relevant_findings(
+    findings: Iterable[Finding], explanation: Explanation, config: MeshConfiguration
+) -> list[Finding]:
     """Findings about unsupported parts that could change this explanation. The proxy ignores these parts.
 
     They are in the resources that the explanation names, and in whole resources for its workloads.
@@ -48,17 +50,17 @@ def relevant_findings(findings: Iterable[Finding], explanation: Explanation, wor
         each
         for each in findings
         if (each.code in WITHOUT_EFFECT and each.resource and each.resource in named)
-        or (each.code == KIND_NOT_SUPPORTED and any(_is_for(world, each.resource, scope) for scope in scopes))
+        or (each.code == KIND_NOT_SUPPORTED and any(_is_for(config, each.resource, scope) for scope in scopes))
     ]
 
 
-def _is_for(world: MeshConfiguration, resource: str, scope: ProxyAttributes) -> bool:
+def _is_for(config: MeshConfiguration, resource: str, scope: ProxyAttributes) -> bool:
     """Whether a resource selects a proxy's workload, in its namespace or from the root namespace."""
-    document = world.places.document(resource)
+    document = config.places.document(resource)
     selector = selector_of(document) if document is not None else None
     return (
         document is not None
         and selector is not None
-        and document.namespace in {scope.namespace, world.mesh.root_namespace}
+        and document.namespace in {scope.namespace, config.mesh.root_namespace}
         and selects(selector.items(), dict(scope.labels))
     )

@@ -9,16 +9,16 @@ from typing import Any
 from meshd.analysis.explain.request import ExplainRequest, InvalidRequestSpec
 
 MOST_CALLS = 10_000
-WHO = frozenset({"from", "through", "mode"})
+PROXY_FLAGS = frozenset({"from", "through", "mode"})
 
 
-def question(said: Mapping[str, Any]) -> ExplainRequest:
+def question(values: Mapping[str, Any]) -> ExplainRequest:
     """A request from flags.
 
     Raises:
         InvalidRequestSpec: it is not valid.
     """
-    found = ExplainRequest.of(said)
+    found = ExplainRequest.of(values)
     found.call()
     return found
 
@@ -52,13 +52,13 @@ def questions(file: Path, flags: Mapping[str, Any]) -> tuple[ExplainRequest, ...
     return tuple(_of_file(each, flags, f"{file}: call {number}") for number, each in enumerate(found))
 
 
-def _of_file(said: Any, flags: Mapping[str, Any], where: str) -> ExplainRequest:
-    if not isinstance(said, dict):
-        raise InvalidRequestSpec(f"{where}: expected a mapping with a url, found {said!r}")
+def _of_file(values: Any, flags: Mapping[str, Any], where: str) -> ExplainRequest:
+    if not isinstance(values, dict):
+        raise InvalidRequestSpec(f"{where}: expected a mapping with a url, found {values!r}")
     # The selection of the proxy is one unit: a request that sets a part of it replaces all of it.
-    own = WHO.intersection(said)
-    kept = {key: value for key, value in flags.items() if not (own and key in WHO)}
+    own = PROXY_FLAGS.intersection(values)
+    kept = {key: value for key, value in flags.items() if not (own and key in PROXY_FLAGS)}
     try:
-        return question({**kept, **said})
+        return question({**kept, **values})
     except InvalidRequestSpec as error:
         raise InvalidRequestSpec(f"{where}: {error.message}") from error

@@ -28,7 +28,7 @@ def with_lists(documents: Iterable[Document]) -> tuple[Document, ...]:
 
 
 def _with_list(document: Document) -> Document:
-    path = _beside(document)
+    path = _list_file(document)
     if path is None:
         return document
     try:
@@ -42,7 +42,7 @@ def _with_list(document: Document) -> Document:
 def findings_of_lists(documents: Iterable[Document]) -> Iterator[Finding]:
     """The problems of such files."""
     for document in documents:
-        path = _beside(document)
+        path = _list_file(document)
         if path is not None:
             try:
                 _read(path, document.resource)
@@ -51,19 +51,19 @@ def findings_of_lists(documents: Iterable[Document]) -> Iterator[Finding]:
                 yield Finding(NOT_LOADED, Level.ERROR, message, str(document.key), Origin(str(path)))
 
 
-def _beside(document: Document) -> Path | None:
-    said = document.resource
-    if not isinstance(said, AccessList) or not said.file or not document.origin.line:
+def _list_file(document: Document) -> Path | None:
+    access_list = document.resource
+    if not isinstance(access_list, AccessList) or not access_list.file or not document.origin.line:
         return None
-    path = Path(document.origin.file).parent / said.file
+    path = Path(document.origin.file).parent / access_list.file
     return path if path.is_file() else None
 
 
-def _read(path: Path, said: AccessList) -> bytes:
+def _read(path: Path, access_list: AccessList) -> bytes:
     try:
         with path.open("rb") as file:
             data = file.read(LARGEST + 1)
     except OSError as error:
         raise ConfigError(f"it cannot be read: {(error.strerror or str(error)).lower()}") from error
-    run_all_steps(read_list(data, kind_of(said.by)))
+    run_all_steps(read_list(data, kind_of(access_list.by)))
     return data

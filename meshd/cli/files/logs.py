@@ -100,7 +100,7 @@ def _skip_line(text: io.TextIOBase, place: str) -> None:
 def _size(stream: BinaryIO) -> int:
     """The size of a regular file, else 0."""
     try:
-        facts = os.fstat(stream.fileno())
+        status = os.fstat(stream.fileno())
     except OSError:
         return 0
-    return facts.st_size if stat.S_ISREG(facts.st_mode) else 0
+    return status.st_size if stat.S_ISREG(status.st_mode) else 0

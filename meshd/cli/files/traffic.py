@@ -46,14 +46,14 @@ def compare_with_files(
     """
     before, new = (read_documents(each, namespace) for each in (current, paths))
     after = MeshConfiguration.of({each.key: each for each in (*before, *new)}.values())
-    world = MeshConfiguration.of(before)
-    headers = frozenset(ComparedParts.of(world.mesh, after.mesh).headers)
+    config = MeshConfiguration.of(before)
+    headers = frozenset(ComparedParts.of(config.mesh, after.mesh).headers)
     with ProgressLine() as progress:
-        traffic = RecordedTraffic.of([record], world, progress.show, headers)
-        after.trust_domain = world.trust_domain
-        comparison = compare(world, after, traffic.calls, progress=progress.evaluated)
-    changed = ChangedResources.between(world.documents, after.documents, world.mesh.root_namespace)
-    hosts = [host for host in sorted(traffic.gaps.services) if changed.may_affect(CallKind(host, 0), world.mesh)]
+        traffic = RecordedTraffic.of([record], config, progress.show, headers)
+        after.trust_domain = config.trust_domain
+        comparison = compare(config, after, traffic.calls, progress=progress.evaluated)
+    changed = ChangedResources.between(config.documents, after.documents, config.mesh.root_namespace)
+    hosts = [host for host in sorted(traffic.gaps.services) if changed.may_affect(CallKind(host, 0), config.mesh)]
     missing = f"the change may affect {some(map(short_service, hosts))}, but the log is not from their own sidecars"
     return comparison, (*traffic.notes, *([missing] if hosts else ()))
 
@@ -71,7 +71,7 @@ class RecordedTraffic:
     def of(
         cls,
         files: Sequence[Path],
-        world: MeshConfiguration,
+        config: MeshConfiguration,
         progress: Callable[[str], None],
         headers: frozenset[str] | None = None,
     ) -> RecordedTraffic:
@@ -79,15 +79,15 @@ class RecordedTraffic:
 
         Args:
             files: The files; ``-`` is standard input.
-            world: The configuration with the services and workloads. It gets the trust domain of the calls.
+            config: The configuration with the services and workloads. It gets the trust domain of the calls.
             progress: Gets messages about the progress.
             headers: For a comparison, the headers that rules compare. None for a proposal.
 
         Raises:
             StartError: A file cannot be read, or there are no usable calls (exit code 65).
         """
-        world.trust_domain = world.mesh.config.trustDomain or world.trust_domain
-        reader = AccessLogReader(world, headers or frozenset(), fold_names=headers is None)
+        config.trust_domain = config.mesh.config.trustDomain or config.trust_domain
+        reader = AccessLogReader(config, headers or frozenset(), fold_names=headers is None)
         recorded: list[RecordedCalls] = []
         for file in dict.fromkeys(files):
             try:
@@ -103,7 +103,7 @@ class RecordedTraffic:
             raise StartError("; ".join(("no line of the logs can be used", *notes)), exit_code=UNUSABLE)
         # Files need not contain the trust domain of the mesh.
         domains = Counter(domain for each in calls if (domain := each.kind.caller.partition("/")[0]))
-        world.trust_domain = next((domain for domain, _ in domains.most_common(1)), world.trust_domain)
+        config.trust_domain = next((domain for domain, _ in domains.most_common(1)), config.trust_domain)
         if recorded:
             # A record has the calls of the whole mesh.
             return cls(calls, notes)

@@ -36,11 +36,11 @@ def _texts(path: Path) -> Iterator[SentText]:
     # Hidden files are ignored, as in a store.
     for file in sorted(path.rglob("*")):
         hidden = any(part.startswith(".") for part in file.relative_to(path).parts)
-        if file.suffix in SUFFIXES and not hidden and file.is_file() and not _lies_beside(file):
+        if file.suffix in SUFFIXES and not hidden and file.is_file() and not _is_other_file(file):
             yield SentText(str(file), _decoded(_read(file), str(file)), named=False)
 
 
-def _lies_beside(file: Path) -> bool:
+def _is_other_file(file: Path) -> bool:
     """Whether to ignore a file of a directory that is not configuration.
 
     Small ones are left to the control plane.

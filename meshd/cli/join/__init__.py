@@ -1,1 +1,1 @@
-"""``meshd token`` and ``meshd join``."""
+"""``meshd join``."""

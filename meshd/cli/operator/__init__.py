@@ -1,1 +1,1 @@
-"""The commands for the credentials of operators."""
+"""``meshd operator``."""

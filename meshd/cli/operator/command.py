@@ -1,21 +1,15 @@
-"""``meshd operator``, ``login`` and ``logout``: commands for the credentials of operators."""
+"""``meshd operator``: its flags and its output."""
 
 from __future__ import annotations
 
-import getpass
-import sys
-import warnings
-from pathlib import Path
 from typing import Annotated
 
 import typer
 
-from meshd.cli.join.command import StateOption, warn_if_local, when
-from meshd.cli.options import parsers, shared
-from meshd.cli.output import OutputOption, emit, emit_data
-from meshd.errors import StartError
-
-# ``meshd operator``.
+from meshd.cli.clock import format_time
+from meshd.cli.options import parsers
+from meshd.cli.options.state import StateOption, warn_if_local
+from meshd.cli.output import OutputOption, emit, emit_data, print_message
 
 app = typer.Typer(
     no_args_is_help=True,
@@ -65,18 +59,15 @@ def add(
     """
     from meshd.cli.operator.credentials import add_operator
 
-    made = add_operator(state, name, role, ttl)
+    created = add_operator(state, name, role, ttl)
     if output == "table":
-        print(
-            f"meshd: {name} is {role} until {when(made['expires'])}. Run this on the operator's machine:",
-            file=sys.stderr,
-        )
-        print(f"meshd: meshd login {made['url']} --ca-hash {made['ca_hash']}", file=sys.stderr)
-        warn_if_local(made["url"])
-        print("meshd: and enter this credential:", file=sys.stderr)
-        print(made["credential"])
+        print_message(f"{name} is {role} until {format_time(created['expires'])}. Run this on the operator's machine:")
+        print_message(f"meshd login {created['url']} --ca-hash {created['ca_hash']}")
+        warn_if_local(created["url"])
+        print_message("and enter this credential:")
+        print(created["credential"])
     else:
-        emit_data(output, made)
+        emit_data(output, created)
 
 
 @app.command("list")
@@ -86,7 +77,7 @@ def list_(state: StateOption = None, output: OutputOption = "table") -> None:
 
     rows = list_operators(state)
     if output == "table":
-        rows = [row | {"expires": when(row["expires"])} for row in rows]
+        rows = [row | {"expires": format_time(row["expires"])} for row in rows]
     emit(
         output,
         ("name", "role", "expires", "state"),
@@ -104,96 +95,4 @@ def remove(
     from meshd.cli.operator.credentials import remove_operator
 
     remove_operator(state, name)
-    print(f"meshd: {name} is no longer an operator", file=sys.stderr)
-
-
-# ``meshd login``.
-
-CredentialOption = Annotated[
-    Path | None,
-    typer.Option(
-        "--credential-file",
-        metavar="FILE",
-        help="The file with the credential; `-` is standard input.",
-        show_default="asked for",
-    ),
-]
-
-
-def login(
-    url: Annotated[
-        str,
-        typer.Argument(parser=parsers.control_url, metavar="URL", help="The control plane: https://HOST:15012."),
-    ],
-    ca_hash: shared.CaHashOption = "",
-    trust_bundle: shared.TrustBundleOption = None,
-    credential_file: CredentialOption = None,
-) -> None:
-    """Log in to a control plane on another machine.
-
-    `meshd operator add` creates the credential on the control plane's machine. After the login, `proxy-status`,
-    `explain`, `analyze`, `forget` and the commands that change the configuration, such as `apply`, use that control
-    plane. A control plane of yours on this machine and the flag --control take precedence. `token` and `cert ban` use
-    it only with --control.
-
-    On the control plane's machine, you need no login if systemd runs it: write `sudo` before the commands.
-    """
-    from meshd.app.pem import read_pem
-    from meshd.cli.operator.credentials import log_in
-
-    if not ca_hash and trust_bundle is None:
-        raise typer.BadParameter(
-            "give --ca-hash or --trust-bundle, so that meshd can verify the control plane", param_hint="--ca-hash"
-        )
-    shared.control_access(url, "", None, None, ca_hash)
-    try:
-        roots = read_pem(trust_bundle) if trust_bundle is not None else ""
-    except OSError as error:
-        raise typer.BadParameter(f"{trust_bundle}: {error.strerror}", param_hint="--trust-bundle") from error
-    if credential_file is None:
-        credential = _ask()
-    elif str(credential_file) == "-":
-        credential = sys.stdin.read(4096)
-    else:
-        credential = parsers.read(credential_file)
-    operator = log_in(url, credential, ca_hash=ca_hash, roots=roots)
-    print(f"meshd: {operator.name} is {operator.role} at {url}", file=sys.stderr)
-
-
-def _ask() -> str:
-    """Read the credential from the terminal without echo, or else the first line of standard input."""
-    with warnings.catch_warnings():
-        warnings.simplefilter("error", getpass.GetPassWarning)
-        try:
-            return getpass.getpass("Credential: ")
-        except getpass.GetPassWarning:
-            found = sys.stdin.readline().strip()
-        except EOFError:
-            found = ""
-    if not found:
-        raise typer.BadParameter(
-            "there is no terminal to enter the credential: give a file", param_hint="--credential-file"
-        )
-    return found
-
-
-# ``meshd logout``.
-
-
-def logout(
-    url: Annotated[
-        str,
-        typer.Argument(
-            parser=parsers.control_url,
-            metavar="URL",
-            help="The control plane.",
-            show_default="the one of the last login",
-        ),
-    ] = "",
-) -> None:
-    """Delete the stored credential for a control plane."""
-    from meshd.cli.clients.control import log_out
-
-    if not log_out(url):
-        raise StartError("you are not logged in", exit_code=1)
-    print("meshd: forgotten", file=sys.stderr)
+    print_message(f"{name} is no longer an operator")

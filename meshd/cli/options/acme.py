@@ -35,7 +35,7 @@ def directory(text: str) -> str:
     return text
 
 
-class AcmeOptions(NamedTuple):
+class AcmeFlags(NamedTuple):
     """The options of ``--acme``."""
 
     acme: Annotated[
@@ -87,7 +87,7 @@ class AcmeOptions(NamedTuple):
     ] = None
 
     def settings(self) -> AcmeSettings | None:
-        """The same settings for the modes; None without ``--acme``."""
+        """The settings of these flags; None without ``--acme``."""
         if not self.acme:
             if self.acme_ca_file or self.acme_eab_kid or self.acme_eab_key_file or self.acme_directory != LETS_ENCRYPT:
                 raise typer.BadParameter("the options of ACME need --acme EMAIL", param_hint="--acme")

@@ -24,8 +24,7 @@ from meshd.app.limits import Setting
 from meshd.app.process.resources import AUTO
 from meshd.app.settings import DRAIN_TIMEOUT, ControlAccess, Listening, Logging, ProxySettings
 from meshd.cli.options import parsers
-
-# Flags that several commands share.
+from meshd.net.address import Address
 
 AdminOption = Annotated[
     Listening | None,
@@ -288,12 +287,27 @@ StateOption = Annotated[
 ]
 
 
+def input_paths(file: list[Path] | None, more: list[Path] | None) -> list[Path]:
+    """The paths of ``--file`` and of the arguments. At least one is needed."""
+    paths = [*(file or ()), *(more or ())]
+    if not paths:
+        raise typer.BadParameter("give a file, a directory, or `-`", param_hint="--file")
+    return paths
+
+
+def console_address(console: str, control: str) -> Address | None:
+    """The address of the console, if ``--console`` names it."""
+    if console and control:
+        raise typer.BadParameter("give --console or --control, not both", param_hint="--console")
+    return parsers.address(console) if console else None
+
+
 def logging_of(format: str, level: str, access_log: str = "off") -> Logging:
     """The logging flags as one value."""
     return Logging(format, level, access_log)
 
 
-class Reaching(NamedTuple):
+class ControlFlags(NamedTuple):
     """The control plane of a proxy, and the proof of identity for the first certificate."""
 
     control: ControlOption = ""
@@ -303,14 +317,14 @@ class Reaching(NamedTuple):
     ca_hash: CaHashOption = ""
 
     def access(self) -> ControlAccess:
-        """The same, checked against each other."""
+        """The access of these flags, checked against each other."""
         return control_access(*self)
 
 
 Settings = TypeVar("Settings", bound=ProxySettings)
 
 
-class Running(NamedTuple):
+class ProxyFlags(NamedTuple):
     """The flags that sidecars and gateways share."""
 
     state: StateOption = None
@@ -330,7 +344,7 @@ class Running(NamedTuple):
     log_format: LogFormatOption = "text"
     log_level: LogLevelOption = "info"
 
-    def told(self, settings: Settings) -> Settings:
+    def apply_to(self, settings: Settings) -> Settings:
         """The settings with the values of these flags."""
         for flag, given in (
             ("--adapters", self.adapters),
@@ -385,9 +399,6 @@ def control_access(url: str, token: str, token_file: Path | None, bundle: Path |
         ca_hash=ca_hash,
         token_file=token_file,
     )
-
-
-# Groups of related options, declared once and read as one value.
 
 
 def grouped(command: Callable[..., None]) -> Callable[..., None]:

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Annotated, NamedTuple
 import typer
 
 from meshd.cli.options import parsers
-from meshd.cli.output import emit_data
+from meshd.cli.output import emit_data, print_message
 from meshd.text import printable
 
 if TYPE_CHECKING:
@@ -74,39 +74,38 @@ CheckTrafficOption = Annotated[
 ]
 
 
-def check_traffic(asked: ChangeRequest, traffic: str, control: str) -> None:
+def check_traffic(request: ChangeRequest, traffic: str, control: str) -> None:
     """Print what a change would do to the calls of the last hours. Exit with 3 if calls would fail, unless forced."""
     seconds = recorded_seconds(traffic)
     from meshd.cli.clients.traffic import compare_with_mesh
 
-    found = compare_with_mesh(asked.texts, seconds, asked.namespace, control)
+    found = compare_with_mesh(request.texts, seconds, request.namespace, control)
     print(found.text, file=sys.stderr)
-    tell_notes(found.notes)
-    tell_silent(found.silent, MISSING)
-    if (found.failing or found.left_out) and not asked.force:
+    print_notes(found.notes)
+    print_silent(found.silent, MISSING)
+    if (found.failing or found.left_out) and not request.force:
         why = "calls would fail" if found.failing else "not all calls were evaluated"
-        print(f"meshd: nothing is applied, because {why}; use --force to apply it", file=sys.stderr)
+        print_message(f"nothing is applied, because {why}; use --force to apply it")
         raise typer.Exit(WOULD_FAIL)
 
 
-def tell_notes(notes: Sequence[str]) -> None:
+def print_notes(notes: Sequence[str]) -> None:
     """Tell the user what a result does not cover."""
     for note in notes:
-        print(f"meshd: {printable(note)}", file=sys.stderr)
+        print_message(printable(note))
 
 
-def tell_silent(hosts: Sequence[str], effect: str) -> None:
+def print_silent(hosts: Sequence[str], effect: str) -> None:
     """Tell the user about services whose calls are not recorded."""
     if hosts:
         more = f" and {len(hosts) - MOST_HOSTS} more" if len(hosts) > MOST_HOSTS else ""
-        print(
-            f"meshd: some proxies of {', '.join(hosts[:MOST_HOSTS])}{more} do not report their calls, because they have"
-            f" an Envoy or an older release: {effect}",
-            file=sys.stderr,
+        print_message(
+            f"some proxies of {', '.join(hosts[:MOST_HOSTS])}{more} do not report their calls, because they have"
+            f" an Envoy or an older release: {effect}"
         )
 
 
-class Compared(NamedTuple):
+class ComparisonFlags(NamedTuple):
     """The flags of a comparison."""
 
     paths: Sequence[Path]
@@ -116,7 +115,7 @@ class Compared(NamedTuple):
     output: str
 
 
-def show_effect_on_traffic(flags: Compared, traffic: str, current: Sequence[Path] | None) -> None:
+def show_effect_on_traffic(flags: ComparisonFlags, traffic: str, current: Sequence[Path] | None) -> None:
     """Print what new resources would do to recorded calls. Exit with 3 if calls that succeed now would fail."""
     if not traffic:
         raise typer.BadParameter("--current and --output need --traffic", param_hint="--traffic")
@@ -128,8 +127,8 @@ def show_effect_on_traffic(flags: Compared, traffic: str, current: Sequence[Path
         from meshd.cli.files.upload import texts_of
 
         found = compare_with_mesh(texts_of(flags.paths), record, flags.namespace, flags.control)
-        tell_notes(found.notes)
-        tell_silent(found.silent, MISSING)
+        print_notes(found.notes)
+        print_silent(found.silent, MISSING)
         show(found.text, json.loads(found.data), flags.output, failing=found.failing)
         return
     if not current:
@@ -138,7 +137,7 @@ def show_effect_on_traffic(flags: Compared, traffic: str, current: Sequence[Path
     from meshd.cli.files.traffic import compare_with_files
 
     comparison, notes = compare_with_files(flags.paths, current, record, flags.namespace)
-    tell_notes(notes)
+    print_notes(notes)
     text = "\n".join(comparison_text(comparison))
     show(text, comparison_to_json(comparison, notes), flags.output, failing=comparison.failing)
 

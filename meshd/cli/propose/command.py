@@ -3,15 +3,14 @@
 from __future__ import annotations
 
 import json
-import sys
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated
 
 import typer
 
 from meshd.cli.options import shared
-from meshd.cli.options.traffic import MISSING, recorded, recorded_seconds, show, tell_notes, tell_silent
-from meshd.cli.output import OutputOption
+from meshd.cli.options.traffic import MISSING, print_notes, print_silent, recorded, recorded_seconds, show
+from meshd.cli.output import OutputOption, print_message
 from meshd.text import printable
 
 if TYPE_CHECKING:
@@ -84,7 +83,7 @@ def policies(
     if dry_run:
         from meshd.cli.propose.rollout import apply_in_dry_run
 
-        tell_changes(apply_in_dry_run(text, control))
+        print_changes(apply_in_dry_run(text, control))
 
 
 @app.command()
@@ -146,9 +145,9 @@ def print_proposal(kind: str, name: str, file: list[Path] | None, records: tuple
 
         answer = propose_from_mesh(kind, name, since, control)
         print(answer.text, end="", flush=True)
-        tell_notes(answer.notes)
-        tell_outside(answer.outside)
-        tell_silent(answer.silent, "the proposal is incomplete, and has no policy that refuses their calls")
+        print_notes(answer.notes)
+        print_outside(answer.outside)
+        print_silent(answer.silent, "the proposal is incomplete, and has no policy that refuses their calls")
         return answer.text
     if not file:
         raise typer.BadParameter("give the files with the services and workloads", param_hint="--file")
@@ -158,21 +157,21 @@ def print_proposal(kind: str, name: str, file: list[Path] | None, records: tuple
 
     found = propose_from_files(kind, name, file, [*([since] if isinstance(since, Path) else ()), *logs])
     print(found.text, end="", flush=True)
-    tell_notes(found.notes)
-    tell_outside(found.outside)
+    print_notes(found.notes)
+    print_outside(found.outside)
     return found.text
 
 
-def tell_changes(answer: ChangeResponse) -> None:
+def print_changes(answer: ChangeResponse) -> None:
     """Tell the user about the changed policies."""
     for change in answer.changes:
-        print(f"meshd: {printable(change.object)} {change.action}", file=sys.stderr)
+        print_message(f"{printable(change.object)} {change.action}")
 
 
-def tell_outside(calls: int) -> None:
+def print_outside(calls: int) -> None:
     """Tell the user about calls that need no policy."""
     if calls:
-        print(f"meshd: {calls} calls went to services without known workloads, and need no policy", file=sys.stderr)
+        print_message(f"{calls} calls went to services without known workloads, and need no policy")
 
 
 @app.command()
@@ -198,7 +197,7 @@ def record(
     for line in found.lines:
         print(line)
     if found.left_out:
-        tell_notes([f"the record was full, so {found.left_out:,} kinds of old calls are missing"])
+        print_notes([f"the record was full, so {found.left_out:,} kinds of old calls are missing"])
 
 
 @app.command()
@@ -210,8 +209,8 @@ def status(output: OutputOption = "table", control: shared.AskedControlOption = 
     from meshd.cli.propose.rollout import refused_since
 
     found = refused_since(control)
-    tell_notes(found.notes)
-    tell_silent(found.silent, MISSING)
+    print_notes(found.notes)
+    print_silent(found.silent, MISSING)
     text = f"{found.text}\nTo enforce the policies: meshd propose enforce"
     show(text, json.loads(found.data), output, failing=found.failing)
 
@@ -219,6 +218,6 @@ def status(output: OutputOption = "table", control: shared.AskedControlOption = 
 @app.command()
 def enforce(control: shared.AskedControlOption = "") -> None:
     """Enforce the policies in dry run: from now on they refuse calls. `meshd rollback` undoes it."""
-    from meshd.cli.propose.rollout import enforce as apply_policies
+    from meshd.cli.propose.rollout import enforce_policies
 
-    tell_changes(apply_policies(control))
+    print_changes(enforce_policies(control))

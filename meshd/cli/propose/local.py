@@ -19,7 +19,7 @@ def propose_from_files(kind: str, name: str, paths: Sequence[Path], records: Seq
     """A proposal for recorded calls.
 
     Args:
-        kind: As for ``all_proposals.propose``.
+        kind: ``policies``, ``sidecars``, ``timeouts`` or ``outlier-detection``.
         name: A service or a namespace; "" for the whole mesh.
         paths: The files with services and workloads.
         records: Recorded calls and access logs.
@@ -27,12 +27,12 @@ def propose_from_files(kind: str, name: str, paths: Sequence[Path], records: Seq
     Raises:
         StartError: A file is not usable, or there are no calls (exit code 65).
     """
-    world = MeshConfiguration.of(read_documents(paths, "default"))
+    config = MeshConfiguration.of(read_documents(paths, "default"))
     with ProgressLine() as progress:
-        traffic = RecordedTraffic.of(records, world, progress.show)
+        traffic = RecordedTraffic.of(records, config, progress.show)
         simulation = Simulation(progress=progress.evaluated)
         try:
-            proposal = propose(kind, world, traffic.calls, name, traffic.gaps, simulation=simulation)
+            proposal = propose(kind, config, traffic.calls, name, traffic.gaps, simulation=simulation)
         except ConfigError as error:
             raise StartError("; ".join((str(error), *traffic.notes)), exit_code=UNUSABLE) from error
     count = sum(each.count for each in traffic.calls if each.kind.gateway)

@@ -1,15 +1,15 @@
-"""``meshd propose --dry-run``, ``status`` and ``enforce``: tries proposed policies in the mesh before they refuse calls."""
+"""``meshd propose --dry-run``, ``status`` and ``enforce_policies``: tries proposed policies in the mesh before they refuse calls."""
 
 from __future__ import annotations
 
 import json
-import time
 from collections.abc import Iterable
 from typing import Any, Final
 
 import yaml
 
 from meshd.cli.clients.traffic import evaluate
+from meshd.cli.clock import wall_clock
 from meshd.cli.config.client import ask, find
 from meshd.errors import StartError
 from meshd.protocol.messages.evaluation import TrafficRequest, TrafficResponse
@@ -34,7 +34,7 @@ def apply_in_dry_run(text: str, control: str) -> ChangeResponse:
     Raises:
         StartError: the mesh has another policy with the same name, or the control plane rejects the change.
     """
-    now = str(int(time.time()))  # noqa: TID251 - a one-shot command is its own composition root
+    now = str(int(wall_clock()))
     policies: list[Resource] = list(yaml.safe_load_all(text))
     present = find(control, {KIND: []}, "", "", texts=True)
     others = {f"{row.namespace}/{row.name}" for row in present} - {_name(each) for each in _in_dry_run(present)}
@@ -58,23 +58,23 @@ def refused_since(control: str) -> TrafficResponse:
     Raises:
         StartError: there are no such policies, or no calls.
     """
-    policies = _some(control)
+    policies = _dry_run_policies(control)
     begin = min(int(each["metadata"]["annotations"][PROPOSED]) for each in policies)
-    now = time.time()  # noqa: TID251 - a one-shot command is its own composition root
+    now = wall_clock()
     files = (SentText(NAME, _text(map(_enforced, policies))),)
     return evaluate(TrafficRequest(max(1, int(now - begin)), files), control)
 
 
-def enforce(control: str) -> ChangeResponse:
+def enforce_policies(control: str) -> ChangeResponse:
     """Let the policies in dry run refuse calls.
 
     Raises:
         StartError: there are no such policies, or the control plane rejects the change.
     """
-    return _apply(map(_enforced, _some(control)), control)
+    return _apply(map(_enforced, _dry_run_policies(control)), control)
 
 
-def _some(control: str) -> list[Resource]:
+def _dry_run_policies(control: str) -> list[Resource]:
     policies = _in_dry_run(find(control, {KIND: []}, "", "", texts=True))
     if not policies:
         raise StartError(

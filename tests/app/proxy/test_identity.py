@@ -23,7 +23,7 @@ from meshd.app.settings import ControlAccess, GatewaySettings, SidecarSettings, 
 from meshd.app.state import remember_control
 from meshd.certs.spiffe.svid import Identity
 from meshd.certs.storage import Keystore
-from meshd.cli.join.tokens import store_joined_identity
+from meshd.cli.join.identity import store_joined_identity
 from meshd.control import discovery
 from meshd.errors import StartError
 from meshd.net.address import Address

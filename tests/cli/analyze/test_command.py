@@ -9,7 +9,7 @@ import pytest
 import yaml
 from typer.testing import CliRunner
 
-from meshd.cli.analyze.runner import ISTIOCTLS
+from meshd.cli.analyze.runner import ISTIOCTL_NAMES
 from meshd.cli.commands import application
 
 app = application()
@@ -147,8 +147,8 @@ def test_suppression_of_something_else(folder: Path) -> None:
 
 
 def test_suppression_by_annotation(tmp_path: Path) -> None:
-    for number, said in enumerate(["IST0101", '"*"', '"IST0001, IST0101"']):
-        annotations = f"galley.istio.io/analyze-suppress: {said}"
+    for number, registration in enumerate(["IST0101", '"*"', '"IST0001, IST0101"']):
+        annotations = f"galley.istio.io/analyze-suppress: {registration}"
         (tmp_path / f"{number}.yaml").write_text(
             ROUTE.format(host="shopp", namespace=f"n{number}", annotations=annotations)
         )
@@ -261,8 +261,8 @@ def test_one_analyzer(folder: Path) -> None:
 
 def test_istioctls_names_of_analyzers() -> None:
     names = {each["name"] for each in json.loads(run("-L", "-o", "json")[1])}
-    assert set(ISTIOCTLS.values()) <= names
-    assert names.isdisjoint(ISTIOCTLS)
+    assert set(ISTIOCTL_NAMES.values()) <= names
+    assert names.isdisjoint(ISTIOCTL_NAMES)
     assert run("-", "--analyzer", "auth.AuthorizationPoliciesAnalyzer", stdin=LOST)[0] == 0
 
 

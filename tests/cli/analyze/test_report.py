@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from meshd.analysis.analyzers.registry import CODES
-from meshd.cli.analyze.report import MOST_ALIKE, Style, lines, log_line, log_lines, summary
+from meshd.cli.analyze.report import MOST_SIMILAR, Style, lines, log_line, log_lines, summary
 from meshd.config.kinds.problems import Level
 from meshd.config.model.codes import Code
 from meshd.config.model.findings import Finding
@@ -52,7 +52,7 @@ def test_many_alike_are_counted() -> None:
         Finding("IST0118", Level.INFO, "m", f"Service a/{number}", Origin("f", number, 1)) for number in range(1, 9)
     ]
     written = list(lines(many, CODES, Style()))
-    assert sum("IST0118  Service" in line for line in written) == MOST_ALIKE
+    assert sum("IST0118  Service" in line for line in written) == MOST_SIMILAR
     assert "  5 more IST0118 PortNameIsNotUnderNamingConvention (all with -o json)" in written
     errors = [
         Finding("IST0101", Level.ERROR, "m", f"Service a/{number}", Origin("f", number, 1)) for number in range(1, 9)
@@ -63,7 +63,7 @@ def test_many_alike_are_counted() -> None:
 def test_what_meshd_cannot_do_hides_no_mistake() -> None:
     many = [Finding("MD0003", Level.WARNING, "m", f"EnvoyFilter a/{n}", Origin("f", n, 1)) for n in range(1, 9)]
     written = list(lines([*many, ERROR], CODES, Style()))
-    assert sum("MD0003  EnvoyFilter" in line for line in written) == MOST_ALIKE
+    assert sum("MD0003  EnvoyFilter" in line for line in written) == MOST_SIMILAR
     assert "  5 more MD0003 KindNotSupported (all with -o json)" in written
 
 

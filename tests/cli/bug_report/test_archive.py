@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from meshd.cli.bug_report.archive import MOST_BYTES, Gathered, gather, listing, write
+from meshd.cli.bug_report.archive import MOST_BYTES, BugReport, gather, listing, write
 from meshd.errors import MeshdError
 from tests.programs import environment, finished, running
 
@@ -59,7 +59,7 @@ def test_without_a_mesh_it_says_what_is_missing(alone: Path, monkeypatch: pytest
 
 
 def test_the_archive_is_its_owners_and_replaces_nothing(tmp_path: Path) -> None:
-    found = Gathered({"a.txt": b"a"}, {"b.txt": "nobody answers"})
+    found = BugReport({"a.txt": b"a"}, {"b.txt": "nobody answers"})
     write(found, tmp_path / "r.tar.gz", 1_800_000_000.0)
     assert (tmp_path / "r.tar.gz").stat().st_mode & 0o777 == 0o600
     with tarfile.open(tmp_path / "r.tar.gz") as archive:
@@ -75,7 +75,7 @@ def test_the_archive_is_its_owners_and_replaces_nothing(tmp_path: Path) -> None:
 
 @pytest.mark.slow
 def test_its_size_is_bounded() -> None:
-    found = Gathered()
+    found = BugReport()
     for number in range(18):
         found.add(f"{number}", "a" * (MOST_BYTES + 1))
     assert {len(data) for data in found.files.values()} == {MOST_BYTES}

@@ -11,7 +11,7 @@ import attrs
 import pytest
 from typer.testing import CliRunner
 
-from meshd.cli.capture.kernel import Machine, describe, has_ipv6, install, remove, run_program
+from meshd.cli.capture.kernel import Machine, describe, has_ipv6, install_rules, remove_rules, run_program
 from meshd.cli.commands import application
 from meshd.errors import StartError
 from meshd.proxy.capture.iptables import CaptureConfig, Mode
@@ -48,7 +48,7 @@ def machine(kernel: Kernel, notes: Path) -> Machine:
 def test_rules_go_to_iptables_restore(tmp_path: Path) -> None:
     kernel = Kernel()
 
-    assert not install(ALL, machine(kernel, tmp_path / "notes"))
+    assert not install_rules(ALL, machine(kernel, tmp_path / "notes"))
 
     ((command, text),) = kernel.told
     assert command == "iptables-restore -w 30 --noflush"
@@ -57,25 +57,25 @@ def test_rules_go_to_iptables_restore(tmp_path: Path) -> None:
 
 def test_ipv6_has_a_program_of_its_own(tmp_path: Path) -> None:
     kernel = Kernel()
-    install(attrs.evolve(ALL, ipv6=True), machine(kernel, tmp_path))
+    install_rules(attrs.evolve(ALL, ipv6=True), machine(kernel, tmp_path))
 
     assert [command.split()[0] for command, _ in kernel.told] == ["ip", "iptables-restore", "ip6tables-restore"]
 
 
 def test_a_machine_without_ipv6_needs_none_of_it(tmp_path: Path) -> None:
     kernel = Kernel(missing=frozenset({"ip6tables-save", "ip6tables-restore"}))
-    install(ALL, machine(kernel, tmp_path))
-    assert not remove(machine(kernel, tmp_path))
+    install_rules(ALL, machine(kernel, tmp_path))
+    assert not remove_rules(machine(kernel, tmp_path))
 
     with pytest.raises(StartError, match="ip6tables-save is not installed"):
-        install(attrs.evolve(ALL, ipv6=True), machine(kernel, tmp_path))
+        install_rules(attrs.evolve(ALL, ipv6=True), machine(kernel, tmp_path))
 
 
 def test_tproxy_is_shown_and_not_installed(tmp_path: Path) -> None:
     kernel = Kernel()
     config = attrs.evolve(ALL, mode=Mode.TPROXY)
     with pytest.raises(StartError, match="needs --dry-run"):
-        install(config, machine(kernel, tmp_path))
+        install_rules(config, machine(kernel, tmp_path))
 
     assert kernel.told == []
     assert "-j TPROXY" in describe(config)
@@ -85,7 +85,7 @@ def test_tproxy_is_shown_and_not_installed(tmp_path: Path) -> None:
 @pytest.mark.parametrize(("platform", "user", "says"), [("darwin", 0, "only on Linux"), ("linux", 1000, "with sudo")])
 def test_where_it_cannot_work_it_says_so(platform: str, user: int, says: str, tmp_path: Path) -> None:
     here = Machine(run=Kernel(), notes=tmp_path, platform=platform, user=user)
-    for act in (lambda: install(ALL, here), lambda: remove(here)):
+    for act in (lambda: install_rules(ALL, here), lambda: remove_rules(here)):
         with pytest.raises(StartError, match=says) as error:
             act()
         assert error.value.exit_code == 78

@@ -7,19 +7,11 @@ from typing import Any
 import attrs
 import pytest
 
-from meshd.cli.check.mesh import (
-    DAY,
-    ERROR,
-    OK,
-    WARNING,
-    Found,
-    check_findings,
-    check_proxies,
-    check_proxy_readiness,
-    check_root_certificates,
-    check_served_certificates,
-)
-from meshd.cli.status.tables import rows_of
+from meshd.cli.check.machine import check_findings, check_proxy_readiness
+from meshd.cli.check.mesh import check_proxies, check_root_certificates, check_served_certificates
+from meshd.cli.proxy_status.rows import rows_of
+from meshd.protocol.messages.health import DAY, ERROR, OK, WARNING
+from meshd.protocol.messages.operator import Remark
 from meshd.protocol.messages.proxy import (
     Absent,
     Behind,
@@ -161,7 +153,7 @@ def test_services_whose_proxies_all_stopped_are_reported() -> None:
 
 
 def test_configuration_and_authority() -> None:
-    wrong, odd = Found("X", "Error", "no such host", "VirtualService a/b"), Found("Y", "Warning", "odd")
+    wrong, odd = Remark("X", "Error", "no such host", "VirtualService a/b"), Remark("Y", "Warning", "odd")
     assert (check_findings((odd,)).state, check_findings((odd, wrong)).state) == (WARNING, ERROR)
     assert check_findings((odd, wrong)).details == ("VirtualService a/b: no such host",)
     assert (

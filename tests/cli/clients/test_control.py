@@ -9,9 +9,12 @@ from pathlib import Path
 import pytest
 import trio
 
-from meshd.cli.clients import control as clients_control
-from meshd.cli.clients import proxy
-from meshd.cli.join.tokens import control_state
+from meshd.app.demo.launcher import advertise_demo
+from meshd.app.hot_restart.protocol import create_handover_socket
+from meshd.cli.clients import control, proxy
+from meshd.cli.clients.control import hot_restart_directory, runtime_directory
+from meshd.cli.clients.state import control_state
+from meshd.control import discovery
 from meshd.errors import MeshdError, StartError
 from meshd.protocol.messages.proxy import NodesResponse
 from tests.consoles import Console
@@ -35,7 +38,7 @@ from tests.programs import finished, running
 def test_what_is_no_answer(console: Console, status: int, body: bytes, message: str) -> None:
     console.answers["/debug/nodes"] = (status, body)
     with pytest.raises(StartError, match=message) as raised:
-        clients_control.ask(clients_control.console(console.address), NodesResponse, "nodes")
+        control.ask_control_plane(control.console_service(console.address), NodesResponse, "nodes")
     assert raised.value.exit_code == 69
     assert f"the control plane's console at {console.address} " in str(raised.value)
 
@@ -52,7 +55,7 @@ def test_without_a_console(tmp_path: Path) -> None:
 
 def test_nobody_answers_where_one_was_sent() -> None:
     for url in ("https://10.0.0.1:15012", "https://10.0.0.1:15012,https://10.0.0.2:15012"):
-        error = clients_control.unreachable_error(url, MeshdError("10.0.0.1:15012: connection refused"))
+        error = control.unreachable_error(url, MeshdError("10.0.0.1:15012: connection refused"))
         assert str(error).startswith(f"no control plane responds at {url}: connection refused; check the address")
         assert error.exit_code == 69
 
@@ -63,45 +66,45 @@ def test_a_login_is_only_advised_where_something_listens(monkeypatch: pytest.Mon
     with socket.create_server(("127.0.0.1", 0)) as server:
         url = f"https://127.0.0.1:{server.getsockname()[1]}"
         with pytest.raises(StartError, match="log in with"):
-            clients_control.resolve_control_plane(url, otherwise="stop")
+            control.resolve_control_plane(url, otherwise="stop")
     with pytest.raises(StartError, match=f"no control plane responds at {url}: connection refused; check the address"):
-        clients_control.resolve_control_plane(url, otherwise="stop")
+        control.resolve_control_plane(url, otherwise="stop")
 
 
 def test_a_control_plane_of_systemd_needs_a_login(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Users who installed the systemd units have a control plane, but not as their own user."""
     unit = tmp_path / "meshd-control.service"
     unit.symlink_to("/usr/lib/systemd/system/meshd-control.service")
-    monkeypatch.setattr(clients_control, "ENABLED_UNIT", unit)
+    monkeypatch.setattr(control, "ENABLED_UNIT", unit)
     monkeypatch.delenv("MESHD_RUNTIME_DIR", raising=False)
     for name in ("HOME", "XDG_RUNTIME_DIR", "XDG_STATE_HOME"):
         monkeypatch.setenv(name, str(tmp_path))
     with pytest.raises(StartError, match=r"meshd operator add \$USER --role admin`, and then the `meshd login`"):
-        clients_control.resolve_control_plane("", otherwise="")
+        control.resolve_control_plane("", otherwise="")
     with pytest.raises(StartError, match="write `sudo` before this command"):
         control_state(None)
     # The user of the control plane gets the usual message.
     monkeypatch.setenv("MESHD_RUNTIME_DIR", str(tmp_path))
     with pytest.raises(StartError, match="no running control plane on this machine"):
-        clients_control.resolve_control_plane("", otherwise="")
+        control.resolve_control_plane("", otherwise="")
 
 
 def test_sudo_on_a_machine_without_a_control_plane(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """`sudo meshd` on a machine that has only sidecars."""
-    monkeypatch.setattr(clients_control, "BOOTED", tmp_path)
+    monkeypatch.setattr(control, "BOOTED", tmp_path)
     for name in ("HOME", "XDG_STATE_HOME"):
         monkeypatch.setenv(name, str(tmp_path))
     monkeypatch.setenv("MESHD_RUNTIME_DIR", str(tmp_path))
-    monkeypatch.setattr(clients_control, "RUNTIME_OF_SERVICES", tmp_path)
+    monkeypatch.setattr(control, "RUNTIME", tmp_path)
     with pytest.raises(StartError, match="run this command on the machine of the control plane"):
-        clients_control.resolve_control_plane("", otherwise="")
+        control.resolve_control_plane("", otherwise="")
     with pytest.raises(StartError, match="run this command on the machine of the control plane"):
         control_state(None)
 
 
 def test_proxies_of_systemd_need_sudo(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(clients_control, "BOOTED", tmp_path)
-    monkeypatch.setattr(clients_control, "RUNTIME_OF_SERVICES", tmp_path)
+    monkeypatch.setattr(control, "BOOTED", tmp_path)
+    monkeypatch.setattr(control, "RUNTIME", tmp_path)
     monkeypatch.delenv("MESHD_RUNTIME_DIR", raising=False)
     with pytest.raises(StartError, match="write `sudo` before this command"):
         trio.run(proxy.find, (), tmp_path)
@@ -109,3 +112,36 @@ def test_proxies_of_systemd_need_sudo(tmp_path: Path, monkeypatch: pytest.Monkey
     monkeypatch.setenv("MESHD_RUNTIME_DIR", str(tmp_path))
     with pytest.raises(StartError, match="no running proxy on this machine"):
         trio.run(proxy.find, (), tmp_path)
+
+
+def leave_word(directory: Path) -> None:
+    """As a control plane that runs does."""
+    discovery.write(directory, discovery.describe("https://127.0.0.1:15012", "cluster.local", "roots", "secret"))
+
+
+def test_who_has_nothing_but_the_demo_means_it(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
+    own, demo = tmp_path / "own", tmp_path / "demo"
+    environ = {"MESHD_RUNTIME_DIR": str(own)}
+    assert runtime_directory(environ) == own
+    leave_word(demo)
+    with advertise_demo(demo, environ):
+        assert runtime_directory(environ) == demo
+        assert not caplog.text
+        assert hot_restart_directory(environ, announce=True).parent == demo
+        assert "`meshd demo`" in caplog.text
+        with advertise_demo(tmp_path / "later", environ):
+            assert runtime_directory(environ) == own, "nobody is there"
+    assert list(own.iterdir()) == []
+
+
+def test_a_mesh_of_ones_own_goes_before_the_demo(tmp_path: Path) -> None:
+    own, demo = tmp_path / "own", tmp_path / "demo"
+    environ = {"MESHD_RUNTIME_DIR": str(own)}
+    leave_word(demo)
+    with advertise_demo(demo, environ):
+        _, sock = create_handover_socket(own / "takeover")
+        with sock:
+            assert runtime_directory(environ) == own, "a proxy without a control plane runs"
+        assert runtime_directory(environ) == demo
+        leave_word(own)
+        assert runtime_directory(environ) == own

@@ -6,9 +6,9 @@ from typing import NoReturn
 
 import pytest
 
-from meshd.cli.clients import control
 from meshd.cli.config import client
-from meshd.errors import StartError
+from meshd.cli.config.client import read_selector
+from meshd.errors import ConfigError, StartError
 from meshd.net.clients.service import Service, ServiceError
 from meshd.protocol.messages.operator import ChangeRequest, ChangeResponse, SentText
 
@@ -28,8 +28,8 @@ def test_a_change_without_an_answer_may_have_been_made(
     def ask(*_: object, **__: object) -> NoReturn:
         raise StartError(str(error), exit_code=69) from error
 
-    monkeypatch.setattr(control, "resolve_control_plane", lambda *_, **__: Service("it", "http://127.0.0.1:1"))
-    monkeypatch.setattr(control, "ask", ask)
+    monkeypatch.setattr(client, "resolve_control_plane", lambda *_, **__: Service("it", "http://127.0.0.1:1"))
+    monkeypatch.setattr(client, "ask_control_plane", ask)
     with pytest.raises(StartError) as raised:
         client.ask("", ChangeResponse, question)
     assert ("check with `meshd history`" in str(raised.value), raised.value.exit_code) == (unsure, 69)
@@ -42,9 +42,38 @@ def test_a_large_request_has_more_time(monkeypatch: pytest.MonkeyPatch) -> None:
         given.append(service.limits.total)
         return (None,)
 
-    monkeypatch.setattr(control, "resolve_control_plane", lambda *_, **__: Service("it", "http://127.0.0.1:1"))
-    monkeypatch.setattr(control, "ask", ask)
+    monkeypatch.setattr(client, "resolve_control_plane", lambda *_, **__: Service("it", "http://127.0.0.1:1"))
+    monkeypatch.setattr(client, "ask_control_plane", ask)
     for size in (0, 2 << 20):
         asked = ChangeRequest((SentText("a.yaml", "x" * size),))
         client.ask("", ChangeResponse, "apply", asked)
     assert given == [120, 180]
+
+
+OBJECTS = {"a": {"app": "web", "version": "v1"}, "b": {"app": "web", "version": "v2"}, "c": {}}
+
+
+@pytest.mark.parametrize(
+    ("selector", "chosen"),
+    [
+        ("", "abc"),
+        ("app=web", "ab"),
+        ("app == web, version!=v1", "b"),
+        ("version!=v1", "bc"),
+        ("version in (v1, v3)", "a"),
+        ("version notin (v1),app", "b"),
+        ("!app", "c"),
+    ],
+)
+def test_what_is_chosen(selector: str, chosen: str) -> None:
+    wanted = read_selector(selector)
+    assert "".join(name for name, labels in OBJECTS.items() if all(each.matches(labels) for each in wanted)) == chosen
+
+
+@pytest.mark.parametrize("selector", ["app=a b", "=web", "app in v1", "app=web,"])
+def test_what_is_no_selector(selector: str) -> None:
+    if selector.endswith(","):
+        assert len(read_selector(selector)) == 1
+        return
+    with pytest.raises(ConfigError, match="is not a label selector"):
+        read_selector(selector)

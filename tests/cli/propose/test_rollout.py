@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from meshd.cli.propose import rollout
-from meshd.cli.propose.rollout import DRY_RUN, PROPOSED, apply_in_dry_run, enforce
+from meshd.cli.propose.rollout import DRY_RUN, PROPOSED, apply_in_dry_run, enforce_policies
 from meshd.errors import StartError
 from meshd.protocol.messages.operator import ChangeRequest, ChangeResponse, ObjectRow
 
@@ -72,5 +72,5 @@ def test_a_policy_in_force_is_not_replaced(monkeypatch: pytest.MonkeyPatch) -> N
 def test_only_proposed_policies_are_enforced(monkeypatch: pytest.MonkeyPatch) -> None:
     proposed = policy("reviews", **{DRY_RUN: "true", PROPOSED: "1", "team": "a"})
     plane = connect(monkeypatch, policy("ratings", **{DRY_RUN: "true"}), proposed)
-    enforce("")
+    enforce_policies("")
     assert plane.applied == [policy("reviews", team="a")]

@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from meshd.cli.mixer.runner import Given
+from meshd.cli.eval.attributes import FileAttributes
 from meshd.errors import MeshdError
 from meshd.policy.mixer.language.compiler import compile_expression
 from meshd.policy.mixer.language.parser import ExpressionError
@@ -69,7 +69,7 @@ def test_istios_own(case: dict[str, Any]) -> None:
         return
     expression = compile_expression(case["expr"], types)
     assert expression.type == case["type"]
-    given = Watched(Given({name: plain(value) for name, value in case.get("input", {}).items()}, types))
+    given = Watched(FileAttributes({name: plain(value) for name, value in case.get("input", {}).items()}, types))
     if "error" in case:
         with pytest.raises(EvaluationError):
             expression.evaluate(given)
@@ -95,7 +95,7 @@ GIVEN = {
 
 def value(text: str) -> Any:
     expression = compile_expression(text, VOCABULARY)
-    return to_plain(expression.type, expression.evaluate(Given(GIVEN, VOCABULARY)))
+    return to_plain(expression.type, expression.evaluate(FileAttributes(GIVEN, VOCABULARY)))
 
 
 @pytest.mark.parametrize(

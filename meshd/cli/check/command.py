@@ -1,0 +1,129 @@
+"""``meshd check``: its flags, and its output for people and for Nagios."""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Sequence
+from typing import TYPE_CHECKING, Annotated, NoReturn
+
+import attrs
+import typer
+
+from meshd.cli.clock import wall_clock
+from meshd.cli.options import shared
+from meshd.cli.options.parsers import chosen
+from meshd.cli.output import FORMATS, coloured, emit_data, output_format
+from meshd.errors import MeshdError
+from meshd.text import printable
+
+if TYPE_CHECKING:
+    from meshd.protocol.messages.health import Line
+
+
+PROBLEMS_FOUND = 1
+MARKS = {"ok": ("√", "32"), "warning": ("!", "33"), "error": ("×", "31")}  # noqa: RUF001 - as linkerd has them
+PLAIN = {"ok": "+", "warning": "!", "error": "x"}
+"""Replacements for terminals that do not support these characters."""
+
+
+LEVELS = ("Warning", "Error")
+NAGIOS = "nagios"
+NAGIOS_STATES = {"ok": ("OK", 0), "warning": ("WARNING", 1), "error": ("CRITICAL", 2)}
+"""The word and the exit code of each state. Source: Monitoring Plugins Development Guidelines, "Plugin Return Codes"."""
+NAGIOS_UNKNOWN = 3
+
+
+def check_level(text: str) -> str:
+    """Parse the name of a level, in upper or lower case."""
+    return chosen(text.capitalize(), LEVELS)
+
+
+def check(
+    control: shared.AskedControlOption = "",
+    failure_threshold: Annotated[
+        str,
+        typer.Option(
+            "--failure-threshold",
+            parser=check_level,
+            metavar="|".join(LEVELS),
+            help="Fail if there is a problem of this level or a higher one.",
+        ),
+    ] = "Error",
+    output: Annotated[
+        str,
+        typer.Option(
+            "--output",
+            "-o",
+            parser=lambda text: output_format(text, (NAGIOS,)),
+            metavar="|".join((*FORMATS, NAGIOS)),
+            help="The format of the output. With nagios, the command is a plugin for Nagios, Icinga and similar "
+            "programs: exit code 0 is OK, 1 WARNING, 2 CRITICAL, 3 UNKNOWN.",
+        ),
+    ] = "table",
+) -> None:
+    """Check the health of a mesh: its control plane, configuration, certificate authority and proxies.
+
+    For each problem it prints how to fix it. Exit code 0: there are no errors, but there may be warnings; 1: there
+    are errors, or with --failure-threshold Warning also warnings, for example a certificate that expires soon.
+    """
+    from meshd.cli.check.mesh import check_mesh
+
+    if output == NAGIOS:
+        _check_for_nagios(control)
+    lines: list[Line] = []
+    for line in check_mesh(control, wall_clock()):
+        if output == "table":
+            _show(line, first=not lines or lines[-1].part != line.part)
+        lines.append(line)
+    if output != "table":
+        emit_data(output, [attrs.asdict(line) for line in lines])
+    if any(line.state in ("error", failure_threshold.lower()) for line in lines):
+        raise typer.Exit(PROBLEMS_FOUND)
+
+
+def _check_for_nagios(control: str) -> NoReturn:
+    from meshd.cli.check.mesh import check_mesh
+
+    try:
+        lines = list(check_mesh(control, wall_clock()))
+    except MeshdError as error:
+        print(f"MESHD UNKNOWN - {_for_nagios(str(error))}")
+        raise typer.Exit(NAGIOS_UNKNOWN) from error
+    text, code = nagios_report(lines)
+    print(text)
+    raise typer.Exit(code)
+
+
+def nagios_report(lines: Sequence[Line]) -> tuple[str, int]:
+    """The output and the exit code of a Nagios plugin.
+
+    Messages and overviews contain only the first line. So it names all problems, the worst ones first. The next lines
+    contain the solutions.
+    """
+    order = ("error", "warning")
+    problems = sorted((line for line in lines if line.state in order), key=lambda line: order.index(line.state))
+    word, code = NAGIOS_STATES[problems[0].state if problems else "ok"]
+    texts = [f"{line.text} ({'; '.join(line.details)})" if line.details else line.text for line in problems]
+    first = f"MESHD {word} - {'; '.join(texts) or 'no problems'}"
+    solutions = [f"{line.text}: {line.mend}" for line in problems if line.mend]
+    return "\n".join(_for_nagios(each) for each in (first, *solutions)), code
+
+
+def _for_nagios(text: str) -> str:
+    """One line. Nagios reads the text after ``|`` as numbers."""
+    return printable(" ".join(text.split())).replace("|", "/")
+
+
+def _show(line: Line, *, first: bool) -> None:
+    if first:
+        print(line.part)
+    mark, colour = MARKS[line.state]
+    if not (sys.stdout.encoding or "").lower().startswith("utf"):
+        mark = PLAIN[line.state]
+    if coloured(sys.stdout):
+        mark = f"\x1b[{colour}m{mark}\x1b[0m"
+    print(f"  {mark} {printable(line.text)}")
+    for each in line.details:
+        print(f"      {printable(each)}")
+    if line.mend:
+        print(f"      -> {line.mend}", flush=True)

@@ -1,0 +1,69 @@
+"""The private files in which ``meshd login`` stores credentials, one for each control plane."""
+
+from __future__ import annotations
+
+import json
+import os
+from pathlib import Path
+
+import attrs
+
+from meshd.app.state import state_home
+from meshd.certs import files
+from meshd.errors import ConfigError
+
+
+@attrs.frozen
+class Login:
+    """The content of a file (``Access``)."""
+
+    url: str
+    trust_domain: str
+    bundle: str
+    secret: str = attrs.field(repr=False)
+
+
+def store_login(login: Login) -> None:
+    """Store a credential. It becomes the last login.
+
+    Raises:
+        ConfigError: it cannot be written.
+    """
+    file = _file(login.url)
+    files.ensure_directory(file.parent)
+    try:
+        files.write(file, json.dumps(attrs.asdict(login)).encode())
+    except OSError as error:
+        raise ConfigError(f"cannot be written: {error.strerror}", origin=str(file)) from error
+
+
+def log_out(url: str) -> bool:
+    """Delete a credential, or with "" the one of the last login. Returns False if there is none."""
+    found = find_login(url)
+    return found is not None and files.remove(_file(found.url))
+
+
+def find_login(url: str = "") -> Login | None:
+    """The login at a control plane; with "" the last one."""
+    candidates = [_file(url)] if url else sorted(_directory().glob("*.json"), key=_age)
+    for file in candidates:
+        try:
+            return Login(**json.loads(files.read(file) or b"{}"))
+        except (OSError, ValueError, TypeError):
+            continue
+    return None
+
+
+def _directory() -> Path:
+    return state_home(os.environ) / "logins"
+
+
+def _file(url: str) -> Path:
+    return _directory() / f"{url.removeprefix('https://').replace('/', '_')}.json"
+
+
+def _age(file: Path) -> float:
+    try:
+        return -file.stat().st_mtime
+    except OSError:
+        return 0.0

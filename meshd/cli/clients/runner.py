@@ -1,0 +1,35 @@
+"""Runs the asynchronous part of a one-shot command."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import asynccontextmanager, closing
+from typing import TypeVar
+
+import trio
+
+from meshd.app.process.runtime import expected_error, open_dependencies
+from meshd.certs.tls.clients import client_context
+from meshd.net.clients.http import ServiceClient
+from meshd.net.clients.service import Service
+
+T = TypeVar("T")
+
+
+def run_async(function: Callable[..., Awaitable[T]], *arguments: object) -> T:
+    """Run a function in Trio. An error that meshd raises on purpose comes without its exception group."""
+    try:
+        return trio.run(function, *arguments)
+    except BaseExceptionGroup as group:
+        error = expected_error(group)
+        if error is None:
+            raise
+        raise error from None
+
+
+@asynccontextmanager
+async def open_client(service: Service) -> AsyncIterator[ServiceClient]:
+    """The client for a service. It closes its connections at the end of the block."""
+    async with open_dependencies() as deps:
+        with closing(ServiceClient(service, client_context(deps))) as client:
+            yield client

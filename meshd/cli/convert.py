@@ -1,0 +1,96 @@
+"""``meshd convert``: converts policies of Istio 1.4 (Mixer) to current resources."""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Iterator, Mapping, Sequence
+from pathlib import Path
+from typing import TYPE_CHECKING, Annotated, Any
+
+import typer
+
+from meshd.cli.options import shared
+from meshd.cli.output import OutputOption, emit, emit_data
+from meshd.errors import ConfigError
+
+if TYPE_CHECKING:
+    from meshd.config.migration.converter import Text
+
+
+NOT_EXACT = 1
+
+PathsArgument = Annotated[
+    list[Path] | None,
+    typer.Argument(
+        metavar="[PATH]...",
+        help="Files and directories of YAML; `-` is standard input. Include the Services: selectors need their labels.",
+        show_default=False,
+    ),
+]
+
+
+def convert(
+    paths: PathsArgument = None,
+    file: shared.FilesOption = None,
+    output: OutputOption = "yaml",
+    namespace: Annotated[
+        str, typer.Option("--namespace", "-n", metavar="NAME", help="The namespace of resources that do not name one.")
+    ] = "default",
+    root_namespace: Annotated[
+        str,
+        typer.Option(
+            "--root-namespace", metavar="NAME", help="The root namespace. Its policies apply to the whole mesh."
+        ),
+    ] = "istio-system",
+) -> None:
+    """Convert Mixer policies of Istio 1.4 to current resources, and print them.
+
+    Standard error lists the differences, with file and line. If current resources cannot express a policy, the output
+    contains it unchanged, and it keeps its effect. Exit code 0: every request gets the same status as before; 1: a
+    request may get another status, or a resource was not converted or is lost; 65: a file cannot be read.
+
+    Example: meshd convert mixer-policies.yaml services.yaml > policies.yaml
+    """
+    from meshd.config.migration import converter
+
+    paths = shared.input_paths(file, paths)
+    found = converter.convert(_texts(paths), namespace=namespace, root_namespace=root_namespace)
+    for remark in found.remarks:
+        print(remark, file=sys.stderr)
+    if not found.read:
+        print(
+            "there is nothing to convert: the input has no resource of a kind that only Istio 1.4 had", file=sys.stderr
+        )
+    if output == "json":
+        emit_data("json", found.documents)
+    elif output == "table" and found.documents:
+        emit(output, ("kind", "namespace", "name"), [_row(each) for each in found.documents], empty="")
+    for at, document in enumerate(found.documents if output == "yaml" else ()):
+        if at:
+            print("---")
+        emit_data("yaml", document)
+    if not found.exact:
+        raise typer.Exit(NOT_EXACT)
+
+
+def _row(document: Mapping[str, Any]) -> dict[str, Any]:
+    metadata = document.get("metadata") or {}
+    return {"kind": document.get("kind"), "namespace": metadata.get("namespace"), "name": metadata.get("name")}
+
+
+def _texts(paths: Sequence[Path]) -> Iterator[Text]:
+    """The texts of files and directories; ``-`` is standard input."""
+    from meshd.app.input import STDIN, read_file, standard_input
+    from meshd.config.documents.files import SUFFIXES
+    from meshd.config.migration.converter import Text
+
+    for path in paths:
+        if str(path) == STDIN:
+            yield Text("<stdin>", standard_input())
+            continue
+        files = sorted(each for each in path.rglob("*") if each.suffix in SUFFIXES) if path.is_dir() else [path]
+        for file in files:
+            try:
+                yield Text(str(file), read_file(file))
+            except OSError as error:
+                raise ConfigError(f"it cannot be read: {error.strerror or error}", origin=str(file)) from error

@@ -1,0 +1,70 @@
+"""``meshd forget``: removes services and silent proxies from the control plane's memory."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Annotated
+
+import typer
+
+from meshd.cli.options import shared
+from meshd.cli.output import print_message
+from meshd.errors import MeshdError, StartError
+
+if TYPE_CHECKING:
+    from meshd.protocol.messages.proxy import ForgetResponse
+
+
+def forget(
+    names: Annotated[
+        list[str],
+        typer.Argument(
+            metavar="SERVICE|PROXY...",
+            help="Services as callers name them: hello, hello.default, or the full host name. Or names of silent proxies.",
+        ),
+    ],
+    namespace: shared.NamespaceOption = "default",
+    control: shared.AskedControlOption = "",
+) -> None:
+    """Remove services and silent proxies that will not return.
+
+    The mesh remembers each service that used mutual TLS. If its last sidecar has stopped and no resource declares the
+    service, callers get status 503, so that requests never leave the mesh as plain text. After this command the mesh
+    treats the name like any unknown host. `meshd proxy-status` shows such services and the silent proxies. It shows a
+    silent proxy for one day, or until this command. You must be an editor, or the control plane's user on its
+    machine. If systemd runs it, write `sudo` before the command.
+    """
+    unknown: list[str] = []
+    for name in dict.fromkeys(names):
+        try:
+            answer = forget_name(name, namespace, control)
+        except StartError:
+            raise
+        except MeshdError as error:
+            # The other names are removed all the same.
+            unknown.append(str(error))
+            continue
+        if answer.host:
+            print_message(f"{answer.host} is removed: the mesh now treats it like any unknown host")
+        for proxy in answer.proxies:
+            print_message(f"the silent proxy {proxy} is removed")
+    if unknown:
+        raise MeshdError("; ".join(unknown))
+
+
+def forget_name(name: str, namespace: str, control: str = "") -> ForgetResponse:
+    """Remove a service, or silent proxies.
+
+    Args:
+        name: The service as callers in ``namespace`` name it, or a proxy's name.
+        namespace: The namespace of the callers.
+        control: As for ``resolve_control_plane``.
+
+    Raises:
+        MeshdError: there is no lost service or silent proxy with this name.
+        StartError: the control plane does not respond (exit code 69).
+    """
+    from meshd.cli.clients.control import ask_operator
+    from meshd.protocol.messages.proxy import ForgetRequest, ForgetResponse
+
+    otherwise = "do nothing: callers of the service then get status 503"
+    return ask_operator(control, ForgetResponse, "forget", ForgetRequest(name, namespace), otherwise=otherwise)

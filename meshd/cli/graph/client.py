@@ -1,0 +1,131 @@
+"""Gets the service graph from a control plane, and selects its nodes by name."""
+
+from __future__ import annotations
+
+import re
+from typing import Final
+
+import attrs
+
+from meshd.cli.clients.control import CONTROL_LIMITS, ask_control_plane, console_service, resolve_control_plane
+from meshd.cli.graph.text import displayed_names
+from meshd.config.model.hosts import matches_workload_name
+from meshd.net.address import Address
+from meshd.net.clients.service import Service
+from meshd.protocol.messages.operator import GraphNode, GraphResponse
+from meshd.text import similar_names
+
+LIMITS = attrs.evolve(CONTROL_LIMITS, answer=10.0, total=10.0)
+OTHERWISE = "look at the requests of this machine's proxies with `meshd tap`"
+MOST_NAMED: Final = 3
+"""The number of names in one message."""
+_MACHINE_AND_PORT: Final = re.compile(r"\.\S+\.[0-9]+(\.\S+)?")
+"""The end of ``reviews-v1.host-7.15006.default``."""
+
+
+def graph_control_plane(console: Address | None, control: str) -> Service:
+    """The control plane to ask.
+
+    Args:
+        console: The address of its console; None uses its API.
+        control: As for ``resolve_control_plane``.
+
+    Raises:
+        StartError: there is none (exit code 69).
+    """
+    if console is not None:
+        return console_service(console, LIMITS)
+    return attrs.evolve(resolve_control_plane(control, otherwise=OTHERWISE), limits=LIMITS)
+
+
+def question(seconds: float) -> str:
+    """The request for rates over this time."""
+    return f"graph?seconds={seconds:.0f}"
+
+
+def fetch_graph(service: Service, seconds: float) -> GraphResponse:
+    """The graph of the last ``seconds``.
+
+    Raises:
+        StartError: the control plane does not return it (exit code 69).
+    """
+    (answer,) = ask_control_plane(service, GraphResponse, question(seconds), otherwise=OTHERWISE)
+    return answer
+
+
+def filter_graph(graph: GraphResponse, names: tuple[str, ...]) -> GraphResponse:
+    """The edges from and to workloads with these names, and their nodes. Without names, everything."""
+    if not names:
+        return graph
+    selected = node_ids_by_name(graph, names)
+    edges = tuple(edge for edge in graph.edges if {edge.source, edge.target} & selected)
+    ends = selected.union(*({edge.source, edge.target} for edge in edges))
+    return attrs.evolve(graph, edges=edges, nodes=tuple(node for node in graph.nodes if node.id in ends))
+
+
+def node_ids_by_name(graph: GraphResponse, names: tuple[str, ...]) -> set[str]:
+    """The IDs of the nodes with one of these names."""
+    return {each for name in names for each in _node_ids(graph, name)}
+
+
+def unknown_names(graph: GraphResponse, names: tuple[str, ...]) -> list[str]:
+    """The names that no node has."""
+    return [name for name in names if not _node_ids(graph, name)]
+
+
+def _node_ids(graph: GraphResponse, name: str) -> set[str]:
+    """The nodes with this name, or the workload of the proxy with this name in `meshd proxy-status`."""
+    if found := {node.id for node in graph.nodes if _has_name(node, name)}:
+        return found
+    workloads = [node for node in graph.nodes if _is_proxy_of(name, node)]
+    # ``shop.eu.host-7.15006`` begins like the workload ``shop``, too.
+    longest = max((len(node.name) for node in workloads), default=0)
+    return {node.id for node in workloads if len(node.name) == longest}
+
+
+def _is_proxy_of(name: str, node: GraphNode) -> bool:
+    space, slash, bare = name.rpartition("/")
+    if slash and space != node.namespace:
+        return False
+    return bare.startswith(f"{node.name}.") and _MACHINE_AND_PORT.fullmatch(bare, len(node.name)) is not None
+
+
+def no_calls(graph: GraphResponse, names: tuple[str, ...]) -> str:
+    """The message for an empty graph: no proxy reports requests, there were none, or no node has the name."""
+    if not graph.connected:
+        return (
+            "no proxy is connected to the control plane, so there is no data about requests; `meshd proxy-status` lists "
+            "the proxies"
+        )
+    unknown = unknown_names(graph, names)
+    if not unknown:
+        whom = f" from or to {', '.join(names)}" if names else ""
+        away = f"; {note}" if (note := absent_note(graph, names)) else ""
+        return (
+            f"there were no requests{whom} in the last {graph.seconds:.0f} s; new ones appear after some seconds{away}"
+        )
+    known = {word for node in graph.nodes for word in (node.name, node.service.partition(".")[0]) if word}
+    similar = dict.fromkeys(near for name in unknown for near in similar_names(name, known))
+    hint = f"; did you mean {' or '.join(similar)}?" if similar else ""
+    return f"the requests of the last {graph.seconds:.0f} s have no workload or service with the name {', '.join(unknown)}{hint}"
+
+
+def absent_note(graph: GraphResponse, names: tuple[str, ...] = ()) -> str:
+    """Which workloads report nothing now, because their proxies are not connected; "" if there is none."""
+    selected = node_ids_by_name(graph, names) if names else {node.id for node in graph.nodes}
+    shown = displayed_names(graph.nodes)
+    absent = [shown[each] for each in graph.absent if each in selected]
+    if not absent:
+        return ""
+    more = f" and {len(absent) - MOST_NAMED} more" if len(absent) > MOST_NAMED else ""
+    verb = "is" if len(absent) == 1 else "are"
+    return f"{', '.join(absent[:MOST_NAMED])}{more} {verb} not connected now; `meshd proxy-status` shows why"
+
+
+def _has_name(node: GraphNode, name: str) -> bool:
+    """Whether a node has this name. A host may be shortened."""
+    return (
+        name == node.id
+        or matches_workload_name(name, node.name, node.namespace)
+        or f"{node.service}.".startswith(f"{name}.")
+    )

@@ -1,0 +1,117 @@
+"""``meshd graph``: its flags, and the flags and messages that ``meshd top`` shares."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Annotated
+
+import attrs
+import typer
+
+from meshd.cli.options import parsers, shared
+from meshd.cli.output import FORMATS, columns_of_terminal, emit_data, output_format, print_message
+
+if TYPE_CHECKING:
+    from meshd.protocol.messages.operator import GraphResponse
+
+
+DRAWINGS = ("dot", "mermaid")
+LONGEST = 3600.0
+MOST_LESS = 60.0
+"""Seconds by which an answer may be shorter than requested, because the control plane stores whole minutes."""
+UNKNOWN_NAME = 1
+"""The exit code if no workload has a name."""
+
+
+def since(text: str | float) -> float:
+    """Parse a duration up to one hour, which is what the control plane remembers."""
+    value = parsers.seconds(text)
+    if not 1 <= value <= LONGEST:
+        raise typer.BadParameter(
+            f"{text!r} is not valid: expected 1s to 1h, because the control plane remembers one hour"
+        )
+    return value
+
+
+NamesArgument = Annotated[
+    list[str] | None,
+    typer.Argument(
+        metavar="[NAME]...",
+        help="Show only these services or workloads, their callers, and the services that they call: reviews, reviews-v1, default/reviews, or a host.",
+        show_default=False,
+    ),
+]
+SinceOption = Annotated[
+    float,
+    typer.Option(
+        "--since", parser=since, metavar="DURATION", help="The time range, as in 10m; at most 1h.", show_default="1m"
+    ),
+]
+
+
+def graph(
+    names: NamesArgument = None,
+    since: SinceOption = 60.0,
+    console: shared.ConsoleOption = "",
+    control: shared.AskedControlOption = "",
+    output: Annotated[
+        str,
+        typer.Option(
+            "--output",
+            "-o",
+            parser=lambda text: output_format(text, DRAWINGS),
+            metavar="|".join((*FORMATS, *DRAWINGS)),
+            help="The output format. dot is for Graphviz, mermaid for Mermaid.",
+        ),
+    ] = "table",
+) -> None:
+    """Show which services call each other, with the number of requests, failures, latency, and use of mutual TLS.
+
+    The control plane collects this from the proxies and keeps it for one hour. Requests appear some seconds after
+    they end.
+    """
+    from meshd.cli.graph.client import fetch_graph, filter_graph, graph_control_plane, no_calls
+    from meshd.cli.graph.text import dot, mermaid
+
+    where = shared.console_address(console, control)
+    whole, only = fetch_graph(graph_control_plane(where, control), since), tuple(names or ())
+    found = filter_graph(whole, only)
+    if output in ("json", "yaml"):
+        emit_data(output, attrs.asdict(found))
+    elif output == "table":
+        _show(found, since, no_calls(whole, only))
+        note_absent(whole, only)
+    else:
+        print("\n".join((dot if output == "dot" else mermaid)(found)))
+    fail_for_unknown(whole, only, explained=output == "table" and not found.edges)
+
+
+def fail_for_unknown(graph: GraphResponse, only: tuple[str, ...], *, explained: bool) -> None:
+    """End with an error if a name is unknown. ``explained``: the output contains the reason already."""
+    from meshd.cli.graph.client import no_calls, unknown_names
+
+    if unknown := unknown_names(graph, only):
+        if not explained:
+            print_message(no_calls(graph, tuple(unknown)))
+        raise typer.Exit(UNKNOWN_NAME)
+
+
+def note_absent(graph: GraphResponse, only: tuple[str, ...]) -> None:
+    """Say which workloads have old data, if there is any data."""
+    from meshd.cli.graph.client import absent_note, filter_graph
+
+    if filter_graph(graph, only).edges and (note := absent_note(graph, only)):
+        print_message(note)
+
+
+def _show(found: GraphResponse, since: float, otherwise: str) -> None:
+    from meshd.cli.graph.text import edge_table, sort_edges_by_call_order
+
+    edges = sort_edges_by_call_order(found.edges)
+    if edges:
+        print("\n".join(edge_table(found, edges, columns_of_terminal())))
+    else:
+        print_message(otherwise)
+    if edges and found.seconds < since - MOST_LESS:
+        print_message(f"the control plane has data for the last {found.seconds:.0f} s only")
+    if found.left_out:
+        print_message(f"{found.left_out} more edges are missing, because there are too many")

@@ -1,0 +1,193 @@
+"""The service graph as tables, Graphviz or Mermaid. Pure.
+
+Names may come from untrusted clients. Control characters are therefore made visible.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from typing import Final
+
+from meshd.cli.output import table
+from meshd.cli.top.load import Load
+from meshd.protocol.messages.operator import GraphEdge, GraphNode, GraphResponse
+from meshd.text import printable
+
+
+def sort_edges_by_call_order(edges: Iterable[GraphEdge]) -> list[GraphEdge]:
+    """The order of requests: callers before the services that they call, and the busiest edge of a caller first."""
+    calls: dict[str, list[GraphEdge]] = {}
+    for edge in edges:
+        calls.setdefault(edge.source, []).append(edge)
+    called = {edge.target for each in calls.values() for edge in each}
+    # In a cycle, one node must be the first.
+    waiting = [*(source for source in calls if source not in called), *calls]
+    found: list[GraphEdge] = []
+    while waiting:
+        ordered = sorted(calls.pop(waiting.pop(0), ()), key=lambda edge: -edge.rate)
+        found += ordered
+        waiting[:0] = [edge.target for edge in ordered if edge.target in calls]
+    return found
+
+
+_NONE: Final = "-"
+_DOMAIN: Final = ".svc.cluster.local"
+
+EDGES: Final = ("from", "to", "req/s", "errors", "refused", "p50", "p99", "mtls")
+LOADS: Final = ("workload", "req/s", "errors", "refused", "p50", "p99", "own")
+"""The column ``refused`` appears only if there are rejected requests."""
+
+
+def displayed_names(nodes: Iterable[GraphNode]) -> Mapping[str, str]:
+    """The displayed name of each node, by its ID. If two have the same name, the namespace is added."""
+    nodes = tuple(nodes)
+    name_counts = Counter(node.name for node in nodes)
+
+    def name(node: GraphNode) -> str:
+        if node.kind == "unknown" and not node.namespace:
+            return "(outside)"
+        if name_counts[node.name] > 1 and node.namespace:
+            return f"{node.name}.{node.namespace}"
+        return node.name.removesuffix(_DOMAIN)
+
+    return {node.id: printable(name(node)) for node in nodes}
+
+
+def edge_table(graph: GraphResponse, edges: Sequence[GraphEdge], width: int) -> list[str]:
+    """A table with one line per edge."""
+    called = displayed_names(graph.nodes)
+    rows = [
+        (
+            called.get(edge.source, edge.source),
+            called.get(edge.target, edge.target),
+            rate(edge.rate),
+            share(edge.errors),
+            share(edge.refused),
+            *_durations(edge.protocol, edge.p50_ms, edge.p99_ms),
+            "no" if not edge.mutual_tls else "yes" if edge.mutual_tls == 1 else share(edge.mutual_tls),
+        )
+        for edge in edges
+    ]
+    return _table(EDGES, rows, width, names=2)
+
+
+def load_table(graph: GraphResponse, loads: Sequence[Load], width: int) -> list[str]:
+    """A table with one line per workload."""
+    called = displayed_names(graph.nodes)
+    rows = [
+        (
+            called.get(load.id, load.id),
+            rate(load.rate),
+            share(load.errors),
+            share(load.refused),
+            *_durations(load.protocol, load.p50_ms, load.p99_ms, load.own_ms),
+        )
+        for load in loads
+    ]
+    return _table(LOADS, rows, width, names=1)
+
+
+def _table(columns: Sequence[str], cells: Iterable[Sequence[str]], width: int, *, names: int) -> list[str]:
+    rows = [dict(zip(columns, each, strict=True)) for each in cells]
+    if all(row["refused"] == _NONE for row in rows):
+        columns = [column for column in columns if column != "refused"]
+    return table(columns, rows, width, names=names).split("\n")
+
+
+def _durations(protocol: str, *milliseconds: float) -> list[str]:
+    return ["tcp" if protocol == "tcp" else duration(each) for each in milliseconds]
+
+
+def rate(value: float) -> str:
+    """Requests per second."""
+    if value >= 10_000:
+        return f"{value / 1000:.0f}k"
+    return f"{value:.0f}" if value >= 100 else f"{value:.1f}" if value >= 0.1 or not value else f"{value:.2f}"
+
+
+def share(value: float) -> str:
+    """A share in per cent. Zero is "-", and a small share is never rounded to zero."""
+    if not value:
+        return _NONE
+    return f"{100 * value:.0f}%" if value >= 0.0995 else f"{max(100 * value, 0.1):.1f}%"
+
+
+def duration(milliseconds: float) -> str:
+    """A time with its unit, in three digits."""
+    if milliseconds < 10:
+        return f"{milliseconds:.1f}ms"
+    if milliseconds < 999.5:
+        return f"{milliseconds:.0f}ms"
+    return f"{milliseconds / 1000:.1f}s" if milliseconds < 99_950 else f"{milliseconds / 1000:.0f}s"
+
+
+_SHAPES: Final = {"gateway": "house", "outside": "ellipse", "unknown": "ellipse"}
+_BAD: Final = 0.01
+"""The share of errors from which an edge is red."""
+_OFTEN_REFUSED: Final = 0.1
+"""The share of rejected requests from which an edge is orange.
+
+Source: Kiali marks a service as degraded at this share of 4xx responses.
+"""
+
+
+def dot(graph: GraphResponse) -> Iterator[str]:
+    """Lines for ``dot -Tsvg``. Source: Graphviz' language. Quotes and backslashes in texts need an escape."""
+    yield "digraph mesh {"
+    yield "  rankdir=LR;"
+    yield "  node [shape=box, style=rounded, fontname=Helvetica];"
+    yield "  edge [fontname=Helvetica, fontsize=10];"
+    called = _edge_end_names(graph)
+    for node in graph.nodes:
+        if node.id in called:
+            yield f"  {_quoted(node.id)} [label={_quoted(called[node.id])}, shape={_SHAPES.get(node.kind, 'box')}];"
+    for edge in graph.edges:
+        colour = f", color={found}" if (found := _colour(edge)) else ""
+        yield f"  {_quoted(edge.source)} -> {_quoted(edge.target)} [label={_quoted(_edge_label(edge))}{colour}];"
+    yield "}"
+
+
+def mermaid(graph: GraphResponse) -> Iterator[str]:
+    """Lines for a ``mermaid`` block in Markdown.
+
+    Source: Mermaid's flowcharts. Texts use codes such as ``#34;``.
+    """
+    called = _edge_end_names(graph)
+    ids = {node: f"n{number}" for number, node in enumerate(called)}
+    yield "flowchart LR"
+    for node, name in called.items():
+        yield f'  {ids[node]}["{_coded(name)}"]'
+    for edge in graph.edges:
+        yield f'  {ids[edge.source]} -->|"{_coded(_edge_label(edge))}"| {ids[edge.target]}'
+    for colour in ("red", "orange"):
+        found = [str(number) for number, edge in enumerate(graph.edges) if _colour(edge) == colour]
+        if found:
+            yield f"  linkStyle {','.join(found)} stroke:{colour}"
+
+
+def _colour(edge: GraphEdge) -> str:
+    return "red" if edge.errors >= _BAD else "orange" if edge.refused >= _OFTEN_REFUSED else ""
+
+
+def _edge_end_names(graph: GraphResponse) -> dict[str, str]:
+    """The names of all nodes with an edge."""
+    every = displayed_names(graph.nodes)
+    ends = dict.fromkeys(end for edge in graph.edges for end in (edge.source, edge.target))
+    return {end: every.get(end, end) for end in ends}
+
+
+def _edge_label(edge: GraphEdge) -> str:
+    failed = f", {share(edge.errors)} fail" if edge.errors else ""
+    failed += f", {share(edge.refused)} refused" if edge.refused else ""
+    if edge.protocol == "tcp":
+        return f"{rate(edge.rate)} connections/s{failed}"
+    return f"{rate(edge.rate)}/s, {duration(edge.p50_ms)}{failed}"
+
+
+def _quoted(text: str) -> str:
+    return '"' + text.replace("\\", "\\\\").replace('"', '\\"') + '"'
+
+
+def _coded(text: str) -> str:
+    return "".join(each if each.isalnum() or each in " .,-/()%_" else f"#{ord(each)};" for each in text)

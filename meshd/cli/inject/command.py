@@ -1,0 +1,64 @@
+"""``meshd inject``: its flags."""
+
+from __future__ import annotations
+
+import sys
+from pathlib import Path
+from typing import Annotated
+
+import typer
+
+from meshd.cli.options.parsers import control_url
+
+
+def inject(
+    file: Annotated[
+        list[Path],
+        typer.Option(
+            "--file",
+            "-f",
+            "--filename",
+            metavar="FILE",
+            help="YAML with pods, or with resources that create pods; `-` is standard input.",
+        ),
+    ],
+    proxy_image: Annotated[
+        str, typer.Option("--proxy-image", metavar="IMAGE", help="The container image of the sidecar.")
+    ],
+    ca_hash: Annotated[
+        str,
+        typer.Option(
+            "--ca-hash",
+            metavar="SHA256",
+            help="The hash of the control plane's root certificate. `meshd control` logs it.",
+        ),
+    ],
+    control: Annotated[
+        str,
+        typer.Option(
+            "--control",
+            parser=control_url,
+            metavar="URL",
+            help="The address of the control plane, as pods can reach it.",
+        ),
+    ] = "https://meshd-control.meshd-system.svc:15012",
+    native: Annotated[
+        bool,
+        typer.Option(
+            "--native/--no-native",
+            help="Add the sidecar as an init container that keeps running (Kubernetes 1.29 and later), not as a normal container.",
+        ),
+    ] = True,
+) -> None:
+    """Add a sidecar to the pods in YAML files, if you do not use the webhook. Other resources stay unchanged.
+
+    Standard error lists the resources that get no sidecar, and the reason.
+
+    Example: meshd inject -f shop.yaml --proxy-image example.com/meshd:1 --ca-hash sha256:... | kubectl apply -f -
+    """
+    from meshd.cli.inject.manifests import inject_files
+
+    for text in inject_files(
+        file, (proxy_image, control, ca_hash), native=native, warn=lambda line: print(line, file=sys.stderr)
+    ):
+        sys.stdout.write(text)

@@ -1,0 +1,91 @@
+"""Exchanges a join token for an identity, and stores it for this user's proxies."""
+
+from __future__ import annotations
+
+import os
+from contextlib import suppress
+
+import attrs
+
+from meshd.app.process.runtime import open_dependencies
+from meshd.app.proxy.identity import directory_of
+from meshd.app.settings import ControlAccess
+from meshd.app.state import JOINED, node_name, remember_control, state_home
+from meshd.certs import files
+from meshd.certs.spiffe.id import SpiffeId
+from meshd.certs.spiffe.svid import Identity
+from meshd.certs.storage import Keystore
+from meshd.certs.tls.contexts import TlsContexts
+from meshd.certs.x509.crypto import LocalKeyMaker
+from meshd.cli.clients.control import unreachable_error
+from meshd.cli.clients.runner import run_async
+from meshd.errors import StartError
+from meshd.proxy.agent.client import BootstrapTrust, Channel, ControlPlaneFailover, Unreachable
+from meshd.proxy.agent.enrolment import Enrolment, IdentityHolder
+from meshd.proxy.agent.settings import AgentConfig, AgentDependencies, AgentLimits
+
+
+def redeem_token(access: ControlAccess) -> Identity:
+    """Exchange a token for an identity, and store it.
+
+    Returns:
+        The identity that proxies on this machine can use.
+
+    Raises:
+        StartError: the control plane does not respond (exit code 69), is another one, or rejects the token.
+    """
+    # The token works only once. So first make sure that the identity can be stored.
+    files.ensure_directory(state_home(os.environ) / JOINED)
+    try:
+        identity = run_async(_redeem, access)
+    except Unreachable as error:
+        raise unreachable_error(access.url, error) from None
+    store_joined_identity(access, identity)
+    return identity
+
+
+def store_joined_identity(access: ControlAccess, identity: Identity) -> None:
+    """Store an identity and its control plane. The token cannot be used again.
+
+    Raises:
+        ConfigError: the directory cannot be private, or a proxy uses it.
+    """
+    directory = directory_of(SpiffeId.parse(identity.spiffe_id), os.environ)
+    store = Keystore.open(directory)
+    try:
+        store.save_identity(identity)
+        store.save_joined_with(identity.bundle_pem)
+    finally:
+        store.close()
+    remember_control(directory, attrs.evolve(access, trust_bundle=identity.bundle_pem))
+
+
+async def _redeem(access: ControlAccess) -> Identity:
+    async with open_dependencies() as deps:
+        agent_deps = AgentDependencies(deps.network, deps.resolver, deps.rng, LocalKeyMaker(), deps.wall_clock)
+        failover = ControlPlaneFailover(access.addresses)
+        config = AgentConfig(
+            control=failover.current,
+            node=node_name(deps.hostname, "", "", 0),
+            token=access.token,
+            trust_bundle=access.trust_bundle,
+            ca_hash=access.ca_hash,
+        )
+        holder = IdentityHolder()
+        contexts = TlsContexts(holder, wall_clock=deps.wall_clock)
+
+        def channel(trust: BootstrapTrust) -> Channel:
+            return Channel(failover, agent_deps, contexts, AgentLimits(), trust=lambda: trust)
+
+        enrolment = Enrolment(config, agent_deps, holder, save=lambda _: None, channel_to=channel)
+        first = Channel(failover, agent_deps, contexts, AgentLimits(), trust=enrolment.channel_trust)
+        try:
+            for _ in failover.addresses[1:]:
+                # Only the control plane that created the token knows it, and those that share its state.
+                asked = failover.current
+                with suppress(StartError, Unreachable):
+                    return await enrolment.join(first)
+                failover.leave(asked)
+            return await enrolment.join(first)
+        finally:
+            first.close()

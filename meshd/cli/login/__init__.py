@@ -1,0 +1,1 @@
+"""``meshd login`` and ``meshd logout``."""

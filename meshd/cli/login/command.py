@@ -1,0 +1,101 @@
+"""``meshd login`` and ``meshd logout``: their flags and their output."""
+
+from __future__ import annotations
+
+import getpass
+import sys
+import warnings
+from pathlib import Path
+from typing import Annotated
+
+import typer
+
+from meshd.cli.options import parsers, shared
+from meshd.cli.output import print_message
+from meshd.errors import StartError
+
+CredentialOption = Annotated[
+    Path | None,
+    typer.Option(
+        "--credential-file",
+        metavar="FILE",
+        help="The file with the credential; `-` is standard input.",
+        show_default="asked for",
+    ),
+]
+
+
+def login(
+    url: Annotated[
+        str,
+        typer.Argument(parser=parsers.control_url, metavar="URL", help="The control plane: https://HOST:15012."),
+    ],
+    ca_hash: shared.CaHashOption = "",
+    trust_bundle: shared.TrustBundleOption = None,
+    credential_file: CredentialOption = None,
+) -> None:
+    """Log in to a control plane on another machine.
+
+    `meshd operator add` creates the credential on the control plane's machine. After the login, `proxy-status`,
+    `explain`, `analyze`, `forget` and the commands that change the configuration, such as `apply`, use that control
+    plane. A control plane of yours on this machine and the flag --control take precedence. `token` and `cert ban` use
+    it only with --control.
+
+    On the control plane's machine, you need no login if systemd runs it: write `sudo` before the commands.
+    """
+    from meshd.app.pem import read_pem
+    from meshd.cli.login.verify import log_in
+
+    if not ca_hash and trust_bundle is None:
+        raise typer.BadParameter(
+            "give --ca-hash or --trust-bundle, so that meshd can verify the control plane", param_hint="--ca-hash"
+        )
+    shared.control_access(url, "", None, None, ca_hash)
+    try:
+        roots = read_pem(trust_bundle) if trust_bundle is not None else ""
+    except OSError as error:
+        raise typer.BadParameter(f"{trust_bundle}: {error.strerror}", param_hint="--trust-bundle") from error
+    if credential_file is None:
+        credential = _ask()
+    elif str(credential_file) == "-":
+        credential = sys.stdin.read(4096)
+    else:
+        credential = parsers.read(credential_file)
+    operator = log_in(url, credential, ca_hash=ca_hash, roots=roots)
+    print_message(f"{operator.name} is {operator.role} at {url}")
+
+
+def _ask() -> str:
+    """Read the credential from the terminal without echo, or else the first line of standard input."""
+    with warnings.catch_warnings():
+        warnings.simplefilter("error", getpass.GetPassWarning)
+        try:
+            return getpass.getpass("Credential: ")
+        except getpass.GetPassWarning:
+            found = sys.stdin.readline().strip()
+        except EOFError:
+            found = ""
+    if not found:
+        raise typer.BadParameter(
+            "there is no terminal to enter the credential: give a file", param_hint="--credential-file"
+        )
+    return found
+
+
+def logout(
+    url: Annotated[
+        str,
+        typer.Argument(
+            parser=parsers.control_url,
+            metavar="URL",
+            help="The control plane.",
+            show_default="the one of the last login",
+        ),
+    ] = "",
+) -> None:
+    """Delete the stored credential for a control plane."""
+    from meshd.cli.clients.logins import log_out
+
+    if not log_out(url):
+        raise StartError("you are not logged in", exit_code=1)
+    print_message("forgotten")

@@ -1,0 +1,77 @@
+"""Checks an operator's credential at a control plane on another machine, and stores it."""
+
+from __future__ import annotations
+
+from meshd.app.process.runtime import open_dependencies
+from meshd.certs.tls.contexts import TlsContexts
+from meshd.certs.x509.crypto import LocalKeyMaker, describe
+from meshd.certs.x509.roots import TrustBundle, pinned_roots
+from meshd.cli.clients.control import api_service, ask_control_plane, unreachable_error
+from meshd.cli.clients.logins import Login, store_login
+from meshd.cli.clients.runner import run_async
+from meshd.errors import UNREACHABLE, MeshdError, StartError
+from meshd.net.address import Address
+from meshd.net.clients.service import ServiceError
+from meshd.protocol.messages.operator import OperatorResponse
+from meshd.protocol.messages.proxy import BundleResponse, read
+from meshd.proxy.agent.client import BootstrapTrust, Channel, ControlPlaneFailover, ControlPlaneRequest, Unreachable
+from meshd.proxy.agent.enrolment import IdentityHolder
+from meshd.proxy.agent.settings import AgentDependencies, AgentLimits
+
+REFUSED = (401, 403)
+
+
+def log_in(url: str, credential: str, *, ca_hash: str = "", roots: str = "") -> OperatorResponse:
+    """Check a credential and store it.
+
+    Args:
+        url: ``https://HOST:15012``.
+        credential: The output of ``meshd operator add``.
+        ca_hash: The hash of the control plane's root certificate.
+        roots: Its root certificates (PEM), instead of the hash.
+
+    Returns:
+        The operator's name and role.
+
+    Raises:
+        StartError: the control plane does not respond, is another one, or does not know the credential.
+    """
+    try:
+        answer = run_async(_fetch_roots, url, ca_hash, roots)
+    except Unreachable as error:
+        raise unreachable_error(url, error) from error
+    except MeshdError as error:
+        raise StartError(f"{url}: {error}", exit_code=UNREACHABLE) from error
+    login = Login(url, answer.trust_domain, answer.pem, credential.strip())
+    try:
+        (operator,) = ask_control_plane(api_service(login), OperatorResponse, "operator")
+    except (ServiceError, StartError) as error:
+        refused = error.__cause__ if isinstance(error, StartError) else error
+        if isinstance(refused, ServiceError) and refused.status in REFUSED:
+            why = "the control plane does not know this credential, or it has expired: create a new one with `meshd operator add` on its machine"
+            raise StartError(f"{url}: {why}", exit_code=UNREACHABLE) from error
+        raise StartError(str(error), exit_code=UNREACHABLE) from error
+    store_login(login)
+    return operator
+
+
+async def _fetch_roots(url: str, ca_hash: str, roots: str) -> TrustBundle:
+    """The control plane's root certificates."""
+    async with open_dependencies() as deps:
+        holder = IdentityHolder()
+        channel = Channel(
+            ControlPlaneFailover((Address.parse(url.removeprefix("https://")),)),
+            AgentDependencies(deps.network, deps.resolver, deps.rng, LocalKeyMaker(), deps.wall_clock),
+            TlsContexts(holder, wall_clock=deps.wall_clock),
+            AgentLimits(),
+            # With only a hash, this one request accepts any server. The returned certificate is then compared with the
+            # hash.
+            trust=lambda: BootstrapTrust(roots),
+        )
+        try:
+            reply = await channel.request(ControlPlaneRequest(b"GET", "/v1/bundle"))
+        finally:
+            channel.close()
+    answer = read(BundleResponse, reply.body, lenient=True)
+    bundle = TrustBundle.of(answer.trust_domain, answer.bundle)
+    return pinned_roots(bundle, describe(bundle.pem), ca_hash) if ca_hash else bundle

@@ -1,1 +1,0 @@
-"""The commands for the policies and expressions of Istio 1.4."""

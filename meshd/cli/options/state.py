@@ -1,0 +1,58 @@
+"""Flags and messages of the commands that change a control plane's state: tokens, operators, bans and the CA."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import Annotated
+
+import typer
+
+from meshd.cli.options import parsers
+from meshd.cli.output import print_message
+
+StateOption = Annotated[
+    Path | None,
+    typer.Option(
+        "--state",
+        metavar="DIR",
+        readable=False,
+        help="The control plane's state directory.",
+        show_default="~/.local/state/meshd/control",
+    ),
+]
+ControlOption = Annotated[
+    str,
+    typer.Option(
+        "--control",
+        parser=parsers.control_url,
+        metavar="URL",
+        help="Use a control plane on another machine. You must be logged in as an admin (`meshd login`).",
+        show_default="the state directory, else the control plane of the last `meshd login`",
+    ),
+]
+
+
+def remote_control_plane(state: Path | None, control: str) -> str:
+    """The control plane to use, "" for a state directory."""
+    if state is not None and control:
+        raise typer.BadParameter("give --state or --control, not both", param_hint="--state")
+    if control or state is not None:
+        return control
+    from meshd.cli.clients.state import logged_in
+
+    return logged_in()
+
+
+def is_local(url: str) -> bool:
+    """Whether a control plane's URL works only on this machine."""
+    from meshd.net.address import Address, is_loopback
+
+    return is_loopback(Address.parse(url.removeprefix("https://").partition("#")[0]).host)
+
+
+def warn_if_local(url: str) -> None:
+    """Say why other machines cannot use a URL."""
+    if is_local(url):
+        print_message(
+            "the control plane accepts connections only from this machine; start it with --listen :15012 for others"
+        )

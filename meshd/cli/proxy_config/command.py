@@ -1,0 +1,57 @@
+"""``meshd proxy-config``: its flags."""
+
+from __future__ import annotations
+
+from typing import Annotated
+
+import typer
+
+from meshd.cli.options import parsers, shared
+from meshd.cli.output import OutputOption, emit, emit_data
+
+KIND_NAMES = ("listeners", "routes", "clusters", "endpoints", "secrets", "all")
+
+
+def kind(text: str) -> str:
+    """Parse one of ``KIND_NAMES``, also in the singular, as istioctl accepts it."""
+    return parsers.chosen(f"{text}s" if f"{text}s" in KIND_NAMES else text, KIND_NAMES)
+
+
+def _is_kind(text: str) -> bool:
+    return text in KIND_NAMES or f"{text}s" in KIND_NAMES
+
+
+def proxy_config(
+    wanted: Annotated[
+        str, typer.Argument(metavar="KIND", help="listeners, routes, clusters, endpoints, secrets; or all.")
+    ],
+    proxy: Annotated[
+        str,
+        typer.Argument(
+            metavar="PROXY", help="The name of the proxy, or the beginning of it. `meshd proxy-status` shows the names."
+        ),
+    ],
+    control: shared.AskedControlOption = "",
+    output: OutputOption = "table",
+) -> None:
+    """Show the configuration that the control plane has created for a proxy.
+
+    Example: meshd proxy-config routes reviews-v1.default
+
+    `meshd pc` is a short form. `all` prints everything as JSON, or as YAML with --output yaml. To see how a proxy
+    handles one request, and which line of which file is the reason, use `meshd explain`.
+    """
+    from meshd.cli.proxy_config.tables import KINDS, configuration_of
+
+    if not _is_kind(wanted) and _is_kind(proxy):
+        wanted, proxy = proxy, wanted
+    try:
+        wanted = kind(wanted)
+    except typer.BadParameter as error:
+        raise typer.BadParameter(error.message, param_hint="KIND") from error
+    snapshot, plain = configuration_of(proxy, control)
+    if wanted == "all":
+        emit_data("json" if output == "table" else output, plain)
+        return
+    rows, columns = KINDS[wanted]
+    emit(output, columns, list(rows(snapshot)), empty=f"meshd: {proxy} has no {wanted}")

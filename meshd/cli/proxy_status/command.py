@@ -1,0 +1,71 @@
+"""``meshd proxy-status``: its flags and its table."""
+
+from __future__ import annotations
+
+import datetime
+from typing import Annotated, Any
+
+import typer
+
+from meshd.cli.clock import age, wall_clock
+from meshd.cli.options import shared
+from meshd.cli.output import OutputOption, emit, print_message
+
+COLUMNS = ("name", "kind", "status", "health", "seen", "reason")
+
+
+def proxy_status(
+    proxies: Annotated[
+        list[str] | None,
+        typer.Argument(
+            metavar="[PROXY]...", help="Show only these services or workloads: reviews, reviews-v1.", show_default="all"
+        ),
+    ] = None,
+    console: shared.ConsoleOption = "",
+    control: shared.AskedControlOption = "",
+    output: OutputOption = "table",
+) -> None:
+    """List the proxies and node agents of the mesh, and whether they run the current configuration.
+
+    `meshd status` is a short form.
+
+    SYNCED: the proxy runs the newest configuration. STALE: it does not run it yet. NEVER: it has not applied any
+    configuration. REFUSED: it could not apply it and keeps the old one; the table shows the reason. UNHEALTHY: the
+    service does not respond, or its health check fails. UNKNOWN: the proxy is not connected now. It may be restarting;
+    after at most 30 seconds it is SILENT. SILENT: the proxy has ended without signing off, or cannot be reached.
+    Callers avoid unhealthy and silent proxies if there are others. The table shows a silent proxy for one day, or
+    until `meshd forget PROXY`. A proxy of an older release ignores settings that it does not know. If this would not
+    be safe, it keeps its old configuration. The table shows both cases.
+    """
+    address = shared.console_address(console, control)
+    from meshd.cli.proxy_status.rows import proxy_rows
+
+    rows, gone = proxy_rows(address, control, proxies or ())
+    if output == "table":
+        now = wall_clock()
+        rows = [_table_row(row, now) for row in rows]
+    # Most meshes have only one cluster, or none.
+    columns = (COLUMNS[0], "cluster", *COLUMNS[1:]) if any(row["cluster"] for row in rows) else COLUMNS
+    emit(output, columns, rows, empty="meshd: no proxy is connected to the control plane")
+    for host in gone if output == "table" else ():
+        print_message(f"{host} has no proxy left: callers get status 503 (`meshd forget {host}` removes it)")
+
+
+def _table_row(row: dict[str, Any], now: float) -> dict[str, Any]:
+    """A row of the table: ages instead of times, and a reason only where there is one."""
+    seen = age(row["last_seen"], now) if row["last_seen"] else ""
+    return {**row, "seen": seen, "reason": row["absent"] or _problems(row, now)}
+
+
+def _problems(row: dict[str, Any], now: float) -> str:
+    """One cell with all problems of a proxy: its service, the services that it calls, and its configuration."""
+    count = row["ejected"]
+    ejected = f"has ejected {count} endpoint{'s' * (count > 1)} (`meshd explain` shows which)" if count else ""
+    without = f"ignores {', '.join(row['left_out'])}: its release does not know it" if row["left_out"] else ""
+    held = f"keeps its old configuration: {row['held_back']}" if row["held_back"] else ""
+    newer = f"{row['published']} is published" if row["published"] else "" if held else "nothing is published yet"
+    stale = f"runs {row['version']}, {newer}" if newer and row["status"] == "STALE" else ""
+    ended = row["certificate"] and datetime.datetime.fromisoformat(row["certificate"]).timestamp() <= now
+    expired = f"its certificate expired at {row['certificate']}" if ended else ""
+    served = "; ".join(row["served_certificates"])
+    return "; ".join(filter(None, (row["trouble"], served, ejected, row["reason"], stale, held, without, expired)))

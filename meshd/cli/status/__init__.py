@@ -1,1 +1,0 @@
-"""The commands that show what the control plane knows about proxies."""

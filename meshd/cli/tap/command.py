@@ -1,0 +1,132 @@
+"""``meshd tap``: its flags."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import TYPE_CHECKING, Annotated, Any, NamedTuple
+
+import typer
+
+from meshd.cli.options import parsers, shared
+from meshd.cli.options.shared import grouped
+from meshd.cli.output import OutputOption, columns_of_terminal, emit_one_of_many, print_message
+from meshd.errors import ConfigError
+
+if TYPE_CHECKING:
+    from meshd.cli.clients.proxy import Proxy
+    from meshd.cli.tap.watch import TapOptions
+
+
+class FilterFlags(NamedTuple):
+    """Filters for requests."""
+
+    since: Annotated[
+        float,
+        typer.Option(
+            "--since",
+            parser=parsers.seconds,
+            metavar="DURATION",
+            help="Show the requests of this time, as in 10m, then exit.",
+            show_default="new requests only",
+        ),
+    ] = 0.0
+    follow: Annotated[
+        bool, typer.Option("--follow", "-f", help="With --since: continue with new requests.", show_default=False)
+    ] = False
+    status: Annotated[
+        str,
+        typer.Option(
+            "--status", metavar="CODE", help="Show only these status codes: 503, or a class as 5xx.", show_default=False
+        ),
+    ] = ""
+    path: Annotated[
+        str,
+        typer.Option("--path", metavar="PREFIX", help="Show only paths that begin with this text.", show_default=False),
+    ] = ""
+    request: Annotated[
+        str,
+        typer.Option(
+            "--id",
+            envvar="MESHD_TAP_ID",
+            metavar="ID",
+            help="Show only the request or trace whose ID begins with this text.",
+            show_default=False,
+        ),
+    ] = ""
+
+    def options(self, proxies: list[str] | None) -> TapOptions:
+        """The filters in the form that proxies accept."""
+        from meshd.cli.tap.watch import TapOptions
+        from meshd.telemetry.recorder.json import Wanted
+
+        named = (("status", self.status), ("path", self.path), ("id", self.request))
+        filters = {name: value for name, value in named if value}
+        try:
+            Wanted.read(filters, wall=0.0)
+        except ConfigError as error:
+            raise typer.BadParameter(str(error)) from error
+        return TapOptions(tuple(proxies or ()), filters, self.since, self.follow or not self.since)
+
+
+ProxiesArgument = Annotated[
+    list[str] | None,
+    typer.Argument(
+        metavar="[PROXY|ADMIN-ADDRESS]...",
+        help="A service, workload or process: reviews, reviews-v1, default/reviews, or a process ID. Or the address of an admin interface, as in :15000."
+        " Without an argument: all your proxies on this machine.",
+        show_default=False,
+    ),
+]
+MeshOption = Annotated[
+    bool,
+    typer.Option(
+        "--mesh",
+        help="Show all proxies of the mesh, on all machines, through the control plane. You must be an editor.",
+        show_default=False,
+    ),
+]
+
+
+@grouped
+def tap(
+    *,
+    proxies: ProxiesArgument = None,
+    mesh: MeshOption = False,
+    control: shared.AskedControlOption = "",
+    filter_flags: FilterFlags,
+    output: OutputOption = "table",
+) -> None:
+    """Show requests and connections as soon as they finish.
+
+    A request through two sidecars has two lines: "out" from the sidecar of the caller, and "in" from the sidecar of
+    the called service. `meshd why ID` explains what the proxies did with it. Tokens, cookies and other credentials
+    are shown as ***. With `--output json`, each request is one line.
+    """
+    from meshd.cli.tap.positions import ResourcePositions
+    from meshd.cli.tap.text import HEAD, connection_reason, line
+    from meshd.cli.tap.watch import tap
+
+    width = columns_of_terminal()
+    heads = [HEAD] if output == "table" else []
+    positions = ResourcePositions(control)
+
+    def show(proxy: Proxy, record: Mapping[str, Any]) -> None:
+        if output != "table":
+            emit_one_of_many(output, {"proxy": proxy.name, "namespace": proxy.namespace, **record})
+            return
+        # The table head is printed only with the first row. An empty table, or an error below it, would be confusing.
+        while heads:
+            print(heads.pop())
+        print(line(proxy.name, record, width, None), flush=True)
+        for text in connection_reason({**record, "reason": positions.add_to(record["reason"])}, width):
+            print(text, flush=True)
+
+    if control.startswith("http://"):
+        raise typer.BadParameter("the console has no requests: give the API address, https://HOST:15012")
+    options = filter_flags.options(proxies)
+    if mesh or control:
+        from meshd.cli.tap.watch import tap_mesh
+
+        tap_mesh(options, control, show, print_message)
+    else:
+        tap(options, show, print_message)

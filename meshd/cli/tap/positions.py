@@ -1,0 +1,59 @@
+"""Adds file and line to the names of resources in texts about recorded requests.
+
+A proxy knows which resource decides, but not its file. The control plane of this user knows the file.
+"""
+
+from __future__ import annotations
+
+import re
+from concurrent.futures import ThreadPoolExecutor
+from typing import Final
+
+import attrs
+
+from meshd.cli.clients.control import ask_control_plane, has_default_control_plane, resolve_control_plane
+from meshd.errors import MeshdError
+from meshd.net.clients.service import Limits
+from meshd.protocol.messages.operator import ObjectsRequest, ObjectsResponse
+from meshd.protocol.messages.proxy import write
+
+NAMED: Final = re.compile(r"\b([A-Z][a-z][A-Za-z]+) ([a-z0-9][a-z0-9-]*)/([a-z0-9][a-z0-9.-]*[a-z0-9]|[a-z0-9])")
+"""The names of resources in texts, such as ``PeerAuthentication istio-system/default``."""
+COLUMN: Final = re.compile(r"(:[0-9]+):[0-9]+$")
+LIMITS: Final = Limits(answer=1.0, total=1.0, body=1024 * 1024)
+"""Seconds. The text is useful without the file, too."""
+
+
+@attrs.define(eq=False)
+class ResourcePositions:
+    """Finds the files of resources. ``control``: as for ``resolve_control_plane``."""
+
+    _control: str = ""
+    # The rest of the mutable state: the known places by the names of resources, and whether a request has failed.
+    _known: dict[tuple[str, str, str], str] = attrs.field(factory=dict)
+    _failed: bool = False
+
+    def add_to(self, text: str) -> str:
+        """The text with the file and the line after each resource, if they are known."""
+        return NAMED.sub(lambda found: found[0] + self._place(found[1], found[2], found[3]), text)
+
+    def _place(self, kind: str, namespace: str, name: str) -> str:
+        key = kind, namespace, name
+        if key not in self._known:
+            # `meshd tap` calls this from an event loop, and the request needs its own.
+            with ThreadPoolExecutor(1) as thread:
+                self._known[key] = thread.submit(self._find, ObjectsRequest(kind, name, namespace)).result()
+        place = self._known[key]
+        return f" ({place})" if place else ""
+
+    def _find(self, wanted: ObjectsRequest) -> str:
+        if self._failed or not (self._control or has_default_control_plane()):
+            return ""
+        try:
+            service = resolve_control_plane(self._control, otherwise="")
+            service = attrs.evolve(service, limits=LIMITS)
+            (answer,) = ask_control_plane(service, ObjectsResponse, "objects", [write(wanted)])
+        except MeshdError:
+            self._failed = True
+            return ""
+        return next((COLUMN.sub(r"\1", row.origin) for row in answer.objects), "")

@@ -1,0 +1,180 @@
+"""Recorded requests as text: one line for each request, or one request with every hop. Pure.
+
+All values may come from untrusted clients. Control characters are therefore made visible.
+"""
+
+from __future__ import annotations
+
+import re
+import textwrap
+from collections.abc import Iterator, Mapping, Sequence
+from datetime import UTC, datetime, tzinfo
+from typing import Any, Final
+
+import attrs
+
+from meshd.protocol.snapshot.names import SPECIAL, cluster_text
+from meshd.text import printable
+
+Record = Mapping[str, Any]
+"""A request in the form of ``telemetry/recorder/json.py``."""
+
+Zone = tzinfo | None
+"""The time zone of the output. None is the zone of this machine, as in the console."""
+
+SHORT_ID: Final = 8
+"""Characters of a request ID: enough to find it among the recorded ones."""
+_INDENT: Final = " " * 13
+_LEAST_WIDTH: Final = 60
+_POLICY: Final = re.compile(r"ns\[([^\]]*)\]-policy\[([^\]]*)\]")
+HEAD: Final = f"{'TIME':8} {'ID':{SHORT_ID}} {'PROXY':12} {'WAY':3} {'STATUS':7} {'MS':>5} REQUEST"
+_WAYS: Final = {"inbound": "in", "outbound": "out", "gateway": "gw"}
+
+
+@attrs.frozen
+class Hop:
+    """A proxy's record of a request."""
+
+    proxy: str
+    record: Record
+
+    @property
+    def began(self) -> float:
+        """Seconds since the epoch."""
+        return float(self.record["ended"]) - float(self.record["duration_ms"]) / 1000
+
+
+def line(proxy: str, record: Record, width: int, zone: Zone = UTC) -> str:
+    """A line about one request or connection, at most ``width`` characters long.
+
+    With 0 it has no limit and contains full names, for other programs.
+    """
+    status = " ".join(filter(None, [str(record["status"] or "-"), ",".join(record["flags"])]))
+    text = printable(
+        f"{_time(record, zone)[:8]} {record['id'][:SHORT_ID] or '-':{SHORT_ID}} {_cut(proxy, 12) if width else proxy:12}"
+        f" {_WAYS.get(record['direction'], '-'):3} {status:7} {record['duration_ms']:5.0f} {request_summary(record)}"
+    )
+    return _cut(text, max(width, _LEAST_WIDTH)) if width else text
+
+
+def connection_reason(record: Record, width: int) -> Iterator[str]:
+    """The reason why a proxy refused or closed a connection, as lines below that of ``line``.
+
+    A connection has no status and no response, so only the reason explains it.
+    """
+    if record["reason"] and not record["method"]:
+        yield from _wrapped(_INDENT[:9], record["reason"], width or len(record["reason"]) * 2)
+
+
+def _time(record: Record, zone: Zone) -> str:
+    return datetime.fromisoformat(record["began"]).astimezone(zone).strftime("%H:%M:%S.%f")[:12]
+
+
+def request_summary(record: Record) -> str:
+    """``GET reviews:9080/reviews/0``, or the destination of a connection."""
+    if record["method"]:
+        return f"{record['method']} {record['authority']}{record['path']}"
+    cluster = "" if record["cluster"] in SPECIAL else record["cluster"]
+    return f"TCP {cluster_text(record['authority'] or cluster) or record['local']}"
+
+
+def _cut(text: str, width: int) -> str:
+    return text if len(text) <= width else f"{text[: width - 1]}…"
+
+
+def in_order(hops: Sequence[Hop]) -> list[Hop]:
+    """The order of the hops: the proxy of the caller has started before that of the called service."""
+    return sorted(hops, key=lambda hop: (hop.began, hop.record["direction"] == "inbound"))
+
+
+def request_details(hops: Sequence[Hop], width: int, zone: Zone = UTC) -> Iterator[str]:
+    """The details, hop by hop. ``hops`` are in order."""
+    first = hops[0].record
+    yield from _wrapped("", request_summary(first), width)
+    yield printable(f"request {first['id'] or '-'}{f', trace {trace}' if (trace := first['trace']) else ''}")
+    yield ""
+    for sentence in _verdict(hops):
+        yield from _wrapped("", sentence, width)
+    for number, hop in enumerate(hops, 1):
+        yield ""
+        record = hop.record
+        way = "" if record["direction"] == "gateway" else f", {record['direction']}"
+        yield from _wrapped(
+            "", f"{number}. {hop.proxy}{way}, at {_time(record, zone)} for {_ms(record['duration_ms'])}", width
+        )
+        for name, text in _details(record):
+            if text:
+                yield from _wrapped(f"   {name:10}", text, width)
+
+
+def _verdict(hops: Sequence[Hop]) -> Iterator[str]:
+    """The client's response, and each proxy that changed or decided something."""
+    first = hops[0].record
+    yield f"{_outcome(first)} after {_ms(first['duration_ms'])}."
+    for number, hop in enumerate(hops, 1):
+        record = hop.record
+        sentence = record["reason"] or record["failure"] or (record["detail"] if record["answered_by"] else "")
+        if sentence and not record["method"]:
+            yield f"Hop {number}, {hop.proxy}, closed the connection: {sentence}"
+        elif sentence:
+            yield f"Hop {number}, {hop.proxy}, decided {_outcome(record)}: {sentence}"
+        elif record["tries"]:
+            yield f"Hop {number}, {hop.proxy}, made {record['attempts']} attempts."
+
+
+def _outcome(record: Record) -> str:
+    if not record["method"]:
+        return "connection"
+    return str(record["status"]) if record["status"] else "no response"
+
+
+def _details(record: Record) -> Iterator[tuple[str, str]]:
+    """The facts of a hop in their order in time; "" where there is nothing."""
+    caller = record["principal"] or record["caller"]
+    yield "from", f"{record['client']}{f' ({caller})' if caller else ''}{', mutual TLS' if record['mtls'] else ''}"
+    changed = record["sent_path"] != record["path"]
+    yield "request", request_summary(record) + (f", forwarded as {record['sent_path']}" if changed else "")
+    # Older proxies do not send this field.
+    yield "policy", record.get("allowed_by", "")
+    yield "filter", f"{record['answered_by']} responded instead of the service" if record["answered_by"] else ""
+    rule = f" rule {record['rule']}" if record["rule"] >= 0 else ""
+    written = f" ({record['document']}{rule})" if record["document"] else ""
+    yield "route", f"{record['route'] or 'without a name'}{written}" if record["virtual_host"] else ""
+    yield "cluster", SPECIAL[record["cluster"]] if record["cluster"] in SPECIAL else record["cluster"]
+    # The record has only the last attempts.
+    for number, tried in enumerate(record["tries"], max(1, record["attempts"] - len(record["tries"]))):
+        yield f"attempt {number}", _attempt_text(tried)
+    if record["host"]:
+        took = f"; it responded in {record['service_time_ms']} ms" if record["service_time_ms"] >= 0 else ""
+        mtls = ", mutual TLS" if record["upstream_mtls"] else ""
+        last = f"attempt {record['attempts']}" if record["tries"] else "endpoint"
+        yield last, f"{record['host']}{mtls}{took}"
+    yield "failure", record["failure"] if record["failure"] not in record["reason"] else ""
+    detail = "" if record["detail"] == "via_upstream" else record["detail"]
+    flags = " ".join(filter(None, [",".join(record["flags"]), detail]))
+    grpc = f", gRPC status {record['grpc_status']}" if record["grpc_status"] >= 0 else ""
+    yield "response", f"{_outcome(record)}{grpc}{f' ({flags})' if flags else ''}"
+    yield "reason", record["reason"]
+    yield "version", f"configuration {record['version'][:12]}" if record["version"] else ""
+
+
+def _ms(milliseconds: float) -> str:
+    return f"{milliseconds:.{1 if milliseconds < 100 else 0}f} ms"
+
+
+def _attempt_text(tried: Record) -> str:
+    outcome = f"status {tried['outcome']}" if tried["outcome"].isdigit() else tried["outcome"]
+    return f"{tried['host'] or 'no endpoint'}: {outcome}, after {_ms(tried['duration_ms'])}; then a retry"
+
+
+def _wrapped(start: str, text: str, width: int) -> Iterator[str]:
+    """Text after a name, wrapped at the width."""
+    indent = _INDENT if start else "   "
+    text = _POLICY.sub(r"AuthorizationPolicy \1/\2", text)
+    yield from textwrap.wrap(
+        printable(text),
+        max(width, _LEAST_WIDTH),
+        initial_indent=start,
+        subsequent_indent=indent,
+        break_on_hyphens=False,
+    )

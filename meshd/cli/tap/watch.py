@@ -1,0 +1,306 @@
+"""Polls the request recorders of the proxies of this machine, or of the whole mesh."""
+
+from __future__ import annotations
+
+import math
+import os
+from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
+from contextlib import AsyncExitStack, suppress
+
+import attrs
+import trio
+
+from meshd.app.process.runtime import open_dependencies
+from meshd.cli.clients.control import hot_restart_directory, request_error, resolve_control_plane
+from meshd.cli.clients.proxy import Proxy, ask_all, client_of, find
+from meshd.cli.clients.runner import open_client, run_async
+from meshd.cli.tap.text import Record
+from meshd.errors import UNREACHABLE, ConfigError, StartError
+from meshd.net.address import Address
+from meshd.net.clients.http import ServiceClient
+from meshd.net.clients.service import Limits, Service, ServiceError, response_error_message
+from meshd.protocol.messages.proxy import write
+from meshd.protocol.messages.recorder import MOST_SECONDS, MOST_SHOWN, ProxySightings, TapRequest, TapResponse
+from meshd.telemetry.recorder.json import MOST
+
+POLL_INTERVAL = 0.25
+"""Seconds between two requests for new records."""
+RETRY_INTERVAL = 2.0
+"""Seconds until a silent proxy is asked again, and between two searches for new proxies."""
+OVERLAP = 0.25
+"""Seconds of the last interval that are requested again.
+
+The workers of one proxy do not respond at the same moment.
+"""
+JITTER = 0.001
+"""Seconds by which the end of one record may differ between two responses, because it is computed from two clocks."""
+TOO_MANY = "there are too many requests to show all of them: select some with --status or --path"
+
+Show = Callable[[Proxy, Record], None]
+Notify = Callable[[str], None]
+
+
+@attrs.frozen
+class TapOptions:
+    """The settings of ``meshd tap``."""
+
+    names: tuple[str, ...]
+    """The proxies, as for ``find`` in ``cli/clients/proxy.py``."""
+    filters: Mapping[str, str] = attrs.field(factory=dict)
+    """``id``, ``status``, ``path``."""
+    since: float = 0.0
+    """Seconds of the past to show."""
+    follow: bool = True
+    """Continue with new requests."""
+
+
+def tap(options: TapOptions, show: Show, notify: Notify) -> None:
+    """Show requests, the oldest first. With ``follow``, continue until interrupted.
+
+    Raises:
+        StartError: there is no proxy, or none responds (exit code 69).
+    """
+    run_async(_tap, options, show, notify)
+
+
+async def _tap(options: TapOptions, show: Show, notify: Notify) -> None:
+    place = hot_restart_directory(os.environ, announce=True)
+    async with open_dependencies() as deps, AsyncExitStack() as clients:
+        known: set[Address] = set()
+
+        async def join() -> list[TappedProxy]:
+            # After this time, a proxy that hangs must not delay the requests of others.
+            found = await find(
+                options.names, place, *((report_hanging(notify),) if not known else (_ignore_hanging, POLL_INTERVAL))
+            )
+            fresh = {proxy.admin: proxy for proxy in found if proxy.admin not in known}
+            known.update(fresh)
+            return [
+                TappedProxy(each, await clients.enter_async_context(client_of(deps, each))) for each in fresh.values()
+            ]
+
+        proxies = await join()
+        if options.follow:
+            notify(f"watching {len(proxies)} {'proxy' if len(proxies) == 1 else 'proxies'}; Ctrl-C stops")
+        await watch(proxies, options, show, notify, join)
+
+
+def report_hanging(notify: Notify) -> Callable[[int], None]:
+    """A callback that reports a proxy that does not respond."""
+    return lambda pid: notify(f"your proxy with process ID {pid} does not respond: it hangs, or was stopped")
+
+
+def _ignore_hanging(_pid: int) -> None:
+    """The proxy was already reported."""
+
+
+async def watch(
+    proxies: Sequence[TappedProxy],
+    options: TapOptions,
+    show: Show,
+    notify: Notify,
+    join: Callable[[], Awaitable[Sequence[TappedProxy]]] | None = None,
+) -> None:
+    """Poll the proxies, and show their new records. ``join`` finds new proxies; it raises StartError when there is none at all."""
+    began = joined = trio.current_time()
+    hidden = False
+    while True:
+        now = trio.current_time()
+        if join is not None and now >= joined + RETRY_INTERVAL:
+            joined = now
+            with suppress(StartError):
+                proxies = [*proxies, *await join()]
+        fresh = await _poll(proxies, options, now - began + options.since, notify)
+        for proxy, record in fresh:
+            show(proxy, record)
+        if now == began and all(tapped.problem for tapped in proxies):
+            raise StartError("no proxy responds", exit_code=UNREACHABLE)
+        if not options.follow:
+            if not fresh:
+                notify("the proxies remember no such request")
+            return
+        if not hidden and not options.filters and any(tapped.shown.missed for tapped in proxies):
+            hidden = True
+            notify(TOO_MANY)
+        await trio.sleep(POLL_INTERVAL)
+
+
+async def _poll(
+    proxies: Sequence[TappedProxy], options: TapOptions, back: float, notify: Notify
+) -> list[tuple[Proxy, Record]]:
+    """New records, the oldest first. A silent proxy is reported once, and asked again later."""
+    now = trio.current_time()
+    asked = {tapped: (tapped.client, tapped.query(options, back)) for tapped in proxies if now >= tapped.due}
+    answers, silent = await ask_all(asked)
+    for tapped, problem in silent.items():
+        if not tapped.problem:
+            notify(problem)
+        tapped.problem, tapped.due = problem, now + RETRY_INTERVAL
+    for tapped in answers:
+        tapped.problem = ""
+    fresh = [
+        (tapped.proxy, record) for tapped, answer in answers.items() for record in tapped.shown.take(answer.requests)
+    ]
+    return sorted(fresh, key=lambda each: each[1]["ended"])
+
+
+@attrs.define(eq=False)
+class RecordCursor:
+    """The position in the records of a proxy."""
+
+    missed: int = 0
+    """Number of requests that the proxy forgot before they were read. Only known without filters."""
+    # The rest of the mutable state: number and end of the last record of each worker.
+    _last: dict[int, tuple[int, float]] = attrs.field(factory=dict)
+
+    @property
+    def until(self) -> float | None:
+        """The end of the last record."""
+        return max((ended for _, ended in self._last.values()), default=None)
+
+    def take(self, newest_first: Sequence[Record]) -> Iterable[Record]:
+        """The new records, the oldest first."""
+        for record in reversed(newest_first):
+            worker, number, ended = record.get("worker", 0), record["number"], record["ended"]
+            last, until = self._last.get(worker, (number - 1, 0.0))
+            # A new worker starts its numbers again.
+            if number > last or ended > until + JITTER:
+                self.missed += max(0, number - last - 1)
+                self._last[worker] = (number, ended)
+                yield record
+
+
+@attrs.define(eq=False)
+class TappedProxy:
+    """A proxy, and the position in its records."""
+
+    proxy: Proxy
+    client: ServiceClient
+    shown: RecordCursor = attrs.field(factory=RecordCursor)
+    problem: str = ""
+    """The error of the last request, or ""."""
+    due: float = 0.0
+    """The next time to ask (trio's clock)."""
+
+    def query(self, options: TapOptions, back: float) -> dict[str, str]:
+        """The next query. ``back``: seconds to the first moment to show, while there are no records yet."""
+        last = self.shown.until
+        since = f"-{max(back, JITTER):.3f}" if last is None else f"{last - OVERLAP:.6f}"
+        return {**options.filters, "since": since, "limit": str(MOST)}
+
+
+LIMITS = Limits(answer=10.0, total=10.0, body=64 * 1024 * 1024)
+NO_PROXIES = "no proxy is connected to the control plane; `meshd proxy-status` lists the proxies"
+OTHERWISE = "omit --mesh and --control, to see only the proxies of this machine"
+NOWHERE = Address("", 0)
+
+
+def tap_mesh(options: TapOptions, control: str, show: Show, notify: Notify) -> None:
+    """As ``tap``, but for a whole mesh through its control plane.
+
+    Args:
+        options: The filters. The names are those of proxies on any machine.
+        control: As for ``resolve_control_plane``.
+        show: Gets each request.
+        notify: Gets additional messages.
+
+    Raises:
+        StartError: the control plane does not respond, this user may not ask it (exit code 69), or the filters are
+            not valid (2).
+    """
+    try:
+        asked = TapRequest(options.names, **options.filters, since=_seconds(options.since), limit=MOST_SHOWN)
+    except ConfigError as error:
+        raise StartError(str(error), exit_code=2) from error
+    service = attrs.evolve(resolve_control_plane(control, otherwise=OTHERWISE), limits=LIMITS)
+    run_async(_tap_mesh, service, options, asked, show, notify)
+
+
+async def _tap_mesh(service: Service, options: TapOptions, asked: TapRequest, show: Show, notify: Notify) -> None:
+    async with open_client(service) as client:
+        await watch_mesh(service, client, options, asked, MeshTapOutput(show, notify))
+
+
+async def watch_mesh(
+    service: Service, client: ServiceClient, options: TapOptions, asked: TapRequest, output: MeshTapOutput
+) -> None:
+    """Poll the control plane, and show the new records."""
+    answered = -math.inf
+    while True:
+        began = trio.current_time()
+        if answered > -math.inf:
+            asked = attrs.evolve(asked, since=_seconds(began - answered))
+        try:
+            answer = await client.ask(TapResponse, "requests", body=write(asked), repeatable=True)
+        except ServiceError as error:
+            if error.status == 400:
+                raise StartError(response_error_message(error.body), exit_code=2) from error
+            if answered == -math.inf or not error.temporary:
+                raise request_error(service, OTHERWISE, error) from error
+            output.report_error(str(error))
+            await trio.sleep(RETRY_INTERVAL)
+            continue
+        output.answer(answer, first=answered == -math.inf, live=options.follow, filtered=bool(options.filters))
+        if not options.follow:
+            return
+        answered = began
+        await trio.sleep(POLL_INTERVAL)
+
+
+@attrs.define(eq=False)
+class MeshTapOutput:
+    """The requests and messages that were already printed."""
+
+    show: Show
+    announce: Notify
+    # The rest of the mutable state: the last printed request of each proxy, and the last message.
+    _shown: dict[tuple[str, str], RecordCursor] = attrs.field(factory=dict)
+    _hidden: bool = False
+    _error: str = ""
+
+    def answer(self, answer: TapResponse, *, first: bool, live: bool, filtered: bool) -> None:
+        """Print new requests, the oldest first."""
+        self._error = ""
+        if first:
+            for line in _about(answer, live=live):
+                self.announce(line)
+        fresh = [(_proxy(each), record) for each in answer.proxies for record in self._fresh(each)]
+        for proxy, record in sorted(fresh, key=lambda each: each[1]["ended"]):
+            self.show(proxy, record)
+        missed = answer.more if first else not filtered and any(shown.missed for shown in self._shown.values())
+        if missed and not self._hidden:
+            self._hidden = True
+            self.announce(TOO_MANY)
+        if not live and not fresh:
+            self.announce("the proxies remember no such request" if answer.asked + answer.older else NO_PROXIES)
+
+    def report_error(self, problem: str) -> None:
+        """Report a missing response, once until there is a response again."""
+        if not self._error:
+            self.announce(f"{problem}; asking again")
+        self._error = problem
+
+    def _fresh(self, proxy: ProxySightings) -> Iterable[Record]:
+        shown = self._shown.setdefault((proxy.namespace, proxy.name), RecordCursor())
+        node: Mapping[str, str] = {"node": proxy.name}
+        return shown.take([{**node, **attrs.asdict(seen)} for seen in proxy.requests])
+
+
+def _about(answer: TapResponse, *, live: bool) -> Iterable[str]:
+    if live and not answer.asked + answer.older:
+        yield f"{NO_PROXIES}. Requests appear as soon as a proxy connects; Ctrl-C stops"
+    elif live:
+        yield f"watching {answer.asked} {'proxy' if answer.asked == 1 else 'proxies'}; Ctrl-C stops"
+    if answer.silent:
+        yield f"{answer.silent} of {answer.asked} proxies did not respond"
+    if answer.older:
+        older = f"{answer.older} {'proxy' if answer.older == 1 else 'proxies'} of an older release"
+        yield f"{older} cannot be asked: update them, or run `meshd tap` on their machines"
+
+
+def _proxy(each: ProxySightings) -> Proxy:
+    return Proxy(each.workload, each.namespace, each.kind, NOWHERE)
+
+
+def _seconds(seconds: float) -> int:
+    return min(math.ceil(seconds), MOST_SECONDS)

@@ -1,0 +1,99 @@
+"""``meshd token``: join tokens, with which a proxy gets its first certificate."""
+
+from __future__ import annotations
+
+import sys
+from typing import Annotated
+
+import typer
+
+from meshd.cli.clock import format_time
+from meshd.cli.options import parsers, shared
+from meshd.cli.options.state import ControlOption, StateOption, is_local, remote_control_plane, warn_if_local
+from meshd.cli.output import OutputOption, emit, emit_data, print_message
+
+app = typer.Typer(no_args_is_help=True, rich_markup_mode=None, help="Create, list and revoke join tokens.")
+TTL = 600.0
+"""Seconds. SPIRE's join tokens have the same lifetime."""
+
+
+@app.command("create")
+def create(
+    account: Annotated[
+        str, typer.Argument(metavar="[SERVICE-ACCOUNT]", help="The same as --service-account.", show_default=False)
+    ] = "",
+    service_account: Annotated[
+        str,
+        typer.Option("--service-account", metavar="NAME", help="The service account of the proxy that uses the token."),
+    ] = "",
+    node: Annotated[
+        str,
+        typer.Option(
+            "--node", metavar="NAME", help="Create a token for the node agent of this machine (`meshd agent`)."
+        ),
+    ] = "",
+    namespace: shared.NamespaceOption = "default",
+    ttl: Annotated[
+        float,
+        typer.Option(
+            "--ttl",
+            parser=parsers.seconds,
+            metavar="DURATION",
+            help="How long the token is valid.",
+            show_default="10m",
+        ),
+    ] = TTL,
+    state: StateOption = None,
+    control: ControlOption = "",
+    output: OutputOption = "table",
+) -> None:
+    """Create a join token for one proxy or one machine. It works only once.
+
+    For a machine (--node) the token is for its node agent.
+
+    Example: meshd sidecar --control https://mesh:15012 --token "$(meshd token create --service-account reviews)" ...
+    """
+    from meshd.cli.token.store import create_token
+
+    if account and service_account:
+        raise typer.BadParameter("a token is for only one service account")
+    service_account = service_account or account
+    if bool(service_account) == bool(node):
+        raise typer.BadParameter("give --service-account for a proxy, or --node for a machine's agent")
+    created = create_token(state, namespace, service_account, ttl, remote_control_plane(state, control), node=node)
+    if output == "table":
+        print_message(f"valid once until {format_time(created['expires'])} for {created['identity']}")
+        print_message(f"use it with --ca-hash {created['ca_hash']}")
+        if join := created.get("join"):
+            # If the output goes to a file, the token must not appear on the screen.
+            shown = created["token"] if sys.stdout.isatty() else "TOKEN"
+            where = "this machine" if is_local(join) else "another machine"
+            print_message(f"on {where}: meshd join {join} {shown}")
+            warn_if_local(join)
+        print(created["token"])
+    else:
+        emit_data(output, created)
+
+
+@app.command("list")
+def list_(state: StateOption = None, control: ControlOption = "", output: OutputOption = "table") -> None:
+    """List the join tokens, without their secrets."""
+    from meshd.cli.token.store import list_tokens
+
+    rows = list_tokens(state, remote_control_plane(state, control))
+    if output == "table":
+        rows = [row | {"expires": format_time(row["expires"])} for row in rows]
+    emit(output, ("id", "identity", "expires", "state"), rows, empty="meshd: there are no tokens")
+
+
+@app.command("revoke")
+def revoke(
+    token_id: Annotated[str, typer.Argument(metavar="ID", help="The ID, as in `meshd token list`.")],
+    state: StateOption = None,
+    control: ControlOption = "",
+) -> None:
+    """Revoke a join token."""
+    from meshd.cli.token.store import revoke_token
+
+    revoke_token(state, token_id, remote_control_plane(state, control))
+    print_message(f"revoked {token_id}")

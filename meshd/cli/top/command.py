@@ -1,0 +1,72 @@
+"""``meshd top``: its flags."""
+
+from __future__ import annotations
+
+import sys
+from typing import TYPE_CHECKING, Annotated
+
+import typer
+
+from meshd.cli.graph.command import NamesArgument, SinceOption, fail_for_unknown, note_absent
+from meshd.cli.options import parsers, shared
+from meshd.cli.output import OutputOption, columns_of_terminal, emit_data, print_message
+
+if TYPE_CHECKING:
+    from meshd.cli.top.screen import Ranking
+    from meshd.protocol.messages.operator import GraphResponse
+
+
+ORDERS = ("rate", "errors", "time")
+
+
+def order(text: str) -> str:
+    """Parse the name of an order."""
+    return parsers.chosen(text, ORDERS)
+
+
+def top(
+    names: NamesArgument = None,
+    sort: Annotated[
+        str,
+        typer.Option(
+            "--sort",
+            parser=order,
+            metavar="|".join(ORDERS),
+            help="The order: rate (most requests), errors (most failures), or time (slowest).",
+        ),
+    ] = "rate",
+    since: SinceOption = 60.0,
+    console: shared.ConsoleOption = "",
+    control: shared.AskedControlOption = "",
+    output: OutputOption = "table",
+) -> None:
+    """Show the workloads and connections with the most requests, failures or latency.
+
+    On a terminal the table is updated until you press q or Ctrl-C. Press r, e or t to change the order. In a pipe or
+    file it is printed once. OWN is the approximate time that a workload itself needs, without the services that it
+    calls.
+    """
+    from meshd.cli.graph.client import fetch_graph, graph_control_plane, unknown_names
+    from meshd.cli.top.screen import Ranking, Top, plain, watch
+
+    service, only = graph_control_plane(shared.console_address(console, control), control), tuple(names or ())
+    graph = fetch_graph(service, since)
+    found = Ranking.of(graph, only, sort)
+    if output != "table":
+        emit_data(output, plain(graph, found))
+    elif unknown_names(graph, only) or not sys.stdout.isatty():
+        _print_once(graph, found)
+    fail_for_unknown(graph, only, explained=output == "table" and not found.edges)
+    if output == "table" and sys.stdout.isatty():
+        watch(service, Top(graph, only, since, sort))
+
+
+def _print_once(graph: GraphResponse, found: Ranking) -> None:
+    from meshd.cli.graph.client import no_calls
+    from meshd.cli.top.screen import page
+
+    if found.edges:
+        print("\n".join(page(graph, found, columns_of_terminal())))
+        note_absent(graph, found.names)
+    else:
+        print_message(no_calls(graph, found.names))

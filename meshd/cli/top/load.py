@@ -1,0 +1,92 @@
+"""The traffic of each workload, computed from the edges to it, and the orders of ``meshd top``. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from typing import Final
+
+import attrs
+
+from meshd.protocol.messages.operator import GraphEdge, GraphResponse
+
+
+@attrs.frozen
+class Load:
+    """The traffic of a workload. Durations are milliseconds."""
+
+    id: str
+    protocol: str
+    rate: float
+    """Requests per second; new connections if its protocol is ``tcp``."""
+    errors: float
+    """The share of failed requests."""
+    p50_ms: float
+    p99_ms: float
+    own_ms: float
+    """The approximate average time that the workload itself needs, without the services that it calls."""
+    refused: float = 0.0
+    """The share of requests that were rejected."""
+
+
+def loads(graph: GraphResponse) -> tuple[Load, ...]:
+    """One row for each workload with incoming requests."""
+    called: dict[str, list[GraphEdge]] = {}
+    calls: dict[str, list[GraphEdge]] = {}
+    for edge in graph.edges:
+        called.setdefault(edge.target, []).append(edge)
+        if edge.protocol != "tcp":
+            calls.setdefault(edge.source, []).append(edge)
+    return tuple(_load(name, edges, calls.get(name, ())) for name, edges in called.items())
+
+
+def _load(name: str, edges: list[GraphEdge], calls: Iterable[GraphEdge]) -> Load:
+    requests = [edge for edge in edges if edge.protocol != "tcp"]
+    counted = requests or edges
+    rate = sum(edge.rate for edge in counted)
+    failed = sum(edge.rate * edge.errors for edge in counted)
+    waited = sum(edge.rate * edge.mean_ms for edge in calls)
+    own = (sum(edge.rate * edge.mean_ms for edge in requests) - waited) / rate if rate else 0.0
+    return Load(
+        id=name,
+        protocol=counted[0].protocol,
+        rate=rate,
+        errors=failed / rate if rate else 0.0,
+        p50_ms=quantile(requests, 0.5),
+        p99_ms=quantile(requests, 0.99),
+        own_ms=max(own, 0.0),
+        refused=sum(edge.rate * edge.refused for edge in counted) / rate if rate else 0.0,
+    )
+
+
+def quantile(edges: Sequence[GraphEdge], share: float) -> float:
+    """The approximate time in milliseconds within which this share of the requests of several edges ends."""
+    busy = [edge for edge in edges if edge.rate]
+    if len(busy) < 2:
+        return {0.5: busy[0].p50_ms, 0.99: busy[0].p99_ms}[share] if busy else 0.0
+    total = sum(edge.rate for edge in busy)
+    before, ended = 0.0, 0.0
+    for moment in sorted({each for edge in busy for each in (edge.p50_ms, edge.p90_ms, edge.p99_ms)}):
+        now = sum(edge.rate * _ended(edge, moment) for edge in busy) / total
+        if now >= share:
+            return before + (moment - before) * (share - ended) / (now - ended)
+        before, ended = moment, now
+    return before
+
+
+def _ended(edge: GraphEdge, moment: float) -> float:
+    """The share of an edge's requests that end within this number of milliseconds."""
+    low, share = 0.0, 0.0
+    for duration, upto in ((edge.p50_ms, 0.5), (edge.p90_ms, 0.9), (edge.p99_ms, 0.99)):
+        if moment < duration:
+            return share + (upto - share) * (moment - low) / (duration - low)
+        low, share = duration, upto
+    return share
+
+
+Weight = Callable[[Load | GraphEdge], tuple[float, ...]]
+ORDERS: Final[Mapping[str, Weight]] = {
+    "rate": lambda each: (each.rate,),
+    "errors": lambda each: (each.rate * each.errors, each.rate),
+    "time": lambda each: (each.own_ms if isinstance(each, Load) else each.p99_ms, each.rate),
+}
+"""The sort keys: most requests, most failures, or highest latency."""

@@ -1,0 +1,217 @@
+"""``meshd top``: shows the service graph on the terminal and updates it until the user quits."""
+
+from __future__ import annotations
+
+import os
+import shutil
+import signal
+import sys
+import termios
+import time
+import tty
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager
+from functools import partial
+from typing import Any, Final
+
+import attrs
+import trio
+
+from meshd.cli.clients.runner import open_client
+from meshd.cli.graph.client import filter_graph, no_calls, node_ids_by_name, question
+from meshd.cli.graph.text import edge_table, load_table, rate, share
+from meshd.cli.top.load import ORDERS, Load, loads
+from meshd.errors import MeshdError
+from meshd.net.clients.http import ServiceClient
+from meshd.net.clients.service import Service
+from meshd.protocol.messages.operator import GraphEdge, GraphResponse
+from meshd.text import printable
+
+KEYS = {order[0]: order for order in ORDERS}
+"""The first letter of an order is its key."""
+
+
+@attrs.frozen
+class Ranking:
+    """The workloads and edges with traffic, in order."""
+
+    loads: tuple[Load, ...]
+    edges: tuple[GraphEdge, ...]
+    names: tuple[str, ...] = ()
+    """The selected names; empty means all."""
+
+    @classmethod
+    def of(cls, graph: GraphResponse, names: tuple[str, ...], order: str) -> Ranking:
+        """``names``: see ``filter_graph``; ``order``: one of ``ORDERS``."""
+        weigh, selected = ORDERS[order], node_ids_by_name(graph, names)
+        # Computed from all edges. Otherwise the time of called services would count as a workload's own time.
+        busy = [load for load in loads(graph) if load.rate and (load.id in selected or not names)]
+        busy.sort(key=weigh, reverse=True)
+        edges = sorted((edge for edge in filter_graph(graph, names).edges if edge.rate), key=weigh, reverse=True)
+        return cls(tuple(busy), tuple(edges), names)
+
+
+def page(graph: GraphResponse, found: Ranking, width: int, height: int | None = None) -> list[str]:
+    """The rows for workloads, then for edges, as many as fit."""
+    if not found.edges:
+        return [no_calls(graph, found.names)]
+    lower = edge_table(graph, found.edges, width)
+    if not found.loads:
+        # The named workloads only call others.
+        return lower[:height]
+    upper = load_table(graph, found.loads, width)
+    if height is not None:
+        # Each part gets half of the lines, and the unused lines of the other part.
+        room = max(height - 1, 4)
+        first = min(len(upper), max(room // 2, room - len(lower)))
+        upper, lower = upper[:first], lower[: room - first]
+    return [*upper, "", *lower]
+
+
+def head(graph: GraphResponse, order: str, when: str, problem: str) -> list[str]:
+    """The time, the totals, the keys, and the reason if the data is old."""
+    total = sum(edge.rate for edge in graph.edges)
+    failed = sum(edge.rate * edge.errors for edge in graph.edges) / total if total else 0.0
+    refused = sum(edge.rate * edge.refused for edge in graph.edges) / total if total else 0.0
+    refusals = f", {share(refused)} refused" if refused else ""
+    keys = "  ".join(f"{key}: {name}" for key, name in KEYS.items() if name != order)
+    away = f", {len(graph.absent)} not connected" if graph.absent else ""
+    return [
+        f"{when}  {rate(total)} requests/s, {share(failed) if failed else 'none'} failed{refusals}, in the last {graph.seconds:.0f} s{away}",
+        problem or f"sorted by {order}  {keys}  q: quit",
+        "",
+    ]
+
+
+def plain(graph: GraphResponse, found: Ranking) -> dict[str, Any]:
+    """The same data for programs."""
+    edges = [{name: value for name, value in attrs.asdict(edge).items() if name != "minutes"} for edge in found.edges]
+    return {
+        "at": graph.at,
+        "seconds": graph.seconds,
+        "workloads": [attrs.asdict(load) for load in found.loads],
+        "edges": edges,
+    }
+
+
+ENTER: Final = "\x1b[?1049h\x1b[?25l"
+"""The alternate screen, without a cursor (xterm's private modes 1049 and 25)."""
+LEAVE: Final = "\x1b[?25h\x1b[?1049l"
+_HOME: Final = "\x1b[H"
+_REST_OF_LINE: Final = "\x1b[K"
+_REST_OF_SCREEN: Final = "\x1b[J"
+
+
+@contextmanager
+def on_screen() -> Iterator[None]:
+    """Within the block, keys are read one by one, and the output uses a separate screen."""
+    keyboard = sys.stdin.fileno() if sys.stdin is not None and sys.stdin.isatty() else None
+    before = termios.tcgetattr(keyboard) if keyboard is not None else None
+    sys.stdout.write(ENTER)
+    try:
+        if keyboard is not None:
+            # Ctrl-C keeps its meaning. Ctrl-Z would leave a shell on this screen.
+            tty.setcbreak(keyboard)
+            mode = termios.tcgetattr(keyboard)
+            mode[6][termios.VSUSP] = b"\0"
+            termios.tcsetattr(keyboard, termios.TCSADRAIN, mode)
+        yield
+    finally:
+        if keyboard is not None and before is not None:
+            termios.tcsetattr(keyboard, termios.TCSADRAIN, before)
+        sys.stdout.write(LEAVE)
+        sys.stdout.flush()
+
+
+def draw(lines: Sequence[str], height: int) -> None:
+    """Write a page over the old one, without flicker."""
+    shown = f"{_REST_OF_LINE}\n".join(lines[: max(height, 1)])
+    sys.stdout.write(f"{_HOME}{shown}{_REST_OF_LINE}{_REST_OF_SCREEN}")
+    sys.stdout.flush()
+
+
+async def cancel_on_signal(
+    stop: trio.CancelScope, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED
+) -> None:
+    """Cancel when the process gets a signal, so that the terminal is restored.
+
+    Start this before the terminal changes.
+    """
+    with trio.open_signal_receiver(signal.SIGTERM, signal.SIGHUP) as signals:
+        task_status.started()
+        async for _ in signals:
+            stop.cancel()
+
+
+async def read_key_presses(pressed: Callable[[str], None]) -> None:
+    """Pass each key on, until the terminal is closed or the task is cancelled."""
+    if sys.stdin is None or not sys.stdin.isatty():
+        return
+    keyboard = sys.stdin.fileno()
+    while True:
+        await trio.lowlevel.wait_readable(keyboard)
+        keys = os.read(keyboard, 64)
+        if not keys:
+            return
+        # An arrow key sends several bytes that begin with an escape. Their letters are not commands.
+        for key in "" if keys.startswith(b"\x1b") else keys.decode("utf-8", "ignore"):
+            pressed(key)
+
+
+REFRESH_INTERVAL = 2.0
+"""Seconds between two updates."""
+
+
+@attrs.define(eq=False)
+class Top:
+    """The page and its settings."""
+
+    graph: GraphResponse
+    names: tuple[str, ...]
+    """The selected workloads; empty means all."""
+    seconds: float
+    order: str
+    _problem: str = attrs.field(default="", init=False)
+    """Why there is no newer data."""
+
+    def show(self) -> None:
+        """Draw the page. The size of the terminal may have changed."""
+        width, height = shutil.get_terminal_size()
+        when = time.strftime("%H:%M:%S", time.localtime(self.graph.at))
+        header = [line[:width] for line in head(self.graph, self.order, when, self._problem)]
+        found = Ranking.of(self.graph, self.names, self.order)
+        draw([*header, *page(self.graph, found, width, height - len(header))], height)
+
+    def press(self, key: str, stop: trio.CancelScope) -> None:
+        """Handle a key."""
+        if key.lower() == "q":
+            stop.cancel()
+        elif order := KEYS.get(key.lower()):
+            self.order = order
+            self.show()
+
+    async def refresh(self, client: ServiceClient) -> None:
+        """Get new data. If this fails, the old data stays."""
+        try:
+            self.graph = await client.ask(GraphResponse, question(self.seconds))
+        except MeshdError as error:
+            self._problem = printable(str(error))
+        else:
+            self._problem = ""
+
+
+def watch(service: Service, top: Top) -> None:
+    """Show the page until the user presses ``q``."""
+    trio.run(_watch, service, top)
+
+
+async def _watch(service: Service, top: Top) -> None:
+    # The end of one task ends the command.
+    async with open_client(service) as client, trio.open_nursery() as top_nursery:
+        await top_nursery.start(cancel_on_signal, top_nursery.cancel_scope)
+        with on_screen():
+            top_nursery.start_soon(read_key_presses, partial(top.press, stop=top_nursery.cancel_scope))
+            while True:
+                top.show()
+                await trio.sleep(REFRESH_INTERVAL)
+                await top.refresh(client)

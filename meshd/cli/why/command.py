@@ -1,0 +1,83 @@
+"""``meshd why``: explains what the proxies did with a past request."""
+
+from __future__ import annotations
+
+import re
+import shutil
+from typing import Annotated
+
+import attrs
+import typer
+
+from meshd.cli.options import shared
+from meshd.cli.output import OutputOption, emit_data, print_message
+
+HEXADECIMAL = re.compile(r"[0-9A-Fa-f-]+")
+TRACEPARENT = re.compile(r"[0-9a-f]{2}-([0-9a-f]{32})-[0-9a-f]{16}-[0-9a-f]{2}")
+
+RequestArgument = Annotated[
+    str,
+    typer.Argument(
+        metavar="REQUEST-ID",
+        help="The x-request-id or trace ID of the request, or the beginning of it. `meshd tap` shows them.",
+        show_default=False,
+    ),
+]
+WhyMeshOption = Annotated[
+    bool,
+    typer.Option(
+        "--mesh",
+        help="Ask all proxies of the mesh, through the control plane. You must be an editor.",
+        show_default=False,
+    ),
+]
+
+
+def id_of(text: str) -> str:
+    """Extract the ID from copied text: a whole header, a traceparent, quotes, or hexadecimal digits in upper case."""
+    found = text.rpartition(":")[2].strip(" \t\r\n\"'")
+    if (parent := TRACEPARENT.fullmatch(found)) is not None:
+        return parent[1]
+    return found.lower() if HEXADECIMAL.fullmatch(found) else found
+
+
+def why(
+    request: RequestArgument,
+    proxies: Annotated[
+        list[str] | None,
+        typer.Argument(
+            metavar="[PROXY|ADMIN-ADDRESS]...", help="The proxies to ask, as for `meshd tap`.", show_default=False
+        ),
+    ] = None,
+    mesh: WhyMeshOption = False,
+    control: shared.AskedControlOption = "",
+    output: OutputOption = "table",
+) -> None:
+    """Explain what the proxies did with a past request: route, endpoints, retries and policies.
+
+    It asks all your proxies on this machine. With --mesh it also asks those on other machines. Each proxy remembers
+    its last few hundred requests. If an application forwards the header x-request-id, its own requests appear, too.
+    """
+    if not request.strip():
+        raise typer.BadParameter("give the ID of a request; `meshd tap` shows them", param_hint="REQUEST-ID")
+    if proxies and (mesh or control):
+        raise typer.BadParameter("give names of proxies, or --mesh for all, not both", param_hint="--mesh")
+    if control.startswith("http://"):
+        raise typer.BadParameter("the console has no requests: give the API address, https://HOST:15012")
+    from meshd.cli.tap.positions import ResourcePositions
+    from meshd.cli.tap.text import request_details
+    from meshd.cli.why.hops import why, why_in_mesh
+
+    wanted = id_of(request)
+    hops = (
+        why_in_mesh(wanted, control, print_message)
+        if mesh or control
+        else why(wanted, tuple(proxies or ()), print_message)
+    )
+    if output != "table":
+        emit_data(output, [{"proxy": hop.proxy, **hop.record} for hop in hops])
+        return
+    positions = ResourcePositions(control)
+    hops = [attrs.evolve(hop, record={**hop.record, "reason": positions.add_to(hop.record["reason"])}) for hop in hops]
+    for line in request_details(hops, shutil.get_terminal_size().columns, None):
+        print(line)

@@ -1,0 +1,104 @@
+"""Collects the records of one request from the proxies of this machine, or of the whole mesh."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Mapping, Sequence
+from contextlib import AsyncExitStack
+
+import attrs
+
+from meshd.app.process.runtime import open_dependencies
+from meshd.cli.clients.control import ask_control_plane, hot_restart_directory, resolve_control_plane
+from meshd.cli.clients.proxy import Proxy, ask_all, client_of, find
+from meshd.cli.clients.runner import run_async
+from meshd.cli.tap.text import Hop, in_order
+from meshd.cli.tap.watch import Notify, report_hanging
+from meshd.errors import UNREACHABLE, ConfigError, StartError
+from meshd.net.clients.http import ServiceClient
+from meshd.net.clients.service import ServiceError, response_error_message
+from meshd.protocol.messages.proxy import write
+from meshd.protocol.messages.recorder import RecallRequest, RecallResponse
+from meshd.telemetry.recorder.json import MOST
+
+MOST_NAMED = 5
+
+
+def why(request: str, names: Sequence[str], notify: Notify) -> list[Hop]:
+    """The records of all proxies about one request, in the order of its path.
+
+    Args:
+        request: Its ID or trace ID, or the beginning of one.
+        names: The proxies, as for ``find`` in ``cli/clients/proxy.py``.
+        notify: Gets the proxies that do not respond.
+
+    Raises:
+        StartError: no proxy remembers it, or several requests begin with this text (exit code 1), or no proxy could
+            be asked (69).
+    """
+    return run_async(_why, request, names, notify)
+
+
+def why_in_mesh(request: str, control: str, notify: Notify) -> list[Hop]:
+    """As ``why``, but for all proxies of a mesh through its control plane.
+
+    Raises:
+        StartError: as ``why``; or there is no control plane (exit code 69), or the ID is not valid (2).
+    """
+    try:
+        asked = RecallRequest(request)
+    except ConfigError as error:
+        raise StartError(f"{request[:80]!r}: {error.message}", exit_code=2) from error
+    service = resolve_control_plane(control, otherwise="ask the proxies directly: omit --mesh and --control")
+    try:
+        (answer,) = ask_control_plane(service, RecallResponse, "recall", [write(asked)])
+    except ServiceError as error:
+        raise StartError(response_error_message(error.body), exit_code=2) from error
+    if answer.silent:
+        notify(f"{answer.silent} of {answer.asked} proxies did not respond (ended, or of an older release)")
+    return _one_request(
+        request,
+        [
+            Hop(f"{each.kind} {each.namespace}/{each.name}", attrs.asdict(record))
+            for each in answer.proxies
+            for record in each.requests
+        ],
+        answer.asked - answer.silent,
+    )
+
+
+async def _why(request: str, names: Sequence[str], notify: Notify) -> list[Hop]:
+    async with open_dependencies() as deps, AsyncExitStack() as clients:
+        proxies = await find(names, hot_restart_directory(os.environ, announce=True), report_hanging(notify))
+        asked = {proxy: await clients.enter_async_context(client_of(deps, proxy)) for proxy in proxies}
+        return await collect_request_hops(request, asked, notify)
+
+
+async def collect_request_hops(request: str, proxies: Mapping[Proxy, ServiceClient], notify: Notify) -> list[Hop]:
+    """Ask these proxies for their records of one request."""
+    query = {"id": request, "limit": str(MOST)}
+    answers, silent = await ask_all({proxy: (client, query) for proxy, client in proxies.items()})
+    for problem in silent.values():
+        notify(problem)
+    if not answers:
+        raise StartError("no proxy responds", exit_code=UNREACHABLE)
+    found = [Hop(str(proxy), record) for proxy, answer in answers.items() for record in answer.requests]
+    return _one_request(request, found, len(answers))
+
+
+def _one_request(request: str, found: Sequence[Hop], answers: int) -> list[Hop]:
+    """The hops in order, if they belong to one request."""
+    hops = in_order(found)
+    if not hops:
+        asked = f"{answers} {'proxy remembers' if answers == 1 else 'proxies remember'}"
+        raise StartError(
+            f"none of the requests that {asked} is {request!r}. A proxy keeps only its last requests, and at hundreds"
+            " per second not all of them (--limit recorded=...). A gateway replaces the IDs of external requests:"
+            " find the new ID with `meshd tap --since 1h`",
+            exit_code=1,
+        )
+    ids = list(dict.fromkeys(hop.record["id"] for hop in hops if hop.record["id"].startswith(request)))
+    if len(ids) > 1:
+        more = ", ..." if len(ids) > MOST_NAMED else ""
+        raise StartError(f"{len(ids)} requests begin with this text: {', '.join(ids[:MOST_NAMED])}{more}", exit_code=1)
+    return hops

@@ -1,0 +1,64 @@
+"""``meshd check`` without anybody to ask."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+from typer.testing import CliRunner
+
+from meshd.cli.check import mesh
+from meshd.cli.check.command import nagios_report
+from meshd.cli.commands import application
+from meshd.errors import MeshdError
+from meshd.protocol.messages.health import Line
+
+
+def test_no_mesh_is_not_well(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    for name in ("MESHD_RUNTIME_DIR", "XDG_CONFIG_HOME", "XDG_STATE_HOME", "HOME"):
+        monkeypatch.setenv(name, str(tmp_path))
+    for arguments in ([], ["-o", "json"]):
+        result = CliRunner().invoke(application(["check"]), ["check", *arguments])
+        assert result.exit_code == 1
+        assert "start one with `meshd control`" in result.stdout
+    (line,) = json.loads(result.stdout)
+    assert (line["part"], line["state"]) == ("control plane", "error")
+
+
+SOON = "some clients outside the mesh refuse, now or soon, 1 of 1 certificate"
+WARNED = (
+    Line("control plane", "ok", "the configuration has no errors"),
+    Line("proxies", "warning", SOON, ("file shop.crt | it expires soon",), "renew it"),
+)
+
+
+@pytest.mark.parametrize(
+    ("arguments", "code"), [([], 0), (["--failure-threshold", "warning"], 1), (["-o", "nagios"], 1)]
+)
+def test_monitoring_can_count_warnings(monkeypatch: pytest.MonkeyPatch, arguments: list[str], code: int) -> None:
+    monkeypatch.setattr(mesh, "check_mesh", lambda _control, _now: iter(WARNED))
+    result = CliRunner().invoke(application(["check"]), ["check", *arguments])
+    assert (result.exit_code, SOON in result.stdout) == (code, True)
+
+
+def test_the_first_line_for_nagios_names_all_problems() -> None:
+    assert nagios_report(WARNED[:1]) == ("MESHD OK - no problems", 0)
+    failed = Line("control plane", "error", "no control plane responds", mend="start it")
+    text, code = nagios_report((*WARNED, failed))
+    assert text.splitlines() == [
+        f"MESHD CRITICAL - no control plane responds; {SOON} (file shop.crt / it expires soon)",
+        "no control plane responds: start it",
+        f"{SOON}: renew it",
+    ]
+    assert code == 2
+
+
+def test_a_check_that_cannot_run_is_unknown_for_nagios(monkeypatch: pytest.MonkeyPatch) -> None:
+    def check(_control: str, _now: float) -> Iterator[Line]:
+        raise MeshdError("the credential\nhas expired")
+
+    monkeypatch.setattr(mesh, "check_mesh", check)
+    result = CliRunner().invoke(application(["check"]), ["check", "-o", "nagios"])
+    assert (result.exit_code, result.stdout) == (3, "MESHD UNKNOWN - the credential has expired\n")

@@ -1,0 +1,116 @@
+"""``meshd tap --mesh``: following what a control plane tells of requests."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any
+
+import attrs
+import pytest
+
+from meshd.cli.clients.proxy import Proxy
+from meshd.cli.tap.watch import TOO_MANY, MeshTapOutput
+from meshd.protocol.messages.recorder import ProxySightings, Seen, TapResponse
+
+RECORD = Seen(
+    id="88875c58",
+    trace="",
+    began="2026-12-20T06:54:19.971Z",
+    ended=0.0,
+    duration_ms=1.0,
+    direction="inbound",
+    client="10.0.0.1:1",
+    principal="",
+    caller="",
+    local="",
+    method="GET",
+    authority="reviews:9080",
+    path="/",
+    sent_path="/",
+    status=200,
+    grpc_status=-1,
+    flags=(),
+    detail="",
+    reason="",
+    answered_by="",
+    policies=(),
+    virtual_host="",
+    route="",
+    document="",
+    rule=-1,
+    cluster="",
+    host="",
+    mtls=True,
+    upstream_mtls=False,
+    attempts=1,
+    tries=(),
+    failure="",
+    service_time_ms=1,
+    version="",
+    number=0,
+    worker=0,
+    protocol="HTTP/1.1",
+    bytes_received=0,
+    bytes_sent=0,
+)
+
+
+def seen(*numbers: int) -> tuple[Seen, ...]:
+    return tuple(attrs.evolve(RECORD, number=number, ended=float(number), path=f"/{number}") for number in numbers)
+
+
+def answer(more: bool = False, older: int = 0, **requests: tuple[Seen, ...]) -> TapResponse:
+    proxies = (ProxySightings(f"{name}.vm.1", name, "default", "sidecar", found) for name, found in requests.items())
+    return TapResponse(tuple(proxies), 2, 0, older, more)
+
+
+class Screen:
+    def __init__(self) -> None:
+        self.lines: list[str] = []
+        self.told: list[str] = []
+        self.output = MeshTapOutput(self.show, self.told.append)
+
+    def show(self, proxy: Proxy, record: Mapping[str, Any]) -> None:
+        self.lines.append(f"{proxy.name} {record['path']} {record['node']}")
+
+
+def test_each_request_is_shown_once_in_the_order_of_their_ends() -> None:
+    screen = Screen()
+    screen.output.answer(answer(a=seen(3, 1), b=seen(2)), first=True, live=True, filtered=True)
+    screen.output.answer(answer(a=seen(5, 4, 3), b=seen(2)), first=False, live=True, filtered=True)
+    assert [line.split()[:2] for line in screen.lines] == [
+        ["a", "/1"],
+        ["b", "/2"],
+        ["a", "/3"],
+        ["a", "/4"],
+        ["a", "/5"],
+    ]
+    assert screen.lines[0].endswith("a.vm.1")
+    assert screen.told == ["watching 2 proxies; Ctrl-C stops"]
+
+
+@pytest.mark.parametrize(("filtered", "told"), [(False, [TOO_MANY]), (True, [])])
+def test_what_cannot_be_shown_is_told_of_once(filtered: bool, told: list[str]) -> None:
+    """With filters, numbers are left out because they do not fit."""
+    screen = Screen()
+    screen.output.answer(answer(a=seen(1)), first=True, live=True, filtered=filtered)
+    screen.told.clear()
+    for number in (5, 9):
+        screen.output.answer(answer(a=seen(number)), first=False, live=True, filtered=filtered)
+    assert screen.told == told
+
+
+def test_who_cannot_be_asked_is_told_of() -> None:
+    screen = Screen()
+    screen.output.answer(answer(older=3), first=True, live=False, filtered=False)
+    assert screen.told[0].startswith("3 proxies of an older release cannot be asked")
+    assert screen.told[1] == "the proxies remember no such request"
+
+
+def test_a_control_plane_that_is_away_is_told_of_once_each_time() -> None:
+    screen = Screen()
+    for _ in range(2):
+        screen.output.report_error("gone")
+    screen.output.answer(answer(), first=False, live=True, filtered=False)
+    screen.output.report_error("gone")
+    assert screen.told == ["gone; asking again"] * 2
