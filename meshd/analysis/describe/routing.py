@@ -136,12 +136,12 @@ def _of_connections(
 
 
 def _of_gateways(config: MeshConfiguration, service: Service) -> Iterator[RoutingLine]:
-    compilation = config.compilation(ProxyAttributes(kind=GATEWAY, namespace=service.namespace))
+    view = config.view(ProxyAttributes(kind=GATEWAY, namespace=service.namespace))
     for rule in config.mesh.virtual_services:
         gateways = tuple(each for each in gateways_of(rule) if each != MESH)
         if not gateways or service.host not in _destinations(config, rule):
             continue
-        compiled = (route for gateway in gateways for route in compilation.routes(rule, 0, gateway))
+        compiled = (route for gateway in gateways for route in view.routes(rule, 0, gateway))
         rules = dict.fromkeys(_rule(config, route, service.host) for route in compiled if _leads_to(route, service))
         hosts = tuple(rule.resource.hosts)
         yield RoutingLine(str(rule), config.places.of(str(rule)), gateways, hosts, tuple(rules)[:MOST_RULES])
@@ -187,7 +187,7 @@ def _named(cluster: str, own: str) -> str:
 
 def destinations(config: MeshConfiguration, service: Service) -> tuple[DestinationLine, ...]:
     """The DestinationRules of a service that its own namespace sees."""
-    rules = config.compilation(own_scope(config, service)).destination_rules(service)
+    rules = config.view(own_scope(config, service)).destination_rules(service)
     found = []
     for rule in rules:
         subsets = tuple(

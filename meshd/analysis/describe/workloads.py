@@ -145,7 +145,7 @@ def _at(host: str, port: int | str) -> str:
 
 
 def _ejections(config: MeshConfiguration) -> Iterator[tuple[str, Ejected]]:
-    return ((proxy.name, ejected_host) for proxy in config.witnesses for ejected_host in proxy.ejections.hosts)
+    return ((proxy.name, ejected_host) for proxy in config.ejecting_proxies for ejected_host in proxy.ejections.hosts)
 
 
 def _ejected(config: MeshConfiguration, host: str, port: str) -> str:

@@ -407,7 +407,7 @@ def _subset(config: MeshConfiguration, proxy: DecidingProxy, cluster: Cluster) -
         for resource in cluster.rules:
             yield DecisionStep("settings", -1, matched=True, because="", name=resource, resource=resource)
         return
-    rules = config.compilation(proxy.scope).destination_rules(service)
+    rules = config.view(proxy.scope).destination_rules(service)
     subset = next((each for each in rules_of(rules).subsets if each.name == cluster.subset), None)
     for rule in rules:
         if subset is not None and subset in rule.resource.subsets:

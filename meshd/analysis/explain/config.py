@@ -178,7 +178,7 @@ class MeshConfiguration:
 
     The control plane sets them, because no resource describes a client or a self-registered gateway.
     """
-    witnesses: tuple[RunningProxy, ...] = ()
+    ejecting_proxies: tuple[RunningProxy, ...] = ()
     """The running proxies that have ejected an endpoint."""
     trust_domain: str = "cluster.local"
     """The trust domain of the mesh. Resources need not contain it; the control plane sets it."""
@@ -217,7 +217,9 @@ class MeshConfiguration:
 
     def changed(self, documents: tuple[Document, ...], mesh: Mesh) -> MeshConfiguration:
         """The configuration after a change of the resources. ``mesh`` is the mesh of the new ones."""
-        found = MeshConfiguration(documents, mesh, self.complete, self.proxies, self.witnesses, self.trust_domain)
+        found = MeshConfiguration(
+            documents, mesh, self.complete, self.proxies, self.ejecting_proxies, self.trust_domain
+        )
         found.banned = self.banned
         old, new = ({id(each): each for each in listed} for listed in (self.documents, documents))
         different = [each for one, other in ((old, new), (new, old)) for at, each in one.items() if at not in other]
@@ -250,7 +252,7 @@ class MeshConfiguration:
         """A cluster in the snapshot of a proxy."""
         return find_cluster(self.snapshot(scope), name)
 
-    def compilation(self, scope: ProxyAttributes) -> ProxyView:
+    def view(self, scope: ProxyAttributes) -> ProxyView:
         """The indexes that the compiler creates for a proxy."""
         return ProxyView(self.mesh, scope, self._cache)
 
@@ -262,7 +264,7 @@ class MeshConfiguration:
         """The labels of a subset, None if there is no such subset."""
         if not subset:
             return ()
-        rules = rules_of(self.compilation(scope).destination_rules(service))
+        rules = rules_of(self.view(scope).destination_rules(service))
         return next((tuple(each.labels.items()) for each in rules.subsets if each.name == subset), None)
 
     def behind(self, service: Service, subset: Labels = ()) -> tuple[KnownWorkload, ...]:

@@ -156,7 +156,7 @@ class Decision:
     """The limits of the proxy's concurrent requests to the cluster."""
     preferences: tuple[Preference, ...] = ()
     """The groups of endpoints, if the proxy does not use all in the same way."""
-    entrances: tuple[tuple[str, str], ...] = ()
+    gateways: tuple[tuple[str, str], ...] = ()
     """The endpoints that are gateways, each with its network."""
     ejected: tuple[EjectedEndpoint, ...] = ()
     mtls: ConnectionSecurity = ConnectionSecurity()
@@ -197,7 +197,7 @@ class Decision:
             "endpoints": list(self.endpoints),
             "limits": self.limits.breakers(),
             "preferences": [{**attrs.asdict(each), "endpoints": list(each.endpoints)} for each in self.preferences],
-            "gateways": [{"address": address, "network": network} for address, network in self.entrances],
+            "gateways": [{"address": address, "network": network} for address, network in self.gateways],
             "ejected": [{**attrs.asdict(each), "by": list(each.by)} for each in self.ejected],
             "mtls": self.mtls.mode,
             "mtls_because": {"why": self.mtls.because, "resource": self.mtls.resource, "file": self.mtls.file},

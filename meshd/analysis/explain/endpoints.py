@@ -82,8 +82,8 @@ def with_excluded_localities(config: MeshConfiguration, scope: ProxyAttributes, 
     service = config.service(cluster, scope) if cluster is not None else None
     if cluster is None or service is None:
         return decision
-    compilation = config.compilation(scope)
-    proxy = dict(compilation.localities(service)).get(cluster.name)
+    view = config.view(scope)
+    proxy = dict(view.localities(service)).get(cluster.name)
     if proxy is None or not proxy.shares:
         return decision
     labels = config.subset_labels(service, cluster.subset, scope) or ()

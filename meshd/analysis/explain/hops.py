@@ -126,7 +126,7 @@ def with_endpoint_networks(config: MeshConfiguration, decision: Decision) -> Dec
         str(Address(*address)): network for network, addresses in config.mesh.networks.gateways for address in addresses
     }
     found = tuple((each, known[each]) for each in decision.endpoints if each in known)
-    return attrs.evolve(decision, entrances=found) if found else decision
+    return attrs.evolve(decision, gateways=found) if found else decision
 
 
 MOST_HOPS: Final = 5

@@ -37,7 +37,7 @@ def resolve_call_address(config: MeshConfiguration, proxy: DecidingProxy, call: 
     """A call with the address of its host, if a sidecar uses addresses to distinguish services."""
     if proxy.mode is not Direction.OUTBOUND or call.address or is_ip_literal(call.host):
         return call
-    services = config.compilation(proxy.scope).services.values()
+    services = config.view(proxy.scope).services.values()
     service = next((each for each in services if is_called(each, call.host, config, proxy)), None)
     address = "" if service is None else _address(config, call, service)
     return attrs.evolve(call, address=address) if address else call
@@ -105,10 +105,10 @@ def _why_unused(config: MeshConfiguration, proxy: DecidingProxy, service: Servic
     namespace = proxy.scope.namespace
     if hidden := hidden_host_reason((service,), namespace, config.mesh.config.defaultServiceExportTo):
         return hidden
-    compilation = config.compilation(proxy.scope)
-    sidecar = compilation.sidecar
+    view = config.view(proxy.scope)
+    sidecar = view.sidecar
     # A sidecar also knows the destinations of its routes, but its application cannot call them by their own names.
-    outside = service.host not in compilation.services or not service.headless
+    outside = service.host not in view.services or not service.headless
     if outside and sidecar is not None and sidecar.sidecar is not None:
         return f"{service.host} is not visible here, because no egress host of {sidecar.sidecar} includes it"
     if service.headless and not any(backends for _, backends in config.mesh.backends[service.host, service.namespace]):

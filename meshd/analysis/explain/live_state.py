@@ -59,11 +59,11 @@ MOST_NAMED: Final = 10
 
 def with_ejections(config: MeshConfiguration, mode: Direction, scope: ProxyAttributes, decision: Decision) -> Decision:
     """A decision with the ejected endpoints of its cluster, by the deciding proxies and by others."""
-    if mode is Direction.INBOUND or not config.witnesses or not decision.cluster:
+    if mode is Direction.INBOUND or not config.ejecting_proxies or not decision.cluster:
         return decision
     own = {each.name for each in _deciding_proxies(config, scope)}
     found: dict[str, list[tuple[RunningProxy, Ejected]]] = {}
-    for proxy in config.witnesses:
+    for proxy in config.ejecting_proxies:
         for each in proxy.ejections.hosts:
             if _is_of_cluster(each, decision, own=proxy.name in own):
                 found.setdefault(each.host, []).append((proxy, each))
@@ -81,7 +81,7 @@ def without_ejected_endpoints(config: MeshConfiguration, scope: ProxyAttributes)
 
 def _deciding_proxies(config: MeshConfiguration, scope: ProxyAttributes) -> Iterator[RunningProxy]:
     """The proxies that make the decision. One workload may have several."""
-    same_identity = [each for each in config.witnesses if _identity(each.scope) == _identity(scope)]
+    same_identity = [each for each in config.ejecting_proxies if _identity(each.scope) == _identity(scope)]
     labels = set(scope.labels)
     exactly = [each for each in same_identity if labels.issuperset(each.scope.labels)]
     yield from exactly or same_identity

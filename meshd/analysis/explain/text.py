@@ -264,7 +264,7 @@ def _upstream_lines(decision: Decision, call: Call, *, verbose: bool) -> Iterato
         place = f" in {printable(each.locality)}" if each.locality else ""
         text = f"{shown}{place}: {printable(each.because)}"
         yield Line("" if index else "endpoints", text, mark="" if each.used else "-")
-    for address, network in decision.entrances:
+    for address, network in decision.gateways:
         yield Line("gateway", f"{address} is a gateway to the network {printable(network)}, and forwards mutual TLS")
     yield from (Line("ejected", _ejection_text(each), mark="-" if each.by else "") for each in decision.ejected)
     if decision.mtls.mode:

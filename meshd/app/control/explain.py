@@ -63,7 +63,7 @@ class Explainer:
     work: Work
     proxies: Callable[[], tuple[ProxyAttributes, ...]] = tuple
     """The connected proxies."""
-    witnesses: Callable[[], tuple[RunningProxy, ...]] = tuple
+    ejecting_proxies: Callable[[], tuple[RunningProxy, ...]] = tuple
     """The connected proxies that have ejected endpoints."""
     trust_domain: str = "cluster.local"
     banned: Callable[[], Mapping[str, str]] = dict
@@ -143,7 +143,7 @@ class Explainer:
                 else partial(MeshConfiguration, documents, mesh)
             )
             config = self._config = await self.work(partial(create, complete=True))
-        config.proxies, config.witnesses = self.proxies(), self.witnesses()
+        config.proxies, config.ejecting_proxies = self.proxies(), self.ejecting_proxies()
         config.trust_domain, config.banned = self.trust_domain, self.banned()
         return config
 
@@ -170,7 +170,7 @@ def explainer_of(
 ) -> Explainer:
     """An explainer with the proxies of a control plane and their reports."""
 
-    def witnesses() -> tuple[RunningProxy, ...]:
+    def ejecting_proxies() -> tuple[RunningProxy, ...]:
         now = trio.current_time()
         ejected = ((node, node.ejected(now)) for node in components.nodes)
         return tuple(
@@ -184,7 +184,7 @@ def explainer_of(
         documents,
         work,
         lambda: tuple(node.scope for node in components.nodes),
-        witnesses,
+        ejecting_proxies,
         authority.trust_domain,
         authority.bans.identities,
         findings,

@@ -108,7 +108,7 @@ def test_an_endpoint_that_is_left_alone() -> None:
     asked = world()
     out = Ejected(f"outbound|9080||{HOST}", "10.0.0.2:9080", "5 errors in a row", 21)
     others = attrs.evolve(out, cluster="outbound|9080||ratings.default.svc.cluster.local")
-    asked.witnesses = (RunningProxy("web.default", ProxyAttributes(), Ejections((out, others))),)
+    asked.ejecting_proxies = (RunningProxy("web.default", ProxyAttributes(), Ejections((out, others))),)
     first, second = shown(asked).endpoints
     assert first.ejected == ()
     assert second.ejected == (EndpointEjection("web.default", "5 errors in a row", 21),)
