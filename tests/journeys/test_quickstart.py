@@ -10,9 +10,9 @@ from pathlib import Path
 import pytest
 
 from tests.forked_commands import script
-from tests.journeys.pages import HOW_TO, play, steps
+from tests.journeys.pages import DOCS, play, steps
 
-ROOT = HOW_TO.parents[1]
+ROOT = DOCS.parent
 PORTS = ("8081", "8082", "15101")
 
 pytestmark = [
@@ -47,3 +47,8 @@ def test_the_quickstart_works(place: dict[str, str], tmp_path: Path) -> None:
         "mesh/versions.yaml",
     ]
     play(told, place, tmp_path)
+
+
+@pytest.mark.timeout(300)
+def test_the_playground_works(place: dict[str, str], tmp_path: Path) -> None:
+    play(steps((DOCS / "start/playground.md").read_text(encoding="utf-8"), PORTS), place, tmp_path)
