@@ -28,7 +28,7 @@ sidecar:
 # istio.io/rev get sidecars: for a cluster in which another mesh uses istio-injection.
 revision: ""
 
-# For several clusters in one mesh (docs/how-to/several-networks-and-clusters.md).
+# For several clusters in one mesh (docs/operate/multi-cluster.md).
 # What this cluster is called; other clusters know it by this name.
 cluster: ""
 # The network of its pods, if others do not reach them directly: a second gateway lets these in.

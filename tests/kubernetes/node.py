@@ -18,7 +18,7 @@ import attrs
 from meshd import __version__
 
 SCRIPT = Path(__file__).with_name("node.sh")
-PAGE = Path(__file__).parents[2] / "docs" / "how-to" / "kubernetes.md"
+PAGES = Path(__file__).parents[2] / "docs" / "kubernetes"
 IMAGE = f"registry.example.com/meshd:{__version__}"
 PATIENCE = 180.0
 PROGRAMS = {
@@ -49,10 +49,10 @@ def reason_against(release: Path | None) -> str:
     return f"a Kubernetes node needs the packages {', '.join(missing)}" if missing else ""
 
 
-def blocks(heading: str, kind: str = "sh") -> list[str]:
-    """The code blocks of one section of the manual, up to the next heading."""
-    text = PAGE.read_text(encoding="utf-8")
-    (section,) = re.findall(rf"^#+ {re.escape(heading)}\n(.*?)(?=^#+ |\Z)", text, re.MULTILINE | re.DOTALL)
+def blocks(page: str, heading: str, kind: str = "sh") -> list[str]:
+    """The code blocks of one section of a page about Kubernetes, with those of its subsections."""
+    text = (PAGES / f"{page}.md").read_text(encoding="utf-8")
+    (section,) = re.findall(rf"^## {re.escape(heading)}\n(.*?)(?=^## |\Z)", text, re.MULTILINE | re.DOTALL)
     found = re.findall(rf"^( *)```{kind}[^\n]*\n(.*?)^\1```$", section, re.MULTILINE | re.DOTALL)
     return [textwrap.dedent(block) for _, block in found]
 

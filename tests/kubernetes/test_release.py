@@ -216,9 +216,9 @@ def node(tmp_path_factory):
 def test_one_command_installs_the_mesh_and_keeps_existing_definitions(node):
     node.apply(FOREIGN_DEFINITION)
     before = node.get("crd sidecars.networking.istio.io")
-    (values,) = blocks("2. Install the mesh", "yaml")
+    (values,) = blocks("install", "2. Install the mesh", "yaml")
     (node.directory / "meshd-values.yaml").write_text(values)
-    for step in blocks("2. Install the mesh"):
+    for step in blocks("install", "2. Install the mesh"):
         node.run(step)
     after = node.get("crd sidecars.networking.istio.io")
     assert (after["spec"], after["metadata"]["labels"]) == (before["spec"], {"owner": "istio"})
@@ -227,8 +227,8 @@ def test_one_command_installs_the_mesh_and_keeps_existing_definitions(node):
 
 
 def test_the_first_service_answers_through_the_gateway(node):
-    node.run(*blocks("3. Start a service"))
-    request, address = blocks("4. Send a request")
+    node.run(*blocks("install", "3. Start a service"))
+    request, address = blocks("install", "4. Send a request")
     node.until(request, "Directory listing")
     assert "meshd-gateway" in node.run(address)
     node.until("kubectl exec deployment/hello -c istio-proxy -- meshd tap --since 10m", "GET")
@@ -243,7 +243,7 @@ def test_services_in_a_restricted_namespace_use_mutual_tls(node):
     for version in ("v1", "v2"):
         pod = template({"app": "reviews", "version": version}, server(version))
         node.apply(workload("Deployment", f"reviews-{version}", pod))
-    node.run(*blocks("5. Add sidecars to your own pods"))
+    node.run(*blocks("sidecar-injection", "Add sidecars to a namespace"))
     client = template({"app": "client"}, server(), serviceAccountName="client")
     node.until(f"echo '{workload('Pod', 'client', client)}' | kubectl -n shop apply -f -")
     wait_replaced(node, "shop")
@@ -338,17 +338,16 @@ def test_unusual_pods_start(node):
 
 
 def test_an_ingress_and_a_gateway_get_their_addresses(node):
-    heading = "A Gateway starts its own proxy"
     node.run("kubectl label namespace default pod-security.kubernetes.io/enforce=restricted")
-    node.apply(*blocks("Ingress and Gateway API", "yaml"), "default")
-    node.apply(*blocks(heading, "yaml"), "default")
+    node.apply(*blocks("gateways", "Ingress", "yaml"), "default")
+    node.apply(*blocks("gateways", "Gateway API", "yaml"), "default")
     # The node has no load balancer that would write an address.
     status = (
         """--subresource=status --type=merge -p '{"status": {"loadBalancer": {"ingress": [{"ip": "192.0.2.7"}]}}}'"""
     )
     node.until(f"kubectl patch service public-meshd {status}")
     node.run(f"kubectl -n meshd-system patch service meshd-gateway {status}")
-    assert "192.0.2.7" in node.run(*blocks(heading))
+    assert "192.0.2.7" in node.run(*blocks("gateways", "Gateway API"))
     node.until("kubectl get ingress hello", "192.0.2.7")
     for service in ("public-meshd", "meshd-gateway -n meshd-system"):
         address = node.get(f"service {service}")["spec"]["clusterIP"]
@@ -374,8 +373,8 @@ def test_an_upgrade_and_a_rollback_lose_no_request(node):
     )
     (node.directory / "meshd-values.yaml").write_text(yaml.safe_dump({"image": NEXT_IMAGE}))
     node.run("kubectl -n meshd-system scale deployment meshd-gateway --replicas=2")
-    check, control, gateway, sidecars, _versions = blocks("Upgrade")
-    _analysis, history, rollback, proxies = blocks("Rollback")
+    check, control, gateway, sidecars, _versions = blocks("operate", "Upgrade")
+    _analysis, history, rollback, proxies = blocks("operate", "Rollback")
     with load(node):
         node.until(check)
         upgrade, _, check = control.strip().rpartition("\n")
@@ -415,11 +414,11 @@ def test_no_application_runs_without_its_redirection(node):
 
 
 def test_a_new_installation_continues_from_a_backup(node):
-    _secret, backup, restore, gateway = blocks("Backup")
+    _secret, backup, restore, gateway = blocks("operate", "Backup and restore")
     before = root_hash(node)
     node.run(backup)
     node.run("helm uninstall meshd --namespace meshd-system --wait")
-    node.run(blocks("2. Install the mesh")[0])
+    node.run(blocks("install", "2. Install the mesh")[0])
     assert root_hash(node) != before
     for step in (restore, gateway):
         node.run(step)
@@ -430,7 +429,7 @@ def test_a_new_installation_continues_from_a_backup(node):
 
 
 def test_the_removal_keeps_the_definitions_and_the_applications(node):
-    _namespace, sidecars, _gateways, uninstall, definitions = blocks("Removal")
+    _namespace, sidecars, _gateways, uninstall, definitions = blocks("operate", "Uninstall")
     node.run("kubectl -n shop delete peerauthentication default; kubectl -n shop delete pod client --wait=false")
     node.until(sidecars)
     node.run(uninstall)

@@ -1,4 +1,4 @@
-"""docs/how-to/several-networks-and-clusters.md (networks), done to the letter: a machine that can only be reached by its gateway."""
+"""docs/operate/multi-network.md, done to the letter: a machine that can only be reached by its gateway."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ import shutil
 
 import pytest
 
-from tests.journeys.pages import HOW_TO
+from tests.journeys.pages import DOCS
 from tests.journeys.test_several_machines import BLOCK, Machine, machines, pytestmark
 
 __all__ = ["machines", "pytestmark"]
@@ -18,8 +18,8 @@ def test_a_service_of_another_network_is_called_by_its_gateway(machines: tuple[M
     first, second = machines
     second.namespace.run("ip", "addr", "add", "10.88.0.1/32", "dev", "lo")
     first.namespace.run("ip", "route", "add", "unreachable", "10.88.0.0/24")
-    text = (HOW_TO / "several-networks-and-clusters.md").read_text(encoding="utf-8")
-    steps = list(BLOCK.finditer(text.partition("### Rules for networks")[0]))
+    text = (DOCS / "operate" / "multi-network.md").read_text(encoding="utf-8")
+    steps = list(BLOCK.finditer(text))
     pin = ""
     for index, step in enumerate(steps):
         machine = second if "second" in (step["machine"], step["place"]) else first

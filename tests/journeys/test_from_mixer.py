@@ -1,4 +1,4 @@
-"""Run every step of docs/how-to/istio-1.4-mixer.md and compare the output with the page."""
+"""Run every step of docs/migrate/from-mixer.md and compare the output with the page."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.journeys.pages import HOW_TO, play, steps
+from tests.journeys.pages import DOCS, play, steps
 from tests.journeys.test_quickstart import place  # noqa: F401 - a fixture
 
 pytestmark = pytest.mark.slow
@@ -14,7 +14,7 @@ pytestmark = pytest.mark.slow
 
 @pytest.mark.timeout(300)
 def test_the_page_works(place: dict[str, str], tmp_path: Path) -> None:  # noqa: F811
-    played = steps((HOW_TO / "istio-1.4-mixer.md").read_text(encoding="utf-8"), ())
+    played = steps((DOCS / "migrate" / "from-mixer.md").read_text(encoding="utf-8"), ())
     files = [step["file"] for step in played if step["file"]]
     assert files == ["policies.yaml", "services.yaml", "whitelist.yaml", "sizes.yaml", "request.yaml"]
     play(played, place, tmp_path)

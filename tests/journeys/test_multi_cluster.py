@@ -1,4 +1,4 @@
-"""docs/how-to/several-networks-and-clusters.md (clusters), done to the letter with two real API servers; then these die, and come back.
+"""docs/operate/multi-cluster.md, done to the letter with two real API servers; then these die, and come back.
 
 Where the page runs ``helm``, the chart is rendered here and applied. What controllers and kubelets would do with the
 objects, the test does: it runs control planes, gateways and pods with a sidecar, and lists their endpoints.
@@ -32,7 +32,7 @@ from tests.programs import environment, finished, running
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(900), needs_kubernetes]
 
 ROOT = Path(__file__).parents[2]
-PAGE = ROOT / "docs" / "how-to" / "several-networks-and-clusters.md"
+PAGE = ROOT / "docs" / "operate" / "multi-cluster.md"
 QUIET = ("--admin", "off", "--health", "off", "--stats", "off", "--access-log", "off")
 TLS = {"security.istio.io/tlsMode": "istio"}
 NETWORK, REGION = "topology.istio.io/network", "topology.kubernetes.io/region"
