@@ -19,7 +19,8 @@ def base64url(data: bytes) -> str:
 key = Ed25519PrivateKey.generate()
 public = {"kty": "OKP", "crv": "Ed25519", "kid": "1", "x": base64url(key.public_key().public_bytes_raw())}
 Path("keys.json").write_text(json.dumps({"keys": [public]}))
+expiry = int(time.time()) + 3600  # noqa: TID251 - a script, without a clock to pass in
 for group in ("admin", "staff"):
-    claims = {"iss": "http://issuer.example", "sub": f"{group}-1", "groups": [group], "exp": int(time.time()) + 3600}
+    claims = {"iss": "http://issuer.example", "sub": f"{group}-1", "groups": [group], "exp": expiry}
     signed = base64url(b'{"alg":"EdDSA","kid":"1"}') + "." + base64url(json.dumps(claims).encode())
     Path(f"{group}.jwt").write_text(signed + "." + base64url(key.sign(signed.encode())))

@@ -6,7 +6,6 @@ import hashlib
 import http.client
 import http.server
 import os
-import re
 import ssl
 import threading
 import time
@@ -35,7 +34,7 @@ from tests.interop.street import Street
 pytestmark = pytest.mark.slow
 
 PATIENCE = 120.0
-PAGE = Path(__file__).parents[2] / "docs" / "how-to" / "workload-identities.md"
+EXAMPLE = Path(__file__).parents[2] / "examples" / "security" / "envoy.yaml"
 STRICT = """
 {apiVersion: security.istio.io/v1, kind: PeerAuthentication, metadata: {name: default, namespace: istio-system},
  spec: {mtls: {mode: STRICT}}}
@@ -119,10 +118,8 @@ async def test_grpcio(agent: Agent) -> None:
 
 
 def resources(path: Path) -> dict[str, list[Any]]:
-    """Those of docs/how-to/workload-identities.md, at this socket and a free port."""
-    text = re.search(r"```yaml\n(node:.+?)```", PAGE.read_text(encoding="utf-8"), re.DOTALL)
-    assert text is not None
-    found: dict[str, list[Any]] = yaml.safe_load(text[1])["static_resources"]
+    """Those of examples/security/envoy.yaml, at this socket and a free port."""
+    found: dict[str, list[Any]] = yaml.safe_load(EXAMPLE.read_text(encoding="utf-8"))["static_resources"]
     found["listeners"][0]["address"]["socket_address"]["port_value"] = 0
     (place,) = found["clusters"][0]["load_assignment"]["endpoints"][0]["lb_endpoints"]
     place["endpoint"]["address"]["pipe"]["path"] = str(path)

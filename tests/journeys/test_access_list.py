@@ -14,7 +14,7 @@ from tests.journeys.pages import example
 pytestmark = pytest.mark.slow
 
 
-HOW_TO = Path(__file__).parents[2] / "docs" / "how-to" / "allow-and-block-lists.md"
+PAGE = "security/allow-and-block-lists.md"
 HEAD = """
 apiVersion: meshd.dev/v1
 kind: AccessList
@@ -166,13 +166,11 @@ async def test_the_control_plane_knows_which_lists_cannot_be_loaded(mesh: Mesh, 
     assert not [each for each in mesh.control.findings if each.code == "MD0105"]
 
 
-async def test_the_how_to(mesh: Mesh, folder: Path) -> None:
+async def test_the_page(mesh: Mesh, folder: Path) -> None:
     mesh.service("reviews")
     address = mesh.service("frontend").workload.ip
-    page = HOW_TO.read_text(encoding="utf-8")
-    blocked = example(HOW_TO.name, "name: blocked")
-    partners = page.rpartition("---\n")[2].partition("```")[0].replace("istio: ingressgateway", "app: reviews")
-    text = f"{blocked}---\n{partners}"
+    text = example(PAGE, "name: blocked") + "---\n" + example(PAGE, "name: partners")
+    text = text.replace("istio: ingressgateway", "app: reviews")
     (folder / "partners.txt").write_bytes("# Ann\r\nkey-1\r\n".encode("utf-16"))
     assert mesh.put(text) == ()
     await mesh.settled()

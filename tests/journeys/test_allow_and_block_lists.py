@@ -1,4 +1,4 @@
-"""Run every step of docs/how-to/allow-and-block-lists.md and compare the output with the page."""
+"""Run every step of docs/security/allow-and-block-lists.md and compare the output with the page."""
 
 from __future__ import annotations
 
@@ -7,7 +7,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.journeys.pages import HOW_TO, play, steps
+from tests.journeys.pages import play, steps
+from tests.journeys.security_pages import read, with_gateway
 from tests.journeys.test_quickstart import place  # noqa: F401 - a fixture
 
 pytestmark = [
@@ -18,6 +19,6 @@ pytestmark = [
 
 @pytest.mark.timeout(300)
 def test_the_page_works(place: dict[str, str], tmp_path: Path) -> None:  # noqa: F811
-    played = steps((HOW_TO / "allow-and-block-lists.md").read_text(encoding="utf-8"), ("8098", "8099"))
-    assert [step["file"] for step in played if step["file"]] == ["lists/partners.txt", "mesh.yaml"]
+    played = steps(with_gateway(read("security/allow-and-block-lists.md")), ("8098", "8099"))
+    assert [step["file"] for step in played if step["file"]] == ["gateway.yaml", "partners.yaml"]
     assert "access_list_denied" in play(played, place, tmp_path)

@@ -9,13 +9,14 @@ import pytest
 
 from meshd.testing import Mesh, Received, authorizer, hang, respond
 from tests.journeys.documents import GATEWAY
-from tests.journeys.pages import HOW_TO, play, steps
+from tests.journeys.pages import DOCS, example, play, steps
+from tests.journeys.security_pages import GATEWAY_FILE, read, with_gateway
 from tests.journeys.test_quickstart import place  # noqa: F401 - a fixture
 
 pytestmark = pytest.mark.slow
 
 
-PAGE = HOW_TO / "external-authorization.md"
+PAGE = "security/external-authorization.md"
 
 PROVIDERS = """
 apiVersion: v1
@@ -183,16 +184,16 @@ async def test_an_authorizer_leads_the_way(mesh: Mesh) -> None:
         (await gateway.call("GET", "http://shop.example/", headers=told)).expect(status=200, served_by=served_by)
 
 
-def test_the_how_to_is_what_is_explained() -> None:
-    page = PAGE.read_text(encoding="utf-8")
-    told = (PAGE.parents[2] / "tests" / "golden" / "explain" / "external-authorizer.txt").read_text(encoding="utf-8")
-    assert told.endswith(page.partition("```yaml\n")[2].partition("```")[0])
+def test_the_page_is_what_is_explained() -> None:
+    _, _, gateway = (DOCS.parent / GATEWAY_FILE).read_text(encoding="utf-8").partition("\n")
+    told = (DOCS.parent / "tests" / "golden" / "explain" / "external-authorizer.txt").read_text(encoding="utf-8")
+    assert told.endswith(example(PAGE, "name: keys") + "---\n" + gateway)
 
 
 @pytest.mark.slow
 @pytest.mark.timeout(300)
 @pytest.mark.skipif(shutil.which("curl") is None, reason="needs curl (Debian package curl)")
 def test_the_page_works(place: dict[str, str], tmp_path: Path) -> None:  # noqa: F811
-    told = steps(PAGE.read_text(encoding="utf-8"), ("8097", "8098", "8099"))
-    assert [step["file"] for step in told if step["file"]] == ["authorizer.py", "hello.py", "mesh.yaml"]
+    told = steps(with_gateway(read(PAGE)), ("8097", "8098", "8099"))
+    assert [step["file"] for step in told if step["file"]] == ["gateway.yaml", "authorizer.py", "authorizer.yaml"]
     assert "ext_authz_denied" in play(told, place, tmp_path)

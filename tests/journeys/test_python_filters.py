@@ -1,4 +1,4 @@
-"""Run every step of docs/how-to/python-filters.md and compare the output with the page."""
+"""Run every step of docs/operate/python-filters.md and compare the output with the page."""
 
 from __future__ import annotations
 
@@ -7,7 +7,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.journeys.pages import HOW_TO, play, steps
+from tests.journeys.pages import play, steps
+from tests.journeys.security_pages import read, with_gateway
 from tests.journeys.test_quickstart import place  # noqa: F401 - a fixture
 
 pytestmark = [
@@ -18,6 +19,6 @@ pytestmark = [
 
 @pytest.mark.timeout(300)
 def test_the_page_works(place: dict[str, str], tmp_path: Path) -> None:  # noqa: F811
-    played = steps((HOW_TO / "python-filters.md").read_text(encoding="utf-8"), ("8098", "8099"))
-    assert [step["file"] for step in played if step["file"]] == ["adapters/plans.py", "mesh.yaml"]
+    played = steps(with_gateway(read("operate/python-filters.md")), ("8098", "8099"))
+    assert [step["file"] for step in played if step["file"]] == ["gateway.yaml", "adapters/plans.py", "adapter.yaml"]
     play(played, place, tmp_path)

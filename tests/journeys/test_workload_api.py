@@ -1,4 +1,4 @@
-"""Run every step of docs/how-to/workload-identities.md and compare the output with the page."""
+"""Run every step of docs/security/workload-api.md and compare the output with the page."""
 
 from __future__ import annotations
 
@@ -10,7 +10,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.journeys.pages import HOW_TO, play, steps
+from tests.journeys.pages import play, steps
+from tests.journeys.security_pages import read
 from tests.journeys.test_quickstart import place  # noqa: F401 - a fixture
 
 pytestmark = pytest.mark.slow
@@ -26,6 +27,21 @@ os.setgroups([])
 os.setgid(who.pw_gid)
 os.setuid(who.pw_uid)
 meshd.cli.main.main()
+"""
+# "A new resource takes effect immediately."
+ANOTHER_USER = """
+Save this as **mesh/orders.yaml**:
+
+```yaml
+apiVersion: meshd.dev/v1
+kind: WorkloadIdentity
+metadata: {name: orders, namespace: shop}
+spec: {serviceAccount: orders, nodes: ["*"], selectors: {users: [nobody]}}
+```
+
+```sh
+runuser -u nobody -- meshd cert fetch | grep spiffe://cluster.local/ns/shop/sa/orders
+```
 """
 
 
@@ -46,7 +62,7 @@ def test_the_page_works(place: dict[str, str], tmp_path: Path, door: Path) -> No
     runuser.chmod(0o755)
     # The agent of this very machine, if it has one, is left alone.
     sockets = {"MESHD_AGENT_SOCKET": f"{door}/agent.sock", "SPIFFE_ENDPOINT_SOCKET": f"unix://{door}/agent.sock"}
-    told = steps((HOW_TO / "workload-identities.md").read_text(encoding="utf-8"), ())
-    assert [step["file"] for step in told if step["file"]] == ["mesh/payments.yaml", "mesh/orders.yaml", "envoy.yaml"]
+    told = steps(read("security/workload-api.md") + ANOTHER_USER, ())
+    assert [step["file"] for step in told if step["file"]] == ["mesh/payments.yaml", "mesh/orders.yaml"]
     logs = play(told, place | sockets, tmp_path)
     assert "user=nobody groups=" in logs
