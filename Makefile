@@ -14,7 +14,7 @@ RELEASE ?= dist/$(shell sed -n 's/^__version__ = "\(.*\)"/\1/p' meshd/__init__.p
 # The wheel for `make test-compiled`.
 WHEEL ?= dist/*linux_*.whl
 
-.PHONY: help demo test fast test-slow test-long test-node test-compiled lint types format coverage bench binary wheel-compiled release version docs-reference docs-check lock clean
+.PHONY: help demo test fast test-slow test-long test-node test-compiled lint types format coverage bench binary wheel-compiled release version docs docs-serve docs-reference lock clean
 
 help: ## what can be made
 	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | sed 's/:.*## /\t/' | expand -t 18
@@ -25,7 +25,7 @@ $(VENV)/.run: pyproject.toml constraints.txt tools/venv.sh
 
 $(VENV)/.dev: pyproject.toml constraints.txt tools/venv.sh
 	@tools/venv.sh $(GROUPS)
-	@touch $@ $(VENV)/.run $(VENV)/.binary
+	@touch $@ $(VENV)/.run $(VENV)/.binary $(VENV)/.docs
 
 demo: $(VENV)/.run ## Bookinfo on a mesh, on this machine: make demo ARGS=--check
 	@$(BIN)/meshd demo $(ARGS)
@@ -99,18 +99,19 @@ release: $(VENV)/.wheel ## all files of a release, from the current commit: see 
 version: $(VENV)/.run ## copy the version of meshd/__init__.py to the chart and the manifests
 	$(BIN)/python -m tools.versions
 
+$(VENV)/.docs: pyproject.toml constraints.txt tools/venv.sh
+	@tools/venv.sh docs
+	@touch $@ $(VENV)/.run
+
+docs: $(VENV)/.docs ## the manual as a site with search, in build/manual
+	$(BIN)/python -m tools.manual build/manual
+
+docs-serve: docs ## show the site at http://127.0.0.1:8000
+	$(BIN)/python -m http.server --bind 127.0.0.1 --directory build/manual $(or $(PORT),8000)
+
 docs-reference: $(VENV)/.dev ## write the generated pages of docs/reference, and the chart's resource definitions
 	$(BIN)/python -m tools.crds
-	$(BIN)/python -m tools.reference.cli docs/reference/cli.md
-	$(BIN)/python -m tools.reference.fields docs/reference/fields.md
-	$(BIN)/python -m tools.reference.analysis docs/reference/analysis.md
-	$(BIN)/python -m tools.reference.limits docs/reference/limits.md
-
-docs-check: $(VENV)/.dev ## are the generated pages current?
-	$(BIN)/python -m tools.reference.cli --check docs/reference/cli.md
-	$(BIN)/python -m tools.reference.fields --check docs/reference/fields.md
-	$(BIN)/python -m tools.reference.analysis --check docs/reference/analysis.md
-	$(BIN)/python -m tools.reference.limits --check docs/reference/limits.md
+	$(BIN)/python -m tools.reference
 
 lock: ## bring uv.lock and constraints.txt up to date (needs uv)
 	uv lock

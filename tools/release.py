@@ -22,10 +22,8 @@ from tempfile import TemporaryDirectory
 import attrs
 from packaging.version import Version
 
-from tools.artefacts import deb as artefacts_deb
-from tools.artefacts import image as artefacts_image
-from tools.artefacts import sbom as artefacts_sbom
-from tools.artefacts import tree
+from tools import manual
+from tools.artefacts import deb, image, sbom, tree
 from tools.artefacts.archives import files_below, gzipped, tar
 from tools.artefacts.source import Release, commit_time, export, git
 
@@ -75,11 +73,11 @@ class Build:
 
     def deb(self) -> None:
         """The Debian package."""
-        artefacts_deb.build(self.release, self.packages, self.target)
+        deb.build(self.release, self.packages, self.target)
 
     def image(self) -> None:
         """The container image."""
-        artefacts_image.build(self.release, self.packages, self.target)
+        image.build(self.release, self.packages, self.target)
 
     def chart(self) -> None:
         """The Helm chart, and an example for it."""
@@ -87,11 +85,19 @@ class Build:
         data = tar(files_below(self.release.source / "deploy/chart", "meshd"), self.release.time)
         (self.target / f"meshd-chart-{self.release.version}.tgz").write_bytes(gzipped(data))
 
+    def manual(self) -> None:
+        """The manual as a site."""
+        name = f"meshd-manual-{self.release.version}"
+        with TemporaryDirectory() as folder:
+            manual.build(self.release.source / "docs", Path(folder, name))
+            data = tar(files_below(Path(folder, name), name), self.release.time)
+        (self.target / f"{name}.tar.gz").write_bytes(gzipped(data))
+
     def sbom(self) -> None:
         """The software bill of materials."""
-        image = artefacts_image.file(self.release, self.target)
-        system = artefacts_image.debian_packages(image) if image.exists() else ()
-        text = artefacts_sbom.document(self.release, self.packages, system)
+        path = image.file(self.release, self.target)
+        system = image.debian_packages(path) if path.exists() else ()
+        text = sbom.document(self.release, self.packages, system)
         (self.target / f"meshd-{self.release.version}.cdx.json").write_text(text, encoding="utf-8")
 
     def install_packages(self) -> None:
@@ -129,6 +135,7 @@ ARTEFACTS: dict[str, Callable[[Build], None]] = {
     "deb": Build.deb,
     "image": Build.image,
     "chart": Build.chart,
+    "manual": Build.manual,
     # After the image, because it also lists the image's packages.
     "sbom": Build.sbom,
 }

@@ -1,18 +1,12 @@
-"""Writes the reference of finding codes from the tables of the analyses.
-
-python -m tools.reference.analysis docs/reference/analysis.md          write it
-python -m tools.reference.analysis --check docs/reference/analysis.md  exit 1 if it is not current
-"""
+"""Writes the reference of finding codes from the tables of the analyses."""
 
 from __future__ import annotations
 
-import sys
 from collections.abc import Iterator
 
 from meshd.analysis.analyzers.help import FINDING_HELP
 from meshd.analysis.analyzers.registry import ANALYZERS, ON_REQUEST
 from meshd.config.model.codes import CODES, Code
-from tools.reference.page import write_or_check
 
 HEAD = """# Finding codes
 
@@ -109,7 +103,3 @@ def _found_by(code: str) -> list[str]:
         for analysis in (*ANALYZERS, *ON_REQUEST)
         if code in analysis.codes
     ]
-
-
-if __name__ == "__main__":
-    sys.exit(write_or_check(page()))

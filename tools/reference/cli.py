@@ -1,27 +1,21 @@
-"""Writes the reference of the command line from the commands themselves.
-
-python -m tools.reference.cli docs/reference/cli.md          write it
-python -m tools.reference.cli --check docs/reference/cli.md  exit 1 if it is not current
-"""
+"""Writes the reference of the command line from the commands themselves."""
 
 from __future__ import annotations
 
 import inspect
-import sys
 from collections.abc import Iterator
 from functools import cache
 from typing import Any
 
 import typer
 
-from meshd.cli.commands import ALIASES, GROUPS, application
-from tools.reference.page import write_or_check
+from meshd.cli.commands import ALIASES, COMMANDS, GROUPS, application
 
 app = application()
 
 HEAD = """# Command line
 
-`make docs-reference` generates this page from the program; do not edit it.
+`make docs-reference` generates this page and those of the commands from the program; do not edit them.
 
 You can set every flag with the environment variable in its description. The flag has priority over the variable.
 For a repeatable flag, separate the values in the variable with spaces.
@@ -45,9 +39,20 @@ Addresses have the format `[HOST]:PORT`. Without a host, a listener uses every i
 """
 
 
-def page() -> str:
-    """The complete page."""
-    return HEAD + "".join(overview()) + "".join(sections(command_tree(), "meshd", "MESHD"))
+def pages() -> dict[str, str]:
+    """The list of commands, and a page for each one."""
+    commands = command_tree().commands
+    return {"cli.md": HEAD + "".join(overview())} | {f"cli/{name}.md": page(name, commands[name]) for name in commands}
+
+
+def page(name: str, command: Any) -> str:
+    """The page of one command, with a section for each command inside of it."""
+    full, variable = f"meshd {name}", f"MESHD_{name.upper().replace('-', '_')}"
+    if hasattr(command, "commands"):
+        text = f"# {full}\n\n{COMMANDS[name].about}.\n{''.join(sections(command, full, variable))}"
+    else:
+        text = f"# {full}\n{description(command, full, variable)}"
+    return f"{text}\n[Command line](../cli.md) has the other commands, the exit codes and the rules for variables.\n"
 
 
 @cache
@@ -57,19 +62,13 @@ def command_tree() -> Any:
 
 
 def overview() -> Iterator[str]:
-    """All commands in the groups of ``meshd --help``, with links to their sections."""
+    """All commands in the groups of ``meshd --help``, with links to their pages."""
     yield "\n| command | purpose |\n|---|---|\n"
     for heading, entries in GROUPS.items():
         yield f"| **{heading}** | |\n"
         for name, entry in entries.items():
             short = "".join(f", `{alias}`" for alias, full in ALIASES.items() if full == name)
-            yield f"| [`{name}`](#{anchor(name)}){short} | {entry.about} |\n"
-
-
-def anchor(name: str) -> str:
-    """The anchor of the first section of a command."""
-    inner = getattr(command_tree().commands[name], "commands", {})
-    return "-".join(["meshd", name, *list(inner)[:1]])
+            yield f"| [`{name}`](cli/{name}.md){short} | {entry.about} |\n"
 
 
 def sections(command: Any, name: str, prefix: str) -> Iterator[str]:
@@ -79,15 +78,15 @@ def sections(command: Any, name: str, prefix: str) -> Iterator[str]:
         if hasattr(child, "commands"):
             yield from sections(child, full, variable)
         else:
-            yield section(child, full, variable)
+            yield f"\n## {full}\n{description(child, full, variable)}"
 
 
-def section(command: Any, name: str, prefix: str) -> str:
+def description(command: Any, name: str, prefix: str) -> str:
     """One command: its purpose and its flags."""
     arguments = [each for each in command.params if each.param_type_name == "argument"]
     usage = " ".join([name, "[OPTIONS]", *(each.metavar or each.name.upper() for each in arguments)])
     rows = "".join(row(each, prefix) for each in command.params if each.param_type_name == "option" and not each.hidden)
-    text = f"\n## {name}\n\n    {usage}\n\n{inspect.cleandoc(command.help or '')}\n"
+    text = f"\n    {usage}\n\n{inspect.cleandoc(command.help or '')}\n"
     return text + (f"\n| flag | meaning |\n|---|---|\n{rows}" if rows else "")
 
 
@@ -108,7 +107,3 @@ def shown_default(option: Any) -> str:
     if isinstance(option.show_default, str):
         return option.show_default
     return str(option.default) if option.default not in (None, "", False, ()) and not option.required else ""
-
-
-if __name__ == "__main__":
-    sys.exit(write_or_check(page()))

@@ -1,29 +1,25 @@
-"""Writes the reference of kinds and fields from their classes.
-
-python -m tools.reference.fields docs/reference/fields.md          write it
-python -m tools.reference.fields --check docs/reference/fields.md  exit 1 if it is not current
-"""
+"""Writes the reference of kinds and fields from their classes."""
 
 from __future__ import annotations
 
 import inspect
-import sys
+import re
 import types
 from collections.abc import Iterable, Iterator, Mapping
 from enum import StrEnum
+from functools import cache
 from typing import Annotated, Any, Union, get_args, get_origin
 
 import attrs
 
-from meshd.config.kinds import fields as kinds_fields
+from meshd.config.kinds.fields import Base64, Duration, Int32, Int64, IntOrString, Map, Natural, UInt32, UInt64
 from meshd.config.kinds.mesh.config import MeshConfig, MeshNetworks
 from meshd.config.kinds.registry import FOREIGN_KINDS, GATEWAY_API, KINDS, Kind
 from meshd.durations import format_duration
-from tools.reference.page import write_or_check
 
 HEAD = """# Kinds and fields
 
-`make docs-reference` generates this page from the program; do not edit it.
+`make docs-reference` generates this page and those of the kinds from the program; do not edit them.
 
 meshd knows every field that Istio has.
 
@@ -40,7 +36,7 @@ Fields that are not in this table work as in Istio. The exception is settings fo
 
 ## Support
 
-The tables on this page show the support of each field:
+The tables of the kinds show the support of each field:
 
 | support | meaning |
 |---|---|
@@ -62,20 +58,18 @@ If a default is empty, Istio's documentation describes the meaning of the missin
 """
 
 MESH_HEAD = """
-# Settings of the mesh
+## Settings of the mesh
 
+[MeshConfig](fields/meshconfig.md) and [MeshNetworks](fields/meshnetworks.md) have the settings of the whole mesh.
 Istio keeps these settings as text in the ConfigMap `istio` of the root namespace, with the keys `mesh` and `meshNetworks`.
 `--mesh-config` and `--mesh-networks` read them from files.
 Kubernetes does not check this text. So meshd reads it as Istio does, and also accepts original field names (`trust_domain`) and numbers in quotes.
 """
 
+KIND_HEAD = """# Fields of {}
 
-@attrs.frozen
-class Use:
-    """A class, and which of its fields have an effect."""
-
-    resource: type[Any]
-    has_effect: bool
+[Kinds and fields](../fields.md#support) explains the types and the last column.
+"""
 
 
 def status_of(resource: type[Any], name: str, *, has_effect: bool = True) -> str:
@@ -136,24 +130,22 @@ def type_text(cls: Any) -> str:
     """A type as in Istio's documentation."""
     origin = get_origin(cls)
     if origin in (Union, types.UnionType):
-        if cls == kinds_fields.IntOrString:
+        if cls == IntOrString:
             return "int or string"
         rest = [type_text(each) for each in get_args(cls) if each is not type(None)]
         return " or ".join(dict.fromkeys("int or string" if set(rest) == {"int", "string"} else each for each in rest))
     if origin is tuple:
         return f"{type_text(get_args(cls)[0])}[]"
-    if origin is kinds_fields.Map:
+    if origin is Map:
         return f"map of {type_text(get_args(cls)[1])}"
     named = {
-        kinds_fields.Int32: "int32",
-        kinds_fields.Natural: "int32",
-        kinds_fields.UInt32: "uint32",
-        kinds_fields.Int64: "int64",
-        kinds_fields.UInt64: "uint64",
-    }
-    named |= {
-        kinds_fields.Base64: "bytes",
-        kinds_fields.Duration: "duration",
+        Int32: "int32",
+        Natural: "int32",
+        UInt32: "uint32",
+        Int64: "int64",
+        UInt64: "uint64",
+        Base64: "bytes",
+        Duration: "duration",
         str: "string",
         float: "double",
         Any: "any",
@@ -170,7 +162,7 @@ def default_text(field: Any) -> str:
     default = field.default
     if default is attrs.NOTHING:
         return "required"
-    if default in (None, "", ()) or isinstance(default, kinds_fields.Map) or attrs.has(type(default)):
+    if default in (None, "", ()) or isinstance(default, Map) or attrs.has(type(default)):
         return ""
     if isinstance(default, bool):
         return f"`{str(default).lower()}`"
@@ -183,15 +175,35 @@ def default_text(field: Any) -> str:
     return f"`{default}`"
 
 
-def link(cls: type[Any]) -> str:
-    """A link to the section of a class."""
-    return f"[{cls.__name__}](#{anchor(cls)})"
+def link(cls: type[Any], folder: str = "") -> str:
+    """A link to the section of a class, whose page is in ``folder``."""
+    return f"[{cls.__name__}]({folder}{homes()[cls]}.md#{cls.__name__.lower()})"
 
 
-def anchor(cls: type[Any]) -> str:
-    """The anchor of a class. Its package distinguishes it from classes of the same name, such as the two Gateways."""
-    package = cls.__module__.removeprefix("meshd.config.kinds.").partition(".")[0]
-    return f"{package.replace('_', '-')}-{cls.__name__}".lower()
+@cache
+def homes() -> dict[type[Any], str]:
+    """The page of each class: that of the first kind that contains it."""
+    found: dict[type[Any], str] = {}
+    for root in (*roots(), *MESH_ROOTS):
+        for each in classes([root]):
+            found.setdefault(each, page_name(root[0]))
+    return found
+
+
+def title(resource: type[Any]) -> str:
+    """The name of a kind. Istio and the Gateway API both have a Gateway, and Mixer's small kinds share a page."""
+    kind = next((each for each in KINDS if each.resource is resource), None)
+    if kind is None:
+        return resource.__name__
+    if kind.group == "config.istio.io":
+        return "Mixer"
+    is_second = kind.group == GATEWAY_API and sum(each.name == kind.name for each in KINDS) > 1
+    return f"{kind.name} (Gateway API)" if is_second else kind.name
+
+
+def page_name(resource: type[Any]) -> str:
+    """The name of a kind's page, without the extension."""
+    return "-".join(re.findall(r"\w+", title(resource).lower()))
 
 
 def section(resource: type[Any], *, has_effect: bool) -> str:
@@ -204,7 +216,7 @@ def section(resource: type[Any], *, has_effect: bool) -> str:
     rows += [
         (name, "", "", status_of(resource, name, has_effect=has_effect)) for name in field_names(resource)[len(rows) :]
     ]
-    text = f'\n<a id="{anchor(resource)}"></a>\n\n### {resource.__name__}\n\n{about}\n'
+    text = f"\n## {resource.__name__}\n\n{about}\n"
     if not rows:
         return text
     lines = "".join(f"| `{name}` | {kind} | {default} | {status} |\n" for name, kind, default, status in rows)
@@ -223,7 +235,7 @@ def unsupported_table(found: Mapping[type[Any], bool]) -> str:
         support = {name: status_of(resource, name) for name in field_names(resource)}
         for status in ("refused", "warned", "in part"):
             names = ", ".join(f"`{name}`" for name in support if support[name] == status)
-            lines += [f"| {link(resource)} | {names} | {status} |\n"] if names else []
+            lines += [f"| {link(resource, 'fields/')} | {names} | {status} |\n"] if names else []
     return f"| resource or part | fields | support |\n|---|---|---|\n{''.join(lines)}"
 
 
@@ -241,7 +253,7 @@ def kinds_table() -> str:
     lines = []
     for kind, status in rows:
         versions = ", ".join(f"`{kind.group}/{each}`" if kind.group else f"`{each}`" for each in kind.versions)
-        name = link(kind.resource) if kind in KINDS else kind.name
+        name = link(kind.resource, "fields/") if kind in KINDS else kind.name
         lines.append(f"| {name} | {versions} | {status} |\n")
     return f"| kind | versions | |\n|---|---|---|\n{''.join(lines)}"
 
@@ -262,15 +274,13 @@ def roots() -> tuple[tuple[type[Any], bool], ...]:
 MESH_ROOTS = ((MeshConfig, True), (MeshNetworks, True))
 
 
-def page() -> str:
-    """The complete page."""
+def pages() -> dict[str, str]:
+    """The list of kinds, and a page for each one."""
     of_documents = classes(roots())
-    of_the_mesh = {each: effect for each, effect in classes(MESH_ROOTS).items() if each not in of_documents}
-    text = HEAD + unsupported_table({**of_documents, **of_the_mesh}) + EXPLANATION + kinds_table()
-    text += "".join(section(each, has_effect=effect) for each, effect in of_documents.items())
-    text += MESH_HEAD
-    return text + "".join(section(each, has_effect=effect) for each, effect in of_the_mesh.items())
-
-
-if __name__ == "__main__":
-    sys.exit(write_or_check(page()))
+    found = of_documents | {each: effect for each, effect in classes(MESH_ROOTS).items() if each not in of_documents}
+    texts = {"fields.md": HEAD + unsupported_table(found) + EXPLANATION + kinds_table() + MESH_HEAD}
+    for resource, _ in (*roots(), *MESH_ROOTS):
+        name = page_name(resource)
+        sections = "".join(section(each, has_effect=effect) for each, effect in found.items() if homes()[each] == name)
+        texts[f"fields/{name}.md"] = KIND_HEAD.format(title(resource)) + sections.replace(f"]({name}.md#", "](#")
+    return texts

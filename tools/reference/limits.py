@@ -1,15 +1,10 @@
-"""Writes docs/reference/limits.md from the classes with the limits.
-
-python -m tools.reference.limits docs/reference/limits.md          write it
-python -m tools.reference.limits --check docs/reference/limits.md  exit 1 if it is not current
-"""
+"""Writes docs/reference/limits.md from the classes with the limits."""
 
 from __future__ import annotations
 
 import ast
 import inspect
 import re
-import sys
 import textwrap
 from typing import Any
 
@@ -21,7 +16,6 @@ from meshd.config.yaml import parser
 from meshd.control.graph.builder import GraphLimits
 from meshd.net.http.limits import HttpLimits
 from meshd.proxy.limits import DnsLimits, ProxyLimits
-from tools.reference.page import write_or_check
 
 HEAD = """# Limits
 
@@ -36,11 +30,11 @@ Every limit of a sidecar or gateway has a default. This page shows how to change
 | status 408, because the client sends too slowly | `header-timeout` for the headers, `body-timeout` for the body |
 | status 503 with the flag `OM` | `memory`: see [Overload](#overload) |
 | status 504 after one hour without data | `stream-idle-timeout` |
-| with many connections, new clients must wait or are refused | `connections`, `connections-per-listener`; also allow [more open files](../how-to/production.md#sizes) |
+| with many connections, new clients must wait or are refused | `connections`, `connections-per-listener`; also allow [more open files](../operate/production-checklist.md) |
 | a client with many connections is refused | `connections-per-source` |
-| status 413, because an upload is too large | not a limit of this page: see [Uploads](../how-to/gateway.md#limit-the-size-of-uploads) |
-| status 429 | not a limit of this page: see [Rate limits](../how-to/rate-limits.md) |
-| a request ends after some seconds with the status 504 | not a limit of this page: see [Timeout](../how-to/traffic.md#timeout) |
+| status 413, because an upload is too large | not a limit of this page: see [Uploads](../gateway/publish.md) |
+| status 429 | not a limit of this page: see [Rate limits](../traffic/rate-limits.md) |
+| a request ends after some seconds with the status 504 | not a limit of this page: see [Timeout](../traffic/timeouts-and-retries.md) |
 
 A request can pass through several proxies: a gateway, the sidecar of the caller, and the sidecar of the service. Change the limit at each of them.
 
@@ -209,7 +203,3 @@ def page() -> str:
         + fixed(FILES, parser.Limits, DirectoryLimits)
         + fixed(GRAPH, GraphLimits)
     )
-
-
-if __name__ == "__main__":
-    sys.exit(write_or_check(page()))

@@ -227,11 +227,10 @@ def test_the_units_are_right_and_safe(tmp_path: Path) -> None:
 
 
 def test_the_units_flags_are_ours() -> None:
-    known = (UNITS.parents[1] / "docs/reference/cli.md").read_text()
     for unit in UNITS.glob("*.service"):
         [command] = re.findall(r"^ExecStart=/usr/local/bin/meshd (.*)$", unit.read_text(), re.MULTILINE)
         mode, *words = command.split()
-        section = known.partition(f"\n## meshd {mode}\n")[2].partition("\n## ")[0]
+        section = (UNITS.parents[1] / f"docs/reference/cli/{mode}.md").read_text()
         flags = [word for word in words if word.startswith("--")]
         assert flags
         assert all(f"`{flag}`" in section for flag in flags)

@@ -12,7 +12,7 @@ import pytest
 from meshd.config.kinds.mesh.config import MeshConfig, MeshNetworks
 from meshd.config.kinds.registry import KINDS
 from tests.corpus import corpus_path
-from tools.reference.fields import class_within, classes, fields, page, roots, status_of, type_text
+from tools.reference.fields import class_within, classes, fields, pages, roots, status_of, type_text
 
 ROOTS: dict[tuple[str, str], type[Any]] = {
     **{
@@ -186,6 +186,6 @@ def test_what_has_an_effect_is_told() -> None:
         for resource, effect in found.items()
         for name, _ in fields(resource)
     } >= {"supported", "warned"}
-    text = page()
+    text = "".join(pages().values())
     for resource in found:
-        assert f"### {resource.__name__}\n" in text
+        assert f"## {resource.__name__}\n" in text
