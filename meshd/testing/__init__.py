@@ -1,6 +1,6 @@
 """A complete mesh inside a test: one process, connections in memory, simulated time.
 
-Tests open it with ``open_mesh`` or the pytest fixture ``mesh``; see ``docs/how-to/test-configuration.md``.
+Tests open it with ``open_mesh`` or the pytest fixture ``mesh``; see ``docs/operate/test-configuration.md``.
 
 Every pytest run in an environment with meshd loads the plugin in this package, even if no test needs a mesh. The
 names of this module are therefore loaded when they are first used.

@@ -1,4 +1,4 @@
-"""Run the examples of docs/how-to/check-configuration.md and explain-a-request.md, which need no running mesh."""
+"""Run the examples of docs/operate/analyze-and-explain.md, which need no running mesh."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.journeys.pages import HOW_TO
+from tests.journeys.pages import DOCS
 from tests.journeys.test_quickstart import place  # noqa: F401 - a fixture
 
 SAVED = re.compile(
@@ -19,22 +19,21 @@ SAVED = re.compile(
 @pytest.mark.slow
 @pytest.mark.timeout(300)
 @pytest.mark.parametrize(
-    ("page", "command", "expected"),
+    ("command", "expected"),
     [
-        ("check-configuration.md", "meshd analyze mesh/ ||", ("reviews.yaml", "IST0101", "exit code 1")),
-        ("explain-a-request.md", "meshd explain DELETE", ("deny 403", "rule 1", "exit code 3")),
-        ("explain-a-request.md", "meshd explain --calls", ('"verdict": "allow"', '"verdict": "deny"')),
-        ("explain-a-request.md", "meshd describe reviews mesh/", ("10.0.0.3", "read-only")),
+        ("sed ", ("revews", "IST0101", "exit code 1")),
+        ("meshd explain DELETE", ("deny 403", "rule 1", "exit code 3")),
+        ("meshd explain --calls", ('"verdict": "allow"', '"verdict": "deny"')),
+        ("meshd describe reviews mesh/", ("10.0.0.3", "read-only")),
     ],
 )
 def test_an_example_works(
-    page: str,
     command: str,
     expected: tuple[str, ...],
     place: dict[str, str],  # noqa: F811
     tmp_path: Path,
 ) -> None:
-    text = (HOW_TO / page).read_text(encoding="utf-8")
+    text = (DOCS / "operate/analyze-and-explain.md").read_text(encoding="utf-8")
     for saved in SAVED.finditer(text):
         file = tmp_path / saved["file"]
         file.parent.mkdir(exist_ok=True)

@@ -1,4 +1,4 @@
-"""Run every step of docs/how-to/change-configuration.md and compare the output with the page."""
+"""Run every step of docs/operate/change-configuration.md and compare the output with the page."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.journeys.pages import HOW_TO, play, steps
+from tests.journeys.pages import DOCS, play, steps
 from tests.journeys.test_quickstart import place  # noqa: F401 - a fixture
 
 pytestmark = pytest.mark.slow
@@ -15,7 +15,7 @@ pytestmark = pytest.mark.slow
 @pytest.mark.slow
 @pytest.mark.timeout(300)
 def test_the_page_works(place: dict[str, str], tmp_path: Path) -> None:  # noqa: F811
-    text = (HOW_TO / "change-configuration.md").read_text(encoding="utf-8").partition("## All commands")[0]
+    text = (DOCS / "operate/change-configuration.md").read_text(encoding="utf-8")
     told = steps(text, ("8080",))
     assert [step["file"] for step in told if step["file"]] == ["door.yaml", "wrong.yaml"]
     logged = play(told, place, tmp_path)

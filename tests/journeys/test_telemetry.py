@@ -30,8 +30,8 @@ from tests.proxy.snapshots import gateway, route
 pytestmark = pytest.mark.slow
 
 
-PAGE = "metrics-logs-and-traces.md"
-METRICS = example(PAGE, "tagOverrides", "request_host")
+PAGE = "observe/access-logs.md"
+METRICS = example("observe/customize-metrics.md", "tagOverrides", "request_host")
 FIELDS = example(PAGE, "defaultProviders: {accessLogging: [json]}")
 LOGS = example(PAGE, "name: logs")
 PROVIDERS = example(PAGE, "path: /var/lib/meshd/errors.json")

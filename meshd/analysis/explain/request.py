@@ -266,7 +266,7 @@ MODES: Final = ("outbound", "inbound", "gateway")
 class ExplainRequest:
     """A call, and the proxy whose decision to explain; "" means "not set".
 
-    See ``docs/how-to/explain-a-request.md``.
+    See ``docs/operate/analyze-and-explain.md``.
     """
 
     method: str = "GET"

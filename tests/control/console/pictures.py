@@ -1,4 +1,4 @@
-"""Makes the pictures of docs/how-to/console.md: ``python -m tests.control.console.pictures``."""
+"""Makes the pictures of docs/observe/console.md: ``python -m tests.control.console.pictures``."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from tests.control.console.conftest import FLAGS
 from tests.control.console.fake import FakeControl, answers
 from tests.control.console.meshes import REQUESTS
 
-PLACE = Path(__file__).parents[3] / "docs" / "how-to" / "console"
+PLACE = Path(__file__).parents[3] / "docs" / "observe" / "console"
 PICTURES = {
     "map.png": ("", (1180, 470), "light"),
     "service.png": ("service/reviews.default.svc.cluster.local", (1180, 640), "light"),

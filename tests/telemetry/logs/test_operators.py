@@ -143,6 +143,6 @@ def test_the_clock_rounds_up_into_the_next_second() -> None:
 
 
 def test_the_manual_lists_all_operators() -> None:
-    text = (Path(__file__).parents[3] / "docs/how-to/metrics-logs-and-traces.md").read_text(encoding="utf-8")
+    text = (Path(__file__).parents[3] / "docs/observe/access-logs.md").read_text(encoding="utf-8")
     listed = text.partition("### Operators for access logs")[2].partition("\n#")[0]
     assert sorted(name for name in LOG_OPERATORS if f"`{name}`" not in listed) == []

@@ -1,4 +1,4 @@
-"""Run the example of docs/how-to/find-problems.md: find the slow workload of the demo."""
+"""Run the example of docs/troubleshoot/slow-requests.md: find the slow workload of the demo."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.journeys.pages import HOW_TO, play, steps
+from tests.journeys.pages import DOCS, play, steps
 from tests.journeys.test_quickstart import place  # noqa: F401 - a fixture
 
 TOP = "meshd top --sort time\n"
@@ -15,8 +15,7 @@ TOP = "meshd top --sort time\n"
 @pytest.mark.slow
 @pytest.mark.timeout(300)
 def test_the_slow_workload_is_found(place: dict[str, str], tmp_path: Path) -> None:  # noqa: F811
-    text = (HOW_TO / "find-problems.md").read_text(encoding="utf-8")
-    text = text.partition("## Which service is slow?")[2].partition("### What the numbers mean")[0]
+    text = (DOCS / "troubleshoot/slow-requests.md").read_text(encoding="utf-8")
     assert text.count(TOP) == 1
     # The first row below the head of the table.
     text = text.replace(TOP, "meshd top --sort time | sed -n 2p | grep ratings-v1\n")

@@ -1,4 +1,4 @@
-"""docs/how-to/test-configuration.md: what it shows is run."""
+"""docs/operate/test-configuration.md and docs/reference/testing.md: what they show is run."""
 
 from __future__ import annotations
 
@@ -16,35 +16,35 @@ from meshd.testing.cases import schema
 from meshd.testing.cases.reader import VERDICTS, read
 from meshd.testing.cases.runner import Options, play
 
-PAGE = Path(__file__).parents[2] / "docs" / "how-to" / "test-configuration.md"
+PAGE = Path(__file__).parents[2] / "docs" / "operate" / "test-configuration.md"
 REFERENCE = Path(__file__).parents[2] / "docs" / "reference" / "testing.md"
 
 
+def save_files(directory: Path) -> None:
+    (directory / "mesh").mkdir()
+    text = PAGE.read_text(encoding="utf-8")
+    for name, content in re.findall(r"[Ss]ave this as \*\*([^*]+)\*\*:\n\n```yaml[^\n]*\n(.*?)```", text, re.DOTALL):
+        (directory / name).write_text(content)
+
+
 @pytest.mark.slow
-def test_every_test_of_the_page_passes() -> None:
+def test_every_test_of_the_page_passes(tmp_path: Path) -> None:
+    save_files(tmp_path)
     blocks = re.findall(r"```python\n(.*?)```", PAGE.read_text(encoding="utf-8"), re.DOTALL)
     scope: dict[str, Any] = {}
     exec("\n".join(blocks), scope)
     tests = [value for name, value in scope.items() if name.startswith("test_") and inspect.iscoroutinefunction(value)]
-    assert len(tests) == 4
+    assert len(tests) == 3
     for test in tests:
-        given = {"mesh_seed": 1} if "mesh_seed" in inspect.signature(test).parameters else {}
-
-        async def inside(mesh: Mesh, test: Any = test, given: dict[str, int] = given) -> None:
-            await test(mesh, **given)
-
-        run_mesh(inside)
+        run_mesh(test, beside=tmp_path)
 
 
 @pytest.mark.slow
 def test_the_cases_of_the_page_pass(tmp_path: Path) -> None:
-    text = PAGE.read_text(encoding="utf-8")
-    files = re.findall(r"[Ss]ave this as \*\*mesh/([^*]+)\*\*:\n\n```yaml[^\n]*\n(.*?)```", text, re.DOTALL)
-    for name, content in files:
-        (tmp_path / name).write_text(content)
+    save_files(tmp_path)
     suites = read([tmp_path]).suites
     outcomes = [outcome for suite in suites for outcome in play(suite, suite.test.cases, Options()).outcomes]
-    assert [(outcome.error, outcome.failures) for outcome in outcomes] == [("", ())] * 11
+    assert [(outcome.error, outcome.failures) for outcome in outcomes] == [("", ())] * 6
 
 
 @pytest.mark.parametrize(

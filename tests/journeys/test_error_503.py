@@ -1,4 +1,4 @@
-"""docs/how-to/errors-503.md: its steps are run, and the texts in its tables are those of the program."""
+"""The pages on errors in docs/troubleshoot: their steps are run, and the texts in their tables are the program's."""
 
 from __future__ import annotations
 
@@ -11,10 +11,11 @@ from pathlib import Path
 import pytest
 
 from meshd.errors import ResponseFlag
-from tests.journeys.pages import HOW_TO, play, steps
+from tests.journeys.pages import DOCS, play, steps
 from tests.journeys.test_quickstart import place  # noqa: F401 - a fixture
 
-PAGE = HOW_TO / "errors-503.md"
+PAGE = DOCS / "troubleshoot/error-503.md"
+STATUS_CODES = DOCS / "troubleshoot/status-codes.md"
 PACKAGE = Path(__file__).parents[2] / "meshd"
 QUOTING = ("`x-meshd-reason` contains", "text", "text or reason")
 """Columns whose code spans are texts of the program; `…` stands for what differs."""
@@ -27,7 +28,7 @@ def test_the_page_works(place: dict[str, str], tmp_path: Path) -> None:  # noqa:
 
 
 def test_every_flag_is_explained() -> None:
-    text = PAGE.read_text(encoding="utf-8")
+    text = STATUS_CODES.read_text(encoding="utf-8")
     assert [flag for flag in ResponseFlag if not re.search(rf"\b{flag}\b", text)] == []
 
 
@@ -41,7 +42,7 @@ def test_the_program_has_the_texts_of_the_tables() -> None:
 
 def _quoted() -> Iterator[str]:
     column = None
-    for line in PAGE.read_text(encoding="utf-8").splitlines():
+    for line in "\n".join(page.read_text(encoding="utf-8") for page in (PAGE, STATUS_CODES)).splitlines():
         cells = [cell.strip() for cell in line.strip("|").split("|")] if line.startswith("|") else []
         if not cells:
             column = None
