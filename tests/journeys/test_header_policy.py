@@ -2,18 +2,14 @@
 
 from __future__ import annotations
 
-import re
-from pathlib import Path
-
 import pytest
 
 from meshd.testing import Mesh
 from tests.journeys.documents import GATEWAY
+from tests.journeys.pages import example
 
 pytestmark = pytest.mark.slow
 
-
-HOW_TO = Path(__file__).parents[2] / "docs" / "how-to" / "header-policy.md"
 
 OLD_PATHS = """
 apiVersion: meshd.dev/v1
@@ -170,8 +166,7 @@ async def test_a_gateway_compresses_responses_and_has_its_own_error_page(mesh: M
 async def test_the_how_to(mesh: Mesh) -> None:
     reviews = mesh.service("reviews")
     mesh.service("productpage")
-    blocks = re.findall(r"```yaml\n(.*?)```", HOW_TO.read_text(encoding="utf-8"), re.DOTALL)
-    (text,) = (block for block in blocks if "kind: HeaderPolicy" in block)
+    text = example("traffic/header-policy.md", "name: reviews")
     assert mesh.put(text) == ()
     await mesh.settled()
     answer = await mesh.call("productpage", "GET http://reviews/v1/0", headers={"x-debug": "1"})

@@ -3,18 +3,18 @@
 from __future__ import annotations
 
 import re
-from pathlib import Path
+import textwrap
 from typing import Any
 
 import pytest
 
 from meshd.testing import Mesh, respond
-from tests.journeys.pages import example
+from tests.journeys.pages import DOCS, example
 
 pytestmark = pytest.mark.slow
 
 
-HOW_TO = Path(__file__).parents[2] / "docs" / "how-to" / "quotas.md"
+PAGE = "traffic/quotas.md"
 
 QUOTA = """
 apiVersion: meshd.dev/v1
@@ -134,12 +134,12 @@ async def test_grpc_clients_are_told_in_their_way(mesh: Mesh) -> None:
 
 async def test_the_how_to(mesh: Mesh) -> None:
     """Its document is good, and its test passes."""
-    text = HOW_TO.read_text(encoding="utf-8")
+    text = (DOCS / PAGE).read_text(encoding="utf-8")
     (document,) = re.findall(r"```yaml\n(apiVersion.*?)```", text, re.DOTALL)
     assert mesh.put(document, "how-to.yaml") == ()
     mesh.delete("how-to.yaml")
     (code,) = re.findall(r"```python\n(.*?)```", text, re.DOTALL)
-    scope: dict[str, Any] = {}
+    scope: dict[str, Any] = {"QUOTA": QUOTA.format(amount=10, more="")}
     exec(code, scope)
     await scope["test_an_api_key_has_ten_requests_an_hour"](mesh)
 
@@ -153,11 +153,20 @@ spec:
   servers:
   - port: {number: 80, name: http, protocol: HTTP}
     hosts: ["*"]
+---
+apiVersion: networking.istio.io/v1
+kind: VirtualService
+metadata: {name: api}
+spec:
+  hosts: [api.example.com]
+  gateways: [public]
+  http:
 """
 
 
 async def test_the_example_counts_only_requests_for_the_api(mesh: Mesh) -> None:
-    mesh.apply(PUBLIC, example("quotas.md", 'x-cost: "0"').replace("amount: 10000", "amount: 10"))
+    quota = example(PAGE, "kind: Quota").replace("amount: 10000", "amount: 10") + "  costHeader: x-cost\n"
+    mesh.apply(PUBLIC + textwrap.indent(example(PAGE, 'x-cost: "0"'), "  "), quota)
     mesh.service("api")
     mesh.gateway("istio-ingressgateway")
 

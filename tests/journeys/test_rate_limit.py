@@ -128,12 +128,10 @@ async def test_the_how_to(mesh: Mesh) -> None:
     mesh.service("productpage")
     mesh.service("ratelimit", counter(3), port=8081, protocol="grpc", namespace="infra")
     mesh.gateway()
-    page = "rate-limits.md"
-    shared = example(page, "app: reviews", "shared: true", "requests: 100\n")
-    text = shared.replace("  shared: true\n", "") + example(page, "burst: 20", "by: [source.principal]")
-    redis = example(page, "redis: redis.example:6379")
-    service = example(page, "host: ratelimit.infra.svc.cluster.local")
-    assert mesh.put(example(page, "name: clients", "paths: [/login]")) == ()
+    shared = example("traffic/rate-limits.md", "app: reviews")
+    text = shared.replace("  shared: true\n", "")
+    redis = example("traffic/shared-limits.md", "shared: true") + "  redis: redis.example:6379\n"
+    service = example("traffic/shared-limits.md", "host: ratelimit.infra.svc.cluster.local")
     assert mesh.put(text) == ()
     await mesh.settled()
     statuses = [(await mesh.call("productpage", "GET http://reviews/")).status for _ in range(21)]

@@ -188,7 +188,7 @@ def quota(
 
     rows = quota_rows(QuotaRequest(name, tuple(consumer or ()), everybody), reset=reset, control=control)
     if not name:
-        empty = "meshd: there is no Quota; docs/how-to/quotas.md explains how to write one"
+        empty = "meshd: there is no Quota; docs/traffic/quotas.md explains how to write one"
         emit(output, QUOTAS, rows, empty=empty)
         return
     _one(rows, output)

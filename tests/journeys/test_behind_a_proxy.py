@@ -1,0 +1,102 @@
+"""The settings for nginx and HAProxy of docs/gateway/behind-a-proxy.md work with the real programs."""
+
+from __future__ import annotations
+
+import re
+import socket
+from pathlib import Path
+
+import pytest
+
+from tests.interop.servers import haproxy, nginx
+from tests.journeys.example_mesh import command, page, play_in_example_mesh, rules, save
+from tests.journeys.pages import example
+from tests.journeys.test_quickstart import place  # noqa: F401 - a fixture
+from tests.ports import free_port
+from tests.programs import PATIENCE
+
+pytestmark = pytest.mark.slow
+
+PAGE = "gateway/behind-a-proxy.md"
+LOCATION = re.compile(r"^ *location /\S* \{\n(?: +proxy_.*\n)+ *\}\n", re.MULTILINE)
+
+
+def test_nginx_forwards_websockets_the_domain_and_the_client(tmp_path: Path) -> None:
+    found = LOCATION.findall(page(PAGE))
+    assert found
+    for location in found:
+        with socket.create_server(("127.0.0.1", 0)) as mesh:
+            mesh.settimeout(PATIENCE)
+            server = re.sub(r"(?<=127\.0\.0\.1:)\d+", str(mesh.getsockname()[1]), location)
+            with nginx(tmp_path, server) as port, socket.create_connection(("127.0.0.1", port)) as browser:
+                browser.sendall(
+                    b"GET /shop/ HTTP/1.1\r\nhost: shop.example.com\r\nx-forwarded-for: 9.9.9.9\r\n"
+                    b"connection: Upgrade\r\nupgrade: websocket\r\n\r\n"
+                )
+                connection, _ = mesh.accept()
+                with connection, connection.makefile("rb") as request:
+                    head = set(iter(lambda: request.readline().strip().lower(), b""))
+        assert head >= {
+            b"get /shop/ http/1.1",
+            b"host: shop.example.com",
+            b"connection: upgrade",
+            b"upgrade: websocket",
+            b"x-forwarded-proto: http",
+        }, location
+        addresses = {line for line in head if line.startswith(b"x-forwarded-for")}
+        assert addresses == {b"x-forwarded-for: 127.0.0.1"}, location
+
+
+BACKEND = re.compile(r"^ *backend (\w+)\n(?: +(?:mode|timeout|http-request|option|server) .*\n)+", re.MULTILINE)
+
+
+def test_haproxy_replaces_the_address_that_a_client_sends(tmp_path: Path) -> None:
+    found = [*BACKEND.finditer(page(PAGE))]
+    assert found
+    for backend in found:
+        with socket.create_server(("127.0.0.1", 0)) as mesh:
+            mesh.settimeout(PATIENCE)
+            text = re.sub(r"(?<=127\.0\.0\.1:)\d+", str(mesh.getsockname()[1]), backend[0])
+            with (
+                haproxy(tmp_path, f"default_backend {backend[1]}\n{text}") as port,
+                socket.create_connection(("127.0.0.1", port)) as browser,
+            ):
+                browser.sendall(b"GET / HTTP/1.1\r\nhost: shop.example.com\r\nx-forwarded-for: 9.9.9.9\r\n\r\n")
+                connection, _ = mesh.accept()
+                with connection, connection.makefile("rb") as request:
+                    head = set(iter(lambda: request.readline().strip().lower(), b""))
+        assert head >= {b"host: shop.example.com", b"x-forwarded-proto: http"}, text
+        assert {line for line in head if line.startswith(b"x-forwarded-for")} == {b"x-forwarded-for: 127.0.0.1"}, text
+
+
+@pytest.mark.timeout(300)
+@pytest.mark.parametrize(
+    ("proxy", "header"),
+    [
+        ("sidecar --service nginx --bind shop:80=127.0.0.1:{port} --outbound 127.0.0.1:0", "x-forwarded-for"),
+        ("gateway --port 80=127.0.0.1:{port}", "x-envoy-external-address"),
+    ],
+    ids=["sidecar", "gateway"],
+)
+def test_the_mesh_gets_the_domain_and_the_client_from_nginx(
+    proxy: str,
+    header: str,
+    place: dict[str, str],  # noqa: F811
+    tmp_path: Path,
+) -> None:
+    [location] = LOCATION.findall(page(PAGE))
+    port = free_port()
+    seen = f'{{response: {{set: {{seen: "%REQ(:authority)% %REQ({header})%"}}}}}}'
+    with nginx(tmp_path, location.replace("17080", str(port))) as public:
+        # The client has another address than nginx, and tries to forge a third one.
+        request = (
+            "curl --silent --include --interface 127.0.0.5 -H 'host: shop.example.com' -H 'x-forwarded-for: 9.9.9.9'"
+            f" http://127.0.0.1:{public}/ | grep -i '^seen' | tr -d '\\r'"
+        )
+        text = (
+            save("mesh/trusted.yaml", example(PAGE, "numTrustedProxies"))
+            + rules(f"- {{headers: {seen}, route: [{{destination: {{host: shop}}}}]}}\n")
+            + f"```sh background\nmeshd {proxy.format(port=port)} --config mesh\n```\n\n"
+            + command(request, "seen: shop.example.com 127.0.0.5")
+        )
+        play_in_example_mesh(text, place, tmp_path)
