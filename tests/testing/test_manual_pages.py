@@ -15,6 +15,7 @@ from meshd.testing import Mesh, run_mesh
 from meshd.testing.cases import schema
 from meshd.testing.cases.reader import VERDICTS, read
 from meshd.testing.cases.runner import Options, play
+from meshd.testing.responses import Text
 
 PAGE = Path(__file__).parents[2] / "docs" / "operate" / "test-configuration.md"
 REFERENCE = Path(__file__).parents[2] / "docs" / "reference" / "testing.md"
@@ -55,7 +56,7 @@ def test_the_cases_of_the_page_pass(tmp_path: Path) -> None:
         schema.Case,
         schema.Expect,
         schema.Respond,
-        schema.Text,
+        Text,
         schema.Span,
         schema.Route,
         schema.Retries,
