@@ -35,10 +35,10 @@ def of_nomad() -> Iterator[tuple[str, list[str]]]:
 
 def of_compose() -> Iterator[tuple[str, list[str]]]:
     """Each command of ours in the example, and in the files that the page adds to the reader's own one."""
-    page = textwrap.dedent(example("containers-and-nomad.md", "mesh-control:", "services:"))
-    gateway = textwrap.indent(textwrap.dedent(example("containers-and-nomad.md", "mesh-gateway:")), "  ")
+    page = (EXAMPLES / "compose/compose.mesh.yaml").read_text()
+    gateway = textwrap.indent(textwrap.dedent(example("install/compose.md", "mesh-gateway:")), "  ")
     page = page.replace("\nvolumes:\n", f"\n{gateway}\nvolumes:\n")
-    existing = textwrap.dedent(example("containers-and-nomad.md", "10.0.0.1:15012", "services:"))
+    existing = (EXAMPLES / "compose/compose.join.yaml").read_text()
     existing = existing.replace("sha256:HASH", f"sha256:{'0' * 64}")
     for text in ((EXAMPLES / "containers" / "compose.yaml").read_text(), page, existing):
         for name, service in yaml.safe_load(text)["services"].items():

@@ -1,6 +1,6 @@
 """Upgrade a running mesh from each earlier release, and return to that release.
 
-The test runs the commands for the single file in docs/how-to/production.md. Between them, every combination occurs: old
+The test runs the commands for the single file in docs/install/upgrade.md. Between them, every combination occurs: old
 proxies with the new control plane, new proxies with the old control plane, and the files of one release in the programs
 of the other. Callers send requests all the time, and none may fail.
 """
@@ -23,7 +23,7 @@ import attrs
 import pytest
 
 from tests.interop.releases import released
-from tests.journeys.test_production import Machine, blocks, server
+from tests.journeys.test_backup_and_uninstall import Machine, blocks, server
 from tests.journeys.test_quickstart import place  # noqa: F401 - a fixture
 from tests.programs import PATIENCE, until
 
@@ -274,7 +274,7 @@ def test_upgrade_and_rollback(
 
 def upgrade_and_rollback(machine: Machine, release: Release, token: dict[str, str]) -> None:
     root = (machine.root / "var/lib/meshd/control/ca/root.pem").read_bytes()
-    files, control, sidecars, check = blocks("Upgrade the single file")
+    files, control, sidecars, check = blocks("upgrade.md", "Upgrade the single file")
     for block in (files, control):
         machine.follow(block)
     assert (machine.root / "var/lib/meshd/control/ca/root.pem").read_bytes() == root
@@ -286,13 +286,13 @@ def upgrade_and_rollback(machine: Machine, release: Release, token: dict[str, st
         assert meshd(machine, "quota")
     else:
         join(machine, token, "certificate obtained")
-    machine.follow(sidecars.replace("meshd-sidecar@reviews", "'meshd-sidecar@*'"))
+    machine.follow(sidecars)
     machine.follow(check)
     synced(machine)
 
-    files, control, sidecars = blocks("Return to the old single file")
+    [files] = blocks("upgrade.md", "Return to the old single file")
     for block in (files, control):
         machine.follow(block)
     synced(machine)
-    machine.follow(sidecars.replace("meshd-sidecar@reviews", "'meshd-sidecar@*'"))
+    machine.follow(sidecars)
     synced(machine)

@@ -1,4 +1,4 @@
-"""Run every step of the example in docs/how-to/consul.md with a real agent."""
+"""Run every step of the example in docs/install/consul.md with a real agent."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from tests.consul_agent import PROGRAM, consul, needs_consul
-from tests.journeys.pages import HOW_TO, play, steps
+from tests.journeys.pages import DOCS, play, steps
 from tests.journeys.test_quickstart import place  # noqa: F401 - a fixture
 from tests.ports import free_port
 from tests.programs import PATIENCE, finished, running, until
@@ -22,7 +22,7 @@ pytestmark = pytest.mark.slow
 @pytest.mark.timeout(300)
 @needs_consul
 def test_the_page_works(place: dict[str, str], tmp_path: Path) -> None:  # noqa: F811
-    text = (HOW_TO / "consul.md").read_text(encoding="utf-8")
+    text = (DOCS / "install/consul.md").read_text(encoding="utf-8")
     told = steps(text.partition("\n## Example")[2].partition("\n## How Consul")[0], ("8081", "15101"))
     # The page's agent has Consul's own ports, which may be taken here, and would ask its makers for news.
     ports = {name: free_port() for name in ("http", "server", "serf_lan", "serf_wan")}

@@ -1,4 +1,4 @@
-"""Install, upgrade, remove and purge the Debian package, as docs/how-to/install.md describes it.
+"""Install, upgrade, remove and purge the Debian package, as docs/install/packages.md describes it.
 
 dpkg runs in a copy of this machine's file system, in namespaces of its own. A script replaces ``systemctl``: it lists
 running units, and records the other commands. The program is a small one, because .ci/run installs the real one.

@@ -8,7 +8,7 @@ import shutil
 import pytest
 
 from tests.journeys.pages import DOCS
-from tests.journeys.test_several_machines import BLOCK, Machine, machines, pytestmark
+from tests.journeys.test_join_machines import BLOCK, Machine, machines, pytestmark
 
 __all__ = ["machines", "pytestmark"]
 

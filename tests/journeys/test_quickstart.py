@@ -1,4 +1,4 @@
-"""Run every step of docs/quickstart.md and compare the output with the page."""
+"""Run every step of docs/start/quickstart.md and docs/start/playground.md, and compare the output with the page."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ def place(tmp_path: Path) -> dict[str, str]:
 @pytest.mark.timeout(300)
 def test_the_quickstart_works(place: dict[str, str], tmp_path: Path) -> None:
     (tmp_path / "examples").unlink()  # The page needs no checkout.
-    text = (ROOT / "docs" / "quickstart.md").read_text(encoding="utf-8")
+    text = (DOCS / "start/quickstart.md").read_text(encoding="utf-8")
     told = steps(text, PORTS)
     assert [step["file"] for step in told if step["file"]] == [
         "hello.py",

@@ -1,4 +1,4 @@
-"""docs/how-to/transparent-capture.md: its rules can be printed, and its flags exist.
+"""docs/install/transparent-capture.md: its rules can be printed, and its flags exist.
 
 What captured connections do, ``tests/app/test_captured_programs.py`` tests.
 """
@@ -10,22 +10,23 @@ from pathlib import Path
 
 import pytest
 
-from tests.journeys.pages import HOW_TO, play, steps
+from tests.journeys.pages import DOCS, play, steps
 from tests.journeys.test_quickstart import place  # noqa: F401 - a fixture
 
 pytestmark = pytest.mark.slow
 
 
 def test_the_rules_are_printed(place: dict[str, str], tmp_path: Path) -> None:  # noqa: F811
-    text = (HOW_TO / "transparent-capture.md").read_text(encoding="utf-8")
+    text = (DOCS / "install/transparent-capture.md").read_text(encoding="utf-8")
     printed = [step for step in steps(text, ()) if step["kind"] == "sh"]
     assert len(printed) == 1
     play(printed, place, tmp_path)
 
 
 def test_the_flags_exist() -> None:
-    text = (HOW_TO / "transparent-capture.md").read_text(encoding="utf-8")
-    known = (HOW_TO.parent / "reference" / "cli.md").read_text(encoding="utf-8")
+    text = (DOCS / "install/transparent-capture.md").read_text(encoding="utf-8")
+    known = "".join(page.read_text(encoding="utf-8") for page in DOCS.glob("reference/cli*/*.md"))
+    known += (DOCS / "reference/cli.md").read_text(encoding="utf-8")
     others = {"--reuid", "--regid", "--clear-groups", "--now"}
     flags = set(re.findall(r"(?<![\w-])--[a-z][a-z0-9-]+", text)) - others
     assert [flag for flag in sorted(flags) if f"`{flag}`" not in known] == []

@@ -1,4 +1,4 @@
-"""Run the commands of docs/how-to/several-control-planes.md with a real etcd: start, apply, backup, restore."""
+"""Run the commands of docs/operate/high-availability.md and docs/operate/etcd.md with a real etcd."""
 
 from __future__ import annotations
 
@@ -12,11 +12,11 @@ from pathlib import Path
 import pytest
 
 from tests.etcd_server import etcd, needs_etcd
-from tests.journeys.pages import HOW_TO, run, start, stop
+from tests.journeys.pages import DOCS, run, start, stop
 from tests.journeys.test_quickstart import place  # noqa: F401 - a fixture
 from tests.programs import answering
 
-TEXT = (HOW_TO / "several-control-planes.md").read_text(encoding="utf-8")
+TEXT = "".join((DOCS / "operate" / page).read_text(encoding="utf-8") for page in ("high-availability.md", "etcd.md"))
 QUIET = " --listen 127.0.0.1:0 --console 127.0.0.1:0"
 
 
@@ -25,6 +25,11 @@ def command(begin: str, port: int) -> str:
     found = re.findall(rf"^ *({re.escape(begin)}.*\n)|`({re.escape(begin)}[^`]*)`", TEXT, re.MULTILINE)
     text = textwrap.dedent(found[0][0] or f"{found[0][1]}\n")
     return re.sub(r"etcd://[0-9.:,]+", f"etcd://127.0.0.1:{port}", text)
+
+
+def replica(port: int) -> str:
+    """The command of the page's systemd unit, with the key in the current directory."""
+    return command("ExecStart=meshd control --store etcd:", port).removeprefix("ExecStart=").replace("/etc/meshd/", "")
 
 
 @contextmanager
@@ -46,7 +51,7 @@ def test_start_backup_and_restore(place: dict[str, str], tmp_path: Path) -> None
     (tmp_path / "mesh" / "door.yaml").write_text(answering(80))
     with etcd(tmp_path / "etcd") as server:
         run(command("(umask 077", server.port), None, place, tmp_path)
-        with control(command("meshd control --store etcd://10.0.0.1", server.port), place, tmp_path):
+        with control(replica(server.port), place, tmp_path):
             run(command("meshd apply -f mesh/", server.port), None, place, tmp_path)
             run(command("meshd get -o yaml |", server.port), None, place, tmp_path)
             run(command("meshd state save backup", server.port), None, place, tmp_path)
@@ -66,29 +71,22 @@ def test_start_backup_and_restore(place: dict[str, str], tmp_path: Path) -> None
 @pytest.mark.slow
 @pytest.mark.timeout(300)
 def test_an_empty_etcd_gets_everything_again(place: dict[str, str], tmp_path: Path) -> None:  # noqa: F811
-    section = TEXT.partition("### The etcd has lost its data")[2].partition("\n### ")[0]
-    save, copy = (
-        textwrap.dedent(each) for each in re.findall(r"^   ```sh\n(.*?)^   ```$", section, re.MULTILINE | re.DOTALL)
-    )
+    [copy] = re.findall(r"^COPY=.*?(?=^```)", TEXT, re.MULTILINE | re.DOTALL)
     (tmp_path / "mesh").mkdir()
     (tmp_path / "mesh" / "door.yaml").write_text(answering(80))
     with etcd(tmp_path / "etcd") as server:
         run(command("(umask 077", server.port), None, place, tmp_path)
-        with control(command("meshd control --store etcd://10.0.0.1", server.port), place, tmp_path):
+        with control(replica(server.port), place, tmp_path):
             run("meshd apply -f mesh/\n", None, place, tmp_path)
             own = tmp_path / ".local/state/meshd/control/ca/root.pem"
             root = own.read_bytes()
             server.kill()
             shutil.rmtree(server.directory / "data")
-            run(save.replace("/tmp/", ""), None, place, tmp_path)
+            run(command("meshd get -o yaml |", server.port), None, place, tmp_path)
             server.start()
             copy = re.sub(r"etcd://[0-9.:,]+", f"etcd://127.0.0.1:{server.port}", copy).replace(":15112", ":0")
             # A busy machine may need more than ten seconds for the start.
-            copy = (
-                copy.replace("/tmp/", "")
-                .replace("sleep 10\n", "until ")
-                .replace(".yaml\n", ".yaml; do sleep 1; done\n")
-            )
+            copy = copy.replace("sleep 10\n", "until ").replace(".yaml\n", ".yaml; do sleep 1; done\n")
             run(copy, None, place, tmp_path)
             run("until meshd delete virtualservice answer; do sleep 1; done\n", None, place, tmp_path)
             assert own.read_bytes() == root

@@ -1,4 +1,4 @@
-"""The steps for Nomad in docs/how-to/containers-and-nomad.md, and rolling updates, with a real Nomad without a network."""
+"""The steps of docs/install/nomad.md, and rolling updates, with a real Nomad without a network."""
 
 from __future__ import annotations
 
@@ -16,14 +16,14 @@ from pathlib import Path
 import pytest
 
 from tests.containers import container
-from tests.journeys.pages import HOW_TO, STEP, start, stop
-from tests.journeys.test_several_machines import ROOT, Machine
+from tests.journeys.pages import DOCS, STEP, start, stop
+from tests.journeys.test_join_machines import ROOT, Machine
 from tests.namespaces import make, reason_against, unmake
 from tests.programs import until
 
 NOMAD = os.environ.get("MESHD_NOMAD") or shutil.which("nomad") or ""
 REASON = reason_against(rules=False) or ("" if NOMAD else "needs nomad")
-PAGE = (HOW_TO / "containers-and-nomad.md").read_text(encoding="utf-8").partition("\n## Nomad")[2]
+PAGE = (DOCS / "install/nomad.md").read_text(encoding="utf-8")
 # Nomad must not ask cloud providers or its makers for anything. The jobs reserve more than a small machine has.
 AGENT = """
 disable_update_check = true
@@ -152,7 +152,7 @@ def test_an_update_loses_no_request_and_a_broken_one_stops(mesh: Machine) -> Non
 
 @pytest.mark.timeout(900)
 def test_a_job_with_the_sidecar_as_a_second_task(mesh: Machine) -> None:
-    group, sidecar, _ = re.findall(r"```hcl\n(.*?)```", PAGE.partition("### Add a sidecar")[2], re.DOTALL)
+    group, sidecar, _ = re.findall(r"```hcl\n(.*?)```", PAGE.partition("## Add a sidecar")[2], re.DOTALL)
     sidecar = sidecar.replace('"/usr/local/bin/meshd"', "var.meshd").replace('"/run/meshd"', "var.runtime")
     variables = (ROOT / "examples/nomad/hello.nomad.hcl").read_text().partition('job "hello"')[0]
     arguments = 'concat(slice(var.application, 1, 3), ["${NOMAD_PORT_http}"])'

@@ -1,4 +1,8 @@
-"""Run every step of docs/how-to/several-machines.md on two machines (network namespaces), then interrupt their network."""
+"""Run the steps of docs/install/join-machines.md and the first ones of docs/install/systemd.md, then break the network.
+
+Each machine is a network namespace whose /etc/meshd is below its home directory. The test starts the command of each
+unit in examples/systemd in place of systemd; test_debian_systemd.py runs the units under the real one.
+"""
 
 from __future__ import annotations
 
@@ -16,7 +20,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.journeys.pages import HOW_TO, run, start
+from tests.journeys.pages import DOCS, run, start
 from tests.namespaces import PATH, Namespace, connect, make, reason_against, unmake
 from tests.programs import PATIENCE, environment, until
 
@@ -25,9 +29,11 @@ BLOCK = re.compile(
     r"```(?:sh (?P<machine>first|second) machine(?P<background> background)?|text|yaml(?: part)?|python)\n(?P<text>.*?)^```$",
     re.MULTILINE | re.DOTALL,
 )
-CALL = "curl --silent --max-time 10 --proxy http://127.0.0.1:15101 http://greeter/"
-GREETING = "Greetings, spiffe://cluster.local/ns/default/sa/client!"
-ROOT = HOW_TO.parents[1]
+CALL = "curl --silent --max-time 10 --proxy http://127.0.0.1:15001 http://reviews/"
+GREETING = "Greetings, spiffe://cluster.local/ns/default/sa/shop!"
+CALL_BACK = "curl --silent --max-time 100 --proxy http://127.0.0.1:15001 http://shop/"
+HELLO = "Hello, spiffe://cluster.local/ns/default/sa/reviews!"
+ROOT = DOCS.parent
 REASON = reason_against(rules=False)
 
 pytestmark = [
@@ -90,34 +96,50 @@ def machines(tmp_path: Path) -> Iterator[tuple[Machine, Machine]]:
         unmake(other)
 
 
+def follow(machine: Machine, commands: str) -> None:
+    """Run the commands of a block. What ``meshd token create`` prints is then in the files ``token`` and ``told``."""
+    (machine.home / "etc/meshd/store").mkdir(parents=True, exist_ok=True)
+    for command in commands.replace("sudo ", "").replace("/etc/", "etc/").splitlines():
+        if command.startswith("systemctl enable --now "):
+            start_unit(machine, command.split()[-1])
+        else:
+            machine.run(f"{command} > token 2> told" if "token create" in command else command)
+
+
+def start_unit(machine: Machine, unit: str) -> None:
+    name, at, instance = unit.partition("@")
+    text = (ROOT / f"examples/systemd/{name}{at}.service").read_text().replace("%i", instance).replace("/etc/", "etc/")
+    [command] = re.findall(r"^ExecStart=/usr/local/bin/(.*)", text, re.MULTILINE)
+    variables = re.findall(r"^Environment=(MESHD_SIDECAR_.*)", text, re.MULTILINE)
+    for file in re.findall(r"^EnvironmentFile=(etc/.*)", text, re.MULTILINE):
+        variables += (machine.home / file).read_text().splitlines()
+    machine.start(f"exec env {shlex.join(variables)} {command}")
+    if unit == "meshd-control":
+        machine.run("test -e run/control.json")
+
+
 def play(first: Machine, second: Machine) -> None:
     """Run the steps of the page, with the command that the first machine prints for the second one."""
-    text = (HOW_TO / "several-machines.md").read_text(encoding="utf-8").partition("## Add more services")[0]
+    (first.home / "etc/meshd/store").mkdir(parents=True)
+    shutil.copy(ROOT / "examples/quickstart/strict.yaml", first.home / "etc/meshd/store")
+    first.start("exec python examples/quickstart/hello.py 8080")
+    second.start("exec python examples/quickstart/hello.py 8080 Greetings")
+    text = (DOCS / "install/join-machines.md").read_text(encoding="utf-8").replace("10.0.0.", "10.77.0.")
     steps = list(BLOCK.finditer(text))
-    for index, step in enumerate(steps):
-        machine = second if "second" in (step["machine"], step["place"]) else first
-        command = step["text"]
-        if step["file"]:
-            (machine.home / step["file"]).write_text(command)
-        elif step["background"]:
-            machine.start(f"exec {command}")
-            if "meshd control" in command:
-                first.run("test -e run/control.json")
-        elif "token create" in command:
-            first.run(f"({command.strip()}) > token 2> told")
-        elif "meshd join" in command:
-            second.run(line_of(first, command))
-        elif step["machine"]:
-            following = steps[index + 1] if index + 1 < len(steps) else None
-            printed = following is not None and following[0].startswith("```text")
-            machine.run(command, following["text"] if following is not None and printed else None)
+    assert [step["machine"] for step in steps] == ["first", "second", "first"]
+    begin, join, call = (step["text"] for step in steps)
+    follow(first, begin)
+    follow(second, with_token(first, join))
+    follow(first, call)
+    first.run(CALL, GREETING)
 
 
-def line_of(first: Machine, page: str) -> str:
+def with_token(first: Machine, commands: str) -> str:
     printed = re.search(r"meshd join .*", (first.home / "told").read_text())
     assert printed is not None
-    assert re.sub(r"sha256:\w{64}", "sha256:HASH", printed[0]) == page.strip(), "the page has what is printed"
-    return printed[0].replace("TOKEN", (first.home / "token").read_text().strip())
+    line = re.sub(r"sha256:\w{64}", "sha256:HASH", printed[0])
+    assert f"sudo {line}\n" in commands, "the page has what is printed"
+    return commands.replace(line, printed[0].replace("TOKEN", (first.home / "token").read_text().strip()))
 
 
 def registered(first: Machine) -> set[str]:
@@ -141,12 +163,17 @@ def test_the_page_works(machines: tuple[Machine, Machine]) -> None:
     first, second = machines
     play(first, second)
     # The other direction: a service beside the control plane has registered from loopback.
-    first.start("exec python examples/quickstart/hello.py 8081")
-    first.start("exec meshd sidecar --upstream :8081 --service hello")
-    second.run(
-        "curl --silent --proxy http://127.0.0.1:15001 http://hello/",
-        "Hello, spiffe://cluster.local/ns/default/sa/greeter!",
-    )
+    second.run(CALL_BACK, HELLO)
+
+
+@pytest.mark.timeout(300)
+def test_one_machine_with_systemd(machines: tuple[Machine, Machine]) -> None:
+    machine, _ = machines
+    machine.start("exec python examples/quickstart/hello.py 8080")
+    text = (DOCS / "install/systemd.md").read_text(encoding="utf-8")
+    [commands] = re.findall(r"^```sh\n(.*?)^```$", text, re.MULTILINE | re.DOTALL)
+    follow(machine, commands)
+    machine.run(CALL, HELLO)
 
 
 @pytest.mark.long
@@ -155,7 +182,7 @@ def test_the_page_works(machines: tuple[Machine, Machine]) -> None:
 def test_the_mesh_survives_its_network(machines: tuple[Machine, Machine]) -> None:
     first, second = machines
     play(first, second)
-    assert registered(first) == {"client", "greeter"}
+    assert registered(first) == {"shop", "reviews"}
 
     # One packet in ten is lost, each way.
     lossy = ("-m", "statistic", "--mode", "random", "--probability", "0.1", "-j", "DROP")
@@ -166,7 +193,7 @@ def test_the_mesh_survives_its_network(machines: tuple[Machine, Machine]) -> Non
     # The cable is out: the second machine leaves by its lease, and is back as soon as it is heard.
     second.namespace.run("iptables", "-I", "INPUT", "-i", "mesh0", "-j", "DROP")
     deadline = time.monotonic() + PATIENCE
-    while registered(first) != {"client"}:
+    while registered(first) != {"shop"}:
         assert time.monotonic() < deadline
         time.sleep(0.5)
     assert answers(first, 1) != [GREETING]
@@ -180,14 +207,11 @@ def test_the_mesh_survives_its_network(machines: tuple[Machine, Machine]) -> Non
 def test_a_machine_gets_a_new_address(machines: tuple[Machine, Machine]) -> None:
     first, second = machines
     play(first, second)
-    first.start("exec python examples/quickstart/hello.py 8081")
-    first.start("exec meshd sidecar --upstream :8081 --service hello")
-    back = "curl --silent --max-time 100 --proxy http://127.0.0.1:15001 http://hello/"
-    second.run(back, "Hello, spiffe://cluster.local/ns/default/sa/greeter!")
+    second.run(CALL_BACK, HELLO)
 
     second.namespace.run("ip", "addr", "del", "10.77.0.2/24", "dev", "mesh0")
     second.namespace.run("ip", "addr", "add", "10.77.0.3/24", "dev", "mesh0")
     first.run("meshd proxy-status -o json | grep 10.77.0.3:")
     first.run(CALL, GREETING)
-    # The sidecar's open connection to `hello` has the old address. The first request must not wait for it forever.
-    assert second.namespace.run(*back.split()).startswith("Hello")
+    # The sidecar's open connection to `shop` has the old address. The first request must not wait for it forever.
+    assert second.namespace.run(*CALL_BACK.split()).startswith("Hello")

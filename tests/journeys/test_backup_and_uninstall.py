@@ -1,4 +1,4 @@
-"""Run the backup, restore and removal of docs/how-to/production.md, and its nginx.
+"""Run the commands of docs/install/backup.md and docs/install/uninstall.md.
 
 ``tests/interop/test_releases.py`` runs the upgrade and the rollback.
 
@@ -17,7 +17,6 @@ import signal
 import socket
 import subprocess
 import sys
-import textwrap
 import time
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -26,8 +25,7 @@ from pathlib import Path
 import attrs
 import pytest
 
-from tests.interop.servers import haproxy, nginx
-from tests.journeys.pages import HOW_TO, run, start
+from tests.journeys.pages import DOCS, run, start
 from tests.journeys.test_quickstart import place  # noqa: F401 - a fixture
 from tests.ports import free_port
 from tests.programs import PATIENCE
@@ -38,28 +36,14 @@ pytestmark = [
 ]
 
 ROOT = Path(__file__).parents[2]
-TEXT = (HOW_TO / "production.md").read_text(encoding="utf-8")
-BLOCK = re.compile(r"^(?P<indent> *)```(?P<kind>[\w ]+)\n(?P<text>.*?)^(?P=indent)```$", re.MULTILINE | re.DOTALL)
 
 
-def blocks(heading: str, kind: str = "sh") -> list[str]:
-    """The blocks of one section, up to the next heading."""
-    section = re.split(rf"^##+ {re.escape(heading)}\n", TEXT, flags=re.MULTILINE)[1]
+def blocks(page: str, heading: str) -> list[str]:
+    """The commands of one section of a page in docs/install, up to the next heading."""
+    text = (DOCS / "install" / page).read_text(encoding="utf-8")
+    section = re.split(rf"^##+ {re.escape(heading)}\n", text, flags=re.MULTILINE)[1]
     section = re.split(r"^##", section, maxsplit=1, flags=re.MULTILINE)[0]
-    return [textwrap.dedent(each["text"]) for each in BLOCK.finditer(section) if each["kind"] == kind]
-
-
-SHOW_HEADERS = """
-apiVersion: networking.istio.io/v1
-kind: VirtualService
-metadata: {name: reviews}
-spec:
-  hosts: [reviews]
-  http:
-  - headers: {response: {set: {seen: "%REQ(:authority)% %REQ(x-forwarded-for)%"}}}
-    route:
-    - destination: {host: reviews}
-"""
+    return re.findall(r"^```sh\n(.*?)^```$", section, re.MULTILINE | re.DOTALL)
 
 
 @attrs.define
@@ -197,7 +181,7 @@ def test_backup_restore_and_removal(machine: Machine) -> None:
         "{apiVersion: networking.istio.io/v1, kind: DestinationRule, metadata: {name: kept}, spec: {host: reviews}}\n"
     )
 
-    [backup] = blocks("Backup")
+    [backup] = blocks("backup.md", "Make a backup")
     machine.follow(backup)
     archive = machine.root / "root/meshd-backup.tar.gz"
     assert archive.stat().st_mode & 0o777 == 0o600
@@ -205,20 +189,20 @@ def test_backup_restore_and_removal(machine: Machine) -> None:
     machine.systemctl("stop", "meshd-control")
     shutil.rmtree(control)
     (machine.root / "etc/meshd/store/kept.yaml").unlink()
-    for block in blocks("Restore"):
-        machine.follow(block)
+    [restore] = blocks("backup.md", "Restore the control plane")
+    machine.follow(restore)
     assert (control / "ca/root.pem").read_bytes() == root
     run("meshd get dr kept\n", None, machine.environment, machine.root)
     request(machine)
 
-    [service] = blocks("Remove one service")
+    [service] = blocks("uninstall.md", "Remove one service")
     machine.follow(service)
     # As `systemctl enable` and `systemctl edit` leave them.
     units = machine.root / "etc/systemd/system"
     (units / "meshd-sidecar@.service.d").mkdir()
     (units / "multi-user.target.wants").mkdir()
     (units / "multi-user.target.wants/meshd-control.service").symlink_to(units / "meshd-control.service")
-    stop, files = blocks("Delete the programs and files")
+    stop, files = blocks("uninstall.md", "Delete the programs and files")
     machine.follow(stop)
     assert machine.running.keys() == {"application"}
     machine.follow(files)
@@ -228,94 +212,3 @@ def test_backup_restore_and_removal(machine: Machine) -> None:
         if path.relative_to(machine.root).parts[0] in {"etc", "var", "usr"}
     ]
     assert left == [machine.root / "etc/meshd.old"]
-
-
-@pytest.mark.timeout(300)
-def test_nginx_in_front_of_the_mesh(machine: Machine, tmp_path: Path) -> None:
-    request(machine)
-    # The response shows which domain and which client the application sees.
-    (machine.root / "etc/meshd/store/mesh.yaml").write_text(SHOW_HEADERS)
-    [location] = blocks("nginx as a client of the mesh", "nginx")
-    with nginx(tmp_path, location.replace("17080", machine.environment["BOUND"])) as port:
-        run(
-            f"curl --silent --include -H 'host: shop.example.com' http://127.0.0.1:{port}/"
-            " | grep -i '^seen: shop.example.com 127.0.0.1'\n",
-            None,
-            machine.environment,
-            tmp_path,
-        )
-    gateway = free_port()
-    [command] = blocks("nginx in front of the gateway")
-    [location] = blocks("nginx in front of the gateway", "nginx")
-    [ingress] = blocks("nginx in front of the gateway", "yaml part")
-    # The application serves the files of this directory. The response shows which client the gateway sees.
-    (machine.root / "shop").mkdir()
-    client = '- headers: {response: {set: {client: "%REQ(x-envoy-external-address)%"}}}\n    route:'
-    ingress = ingress.replace("{host: shop}", "{host: reviews}").replace("- route:", client)
-    (machine.root / "etc/meshd/store/mesh.yaml").write_text(ingress)
-    machine.commands["gateway"] = (
-        command.strip().replace("8080", str(gateway)) + " --admin 127.0.0.1:0 --health off --stats off"
-    )
-    machine.systemctl("start", "gateway")
-    with nginx(tmp_path, location.replace("8080", str(gateway))) as port:
-        run(
-            f"curl --silent --fail --include -H 'x-forwarded-for: 9.9.9.9' http://127.0.0.1:{port}/shop/ | grep -i '^client: 127.0.0.1'\n",
-            None,
-            machine.environment,
-            tmp_path,
-        )
-
-
-LOCATION = re.compile(r"^ *location /\S* \{\n(?: +proxy_.*\n)+ *\}\n", re.MULTILINE)
-
-
-@pytest.mark.parametrize(
-    "page", ["coming-from-other-proxies", "production", "../questions/operation", "../questions/traffic"]
-)
-def test_nginx_forwards_websockets_the_domain_and_the_client(page: str, tmp_path: Path) -> None:
-    found = LOCATION.findall((HOW_TO / f"{page}.md").read_text(encoding="utf-8"))
-    assert found
-    for location in found:
-        with socket.create_server(("127.0.0.1", 0)) as mesh:
-            mesh.settimeout(PATIENCE)
-            server = re.sub(r"(?<=127\.0\.0\.1:)\d+", str(mesh.getsockname()[1]), location)
-            with nginx(tmp_path, server) as port, socket.create_connection(("127.0.0.1", port)) as browser:
-                browser.sendall(
-                    b"GET /shop/ HTTP/1.1\r\nhost: shop.example.com\r\nx-forwarded-for: 9.9.9.9\r\n"
-                    b"connection: Upgrade\r\nupgrade: websocket\r\n\r\n"
-                )
-                connection, _ = mesh.accept()
-                with connection, connection.makefile("rb") as request:
-                    head = set(iter(lambda: request.readline().strip().lower(), b""))
-        assert head >= {
-            b"get /shop/ http/1.1",
-            b"host: shop.example.com",
-            b"connection: upgrade",
-            b"upgrade: websocket",
-            b"x-forwarded-proto: http",
-        }, location
-        addresses = {line for line in head if line.startswith(b"x-forwarded-for")}
-        assert addresses == {b"x-forwarded-for: 127.0.0.1"}, location
-
-
-BACKEND = re.compile(r"^ *backend (\w+)\n(?: +(?:mode|timeout|http-request|option|server) .*\n)+", re.MULTILINE)
-
-
-@pytest.mark.parametrize("page", ["coming-from-other-proxies", "production", "../questions/operation"])
-def test_haproxy_replaces_the_address_that_a_client_sends(page: str, tmp_path: Path) -> None:
-    found = [*BACKEND.finditer((HOW_TO / f"{page}.md").read_text(encoding="utf-8"))]
-    assert found
-    for backend in found:
-        with socket.create_server(("127.0.0.1", 0)) as mesh:
-            mesh.settimeout(PATIENCE)
-            text = re.sub(r"(?<=127\.0\.0\.1:)\d+", str(mesh.getsockname()[1]), backend[0])
-            with (
-                haproxy(tmp_path, f"default_backend {backend[1]}\n{text}") as port,
-                socket.create_connection(("127.0.0.1", port)) as browser,
-            ):
-                browser.sendall(b"GET / HTTP/1.1\r\nhost: shop.example.com\r\nx-forwarded-for: 9.9.9.9\r\n\r\n")
-                connection, _ = mesh.accept()
-                with connection, connection.makefile("rb") as request:
-                    head = set(iter(lambda: request.readline().strip().lower(), b""))
-        assert head >= {b"host: shop.example.com", b"x-forwarded-proto: http"}, text
-        assert {line for line in head if line.startswith(b"x-forwarded-for")} == {b"x-forwarded-for: 127.0.0.1"}, text
