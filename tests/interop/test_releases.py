@@ -290,7 +290,7 @@ def upgrade_and_rollback(machine: Machine, release: Release, token: dict[str, st
     machine.follow(check)
     synced(machine)
 
-    [files] = blocks("upgrade.md", "Return to the old single file")
+    files, control = blocks("upgrade.md", "Return to the old single file")
     for block in (files, control):
         machine.follow(block)
     synced(machine)

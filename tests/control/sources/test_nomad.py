@@ -1,4 +1,4 @@
-"""Nomad's registry as a source, on virtual time. tests/journeys/test_containers_and_nomad.py uses the real Nomad."""
+"""Nomad's registry as a source, on virtual time. tests/journeys/test_nomad.py uses the real Nomad."""
 
 from __future__ import annotations
 
