@@ -1,17 +1,17 @@
-"""The documents speak of what is there: files, links, commands, flags."""
+"""The pages of the manual: their links, the files that they name, their sizes, and the generated ones."""
 
 from __future__ import annotations
 
 import re
-import subprocess
-import sys
 from collections import Counter
 from functools import cache
 from pathlib import Path
 
 import pytest
 
-ROOT = Path(__file__).parents[1]
+from tools.reference.__main__ import FOLDERS, REFERENCE, pages
+
+ROOT = Path(__file__).parents[2]
 PAGES = sorted([*ROOT.glob("*.md"), *(ROOT / "docs").rglob("*.md")])
 MODULE = re.compile(r"`((?:meshd/)?[a-z_0-9]+(?:/[a-z_0-9]+)*/(?:[a-z_0-9]+\.py)?|[a-z_0-9]+\.py)`")
 LINK = re.compile(r"\]\((?!https?:|#)([^)#]+)(?:#[^)]*)?\)")
@@ -25,7 +25,7 @@ def test_what_pages_name_exists(page: Path) -> None:
     assert links == [], "broken links"
     missing = []
     for name in MODULE.findall(text):
-        places = (ROOT / name, ROOT / "meshd" / name, ROOT / "meshd" / "demo" / name, page.parent / name)
+        places = (ROOT / name, ROOT / "meshd" / name, ROOT / "meshd" / "app" / "demo" / name, page.parent / name)
         examples = (ROOT / "examples" / "quickstart" / name,)
         if not any(place.exists() for place in (*places, *examples)):
             missing.append(name)
@@ -42,8 +42,8 @@ def test_links_to_sections_lead_to_headings(page: Path) -> None:
 def test_the_index_has_all_pages() -> None:
     index = ROOT / "docs" / "index.md"
     linked = {(index.parent / target).resolve() for target in LINK.findall(index.read_text(encoding="utf-8"))}
-    pages = {*(ROOT / "docs").rglob("*.md")} - {index}
-    assert sorted(str(page.relative_to(ROOT)) for page in pages - linked) == [], "pages that nobody finds"
+    wanted = {*(ROOT / "docs").glob("*/*.md")}
+    assert sorted(str(page.relative_to(ROOT)) for page in wanted - linked) == [], "pages that nobody finds"
 
 
 def without_code(page: Path) -> str:
@@ -70,10 +70,24 @@ def sections(page: Path) -> set[str]:
     return anchors
 
 
-@pytest.mark.parametrize("name", ["analysis", "cli", "fields", "limits"])
 @pytest.mark.slow
-def test_generated_references_are_current(name: str) -> None:
-    target = ROOT / "docs" / "reference" / f"{name}.md"
-    command = [sys.executable, "-m", f"tools.reference.{name}", "--check", str(target)]
-    result = subprocess.run(command, capture_output=True, text=True, check=False, cwd=ROOT)
-    assert result.returncode == 0, result.stderr
+def test_generated_references_are_current() -> None:
+    texts = pages()
+    files = {str(path.relative_to(REFERENCE)) for folder in FOLDERS for path in (REFERENCE / folder).iterdir()}
+    assert files <= texts.keys(), "run `make docs-reference`"
+    outdated = [name for name, text in texts.items() if (REFERENCE / name).read_text(encoding="utf-8") != text]
+    assert outdated == [], "run `make docs-reference`"
+
+
+def test_guides_are_short() -> None:
+    words = {page: len(page.read_text(encoding="utf-8").split()) for page in (ROOT / "docs").rglob("*.md")}
+    long = [page.name for page, count in words.items() if count > 2500 and REFERENCE not in page.parents]
+    assert long == [], "give each topic a page of its own"
+
+
+def test_the_pages_that_the_program_names_exist() -> None:
+    sections_of_manual = "|".join(path.name for path in (ROOT / "docs").iterdir() if path.is_dir())
+    named = re.compile(rf"(?<![/\w])docs/(?:{sections_of_manual}|how-to|questions)/[\w./-]+\.md")
+    files = [path for folder in ("meshd", "deploy", "examples", "tools") for path in (ROOT / folder).rglob("*")]
+    texts = (path.read_text(encoding="utf-8") for path in files if path.suffix in {".py", ".yaml", ".md", ".txt"})
+    assert {name for text in texts for name in named.findall(text) if not (ROOT / name).exists()} == set()
