@@ -1,4 +1,4 @@
-"""Compare docs/reference/dependencies.md and docs/reference/compatibility.md with the program."""
+"""Compare docs/develop/dependencies.md and docs/reference/compatibility.md with the program."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ def section(page: str, heading: str) -> str:
 def test_the_page_lists_exactly_the_dependencies() -> None:
     project = tomllib.loads((ROOT / "pyproject.toml").read_text(encoding="utf-8"))["project"]
     dependencies = [re.split(r"[<>=!~; \[]", each)[0] for each in project["dependencies"]]
-    assert re.findall(r"^\| `([^`]+)` \|", section("dependencies.md", "Libraries"), re.MULTILINE) == dependencies
+    assert re.findall(r"^\| `([^`]+)` \|", section("../develop/dependencies.md", "Libraries"), re.MULTILINE) == dependencies
     assert list(MODULES) == dependencies, "tools/dependency_costs.py measures other libraries"
 
 

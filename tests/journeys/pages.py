@@ -13,7 +13,6 @@ from tests.ports import free_port
 from tests.programs import PATIENCE, Waiting
 
 DOCS = Path(__file__).parents[2] / "docs"
-HOW_TO = DOCS / "how-to"
 STEP = re.compile(
     r"^(?:[^\n]*\b[Ss]ave this as \*\*(?P<file>[^*]+)\*\*[^\n]*\n\n|[^\n]*\bIn \*\*(?P<changed>[^*]+)\*\*[^\n]*\n\n)?"
     r"```(?P<kind>[\w ]+)\n(?P<text>.*?)^```$",
@@ -22,8 +21,8 @@ STEP = re.compile(
 
 
 def example(page: str, *words: str) -> str:
-    """The one block of YAML of a how-to page that has all these words."""
-    text = ((DOCS if "/" in page else HOW_TO) / page).read_text(encoding="utf-8")
+    """The one block of YAML of a page that has all these words."""
+    text = (DOCS / page).read_text(encoding="utf-8")
     found = [
         block
         for block in re.findall(r"```yaml[^\n]*\n(.*?)```", text, re.DOTALL)

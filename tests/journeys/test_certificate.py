@@ -1,4 +1,4 @@
-"""docs/life-of-a-certificate.md, from the first token to the last root, on virtual time."""
+"""docs/develop/life-of-a-certificate.md, from the first token to the last root, on virtual time."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""docs/life-of-a-document.md, from a file in the store to what every proxy does, on virtual time."""
+"""docs/develop/life-of-a-document.md, from a file in the store to what every proxy does, on virtual time."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""docs/life-of-a-request.md, walked through two proxies that are real, on virtual time."""
+"""docs/develop/life-of-a-request.md, walked through two proxies that are real, on virtual time."""
 
 from __future__ import annotations
 

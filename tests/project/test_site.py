@@ -1,0 +1,62 @@
+"""The manual as a site, in a real browser."""
+
+from __future__ import annotations
+
+import threading
+from functools import partial
+from http.server import SimpleHTTPRequestHandler, ThreadingHTTPServer
+from pathlib import Path
+
+import pytest
+
+from tests.browser import chromium
+from tests.programs import PATIENCE
+from tools.manual import ROOT, adapted, build
+
+
+def test_a_page_is_adapted_outside_of_its_code() -> None:
+    page = "See [the job](../../examples/a.hcl):\n- [a](b.md)\n  - c\n\n```sh background\n  echo [a](../../b)\n```\n"
+    assert adapted(page, Path("install/nomad.md")) == (
+        "See the job (`examples/a.hcl` in the source):\n\n- [a](b.md)\n    - c\n\n```sh\n  echo [a](../../b)\n```\n"
+    )
+
+
+@pytest.mark.slow
+def test_a_broken_link_stops_the_build(tmp_path: Path) -> None:
+    (tmp_path / "docs").mkdir()
+    (tmp_path / "docs/index.md").write_text("# Contents\n\n[Missing](missing.md)\n")
+    with pytest.raises(SystemExit):
+        build(tmp_path / "docs", tmp_path / "site")
+
+
+@pytest.mark.slow
+def test_search_finds_a_page_from_files_and_from_a_server(tmp_path: Path) -> None:
+    build(ROOT / "docs", tmp_path)
+    handler = partial(SimpleHTTPRequestHandler, directory=tmp_path)
+    with ThreadingHTTPServer(("127.0.0.1", 0), handler) as server, chromium() as browser:
+        threading.Thread(target=server.serve_forever, daemon=True).start()
+        try:
+            for site in (tmp_path.as_uri(), f"http://127.0.0.1:{server.server_port}"):
+                read(browser, site)
+        finally:
+            server.shutdown()
+
+
+def read(browser, site):
+    page = browser.new_page(viewport={"width": 1280, "height": 800}, color_scheme="dark")
+    page.set_default_timeout(PATIENCE * 1000)
+    errors, requests = [], []
+    page.on("pageerror", lambda error: errors.append(str(error)))
+    page.on("request", lambda request: requests.append(request.url))
+    page.goto(f"{site}/index.html")
+    page.locator(".md-search__button").click()
+    page.get_by_role("combobox").fill("apply a YAML file")
+    page.get_by_role("option").filter(has_text="Try the examples").first.click()
+    page.wait_for_url("**/start/playground.html*")
+    page.locator(".tabbed-labels label", has_text="Kubernetes").last.click()
+    page.locator(".tabbed-block:visible", has_text="kubectl apply").wait_for()
+    page.get_by_title("Copy to clipboard").first.wait_for(state="attached")
+    assert page.locator("body").get_attribute("data-md-color-scheme") == "slate"
+    assert errors == []
+    assert [url for url in requests if not url.startswith((site, "data:"))] == []
+    page.close()
