@@ -19,19 +19,6 @@ ROOT = Path(__file__).parents[1]
 LINK = re.compile(r"\[((?:[^][]|\[[^]]*\])+)\]\((?!https?:|#)([^)#]+)(#[^)]*)?\)")
 CODE_BLOCK = re.compile(r"(^ *```.*?^ *```$)", re.MULTILINE | re.DOTALL)
 STYLE = ".md-typeset td code { word-break: normal; }\n.md-typeset table:not([class]) th { min-width: 0; }\n"
-WORKER = """\
-// Browsers start no worker from a file, so the search runs in the page there.
-if (location.protocol === "file:") {
-  window.Worker = function () {
-    const worker = {};
-    const self = { postMessage: (data) => setTimeout(() => worker.onmessage?.({ data })) };
-    %s
-    worker.postMessage = (data) => setTimeout(() => self.onmessage({ data: structuredClone(data) }));
-    worker.terminate = () => {};
-    return worker;
-  };
-}
-"""
 
 Navigation = list[dict[str, "str | Navigation"]]
 
@@ -102,7 +89,9 @@ def build(docs: Path, target: Path) -> None:
             raise SystemExit("the manual has the errors above")
         site = Path(folder, "site")
         (search,) = site.glob("assets/javascripts/workers/search.*.js")
-        (site / "assets/iframe-worker.js").write_text(WORKER % search.read_text("utf-8"), "utf-8")
+        script = Path(__file__).with_suffix(".js").read_text("utf-8")
+        script = script.replace("/* ZENSICAL'S WORKER */", search.read_text("utf-8"))
+        (site / "assets/iframe-worker.js").write_text(script, "utf-8")
         if (target / "search.json").exists():
             shutil.rmtree(target)
         shutil.copytree(site, target, dirs_exist_ok=True)

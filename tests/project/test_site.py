@@ -50,7 +50,7 @@ def read(browser, site):
     page.on("request", lambda request: requests.append(request.url))
     page.goto(f"{site}/index.html")
     page.locator(".md-search__button").click()
-    page.get_by_role("combobox").fill("apply a YAML file")
+    page.get_by_role("combobox").fill("How do I apply YAML files?")
     page.get_by_role("option").filter(has_text="Try the examples").first.click()
     page.wait_for_url("**/start/playground.html*")
     page.locator(".tabbed-labels label", has_text="Kubernetes").last.click()
