@@ -1,4 +1,4 @@
-"""Run every step of docs/quickstart.md and compare the output with the page."""
+"""Run every step of docs/start/quickstart.md and docs/start/playground.md, and compare the output with the page."""
 
 from __future__ import annotations
 
@@ -10,9 +10,9 @@ from pathlib import Path
 import pytest
 
 from tests.forked_commands import script
-from tests.journeys.pages import HOW_TO, play, steps
+from tests.journeys.pages import DOCS, play, steps
 
-ROOT = HOW_TO.parents[1]
+ROOT = DOCS.parent
 PORTS = ("8081", "8082", "15101")
 
 pytestmark = [
@@ -39,7 +39,7 @@ def place(tmp_path: Path) -> dict[str, str]:
 @pytest.mark.timeout(300)
 def test_the_quickstart_works(place: dict[str, str], tmp_path: Path) -> None:
     (tmp_path / "examples").unlink()  # The page needs no checkout.
-    text = (ROOT / "docs" / "quickstart.md").read_text(encoding="utf-8")
+    text = (DOCS / "start/quickstart.md").read_text(encoding="utf-8")
     told = steps(text, PORTS)
     assert [step["file"] for step in told if step["file"]] == [
         "hello.py",
@@ -47,3 +47,8 @@ def test_the_quickstart_works(place: dict[str, str], tmp_path: Path) -> None:
         "mesh/versions.yaml",
     ]
     play(told, place, tmp_path)
+
+
+@pytest.mark.timeout(300)
+def test_the_playground_works(place: dict[str, str], tmp_path: Path) -> None:
+    play(steps((DOCS / "start/playground.md").read_text(encoding="utf-8"), PORTS), place, tmp_path)

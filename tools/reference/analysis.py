@@ -1,17 +1,11 @@
-"""Writes the reference of finding codes from the tables of the analyses.
-
-python -m tools.reference.analysis docs/reference/analysis.md          write it
-python -m tools.reference.analysis --check docs/reference/analysis.md  exit 1 if it is not current
-"""
+"""Writes the reference of finding codes from the tables of the analyses."""
 
 from __future__ import annotations
 
-import sys
 from collections.abc import Iterator
 
 from meshd.analysis.analyzers.registry import ALL_ANALYZERS, CODES
 from meshd.config.model.codes import Code
-from tools.reference.page import write_or_check
 
 HEAD = """# Finding codes
 
@@ -105,7 +99,3 @@ def _found_by(code: Code) -> list[str]:
     reporting = [analyzer for analyzer in ALL_ANALYZERS if code in analyzer.codes]
     reporting.sort(key=lambda each: (True, "") if each.name.startswith("meshd.") else (False, each.name))
     return [f"`{analyzer.name}`{' (files only)' if analyzer.offline else ''}" for analyzer in reporting]
-
-
-if __name__ == "__main__":
-    sys.exit(write_or_check(page()))

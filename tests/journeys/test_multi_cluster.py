@@ -1,0 +1,318 @@
+"""docs/operate/multi-cluster.md, done to the letter with two real API servers; then these die, and come back.
+
+Where the page runs ``helm``, the chart is rendered here and applied. What controllers and kubelets would do with the
+objects, the test does: it runs control planes, gateways and pods with a sidecar, and lists their endpoints.
+"""
+
+from __future__ import annotations
+
+import base64
+import json
+import os
+import re
+import subprocess
+import sys
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, contextmanager
+from pathlib import Path
+from urllib.error import HTTPError
+from urllib.request import ProxyHandler, build_opener
+
+import attrs
+import pytest
+import yaml
+
+from tests.clusters import Cluster, kubernetes, needs_kubernetes
+from tests.journeys.test_kubernetes_pods import application
+from tests.journeys.test_kubernetes_store import get, killed, sources, until
+from tests.namespaces import alone_with
+from tests.ports import free_port
+from tests.programs import environment, finished, running
+
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(900), needs_kubernetes]
+
+ROOT = Path(__file__).parents[2]
+PAGE = ROOT / "docs" / "operate" / "multi-cluster.md"
+QUIET = ("--admin", "off", "--health", "off", "--stats", "off", "--access-log", "off")
+TLS = {"security.istio.io/tlsMode": "istio"}
+NETWORK, REGION = "topology.istio.io/network", "topology.kubernetes.io/region"
+NETS = {"east": "10.77.1", "west": "10.77.2"}
+SYSTEM = "/api/v1/namespaces/meshd-system"
+SOON = 10.0
+"""Seconds until a change in one cluster is a configuration in the other, on a busy machine."""
+HERE, THERE, GATEWAY = 3, 4, 9
+"""The last numbers of addresses."""
+
+
+@attrs.frozen
+class Side:
+    """A cluster with its control plane; its addresses begin with ``net``."""
+
+    name: str
+    cluster: Cluster
+    home: Path
+    console: str = ""
+    api: str = ""
+    pin: str = ""
+
+    def at(self, last: int) -> str:
+        return f"{NETS[self.name]}.{last}"
+
+    @contextmanager
+    def pod(self, name: str, last: int) -> Iterator[None]:
+        """One that serves ``hello`` and says its name, with a sidecar where capture would have it."""
+        port = free_port()
+        beside = (
+            "sidecar",
+            "--upstream",
+            f":{port}",
+            "--inbound",
+            f"{self.at(last)}:8080",
+            "--outbound",
+            "127.0.0.1:0",
+        )
+        with (
+            application("127.0.0.1", port, name),
+            running(self.home, *beside, "--service-account", "hello", "--label", "app=hello", *QUIET) as sidecar,
+        ):
+            sidecar.wait_for("ready")
+            self.cluster.run_pod(name, self.at(last), node="worker", account="hello", app="hello", **TLS)
+            yield
+
+    @contextmanager
+    def gateway(self, deployment: str, *more: str) -> Iterator[None]:
+        """What the pods of a gateway's Deployment run."""
+        made = self.cluster.ask("GET", f"/apis/apps/v1/namespaces/meshd-system/deployments/{deployment}")
+        template = made["spec"]["template"]
+        labels = [f"--label={name}={value}" for name, value in template["metadata"]["labels"].items()]
+        account = ("--namespace", "meshd-system", "--service-account", template["spec"]["serviceAccountName"])
+        with running(self.home, "gateway", *labels, *account, *more, *QUIET) as gateway:
+            gateway.wait_for("ready")
+            yield
+
+
+@attrs.frozen
+class Shell:
+    """Who follows the page: contexts by the clusters' names, and the programs that it names."""
+
+    home: Path
+
+    @classmethod
+    def of(cls, home: Path, clusters: dict[str, Cluster]) -> Shell:
+        config: dict[str, object] = {"apiVersion": "v1", "kind": "Config", "current-context": "east"}
+        for each in ("clusters", "users", "contexts"):
+            config[each] = []
+        for name, cluster in clusters.items():
+            own = yaml.safe_load(cluster.kubeconfig().read_text())
+            renamed = {"clusters": own["clusters"], "users": own["users"]}
+            for kind, listed in renamed.items():
+                config[kind] += [each | {"name": name} for each in listed]  # type: ignore[operator]
+            config["contexts"] += [{"name": name, "context": {"cluster": name, "user": name}}]  # type: ignore[operator]
+        (home / "kubeconfig").write_text(yaml.safe_dump(config))
+        (home / "bin").mkdir()
+        # Without this directory in its PATH, our `helm` finds the real one.
+        path = os.environ["PATH"]
+        for program, command in {"meshd": "-m meshd", "helm": f"{ROOT}/tests/helm.py"}.items():
+            (home / "bin" / program).write_text(f'#!/bin/sh\nPATH="{path}" exec {sys.executable} {command} "$@"\n')
+            (home / "bin" / program).chmod(0o755)
+        (home / "examples").symlink_to(ROOT / "examples")
+        (home / "hello.yaml").symlink_to(ROOT / "examples/kubernetes/hello.yaml")
+        return cls(home)
+
+    def run(self, text: str) -> str:
+        """What a block of the page says."""
+        environ = environment(self.home) | {"KUBECONFIG": str(self.home / "kubeconfig"), "PYTHONPATH": str(ROOT)}
+        environ["PATH"] = f"{self.home / 'bin'}:{os.environ['PATH']}"
+        done = subprocess.run(
+            ["bash", "-euo", "pipefail", "-c", text],
+            cwd=self.home,
+            env=environ,
+            capture_output=True,
+            text=True,
+            check=False,
+        )
+        assert done.returncode == 0, f"{text}\n{done.stdout}{done.stderr}"
+        return done.stdout
+
+
+@contextmanager
+def cluster_of(home: Path, name: str) -> Iterator[Cluster]:
+    """One that knows the kinds, and has a node."""
+    home.mkdir()
+    with kubernetes(home, f"--advertise-address={NETS[name]}.1") as cluster:
+        cluster.define_kinds("istio.io", "meshd.dev")
+        cluster.ask("POST", "/api/v1/nodes", {"metadata": {"name": "worker", "labels": {REGION: name}}})
+        yield cluster
+
+
+@contextmanager
+def controlled(name: str, cluster: Cluster, home: Path) -> Iterator[Side]:
+    """The control plane that was installed: as its Deployment says, but for ports and directories."""
+    made = cluster.ask("GET", "/apis/apps/v1/namespaces/meshd-system/deployments/meshd-control")
+    (container,) = made["spec"]["template"]["spec"]["containers"]
+    (home / "cacerts").mkdir(parents=True)
+    for file, data in cluster.ask("GET", f"{SYSTEM}/secrets/cacerts")["data"].items():
+        (home / "cacerts" / file).write_bytes(base64.b64decode(data))
+    token = cluster.ask("POST", f"{SYSTEM}/serviceaccounts/meshd-control/token", {"spec": {}})["status"]["token"]
+    port = free_port()
+    changed = {
+        "--store": f"kubernetes://{cluster.kubeconfig(token)}",
+        "--state": "state",
+        "--listen": "127.0.0.1:0",
+        "--console": f"127.0.0.1:{port}",
+        "--ca-dir": "cacerts",
+    }
+    pairs = [each.partition("=") for each in container["args"] if not each.startswith(("--webhook", "--private"))]
+    args = [f"{flag}={changed.get(flag, value)}" if equals else flag for flag, equals, value in pairs]
+    with running(home, *args) as control:
+        api, pin = control.wait_for(r"INFO serving.* api=(\S+).* ca_hash=(\S+)").groups()
+        side = Side(name, cluster, home, f"http://127.0.0.1:{port}", api, pin)
+        until(lambda: get(f"{side.console}/ready").startswith("ready"))
+        yield side
+        assert "Traceback" not in control.text
+
+
+def give_address(one: Side) -> None:
+    """What a cloud does with a LoadBalancer."""
+    made = one.cluster.ask("GET", f"{SYSTEM}/services/meshd-eastwest")
+    made["status"] = {"loadBalancer": {"ingress": [{"ip": one.at(GATEWAY)}]}}
+    one.cluster.ask("PUT", f"{SYSTEM}/services/meshd-eastwest/status", made)
+
+
+def fill_token(cluster: Cluster) -> None:
+    """What Kubernetes does with a Secret for an account's token."""
+    made = cluster.ask("GET", f"{SYSTEM}/secrets/meshd-reader")
+    token = cluster.ask("POST", f"{SYSTEM}/serviceaccounts/meshd-reader/token", {"spec": {}})["status"]["token"]
+    data = {"token": token.encode(), "ca.crt": cluster.authority.read_bytes()}
+    made["data"] = {name: base64.b64encode(value).decode() for name, value in data.items()}
+    cluster.ask("PUT", f"{SYSTEM}/secrets/meshd-reader", made)
+
+
+def near_first(one: Side) -> None:
+    """Callers stay in their region while somebody answers there."""
+    rule = {"host": "hello", "trafficPolicy": {"outlierDetection": {"consecutive5xxErrors": 5}}}
+    head = {"apiVersion": "networking.istio.io/v1", "kind": "DestinationRule", "metadata": {"name": "hello"}}
+    one.cluster.apply({**head, "spec": rule})
+
+
+@contextmanager
+def client(one: Side, *more: str) -> Iterator[Callable[[], str]]:
+    """Whoever calls ``hello`` from a cluster, and what is answered."""
+    port = free_port()
+    outbound = ("--outbound", f"127.0.0.1:{port}", "--service", "client", "--label", f"{REGION}={one.name}", *QUIET)
+    proxy = build_opener(ProxyHandler({"http": f"http://127.0.0.1:{port}"}))
+
+    def call() -> str:
+        try:
+            with proxy.open("http://hello/", timeout=60) as answer:
+                return str(answer.read(), "utf-8")
+        except HTTPError as error:
+            return f"status {error.code}"
+
+    with running(one.home, "sidecar", *outbound, *more) as sidecar:
+        sidecar.wait_for("ready")
+        yield call
+
+
+def test_two_clusters_are_one_mesh(tmp_path: Path) -> None:
+    root, install, reader, join, hello, call_it = re.findall(
+        r"^```sh\n(.*?)^```", PAGE.read_text("utf-8"), re.MULTILINE | re.DOTALL
+    )
+    addresses = [f"{net}.{last}" for net in NETS.values() for last in (1, HERE, THERE, GATEWAY)]
+    with ExitStack() as stack:
+        stack.enter_context(alone_with(*addresses))
+        clusters = {name: stack.enter_context(cluster_of(tmp_path / f"{name}-servers", name)) for name in NETS}
+        shell = Shell.of(tmp_path, clusters)
+        shell.run(root)
+        shell.run(install)
+        east, west = (
+            stack.enter_context(controlled(name, cluster, tmp_path / f"{name}-mesh"))
+            for name, cluster in clusters.items()
+        )
+        shell.run(reader)
+        for cluster in clusters.values():
+            fill_token(cluster)
+        shell.run(join)
+        shell.run(hello)
+        for one in (east, west):
+            give_address(one)
+        stack.enter_context(west.pod("there", THERE))
+        west.cluster.list_endpoints("hello", 8080, there=west.at(THERE))
+        call = stack.enter_context(client(east))
+        with west.gateway("meshd-eastwest", f"--port=15443={west.at(GATEWAY)}:15443"):
+            until(lambda: call() == "there", SOON)
+            with east.gateway("meshd-gateway", "--port=80=127.0.0.1:8080"):
+                forwarded, asked = call_it.split("sleep 1\n")
+                assert "port-forward" in forwarded
+                assert shell.run(asked) == "there"
+            _look_after(east, west)
+            _fail_over(east, call)
+            _servers_die(east, west, call, stack)
+        assert call().startswith("status 503"), "there is no other way than by the gateway"
+        shell.run("kubectl --context east -n meshd-system delete secret istio-remote-secret-west")
+        until(lambda: "cluster west" not in sources(east.console), SOON)
+        until(lambda: west.at(GATEWAY) not in endpoints(east), SOON)
+
+
+def endpoints(one: Side) -> str:
+    """All that the client knows."""
+    return finished(one.home, "proxy-config", "endpoints", "client", "-o", "json")[1]
+
+
+def _look_after(east: Side, west: Side) -> None:
+    """A pod of the west joins the control plane of the east by its own cluster's word, and is where it is."""
+    accounts = "/api/v1/namespaces/default/serviceaccounts"
+    made = west.cluster.ask("POST", f"{accounts}/hello/token", {"spec": {"audiences": ["meshd"]}})
+    home = west.home / "guest"
+    home.mkdir()
+    (home / "token").write_text(made["status"]["token"])
+    joins = ("--control", east.api, "--ca-hash", east.pin, "--token-file", "token", "--service-account", "hello")
+    with client(
+        attrs.evolve(west, home=home), *joins, "--label", "topology.istio.io/cluster=west", "--service", "guest"
+    ) as call:
+        assert call() == "there"
+        rows = json.loads(finished(east.home, "proxy-status", "-o", "json")[1])
+        assert {"west"} == {each["cluster"] for each in rows if each["service"] == "guest"}
+        found = json.loads(finished(east.home, "proxy-config", "endpoints", "guest", "-o", "json")[1])
+        assert f"{west.at(THERE)}:8080" in {each["address"] for each in found}, "it needs no gateway to its own network"
+
+
+def _fail_over(east: Side, call: Callable[[], str]) -> None:
+    """Where a cluster has its own, these are called, and the others when they go."""
+    near_first(east)
+    with east.pod("here", HERE):
+        east.cluster.list_endpoints("hello", 8080, here=east.at(HERE))
+        until(lambda: call() == "here", SOON)
+        assert {call() for _ in range(20)} == {"here"}
+        east.cluster.list_endpoints("hello", 8080)
+        until(lambda: call() == "there", SOON)
+
+
+def _servers_die(east: Side, west: Side, call: Callable[[], str], stack: ExitStack) -> None:
+    """What they have said last stays in force; what has changed meanwhile is known soon after they are back."""
+    start = stack.enter_context(killed(west.cluster))
+    until(lambda: sources(east.console)["cluster west"]["state"] == "failing")
+    assert call() == "there"
+    start()
+    until(lambda: answers(west))
+    west.cluster.list_endpoints("hello", 8080)
+    until(lambda: call().startswith("status 503"), SOON)
+    assert sources(east.console)["cluster west"]["problem"] == ""
+    # The one that has the configuration, and the Secret that leads to the other.
+    start = stack.enter_context(killed(east.cluster))
+    west.cluster.list_endpoints("hello", 8080, there=west.at(THERE))
+    until(lambda: call() == "there", SOON)
+    start()
+    until(lambda: answers(east))
+    east.cluster.ask("DELETE", "/apis/networking.istio.io/v1/namespaces/default/destinationrules/hello")
+    until(lambda: "DestinationRule" not in finished(east.home, "get", "dr")[1], SOON)
+    assert call() == "there"
+
+
+def answers(one: Side) -> bool:
+    """Whether an API server can be asked again."""
+    try:
+        one.cluster.ask("GET", "/apis/networking.istio.io/v1/namespaces/default/destinationrules")
+    except (OSError, HTTPError):
+        return False
+    return True
