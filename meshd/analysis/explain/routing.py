@@ -35,13 +35,13 @@ from meshd.net.http.validation import normalizer
 from meshd.policy.chain import build_connection_filters, build_filters
 from meshd.policy.context import FilterContext
 from meshd.policy.cors import ALLOW_ORIGIN, ORIGIN, CrossOrigin
-from meshd.protocol.snapshot.chains import VIRTUAL_INBOUND, ConnectionFacts, select_chain, select_listener
+from meshd.protocol.snapshot.chains import VIRTUAL_INBOUND, ConnectionProperties, select_chain, select_listener
 from meshd.protocol.snapshot.filters import Cors, ExternalAuthorization, Fault, FilterSpec, HeaderPolicies, TokenRules
 from meshd.protocol.snapshot.listener import DownstreamTls, FilterChain, HttpManager, Listener
 from meshd.protocol.snapshot.matches import Direction, HeaderOperations, Recorder, Step
 from meshd.protocol.snapshot.matching import (
     NoRoute,
-    nobody_for,
+    no_virtual_host_reason,
     select_route_in,
     select_table,
     select_virtual_host,
@@ -147,9 +147,9 @@ def find_listener(snapshot: Snapshot, mode: Direction, call: Call) -> Listener |
     return select_listener(snapshot.listeners, call.address, call.port)
 
 
-def facts_of(call: Call) -> ConnectionFacts:
+def facts_of(call: Call) -> ConnectionProperties:
     """The properties that the first bytes of the call's connection would show."""
-    return ConnectionFacts(
+    return ConnectionProperties(
         destination_port=call.port,
         server_name=call.sni.lower() if call.tls is not Tls.PLAINTEXT else "",
         transport_protocol="raw_buffer" if call.tls is Tls.PLAINTEXT else "tls",
@@ -317,7 +317,7 @@ def _find(
     pinned = next((each for each in table.virtual_hosts if manager.virtual_host == each.name), None)
     host = pinned or select_virtual_host(table, head.authority, record)
     if host is None:
-        return Reply(404, reason=nobody_for(table, head.authority)), decision
+        return Reply(404, reason=no_virtual_host_reason(table, head.authority)), decision
     decision = attrs.evolve(decision, virtual_host=host.name)
     found = CompiledVirtualHost(host).select(head)
     if host.require_tls and head.scheme != b"https":

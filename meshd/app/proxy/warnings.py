@@ -9,7 +9,7 @@ from __future__ import annotations
 from typing import Final
 
 from meshd.net.address import Address, is_loopback
-from meshd.protocol.snapshot.chains import VIRTUAL_INBOUND, ConnectionFacts, select_chain
+from meshd.protocol.snapshot.chains import VIRTUAL_INBOUND, ConnectionProperties, select_chain
 from meshd.protocol.snapshot.matches import Direction
 from meshd.protocol.snapshot.root import Snapshot
 
@@ -32,7 +32,7 @@ def exposure(snapshot: Snapshot, inbound: Address, upstream: Address, *, mesh: b
     if is_loopback(inbound.host):
         return ""
     listener = next((each for each in snapshot.listeners if each.name == VIRTUAL_INBOUND), None)
-    plain = ConnectionFacts(upstream.port, application_protocols=("http/1.1",))
+    plain = ConnectionProperties(upstream.port, application_protocols=("http/1.1",))
     chain = select_chain(listener, plain) if listener is not None else None
     if chain is None or chain.tls is not None:
         return ""

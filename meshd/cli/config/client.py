@@ -246,7 +246,7 @@ def wait(control: str, version: str, timeout: float) -> WaitResponse:
         found = ask(control, WaitResponse, "wait", WaitRequest(version, seconds))
         # A proxy that does not run it by then has used the whole time.
         left -= seconds
-        if found.done or found.in_vain or left <= 0:
+        if found.done or found.is_final or left <= 0:
             return found
 
 

@@ -74,7 +74,7 @@ class RolloutWaiter:
             while True:
                 began = trio.current_time()
                 found = self._check()
-                if found.done or found.in_vain:
+                if found.done or found.is_final:
                     return found
                 await trio.sleep(max(CHECK_INTERVAL, SHARE * (trio.current_time() - began)))
         return self._check()

@@ -301,7 +301,7 @@ class WaitResponse:
     more: int = 0
 
     @property
-    def in_vain(self) -> bool:
+    def is_final(self) -> bool:
         """Tell whether every proxy without the version has finally decided against it.
 
         Then it is useless to wait longer.

@@ -61,7 +61,7 @@ def same_ip(one: str, other: str) -> bool:
 
 
 @attrs.frozen
-class ConnectionFacts:
+class ConnectionProperties:
     """The properties of a connection that decide about its filter chain.
 
     ``transport_protocol`` is ``tls`` or ``raw_buffer``. ``application_protocols`` are the ALPN protocols in the
@@ -77,7 +77,9 @@ class ConnectionFacts:
     matches."""
 
 
-def select_chain(listener: Listener, connection: ConnectionFacts, record: Recorder | None = None) -> FilterChain | None:
+def select_chain(
+    listener: Listener, connection: ConnectionProperties, record: Recorder | None = None
+) -> FilterChain | None:
     """The filter chain for a connection; None if the proxy must close the connection.
 
     The criteria have Envoy's order: destination port, destination address (longest prefix), server name (exact, then
@@ -113,7 +115,7 @@ def select_chain(listener: Listener, connection: ConnectionFacts, record: Record
     chosen = chains[0]
     if record is not None:
         at = listener.chains.index(chosen)
-        record(Step("chain", at, matched=True, because=describe_facts(connection), name=chosen.name))
+        record(Step("chain", at, matched=True, because=describe_connection(connection), name=chosen.name))
     return chosen
 
 
@@ -131,7 +133,7 @@ def other_owner(listener: Listener, chain: FilterChain, host: str) -> FilterChai
     """
     if chain.tls is None or not host:
         return None
-    connection = ConnectionFacts(listener.port, host.removesuffix("."), transport_protocol="tls")
+    connection = ConnectionProperties(listener.port, host.removesuffix("."), transport_protocol="tls")
     owner = select_chain(listener, connection)
     return None if owner is chain else owner
 
@@ -140,7 +142,7 @@ def needs_inspection(listener: Listener, destination_port: int) -> bool:
     """Tell whether the first bytes of the connection decide about its filter chain."""
     return any(
         chain.match.server_names or chain.match.transport_protocol or chain.match.application_protocols
-        for chain in _by_port(listener.chains, ConnectionFacts(destination_port))
+        for chain in _by_port(listener.chains, ConnectionProperties(destination_port))
     )
 
 
@@ -157,7 +159,7 @@ def server_first_ports(listener: Listener) -> frozenset[int]:
         port
         for port in ports
         if needs_inspection(listener, port)
-        and (silent := select_chain(listener, ConnectionFacts(port))) is not None
+        and (silent := select_chain(listener, ConnectionProperties(port))) is not None
         and silent.tls is None
     )
 
@@ -165,11 +167,11 @@ def server_first_ports(listener: Listener) -> frozenset[int]:
 def terminates_tls(listener: Listener, destination_port: int) -> bool:
     """Tell whether the proxy terminates TLS for some connections to this port."""
     default = () if listener.default_chain is None else (listener.default_chain,)
-    chains = (*_by_port(listener.chains, ConnectionFacts(destination_port)), *default)
+    chains = (*_by_port(listener.chains, ConnectionProperties(destination_port)), *default)
     return any(chain.tls is not None for chain in chains)
 
 
-def describe_facts(connection: ConnectionFacts) -> str:
+def describe_connection(connection: ConnectionProperties) -> str:
     """The properties of a connection as text for explanations."""
     address = f"[{connection.destination_ip}]" if ":" in connection.destination_ip else connection.destination_ip
     parts = [f"to {address}:{connection.destination_port}" if address else f"port {connection.destination_port}"]
@@ -202,13 +204,13 @@ def _several(names: tuple[str, ...]) -> str:
     return " or ".join(names[:3]) + (f" (and {len(names) - 3} more)" if len(names) > 3 else "")
 
 
-def _by_port(chains: Chains, connection: ConnectionFacts) -> Chains:
+def _by_port(chains: Chains, connection: ConnectionProperties) -> Chains:
     port = connection.destination_port
     exact = tuple(chain for chain in chains if chain.match.destination_port == port != 0)
     return exact or tuple(chain for chain in chains if not chain.match.destination_port)
 
 
-def _by_address(chains: Chains, connection: ConnectionFacts) -> Chains:
+def _by_address(chains: Chains, connection: ConnectionProperties) -> Chains:
     if not any(chain.match.prefix_ranges for chain in chains):
         return chains
     best: list[FilterChain] = []
@@ -234,7 +236,7 @@ def _prefix(ranges: tuple[str, ...], host: str) -> int:
     return max((each.prefixlen for each in networks if each.version == address.version and address in each), default=-1)
 
 
-def _by_server_name(chains: Chains, connection: ConnectionFacts) -> Chains:
+def _by_server_name(chains: Chains, connection: ConnectionProperties) -> Chains:
     return chains_for_server_name(chains, connection.server_name)
 
 
@@ -251,12 +253,12 @@ def chains_for_server_name(chains: Chains, server_name: str) -> Chains:
     return tuple(chain for chain in chains if not chain.match.server_names or "*" in chain.match.server_names)
 
 
-def _by_transport(chains: Chains, connection: ConnectionFacts) -> Chains:
+def _by_transport(chains: Chains, connection: ConnectionProperties) -> Chains:
     exact = tuple(chain for chain in chains if chain.match.transport_protocol == connection.transport_protocol)
     return exact or tuple(chain for chain in chains if not chain.match.transport_protocol)
 
 
-def _by_application(chains: Chains, connection: ConnectionFacts) -> Chains:
+def _by_application(chains: Chains, connection: ConnectionProperties) -> Chains:
     for protocol in connection.application_protocols:
         found = tuple(chain for chain in chains if protocol in chain.match.application_protocols)
         if found:
@@ -264,7 +266,9 @@ def _by_application(chains: Chains, connection: ConnectionFacts) -> Chains:
     return tuple(chain for chain in chains if not chain.match.application_protocols)
 
 
-_STEPS: Final[tuple[tuple[Callable[[Chains, ConnectionFacts], Chains], Callable[[ConnectionFacts], str]], ...]] = (
+_STEPS: Final[
+    tuple[tuple[Callable[[Chains, ConnectionProperties], Chains], Callable[[ConnectionProperties], str]], ...]
+] = (
     (_by_port, lambda connection: f"destination port {connection.destination_port}"),
     (_by_address, lambda connection: f"destination address {connection.destination_ip or 'unknown'}"),
     (

@@ -45,7 +45,7 @@ class UnknownPart(ConfigError):
     """A newer release wrote a part that this release does not know and must not ignore."""
 
 
-class DoWithout(ConfigError):
+class OmittedValue(ConfigError):
     """The reader does not know this value. The optional field or the list that contains it continues without it."""
 
 
@@ -80,7 +80,7 @@ class Codecs:
         self._known: dict[typing.Any, Codec] = {}
         self._omitted: set[str] = set()
 
-    def take_without(self) -> tuple[str, ...]:
+    def take_omitted(self) -> tuple[str, ...]:
         """The features that were left out and the unknown names that were ignored since the last call."""
         omitted, self._omitted = self._omitted, set()
         return tuple(sorted(omitted))
@@ -192,7 +192,7 @@ def _enum(kind: type[Enum], codecs: Codecs) -> Codec:
         member = kind(value)
         if member in beyond:
             codecs.leave_out(beyond[member])
-            raise DoWithout(member.name)
+            raise OmittedValue(member.name)
         return f"{member.value}{MARK}" if member in marked else typing.cast("Json", member.value)
 
     def read(value: Json, path: str) -> Enum:
@@ -201,7 +201,7 @@ def _enum(kind: type[Enum], codecs: Codecs) -> Codec:
             member = members.get(value.removesuffix(MARK))
             if member is None:
                 codecs.note(f"{kind.__name__}.{value.removesuffix(MARK)}")
-                raise DoWithout(value)
+                raise OmittedValue(value)
         if member is None:
             raise UnknownPart(f"{value!r:.80} is not one of {', '.join(map(str, members))}", path=path)
         return member
@@ -217,7 +217,7 @@ def _convert_known(
     for value in values:
         try:
             converted.append(convert(value))
-        except DoWithout:
+        except OmittedValue:
             continue
     return converted
 
@@ -231,13 +231,13 @@ def _sequence(arguments: tuple[typing.Any, ...], codecs: Codecs) -> Codec:
                 raise _wrong(path, "a list", value)
             try:
                 return tuple([item.read(each, f"{path}[{index}]") for index, each in enumerate(value)])
-            except DoWithout:
+            except OmittedValue:
                 return tuple(_convert_known(lambda at: item.read(value[at], f"{path}[{at}]"), range(len(value))))
 
         def write_many(values: typing.Any) -> Json:
             try:
                 return [item.write(each) for each in values]
-            except DoWithout:
+            except OmittedValue:
                 return _convert_known(item.write, values)
 
         return Codec(write_many, read_many)
@@ -276,7 +276,7 @@ def _tagged(members: list[type], codecs: Codecs) -> Codec:
         name = type(value).__name__
         if name in beyond:
             codecs.leave_out(beyond[name])
-            raise DoWithout(name)
+            raise OmittedValue(name)
         plain = codecs.of(by_name[name]).write(value)
         assert isinstance(plain, dict)
         plain[TAG] = spelled[name]
@@ -289,7 +289,7 @@ def _tagged(members: list[type], codecs: Codecs) -> Codec:
         member = by_name.get(name.removesuffix(MARK)) if isinstance(name, str) else None
         if member is None and isinstance(name, str) and name.endswith(MARK):
             codecs.note(name.removesuffix(MARK))
-            raise DoWithout(name)
+            raise OmittedValue(name)
         if member is None:
             raise UnknownPart(f"unknown {TAG} {name!r:.80}, expected {', '.join(sorted(by_name))}", path=path)
         return codecs.of(member).read({key: each for key, each in value.items() if key != TAG}, path)
@@ -332,7 +332,7 @@ def _record_writer(kind: type, fields: Fields, codecs: Codecs) -> Write:
                 continue
             try:
                 plain[spelled] = codec.write(each)
-            except DoWithout:
+            except OmittedValue:
                 if default is attrs.NOTHING:
                     raise
         return plain
@@ -358,7 +358,7 @@ def _record_reader(kind: type, fields: Fields, codecs: Codecs) -> Read:
                 continue
             try:
                 arguments[name] = reader(each, f"{path}.{name}")
-            except DoWithout:
+            except OmittedValue:
                 if name in needed:
                     raise
         try:

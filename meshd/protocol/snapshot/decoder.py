@@ -24,7 +24,7 @@ import attrs
 
 from meshd.errors import ConfigError
 from meshd.protocol.snapshot.cluster import Cluster, EndpointGroup
-from meshd.protocol.snapshot.codec import MARK, Codecs, DoWithout, Json, UnknownPart
+from meshd.protocol.snapshot.codec import MARK, Codecs, Json, OmittedValue, UnknownPart
 from meshd.protocol.snapshot.listener import Listener
 from meshd.protocol.snapshot.merkle import Limits, TreeReader, digest, parse, read_names
 from meshd.protocol.snapshot.root import Probe, SecretRef, Snapshot, Telemetry
@@ -81,7 +81,7 @@ class DecodeMemo:
         self.branches: dict[str, Branch] = {}
         self.tables: tuple[tuple[str, str], tuple[RouteTable, ...]] = (("", ""), ())
         """The route tables, which are built from two branches."""
-        self.left_aside: tuple[str, ...] = ()
+        self.ignored: tuple[str, ...] = ()
         """The parts of the last configuration that this release does not know and may ignore."""
 
 
@@ -108,7 +108,7 @@ def decode(
     found = {branch: _read_branch(branch, root, reader, memo) for branch, root in top.branches.items()}
     snapshot = _assemble(top, digest(manifest), found, memo)
     memo.listed, memo.branches = reader.listed, found
-    memo.left_aside = tuple(sorted({*top.left_aside, *(name for each in found.values() for name in each.left_aside)}))
+    memo.ignored = tuple(sorted({*top.ignored, *(name for each in found.values() for name in each.ignored)}))
     return snapshot
 
 
@@ -122,7 +122,7 @@ class Branch:
     values: dict[str, Any]
     """The values by name."""
     ordered: tuple[Any, ...]
-    left_aside: frozenset[str]
+    ignored: frozenset[str]
 
 
 def _read_branch(branch: str, root: str, reader: TreeReader, memo: DecodeMemo) -> Branch:
@@ -144,14 +144,14 @@ def _read_branch(branch: str, root: str, reader: TreeReader, memo: DecodeMemo) -
 
 
 def _read_leaf(codecs: Codecs, branch: str, plain: Json, path: str) -> tuple[object, tuple[str, ...]]:
-    codecs.take_without()
+    codecs.take_omitted()
     try:
         value = codecs.of(BRANCHES[branch]).read(plain, path)
-    except DoWithout as error:
+    except OmittedValue as error:
         raise UnknownPart(
             f"this release does not know {error}, which it must not ignore; upgrade it", path=path
         ) from error
-    return value, codecs.take_without()
+    return value, codecs.take_omitted()
 
 
 def wanted(
@@ -214,7 +214,7 @@ class _Whole(Mapping[str, tuple[tuple[str, str], ...]]):
 class _Manifest:
     branches: dict[str, str]
     trust_domain: str
-    left_aside: tuple[str, ...]
+    ignored: tuple[str, ...]
     """The branches that this release does not know and may ignore."""
 
 
@@ -288,7 +288,7 @@ MOST_BYTES: Final = 256 * 1024
 """The proxy fetches larger parts separately, so that the response of a poll remains small."""
 
 
-def apart(body: bytes, count: bytes | None) -> tuple[bytes, dict[str, bytes]]:
+def split_response(body: bytes, count: bytes | None) -> tuple[bytes, dict[str, bytes]]:
     """Split a response into the manifest and its parts by their digests.
 
     Args:

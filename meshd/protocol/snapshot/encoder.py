@@ -19,7 +19,7 @@ from typing import Any, Final, TypeVar
 import attrs
 
 from meshd.errors import ConfigError
-from meshd.protocol.snapshot.codec import Codecs, DoWithout
+from meshd.protocol.snapshot.codec import Codecs, OmittedValue
 from meshd.protocol.snapshot.decoder import BRANCHES, MANIFEST, Encoded
 from meshd.protocol.snapshot.diff import replaced
 from meshd.protocol.snapshot.filters import SNAPSHOT_FEATURES, Quotas, RateLimits
@@ -169,15 +169,15 @@ def write_leaves(
 
 
 def _write_leaf(codecs: Codecs, branch: str, key: object, value: object) -> Leaf:
-    codecs.take_without()
+    codecs.take_omitted()
     try:
         content = canonical(codecs.of(BRANCHES[branch]).write(value))
-    except DoWithout as error:
+    except OmittedValue as error:
         message = (
             f"the new configuration needs {error} in its {branch}, which this release of the proxy does not support"
         )
         raise ConfigError(f"{message}; upgrade the proxy") from error
-    return Leaf(key, digest(content), content, codecs.take_without())
+    return Leaf(key, digest(content), content, codecs.take_omitted())
 
 
 def collections_of(snapshot: Snapshot) -> dict[str, tuple[Any, ...]]:

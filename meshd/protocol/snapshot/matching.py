@@ -199,7 +199,7 @@ def _domain_rank(domain: bytes, host: bytes) -> tuple[int, int]:
     return (4, 0) if domain == host else (0, 0)
 
 
-def nobody_for(table: RouteTable, authority: bytes) -> str:
+def no_virtual_host_reason(table: RouteTable, authority: bytes) -> str:
     """The reason why a route table has no virtual host for a host.
 
     It contains similar names, because most such hosts are typing errors. Clients can cause this as often as they
@@ -227,7 +227,7 @@ def select_route(
     """
     virtual_host = select_virtual_host(table, request.authority, record)
     if virtual_host is None:
-        return NoRoute(nobody_for(table, request.authority))
+        return NoRoute(no_virtual_host_reason(table, request.authority))
     return select_route_in(virtual_host, request, record)
 
 
@@ -348,7 +348,7 @@ def select_table(tables: Mapping[str, RouteTable], manager: HttpManager, authori
     if port:
         table = tables.get(port.decode("ascii", "replace"), fallback)
         return table if table is not None else NoRoute(_other_ports(tables, authority, port))
-    candidates = knowing_tables(tables.values(), authority)
+    candidates = tables_with_host(tables.values(), authority)
     for table in candidates:
         if table.name == "80" or len(candidates) == 1:
             return table
@@ -360,7 +360,7 @@ def select_table(tables: Mapping[str, RouteTable], manager: HttpManager, authori
 
 def _other_ports(tables: Mapping[str, RouteTable], authority: bytes, port: bytes) -> str:
     """The reason why a port has no route table, with the ports of the host, or else all ports."""
-    own = [table.name for table in knowing_tables(tables.values(), authority)]
+    own = [table.name for table in tables_with_host(tables.values(), authority)]
     listed = own or sorted((name for name in tables if name.isdigit()), key=int)
     more = ", ..." if len(listed) > MOST_PORTS else ""
     where = f"{text(host_of(authority))} has the ports" if own else "the known ports are"
@@ -368,7 +368,7 @@ def _other_ports(tables: Mapping[str, RouteTable], authority: bytes, port: bytes
     return f"the mesh has no HTTP service on port {text(port)}{known}"
 
 
-def knowing_tables(tables: Iterable[RouteTable], authority: bytes) -> list[RouteTable]:
+def tables_with_host(tables: Iterable[RouteTable], authority: bytes) -> list[RouteTable]:
     """The tables of single ports that have a host in another domain than ``*``, sorted by port."""
     numbered = [table for table in tables if table.name.isdigit()]
     found = [(int(table.name), table) for table in numbered if _has_host(table, authority)]

@@ -31,7 +31,7 @@ from meshd.protocol.messages.proxy import (
 )
 from meshd.protocol.snapshot import decoder, merkle
 from meshd.protocol.snapshot.codec import UnknownPart
-from meshd.protocol.snapshot.decoder import MOST_BYTES, NEWS_HEADER, apart
+from meshd.protocol.snapshot.decoder import MOST_BYTES, NEWS_HEADER, split_response
 from meshd.protocol.snapshot.formats import FORMAT
 from meshd.protocol.snapshot.root import SecretRef, Snapshot
 from meshd.proxy.agent.client import Channel, ControlPlaneRequest, Reply, Unreachable
@@ -164,7 +164,7 @@ class Poller:
         began = trio.current_time()
         reply = await channel.request(self._poll_request(known))
         try:
-            manifest, given = apart(reply.body, reply.headers.get(NEWS_HEADER))
+            manifest, given = split_response(reply.body, reply.headers.get(NEWS_HEADER))
             reply = attrs.evolve(reply, body=manifest)
             version = self._version_of(reply)
             changed = self._is_changed(reply, version, known)
@@ -276,8 +276,8 @@ class Poller:
             log.exception("a configuration cannot be read because of a bug in meshd")
             raise ConfigError(f"internal error while reading: {type(error).__name__}") from error
         self._check_mesh(snapshot)
-        if self._memo.left_aside != self._ignored_parts:
-            self._ignored_parts = self._memo.left_aside
+        if self._memo.ignored != self._ignored_parts:
+            self._ignored_parts = self._memo.ignored
             if self._ignored_parts:
                 log.warning(
                     "the configuration comes from a newer release; this proxy ignores the unknown parts",

@@ -47,7 +47,7 @@ from meshd.net.http.server import serve_connection
 from meshd.net.sniffing import Sniffed, inspect, inspect_nowait
 from meshd.net.timers import Timers
 from meshd.net.tls.connection import refuse_protocols
-from meshd.protocol.snapshot.chains import VIRTUAL_INBOUND, VIRTUAL_OUTBOUND, ConnectionFacts, select_chain
+from meshd.protocol.snapshot.chains import VIRTUAL_INBOUND, VIRTUAL_OUTBOUND, ConnectionProperties, select_chain
 from meshd.protocol.snapshot.listener import DownstreamTls, FilterChain, HttpManager, Listener
 from meshd.protocol.snapshot.matches import Direction
 from meshd.proxy.addresses import OwnConnections
@@ -188,7 +188,7 @@ async def choose_chain(
         context.refuse(connection, name, "loop", LOOP)
         return None
     sniffed = await _sniff(context, connection, matched)
-    properties = ConnectionFacts(
+    properties = ConnectionProperties(
         destination_port=matched.port,
         destination_ip=connection.local.host,
         server_name=sniffed.server_name,
@@ -237,7 +237,7 @@ async def _run_filter(item: ForConnections, info: ConnectionInfo, config: Compil
     return cast("ConnectionFilter", item).accept(info)
 
 
-def _for_old_http(listener: Listener, properties: ConnectionFacts, found: FilterChain) -> FilterChain:
+def _for_old_http(listener: Listener, properties: ConnectionProperties, found: FilterChain) -> FilterChain:
     """HTTP/1.0 on a port that is declared as HTTP is refused. On other ports it is forwarded as TCP (Istio).
 
     This does not apply when filters protect the requests, because only authorization policies also work for TCP.

@@ -9,7 +9,7 @@ from typing import Final
 
 import attrs
 
-from meshd.protocol.snapshot.chains import ConnectionFacts, select_chain
+from meshd.protocol.snapshot.chains import ConnectionProperties, select_chain
 from meshd.protocol.snapshot.listener import DownstreamTls, FilterChain, Listener
 from meshd.protocol.snapshot.matches import Direction
 
@@ -21,7 +21,7 @@ _IN_PLAIN_TEXT: Final = "http request"
 """OpenSSL's name for an HTTP request in place of a TLS handshake."""
 
 
-def no_chain_reason(listener: Listener, properties: ConnectionFacts) -> str:
+def no_chain_reason(listener: Listener, properties: ConnectionProperties) -> str:
     """Why no filter chain accepts a connection, and how to change that."""
     port = properties.destination_port
     chains = [each for each in listener.chains if each.match.destination_port == port] or [
@@ -49,7 +49,7 @@ def _takes_tls(chain: FilterChain) -> bool:
     return chain.tls is not None or chain.match.transport_protocol == TLS or bool(chain.match.server_names)
 
 
-def _wrong_name(listener: Listener, chains: list[FilterChain], properties: ConnectionFacts) -> str:
+def _wrong_name(listener: Listener, chains: list[FilterChain], properties: ConnectionProperties) -> str:
     other = attrs.evolve(properties, application_protocols=())
     offered = ", ".join(properties.application_protocols)
     if offered and select_chain(listener, other) is not None:

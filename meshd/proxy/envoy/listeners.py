@@ -18,7 +18,7 @@ from meshd.errors import ConfigError
 from meshd.protocol.snapshot.chains import (
     VIRTUAL_INBOUND,
     VIRTUAL_OUTBOUND,
-    ConnectionFacts,
+    ConnectionProperties,
     describe_match,
     is_any,
     select_chain,
@@ -144,7 +144,9 @@ def _with_old_http(listener: Listener, matched: MatchedFilterChain) -> FilterCha
     chain, match = matched.chain, matched.match
     if chain.http is None or not SNIFFED.intersection(match.application_protocols):
         return match
-    properties = ConnectionFacts(chain.match.destination_port, transport_protocol=match.transport_protocol or PLAIN)
+    properties = ConnectionProperties(
+        chain.match.destination_port, transport_protocol=match.transport_protocol or PLAIN
+    )
     other = select_chain(listener, properties)
     guarded = not all(isinstance(each, Authorization) for each in chain.http.filters)
     leads = other is not None and other.tcp is not None and other.tcp.leads_to_services

@@ -42,7 +42,7 @@ from meshd.protocol.snapshot.matching import (
     Predicate,
     compile_string,
     host_of,
-    nobody_for,
+    no_virtual_host_reason,
     none_matches,
     select_table,
     text,
@@ -392,7 +392,7 @@ class CompiledTable:
         """Find the virtual host, then its route."""
         found = self.find(request.authority)
         if found is None:
-            return _not_found(nobody_for(self._table, request.authority))
+            return _not_found(no_virtual_host_reason(self._table, request.authority))
         return found.select(request)
 
 

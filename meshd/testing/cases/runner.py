@@ -23,7 +23,7 @@ from meshd.config.yaml.document import Document
 from meshd.errors import MeshdError
 from meshd.net.address import is_ip_literal
 from meshd.protocol.snapshot.matches import Direction
-from meshd.protocol.snapshot.matching import knowing_tables
+from meshd.protocol.snapshot.matching import tables_with_host
 from meshd.protocol.snapshot.root import Snapshot
 from meshd.testing import topology
 from meshd.testing.apps import OWN_NAME, Action, Script, echo, hang, reset, respond
@@ -97,7 +97,7 @@ def _address(snapshot: Snapshot, proxy_call: ProxyCall) -> str:
     url = urlsplit(proxy_call.url)
     if proxy_call.mode is not Direction.OUTBOUND or url.port is not None:
         return ""
-    known = knowing_tables(snapshot.route_tables, (url.hostname or "").encode())
+    known = tables_with_host(snapshot.route_tables, (url.hostname or "").encode())
     return f":{known[0].name}" if len(known) == 1 else ""
 
 

@@ -10,7 +10,7 @@ from meshd.app.proxy.binds import with_binds, without_destination
 from meshd.app.proxy.sidecar import SidecarRole
 from meshd.app.settings import ServiceBind, SidecarSettings
 from meshd.net.address import Address
-from meshd.protocol.snapshot.chains import ConnectionFacts, select_chain
+from meshd.protocol.snapshot.chains import ConnectionProperties, select_chain
 from meshd.protocol.snapshot.cluster import Cluster, Endpoint, EndpointGroup, Peer
 from meshd.protocol.snapshot.root import Snapshot, Telemetry
 from meshd.protocol.snapshot.route import RouteTable, VirtualHost
@@ -40,8 +40,8 @@ def test_where_nobody_has_said_a_protocol_the_first_bytes_do() -> None:
     unsaid = attrs.evolve(database("shop"), client_protocol=True)
     snapshot = Snapshot(clusters=(unsaid,), route_tables=(table,))
     [listener] = with_binds(snapshot, [ServiceBind("db", 5432, Address("127.0.0.1", 1))]).listeners
-    request = select_chain(listener, ConnectionFacts(5432, application_protocols=("http/1.1",)))
-    others = select_chain(listener, ConnectionFacts(5432))
+    request = select_chain(listener, ConnectionProperties(5432, application_protocols=("http/1.1",)))
+    others = select_chain(listener, ConnectionProperties(5432))
     assert request is not None
     assert others is not None
     assert request.http is not None

@@ -19,7 +19,7 @@ from meshd.config.model.mesh import Mesh
 from meshd.config.model.proxy import ProxyAttributes
 from meshd.config.yaml.document import Document
 from meshd.config.yaml.loader import Loader
-from meshd.protocol.snapshot.chains import ConnectionFacts, select_chain
+from meshd.protocol.snapshot.chains import ConnectionProperties, select_chain
 from meshd.protocol.snapshot.matching import select_virtual_host
 from meshd.protocol.snapshot.root import SecretRef, Snapshot
 from meshd.protocol.snapshot.route import VirtualHost
@@ -60,7 +60,7 @@ spec:
 
 def chain(snapshot: Snapshot, name: str, alpn: str = "h2") -> str:
     (listener,) = (each for each in snapshot.listeners if each.port == 443)
-    facts = ConnectionFacts(443, name, "tls", (alpn,))
+    facts = ConnectionProperties(443, name, "tls", (alpn,))
     found = select_chain(listener, facts)
     return found.tls.certificate if found is not None and found.tls is not None else ""
 

@@ -9,7 +9,7 @@ import pytest
 from meshd.config.compiler.snapshot import compile_snapshot
 from meshd.config.model.mesh import Mesh
 from meshd.config.model.proxy import ProxyAttributes
-from meshd.protocol.snapshot.chains import ConnectionFacts, select_chain
+from meshd.protocol.snapshot.chains import ConnectionProperties, select_chain
 from meshd.protocol.snapshot.matching import select_virtual_host
 from meshd.protocol.snapshot.root import Snapshot
 from meshd.protocol.snapshot.route import Forward
@@ -207,7 +207,7 @@ def test_tls_goes_by_server_name_and_a_server_with_a_name_of_an_earlier_one_is_l
     snapshot = compiled(text, GATEWAY)
 
     def by_name(name: str) -> tuple[str, str]:
-        found = select_chain(listener(snapshot, "0.0.0.0_443"), ConnectionFacts(443, name, "tls", ("h2",)))
+        found = select_chain(listener(snapshot, "0.0.0.0_443"), ConnectionProperties(443, name, "tls", ("h2",)))
         if found is None:
             return "", ""
         certificate = found.tls.certificate if found.tls else ""
@@ -263,7 +263,7 @@ def test_mesh_mtls_is_passed_on_by_its_server_name() -> None:
     }
 
     def chosen(name: str, *protocols: str) -> str:
-        connection = ConnectionFacts(15443, name, "tls", protocols)
+        connection = ConnectionProperties(15443, name, "tls", protocols)
         found = select_chain(listener(snapshot, "0.0.0.0_15443"), connection)
         return "" if found is None or found.tcp is None else found.tcp.clusters[0][0]
 
@@ -343,7 +343,7 @@ def _check_call(snapshot: Snapshot, call: dict[str, object], result: dict[str, s
     assert found is not None
     tls = call.get("TLS") == "tls"
     host = str(call.get("HostHeader", ""))
-    connection = ConnectionFacts(0, host if tls else "", "tls" if tls else "raw_buffer", ("http/1.1",))
+    connection = ConnectionProperties(0, host if tls else "", "tls" if tls else "raw_buffer", ("http/1.1",))
     chain = select_chain(found, connection)
     assert chain is not None
     if chain.tcp is not None:

@@ -8,7 +8,7 @@ import attrs
 import pytest
 
 from meshd.config.model.proxy import ProxyAttributes
-from meshd.protocol.snapshot.chains import ConnectionFacts, select_chain
+from meshd.protocol.snapshot.chains import ConnectionProperties, select_chain
 from meshd.protocol.snapshot.cluster import Discovery, Endpoint
 from meshd.protocol.snapshot.root import Snapshot
 from meshd.protocol.snapshot.route import Forward, RetryPolicy
@@ -40,7 +40,7 @@ spec: {spec}
 
 def chosen(snapshot: Snapshot, port: int, *, tls: bool, protocols: tuple[str, ...] = ()) -> str:
     """``http CLUSTER``, ``tcp CLUSTER``, with ``mtls`` in front when it is terminated; "" when refused."""
-    connection = ConnectionFacts(port, "", "tls" if tls else "raw_buffer", protocols)
+    connection = ConnectionProperties(port, "", "tls" if tls else "raw_buffer", protocols)
     chain = select_chain(listener(snapshot, "virtualInbound"), connection)
     if chain is None:
         return ""

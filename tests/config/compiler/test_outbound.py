@@ -8,7 +8,7 @@ from meshd.config.compiler.cache import ResultCache
 from meshd.config.compiler.snapshot import compile_snapshot
 from meshd.config.model.mesh import Mesh
 from meshd.config.model.proxy import ProxyAttributes
-from meshd.protocol.snapshot.chains import ConnectionFacts, select_chain, select_listener
+from meshd.protocol.snapshot.chains import ConnectionProperties, select_chain, select_listener
 from meshd.protocol.snapshot.cluster import Discovery
 from meshd.protocol.snapshot.root import Snapshot
 from meshd.protocol.snapshot.route import Forward
@@ -30,7 +30,7 @@ spec:
 """
 
 
-def reached(snapshot: Snapshot, host: str, connection: ConnectionFacts, port: int = 70) -> str:
+def reached(snapshot: Snapshot, host: str, connection: ConnectionProperties, port: int = 70) -> str:
     found = select_listener(snapshot.listeners, host, port)
     assert found is not None
     chain = select_chain(found, connection)
@@ -41,9 +41,9 @@ def reached(snapshot: Snapshot, host: str, connection: ConnectionFacts, port: in
     return chain.tcp.clusters[0][0].removeprefix("outbound|70||").removesuffix(".example.com")
 
 
-HTTP = ConnectionFacts(70, application_protocols=("http/1.1",))
-BYTES = ConnectionFacts(70)
-TLS = ConnectionFacts(70, transport_protocol="tls", application_protocols=("http/1.1",))
+HTTP = ConnectionProperties(70, application_protocols=("http/1.1",))
+BYTES = ConnectionProperties(70)
+TLS = ConnectionProperties(70, transport_protocol="tls", application_protocols=("http/1.1",))
 
 
 @pytest.mark.parametrize(
@@ -92,9 +92,9 @@ def test_ranges_go_from_narrow_to_wide_and_what_has_none_is_last() -> None:
         + entry("b", "TCP", "addresses: [10.1.0.0/16]").replace("DNS", "NONE")
         + entry("c", "TCP")
     )
-    assert reached(snapshot, "10.2.0.1", ConnectionFacts(70, destination_ip="10.2.0.1")) == "a"
-    assert reached(snapshot, "10.1.0.1", ConnectionFacts(70, destination_ip="10.1.0.1")) == "b"
-    assert reached(snapshot, "192.168.0.1", ConnectionFacts(70, destination_ip="192.168.0.1")) == "c"
+    assert reached(snapshot, "10.2.0.1", ConnectionProperties(70, destination_ip="10.2.0.1")) == "a"
+    assert reached(snapshot, "10.1.0.1", ConnectionProperties(70, destination_ip="10.1.0.1")) == "b"
+    assert reached(snapshot, "192.168.0.1", ConnectionProperties(70, destination_ip="192.168.0.1")) == "c"
 
 
 WORKLOADS = "endpoints: [{address: 10.0.0.7}, {address: 10.0.0.8}]"
@@ -238,7 +238,7 @@ spec: {ports: [{port: 70, name: https}]}
         ("web.default.svc.cluster.local", "web"),
         ("other.default", "other"),
     ):
-        chain = select_chain(found, ConnectionFacts(70, server_name=name, transport_protocol="tls"))
+        chain = select_chain(found, ConnectionProperties(70, server_name=name, transport_protocol="tls"))
         assert chain is not None
         assert chain.tcp is not None
         assert chain.tcp.clusters[0][0] == f"outbound|70||{expected}.default.svc.cluster.local"
@@ -261,7 +261,7 @@ def tables(snapshot: Snapshot) -> dict[str, list[str]]:
     return {table.name: [host.name for host in table.virtual_hosts] for table in snapshot.route_tables}
 
 
-def chain_of(snapshot: Snapshot, name: str, connection: ConnectionFacts = ConnectionFacts()) -> str:
+def chain_of(snapshot: Snapshot, name: str, connection: ConnectionProperties = ConnectionProperties()) -> str:
     found = select_chain(listener(snapshot, name), connection)
     if found is None:
         return ""
@@ -324,7 +324,7 @@ def test_listeners_are_only_for_what_was_captured() -> None:
         "virtualInbound": True,
         "virtualOutbound": True,
     }
-    http = ConnectionFacts(80, "", "raw_buffer", ("http/1.1",))
+    http = ConnectionProperties(80, "", "raw_buffer", ("http/1.1",))
     assert chain_of(snapshot, "0.0.0.0_80", http) == "http 80"
     assert chain_of(snapshot, "0.0.0.0_80") == "tcp PassthroughCluster"
     assert chain_of(snapshot, "0.0.0.0_90") == "tcp outbound|90||web.default.svc.cluster.local"
@@ -332,10 +332,10 @@ def test_listeners_are_only_for_what_was_captured() -> None:
 
 def test_virtual_outbound_is_a_proxy_for_http_and_passes_the_rest() -> None:
     snapshot = compiled("")
-    http = ConnectionFacts(15001, "", "raw_buffer", ("http/1.1",))
+    http = ConnectionProperties(15001, "", "raw_buffer", ("http/1.1",))
     assert chain_of(snapshot, "virtualOutbound", http) == "http http_proxy"
-    assert chain_of(snapshot, "virtualOutbound", ConnectionFacts(9999)) == "tcp PassthroughCluster"
-    assert chain_of(snapshot, "virtualOutbound", ConnectionFacts(15001)) == "tcp BlackHoleCluster"
+    assert chain_of(snapshot, "virtualOutbound", ConnectionProperties(9999)) == "tcp PassthroughCluster"
+    assert chain_of(snapshot, "virtualOutbound", ConnectionProperties(15001)) == "tcp BlackHoleCluster"
 
 
 TABLE_TLS = """
@@ -366,7 +366,7 @@ def test_tls_goes_by_server_name() -> None:
     snapshot = compiled(TABLE_TLS)
 
     def by_name(name: str) -> str:
-        return chain_of(snapshot, "0.0.0.0_443", ConnectionFacts(443, name, "tls"))
+        return chain_of(snapshot, "0.0.0.0_443", ConnectionProperties(443, name, "tls"))
 
     assert by_name("one.example.com") == "tcp outbound|443||one.example.com"
     assert by_name("two.example.com") == "tcp outbound|443||one.example.com"
@@ -393,7 +393,7 @@ metadata: {name: web}
 spec: {clusterIP: 10.0.0.1, ports: [{port: 70}]}
 """
     snapshot = compiled(text)
-    http = ConnectionFacts(70, "", "raw_buffer", ("http/1.1",))
+    http = ConnectionProperties(70, "", "raw_buffer", ("http/1.1",))
     assert chain_of(snapshot, "10.0.0.1_70", http) == "http web.default.svc.cluster.local:70"
     assert chain_of(snapshot, "10.0.0.1_70") == "tcp outbound|70||web.default.svc.cluster.local"
     # What is sent to its address is for it, whatever its Host.

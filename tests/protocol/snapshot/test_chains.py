@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from meshd.protocol.snapshot.chains import ConnectionFacts, needs_inspection, select_chain, select_listener
+from meshd.protocol.snapshot.chains import ConnectionProperties, needs_inspection, select_chain, select_listener
 from meshd.protocol.snapshot.listener import FilterChain, FilterChainMatch, Listener
 from meshd.protocol.snapshot.matches import Direction, Step
 
@@ -33,25 +33,25 @@ INBOUND = Listener(
 @pytest.mark.parametrize(
     ("facts", "expected"),
     [
-        (ConnectionFacts(1234), "catch-all"),
-        (ConnectionFacts(1234, "x.example.com", "tls", ("h2",)), "catch-all"),
-        (ConnectionFacts(9080, "", "tls", ("istio-http/1.1", "istio")), "9080-mtls"),
-        (ConnectionFacts(9080, "", "tls", ("h2",)), "9080-app-tls"),
+        (ConnectionProperties(1234), "catch-all"),
+        (ConnectionProperties(1234, "x.example.com", "tls", ("h2",)), "catch-all"),
+        (ConnectionProperties(9080, "", "tls", ("istio-http/1.1", "istio")), "9080-mtls"),
+        (ConnectionProperties(9080, "", "tls", ("h2",)), "9080-app-tls"),
         # A STRICT port: plaintext finds no chain rather than the catch-all.
-        (ConnectionFacts(9080), None),
-        (ConnectionFacts(80, application_protocols=("http/1.1",)), "80-plain"),
-        (ConnectionFacts(80, application_protocols=("h2c",)), "80-h2c"),
-        (ConnectionFacts(443, "a.example.com", "tls"), "443-a"),
-        (ConnectionFacts(443, "B.EXAMPLE.COM", "tls"), "443-a"),
-        (ConnectionFacts(443, "x.y.example.com", "tls"), "443-wild"),
-        (ConnectionFacts(443, "example.com", "tls"), "443-wilder"),
-        (ConnectionFacts(443, "example.org", "tls"), None),
-        (ConnectionFacts(443, "", "tls"), None),
+        (ConnectionProperties(9080), None),
+        (ConnectionProperties(80, application_protocols=("http/1.1",)), "80-plain"),
+        (ConnectionProperties(80, application_protocols=("h2c",)), "80-h2c"),
+        (ConnectionProperties(443, "a.example.com", "tls"), "443-a"),
+        (ConnectionProperties(443, "B.EXAMPLE.COM", "tls"), "443-a"),
+        (ConnectionProperties(443, "x.y.example.com", "tls"), "443-wild"),
+        (ConnectionProperties(443, "example.com", "tls"), "443-wilder"),
+        (ConnectionProperties(443, "example.org", "tls"), None),
+        (ConnectionProperties(443, "", "tls"), None),
         # No way back: the exact server name has a chain, for TLS only.
-        (ConnectionFacts(443, "a.example.com", "raw_buffer"), None),
+        (ConnectionProperties(443, "a.example.com", "raw_buffer"), None),
     ],
 )
-def test_filter_chains(facts: ConnectionFacts, expected: str | None) -> None:
+def test_filter_chains(facts: ConnectionProperties, expected: str | None) -> None:
     steps: list[Step] = []
     found = select_chain(INBOUND, facts, steps.append)
     assert (found.name if found is not None else None) == expected
@@ -64,7 +64,7 @@ def test_the_client_s_order_of_protocols_decides() -> None:
     listener = Listener(
         "l", 1, Direction.GATEWAY, (chain("a", application_protocols=("a",)), chain("b", application_protocols=("b",)))
     )
-    found = select_chain(listener, ConnectionFacts(application_protocols=("x", "b", "a")))
+    found = select_chain(listener, ConnectionProperties(application_protocols=("x", "b", "a")))
     assert found is not None
     assert found.name == "b"
 
@@ -77,7 +77,7 @@ def test_first_bytes_are_wanted_only_where_they_decide() -> None:
 
 def test_each_chain_that_is_left_out_says_at_what() -> None:
     steps: list[Step] = []
-    select_chain(INBOUND, ConnectionFacts(443, "example.com", "tls"), steps.append)
+    select_chain(INBOUND, ConnectionProperties(443, "example.com", "tls"), steps.append)
     assert [(step.name, step.because) for step in steps] == [
         ("catch-all", "is for anything else, not destination port 443"),
         ("9080-mtls", "is for port 9080, TLS, protocol istio-http/1.1, not destination port 443"),
@@ -122,7 +122,7 @@ def test_the_longest_prefix_counts_and_what_no_chain_takes_the_default_one_does(
     address: str, server_name: str, expected: str
 ) -> None:
     steps: list[Step] = []
-    facts = ConnectionFacts(9999, server_name, destination_ip=address)
+    facts = ConnectionProperties(9999, server_name, destination_ip=address)
     found = select_chain(BY_ADDRESS, facts, steps.append)
     assert found is not None
     assert found.name == expected
@@ -132,7 +132,7 @@ def test_the_longest_prefix_counts_and_what_no_chain_takes_the_default_one_does(
 def test_chains_that_match_alike_take_no_connection() -> None:
     steps: list[Step] = []
     twins = Listener("l", 443, Direction.GATEWAY, (chain("a"), chain("b")), default_chain=FilterChain("default"))
-    assert select_chain(twins, ConnectionFacts(443), steps.append) is None
+    assert select_chain(twins, ConnectionProperties(443), steps.append) is None
     assert steps[-1].because == "2 filter chains match equally well (a, b), so the proxy cannot choose one"
 
 

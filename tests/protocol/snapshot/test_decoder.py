@@ -12,7 +12,7 @@ from hypothesis import strategies as st
 
 from meshd.errors import ConfigError
 from meshd.protocol.snapshot.cluster import Cluster, Endpoint, EndpointGroup
-from meshd.protocol.snapshot.decoder import DecodeMemo, Encoded, apart, decode, wanted
+from meshd.protocol.snapshot.decoder import DecodeMemo, Encoded, decode, split_response, wanted
 from meshd.protocol.snapshot.encoder import EncodeMemo, Leaf, encode
 from meshd.protocol.snapshot.formats import FIRST, FORMAT, Feature
 from meshd.protocol.snapshot.merkle import FANOUT, Limits, canonical, digest
@@ -331,17 +331,17 @@ def test_what_a_newer_writer_marks_is_left_aside_and_told() -> None:
     memo = DecodeMemo()
     for _ in range(2):
         assert decode(manifest, parts.__getitem__, memo).clusters == (Cluster("a"),)
-        assert memo.left_aside == ("Cluster.later", "Snapshot.later")
+        assert memo.ignored == ("Cluster.later", "Snapshot.later")
     assert wanted(manifest, parts.get) == ()
     read(encoded, memo=memo)
-    assert memo.left_aside == ()
+    assert memo.ignored == ()
 
 
 def test_without_the_header_the_body_is_the_manifest() -> None:
-    assert apart(b"{}", None) == (b"{}", {})
+    assert split_response(b"{}", None) == (b"{}", {})
 
 
 @pytest.mark.parametrize("count", [b"2", b"-1", b"x", b"01"])
 def test_parts_that_are_not_as_many_as_is_said(count: bytes) -> None:
     with pytest.raises(ConfigError, match="has 1 parts"):
-        apart(b"{}\n{}", count)
+        split_response(b"{}\n{}", count)

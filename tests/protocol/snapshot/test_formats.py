@@ -154,10 +154,10 @@ def test_what_a_reader_lacks_is_left_out_and_told() -> None:
         "colours": ["red"],
         "sides": [{"type": "Old", "text": "a"}, {"type": "Old", "text": "b"}],
     }
-    assert codecs.take_without() == ("blue", "fancy things")
-    assert codecs.take_without() == ()
+    assert codecs.take_omitted() == ("blue", "fancy things")
+    assert codecs.take_omitted() == ()
     assert codecs.of(Whole).write(Whole("n")) == {"name": "n"}
-    assert codecs.take_without() == ()
+    assert codecs.take_omitted() == ()
 
 
 @pytest.mark.parametrize(
@@ -179,7 +179,7 @@ def test_a_reader_that_knows_it_gets_it_marked_if_it_could_do_without() -> None:
     assert plain["colour"] == "blue?"
     assert plain["sides"][1] == {"type": "Fancy?", "many": [2]}
     assert codecs.of(Whole).read(plain, "$") == value
-    assert codecs.take_without() == ()
+    assert codecs.take_omitted() == ()
     assert "?" not in str(Codecs(features=NEW).of(Whole).write(value)), "people see no marks"
 
 
@@ -194,7 +194,7 @@ def test_a_release_leaves_aside_what_it_does_not_know_and_may_do_without() -> No
     }
     codecs = Codecs()
     assert codecs.of(Whole).read(plain, "$") == Whole("n", colours=(Colour.RED,), sides=(Old(), Old("b")))
-    assert codecs.take_without() == ("Colour.green", "Later", "Old.font", "Whole.later")
+    assert codecs.take_omitted() == ("Colour.green", "Later", "Old.font", "Whole.later")
 
 
 @pytest.mark.parametrize(

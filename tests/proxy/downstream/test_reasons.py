@@ -7,7 +7,7 @@ import pytest
 from meshd.config.compiler.snapshot import compile_snapshot
 from meshd.config.model.mesh import Mesh
 from meshd.config.model.proxy import ProxyAttributes
-from meshd.protocol.snapshot.chains import ConnectionFacts, select_chain
+from meshd.protocol.snapshot.chains import ConnectionProperties, select_chain
 from meshd.protocol.snapshot.listener import DownstreamTls, FilterChain, Listener
 from meshd.proxy.downstream.reasons import handshake_reason, no_chain_reason
 from tests.analysis.explain.documents import documents
@@ -64,7 +64,7 @@ def listener(text: str, kind: str = "sidecar", name: str = "virtualInbound") -> 
         (
             f"{STRICT}---{SERVICE}",
             "virtualInbound",
-            ConnectionFacts(8080),
+            ConnectionProperties(8080),
             (
                 "sent plain text",
                 "STRICT for port 8080, set by PeerAuthentication istio-system/default:",
@@ -74,26 +74,31 @@ def listener(text: str, kind: str = "sidecar", name: str = "virtualInbound") -> 
         (
             SERVICE,
             "virtualInbound",
-            ConnectionFacts(8080, "web", "tls", ("h2",)),
+            ConnectionProperties(8080, "web", "tls", ("h2",)),
             ("TLS that is not that of the mesh",),
         ),
-        (GATEWAY, "0.0.0.0_443", ConnectionFacts(443), ("sent plain text", "port 443 accepts only TLS: use https://")),
         (
             GATEWAY,
             "0.0.0.0_443",
-            ConnectionFacts(443, "other.example", "tls"),
+            ConnectionProperties(443),
+            ("sent plain text", "port 443 accepts only TLS: use https://"),
+        ),
+        (
+            GATEWAY,
+            "0.0.0.0_443",
+            ConnectionProperties(443, "other.example", "tls"),
             ("'other.example'", "have only the hosts shop.example", "add the host to the Gateway"),
         ),
-        (GATEWAY, "0.0.0.0_443", ConnectionFacts(443, "", "tls"), ("without a server name (SNI)",)),
+        (GATEWAY, "0.0.0.0_443", ConnectionProperties(443, "", "tls"), ("without a server name (SNI)",)),
         (
             GATEWAY,
             "0.0.0.0_9443",
-            ConnectionFacts(9443, "x.example", "tls"),
+            ConnectionProperties(9443, "x.example", "tls"),
             ("'x.example'", "only the hosts db.example"),
         ),
     ],
 )
-def test_no_filter_chain(text: str, name: str, properties: ConnectionFacts, parts: tuple[str, ...]) -> None:
+def test_no_filter_chain(text: str, name: str, properties: ConnectionProperties, parts: tuple[str, ...]) -> None:
     found = listener(text, "gateway" if text is GATEWAY else "sidecar", name)
     assert select_chain(found, properties) is None, "the test is about refused connections"
     reason = no_chain_reason(found, properties)

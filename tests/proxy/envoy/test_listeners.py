@@ -12,7 +12,7 @@ import pytest
 import yaml
 
 from meshd.errors import ConfigError
-from meshd.protocol.snapshot.chains import ConnectionFacts, select_chain
+from meshd.protocol.snapshot.chains import ConnectionProperties, select_chain
 from meshd.protocol.snapshot.cluster import Cluster, Discovery
 from meshd.protocol.snapshot.listener import FilterChain, FilterChainMatch, Listener, TcpProxy
 from meshd.protocol.snapshot.matches import Direction
@@ -32,16 +32,16 @@ def snapshot_of(name: str) -> Snapshot:
     return compiled(configuration, scope_of(scope))
 
 
-def connections(listener: Listener) -> Iterator[ConnectionFacts]:
+def connections(listener: Listener) -> Iterator[ConnectionProperties]:
     """Everything that its chains could tell apart."""
     ports = {chain.match.destination_port for chain in listener.chains} - {0}
     names = {name.replace("*", "one") for chain in listener.chains for name in chain.match.server_names}
     for port, name, protocols in product((*ports, 4711), (*names, ""), PROTOCOLS):
-        yield ConnectionFacts(port, name, "tls", protocols, "10.0.0.1")
-        yield ConnectionFacts(port, "", "raw_buffer", protocols[:1], "10.0.0.1")
+        yield ConnectionProperties(port, name, "tls", protocols, "10.0.0.1")
+        yield ConnectionProperties(port, "", "raw_buffer", protocols[:1], "10.0.0.1")
 
 
-def chosen(listener: Listener, properties: ConnectionFacts, clusters: dict[str, Cluster]) -> FilterChain | None:
+def chosen(listener: Listener, properties: ConnectionProperties, clusters: dict[str, Cluster]) -> FilterChain | None:
     """By Envoy, whose rules for choosing are meshd's."""
     placed = placed_chains(listener, BOUND, clusters)
     translated = attrs.evolve(listener, chains=tuple(attrs.evolve(each.chain, match=each.match) for each in placed))

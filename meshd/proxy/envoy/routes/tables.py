@@ -27,7 +27,7 @@ from typing import Final, TypeVar
 import attrs
 
 from meshd.errors import ConfigError
-from meshd.protocol.snapshot.chains import VIRTUAL_OUTBOUND, ConnectionFacts, is_any, other_owner, select_chain
+from meshd.protocol.snapshot.chains import VIRTUAL_OUTBOUND, ConnectionProperties, is_any, other_owner, select_chain
 from meshd.protocol.snapshot.cluster import Hashing
 from meshd.protocol.snapshot.filters import FilterSpec
 from meshd.protocol.snapshot.listener import FilterChain, HttpManager, Listener, TcpProxy
@@ -63,10 +63,10 @@ def tunnels(listeners: Iterable[Listener], namespace: str = "") -> Tunnels:
         if listener.direction is not Direction.OUTBOUND:
             continue
         if listener.name == VIRTUAL_OUTBOUND:
-            found[ANYWHERE] = _tunnel_target(listener, ConnectionFacts(transport_protocol="tls"))
+            found[ANYWHERE] = _tunnel_target(listener, ConnectionProperties(transport_protocol="tls"))
             continue
         ip = "" if is_any(listener.host) else listener.host
-        properties = ConnectionFacts(listener.port, transport_protocol="tls", destination_ip=ip)
+        properties = ConnectionProperties(listener.port, transport_protocol="tls", destination_ip=ip)
         tcp = _tunnel_target(listener, properties)
         if ip:
             address = f"[{ip}]" if ":" in ip else ip
@@ -81,7 +81,7 @@ def tunnels(listeners: Iterable[Listener], namespace: str = "") -> Tunnels:
     return found
 
 
-def _tunnel_target(listener: Listener, properties: ConnectionFacts) -> TcpProxy | None:
+def _tunnel_target(listener: Listener, properties: ConnectionProperties) -> TcpProxy | None:
     plain = attrs.evolve(properties, transport_protocol="raw_buffer", application_protocols=("http/1.1",))
     readable, chain = select_chain(listener, plain), select_chain(listener, properties)
     if chain is None or chain.tls is not None or chain.filters or (readable is not None and readable.http is not None):

@@ -9,7 +9,7 @@ from meshd.app.proxy.sources.files import without_identity
 from meshd.app.proxy.sources.plain import plain_snapshot
 from meshd.app.settings import ServiceBind
 from meshd.net.address import Address
-from meshd.protocol.snapshot.chains import ConnectionFacts, select_chain
+from meshd.protocol.snapshot.chains import ConnectionProperties, select_chain
 from meshd.protocol.snapshot.cluster import Cluster, Discovery, Peer
 from meshd.protocol.snapshot.decoder import decode
 from meshd.protocol.snapshot.encoder import encode
@@ -32,7 +32,7 @@ def test_plain_takes_in_and_lets_out() -> None:
     # Captured on the way to another port, a connection is none of the application's.
     inbound = snapshot.listeners[0]
     for port, cluster in ((8080, "inbound|8080||"), (9999, "InboundPassthroughCluster")):
-        chain = select_chain(inbound, ConnectionFacts(destination_port=port))
+        chain = select_chain(inbound, ConnectionProperties(destination_port=port))
         assert chain is not None
         assert chain.tcp is not None
         assert chain.tcp.clusters == ((cluster, 1),)
