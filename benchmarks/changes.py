@@ -23,7 +23,7 @@ from meshd.analysis.analyzers.registry import analyze
 from meshd.config.compiler.cache import ResultCache
 from meshd.config.compiler.snapshot import compile_halves
 from meshd.config.documents.directory import DirectoryStore
-from meshd.config.documents.merge import Merged
+from meshd.config.documents.merge import MergeResult
 from meshd.config.documents.version import Change
 from meshd.config.model.cache import IncrementalCache
 from meshd.config.model.mesh import Mesh
@@ -69,7 +69,7 @@ class Plane:
         self._took["merge"] -= sum(self._took.get(step, 0.0) for step in STEPS[2:])
         return self._took
 
-    def _on_merged(self, merged: Merged, change: Change) -> None:
+    def _on_merged(self, merged: MergeResult, change: Change) -> None:
         documents = drop_redeclared_services(merged.documents)
         if change is Change.CONTENT:
             mesh = self._timed("index", lambda: Mesh.of(documents, self._kept))

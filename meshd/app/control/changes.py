@@ -16,7 +16,7 @@ from meshd.analysis.analyzers.suppression import is_suppressed_by_annotation, su
 from meshd.app.findings import FindingLog
 from meshd.app.process import logs
 from meshd.app.process.runtime import Work
-from meshd.config.documents.merge import Merged
+from meshd.config.documents.merge import MergeResult
 from meshd.config.model.findings import Finding
 from meshd.config.yaml.document import Document
 from meshd.control.sources import tombstones
@@ -129,7 +129,7 @@ class BackgroundAnalysis:
     """Called after the first analysis."""
     # The whole mutable state: the current resources with the findings of each one; the findings across resources (None
     # before the first analysis); and an event for new resources.
-    merged: Merged = attrs.field(factory=Merged, init=False)
+    merged: MergeResult = attrs.field(factory=MergeResult, init=False)
     across: tuple[Finding, ...] | None = attrs.field(default=None, init=False)
     _documents: tuple[Document, ...] | None = attrs.field(default=None, init=False)
     _changed: trio.Event = attrs.field(factory=trio.Event, init=False)
@@ -139,7 +139,7 @@ class BackgroundAnalysis:
         """All current findings."""
         return (*self.merged.findings, *(self.across or ()))
 
-    def update(self, merged: Merged) -> None:
+    def update(self, merged: MergeResult) -> None:
         """Set the current resources."""
         self.merged = merged
         self._changed.set()

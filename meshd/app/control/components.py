@@ -22,7 +22,8 @@ from meshd.certs import files
 from meshd.certs.spiffe.bundle import MOST
 from meshd.certs.spiffe.federation import FederatedTrust
 from meshd.certs.x509.roots import split_pem
-from meshd.config.compiler.snapshot import ResultCache, compile_halves
+from meshd.config.compiler.cache import ResultCache
+from meshd.config.compiler.snapshot import compile_halves
 from meshd.config.extensions import quota
 from meshd.config.model.findings import Finding
 from meshd.config.model.mesh import Mesh

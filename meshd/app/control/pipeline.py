@@ -25,7 +25,7 @@ from meshd.app.control.settings import ControlSettings
 from meshd.app.control.stores import OpenStore
 from meshd.app.findings import FindingLog
 from meshd.app.process.runtime import ProcessDependencies, Work
-from meshd.config.documents.merge import Merged
+from meshd.config.documents.merge import MergeResult
 from meshd.config.documents.source import Source
 from meshd.config.documents.version import Change
 from meshd.config.model.cache import IncrementalCache
@@ -65,9 +65,9 @@ class ConfigPipeline:
     published: trio.Event = attrs.field(factory=trio.Event, init=False)
     """Set when there is a configuration."""
     model_cache: IncrementalCache = attrs.field(factory=IncrementalCache, init=False)
-    _merged: Merged = attrs.field(factory=Merged, init=False)
+    _merged: MergeResult = attrs.field(factory=MergeResult, init=False)
     """The resources as the sources have published them."""
-    _declared: Merged = attrs.field(factory=Merged, init=False)
+    _declared: MergeResult = attrs.field(factory=MergeResult, init=False)
     """The same, with the merged registrations of sidecars. ``_analysis`` also has the remembered services."""
     # ``attach`` sets the other fields.
     supervisor: Supervisor = attrs.field(init=False)
@@ -100,7 +100,7 @@ class ConfigPipeline:
             self._watch_keys,
         )
 
-    def _on_sources(self, merged: Merged, change: Change) -> None:
+    def _on_sources(self, merged: MergeResult, change: Change) -> None:
         # A newly listed cluster shows which objects were deleted, even if no resource has changed.
         self._update(merged, Change.CONTENT if self.remotes.note_merge() else change)
 
@@ -108,11 +108,11 @@ class ConfigPipeline:
         """Publish again, because an operator has removed a remembered service."""
         self._update(self._merged, Change.CONTENT)
 
-    def _update(self, merged: Merged, change: Change) -> None:
+    def _update(self, merged: MergeResult, change: Change) -> None:
         self._merged, documents = merged, self._declared.documents
         if change:
             documents = self._sidecar_cache.of(merged.documents, (self._components.nodes.home, *own_addresses()))
-        self._declared = Merged(documents, merged.findings)
+        self._declared = MergeResult(documents, merged.findings)
         self._publish(change)
 
     def _publish(self, change: Change) -> None:
@@ -129,7 +129,7 @@ class ConfigPipeline:
             services.learn(mesh)
             self.store.changes.record(self._declared.documents)
         found = (*without_suppressed_findings(self._declared.findings, documents), *services.findings)
-        self._analysis.update(Merged(documents, found))
+        self._analysis.update(MergeResult(documents, found))
 
     def _delivery_time(self) -> float:
         """Seconds until all proxies have got a change."""

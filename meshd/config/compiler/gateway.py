@@ -240,7 +240,7 @@ def _certificate(placed: Iterable[GatewayServerOnPort]) -> str:
     If several Gateways share a proxy, they share its connections, so the oldest one decides.
     """
     named = [each.gateway for each in placed if BACKEND_CERTIFICATE in each.gateway.annotations]
-    oldest = min(named, key=lambda gateway: gateway.seniority, default=None)
+    oldest = min(named, key=lambda gateway: gateway.age_key, default=None)
     return "" if oldest is None else oldest.annotations[BACKEND_CERTIFICATE]
 
 

@@ -52,8 +52,6 @@ from meshd.protocol.snapshot.root import Snapshot, Telemetry
 from meshd.protocol.snapshot.route import RouteTable
 from meshd.protocol.snapshot.tracing import Tracing
 
-__all__ = ["ResultCache", "compile_halves", "compile_snapshot"]
-
 
 @attrs.frozen
 class _OwnPart:

@@ -43,7 +43,7 @@ class EffectiveSourceSet:
 
 
 @attrs.frozen
-class Merged:
+class MergeResult:
     """All documents in force, sorted by key, and all findings."""
 
     documents: tuple[Document, ...] = ()
@@ -96,7 +96,7 @@ def apply_source_set(previous: UsableEntries, incoming: SourceSet) -> EffectiveS
     return EffectiveSourceSet(good, tuple(findings))
 
 
-def combine(sources: Iterable[EffectiveSourceSet], cache: IncrementalCache | None = None) -> Merged:
+def combine(sources: Iterable[EffectiveSourceSet], cache: IncrementalCache | None = None) -> MergeResult:
     """The good entries of all sources as one set, with each object once.
 
     ``cache``: the results for objects of several clusters. Pass the same one every time.
@@ -121,7 +121,7 @@ def combine(sources: Iterable[EffectiveSourceSet], cache: IncrementalCache | Non
                 # meshd created this entry itself, and will remove it when it learns about the other one.
                 continue
             findings.append(_defined_twice(loser, winner, _priority_reason(loser, winner)))
-    return Merged(tuple(documents), tuple(sorted(set(findings), key=lambda finding: finding.sort_key)))
+    return MergeResult(tuple(documents), tuple(sorted(set(findings), key=lambda finding: finding.sort_key)))
 
 
 def _ordered(entries: list[Entry]) -> list[Entry]:
@@ -211,7 +211,7 @@ class IncrementalMerge:
     # merged set.
     _sets: dict[str, SourceSet] = attrs.field(factory=dict, init=False)
     _cache: IncrementalCache = attrs.field(factory=IncrementalCache, init=False)
-    _last: tuple[tuple[EffectiveSourceSet, ...], Merged] = attrs.field(default=((), Merged()), init=False)
+    _last: tuple[tuple[EffectiveSourceSet, ...], MergeResult] = attrs.field(default=((), MergeResult()), init=False)
 
     def settle(self, previous: EffectiveSourceSet | None, incoming: SourceSet) -> EffectiveSourceSet:
         """The entries of a source that are in force; ``previous`` are those before."""
@@ -224,7 +224,7 @@ class IncrementalMerge:
         """Remove a source."""
         self._sets.pop(name, None)
 
-    def combine(self, sources: Iterable[EffectiveSourceSet]) -> Merged:
+    def combine(self, sources: Iterable[EffectiveSourceSet]) -> MergeResult:
         """The good entries of all sources as one set."""
         now = tuple(sources)
         merged = _combine_incrementally(*self._last, now) or combine(now, self._cache)
@@ -259,8 +259,8 @@ def _same_place(old: Entry, new: Entry) -> bool:
 
 
 def _combine_incrementally(
-    before: tuple[EffectiveSourceSet, ...], merged: Merged, now: tuple[EffectiveSourceSet, ...]
-) -> Merged | None:
+    before: tuple[EffectiveSourceSet, ...], merged: MergeResult, now: tuple[EffectiveSourceSet, ...]
+) -> MergeResult | None:
     """The same result if only the content of some objects changed; else None."""
     if len(before) != len(now) or any(one.findings != other.findings for one, other in zip(before, now, strict=True)):
         return None
@@ -276,7 +276,7 @@ def _combine_incrementally(
     if any(str(new.key) in defined_twice for _, new in replacements):
         return None
     documents = replace_objects(merged.documents, replacements)
-    return None if documents is None else Merged(documents, merged.findings)
+    return None if documents is None else MergeResult(documents, merged.findings)
 
 
 def _same_priority(old: Entry, new: Entry) -> bool:

@@ -284,12 +284,12 @@ def _unique(documents: Iterable[Document], cache: IncrementalCache) -> list[Docu
         other = found.get(key)
         if other is None or _rank(document) < _rank(other):
             found[key] = document
-    return cache.in_order(found.values(), lambda each: (each.seniority, each.kind, each.key.group))
+    return cache.in_order(found.values(), lambda each: (each.age_key, each.kind, each.key.group))
 
 
 def _rank(document: Document) -> tuple[Any, ...]:
     labels = (sorted(document.labels.items()), sorted(document.annotations.items()))
-    return (document.seniority, document.api_version, repr(document.resource), labels)
+    return (document.age_key, document.api_version, repr(document.resource), labels)
 
 
 def _named_resource(document: Document, export_to: tuple[str, ...]) -> NamedResource[Any]:
@@ -298,7 +298,7 @@ def _named_resource(document: Document, export_to: tuple[str, ...]) -> NamedReso
         document.namespace,
         document.name,
         document.resource,
-        document.seniority,
+        document.age_key,
         stands_in=document.stands_in,
         accepts_losses=accepts(document),
         dry_run=document.annotations.get(DRY_RUN, "") in TRUE,
@@ -308,4 +308,4 @@ def _named_resource(document: Document, export_to: tuple[str, ...]) -> NamedReso
 
 
 def _by_age(rules: tuple[NamedResource[Resource], ...]) -> tuple[NamedResource[Resource], ...]:
-    return tuple(sorted(rules, key=lambda rule: rule.seniority))
+    return tuple(sorted(rules, key=lambda rule: rule.age_key))

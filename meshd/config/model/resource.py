@@ -19,7 +19,7 @@ class NamedResource(Generic[Resource]):
     namespace: str
     name: str
     resource: Resource
-    seniority: tuple[str, str, str] = ("~", "", "")
+    age_key: tuple[str, str, str] = ("~", "", "")
     dry_run: bool = False
     """Whether the policy is only for dry run (``istio.io/dry-run``)."""
     stands_in: bool = False

@@ -106,7 +106,7 @@ class Document:
     generation: int = 0
     """How often the content changed, as an API server counts it; 0 if the source does not count."""
     cluster: str = ""
-    """The cluster that contains the object; "" for the cluster of the control plane (``config/model/discovery/networks.py``)."""
+    """The cluster that contains the object; "" for the cluster of the control plane (``model/discovery/clusters.py``)."""
     elsewhere: tuple[Document, ...] = ()
     """The same object in other clusters."""
 
@@ -140,7 +140,7 @@ class Document:
         return Key(group, self.kind, self.namespace, self.name)
 
     @property
-    def seniority(self) -> tuple[str, str, str]:
+    def age_key(self) -> tuple[str, str, str]:
         """A sort key: objects with a creation timestamp first, the oldest first, then by name and namespace.
 
         Istio sorts objects of equal age in the same way.

@@ -131,7 +131,7 @@ class PodIndex:
             # Gateways register no address, and a sidecar may register before the kubelet has reported the address.
             found = [pod for pod in named if not (registration.address and pod.status.get("podIP"))]
         # Pods with the same hostname are replicas. The newest one replaces the others.
-        return max(found, key=lambda pod: pod.seniority, default=None)
+        return max(found, key=lambda pod: pod.age_key, default=None)
 
 
 def is_injected(workload: Workload) -> bool:

@@ -18,7 +18,7 @@ from types import MappingProxyType
 
 import trio
 
-from meshd.config.documents.merge import EffectiveSourceSet, IncrementalMerge, Merged
+from meshd.config.documents.merge import EffectiveSourceSet, IncrementalMerge, MergeResult
 from meshd.config.documents.source import SourceSet
 from meshd.config.documents.version import Change, compare
 from meshd.config.yaml.document import Document
@@ -39,7 +39,7 @@ LONGEST = 1.0
 PATIENCE = 30.0
 """Seconds that a start waits for sources that are not required (Istio's PILOT_REMOTE_CLUSTER_TIMEOUT)."""
 
-OnMerged = Callable[[Merged, Change], None]
+OnMerged = Callable[[MergeResult, Change], None]
 
 
 class SourceMerger:
@@ -65,7 +65,7 @@ class SourceMerger:
         *,
         required: Collection[str] = (),
         expected: Collection[str] = (),
-        known: Merged | None = None,
+        known: MergeResult | None = None,
         settled: Mapping[str, EffectiveSourceSet] = MappingProxyType({}),
         quiet: float = QUIET,
         soon: float = SOON,
@@ -154,7 +154,7 @@ class SourceMerger:
         change = Change.CONTENT
         if delivered is not None:
             documents, change = compare(delivered.documents, merged.documents)
-            merged = Merged(documents, merged.findings)
+            merged = MergeResult(documents, merged.findings)
             if change is Change.NOTHING and merged.findings == delivered.findings:
                 return
         self._delivered = merged

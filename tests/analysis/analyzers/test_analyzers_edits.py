@@ -13,7 +13,7 @@ from meshd.app.config_files import load
 from meshd.config.compiler.cache import ResultCache
 from meshd.config.compiler.snapshot import compile_snapshot
 from meshd.config.documents.directory import DirectoryStore
-from meshd.config.documents.merge import EffectiveSourceSet, Merged, apply_source_set, combine
+from meshd.config.documents.merge import EffectiveSourceSet, MergeResult, apply_source_set, combine
 from meshd.config.documents.version import compare
 from meshd.config.model.cache import IncrementalCache
 from meshd.config.model.mesh import Mesh
@@ -32,7 +32,7 @@ class Life:
     def __init__(self, directory: Path) -> None:
         self.store = DirectoryStore([directory], Loader(), wall_clock=lambda: float("inf"))
         self.settled = EffectiveSourceSet()
-        self.merged = Merged()
+        self.merged = MergeResult()
         self.kept, self.memo = IncrementalCache(), ResultCache()
 
     def turn(self) -> None:
@@ -40,7 +40,7 @@ class Life:
         self.settled = apply_source_set(self.settled.good, self.store.read())
         merged = combine([self.settled])
         documents, _ = compare(self.merged.documents, merged.documents)
-        self.merged = Merged(documents, merged.findings)
+        self.merged = MergeResult(documents, merged.findings)
         snapshot = compile_snapshot(Mesh.of(documents, self.kept), ProxyAttributes(namespace="n0"), self.memo)
         encoder.encode(snapshot, self.memo.encoded)
 

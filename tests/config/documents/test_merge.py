@@ -7,7 +7,7 @@ import random
 import attrs
 import pytest
 
-from meshd.config.documents.merge import EffectiveSourceSet, Merged, apply_source_set, combine
+from meshd.config.documents.merge import EffectiveSourceSet, MergeResult, apply_source_set, combine
 from meshd.config.documents.source import Entry, SourceSet
 from meshd.config.documents.version import Change
 from meshd.config.kinds.fields import LabelsSelector, Map
@@ -38,7 +38,7 @@ def bad(name: str, file: str = "f.yaml") -> Entry:
     return Entry(document(name).key, None, (finding,), 2.0, file)
 
 
-def rounds(*sets: SourceSet) -> Merged:
+def rounds(*sets: SourceSet) -> MergeResult:
     settled = EffectiveSourceSet()
     for each in sets:
         settled = apply_source_set(settled.good, each)
@@ -49,11 +49,11 @@ def files(*entries: Entry, unsure: tuple[str, ...] = ()) -> SourceSet:
     return SourceSet("files", entries, (), unsure)
 
 
-def hosts(merged: Merged) -> dict[str, str]:
+def hosts(merged: MergeResult) -> dict[str, str]:
     return {each.name: each.resource.hosts[0] for each in merged.documents}
 
 
-def codes(merged: Merged) -> list[str]:
+def codes(merged: MergeResult) -> list[str]:
     return [finding.code for finding in merged.findings]
 
 
@@ -212,7 +212,7 @@ def edited(chance: random.Random, entries: list[Entry], file: str, rank: float) 
 @pytest.mark.parametrize("seed", range(20))
 def test_it_is_as_if_everything_were_looked_at(seed: int) -> None:
     chance = random.Random(seed)
-    handed: list[tuple[Merged, Change]] = []
+    handed: list[tuple[MergeResult, Change]] = []
     ingest = SourceMerger(lambda merged, change: handed.append((merged, change)))
     sets = {"one": [good(name, "x", "one") for name in NAMES], "two": [good("a", "y", "two", 0.0)]}
     settled: dict[str, EffectiveSourceSet] = {}

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from meshd.config.documents.merge import EffectiveSourceSet, Merged, apply_source_set, combine
+from meshd.config.documents.merge import EffectiveSourceSet, MergeResult, apply_source_set, combine
 from meshd.config.documents.source import SourceSet, read_entries
 from meshd.config.model.findings import CLOSED
 from meshd.config.yaml.document import Document
@@ -18,7 +18,7 @@ HEAD = "apiVersion: security.istio.io/v1\nkind: AuthorizationPolicy\nmetadata: {
 REVIEWS = "  selector: {matchLabels: {app: reviews}}\n"
 
 
-def merged(*texts: str) -> Merged:
+def merged(*texts: str) -> MergeResult:
     """What is in force after a file had these texts, one after the other."""
     settled = EffectiveSourceSet()
     for text in texts:

@@ -68,7 +68,7 @@ def test_declarations_of_one_host_in_one_namespace_are_one_service() -> None:
     mesh = Mesh.of(documents(service("b", port=81) + service("a", port=80)))
     (found,) = mesh.services
     assert [port.number for port in found.ports] == [80, 81]
-    assert found.seniority == ("~", "a.com", "default")
+    assert found.age_key == ("~", "a.com", "default")
 
 
 def test_the_same_object_twice_counts_once_whatever_the_order() -> None:

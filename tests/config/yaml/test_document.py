@@ -52,7 +52,7 @@ def test_seniority() -> None:
     old = document("z", "2020-01-01T00:00:00.000000Z")
     young = document("a", "2021-01-01T00:00:00.000000Z")
     assert sorted(
-        [document("b"), document("a"), young, document("c", namespace="app"), old], key=lambda x: x.seniority
+        [document("b"), document("a"), young, document("c", namespace="app"), old], key=lambda x: x.age_key
     ) == [
         old,
         young,

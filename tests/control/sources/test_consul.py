@@ -11,7 +11,7 @@ import trio
 from trio.testing import MockClock
 
 from meshd.certs.tls.clients import client_tls
-from meshd.config.documents.merge import Merged
+from meshd.config.documents.merge import MergeResult
 from meshd.config.documents.source import SourceSet
 from meshd.config.documents.version import Change
 from meshd.control.sources import consul as sources_consul
@@ -34,7 +34,7 @@ class Harness:
 
     supervisor: Supervisor
     consul: Consul
-    merged: list[Merged]
+    merged: list[MergeResult]
 
     @property
     def called(self) -> set[str]:
@@ -62,9 +62,9 @@ async def _serve(nursery: trio.Nursery) -> tuple[Consul, ClientContext]:
 @pytest.fixture
 async def harness(nursery: trio.Nursery) -> Harness:
     consul, context = await _serve(nursery)
-    merged: list[Merged] = []
+    merged: list[MergeResult] = []
 
-    def take(now: Merged, _: Change) -> None:
+    def take(now: MergeResult, _: Change) -> None:
         merged.append(now)
 
     ingest = SourceMerger(take)

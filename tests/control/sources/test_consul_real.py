@@ -18,7 +18,7 @@ import trio
 from meshd.app.control.registries import parse, sources_of
 from meshd.app.control.settings import ControlSettings
 from meshd.app.process.runtime import ProcessDependencies
-from meshd.config.documents.merge import Merged
+from meshd.config.documents.merge import MergeResult
 from meshd.config.documents.version import Change
 from meshd.control.sources.merger import SourceMerger
 from meshd.control.sources.supervisor import State, Supervisor
@@ -42,7 +42,7 @@ class Following:
     """A control plane's source, and what is in force of it."""
 
     supervisor: Supervisor
-    merged: list[Merged]
+    merged: list[MergeResult]
 
     @property
     def called(self) -> set[str]:
@@ -82,9 +82,9 @@ def follow(nursery: trio.Nursery) -> Follow:
         nursery.start_soon(poller.run)
         context = ProcessDependencies(SocketNetwork(poller), timers, Random(1), time.time)
         sources = sources_of(ControlSettings(store=Path(), registries=(parse(url),)), context)
-        merged: list[Merged] = []
+        merged: list[MergeResult] = []
 
-        def take(now: Merged, _: Change) -> None:
+        def take(now: MergeResult, _: Change) -> None:
             merged.append(now)
 
         ingest = SourceMerger(take)

@@ -12,7 +12,7 @@ import trio
 from trio.testing import MockClock
 
 from meshd.config.documents.directory import DirectoryStore
-from meshd.config.documents.merge import Merged
+from meshd.config.documents.merge import MergeResult
 from meshd.config.documents.source import SourceSet
 from meshd.config.documents.version import Change
 from meshd.config.yaml.loader import Loader
@@ -39,7 +39,7 @@ class Mesh:
         self.changes: list[Change] = []
         self.ingest = SourceMerger(self._hear)
 
-    def _hear(self, merged: Merged, change: Change) -> None:
+    def _hear(self, merged: MergeResult, change: Change) -> None:
         self.names = [each.name for each in merged.documents]
         self.codes = [each.code for each in merged.findings]
         self.changes.append(change)

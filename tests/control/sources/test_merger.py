@@ -10,7 +10,7 @@ import pytest
 import trio
 from trio.testing import MockClock
 
-from meshd.config.documents.merge import Merged
+from meshd.config.documents.merge import MergeResult
 from meshd.config.documents.source import Entry, SourceSet
 from meshd.config.documents.version import Change
 from meshd.config.kinds.networking.virtual_service import VirtualService
@@ -25,7 +25,7 @@ class Listener:
         self.calls: list[tuple[float, list[str]]] = []
         self.changes: list[Change] = []
 
-    def __call__(self, merged: Merged, change: Change) -> None:
+    def __call__(self, merged: MergeResult, change: Change) -> None:
         self.calls.append((round(trio.current_time(), 3), [each.name for each in merged.documents]))
         self.changes.append(change)
 
@@ -149,7 +149,7 @@ async def test_what_changes_nothing_goes_no_further(autojump_clock: MockClock, n
 async def test_what_the_process_lives_by_already_is_no_news(autojump_clock: MockClock, nursery: trio.Nursery) -> None:
     listener = Listener()
     documents = tuple(entry.document for entry in of("a").entries if entry.document is not None)
-    ingest = SourceMerger(listener, known=Merged(documents))
+    ingest = SourceMerger(listener, known=MergeResult(documents))
     nursery.start_soon(ingest.run)
     ingest.accept(of("a"))
     await trio.sleep(5)
@@ -158,7 +158,7 @@ async def test_what_the_process_lives_by_already_is_no_news(autojump_clock: Mock
 
 @pytest.mark.parametrize("order", list(itertools.permutations(("consul", "files", "kubernetes"))))
 async def test_which_of_two_objects_counts_does_not_depend_on_who_came_first(order: tuple[str, ...]) -> None:
-    found: list[Merged] = []
+    found: list[MergeResult] = []
     ingest = SourceMerger(lambda merged, _: found.append(merged))
     for name in order:
         document = Document.of(VirtualService(hosts=(name,)), "a", origin=Origin(name))

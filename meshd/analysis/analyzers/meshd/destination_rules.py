@@ -170,7 +170,7 @@ def overridden_destination_rules(context: AnalyzerContext) -> Iterable[Finding]:
             groups.setdefault((document.namespace, host, tuple(sorted(rule.exportTo))), []).append(document)
     for (_, host, _), documents in groups.items():
         if len(documents) > 1:
-            yield from _merged(host, sorted(documents, key=lambda each: each.seniority))
+            yield from _merged(host, sorted(documents, key=lambda each: each.age_key))
 
 
 def _merged(host: str, documents: list[Document]) -> Iterator[Finding]:

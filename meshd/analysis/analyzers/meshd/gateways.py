@@ -270,7 +270,7 @@ def _of_group(
     gateway: str, host: str, documents: list[Document], reported: set[tuple[object, int]]
 ) -> Iterator[Finding]:
     earlier, last = EarlierMatchIndex(), EarlierMatchIndex()
-    for document in sorted(documents, key=lambda each: each.seniority):
+    for document in sorted(documents, key=lambda each: each.age_key):
         pending: list[tuple[bool, CoveredMatch, Place]] = []
         problems: list[Problem] = []
         for index, route in enumerate(document.resource.http):
@@ -328,7 +328,7 @@ def connections_shadowed_at_gateways(context: AnalyzerContext) -> Iterable[Findi
 
 def _of_port(gateway: str, port: int, rule_type: RuleType, documents: list[Document]) -> Iterator[Finding]:
     earlier = EarlierMatchIndex()
-    for document in sorted(documents, key=lambda each: each.seniority):
+    for document in sorted(documents, key=lambda each: each.age_key):
         pending: list[tuple[CoveredMatch, Place]] = []
         problems: list[Problem] = []
         for index, route in enumerate(getattr(document.resource, rule_type.value)):

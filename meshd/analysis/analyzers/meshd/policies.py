@@ -153,7 +153,7 @@ def duplicate_peer_authentications(context: AnalyzerContext) -> Iterable[Finding
         labels = tuple(sorted(_labels(document.resource, FIELDS[PeerAuthentication]).items()))
         scopes.setdefault((document.namespace, labels), []).append(document)
     for documents in scopes.values():
-        first, *others = sorted(documents, key=lambda each: each.seniority)
+        first, *others = sorted(documents, key=lambda each: each.age_key)
         for document in others:
             yield finding_of(document, _overridden(first))
 

@@ -150,7 +150,7 @@ def _overlap_with_entry(document: Document, host: str, index: int, declared: lis
     """An older ServiceEntry of the same host with different settings."""
     if len(declared) < 2:
         return
-    first = min(declared, key=lambda each: each.seniority)
+    first = min(declared, key=lambda each: each.age_key)
     if first is document or not _visible_together(document, first.resource.exportTo, first.namespace):
         return
     differing = _differences(document.resource, first.resource)

@@ -29,7 +29,7 @@ from meshd.config.compiler.cache import ResultCache
 from meshd.config.compiler.policies.selection import policies_in_other_namespaces
 from meshd.config.compiler.snapshot import compile_snapshot
 from meshd.config.documents.directory import DirectoryStore
-from meshd.config.documents.merge import EffectiveSourceSet, Merged, apply_source_set, combine
+from meshd.config.documents.merge import EffectiveSourceSet, MergeResult, apply_source_set, combine
 from meshd.config.documents.version import Change
 from meshd.config.kinds.problems import Level
 from meshd.config.model.cache import IncrementalCache
@@ -117,7 +117,7 @@ class StaticFeed:
     _model_cache: IncrementalCache = attrs.field(factory=IncrementalCache, init=False)
     _compile_cache: ResultCache = attrs.field(factory=ResultCache, init=False)
     _version: str = attrs.field(default="", init=False)
-    _running: Merged = attrs.field(factory=Merged, init=False)
+    _running: MergeResult = attrs.field(factory=MergeResult, init=False)
     _analysed: tuple[Finding, ...] = attrs.field(default=(), init=False)
     _missed: tuple[str, ...] = attrs.field(default=(), init=False)
     _files: FileSource | None = attrs.field(default=None, init=False)
@@ -172,7 +172,7 @@ class StaticFeed:
             )
         if not documents:
             raise StartError(f"no configuration in {', '.join(self.paths)}", exit_code=UNUSABLE)
-        self._update(Merged(documents, findings), Change.CONTENT)
+        self._update(MergeResult(documents, findings), Change.CONTENT)
 
     async def run(self) -> None:
         """Watch the files. An invalid change is logged and has no effect."""
@@ -204,7 +204,7 @@ class StaticFeed:
         loader = Loader(without_certificate=None if self.automatic_certificates else Level.ERROR)
         return with_settings_of(DirectoryStore(self.paths, loader, wall_clock=wall_clock), self.mesh_files)
 
-    def _changed(self, merged: Merged, change: Change) -> None:
+    def _changed(self, merged: MergeResult, change: Change) -> None:
         try:
             self._update(merged, change)
         except ConfigError as error:
@@ -213,7 +213,7 @@ class StaticFeed:
             self._refused = f"the new configuration cannot run; the old one continues: {error}"
             logger.error("%s", self._refused)  # noqa: TRY400 - no bug
 
-    def _update(self, merged: Merged, change: Change) -> None:
+    def _update(self, merged: MergeResult, change: Change) -> None:
         if change:
             self._analysed = analyze(merged.documents)
         self._found, self._refused = (*merged.findings, *self._analysed), ""

@@ -260,7 +260,7 @@ def _services(
     for host, namespace in declared:
         if closed := servers.index.select(namespace, ((CLOSED_IN, host),)):
             backends_of[host, namespace] = without_closed(backends_of[host, namespace], closed)
-    return tuple(sorted(services, key=lambda each: (each.seniority, each.host))), backends_of
+    return tuple(sorted(services, key=lambda each: (each.age_key, each.host))), backends_of
 
 
 def _unhealthy_reasons(

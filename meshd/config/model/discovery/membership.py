@@ -128,7 +128,7 @@ class ProxyServiceIndex:
             by_label: dict[tuple[str, str, str], list[RankedService]] = {}
             by_address: dict[tuple[str, str], list[RankedService]] = {}
             own = (each for each in self._services if not each.alias)
-            places = tuple(enumerate(sorted(own, key=lambda each: (each.seniority[0], each.host))))
+            places = tuple(enumerate(sorted(own, key=lambda each: (each.age_key[0], each.host))))
             for placed in places:
                 service = placed[1]
                 if service.selector:

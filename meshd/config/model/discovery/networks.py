@@ -1,17 +1,9 @@
-"""Meshes with several networks or Kubernetes clusters: the gateways between networks, the location of workloads, and the Secrets with access to remote clusters. Pure.
+"""Meshes with several networks: the network of each workload, and the gateways between networks. Pure.
 
 The network of a workload comes from its field ``network`` or its label, else from its cluster (the label of the
 cluster's system namespace, or MeshNetworks), else from its address, if MeshNetworks has the address ranges.
 MeshNetworks also names the gateways, or they are Kubernetes Services with the label of a network. Source: Istio's
 ``pilot/pkg/model/network.go`` and ``pilot/pkg/serviceregistry/kube/controller/network.go``.
-
-A service that exists in several clusters is one service with the endpoints of all of them. It has one address in each
-cluster, and clients use the address of their own cluster. Cluster-local services (MeshConfig's ``serviceSettings``)
-only use endpoints of the same cluster. Source: Istio's ``aggregate/controller.go``, ``GetAddressForProxy`` and
-``cluster_local.go``.
-
-The format of the Secrets with access to remote clusters is that of Istio's
-``pkg/kube/multicluster/secretcontroller.go``.
 """
 
 from __future__ import annotations
@@ -439,7 +431,7 @@ def remote_clusters(documents: Iterable[Document], home: str) -> tuple[RemoteClu
     """
     secrets = [each for each in documents if is_remote_cluster_secret(each.kind, each.namespace, each.labels)]
     found: dict[str, RemoteCluster] = {}
-    for secret in sorted(secrets, key=lambda each: each.seniority):
+    for secret in sorted(secrets, key=lambda each: each.age_key):
         for name in sorted({*secret.resource.data, *secret.resource.stringData}):
             if name != home and name not in found:
                 found[name] = RemoteCluster(name, str(secret.key), value_of(secret.resource, name))

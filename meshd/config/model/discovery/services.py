@@ -231,7 +231,7 @@ class Service:
     """The labels that select its workloads; () if it selects none."""
     registry: bool = True
     """Whether it is a Kubernetes Service, which has priority over a ServiceEntry with the same host."""
-    seniority: tuple[str, str, str] = ("~", "", "")
+    age_key: tuple[str, str, str] = ("~", "", "")
     """Its creation time, its name (for a ServiceEntry, the host) and its namespace. In a conflict, the first one counts."""
     translates_ports: bool = True
     """Whether a gateway behind it listens on the target ports instead of the ports of the Gateway."""
@@ -315,7 +315,7 @@ def from_kubernetes(
         alias=spec.externalName if alias else "",
         export_to=_export_to(document.annotations) or export_to,
         selector=() if alias else tuple(sorted(spec.selector.items())),
-        seniority=document.seniority,
+        age_key=document.age_key,
         translates_ports=UNTRANSLATED not in document.labels,
         near=traffic_distribution(spec.trafficDistribution, document.annotations, namespace_annotations),
         # Kubernetes applies the policy only to the address of a Service.
@@ -391,7 +391,7 @@ def from_service_entry(
             subject_alt_names=spec.subjectAltNames,
             selector=selector,
             registry=False,
-            seniority=(document.seniority[0], host, document.namespace),
+            age_key=(document.age_key[0], host, document.namespace),
             translates_ports=UNTRANSLATED not in document.labels,
             near=traffic_distribution("", document.annotations, namespace_annotations),
             logical=spec.resolution is Resolution.DNS_ROUND_ROBIN or (spec.resolution is Resolution.DNS and races),
@@ -404,7 +404,7 @@ def from_service_entry(
 
 def precedence(service: Service) -> tuple[bool, tuple[str, str, str], str]:
     """A sort key: the service that represents a host first. That is the Kubernetes Service, else the oldest."""
-    return (not service.registry, service.seniority, service.host)
+    return (not service.registry, service.age_key, service.host)
 
 
 def merge_services_by_visibility(services: Iterable[Service]) -> tuple[Service, ...]:

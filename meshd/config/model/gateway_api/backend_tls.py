@@ -66,7 +66,7 @@ def resolve_policy_targets(
     """
     known = {(kind, each.namespace, each.name): each for kind in _KINDS.values() for each in others.get(kind, ())}
     taken: dict[tuple[str, LocalPolicyTargetReferenceWithSectionName], Document] = {}
-    for document in sorted(policies, key=lambda each: (each.seniority[0], each.name, each.namespace)):
+    for document in sorted(policies, key=lambda each: (each.age_key[0], each.name, each.namespace)):
         if document.annotations.get(IGNORED, "").lower() == "true":
             continue
         for index, target in enumerate(document.resource.targetRefs):
@@ -125,7 +125,7 @@ def backend_rules(
             target.policy.namespace,
             target.policy.name,
             _rule(host, target),
-            target.policy.seniority,
+            target.policy.age_key,
             gateway_api=True,
         )
         for target in (resolve_policy_targets(policies, others, domain) if policies else ())

@@ -100,7 +100,7 @@ def parents_of(kinds: Mapping[str, Sequence[Document]], namespaces: Sequence[Doc
 def _oldest_first(kinds: Mapping[str, Sequence[Document]], *names: str) -> tuple[Document, ...]:
     """Documents of several kinds, the oldest first, then by namespace and name (Gateway API)."""
     found = (document for name in names for document in kinds.get(name, ()))
-    return tuple(sorted(found, key=lambda each: (each.seniority[0], each.namespace, each.name)))
+    return tuple(sorted(found, key=lambda each: (each.age_key[0], each.namespace, each.name)))
 
 
 def _namespaces(used: Iterable[Document], declared: Iterable[Document]) -> dict[str, Labels]:

@@ -158,7 +158,7 @@ class GatewayListener:
             owner.namespace,
             self.name,
             Gateway((server,), SELECTOR),
-            owner.seniority,
+            owner.age_key,
             annotations=_proxy_annotations(self.gateway, self.certificate),
             gateway_api=True,
             http_origins=((f"{owner.kind} {owner.namespace}/{owner.name}", self.index),),

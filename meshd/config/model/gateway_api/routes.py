@@ -55,7 +55,7 @@ class VirtualServiceBuilder:
             self.first.namespace,
             self.first.name,
             spec,
-            (self.first.seniority[0], place, self.first.namespace),
+            (self.first.age_key[0], place, self.first.namespace),
             export_to=export_to,
             gateway_api=True,
             http_origins=tuple(rule.origin for rule in rules),
@@ -124,7 +124,7 @@ def gateway_tcp_virtual_services(
             spec = _gateway_stream(document, place, backends)
             if spec is not None:
                 yield NamedResource(
-                    document.kind, document.namespace, document.name, spec, document.seniority, gateway_api=True
+                    document.kind, document.namespace, document.name, spec, document.age_key, gateway_api=True
                 )
 
 
@@ -208,7 +208,7 @@ def sidecar_tcp_virtual_services(
                     document.namespace,
                     document.name,
                     spec,
-                    document.seniority,
+                    document.age_key,
                     export_to=export_to,
                     gateway_api=True,
                 )

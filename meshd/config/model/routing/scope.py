@@ -197,7 +197,7 @@ def _priority(service: Service) -> tuple[bool, tuple[str, str, str], str]:
     Services that are not exported to all come first, then older ones (Istio).
     """
     public = not service.export_to or "*" in service.export_to
-    return (public, service.seniority, service.host)
+    return (public, service.age_key, service.host)
 
 
 def _rank(service: Service, namespace: str) -> tuple[bool, bool]:

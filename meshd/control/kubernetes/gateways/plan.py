@@ -68,7 +68,7 @@ def deployment_plan(documents: Iterable[Document], sidecar: Sidecar) -> Deployme
     classes = {each.name: each for each in kinds.get("GatewayClass", ())}
     maps = {(each.namespace, each.name): each.resource.data for each in kinds.get("ConfigMap", ())}
     namespaces = {each.name: each.labels for each in kinds.get("Namespace", ())}
-    sets = sorted(kinds.get("ListenerSet", ()), key=lambda each: each.seniority)
+    sets = sorted(kinds.get("ListenerSet", ()), key=lambda each: each.age_key)
     plans: list[GatewayPlan] = []
     done: set[GatewayName] = set()
     for gateway in kinds.get("Gateway", ()):

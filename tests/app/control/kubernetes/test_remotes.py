@@ -23,7 +23,7 @@ from meshd.app.control.kubernetes.remotes import RemoteClusters, SourceMetrics, 
 from meshd.app.kubeconfig import KubeAccess
 from meshd.certs.tls.clients import client_tls
 from meshd.config.compiler.snapshot import compile_snapshot
-from meshd.config.documents.merge import Merged
+from meshd.config.documents.merge import MergeResult
 from meshd.config.documents.source import SHARED, Source
 from meshd.config.documents.version import Change
 from meshd.config.model.mesh import Mesh
@@ -99,7 +99,7 @@ class Harness:
 
     servers: dict[str, Server]
     supervisor: Supervisor
-    merged: list[Merged]
+    merged: list[MergeResult]
     network: MemoryNetwork
 
     def seen(self, cluster: str = "") -> list[tuple[str, int]]:
@@ -138,9 +138,9 @@ async def start(nursery: trio.Nursery, state: Path, *running: str) -> Harness:
         return KubernetesSource(service, deps, name=source_name(name), **cluster)
 
     store = KubernetesSource(lambda: Service("the API server", f"http://{SERVERS['east']}"), deps)
-    merged: list[Merged] = []
+    merged: list[MergeResult] = []
 
-    def take(found: Merged, _: Change) -> None:
+    def take(found: MergeResult, _: Change) -> None:
         merged.append(found)
 
     ingest = SourceMerger(take, required=(store.name,))

@@ -128,7 +128,7 @@ def test_each_host_of_a_service_entry_is_a_service() -> None:
 def test_one_host_declared_twice_is_called_where_each_declaration_says() -> None:
     def service(name: str, number: int, *addresses: str) -> Service:
         ports = (Port(number, "p", Protocol.TCP, number),)
-        return Service("h", name, "default", ports, addresses=addresses, seniority=("~", "default", name))
+        return Service("h", name, "default", ports, addresses=addresses, age_key=("~", "default", name))
 
     apart = merge_declarations((service("a", 80, "10.0.0.1"), service("b", 81, "10.0.0.2"), service("c", 81)))
     assert apart.addresses == ("10.0.0.1", "10.0.0.2")
@@ -159,7 +159,7 @@ def test_who_sees_fewer_declarations_of_a_host_calls_another_service() -> None:
 
 def test_one_host_declared_twice_has_the_ports_of_both_and_the_word_of_the_first() -> None:
     def service(name: str, *ports: Port, registry: bool = False) -> Service:
-        return Service("h", name, "default", ports, registry=registry, seniority=("~", "default", name))
+        return Service("h", name, "default", ports, registry=registry, age_key=("~", "default", name))
 
     http, tcp, other = (
         Port(80, "http", Protocol.HTTP, 80),

@@ -285,7 +285,7 @@ def resource_statuses(
     if not classes:
         return ()
     for each in kinds.values():
-        each.sort(key=lambda document: document.seniority)
+        each.sort(key=lambda document: document.age_key)
     ours = {each.name for each in classes}
     gateways = {
         (each.namespace, each.name): each for each in kinds.get("Gateway", ()) if each.resource.gatewayClassName in ours
