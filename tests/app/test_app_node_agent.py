@@ -22,8 +22,8 @@ from meshd.net.network import open_socket_network
 from meshd.net.timers import Timers
 from tests.app.test_app_processes import MOST_MEMORY, memory
 from tests.programs import finished, running
+from tests.proxy.agent.harness import ControlHarness, snapshot
 from tests.proxy.agent.machine import RATINGS, REVIEWS, Machine
-from tests.proxy.agent.rig import ControlRig, snapshot
 
 pytestmark = pytest.mark.slow
 
@@ -46,7 +46,7 @@ async def machine(tmp_path: Path, nursery: trio.Nursery) -> AsyncIterator[Machin
     timers = Timers()
     async with open_socket_network() as network, trio.open_nursery() as services:
         services.start_soon(timers.run)
-        control = ControlRig(network, tmp_path / "control", time.time, listen=LOOPBACK, operators=LOOPBACK)
+        control = ControlHarness(network, tmp_path / "control", time.time, listen=LOOPBACK, operators=LOOPBACK)
         await control.start(services)
         control.publish(reviews=snapshot("one"))
         found = Machine(control, time.time, timers, services, os.geteuid())

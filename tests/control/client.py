@@ -25,7 +25,7 @@ from meshd.proxy.agent.client import (
 )
 from meshd.proxy.agent.enrolment import IdentityHolder
 from meshd.proxy.agent.settings import AgentDependencies, AgentLimits
-from tests.proxy.agent.rig import CONTROL, ControlRig
+from tests.proxy.agent.harness import CONTROL, ControlHarness
 
 
 @attrs.frozen
@@ -46,7 +46,9 @@ class Answer:
 class Client:
     """Speaks with one identity, or none."""
 
-    def __init__(self, control: ControlRig, identity: Identity | None = None, network: Network | None = None) -> None:
+    def __init__(
+        self, control: ControlHarness, identity: Identity | None = None, network: Network | None = None
+    ) -> None:
         holder = IdentityHolder(identity)
         clock = control.clock
         context = AgentDependencies(network or control.network, StaticResolver({}), Random(1), LocalKeyMaker(), clock)
@@ -73,7 +75,7 @@ class Client:
 
 
 def identity_of(
-    control: ControlRig, account: str = "reviews", ttl: float = 0.0, namespace: str = "default"
+    control: ControlHarness, account: str = "reviews", ttl: float = 0.0, namespace: str = "default"
 ) -> Identity:
     return control.authority.make_identity(Subject(f"spiffe://cluster.local/ns/{namespace}/sa/{account}"), ttl)
 

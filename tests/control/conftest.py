@@ -8,12 +8,12 @@ import pytest
 import trio
 
 from meshd.net.memory import MemoryNetwork
-from tests.proxy.agent.rig import Clock, ControlRig, snapshot
+from tests.proxy.agent.harness import Clock, ControlHarness, snapshot
 
 
 @pytest.fixture
-async def control(tmp_path: Path, nursery: trio.Nursery) -> ControlRig:
-    control_plane = ControlRig(MemoryNetwork(), tmp_path / "control", Clock())
+async def control(tmp_path: Path, nursery: trio.Nursery) -> ControlHarness:
+    control_plane = ControlHarness(MemoryNetwork(), tmp_path / "control", Clock())
     await control_plane.start(nursery)
     control_plane.publish(reviews=snapshot("one"), ratings=snapshot("for-ratings"))
     return control_plane

@@ -26,7 +26,7 @@ from meshd.proxy.addresses import Binding, Bindings
 from meshd.proxy.tls.handshakes import TlsKeys
 from meshd.proxy.tls.provider import MeshTls
 from tests.certs.pki import RATINGS, REVIEWS, TestCa, make_ca
-from tests.proxy.rig import Rig
+from tests.proxy.harness import Harness
 from tests.proxy.snapshots import MUTUAL, assemble, cluster, endpoint, forward, inbound, outbound, route
 
 LOOPBACK = "127.0.0.1"
@@ -72,13 +72,13 @@ class Street:
         await nursery.start(poller.run)
         return cls(nursery, SocketNetwork(poller))
 
-    async def proxy(self, snapshot: Snapshot, spiffe_id: str = "") -> Rig:
-        """A proxy whose listeners are all on ports of their own: ``rig.address(name)``."""
+    async def proxy(self, snapshot: Snapshot, spiffe_id: str = "") -> Harness:
+        """A proxy whose listeners are all on ports of their own: ``harness.address(name)``."""
         source = Holder(self.ca.issue(spiffe_id) if spiffe_id else None)
         contexts = TlsContexts(source, wall_clock=time.time)
         tls = MeshTls(lambda: TlsKeys(contexts, source, self.secrets, read_file=lambda path: Path(path).read_text()))
         names = tuple((listener.name, ANYWHERE) for listener in snapshot.listeners)
-        return await Rig.start(
+        return await Harness.start(
             self.nursery,
             snapshot,
             network=self.network,
@@ -89,7 +89,7 @@ class Street:
 
     async def pair(
         self, app: int, *, http2: bool = False, between: bool | None = None, client_protocol: bool = False
-    ) -> tuple[Rig, Rig]:
+    ) -> tuple[Harness, Harness]:
         """reviews' sidecar (outbound) and ratings' (inbound) before the application at port ``app``.
 
         ``http2``: the application speaks it; ``between``: the sidecars do, as the application by default;
@@ -115,7 +115,7 @@ class Street:
         )
         return out, into
 
-    async def opaque_pair(self, app: int) -> tuple[Rig, Rig]:
+    async def opaque_pair(self, app: int) -> tuple[Harness, Harness]:
         """The same for an application of which nothing is known but its port."""
         match = FilterChainMatch(destination_port=app, transport_protocol="tls")
         chain = FilterChain("mtls", match, MUTUAL, tcp=TcpProxy((("inbound", 1),)))
@@ -127,5 +127,5 @@ class Street:
         return await self.proxy(assemble((listener,), (), known, {"ratings": [_sidecar(into)]}), REVIEWS), into
 
 
-def _sidecar(into: Rig) -> Endpoint:
+def _sidecar(into: Harness) -> Endpoint:
     return endpoint(str(into.address("virtualInbound")), mtls=True, identity=RATINGS, peer=Peer("ratings-v1"))

@@ -34,7 +34,7 @@ from tests.interop.agreement.playing import Calling
 from tests.interop.envoy import running
 from tests.interop.street import LOOPBACK, MESH_TLS, Holder, Secret, Street
 from tests.interop.translated import calling, clusters_of, serving
-from tests.proxy.rig import Rig
+from tests.proxy.harness import Harness
 from tests.proxy.snapshots import MUTUAL, assemble, cluster, endpoint, forward, gateway, outbound, route, table
 
 pytestmark = pytest.mark.slow
@@ -49,7 +49,7 @@ async def application(street: Street) -> tuple[FakeUpstream, int]:
     return served, address.port
 
 
-async def sniffing_sidecar(street: Street, app: int) -> Rig:
+async def sniffing_sidecar(street: Street, app: int) -> Harness:
     """A sidecar before an application that has not said what it speaks: ALPN says whether it is HTTP."""
     manager = HttpManager(route_table="in")
     match = FilterChainMatch(destination_port=app, transport_protocol="tls")

@@ -17,7 +17,7 @@ from meshd.protocol.snapshot.filters import Authorization
 from meshd.protocol.snapshot.listener import DownstreamTls
 from meshd.protocol.snapshot.route import DirectResponse, RetryPolicy
 from tests.interop.street import LOOPBACK, WEB_TLS, Street
-from tests.proxy.rig import Rig
+from tests.proxy.harness import Harness
 from tests.proxy.snapshots import cluster, forward, gateway, route
 
 pytestmark = pytest.mark.slow
@@ -116,7 +116,7 @@ class Door:
     """Where a client's channel goes, and the proxies behind it, the first one first."""
 
     target: str
-    rigs: tuple[Rig, ...]
+    rigs: tuple[Harness, ...]
     credentials: grpc.ChannelCredentials | None = None
 
     async def call(self, use: Callable[[grpc.Channel], Any]) -> Any:
@@ -142,9 +142,9 @@ async def open_gateway(street: Street, port: int, tls: DownstreamTls | None = No
         filters=filters,
         tls=tls,
     )
-    rig = await street.proxy(snapshot)
+    harness = await street.proxy(snapshot)
     credentials = grpc.ssl_channel_credentials(street.ca.root_pem.encode()) if tls is not None else None
-    return Door(str(rig.address()), (rig,), credentials)
+    return Door(str(harness.address()), (harness,), credentials)
 
 
 @pytest.fixture(params=["gateway", "gateway with TLS", "sidecars", "sidecars that are told nothing"])

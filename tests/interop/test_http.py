@@ -14,7 +14,7 @@ from meshd.protocol.snapshot.listener import DownstreamTls
 from tests.interop.servers import find, listening, nginx
 from tests.interop.street import LOOPBACK, WEB_TLS, Street
 from tests.ports import free_port
-from tests.proxy.rig import Rig
+from tests.proxy.harness import Harness
 from tests.proxy.snapshots import forward, gateway, route
 
 pytestmark = pytest.mark.slow
@@ -38,14 +38,14 @@ def site(tmp_path: Path) -> Iterator[int]:
         yield port
 
 
-async def open_gateway(street: Street, port: int, *, tls: DownstreamTls | None = None, **http: object) -> Rig:
+async def open_gateway(street: Street, port: int, *, tls: DownstreamTls | None = None, **http: object) -> Harness:
     there = {"c": [f"{LOOPBACK}:{port}"]}
     return await street.proxy(gateway(route(forward("c")), endpoints=there, tls=tls, http=http))
 
 
-async def curl(rig: Rig, path: str, *flags: str, scheme: str = "http") -> tuple[list[str], str]:
+async def curl(harness: Harness, path: str, *flags: str, scheme: str = "http") -> tuple[list[str], str]:
     """The status lines and headers of every answer and trailer, and the body."""
-    url = f"{scheme}://localhost:{rig.address().port}{path}"
+    url = f"{scheme}://localhost:{harness.address().port}{path}"
     command = [find("curl"), "-sS", "-k", "--max-time", "10", "-D", "/dev/stderr", *flags, url]
     with trio.fail_after(PATIENCE):
         done = await trio.run_process(command, capture_stdout=True, capture_stderr=True, check=False)
@@ -60,11 +60,11 @@ async def curl(rig: Rig, path: str, *flags: str, scheme: str = "http") -> tuple[
 )
 async def test_curl_and_nginx(street: Street, site: int, flags: list[str], version: str) -> None:
     tls = "TLS" in flags
-    rig = await open_gateway(street, site, tls=WEB_TLS if tls else None)
+    harness = await open_gateway(street, site, tls=WEB_TLS if tls else None)
     flags = [flag for flag in flags if flag != "TLS"]
 
     async def ask(path: str, *more: str) -> tuple[list[str], str]:
-        head, body = await curl(rig, path, *flags, *more, scheme="https" if tls else "http")
+        head, body = await curl(harness, path, *flags, *more, scheme="https" if tls else "http")
         assert all(line.startswith(version) for line in head if line.startswith("HTTP/"))
         return head, body
 
@@ -86,40 +86,40 @@ async def test_curl_and_nginx(street: Street, site: int, flags: list[str], versi
 
 async def test_a_large_upload_waits_to_be_asked(street: Street, site: int, tmp_path: Path) -> None:
     (tmp_path / "large").write_bytes(bytes(3_000_000))
-    rig = await open_gateway(street, site)
+    harness = await open_gateway(street, site)
     upload = ["--data-binary", f"@{tmp_path / 'large'}", "-H", "expect: 100-continue"]
-    head, body = await curl(rig, "/", *upload)
+    head, body = await curl(harness, "/", *upload)
     assert [line for line in head if line.startswith("HTTP/")] == ["HTTP/1.1 413 Request Entity Too Large"], (
         "the server decides before the body has gone"
     )
     assert "413" in body
-    head, _ = await curl(rig, "/small", "--data-binary", f"@{tmp_path / 'large'}", "-H", "expect:")
+    head, _ = await curl(harness, "/small", "--data-binary", f"@{tmp_path / 'large'}", "-H", "expect:")
     assert head[0].split()[1] == "413", "the answer comes before the body has gone"
 
 
 async def test_requests_that_are_not_ordinary(street: Street, site: int) -> None:
-    rig = await open_gateway(street, site)
-    head, _ = await curl(rig, "/", "-X", "OPTIONS", "--request-target", "*")
+    harness = await open_gateway(street, site)
+    head, _ = await curl(harness, "/", "-X", "OPTIONS", "--request-target", "*")
     assert head[0] == "HTTP/1.1 404 Not Found"
-    _, body = await curl(rig, "/", "--request-target", "http://other.example.com/")
+    _, body = await curl(harness, "/", "--request-target", "http://other.example.com/")
     assert body == "GET other.example.com/ "
 
 
 async def test_http_1_0_by_a_setting(street: Street, site: int) -> None:
-    rig = await open_gateway(street, site)
-    head, _ = await curl(rig, "/", "--http1.0")
+    harness = await open_gateway(street, site)
+    head, _ = await curl(harness, "/", "--http1.0")
     assert head[0].startswith("HTTP/1.1 426 ")
-    rig = await open_gateway(street, site, accept_http_10=True)
-    head, body = await curl(rig, "/trailers.txt", "--http1.0", "--compressed")
+    harness = await open_gateway(street, site, accept_http_10=True)
+    head, body = await curl(harness, "/trailers.txt", "--http1.0", "--compressed")
     assert (head[0], body) == ("HTTP/1.0 200 OK", TEXT)
     assert "transfer-encoding: chunked" not in head
 
 
 async def test_pipelined_requests(street: Street, site: int) -> None:
-    rig = await open_gateway(street, site)
+    harness = await open_gateway(street, site)
 
     def talk() -> bytes:
-        with socket.create_connection((LOOPBACK, rig.address().port), PATIENCE) as sock:
+        with socket.create_connection((LOOPBACK, harness.address().port), PATIENCE) as sock:
             lines = b"".join(b"GET /?%d HTTP/1.1\r\nhost: a\r\n\r\n" % at for at in range(5))
             sock.sendall(lines + b"GET /?5 HTTP/1.1\r\nhost: a\r\nconnection: close\r\n\r\n")
             return b"".join(iter(lambda: sock.recv(65536), b""))
@@ -139,10 +139,10 @@ async def test_python_on_both_sides(street: Street, tmp_path: Path) -> None:
     port = free_port()
     command = [find("python3"), "-m", "http.server", str(port), "--bind", LOOPBACK, "--directory", str(tmp_path)]
     with listening(command, port):
-        rig = await open_gateway(street, port)
+        harness = await open_gateway(street, port)
 
         def talk() -> None:
-            client = http.client.HTTPConnection(LOOPBACK, rig.address().port, timeout=PATIENCE)
+            client = http.client.HTTPConnection(LOOPBACK, harness.address().port, timeout=PATIENCE)
             for method, path, status, size in (
                 ("GET", "/file.txt", 200, len(TEXT)),
                 ("HEAD", "/file.txt", 200, 0),

@@ -11,7 +11,7 @@ import pytest
 from tests.interop.servers import find, listening, nginx
 from tests.interop.street import LOOPBACK, Street
 from tests.ports import free_port
-from tests.proxy.rig import Rig
+from tests.proxy.harness import Harness
 from tests.proxy.snapshots import cluster, forward, gateway, route, tcp
 
 pytestmark = pytest.mark.slow
@@ -42,15 +42,15 @@ def port(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[int]:
         yield port
 
 
-async def ask(rig: Rig) -> tuple[str, str]:
+async def ask(harness: Harness) -> tuple[str, str]:
     """What the server says, and what it should."""
-    connection = await rig.network.connect(rig.address())
+    connection = await harness.network.connect(harness.address())
     await connection.send(b"GET / HTTP/1.1\r\nhost: a\r\nconnection: close\r\n\r\n")
     data = b""
     while more := await connection.receive():
         data += more
     connection.close()
-    return data.rpartition(b"\r\n")[2].decode(), f"{connection.local} {rig.address().port}"
+    return data.rpartition(b"\r\n")[2].decode(), f"{connection.local} {harness.address().port}"
 
 
 @pytest.mark.parametrize("version", ["V1", "V2"])
@@ -61,7 +61,7 @@ async def test_they_know_the_client(street: Street, port: int, version: str) -> 
         gateway(route(forward("c")), clusters=[told], endpoints=there),
         tcp(("c", 1), more=[told], endpoints=there),
     ):
-        rig = await street.proxy(snapshot)
+        harness = await street.proxy(snapshot)
         for _ in range(3):
-            said, meant = await ask(rig)
+            said, meant = await ask(harness)
             assert said == meant

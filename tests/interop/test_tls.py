@@ -20,7 +20,7 @@ from meshd.protocol.snapshot.route import DirectResponse
 from tests.certs.pki import make_ca, make_crl
 from tests.interop.servers import find, nginx
 from tests.interop.street import LOOPBACK, WEB, WEB_TLS, Secret, Street
-from tests.proxy.rig import Rig
+from tests.proxy.harness import Harness
 from tests.proxy.snapshots import assemble, cluster, forward, gateway, route
 
 PATIENCE = 120.0
@@ -47,9 +47,9 @@ def files(street: Street, tmp_path: Path) -> Files:
     return Files(tmp_path, str(web), str(roots))
 
 
-async def curl(rig: Rig, *flags: str, scheme: str = "https", listener: str = "0.0.0.0_80") -> tuple[int, str]:
+async def curl(harness: Harness, *flags: str, scheme: str = "https", listener: str = "0.0.0.0_80") -> tuple[int, str]:
     """Exit code and body."""
-    url = f"{scheme}://localhost:{rig.address(listener).port}/"
+    url = f"{scheme}://localhost:{harness.address(listener).port}/"
     with trio.fail_after(PATIENCE):
         done = await trio.run_process(
             [find("curl"), "-sS", "--max-time", "10", *flags, url],
@@ -76,8 +76,8 @@ async def test_tls_ends_at_a_gateway(street: Street, files: Files) -> None:
 async def test_openssl_gets_the_certificate_whose_signatures_it_knows(street: Street) -> None:
     old = street.ca.issue(dns=["localhost"], key=rsa.generate_private_key(65537, 2048))
     street.secrets["old"] = Secret(old.chain_pem, old.key_pem)
-    rig = await street.proxy(gateway(route(DirectResponse(200)), tls=attrs.evolve(WEB_TLS, certificates=("old",))))
-    address = f"localhost:{rig.address().port}"
+    harness = await street.proxy(gateway(route(DirectResponse(200)), tls=attrs.evolve(WEB_TLS, certificates=("old",))))
+    address = f"localhost:{harness.address().port}"
     for version in ("-tls1_2", "-tls1_3"):
         for algorithm, kind in (("rsa_pss_rsae_sha256", "RSA-PSS"), ("ecdsa_secp256r1_sha256", "ECDSA")):
             with trio.fail_after(PATIENCE):
@@ -98,13 +98,13 @@ async def test_curl_is_kept_out_when_revoked_and_let_in_when_anyone_is(street: S
     for name, identity in (("gone", gone), ("stranger", stranger)):
         (files.home / name).write_text(identity.chain_pem + identity.key_pem)
     mutual = DownstreamTls(WEB, validation=WEB, revocations="lists")
-    rig = await street.proxy(gateway(answer, tls=mutual))
+    harness = await street.proxy(gateway(answer, tls=mutual))
     for certificate, let_in in ((files.web, True), (files.home / "gone", False), (files.home / "stranger", False)):
-        code, _ = await curl(rig, "--cacert", files.roots, "--cert", str(certificate))
+        code, _ = await curl(harness, "--cacert", files.roots, "--cert", str(certificate))
         assert (code == 0) == let_in, certificate
-    rig = await street.proxy(gateway(answer, tls=attrs.evolve(mutual, trust_anyone=True)))
+    harness = await street.proxy(gateway(answer, tls=attrs.evolve(mutual, trust_anyone=True)))
     for certificate in (files.web, files.home / "gone", files.home / "stranger"):
-        assert await curl(rig, "--cacert", files.roots, "--cert", str(certificate)) == (0, "safe")
+        assert await curl(harness, "--cacert", files.roots, "--cert", str(certificate)) == (0, "safe")
 
 
 @pytest.mark.slow
@@ -119,11 +119,11 @@ async def test_tls_begins_here(street: Street, files: Files, mutual: bool) -> No
             client_certificate=files.web,
             private_key=files.web,
         )
-        rig = await street.proxy(
+        harness = await street.proxy(
             gateway(route(forward("c")), clusters=[cluster("c", tls=tls)], endpoints={"c": [f"{LOOPBACK}:{port}"]})
         )
         verified = "SUCCESS" if mutual else "NONE"
-        assert await curl(rig, scheme="http") == (0, f"localhost {verified} https")
+        assert await curl(harness, scheme="http") == (0, f"localhost {verified} https")
 
 
 @pytest.mark.slow
@@ -136,9 +136,9 @@ async def test_tls_is_passed_on_by_its_server_name(street: Street, files: Files)
     with nginx(files.home, SECURE.format(home=files.home), listen="ssl") as port:
         listener = Listener("0.0.0.0_443", 443, Direction.GATEWAY, tuple(chains))
         there = {"localhost": [f"{LOOPBACK}:{port}"], "elsewhere.example.com": [f"{LOOPBACK}:1"]}
-        rig = await street.proxy(assemble((listener,), (), [], there))
-        assert await curl(rig, "--cacert", files.roots, listener=listener.name) == (0, "localhost NONE https")
-        other = ["--connect-to", f"elsewhere.example.com::localhost:{rig.address(listener.name).port}"]
+        harness = await street.proxy(assemble((listener,), (), [], there))
+        assert await curl(harness, "--cacert", files.roots, listener=listener.name) == (0, "localhost NONE https")
+        other = ["--connect-to", f"elsewhere.example.com::localhost:{harness.address(listener.name).port}"]
         with trio.fail_after(PATIENCE):
             done = await trio.run_process(
                 [find("curl"), "-sS", *other, "https://elsewhere.example.com/"], check=False, capture_stderr=True

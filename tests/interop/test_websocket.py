@@ -32,7 +32,7 @@ from meshd.net.address import Address
 from meshd.protocol.snapshot.listener import DownstreamTls
 from tests.interop.street import LOOPBACK, WEB_TLS, Street
 from tests.net.http.h2.peers import Peer
-from tests.proxy.rig import Rig
+from tests.proxy.harness import Harness
 from tests.proxy.snapshots import cluster, forward, gateway, route
 
 PATIENCE = 60.0
@@ -200,7 +200,7 @@ async def talk_over_http2(socket: Http2Socket) -> None:
     assert (close.opcode, close.data[:2]) == (Opcode.CLOSE, (4000).to_bytes(2, "big"))
 
 
-async def open_gateway(street: Street, port: int, *, http2: bool, tls: DownstreamTls | None = None) -> Rig:
+async def open_gateway(street: Street, port: int, *, http2: bool, tls: DownstreamTls | None = None) -> Harness:
     there = {"c": [f"{LOOPBACK}:{port}"]}
     snapshot = gateway(route(forward("c")), clusters=[cluster("c", http2=http2)], endpoints=there, tls=tls)
     return await street.proxy(snapshot)
@@ -225,39 +225,39 @@ async def http2_client(street: Street, address: Address) -> Http2Socket:
 @pytest.mark.parametrize("upstream", ["http1_server", pytest.param("http2_server", marks=pytest.mark.slow)])
 async def test_from_http1(street: Street, upstream: str, http1_server, http2_server) -> None:
     port, http2 = (http2_server, True) if upstream == "http2_server" else (http1_server, False)
-    rig = await open_gateway(street, port, http2=http2)
+    harness = await open_gateway(street, port, http2=http2)
     with trio.fail_after(3 * PATIENCE):
-        await trio.to_thread.run_sync(talk_over_http1, f"ws://{rig.address()}/")
+        await trio.to_thread.run_sync(talk_over_http1, f"ws://{harness.address()}/")
 
 
 @pytest.mark.parametrize("upstream", ["http1_server", "http2_server"])
 async def test_from_http2(street: Street, upstream: str, http1_server, http2_server) -> None:
     port, http2 = (http2_server, True) if upstream == "http2_server" else (http1_server, False)
-    rig = await open_gateway(street, port, http2=http2)
+    harness = await open_gateway(street, port, http2=http2)
     with trio.fail_after(3 * PATIENCE):
-        await talk_over_http2(await http2_client(street, rig.address()))
+        await talk_over_http2(await http2_client(street, harness.address()))
 
 
 @pytest.mark.parametrize("http2", [False, True], ids=["http1_server", "http2_server"])
 async def test_a_refusal_is_passed_on(street: Street, http2: bool, http1_server, http2_server) -> None:
-    rig = await open_gateway(street, http2_server if http2 else http1_server, http2=http2)
+    harness = await open_gateway(street, http2_server if http2 else http1_server, http2=http2)
 
     def refused() -> int:
-        with pytest.raises(InvalidStatus) as answer, connect(f"ws://{rig.address()}/no", proxy=None):
+        with pytest.raises(InvalidStatus) as answer, connect(f"ws://{harness.address()}/no", proxy=None):
             pass
         return answer.value.response.status_code
 
     with trio.fail_after(3 * PATIENCE):
         assert await trio.to_thread.run_sync(refused) == 403
-        socket = await http2_client(street, rig.address())
+        socket = await http2_client(street, harness.address())
         assert (await socket.open("/no"))[b":status"] == b"403"
 
 
 async def test_a_server_may_close(street: Street, http1_server: int) -> None:
-    rig = await open_gateway(street, http1_server, http2=False)
+    harness = await open_gateway(street, http1_server, http2=False)
     with trio.fail_after(3 * PATIENCE):
-        await trio.to_thread.run_sync(be_closed_over_http1, f"ws://{rig.address()}/")
-        socket = await http2_client(street, rig.address())
+        await trio.to_thread.run_sync(be_closed_over_http1, f"ws://{harness.address()}/")
+        socket = await http2_client(street, harness.address())
         await socket.open("/")
         await socket.send(Frame(Opcode.TEXT, b"close"))
         close = await socket.receive()
@@ -295,9 +295,9 @@ async def test_a_browser_opens_them_over_http2(street: Street, nursery: trio.Nur
         await send({"type": "http.response.start", "status": 200, "headers": [(b"content-type", b"text/html")]})
         await send({"type": "http.response.body", "body": PAGE if scope["path"] == "/" else b""})
 
-    rig = await open_gateway(street, await start_hypercorn(nursery, site), http2=True, tls=WEB_TLS)
+    harness = await open_gateway(street, await start_hypercorn(nursery, site), http2=True, tls=WEB_TLS)
     flags = ["--headless", "--no-sandbox", "--disable-gpu", "--ignore-certificate-errors", "--remote-debugging-port=0"]
-    command = [browser, *flags, f"--user-data-dir={tmp_path}", f"https://localhost:{rig.address().port}/"]
+    command = [browser, *flags, f"--user-data-dir={tmp_path}", f"https://localhost:{harness.address().port}/"]
 
     async def kill(process: trio.Process) -> None:
         process.kill()
@@ -308,8 +308,8 @@ async def test_a_browser_opens_them_over_http2(street: Street, nursery: trio.Nur
             browsing.start_soon(partial(trio.run_process, command, deliver_cancel=kill, **quiet))
             await heard.wait()
             browsing.cancel_scope.cancel()
-        while rig.engine.statistics().requests_active:  # noqa: ASYNC110 - the browser's connections break
+        while harness.engine.statistics().requests_active:  # noqa: ASYNC110 - the browser's connections break
             await trio.sleep(0.01)
-    lines = await rig.logs()
+    lines = await harness.logs()
     assert {line["protocol"] for line in lines} == {"HTTP/2"}
     assert 101 in {line["response_code"] for line in lines}

@@ -21,8 +21,8 @@ from meshd.net.timers import Timers
 from meshd.proxy.agent.node import NodeAgent
 from meshd.proxy.agent.settings import AgentConfig, AgentDependencies
 from tests.certs.workload_api.fakes import Visitor, call, visit
+from tests.proxy.agent.harness import CONTROL, Clock, ControlHarness, make_agent, snapshot
 from tests.proxy.agent.machine import REVIEWS, Machine
-from tests.proxy.agent.rig import CONTROL, Clock, ControlRig, make_agent, snapshot
 
 pytestmark = pytest.mark.slow
 
@@ -32,7 +32,7 @@ async def test_a_workload_identity_becomes_a_sidecars(
 ) -> None:
     network, clock, timers = MemoryNetwork(), Clock(), Timers()
     nursery.start_soon(timers.run)
-    control = ControlRig(network, tmp_path, clock, lifetimes=Lifetimes(default=60))
+    control = ControlHarness(network, tmp_path, clock, lifetimes=Lifetimes(default=60))
     await control.start(nursery)
     control.publish(reviews=snapshot("one"))
     spec = WorkloadIdentity("reviews", ("web-*",), ProcessSelectors(uids=(1000,)))

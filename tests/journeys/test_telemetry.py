@@ -24,7 +24,7 @@ from tests.config.model.documents import documents
 from tests.config.validation.cases import problem_lines
 from tests.journeys.pages import example
 from tests.programs import answering, running
-from tests.proxy.rig import Rig
+from tests.proxy.harness import Harness
 from tests.proxy.snapshots import gateway, route
 
 pytestmark = pytest.mark.slow
@@ -72,16 +72,16 @@ async def test_metrics_are_customised(mesh: Mesh) -> None:
 
 async def test_metrics_that_are_disabled_have_no_series(autojump_clock: object, nursery: trio.Nursery) -> None:
     snapshot = gateway(route(DirectResponse(200)))
-    rig = await Rig.start(nursery, snapshot)
-    await rig.get("/")
-    assert "istio_requests_total{" in rig.metrics()
+    harness = await Harness.start(nursery, snapshot)
+    await harness.get("/")
+    assert "istio_requests_total{" in harness.metrics()
     telemetry = told(overrides("{match: {metric: REQUEST_COUNT}, disabled: true}"))
-    rig.apply(attrs.evolve(snapshot, telemetry=telemetry))
+    harness.apply(attrs.evolve(snapshot, telemetry=telemetry))
     # What is there already is shown for as long as requests of before may last.
-    await trio.sleep(rig.engine.deps.limits.drain_timeout + 1)
-    await rig.get("/")
-    assert "istio_requests_total{" not in rig.metrics()
-    assert 'istio_request_bytes_count{reporter="source"' in rig.metrics()
+    await trio.sleep(harness.engine.deps.limits.drain_timeout + 1)
+    await harness.get("/")
+    assert "istio_requests_total{" not in harness.metrics()
+    assert 'istio_request_bytes_count{reporter="source"' in harness.metrics()
 
 
 async def test_the_metrics_of_the_how_to(mesh: Mesh) -> None:
@@ -106,11 +106,11 @@ async def logged(nursery: trio.Nursery, *texts: str, direction: Direction = Dire
     snapshot = gateway(*(route(DirectResponse(code), f"/{code}") for code in (200, 503)))
     listeners = tuple(attrs.evolve(each, direction=direction) for each in snapshot.listeners)
     telemetry = attrs.evolve(told(*texts), access_log=AccessLog(layout="%REQ(:PATH)%"))
-    rig = await Rig.start(nursery, attrs.evolve(snapshot, telemetry=telemetry, listeners=listeners))
+    harness = await Harness.start(nursery, attrs.evolve(snapshot, telemetry=telemetry, listeners=listeners))
     for target in ("/200", "/503"):
-        await rig.get(target, headers=[(b"user-agent", b"Amazon-Route53-Health-Check-Service")])
-    await rig.log_writer.flush()
-    return rig.sink.data.decode().splitlines()
+        await harness.get(target, headers=[(b"user-agent", b"Amazon-Route53-Health-Check-Service")])
+    await harness.log_writer.flush()
+    return harness.sink.data.decode().splitlines()
 
 
 def logging(name: str, text: str, selector: str = "", namespace: str = "default") -> str:

@@ -9,7 +9,7 @@ from meshd.protocol.snapshot.filters import Compression, ErrorPage, HeaderPolici
 from meshd.protocol.snapshot.matches import HeaderOperations, MatchKind, StringMatch
 from meshd.protocol.snapshot.route import DirectResponse, RouteMatch
 from tests.fakes import answer
-from tests.proxy.rig import Rig
+from tests.proxy.harness import Harness
 from tests.proxy.snapshots import cluster, forward, gateway, route
 from tests.proxy.test_overload import LIMITS, MIB, Machine
 
@@ -20,10 +20,10 @@ HTML = "text/html; charset=utf-8"
 SORRY = HeaderRule("HeaderPolicy default/errors", 0, error_page=ErrorPage(PAGE))
 
 
-async def started(nursery, *rules: HeaderRule, action: object = None) -> Rig:
+async def started(nursery, *rules: HeaderRule, action: object = None) -> Harness:
     policies = HeaderPolicies(rules or (SORRY,))
     routes = (route(action or forward("c")),)
-    return await Rig.start(
+    return await Harness.start(
         nursery, gateway(*routes, clusters=[cluster("c")], endpoints={"c": [A]}, filters=(policies,))
     )
 
@@ -31,25 +31,25 @@ async def started(nursery, *rules: HeaderRule, action: object = None) -> Rig:
 @pytest.mark.parametrize("http2", [False, True], ids=["h1", "h2"])
 async def test_only_browsers_get_the_page(nursery, autojump_clock, http2) -> None:
     secure = HeaderRule("HeaderPolicy default/errors", 1, response=HeaderOperations(set=(("x-frame-options", "DENY"),)))
-    rig = await started(nursery, SORRY, secure)
-    got = await rig.get(headers=BROWSER, http2=http2)
+    harness = await started(nursery, SORRY, secure)
+    got = await harness.get(headers=BROWSER, http2=http2)
     assert (got.status, got.body.decode(), got.header("content-type")) == (503, PAGE, HTML)
     for accept in ([], [(b"accept", b"*/*")], [(b"accept", b"application/json")]):
-        text = await rig.get(headers=accept, http2=http2)
+        text = await harness.get(headers=accept, http2=http2)
         assert (text.status, text.header("content-type")) == (503, "text/plain")
         assert text.body.startswith(b"upstream connect error")
         assert text.header("x-frame-options") == got.header("x-frame-options") == "DENY"
 
 
 async def test_only_errors_of_proxies_get_the_page(nursery, autojump_clock) -> None:
-    rig = await started(nursery)
+    harness = await started(nursery)
     kind = (b"content-type", b"text/plain")
-    backend = await rig.upstream(A, behaviour=answer(503, b"own", [kind]))
-    assert (await rig.get(headers=BROWSER)).body == b"own"
+    backend = await harness.upstream(A, behaviour=answer(503, b"own", [kind]))
+    assert (await harness.get(headers=BROWSER)).body == b"own"
     backend.default = answer(503, b"of its sidecar", [kind, (b"x-meshd-reason", b"UF; connection refused")])
-    assert (await rig.get(headers=BROWSER)).body.decode() == PAGE
+    assert (await harness.get(headers=BROWSER)).body.decode() == PAGE
     backend.default = answer(404, b"own", [kind])
-    assert (await rig.get(headers=BROWSER)).body == b"own"
+    assert (await harness.get(headers=BROWSER)).body == b"own"
 
 
 async def test_the_last_rule_for_a_status_applies(nursery, autojump_clock) -> None:
@@ -58,21 +58,21 @@ async def test_the_last_rule_for_a_status_applies(nursery, autojump_clock) -> No
         HeaderRule("HeaderPolicy a/b", 0, error_page=ErrorPage("all", (503, 504))),
         HeaderRule("HeaderPolicy a/b", 1, admin, error_page=ErrorPage("admin", (503,)), compression=Compression()),
     )
-    rig = await started(nursery, *rules)
-    assert (await rig.get("/admin", headers=BROWSER)).body == b"admin"
-    assert (await rig.get("/", headers=BROWSER)).body == b"all"
+    harness = await started(nursery, *rules)
+    assert (await harness.get("/admin", headers=BROWSER)).body == b"admin"
+    assert (await harness.get("/", headers=BROWSER)).body == b"all"
 
 
 async def test_maintenance(nursery, autojump_clock) -> None:
-    rig = await started(nursery, action=DirectResponse(503, "Back at 10:00"))
-    assert (await rig.get(headers=BROWSER)).body.decode() == PAGE
-    assert (await rig.get()).body == b"Back at 10:00"
+    harness = await started(nursery, action=DirectResponse(503, "Back at 10:00"))
+    assert (await harness.get(headers=BROWSER)).body.decode() == PAGE
+    assert (await harness.get()).body == b"Back at 10:00"
 
 
 async def test_a_fixed_response_keeps_its_own_page(nursery, autojump_clock) -> None:
     own = HeaderRule("HeaderPolicy a/b", 1, response=HeaderOperations(set=(("content-type", "text/html"),)))
-    rig = await started(nursery, SORRY, own, action=DirectResponse(503, "<p>Back at 10:00</p>"))
-    assert (await rig.get(headers=BROWSER)).body == b"<p>Back at 10:00</p>"
+    harness = await started(nursery, SORRY, own, action=DirectResponse(503, "<p>Back at 10:00</p>"))
+    assert (await harness.get(headers=BROWSER)).body == b"<p>Back at 10:00</p>"
 
 
 REFUSALS = HeaderRule("HeaderPolicy a/b", 0, error_page=ErrorPage("page", (400, 403, 408, 414, 431, 503)))
@@ -100,8 +100,8 @@ INVALID = {
 
 @pytest.mark.parametrize(("sent", "status", "page"), INVALID.values(), ids=INVALID.keys())
 async def test_requests_that_reach_no_filter(nursery, autojump_clock, sent, status, page) -> None:
-    rig = await started(nursery, REFUSALS, SHOP)
-    connection = await rig.network.connect(rig.address())
+    harness = await started(nursery, REFUSALS, SHOP)
+    connection = await harness.network.connect(harness.address())
     await connection.send(sent)
     head, _, body = (await connection.receive()).partition(b"\r\n\r\n")
     assert head.startswith(b"HTTP/1.1 %d " % status)
@@ -115,16 +115,16 @@ async def test_requests_that_reach_no_filter(nursery, autojump_clock, sent, stat
     ids=["long URL", "cookies", "many headers"],
 )
 async def test_invalid_heads_over_http2(nursery, autojump_clock, target, headers, status) -> None:
-    rig = await started(nursery, REFUSALS)
-    got = await rig.get(target, headers=[*BROWSER, *headers], http2=True)
+    harness = await started(nursery, REFUSALS)
+    got = await harness.get(target, headers=[*BROWSER, *headers], http2=True)
     assert (got.status, got.body, got.header("content-type")) == (status, b"page", HTML)
 
 
 async def test_overload(nursery, autojump_clock) -> None:
     machine = Machine(used=101 * MIB)
     snapshot = gateway(route(DirectResponse(200, "hi")), filters=(HeaderPolicies((SORRY,)),))
-    rig = await Rig.start(nursery, snapshot, limits=LIMITS, memory=machine.memory)
-    await rig.get()
+    harness = await Harness.start(nursery, snapshot, limits=LIMITS, memory=machine.memory)
+    await harness.get()
     await trio.sleep(1.01)
-    got = await rig.get(headers=BROWSER)
+    got = await harness.get(headers=BROWSER)
     assert (got.status, got.body.decode()) == (503, PAGE)

@@ -10,7 +10,7 @@ from meshd.errors import ProtocolError
 from meshd.policy.grpc_web import from_text
 from meshd.protocol.snapshot.filters import GrpcWeb
 from tests.fakes import answer
-from tests.proxy.rig import Rig
+from tests.proxy.harness import Harness
 from tests.proxy.snapshots import cluster, forward, gateway, route
 
 A = "10.0.0.1:9080"
@@ -25,64 +25,66 @@ OK = answer(
 )
 
 
-async def started(nursery, *, http2: bool = True) -> Rig:
+async def started(nursery, *, http2: bool = True) -> Harness:
     snapshot = gateway(
         route(forward("c")),
         clusters=[cluster("c", http2=http2)],
         endpoints={"c": [A]},
         filters=(GrpcWeb(most_text=1000),),
     )
-    return await Rig.start(nursery, snapshot)
+    return await Harness.start(nursery, snapshot)
 
 
-async def call(rig: Rig, kind: str, body: bytes, **more: object):
-    return await rig.client.post(rig.address(), "/s/m", body, headers=[(b"content-type", kind.encode())], **more)
+async def call(harness: Harness, kind: str, body: bytes, **more: object):
+    return await harness.client.post(
+        harness.address(), "/s/m", body, headers=[(b"content-type", kind.encode())], **more
+    )
 
 
 @pytest.mark.parametrize("down", [False, True], ids=["from-h1", "from-h2"])
 async def test_binary(nursery, autojump_clock, down) -> None:
-    rig = await started(nursery)
-    backend = await rig.upstream(A, behaviour=OK)
-    got = await call(rig, "application/grpc-web+proto", CALL, http2=down)
+    harness = await started(nursery)
+    backend = await harness.upstream(A, behaviour=OK)
+    got = await call(harness, "application/grpc-web+proto", CALL, http2=down)
     assert (got.status, got.header("content-type"), got.body) == (200, "application/grpc-web+proto", WHOLE)
     seen = backend.requests[0]
     assert (seen.body, seen.headers.get(b"te")) == (CALL, b"trailers")
     assert seen.headers.get(b"content-type") == b"application/grpc+proto"
-    assert 'grpc_response_status="0"' in rig.metrics()
+    assert 'grpc_response_status="0"' in harness.metrics()
 
 
 @pytest.mark.parametrize("sent", [base64.b64encode(CALL), base64.b64encode(CALL[:4]) + base64.b64encode(CALL[4:])])
 async def test_text(nursery, autojump_clock, sent) -> None:
-    rig = await started(nursery)
-    backend = await rig.upstream(A, behaviour=OK)
-    got = await call(rig, "application/grpc-web-text", sent)
+    harness = await started(nursery)
+    backend = await harness.upstream(A, behaviour=OK)
+    got = await call(harness, "application/grpc-web-text", sent)
     assert got.header("content-type") == "application/grpc-web-text+proto"
     assert from_text(got.body) == WHOLE
     assert backend.requests[0].body == CALL
-    assert (await call(rig, "application/grpc-web-text", b"a,b")).status == 400
-    assert (await call(rig, "application/grpc-web-text", b"A" * 1001)).status == 413
+    assert (await call(harness, "application/grpc-web-text", b"a,b")).status == 400
+    assert (await call(harness, "application/grpc-web-text", b"A" * 1001)).status == 413
 
 
 async def test_an_answer_without_a_body_has_its_status_in_its_head(nursery, autojump_clock) -> None:
-    rig = await started(nursery)
+    harness = await started(nursery)
     status = [(b"content-type", b"application/grpc"), (b"grpc-status", b"5")]
-    await rig.upstream(A, behaviour=answer(200, b"", status))
-    got = await call(rig, "application/grpc-web", CALL)
+    await harness.upstream(A, behaviour=answer(200, b"", status))
+    got = await call(harness, "application/grpc-web", CALL)
     assert (got.header("content-type"), got.header("grpc-status"), got.body) == ("application/grpc-web", "5", b"")
 
 
 async def test_what_the_proxy_answers_itself_is_a_grpc_status_too(nursery, autojump_clock) -> None:
-    rig = await started(nursery)
-    got = await call(rig, "application/grpc-web", CALL)
+    harness = await started(nursery)
+    got = await call(harness, "application/grpc-web", CALL)
     assert (got.status, got.header("content-type"), got.header("grpc-status")) == (200, "application/grpc-web", "14")
 
 
 async def test_other_requests_and_answers_pass(nursery, autojump_clock) -> None:
-    rig = await started(nursery)
-    backend = await rig.upstream(A, behaviour=answer(404, b"no", [(b"content-type", b"text/plain")]))
-    assert (await call(rig, "text/plain", b"a,b")).body == b"no"
-    assert (await call(rig, "application/grpc-web", CALL)).body == b"no"
-    assert (await call(rig, "application/grpc", CALL)).body == b"no"
+    harness = await started(nursery)
+    backend = await harness.upstream(A, behaviour=answer(404, b"no", [(b"content-type", b"text/plain")]))
+    assert (await call(harness, "text/plain", b"a,b")).body == b"no"
+    assert (await call(harness, "application/grpc-web", CALL)).body == b"no"
+    assert (await call(harness, "application/grpc", CALL)).body == b"no"
     assert [each.headers.get(b"content-type") for each in backend.requests] == [
         b"text/plain",
         b"application/grpc",

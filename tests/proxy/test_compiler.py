@@ -12,7 +12,7 @@ from meshd.net.address import Address
 from meshd.policy import chain
 from meshd.protocol.snapshot.filters import HeaderEdit
 from meshd.protocol.snapshot.root import Snapshot
-from tests.proxy.rig import Rig
+from tests.proxy.harness import Harness
 from tests.proxy.snapshots import forward, gateway, route
 
 A = "10.0.0.1:9080"
@@ -52,49 +52,49 @@ def of_route(version: str, *more: str) -> Snapshot:
     return gateway(*routes, route(forward("a"), filters=(HeaderEdit(),)), version=version, **BACKEND)
 
 
-async def asked(rig: Rig) -> str | None:
-    return (await rig.get()).header("x-asked")
+async def asked(harness: Harness) -> str | None:
+    return (await harness.get()).header("x-asked")
 
 
 async def test_a_snapshot_that_is_discarded_or_refused_leaves_nothing(nursery, autojump_clock, let_go):
-    rig = await Rig.start(nursery, gateway(route(forward("a")), **BACKEND))
-    rig.engine.discard(rig.engine.prepare(of_chain("2")))
+    harness = await Harness.start(nursery, gateway(route(forward("a")), **BACKEND))
+    harness.engine.discard(harness.engine.prepare(of_chain("2")))
     assert let_go == ["0 requests"]
-    rig.network.listen(Address("", 81))
+    harness.network.listen(Address("", 81))
     with pytest.raises(ConfigError, match="cannot listen"):
-        rig.engine.prepare(of_chain("3", port=81))
+        harness.engine.prepare(of_chain("3", port=81))
     assert let_go == ["0 requests"] * 2
     broken = of_chain("4")
     with pytest.raises(ConfigError, match="two listeners"):
-        rig.engine.prepare(attrs.evolve(broken, listeners=broken.listeners * 2))
+        harness.engine.prepare(attrs.evolve(broken, listeners=broken.listeners * 2))
     assert let_go == ["0 requests"] * 3
 
 
 async def test_what_a_refused_snapshot_shares_with_the_present_one_stays(nursery, autojump_clock, let_go):
-    rig = await Rig.start(nursery, of_chain("1"))
-    await rig.upstream(A)
-    assert await asked(rig) == "1"
-    rig.engine.discard(rig.engine.prepare(of_chain("2")))
-    assert await asked(rig) == "2"
+    harness = await Harness.start(nursery, of_chain("1"))
+    await harness.upstream(A)
+    assert await asked(harness) == "1"
+    harness.engine.discard(harness.engine.prepare(of_chain("2")))
+    assert await asked(harness) == "2"
     assert let_go == []
 
 
 @pytest.mark.parametrize("later", [("b",), ()], ids=["compiled anew", "taken over"])
 async def test_a_routes_filter_remembers_too(nursery, autojump_clock, let_go, later):
-    rig = await Rig.start(nursery, of_route("1"))
-    await rig.upstream(A)
-    assert await asked(rig) == "1"
-    rig.apply(of_route("2", *later))
+    harness = await Harness.start(nursery, of_route("1"))
+    await harness.upstream(A)
+    assert await asked(harness) == "1"
+    harness.apply(of_route("2", *later))
     await trio.sleep(DRAINED)
-    assert (await asked(rig), let_go) == ("2", [])
-    rig.apply(gateway(route(forward("a")), version="3", **BACKEND))
-    assert (await asked(rig), let_go) == (None, [])
+    assert (await asked(harness), let_go) == ("2", [])
+    harness.apply(gateway(route(forward("a")), version="3", **BACKEND))
+    assert (await asked(harness), let_go) == (None, [])
     await trio.sleep(DRAINED)
     assert let_go == ["2 requests"]
 
 
 async def test_everything_is_let_go_with_the_engine(nursery, autojump_clock, let_go):
-    rig = await Rig.start(nursery, of_chain("1"))
-    await rig.engine.drain(0)
+    harness = await Harness.start(nursery, of_chain("1"))
+    await harness.engine.drain(0)
     await trio.testing.wait_all_tasks_blocked()
     assert let_go == ["0 requests"]

@@ -8,7 +8,7 @@ import pytest
 
 from meshd.proxy.config import DateLine, http_date
 from tests.fakes import answer
-from tests.proxy.rig import EPOCH, Rig
+from tests.proxy.harness import EPOCH, Harness
 from tests.proxy.snapshots import cluster, forward, gateway, route
 
 A = "10.0.0.1:9080"
@@ -34,17 +34,17 @@ SNAPSHOT = gateway(route(forward("c")), clusters=[cluster("c")], endpoints={"c":
 
 
 async def test_responses_without_one_get_one(nursery, autojump_clock):
-    rig = await Rig.start(nursery, SNAPSHOT)
-    refused = await rig.get()
+    harness = await Harness.start(nursery, SNAPSHOT)
+    refused = await harness.get()
     assert refused.status == 503
     assert parsedate_to_datetime(refused.headers.get(b"date").decode()).timestamp() == pytest.approx(EPOCH, abs=5)
-    await rig.upstream(A)
-    forwarded = await rig.get()
+    await harness.upstream(A)
+    forwarded = await harness.get()
     assert forwarded.status == 200
     assert len(forwarded.headers.get_all(b"date")) == 1
 
 
 async def test_the_backend_s_own_is_kept(nursery, autojump_clock):
-    rig = await Rig.start(nursery, SNAPSHOT)
-    await rig.upstream(A, behaviour=answer(200, headers=[(b"Date", b"Sun, 06 Nov 1994 08:49:37 GMT")]))
-    assert (await rig.get()).headers.get_all(b"date") == [b"Sun, 06 Nov 1994 08:49:37 GMT"]
+    harness = await Harness.start(nursery, SNAPSHOT)
+    await harness.upstream(A, behaviour=answer(200, headers=[(b"Date", b"Sun, 06 Nov 1994 08:49:37 GMT")]))
+    assert (await harness.get()).headers.get_all(b"date") == [b"Sun, 06 Nov 1994 08:49:37 GMT"]

@@ -19,7 +19,7 @@ from meshd.protocol.snapshot.route import DirectResponse, RouteMatch, RouteTable
 from meshd.proxy.addresses import Binding, Bindings
 from meshd.proxy.limits import ProxyLimits
 from tests.fakes import FakeClient, answer, hang, pieces, read_answer
-from tests.proxy.rig import Rig
+from tests.proxy.harness import Harness
 from tests.proxy.snapshots import MUTUAL, assemble, cluster, endpoint, forward, gateway, route, table
 
 A, B = "10.0.0.1:9080", "10.0.0.2:9080"
@@ -30,82 +30,82 @@ def to(*addresses: str, version: str = "1", **more: object):
 
 
 async def test_not_ready_says_why(nursery, autojump_clock):
-    rig = Rig(nursery, MemoryNetwork())
-    assert (bool(rig.engine.ready), rig.engine.ready.reason) == (False, "no configuration yet")
-    rig.apply(to(A))
-    assert rig.engine.ready.reason == "the proxy is still starting"
-    await nursery.start(rig.engine.run)
-    assert rig.engine.ready
+    harness = Harness(nursery, MemoryNetwork())
+    assert (bool(harness.engine.ready), harness.engine.ready.reason) == (False, "no configuration yet")
+    harness.apply(to(A))
+    assert harness.engine.ready.reason == "the proxy is still starting"
+    await nursery.start(harness.engine.run)
+    assert harness.engine.ready
 
 
 async def test_a_listener_for_the_mesh_needs_a_certificate(nursery, autojump_clock):
-    rig = await Rig.start(nursery, to(A, tls=MUTUAL))
-    assert rig.engine.ready.reason == "no TLS here"
+    harness = await Harness.start(nursery, to(A, tls=MUTUAL))
+    assert harness.engine.ready.reason == "no TLS here"
 
 
 async def test_a_connection_lives_through_a_change_and_its_next_request_by_the_new_one(nursery, autojump_clock):
-    rig = await Rig.start(nursery, gateway(route(DirectResponse(200, "one"))))
-    client = await rig.client.connection(rig.address())
+    harness = await Harness.start(nursery, gateway(route(DirectResponse(200, "one"))))
+    client = await harness.client.connection(harness.address())
     for version, expected in (("1", b"one"), ("2", b"two"), ("3", b"three")):
-        rig.apply(gateway(route(DirectResponse(200, expected.decode())), version=version))
+        harness.apply(gateway(route(DirectResponse(200, expected.decode())), version=version))
         stream = client.open()
         await stream.send_head(RequestHead(b"GET", b"/", b"x"), end=True)
         assert (await read_answer(stream)).body == expected
         stream.finish()
         assert client.is_available()
-    assert rig.engine.statistics().version == "3"
+    assert harness.engine.statistics().version == "3"
 
 
 async def test_new_trust_in_hops_holds_for_the_next_request_of_a_connection(nursery, autojump_clock):
-    rig = await Rig.start(nursery, to(A))
-    backend = await rig.upstream(A)
+    harness = await Harness.start(nursery, to(A))
+    backend = await harness.upstream(A)
     forwarded = [(b"x-forwarded-for", b"198.51.100.7")]
-    await rig.get(headers=forwarded)
-    rig.apply(to(A, version="2", http={"trusted_hops": 1}))
-    await rig.get(headers=forwarded)
+    await harness.get(headers=forwarded)
+    harness.apply(to(A, version="2", http={"trusted_hops": 1}))
+    await harness.get(headers=forwarded)
     assert [r.headers.get(b"x-envoy-external-address") for r in backend.requests] == [b"127.0.0.1", b"198.51.100.7"]
-    assert rig.engine.open_connections() == 1
+    assert harness.engine.open_connections() == 1
 
 
 async def test_a_request_ends_with_the_configuration_it_began_with(nursery, autojump_clock):
-    rig = await Rig.start(nursery, to(A))
-    await rig.upstream(A, "old", answer(200, b"old", delay=10.0))
-    await rig.upstream(B, "new")
+    harness = await Harness.start(nursery, to(A))
+    await harness.upstream(A, "old", answer(200, b"old", delay=10.0))
+    await harness.upstream(B, "new")
     got: list[bytes] = []
 
     async def ask() -> None:
-        got.append((await rig.get()).body)
+        got.append((await harness.get()).body)
 
     async with trio.open_nursery() as asking:
         asking.start_soon(ask)
         await trio.sleep(5)
-        rig.apply(to(B, version="2"))
-        assert (await rig.get()).body == b"new"
+        harness.apply(to(B, version="2"))
+        assert (await harness.get()).body == b"new"
         assert got == []
     assert got == [b"old"]
     await trio.testing.wait_all_tasks_blocked()
-    assert rig.engine.upstreams["c"].leaving == set()
-    assert rig.engine.upstreams["c"].usage.connections == 1
+    assert harness.engine.upstreams["c"].leaving == set()
+    assert harness.engine.upstreams["c"].usage.connections == 1
 
 
 async def test_a_cluster_and_a_listener_removed_under_a_request(nursery, autojump_clock):
-    rig = await Rig.start(nursery, to(A))
-    backend = await rig.upstream(A, behaviour=pieces([b"x"] * 10, gap=1.0))
+    harness = await Harness.start(nursery, to(A))
+    backend = await harness.upstream(A, behaviour=pieces([b"x"] * 10, gap=1.0))
     got: list[bytes] = []
 
     async def ask() -> None:
-        got.append((await rig.get()).body)
+        got.append((await harness.get()).body)
 
     async with trio.open_nursery() as asking:
         asking.start_soon(ask)
         await trio.sleep(5)
-        address = rig.address()
-        rig.apply(assemble((), (), (), None, version="2"))
+        address = harness.address()
+        harness.apply(assemble((), (), (), None, version="2"))
         with pytest.raises(ConnectionLost):
-            await rig.network.connect(address)
+            await harness.network.connect(address)
     assert got == [b"x" * 10]
     await trio.testing.wait_all_tasks_blocked()
-    assert (backend.open, rig.engine.open_connections()) == (0, 0)
+    assert (backend.open, harness.engine.open_connections()) == (0, 0)
 
 
 @pytest.mark.slow
@@ -121,15 +121,15 @@ async def test_200_changes_under_load_lose_nothing(nursery, autojump_clock):
             version="d",
         ),
     ]
-    rig = await Rig.start(nursery, snapshots[0])
-    await rig.upstream(A, "a", answer(200, b"ok", delay=0.05))
-    await rig.upstream(B, "b", answer(200, b"ok", delay=0.02))
+    harness = await Harness.start(nursery, snapshots[0])
+    await harness.upstream(A, "a", answer(200, b"ok", delay=0.05))
+    await harness.upstream(B, "b", answer(200, b"ok", delay=0.02))
     statuses: list[int] = []
     stop = False
 
     async def load() -> None:
         while not stop:
-            got = await rig.get()
+            got = await harness.get()
             statuses.append(got.status)
             assert got.body == b"ok"
 
@@ -138,41 +138,41 @@ async def test_200_changes_under_load_lose_nothing(nursery, autojump_clock):
             loading.start_soon(load)
         for turn in range(200):
             await trio.sleep(0.013)
-            rig.apply(snapshots[turn % len(snapshots)])
+            harness.apply(snapshots[turn % len(snapshots)])
         stop = True
     assert len(statuses) > 300
     assert set(statuses) == {200}
     await trio.testing.wait_all_tasks_blocked()
-    assert rig.engine.statistics().requests_active == 0
+    assert harness.engine.statistics().requests_active == 0
 
 
 async def test_unchanged_hosts_keep_their_connections(nursery, autojump_clock):
-    rig = await Rig.start(nursery, to(A))
-    backend = await rig.upstream(A)
-    await rig.get()
-    host = next(iter(rig.engine.upstreams["c"].hosts.values()))
-    rig.apply(to(A, B, version="2"))
-    rig.apply(to(A, version="3"))
-    await rig.get()
+    harness = await Harness.start(nursery, to(A))
+    backend = await harness.upstream(A)
+    await harness.get()
+    host = next(iter(harness.engine.upstreams["c"].hosts.values()))
+    harness.apply(to(A, B, version="2"))
+    harness.apply(to(A, version="3"))
+    await harness.get()
     assert backend.connections == 1
-    assert next(iter(rig.engine.upstreams["c"].hosts.values())) is host
+    assert next(iter(harness.engine.upstreams["c"].hosts.values())) is host
     assert host.outcomes.requests == 2
 
 
 async def test_a_cluster_that_speaks_otherwise_gets_new_connections(nursery, autojump_clock):
-    rig = await Rig.start(nursery, to(A))
-    backend = await rig.upstream(A)
-    await rig.get()
-    rig.apply(gateway(route(forward("c")), clusters=[cluster("c", http2=True)], endpoints={"c": [A]}, version="2"))
-    await rig.get()
+    harness = await Harness.start(nursery, to(A))
+    backend = await harness.upstream(A)
+    await harness.get()
+    harness.apply(gateway(route(forward("c")), clusters=[cluster("c", http2=True)], endpoints={"c": [A]}, version="2"))
+    await harness.get()
     await trio.testing.wait_all_tasks_blocked()
     assert [r.version for r in backend.requests] == ["HTTP/1.1", "HTTP/2"]
     assert backend.open == 1
 
 
 async def test_a_bad_snapshot_changes_nothing(nursery, autojump_clock):
-    rig = await Rig.start(nursery, gateway(route(DirectResponse(200, "good"))))
-    listeners = rig.engine.config.snapshot.listeners
+    harness = await Harness.start(nursery, gateway(route(DirectResponse(200, "good"))))
+    listeners = harness.engine.config.snapshot.listeners
     twice = assemble(listeners + listeners, (table(name="http.80"),), (), None)
     neither = assemble((Listener("x", 81, Direction.GATEWAY, (FilterChain("c"),)),), (), (), None)
     no_table = assemble(
@@ -181,19 +181,19 @@ async def test_a_bad_snapshot_changes_nothing(nursery, autojump_clock):
     clusters = assemble((), (), ["c", "c"], None)
     for bad, word in ((twice, "two"), (neither, "either HTTP or TCP"), (no_table, "none"), (clusters, "two clusters")):
         with pytest.raises(ConfigError) as caught:
-            rig.engine.prepare(bad)
+            harness.engine.prepare(bad)
         assert word in str(caught.value)
-    assert (await rig.get()).body == b"good"
-    assert len(rig.engine.addresses) == 1
+    assert (await harness.get()).body == b"good"
+    assert len(harness.engine.addresses) == 1
 
 
 async def test_a_taken_port_is_an_error_that_says_so(nursery, autojump_clock):
     network = MemoryNetwork()
     network.listen(Address("", 8080))
     bindings = Bindings(ports=((80, Binding(Address("", 8080))),))
-    rig = await Rig.start(nursery, network=network, bindings=bindings)
+    harness = await Harness.start(nursery, network=network, bindings=bindings)
     with pytest.raises(ConfigError) as caught:
-        rig.engine.prepare(to(A))
+        harness.engine.prepare(to(A))
     assert ":8080" in str(caught.value)
     assert "already in use" in str(caught.value)
 
@@ -201,18 +201,18 @@ async def test_a_taken_port_is_an_error_that_says_so(nursery, autojump_clock):
 async def test_a_default_port_that_is_taken_moves_on(nursery, autojump_clock):
     network = MemoryNetwork()
     network.listen(Address("", 80))
-    rig = await Rig.start(nursery, to(A), network=network, bindings=Bindings(movable=True))
-    assert rig.engine.addresses["0.0.0.0_80"].port == 81
-    rig.apply(to(A, version="2"))
-    assert rig.engine.addresses["0.0.0.0_80"].port == 81
+    harness = await Harness.start(nursery, to(A), network=network, bindings=Bindings(movable=True))
+    assert harness.engine.addresses["0.0.0.0_80"].port == 81
+    harness.apply(to(A, version="2"))
+    assert harness.engine.addresses["0.0.0.0_80"].port == 81
 
 
 async def test_two_listeners_cannot_have_one_address(nursery, autojump_clock):
     chain = FilterChain("c", http=HttpManager(route_table="t"))
     listeners = [Listener(name, 80, Direction.GATEWAY, (chain,)) for name in ("a", "b")]
-    rig = await Rig.start(nursery)
+    harness = await Harness.start(nursery)
     with pytest.raises(ConfigError, match="listener a uses"):
-        rig.engine.prepare(assemble(listeners, (table(name="t"),), (), None))
+        harness.engine.prepare(assemble(listeners, (table(name="t"),), (), None))
 
 
 async def test_one_address_of_a_port_and_all_others(nursery, autojump_clock):
@@ -227,35 +227,35 @@ async def test_one_address_of_a_port_and_all_others(nursery, autojump_clock):
         return assemble(listeners, tables, (), None, version=str(hosts))
 
     async def answers() -> list[bytes]:
-        return [(await rig.client.get(Address(host, 80))).body for host in ("10.0.0.1", "10.0.0.2")]
+        return [(await harness.client.get(Address(host, 80))).body for host in ("10.0.0.1", "10.0.0.2")]
 
-    rig = await Rig.start(nursery, bound(""))
+    harness = await Harness.start(nursery, bound(""))
     assert await answers() == [b"any", b"any"]
-    rig.client = FakeClient(rig.network)
-    rig.apply(bound("", "10.0.0.1"))
+    harness.client = FakeClient(harness.network)
+    harness.apply(bound("", "10.0.0.1"))
     assert await answers() == [b"10.0.0.1", b"any"]
-    rig.client = FakeClient(rig.network)
-    rig.apply(bound("10.0.0.1"))
-    rig.apply(bound("10.0.0.1", ""))
+    harness.client = FakeClient(harness.network)
+    harness.apply(bound("10.0.0.1"))
+    harness.apply(bound("10.0.0.1", ""))
     assert await answers() == [b"10.0.0.1", b"any"]
 
 
 async def test_a_prepared_snapshot_that_is_discarded_leaves_no_socket(nursery, autojump_clock):
-    rig = await Rig.start(nursery)
-    rig.engine.discard(rig.engine.prepare(to(A)))
+    harness = await Harness.start(nursery)
+    harness.engine.discard(harness.engine.prepare(to(A)))
     with pytest.raises(ConnectionLost):
-        await rig.network.connect(Address("127.0.0.1", 80))
-    rig.apply(to(A))
-    await rig.network.connect(Address("127.0.0.1", 80))
+        await harness.network.connect(Address("127.0.0.1", 80))
+    harness.apply(to(A))
+    await harness.network.connect(Address("127.0.0.1", 80))
 
 
 async def test_a_renamed_listener_keeps_its_socket(nursery, autojump_clock):
-    rig = await Rig.start(nursery, gateway(route(DirectResponse(200, "one"))))
-    renamed = rig.engine.config.snapshot
+    harness = await Harness.start(nursery, gateway(route(DirectResponse(200, "one"))))
+    renamed = harness.engine.config.snapshot
     listener = renamed.listeners[0]
     chain = FilterChain("other", http=listener.chains[0].http)
-    await rig.get()
-    rig.apply(
+    await harness.get()
+    harness.apply(
         assemble(
             (Listener("renamed", 80, Direction.GATEWAY, (chain,)),),
             (table(route(DirectResponse(200, "two"))),),
@@ -263,20 +263,20 @@ async def test_a_renamed_listener_keeps_its_socket(nursery, autojump_clock):
             None,
         )
     )
-    assert list(rig.engine.addresses) == ["renamed"]
-    got = await rig.client.get(rig.address("renamed"))
+    assert list(harness.engine.addresses) == ["renamed"]
+    got = await harness.client.get(harness.address("renamed"))
     assert got.body in (b"one", b"two")
-    got = await rig.client.get(rig.address("renamed"))
+    got = await harness.client.get(harness.address("renamed"))
     assert got.body == b"two", "a connection whose chain is gone serves one request more, and closes"
 
 
 async def test_a_connection_whose_chain_is_gone_is_served_once_more_as_before(nursery, autojump_clock):
-    rig = await Rig.start(nursery, to(A))
-    await rig.upstream(A, "as before")
-    client = await rig.client.connection(rig.address())
+    harness = await Harness.start(nursery, to(A))
+    await harness.upstream(A, "as before")
+    client = await harness.client.connection(harness.address())
     await trio.testing.wait_all_tasks_blocked()
     chain = FilterChain("other", http=HttpManager(route_table="t"))
-    rig.apply(
+    harness.apply(
         assemble((Listener("0.0.0.0_80", 80, Direction.GATEWAY, (chain,)),), (table(name="t"),), (), None, version="2")
     )
     stream = client.open()
@@ -284,53 +284,53 @@ async def test_a_connection_whose_chain_is_gone_is_served_once_more_as_before(nu
     assert (await read_answer(stream)).body == b"as before"
     stream.finish()
     assert client.is_closed()
-    assert (await rig.get()).status == 404
+    assert (await harness.get()).status == 404
 
 
 # Drain.
 
 
 async def test_a_drain_lets_requests_end_and_then_the_engine_ends(nursery, autojump_clock):
-    rig = Rig(nursery, MemoryNetwork())
-    nursery.start_soon(rig.timers.run)
+    harness = Harness(nursery, MemoryNetwork())
+    nursery.start_soon(harness.timers.run)
     ended = trio.Event()
 
     async def run(task_status=trio.TASK_STATUS_IGNORED):
-        await rig.engine.run(task_status)
+        await harness.engine.run(task_status)
         ended.set()
 
     await nursery.start(run)
-    rig.apply(to(A))
-    await rig.upstream(A, behaviour=answer(200, b"done", delay=10.0))
+    harness.apply(to(A))
+    await harness.upstream(A, behaviour=answer(200, b"done", delay=10.0))
     got = []
 
     async def ask() -> None:
-        got.append(await rig.get())
+        got.append(await harness.get())
 
-    await rig.client.connection(rig.address())
+    await harness.client.connection(harness.address())
     async with trio.open_nursery() as asking:
         asking.start_soon(ask)
         await trio.sleep(1)
-        asking.start_soon(rig.engine.drain)
+        asking.start_soon(harness.engine.drain)
         await trio.sleep(0.1)
-        assert rig.engine.ready.reason == "draining"
+        assert harness.engine.ready.reason == "draining"
         with pytest.raises(ConnectionLost):
-            await rig.network.connect(rig.address())
+            await harness.network.connect(harness.address())
     assert (got[0].status, got[0].body) == (200, b"done")
     await ended.wait()
-    assert rig.engine.open_connections() == 0
-    assert "istio_requests_total{" in rig.metrics(), "what it has counted is asked for even now"
+    assert harness.engine.open_connections() == 0
+    assert "istio_requests_total{" in harness.metrics(), "what it has counted is asked for even now"
 
 
 @pytest.mark.parametrize("down", [False, True], ids=["from-h1", "from-h2"])
 async def test_a_drain_cuts_what_does_not_end(nursery, autojump_clock, down):
-    rig = await Rig.start(nursery, to(A), limits=ProxyLimits(drain_timeout=5.0))
-    await rig.upstream(A, behaviour=hang())
+    harness = await Harness.start(nursery, to(A), limits=ProxyLimits(drain_timeout=5.0))
+    await harness.upstream(A, behaviour=hang())
     failures = []
 
     async def ask() -> None:
         try:
-            await rig.get(http2=down)
+            await harness.get(http2=down)
         except MeshdError as error:
             failures.append((trio.current_time(), error))
 
@@ -338,37 +338,37 @@ async def test_a_drain_cuts_what_does_not_end(nursery, autojump_clock, down):
     async with trio.open_nursery() as asking:
         asking.start_soon(ask)
         await trio.sleep(1)
-        await rig.engine.drain()
+        await harness.engine.drain()
     assert len(failures) == 1
     assert failures[0][0] - start == 6.0
 
 
 async def test_a_drain_with_grace_is_unready_before_it_refuses(nursery, autojump_clock):
-    rig = await Rig.start(nursery, to(A), limits=ProxyLimits(drain_grace=3.0))
-    await rig.upstream(A)
+    harness = await Harness.start(nursery, to(A), limits=ProxyLimits(drain_grace=3.0))
+    await harness.upstream(A)
     async with trio.open_nursery() as draining:
-        draining.start_soon(rig.engine.drain)
+        draining.start_soon(harness.engine.drain)
         await trio.sleep(1)
-        assert not rig.engine.ready
-        assert (await rig.get()).status == 200
+        assert not harness.engine.ready
+        assert (await harness.get()).status == 200
         await trio.sleep(3)
         with pytest.raises(ConnectionLost):
-            await rig.network.connect(Address("127.0.0.1", 80))
+            await harness.network.connect(Address("127.0.0.1", 80))
 
 
 async def test_handing_over_hurries_nobody(nursery, autojump_clock):
     """Another process accepts: who asks again is told to connect anew, who does not is let go in the end."""
-    rig = await Rig.start(nursery, to(A), limits=ProxyLimits(drain_timeout=5.0))
-    await rig.upstream(A)
-    asking, silent = [await rig.client.connection(rig.address()) for _ in range(2)]
+    harness = await Harness.start(nursery, to(A), limits=ProxyLimits(drain_timeout=5.0))
+    await harness.upstream(A)
+    asking, silent = [await harness.client.connection(harness.address()) for _ in range(2)]
     await trio.sleep(1)
-    assert rig.engine.open_connections() == 2
+    assert harness.engine.open_connections() == 2
     start = trio.current_time()
     async with trio.open_nursery() as leaving:
-        leaving.start_soon(rig.engine.hand_over)
+        leaving.start_soon(harness.engine.hand_over)
         await trio.sleep(1)
         with pytest.raises(ConnectionLost):
-            await rig.network.connect(rig.address())
+            await harness.network.connect(harness.address())
         stream = asking.open()
         await stream.send_head(RequestHead(b"GET", b"/", b"example.com", length=0), end=True)
         assert (await read_answer(stream)).status == 200
@@ -376,7 +376,7 @@ async def test_handing_over_hurries_nobody(nursery, autojump_clock):
         assert asking.is_closed()
         assert not silent.is_closed()
     assert trio.current_time() - start == 5.0
-    assert rig.engine.open_connections() == 0
+    assert harness.engine.open_connections() == 0
 
 
 # What a change costs.
@@ -384,10 +384,10 @@ async def test_handing_over_hurries_nobody(nursery, autojump_clock):
 
 @pytest.mark.slow
 async def test_a_connection_does_not_hold_the_configurations_that_it_outlives(nursery, autojump_clock):
-    rig = await Rig.start(nursery, gateway(route(DirectResponse(200, "hi"))))
-    client = await rig.client.connection(rig.address())
-    before = weakref.ref(rig.engine.config)
-    rig.apply(gateway(route(DirectResponse(200, "hi")), version="2"))
+    harness = await Harness.start(nursery, gateway(route(DirectResponse(200, "hi"))))
+    client = await harness.client.connection(harness.address())
+    before = weakref.ref(harness.engine.config)
+    harness.apply(gateway(route(DirectResponse(200, "hi")), version="2"))
     stream = client.open()
     await stream.send_head(RequestHead(b"GET", b"/", b"x"), end=True)
     await read_answer(stream)
@@ -406,10 +406,10 @@ async def test_what_is_equal_is_taken_over_as_it_is(nursery, autojump_clock):
         one = gateway(endpoints={"c": [A]}, version=version)
         return assemble(one.listeners, (RouteTable("http.80", hosts),), (), {"c": [A]}, version=version)
 
-    rig = await Rig.start(nursery, snapshot("one", "1"))
-    before = {entry.virtual_host: entry for entry in rig.engine.config.router.entries()}
-    rig.apply(snapshot("two", "2"))
-    after = {entry.virtual_host: entry for entry in rig.engine.config.router.entries()}
+    harness = await Harness.start(nursery, snapshot("one", "1"))
+    before = {entry.virtual_host: entry for entry in harness.engine.config.router.entries()}
+    harness.apply(snapshot("two", "2"))
+    after = {entry.virtual_host: entry for entry in harness.engine.config.router.entries()}
     assert after["a"] is before["a"]
     assert after["b"] is not before["b"]
-    assert (await rig.get(host="b.example")).body == b"two"
+    assert (await harness.get(host="b.example")).body == b"two"

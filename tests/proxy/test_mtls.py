@@ -30,7 +30,7 @@ from meshd.proxy.tls.handshakes import TlsKeys
 from meshd.proxy.tls.provider import MeshTls
 from tests.certs.pki import RATINGS, REVIEWS, make_ca
 from tests.fakes import answer
-from tests.proxy.rig import EPOCH, Rig
+from tests.proxy.harness import EPOCH, Harness
 from tests.proxy.snapshots import cluster, endpoint, forward, gateway, inbound, outbound, route, tcp
 
 APP = "127.0.0.1:9080"
@@ -100,10 +100,10 @@ class Mesh:
             permissive=permissive,
             filters=filters,
         )
-        self.client_side = await Rig.start(
+        self.client_side = await Harness.start(
             nursery, out, network=self.network.machine("10.0.0.1"), tls=tls_side(self.reviews)
         )
-        self.server_side = await Rig.start(
+        self.server_side = await Harness.start(
             nursery,
             into,
             network=self.network.machine("10.0.0.2"),
@@ -334,9 +334,9 @@ def web_context(client: Identity | None = None):
 async def test_a_gateway_terminates_tls(nursery, autojump_clock):
     tls = DownstreamTls("kubernetes://web", validation="", require_client_certificate=False)
     side = tls_side(Holder(None), {"kubernetes://web": web_identity("shop.example")})
-    rig = await Rig.start(nursery, gateway(route(DirectResponse(200, "safe")), tls=tls), tls=side)
-    assert rig.engine.ready
-    got = await rig.get(context=web_context(), server_name="shop.example")
+    harness = await Harness.start(nursery, gateway(route(DirectResponse(200, "safe")), tls=tls), tls=side)
+    assert harness.engine.ready
+    got = await harness.get(context=web_context(), server_name="shop.example")
     assert (got.status, got.body) == (200, b"safe")
 
 
@@ -354,25 +354,25 @@ async def test_a_gateway_terminates_tls(nursery, autojump_clock):
 async def test_who_means_another_protocol_is_not_answered_by_http(nursery, autojump_clock, offered, served):
     tls = DownstreamTls("kubernetes://web", validation="", require_client_certificate=False)
     side = tls_side(Holder(None), {"kubernetes://web": web_identity("shop.example")})
-    rig = await Rig.start(nursery, gateway(route(DirectResponse(200, "safe")), tls=tls), tls=side)
+    harness = await Harness.start(nursery, gateway(route(DirectResponse(200, "safe")), tls=tls), tls=side)
     context = web_context()
     context.set_alpn_protocols(list(offered))
     if served:
-        assert (await rig.get(context=context, server_name="shop.example", http2="h2" in offered)).status == 200
+        assert (await harness.get(context=context, server_name="shop.example", http2="h2" in offered)).status == 200
         return
     with pytest.raises(MeshdError) as caught:
-        await rig.get(context=context, server_name="shop.example")
+        await harness.get(context=context, server_name="shop.example")
     assert str(caught.value) == "the peer ended TLS with the alert: no application protocol"
-    assert 'refused_total{listener="0.0.0.0_80",reason="tls_handshake"} 1' in rig.metrics()
+    assert 'refused_total{listener="0.0.0.0_80",reason="tls_handshake"} 1' in harness.metrics()
 
 
 async def test_a_mutual_gateway_wants_a_certificate(nursery, autojump_clock):
     tls = DownstreamTls("kubernetes://web", validation="kubernetes://web")
     side = tls_side(Holder(None), {"kubernetes://web": web_identity("shop.example")})
-    rig = await Rig.start(nursery, gateway(route(DirectResponse(200, "safe")), tls=tls), tls=side)
+    harness = await Harness.start(nursery, gateway(route(DirectResponse(200, "safe")), tls=tls), tls=side)
     with pytest.raises(MeshdError):
-        await rig.get(context=web_context(), server_name="shop.example")
-    got = await rig.get(context=web_context(issue(None, dns=["client"])), server_name="shop.example")
+        await harness.get(context=web_context(), server_name="shop.example")
+    got = await harness.get(context=web_context(issue(None, dns=["client"])), server_name="shop.example")
     assert got.status == 200
 
 
@@ -380,10 +380,10 @@ async def test_what_a_gateway_shows_is_on_its_page_and_no_key(nursery, autojump_
     tls = DownstreamTls("web", validation="", require_client_certificate=False, certificates=("gone",))
     web = web_identity("shop.example")
     both = FakeSecret(web.key_pem + web.certificate_pem, web.key_pem)
-    rig = await Rig.start(
+    harness = await Harness.start(
         nursery, gateway(route(DirectResponse(200)), tls=tls), tls=tls_side(Holder(None), {"web": both})
     )
-    admin = Admin(rig.engine, None, lambda: EPOCH, quit=str, set_level=print, ready=str)
+    admin = Admin(harness.engine, None, lambda: EPOCH, quit=str, set_level=print, ready=str)
     page = admin.certs({})
     missing, shown = json.loads(page.body)["certificates"]
     assert missing == {"secret": "gone", "error": "the secret is missing or contains no certificate"}
@@ -393,10 +393,12 @@ async def test_what_a_gateway_shows_is_on_its_page_and_no_key(nursery, autojump_
 
 async def test_a_gateway_without_its_secret_refuses_and_says_so(nursery, autojump_clock):
     tls = DownstreamTls("kubernetes://gone", validation="", require_client_certificate=False)
-    rig = await Rig.start(nursery, gateway(route(DirectResponse(200, "safe")), tls=tls), tls=tls_side(Holder(None)))
+    harness = await Harness.start(
+        nursery, gateway(route(DirectResponse(200, "safe")), tls=tls), tls=tls_side(Holder(None))
+    )
     with pytest.raises(MeshdError):
-        await rig.get(context=web_context(), server_name="shop.example")
-    assert 'reason="tls_handshake"} 1' in rig.metrics()
+        await harness.get(context=web_context(), server_name="shop.example")
+    assert 'reason="tls_handshake"} 1' in harness.metrics()
 
 
 # TLS to the outside.
@@ -417,13 +419,13 @@ async def test_simple_tls_to_a_web_server(nursery, autojump_clock, tmp_path):
     ):
         tls = UpstreamTls(TlsMode.SIMPLE, sni=sni, **trusted)
         snapshot = gateway(route(forward("c")), clusters=[cluster("c", tls=tls)], endpoints={"c": ["10.0.0.9:443"]})
-        rig = await Rig.start(nursery, snapshot, tls=tls_side(Holder(None), named))
-        await rig.upstream(
+        harness = await Harness.start(nursery, snapshot, tls=tls_side(Holder(None), named))
+        await harness.upstream(
             "10.0.0.9:443",
             behaviour=answer(200, b"api"),
             context=lambda: gateway_server(contexts, Credential(web.chain_pem, web.key_pem), alpn=("http/1.1",)),
         )
-        got = await rig.get()
+        got = await harness.get()
         assert got.status == status
 
 
@@ -449,7 +451,7 @@ class Cdn:
         return next(iter(self.contexts.values()))
 
 
-async def wildcard(nursery, tmp_path, *, tcp_only: bool = False, **settings: object) -> tuple[Rig, Cdn]:
+async def wildcard(nursery, tmp_path, *, tcp_only: bool = False, **settings: object) -> tuple[Harness, Cdn]:
     roots = tmp_path / "roots.pem"
     roots.write_text(CA.root_pem)
     tls = UpstreamTls(TlsMode.SIMPLE, ca_certificates=str(roots))
@@ -459,16 +461,16 @@ async def wildcard(nursery, tmp_path, *, tcp_only: bool = False, **settings: obj
     if tcp_only:
         snapshot = tcp(("c", 1), endpoints=endpoints, more=clusters)
     resolver = StaticResolver({"b.cdn.example": ["10.0.0.9"]})
-    rig = await Rig.start(nursery, snapshot, tls=tls_side(Holder(None)), resolver=resolver)
+    harness = await Harness.start(nursery, snapshot, tls=tls_side(Holder(None)), resolver=resolver)
     cdn = Cdn("a.cdn.example", "b.cdn.example")
-    await rig.upstream("10.0.0.9:443", behaviour=answer(200, b"cdn"), context=cdn.context)
-    return rig, cdn
+    await harness.upstream("10.0.0.9:443", behaviour=answer(200, b"cdn"), context=cdn.context)
+    return harness, cdn
 
 
 async def test_the_server_of_a_pattern_is_called_what_the_request_calls_it(nursery, autojump_clock, tmp_path):
-    rig, cdn = await wildcard(nursery, tmp_path)
+    harness, cdn = await wildcard(nursery, tmp_path)
     hosts = ["a.cdn.example", "B.cdn.example:80", "a.cdn.example.", "b.cdn.example", "c.cdn.example"]
-    got = [(await rig.get(host=host)).status for host in hosts]
+    got = [(await harness.get(host=host)).status for host in hosts]
     assert got == [200, 200, 200, 200, 503]
     assert cdn.called == ["a.cdn.example", "b.cdn.example", "c.cdn.example"], (
         "a connection serves one name, and is kept"
@@ -476,12 +478,12 @@ async def test_the_server_of_a_pattern_is_called_what_the_request_calls_it(nurse
 
 
 async def test_names_keep_their_connections_while_hosts_change(nursery, autojump_clock, tmp_path):
-    rig, cdn = await wildcard(nursery, tmp_path)
-    await rig.get(host="a.cdn.example")
-    upstream = rig.engine.upstreams["c"]
+    harness, cdn = await wildcard(nursery, tmp_path)
+    await harness.get(host="a.cdn.example")
+    upstream = harness.engine.upstreams["c"]
     upstream.set_endpoints([endpoint("10.0.0.9:443", weight=2), endpoint("10.0.0.8:443")])
     upstream.set_endpoints([endpoint("10.0.0.9:443")])
-    await rig.get(host="a.cdn.example")
+    await harness.get(host="a.cdn.example")
     assert cdn.called == ["a.cdn.example"]
     upstream.set_endpoints([])
     await trio.testing.wait_all_tasks_blocked()
@@ -490,21 +492,21 @@ async def test_names_keep_their_connections_while_hosts_change(nursery, autojump
 
 async def test_names_are_bounded(nursery, autojump_clock, tmp_path, monkeypatch):
     monkeypatch.setattr("meshd.proxy.upstream.cluster.MOST_NAMES", 1)
-    rig, cdn = await wildcard(nursery, tmp_path)
+    harness, cdn = await wildcard(nursery, tmp_path)
     for name in ("a", "b", "a"):
-        assert (await rig.get(host=f"{name}.cdn.example")).status == 200
+        assert (await harness.get(host=f"{name}.cdn.example")).status == 200
     assert len(cdn.called) == 3
-    assert len(rig.engine.upstreams["c"].hosts) == 2
+    assert len(harness.engine.upstreams["c"].hosts) == 2
 
 
 async def test_bytes_to_a_pattern_call_no_name(nursery, autojump_clock, tmp_path):
-    rig, cdn = await wildcard(nursery, tmp_path, tcp_only=True)
-    assert (await rig.get()).body == b"cdn"
+    harness, cdn = await wildcard(nursery, tmp_path, tcp_only=True)
+    assert (await harness.get()).body == b"cdn"
     assert cdn.called == [None]
 
 
 async def test_where_the_client_was_going_has_the_name_that_it_called(nursery, autojump_clock, tmp_path):
-    rig, cdn = await wildcard(nursery, tmp_path, discovery=Discovery.ORIGINAL_DESTINATION)
+    harness, cdn = await wildcard(nursery, tmp_path, discovery=Discovery.ORIGINAL_DESTINATION)
     for _ in range(2):
-        assert (await rig.get(host="b.cdn.example:443")).status == 200
+        assert (await harness.get(host="b.cdn.example:443")).status == 200
     assert cdn.called == ["b.cdn.example"]

@@ -15,7 +15,7 @@ from meshd.protocol.snapshot.cluster import Discovery
 from meshd.protocol.snapshot.listener import FilterChain, FilterChainMatch, Listener, TcpProxy
 from meshd.protocol.snapshot.matches import Direction
 from meshd.protocol.snapshot.root import Snapshot
-from tests.proxy.rig import Rig
+from tests.proxy.harness import Harness
 from tests.proxy.snapshots import cluster, forward, outbound, route
 
 NAMES = {
@@ -39,18 +39,18 @@ def snapshot() -> Snapshot:
     )
 
 
-async def captured(nursery, port: int) -> Rig:
+async def captured(nursery, port: int) -> Harness:
     """A sidecar whose clients were going to a virtual address, which leads nowhere."""
     network = MemoryNetwork()
     network.silent.add("2001:db8::1")
-    rig = await Rig.start(nursery, snapshot(), network=network, resolver=StaticResolver(NAMES))
+    harness = await Harness.start(nursery, snapshot(), network=network, resolver=StaticResolver(NAMES))
 
     def mark(wire: Wire) -> None:
         if wire.client.peer.port == 15001:
             wire.captured_from = Address(VIRTUAL, port)
 
     network.on_wire = mark
-    return rig
+    return harness
 
 
 @pytest.mark.parametrize(
@@ -62,9 +62,9 @@ async def captured(nursery, port: int) -> Rig:
     ],
 )
 async def test_a_request_goes_where_its_host_is(nursery, autojump_clock, host, server) -> None:
-    rig = await captured(nursery, 80)
-    backend = await rig.upstream(server)
-    assert (await rig.client.get(rig.address("virtualOutbound"), host=host)).status == 200
+    harness = await captured(nursery, 80)
+    backend = await harness.upstream(server)
+    assert (await harness.client.get(harness.address("virtualOutbound"), host=host)).status == 200
     assert [request.authority.decode() for request in backend.requests] == [host]
 
 
@@ -72,21 +72,23 @@ async def test_a_request_goes_where_its_host_is(nursery, autojump_clock, host, s
     ("host", "flag"), [("nowhere.example.test", "DF"), ("proxy.example.test:15001", "UH"), ("a:b", "")]
 )
 async def test_who_names_nothing_that_is_there_hears_it(nursery, autojump_clock, host, flag) -> None:
-    rig = await captured(nursery, 80)
-    reply = await rig.client.get(rig.address("virtualOutbound"), host=host)
+    harness = await captured(nursery, 80)
+    reply = await harness.client.get(harness.address("virtualOutbound"), host=host)
     assert reply.status == (503 if flag else 400)
     assert (reply.header("x-meshd-reason") or "").startswith(flag)
 
 
 async def test_a_handshake_goes_where_its_server_name_is(nursery, autojump_clock) -> None:
-    rig = await captured(nursery, 443)
-    listener = rig.network.listen(Address("10.0.0.2", 443))
+    harness = await captured(nursery, 443)
+    listener = harness.network.listen(Address("10.0.0.2", 443))
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
 
     async def call(name: str | None) -> None:
         context.check_hostname = name is not None
         with pytest.raises(ConnectionLost):
-            await wrap_client(await rig.network.connect(rig.address("virtualOutbound")), context, server_hostname=name)
+            await wrap_client(
+                await harness.network.connect(harness.address("virtualOutbound")), context, server_hostname=name
+            )
 
     nursery.start_soon(call, "other.example.test")
     connection = await listener.accept()
@@ -94,9 +96,9 @@ async def test_a_handshake_goes_where_its_server_name_is(nursery, autojump_clock
     connection.abort(ConnectionLost("seen enough"))
     await call("nowhere.example.test")
     await call(None)
-    await rig.log_writer.flush()
-    assert b"nowhere.example.test: " in rig.sink.data
-    assert b"has no server name (SNI)" in rig.sink.data
+    await harness.log_writer.flush()
+    assert b"nowhere.example.test: " in harness.sink.data
+    assert b"has no server name (SNI)" in harness.sink.data
 
 
 async def test_a_dropped_address_of_the_other_family_gets_no_more_requests(nursery, autojump_clock) -> None:
@@ -107,10 +109,10 @@ async def test_a_dropped_address_of_the_other_family_gets_no_more_requests(nurse
             return ("2001:db8::1", self.ipv4)
 
     names = Names()
-    rig = await Rig.start(nursery, snapshot(), resolver=names)
-    backends = {address: await rig.upstream(f"{address}:80") for address in ("10.0.0.1", "10.0.0.2")}
+    harness = await Harness.start(nursery, snapshot(), resolver=names)
+    backends = {address: await harness.upstream(f"{address}:80") for address in ("10.0.0.1", "10.0.0.2")}
     for address, backend in backends.items():
         names.ipv4 = address
         for _ in range(2):
-            assert (await rig.client.get(rig.address("virtualOutbound"), host="api.example.test")).status == 200
+            assert (await harness.client.get(harness.address("virtualOutbound"), host="api.example.test")).status == 200
         assert len(backend.requests) == 2

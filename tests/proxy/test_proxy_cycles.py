@@ -23,11 +23,11 @@ from meshd.proxy.http.attempts import UpstreamAttempts
 from meshd.proxy.http.request import ProxyExchange
 from meshd.proxy.upstream.endpoint import Pooled, Waiter
 from tests.fakes import Behaviour, answer, hang, reset
-from tests.proxy.rig import Rig
+from tests.proxy.harness import Harness
 from tests.proxy.snapshots import cluster, forward, gateway, route
 from tests.robustness.test_h2_floods import PREFACE, RST_STREAM, SETTINGS, frame, head, number
 
-Clients = Callable[[Rig], Awaitable[None]]
+Clients = Callable[[Harness], Awaitable[None]]
 
 A = "10.0.0.1:9080"
 EXCHANGES = 50
@@ -37,9 +37,9 @@ IDS = range(1, 2 * EXCHANGES, 2)
 GET = b"GET / HTTP/1.1\r\nHost: h\r\n\r\n"
 
 
-async def cut(rig: Rig, sent: bytes, then: bytes = b"") -> None:
+async def cut(harness: Harness, sent: bytes, then: bytes = b"") -> None:
     """Ask, wait until everybody waits, and go."""
-    connection = await rig.network.connect(rig.address())
+    connection = await harness.network.connect(harness.address())
     await connection.send(sent)
     await trio.testing.wait_all_tasks_blocked()
     if then:
@@ -49,19 +49,19 @@ async def cut(rig: Rig, sent: bytes, then: bytes = b"") -> None:
     await trio.testing.wait_all_tasks_blocked()
 
 
-async def h2_connection(rig: Rig) -> None:
-    await cut(rig, ZERO_WINDOW + b"".join(map(head, IDS)))
+async def h2_connection(harness: Harness) -> None:
+    await cut(harness, ZERO_WINDOW + b"".join(map(head, IDS)))
 
 
-async def h2_resets(rig: Rig) -> None:
+async def h2_resets(harness: Harness) -> None:
     await cut(
-        rig, ZERO_WINDOW + b"".join(map(head, IDS)), b"".join(frame(RST_STREAM, 0, each, number(8)) for each in IDS)
+        harness, ZERO_WINDOW + b"".join(map(head, IDS)), b"".join(frame(RST_STREAM, 0, each, number(8)) for each in IDS)
     )
 
 
-async def h1_connections(rig: Rig) -> None:
+async def h1_connections(harness: Harness) -> None:
     for _ in range(EXCHANGES):
-        await cut(rig, GET)
+        await cut(harness, GET)
 
 
 def served(
@@ -102,16 +102,16 @@ QUICK = {
 )
 async def test_nothing_is_left(nursery, autojump_clock, case: str) -> None:
     clients, behaviour, upstream = CASES[case]
-    rig = await Rig.start(nursery, gateway(route(forward("c")), clusters=[upstream], endpoints={"c": [A]}))
+    harness = await Harness.start(nursery, gateway(route(forward("c")), clusters=[upstream], endpoints={"c": [A]}))
     if behaviour is not None:
-        await rig.upstream(A, behaviour=behaviour)
-    await clients(rig)
+        await harness.upstream(A, behaviour=behaviour)
+    await clients(harness)
     gc.collect()
     # Held, so that it cannot be taken for what is left from here on, be it of this test or of an earlier one.
     before = [each for each in gc.get_objects() if type(each) in OF_A_PROXY]
     gc.disable()
     try:
-        await clients(rig)
+        await clients(harness)
         gc.set_debug(gc.DEBUG_SAVEALL)
         gc.collect()
         # The backend is made of the same parts; these are only in a proxy.

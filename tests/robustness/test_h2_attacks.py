@@ -14,7 +14,7 @@ import trio
 from meshd.errors import ConnectionLost
 from meshd.net.abc import Connection
 from meshd.net.address import Address
-from tests.proxy.rig import Rig
+from tests.proxy.harness import Harness
 from tests.proxy.snapshots import forward, gateway, route
 from tests.robustness.recorder import Recorder
 from tests.robustness.test_h2_floods import (  # fmt: skip
@@ -178,9 +178,9 @@ def frames(attack: Attack) -> bytes:
     return sent
 
 
-async def answered(rig: Rig, sent: bytes, connection: Connection | None = None) -> list[int | str]:
+async def answered(harness: Harness, sent: bytes, connection: Connection | None = None) -> list[int | str]:
     """What comes back on a connection of its own: a status, ``reset``, or ``goaway``, until it is silent or closed."""
-    connection = connection or await rig.network.connect(rig.address())
+    connection = connection or await harness.network.connect(harness.address())
     await connection.send(PREFACE + frame(SETTINGS, 0, 0) + sent)
     got = b""
     with trio.move_on_after(20):
@@ -212,8 +212,8 @@ async def recorder() -> Recorder:
 
 
 @pytest.fixture
-async def rig(nursery, recorder) -> Rig:
-    made = await Rig.start(
+async def harness(nursery, recorder) -> Harness:
+    made = await Harness.start(
         nursery, gateway(route(forward("c")), endpoints={"c": [BACKEND]}, http={"path_normalization": "BASE"})
     )
     await nursery.start(recorder.upstream.run, made.network, Address.parse(BACKEND))
@@ -221,8 +221,8 @@ async def rig(nursery, recorder) -> Rig:
 
 
 @pytest.mark.parametrize("attack", ATTACKS, ids=lambda attack: attack.name.replace(" ", "_"))
-async def test_attack(autojump_clock, rig: Rig, recorder: Recorder, attack: Attack) -> None:
-    outcome = await answered(rig, frames(attack))
+async def test_attack(autojump_clock, harness: Harness, recorder: Recorder, attack: Attack) -> None:
+    outcome = await answered(harness, frames(attack))
     assert recorder.malformed == []
     assert tuple(message.target for message in recorder.messages) == attack.reached
     assert attack.unfinished or not recorder.unfinished
@@ -233,6 +233,6 @@ async def test_attack(autojump_clock, rig: Rig, recorder: Recorder, attack: Atta
         assert 200 not in outcome
     recorder.clear()
     good = Attack("good", having(path=b"/good"))
-    assert (await answered(rig, frames(good)))[0] == 200, "others are served"
+    assert (await answered(harness, frames(good)))[0] == 200, "others are served"
     assert [message.target for message in recorder.messages] == [b"/good"]
-    assert bugs(rig) == 0
+    assert bugs(harness) == 0

@@ -18,7 +18,7 @@ import trio.testing
 from meshd.errors import ConnectionLost
 from meshd.net.http.limits import HttpLimits
 from tests.fakes import answer
-from tests.proxy.rig import Rig
+from tests.proxy.harness import Harness
 from tests.proxy.snapshots import forward, gateway, route
 
 pytestmark = pytest.mark.slow
@@ -165,9 +165,9 @@ ATTACKS: dict[str, Callable[[], Iterator[bytes]]] = {
 }
 
 
-async def attack(rig: Rig, frames: Iterator[bytes]) -> int:
+async def attack(harness: Harness, frames: Iterator[bytes]) -> int:
     """Send until sent away; how many pieces went."""
-    connection = await rig.network.connect(rig.address())
+    connection = await harness.network.connect(harness.address())
     sent = 0
     async with trio.open_nursery() as talk:
 
@@ -200,30 +200,30 @@ async def attack(rig: Rig, frames: Iterator[bytes]) -> int:
 )
 async def test_whoever_floods_is_sent_away_and_others_are_served(nursery, autojump_clock, name):
     snapshot = gateway(route(forward("c")), endpoints={"c": [A]})
-    rig = await Rig.start(nursery, snapshot, http_limits=HttpLimits(h2_max_streams=128))
-    await rig.upstream(A, behaviour=answer(200, b"x" * 200_000))
-    assert (await rig.get(http2=True)).status == 200
+    harness = await Harness.start(nursery, snapshot, http_limits=HttpLimits(h2_max_streams=128))
+    await harness.upstream(A, behaviour=answer(200, b"x" * 200_000))
+    assert (await harness.get(http2=True)).status == 200
     served: list[int] = []
     over = trio.Event()
 
     async def bystander() -> None:
         while not over.is_set():
-            served.append((await rig.get()).status)
+            served.append((await harness.get()).status)
             await trio.lowlevel.checkpoint()
 
     nursery.start_soon(bystander)
     began = time.process_time()
     with trio.fail_after(600):
-        sent = await attack(rig, ATTACKS[name]())
+        sent = await attack(harness, ATTACKS[name]())
     cost = time.process_time() - began
     over.set()
     assert sent < ROUNDS, "nobody stopped it"
     await trio.testing.wait_all_tasks_blocked()
     assert served
     assert set(served) == {200}
-    assert rig.engine.open_connections() <= 2, "the bystanders alone"
-    assert (await rig.get(http2=True)).status == 200
-    assert "meshd_bugs_total 0" in rig.metrics()
+    assert harness.engine.open_connections() <= 2, "the bystanders alone"
+    assert (await harness.get(http2=True)).status == 200
+    assert "meshd_bugs_total 0" in harness.metrics()
     assert cost < 20
 
 
@@ -231,14 +231,14 @@ async def test_streams_that_never_end_are_bounded(nursery, autojump_clock):
     """No answer is read and no request ends: so many streams, then no more, and not for ever."""
     snapshot = gateway(route(forward("c")), endpoints={"c": [A]})
     limits = HttpLimits(h2_max_streams=100, stream_idle_timeout=60, send_timeout=30)
-    rig = await Rig.start(nursery, snapshot, http_limits=limits)
-    backend = await rig.upstream(A, behaviour=answer(200, b"x" * 100_000))
-    connection = await rig.network.connect(rig.address())
+    harness = await Harness.start(nursery, snapshot, http_limits=limits)
+    backend = await harness.upstream(A, behaviour=answer(200, b"x" * 100_000))
+    connection = await harness.network.connect(harness.address())
     await connection.send(PREFACE + frame(SETTINGS, 0, 0, b"\0\4" + number(0)))
     await connection.send(b"".join(head(stream_id) for stream_id in range(1, 400, 2)))
     await trio.testing.wait_all_tasks_blocked()
     assert len(backend.requests) <= 100
-    assert (await rig.get(http2=True)).status == 200
+    assert (await harness.get(http2=True)).status == 200
     await trio.sleep(95)
-    upstream = rig.engine.upstreams["c"]
+    upstream = harness.engine.upstreams["c"]
     assert upstream.usage.active == 0, "the backend's streams were given back"

@@ -16,7 +16,7 @@ import trio
 from meshd.errors import ConnectionLost
 from meshd.net.abc import Connection
 from meshd.net.address import Address
-from tests.proxy.rig import Rig
+from tests.proxy.harness import Harness
 from tests.proxy.snapshots import forward, gateway, route
 from tests.robustness.recorder import Recorder
 
@@ -201,7 +201,7 @@ ATTACKS = [
 
 
 async def talk(
-    rig: Rig, sent: bytes, connection: Connection | None = None, *, rate: int = 0, end: bool = False
+    rig: Harness, sent: bytes, connection: Connection | None = None, *, rate: int = 0, end: bool = False
 ) -> tuple[list[int], bytes]:
     """Send and read until the gateway closes or falls silent; the statuses (1xx left out) and all bytes."""
     connection = connection or await rig.network.connect(rig.address())
@@ -229,7 +229,7 @@ async def talk(
     return statuses_of(got), got
 
 
-def bugs(rig: Rig) -> float:
+def bugs(rig: Harness) -> float:
     """Exceptions nobody expected."""
     found = re.search(r"(?m)^meshd_bugs_total (\S+)$", rig.metrics())
     assert found is not None
@@ -256,8 +256,8 @@ async def recorder() -> Recorder:
 
 
 @pytest.fixture
-async def rig(nursery, recorder) -> Rig:
-    made = await Rig.start(
+async def rig(nursery, recorder) -> Harness:
+    made = await Harness.start(
         nursery,
         gateway(route(forward("c")), endpoints={"c": [BACKEND]}, http={"path_normalization": "BASE"}),
     )
@@ -266,7 +266,7 @@ async def rig(nursery, recorder) -> Rig:
 
 
 @pytest.mark.parametrize("attack", ATTACKS, ids=lambda attack: attack.name.replace(" ", "_"))
-async def test_attack(autojump_clock, rig: Rig, recorder: Recorder, attack: Attack) -> None:
+async def test_attack(autojump_clock, rig: Harness, recorder: Recorder, attack: Attack) -> None:
     statuses, _ = await talk(rig, attack.sent)
     check(recorder, attack, statuses)
     recorder.clear()
@@ -284,7 +284,7 @@ def check(recorder: Recorder, attack: Attack, statuses: list[int]) -> None:
 
 
 @pytest.mark.parametrize("rate", [1, 7])
-async def test_attacks_in_small_pieces(autojump_clock, rig: Rig, recorder: Recorder, rate: int) -> None:
+async def test_attacks_in_small_pieces(autojump_clock, rig: Harness, recorder: Recorder, rate: int) -> None:
     """How the bytes are cut changes nothing that reaches the backend."""
     for attack in (each for each in ATTACKS if len(each.sent) < 500):
         recorder.clear()
@@ -295,7 +295,7 @@ async def test_attacks_in_small_pieces(autojump_clock, rig: Rig, recorder: Recor
             raise AssertionError(attack.name) from error
 
 
-async def test_a_request_cut_anywhere_is_none(autojump_clock, rig: Rig, recorder: Recorder) -> None:
+async def test_a_request_cut_anywhere_is_none(autojump_clock, rig: Harness, recorder: Recorder) -> None:
     whole = post(b"Content-Length: 5", body=b"12345")
     for end in range(1, len(whole)):
         recorder.clear()
@@ -315,7 +315,7 @@ async def test_a_request_cut_anywhere_is_none(autojump_clock, rig: Rig, recorder
     ids=["silent", "slow head", "slow body", "slow chunk"],
 )
 async def test_slow_clients_are_given_up(
-    autojump_clock, rig: Rig, sent: bytes, status: int | None, most: float
+    autojump_clock, rig: Harness, sent: bytes, status: int | None, most: float
 ) -> None:
     connection = await rig.network.connect(rig.address())
     await connection.send(sent)
@@ -332,7 +332,7 @@ async def test_slow_clients_are_given_up(
     assert bugs(rig) == 0
 
 
-async def test_a_byte_a_second_is_no_head(autojump_clock, rig: Rig, recorder: Recorder) -> None:
+async def test_a_byte_a_second_is_no_head(autojump_clock, rig: Harness, recorder: Recorder) -> None:
     connection = await rig.network.connect(rig.address())
     start = trio.current_time()
 
@@ -347,7 +347,7 @@ async def test_a_byte_a_second_is_no_head(autojump_clock, rig: Rig, recorder: Re
     assert recorder.messages == []
 
 
-async def test_who_never_reads_holds_little_and_not_for_ever(autojump_clock, rig: Rig, recorder: Recorder) -> None:
+async def test_who_never_reads_holds_little_and_not_for_ever(autojump_clock, rig: Harness, recorder: Recorder) -> None:
     connection = await rig.network.connect(rig.address())
     start = trio.current_time()
 
@@ -385,7 +385,7 @@ SPOOFED = [
 ]
 
 
-async def test_who_a_stranger_says_he_is(autojump_clock, rig: Rig, recorder: Recorder) -> None:
+async def test_who_a_stranger_says_he_is(autojump_clock, rig: Harness, recorder: Recorder) -> None:
     statuses, _ = await talk(
         rig, head(*SPOOFED, b"x-request-id: chosen", b"x-forwarded-for: 127.0.0.1", b"x-forwarded-proto: https")
     )

@@ -12,7 +12,7 @@ from meshd.errors import ConnectionLost
 from meshd.net.abc import Connection
 from meshd.net.address import Address
 from tests.fakes import RawUpstream
-from tests.proxy.rig import Rig
+from tests.proxy.harness import Harness
 from tests.proxy.snapshots import forward, gateway, route
 from tests.robustness.test_http1_attacks import BACKEND, GET, bugs, statuses_of
 
@@ -127,10 +127,10 @@ async def exchange(connection: Connection, request: bytes) -> tuple[bytes, bool]
 
 @pytest.mark.parametrize("answer", ANSWERS, ids=lambda answer: answer.name.replace(" ", "_"))
 async def test_answers_that_are_none(nursery, autojump_clock, answer: Answer) -> None:
-    rig = await Rig.start(nursery, gateway(route(forward("c")), endpoints={"c": [BACKEND]}))
+    harness = await Harness.start(nursery, gateway(route(forward("c")), endpoints={"c": [BACKEND]}))
     scripted = Scripted(answer)
-    await nursery.start(scripted.upstream.run, rig.network, Address.parse(BACKEND))
-    connection = await rig.network.connect(rig.address())
+    await nursery.start(scripted.upstream.run, harness.network, Address.parse(BACKEND))
+    connection = await harness.network.connect(harness.address())
     got, reset = await exchange(connection, GET.replace(b"GET", answer.method))
     # What is said before an answer is passed on, as much as there may be.
     got = re.sub(rb"\A(HTTP/1\.1 1[0-9]{2} [^\r]*\r\n\r\n){,16}", b"", got)
@@ -147,10 +147,10 @@ async def test_answers_that_are_none(nursery, autojump_clock, answer: Answer) ->
         assert got.count(b"HTTP/") == 1
     # Others, and this client on another connection, are served, and by clean connections.
     for _ in range(2):
-        other, _ = await exchange(await rig.network.connect(rig.address()), GET)
+        other, _ = await exchange(await harness.network.connect(harness.address()), GET)
         assert statuses_of(other) == [200]
         assert other.endswith(b"ok")
-    assert bugs(rig) == 0
+    assert bugs(harness) == 0
 
 
 def statuses_of_start(got: bytes) -> list[int]:
@@ -159,7 +159,7 @@ def statuses_of_start(got: bytes) -> list[int]:
 
 async def test_an_answer_that_nobody_asked_for(nursery, autojump_clock) -> None:
     """A backend that sends on an idle connection cannot answer the next request before it is made."""
-    rig = await Rig.start(nursery, gateway(route(forward("c")), endpoints={"c": [BACKEND]}))
+    harness = await Harness.start(nursery, gateway(route(forward("c")), endpoints={"c": [BACKEND]}))
     poison = trio.Event()
     poisoned = trio.Event()
 
@@ -175,8 +175,8 @@ async def test_an_answer_that_nobody_asked_for(nursery, autojump_clock) -> None:
             await connection.send(EVIL if first else OK)
 
     upstream = RawUpstream(behave)
-    await nursery.start(upstream.run, rig.network, Address.parse(BACKEND))
-    connection = await rig.network.connect(rig.address())
+    await nursery.start(upstream.run, harness.network, Address.parse(BACKEND))
+    connection = await harness.network.connect(harness.address())
     got, _ = await exchange(connection, GET)
     assert got.endswith(b"ok")
     poison.set()

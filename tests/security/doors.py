@@ -10,7 +10,7 @@ import trio
 from meshd.net.address import Address
 from meshd.net.memory import MemoryNetwork
 from meshd.protocol.snapshot.filters import FilterSpec
-from tests.proxy.rig import Rig
+from tests.proxy.harness import Harness
 from tests.proxy.snapshots import forward, gateway, inbound, route
 from tests.robustness.recorder import Recorder
 from tests.robustness.test_h2_attacks import Attack, answered, frames, having
@@ -26,7 +26,7 @@ LISTENERS = {"gateway": "0.0.0.0_80", "sidecar": "virtualInbound"}
 class Door:
     """One proxy. Made by ``open_door``."""
 
-    rig: Rig
+    rig: Harness
     app: Recorder
     strangers: MemoryNetwork
     address: Address
@@ -62,7 +62,7 @@ async def open_door(
         name = "inbound|9080||"
         snapshot = inbound(route(forward(name)), endpoints={name: [APP]}, permissive=True, filters=filters, http=http)
     network = MemoryNetwork()
-    rig = await Rig.start(nursery, snapshot, network=network.machine(HOST))
+    rig = await Harness.start(nursery, snapshot, network=network.machine(HOST))
     app = Recorder()
     await nursery.start(app.upstream.run, rig.network, Address.parse(APP))
     return Door(rig, app, network, Address(HOST, rig.address(LISTENERS[place]).port))

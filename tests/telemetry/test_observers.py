@@ -30,7 +30,7 @@ from meshd.telemetry.observers import (
 from meshd.telemetry.registry import OBSERVERS
 from meshd.telemetry.tracing.tracer import RequestTrace
 from tests.fakes import RawUpstream
-from tests.proxy.rig import Rig
+from tests.proxy.harness import Harness
 from tests.proxy.snapshots import gateway, route, tcp
 from tests.telemetry.records import finished, opaque
 
@@ -96,21 +96,21 @@ async def test_requests_and_connections_go_the_same_way(
 ) -> None:
     notes = Notes()
     observers = (Observer("broken", lambda _: fails), Observer("notes", lambda _: notes.observe))
-    rig = await Rig.start(nursery, HELLO, observers=observers)
-    assert (await rig.get()).body == b"hi"
-    rig.apply(tcp(("c", 1), endpoints={"c": ["10.0.0.1:9080"]}))
+    harness = await Harness.start(nursery, HELLO, observers=observers)
+    assert (await harness.get()).body == b"hi"
+    harness.apply(tcp(("c", 1), endpoints={"c": ["10.0.0.1:9080"]}))
 
     async def greet(connection, raw) -> None:
         await connection.send(b"220 ready")
 
-    await nursery.start(RawUpstream(greet).run, rig.network, Address.parse("10.0.0.1:9080"))
-    connection = await rig.network.connect(rig.address())
+    await nursery.start(RawUpstream(greet).run, harness.network, Address.parse("10.0.0.1:9080"))
+    connection = await harness.network.connect(harness.address())
     assert await connection.receive() == b"220 ready"
     connection.close()
     await trio.testing.wait_all_tasks_blocked()
     assert [method for method, _ in notes.all] == ["GET", ""]
-    assert len(await rig.logs()) == 2
-    assert "meshd_bugs_total 2" in rig.metrics()
+    assert len(await harness.logs()) == 2
+    assert "meshd_bugs_total 2" in harness.metrics()
 
 
 async def test_an_observer_goes_with_its_snapshot(
@@ -123,11 +123,11 @@ async def test_an_observer_goes_with_its_snapshot(
         made.append(weakref.ref(notes))
         return notes.observe
 
-    rig = await Rig.start(nursery, HELLO, observers=(Observer("notes", make),))
-    await rig.get()
-    rig.apply(gateway(route(DirectResponse(200, "again")), version="2"))
-    await rig.get()
-    assert len(await rig.logs()) == 2, "the log has read the exchanges too"
+    harness = await Harness.start(nursery, HELLO, observers=(Observer("notes", make),))
+    await harness.get()
+    harness.apply(gateway(route(DirectResponse(200, "again")), version="2"))
+    await harness.get()
+    assert len(await harness.logs()) == 2, "the log has read the exchanges too"
     gc.collect()
     assert [notes() is not None for notes in made] == [False, True]
 
@@ -217,15 +217,15 @@ async def test_a_failure_costs_one_exchange_of_one_reader(caplog: pytest.LogCapt
 
 
 async def test_whoever_looks_sees_everything(nursery: trio.Nursery, autojump_clock: trio.testing.MockClock) -> None:
-    rig = await Rig.start(nursery, gateway(route(DirectResponse(200, "hi"))))
-    nursery.start_soon(rig.log_writer.run)
+    harness = await Harness.start(nursery, gateway(route(DirectResponse(200, "hi"))))
+    nursery.start_soon(harness.log_writer.run)
     for number in (2, 4, 6):
-        await rig.get()
-        assert rig.engine.deps.recorder.count == number - 1
-        await rig.get()
-        _, _, counted = rig.metrics().partition("istio_requests_total{")
+        await harness.get()
+        assert harness.engine.deps.recorder.count == number - 1
+        await harness.get()
+        _, _, counted = harness.metrics().partition("istio_requests_total{")
         assert counted.splitlines()[0].endswith(f"}} {number}")
-        assert rig.log_writer.statistics().buffered == 2
-        before = rig.sink.data.count(b"\n")
+        assert harness.log_writer.statistics().buffered == 2
+        before = harness.sink.data.count(b"\n")
         await trio.sleep(1.01)
-        assert rig.sink.data.count(b"\n") == before + 2, "a line is there within a second"
+        assert harness.sink.data.count(b"\n") == before + 2, "a line is there within a second"

@@ -30,28 +30,28 @@ from meshd.net.network import SocketNetwork, open_socket_network
 from meshd.net.timers import Timers
 from meshd.net.unix import connect_unix
 from tests.certs.spiffe.test_x509pop import ROOT, issue
-from tests.proxy.agent.rig import LOCAL_SECRET, Clock, ControlRig
+from tests.proxy.agent.harness import LOCAL_SECRET, Clock, ControlHarness
 
-Settings = Callable[[ControlRig, ControlAccess, Path], AgentSettings]
+Settings = Callable[[ControlHarness, ControlAccess, Path], AgentSettings]
 
 
-def by_token(control: ControlRig, access: ControlAccess, _: Path) -> AgentSettings:
+def by_token(control: ControlHarness, access: ControlAccess, _: Path) -> AgentSettings:
     return AgentSettings(control=attrs.evolve(access, token=control.tokens.create("", "", node="web-1")[1]))
 
 
-def by_certificate(_: ControlRig, access: ControlAccess, home: Path) -> AgentSettings:
+def by_certificate(_: ControlHarness, access: ControlAccess, home: Path) -> AgentSettings:
     machine = issue("web-1", ROOT)
     (home / "host.pem").write_text(machine.pem)
     (home / "host.key").write_text(machine.key_pem)
     return AgentSettings(control=access, certificate=MachineCertificate(home / "host.pem", home / "host.key"))
 
 
-def by_kubernetes(_: ControlRig, access: ControlAccess, home: Path) -> AgentSettings:
+def by_kubernetes(_: ControlHarness, access: ControlAccess, home: Path) -> AgentSettings:
     (home / "token").write_text("projected\n")
     return AgentSettings(control=access, kubernetes_token=home / "token")
 
 
-def without_flags(control: ControlRig, access: ControlAccess, home: Path) -> AgentSettings:
+def without_flags(control: ControlHarness, access: ControlAccess, home: Path) -> AgentSettings:
     found = discovery.describe(access.url, "cluster.local", control.authority.bundle.pem, LOCAL_SECRET)
     discovery.write(home / "run", found)
     return AgentSettings()
@@ -97,7 +97,7 @@ async def test_a_program_gets_its_identity(
     clock, timers, ready = Clock(), Timers(), trio.Event()
     nursery.start_soon(timers.run)
     async with open_socket_network() as network:
-        control = ControlRig(
+        control = ControlHarness(
             network,
             tmp_path / "control",
             clock,
@@ -131,7 +131,7 @@ async def test_a_program_gets_its_identity(
 async def test_a_file_that_is_missing_is_named(tmp_path: Path, nursery: trio.Nursery) -> None:
     clock, timers = Clock(), Timers()
     async with open_socket_network() as network:
-        control = ControlRig(
+        control = ControlHarness(
             network, tmp_path / "control", clock, listen=Address("127.0.0.1", 0), operators=Address("127.0.0.1", 0)
         )
         await control.start(nursery)

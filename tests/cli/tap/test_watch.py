@@ -27,7 +27,7 @@ from meshd.net.memory import StaticResolver
 from meshd.protocol.snapshot.route import DirectResponse
 from meshd.proxy.admin.server import Admin
 from meshd.telemetry.recorder.json import entries
-from tests.proxy.rig import EPOCH, Rig
+from tests.proxy.harness import EPOCH, Harness
 from tests.proxy.snapshots import gateway, route
 
 ADMIN = Address("127.0.0.1", 15000)
@@ -38,7 +38,7 @@ class Console:
     """A proxy with its admin interface, and a client of that."""
 
     async def start(self, nursery: trio.Nursery, stack: AsyncExitStack) -> Console:
-        self.rig = await Rig.start(nursery, gateway(route(DirectResponse(200, "hi"))))
+        self.rig = await Harness.start(nursery, gateway(route(DirectResponse(200, "hi"))))
         wall = lambda: EPOCH + trio.current_time()  # noqa: E731
         admin = Admin(self.rig.engine, None, wall, lambda: None, lambda _: None, lambda: "")
         await nursery.start(admin.server(self.rig.timers).serve, self.rig.network.listen(ADMIN))

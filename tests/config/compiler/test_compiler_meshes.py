@@ -42,7 +42,7 @@ from tests.config.compiler.test_compiler_fuzz import (
     some,
     texts,
 )
-from tests.proxy.rig import Rig
+from tests.proxy.harness import Harness
 
 Written = list[dict[str, Any]]
 
@@ -231,7 +231,7 @@ def prepared(snapshot: Snapshot) -> None:
 
     async def main() -> None:
         async with trio.open_nursery() as nursery:
-            engine = Rig(nursery, MemoryNetwork()).engine
+            engine = Harness(nursery, MemoryNetwork()).engine
             engine.discard(engine.prepare(snapshot))
 
     trio.run(main)

@@ -16,7 +16,7 @@ from meshd.errors import IdentityError
 from meshd.net.memory import MemoryNetwork
 from tests.certs.spiffe.test_x509pop import ROOT, issue
 from tests.control.client import Answer, Client, identity_of, request
-from tests.proxy.agent.rig import LOCAL_SECRET, Clock, ControlRig
+from tests.proxy.agent.harness import LOCAL_SECRET, Clock, ControlHarness
 
 JOIN = "/v1/node/join"
 
@@ -28,10 +28,12 @@ async def review(token: str) -> KubernetesNode:
 
 
 @pytest.fixture
-async def willing(tmp_path: Path, nursery: trio.Nursery) -> ControlRig:
-    rig = ControlRig(MemoryNetwork(), tmp_path / "control", Clock(), methods=AttestationMethods(ROOT.pem, review))
-    await rig.start(nursery)
-    return rig
+async def willing(tmp_path: Path, nursery: trio.Nursery) -> ControlHarness:
+    harness = ControlHarness(
+        MemoryNetwork(), tmp_path / "control", Clock(), methods=AttestationMethods(ROOT.pem, review)
+    )
+    await harness.start(nursery)
+    return harness
 
 
 async def with_certificate(client: Client, node: str, *, late: float = 0.0) -> Answer:
@@ -42,7 +44,9 @@ async def with_certificate(client: Client, node: str, *, late: float = 0.0) -> A
     return await client.ask("POST", JOIN, {"node": node, **proof})
 
 
-async def test_a_certificate_of_the_machine_gives_its_agent_one(willing: ControlRig, autojump_clock: MockClock) -> None:
+async def test_a_certificate_of_the_machine_gives_its_agent_one(
+    willing: ControlHarness, autojump_clock: MockClock
+) -> None:
     client = Client(willing)
     joined = await with_certificate(client, "")
     assert joined.json["node"] == "web-1"
@@ -59,7 +63,7 @@ async def test_a_certificate_of_the_machine_gives_its_agent_one(willing: Control
     assert "has expired" in (await with_certificate(client, "web-1", late=61)).json["message"]
 
 
-async def test_a_pod_of_kubernetes_says_its_node(willing: ControlRig) -> None:
+async def test_a_pod_of_kubernetes_says_its_node(willing: ControlHarness) -> None:
     client = Client(willing)
     assert (await client.ask("POST", JOIN, {"service_account_token": "projected"})).json["node"] == "worker-7"
     for asked, words in (
@@ -71,7 +75,7 @@ async def test_a_pod_of_kubernetes_says_its_node(willing: ControlRig) -> None:
         assert words in answer.json["message"]
 
 
-async def test_the_user_of_the_control_plane_needs_no_other_proof(control: ControlRig) -> None:
+async def test_the_user_of_the_control_plane_needs_no_other_proof(control: ControlHarness) -> None:
     client = Client(control)
     local = {"authorization": f"Bearer {LOCAL_SECRET}"}
     assert (await client.ask("POST", JOIN, {"node": "here"}, **local)).json["node"] == "here"
@@ -86,7 +90,7 @@ async def test_the_user_of_the_control_plane_needs_no_other_proof(control: Contr
         assert words in answer.json["message"]
 
 
-async def test_a_machine_is_no_workload_and_a_workload_no_machine(control: ControlRig) -> None:
+async def test_a_machine_is_no_workload_and_a_workload_no_machine(control: ControlHarness) -> None:
     workload = Client(control, identity_of(control))
     assert (await workload.ask("GET", "/v1/node/entries")).code == "no_node"
     assert (await Client(control).ask("GET", "/v1/node/entries")).status == 401
@@ -103,7 +107,7 @@ async def test_a_machine_is_no_workload_and_a_workload_no_machine(control: Contr
     assert "is for the agent of the machine 'web-1'" in answer.json["message"]
 
 
-async def test_few_tries_a_second(willing: ControlRig) -> None:
+async def test_few_tries_a_second(willing: ControlHarness) -> None:
     client = Client(willing)
     statuses = [(await client.ask("POST", JOIN, {"node": "x"})).status for _ in range(21)]
     assert statuses == [403] * 20 + [429]

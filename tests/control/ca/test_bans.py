@@ -16,7 +16,7 @@ from meshd.control.ca.bans import IDENTITY, NODE, SERIAL, Ban, Bans, check_name
 from meshd.errors import ConfigError
 from meshd.protocol.snapshot.formats import FIRST, FORMAT
 from tests.control.client import REGISTRATION, Client, identity_of, request
-from tests.proxy.agent.rig import LOCAL_SECRET, ControlRig
+from tests.proxy.agent.harness import LOCAL_SECRET, ControlHarness
 
 REVIEWS = "spiffe://cluster.local/ns/default/sa/reviews"
 
@@ -82,7 +82,7 @@ def test_what_can_be_banned(kind: str, name: str, stored: str) -> None:
 
 
 @pytest.mark.parametrize("kind", [IDENTITY, NODE, SERIAL])
-async def test_the_api_refuses_who_is_banned_with_the_reason(control: ControlRig, kind: str) -> None:
+async def test_the_api_refuses_who_is_banned_with_the_reason(control: ControlHarness, kind: str) -> None:
     mine = identity_of(control)
     client = Client(control, mine)
     headers = {"meshd_node": "vm7"}
@@ -128,7 +128,7 @@ def test_what_lives_is_found_in_every_part_of_the_log(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-async def test_an_admin_bans_from_elsewhere(control: ControlRig) -> None:
+async def test_an_admin_bans_from_elsewhere(control: ControlHarness) -> None:
     mine = identity_of(control)
     client = Client(control, mine)
     assert (await client.ask("POST", "/v1/certificates", request(), meshd_node="vm7")).status == 200

@@ -12,7 +12,7 @@ from meshd.control.api.requests import Refusal, ServiceAccount
 from meshd.errors import IdentityError
 from meshd.net.memory import MemoryNetwork
 from tests.control.client import Client, request
-from tests.proxy.agent.rig import Clock, ControlRig
+from tests.proxy.agent.harness import Clock, ControlHarness
 
 TOKEN = "eyJhbGciOi.eyJpc3MiOi.c2lnbmF0dXJl"
 
@@ -27,7 +27,7 @@ async def review(token: str) -> ServiceAccount:
 
 
 async def test_a_pod_is_who_its_cluster_says(tmp_path: Path, nursery: trio.Nursery, autojump_clock: MockClock) -> None:
-    control = ControlRig(MemoryNetwork(), tmp_path / "control", Clock(), review=review)
+    control = ControlHarness(MemoryNetwork(), tmp_path / "control", Clock(), review=review)
     await control.start(nursery)
     client = Client(control)
 
@@ -50,7 +50,7 @@ async def test_a_pod_is_who_its_cluster_says(tmp_path: Path, nursery: trio.Nurse
 
 
 async def test_without_a_cluster_such_a_token_is_a_wrong_join_token(tmp_path: Path, nursery: trio.Nursery) -> None:
-    control = ControlRig(MemoryNetwork(), tmp_path / "control", Clock())
+    control = ControlHarness(MemoryNetwork(), tmp_path / "control", Clock())
     await control.start(nursery)
     answer = await Client(control).ask("POST", "/v1/certificates", request(), authorization=f"Bearer {TOKEN}")
     assert answer.status == 403

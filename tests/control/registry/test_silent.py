@@ -12,7 +12,7 @@ from meshd.control.registry.proxies import Nodes
 from meshd.control.registry.silent import KEPT, MOST, SilentNodes
 from meshd.protocol.messages.proxy import PollStatus
 from tests.control.registry.test_proxies import V1, enter, key
-from tests.proxy.agent.rig import Clock
+from tests.proxy.agent.harness import Clock
 
 EPOCH = 1_800_000_000.0
 

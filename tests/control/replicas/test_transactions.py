@@ -25,7 +25,7 @@ from meshd.control.replicas.sync import StateCopy, begin, read_mark
 from meshd.control.replicas.transactions import Replica
 from meshd.errors import ConfigError, IdentityError
 from tests.control.replicas.fake_etcd import FakeClient, FakeEtcd
-from tests.proxy.agent.rig import Clock
+from tests.proxy.agent.harness import Clock
 
 WEB = "spiffe://cluster.local/ns/default/sa/web"
 SEAL = Encryption((b"k" * 32,))

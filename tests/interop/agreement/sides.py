@@ -31,7 +31,7 @@ from tests.interop.agreement.playing import LOG, Called, Outcome, Stage, backend
 from tests.interop.agreement.scenario import AUTHORIZER, Host, Scenario
 from tests.interop.envoy import http_listener, running
 from tests.interop.translated import clusters_of
-from tests.proxy.rig import Rig
+from tests.proxy.harness import Harness
 
 LOOPBACK = "127.0.0.1"
 SILENT = "127.0.0.77"
@@ -265,9 +265,9 @@ async def _by_meshd(scenario: Scenario, places: Places) -> Outcome:
                 network.silent.add(places[name].host)
             elif not host.refuses:
                 await nursery.start(backends[name].run, network, places[name])
-        rig = await Rig.start(nursery, attrs.evolve(snapshot, telemetry=logging), network=network)
-        asked = await play(scenario, Stage(network, rig.address(listener), places), nursery)
-        logged = _by_call(await rig.logs())
+        harness = await Harness.start(nursery, attrs.evolve(snapshot, telemetry=logging), network=network)
+        asked = await play(scenario, Stage(network, harness.address(listener), places), nursery)
+        logged = _by_call(await harness.logs())
         nursery.cancel_scope.cancel()
     return outcome(scenario, asked, backends, logged)
 

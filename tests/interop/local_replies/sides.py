@@ -27,7 +27,7 @@ from tests.interop.local_replies.configuration import snapshots
 from tests.interop.local_replies.playing import FULL, Answered, Request, application, by_http1, by_http2, with_logs
 from tests.ports import free_port
 from tests.proxy.envoy.test_resources import plain, translated, whole
-from tests.proxy.rig import Rig
+from tests.proxy.harness import Harness
 
 APP, CLOSED = Address("127.0.0.1", 8080), Address("127.0.0.1", 8081)
 LISTENERS = {"gateway": "0.0.0.0_80", "inbound": "virtualInbound", "outbound": "virtualOutbound"}
@@ -88,10 +88,10 @@ async def _by_meshd(calls: Sequence[Call], keys: str) -> dict[str, Answered]:
     network = MemoryNetwork()
     async with trio.open_nursery() as nursery:
         await nursery.start(RawUpstream(application).run, network, APP)
-        rigs = [await Rig.start(nursery, each, network=network) for each in snapshots(APP, CLOSED, keys)]
-        bound = {name: rig.address(name) for rig in rigs for name in rig.engine.addresses}
+        rigs = [await Harness.start(nursery, each, network=network) for each in snapshots(APP, CLOSED, keys)]
+        bound = {name: harness.address(name) for harness in rigs for name in harness.engine.addresses}
         seen = await _play(network, {way: bound[name] for way, name in LISTENERS.items()}, calls)
-        lines = [line for rig in rigs for line in map(json.dumps, await rig.logs())]
+        lines = [line for harness in rigs for line in map(json.dumps, await harness.logs())]
         nursery.cancel_scope.cancel()
     return with_logs(seen, lines)
 

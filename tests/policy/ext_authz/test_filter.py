@@ -12,7 +12,7 @@ from meshd.protocol.snapshot.filters import AuthorizationPolicy, AuthorizationRu
 from meshd.protocol.snapshot.matches import MatchKind, StringMatch
 from meshd.protocol.snapshot.root import AccessLog
 from tests.fakes import Answer, FakeUpstream, answer, hang, read_answer, reset
-from tests.proxy.rig import Rig
+from tests.proxy.harness import Harness
 from tests.proxy.snapshots import cluster, forward, inbound, route
 
 APP, AUTH = "10.0.0.1:9080", "10.0.0.2:8000"
@@ -37,7 +37,7 @@ def asking(path: str = "/", **more: object) -> ExternalAuthorization:
 class Street:
     """An application whose proxy asks an authorizer."""
 
-    def __init__(self, rig: Rig, app: FakeUpstream, authorizer: FakeUpstream) -> None:
+    def __init__(self, rig: Harness, app: FakeUpstream, authorizer: FakeUpstream) -> None:
         self.rig, self.app, self.authorizer = rig, app, authorizer
 
     async def call(self, method: str = "GET", target: str = "/a?b=c", **more: object) -> Answer:
@@ -59,7 +59,9 @@ async def street(
         clusters=["app", cluster("auth", http2=specification.grpc)],
         endpoints={"app": [APP], "auth": [AUTH]},
     )
-    rig = await Rig.start(nursery, attrs.evolve(snapshot, telemetry=attrs.evolve(snapshot.telemetry, access_log=log)))
+    rig = await Harness.start(
+        nursery, attrs.evolve(snapshot, telemetry=attrs.evolve(snapshot.telemetry, access_log=log))
+    )
     found = Street(rig, await rig.upstream(APP, "app"), await rig.upstream(AUTH, "auth"))
     found.authorizer.script(*script)  # type: ignore[arg-type]
     return found
@@ -225,7 +227,7 @@ async def test_a_grpc_caller_is_answered_in_its_own_way(nursery, autojump_clock)
 async def test_without_a_route(nursery, autojump_clock, unrouted) -> None:
     only = route(forward("app"), prefix="/a")
     snapshot = inbound(only, permissive=True, filters=(asking(unrouted=unrouted),), endpoints={"auth": [AUTH]})
-    rig = await Rig.start(nursery, snapshot)
+    rig = await Harness.start(nursery, snapshot)
     authorizer = await rig.upstream(AUTH, "auth", answer(403))
     got = await rig.client.get(rig.address("virtualInbound"), "/other")
     assert (got.status, len(authorizer.requests)) == ((403, 1) if unrouted else (404, 0))

@@ -16,7 +16,7 @@ from meshd.protocol.snapshot.matches import Direction
 from meshd.protocol.snapshot.root import AccessLog
 from tests.fakes import Behaviour, answer, hang
 from tests.policy.ext_authz.test_filter import APP, AUTH, Street, asking, street
-from tests.proxy.rig import EPOCH, Rig
+from tests.proxy.harness import EPOCH, Harness
 from tests.proxy.snapshots import assemble, cluster
 
 GRPC = (b"content-type", b"application/grpc")
@@ -164,7 +164,7 @@ async def test_connections(nursery, autojump_clock, behaviour, fail_open, asked,
     chain = FilterChain("tcp", filters=(asks,), tcp=TcpProxy((("app", 1),)))
     listener = Listener("0.0.0.0_80", 80, Direction.GATEWAY, (chain,))
     places = {"app": [APP], "auth": [AUTH]}
-    rig = await Rig.start(nursery, assemble((listener,), (), ["app", cluster("auth", http2=True)], places))
+    rig = await Harness.start(nursery, assemble((listener,), (), ["app", cluster("auth", http2=True)], places))
     await rig.upstream(APP, "app")
     authorizer = await rig.upstream(AUTH, "auth", behaviour)
     try:

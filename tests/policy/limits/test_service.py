@@ -25,7 +25,7 @@ from meshd.protocol.snapshot.matches import MatchKind, Step, StringMatch
 from meshd.protocol.snapshot.root import AccessLog
 from tests.fakes import Answer, Behaviour, FakeUpstream, answer, hang
 from tests.policy.limits.test_filter import exchange
-from tests.proxy.rig import Rig
+from tests.proxy.harness import Harness
 from tests.proxy.snapshots import cluster, forward, inbound, route
 
 APP, SERVICE = "10.0.0.1:9080", "10.0.0.2:8081"
@@ -62,7 +62,7 @@ def status(code: int, requests: int, unit: int, left: int, reset: int = 0, name:
 class Street:
     """An application whose proxy asks."""
 
-    rig: Rig
+    rig: Harness
     app: FakeUpstream
     service: FakeUpstream
 
@@ -90,7 +90,9 @@ async def street(nursery: Any, specification: RateLimitService, *script: Behavio
     told = "%DYNAMIC_METADATA(envoy.filters.http.ratelimit)%"
     form = json.dumps({"flags": "%RESPONSE_FLAGS%", "detail": "%RESPONSE_CODE_DETAILS%", "told": told})
     log = AccessLog(encoding="JSON", format=form)
-    rig = await Rig.start(nursery, attrs.evolve(snapshot, telemetry=attrs.evolve(snapshot.telemetry, access_log=log)))
+    rig = await Harness.start(
+        nursery, attrs.evolve(snapshot, telemetry=attrs.evolve(snapshot.telemetry, access_log=log))
+    )
     found = Street(rig, await rig.upstream(APP, "app"), await rig.upstream(SERVICE, "counter"))
     found.service.script(*script)
     return found

@@ -23,7 +23,7 @@ from tests.config.compiler.rendering import GATEWAY, compiled
 from tests.corpus import corpus_path
 from tests.policy.mixer_programs import MODEL, POLICY, program, settings, template
 from tests.policy.subjects import exchange
-from tests.proxy.rig import Rig
+from tests.proxy.harness import Harness
 
 pytestmark = pytest.mark.slow
 
@@ -349,13 +349,13 @@ async def test_a_program_outside_the_mesh_is_found_by_its_name(nursery: trio.Nur
     snapshot = compiled(
         "---\n".join((documents("keyval", KEYVAL.descriptor, config) + "\n", handler, RULE, DOOR, OUTSIDE)), GATEWAY
     )
-    rig = await Rig.start(nursery, snapshot, resolver=StaticResolver({"adapter.example.com": ("10.0.0.9",)}))
-    httpbin = await rig.upstream("10.0.0.1:80", "httpbin")
+    harness = await Harness.start(nursery, snapshot, resolver=StaticResolver({"adapter.example.com": ("10.0.0.9",)}))
+    httpbin = await harness.upstream("10.0.0.1:80", "httpbin")
     answer = RESPONSE()
     answer.output.value = "admin"
     response = fakes.answer(200, frame(answer.SerializeToString()), GRPC, trailers=[(b"grpc-status", b"0")])
-    adapter = await rig.upstream("10.0.0.9:9070", "adapter", response)
-    assert (await rig.client.get(rig.address("0.0.0.0_80"), "/headers")).status == 200
+    adapter = await harness.upstream("10.0.0.9:9070", "adapter", response)
+    assert (await harness.client.get(harness.address("0.0.0.0_80"), "/headers")).status == 200
     (asked,), (seen,) = adapter.requests, httpbin.requests
     assert (asked.target, asked.authority) == (KEYVAL.method.encode(), b"adapter.example.com:9070")
     assert (asked.version, asked.headers.get(b"grpc-timeout")) == ("HTTP/2", b"2000m")

@@ -14,7 +14,7 @@ from meshd.testing import Mesh
 from tests.config.compiler.rendering import compiled
 from tests.corpus import corpus_path
 from tests.fakes import answer
-from tests.proxy.rig import Rig
+from tests.proxy.harness import Harness
 from tests.proxy.snapshots import forward, gateway, route, tcp
 
 pytestmark = pytest.mark.slow
@@ -124,22 +124,22 @@ spec: {actions: [{handler: log.stdio, instances: [newlog.logentry]}]}
 """
 
 
-async def logging_rig(nursery: trio.Nursery, snapshot: Snapshot, *texts: str) -> Rig:
+async def logging_rig(nursery: trio.Nursery, snapshot: Snapshot, *texts: str) -> Harness:
     """A proxy whose log has only what these documents want there."""
     reports = compiled("---".join(texts)).telemetry.mixer
     assert reports is not None
     telemetry = Telemetry(SENDER, AccessLog(enabled=False), mixer=reports)
-    return await Rig.start(nursery, attrs.evolve(snapshot, telemetry=telemetry))
+    return await Harness.start(nursery, attrs.evolve(snapshot, telemetry=telemetry))
 
 
 async def test_lines_in_the_log(nursery: trio.Nursery, autojump_clock: object) -> None:
     snapshot = gateway(route(forward("app")), endpoints={"app": [APP]})
-    rig = await logging_rig(nursery, snapshot, LOG)
-    upstream = await rig.upstream(APP, "app")
+    harness = await logging_rig(nursery, snapshot, LOG)
+    upstream = await harness.upstream(APP, "app")
     upstream.script(answer(200), answer(404, b"none"))
-    await rig.get("/fine")
-    await rig.get("/none")
-    (line,) = await rig.logs()
+    await harness.get("/fine")
+    await harness.get("/none")
+    (line,) = await harness.logs()
     assert line["time"].startswith("2027-01-15T08:00:0")
     del line["time"]
     assert list(line.items()) == [
@@ -173,13 +173,13 @@ spec: {match: context.protocol == "tcp", actions: [{handler: log, instances: [se
 
 
 async def test_connections_of_opaque_bytes(nursery: trio.Nursery, autojump_clock: object) -> None:
-    rig = await logging_rig(nursery, tcp(("app", 1), endpoints={"app": [APP]}), BYTES)
-    await rig.upstream(APP, "app")
-    assert (await rig.get()).status == 200
-    await rig.engine.drain(0.1)
+    harness = await logging_rig(nursery, tcp(("app", 1), endpoints={"app": [APP]}), BYTES)
+    await harness.upstream(APP, "app")
+    assert (await harness.get()).status == 200
+    await harness.engine.drain(0.1)
     await trio.sleep(1)
-    await rig.log_writer.flush()
-    moment, level, instance, values = rig.sink.data.decode().split("\t")
+    await harness.log_writer.flush()
+    moment, level, instance, values = harness.sink.data.decode().split("\t")
     assert (moment[-1], level, instance) == ("Z", "info", "sent.metric.default")
     labels = json.loads(values)
     assert labels["value"] > 0

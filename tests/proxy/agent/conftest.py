@@ -9,7 +9,7 @@ import pytest
 import trio
 
 from meshd.net.memory import MemoryNetwork
-from tests.proxy.agent.rig import AgentRig, Clock, ControlRig, make_agent, snapshot
+from tests.proxy.agent.harness import AgentHarness, Clock, ControlHarness, make_agent, snapshot
 
 
 @pytest.fixture
@@ -23,18 +23,18 @@ async def clock(autojump_clock: trio.testing.MockClock) -> Clock:
 
 
 @pytest.fixture
-async def control(network: MemoryNetwork, clock: Clock, tmp_path: Path, nursery: trio.Nursery) -> ControlRig:
-    rig = ControlRig(network, tmp_path / "control", clock)
-    await rig.start(nursery)
-    rig.publish(reviews=snapshot("one"), ratings=snapshot("for-ratings"))
-    return rig
+async def control(network: MemoryNetwork, clock: Clock, tmp_path: Path, nursery: trio.Nursery) -> ControlHarness:
+    harness = ControlHarness(network, tmp_path / "control", clock)
+    await harness.start(nursery)
+    harness.publish(reviews=snapshot("one"), ratings=snapshot("for-ratings"))
+    return harness
 
 
 @pytest.fixture
-def launch(network: MemoryNetwork, clock: Clock, nursery: trio.Nursery) -> Callable[..., AgentRig]:
-    def launch(**options: object) -> AgentRig:
-        rig = make_agent(network, clock, **options)  # type: ignore[arg-type]
-        nursery.start_soon(rig.run)
-        return rig
+def launch(network: MemoryNetwork, clock: Clock, nursery: trio.Nursery) -> Callable[..., AgentHarness]:
+    def launch(**options: object) -> AgentHarness:
+        harness = make_agent(network, clock, **options)  # type: ignore[arg-type]
+        nursery.start_soon(harness.run)
+        return harness
 
     return launch

@@ -15,7 +15,7 @@ from meshd.net.timers import Timers
 from meshd.protocol.messages.node import Entry, Selectors
 from meshd.proxy.agent.settings import NodeAgentSocket
 from tests.certs.workload_api.fakes import Ring, Visitor
-from tests.proxy.agent.rig import TRUST_DOMAIN, ControlRig
+from tests.proxy.agent.harness import TRUST_DOMAIN, ControlHarness
 
 REVIEWS, RATINGS = (f"spiffe://{TRUST_DOMAIN}/ns/default/sa/{name}" for name in ("reviews", "ratings"))
 
@@ -24,7 +24,12 @@ class Machine:
     """The machine's agent, in the control plane's mesh."""
 
     def __init__(
-        self, control: ControlRig, clock: Callable[[], float], timers: Timers, nursery: trio.Nursery, uid: int = 1000
+        self,
+        control: ControlHarness,
+        clock: Callable[[], float],
+        timers: Timers,
+        nursery: trio.Nursery,
+        uid: int = 1000,
     ) -> None:
         self.control = control
         self.uid = uid

@@ -19,10 +19,10 @@ from meshd.protocol.snapshot.codec import Codecs
 from meshd.protocol.snapshot.decoder import Encoded
 from meshd.protocol.snapshot.formats import FIRST, FORMAT, Feature
 from meshd.protocol.snapshot.merkle import canonical, digest
-from tests.proxy.agent.rig import AgentRig, ControlRig, mark_of, snapshot
+from tests.proxy.agent.harness import AgentHarness, ControlHarness, mark_of, snapshot
 from tests.proxy.agent.test_poller import answer, at
 
-Launch = Callable[..., AgentRig]
+Launch = Callable[..., AgentHarness]
 
 
 def of_the_future(**members: object) -> Encoded:
@@ -33,7 +33,7 @@ def of_the_future(**members: object) -> Encoded:
     return Encoded(digest(manifest), manifest, {digest(part): part for part in (leaf, node)})
 
 
-def give(control: ControlRig, encoded: Encoded) -> None:
+def give(control: ControlHarness, encoded: Encoded) -> None:
     """Answer the next polls with this, and with its parts."""
 
     async def interfere(stream: ServerStream) -> bool:
@@ -55,34 +55,34 @@ def give(control: ControlRig, encoded: Encoded) -> None:
 
 @pytest.mark.slow
 async def test_what_it_may_do_without_is_left_aside_and_told_once(
-    control: ControlRig,
+    control: ControlHarness,
     launch: Launch,
     autojump_clock: MockClock,
     tmp_path: Path,
     caplog: pytest.LogCaptureFixture,
 ) -> None:
-    rig = launch(token=control.token(), trust_bundle=control.authority.bundle.pem, state_dir=tmp_path / "state")
+    harness = launch(token=control.token(), trust_bundle=control.authority.bundle.pem, state_dir=tmp_path / "state")
     await trio.sleep(1)
     give(control, of_the_future(**{"later?": 1}))
     control.publish(reviews=snapshot("two"))
     await trio.sleep(3)
     control.interfere = None
-    assert "future" in [mark_of(each) for each in rig.applied]
+    assert "future" in [mark_of(each) for each in harness.applied]
     records = [record for record in caplog.records if "from a newer release" in record.message]
     assert [record.parts for record in records] == ["Cluster.later"]  # type: ignore[attr-defined]
 
 
 @pytest.mark.slow
 async def test_what_it_may_not_do_without_is_refused_and_the_control_plane_hears_why(
-    control: ControlRig, launch: Launch, autojump_clock: MockClock
+    control: ControlHarness, launch: Launch, autojump_clock: MockClock
 ) -> None:
-    rig = launch(token=control.token(), trust_bundle=control.authority.bundle.pem)
+    harness = launch(token=control.token(), trust_bundle=control.authority.bundle.pem)
     await trio.sleep(1)
     future = of_the_future(later=1)
     give(control, future)
     control.publish(reviews=snapshot("two"))
     await trio.sleep(3)
-    status = rig.agent.status
+    status = harness.agent.status
     assert (status.ready, status.refused) == (True, future.version)
     assert "the release of this proxy does not support a part of the configuration" in status.refused_reason
     assert "unknown field 'later' in Cluster" in status.refused_reason
@@ -93,13 +93,13 @@ async def test_what_it_may_not_do_without_is_refused_and_the_control_plane_hears
     control.interfere = None
     control.publish(reviews=snapshot("three"))
     await trio.sleep(40)
-    assert mark_of(rig.applied[-1]) == "three"
-    assert rig.agent.status.refused == ""
+    assert mark_of(harness.applied[-1]) == "three"
+    assert harness.agent.status.refused == ""
 
 
 @pytest.mark.slow
 async def test_a_control_plane_is_told_what_it_knows(
-    control: ControlRig, launch: Launch, autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch
+    control: ControlHarness, launch: Launch, autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     new = (Feature("service ports", FORMAT, "Registration.service_port", protects=False),)
     written: list[int] = []
@@ -110,7 +110,7 @@ async def test_a_control_plane_is_told_what_it_knows(
 
     monkeypatch.setattr("meshd.proxy.agent.registration.write", write)
     registration = Registration(service="reviews", app_port=9080, service_port=80)
-    rig = launch(token=control.token(), trust_bundle=control.authority.bundle.pem, registration=registration)
+    harness = launch(token=control.token(), trust_bundle=control.authority.bundle.pem, registration=registration)
     await trio.sleep(1)
     assert written[0] == FIRST, "before anything is known of it"
     assert next(iter(control.nodes)).workload.registration.service_port == 80
@@ -121,12 +121,12 @@ async def test_a_control_plane_is_told_what_it_knows(
     written.clear()
     await trio.sleep(15)
     assert written[0] == FIRST, "it may have been replaced by an older one"
-    assert rig.agent.status.problem == ""
+    assert harness.agent.status.problem == ""
 
 
 @pytest.mark.slow
 async def test_a_group_is_named_from_the_start_and_only_to_those_who_know_groups(
-    control: ControlRig, launch: Launch, autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch
+    control: ControlHarness, launch: Launch, autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Policies select by a group's labels: without them more would get through."""
     registration = Registration(service="reviews", app_port=9080, group="vms")
@@ -138,10 +138,10 @@ async def test_a_group_is_named_from_the_start_and_only_to_those_who_know_groups
         return register(key, workload, *rest, **named)
 
     monkeypatch.setattr(control.nodes, "register", note)
-    rig = launch(token=control.token(), trust_bundle=control.authority.bundle.pem, registration=registration)
+    harness = launch(token=control.token(), trust_bundle=control.authority.bundle.pem, registration=registration)
     await trio.sleep(1)
     assert seen == [("vms", True)]
-    assert rig.agent.status.ready
+    assert harness.agent.status.ready
     refuse = at("/v1/registration", answer(400, b'{"code":"bad_request","message":"unknown field"}'))
     accept = at(
         "/v1/registration", answer(200, b'{"ttl":30,"spiffe_id":"spiffe://cluster.local/ns/default/sa/reviews"}')
@@ -159,8 +159,8 @@ async def test_a_group_is_named_from_the_start_and_only_to_those_who_know_groups
 
     control.interfere = first_release
     await trio.sleep(40)
-    assert "does not support WorkloadGroups" in rig.agent.status.problem
+    assert "does not support WorkloadGroups" in harness.agent.status.problem
     assert [b'"healthy":false' in body for body in bodies[:3]] == [False, True, True], "nobody is sent to it"
     control.interfere = None
     await trio.sleep(120)
-    assert (seen[-1], rig.agent.status.problem) == (("vms", True), "")
+    assert (seen[-1], harness.agent.status.problem) == (("vms", True), "")

@@ -15,9 +15,9 @@ from meshd.net.http.abc import ServerStream
 from meshd.net.http.headers import Headers, ResponseHead
 from meshd.protocol.messages.graph import CALLS_HEADER, MOST_SEEN, SERVER, SIGNALS_HEADER, Seen
 from meshd.proxy.agent.graph_sender import CallReportSender, ReportedCalls
-from tests.proxy.agent.rig import AgentRig, ControlRig
+from tests.proxy.agent.harness import AgentHarness, ControlHarness
 
-Launch = Callable[..., AgentRig]
+Launch = Callable[..., AgentHarness]
 
 
 class Proxy:
@@ -31,19 +31,21 @@ class Proxy:
         yield [(seen, lambda seen=seen: self.new.remove(seen)) for seen in self.new]  # type: ignore[misc]
 
 
-def reports(control: ControlRig) -> list[float]:
+def reports(control: ControlHarness) -> list[float]:
     return [when for when, path in control.requests if path == "/v1/signals"]
 
 
-async def start(control: ControlRig, launch: Launch, proxy: Proxy) -> AgentRig:
-    rig = launch(token=control.token(), trust_bundle=control.authority.bundle.pem)
-    rig.agent.call_reports.collect = proxy.collect
+async def start(control: ControlHarness, launch: Launch, proxy: Proxy) -> AgentHarness:
+    harness = launch(token=control.token(), trust_bundle=control.authority.bundle.pem)
+    harness.agent.call_reports.collect = proxy.collect
     await trio.sleep(1)
-    return rig
+    return harness
 
 
 @pytest.mark.slow
-async def test_what_it_has_seen_is_told_once(control: ControlRig, launch: Launch, autojump_clock: MockClock) -> None:
+async def test_what_it_has_seen_is_told_once(
+    control: ControlHarness, launch: Launch, autojump_clock: MockClock
+) -> None:
     proxy = Proxy()
     await start(control, launch, proxy)
     await trio.sleep(100)
@@ -55,7 +57,7 @@ async def test_what_it_has_seen_is_told_once(control: ControlRig, launch: Launch
 
 @pytest.mark.slow
 async def test_reports_come_as_often_as_they_are_wanted(
-    control: ControlRig, launch: Launch, autojump_clock: MockClock
+    control: ControlHarness, launch: Launch, autojump_clock: MockClock
 ) -> None:
     proxy = Proxy()
     await start(control, launch, proxy)
@@ -68,23 +70,25 @@ async def test_reports_come_as_often_as_they_are_wanted(
 
 
 async def test_who_leaves_tells_of_its_last_requests(
-    control: ControlRig, launch: Launch, autojump_clock: MockClock
+    control: ControlHarness, launch: Launch, autojump_clock: MockClock
 ) -> None:
     """They end after it has left, lest others come to be asked."""
-    rig = await start(control, launch, Proxy(0))
-    rig.scope.cancel()
-    await rig.ended.wait()
-    await rig.agent.leave()
+    harness = await start(control, launch, Proxy(0))
+    harness.scope.cancel()
+    await harness.ended.wait()
+    await harness.agent.leave()
     proxy = Proxy()
-    rig.agent.call_reports.collect = proxy.collect
-    await rig.agent.finish()
+    harness.agent.call_reports.collect = proxy.collect
+    await harness.agent.finish()
     assert not proxy.new
     assert [path for _, path in control.requests[-2:]] == ["/v1/registration", "/v1/signals"]
     assert (len(control.nodes), len(control.api.graph._reports)) == (0, 1)
 
 
 @pytest.mark.slow
-async def test_much_is_told_in_several_messages(control: ControlRig, launch: Launch, autojump_clock: MockClock) -> None:
+async def test_much_is_told_in_several_messages(
+    control: ControlHarness, launch: Launch, autojump_clock: MockClock
+) -> None:
     proxy = Proxy(MOST_SEEN + 1, "a" * 200)
     await start(control, launch, proxy)
     await trio.sleep(10)
@@ -95,7 +99,7 @@ async def test_much_is_told_in_several_messages(control: ControlRig, launch: Lau
 @pytest.mark.slow
 @pytest.mark.parametrize("older", [True, False])
 async def test_nothing_is_lost_while_nobody_takes_it(
-    control: ControlRig, launch: Launch, autojump_clock: MockClock, older: bool
+    control: ControlHarness, launch: Launch, autojump_clock: MockClock, older: bool
 ) -> None:
     """A control plane of an older release is not asked at all."""
 
@@ -113,11 +117,11 @@ async def test_nothing_is_lost_while_nobody_takes_it(
 
     control.interfere = interfere
     proxy = Proxy()
-    rig = await start(control, launch, proxy)
+    harness = await start(control, launch, proxy)
     await trio.sleep(60)
     assert len(proxy.new) == 1
     assert len(reports(control)) == (0 if older else pytest.approx(13, abs=3))
-    assert older or rig.agent.status.ready
+    assert older or harness.agent.status.ready
     control.interfere = None
     await trio.sleep(20)
     assert not proxy.new
@@ -125,14 +129,14 @@ async def test_nothing_is_lost_while_nobody_takes_it(
 
 @pytest.mark.slow
 async def test_calls_are_counted_before_a_control_plane_responds(
-    control: ControlRig, launch: Launch, autojump_clock: MockClock, tmp_path: Path
+    control: ControlHarness, launch: Launch, autojump_clock: MockClock, tmp_path: Path
 ) -> None:
     """After a restart, the proxy serves with its stored configuration. It also has the names that rules compare."""
     names = b'{"headers":["end-user"]}'
-    rig = launch(token=control.token(), trust_bundle=control.authority.bundle.pem, state_dir=tmp_path / "proxy")
+    harness = launch(token=control.token(), trust_bundle=control.authority.bundle.pem, state_dir=tmp_path / "proxy")
     await trio.sleep(1)
-    rig.agent.call_reports.read_response(Headers.of([(CALLS_HEADER, names)]))
-    await rig.kill()
+    harness.agent.call_reports.read_response(Headers.of([(CALLS_HEADER, names)]))
+    await harness.kill()
     restarted = launch(load=False, trust_bundle=control.authority.bundle.pem, state_dir=tmp_path / "proxy").agent
     found: list[bytes] = []
     restarted.call_reports.on_wanted = found.append  # type: ignore[assignment]

@@ -12,31 +12,31 @@ from meshd.errors import MeshdError
 from meshd.protocol.snapshot.filters import Quota, Quotas
 from meshd.protocol.snapshot.limits import MOST_ASKS, Allowance, Ask
 from meshd.proxy.agent.leases import GAP
-from tests.proxy.agent.rig import AgentRig, ControlRig
+from tests.proxy.agent.harness import AgentHarness, ControlHarness
 from tests.proxy.snapshots import forward, inbound, route
 
-Launch = Callable[..., AgentRig]
+Launch = Callable[..., AgentHarness]
 
 PLANS, MONTHLY = (Allowance(f"Quota default/{name}", 1000, period="month") for name in ("plans", "monthly"))
 
 
 @pytest.fixture
-async def agent(control: ControlRig, launch: Launch) -> AgentRig:
+async def agent(control: ControlHarness, launch: Launch) -> AgentHarness:
     filters = (Quotas((Quota(PLANS), Quota(MONTHLY))),)
     found = inbound(route(forward("app")), filters=filters, clusters=["app"], endpoints={"app": ["10.0.0.1:1"]})
     control.publish(reviews=found)
-    rig = launch(token=control.token(), trust_bundle=control.authority.bundle.pem)
+    harness = launch(token=control.token(), trust_bundle=control.authority.bundle.pem)
     await trio.sleep(3)
-    return rig
+    return harness
 
 
-def asked(control: ControlRig) -> int:
+def asked(control: ControlHarness) -> int:
     return [path for _, path in control.requests].count("/v1/leases")
 
 
 @pytest.mark.slow
 async def test_what_is_asked_together_goes_together(
-    control: ControlRig, agent: AgentRig, autojump_clock: MockClock
+    control: ControlHarness, agent: AgentHarness, autojump_clock: MockClock
 ) -> None:
     granted: list[int] = []
 
@@ -53,7 +53,7 @@ async def test_what_is_asked_together_goes_together(
 
 @pytest.mark.slow
 async def test_a_proxy_asks_no_more_often_than_it_may(
-    control: ControlRig, agent: AgentRig, autojump_clock: MockClock
+    control: ControlHarness, agent: AgentHarness, autojump_clock: MockClock
 ) -> None:
     began = trio.current_time()
     for _ in range(200):
@@ -63,7 +63,7 @@ async def test_a_proxy_asks_no_more_often_than_it_may(
 
 @pytest.mark.slow
 async def test_without_a_control_plane_it_is_told_soon(
-    control: ControlRig, agent: AgentRig, nursery: trio.Nursery, autojump_clock: MockClock
+    control: ControlHarness, agent: AgentHarness, nursery: trio.Nursery, autojump_clock: MockClock
 ) -> None:
     await agent.agent.pool.ask(PLANS, [Ask("a", "1", used=7)])
     await trio.sleep(1)
@@ -81,7 +81,7 @@ async def test_without_a_control_plane_it_is_told_soon(
 
 @pytest.mark.slow
 async def test_one_who_gives_up_spoils_it_for_nobody(
-    control: ControlRig, agent: AgentRig, autojump_clock: MockClock
+    control: ControlHarness, agent: AgentHarness, autojump_clock: MockClock
 ) -> None:
     async def ask() -> None:
         assert await agent.agent.pool.ask(PLANS, [Ask("a", "1")])
@@ -95,7 +95,7 @@ async def test_one_who_gives_up_spoils_it_for_nobody(
 
 @pytest.mark.slow
 async def test_what_is_not_ours_is_refused_with_a_reason(
-    control: ControlRig, agent: AgentRig, autojump_clock: MockClock
+    control: ControlHarness, agent: AgentHarness, autojump_clock: MockClock
 ) -> None:
     with pytest.raises(MeshdError, match="has no shared limit 'Quota other/plans'"):
         await agent.agent.pool.ask(Allowance("Quota other/plans", 1, period="day"), [Ask("a", "1")])

@@ -33,7 +33,7 @@ from meshd.proxy.agent.client import ControlPlaneConnectionStatus
 from meshd.proxy.agent.node import NodeAgent
 from meshd.proxy.agent.node_svids import NodeFile, NodeKeys
 from meshd.proxy.agent.settings import AgentConfig, AgentDependencies
-from tests.proxy.agent.rig import CONTROL, Clock, ControlRig
+from tests.proxy.agent.harness import CONTROL, Clock, ControlHarness
 
 LIFE = 240.0
 PAYMENTS = "spiffe://cluster.local/ns/shop/sa/payments"
@@ -47,7 +47,7 @@ def identity(name: str, *nodes: str, user: str = "", account: str = "") -> Named
 
 
 @pytest.fixture
-def make(network: MemoryNetwork, clock: Clock, control: ControlRig) -> Callable[..., NodeAgent]:
+def make(network: MemoryNetwork, clock: Clock, control: ControlHarness) -> Callable[..., NodeAgent]:
     def make(token: str = "", *, file: NodeFile | None = None, **settings: object) -> NodeAgent:
         settings = {"node": "", "trust_bundle": control.authority.bundle.pem, **settings}
         config = AgentConfig(control=Address("control", CONTROL.port), token=token, **settings)  # type: ignore[arg-type]
@@ -73,7 +73,7 @@ def has(*names: str) -> Callable[[KeyringSnapshot], bool]:
 
 @pytest.mark.slow
 async def test_a_machine_gets_the_keys_of_its_workloads(
-    control: ControlRig, make: Callable[..., NodeAgent], nursery: trio.Nursery
+    control: ControlHarness, make: Callable[..., NodeAgent], nursery: trio.Nursery
 ) -> None:
     control.publish_identities(identity("payments"), identity("elsewhere", "db-*"))
     agent = make(control.tokens.create("", "", node="web-1")[1])
@@ -110,7 +110,7 @@ async def test_a_machine_gets_the_keys_of_its_workloads(
 async def test_keys_are_renewed_and_never_shown_when_expired(
     network: MemoryNetwork, clock: Clock, tmp_path: Path, nursery: trio.Nursery, autojump_clock: MockClock
 ) -> None:
-    control = ControlRig(network, tmp_path / "short", clock, lifetimes=Lifetimes(default=LIFE))
+    control = ControlHarness(network, tmp_path / "short", clock, lifetimes=Lifetimes(default=LIFE))
     await control.start(nursery)
     control.publish_identities(identity("payments"))
     config = AgentConfig(
@@ -137,7 +137,7 @@ async def test_keys_are_renewed_and_never_shown_when_expired(
 
 @pytest.mark.slow
 async def test_a_restart_needs_no_token(
-    control: ControlRig, make: Callable[..., NodeAgent], nursery: trio.Nursery, tmp_path: Path
+    control: ControlHarness, make: Callable[..., NodeAgent], nursery: trio.Nursery, tmp_path: Path
 ) -> None:
     control.publish_identities(identity("payments"))
     first = make(control.tokens.create("", "", node="web-1")[1], state_dir=tmp_path / "agent")
@@ -154,7 +154,7 @@ async def test_a_restart_needs_no_token(
 
 
 async def test_keys_that_are_kept_outlive_a_restart_without_a_control_plane(
-    control: ControlRig,
+    control: ControlHarness,
     make: Callable[..., NodeAgent],
     nursery: trio.Nursery,
     tmp_path: Path,
@@ -189,7 +189,7 @@ async def test_keys_that_are_kept_outlive_a_restart_without_a_control_plane(
     ],
 )
 async def test_who_cannot_join_is_told_why(
-    control: ControlRig, make: Callable[..., NodeAgent], node: str, words: str
+    control: ControlHarness, make: Callable[..., NodeAgent], node: str, words: str
 ) -> None:
     tokens = {"workload": control.token(), "other": control.tokens.create("", "", node="web-2")[1], "": ""}
     agent = make(tokens[node], node="web-1" if node == "other" else "")
@@ -200,7 +200,7 @@ async def test_who_cannot_join_is_told_why(
 
 @pytest.mark.slow
 async def test_tokens(
-    control: ControlRig, make: Callable[..., NodeAgent], nursery: trio.Nursery, autojump_clock: MockClock
+    control: ControlHarness, make: Callable[..., NodeAgent], nursery: trio.Nursery, autojump_clock: MockClock
 ) -> None:
     control.publish_identities(identity("payments"))
     agent = make(control.tokens.create("", "", node="web-1")[1])
@@ -230,7 +230,7 @@ async def test_tokens(
 
 
 async def test_a_banned_machine_has_nothing_to_give(
-    control: ControlRig, make: Callable[..., NodeAgent], nursery: trio.Nursery, autojump_clock: MockClock
+    control: ControlHarness, make: Callable[..., NodeAgent], nursery: trio.Nursery, autojump_clock: MockClock
 ) -> None:
     control.publish_identities(identity("payments"))
     agent = make(control.tokens.create("", "", node="web-1")[1])
@@ -249,7 +249,7 @@ async def test_a_banned_machine_has_nothing_to_give(
 
 @pytest.mark.slow
 async def test_a_banned_identity_is_not_handed_out(
-    control: ControlRig, make: Callable[..., NodeAgent], nursery: trio.Nursery, autojump_clock: MockClock
+    control: ControlHarness, make: Callable[..., NodeAgent], nursery: trio.Nursery, autojump_clock: MockClock
 ) -> None:
     control.publish_identities(identity("payments"), identity("orders"))
     agent = make(control.tokens.create("", "", node="web-1")[1])
@@ -269,7 +269,7 @@ async def test_a_banned_identity_is_not_handed_out(
 
 
 async def test_keys_of_other_domains_come_with_what_a_machine_may_have(
-    control: ControlRig, make: Callable[..., NodeAgent], nursery: trio.Nursery, autojump_clock: MockClock
+    control: ControlHarness, make: Callable[..., NodeAgent], nursery: trio.Nursery, autojump_clock: MockClock
 ) -> None:
     control.publish_identities(identity("payments"))
     agent = make(control.tokens.create("", "", node="web-1")[1])
@@ -281,7 +281,7 @@ async def test_keys_of_other_domains_come_with_what_a_machine_may_have(
     assert held.jwks == {"cluster.local": control.jwt.jwks, "partner.example": '{"keys":[]}'}
 
 
-async def test_roots_of_other_domains_are_handed_on(control: ControlRig) -> None:
+async def test_roots_of_other_domains_are_handed_on(control: ControlHarness) -> None:
     config = AgentConfig(CONTROL, "web-1")
     deps = AgentDependencies(control.network, StaticResolver({}), Random(3), LocalKeyMaker(), control.clock)
     keys = NodeKeys(config, deps, ControlPlaneConnectionStatus(config, deps))
@@ -306,7 +306,7 @@ async def test_roots_of_other_domains_are_handed_on(control: ControlRig) -> None
 
 @pytest.mark.slow
 async def test_one_entry_does_not_use_up_the_tokens_of_a_machine(
-    control: ControlRig, make: Callable[..., NodeAgent], nursery: trio.Nursery, monkeypatch: pytest.MonkeyPatch
+    control: ControlHarness, make: Callable[..., NodeAgent], nursery: trio.Nursery, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(node_svids, "FOR_ENTRY", Rate(1.0, 2.0))
     control.publish_identities(identity("payments"), identity("orders"))
@@ -323,7 +323,7 @@ async def test_one_entry_does_not_use_up_the_tokens_of_a_machine(
 
 @pytest.mark.slow
 async def test_workloads_get_new_certificates_when_their_root_is_removed(
-    control: ControlRig, make: Callable[..., NodeAgent], nursery: trio.Nursery, clock: Clock
+    control: ControlHarness, make: Callable[..., NodeAgent], nursery: trio.Nursery, clock: Clock
 ) -> None:
     control.publish_identities(identity("payments"))
     agent = make(control.tokens.create("", "", node="web-1")[1])

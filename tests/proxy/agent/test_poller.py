@@ -15,12 +15,12 @@ from meshd.net.http.abc import ServerStream
 from meshd.net.http.headers import Headers, ResponseHead
 from meshd.protocol.messages.proxy import BundleResponse, CertificateResponse, write
 from meshd.protocol.snapshot import decoder, encoder, merkle
-from tests.proxy.agent.rig import LOCAL_SECRET, AgentRig, Clock, ControlRig, Interfere, mark_of, snapshot
+from tests.proxy.agent.harness import LOCAL_SECRET, AgentHarness, Clock, ControlHarness, Interfere, mark_of, snapshot
 
 pytestmark = pytest.mark.slow
 
 
-Launch = Callable[..., AgentRig]
+Launch = Callable[..., AgentHarness]
 Respond = Callable[[ServerStream], Awaitable[None]]
 
 
@@ -108,29 +108,29 @@ QUICK = {"truncated JSON", "no end", "no answer", "a redirect", "another mesh's 
     "what", [what if what in QUICK else pytest.param(what, marks=pytest.mark.slow) for what in GARBAGE]
 )
 async def test_garbage_is_refused_as_a_whole(
-    what: str, control: ControlRig, launch: Launch, autojump_clock: MockClock, caplog: pytest.LogCaptureFixture
+    what: str, control: ControlHarness, launch: Launch, autojump_clock: MockClock, caplog: pytest.LogCaptureFixture
 ) -> None:
-    rig = launch(token=control.token(), trust_bundle=control.authority.bundle.pem)
+    harness = launch(token=control.token(), trust_bundle=control.authority.bundle.pem)
     await trio.sleep(1)
     control.interfere = at("/v1/config", GARBAGE[what])
     # The poll that waits already gets an honest answer; the next ones do not.
     control.publish(reviews=snapshot("two"))
     await trio.sleep(1)
-    good = rig.agent.status.version
+    good = harness.agent.status.version
     control.publish(reviews=snapshot("three"))
     control.requests.clear()
     await trio.sleep(180)
-    assert rig.failure is None
-    assert [mark_of(each) for each in rig.applied] == ["one", "two"]
-    assert rig.agent.status.version == good
-    assert rig.agent.status.problem
-    assert rig.agent.status.ready, "what it has is good"
+    assert harness.failure is None
+    assert [mark_of(each) for each in harness.applied] == ["one", "two"]
+    assert harness.agent.status.version == good
+    assert harness.agent.status.problem
+    assert harness.agent.status.ready, "what it has is good"
     polls = [when for when, path in control.requests if path == "/v1/config"]
     assert 3 <= len(polls) <= 70, "goes on asking, with pauses"
     control.interfere = None
     await trio.sleep(80)
-    assert [mark_of(each) for each in rig.applied] == ["one", "two", "three"]
-    assert rig.agent.status.problem == ""
+    assert [mark_of(each) for each in harness.applied] == ["one", "two", "three"]
+    assert harness.agent.status.problem == ""
     warnings = [record for record in caplog.records if record.levelname == "WARNING"]
     assert len(warnings) <= 3, "a line for each new problem, not for each try"
 
@@ -146,40 +146,40 @@ async def test_garbage_is_refused_as_a_whole(
     ],
 )
 async def test_wrong_parts_leave_the_last_good_configuration(
-    parts: Respond, control: ControlRig, launch: Launch, autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch
+    parts: Respond, control: ControlHarness, launch: Launch, autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     # Then they do not come with the manifest.
     monkeypatch.setattr("meshd.proxy.agent.poller.MOST_BYTES", 0)
-    rig = launch(token=control.token(), trust_bundle=control.authority.bundle.pem)
+    harness = launch(token=control.token(), trust_bundle=control.authority.bundle.pem)
     await trio.sleep(1)
     control.interfere = at("/v1/parts", parts)
     control.publish(reviews=snapshot("two"))
     await trio.sleep(60)
-    assert rig.failure is None
-    assert [mark_of(each) for each in rig.applied] == ["one"]
+    assert harness.failure is None
+    assert [mark_of(each) for each in harness.applied] == ["one"]
     control.interfere = None
     await trio.sleep(60)
-    assert [mark_of(each) for each in rig.applied] == ["one", "two"]
+    assert [mark_of(each) for each in harness.applied] == ["one", "two"]
 
 
 async def test_unchanged_without_waiting_does_not_keep_us_busy(
-    control: ControlRig, launch: Launch, autojump_clock: MockClock
+    control: ControlHarness, launch: Launch, autojump_clock: MockClock
 ) -> None:
-    rig = launch(token=control.token(), trust_bundle=control.authority.bundle.pem)
+    harness = launch(token=control.token(), trust_bundle=control.authority.bundle.pem)
     await trio.sleep(1)
-    control.interfere = at("/v1/config", answer(304, etag=f'"{rig.agent.status.version}"'))
+    control.interfere = at("/v1/config", answer(304, etag=f'"{harness.agent.status.version}"'))
     await trio.sleep(40)
     control.requests.clear()
     await trio.sleep(100)
     polls = [path for _, path in control.requests if path == "/v1/config"]
     assert 50 <= len(polls) <= 150, "about one a second"
-    assert rig.failure is None
+    assert harness.failure is None
 
 
 async def test_an_older_answer_of_the_same_control_plane_is_refused(
-    control: ControlRig, launch: Launch, autojump_clock: MockClock
+    control: ControlHarness, launch: Launch, autojump_clock: MockClock
 ) -> None:
-    rig = launch(token=control.token(), trust_bundle=control.authority.bundle.pem)
+    harness = launch(token=control.token(), trust_bundle=control.authority.bundle.pem)
     await trio.sleep(1)
     old = control.publisher.current(next(iter(control.nodes)).scope)
     assert old is not None
@@ -191,8 +191,8 @@ async def test_an_older_answer_of_the_same_control_plane_is_refused(
     # The poll that waits already gets an honest answer; the next ones do not.
     control.publish(reviews=snapshot("three"))
     await trio.sleep(60)
-    assert [mark_of(each) for each in rig.applied] == ["one", "two", "three"]
-    assert "sent an older configuration than before" in rig.agent.status.problem
+    assert [mark_of(each) for each in harness.applied] == ["one", "two", "three"]
+    assert "sent an older configuration than before" in harness.agent.status.problem
 
 
 @pytest.mark.parametrize(
@@ -205,30 +205,30 @@ async def test_an_older_answer_of_the_same_control_plane_is_refused(
     ],
 )
 async def test_garbage_for_a_certificate_ends_the_start_with_one_line(
-    reply: bytes, control: ControlRig, launch: Launch, autojump_clock: MockClock
+    reply: bytes, control: ControlHarness, launch: Launch, autojump_clock: MockClock
 ) -> None:
     control.interfere = at("/v1/certificates", answer(200, reply))
-    rig = launch(token=control.token(), trust_bundle=control.authority.bundle.pem)
-    await rig.ended.wait()
-    assert str(rig.failure).startswith("cannot join the mesh at control:15012: ")
-    assert "\n" not in str(rig.failure)
+    harness = launch(token=control.token(), trust_bundle=control.authority.bundle.pem)
+    await harness.ended.wait()
+    assert str(harness.failure).startswith("cannot join the mesh at control:15012: ")
+    assert "\n" not in str(harness.failure)
 
 
 async def test_a_certificate_for_another_key_is_refused(
-    control: ControlRig, launch: Launch, autojump_clock: MockClock
+    control: ControlHarness, launch: Launch, autojump_clock: MockClock
 ) -> None:
     other = control.authority.make_identity(Subject("spiffe://cluster.local/ns/default/sa/reviews"))
     body = write(CertificateResponse(other.chain_pem, other.bundle_pem, "cluster.local", other.spiffe_id))
     control.interfere = at("/v1/certificates", answer(200, body))
-    rig = launch(token=control.token(), trust_bundle=control.authority.bundle.pem)
-    await rig.ended.wait()
-    assert "the certificate does not belong to the key in the request" in str(rig.failure)
+    harness = launch(token=control.token(), trust_bundle=control.authority.bundle.pem)
+    await harness.ended.wait()
+    assert "the certificate does not belong to the key in the request" in str(harness.failure)
 
 
 async def test_alien_roots_do_not_replace_ours(
-    control: ControlRig, launch: Launch, clock: Clock, autojump_clock: MockClock
+    control: ControlHarness, launch: Launch, clock: Clock, autojump_clock: MockClock
 ) -> None:
-    rig = launch(token=control.token(), trust_bundle=control.authority.bundle.pem)
+    harness = launch(token=control.token(), trust_bundle=control.authority.bundle.pem)
     await trio.sleep(1)
     alien = make_root("cluster.local", clock())
     control.interfere = at("/v1/bundle", answer(200, write(BundleResponse("cluster.local", alien.certificate_pem))))
@@ -236,20 +236,20 @@ async def test_alien_roots_do_not_replace_ours(
     control.authority.reload()
     control.publisher.wake()
     await trio.sleep(60)
-    identity = rig.agent.identity.current
+    identity = harness.agent.identity.current
     assert identity is not None
     assert identity.bundle_pem.count("BEGIN") == 1
-    assert "another CA" in rig.agent.status.problem
-    assert rig.failure is None
+    assert "another CA" in harness.agent.status.problem
+    assert harness.failure is None
 
 
 @pytest.mark.slow
 async def test_renewal_that_fails_is_tried_again_and_alarms(
-    control: ControlRig, launch: Launch, autojump_clock: MockClock, caplog: pytest.LogCaptureFixture
+    control: ControlHarness, launch: Launch, autojump_clock: MockClock, caplog: pytest.LogCaptureFixture
 ) -> None:
-    rig = launch(token=control.token(), trust_bundle=control.authority.bundle.pem, certificate_ttl=3600)
+    harness = launch(token=control.token(), trust_bundle=control.authority.bundle.pem, certificate_ttl=3600)
     await trio.sleep(1)
-    first = rig.agent.identity.current
+    first = harness.agent.identity.current
     assert first is not None
     control.interfere = at("/v1/certificates", answer(500))
     await trio.sleep(2000)
@@ -258,59 +258,59 @@ async def test_renewal_that_fails_is_tried_again_and_alarms(
     assert not [record for record in caplog.records if record.levelname == "ERROR"]
     await trio.sleep(1000)
     assert [record for record in caplog.records if record.levelname == "ERROR" and record.message == "renewal failed"]
-    assert rig.agent.status.certificate == "alarm"
+    assert harness.agent.status.certificate == "alarm"
     await trio.sleep(800)
-    assert rig.agent.status.certificate == "expired"
-    assert not rig.agent.status.ready
-    assert rig.failure is None
+    assert harness.agent.status.certificate == "expired"
+    assert not harness.agent.status.ready
+    assert harness.failure is None
     control.interfere = None
     await trio.sleep(120)
-    assert rig.agent.status.certificate == "expired", "an expired certificate and a used token prove nothing"
-    assert "expired" in rig.agent.status.reason or "not valid" in rig.agent.status.reason
+    assert harness.agent.status.certificate == "expired", "an expired certificate and a used token prove nothing"
+    assert "expired" in harness.agent.status.reason or "not valid" in harness.agent.status.reason
 
 
 async def test_a_local_credential_heals_an_expired_certificate(
-    control: ControlRig, launch: Launch, autojump_clock: MockClock
+    control: ControlHarness, launch: Launch, autojump_clock: MockClock
 ) -> None:
-    rig = launch(
+    harness = launch(
         token=LOCAL_SECRET, trust_bundle=control.authority.bundle.pem, service_account="reviews", certificate_ttl=600
     )
     await trio.sleep(1)
-    assert rig.agent.status.ready, rig.agent.status
+    assert harness.agent.status.ready, harness.agent.status
     control.interfere = at("/v1/certificates", answer(500))
     await trio.sleep(700)
-    assert rig.agent.status.certificate == "expired"
+    assert harness.agent.status.certificate == "expired"
     control.interfere = None
     await trio.sleep(90)
-    assert rig.agent.status.ready
+    assert harness.agent.status.ready
 
 
 async def test_a_renewed_token_file_heals_an_expired_certificate(
-    control: ControlRig, launch: Launch, tmp_path: Path, autojump_clock: MockClock
+    control: ControlHarness, launch: Launch, tmp_path: Path, autojump_clock: MockClock
 ) -> None:
     file = tmp_path / "token"
     file.write_text(control.token())
     # The command reads the file once, to check it.
     given = {"token": file.read_text(), "token_file": file, "trust_bundle": control.authority.bundle.pem}
-    rig = launch(**given, certificate_ttl=600)
+    harness = launch(**given, certificate_ttl=600)
     await trio.sleep(1)
-    assert rig.agent.status.ready, rig.agent.status
+    assert harness.agent.status.ready, harness.agent.status
     control.interfere = at("/v1/certificates", answer(500))
     await trio.sleep(700)
-    assert rig.agent.status.certificate == "expired"
+    assert harness.agent.status.certificate == "expired"
     control.interfere = None
     file.unlink()
     await trio.sleep(90)
-    assert rig.agent.status.certificate == "expired", "the first token is used up"
+    assert harness.agent.status.certificate == "expired", "the first token is used up"
     file.write_text(f"{control.token()}\n")
     await trio.sleep(90)
-    assert rig.agent.status.ready
+    assert harness.agent.status.ready
 
 
 async def test_a_bug_while_reading_does_not_end_the_proxy(
-    control: ControlRig, launch: Launch, autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch
+    control: ControlHarness, launch: Launch, autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    rig = launch(token=control.token(), trust_bundle=control.authority.bundle.pem)
+    harness = launch(token=control.token(), trust_bundle=control.authority.bundle.pem)
     await trio.sleep(1)
 
     def broken(*_: object) -> object:
@@ -319,17 +319,19 @@ async def test_a_bug_while_reading_does_not_end_the_proxy(
     monkeypatch.setattr(decoder, "decode", broken)
     control.publish(reviews=snapshot("two"))
     await trio.sleep(5)
-    assert rig.failure is None
-    assert "internal error while reading: ZeroDivisionError" in rig.agent.status.problem
+    assert harness.failure is None
+    assert "internal error while reading: ZeroDivisionError" in harness.agent.status.problem
     monkeypatch.undo()
     await trio.sleep(10)
-    assert [mark_of(each) for each in rig.applied] == ["one", "two"]
+    assert [mark_of(each) for each in harness.applied] == ["one", "two"]
 
 
 @pytest.mark.slow
-async def test_cut_at_any_moment_it_comes_back(control: ControlRig, launch: Launch, autojump_clock: MockClock) -> None:
+async def test_cut_at_any_moment_it_comes_back(
+    control: ControlHarness, launch: Launch, autojump_clock: MockClock
+) -> None:
     """Every connection is cut after a while that grows by one wire's worth each time."""
-    rig = launch(token=control.token(), trust_bundle=control.authority.bundle.pem)
+    harness = launch(token=control.token(), trust_bundle=control.authority.bundle.pem)
     await trio.sleep(1)
     for round_ in range(30):
         control.publish(reviews=snapshot(f"v{round_}"))
@@ -338,6 +340,6 @@ async def test_cut_at_any_moment_it_comes_back(control: ControlRig, launch: Laun
         for wire_ in control.network.wires:  # type: ignore[attr-defined]
             wire_.cut()
         await trio.sleep(3)
-        assert rig.failure is None
-        assert mark_of(rig.applied[-1]) == f"v{round_}"
+        assert harness.failure is None
+        assert mark_of(harness.applied[-1]) == f"v{round_}"
     assert control.listener.statistics()["connections"] <= 3

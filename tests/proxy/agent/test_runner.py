@@ -34,99 +34,99 @@ from meshd.protocol.messages.reports import MOST_EJECTED, Ejected, Ejections
 from meshd.protocol.snapshot.root import SecretRef
 from meshd.proxy.agent.enrolment import IdentityHolder
 from meshd.proxy.upstream.endpoint import ConsecutiveErrors, Ejection
-from tests.proxy.agent.rig import CONTROL, AgentRig, Clock, ControlRig, make_agent, mark_of, snapshot
+from tests.proxy.agent.harness import CONTROL, AgentHarness, Clock, ControlHarness, make_agent, mark_of, snapshot
 
-Launch = Callable[..., AgentRig]
+Launch = Callable[..., AgentHarness]
 
 
 async def test_joins_with_a_token_and_gets_its_configuration(
-    control: ControlRig, launch: Launch, autojump_clock: MockClock
+    control: ControlHarness, launch: Launch, autojump_clock: MockClock
 ) -> None:
-    rig = launch(token=control.token(), trust_bundle=control.authority.bundle.pem)
+    harness = launch(token=control.token(), trust_bundle=control.authority.bundle.pem)
     await trio.sleep(1)
-    identity = rig.agent.identity.current
+    identity = harness.agent.identity.current
     assert identity is not None
     assert identity.spiffe_id == "spiffe://cluster.local/ns/default/sa/reviews"
-    assert [mark_of(each) for each in rig.applied] == ["one"]
-    status = rig.agent.status
+    assert [mark_of(each) for each in harness.applied] == ["one"]
+    status = harness.agent.status
     assert status.ready, status.reason
-    assert status.version == rig.applied[0].version
+    assert status.version == harness.applied[0].version
     assert status.connected
 
 
 async def test_a_change_is_applied_within_the_waiting_poll(
-    control: ControlRig, launch: Launch, autojump_clock: MockClock
+    control: ControlHarness, launch: Launch, autojump_clock: MockClock
 ) -> None:
-    rig = launch(token=control.token(), trust_bundle=control.authority.bundle.pem)
+    harness = launch(token=control.token(), trust_bundle=control.authority.bundle.pem)
     await trio.sleep(1)
     before = trio.current_time()
     control.publish(reviews=snapshot("two"))
     await wait_all_tasks_blocked(0.001)
-    assert [mark_of(each) for each in rig.applied] == ["one", "two"]
+    assert [mark_of(each) for each in harness.applied] == ["one", "two"]
     assert trio.current_time() - before < 0.1
     await trio.sleep(0.5)
     row = control.nodes.rows(control.api.polling.version_of)[0]
-    assert (row.name, row.status, row.applied) == ("reviews-1", "SYNCED", rig.applied[1].version)
+    assert (row.name, row.status, row.applied) == ("reviews-1", "SYNCED", harness.applied[1].version)
 
 
 async def test_knows_the_control_plane_by_the_hash_of_its_root(
-    control: ControlRig, launch: Launch, autojump_clock: MockClock
+    control: ControlHarness, launch: Launch, autojump_clock: MockClock
 ) -> None:
-    rig = launch(token=control.token(), ca_hash=control.authority.pin.upper().replace("SHA256", "sha256"))
+    harness = launch(token=control.token(), ca_hash=control.authority.pin.upper().replace("SHA256", "sha256"))
     await trio.sleep(1)
-    assert rig.agent.status.ready
-    assert rig.failure is None
+    assert harness.agent.status.ready
+    assert harness.failure is None
 
 
 async def test_a_root_with_another_hash_is_refused_before_the_token_is_shown(
-    control: ControlRig, launch: Launch, autojump_clock: MockClock
+    control: ControlHarness, launch: Launch, autojump_clock: MockClock
 ) -> None:
-    rig = launch(token=control.token(), ca_hash="sha256:" + "0" * 64)
-    await rig.ended.wait()
-    assert "does not match the CA hash sha256:000000000000" in str(rig.failure)
+    harness = launch(token=control.token(), ca_hash="sha256:" + "0" * 64)
+    await harness.ended.wait()
+    assert "does not match the CA hash sha256:000000000000" in str(harness.failure)
     assert [path for path, _ in control.counted] == ["/v1/bundle"]
     assert control.tokens.list()[0].state(control.clock()) == "valid"
 
 
 async def test_without_a_way_to_know_the_control_plane_nothing_is_sent(
-    control: ControlRig, launch: Launch, autojump_clock: MockClock
+    control: ControlHarness, launch: Launch, autojump_clock: MockClock
 ) -> None:
-    rig = launch(token=control.token())
-    await rig.ended.wait()
-    assert "use --trust-bundle FILE or --ca-hash" in str(rig.failure)
+    harness = launch(token=control.token())
+    await harness.ended.wait()
+    assert "use --trust-bundle FILE or --ca-hash" in str(harness.failure)
     assert control.counted == []
 
 
 async def test_without_a_token_says_how_to_get_one(
-    control: ControlRig, launch: Launch, autojump_clock: MockClock
+    control: ControlHarness, launch: Launch, autojump_clock: MockClock
 ) -> None:
-    rig = launch(trust_bundle=control.authority.bundle.pem)
-    await rig.ended.wait()
-    assert isinstance(rig.failure, StartError)
-    assert rig.failure.exit_code == 78
-    assert "meshd token create" in str(rig.failure)
+    harness = launch(trust_bundle=control.authority.bundle.pem)
+    await harness.ended.wait()
+    assert isinstance(harness.failure, StartError)
+    assert harness.failure.exit_code == 78
+    assert "meshd token create" in str(harness.failure)
 
 
 async def test_a_wrong_token_ends_the_start_with_one_line(
-    control: ControlRig, launch: Launch, autojump_clock: MockClock
+    control: ControlHarness, launch: Launch, autojump_clock: MockClock
 ) -> None:
     right = control.token()
-    rig = launch(token=right[:-8] + "AAAAAAAA", trust_bundle=control.authority.bundle.pem)
-    await rig.ended.wait()
-    assert isinstance(rig.failure, StartError)
-    assert "the control plane does not know this join token" in str(rig.failure)
-    assert "\n" not in str(rig.failure)
+    harness = launch(token=right[:-8] + "AAAAAAAA", trust_bundle=control.authority.bundle.pem)
+    await harness.ended.wait()
+    assert isinstance(harness.failure, StartError)
+    assert "the control plane does not know this join token" in str(harness.failure)
+    assert "\n" not in str(harness.failure)
 
 
-async def test_an_expired_token(control: ControlRig, launch: Launch, autojump_clock: MockClock) -> None:
+async def test_an_expired_token(control: ControlHarness, launch: Launch, autojump_clock: MockClock) -> None:
     token = control.token(ttl=60.0)
     await trio.sleep(61)
-    rig = launch(token=token, trust_bundle=control.authority.bundle.pem)
-    await rig.ended.wait()
-    assert "the join token has expired" in str(rig.failure)
+    harness = launch(token=token, trust_bundle=control.authority.bundle.pem)
+    await harness.ended.wait()
+    assert "the join token has expired" in str(harness.failure)
 
 
-async def test_a_token_works_once(control: ControlRig, launch: Launch, autojump_clock: MockClock) -> None:
+async def test_a_token_works_once(control: ControlHarness, launch: Launch, autojump_clock: MockClock) -> None:
     token = control.token()
     first = launch(token=token, trust_bundle=control.authority.bundle.pem)
     await trio.sleep(1)
@@ -137,15 +137,15 @@ async def test_a_token_works_once(control: ControlRig, launch: Launch, autojump_
     assert first.agent.status.ready
 
 
-async def test_a_token_for_another_node(control: ControlRig, launch: Launch, autojump_clock: MockClock) -> None:
-    rig = launch(token=control.token(node="reviews-2"), trust_bundle=control.authority.bundle.pem)
-    await rig.ended.wait()
-    assert "the join token is only for the node 'reviews-2'" in str(rig.failure)
+async def test_a_token_for_another_node(control: ControlHarness, launch: Launch, autojump_clock: MockClock) -> None:
+    harness = launch(token=control.token(node="reviews-2"), trust_bundle=control.authority.bundle.pem)
+    await harness.ended.wait()
+    assert "the join token is only for the node 'reviews-2'" in str(harness.failure)
 
 
 @pytest.mark.slow
 async def test_a_flag_that_disagrees_with_the_token_is_told_and_the_token_kept(
-    control: ControlRig, launch: Launch, autojump_clock: MockClock
+    control: ControlHarness, launch: Launch, autojump_clock: MockClock
 ) -> None:
     token = control.token()
     wrong = launch(token=token, trust_bundle=control.authority.bundle.pem, service_account="ratings")
@@ -157,7 +157,7 @@ async def test_a_flag_that_disagrees_with_the_token_is_told_and_the_token_kept(
 
 
 async def test_a_lost_answer_does_not_cost_the_token(
-    control: ControlRig, launch: Launch, network: MemoryNetwork, autojump_clock: MockClock
+    control: ControlHarness, launch: Launch, network: MemoryNetwork, autojump_clock: MockClock
 ) -> None:
     issued = control.issuer.issue
 
@@ -169,26 +169,26 @@ async def test_a_lost_answer_does_not_cost_the_token(
         return response
 
     control.issuer.issue = lose_once  # type: ignore[assignment, method-assign]
-    rig = launch(token=control.token(), trust_bundle=control.authority.bundle.pem)
+    harness = launch(token=control.token(), trust_bundle=control.authority.bundle.pem)
     await trio.sleep(3)
-    assert rig.failure is None
-    assert rig.agent.status.ready
+    assert harness.failure is None
+    assert harness.agent.status.ready
     assert control.issuer.issued == 2
 
 
 async def test_a_control_plane_of_another_ca_is_not_believed(
-    control: ControlRig, launch: Launch, clock: Clock, autojump_clock: MockClock
+    control: ControlHarness, launch: Launch, clock: Clock, autojump_clock: MockClock
 ) -> None:
     other = make_root("cluster.local", clock())
-    rig = launch(token=control.token(), trust_bundle=other.certificate_pem)
-    await rig.ended.wait()
-    assert isinstance(rig.failure, StartError)
-    assert "control:15012 is not the control plane of this mesh" in str(rig.failure)
+    harness = launch(token=control.token(), trust_bundle=other.certificate_pem)
+    await harness.ended.wait()
+    assert isinstance(harness.failure, StartError)
+    assert "control:15012 is not the control plane of this mesh" in str(harness.failure)
     assert control.counted == []
 
 
 async def test_a_workload_cannot_play_the_control_plane(
-    control: ControlRig,
+    control: ControlHarness,
     launch: Launch,
     network: MemoryNetwork,
     clock: Clock,
@@ -208,78 +208,78 @@ async def test_a_workload_cannot_play_the_control_plane(
 
     secure = make_tls_handshaker(TlsContexts(holder, wall_clock=clock), "cluster.local")
     nursery.start_soon(ApiListener(handler, timers, secure=secure).serve, network.listen(CONTROL))
-    rig = launch(token="meshd1.x", trust_bundle=control.authority.bundle.pem)
-    await rig.ended.wait()
-    assert "expected spiffe://*/ns/meshd-system/sa/control" in str(rig.failure)
+    harness = launch(token="meshd1.x", trust_bundle=control.authority.bundle.pem)
+    await harness.ended.wait()
+    assert "expected spiffe://*/ns/meshd-system/sa/control" in str(harness.failure)
     assert seen == []
 
 
 async def test_a_refused_configuration_is_reported_and_the_old_one_stays(
-    control: ControlRig, launch: Launch, autojump_clock: MockClock
+    control: ControlHarness, launch: Launch, autojump_clock: MockClock
 ) -> None:
-    rig = launch(token=control.token(), trust_bundle=control.authority.bundle.pem)
+    harness = launch(token=control.token(), trust_bundle=control.authority.bundle.pem)
     await trio.sleep(1)
-    rig.refuse = "port 80 is taken"
+    harness.refuse = "port 80 is taken"
     control.publish(reviews=snapshot("bad"))
     await trio.sleep(2)
-    assert [mark_of(each) for each in rig.applied] == ["one"]
+    assert [mark_of(each) for each in harness.applied] == ["one"]
     row = control.nodes.rows(control.api.polling.version_of)[0]
     assert (row.status, row.reason) == ("REFUSED", "port 80 is taken")
     polls = len(control.counted)
     await trio.sleep(29)
     assert len(control.counted) - polls < 8, "a refused version is not fetched again and again"
-    rig.refuse = ""
+    harness.refuse = ""
     control.publish(reviews=snapshot("good"))
     await trio.sleep(2)
-    assert [mark_of(each) for each in rig.applied] == ["one", "good"]
+    assert [mark_of(each) for each in harness.applied] == ["one", "good"]
     assert control.nodes.rows(control.api.polling.version_of)[0].status == "SYNCED"
 
 
 async def test_going_back_to_what_is_applied_clears_the_refusal(
-    control: ControlRig, launch: Launch, autojump_clock: MockClock
+    control: ControlHarness, launch: Launch, autojump_clock: MockClock
 ) -> None:
-    rig = launch(token=control.token(), trust_bundle=control.authority.bundle.pem)
+    harness = launch(token=control.token(), trust_bundle=control.authority.bundle.pem)
     await trio.sleep(1)
-    rig.refuse = "no"
+    harness.refuse = "no"
     control.publish(reviews=snapshot("bad"))
     await trio.sleep(2)
     control.publish(reviews=snapshot("one"))
     await trio.sleep(65)
     row = control.nodes.rows(control.api.polling.version_of)[0]
     assert (row.status, row.reason) == ("SYNCED", "")
-    assert rig.agent.status.refused == ""
+    assert harness.agent.status.refused == ""
 
 
 async def test_a_bug_while_applying_is_a_refusal_not_an_end(
-    control: ControlRig, launch: Launch, autojump_clock: MockClock
+    control: ControlHarness, launch: Launch, autojump_clock: MockClock
 ) -> None:
-    rig = launch(token=control.token(), trust_bundle=control.authority.bundle.pem)
+    harness = launch(token=control.token(), trust_bundle=control.authority.bundle.pem)
     await trio.sleep(1)
-    good, rig.applied = rig.applied, None  # type: ignore[assignment]
+    good, harness.applied = harness.applied, None  # type: ignore[assignment]
     control.publish(reviews=snapshot("two"))
     await trio.sleep(2)
-    assert rig.failure is None
-    assert rig.agent.status.refused_reason == "internal error: AttributeError"
-    assert rig.agent.status.version == good[0].version
+    assert harness.failure is None
+    assert harness.agent.status.refused_reason == "internal error: AttributeError"
+    assert harness.agent.status.version == good[0].version
 
 
 async def test_a_change_for_others_wakes_nobody_else(
-    control: ControlRig, launch: Launch, autojump_clock: MockClock
+    control: ControlHarness, launch: Launch, autojump_clock: MockClock
 ) -> None:
-    rig = launch(token=control.token(), trust_bundle=control.authority.bundle.pem)
+    harness = launch(token=control.token(), trust_bundle=control.authority.bundle.pem)
     await trio.sleep(1)
     before = [path for path, _ in control.counted].count("/v1/config")
     control.publish(reviews=snapshot("one"), ratings=snapshot("other"))
     await trio.sleep(5)
     assert [path for path, _ in control.counted].count("/v1/config") == before
-    assert len(rig.applied) == 1
+    assert len(harness.applied) == 1
 
 
 @pytest.mark.parametrize(("taken", "fetched"), [(0, 2), (1 << 18, 0)])
 async def test_only_changed_parts_travel(
     taken: int,
     fetched: int,
-    control: ControlRig,
+    control: ControlHarness,
     launch: Launch,
     monkeypatch: pytest.MonkeyPatch,
     autojump_clock: MockClock,
@@ -313,26 +313,26 @@ async def test_rotation_at_half_life_swaps_the_identity(
     launch: Launch,
     autojump_clock: MockClock,
 ) -> None:
-    control = ControlRig(network, tmp_path / "control", clock, lifetimes=Lifetimes(default=3600.0))
+    control = ControlHarness(network, tmp_path / "control", clock, lifetimes=Lifetimes(default=3600.0))
     await control.start(nursery)
     control.publish(reviews=snapshot("one"))
-    rig = launch(token=control.token(), trust_bundle=control.authority.bundle.pem, state_dir=tmp_path / "agent")
+    harness = launch(token=control.token(), trust_bundle=control.authority.bundle.pem, state_dir=tmp_path / "agent")
     await trio.sleep(1)
-    first = rig.agent.identity.current
+    first = harness.agent.identity.current
     assert first is not None
     life = first.not_after - first.not_before
     await trio.sleep(life * 0.48 - 180)
-    assert rig.agent.identity.current is first
+    assert harness.agent.identity.current is first
     await trio.sleep(life * 0.05)
-    second = rig.agent.identity.current
+    second = harness.agent.identity.current
     assert second is not None
     assert second is not first
     assert second.spiffe_id == first.spiffe_id
     assert second.key_pem != first.key_pem
     assert second.not_after > first.not_after
     await trio.sleep(3 * 3600)
-    assert rig.failure is None
-    assert rig.agent.status.ready
+    assert harness.failure is None
+    assert harness.agent.status.ready
     assert 6 < control.issuer.issued < 11, "about one in half an hour"
     assert control.issuer.refused == 0
 
@@ -346,7 +346,7 @@ async def test_a_short_certificate_is_not_renewed_at_once(
     autojump_clock: MockClock,
 ) -> None:
     """Its first second is long ago, because the control plane allows for clocks that are wrong."""
-    control = ControlRig(network, tmp_path / "control", clock, lifetimes=Lifetimes(default=60.0))
+    control = ControlHarness(network, tmp_path / "control", clock, lifetimes=Lifetimes(default=60.0))
     await control.start(nursery)
     control.publish(reviews=snapshot("one"))
     launch(token=control.token(), trust_bundle=control.authority.bundle.pem)
@@ -358,26 +358,26 @@ async def test_a_short_certificate_is_not_renewed_at_once(
 
 @pytest.mark.slow
 async def test_goes_on_with_what_it_has_while_the_control_plane_is_gone(
-    control: ControlRig, launch: Launch, nursery: trio.Nursery, autojump_clock: MockClock
+    control: ControlHarness, launch: Launch, nursery: trio.Nursery, autojump_clock: MockClock
 ) -> None:
-    rig = launch(token=control.token(), trust_bundle=control.authority.bundle.pem)
+    harness = launch(token=control.token(), trust_bundle=control.authority.bundle.pem)
     await trio.sleep(1)
     await control.stop()
     await trio.sleep(600)
-    assert rig.failure is None
-    assert rig.agent.status.ready
-    assert not rig.agent.status.connected
-    assert "refused" in rig.agent.status.problem
+    assert harness.failure is None
+    assert harness.agent.status.ready
+    assert not harness.agent.status.connected
+    assert "refused" in harness.agent.status.problem
     await control.start(nursery)
     control.publish(reviews=snapshot("two"))
     await trio.sleep(20)
-    assert [mark_of(each) for each in rig.applied] == ["one", "two"]
-    assert rig.agent.status.connected
+    assert [mark_of(each) for each in harness.applied] == ["one", "two"]
+    assert harness.agent.status.connected
 
 
 @pytest.mark.slow
 async def test_starts_from_the_disk_when_no_control_plane_answers(
-    control: ControlRig, launch: Launch, tmp_path: Path, nursery: trio.Nursery, autojump_clock: MockClock
+    control: ControlHarness, launch: Launch, tmp_path: Path, nursery: trio.Nursery, autojump_clock: MockClock
 ) -> None:
     state = tmp_path / "agent"
     first = launch(token=control.token(), trust_bundle=control.authority.bundle.pem, state_dir=state)
@@ -397,7 +397,7 @@ async def test_starts_from_the_disk_when_no_control_plane_answers(
     assert not again.agent.status.from_disk
 
 
-async def start_a_day_later(control: ControlRig, clock: Clock, nursery: trio.Nursery) -> None:
+async def start_a_day_later(control: ControlHarness, clock: Clock, nursery: trio.Nursery) -> None:
     """Certificates expire while nothing runs: the tasks of a control plane would wake up each virtual second."""
     await control.stop()
     clock.skew += 25 * 3600
@@ -407,7 +407,7 @@ async def start_a_day_later(control: ControlRig, clock: Clock, nursery: trio.Nur
 
 @pytest.mark.slow
 async def test_a_saved_identity_that_has_expired_is_not_used(
-    control: ControlRig,
+    control: ControlHarness,
     launch: Launch,
     tmp_path: Path,
     clock: Clock,
@@ -427,7 +427,7 @@ async def test_a_saved_identity_that_has_expired_is_not_used(
 
 @pytest.mark.slow
 async def test_a_saved_identity_of_another_mesh_is_left_aside(
-    control: ControlRig,
+    control: ControlHarness,
     launch: Launch,
     tmp_path: Path,
     network: MemoryNetwork,
@@ -440,7 +440,7 @@ async def test_a_saved_identity_of_another_mesh_is_left_aside(
     await trio.sleep(1)
     await first.kill()
     await control.stop()
-    new = ControlRig(network, tmp_path / "another", clock)
+    new = ControlHarness(network, tmp_path / "another", clock)
     await new.start(nursery)
     new.publish(reviews=snapshot("new"))
     again = launch(state_dir=state, token=new.token(), trust_bundle=new.authority.bundle.pem)
@@ -449,7 +449,7 @@ async def test_a_saved_identity_of_another_mesh_is_left_aside(
 
 
 async def test_a_certificate_of_another_ca_is_refused_and_the_agent_says_so(
-    control: ControlRig, launch: Launch, tmp_path: Path, clock: Clock, autojump_clock: MockClock
+    control: ControlHarness, launch: Launch, tmp_path: Path, clock: Clock, autojump_clock: MockClock
 ) -> None:
     other = open_authority(tmp_path / "other", "cluster.local", clock)
     identity = other.make_identity(Subject("spiffe://cluster.local/ns/default/sa/reviews"))
@@ -459,16 +459,16 @@ async def test_a_certificate_of_another_ca_is_refused_and_the_agent_says_so(
     keystore = Keystore.open(state)
     keystore.save_identity(mixed)
     keystore.close()
-    rig = launch(state_dir=state)
+    harness = launch(state_dir=state)
     await trio.sleep(5)
-    assert rig.failure is None, "a running proxy is not ended by it"
-    assert not rig.agent.status.ready
-    assert "does not accept the certificate of this proxy" in rig.agent.status.problem
+    assert harness.failure is None, "a running proxy is not ended by it"
+    assert not harness.agent.status.ready
+    assert "does not accept the certificate of this proxy" in harness.agent.status.problem
     assert len(control.nodes) == 0
 
 
 async def test_two_processes_do_not_share_a_state_directory(
-    control: ControlRig, launch: Launch, tmp_path: Path, autojump_clock: MockClock
+    control: ControlHarness, launch: Launch, tmp_path: Path, autojump_clock: MockClock
 ) -> None:
     launch(token=control.token(), trust_bundle=control.authority.bundle.pem, state_dir=tmp_path / "agent")
     with pytest.raises(ConfigError, match="another process uses this state directory"):
@@ -477,17 +477,17 @@ async def test_two_processes_do_not_share_a_state_directory(
 
 @pytest.mark.slow
 async def test_a_root_that_is_added_reaches_running_agents(
-    control: ControlRig, launch: Launch, tmp_path: Path, clock: Clock, autojump_clock: MockClock
+    control: ControlHarness, launch: Launch, tmp_path: Path, clock: Clock, autojump_clock: MockClock
 ) -> None:
-    rig = launch(token=control.token(), trust_bundle=control.authority.bundle.pem, state_dir=tmp_path / "agent")
+    harness = launch(token=control.token(), trust_bundle=control.authority.bundle.pem, state_dir=tmp_path / "agent")
     await trio.sleep(1)
-    before = rig.agent.identity.current
+    before = harness.agent.identity.current
     new_root = make_root("cluster.local", clock())
     (control.state / "roots" / "next.pem").write_text(new_root.certificate_pem)
     assert control.authority.reload()
     control.publisher.wake()
     await trio.sleep(3)
-    after = rig.agent.identity.current
+    after = harness.agent.identity.current
     assert before is not None
     assert after is not None
     assert after.bundle_pem.count("BEGIN CERTIFICATE") == 2
@@ -497,62 +497,64 @@ async def test_a_root_that_is_added_reaches_running_agents(
     assert len(control.counted) - polls < 8, "the same roots are not fetched again and again"
     # Signing by the new root now finds everybody prepared.
     await control.stop()
-    signing = ControlRig(control.network, control.state, clock, plugin=new_root)
+    signing = ControlHarness(control.network, control.state, clock, plugin=new_root)
     async with trio.open_nursery() as nursery:
         await signing.start(nursery)
         signing.publish(reviews=snapshot("two"))
         await trio.sleep(20)
-        assert [mark_of(each) for each in rig.applied] == ["one", "two"]
-        assert rig.agent.status.connected
+        assert [mark_of(each) for each in harness.applied] == ["one", "two"]
+        assert harness.agent.status.connected
         nursery.cancel_scope.cancel()
 
 
 @pytest.mark.slow
-async def test_registers_renews_and_leaves(control: ControlRig, launch: Launch, autojump_clock: MockClock) -> None:
-    rig = launch(token=control.token(), trust_bundle=control.authority.bundle.pem)
+async def test_registers_renews_and_leaves(control: ControlHarness, launch: Launch, autojump_clock: MockClock) -> None:
+    harness = launch(token=control.token(), trust_bundle=control.authority.bundle.pem)
     await trio.sleep(300)
     assert len(control.nodes) == 1
     assert [str(each) for each in documents(control.nodes.workloads)] == [
         "WorkloadEntry default/reviews-1.reviews",
         "Service default/reviews",
     ]
-    rig.scope.cancel()
-    await rig.ended.wait()
-    await rig.agent.leave()
+    harness.scope.cancel()
+    await harness.ended.wait()
+    await harness.agent.leave()
     assert len(control.nodes) == 0
     await trio.sleep(0.1)
     assert documents(control.nodes.workloads) == ()
 
 
 async def test_who_ends_before_the_answer_says_goodbye_all_the_same(
-    control: ControlRig, launch: Launch, monkeypatch: pytest.MonkeyPatch, autojump_clock: MockClock
+    control: ControlHarness, launch: Launch, monkeypatch: pytest.MonkeyPatch, autojump_clock: MockClock
 ) -> None:
     """A job may be done in a moment, and would be called silent for ever."""
     register = control.nodes.register
 
     def register_and_end(*arguments: Any, **more: Any) -> Node:
-        rig.scope.cancel()
+        harness.scope.cancel()
         return register(*arguments, **more)
 
     monkeypatch.setattr(control.nodes, "register", register_and_end)
-    rig = launch(token=control.token(), trust_bundle=control.authority.bundle.pem)
-    await rig.ended.wait()
+    harness = launch(token=control.token(), trust_bundle=control.authority.bundle.pem)
+    await harness.ended.wait()
     await trio.sleep(0.1)
     assert len(control.nodes) == 1
-    await rig.agent.leave()
+    await harness.agent.leave()
     assert len(control.nodes) == 0
 
 
 @pytest.mark.slow
-async def test_a_killed_proxy_is_forgotten_soon(control: ControlRig, launch: Launch, autojump_clock: MockClock) -> None:
-    rig = launch(token=control.token(), trust_bundle=control.authority.bundle.pem)
+async def test_a_killed_proxy_is_forgotten_soon(
+    control: ControlHarness, launch: Launch, autojump_clock: MockClock
+) -> None:
+    harness = launch(token=control.token(), trust_bundle=control.authority.bundle.pem)
     await trio.sleep(5)
-    await rig.kill()
+    await harness.kill()
     await trio.sleep(11)
     assert len(control.nodes) == 0
 
 
-def callable_hosts(control: ControlRig) -> list[str]:
+def callable_hosts(control: ControlHarness) -> list[str]:
     """Where a service that has registered is reached."""
     mesh = Mesh.of(documents(control.nodes.workloads))
     return sorted({each.host for ports in mesh.backends.values() for _, listed in ports for each in listed})
@@ -560,22 +562,22 @@ def callable_hosts(control: ControlRig) -> list[str]:
 
 @pytest.mark.slow
 async def test_an_unwell_application_gets_no_traffic(
-    control: ControlRig, launch: Launch, autojump_clock: MockClock
+    control: ControlHarness, launch: Launch, autojump_clock: MockClock
 ) -> None:
-    rig = launch(token=control.token(), trust_bundle=control.authority.bundle.pem)
+    harness = launch(token=control.token(), trust_bundle=control.authority.bundle.pem)
     await trio.sleep(1)
-    rig.agent.set_health(False, "two\nlines")
+    harness.agent.set_health(False, "two\nlines")
     await trio.sleep(1)
     assert callable_hosts(control) == []
     assert next(iter(control.nodes)).workload.registration.trouble == "two?lines"
-    rig.agent.set_health(True)
+    harness.agent.set_health(True)
     await trio.sleep(1)
     assert callable_hosts(control) == ["10.0.0.5"]
 
 
 @pytest.mark.slow
 async def test_registrations_survive_the_control_plane(
-    control: ControlRig, launch: Launch, nursery: trio.Nursery, autojump_clock: MockClock
+    control: ControlHarness, launch: Launch, nursery: trio.Nursery, autojump_clock: MockClock
 ) -> None:
     launch(token=control.token(), trust_bundle=control.authority.bundle.pem)
     await trio.sleep(3)
@@ -595,7 +597,7 @@ async def test_registrations_survive_the_control_plane(
 
 @pytest.mark.slow
 async def test_secrets_that_are_the_same_are_not_written_again(
-    control: ControlRig, launch: Launch, tmp_path: Path, autojump_clock: MockClock
+    control: ControlHarness, launch: Launch, tmp_path: Path, autojump_clock: MockClock
 ) -> None:
     state = tmp_path / "agent"
     launch(token=control.token(), trust_bundle=control.authority.bundle.pem, state_dir=state)
@@ -617,15 +619,15 @@ async def test_secrets_are_fetched_before_they_are_needed(
     autojump_clock: MockClock,
 ) -> None:
     stored = {"kubernetes://web": SecretResponse("kubernetes://web", "v1", "CERT", "KEY")}
-    control = ControlRig(network, tmp_path / "control", clock, secrets=lambda _, name: stored.get(name))
+    control = ControlHarness(network, tmp_path / "control", clock, secrets=lambda _, name: stored.get(name))
     await control.start(nursery)
     refs = (SecretRef("kubernetes://web", "v1"), SecretRef("kubernetes://gone", ""), SecretRef("file-root:/x", ""))
     control.publish(reviews=snapshot("one", secrets=refs))
-    rig = launch(token=control.token(), trust_bundle=control.authority.bundle.pem, state_dir=tmp_path / "agent")
+    harness = launch(token=control.token(), trust_bundle=control.authority.bundle.pem, state_dir=tmp_path / "agent")
     await trio.sleep(1)
-    assert rig.agent.secrets["kubernetes://web"].key_pem == "KEY"
-    assert "KEY" not in repr(rig.agent.secrets)
-    await rig.kill()
+    assert harness.agent.secrets["kubernetes://web"].key_pem == "KEY"
+    assert "KEY" not in repr(harness.agent.secrets)
+    await harness.kill()
     again = launch(state_dir=tmp_path / "agent")
     assert again.agent.secrets["kubernetes://web"].key_pem == "KEY"
     stored["kubernetes://web"] = SecretResponse("kubernetes://web", "v2", "CERT2", "KEY2")
@@ -636,7 +638,7 @@ async def test_secrets_are_fetched_before_they_are_needed(
 
 @pytest.mark.long
 async def test_a_hundred_agents_come_back_spread_over_time(
-    control: ControlRig, launch: Launch, nursery: trio.Nursery, network: MemoryNetwork, autojump_clock: MockClock
+    control: ControlHarness, launch: Launch, nursery: trio.Nursery, network: MemoryNetwork, autojump_clock: MockClock
 ) -> None:
     """After an outage no second sees more than twice the average rate."""
     for index in range(40):
@@ -661,7 +663,7 @@ async def test_a_hundred_agents_come_back_spread_over_time(
 
 @pytest.mark.slow
 async def test_a_saved_identity_of_another_mesh_heals_with_a_pin_and_a_token(
-    control: ControlRig,
+    control: ControlHarness,
     launch: Launch,
     tmp_path: Path,
     clock: Clock,
@@ -671,15 +673,15 @@ async def test_a_saved_identity_of_another_mesh_heals_with_a_pin_and_a_token(
     keystore = Keystore.open(tmp_path / "agent")
     keystore.save_identity(other.make_identity(Subject("spiffe://cluster.local/ns/default/sa/ratings")))
     keystore.close()
-    rig = launch(state_dir=tmp_path / "agent", token=control.token(), ca_hash=control.authority.pin)
+    harness = launch(state_dir=tmp_path / "agent", token=control.token(), ca_hash=control.authority.pin)
     await trio.sleep(5)
-    assert rig.agent.status.ready, rig.agent.status
-    assert rig.agent.status.spiffe_id == "spiffe://cluster.local/ns/default/sa/reviews"
+    assert harness.agent.status.ready, harness.agent.status
+    assert harness.agent.status.spiffe_id == "spiffe://cluster.local/ns/default/sa/reviews"
 
 
 @pytest.mark.slow
 async def test_a_saved_identity_that_does_not_work_and_nothing_to_heal_it(
-    control: ControlRig,
+    control: ControlHarness,
     launch: Launch,
     tmp_path: Path,
     clock: Clock,
@@ -689,19 +691,19 @@ async def test_a_saved_identity_that_does_not_work_and_nothing_to_heal_it(
     keystore = Keystore.open(tmp_path / "agent")
     keystore.save_identity(other.make_identity(Subject("spiffe://cluster.local/ns/default/sa/reviews")))
     keystore.close()
-    rig = launch(state_dir=tmp_path / "agent", token="meshd1.wrong", ca_hash=control.authority.pin)
+    harness = launch(state_dir=tmp_path / "agent", token="meshd1.wrong", ca_hash=control.authority.pin)
     await trio.sleep(60)
-    assert rig.failure is None
-    assert "is not the control plane of this mesh" in rig.agent.status.problem
+    assert harness.failure is None
+    assert "is not the control plane of this mesh" in harness.agent.status.problem
     refused = [status for path, status in control.counted if path == "/v1/certificates"]
     assert 1 <= len(refused) < 30
 
 
 @pytest.mark.slow
 async def test_parts_on_disk_are_those_in_use(
-    control: ControlRig, launch: Launch, tmp_path: Path, autojump_clock: MockClock
+    control: ControlHarness, launch: Launch, tmp_path: Path, autojump_clock: MockClock
 ) -> None:
-    rig = launch(token=control.token(), trust_bundle=control.authority.bundle.pem, state_dir=tmp_path / "agent")
+    harness = launch(token=control.token(), trust_bundle=control.authority.bundle.pem, state_dir=tmp_path / "agent")
     stray = tmp_path / "agent" / "parts" / ("0" * 64)
     stray.write_bytes(b"x")
     for mark in ("one", "two", "three"):
@@ -710,12 +712,12 @@ async def test_parts_on_disk_are_those_in_use(
         published = control.publisher.current(next(iter(control.nodes)).scope)
         assert published is not None
         assert {path.name for path in stray.parent.iterdir()} == set(published.parts)
-    assert len(rig.applied) == 3
+    assert len(harness.applied) == 3
 
 
 @pytest.mark.slow
 async def test_a_full_disk_keeps_the_old_whole_until_there_is_room_for_the_new(
-    control: ControlRig, launch: Launch, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, autojump_clock: MockClock
+    control: ControlHarness, launch: Launch, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, autojump_clock: MockClock
 ) -> None:
     state = tmp_path / "agent"
     launch(token=control.token(), trust_bundle=control.authority.bundle.pem, state_dir=state)
@@ -746,22 +748,22 @@ async def test_a_full_disk_keeps_the_old_whole_until_there_is_room_for_the_new(
     "jump", [3600.0, *(pytest.param(hours * 3600.0, marks=pytest.mark.slow) for hours in (13, 20))]
 )
 async def test_a_clock_that_jumps_ahead_makes_no_storm(
-    jump: float, control: ControlRig, network: MemoryNetwork, nursery: trio.Nursery, autojump_clock: MockClock
+    jump: float, control: ControlHarness, network: MemoryNetwork, nursery: trio.Nursery, autojump_clock: MockClock
 ) -> None:
     own = Clock()
-    rig = make_agent(network, own, token=control.token(), trust_bundle=control.authority.bundle.pem)
-    nursery.start_soon(rig.run)
+    harness = make_agent(network, own, token=control.token(), trust_bundle=control.authority.bundle.pem)
+    nursery.start_soon(harness.run)
     await trio.sleep(60)
     own.skew = jump
     await trio.sleep(3600)
-    assert rig.failure is None
-    assert rig.agent.status.ready
+    assert harness.failure is None
+    assert harness.agent.status.ready
     assert control.issuer.issued <= 4
 
 
 @pytest.mark.slow
 async def test_a_clock_that_is_behind_at_the_start_keeps_what_was_saved(
-    control: ControlRig, launch: Launch, tmp_path: Path, clock: Clock, autojump_clock: MockClock
+    control: ControlHarness, launch: Launch, tmp_path: Path, clock: Clock, autojump_clock: MockClock
 ) -> None:
     first = launch(token=control.token(), trust_bundle=control.authority.bundle.pem, state_dir=tmp_path / "agent")
     await trio.sleep(1)
@@ -778,7 +780,7 @@ async def test_a_clock_that_is_behind_at_the_start_keeps_what_was_saved(
 
 @pytest.mark.long
 async def test_a_saved_identity_that_expired_and_no_token(
-    control: ControlRig,
+    control: ControlHarness,
     launch: Launch,
     tmp_path: Path,
     clock: Clock,
@@ -796,7 +798,7 @@ async def test_a_saved_identity_that_expired_and_no_token(
 
 @pytest.mark.slow
 async def test_a_saved_configuration_that_is_torn_is_fetched_again(
-    control: ControlRig, launch: Launch, tmp_path: Path, autojump_clock: MockClock
+    control: ControlHarness, launch: Launch, tmp_path: Path, autojump_clock: MockClock
 ) -> None:
     first = launch(token=control.token(), trust_bundle=control.authority.bundle.pem, state_dir=tmp_path / "agent")
     await trio.sleep(1)
@@ -812,7 +814,7 @@ async def test_a_saved_configuration_that_is_torn_is_fetched_again(
 
 @pytest.mark.slow
 async def test_a_saved_configuration_that_cannot_be_applied_is_left_aside(
-    control: ControlRig,
+    control: ControlHarness,
     network: MemoryNetwork,
     clock: Clock,
     tmp_path: Path,
@@ -837,24 +839,24 @@ async def test_a_saved_configuration_that_cannot_be_applied_is_left_aside(
 
 @pytest.mark.slow
 async def test_leaving_a_control_plane_that_hangs_is_bounded(
-    control: ControlRig, launch: Launch, autojump_clock: MockClock
+    control: ControlHarness, launch: Launch, autojump_clock: MockClock
 ) -> None:
-    rig = launch(token=control.token(), trust_bundle=control.authority.bundle.pem)
+    harness = launch(token=control.token(), trust_bundle=control.authority.bundle.pem)
     await trio.sleep(1)
-    rig.scope.cancel()
-    await rig.ended.wait()
+    harness.scope.cancel()
+    await harness.ended.wait()
 
     async def hang(_stream: ServerStream) -> bool:
         await trio.sleep_forever()
 
     control.interfere = hang
     began = trio.current_time()
-    await rig.agent.leave()
+    await harness.agent.leave()
     assert trio.current_time() - began <= 2
 
 
 async def test_without_a_token_the_first_cause_is_named(
-    control: ControlRig, launch: Launch, autojump_clock: MockClock
+    control: ControlHarness, launch: Launch, autojump_clock: MockClock
 ) -> None:
     reachable, alone = launch(), launch(control=Address("10.0.0.99", 15012))
     await reachable.ended.wait()
@@ -866,12 +868,12 @@ async def test_without_a_token_the_first_cause_is_named(
 
 
 async def test_a_token_of_this_machine_that_appears_later(
-    control: ControlRig, launch: Launch, autojump_clock: MockClock
+    control: ControlHarness, launch: Launch, autojump_clock: MockClock
 ) -> None:
     """A control plane of the same user publishes one when it starts."""
-    rig = launch(find_token=control.token, trust_bundle=control.authority.bundle.pem)
+    harness = launch(find_token=control.token, trust_bundle=control.authority.bundle.pem)
     await trio.sleep(1)
-    assert rig.agent.status.ready
+    assert harness.agent.status.ready
 
 
 def eject(ledger: EjectedEndpoints, host: str, seconds: float) -> None:
@@ -880,14 +882,14 @@ def eject(ledger: EjectedEndpoints, host: str, seconds: float) -> None:
 
 @pytest.mark.slow
 async def test_an_ejection_is_told_at_once_and_a_flapping_host_makes_no_chatter(
-    control: ControlRig, launch: Launch, autojump_clock: MockClock
+    control: ControlHarness, launch: Launch, autojump_clock: MockClock
 ) -> None:
-    rig, ledger = launch(token=control.token(), trust_bundle=control.authority.bundle.pem), EjectedEndpoints()
+    harness, ledger = launch(token=control.token(), trust_bundle=control.authority.bundle.pem), EjectedEndpoints()
     await trio.sleep(3)
     (node,) = control.nodes
     before = len(control.requests)
     eject(ledger, "10.0.0.1:80", 30)
-    rig.agent.set_report_headers(ledger.headers)
+    harness.agent.set_report_headers(ledger.headers)
     await trio.sleep(0.01)
     assert node.ejected(trio.current_time()).hosts == (
         Ejected("outbound|80||a", "10.0.0.1:80", "5 errors in a row", 30),
@@ -895,7 +897,7 @@ async def test_an_ejection_is_told_at_once_and_a_flapping_host_makes_no_chatter(
     for _ in range(200):
         await trio.sleep(0.1)
         eject(ledger, "10.0.0.2:80", 0.05)
-        rig.agent.set_report_headers(ledger.headers)
+        harness.agent.set_report_headers(ledger.headers)
     assert len(control.requests) - before <= 6, "two renewals, one more for each, and a poll"
     assert [each.seconds for each in node.ejected(trio.current_time()).hosts] == [10]
     ledger.note("outbound|80||a", "10.0.0.1:80", None)

@@ -16,17 +16,17 @@ from meshd.errors import MeshdError, StartError
 from meshd.net.address import Address
 from meshd.net.memory import MemoryNetwork
 from meshd.protocol.snapshot.limits import Allowance, Ask
-from tests.proxy.agent.rig import CONTROL, AgentRig, Clock, ControlRig, mark_of, snapshot
+from tests.proxy.agent.harness import CONTROL, AgentHarness, Clock, ControlHarness, mark_of, snapshot
 
 pytestmark = pytest.mark.slow
 
 
-Launch = Callable[..., AgentRig]
+Launch = Callable[..., AgentHarness]
 SECOND = Address("127.0.0.1", 15112)
 BOTH = {"control": CONTROL, "others": (SECOND,)}
 
 
-def with_authority_of(control: ControlRig, state: Path) -> Path:
+def with_authority_of(control: ControlHarness, state: Path) -> Path:
     state.mkdir(mode=0o700)
     shutil.copytree(control.state / "ca", state / "ca")
     return state
@@ -34,61 +34,61 @@ def with_authority_of(control: ControlRig, state: Path) -> Path:
 
 @pytest.fixture
 async def second(
-    control: ControlRig, network: MemoryNetwork, clock: Clock, tmp_path: Path, nursery: trio.Nursery
-) -> ControlRig:
+    control: ControlHarness, network: MemoryNetwork, clock: Clock, tmp_path: Path, nursery: trio.Nursery
+) -> ControlHarness:
     """With the same authority, and a state of its own."""
     state = with_authority_of(control, tmp_path / "second")
-    rig = ControlRig(network, state, clock, listen=SECOND, operators=Address("127.0.0.1", 15114))
-    await rig.start(nursery)
-    rig.publish(reviews=snapshot("one"))
-    return rig
+    harness = ControlHarness(network, state, clock, listen=SECOND, operators=Address("127.0.0.1", 15114))
+    await harness.start(nursery)
+    harness.publish(reviews=snapshot("one"))
+    return harness
 
 
-def asked(control: ControlRig, path: str) -> int:
+def asked(control: ControlHarness, path: str) -> int:
     return sum(each == path for _, each in control.requests)
 
 
 async def test_each_knows_the_proxy_and_one_is_polled(
-    control: ControlRig, second: ControlRig, launch: Launch, autojump_clock: MockClock
+    control: ControlHarness, second: ControlHarness, launch: Launch, autojump_clock: MockClock
 ) -> None:
-    rig = launch(token=control.token(), trust_bundle=control.authority.bundle.pem, **BOTH)
+    harness = launch(token=control.token(), trust_bundle=control.authority.bundle.pem, **BOTH)
     await trio.sleep(40)
-    assert rig.agent.status.ready
+    assert harness.agent.status.ready
     assert [len(control.nodes), len(second.nodes)] == [1, 1]
     assert sorted(bool(asked(each, "/v1/config")) for each in (control, second)) == [False, True]
     # Both know what runs, whoever was asked.
     versions = [[node.status.applied for node in each.nodes if node.status] for each in (control, second)]
-    assert versions == [[rig.applied[0].version]] * 2
-    await rig.agent.leave()
+    assert versions == [[harness.applied[0].version]] * 2
+    await harness.agent.leave()
     assert [len(control.nodes), len(second.nodes)] == [0, 0]
 
 
 async def test_each_hears_at_once_what_runs(
-    control: ControlRig, second: ControlRig, launch: Launch, autojump_clock: MockClock
+    control: ControlHarness, second: ControlHarness, launch: Launch, autojump_clock: MockClock
 ) -> None:
     """Somebody may wait for a change at the control plane that is not polled."""
-    rig = launch(token=control.token(), trust_bundle=control.authority.bundle.pem, **BOTH)
+    harness = launch(token=control.token(), trust_bundle=control.authority.bundle.pem, **BOTH)
     await trio.sleep(40)
     for each in (control, second):
         each.publish(reviews=snapshot("two"))
     await trio.sleep(0.5)
     versions = [node.status.applied for each in (control, second) for node in each.nodes if node.status]
-    assert versions[:1] == [rig.applied[-1].version]
+    assert versions[:1] == [harness.applied[-1].version]
     assert versions == versions[:1] * 2
 
 
 async def test_when_one_dies_the_other_is_asked_at_once(
-    control: ControlRig, second: ControlRig, launch: Launch, autojump_clock: MockClock
+    control: ControlHarness, second: ControlHarness, launch: Launch, autojump_clock: MockClock
 ) -> None:
-    rig = launch(token=control.token(), trust_bundle=control.authority.bundle.pem, **BOTH)
+    harness = launch(token=control.token(), trust_bundle=control.authority.bundle.pem, **BOTH)
     await trio.sleep(5)
     polled, other = (control, second) if asked(control, "/v1/config") else (second, control)
     await polled.stop()
     await trio.sleep(0.2)
     other.publish(reviews=snapshot("two"))
     await trio.sleep(0.2)
-    assert [mark_of(each) for each in rig.applied] == ["one", "two"]
-    assert rig.agent.status.connected
+    assert [mark_of(each) for each in harness.applied] == ["one", "two"]
+    assert harness.agent.status.connected
     await trio.sleep(120)
     assert len(other.nodes) == 1
 
@@ -102,45 +102,47 @@ async def test_certificates_are_renewed_by_whoever_is_there(
     autojump_clock: MockClock,
 ) -> None:
     lifetimes = Lifetimes(default=600.0)
-    first = ControlRig(network, tmp_path / "first", clock, lifetimes=lifetimes)
+    first = ControlHarness(network, tmp_path / "first", clock, lifetimes=lifetimes)
     await first.start(nursery)
     first.publish(reviews=snapshot("one"))
     state = with_authority_of(first, tmp_path / "other")
-    other = ControlRig(network, state, clock, lifetimes=lifetimes, listen=SECOND, operators=Address("127.0.0.1", 15114))
+    other = ControlHarness(
+        network, state, clock, lifetimes=lifetimes, listen=SECOND, operators=Address("127.0.0.1", 15114)
+    )
     await other.start(nursery)
     other.publish(reviews=snapshot("one"))
-    rig = launch(token=first.token(), trust_bundle=first.authority.bundle.pem, **BOTH)
+    harness = launch(token=first.token(), trust_bundle=first.authority.bundle.pem, **BOTH)
     await trio.sleep(5)
-    before = rig.agent.identity.current
+    before = harness.agent.identity.current
     await first.stop()
     await trio.sleep(500)
-    now = rig.agent.identity.current
+    now = harness.agent.identity.current
     assert before is not None
     assert now is not None
     assert now.serial != before.serial
-    assert rig.agent.status.certificate == "fresh"
+    assert harness.agent.status.certificate == "fresh"
 
 
 async def test_a_token_is_shown_to_each(
-    control: ControlRig, second: ControlRig, launch: Launch, autojump_clock: MockClock
+    control: ControlHarness, second: ControlHarness, launch: Launch, autojump_clock: MockClock
 ) -> None:
     for knows, name in ((control, "a"), (second, "b"), (control, "c"), (second, "d")):
-        rig = launch(token=knows.token(), trust_bundle=control.authority.bundle.pem, node=name, **BOTH)
+        harness = launch(token=knows.token(), trust_bundle=control.authority.bundle.pem, node=name, **BOTH)
         await trio.sleep(5)
-        assert rig.agent.status.ready, rig.agent.status.reason
+        assert harness.agent.status.ready, harness.agent.status.reason
 
 
 async def test_a_token_that_nobody_knows_is_refused(
-    control: ControlRig, second: ControlRig, launch: Launch, autojump_clock: MockClock
+    control: ControlHarness, second: ControlHarness, launch: Launch, autojump_clock: MockClock
 ) -> None:
     token = f"meshd1.{'0' * 16}.{'x' * 43}"
-    rig = launch(token=token, trust_bundle=control.authority.bundle.pem, **BOTH)
-    await rig.ended.wait()
-    assert isinstance(rig.failure, StartError)
+    harness = launch(token=token, trust_bundle=control.authority.bundle.pem, **BOTH)
+    await harness.ended.wait()
+    assert isinstance(harness.failure, StartError)
 
 
 async def test_proxies_share_them_out(
-    control: ControlRig, second: ControlRig, launch: Launch, autojump_clock: MockClock
+    control: ControlHarness, second: ControlHarness, launch: Launch, autojump_clock: MockClock
 ) -> None:
     for at in range(16):
         launch(token=control.token(), trust_bundle=control.authority.bundle.pem, node=f"reviews-{at}", **BOTH)
@@ -150,31 +152,31 @@ async def test_proxies_share_them_out(
 
 
 async def test_behind_one_name_may_be_another_each_time(
-    control: ControlRig, launch: Launch, autojump_clock: MockClock
+    control: ControlHarness, launch: Launch, autojump_clock: MockClock
 ) -> None:
     """A balancer leads the poll to a control plane that was not told: it is told by the same connection."""
-    rig = launch(token=control.token(), trust_bundle=control.authority.bundle.pem)
+    harness = launch(token=control.token(), trust_bundle=control.authority.bundle.pem)
     await trio.sleep(5)
     for node in control.nodes:
         control.nodes.remove(node.key)
     control.publish(reviews=snapshot("two"))
     await trio.sleep(1)
-    assert [mark_of(each) for each in rig.applied] == ["one", "two"]
+    assert [mark_of(each) for each in harness.applied] == ["one", "two"]
 
 
 async def test_all_count_at_the_same_one(
-    control: ControlRig, second: ControlRig, launch: Launch, autojump_clock: MockClock
+    control: ControlHarness, second: ControlHarness, launch: Launch, autojump_clock: MockClock
 ) -> None:
     for at, order in enumerate([BOTH, {"control": SECOND, "others": (CONTROL,)}] * 3):
-        rig = launch(token=control.token(), trust_bundle=control.authority.bundle.pem, node=f"r-{at}", **order)
+        harness = launch(token=control.token(), trust_bundle=control.authority.bundle.pem, node=f"r-{at}", **order)
         await trio.sleep(2)
         with suppress(MeshdError):
-            await rig.agent.pool.ask(Allowance("RateLimit default/x rule 0", 5, 1.0), (Ask("k", "h", 1),))
+            await harness.agent.pool.ask(Allowance("RateLimit default/x rule 0", 5, 1.0), (Ask("k", "h", 1),))
     assert [asked(each, "/v1/leases") for each in (control, second)] == [6, 0]
 
 
 async def test_who_was_restarted_is_asked_again(
-    control: ControlRig, second: ControlRig, launch: Launch, nursery: trio.Nursery, autojump_clock: MockClock
+    control: ControlHarness, second: ControlHarness, launch: Launch, nursery: trio.Nursery, autojump_clock: MockClock
 ) -> None:
     for at in range(8):
         launch(token=control.token(), trust_bundle=control.authority.bundle.pem, node=f"reviews-{at}", **BOTH)

@@ -23,14 +23,14 @@ from meshd.net.timers import Timers
 from meshd.proxy.agent.svid_decoder import read_svids
 from tests.certs.pki import make_ca, make_crl
 from tests.certs.workload_api.fakes import Ring
+from tests.proxy.agent.harness import TRUST_DOMAIN, AgentHarness, Clock, ControlHarness, mark_of, snapshot
 from tests.proxy.agent.machine import RATINGS, REVIEWS, Machine
-from tests.proxy.agent.rig import TRUST_DOMAIN, AgentRig, Clock, ControlRig, mark_of, snapshot
 
-Launch = Callable[..., AgentRig]
+Launch = Callable[..., AgentHarness]
 
 
 @pytest.fixture
-async def machine(control: ControlRig, clock: Clock, nursery: trio.Nursery) -> Machine:
+async def machine(control: ControlHarness, clock: Clock, nursery: trio.Nursery) -> Machine:
     timers = Timers()
     nursery.start_soon(timers.run)
     return Machine(control, clock, timers, nursery)
@@ -38,27 +38,27 @@ async def machine(control: ControlRig, clock: Clock, nursery: trio.Nursery) -> M
 
 @pytest.mark.slow
 async def test_joins_without_a_token_and_works_with_the_control_plane(
-    control: ControlRig, launch: Launch, machine: Machine, autojump_clock: MockClock
+    control: ControlHarness, launch: Launch, machine: Machine, autojump_clock: MockClock
 ) -> None:
-    rig = launch(lender=machine.lender, namespace="default", service_account="reviews")
+    harness = launch(lender=machine.lender, namespace="default", service_account="reviews")
     await trio.sleep(1)
-    assert rig.agent.status.ready, rig.agent.status.reason
+    assert harness.agent.status.ready, harness.agent.status.reason
     # Of two identities that it may have it takes the one that it was told to be.
-    assert rig.agent.status.spiffe_id == REVIEWS
-    assert [mark_of(each) for each in rig.applied] == ["one"]
+    assert harness.agent.status.spiffe_id == REVIEWS
+    assert [mark_of(each) for each in harness.applied] == ["one"]
     control.publish(reviews=snapshot("two"))
     await trio.sleep(1)
-    assert mark_of(rig.applied[-1]) == "two"
+    assert mark_of(harness.applied[-1]) == "two"
     assert ("/v1/certificates", 200) not in control.counted
 
 
 async def test_renewals_come_by_themselves(launch: Launch, machine: Machine, autojump_clock: MockClock) -> None:
-    rig = launch(lender=machine.lender)
+    harness = launch(lender=machine.lender)
     await trio.sleep(1)
-    first = rig.agent.identity.current
+    first = harness.agent.identity.current
     machine.lend(RATINGS, REVIEWS)
     await trio.sleep(1)
-    second = rig.agent.identity.current
+    second = harness.agent.identity.current
     assert first is not None
     assert second is not None
     assert second.serial == machine.ring.held.identities[first.spiffe_id].serial
@@ -75,11 +75,11 @@ async def test_an_agent_that_goes_away_takes_nothing_with_it(
     launch: Launch, machine: Machine, autojump_clock: MockClock, caplog: pytest.LogCaptureFixture
 ) -> None:
     machine.lend(REVIEWS, ttl=1000)
-    rig = launch(lender=machine.lender)
+    harness = launch(lender=machine.lender)
     await trio.sleep(1)
     machine.go()
     await trio.sleep(600)
-    assert rig.agent.status.ready
+    assert harness.agent.status.ready
     entries = [(each.levelno, each.message) for each in caplog.records if each.name == "meshd.proxy.agent.workload_api"]
     assert (
         entries
@@ -93,7 +93,7 @@ async def test_an_agent_that_goes_away_takes_nothing_with_it(
     )
     assert machine.calls < 30
     await trio.sleep(600)
-    assert not rig.agent.status.ready
+    assert not harness.agent.status.ready
     assert logged(caplog)[-1] == (
         logging.ERROR,
         "the certificate has expired, and the node agent of this machine provides no new one",
@@ -101,7 +101,7 @@ async def test_an_agent_that_goes_away_takes_nothing_with_it(
     machine.away = False
     machine.lend(REVIEWS)
     await trio.sleep(10)
-    assert rig.agent.status.ready
+    assert harness.agent.status.ready
 
 
 @pytest.mark.slow
@@ -109,18 +109,18 @@ async def test_an_agent_without_an_identity_for_us_is_asked_again(
     launch: Launch, machine: Machine, autojump_clock: MockClock
 ) -> None:
     machine.ring.change(entries=())
-    rig = launch(lender=machine.lender)
+    harness = launch(lender=machine.lender)
     await trio.sleep(60)
-    assert "has no identity for this program: see its log for the details of the program" in rig.agent.status.reason
+    assert "has no identity for this program: see its log for the details of the program" in harness.agent.status.reason
     machine.lend(REVIEWS)
     await trio.sleep(60)
-    assert rig.agent.status.ready
+    assert harness.agent.status.ready
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("trouble", ["away", "of another name", "of another mesh"])
 async def test_who_can_join_does_so_when_nothing_fitting_is_lent(
-    control: ControlRig, launch: Launch, machine: Machine, autojump_clock: MockClock, trouble: str
+    control: ControlHarness, launch: Launch, machine: Machine, autojump_clock: MockClock, trouble: str
 ) -> None:
     if trouble == "away":
         machine.away = True
@@ -132,14 +132,14 @@ async def test_who_can_join_does_so_when_nothing_fitting_is_lent(
             bundles={TRUST_DOMAIN: TrustBundle.of(TRUST_DOMAIN, foreign.pem)},
             identities={name: foreign.issue(name) for name in (RATINGS, REVIEWS)},
         )
-    rig = launch(
+    harness = launch(
         lender=machine.lender,
         token=control.token(),
         trust_bundle=control.authority.bundle.pem,
         service_account="reviews",
     )
     await trio.sleep(1)
-    assert rig.agent.status.ready
+    assert harness.agent.status.ready
     assert ("/v1/certificates", 200) in control.counted
 
 
@@ -162,21 +162,21 @@ async def test_which_of_several_is_taken_when_none_is_expected_is_told(
     launch: Launch, machine: Machine, caplog: pytest.LogCaptureFixture, autojump_clock: MockClock
 ) -> None:
     machine.lend(RATINGS, f"{RATINGS}-2")
-    rig = launch(lender=machine.lender, service_account="reviews")
+    harness = launch(lender=machine.lender, service_account="reviews")
     await trio.sleep(5)
-    assert rig.agent.status.spiffe_id == RATINGS
+    assert harness.agent.status.spiffe_id == RATINGS
     (logged,) = [each for each in caplog.records if "none has the expected name" in each.message]
     assert logged.taken == RATINGS
 
 
 @pytest.mark.slow
 async def test_whom_the_mesh_has_banned_stays_banned(
-    control: ControlRig, launch: Launch, machine: Machine, clock: Clock, tmp_path: Path, autojump_clock: MockClock
+    control: ControlHarness, launch: Launch, machine: Machine, clock: Clock, tmp_path: Path, autojump_clock: MockClock
 ) -> None:
-    rig = launch(lender=machine.lender, service_account="reviews", state_dir=tmp_path / "state")
+    harness = launch(lender=machine.lender, service_account="reviews", state_dir=tmp_path / "state")
 
     def banned() -> str:
-        current = rig.agent.identity.current
+        current = harness.agent.identity.current
         return "" if current is None else current.banned
 
     control.authority.bans.add(Ban(IDENTITY, RATINGS, clock()))

@@ -31,7 +31,7 @@ async def udp(address: str = LOOPBACK) -> trio.socket.SocketType:
     return sock
 
 
-class Rig:
+class Harness:
     """A server at work, with other servers (``127.0.0.1``, ``127.0.0.2``) that answer as told."""
 
     def __init__(self, nursery: trio.Nursery) -> None:
@@ -102,25 +102,25 @@ def silent(message: bytes) -> list[bytes]:
 
 
 async def test_names_of_the_mesh_are_answered_here(nursery):
-    rig = Rig(nursery)
-    await rig.start(answered)
-    message = await rig.ask(make_query("reviews", Kind.A, 77))
+    harness = Harness(nursery)
+    await harness.start(answered)
+    message = await harness.ask(make_query("reviews", Kind.A, 77))
 
     assert message.endswith(bytes([10, 0, 0, 1]))
     assert message[:2] == b"\0\x4d"
-    assert rig.asked == []
-    assert rig.count("mesh") == 1
+    assert harness.asked == []
+    assert harness.count("mesh") == 1
 
 
 async def test_all_others_are_asked_about_elsewhere(nursery):
-    rig = Rig(nursery)
-    await rig.start(answered)
-    message = await rig.ask(make_query("example.org", Kind.A, 77))
+    harness = Harness(nursery)
+    await harness.start(answered)
+    message = await harness.ask(make_query("example.org", Kind.A, 77))
 
     assert message.endswith(socket.inet_aton(ELSEWHERE))
     assert message[:2] == b"\0\x4d"
-    assert rig.asked[0][:2] != b"\0\x4d", "our own ids are not the client's"
-    assert rig.count("forwarded") == 1
+    assert harness.asked[0][:2] != b"\0\x4d", "our own ids are not the client's"
+    assert harness.count("forwarded") == 1
 
 
 def refusing(message: bytes) -> list[bytes]:
@@ -131,72 +131,72 @@ def refusing(message: bytes) -> list[bytes]:
     ("first", "limits"), [(silent, DnsLimits(dns_timeout=0.4)), (refusing, DnsLimits(dns_timeout=300))]
 )
 async def test_the_next_server_is_asked(nursery, first, limits):
-    rig = Rig(nursery)
-    await rig.start(first, answered, limits=limits)
-    assert (await rig.ask(make_query("example.org", Kind.A))).endswith(socket.inet_aton(ELSEWHERE))
-    assert len(rig.asked) == 2
+    harness = Harness(nursery)
+    await harness.start(first, answered, limits=limits)
+    assert (await harness.ask(make_query("example.org", Kind.A))).endswith(socket.inet_aton(ELSEWHERE))
+    assert len(harness.asked) == 2
 
 
 async def test_when_all_refuse_the_client_hears_it(nursery):
-    rig = Rig(nursery)
-    await rig.start(refusing, refusing)
-    assert (await rig.ask(make_query("example.org", Kind.A, 5)))[:4] == b"\0\x05\x81\x85"
+    harness = Harness(nursery)
+    await harness.start(refusing, refusing)
+    assert (await harness.ask(make_query("example.org", Kind.A, 5)))[:4] == b"\0\x05\x81\x85"
 
 
 async def test_what_is_no_answer_is_waited_past(nursery):
-    rig = Rig(nursery)
+    harness = Harness(nursery)
 
     def forged(message: bytes) -> list[bytes]:
         other = answer(read_question(make_query("other.org", Kind.A)), ("6.6.6.6",), ttl=1)
         wrong_id = bytes([message[0] ^ 1]) + answer(read_question(message), ("6.6.6.6",), ttl=1)[1:]
         return [b"", b"x", message, wrong_id, message[:2] + other[2:], *answered(message)]
 
-    await rig.start(forged)
-    assert (await rig.ask(make_query("example.org", Kind.A))).endswith(socket.inet_aton(ELSEWHERE))
+    await harness.start(forged)
+    assert (await harness.ask(make_query("example.org", Kind.A))).endswith(socket.inet_aton(ELSEWHERE))
 
 
 @pytest.mark.parametrize("respond", [(silent,), ()])
 async def test_nobody_answers(nursery, respond):
-    rig = Rig(nursery)
-    await rig.start(*respond, limits=DnsLimits(dns_timeout=0.05))
-    assert (await rig.ask(make_query("example.org", Kind.A)))[3] & 0xF == 2
-    assert rig.count("failed") == 1
+    harness = Harness(nursery)
+    await harness.start(*respond, limits=DnsLimits(dns_timeout=0.05))
+    assert (await harness.ask(make_query("example.org", Kind.A)))[3] & 0xF == 2
+    assert harness.count("failed") == 1
 
 
 async def test_questions_of_others_are_bounded(nursery):
-    rig = Rig(nursery)
-    await rig.start(silent, limits=DnsLimits(dns_questions=2, dns_timeout=60))
-    with await rig.client() as sock, trio.fail_after(30):
+    harness = Harness(nursery)
+    await harness.start(silent, limits=DnsLimits(dns_questions=2, dns_timeout=60))
+    with await harness.client() as sock, trio.fail_after(30):
         for ident in range(3):
             await sock.send(make_query("example.org", Kind.A, ident))
         message = await sock.recv(512)
         assert (message[:2], message[3] & 0xF) == (b"\0\2", 2)
-    assert rig.count("limit") == 1
+    assert harness.count("limit") == 1
     # The mesh's own cost nobody anything.
-    assert (await rig.ask(make_query("reviews", Kind.A))).endswith(bytes([10, 0, 0, 1]))
+    assert (await harness.ask(make_query("reviews", Kind.A))).endswith(bytes([10, 0, 0, 1]))
 
 
 async def test_rubbish_harms_nobody(nursery):
-    rig = Rig(nursery)
-    await rig.start(answered)
-    with await rig.client() as sock:
+    harness = Harness(nursery)
+    await harness.start(answered)
+    with await harness.client() as sock:
         for each in (b"", b"\0", b"\xff" * 12, bytes(12), make_query("reviews", Kind.A)[:-1], bytes(4096)):
             await sock.send(each)
-    assert (await rig.ask(make_query("reviews", Kind.A))).endswith(bytes([10, 0, 0, 1]))
+    assert (await harness.ask(make_query("reviews", Kind.A))).endswith(bytes([10, 0, 0, 1]))
 
 
 async def test_before_there_is_a_configuration_nothing_is_denied(nursery):
-    rig = Rig(nursery)
-    await rig.start(answered, table=None)
-    assert (await rig.ask(make_query("reviews", Kind.A)))[3] & 0xF == 2
+    harness = Harness(nursery)
+    await harness.start(answered, table=None)
+    assert (await harness.ask(make_query("reviews", Kind.A)))[3] & 0xF == 2
 
 
 async def test_by_tcp_everything_fits(nursery):
-    rig = Rig(nursery)
-    await rig.start(answered)
-    assert (await rig.ask(make_query("big", Kind.A)))[2] & 0x02, "truncated by UDP"
+    harness = Harness(nursery)
+    await harness.start(answered)
+    assert (await harness.ask(make_query("big", Kind.A)))[2] & 0x02, "truncated by UDP"
 
-    connection = await rig.network.connect(Address(LOOPBACK, 53))
+    connection = await harness.network.connect(Address(LOOPBACK, 53))
     query = make_query("big", Kind.A, 5)
     framed = struct.pack("!H", len(query)) + query
     # Two questions in odd pieces.
@@ -212,9 +212,9 @@ async def test_by_tcp_everything_fits(nursery):
 
 
 async def test_by_tcp_others_are_asked_by_tcp(nursery):
-    rig = Rig(nursery)
-    await rig.start(answered)
-    listener = rig.network.listen(Address(LOOPBACK, rig.server_port))
+    harness = Harness(nursery)
+    await harness.start(answered)
+    listener = harness.network.listen(Address(LOOPBACK, harness.server_port))
 
     async def other() -> None:
         server = await listener.accept()
@@ -223,26 +223,26 @@ async def test_by_tcp_others_are_asked_by_tcp(nursery):
         await server.send(struct.pack("!H", len(found)) + found)
 
     nursery.start_soon(other)
-    connection = await rig.network.connect(Address(LOOPBACK, 53))
+    connection = await harness.network.connect(Address(LOOPBACK, 53))
     query = make_query("example.org", Kind.A, 9)
     await connection.send(struct.pack("!H", len(query)) + query)
     with trio.fail_after(30):
         message = await connection.receive()
     assert message[2:4] == b"\0\x09"
     assert message.endswith(socket.inet_aton(ELSEWHERE))
-    assert rig.asked == []
+    assert harness.asked == []
 
 
 async def test_clients_by_tcp_are_bounded_in_number_and_time(nursery, autojump_clock):
-    rig = Rig(nursery)
-    await rig.start(answered, limits=DnsLimits(dns_connections=1, dns_idle=10))
-    first = await rig.network.connect(Address(LOOPBACK, 53))
+    harness = Harness(nursery)
+    await harness.start(answered, limits=DnsLimits(dns_connections=1, dns_idle=10))
+    first = await harness.network.connect(Address(LOOPBACK, 53))
     await trio.testing.wait_all_tasks_blocked()
-    second = await rig.network.connect(Address(LOOPBACK, 53))
+    second = await harness.network.connect(Address(LOOPBACK, 53))
     with trio.fail_after(30):
         assert await second.receive() == b""
         assert await first.receive() == b"", "silent for too long"
-    third = await rig.network.connect(Address(LOOPBACK, 53))
+    third = await harness.network.connect(Address(LOOPBACK, 53))
     query = make_query("reviews", Kind.A)
     await third.send(struct.pack("!H", len(query)) + query)
     assert (await third.receive()).endswith(bytes([10, 0, 0, 1]))
@@ -250,9 +250,9 @@ async def test_clients_by_tcp_are_bounded_in_number_and_time(nursery, autojump_c
 
 @pytest.mark.parametrize("framed", [b"\0\0", b"\0\x05hello", b"\xff\xff"])
 async def test_by_tcp_rubbish_ends_the_conversation(nursery, framed):
-    rig = Rig(nursery)
-    await rig.start(answered)
-    connection = await rig.network.connect(Address(LOOPBACK, 53))
+    harness = Harness(nursery)
+    await harness.start(answered)
+    connection = await harness.network.connect(Address(LOOPBACK, 53))
     await connection.send(framed)
     with trio.fail_after(30):
         assert await connection.receive() == b""
@@ -275,7 +275,7 @@ REAL, MESH = socket.inet_aton(ELSEWHERE), socket.inet_aton("10.0.0.1")
     ],
 )
 async def test_a_real_host_under_a_search_domain_comes_first(nursery, *, search, name, code, address, asked) -> None:
-    rig = Rig(nursery)
-    await rig.start(answered if code is None else lambda message: [refusal(message, code)], search=search)
-    message = await rig.ask(make_query(name, Kind.A, 77))
-    assert (message[-4:] if message[7] else None, len(rig.asked)) == (address, asked)
+    harness = Harness(nursery)
+    await harness.start(answered if code is None else lambda message: [refusal(message, code)], search=search)
+    message = await harness.ask(make_query(name, Kind.A, 77))
+    assert (message[-4:] if message[7] else None, len(harness.asked)) == (address, asked)

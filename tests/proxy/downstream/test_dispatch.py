@@ -28,7 +28,7 @@ from meshd.proxy.envoy.values import duration
 from meshd.proxy.limits import ProxyLimits
 from tests.config.compiler.rendering import SIDECAR, compiled
 from tests.fakes import RawUpstream, answer, read_answer
-from tests.proxy.rig import Rig
+from tests.proxy.harness import Harness
 from tests.proxy.snapshots import assemble, forward, gateway, route, table
 
 PASSTHROUGH = "PassthroughCluster"
@@ -79,8 +79,8 @@ SNAPSHOT = Snapshot(
 class Programs:
     """Servers that say who they are and where they were called from, and a client that is captured."""
 
-    def __init__(self, rig: Rig, network: MemoryNetwork, nursery: trio.Nursery) -> None:
-        self.rig, self.network, self.nursery = rig, network, nursery
+    def __init__(self, harness: Harness, network: MemoryNetwork, nursery: trio.Nursery) -> None:
+        self.harness, self.network, self.nursery = harness, network, nursery
 
     async def serve(self, address: str) -> None:
         listener = self.network.listen(Address.parse(address))
@@ -113,8 +113,8 @@ class Programs:
 async def start(nursery: trio.Nursery) -> Programs:
     """A proxy with programs around it."""
     network = MemoryNetwork()
-    rig = await Rig.start(nursery, SNAPSHOT, network=network)
-    made = Programs(rig, network, nursery)
+    harness = await Harness.start(nursery, SNAPSHOT, network=network)
+    made = Programs(harness, network, nursery)
     for address in ("10.0.0.2:1", "10.0.0.3:1", "127.0.0.1:8080", "93.184.0.1:5432", "10.0.0.1:9999"):
         await made.serve(address)
     return made
@@ -137,7 +137,7 @@ async def test_the_listener_for_the_destination_has_it(nursery, autojump_clock, 
 async def test_it_is_the_one_an_explanation_names(nursery, autojump_clock, destination):
     programs = await start(nursery)
     address = Address.parse(destination)
-    live = programs.rig.engine.config
+    live = programs.harness.engine.config
     assert live is not None
     found = live.listener_for(address)
     assert found is not None
@@ -148,8 +148,8 @@ async def test_logs_and_policies_see_the_destination(nursery, autojump_clock):
     programs = await start(nursery)
     await programs.call(OUTBOUND, "93.184.0.1:5432")
     await trio.sleep(1)
-    await programs.rig.log_writer.flush()
-    assert b" 93.184.0.1:5432 127.0.0.1:" in programs.rig.sink.data
+    await programs.harness.log_writer.flush()
+    assert b" 93.184.0.1:5432 127.0.0.1:" in programs.harness.sink.data
 
 
 async def test_what_comes_in_is_for_the_port_it_was_sent_to(nursery, autojump_clock):
@@ -186,8 +186,8 @@ async def test_the_proxy_itself_is_no_destination(nursery, autojump_clock, port)
 async def test_own_connections_that_come_back_are_refused(nursery, autojump_clock):
     own = OwnConnections()
     network = MemoryNetwork()
-    rig = await Rig.start(nursery, SNAPSHOT, network=network, own_connections=own)
-    made = Programs(rig, network, nursery)
+    harness = await Harness.start(nursery, SNAPSHOT, network=network, own_connections=own)
+    made = Programs(harness, network, nursery)
     await made.serve("93.184.0.1:5432")
 
     def mark(wire: Wire) -> None:
@@ -198,15 +198,15 @@ async def test_own_connections_that_come_back_are_refused(nursery, autojump_cloc
     connection = await network.connect(OUTBOUND)
     with pytest.raises(ConnectionLost):
         await connection.receive()
-    assert 'reason="loop"' in b"".join(rig.registry.render()).decode()
+    assert 'reason="loop"' in b"".join(harness.registry.render()).decode()
 
 
 async def test_a_service_may_call_itself(nursery, autojump_clock):
     """Its sidecar's call to the machine's own address is led in again."""
     own = OwnConnections()
     network = MemoryNetwork()
-    rig = await Rig.start(nursery, SNAPSHOT, network=network, own_connections=own)
-    made = Programs(rig, network, nursery)
+    harness = await Harness.start(nursery, SNAPSHOT, network=network, own_connections=own)
+    made = Programs(harness, network, nursery)
     await made.serve("127.0.0.1:8080")
     here = Address("127.0.0.1", 8080)
 
@@ -228,7 +228,7 @@ async def test_a_new_configuration_keeps_captured_connections(nursery, autojump_
     programs.network.on_wire = None
     server = await listener.accept()
 
-    programs.rig.apply(attrs.evolve(SNAPSHOT, version="2"))
+    programs.harness.apply(attrs.evolve(SNAPSHOT, version="2"))
     await trio.sleep(100)
     await client.send(b"still here")
     assert await server.receive() == b"still here"
@@ -237,7 +237,7 @@ async def test_a_new_configuration_keeps_captured_connections(nursery, autojump_
 async def test_a_listener_that_leaves_takes_its_captured_connections_along(nursery, autojump_clock):
     programs = await start(nursery)
     listener = programs.network.listen(Address("10.0.0.4", 1))
-    programs.rig.apply(
+    programs.harness.apply(
         attrs.evolve(SNAPSHOT, version="2", endpoints=(EndpointGroup("reviews", (Endpoint("10.0.0.4", 1),)),))
     )
     programs.network.on_wire = lambda wire: setattr(wire, "captured_from", Address("10.9.9.9", 9080))
@@ -246,7 +246,7 @@ async def test_a_listener_that_leaves_takes_its_captured_connections_along(nurse
     await listener.accept()
 
     rest = tuple(each for each in SNAPSHOT.listeners if each.name != "0.0.0.0_9080")
-    programs.rig.apply(attrs.evolve(SNAPSHOT, version="3", listeners=rest))
+    programs.harness.apply(attrs.evolve(SNAPSHOT, version="3", listeners=rest))
     with trio.fail_after(100), pytest.raises(ConnectionLost):
         await client.receive()
 
@@ -284,10 +284,10 @@ def opaque(name: str, version: str):
 
 
 async def test_an_idle_connection_is_closed_when_the_time_is_over(nursery, autojump_clock):
-    rig = await Rig.start(nursery, http("one", "1"), limits=LIMITS)
-    client = await rig.client.connection(rig.address())
+    harness = await Harness.start(nursery, http("one", "1"), limits=LIMITS)
+    client = await harness.client.connection(harness.address())
     await trio.testing.wait_all_tasks_blocked()
-    rig.apply(http("two", "2"))
+    harness.apply(http("two", "2"))
     await trio.sleep(GRACE - 0.1)
     assert not client.is_closed(), "a request may be on its way"
     await trio.sleep(0.2)
@@ -295,11 +295,11 @@ async def test_an_idle_connection_is_closed_when_the_time_is_over(nursery, autoj
 
 
 async def test_a_connection_whose_chain_stays_stays(nursery, autojump_clock):
-    rig = await Rig.start(nursery, http("one", "1"), limits=LIMITS)
-    await rig.upstream(A, "app")
-    client = await rig.client.connection(rig.address())
+    harness = await Harness.start(nursery, http("one", "1"), limits=LIMITS)
+    await harness.upstream(A, "app")
+    client = await harness.client.connection(harness.address())
     await trio.testing.wait_all_tasks_blocked()
-    rig.apply(http("one", "2"))
+    harness.apply(http("one", "2"))
     await trio.sleep(GRACE + 1)
     stream = client.open()
     await stream.send_head(RequestHead(b"GET", b"/", b"x"), end=True)
@@ -309,10 +309,10 @@ async def test_a_connection_whose_chain_stays_stays(nursery, autojump_clock):
 
 
 async def test_a_chain_of_the_same_name_that_treats_connections_otherwise_is_another(nursery, autojump_clock):
-    rig = await Rig.start(nursery, http("one", "1"), limits=LIMITS)
-    client = await rig.client.connection(rig.address())
+    harness = await Harness.start(nursery, http("one", "1"), limits=LIMITS)
+    client = await harness.client.connection(harness.address())
     await trio.testing.wait_all_tasks_blocked()
-    rig.apply(opaque("one", "2"))
+    harness.apply(opaque("one", "2"))
     await trio.sleep(GRACE + 0.1)
     assert client.is_closed()
 
@@ -325,31 +325,31 @@ async def test_chains_of_one_name_are_told_apart_by_what_they_match(nursery, aut
     listener = Listener("0.0.0.0_80", 80, Direction.GATEWAY, chains)
     clusters = {"a": [A], "b": ["10.0.0.2:1"]}
     whole = assemble((listener,), (table(route(forward("a")), name="t"),), ["a", "b"], clusters, version="1")
-    rig = await Rig.start(nursery, whole, limits=LIMITS)
-    await rig.upstream(A, "app")
-    assert (await rig.get()).body == b"app"
+    harness = await Harness.start(nursery, whole, limits=LIMITS)
+    await harness.upstream(A, "app")
+    assert (await harness.get()).body == b"app"
 
     async def greet(connection, raw):
         await connection.send(b"bytes for " + await connection.receive())
         connection.close()
 
-    await nursery.start(RawUpstream(greet).run, rig.network, Address("10.0.0.2", 1))
-    connection = await rig.network.connect(rig.address())
+    await nursery.start(RawUpstream(greet).run, harness.network, Address("10.0.0.2", 1))
+    connection = await harness.network.connect(harness.address())
     await connection.send(b"\x00you")
     assert await connection.receive() == b"bytes for \x00you"
 
 
 async def test_an_exchange_under_way_ends_by_itself(nursery, autojump_clock):
-    rig = await Rig.start(nursery, http("one", "1"), limits=LIMITS)
-    await rig.upstream(A, "slow", answer(delay=60))
+    harness = await Harness.start(nursery, http("one", "1"), limits=LIMITS)
+    await harness.upstream(A, "slow", answer(delay=60))
     got = []
 
     async def get() -> None:
-        got.append(await rig.get())
+        got.append(await harness.get())
 
     nursery.start_soon(get)
     await trio.sleep(1)
-    rig.apply(http("two", "2"))
+    harness.apply(http("two", "2"))
     await trio.sleep(59.5)
     assert [each.body for each in got] == [b"slow"]
 
@@ -359,27 +359,27 @@ async def test_opaque_connections_are_cut(nursery, autojump_clock):
         while await connection.receive():
             pass
 
-    rig = await Rig.start(nursery, opaque("one", "1"), limits=LIMITS)
-    await nursery.start(RawUpstream(listen).run, rig.network, Address.parse(A))
-    connection = await rig.network.connect(rig.address())
+    harness = await Harness.start(nursery, opaque("one", "1"), limits=LIMITS)
+    await nursery.start(RawUpstream(listen).run, harness.network, Address.parse(A))
+    connection = await harness.network.connect(harness.address())
     await connection.send(b"hello")
     await trio.testing.wait_all_tasks_blocked()
-    rig.apply(http("one", "2"))
+    harness.apply(http("one", "2"))
     await trio.sleep(GRACE - 0.1)
     assert connection.receive_nowait() is None
     with pytest.raises(ConnectionLost):
         await connection.receive()
     assert trio.current_time() == pytest.approx(GRACE)
-    assert rig.engine.open_connections() == 0
+    assert harness.engine.open_connections() == 0
 
 
 async def test_who_was_shaking_hands_meanwhile_is_not_forgotten(nursery, autojump_clock):
-    rig = await Rig.start(nursery, http("one", "1"), limits=LIMITS)
-    client = await rig.client.connection(rig.address())
+    harness = await Harness.start(nursery, http("one", "1"), limits=LIMITS)
+    client = await harness.client.connection(harness.address())
     # Applied before the connection's task has run at all, or while it looked at the first bytes.
-    rig.apply(http("two", "2"))
+    harness.apply(http("two", "2"))
     await trio.sleep(GRACE + 0.2)
-    rig.apply(http("three", "3"))
+    harness.apply(http("three", "3"))
     await trio.sleep(GRACE + 0.2)
     assert client.is_closed()
 
@@ -397,13 +397,13 @@ async def test_a_policy_that_arrives_during_the_handshake_applies_to_the_first_r
         listener = Listener("0.0.0.0_80", 80, Direction.GATEWAY, chains)
         return assemble((listener,), (table(route(forward("a")), name="t"),), ["a"], {"a": [A]}, version=version)
 
-    rig = await Rig.start(nursery, detecting("1"), limits=LIMITS)
-    await rig.upstream(A, "app")
-    connection = await rig.network.connect(rig.address())
+    harness = await Harness.start(nursery, detecting("1"), limits=LIMITS)
+    await harness.upstream(A, "app")
+    connection = await harness.network.connect(harness.address())
     # The proxy has read a part of the request, and cannot choose the filter chain yet.
     await connection.send(b"GET")
     await trio.testing.wait_all_tasks_blocked()
-    rig.apply(detecting("2", Authorization(allow=())))
+    harness.apply(detecting("2", Authorization(allow=())))
     for rest in (b" / HTTP/1.1\r\nhost: x\r\n\r\n", b"GET / HTTP/1.1\r\nhost: x\r\n\r\n"):
         await connection.send(rest)
         assert (await connection.receive()).startswith(b"HTTP/1.1 403 ")
@@ -413,9 +413,9 @@ ASK = b"GET / HTTP/1.0\r\nHost: example.com\r\n"
 AGAIN = b"Connection: keep-alive\r\n"
 
 
-async def say(rig: Rig, address: Address, text: bytes) -> bytes:
+async def say(harness: Harness, address: Address, text: bytes) -> bytes:
     """All that comes back until the other end closes."""
-    connection = await rig.network.connect(address)
+    connection = await harness.network.connect(address)
     await connection.send(text)
     heard = b""
     while data := await connection.receive():
@@ -424,21 +424,21 @@ async def say(rig: Rig, address: Address, text: bytes) -> bytes:
     return heard
 
 
-async def served(nursery, answer: bytes, **http: object) -> Rig:
+async def served(nursery, answer: bytes, **http: object) -> Harness:
     """A gateway before a backend that says the same to every request."""
 
     async def talk(connection, raw) -> None:
         while await connection.receive():
             await connection.send(answer)
 
-    rig = await Rig.start(nursery, gateway(route(forward("c")), endpoints={"c": [A]}, http=http))
-    await nursery.start(RawUpstream(talk).run, rig.network, Address.parse(A))
-    return rig
+    harness = await Harness.start(nursery, gateway(route(forward("c")), endpoints={"c": [A]}, http=http))
+    await nursery.start(RawUpstream(talk).run, harness.network, Address.parse(A))
+    return harness
 
 
 async def test_it_is_refused(nursery, autojump_clock):
-    rig = await served(nursery, b"")
-    assert (await say(rig, rig.address(), ASK + b"\r\n")).startswith(b"HTTP/1.1 426 Upgrade Required\r\n")
+    harness = await served(nursery, b"")
+    assert (await say(harness, harness.address(), ASK + b"\r\n")).startswith(b"HTTP/1.1 426 Upgrade Required\r\n")
 
 
 CHUNKED = b"HTTP/1.1 200 OK\r\ntransfer-encoding: chunked\r\n\r\n3\r\nabc\r\n3\r\ndef\r\n0\r\n\r\n"
@@ -447,8 +447,8 @@ WHOLE = b"HTTP/1.1 200 OK\r\ncontent-length: 2\r\n\r\nok"
 
 @pytest.mark.parametrize("more", [b"", AGAIN])
 async def test_an_answer_without_a_length_ends_with_the_connection(nursery, autojump_clock, more):
-    rig = await served(nursery, CHUNKED, accept_http_10=True)
-    head, _, body = (await say(rig, rig.address(), ASK + more + b"\r\n")).partition(b"\r\n\r\n")
+    harness = await served(nursery, CHUNKED, accept_http_10=True)
+    head, _, body = (await say(harness, harness.address(), ASK + more + b"\r\n")).partition(b"\r\n\r\n")
     assert head.startswith(b"HTTP/1.0 200 OK\r\n")
     assert b"transfer-encoding" not in head
     assert b"connection: close" in head
@@ -456,13 +456,13 @@ async def test_an_answer_without_a_length_ends_with_the_connection(nursery, auto
 
 
 async def test_connections_are_kept_for_those_who_ask(nursery, autojump_clock):
-    rig = await served(nursery, WHOLE, accept_http_10=True)
-    heard = await say(rig, rig.address(), (ASK + AGAIN + b"\r\n") * 2 + ASK + b"\r\n")
+    harness = await served(nursery, WHOLE, accept_http_10=True)
+    heard = await say(harness, harness.address(), (ASK + AGAIN + b"\r\n") * 2 + ASK + b"\r\n")
     assert (heard.count(b"connection: keep-alive"), heard.count(b"connection: close")) == (2, 1)
 
 
 async def test_where_http_is_only_found_its_bytes_pass(nursery, autojump_clock):
-    rig = await Rig.start(nursery, plain_snapshot(Address("127.0.0.1", 8080), Peer()))
+    harness = await Harness.start(nursery, plain_snapshot(Address("127.0.0.1", 8080), Peer()))
     seen = []
 
     async def talk(connection, raw) -> None:
@@ -470,11 +470,11 @@ async def test_where_http_is_only_found_its_bytes_pass(nursery, autojump_clock):
         await connection.send(b"HTTP/1.0 200 OK\r\n\r\nbye")
         await connection.aclose()
 
-    await nursery.start(RawUpstream(talk).run, rig.network, Address("127.0.0.1", 8080))
-    assert await say(rig, rig.address("virtualInbound"), ASK + b"\r\n") == b"HTTP/1.0 200 OK\r\n\r\nbye"
+    await nursery.start(RawUpstream(talk).run, harness.network, Address("127.0.0.1", 8080))
+    assert await say(harness, harness.address("virtualInbound"), ASK + b"\r\n") == b"HTTP/1.0 200 OK\r\n\r\nbye"
     assert seen == [ASK + b"\r\n"]
     # An explicit proxy has nowhere else to send them.
-    refused = await say(rig, rig.address("virtualOutbound"), ASK + b"\r\n")
+    refused = await say(harness, harness.address("virtualOutbound"), ASK + b"\r\n")
     assert refused.startswith(b"HTTP/1.1 426 ")
     assert b"ISTIO_META_HTTP10 allows it" in refused
 
@@ -490,8 +490,8 @@ def behind_a_balancer(**more: object) -> Snapshot:
     )
 
 
-async def talk(rig: Rig, data: bytes) -> bytes:
-    connection = await rig.network.connect(rig.address())
+async def talk(harness: Harness, data: bytes) -> bytes:
+    connection = await harness.network.connect(harness.address())
     await connection.send(data)
     got = b""
     with suppress(ConnectionLost):
@@ -503,51 +503,51 @@ async def talk(rig: Rig, data: bytes) -> bytes:
 
 @pytest.mark.parametrize("version", ["V1", "V2"])
 async def test_the_client_is_who_it_says(nursery, autojump_clock, version):
-    rig = await Rig.start(nursery, behind_a_balancer())
-    backend = await rig.upstream(A)
-    assert (await talk(rig, render(version, CLIENT, HERE) + GET)).startswith(b"HTTP/1.1 200")
+    harness = await Harness.start(nursery, behind_a_balancer())
+    backend = await harness.upstream(A)
+    assert (await talk(harness, render(version, CLIENT, HERE) + GET)).startswith(b"HTTP/1.1 200")
     assert backend.requests[0].headers.get(b"x-forwarded-for") == b"203.0.113.7"
-    (line,) = await rig.logs()
+    (line,) = await harness.logs()
     assert line["downstream_remote_address"] == str(CLIENT)
 
 
 async def test_a_health_check_is_the_balancers_own(nursery, autojump_clock):
-    rig = await Rig.start(nursery, behind_a_balancer())
-    backend = await rig.upstream(A)
-    assert (await talk(rig, b"PROXY UNKNOWN\r\n" + GET)).startswith(b"HTTP/1.1 200")
+    harness = await Harness.start(nursery, behind_a_balancer())
+    backend = await harness.upstream(A)
+    assert (await talk(harness, b"PROXY UNKNOWN\r\n" + GET)).startswith(b"HTTP/1.1 200")
     assert backend.requests[0].headers.get(b"x-forwarded-for") == b"127.0.0.1"
 
 
 @pytest.mark.parametrize("data", [GET, b"PROXY TCP4 nonsense\r\n" + GET, b"PROXY TCP4 1.2.3.4"])
 async def test_without_a_header_nobody_is_served(nursery, autojump_clock, data):
-    rig = await Rig.start(nursery, behind_a_balancer(), limits=ProxyLimits(sniff_timeout=5))
-    backend = await rig.upstream(A)
-    assert await talk(rig, data) == b""
+    harness = await Harness.start(nursery, behind_a_balancer(), limits=ProxyLimits(sniff_timeout=5))
+    backend = await harness.upstream(A)
+    assert await talk(harness, data) == b""
     assert trio.current_time() <= 5
     assert backend.requests == []
-    assert 'reason="proxy_protocol"} 1' in rig.metrics()
+    assert 'reason="proxy_protocol"} 1' in harness.metrics()
 
 
 async def test_a_silent_balancer_is_not_waited_for_long(nursery, autojump_clock):
-    rig = await Rig.start(nursery, behind_a_balancer(), limits=ProxyLimits(sniff_timeout=5))
-    assert await talk(rig, b"P") == b""
+    harness = await Harness.start(nursery, behind_a_balancer(), limits=ProxyLimits(sniff_timeout=5))
+    assert await talk(harness, b"P") == b""
     assert trio.current_time() == pytest.approx(5)
 
 
 async def test_sources_are_the_clients(nursery, autojump_clock):
-    rig = await Rig.start(nursery, behind_a_balancer(), limits=ProxyLimits(connections_per_source=1))
-    await rig.upstream(A)
-    held = await rig.network.connect(rig.address())
+    harness = await Harness.start(nursery, behind_a_balancer(), limits=ProxyLimits(connections_per_source=1))
+    await harness.upstream(A)
+    held = await harness.network.connect(harness.address())
     await held.send(render("V2", CLIENT, HERE))
     await trio.testing.wait_all_tasks_blocked()
-    assert await talk(rig, render("V2", CLIENT, HERE) + GET) == b""
-    assert 'reason="source_limit"} 1' in rig.metrics()
+    assert await talk(harness, render("V2", CLIENT, HERE) + GET) == b""
+    assert 'reason="source_limit"} 1' in harness.metrics()
     other = Address("203.0.113.8", 1)
-    assert (await talk(rig, render("V2", other, HERE) + GET)).startswith(b"HTTP/1.1 200")
+    assert (await talk(harness, render("V2", other, HERE) + GET)).startswith(b"HTTP/1.1 200")
     held.close()
     for client in (CLIENT, other, CLIENT):
         await trio.testing.wait_all_tasks_blocked()
-        assert (await talk(rig, render("V2", client, HERE) + GET)).startswith(b"HTTP/1.1 200")
+        assert (await talk(harness, render("V2", client, HERE) + GET)).startswith(b"HTTP/1.1 200")
 
 
 @pytest.mark.parametrize(
@@ -563,9 +563,9 @@ async def test_policies_tell_the_balancer_from_the_client(nursery, autojump_cloc
     allow = Authorization(
         allow=(AuthorizationPolicy("ns[default]-policy[p]", (AuthorizationRule(sources=(source,)),)),)
     )
-    rig = await Rig.start(nursery, behind_a_balancer(filters=(allow,)))
-    await rig.upstream(A)
-    assert (await talk(rig, render("V1", CLIENT, HERE) + GET)).startswith(b"HTTP/1.1 " + status)
+    harness = await Harness.start(nursery, behind_a_balancer(filters=(allow,)))
+    await harness.upstream(A)
+    assert (await talk(harness, render("V1", CLIENT, HERE) + GET)).startswith(b"HTTP/1.1 " + status)
 
 
 APPLICATION = Address("127.0.0.1", 7000)
@@ -581,9 +581,9 @@ def sidecar(port_name: str, mode: str = "PERMISSIVE") -> Snapshot:
 
 
 async def seconds_until_connected(nursery: trio.Nursery, snapshot: Snapshot, sent: bytes) -> float:
-    rig = await Rig.start(nursery, snapshot)
-    listener = rig.network.listen(APPLICATION)
-    client = await rig.network.connect(rig.address("virtualInbound"))
+    harness = await Harness.start(nursery, snapshot)
+    listener = harness.network.listen(APPLICATION)
+    client = await harness.network.connect(harness.address("virtualInbound"))
     began = trio.current_time()
     if sent:
         await client.send(sent)

@@ -27,7 +27,7 @@ from meshd.protocol.snapshot.route import DirectResponse
 from meshd.proxy.capture.records import allocate
 from meshd.proxy.limits import ProxyLimits
 from tests.fakes import RawUpstream, answer
-from tests.proxy.rig import Rig
+from tests.proxy.harness import Harness
 from tests.proxy.snapshots import NODE, assemble, cluster, forward, gateway, outbound, route
 
 THERE = "192.0.2.1:443"
@@ -46,20 +46,20 @@ def plain() -> Snapshot:
     return attrs.evolve(snapshot, telemetry=Telemetry(node=NODE, access_log=AccessLog(encoding="JSON")))
 
 
-async def started(nursery, snapshot=None, **more) -> Rig:
+async def started(nursery, snapshot=None, **more) -> Harness:
     names = StaticResolver({"api.example.com": ("192.0.2.1",)})
-    rig = await Rig.start(nursery, snapshot or plain(), resolver=names, **more)
-    await nursery.start(RawUpstream(shout).run, rig.network, Address.parse(THERE))
-    return rig
+    harness = await Harness.start(nursery, snapshot or plain(), resolver=names, **more)
+    await nursery.start(RawUpstream(shout).run, harness.network, Address.parse(THERE))
+    return harness
 
 
 async def connect(
-    rig: Rig, authority: str, *, http2: bool = False, name: str = "virtualOutbound"
+    harness: Harness, authority: str, *, http2: bool = False, name: str = "virtualOutbound"
 ) -> tuple[int, ClientStream]:
-    connection = await rig.network.connect(rig.address(name))
+    connection = await harness.network.connect(harness.address(name))
     client: ClientConnection = H1ClientConnection(connection)
     if http2:
-        client = await connect_h2(connection, rig.nursery, timers=rig.timers)
+        client = await connect_h2(connection, harness.nursery, timers=harness.timers)
     stream = client.open()
     await stream.send_head(RequestHead(b"CONNECT", b"", authority.encode()), end=False)
     head = await stream.receive_head()
@@ -76,8 +76,8 @@ async def read(stream: ClientStream) -> bytes:
 @pytest.mark.parametrize("http2", [False, True], ids=["http1", "http2"])
 @pytest.mark.parametrize("authority", [THERE, "api.example.com:443"])
 async def test_a_tunnel_to_anywhere(nursery, autojump_clock, http2, authority) -> None:
-    rig = await started(nursery)
-    status, stream = await connect(rig, authority, http2=http2)
+    harness = await started(nursery)
+    status, stream = await connect(harness, authority, http2=http2)
     assert status == 200
     assert await stream.body.receive() == b"220 hello\r\n", "a server may speak first"
     await stream.send(b"abc")
@@ -86,7 +86,7 @@ async def test_a_tunnel_to_anywhere(nursery, autojump_clock, http2, authority) -
     assert await read(stream) == b"BYE"
     stream.finish()
     await trio.testing.wait_all_tasks_blocked()
-    inner, outer = await rig.logs()
+    inner, outer = await harness.logs()
     assert (inner["upstream_host"], inner["upstream_cluster"], inner["bytes_received"]) == (
         THERE,
         "PassthroughCluster",
@@ -110,7 +110,7 @@ async def test_the_destinations_own_listener_has_it(nursery, autojump_clock) -> 
         service_namespace="shop",
         addresses=("10.0.0.9",),
     )
-    rig = await started(
+    harness = await started(
         nursery,
         assemble(
             (own, *snapshot.listeners),
@@ -120,7 +120,7 @@ async def test_the_destinations_own_listener_has_it(nursery, autojump_clock) -> 
         ),
     )
     for authority in ("10.0.0.9:5432", "db.shop:5432"):
-        status, stream = await connect(rig, authority)
+        status, stream = await connect(harness, authority)
         assert (status, await stream.body.receive()) == (200, b"220 hello\r\n")
         stream.finish()
 
@@ -135,8 +135,8 @@ async def test_the_destinations_own_listener_has_it(nursery, autojump_clock) -> 
     ],
 )
 async def test_where_no_tunnel_goes(nursery, autojump_clock, authority, status, why) -> None:
-    rig = await started(nursery)
-    connection = await rig.network.connect(rig.address("virtualOutbound"))
+    harness = await started(nursery)
+    connection = await harness.network.connect(harness.address("virtualOutbound"))
     stream = H1ClientConnection(connection).open()
     await stream.send_head(RequestHead(b"CONNECT", b"", authority.encode()), end=False)
     head = await stream.receive_head()
@@ -153,13 +153,13 @@ async def test_a_service_is_not_looked_for_outside_at_a_port_that_it_lacks(nurse
     listener = Listener("0.0.0.0_5432", 5432, Direction.OUTBOUND, (chain,), bound=False)
     base = plain()
     whole = (*base.listeners, listener), base.route_tables, (*base.clusters, service), {name: [THERE]}
-    rig = await started(nursery, assemble(*whole))
-    status, stream = await connect(rig, f"{host}:5432")
+    harness = await started(nursery, assemble(*whole))
+    status, stream = await connect(harness, f"{host}:5432")
     assert (status, await stream.body.receive()) == (200, b"220 hello\r\n"), "its own port leads there"
     stream.finish()
     made_up = allocate([host])[host]
     for authority in (f"{host}:443", f"{made_up}:443"):
-        connection = await rig.network.connect(rig.address("virtualOutbound"))
+        connection = await harness.network.connect(harness.address("virtualOutbound"))
         stream = H1ClientConnection(connection).open()
         await stream.send_head(RequestHead(b"CONNECT", b"", authority.encode()), end=False)
         head = await stream.receive_head()
@@ -168,8 +168,8 @@ async def test_a_service_is_not_looked_for_outside_at_a_port_that_it_lacks(nurse
 
 
 async def test_a_destination_that_is_not_there_resets_the_tunnel(nursery, autojump_clock) -> None:
-    rig = await started(nursery)
-    status, stream = await connect(rig, "192.0.2.7:443")
+    harness = await started(nursery)
+    status, stream = await connect(harness, "192.0.2.7:443")
     assert status == 200
     with pytest.raises(Exception, match="reset"):
         await stream.body.receive()
@@ -177,7 +177,7 @@ async def test_a_destination_that_is_not_there_resets_the_tunnel(nursery, autoju
 
 
 async def test_a_client_that_is_lost_does_not_look_done(nursery, autojump_clock) -> None:
-    rig = await Rig.start(nursery, plain())
+    harness = await Harness.start(nursery, plain())
     ends: list[str] = []
 
     async def behave(connection, raw) -> None:
@@ -188,8 +188,8 @@ async def test_a_client_that_is_lost_does_not_look_done(nursery, autojump_clock)
         except ConnectionLost:
             ends.append("cut")
 
-    await nursery.start(RawUpstream(behave).run, rig.network, Address.parse(THERE))
-    _, stream = await connect(rig, THERE)
+    await nursery.start(RawUpstream(behave).run, harness.network, Address.parse(THERE))
+    _, stream = await connect(harness, THERE)
     await stream.send(b"half")
     # Longer than it takes to find out that no TLS and no HTTP is spoken.
     await trio.sleep(60)
@@ -200,25 +200,25 @@ async def test_a_client_that_is_lost_does_not_look_done(nursery, autojump_clock)
 
 async def test_only_where_clients_are_our_own(nursery, autojump_clock) -> None:
     """A gateway is no open proxy; nor is a listener that is not an explicit proxy's."""
-    rig = await started(nursery, gateway(route(DirectResponse(200, "x"))))
-    assert (await connect(rig, THERE, name="0.0.0.0_80"))[0] == 403
-    rig = await started(nursery, outbound(route(DirectResponse(200, "x"))))
-    assert (await connect(rig, THERE))[0] == 403
+    harness = await started(nursery, gateway(route(DirectResponse(200, "x"))))
+    assert (await connect(harness, THERE, name="0.0.0.0_80"))[0] == 403
+    harness = await started(nursery, outbound(route(DirectResponse(200, "x"))))
+    assert (await connect(harness, THERE))[0] == 403
 
 
 async def test_it_can_be_turned_off(nursery, autojump_clock) -> None:
-    rig = await started(nursery, limits=ProxyLimits(connect=False))
-    assert (await connect(rig, THERE))[0] == 403
+    harness = await started(nursery, limits=ProxyLimits(connect=False))
+    assert (await connect(harness, THERE))[0] == 403
 
 
 async def test_tunnels_count_as_connections(nursery, autojump_clock) -> None:
-    rig = await started(nursery, limits=ProxyLimits(connections=3))
-    _, first = await connect(rig, THERE)
+    harness = await started(nursery, limits=ProxyLimits(connections=3))
+    _, first = await connect(harness, THERE)
     assert await first.body.receive()
-    assert (await connect(rig, THERE))[0] == 503
+    assert (await connect(harness, THERE))[0] == 503
     first.finish()
     await trio.testing.wait_all_tasks_blocked()
-    assert (await connect(rig, THERE))[0] == 200
+    assert (await connect(harness, THERE))[0] == 200
 
 
 A = "10.0.0.1:9080"
@@ -226,8 +226,8 @@ GET = b"GET / HTTP/1.1\r\nHost: h\r\n\r\n"
 POST = b"POST / HTTP/1.1\r\nHost: h\r\nContent-Length: 2\r\n\r\nhi"
 
 
-async def talk(rig: Rig, data: bytes, *, end: bool) -> bytes:
-    connection = await rig.network.connect(rig.address())
+async def talk(harness: Harness, data: bytes, *, end: bool) -> bytes:
+    connection = await harness.network.connect(harness.address())
     await connection.send(data)
     if end:
         await connection.send_eof()
@@ -240,52 +240,52 @@ async def talk(rig: Rig, data: bytes, *, end: bool) -> bytes:
 
 
 async def rig_with_backend(nursery):
-    rig = await Rig.start(nursery, gateway(route(forward("c")), endpoints={"c": [A]}))
+    harness = await Harness.start(nursery, gateway(route(forward("c")), endpoints={"c": [A]}))
 
     async def slow(stream, received):
         await trio.sleep(1)
         await answer(200, b"done")(stream, received)
 
-    return rig, await rig.upstream(A, behaviour=slow)
+    return harness, await harness.upstream(A, behaviour=slow)
 
 
 async def test_a_client_that_has_said_all_gets_its_answers(nursery, autojump_clock):
-    rig, _ = await rig_with_backend(nursery)
+    harness, _ = await rig_with_backend(nursery)
     for size in (1, 2):
-        assert (await talk(rig, GET * size, end=True)).count(b"HTTP/1.1 200 OK\r\n") == size
-    assert [line["response_code"] for line in await rig.logs()] == [200, 200, 200]
+        assert (await talk(harness, GET * size, end=True)).count(b"HTTP/1.1 200 OK\r\n") == size
+    assert [line["response_code"] for line in await harness.logs()] == [200, 200, 200]
     assert trio.current_time() == 3
 
 
 async def test_a_client_that_has_gone_is_not_waited_for(nursery, autojump_clock):
-    rig, _ = await rig_with_backend(nursery)
-    connection = await rig.network.connect(rig.address())
+    harness, _ = await rig_with_backend(nursery)
+    connection = await harness.network.connect(harness.address())
     await connection.send(GET)
     await trio.sleep(0.5)
     connection.close()
     await trio.testing.wait_all_tasks_blocked()
-    [line] = await rig.logs()
+    [line] = await harness.logs()
     assert (line["response_code"], line["response_flags"]) == (0, "DC")
     assert trio.current_time() == 0.5
 
 
 async def test_others_are_not_harmed_by_an_end_behind_a_body(nursery, autojump_clock):
-    rig, backend = await rig_with_backend(nursery)
-    assert (await talk(rig, POST, end=True)).count(b"HTTP/1.1 ") <= 1
-    assert (await rig.get()).status == 200
+    harness, backend = await rig_with_backend(nursery)
+    assert (await talk(harness, POST, end=True)).count(b"HTTP/1.1 ") <= 1
+    assert (await harness.get()).status == 200
     assert [request.body for request in backend.requests if request.method == b"POST"] in ([], [b"hi"])
 
 
 async def test_an_unfinished_body_reaches_nobody_as_a_whole_one(nursery, autojump_clock):
-    rig, backend = await rig_with_backend(nursery)
-    assert b"200" not in await talk(rig, POST[:-1], end=True)
+    harness, backend = await rig_with_backend(nursery)
+    assert b"200" not in await talk(harness, POST[:-1], end=True)
     assert not any(request.whole for request in backend.requests)
 
 
 async def test_one_blank_line_before_a_request_is_forgiven_and_more_are_not(nursery, autojump_clock):
-    rig, _ = await rig_with_backend(nursery)
-    assert (await talk(rig, b"\r\n" + GET, end=False)).startswith(b"HTTP/1.1 200")
-    assert (await talk(rig, b"\r\n\r\n" + GET, end=False)).startswith(b"HTTP/1.1 400")
+    harness, _ = await rig_with_backend(nursery)
+    assert (await talk(harness, b"\r\n" + GET, end=False)).startswith(b"HTTP/1.1 200")
+    assert (await talk(harness, b"\r\n\r\n" + GET, end=False)).startswith(b"HTTP/1.1 400")
 
 
 ALWAYS = Percent(1_000_000)
@@ -294,13 +294,13 @@ ENHANCE_YOUR_CALM = 11
 
 async def test_a_stream_is_reset_and_its_connection_lives(nursery, autojump_clock) -> None:
     reset = route(forward("c"), "/reset", filters=(Fault(abort=FaultAbort(ALWAYS, http2_error=ENHANCE_YOUR_CALM)),))
-    rig = await Rig.start(nursery, gateway(reset, route(forward("c")), endpoints={"c": [A]}))
-    backend = await rig.upstream(A)
+    harness = await Harness.start(nursery, gateway(reset, route(forward("c")), endpoints={"c": [A]}))
+    backend = await harness.upstream(A)
     with pytest.raises(UpstreamError, match="ENHANCE_YOUR_CALM"):
-        await rig.get("/reset", http2=True)
-    assert (await rig.get("/", http2=True)).status == 200
+        await harness.get("/reset", http2=True)
+    assert (await harness.get("/", http2=True)).status == 200
     assert len(backend.requests) == 1
-    (cut, whole) = await rig.logs()
+    (cut, whole) = await harness.logs()
     assert cut["response_flags"] == ResponseFlag.FAULT_INJECTED
     assert (cut["response_code"], cut["response_code_details"]) == (0, "fault_filter_abort")
     assert whole["response_flags"] == "-"
@@ -308,19 +308,19 @@ async def test_a_stream_is_reset_and_its_connection_lives(nursery, autojump_cloc
 
 async def test_over_http1_the_connection_ends(nursery, autojump_clock) -> None:
     reset = route(forward("c"), filters=(Fault(abort=FaultAbort(ALWAYS, http2_error=7)),))
-    rig = await Rig.start(nursery, gateway(reset, endpoints={"c": [A]}))
+    harness = await Harness.start(nursery, gateway(reset, endpoints={"c": [A]}))
     with pytest.raises(MeshdError):
-        await rig.get("/")
-    (cut,) = await rig.logs()
+        await harness.get("/")
+    (cut,) = await harness.logs()
     assert (cut["response_flags"], cut["response_code"]) == ("FI", 0)
 
 
 SWITCH = b"HTTP/1.1 101 Switching Protocols\r\nconnection: upgrade\r\nupgrade: websocket\r\n"
 
 
-async def ask(rig: Rig, upgrade: bytes = b"websocket") -> tuple[int, str]:
+async def ask(harness: Harness, upgrade: bytes = b"websocket") -> tuple[int, str]:
     """Over HTTP/2: status and the reason given."""
-    client = await connect_h2(await rig.network.connect(rig.address()), rig.nursery, timers=rig.timers)
+    client = await connect_h2(await harness.network.connect(harness.address()), harness.nursery, timers=harness.timers)
     stream = client.open()
     await stream.send_head(RequestHead(b"GET", b"/", b"h", Headers(), upgrade=upgrade), end=False)
     head = await stream.receive_head()
@@ -328,8 +328,8 @@ async def ask(rig: Rig, upgrade: bytes = b"websocket") -> tuple[int, str]:
     return head.status, (head.headers.get(b"x-meshd-reason") or b"").decode()
 
 
-async def started_with_upgrades(nursery, reply) -> Rig:
-    rig = await Rig.start(nursery, gateway(route(forward("c")), endpoints={"c": [A]}))
+async def started_with_upgrades(nursery, reply) -> Harness:
+    harness = await Harness.start(nursery, gateway(route(forward("c")), endpoints={"c": [A]}))
 
     async def behave(connection, raw) -> None:
         head = await raw.read_head(connection)
@@ -337,8 +337,8 @@ async def started_with_upgrades(nursery, reply) -> Rig:
         await connection.send(reply(headers.websocket_accept(key)))
         await connection.receive()
 
-    await nursery.start(RawUpstream(behave).run, rig.network, Address.parse(A))
-    return rig
+    await nursery.start(RawUpstream(behave).run, harness.network, Address.parse(A))
+    return harness
 
 
 @pytest.mark.parametrize(
@@ -352,14 +352,14 @@ async def started_with_upgrades(nursery, reply) -> Rig:
     ],
 )
 async def test_over_http2_only_a_server_that_has_understood_says_yes(nursery, autojump_clock, reply, status) -> None:
-    rig = await started_with_upgrades(nursery, reply)
-    found, reason = await ask(rig)
+    harness = await started_with_upgrades(nursery, reply)
+    found, reason = await ask(harness)
     assert found == status
     assert reason == ("UPE" if status == 502 else "")
 
 
 async def test_a_lost_client_of_an_upgrade_does_not_look_done(nursery, autojump_clock) -> None:
-    rig = await Rig.start(nursery, gateway(route(forward("c")), endpoints={"c": [A]}))
+    harness = await Harness.start(nursery, gateway(route(forward("c")), endpoints={"c": [A]}))
     ends: list[str] = []
 
     async def behave(connection, raw) -> None:
@@ -372,8 +372,8 @@ async def test_a_lost_client_of_an_upgrade_does_not_look_done(nursery, autojump_
         except ConnectionLost:
             ends.append("cut")
 
-    await nursery.start(RawUpstream(behave).run, rig.network, Address.parse(A))
-    connection = await rig.network.connect(rig.address())
+    await nursery.start(RawUpstream(behave).run, harness.network, Address.parse(A))
+    connection = await harness.network.connect(harness.address())
     await connection.send(b"GET / HTTP/1.1\r\nHost: h\r\nConnection: upgrade\r\nUpgrade: websocket\r\n\r\n")
     assert (await connection.receive()).startswith(b"HTTP/1.1 101 ")
     await connection.send(b"half")
@@ -385,9 +385,9 @@ async def test_a_lost_client_of_an_upgrade_does_not_look_done(nursery, autojump_
 
 async def test_what_an_http1_client_only_offers_is_ignored(nursery, autojump_clock) -> None:
     """The request goes on without the offer, and the connection lives on."""
-    rig = await Rig.start(nursery, gateway(route(forward("c")), endpoints={"c": [A]}))
-    backend = await rig.upstream(A)
-    connection = await rig.network.connect(rig.address())
+    harness = await Harness.start(nursery, gateway(route(forward("c")), endpoints={"c": [A]}))
+    backend = await harness.upstream(A)
+    connection = await harness.network.connect(harness.address())
     for _ in range(2):
         await connection.send(b"GET / HTTP/1.1\r\nHost: h\r\nConnection: Upgrade\r\nUpgrade: TLS/1.2\r\n\r\n")
         answer = await connection.receive()
@@ -397,13 +397,13 @@ async def test_what_an_http1_client_only_offers_is_ignored(nursery, autojump_clo
 
 
 async def test_an_http2_client_that_demands_another_protocol_is_refused(nursery, autojump_clock) -> None:
-    rig = await started_with_upgrades(nursery, lambda _: b"")
-    assert (await ask(rig, b"connect-udp"))[0] == 403
+    harness = await started_with_upgrades(nursery, lambda _: b"")
+    assert (await ask(harness, b"connect-udp"))[0] == 403
 
 
 async def test_a_backend_without_rfc_8441_is_told_of(nursery, autojump_clock) -> None:
     """Its HTTP/2 takes no upgrades."""
     clusters = [cluster("c", http2=True)]
-    rig = await Rig.start(nursery, gateway(route(forward("c")), clusters=clusters, endpoints={"c": [A]}))
-    await rig.upstream(A)
-    assert await ask(rig) == (502, "UPE")
+    harness = await Harness.start(nursery, gateway(route(forward("c")), clusters=clusters, endpoints={"c": [A]}))
+    await harness.upstream(A)
+    assert await ask(harness) == (502, "UPE")

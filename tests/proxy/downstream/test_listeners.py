@@ -16,7 +16,7 @@ from meshd.protocol.snapshot.matches import Direction
 from meshd.protocol.snapshot.route import DirectResponse
 from meshd.proxy.limits import ProxyLimits
 from tests.fakes import FakeClient, RawUpstream, answer
-from tests.proxy.rig import Rig
+from tests.proxy.harness import Harness
 from tests.proxy.snapshots import assemble, forward, gateway, route, table
 
 A = "10.0.0.1:9080"
@@ -31,12 +31,12 @@ BUSY = gateway(route(forward("c")), endpoints={"c": [A]})
     [(ProxyLimits(connections_per_listener=2), "listener_limit"), (ProxyLimits(connections=2), "limit")],
 )
 async def test_beyond_the_limit_clients_wait_and_then_are_refused(nursery, autojump_clock, limits, reason):
-    rig = await Rig.start(nursery, BUSY, limits=limits)
-    upstream = await rig.upstream(A, behaviour=answer(200, b"done", delay=10.0))
+    harness = await Harness.start(nursery, BUSY, limits=limits)
+    upstream = await harness.upstream(A, behaviour=answer(200, b"done", delay=10.0))
     answers = []
 
     async def ask() -> None:
-        answers.append((trio.current_time() - start, await FakeClient(rig.network).get(rig.address())))
+        answers.append((trio.current_time() - start, await FakeClient(harness.network).get(harness.address())))
 
     start = trio.current_time()
     async with trio.open_nursery() as asking:
@@ -47,37 +47,37 @@ async def test_beyond_the_limit_clients_wait_and_then_are_refused(nursery, autoj
         asking.start_soon(ask)  # The first one ends in time for it.
         await trio.sleep(2)
         assert len(upstream.requests) == 3
-        refused = await rig.network.connect(rig.address())
+        refused = await harness.network.connect(harness.address())
         with suppress(ConnectionLost):
             assert await refused.receive() == b""
         assert trio.current_time() - start == pytest.approx(12.6), "after a second"
-        refused = await rig.network.connect(rig.address())
+        refused = await harness.network.connect(harness.address())
         with suppress(ConnectionLost):
             assert await refused.receive() == b""
         assert trio.current_time() - start == pytest.approx(12.6), "at once"
-    assert f'refused_total{{listener="0.0.0.0_80",reason="{reason}"}} 2' in rig.metrics()
-    assert (await rig.get()).status == 200, "it recovers"
+    assert f'refused_total{{listener="0.0.0.0_80",reason="{reason}"}} 2' in harness.metrics()
+    assert (await harness.get()).status == 200, "it recovers"
 
 
 @pytest.mark.parametrize("http2", [False, True], ids=["h1", "h2"])
 async def test_idle_connections_make_room(nursery, autojump_clock, http2):
     """The one that has been idle longest goes, as if its time had come."""
-    rig = await Rig.start(nursery, HELLO, limits=ProxyLimits(connections=3))
+    harness = await Harness.start(nursery, HELLO, limits=ProxyLimits(connections=3))
     clients = []
     for _ in range(3):
-        client = FakeClient(rig.network, nursery)
-        await client.get(rig.address(), http2=http2)
+        client = FakeClient(harness.network, nursery)
+        await client.get(harness.address(), http2=http2)
         clients.append(client)
         await trio.sleep(1)
-    await clients[0].get(rig.address(), http2=http2)
+    await clients[0].get(harness.address(), http2=http2)
     before = trio.current_time()
-    assert (await rig.get()).status == 200
+    assert (await harness.get()).status == 200
     assert trio.current_time() == before
-    free = [await client.connection(rig.address(), http2=http2) for client in clients[::2]]
+    free = [await client.connection(harness.address(), http2=http2) for client in clients[::2]]
     assert not any(each.is_closed() for each in free)
-    assert rig.engine.open_connections() == 3
-    assert "meshd_downstream_idle_connections_ended_total 1" in rig.metrics()
-    assert "refused_total{" not in rig.metrics()
+    assert harness.engine.open_connections() == 3
+    assert "meshd_downstream_idle_connections_ended_total 1" in harness.metrics()
+    assert "refused_total{" not in harness.metrics()
 
 
 def detecting(**more: object) -> Listener:
@@ -92,7 +92,7 @@ def detecting(**more: object) -> Listener:
 
 
 async def detecting_rig(nursery, listener: Listener):
-    rig = await Rig.start(
+    harness = await Harness.start(
         nursery, assemble((listener,), (table(route(DirectResponse(200, "http")), name="t"),), (), {"c": [A]})
     )
 
@@ -101,19 +101,19 @@ async def detecting_rig(nursery, listener: Listener):
         raw.received += await connection.receive()
 
     raw = RawUpstream(greet)
-    await nursery.start(raw.run, rig.network, Address.parse(A))
-    return rig, raw
+    await nursery.start(raw.run, harness.network, Address.parse(A))
+    return harness, raw
 
 
 @pytest.mark.parametrize("http2", [False, True])
 async def test_http_is_recognised(nursery, autojump_clock, http2):
-    rig, _ = await detecting_rig(nursery, detecting())
-    assert (await rig.client.get(rig.address("l"), http2=http2)).body == b"http"
+    harness, _ = await detecting_rig(nursery, detecting())
+    assert (await harness.client.get(harness.address("l"), http2=http2)).body == b"http"
 
 
 async def test_what_is_not_http_is_relayed_whole(nursery, autojump_clock):
-    rig, raw = await detecting_rig(nursery, detecting())
-    connection = await rig.network.connect(rig.address("l"))
+    harness, raw = await detecting_rig(nursery, detecting())
+    connection = await harness.network.connect(harness.address("l"))
     await connection.send(b"SSH-2.0-x\r\n")
     assert await connection.receive() == b"220 ready"
     await trio.testing.wait_all_tasks_blocked()
@@ -122,9 +122,9 @@ async def test_what_is_not_http_is_relayed_whole(nursery, autojump_clock):
 
 @pytest.mark.parametrize(("given", "expected"), [(0.0, 15.0), (0.1, 0.1)])
 async def test_silence_is_taken_for_a_server_that_speaks_first(nursery, autojump_clock, given, expected):
-    rig, _ = await detecting_rig(nursery, detecting(detection_timeout=given))
+    harness, _ = await detecting_rig(nursery, detecting(detection_timeout=given))
     start = trio.current_time()
-    connection = await rig.network.connect(rig.address("l"))
+    connection = await harness.network.connect(harness.address("l"))
     assert await connection.receive() == b"220 ready"
     assert trio.current_time() - start == pytest.approx(expected)
 
@@ -136,8 +136,8 @@ async def test_the_address_that_was_connected_to_chooses_before_the_first_bytes(
     here = FilterChain("here", FilterChainMatch(prefix_ranges=(narrow,)), tcp=TcpProxy((("c", 1),)))
     elsewhere = FilterChain("elsewhere", tcp=TcpProxy((("nobody", 1),)))
     listener = Listener("l", 80, Direction.OUTBOUND, (here,), host="127.0.0.1", default_chain=elsewhere)
-    rig, _ = await detecting_rig(nursery, listener)
-    connection = await rig.network.connect(rig.address("l"))
+    harness, _ = await detecting_rig(nursery, listener)
+    connection = await harness.network.connect(harness.address("l"))
     if not expected:
         with pytest.raises(ConnectionLost):
             await connection.receive()
@@ -150,45 +150,45 @@ async def test_no_chain_resets(nursery, autojump_clock):
         detecting(),
         chains=(FilterChain("x", FilterChainMatch(transport_protocol="tls"), tcp=TcpProxy((("c", 1),))),),
     )
-    rig, _ = await detecting_rig(nursery, only_tls)
-    connection = await rig.network.connect(rig.address("l"))
+    harness, _ = await detecting_rig(nursery, only_tls)
+    connection = await harness.network.connect(harness.address("l"))
     await connection.send(b"GET / HTTP/1.1\r\nhost: x\r\n\r\n")
     with pytest.raises(ConnectionLost):
         await connection.receive()
-    assert 'reason="no_filter_chain"} 1' in rig.metrics()
+    assert 'reason="no_filter_chain"} 1' in harness.metrics()
 
 
 async def test_a_broken_request_is_answered_and_counted(nursery, autojump_clock):
-    rig = await Rig.start(nursery, HELLO)
-    connection = await rig.network.connect(rig.address())
+    harness = await Harness.start(nursery, HELLO)
+    connection = await harness.network.connect(harness.address())
     await connection.send(b"GET / HTTP/1.1\r\nhost: a\r\nhost: b\r\n\r\n")
     got = await connection.receive()
     assert got.startswith(b"HTTP/1.1 400 ")
     assert b"x-meshd-reason: DPE\r\n" in got
-    assert "meshd_downstream_protocol_errors_total" in rig.metrics()
+    assert "meshd_downstream_protocol_errors_total" in harness.metrics()
 
 
 async def test_http_10_is_for_those_who_ask_for_it(nursery, autojump_clock):
     for accept, status in ((False, b"426"), (True, b"200")):
-        rig = await Rig.start(
+        harness = await Harness.start(
             nursery, gateway(route(DirectResponse(200, "hi")), http={"accept_http_10": accept}), network=None
         )
-        connection = await rig.network.connect(rig.address())
+        connection = await harness.network.connect(harness.address())
         await connection.send(b"GET / HTTP/1.0\r\nhost: a\r\n\r\n")
         assert (await connection.receive()).split()[1] == status
 
 
 async def test_an_idle_connection_is_closed_in_time(nursery, autojump_clock):
-    rig = await Rig.start(nursery, gateway(route(DirectResponse(200, "hi")), http={"idle_timeout": 20.0}))
-    connection = await rig.network.connect(rig.address())
+    harness = await Harness.start(nursery, gateway(route(DirectResponse(200, "hi")), http={"idle_timeout": 20.0}))
+    connection = await harness.network.connect(harness.address())
     start = trio.current_time()
     assert await connection.receive() == b""
     assert trio.current_time() - start == pytest.approx(20.0)
 
 
 async def test_metrics_count_connections(nursery, autojump_clock):
-    rig = await Rig.start(nursery, HELLO)
-    await rig.get()
-    page = rig.metrics()
+    harness = await Harness.start(nursery, HELLO)
+    await harness.get()
+    page = harness.metrics()
     assert 'meshd_downstream_connections_total{listener="0.0.0.0_80"} 1' in page
     assert 'meshd_downstream_connections{listener="0.0.0.0_80"} 1' in page

@@ -16,7 +16,7 @@ from meshd.protocol.snapshot.matches import Direction
 from meshd.protocol.snapshot.route import DirectResponse
 from meshd.proxy.limits import ProxyLimits
 from meshd.telemetry.recorder.json import Wanted, render_records
-from tests.proxy.rig import EPOCH, Rig
+from tests.proxy.harness import EPOCH, Harness
 from tests.proxy.snapshots import assemble, gateway, route
 
 HELLO = gateway(route(DirectResponse(200, "hi")))
@@ -36,39 +36,39 @@ HEADS = {
 }
 
 
-def records(rig: Rig) -> list[dict[str, object]]:
+def records(harness: Harness) -> list[dict[str, object]]:
     """What `meshd tap` would show, newest first."""
-    shown = render_records(rig.engine.deps.recorder, Wanted(), now=trio.current_time(), wall=EPOCH)
+    shown = render_records(harness.engine.deps.recorder, Wanted(), now=trio.current_time(), wall=EPOCH)
     return json.loads(b"".join(shown))["requests"]
 
 
 @pytest.mark.parametrize(("head", "status", "asked", "why"), HEADS.values(), ids=HEADS.keys())
 async def test_a_head_that_is_refused_is_told_of(nursery, autojump_clock, head, status, asked, why):
-    rig = await Rig.start(nursery, HELLO, http_limits=HttpLimits(header_timeout=3))
-    connection = await rig.network.connect(rig.address())
+    harness = await Harness.start(nursery, HELLO, http_limits=HttpLimits(header_timeout=3))
+    connection = await harness.network.connect(harness.address())
     await connection.send(head)
     assert (await connection.receive()).startswith(b"HTTP/1.1 %d " % status)
     connection.close()
-    [line] = await rig.logs()
+    [line] = await harness.logs()
     assert f"{line['method']} {line['path']} {line['authority']}".replace("None", "-") == asked
     assert (line["response_code"], line["response_flags"]) == (status, "DPE")
-    [record] = records(rig)
+    [record] = records(harness)
     assert why in record["reason"]
     assert record["id"], "meshd why finds it"
-    assert f'response_code="{status}"' in rig.metrics()
+    assert f'response_code="{status}"' in harness.metrics()
 
 
 async def test_a_connection_that_nobody_takes_is_told_of(nursery, autojump_clock):
     """As Envoy writes it: in place of a request's answer stands NR, and why."""
     only_tls = FilterChain("tls", FilterChainMatch(server_names=("h",)), tcp=TcpProxy((("c", 1),)))
     listener = Listener("0.0.0.0_443", 443, Direction.GATEWAY, (only_tls,))
-    rig = await Rig.start(nursery, assemble((listener,), (), ["c"], None))
+    harness = await Harness.start(nursery, assemble((listener,), (), ["c"], None))
     for data in (b"", b"hello"):
-        connection = await rig.network.connect(rig.address("0.0.0.0_443"))
+        connection = await harness.network.connect(harness.address("0.0.0.0_443"))
         await connection.send(data)
         connection.close()
         await trio.testing.wait_all_tasks_blocked()
-    [line] = await rig.logs()
+    [line] = await harness.logs()
     assert (line["method"], line["response_flags"], line["response_code_details"]) == (
         None,
         "NR",
@@ -78,10 +78,10 @@ async def test_a_connection_that_nobody_takes_is_told_of(nursery, autojump_clock
 
 async def test_of_many_that_find_no_room_the_first_are_told_of(nursery, autojump_clock, caplog):
     caplog.set_level(logging.INFO)
-    rig = await Rig.start(nursery, HELLO, limits=ProxyLimits(connections_per_source=1))
+    harness = await Harness.start(nursery, HELLO, limits=ProxyLimits(connections_per_source=1))
     for _ in range(50):
-        await rig.network.connect(rig.address())
+        await harness.network.connect(harness.address())
     await trio.testing.wait_all_tasks_blocked()
-    logged = records(rig)
+    logged = records(harness)
     assert len(logged) == FIRST
     assert "--limit connections-per-source" in logged[0]["reason"]

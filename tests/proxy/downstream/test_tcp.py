@@ -15,7 +15,7 @@ from meshd.net.memory import MemoryNetwork
 from meshd.protocol.snapshot.filters import Authorization, AuthorizationPolicy, AuthorizationRule, WatchedPolicy
 from meshd.protocol.snapshot.root import AccessLog
 from tests.fakes import RawUpstream
-from tests.proxy.rig import Rig
+from tests.proxy.harness import Harness
 from tests.proxy.snapshots import cluster, tcp
 from tests.telemetry.metrics.test_istio import read
 
@@ -31,10 +31,10 @@ async def shout(connection, raw):
 
 
 async def started(nursery, behave=shout, **more):
-    rig = await Rig.start(nursery, tcp(("c", 1), endpoints={"c": [A]}, **more))
+    harness = await Harness.start(nursery, tcp(("c", 1), endpoints={"c": [A]}, **more))
     raw = RawUpstream(behave)
-    await nursery.start(raw.run, rig.network, Address.parse(A))
-    return rig, raw, await rig.network.connect(rig.address())
+    await nursery.start(raw.run, harness.network, Address.parse(A))
+    return harness, raw, await harness.network.connect(harness.address())
 
 
 async def read_all(connection) -> bytes:
@@ -45,17 +45,17 @@ async def read_all(connection) -> bytes:
 
 
 async def test_bytes_go_both_ways_and_a_half_close_passes(nursery, autojump_clock):
-    rig, _, connection = await started(nursery)
+    harness, _, connection = await started(nursery)
     await connection.send(b"hello ")
     assert await connection.receive() == b"HELLO "
     await connection.send(b"there")
     await connection.send_eof()
     assert await read_all(connection) == b"THEREBYE"
     await trio.testing.wait_all_tasks_blocked()
-    (line,) = await rig.logs()
+    (line,) = await harness.logs()
     assert (line["bytes_received"], line["bytes_sent"]) == (11, 14)
     assert (line["upstream_cluster"], line["upstream_host"]) == ("c", A)
-    assert rig.engine.upstreams["c"].usage.connections == 0
+    assert harness.engine.upstreams["c"].usage.connections == 0
 
 
 async def test_a_policy_on_trial_is_counted_and_logged(nursery, autojump_clock):
@@ -64,7 +64,7 @@ async def test_a_policy_on_trial_is_counted_and_logged(nursery, autojump_clock):
     (listener,) = snapshot.listeners
     chain = attrs.evolve(listener.chains[0], filters=(Authorization(watched=(tried,)),))
     log = AccessLog(format="%DYNAMIC_METADATA(envoy.filters.network.rbac:istio_dry_run_deny_shadow_engine_result)%")
-    rig = await Rig.start(
+    harness = await Harness.start(
         nursery,
         attrs.evolve(
             snapshot,
@@ -73,22 +73,24 @@ async def test_a_policy_on_trial_is_counted_and_logged(nursery, autojump_clock):
         ),
     )
     raw = RawUpstream(shout)
-    await nursery.start(raw.run, rig.network, Address.parse(A))
-    connection = await rig.network.connect(rig.address())
+    await nursery.start(raw.run, harness.network, Address.parse(A))
+    connection = await harness.network.connect(harness.address())
     await connection.send_eof()
     assert await read_all(connection) == b"BYE"
     await trio.testing.wait_all_tasks_blocked()
-    await rig.log_writer.flush()
-    assert rig.sink.data == b"denied\n"
-    assert 'authz_dry_run_action="deny",authz_dry_run_result="denied"} 1\n' in rig.metrics()
+    await harness.log_writer.flush()
+    assert harness.sink.data == b"denied\n"
+    assert 'authz_dry_run_action="deny",authz_dry_run_result="denied"} 1\n' in harness.metrics()
 
 
 async def test_metrics_grow_while_the_connection_lives(nursery, autojump_clock):
     """It may live for days; Istio reports every 15 s."""
-    rig, _, connection = await started(nursery)
+    harness, _, connection = await started(nursery)
     await connection.send(b"hello")
     assert await connection.receive() == b"HELLO"
-    moved = [line for line in rig.metrics().splitlines() if line.startswith("istio_tcp_") and "bytes_total{" in line]
+    moved = [
+        line for line in harness.metrics().splitlines() if line.startswith("istio_tcp_") and "bytes_total{" in line
+    ]
     assert [line.rpartition(" ")[2] for line in moved] == ["5", "5"]
 
 
@@ -102,53 +104,53 @@ async def test_a_server_may_speak_first(nursery, autojump_clock):
 
 
 async def test_nobody_there_resets_the_client(nursery, autojump_clock):
-    rig = await Rig.start(nursery, tcp(("c", 1), endpoints={"c": [A]}))
-    connection = await rig.network.connect(rig.address())
+    harness = await Harness.start(nursery, tcp(("c", 1), endpoints={"c": [A]}))
+    connection = await harness.network.connect(harness.address())
     with pytest.raises(ConnectionLost):
         await connection.receive()
     await trio.testing.wait_all_tasks_blocked()
-    assert (await rig.logs())[0]["response_flags"] == "UF,URX"
+    assert (await harness.logs())[0]["response_flags"] == "UF,URX"
     for what in ("opened", "closed"):
-        [(labels, count)] = read(rig.registry, f"istio_tcp_connections_{what}_total")
+        [(labels, count)] = read(harness.registry, f"istio_tcp_connections_{what}_total")
         assert (labels["response_flags"], count) == ("UF,URX", 1)
 
 
 async def test_who_cannot_be_reached_is_passed_over(nursery, autojump_clock):
-    rig = await Rig.start(nursery, tcp(("c", 1), endpoints={"c": ["10.0.0.2:9080", A]}))
+    harness = await Harness.start(nursery, tcp(("c", 1), endpoints={"c": ["10.0.0.2:9080", A]}))
     raw = RawUpstream(shout)
-    await nursery.start(raw.run, rig.network, Address.parse(A))
+    await nursery.start(raw.run, harness.network, Address.parse(A))
     for _ in range(10):
-        connection = await rig.network.connect(rig.address())
+        connection = await harness.network.connect(harness.address())
         await connection.send(b"x")
         assert await connection.receive() == b"X"
         connection.close()
     await trio.testing.wait_all_tasks_blocked()
-    assert {line["response_flags"] for line in await rig.logs()} == {"-"}
-    assert rig.engine.upstreams["c"].usage.connections == 0
+    assert {line["response_flags"] for line in await harness.logs()} == {"-"}
+    assert harness.engine.upstreams["c"].usage.connections == 0
 
 
 async def test_who_takes_long_is_not_waited_for(nursery, autojump_clock):
     network = MemoryNetwork()
     network.silent.update(("10.0.0.2", "10.0.0.3"))
     there = ["10.0.0.2:9080", "10.0.0.3:9080", A]
-    rig = await Rig.start(nursery, tcp(("c", 1), endpoints={"c": there}), network=network)
+    harness = await Harness.start(nursery, tcp(("c", 1), endpoints={"c": there}), network=network)
     raw = RawUpstream(shout)
-    await nursery.start(raw.run, rig.network, Address.parse(A))
+    await nursery.start(raw.run, harness.network, Address.parse(A))
     began = trio.current_time()
     for _ in range(6):
-        connection = await rig.network.connect(rig.address())
+        connection = await harness.network.connect(harness.address())
         await connection.send(b"x")
         assert await connection.receive() == b"X"
         connection.close()
     assert trio.current_time() - began <= 6 * 2
-    upstream = rig.engine.upstreams["c"]
+    upstream = harness.engine.upstreams["c"]
     await trio.sleep(20)
     assert upstream.usage.connections == 0
     failed = {host.name: host.outcomes.connect_failures > 0 for host in upstream.hosts.values()}
     assert failed == {"10.0.0.2:9080": True, "10.0.0.3:9080": True, A: False}, "they count as what they came to"
     network.silent.add("10.0.0.1")
     began = trio.current_time()
-    connection = await rig.network.connect(rig.address())
+    connection = await harness.network.connect(harness.address())
     with pytest.raises(ConnectionLost):
         await connection.receive()
     assert trio.current_time() - began <= 12
@@ -156,12 +158,12 @@ async def test_who_takes_long_is_not_waited_for(nursery, autojump_clock):
 
 async def test_no_cluster_resets_the_client(nursery, autojump_clock):
     snapshot = tcp(("gone", 1), endpoints={}, more=[cluster("gone")])
-    rig = await Rig.start(nursery, snapshot)
-    connection = await rig.network.connect(rig.address())
+    harness = await Harness.start(nursery, snapshot)
+    connection = await harness.network.connect(harness.address())
     with pytest.raises(ConnectionLost):
         await connection.receive()
     await trio.testing.wait_all_tasks_blocked()
-    assert (await rig.logs())[0]["response_flags"] == "UH"
+    assert (await harness.logs())[0]["response_flags"] == "UH"
 
 
 async def test_a_reset_passes(nursery, autojump_clock):
@@ -189,7 +191,7 @@ async def test_silence_ends_it(nursery, autojump_clock):
 
 
 async def test_a_connection_may_only_live_so_long(nursery, autojump_clock):
-    rig, _, connection = await started(nursery, more=[cluster("c", max_connection_duration=30.0)])
+    harness, _, connection = await started(nursery, more=[cluster("c", max_connection_duration=30.0)])
     start = trio.current_time()
     for _ in range(5):
         await connection.send(b"x")
@@ -199,31 +201,31 @@ async def test_a_connection_may_only_live_so_long(nursery, autojump_clock):
         assert await connection.receive() == b""
     assert trio.current_time() - start == 30.0
     await trio.testing.wait_all_tasks_blocked()
-    assert (await rig.logs())[0]["response_flags"] == "DT"
+    assert (await harness.logs())[0]["response_flags"] == "DT"
 
 
 async def test_a_half_closed_connection_does_not_hang_for_ever(nursery, autojump_clock):
     async def never(connection, raw):
         await trio.sleep_forever()
 
-    rig, _, connection = await started(nursery, never)
+    harness, _, connection = await started(nursery, never)
     await connection.send_eof()
     start = trio.current_time()
     with suppress(ConnectionLost):
         await connection.receive()
     assert trio.current_time() - start == 60.0
     await trio.testing.wait_all_tasks_blocked()
-    assert rig.engine.open_connections() == 0
+    assert harness.engine.open_connections() == 0
 
 
 async def test_weights_choose_clusters(nursery, autojump_clock):
     b = "10.0.0.2:9080"
-    rig = await Rig.start(nursery, tcp(("c", 1), ("d", 3), endpoints={"c": [A], "d": [b]}))
+    harness = await Harness.start(nursery, tcp(("c", 1), ("d", 3), endpoints={"c": [A], "d": [b]}))
     c, d = RawUpstream(shout), RawUpstream(shout)
-    await nursery.start(c.run, rig.network, Address.parse(A))
-    await nursery.start(d.run, rig.network, Address.parse(b))
+    await nursery.start(c.run, harness.network, Address.parse(A))
+    await nursery.start(d.run, harness.network, Address.parse(b))
     for _ in range(100):
-        connection = await rig.network.connect(rig.address())
+        connection = await harness.network.connect(harness.address())
         await connection.send_eof()
         await read_all(connection)
     assert c.connections + d.connections == 100
@@ -232,14 +234,14 @@ async def test_weights_choose_clusters(nursery, autojump_clock):
 
 async def test_too_many_connections_overflow(nursery, autojump_clock):
     snapshot = tcp(("c", 1), endpoints={"c": [A]}, more=[cluster("c", max_connections=1)])
-    rig = await Rig.start(nursery, snapshot)
+    harness = await Harness.start(nursery, snapshot)
     raw = RawUpstream(shout)
-    await nursery.start(raw.run, rig.network, Address.parse(A))
-    first = await rig.network.connect(rig.address())
+    await nursery.start(raw.run, harness.network, Address.parse(A))
+    first = await harness.network.connect(harness.address())
     await first.send(b"x")
     await first.receive()
-    second = await rig.network.connect(rig.address())
+    second = await harness.network.connect(harness.address())
     with pytest.raises(ConnectionLost):
         await second.receive()
     await trio.testing.wait_all_tasks_blocked()
-    assert (await rig.logs())[0]["response_flags"] == "UO"
+    assert (await harness.logs())[0]["response_flags"] == "UO"

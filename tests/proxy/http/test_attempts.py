@@ -17,20 +17,20 @@ from meshd.protocol.snapshot.route import RetryPolicy
 from meshd.proxy.limits import ProxyLimits
 from tests.fakes import RawUpstream, answer, echo, hang, pieces, read_answer
 from tests.net.http.h2.peers import Peer
-from tests.proxy.rig import Rig
+from tests.proxy.harness import Harness
 from tests.proxy.snapshots import cluster, forward, gateway, outbound, route
 
 A = "10.0.0.1:9080"
 RETRIED = RetryPolicy(attempts=2, on=("5xx",))
 
 
-async def sidecar(nursery, **forwarding: object) -> Rig:
-    return await Rig.start(nursery, outbound(route(forward("c", **forwarding)), endpoints={"c": [A]}))
+async def sidecar(nursery, **forwarding: object) -> Harness:
+    return await Harness.start(nursery, outbound(route(forward("c", **forwarding)), endpoints={"c": [A]}))
 
 
-async def get(rig: Rig, **values: str):
+async def get(harness: Harness, **values: str):
     headers = [(f"x-envoy-{name.replace('_', '-')}".encode(), value.encode()) for name, value in values.items()]
-    return await rig.client.get(rig.address("virtualOutbound"), "/", headers=headers)
+    return await harness.client.get(harness.address("virtualOutbound"), "/", headers=headers)
 
 
 @pytest.mark.parametrize(
@@ -44,10 +44,10 @@ async def get(rig: Rig, **values: str):
     ],
 )
 async def test_how_long(nursery, autojump_clock, limit, values, status, after) -> None:
-    rig = await sidecar(nursery, timeout=limit)
-    backend = await rig.upstream(A, behaviour=answer(delay=20.0))
+    harness = await sidecar(nursery, timeout=limit)
+    backend = await harness.upstream(A, behaviour=answer(delay=20.0))
     began = autojump_clock.current_time()
-    got = await get(rig, **values)
+    got = await get(harness, **values)
     assert (got.status, got.at - began) == (status, pytest.approx(after, abs=0.1))
     assert not [name for name, _ in backend.requests[0].headers.items() if b"upstream-rq" in name]
 
@@ -69,29 +69,29 @@ async def test_how_long(nursery, autojump_clock, limit, values, status, after) -
     ],
 )
 async def test_how_often(nursery, autojump_clock, policy, values, tries, exhausted) -> None:
-    rig = await sidecar(nursery, retry=policy)
-    backend = await rig.upstream(A, behaviour=answer(503, headers=[(b"x-busy", b"1")]))
-    assert (await get(rig, **values)).status == 503
+    harness = await sidecar(nursery, retry=policy)
+    backend = await harness.upstream(A, behaviour=answer(503, headers=[(b"x-busy", b"1")]))
+    assert (await get(harness, **values)).status == 503
     assert len(backend.requests) == tries
-    assert ("URX" in (await rig.logs())[0]["response_flags"]) is exhausted
+    assert ("URX" in (await harness.logs())[0]["response_flags"]) is exhausted
     assert {name for name, _ in backend.requests[0].headers.items() if name.startswith(b"x-envoy")} == {
         b"x-envoy-attempt-count"
     }
 
 
 async def test_another_answer_when_the_time_is_over(nursery, autojump_clock) -> None:
-    rig = await sidecar(nursery)
-    await rig.upstream(A, behaviour=hang())
-    got = await get(rig, upstream_rq_timeout_ms="500", upstream_rq_timeout_alt_response="1")
+    harness = await sidecar(nursery)
+    await harness.upstream(A, behaviour=hang())
+    got = await get(harness, upstream_rq_timeout_ms="500", upstream_rq_timeout_alt_response="1")
     assert (got.status, got.body) == (204, b"")
-    assert (await rig.logs())[0]["response_flags"] == "UT"
+    assert (await harness.logs())[0]["response_flags"] == "UT"
 
 
 async def test_strangers_are_not_heard(nursery, autojump_clock) -> None:
-    rig = await Rig.start(nursery, gateway(route(forward("c", timeout=3.0)), endpoints={"c": [A]}))
-    backend = await rig.upstream(A, behaviour=hang())
+    harness = await Harness.start(nursery, gateway(route(forward("c", timeout=3.0)), endpoints={"c": [A]}))
+    backend = await harness.upstream(A, behaviour=hang())
     began = autojump_clock.current_time()
-    got = await rig.get(headers=[(b"x-envoy-upstream-rq-timeout-ms", b"1000"), (b"x-envoy-max-retries", b"9")])
+    got = await harness.get(headers=[(b"x-envoy-upstream-rq-timeout-ms", b"1000"), (b"x-envoy-max-retries", b"9")])
     assert (got.status, got.at - began) == (504, pytest.approx(3.0, abs=0.1))
     assert len(backend.requests) == 1
 
@@ -99,9 +99,9 @@ async def test_strangers_are_not_heard(nursery, autojump_clock) -> None:
 @pytest.mark.parametrize(("on", "tries"), [(("5xx",), 1), (("envoy-ratelimited",), 3)])
 @pytest.mark.parametrize("status", [429, 503])
 async def test_what_a_rate_limit_answers_is_tried_again_only_when_asked(nursery, autojump_clock, on, tries, status):
-    rig = await sidecar(nursery, retry=RetryPolicy(attempts=2, on=on))
-    backend = await rig.upstream(A, behaviour=answer(status, headers=[(b"x-envoy-ratelimited", b"true")]))
-    assert (await get(rig)).status == status
+    harness = await sidecar(nursery, retry=RetryPolicy(attempts=2, on=on))
+    backend = await harness.upstream(A, behaviour=answer(status, headers=[(b"x-envoy-ratelimited", b"true")]))
+    assert (await get(harness)).status == status
     assert len(backend.requests) == tries
 
 
@@ -132,21 +132,21 @@ def test_what_a_server_is_told_fits(milliseconds: int, value: bytes) -> None:
     assert headers.get_all(GRPC_TIMEOUT) == [value]
 
 
-async def call(rig: Rig, given: bytes):
-    return await rig.client.post(rig.address(), "/s/m", b"x", headers=[GRPC, (GRPC_TIMEOUT, given)])
+async def call(harness: Harness, given: bytes):
+    return await harness.client.post(harness.address(), "/s/m", b"x", headers=[GRPC, (GRPC_TIMEOUT, given)])
 
 
 async def test_the_callers_deadline_is_its_status(nursery, autojump_clock) -> None:
-    rig = await Rig.start(nursery, gateway(route(forward("c", timeout=9.0)), endpoints={"c": [A]}))
-    backend = await rig.upstream(A, behaviour=hang())
+    harness = await Harness.start(nursery, gateway(route(forward("c", timeout=9.0)), endpoints={"c": [A]}))
+    backend = await harness.upstream(A, behaviour=hang())
     start = trio.current_time()
-    got = await call(rig, b"2S")
+    got = await call(harness, b"2S")
     assert trio.current_time() - start == pytest.approx(2.0)
     assert (got.status, got.header("grpc-status"), got.header("grpc-message")) == (200, "4", "upstream request timeout")
     assert backend.requests[0].headers.get(GRPC_TIMEOUT) == b"2000m"
     # The route's own time is up: Envoy calls that UNAVAILABLE.
     start = trio.current_time()
-    got = await call(rig, b"1H")
+    got = await call(harness, b"1H")
     assert trio.current_time() - start == pytest.approx(9.0)
     assert got.header("grpc-status") == "14"
     assert backend.requests[1].headers.get(GRPC_TIMEOUT) == b"9000m"
@@ -154,8 +154,8 @@ async def test_the_callers_deadline_is_its_status(nursery, autojump_clock) -> No
 
 async def test_a_further_try_has_what_is_left(nursery, autojump_clock) -> None:
     policy = RetryPolicy(attempts=1, on=("unavailable",), base_interval=0.0)
-    rig = await Rig.start(nursery, gateway(route(forward("c", retry=policy)), endpoints={"c": [A]}))
-    backend = await rig.upstream(A)
+    harness = await Harness.start(nursery, gateway(route(forward("c", retry=policy)), endpoints={"c": [A]}))
+    backend = await harness.upstream(A)
     unavailable = answer(200, b"", [GRPC, (b"grpc-status", b"14")])
 
     async def late(stream, received) -> None:
@@ -163,23 +163,23 @@ async def test_a_further_try_has_what_is_left(nursery, autojump_clock) -> None:
         await unavailable(stream, received)
 
     backend.script(late, answer(200, b"", [GRPC, (b"grpc-status", b"0")]))
-    assert (await call(rig, b"10S")).header("grpc-status") == "0"
+    assert (await call(harness, b"10S")).header("grpc-status") == "0"
     sent = [seen.headers.get(GRPC_TIMEOUT) for seen in backend.requests]
     assert sent[0] == b"10000m"
     assert 6900 <= int(sent[1][:-1]) <= 7000
 
 
 async def test_a_deadline_cuts_an_answer_that_has_begun(nursery, autojump_clock) -> None:
-    rig = await Rig.start(nursery, gateway(route(forward("c")), endpoints={"c": [A]}))
-    await rig.upstream(A, behaviour=pieces([b"a"] * 10, gap=1.0))
+    harness = await Harness.start(nursery, gateway(route(forward("c")), endpoints={"c": [A]}))
+    await harness.upstream(A, behaviour=pieces([b"a"] * 10, gap=1.0))
     with pytest.raises(ConnectionLost):
-        await call(rig, b"3S")
+        await call(harness, b"3S")
 
 
 async def test_others_are_not_asked_how_long_they_wait(nursery, autojump_clock) -> None:
-    rig = await Rig.start(nursery, gateway(route(forward("c", timeout=5.0)), endpoints={"c": [A]}))
-    backend = await rig.upstream(A)
-    got = await rig.get(headers=[(GRPC_TIMEOUT, b"1m")])
+    harness = await Harness.start(nursery, gateway(route(forward("c", timeout=5.0)), endpoints={"c": [A]}))
+    backend = await harness.upstream(A)
+    got = await harness.get(headers=[(GRPC_TIMEOUT, b"1m")])
     assert got.status == 200
     assert backend.requests[0].headers.get(GRPC_TIMEOUT) == b"1m"
 
@@ -188,9 +188,9 @@ B = "10.0.0.2:9080"
 OK = b"HTTP/1.1 200 OK\r\ncontent-length: 2\r\n\r\nok"
 
 
-async def serving(rig: Rig, behave) -> RawUpstream:
+async def serving(harness: Harness, behave) -> RawUpstream:
     backend = RawUpstream(behave)
-    await rig.nursery.start(backend.run, rig.network, Address.parse(A))
+    await harness.nursery.start(backend.run, harness.network, Address.parse(A))
     return backend
 
 
@@ -220,11 +220,11 @@ def closing_after(answers: int, after: float = 0.0):
 async def test_a_connection_that_ends_between_two_requests(
     nursery, autojump_clock, method, answers, after, statuses, connections
 ):
-    rig = await Rig.start(nursery, gateway(route(forward("c")), endpoints={"c": [A]}))
-    backend = await serving(rig, closing_after(answers, after))
-    assert [(await rig.client.request(rig.address(), method, "/")).status for _ in range(3)] == statuses
+    harness = await Harness.start(nursery, gateway(route(forward("c")), endpoints={"c": [A]}))
+    backend = await serving(harness, closing_after(answers, after))
+    assert [(await harness.client.request(harness.address(), method, "/")).status for _ in range(3)] == statuses
     assert backend.connections == connections
-    assert rig.engine.upstreams["c"].usage.connections <= 1
+    assert harness.engine.upstreams["c"].usage.connections <= 1
 
 
 async def test_a_stream_beyond_the_server_s_last_is_sent_again(nursery, autojump_clock):
@@ -240,52 +240,52 @@ async def test_a_stream_beyond_the_server_s_last_is_sent_again(nursery, autojump
             await connection.send(goaway_frame(1, 0))
 
     snapshot = gateway(route(forward("c")), clusters=[cluster("c", http2=True)], endpoints={"c": [A]})
-    rig = await Rig.start(nursery, snapshot)
-    backend = await serving(rig, behave)
-    assert [(await rig.client.post(rig.address(), "/", b"order")).status for _ in range(3)] == [200, 200, 200]
+    harness = await Harness.start(nursery, snapshot)
+    backend = await serving(harness, behave)
+    assert [(await harness.client.post(harness.address(), "/", b"order")).status for _ in range(3)] == [200, 200, 200]
     assert backend.connections == 3
 
 
-def gone(rig: Rig) -> None:
-    rig.apply(gateway(route(forward("c")), endpoints={"c": [B]}, version="2"))
+def gone(harness: Harness) -> None:
+    harness.apply(gateway(route(forward("c")), endpoints={"c": [B]}, version="2"))
 
 
-def left_alone(rig: Rig) -> None:
-    upstream = rig.engine.upstreams["c"]
+def left_alone(harness: Harness) -> None:
+    upstream = harness.engine.upstreams["c"]
     next(host for host in upstream.hosts.values() if host.name == A).healthy = False
     upstream.review()
 
 
 @pytest.mark.parametrize("leave", [gone, left_alone])
 async def test_who_stands_in_line_at_a_host_that_leaves_goes_to_another(
-    nursery, autojump_clock, leave: Callable[[Rig], None]
+    nursery, autojump_clock, leave: Callable[[Harness], None]
 ):
-    rig = await Rig.start(nursery, gateway(route(forward("c")), endpoints={"c": [A]}))
-    rig.network.silent.add("10.0.0.1")
-    await rig.upstream(B)
+    harness = await Harness.start(nursery, gateway(route(forward("c")), endpoints={"c": [A]}))
+    harness.network.silent.add("10.0.0.1")
+    await harness.upstream(B)
     answers = []
 
     async def ask() -> None:
-        answers.append(await rig.client.post(rig.address(), "/", b"order"))
+        answers.append(await harness.client.post(harness.address(), "/", b"order"))
 
     async with trio.open_nursery() as asking:
         asking.start_soon(ask)
         asking.start_soon(ask)
         await trio.sleep(1)
-        rig.apply(gateway(route(forward("c")), endpoints={"c": [A, B]}, version="1b"))
-        leave(rig)
+        harness.apply(gateway(route(forward("c")), endpoints={"c": [A, B]}, version="1b"))
+        leave(harness)
     assert [got.status for got in answers] == [200, 200]
     assert answers[1].at < 1.1
-    assert rig.engine.upstreams["c"].usage.pending == 0
+    assert harness.engine.upstreams["c"].usage.pending == 0
 
 
 async def test_a_long_body_that_no_server_has_been_given_can_go_to_another(nursery, autojump_clock):
     retry = RetryPolicy(attempts=5, on=("connect-failure",))
     snapshot = gateway(route(forward("c", retry=retry)), endpoints={"c": [A, B]})
-    rig = await Rig.start(nursery, snapshot, limits=ProxyLimits(replay_bytes=4))
-    backend = await rig.upstream(B)
+    harness = await Harness.start(nursery, snapshot, limits=ProxyLimits(replay_bytes=4))
+    backend = await harness.upstream(B)
     for _ in range(5):
-        client = await rig.client.connection(rig.address())
+        client = await harness.client.connection(harness.address())
         stream = client.open()
         await stream.send_head(RequestHead(b"POST", b"/", b"x", length=10), b"12345", end=False)
         await trio.sleep(1)
@@ -308,33 +308,35 @@ async def test_a_long_body_that_no_server_has_been_given_can_go_to_another(nurse
 async def test_retries_are_a_share_of_what_is_under_way(nursery, autojump_clock, budget, under_way, tries):
     retry = RetryPolicy(attempts=2, on=("5xx",))
     snapshot = gateway(route(forward("c", retry=retry)), clusters=[cluster("c", **budget)], endpoints={"c": [A]})
-    rig = await Rig.start(nursery, snapshot)
-    backend = await rig.upstream(A, behaviour=hang())
+    harness = await Harness.start(nursery, snapshot)
+    backend = await harness.upstream(A, behaviour=hang())
     async with trio.open_nursery() as others:
         for _ in range(under_way):
-            others.start_soon(rig.get)
+            others.start_soon(harness.get)
         await trio.testing.wait_all_tasks_blocked()
         backend.script(*[answer(503)] * 3)
-        assert (await rig.get()).status == 503
+        assert (await harness.get()).status == 503
         assert len(backend.requests) - under_way == tries
         others.cancel_scope.cancel()
     if tries == 1:
-        assert "UO" in str((await rig.logs())[0]["response_flags"])
+        assert "UO" in str((await harness.logs())[0]["response_flags"])
 
 
 async def test_a_budget_may_look_back(nursery, autojump_clock):
     retry = RetryPolicy(attempts=1, on=("5xx",))
     budget = cluster("c", retry_percent=20.0, least_retries=0, retry_interval=10.0)
-    rig = await Rig.start(nursery, gateway(route(forward("c", retry=retry)), clusters=[budget], endpoints={"c": [A]}))
-    backend = await rig.upstream(A)
+    harness = await Harness.start(
+        nursery, gateway(route(forward("c", retry=retry)), clusters=[budget], endpoints={"c": [A]})
+    )
+    backend = await harness.upstream(A)
     for _ in range(5):
-        await rig.get()
+        await harness.get()
         await trio.sleep(1)
     backend.script(answer(503))
-    assert (await rig.get()).status == 200
+    assert (await harness.get()).status == 200
     await trio.sleep(11)
     backend.script(answer(503))
-    assert (await rig.get()).status == 503
+    assert (await harness.get()).status == 503
 
 
 @pytest.mark.parametrize(
@@ -345,20 +347,20 @@ async def test_a_proxy_that_does_not_reach_its_application_is_as_good_as_unreach
     nursery, autojump_clock, reason, statuses
 ):
     snapshot = gateway(route(forward("c", retry=RetryPolicy())), endpoints={"c": [A, B]})
-    rig = await Rig.start(nursery, snapshot)
-    await rig.upstream(A, behaviour=answer(503, headers=[(b"x-meshd-reason", reason)]))
-    await rig.upstream(B)
-    assert {(await rig.client.post(rig.address(), "/", b"order")).status for _ in range(20)} == statuses
+    harness = await Harness.start(nursery, snapshot)
+    await harness.upstream(A, behaviour=answer(503, headers=[(b"x-meshd-reason", reason)]))
+    await harness.upstream(B)
+    assert {(await harness.client.post(harness.address(), "/", b"order")).status for _ in range(20)} == statuses
     # What may be done twice is asked of another one, too, when an application was told to end and did so at once.
     if b"UC" in reason:
-        assert {(await rig.get()).status for _ in range(20)} == {200}
+        assert {(await harness.get()).status for _ in range(20)} == {200}
 
 
 async def test_a_body_is_sent_again_to_a_server_that_answers_while_it_reads(nursery, autojump_clock):
     retry = RetryPolicy(attempts=1, on=("5xx",))
-    rig = await Rig.start(nursery, gateway(route(forward("c", retry=retry)), endpoints={"c": [A]}))
-    backend = await rig.upstream(A, behaviour=echo())
+    harness = await Harness.start(nursery, gateway(route(forward("c", retry=retry)), endpoints={"c": [A]}))
+    backend = await harness.upstream(A, behaviour=echo())
     backend.script(answer(503))
     sent = bytes(range(256)) * 1000
     with trio.fail_after(5):
-        assert (await rig.client.post(rig.address(), "/", sent)).body == sent
+        assert (await harness.client.post(harness.address(), "/", sent)).body == sent

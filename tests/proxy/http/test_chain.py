@@ -19,7 +19,7 @@ from meshd.proxy.http import chain as chains
 from meshd.proxy.http.replies import ClientGone
 from meshd.proxy.http.request import ProxyExchange
 from tests.fakes import answer
-from tests.proxy.rig import Rig
+from tests.proxy.harness import Harness
 from tests.proxy.snapshots import forward, gateway, route
 
 A = "10.0.0.1:9080"
@@ -183,32 +183,34 @@ async def test_errors_pass_through(autojump_clock):
 @pytest.mark.parametrize(("takes", "status", "after"), [(3.0, 200, 10.0), (5.0, 504, 11.0)])
 async def test_a_routes_time_begins_after_an_injected_delay(takes, status, after, nursery, autojump_clock):
     fault = Fault(delay=FaultDelay(7.0, ALWAYS))
-    rig = await Rig.start(nursery, gateway(route(forward("c", timeout=4.0), filters=(fault,)), endpoints={"c": [A]}))
-    await rig.upstream(A, behaviour=answer(200, b"late", delay=takes))
+    harness = await Harness.start(
+        nursery, gateway(route(forward("c", timeout=4.0), filters=(fault,)), endpoints={"c": [A]})
+    )
+    await harness.upstream(A, behaviour=answer(200, b"late", delay=takes))
     start = trio.current_time()
-    got = await rig.get()
+    got = await harness.get()
     assert (got.status, got.at - start) == (status, after)
-    assert "DI" in (await rig.logs())[0]["response_flags"]
+    assert "DI" in (await harness.logs())[0]["response_flags"]
 
 
 async def test_an_abort_fault_answers(nursery, autojump_clock):
     fault = Fault(abort=FaultAbort(ALWAYS, http_status=418))
-    rig = await Rig.start(nursery, gateway(route(DirectResponse(200), filters=(fault,))))
-    got = await rig.get()
+    harness = await Harness.start(nursery, gateway(route(DirectResponse(200), filters=(fault,))))
+    got = await harness.get()
     assert (got.status, got.body) == (418, b"fault filter abort")
 
 
 async def test_a_client_that_leaves_during_a_delay(nursery, autojump_clock):
     fault = Fault(delay=FaultDelay(100.0, ALWAYS))
-    rig = await Rig.start(nursery, gateway(route(forward("c"), filters=(fault,)), endpoints={"c": [A]}))
-    backend = await rig.upstream(A)
-    client = await rig.client.connection(rig.address())
+    harness = await Harness.start(nursery, gateway(route(forward("c"), filters=(fault,)), endpoints={"c": [A]}))
+    backend = await harness.upstream(A)
+    client = await harness.client.connection(harness.address())
     stream = client.open()
     await stream.send_head(RequestHead(b"GET", b"/", b"x"), end=True)
     await trio.sleep(5)
     stream.abort(ConnectionLost("bye"))
     await trio.testing.wait_all_tasks_blocked()
-    (line,) = await rig.logs()
+    (line,) = await harness.logs()
     assert (line["response_code"], backend.requests) == (0, [])
     assert "DC" in str(line["response_flags"])
     assert trio.current_time() == 5

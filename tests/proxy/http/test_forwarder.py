@@ -21,7 +21,7 @@ from meshd.protocol.snapshot.matches import HeaderOperations, Percent
 from meshd.protocol.snapshot.route import DirectResponse, Redirect, RetryPolicy, Rewrite, RouteMatch, WeightedCluster
 from meshd.proxy.limits import ProxyLimits
 from tests.fakes import RawUpstream, answer, early, echo, hang, pieces, read_answer, reset
-from tests.proxy.rig import Rig
+from tests.proxy.harness import Harness
 from tests.proxy.snapshots import PASSTHROUGH, assemble, cluster, forward, gateway, outbound, route
 
 A, B, C = "10.0.0.1:9080", "10.0.0.2:9080", "10.0.0.3:9080"
@@ -34,9 +34,9 @@ def simple(**more: object):
 
 
 async def test_a_request_goes_up_and_its_answer_comes_down(nursery, autojump_clock):
-    rig = await Rig.start(nursery, simple())
-    backend = await rig.upstream(A, "v1", answer(201, b"made", [(b"x-app", b"yes")]))
-    got = await rig.get("/path?q=1", host="example.com:80", headers=[(b"x-custom", b"1")])
+    harness = await Harness.start(nursery, simple())
+    backend = await harness.upstream(A, "v1", answer(201, b"made", [(b"x-app", b"yes")]))
+    got = await harness.get("/path?q=1", host="example.com:80", headers=[(b"x-custom", b"1")])
     assert (got.status, got.body, got.header("x-app")) == (201, b"made", "yes")
     seen = backend.requests[0]
     assert (seen.method, seen.target, seen.authority) == (b"GET", b"/path?q=1", b"example.com:80")
@@ -49,28 +49,28 @@ async def test_a_request_goes_up_and_its_answer_comes_down(nursery, autojump_clo
 @pytest.mark.parametrize("up", [False, True], ids=["to-h1", "to-h2"])
 @pytest.mark.parametrize("down", [False, True], ids=["from-h1", "from-h2"])
 async def test_all_four_combinations_of_protocols(nursery, autojump_clock, down, up):
-    rig = await Rig.start(
+    harness = await Harness.start(
         nursery, gateway(route(forward("c")), clusters=[cluster("c", http2=up)], endpoints={"c": [A]})
     )
-    backend = await rig.upstream(A, behaviour=echo([(b"x-app", b"1")]))
+    backend = await harness.upstream(A, behaviour=echo([(b"x-app", b"1")]))
     body = b"x" * 200_000
     for _ in range(3):
-        got = await rig.client.post(rig.address(), "/p", body, http2=down)
+        got = await harness.client.post(harness.address(), "/p", body, http2=down)
         assert (got.status, got.body, got.header("x-app")) == (200, body, "1")
     assert {r.version for r in backend.requests} == {"HTTP/2" if up else "HTTP/1.1"}
     assert backend.connections == 1 or not up, "an HTTP/1.1 server that answers before it has the body closes"
-    got = await rig.get("/p", http2=down)
+    got = await harness.get("/p", http2=down)
     assert (got.status, got.body) == (200, b"")
 
 
 @pytest.mark.parametrize("down", [False, True], ids=["from-h1", "from-h2"])
 async def test_trailers_pass_both_ways(nursery, autojump_clock, down):
-    rig = await Rig.start(
+    harness = await Harness.start(
         nursery, gateway(route(forward("c")), clusters=[cluster("c", http2=True)], endpoints={"c": [A]})
     )
-    backend = await rig.upstream(A, behaviour=answer(200, b"data", trailers=[(b"x-sum", b"abc")]))
-    got = await rig.client.request(
-        rig.address(), "POST", "/", parts=[b"one", b"two"], trailers=[(b"x-check", b"1")], http2=down
+    backend = await harness.upstream(A, behaviour=answer(200, b"data", trailers=[(b"x-sum", b"abc")]))
+    got = await harness.client.request(
+        harness.address(), "POST", "/", parts=[b"one", b"two"], trailers=[(b"x-check", b"1")], http2=down
     )
     assert (got.body, got.trailers and got.trailers.get(b"x-sum")) == (b"data", b"abc")
     seen = backend.requests[0]
@@ -78,9 +78,9 @@ async def test_trailers_pass_both_ways(nursery, autojump_clock, down):
 
 
 async def test_a_response_streams_as_it_is_made(nursery, autojump_clock):
-    rig = await Rig.start(nursery, simple())
-    await rig.upstream(A, behaviour=pieces([b"a", b"b", b"c"], gap=1.0))
-    client = await rig.client.connection(rig.address())
+    harness = await Harness.start(nursery, simple())
+    await harness.upstream(A, behaviour=pieces([b"a", b"b", b"c"], gap=1.0))
+    client = await harness.client.connection(harness.address())
     stream = client.open()
     await stream.send_head(RequestHead(b"GET", b"/", b"x"), end=True)
     await stream.receive_head()
@@ -94,7 +94,7 @@ async def test_a_response_streams_as_it_is_made(nursery, autojump_clock):
 
 
 async def test_a_slow_reader_holds_the_backend_back(nursery, autojump_clock):
-    rig = await Rig.start(nursery, simple())
+    harness = await Harness.start(nursery, simple())
     sent = 0
 
     async def endless(stream, received):
@@ -106,8 +106,8 @@ async def test_a_slow_reader_holds_the_backend_back(nursery, autojump_clock):
             await stream.send(b"x" * 10_000)
             sent += 10_000
 
-    await rig.upstream(A, behaviour=endless)
-    client = await rig.client.connection(rig.address())
+    await harness.upstream(A, behaviour=endless)
+    client = await harness.client.connection(harness.address())
     stream = client.open()
     await stream.send_head(RequestHead(b"GET", b"/", b"x"), end=True)
     await stream.receive_head()
@@ -120,31 +120,31 @@ async def test_a_slow_reader_holds_the_backend_back(nursery, autojump_clock):
 
 
 async def test_no_route_is_404_without_a_body(nursery, autojump_clock):
-    rig = await Rig.start(nursery, gateway(route(forward("c"), "/only"), endpoints={"c": [A]}))
-    got = await rig.get("/other")
+    harness = await Harness.start(nursery, gateway(route(forward("c"), "/only"), endpoints={"c": [A]}))
+    got = await harness.get("/other")
     assert (got.status, got.body, got.header("x-meshd-reason")) == (404, b"", "NR")
-    (line,) = await rig.logs()
+    (line,) = await harness.logs()
     assert (line["response_code"], line["response_flags"]) == (404, "NR")
 
 
 async def test_an_unknown_cluster_is_the_status_its_route_says(nursery, autojump_clock):
-    rig = await Rig.start(nursery, outbound(route(forward("nowhere", missing_cluster_status=500))))
-    got = await rig.client.get(rig.address("virtualOutbound"))
+    harness = await Harness.start(nursery, outbound(route(forward("nowhere", missing_cluster_status=500))))
+    got = await harness.client.get(harness.address("virtualOutbound"))
     assert (got.status, got.body) == (500, b"")
     assert (got.header("x-meshd-reason") or "").startswith("NC; ")
 
 
 async def test_no_endpoint_is_no_healthy_upstream(nursery, autojump_clock):
-    rig = await Rig.start(nursery, gateway(route(forward("c")), clusters=["c"]))
-    got = await rig.get()
+    harness = await Harness.start(nursery, gateway(route(forward("c")), clusters=["c"]))
+    got = await harness.get()
     assert (got.status, got.body, got.header("x-meshd-reason")) == (503, b"no healthy upstream", "UH")
 
 
 async def test_a_refused_connection_is_503_uf(nursery, autojump_clock):
-    rig = await Rig.start(nursery, simple())
-    got = await rig.get()
+    harness = await Harness.start(nursery, simple())
+    got = await harness.get()
     assert (got.status, got.body) == (503, RESET + b"reset reason: remote connection failure")
-    (line,) = await rig.logs()
+    (line,) = await harness.logs()
     assert line["response_flags"] == "UF"
     assert "connection refused" in str(line["upstream_transport_failure_reason"])
 
@@ -153,9 +153,9 @@ async def test_a_connect_timeout_is_503_uf_in_time(nursery, autojump_clock):
     network = MemoryNetwork()
     network.silent.add("10.0.0.1")
     snapshot = gateway(route(forward("c")), clusters=[cluster("c", connect_timeout=7.0)], endpoints={"c": [A]})
-    rig = await Rig.start(nursery, snapshot, network=network)
+    harness = await Harness.start(nursery, snapshot, network=network)
     start = trio.current_time()
-    got = await rig.get()
+    got = await harness.get()
     assert (got.status, got.body) == (503, RESET + b"reset reason: connection timeout")
     assert got.at - start == 7.0
 
@@ -166,12 +166,12 @@ async def test_who_waits_long_for_a_connection_goes_where_there_are_some(nursery
     network.silent.add("10.0.0.2")
     retry = RetryPolicy(ignore_previous_hosts=True)
     there = {"c": [A, "10.0.0.2:9080"]}
-    rig = await Rig.start(nursery, gateway(route(forward("c", retry=retry)), endpoints=there), network=network)
-    await rig.upstream(A)
+    harness = await Harness.start(nursery, gateway(route(forward("c", retry=retry)), endpoints=there), network=network)
+    await harness.upstream(A)
     took = []
     for _ in range(12):
         start = trio.current_time()
-        assert (await rig.get()).status == 200
+        assert (await harness.get()).status == 200
         took.append(trio.current_time() - start)
     # Until the first connection is there, nobody could serve instead.
     assert max(took[2:]) < 1.5
@@ -179,16 +179,16 @@ async def test_who_waits_long_for_a_connection_goes_where_there_are_some(nursery
 
 
 async def test_direct_responses_and_redirects(nursery, autojump_clock):
-    rig = await Rig.start(
+    harness = await Harness.start(
         nursery,
         gateway(
             route(DirectResponse(418, "short and stout"), "/pot"),
             route(Redirect(302, host="other.example"), "/go"),
         ),
     )
-    pot = await rig.get("/pot")
+    pot = await harness.get("/pot")
     assert (pot.status, pot.body, pot.header("x-meshd-reason")) == (418, b"short and stout", None)
-    go = await rig.get("/go?x=1")
+    go = await harness.get("/go?x=1")
     assert (go.status, go.header("location"), go.body) == (302, "http://other.example/go?x=1", b"")
 
 
@@ -197,19 +197,19 @@ async def test_a_broken_answer_is_502(nursery, autojump_clock):
         await raw.read_head(connection)
         await connection.send(b"HELLO?\r\n\r\n")
 
-    rig = await Rig.start(nursery, simple())
-    await nursery.start(RawUpstream(nonsense).run, rig.network, Address.parse(A))
-    got = await rig.get()
+    harness = await Harness.start(nursery, simple())
+    await nursery.start(RawUpstream(nonsense).run, harness.network, Address.parse(A))
+    got = await harness.get()
     assert (got.status, got.body) == (502, RESET + b"reset reason: protocol error")
-    assert (await rig.logs())[0]["response_flags"] == "UPE"
+    assert (await harness.logs())[0]["response_flags"] == "UPE"
 
 
 async def test_a_reset_before_the_answer_is_503_uc(nursery, autojump_clock):
-    rig = await Rig.start(nursery, simple())
-    await rig.upstream(A, behaviour=reset())
-    got = await rig.get()
+    harness = await Harness.start(nursery, simple())
+    await harness.upstream(A, behaviour=reset())
+    got = await harness.get()
     assert (got.status, got.body) == (503, RESET + b"reset reason: connection termination")
-    assert (await rig.logs())[0]["response_flags"] == "UC"
+    assert (await harness.logs())[0]["response_flags"] == "UC"
 
 
 @pytest.mark.parametrize("length", [None, 100], ids=["chunked", "length"])
@@ -217,23 +217,23 @@ async def test_a_reset_before_the_answer_is_503_uc(nursery, autojump_clock):
 @pytest.mark.parametrize(("up", "flag"), [(False, "UPE"), (True, "UR")], ids=["to-h1", "to-h2"])
 async def test_a_cut_answer_never_looks_whole(nursery, autojump_clock, length, down, up, flag):
     spoken = [cluster("c", http2=up)]
-    rig = await Rig.start(nursery, gateway(route(forward("c")), clusters=spoken, endpoints={"c": [A]}))
-    await rig.upstream(A, behaviour=pieces([b"half"], length=length, cut=True, gap=0.1))
+    harness = await Harness.start(nursery, gateway(route(forward("c")), clusters=spoken, endpoints={"c": [A]}))
+    await harness.upstream(A, behaviour=pieces([b"half"], length=length, cut=True, gap=0.1))
     with pytest.raises(MeshdError):
-        await rig.get(http2=down)
-    (line,) = await rig.logs()
+        await harness.get(http2=down)
+    (line,) = await harness.logs()
     assert line["response_code"] == 200
     assert line["response_flags"] == flag
 
 
 async def test_what_a_proxy_further_inside_explains_is_not_for_strangers(nursery, autojump_clock):
     behaviour = answer(503, b"", [(b"x-meshd-reason", b"UH; outbound|80||x has no endpoint")])
-    rig = await Rig.start(nursery, simple())
-    backend = await rig.upstream(A, behaviour=behaviour)
-    assert (await rig.get()).header("x-meshd-reason") == "UH"
+    harness = await Harness.start(nursery, simple())
+    backend = await harness.upstream(A, behaviour=behaviour)
+    assert (await harness.get()).header("x-meshd-reason") == "UH"
     backend.script(answer(403, b"", [(b"x-meshd-reason", b"-; no rule lets it in")]))
-    assert (await rig.get()).header("x-meshd-reason") is None
-    inside = await Rig.start(nursery, outbound(route(forward("c")), endpoints={"c": [A]}), network=rig.network)
+    assert (await harness.get()).header("x-meshd-reason") is None
+    inside = await Harness.start(nursery, outbound(route(forward("c")), endpoints={"c": [A]}), network=harness.network)
     got = await inside.client.get(inside.address("virtualOutbound"))
     assert got.header("x-meshd-reason") == "UH; outbound|80||x has no endpoint"
 
@@ -242,10 +242,10 @@ async def test_what_a_proxy_further_inside_explains_is_not_for_strangers(nursery
 
 
 async def test_a_retry_goes_to_another_host(nursery, autojump_clock):
-    rig = await Rig.start(nursery, gateway(route(forward("c", retry=RETRY)), endpoints={"c": [A, B]}))
-    bad, good = await rig.upstream(A, "bad", answer(503)), await rig.upstream(B, "good")
+    harness = await Harness.start(nursery, gateway(route(forward("c", retry=RETRY)), endpoints={"c": [A, B]}))
+    bad, good = await harness.upstream(A, "bad", answer(503)), await harness.upstream(B, "good")
     for _ in range(20):
-        got = await rig.get()
+        got = await harness.get()
         assert (got.status, got.body) == (200, b"good")
     assert len(good.requests) == 20
     assert len(bad.requests) > 0
@@ -254,50 +254,50 @@ async def test_a_retry_goes_to_another_host(nursery, autojump_clock):
 
 
 async def test_retries_end_and_the_last_answer_is_passed_on_with_urx(nursery, autojump_clock):
-    rig = await Rig.start(nursery, simple(retry=RETRY))
-    backend = await rig.upstream(A, behaviour=answer(503, b"no"))
-    got = await rig.get()
+    harness = await Harness.start(nursery, simple(retry=RETRY))
+    backend = await harness.upstream(A, behaviour=answer(503, b"no"))
+    got = await harness.get()
     assert (got.status, got.body) == (503, b"no")
     assert [r.headers.get(b"x-envoy-attempt-count") for r in backend.requests] == [b"1", b"2", b"3"]
-    (line,) = await rig.logs()
+    (line,) = await harness.logs()
     assert line["response_flags"] == "URX"
     assert backend.connections == 1, "an answer that is thrown away whole leaves its connection usable"
 
 
 async def test_connection_failures_are_retried_and_then_told(nursery, autojump_clock):
-    rig = await Rig.start(nursery, simple(retry=RETRY))
-    got = await rig.get()
+    harness = await Harness.start(nursery, simple(retry=RETRY))
+    got = await harness.get()
     assert got.body == RESET + b"retried and the latest reset reason: remote connection failure"
-    (line,) = await rig.logs()
+    (line,) = await harness.logs()
     assert set(str(line["response_flags"]).split(",")) == {"URX", "UF"}
 
 
 async def test_a_post_that_may_have_been_executed_is_not_repeated(nursery, autojump_clock):
-    rig = await Rig.start(nursery, simple(retry=RETRY))
-    backend = await rig.upstream(A, behaviour=reset())
-    got = await rig.client.post(rig.address(), "/", b"order")
+    harness = await Harness.start(nursery, simple(retry=RETRY))
+    backend = await harness.upstream(A, behaviour=reset())
+    got = await harness.client.post(harness.address(), "/", b"order")
     assert got.status == 503
     assert len(backend.requests) == 1
-    await rig.get()
+    await harness.get()
     assert len(backend.requests) == 4
 
 
 @pytest.mark.parametrize("down", [False, True], ids=["from-h1", "from-h2"])
 async def test_a_body_is_replayed(nursery, autojump_clock, down):
-    rig = await Rig.start(nursery, simple(retry=RETRY))
-    backend = await rig.upstream(A)
+    harness = await Harness.start(nursery, simple(retry=RETRY))
+    backend = await harness.upstream(A)
     backend.script(answer(503), answer(503))
     parts = [b"one ", b"two ", b"three"]
-    got = await rig.client.request(rig.address(), "PUT", "/", parts=parts, http2=down)
+    got = await harness.client.request(harness.address(), "PUT", "/", parts=parts, http2=down)
     assert got.status == 200
     assert [r.body for r in backend.requests] == [b"one two three"] * 3
 
 
 async def test_past_the_bound_a_body_is_not_replayed(nursery, autojump_clock):
-    rig = await Rig.start(nursery, simple(retry=RETRY), limits=ProxyLimits(replay_bytes=10))
-    backend = await rig.upstream(A)
+    harness = await Harness.start(nursery, simple(retry=RETRY), limits=ProxyLimits(replay_bytes=10))
+    backend = await harness.upstream(A)
     backend.script(answer(503, b"no"))
-    client = await rig.client.connection(rig.address())
+    client = await harness.client.connection(harness.address())
     stream = client.open()
     await stream.send_head(RequestHead(b"PUT", b"/", b"x", length=11), b"12345", end=False)
     await trio.sleep(1)
@@ -309,10 +309,10 @@ async def test_past_the_bound_a_body_is_not_replayed(nursery, autojump_clock):
 
 
 async def test_a_try_that_answers_early_leaves_the_rest_of_the_body_to_the_next(nursery, autojump_clock):
-    rig = await Rig.start(nursery, simple(retry=RETRY))
-    backend = await rig.upstream(A)
+    harness = await Harness.start(nursery, simple(retry=RETRY))
+    backend = await harness.upstream(A)
     backend.script(early(503))
-    client = await rig.client.connection(rig.address())
+    client = await harness.client.connection(harness.address())
     stream = client.open()
     await stream.send_head(RequestHead(b"PUT", b"/", b"x", length=None), b"first ", end=False)
     await trio.sleep(5)
@@ -325,37 +325,37 @@ async def test_a_try_that_answers_early_leaves_the_rest_of_the_body_to_the_next(
 
 async def test_grpc_statuses_in_headers_are_retried(nursery, autojump_clock):
     policy = RetryPolicy()
-    rig = await Rig.start(nursery, simple(retry=policy))
-    backend = await rig.upstream(A)
+    harness = await Harness.start(nursery, simple(retry=policy))
+    backend = await harness.upstream(A)
     grpc = (b"content-type", b"application/grpc")
     backend.script(answer(200, b"", [grpc, (b"grpc-status", b"14")]), answer(200, b"", [grpc, (b"grpc-status", b"0")]))
-    got = await rig.client.post(rig.address(), "/s/m", b"x", headers=[grpc])
+    got = await harness.client.post(harness.address(), "/s/m", b"x", headers=[grpc])
     assert got.header("grpc-status") == "0"
     assert len(backend.requests) == 2
 
 
 @pytest.mark.parametrize(("status", "meaning"), [(200, 2), (404, 12), (503, 14)])
 async def test_a_call_without_a_status_counts_as_its_client_understands_it(nursery, status, meaning):
-    rig = await Rig.start(nursery, simple())
-    await rig.upstream(A, behaviour=answer(status, b"not gRPC"))
-    await rig.client.post(rig.address(), "/s/m", b"x", headers=[(b"content-type", b"application/grpc")])
-    assert f'grpc_response_status="{meaning}"' in rig.metrics()
+    harness = await Harness.start(nursery, simple())
+    await harness.upstream(A, behaviour=answer(status, b"not gRPC"))
+    await harness.client.post(harness.address(), "/s/m", b"x", headers=[(b"content-type", b"application/grpc")])
+    assert f'grpc_response_status="{meaning}"' in harness.metrics()
 
 
 async def test_too_many_concurrent_retries_are_refused(nursery, autojump_clock):
     snapshot = gateway(route(forward("c", retry=RETRY)), clusters=[cluster("c", max_retries=0)], endpoints={"c": [A]})
-    rig = await Rig.start(nursery, snapshot)
-    backend = await rig.upstream(A, behaviour=answer(503, b"no"))
-    got = await rig.get()
+    harness = await Harness.start(nursery, snapshot)
+    backend = await harness.upstream(A, behaviour=answer(503, b"no"))
+    got = await harness.get()
     assert (got.status, got.body, len(backend.requests)) == (503, b"no", 1)
-    assert (await rig.logs())[0]["response_flags"] == "UO"
+    assert (await harness.logs())[0]["response_flags"] == "UO"
 
 
 async def test_back_off_lies_between_tries(nursery, autojump_clock):
     policy = RetryPolicy(attempts=3, on=("5xx",), base_interval=10.0, max_interval=1000.0)
-    rig = await Rig.start(nursery, simple(retry=policy))
-    backend = await rig.upstream(A, behaviour=answer(500))
-    await rig.get()
+    harness = await Harness.start(nursery, simple(retry=policy))
+    backend = await harness.upstream(A, behaviour=answer(500))
+    await harness.get()
     times = [r.at for r in backend.requests]
     gaps = [b - a for a, b in pairwise(times)]
     assert all(0 <= gap <= bound for gap, bound in zip(gaps, (10, 30, 70), strict=True))
@@ -366,50 +366,50 @@ async def test_back_off_lies_between_tries(nursery, autojump_clock):
 
 
 async def test_a_route_timeout_is_exact(nursery, autojump_clock):
-    rig = await Rig.start(nursery, simple(timeout=3.0))
-    backend = await rig.upstream(A, behaviour=hang())
+    harness = await Harness.start(nursery, simple(timeout=3.0))
+    backend = await harness.upstream(A, behaviour=hang())
     start = trio.current_time()
-    got = await rig.get()
+    got = await harness.get()
     assert (got.status, got.body) == (504, b"upstream request timeout")
     assert got.at - start == 3.0
     assert backend.requests[0].headers.get(b"x-envoy-expected-rq-timeout-ms") == b"3000"
-    assert (await rig.logs())[0]["response_flags"] == "UT"
+    assert (await harness.logs())[0]["response_flags"] == "UT"
     await trio.testing.wait_all_tasks_blocked()
-    assert rig.engine.statistics().requests_active == 0
+    assert harness.engine.statistics().requests_active == 0
 
 
 async def test_a_route_timeout_includes_retries(nursery, autojump_clock):
     policy = RetryPolicy(attempts=100, on=("5xx",), base_interval=0.001, max_interval=0.001)
-    rig = await Rig.start(nursery, simple(timeout=3.0, retry=policy))
-    await rig.upstream(A, behaviour=answer(503, delay=0.7))
+    harness = await Harness.start(nursery, simple(timeout=3.0, retry=policy))
+    await harness.upstream(A, behaviour=answer(503, delay=0.7))
     start = trio.current_time()
-    got = await rig.get()
+    got = await harness.get()
     assert (got.status, got.at - start) == (504, 3.0)
 
 
 async def test_a_route_timeout_ends_a_back_off(nursery, autojump_clock):
     policy = RetryPolicy(attempts=5, on=("5xx",), base_interval=1000.0, max_interval=1000.0)
-    rig = await Rig.start(nursery, simple(timeout=3.0, retry=policy))
-    await rig.upstream(A, behaviour=answer(503))
+    harness = await Harness.start(nursery, simple(timeout=3.0, retry=policy))
+    await harness.upstream(A, behaviour=answer(503))
     start = trio.current_time()
-    got = await rig.get()
+    got = await harness.get()
     assert (got.status, got.at - start) == (504, 3.0)
 
 
 async def test_a_route_timeout_after_the_head_cuts_the_answer(nursery, autojump_clock):
-    rig = await Rig.start(nursery, simple(timeout=3.0))
-    await rig.upstream(A, behaviour=pieces([b"x"] * 100, gap=1.0))
+    harness = await Harness.start(nursery, simple(timeout=3.0))
+    await harness.upstream(A, behaviour=pieces([b"x"] * 100, gap=1.0))
     start = trio.current_time()
     with pytest.raises(MeshdError):
-        await rig.get()
+        await harness.get()
     assert trio.current_time() - start == 3.0
-    assert (await rig.logs())[0]["response_flags"] == "UT"
+    assert (await harness.logs())[0]["response_flags"] == "UT"
 
 
 async def test_a_route_timeout_begins_when_the_request_is_complete(nursery, autojump_clock):
-    rig = await Rig.start(nursery, simple(timeout=3.0))
-    await rig.upstream(A, behaviour=hang())
-    client = await rig.client.connection(rig.address())
+    harness = await Harness.start(nursery, simple(timeout=3.0))
+    await harness.upstream(A, behaviour=hang())
+    client = await harness.client.connection(harness.address())
     stream = client.open()
     start = trio.current_time()
     await stream.send_head(RequestHead(b"POST", b"/", b"x", length=None), b"a", end=False)
@@ -422,11 +422,11 @@ async def test_a_route_timeout_begins_when_the_request_is_complete(nursery, auto
 
 async def test_a_per_try_timeout_leads_to_the_next_try(nursery, autojump_clock):
     policy = RetryPolicy(attempts=2, on=("5xx",), per_try_timeout=2.0)
-    rig = await Rig.start(nursery, simple(retry=policy))
-    backend = await rig.upstream(A, "ok")
+    harness = await Harness.start(nursery, simple(retry=policy))
+    backend = await harness.upstream(A, "ok")
     backend.script(hang())
     start = trio.current_time()
-    got = await rig.get()
+    got = await harness.get()
     assert (got.status, got.body) == (200, b"ok")
     assert 2.0 <= got.at - start <= 2.025
     assert backend.requests[0].headers.get(b"x-envoy-expected-rq-timeout-ms") == b"2000"
@@ -434,9 +434,9 @@ async def test_a_per_try_timeout_leads_to_the_next_try(nursery, autojump_clock):
 
 async def test_the_time_of_a_try_begins_when_the_request_is_complete(nursery, autojump_clock):
     policy = RetryPolicy(attempts=1, on=("5xx",), per_try_timeout=2.0)
-    rig = await Rig.start(nursery, simple(retry=policy))
-    backend = await rig.upstream(A, behaviour=hang())
-    client = await rig.client.connection(rig.address())
+    harness = await Harness.start(nursery, simple(retry=policy))
+    backend = await harness.upstream(A, behaviour=hang())
+    client = await harness.client.connection(harness.address())
     stream = client.open()
     await stream.send_head(RequestHead(b"PUT", b"/", b"x", length=None), b"first ", end=False)
     await trio.sleep(5)
@@ -450,11 +450,11 @@ async def test_the_time_of_a_try_begins_when_the_request_is_complete(nursery, au
 
 async def test_a_per_try_timeout_of_the_last_try_is_504(nursery, autojump_clock):
     policy = RetryPolicy(attempts=1, on=("5xx",), per_try_timeout=2.0)
-    rig = await Rig.start(nursery, simple(retry=policy))
-    backend = await rig.upstream(A, behaviour=hang())
-    got = await rig.get()
+    harness = await Harness.start(nursery, simple(retry=policy))
+    backend = await harness.upstream(A, behaviour=hang())
+    got = await harness.get()
     assert (got.status, got.body, len(backend.requests)) == (504, b"upstream request timeout", 2)
-    assert set(str((await rig.logs())[0]["response_flags"]).split(",")) == {"URX", "UT"}
+    assert set(str((await harness.logs())[0]["response_flags"]).split(",")) == {"URX", "UT"}
 
 
 # What is said before the answer.
@@ -486,9 +486,9 @@ class Ear:
 @pytest.mark.parametrize("down", [False, True], ids=["from-h1", "from-h2"])
 async def test_what_a_backend_says_before_its_answer_is_passed_on(nursery, autojump_clock, down, up, method):
     inside = attrs.evolve(route(forward("c")), response_headers=HeaderOperations(remove=("x-inside",)))
-    rig = await Rig.start(nursery, gateway(inside, clusters=[cluster("c", http2=up)], endpoints={"c": [A]}))
-    await rig.upstream(A, behaviour=hinting([ResponseHead(100), HINTS]))
-    client = await rig.client.connection(rig.address(), http2=down)
+    harness = await Harness.start(nursery, gateway(inside, clusters=[cluster("c", http2=up)], endpoints={"c": [A]}))
+    await harness.upstream(A, behaviour=hinting([ResponseHead(100), HINTS]))
+    client = await harness.client.connection(harness.address(), http2=down)
     for _ in range(2):
         stream, ear = client.open(), Ear()
         await stream.send_head(
@@ -503,9 +503,9 @@ async def test_what_a_backend_says_before_its_answer_is_passed_on(nursery, autoj
 
 
 async def test_a_backend_that_never_comes_to_its_answer_is_given_up(nursery, autojump_clock):
-    rig = await Rig.start(nursery, simple())
-    await rig.upstream(A, behaviour=hinting([HINTS] * 17))
-    assert (await rig.get()).status == 502
+    harness = await Harness.start(nursery, simple())
+    await harness.upstream(A, behaviour=hinting([HINTS] * 17))
+    assert (await harness.get()).status == 502
 
 
 # Uploads.
@@ -513,15 +513,15 @@ async def test_a_backend_that_never_comes_to_its_answer_is_given_up(nursery, aut
 
 @pytest.mark.parametrize("down", [False, True], ids=["from-h1", "from-h2"])
 async def test_an_early_answer_to_an_upload_arrives(nursery, autojump_clock, down):
-    rig = await Rig.start(nursery, simple())
-    await rig.upstream(A, behaviour=early(413, b"too much"))
-    client = await rig.client.connection(rig.address(), http2=down)
+    harness = await Harness.start(nursery, simple())
+    await harness.upstream(A, behaviour=early(413, b"too much"))
+    client = await harness.client.connection(harness.address(), http2=down)
     stream = client.open()
     await stream.send_head(RequestHead(b"POST", b"/", b"x", length=None), b"a" * 1000, end=False)
     got = await read_answer(stream)
     stream.finish()
     assert (got.status, got.body) == (413, b"too much")
-    got = await rig.get()
+    got = await harness.get()
     assert got.status == 413
 
 
@@ -534,9 +534,9 @@ async def test_an_early_answer_ends_an_upload_that_waits_for_its_backend(nursery
         await connection.send(b"HTTP/1.1 413 No\r\ncontent-length: 2\r\n\r\nno")
         await trio.sleep_forever()
 
-    rig = await Rig.start(nursery, simple())
-    await nursery.start(RawUpstream(behave).run, rig.network, Address.parse(A))
-    client = await rig.client.connection(rig.address(), http2=True)
+    harness = await Harness.start(nursery, simple())
+    await nursery.start(RawUpstream(behave).run, harness.network, Address.parse(A))
+    client = await harness.client.connection(harness.address(), http2=True)
     stream = client.open()
     await stream.send_head(RequestHead(b"PUT", b"/", b"x", length=9_000_000), end=False)
     while trio.current_time() < 1:
@@ -551,9 +551,9 @@ async def test_an_early_answer_ends_an_upload_that_waits_for_its_backend(nursery
 
 async def test_both_directions_at_once(nursery, autojump_clock):
     snapshot = gateway(route(forward("c")), clusters=[cluster("c", http2=True)], endpoints={"c": [A]})
-    rig = await Rig.start(nursery, snapshot)
-    await rig.upstream(A, behaviour=echo())
-    client = await rig.client.connection(rig.address(), http2=True)
+    harness = await Harness.start(nursery, snapshot)
+    await harness.upstream(A, behaviour=echo())
+    client = await harness.client.connection(harness.address(), http2=True)
     stream = client.open()
     await stream.send_head(RequestHead(b"POST", b"/", b"x", length=None), b"1", end=False)
     await stream.receive_head()
@@ -568,9 +568,9 @@ async def test_both_directions_at_once(nursery, autojump_clock):
 
 
 async def test_a_client_that_breaks_off_its_upload_breaks_off_the_backend_s(nursery, autojump_clock):
-    rig = await Rig.start(nursery, simple())
-    backend = await rig.upstream(A)
-    client = await rig.client.connection(rig.address())
+    harness = await Harness.start(nursery, simple())
+    backend = await harness.upstream(A)
+    client = await harness.client.connection(harness.address())
     stream = client.open()
     await stream.send_head(RequestHead(b"POST", b"/", b"x", length=1000), b"a" * 10, end=False)
     await trio.testing.wait_all_tasks_blocked()
@@ -578,16 +578,16 @@ async def test_a_client_that_breaks_off_its_upload_breaks_off_the_backend_s(nurs
     await trio.testing.wait_all_tasks_blocked()
     assert not backend.requests[0].whole
     assert backend.open == 0
-    assert rig.engine.statistics().requests_active == 0
-    (line,) = await rig.logs()
+    assert harness.engine.statistics().requests_active == 0
+    (line,) = await harness.logs()
     assert (line["response_code"], line["response_flags"]) == (0, "DC")
 
 
 @pytest.mark.parametrize("later", [False, True], ids=["at once", "later"])
 async def test_broken_chunks_are_answered_and_reach_no_backend_whole(nursery, autojump_clock, later):
-    rig = await Rig.start(nursery, simple())
-    backend = await rig.upstream(A)
-    connection = await rig.network.connect(rig.address())
+    harness = await Harness.start(nursery, simple())
+    backend = await harness.upstream(A)
+    connection = await harness.network.connect(harness.address())
     head = b"POST / HTTP/1.1\r\nhost: x\r\ntransfer-encoding: chunked\r\n\r\n"
     if later:
         await connection.send(head + b"5\r\nhello\r\n")
@@ -598,7 +598,7 @@ async def test_broken_chunks_are_answered_and_reach_no_backend_whole(nursery, au
     assert got.startswith(b"HTTP/1.1 400 ")
     await trio.testing.wait_all_tasks_blocked()
     assert not any(request.whole for request in backend.requests)
-    lines = await rig.logs()
+    lines = await harness.logs()
     assert (lines[-1]["response_code"], lines[-1]["response_flags"]) == (400, "DPE")
 
 
@@ -606,7 +606,7 @@ async def test_broken_chunks_are_answered_and_reach_no_backend_whole(nursery, au
 @pytest.mark.parametrize("up", [False, True], ids=["to-h1", "to-h2"])
 async def test_a_client_that_leaves_frees_the_backend(nursery, autojump_clock, down, up):
     snapshot = gateway(route(forward("c")), clusters=[cluster("c", http2=up)], endpoints={"c": [A]})
-    rig = await Rig.start(nursery, snapshot)
+    harness = await Harness.start(nursery, snapshot)
     gone = trio.Event()
 
     async def wait(stream, received):
@@ -614,8 +614,8 @@ async def test_a_client_that_leaves_frees_the_backend(nursery, autojump_clock, d
         await gone.wait()
         raise ConnectionLost("gone")
 
-    await rig.upstream(A, behaviour=wait)
-    client = await rig.client.connection(rig.address(), http2=down)
+    await harness.upstream(A, behaviour=wait)
+    client = await harness.client.connection(harness.address(), http2=down)
     stream = client.open()
     await stream.send_head(RequestHead(b"GET", b"/", b"x"), end=True)
     await trio.testing.wait_all_tasks_blocked()
@@ -623,23 +623,23 @@ async def test_a_client_that_leaves_frees_the_backend(nursery, autojump_clock, d
     with trio.fail_after(1):
         await gone.wait()
     await trio.testing.wait_all_tasks_blocked()
-    assert rig.engine.statistics().requests_active == 0
-    (line,) = await rig.logs()
+    assert harness.engine.statistics().requests_active == 0
+    (line,) = await harness.logs()
     assert (line["response_code"], line["response_flags"]) == (0, "DC")
 
 
 async def test_a_client_that_leaves_while_a_connection_is_made(nursery, autojump_clock):
     network = MemoryNetwork()
     network.silent.add("10.0.0.1")
-    rig = await Rig.start(nursery, simple(), network=network)
-    client = await rig.client.connection(rig.address())
+    harness = await Harness.start(nursery, simple(), network=network)
+    client = await harness.client.connection(harness.address())
     stream = client.open()
     await stream.send_head(RequestHead(b"GET", b"/", b"x"), end=True)
     await trio.testing.wait_all_tasks_blocked()
     stream.abort(ConnectionLost("bye"))
     await trio.testing.wait_all_tasks_blocked()
-    assert (await rig.logs())[0]["response_flags"] == "DC"
-    upstream = rig.engine.upstreams["c"]
+    assert (await harness.logs())[0]["response_flags"] == "DC"
+    upstream = harness.engine.upstreams["c"]
     assert (upstream.usage.pending, upstream.usage.active) == (0, 0)
 
 
@@ -657,31 +657,31 @@ async def test_header_operations_of_cluster_and_route(nursery, autojump_clock):
         request_headers=HeaderOperations(set=(("x-who", "route"),), add=(("x-list", "r"),)),
         response_headers=HeaderOperations(add=(("x-route", "1"),)),
     )
-    rig = await Rig.start(nursery, gateway(r, endpoints={"c": [A]}))
-    backend = await rig.upstream(A, behaviour=answer(200, b"", [(b"x-app", b"1")]))
-    got = await rig.get()
+    harness = await Harness.start(nursery, gateway(r, endpoints={"c": [A]}))
+    backend = await harness.upstream(A, behaviour=answer(200, b"", [(b"x-app", b"1")]))
+    got = await harness.get()
     seen = backend.requests[0].headers
     assert (seen.get(b"x-who"), seen.get_all(b"x-list")) == (b"route", [b"c", b"r"])
     assert (got.header("x-app"), got.header("x-route")) == (None, "1")
 
 
 async def test_rewrites(nursery, autojump_clock):
-    rig = await Rig.start(nursery, simple(rewrite=Rewrite(prefix="/new/", host="other")))
-    backend = await rig.upstream(A)
-    await rig.get("/path?q=1")
+    harness = await Harness.start(nursery, simple(rewrite=Rewrite(prefix="/new/", host="other")))
+    backend = await harness.upstream(A)
+    await harness.get("/path?q=1")
     seen = backend.requests[0]
     assert (seen.target, seen.authority) == (b"/new/path?q=1", b"other")
     assert seen.headers.get(b"x-envoy-original-path") == b"/path?q=1"
     assert seen.headers.get(b"x-envoy-original-host") == b"example.com"
-    assert (await rig.logs())[0]["path"] == "/path?q=1"
+    assert (await harness.logs())[0]["path"] == "/path?q=1"
 
 
 async def test_weights(nursery, autojump_clock):
     action = forward(WeightedCluster("a", 9), WeightedCluster("b", 1))
-    rig = await Rig.start(nursery, gateway(route(action), endpoints={"a": [A], "b": [B]}))
-    a, b = await rig.upstream(A), await rig.upstream(B)
+    harness = await Harness.start(nursery, gateway(route(action), endpoints={"a": [A], "b": [B]}))
+    a, b = await harness.upstream(A), await harness.upstream(B)
     for _ in range(200):
-        await rig.get()
+        await harness.get()
     assert len(a.requests) + len(b.requests) == 200
     assert 5 <= len(b.requests) <= 40
 
@@ -692,10 +692,10 @@ async def test_round_robin_over_hosts(nursery, autojump_clock):
         clusters=[cluster("c", balancing=Balancing.ROUND_ROBIN)],
         endpoints={"c": [A, B, C]},
     )
-    rig = await Rig.start(nursery, snapshot)
+    harness = await Harness.start(nursery, snapshot)
     for address in (A, B, C):
-        await rig.upstream(address, address)
-    names = [(await rig.get()).body for _ in range(6)]
+        await harness.upstream(address, address)
+    names = [(await harness.get()).body for _ in range(6)]
     assert names[:3] == names[3:]
     assert len(set(names)) == 3
 
@@ -705,15 +705,15 @@ async def test_round_robin_over_hosts(nursery, autojump_clock):
 
 async def test_an_unknown_host_is_passed_through_to_where_it_says(nursery, autojump_clock):
     snapshot = outbound(route(forward("PassthroughCluster")), clusters=[PASSTHROUGH])
-    rig = await Rig.start(nursery, snapshot, resolver=StaticResolver({"example.com": ("10.0.0.1",)}))
-    await rig.upstream("10.0.0.1:8080", "far")
-    at = rig.address("virtualOutbound")
-    assert (await rig.client.get(at, host="example.com:8080")).body == b"far"
-    assert (await rig.client.get(at, host="10.0.0.1:8080")).body == b"far"
-    unknown = await rig.client.get(at, host="nowhere.example")
+    harness = await Harness.start(nursery, snapshot, resolver=StaticResolver({"example.com": ("10.0.0.1",)}))
+    await harness.upstream("10.0.0.1:8080", "far")
+    at = harness.address("virtualOutbound")
+    assert (await harness.client.get(at, host="example.com:8080")).body == b"far"
+    assert (await harness.client.get(at, host="10.0.0.1:8080")).body == b"far"
+    unknown = await harness.client.get(at, host="nowhere.example")
     assert unknown.status == 503
     assert (unknown.header("x-meshd-reason") or "").startswith("DF; ")
-    circle = await rig.client.get(at, host="127.0.0.1:15001")
+    circle = await harness.client.get(at, host="127.0.0.1:15001")
     assert circle.status == 503
     assert "this proxy itself" in (circle.header("x-meshd-reason") or "")
 
@@ -726,25 +726,25 @@ async def test_dns_clusters_follow_their_names_and_keep_the_last_good_answer(nur
         clusters=[cluster("c", discovery=Discovery.DNS)],
         endpoints={"c": ["db.example:9080"]},
     )
-    rig = await Rig.start(nursery, snapshot, resolver=resolver, limits=ProxyLimits(dns_refresh=60.0))
-    await rig.upstream(A, "a")
-    await rig.upstream(B, "b")
-    assert (await rig.get()).body == b"a"
-    upstream = rig.engine.upstreams["c"]
+    harness = await Harness.start(nursery, snapshot, resolver=resolver, limits=ProxyLimits(dns_refresh=60.0))
+    await harness.upstream(A, "a")
+    await harness.upstream(B, "b")
+    assert (await harness.get()).body == b"a"
+    upstream = harness.engine.upstreams["c"]
     upstream._resolver = StaticResolver({"db.example": ("10.0.0.2",)})
     await trio.sleep(61)
-    assert (await rig.get()).body == b"b"
+    assert (await harness.get()).body == b"b"
     upstream._resolver = StaticResolver({})
     await trio.sleep(61)
-    assert (await rig.get()).body == b"b"
+    assert (await harness.get()).body == b"b"
 
 
 async def test_a_name_that_never_resolved_is_uh_and_says_why(nursery, autojump_clock):
     listener = outbound(
         route(forward("c")), clusters=[cluster("c", discovery=Discovery.DNS)], endpoints={"c": ["x.example:9080"]}
     )
-    rig = await Rig.start(nursery, listener)
-    got = await rig.client.get(rig.address("virtualOutbound"))
+    harness = await Harness.start(nursery, listener)
+    got = await harness.client.get(harness.address("virtualOutbound"))
     assert got.status == 503
     assert "x.example" in (got.header("x-meshd-reason") or "")
 
@@ -763,9 +763,9 @@ async def test_a_websocket_is_a_tunnel(nursery, autojump_clock):
             await connection.send(data.upper())
         await connection.send_eof()
 
-    rig = await Rig.start(nursery, simple(timeout=5.0))
-    await nursery.start(RawUpstream(shake).run, rig.network, Address.parse(A))
-    connection = await rig.network.connect(rig.address())
+    harness = await Harness.start(nursery, simple(timeout=5.0))
+    await nursery.start(RawUpstream(shake).run, harness.network, Address.parse(A))
+    connection = await harness.network.connect(harness.address())
     await connection.send(b"GET /ws HTTP/1.1\r\nhost: x\r\nconnection: Upgrade\r\nupgrade: websocket\r\n\r\n")
     got = b""
     while not got.endswith(b"hello"):
@@ -779,8 +779,8 @@ async def test_a_websocket_is_a_tunnel(nursery, autojump_clock):
 
 
 async def test_an_upgrade_that_is_not_allowed_is_403(nursery, autojump_clock):
-    rig = await Rig.start(nursery, gateway(route(forward("c")), endpoints={"c": [A]}, http={"upgrades": ()}))
-    client = H1ClientConnection(await rig.network.connect(rig.address()))
+    harness = await Harness.start(nursery, gateway(route(forward("c")), endpoints={"c": [A]}, http={"upgrades": ()}))
+    client = H1ClientConnection(await harness.network.connect(harness.address()))
     stream = client.open()
     await stream.send_head(RequestHead(b"GET", b"/", b"x", Headers(), upgrade=b"websocket"), end=False)
     got = await stream.receive_head()
@@ -789,24 +789,24 @@ async def test_an_upgrade_that_is_not_allowed_is_403(nursery, autojump_clock):
 
 
 async def test_listeners_without_routes_answer_404(nursery, autojump_clock):
-    rig = await Rig.start(nursery, gateway())
-    assert (await rig.get()).status == 404
+    harness = await Harness.start(nursery, gateway())
+    assert (await harness.get()).status == 404
     assert assemble((), (), (), None).listeners == ()
 
 
 async def test_destinations_are_bounded(nursery, autojump_clock):
     snapshot = outbound(route(forward("PassthroughCluster")), clusters=[PASSTHROUGH])
-    rig = await Rig.start(nursery, snapshot, limits=ProxyLimits(destinations=1))
+    harness = await Harness.start(nursery, snapshot, limits=ProxyLimits(destinations=1))
     for address in (A, B):
-        await rig.upstream(address, address, answer(delay=1.0))
-    at = rig.address("virtualOutbound")
+        await harness.upstream(address, address, answer(delay=1.0))
+    at = harness.address("virtualOutbound")
     for address in (A, B, A):
-        assert (await rig.client.get(at, host=address)).body == address.encode()
-    assert len(rig.engine.upstreams["PassthroughCluster"].hosts) == 1
+        assert (await harness.client.get(at, host=address)).body == address.encode()
+    assert len(harness.engine.upstreams["PassthroughCluster"].hosts) == 1
     got = []
 
     async def ask(address: str) -> None:
-        got.append(await rig.client.get(at, host=address))
+        got.append(await harness.client.get(at, host=address))
 
     async with trio.open_nursery() as asking:
         asking.start_soon(ask, A)
@@ -828,7 +828,7 @@ async def test_a_name_is_looked_up_again_soon_after_a_failure(nursery, autojump_
             asked.append(trio.current_time())
             raise ConnectionLost("no answer")
 
-    await Rig.start(nursery, snapshot, resolver=Broken(), limits=ProxyLimits(dns_retry=2.0, dns_refresh=10.0))
+    await Harness.start(nursery, snapshot, resolver=Broken(), limits=ProxyLimits(dns_retry=2.0, dns_refresh=10.0))
     await trio.sleep(41)
     start = asked[0]
     assert [at - start for at in asked] == [0.0, 2.0, 6.0, 14.0, 24.0, 34.0]
@@ -839,40 +839,43 @@ async def test_a_name_is_looked_up_again_soon_after_a_failure(nursery, autojump_
     [(b"OPTIONS * HTTP/1.1", b"404"), (b"CONNECT example.com:443 HTTP/1.1", b"403"), (b"TRACE / HTTP/1.1", b"200")],
 )
 async def test_unusual_requests_are_answered(nursery, autojump_clock, line, status):
-    rig = await Rig.start(nursery, simple())
-    await rig.upstream(A)
-    connection = await rig.network.connect(rig.address())
+    harness = await Harness.start(nursery, simple())
+    await harness.upstream(A)
+    connection = await harness.network.connect(harness.address())
     await connection.send(line + b"\r\nhost: example.com:443\r\n\r\n")
     assert (await connection.receive()).split()[1] == status
-    assert "meshd_bugs_total 0" in rig.metrics()
+    assert "meshd_bugs_total 0" in harness.metrics()
 
 
 async def test_nobody_is_asked_to_connect_for_others_unless_it_is_allowed(nursery, autojump_clock):
     everything = route(forward("c"), match=RouteMatch())
-    rig = await Rig.start(nursery, gateway(everything, endpoints={"c": [A]}))
-    backend = await rig.upstream(A)
-    connection = await rig.network.connect(rig.address())
+    harness = await Harness.start(nursery, gateway(everything, endpoints={"c": [A]}))
+    backend = await harness.upstream(A)
+    connection = await harness.network.connect(harness.address())
     await connection.send(b"CONNECT example.com:443 HTTP/1.1\r\nhost: example.com:443\r\n\r\n")
     assert (await connection.receive()).split()[1] == b"403"
     assert not backend.requests
 
 
 async def test_a_grpc_server_that_is_spoken_to_in_http1_is_suspected(nursery, autojump_clock):
-    rig = await Rig.start(nursery, outbound(route(forward("c")), endpoints={"c": [A]}))
-    await rig.upstream(A, behaviour=reset())
+    harness = await Harness.start(nursery, outbound(route(forward("c")), endpoints={"c": [A]}))
+    await harness.upstream(A, behaviour=reset())
     for content_type, suspected in (b"application/grpc", True), (b"text/plain", False):
-        got = await rig.client.post(
-            rig.address("virtualOutbound"), "/hello.Greeter/SayHello", b"", headers=[(b"content-type", content_type)]
+        got = await harness.client.post(
+            harness.address("virtualOutbound"),
+            "/hello.Greeter/SayHello",
+            b"",
+            headers=[(b"content-type", content_type)],
         )
         assert ("--protocol grpc" in got.header("x-meshd-reason")) is suspected
 
 
 async def test_a_complete_name_is_the_same_name(nursery, autojump_clock):
     """Routes, policies and backends know one form of it."""
-    rig = await Rig.start(nursery, gateway(route(forward("c")), endpoints={"c": ["10.0.0.1:80"]}))
-    backend = await rig.upstream("10.0.0.1:80")
+    harness = await Harness.start(nursery, gateway(route(forward("c")), endpoints={"c": ["10.0.0.1:80"]}))
+    backend = await harness.upstream("10.0.0.1:80")
     for host in ("shop.example", "shop.example.", "shop.example.:80"):
-        assert (await rig.get(host=host)).status == 200
+        assert (await harness.get(host=host)).status == 200
     assert [each.authority for each in backend.requests] == [b"shop.example", b"shop.example", b"shop.example:80"]
 
 
@@ -885,8 +888,8 @@ async def test_refusals_of_filters_have_the_headers_of_the_route(nursery, autoju
         filters=(Fault(abort=FaultAbort(Percent(1_000_000), http_status=403)),),
         response_headers=hsts if where == "route" else HeaderOperations(),
     )
-    rig = await Rig.start(nursery, gateway(refusing, endpoints={"c": [A]}))
-    got = await rig.get()
+    harness = await Harness.start(nursery, gateway(refusing, endpoints={"c": [A]}))
+    got = await harness.get()
     assert (got.status, got.header("strict-transport-security")) == (403, "max-age=1")
 
 
@@ -896,13 +899,13 @@ async def test_the_proxy_keeps_the_load_that_an_endpoint_reports(nursery, autoju
     snapshot = gateway(
         route(forward("c")), clusters=[cluster("c", http2=trailers, utilization=utilization)], endpoints={"c": [A]}
     )
-    rig = await Rig.start(nursery, snapshot)
+    harness = await Harness.start(nursery, snapshot)
     grpc, status = (b"content-type", b"application/grpc"), (b"grpc-status", b"0")
     report = (b"endpoint-load-metrics", b"TEXT application_utilization=0.5,rps_fractional=10")
     behaviour = answer(200, b"m", [grpc], trailers=[status, report]) if trailers else answer(200, b"", [report])
-    await rig.upstream(A, behaviour=behaviour)
-    await rig.client.post(rig.address(), "/s/m", b"x", headers=[grpc] if trailers else [], http2=trailers)
-    (host,) = rig.engine.upstreams["c"].hosts.values()
+    await harness.upstream(A, behaviour=behaviour)
+    await harness.client.post(harness.address(), "/s/m", b"x", headers=[grpc] if trailers else [], http2=trailers)
+    (host,) = harness.engine.upstreams["c"].hosts.values()
     assert host.load is not None
     assert host.load.weight(trio.current_time())
 
@@ -923,19 +926,19 @@ class Statuses:
 
 
 async def start(nursery, behaviour, *, up=False, **more):
-    rig = await Rig.start(
+    harness = await Harness.start(
         nursery,
         gateway(route(forward("c", **more)), clusters=[cluster("c", http2=up)], endpoints={"c": [A]}),
     )
-    return rig, await rig.upstream(A, behaviour=behaviour)
+    return harness, await harness.upstream(A, behaviour=behaviour)
 
 
 @pytest.mark.parametrize("up", [False, True], ids=["to-h1", "to-h2"])
 @pytest.mark.parametrize("down", [False, True], ids=["from-h1", "from-h2"])
 @pytest.mark.parametrize(("behaviour", "status", "before"), [(early(401), 401, []), (answer(201), 201, [100])])
 async def test_the_server_decides(nursery, autojump_clock, down, up, behaviour, status, before):
-    rig, backend = await start(nursery, behaviour, up=up)
-    client = await rig.client.connection(rig.address(), http2=down)
+    harness, backend = await start(nursery, behaviour, up=up)
+    client = await harness.client.connection(harness.address(), http2=down)
     stream, informed = client.open(), Statuses()
     await stream.send_head(
         RequestHead(b"POST", b"/", b"a", Headers.of([(b"expect", b"100-continue")]), length=5), end=False
@@ -954,17 +957,17 @@ async def send_after_continue(stream, informed) -> None:
 
 
 async def test_a_client_that_does_not_wait_needs_no_permission(nursery, autojump_clock):
-    rig, backend = await start(nursery, answer(201))
-    connection = await rig.network.connect(rig.address())
+    harness, backend = await start(nursery, answer(201))
+    connection = await harness.network.connect(harness.address())
     await connection.send(WAITING + b"hello")
     assert (await connection.receive()).startswith(b"HTTP/1.1 201 ")
     assert bytes(backend.requests[0].body) == b"hello"
 
 
 async def test_another_attempt_also_leaves_the_decision_to_the_server(nursery, autojump_clock):
-    rig, backend = await start(nursery, answer(201), retry=RetryPolicy(attempts=1, on=("5xx",)))
+    harness, backend = await start(nursery, answer(201), retry=RetryPolicy(attempts=1, on=("5xx",)))
     backend.script(early(503))
-    connection = await rig.network.connect(rig.address())
+    connection = await harness.network.connect(harness.address())
     await connection.send(WAITING)
     assert await connection.receive() == b"HTTP/1.1 100 Continue\r\n\r\n"
     await connection.send(b"hello")

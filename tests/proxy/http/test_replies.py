@@ -29,7 +29,7 @@ from meshd.proxy.http.replies import (
     render,
 )
 from tests.fakes import Answer, hang, reset
-from tests.proxy.rig import Rig
+from tests.proxy.harness import Harness
 from tests.proxy.snapshots import PASSTHROUGH, cluster, forward, outbound, route
 
 UF = ResponseFlag.UPSTREAM_CONNECTION_FAILURE
@@ -302,11 +302,13 @@ CASES: dict[str, tuple[Snapshot, dict[str, object], int, Sequence[str]]] = {
 @pytest.mark.parametrize("name", CASES)
 async def test_the_reason_has_the_cause_and_the_fix(nursery: trio.Nursery, autojump_clock: object, name: str) -> None:
     snapshot, request, status, texts = CASES[name]
-    rig = await Rig.start(nursery, snapshot)
-    await rig.upstream(APP, behaviour=hang())
-    await rig.upstream("10.0.0.8:1", behaviour=reset())
+    harness = await Harness.start(nursery, snapshot)
+    await harness.upstream(APP, behaviour=hang())
+    await harness.upstream("10.0.0.8:1", behaviour=reset())
     more = {"host": "shop", **request}
-    got: Answer = await rig.client.request(rig.address("virtualOutbound"), str(more.pop("method", "GET")), "/", **more)
+    got: Answer = await harness.client.request(
+        harness.address("virtualOutbound"), str(more.pop("method", "GET")), "/", **more
+    )
     reason = got.header("x-meshd-reason") or ""
     assert got.status == status, reason
     assert [text for text in texts if text not in reason] == [], reason

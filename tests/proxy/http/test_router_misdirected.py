@@ -19,7 +19,7 @@ from meshd.protocol.snapshot.matches import Direction
 from meshd.protocol.snapshot.route import DirectResponse
 from meshd.proxy.http.router import is_shared, misdirected
 from meshd.proxy.limits import ProxyLimits
-from tests.proxy.rig import Rig
+from tests.proxy.harness import Harness
 from tests.proxy.snapshots import assemble, route, table
 from tests.proxy.test_mtls import Holder, issue, tls_side, web_context, web_identity
 
@@ -40,22 +40,22 @@ PASSED = FilterChain("passed", FilterChainMatch(server_names=("db.example.com",)
 LISTENER = Listener("0.0.0.0_443", 443, Direction.GATEWAY, (OPEN, LOCKED, PASSED))
 
 
-async def gateway(nursery, listener: Listener = LISTENER, **deps: object) -> Rig:
+async def gateway(nursery, listener: Listener = LISTENER, **deps: object) -> Harness:
     secrets = {"kubernetes://open": web_identity("*.example.com"), "kubernetes://locked": web_identity("*.example.com")}
     tables = (table(route(DirectResponse(200, "in")), name="t"),)
     snapshot = assemble((listener,), tables, (), {"c": ["10.0.0.1:1"]})
-    return await Rig.start(nursery, snapshot, tls=tls_side(Holder(None), secrets), **deps)
+    return await Harness.start(nursery, snapshot, tls=tls_side(Holder(None), secrets), **deps)
 
 
 @pytest.mark.parametrize("http2", [False, True], ids=["h1", "h2"])
 async def test_the_way_round_a_client_certificate_is_closed(nursery, autojump_clock, http2):
-    rig = await gateway(nursery)
+    harness = await gateway(nursery)
     context = web_context()
     context.set_alpn_protocols(["h2" if http2 else "http/1.1"])
     at = Address("127.0.0.1", 443)
 
     async def ask(host: str):
-        return await rig.client.get(at, host=host, context=context, server_name="www.example.com", http2=http2)
+        return await harness.client.get(at, host=host, context=context, server_name="www.example.com", http2=http2)
 
     assert (await ask("www.example.com")).status == 200
     assert (await ask("other.example.com:443")).status == 200, "the same server's"
@@ -65,8 +65,8 @@ async def test_the_way_round_a_client_certificate_is_closed(nursery, autojump_cl
         assert (got.status, got.body) == (421, b"Misdirected Request"), host
         assert got.header("x-meshd-reason") == "NR", "strangers are told the flag alone"
     assert (await ask("www.example.com")).status == 200, "the connection is as good as before"
-    assert 'misdirected_requests_total{listener="0.0.0.0_443"} 4' in rig.metrics()
-    logs = [line for line in await rig.logs() if line["response_code_details"] == "misdirected_request"]
+    assert 'misdirected_requests_total{listener="0.0.0.0_443"} 4' in harness.metrics()
+    logs = [line for line in await harness.logs() if line["response_code_details"] == "misdirected_request"]
     assert [line["response_code"] for line in logs] == [421] * 4
 
 
@@ -75,25 +75,25 @@ async def test_a_host_that_a_header_policy_has_made_is_judged_as_one_that_was_as
     policies = HeaderPolicies((to_admin,), reroute=True)
     assert OPEN.http is not None
     rewriting = attrs.evolve(OPEN, http=attrs.evolve(OPEN.http, filters=(policies,)))
-    rig = await gateway(nursery, attrs.evolve(LISTENER, chains=(rewriting, LOCKED, PASSED)))
-    got = await rig.client.get(
+    harness = await gateway(nursery, attrs.evolve(LISTENER, chains=(rewriting, LOCKED, PASSED)))
+    got = await harness.client.get(
         Address("127.0.0.1", 443), host="www.example.com", context=web_context(), server_name="www.example.com"
     )
     assert got.status == 421
 
 
 async def test_the_right_connection_gets_in(nursery, autojump_clock):
-    rig = await gateway(nursery)
+    harness = await gateway(nursery)
     context = web_context(issue(None, dns=["client"]))
-    got = await rig.client.get(
+    got = await harness.client.get(
         Address("127.0.0.1", 443), host="admin.example.com", context=context, server_name="admin.example.com"
     )
     assert got.status == 200
 
 
 async def test_the_check_can_be_switched_off(nursery, autojump_clock):
-    rig = await gateway(nursery, limits=ProxyLimits(refuse_misdirected=False))
-    got = await rig.client.get(
+    harness = await gateway(nursery, limits=ProxyLimits(refuse_misdirected=False))
+    got = await harness.client.get(
         Address("127.0.0.1", 443), host="admin.example.com", context=web_context(), server_name="www.example.com"
     )
     assert got.status == 200

@@ -12,7 +12,7 @@ from meshd.protocol.snapshot.matches import Percent
 from meshd.protocol.snapshot.route import Mirror, Rewrite
 from meshd.proxy.http import subrequests
 from tests.fakes import answer, early, hang, read_answer, reset
-from tests.proxy.rig import Rig
+from tests.proxy.harness import Harness
 from tests.proxy.snapshots import cluster, forward, gateway, route
 
 A, B, C = "10.0.0.1:9080", "10.0.0.2:9080", "10.0.0.3:9080"
@@ -25,18 +25,18 @@ def copying(*to: Mirror, clusters=(), **more: object):
     return gateway(route(action), clusters=clusters, endpoints={"a": [A], "b": [B], "c": [C]})
 
 
-def outcomes(rig: Rig) -> dict[str, int]:
+def outcomes(harness: Harness) -> dict[str, int]:
     """What became of copies."""
-    lines = [line for line in rig.metrics().splitlines() if line.startswith("meshd_mirrored_requests_total{")]
+    lines = [line for line in harness.metrics().splitlines() if line.startswith("meshd_mirrored_requests_total{")]
     counted = {line.partition('outcome="')[2].partition('"')[0]: int(float(line.split()[-1])) for line in lines}
     return {outcome: count for outcome, count in counted.items() if count}
 
 
 async def test_a_copy_goes_where_the_request_goes(nursery, autojump_clock):
     rewritten = {"rewrite": Rewrite(prefix="/new", host="shop")}
-    rig = await Rig.start(nursery, copying(**rewritten))
-    real, mirror = await rig.upstream(A), await rig.upstream(B, behaviour=answer(500, b"x" * 100_000))
-    got = await rig.client.post(Address("10.9.9.9", 80), "/old?q=1", b"body", headers=[(b"x-own", b"1")])
+    harness = await Harness.start(nursery, copying(**rewritten))
+    real, mirror = await harness.upstream(A), await harness.upstream(B, behaviour=answer(500, b"x" * 100_000))
+    got = await harness.client.post(Address("10.9.9.9", 80), "/old?q=1", b"body", headers=[(b"x-own", b"1")])
     assert (got.status, got.body) == (200, A.encode())
     await trio.testing.wait_all_tasks_blocked()
     (copied,), (seen,) = mirror.requests, real.requests
@@ -45,27 +45,27 @@ async def test_a_copy_goes_where_the_request_goes(nursery, autojump_clock):
     assert (copied.target, copied.authority) == (b"/newold?q=1", b"shop")
     expected = dict(seen.headers.items()) | {b"x-envoy-internal": b"true", b"x-forwarded-for": b"127.0.0.1,10.9.9.9"}
     assert dict(copied.headers.items()) == expected
-    assert outcomes(rig) == {"answered": 1}
-    assert len(await rig.logs()) == 1
-    assert 'response_code="500"' not in rig.metrics()
+    assert outcomes(harness) == {"answered": 1}
+    assert len(await harness.logs()) == 1
+    assert 'response_code="500"' not in harness.metrics()
 
 
 async def test_a_missing_mirror_is_in_the_log(nursery, autojump_clock, caplog):
-    rig = await Rig.start(nursery, copying(Mirror("outbound|80||nobody.default.svc.cluster.local", ALL)))
-    await rig.upstream(A)
+    harness = await Harness.start(nursery, copying(Mirror("outbound|80||nobody.default.svc.cluster.local", ALL)))
+    await harness.upstream(A)
     for _ in range(3):
-        assert (await rig.get()).status == 200
+        assert (await harness.get()).status == 200
     [record] = [record for record in caplog.records if record.message == "mirrored requests are lost"]
     assert "nobody.default.svc.cluster.local does not exist" in record.reason
-    assert outcomes(rig) == {"failed": 3}
+    assert outcomes(harness) == {"failed": 3}
 
 
 async def test_several_mirrors_have_their_own_shares(nursery, autojump_clock):
-    rig = await Rig.start(nursery, copying(Mirror("b", Percent(500_000)), Mirror("c", Percent(100_000))))
-    await rig.upstream(A)
-    b, c = await rig.upstream(B), await rig.upstream(C)
+    harness = await Harness.start(nursery, copying(Mirror("b", Percent(500_000)), Mirror("c", Percent(100_000))))
+    await harness.upstream(A)
+    b, c = await harness.upstream(B), await harness.upstream(C)
     for _ in range(100):
-        await rig.get()
+        await harness.get()
     await trio.testing.wait_all_tasks_blocked()
     assert 35 < len(b.requests) < 65
     assert 3 < len(c.requests) < 20
@@ -75,33 +75,33 @@ async def test_several_mirrors_have_their_own_shares(nursery, autojump_clock):
     ("behaviour", "outcome"), [(answer(delay=30), "answered"), (hang(), "failed"), (reset(), "failed")]
 )
 async def test_nobody_waits_for_a_copy(nursery, autojump_clock, behaviour, outcome):
-    rig = await Rig.start(nursery, copying())
-    real, mirror = await rig.upstream(A), await rig.upstream(B, behaviour=behaviour)
+    harness = await Harness.start(nursery, copying())
+    real, mirror = await harness.upstream(A), await harness.upstream(B, behaviour=behaviour)
     for _ in range(3):
-        got = await rig.get()
+        got = await harness.get()
         assert (got.status, got.at) == (200, 0.0)
     assert real.connections == 1
     await trio.sleep(subrequests.RESPONSE_TIMEOUT + 1)
-    assert outcomes(rig) == {outcome: 3}
-    assert rig.engine.statistics().requests_active == 0
+    assert outcomes(harness) == {outcome: 3}
+    assert harness.engine.statistics().requests_active == 0
     assert len(mirror.requests) == 3
 
 
 async def test_a_route_s_timeout_is_its_mirrors_too(nursery, autojump_clock):
-    rig = await Rig.start(nursery, copying(timeout=2.0))
-    await rig.upstream(A)
-    await rig.upstream(B, behaviour=hang())
-    await rig.get()
+    harness = await Harness.start(nursery, copying(timeout=2.0))
+    await harness.upstream(A)
+    await harness.upstream(B, behaviour=hang())
+    await harness.get()
     await trio.sleep(2.5)
-    assert outcomes(rig) == {"failed": 1}
+    assert outcomes(harness) == {"failed": 1}
 
 
 @pytest.mark.parametrize("http2", [False, True])
 async def test_a_body_is_copied_as_it_comes(nursery, autojump_clock, monkeypatch, http2):
     monkeypatch.setattr(subrequests, "MOST_BEHIND", 500_000)
-    rig = await Rig.start(nursery, copying(clusters=[cluster("b", http2=True)]))
-    real, mirror = await rig.upstream(A), await rig.upstream(B)
-    client = await rig.client.connection(rig.address(), http2=http2)
+    harness = await Harness.start(nursery, copying(clusters=[cluster("b", http2=True)]))
+    real, mirror = await harness.upstream(A), await harness.upstream(B)
+    client = await harness.client.connection(harness.address(), http2=http2)
     stream = client.open()
     await stream.send_head(RequestHead(b"POST", b"/", b"x", length=None), b"one", end=False)
     await trio.sleep(1)
@@ -116,7 +116,7 @@ async def test_a_body_is_copied_as_it_comes(nursery, autojump_clock, monkeypatch
     assert copied.body == seen.body == b"one" + b"x" * 1_200_000
     assert copied.trailers is not None
     assert list(copied.trailers.items()) == [(b"x-sum", b"1")]
-    assert outcomes(rig) == {"answered": 1}
+    assert outcomes(harness) == {"answered": 1}
 
 
 async def test_a_copy_that_cannot_keep_up_is_given_up(nursery, autojump_clock, monkeypatch):
@@ -125,63 +125,63 @@ async def test_a_copy_that_cannot_keep_up_is_given_up(nursery, autojump_clock, m
     async def deaf(stream, received):
         await trio.sleep_forever()
 
-    rig = await Rig.start(nursery, copying())
-    real = await rig.upstream(A)
-    await rig.upstream(B, behaviour=deaf)
-    got = await rig.client.post(rig.address(), "/", b"x" * 2_000_000)
+    harness = await Harness.start(nursery, copying())
+    real = await harness.upstream(A)
+    await harness.upstream(B, behaviour=deaf)
+    got = await harness.client.post(harness.address(), "/", b"x" * 2_000_000)
     assert (got.status, got.at, len(real.requests[0].body)) == (200, 0.0, 2_000_000)
     await trio.testing.wait_all_tasks_blocked()
-    assert outcomes(rig) == {"dropped": 1}
-    assert rig.engine.statistics().requests_active == 0
+    assert outcomes(harness) == {"dropped": 1}
+    assert harness.engine.statistics().requests_active == 0
 
 
 async def test_a_request_that_breaks_off_is_no_whole_copy(nursery, autojump_clock):
-    rig = await Rig.start(nursery, copying())
-    await rig.upstream(A)
-    mirror = await rig.upstream(B)
-    connection = await rig.network.connect(rig.address())
+    harness = await Harness.start(nursery, copying())
+    await harness.upstream(A)
+    mirror = await harness.upstream(B)
+    connection = await harness.network.connect(harness.address())
     await connection.send(b"POST / HTTP/1.1\r\nHost: x\r\nTransfer-Encoding: chunked\r\n\r\n3\r\nabc\r\n")
     await trio.sleep(1)
     connection.close()
     await trio.sleep(1)
     (copied,) = mirror.requests
     assert (copied.body, copied.whole) == (b"abc", False)
-    assert outcomes(rig) == {"dropped": 1}
+    assert outcomes(harness) == {"dropped": 1}
 
 
 async def test_an_early_answer_ends_the_copy_and_not_the_request(nursery, autojump_clock):
-    rig = await Rig.start(nursery, copying())
-    await rig.upstream(A)
-    await rig.upstream(B, behaviour=early())
+    harness = await Harness.start(nursery, copying())
+    await harness.upstream(A)
+    await harness.upstream(B, behaviour=early())
     parts = [b"x" * 100_000] * 10
-    assert (await rig.client.request(rig.address(), "POST", "/", parts=parts)).status == 200
+    assert (await harness.client.request(harness.address(), "POST", "/", parts=parts)).status == 200
     await trio.testing.wait_all_tasks_blocked()
-    assert outcomes(rig) == {"answered": 1}
+    assert outcomes(harness) == {"answered": 1}
 
 
 async def test_limits_drop_copies_and_nothing_else(nursery, autojump_clock, monkeypatch):
     monkeypatch.setattr(subrequests, "MOST_COPIES", 3)
     to = (Mirror("b", ALL), Mirror("c", ALL), Mirror("nowhere", ALL))
-    rig = await Rig.start(nursery, copying(*to, clusters=[cluster("b", max_requests=1)]))
-    await rig.upstream(A)
-    b, c = await rig.upstream(B, behaviour=hang()), await rig.upstream(C, behaviour=hang())
+    harness = await Harness.start(nursery, copying(*to, clusters=[cluster("b", max_requests=1)]))
+    await harness.upstream(A)
+    b, c = await harness.upstream(B, behaviour=hang()), await harness.upstream(C, behaviour=hang())
     for _ in range(5):
-        assert (await rig.get()).status == 200
+        assert (await harness.get()).status == 200
         await trio.testing.wait_all_tasks_blocked()
     assert (len(b.requests), len(c.requests)) == (1, 3)
-    page = rig.metrics()
+    page = harness.metrics()
     assert 'meshd_mirrored_requests_total{cluster="b",outcome="dropped"} 4' in page
     assert 'meshd_mirrored_requests_total{cluster="c",outcome="dropped"} 2' in page
     assert 'meshd_mirrored_requests_total{cluster="nowhere",outcome="failed"} 5' in page
 
 
 async def test_a_drain_does_not_wait_for_copies(nursery, autojump_clock):
-    rig = await Rig.start(nursery, copying())
-    await rig.upstream(A)
-    mirror = await rig.upstream(B, behaviour=hang())
-    await rig.get()
+    harness = await Harness.start(nursery, copying())
+    await harness.upstream(A)
+    mirror = await harness.upstream(B, behaviour=hang())
+    await harness.get()
     await trio.testing.wait_all_tasks_blocked()
     assert mirror.open == 1
-    await rig.engine.drain()
+    await harness.engine.drain()
     await trio.testing.wait_all_tasks_blocked()
     assert (trio.current_time(), mirror.open) == (0.0, 0)

@@ -15,7 +15,7 @@ from meshd.protocol.snapshot.matches import Percent
 from meshd.protocol.snapshot.route import Mirror, RetryPolicy, Session
 from meshd.proxy.limits import ProxyLimits
 from tests.fakes import answer, echo
-from tests.proxy.rig import Rig
+from tests.proxy.harness import Harness
 from tests.proxy.snapshots import forward, gateway, route
 from tests.telemetry.metrics.test_istio import read
 
@@ -57,9 +57,11 @@ BACKEND = gateway(route(forward("a")), clusters=["a"], endpoints={"a": [A]}, fil
 @pytest.mark.parametrize("http2", [False, True])
 @pytest.mark.parametrize("trailers", [(), ((b"x-sum", b"1"),)])
 async def test_a_body_in_pieces_is_held_with_its_trailers(nursery, autojump_clock, seen, http2, trailers):
-    rig = await Rig.start(nursery, BACKEND)
-    backend = await rig.upstream(A)
-    got = await rig.client.request(rig.address(), "POST", "/", parts=[b"a", b"b", b"c"], trailers=trailers, http2=http2)
+    harness = await Harness.start(nursery, BACKEND)
+    backend = await harness.upstream(A)
+    got = await harness.client.request(
+        harness.address(), "POST", "/", parts=[b"a", b"b", b"c"], trailers=trailers, http2=http2
+    )
     assert (got.status, seen) == (200, [b"abc"])
     (received,) = backend.requests
     assert (received.body, received.whole) == (b"abc", True)
@@ -68,18 +70,18 @@ async def test_a_body_in_pieces_is_held_with_its_trailers(nursery, autojump_cloc
 
 @pytest.mark.parametrize("seen", [True], indirect=True)
 async def test_another_filter_may_hold_more(nursery, autojump_clock, seen):
-    rig = await Rig.start(nursery, BACKEND)
-    backend = await rig.upstream(A)
+    harness = await Harness.start(nursery, BACKEND)
+    backend = await harness.upstream(A)
     parts = [b"x" * 600] * 5
-    got = await rig.client.request(rig.address(), "POST", "/", parts=parts)
+    got = await harness.client.request(harness.address(), "POST", "/", parts=parts)
     assert (got.status, seen) == (200, [None, b"x" * 3000])
     assert backend.requests[0].body == b"x" * 3000
 
 
 async def test_a_body_that_comes_too_slowly_is_408(nursery, autojump_clock, seen):
-    rig = await Rig.start(nursery, BACKEND, limits=ProxyLimits(body_timeout=60))
-    backend = await rig.upstream(A)
-    connection = await rig.network.connect(rig.address())
+    harness = await Harness.start(nursery, BACKEND, limits=ProxyLimits(body_timeout=60))
+    backend = await harness.upstream(A)
+    connection = await harness.network.connect(harness.address())
     await connection.send(HEAD + b"Content-Length: 10\r\n\r\nx")
     assert (await connection.receive()).startswith(b"HTTP/1.1 408 ")
     assert trio.current_time() == pytest.approx(60)
@@ -87,22 +89,22 @@ async def test_a_body_that_comes_too_slowly_is_408(nursery, autojump_clock, seen
 
 
 async def test_a_client_that_breaks_off_reaches_nobody(nursery, autojump_clock, seen):
-    rig = await Rig.start(nursery, BACKEND)
-    backend = await rig.upstream(A, behaviour=answer())
-    connection = await rig.network.connect(rig.address())
+    harness = await Harness.start(nursery, BACKEND)
+    backend = await harness.upstream(A, behaviour=answer())
+    connection = await harness.network.connect(harness.address())
     await connection.send(HEAD + b"Content-Length: 10\r\n\r\nx")
     await trio.sleep(1)
     connection.close()
     await trio.sleep(1)
-    (line,) = await rig.logs()
+    (line,) = await harness.logs()
     assert (line["response_flags"], line["response_code"]) == ("DC", 0)
     assert (backend.requests, seen) == ([], [])
 
 
 async def test_a_broken_body_is_400(nursery, autojump_clock, seen):
-    rig = await Rig.start(nursery, BACKEND)
-    await rig.upstream(A)
-    connection = await rig.network.connect(rig.address())
+    harness = await Harness.start(nursery, BACKEND)
+    await harness.upstream(A)
+    connection = await harness.network.connect(harness.address())
     await connection.send(HEAD + b"Transfer-Encoding: chunked\r\n\r\n")
     await trio.sleep(1)
     await connection.send(b"no number\r\n")
@@ -114,10 +116,10 @@ GRPC = [(b"content-type", b"application/grpc")]
 HELLO = frame(b"hello")
 
 
-def counted(rig: Rig) -> tuple[float, float]:
+def counted(harness: Harness) -> tuple[float, float]:
     """Messages of requests and of responses."""
     names = ("istio_request_messages_total", "istio_response_messages_total")
-    requests, responses = (sum(value for _, value in read(rig.registry, name)) for name in names)
+    requests, responses = (sum(value for _, value in read(harness.registry, name)) for name in names)
     return requests, responses
 
 
@@ -125,30 +127,30 @@ def counted(rig: Rig) -> tuple[float, float]:
     "more", [{}, {"timeout": 5.0}, {"session": Session(cookie="c")}, {"mirrors": (Mirror("c", Percent(1_000_000)),)}]
 )
 async def test_a_call(nursery, autojump_clock, more) -> None:
-    rig = await Rig.start(nursery, gateway(route(forward("c", **more)), endpoints={"c": [A]}))
-    await rig.upstream(A, behaviour=answer(200, HELLO * 3, GRPC, trailers=[(b"grpc-status", b"0")]))
+    harness = await Harness.start(nursery, gateway(route(forward("c", **more)), endpoints={"c": [A]}))
+    await harness.upstream(A, behaviour=answer(200, HELLO * 3, GRPC, trailers=[(b"grpc-status", b"0")]))
     for parts in (None, [HELLO[:3], HELLO[3:], HELLO]):
-        got = await rig.client.request(rig.address(), "POST", "/s/m", headers=GRPC, body=HELLO, parts=parts)
+        got = await harness.client.request(harness.address(), "POST", "/s/m", headers=GRPC, body=HELLO, parts=parts)
         assert got.body == HELLO * 3
-    assert counted(rig) == (4, 6)
-    [(labels, _)] = read(rig.registry, "istio_request_messages_total")
+    assert counted(harness) == (4, 6)
+    [(labels, _)] = read(harness.registry, "istio_request_messages_total")
     assert (labels["request_protocol"], labels["reporter"], "response_code" in labels) == ("grpc", "source", False)
 
 
 async def test_what_is_sent_again_counts_once(nursery, autojump_clock) -> None:
     policy = RetryPolicy(attempts=1, on=("unavailable",), base_interval=0.0)
-    rig = await Rig.start(nursery, gateway(route(forward("c", retry=policy)), endpoints={"c": [A]}))
-    backend = await rig.upstream(A)
+    harness = await Harness.start(nursery, gateway(route(forward("c", retry=policy)), endpoints={"c": [A]}))
+    backend = await harness.upstream(A)
     backend.script(answer(200, b"", [*GRPC, (b"grpc-status", b"14")]), answer(200, HELLO, GRPC))
-    await rig.client.post(rig.address(), "/s/m", HELLO, headers=GRPC)
+    await harness.client.post(harness.address(), "/s/m", HELLO, headers=GRPC)
     assert len(backend.requests) == 2
-    assert counted(rig) == (1, 1)
+    assert counted(harness) == (1, 1)
 
 
 async def test_a_stream_is_counted_while_it_lasts(nursery, autojump_clock) -> None:
-    rig = await Rig.start(nursery, gateway(route(forward("c")), endpoints={"c": [A]}))
-    await rig.upstream(A, behaviour=echo(GRPC))
-    client = await rig.client.connection(rig.address())
+    harness = await Harness.start(nursery, gateway(route(forward("c")), endpoints={"c": [A]}))
+    await harness.upstream(A, behaviour=echo(GRPC))
+    client = await harness.client.connection(harness.address())
     stream = client.open()
     await stream.send_head(RequestHead(b"POST", b"/s/m", b"a", Headers.of(GRPC), length=None), end=False)
     await stream.receive_head()
@@ -156,13 +158,13 @@ async def test_a_stream_is_counted_while_it_lasts(nursery, autojump_clock) -> No
         await stream.send(HELLO)
         assert await stream.body.receive() == HELLO
         await trio.testing.wait_all_tasks_blocked()
-        assert counted(rig) == (number, number)
+        assert counted(harness) == (number, number)
     await stream.send(b"", end=True)
     stream.finish()
 
 
 async def test_other_requests_have_no_messages(nursery, autojump_clock) -> None:
-    rig = await Rig.start(nursery, gateway(route(forward("c")), endpoints={"c": [A]}))
-    await rig.upstream(A)
-    await rig.client.post(rig.address(), "/", HELLO)
-    assert "istio_request_messages_total{" not in rig.metrics()
+    harness = await Harness.start(nursery, gateway(route(forward("c")), endpoints={"c": [A]}))
+    await harness.upstream(A)
+    await harness.client.post(harness.address(), "/", HELLO)
+    assert "istio_request_messages_total{" not in harness.metrics()

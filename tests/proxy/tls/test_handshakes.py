@@ -24,7 +24,7 @@ from meshd.protocol.snapshot.listener import DownstreamTls
 from meshd.proxy.tls.handshakes import TlsKeys, accept, check_server_settings
 from tests.certs.pki import RATINGS, REVIEWS, make_crl
 from tests.net.tls.test_connection import both
-from tests.proxy.rig import EPOCH
+from tests.proxy.harness import EPOCH
 from tests.proxy.test_mtls import CA, OTHER_CA, FakeSecret, Holder, issue
 
 RSA = rsa.generate_private_key(65537, 2048)

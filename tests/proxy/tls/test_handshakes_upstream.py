@@ -23,7 +23,7 @@ from meshd.proxy.tls.handshakes import TlsKeys
 from meshd.proxy.tls.provider import MeshTls
 from tests.certs.pki import DAY, HOUR, make_ca, make_crl
 from tests.fakes import FakeUpstream, read_answer
-from tests.proxy.rig import EPOCH, Rig
+from tests.proxy.harness import EPOCH, Harness
 from tests.proxy.snapshots import cluster, forward, gateway, route
 
 HOST = "api.example.com"
@@ -92,10 +92,10 @@ class Outside:
         one = cluster("c", service=HOST, tls=UpstreamTls(mode, **files))
         snapshot = gateway(route(forward("c")), clusters=[one], endpoints={"c": [str(address)]}, port=0)
         keys = TlsKeys(contexts, Nobody(), self.secrets, lambda path: Path(path).read_text())
-        self.rig = await Rig.start(self.nursery, snapshot, network=self.network, tls=MeshTls(lambda: keys))
+        self.harness = await Harness.start(self.nursery, snapshot, network=self.network, tls=MeshTls(lambda: keys))
 
     async def get(self, host: str = HOST):
-        return await self.rig.client.get(self.rig.address("0.0.0.0_0"), host=host)
+        return await self.harness.client.get(self.harness.address("0.0.0.0_0"), host=host)
 
 
 @pytest.fixture
@@ -107,7 +107,7 @@ async def test_over_real_sockets(tmp_path) -> None:
     async with open_socket_network() as network, trio.open_nursery() as nursery:
         outside = Outside(nursery, network, tmp_path)
         await outside.start(ca_certificates="ca", revocations="crl")
-        client = await outside.rig.client.connection(outside.rig.address("0.0.0.0_0"))
+        client = await outside.harness.client.connection(outside.harness.address("0.0.0.0_0"))
         stream = client.open()
         await stream.send_head(RequestHead(b"GET", b"/", HOST.encode()), end=True)
         assert (await read_answer(stream)).status == 200
@@ -145,7 +145,7 @@ async def test_who_is_believed_and_what_is_said_if_not(outside, server, tls, why
     await outside.start(server, **tls)
     reply = await outside.get()
     assert reply.status == (503 if why else 200)
-    (line,) = await outside.rig.logs()
+    (line,) = await outside.harness.logs()
     assert why in str(line["upstream_transport_failure_reason"])
 
 
@@ -177,14 +177,14 @@ async def test_a_secret_that_is_renewed_counts_for_new_connections(outside) -> N
             assert (await outside.get()).status == 200
         shown.append(outside.server.connections)
         if secret is first:
-            pooled = outside.rig.engine.upstreams["c"].only.pool.idle[0]
+            pooled = outside.harness.engine.upstreams["c"].only.pool.idle[0]
             pooled.client.close()
     assert shown == [1, 2]
     outside.secrets[roots] = FakeSecret(ca_pem=CA.pem, crl_pem=make_crl(CA, SERVERS["good"], now=EPOCH))
     assert (await outside.get()).status == 200, "connections that are there live on"
-    outside.rig.engine.upstreams["c"].only.pool.idle[0].client.close()
+    outside.harness.engine.upstreams["c"].only.pool.idle[0].client.close()
     assert (await outside.get()).status == 503
-    assert "revoked" in str((await outside.rig.logs())[-1]["upstream_transport_failure_reason"])
+    assert "revoked" in str((await outside.harness.logs())[-1]["upstream_transport_failure_reason"])
 
 
 async def test_a_pair_of_files_of_which_only_one_is_replaced(outside) -> None:
@@ -202,7 +202,7 @@ async def test_a_pair_of_files_of_which_only_one_is_replaced(outside) -> None:
 
     async def shown() -> bytes | None:
         assert (await outside.get()).status == 200
-        outside.rig.engine.upstreams["c"].only.pool.idle[0].client.close()
+        outside.harness.engine.upstreams["c"].only.pool.idle[0].client.close()
         return received[-1]
 
     old = await shown()
@@ -221,7 +221,7 @@ async def test_revocation_lists_stay_in_use_while_their_file_is_written(outside)
     for unfinished in (valid, "", valid[:40]):
         lists.write_text(unfinished)
         assert (await outside.get()).status == 503
-        assert "has been revoked" in str((await outside.rig.logs())[-1]["upstream_transport_failure_reason"])
+        assert "has been revoked" in str((await outside.harness.logs())[-1]["upstream_transport_failure_reason"])
 
 
 async def test_a_file_without_revocation_lists_permits_no_server(outside) -> None:

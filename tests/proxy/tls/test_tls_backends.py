@@ -17,7 +17,7 @@ from meshd.proxy.tls.handshakes import TlsKeys
 from meshd.proxy.tls.provider import MeshTls
 from tests.certs.pki import make_crl
 from tests.config.model.documents import documents
-from tests.proxy.rig import EPOCH, Rig
+from tests.proxy.harness import EPOCH, Harness
 from tests.proxy.test_mtls import CA, OTHER_CA, Holder, issue
 
 EDGE = ProxyAttributes(kind="gateway", namespace="istio-system", labels=(("istio", "ingressgateway"),))
@@ -99,8 +99,8 @@ async def test_only_who_shows_the_right_certificate_gets_requests(
     contexts = TlsContexts(keys, wall_clock=lambda: EPOCH + trio.current_time())
     snapshot = compile_snapshot(documents_, EDGE)
     tls = MeshTls(lambda: TlsKeys(contexts, keys, MeshSecrets(EDGE, documents_), read_file=str))
-    rig = await Rig.start(nursery, snapshot, tls=tls)
-    backend = await rig.upstream(
+    harness = await Harness.start(nursery, snapshot, tls=tls)
+    backend = await harness.upstream(
         "10.0.0.9:443",
         context=lambda: gateway_server(
             contexts,
@@ -109,5 +109,5 @@ async def test_only_who_shows_the_right_certificate_gets_requests(
             require_client_certificate=True,
         ),
     )
-    assert (await rig.get()).status == status
+    assert (await harness.get()).status == status
     assert len(backend.requests) == (1 if status == 200 else 0)

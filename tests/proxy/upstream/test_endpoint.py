@@ -13,16 +13,16 @@ from meshd.protocol.snapshot.route import RetryPolicy
 from meshd.proxy.http.replies import ClientGone
 from meshd.proxy.upstream.endpoint import Host, NoResponse, Outcomes, no_response_reason
 from tests.fakes import Behaviour, answer, hang, pieces, reset
-from tests.proxy.rig import Rig
+from tests.proxy.harness import Harness
 from tests.proxy.snapshots import cluster, forward, gateway, route, tcp
 
 A = "10.0.0.1:9080"
 GRPC = (b"content-type", b"application/grpc")
 
 
-def counted(rig: Rig) -> list[tuple[int, int, int]]:
+def counted(harness: Harness) -> list[tuple[int, int, int]]:
     """Successes, failures, timeouts, host by host."""
-    hosts: list[Host] = list(rig.engine.upstreams["c"].hosts.values())
+    hosts: list[Host] = list(harness.engine.upstreams["c"].hosts.values())
     return [(host.outcomes.successes, host.outcomes.failures, host.outcomes.timeouts) for host in hosts]
 
 
@@ -64,38 +64,38 @@ def test_a_grpc_status_counts_as_the_http_status_it_stands_for() -> None:
 @pytest.mark.parametrize("http2", [False, True])
 async def test_each_try_is_told_once(nursery, autojump_clock, behaviour: Behaviour, expected, http2: bool) -> None:
     snapshot = gateway(route(forward("c", timeout=1.0)), clusters=[cluster("c", http2=http2)], endpoints={"c": [A]})
-    rig = await Rig.start(nursery, snapshot)
-    await rig.upstream(A, behaviour=behaviour)
+    harness = await Harness.start(nursery, snapshot)
+    await harness.upstream(A, behaviour=behaviour)
     with contextlib.suppress(ConnectionLost):
-        await rig.get()
-    assert counted(rig) == [expected]
+        await harness.get()
+    assert counted(harness) == [expected]
 
 
 async def test_tries_are_told_one_by_one(nursery, autojump_clock) -> None:
     retry = RetryPolicy(attempts=3, on=("5xx",), per_try_timeout=1.0)
-    rig = await Rig.start(nursery, gateway(route(forward("c", retry=retry)), endpoints={"c": [A]}))
-    backend = await rig.upstream(A)
+    harness = await Harness.start(nursery, gateway(route(forward("c", retry=retry)), endpoints={"c": [A]}))
+    backend = await harness.upstream(A)
     backend.script(answer(503), hang(), reset())
-    assert (await rig.get()).status == 200
-    assert counted(rig) == [(1, 3, 1)]
+    assert (await harness.get()).status == 200
+    assert counted(harness) == [(1, 3, 1)]
 
 
 async def test_a_host_that_cannot_be_reached_has_failed_each_that_waited(nursery, autojump_clock) -> None:
-    rig = await Rig.start(nursery, gateway(route(forward("c")), endpoints={"c": [A]}))
-    assert (await rig.get()).status == 503
-    assert counted(rig) == [(0, 1, 0)]
+    harness = await Harness.start(nursery, gateway(route(forward("c")), endpoints={"c": [A]}))
+    assert (await harness.get()).status == 503
+    assert counted(harness) == [(0, 1, 0)]
 
 
 async def test_a_client_that_leaves_is_not_the_hosts_failure(nursery, autojump_clock) -> None:
-    rig = await Rig.start(nursery, gateway(route(forward("c", timeout=9.0)), endpoints={"c": [A]}))
-    await rig.upstream(A, behaviour=hang())
-    connection = await rig.network.connect(rig.address())
+    harness = await Harness.start(nursery, gateway(route(forward("c", timeout=9.0)), endpoints={"c": [A]}))
+    await harness.upstream(A, behaviour=hang())
+    connection = await harness.network.connect(harness.address())
     await connection.send(b"GET / HTTP/1.1\r\nhost: a\r\n\r\n")
     await trio.testing.wait_all_tasks_blocked()
     connection.close()
     await trio.testing.wait_all_tasks_blocked()
-    assert counted(rig) == [(0, 0, 0)]
-    assert rig.engine.upstreams["c"].usage.active == 0
+    assert counted(harness) == [(0, 0, 0)]
+    assert harness.engine.upstreams["c"].usage.active == 0
 
 
 @pytest.mark.parametrize(
@@ -116,22 +116,22 @@ async def test_a_call_is_told_when_its_status_is_known(
     nursery, autojump_clock, behaviour: Behaviour, expected: tuple[int, int, int]
 ) -> None:
     snapshot = gateway(route(forward("c", timeout=5.0)), clusters=[cluster("c", http2=True)], endpoints={"c": [A]})
-    rig = await Rig.start(nursery, snapshot)
-    await rig.upstream(A, behaviour=behaviour)
+    harness = await Harness.start(nursery, snapshot)
+    await harness.upstream(A, behaviour=behaviour)
     with contextlib.suppress(ConnectionLost, UpstreamError):
-        await rig.client.post(rig.address(), "/s/m", b"x", headers=[GRPC], http2=True)
-    assert counted(rig) == [expected]
+        await harness.client.post(harness.address(), "/s/m", b"x", headers=[GRPC], http2=True)
+    assert counted(harness) == [expected]
 
 
 async def test_a_byte_stream_goes_well_when_it_is_opened(nursery, autojump_clock) -> None:
-    rig = await Rig.start(nursery, tcp(("c", 1), endpoints={"c": [A]}))
-    connection = await rig.network.connect(rig.address())
+    harness = await Harness.start(nursery, tcp(("c", 1), endpoints={"c": [A]}))
+    connection = await harness.network.connect(harness.address())
     with pytest.raises(ConnectionLost):
         await connection.receive()
-    assert counted(rig) == [(0, 1, 0)]
-    await rig.upstream(A)
-    connection = await rig.network.connect(rig.address())
+    assert counted(harness) == [(0, 1, 0)]
+    await harness.upstream(A)
+    connection = await harness.network.connect(harness.address())
     await trio.testing.wait_all_tasks_blocked()
-    assert counted(rig) == [(1, 1, 0)]
-    outcomes = next(iter(rig.engine.upstreams["c"].hosts.values())).outcomes
+    assert counted(harness) == [(1, 1, 0)]
+    outcomes = next(iter(harness.engine.upstreams["c"].hosts.values())).outcomes
     assert (outcomes.requests, outcomes.connections, outcomes.connect_failures) == (2, 1, 1)

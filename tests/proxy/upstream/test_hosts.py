@@ -28,7 +28,7 @@ from meshd.proxy.upstream.balancer import LeastRequest
 from meshd.proxy.upstream.hosts import Members
 from meshd.proxy.upstream.weights import levels_of, slow_start_factor
 from tests.fakes import answer
-from tests.proxy.rig import Rig
+from tests.proxy.harness import Harness
 from tests.proxy.snapshots import cluster, endpoint, forward, gateway, route
 
 C = Cluster("c", outlier_detection=OutlierDetection())
@@ -217,14 +217,14 @@ def anything(rng: random.Random, version: int) -> Snapshot:
 )
 async def test_requests_go_to_who_is_there_and_well(nursery, autojump_clock, seed: int) -> None:
     rng = random.Random(seed)
-    rig = await Rig.start(nursery, anything(rng, 0))
+    harness = await Harness.start(nursery, anything(rng, 0))
     for host in HOSTS:
-        await rig.upstream(host)
+        await harness.upstream(host)
     for step in range(1, 40):
-        upstream = rig.engine.upstreams["c"]
+        upstream = harness.engine.upstreams["c"]
         match rng.randrange(6):
             case 0 | 1:
-                rig.apply(anything(rng, step))
+                harness.apply(anything(rng, step))
             case 2:
                 for host in upstream.hosts.values():
                     host.healthy = rng.random() < 0.6
@@ -233,7 +233,7 @@ async def test_requests_go_to_who_is_there_and_well(nursery, autojump_clock, see
                 await trio.testing.wait_all_tasks_blocked()
             case _:
                 well = {host.name for host in upstream.hosts.values() if host.healthy}
-                answer = await rig.get(headers=[(b"x-user", b"%d" % rng.randrange(50))])
+                answer = await harness.get(headers=[(b"x-user", b"%d" % rng.randrange(50))])
                 assert answer.body.decode() in well if well else answer.status == 503
 
 
@@ -244,21 +244,21 @@ PLACES = {"c": [endpoint(HERE, locality="r/a"), endpoint(THERE, locality="r/b", 
 async def test_requests_go_elsewhere_while_the_first_choice_is_ejected(nursery, autojump_clock) -> None:
     ejecting = OutlierDetection(consecutive_5xx=2, max_ejection_percent=100)
     clusters = [cluster("c", outlier_detection=ejecting)]
-    rig = await Rig.start(nursery, gateway(route(forward("c")), clusters=clusters, endpoints=PLACES))
-    ill, well = await rig.upstream(HERE, behaviour=answer(500)), await rig.upstream(THERE)
-    assert [(await rig.get()).status for _ in range(4)] == [500, 500, 200, 200]
+    harness = await Harness.start(nursery, gateway(route(forward("c")), clusters=clusters, endpoints=PLACES))
+    ill, well = await harness.upstream(HERE, behaviour=answer(500)), await harness.upstream(THERE)
+    assert [(await harness.get()).status for _ in range(4)] == [500, 500, 200, 200]
     assert (len(ill.requests), len(well.requests)) == (2, 2)
 
 
 async def test_the_last_try_is_made_elsewhere_when_the_route_says_so(nursery, autojump_clock) -> None:
     async def tried(version: str, **more: bool) -> int:
         retry = RetryPolicy(attempts=2, on=("5xx",), **more)
-        rig.apply(gateway(route(forward("c", retry=retry)), endpoints=PLACES, version=version))
-        return (await rig.get()).status
+        harness.apply(gateway(route(forward("c", retry=retry)), endpoints=PLACES, version=version))
+        return (await harness.get()).status
 
-    rig = await Rig.start(nursery)
-    await rig.upstream(HERE, behaviour=answer(500))
-    well = await rig.upstream(THERE)
+    harness = await Harness.start(nursery)
+    await harness.upstream(HERE, behaviour=answer(500))
+    well = await harness.upstream(THERE)
     assert await tried("1") == 500
     assert await tried("2", remote_localities=True) == 200
     assert await tried("3", remote_localities=True, ignore_previous_hosts=False) == 200

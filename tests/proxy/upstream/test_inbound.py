@@ -15,7 +15,7 @@ from meshd.protocol.snapshot.cluster import Discovery, Peer
 from meshd.proxy.upstream.inbound import CALLED_HOST, with_original_destinations
 from tests.config.compiler.rendering import SIDECAR, compiled
 from tests.config.model.documents import documents
-from tests.proxy.rig import Rig
+from tests.proxy.harness import Harness
 
 POD = attrs.evolve(SIDECAR, address="10.0.0.5", app_host=CALLED_HOST, app_ports=(), labels=(("app", "app"),))
 
@@ -51,8 +51,8 @@ def test_only_a_sidecar_resource_leads_to_loopback(fields, discovery, port, endp
 async def test_another_machine_reaches_each_address_but_loopback(nursery, autojump_clock, called, status) -> None:
     network = MemoryNetwork()
     snapshot = with_original_destinations(plain_snapshot(Address(CALLED_HOST, 80), Peer(), "http"))
-    rig = await Rig.start(nursery, snapshot, network=network)
-    backend = await rig.upstream(f"{called}:80")
+    harness = await Harness.start(nursery, snapshot, network=network)
+    backend = await harness.upstream(f"{called}:80")
     sources = []
 
     def redirect(wire: Wire) -> None:
@@ -64,7 +64,7 @@ async def test_another_machine_reaches_each_address_but_loopback(nursery, autoju
 
     network.on_wire = redirect
     for _ in range(2):
-        assert (await rig.client.get(rig.address("virtualInbound"))).status == status
+        assert (await harness.client.get(harness.address("virtualInbound"))).status == status
     assert (len(backend.requests), sources) == ((2, ["127.0.0.6"]) if status == 200 else (0, []))
 
 

@@ -11,7 +11,7 @@ from meshd.net.address import Address
 from meshd.net.http.headers import ResponseHead
 from meshd.protocol.snapshot.cluster import Tunnel
 from tests.fakes import RawUpstream
-from tests.proxy.rig import Rig
+from tests.proxy.harness import Harness
 from tests.proxy.snapshots import NODE, cluster, tcp
 
 PROXY, THERE = "10.0.0.8:15001", "192.0.2.1:5432"
@@ -29,8 +29,8 @@ def through(tunnel: Tunnel, **more: object):
     return tcp(("c", 1), endpoints={"c": [PROXY]}, more=[cluster("c", tunnel=tunnel, **more)])
 
 
-async def talk(rig: Rig) -> bytes:
-    connection = await rig.network.connect(rig.address())
+async def talk(harness: Harness) -> bytes:
+    connection = await harness.network.connect(harness.address())
     await connection.send(b"abc")
     await connection.send_eof()
     data = b""
@@ -41,11 +41,11 @@ async def talk(rig: Rig) -> bytes:
 
 @pytest.mark.parametrize("http2", [False, True], ids=["http1", "http2"])
 async def test_a_tunnel(nursery, autojump_clock, http2) -> None:
-    rig = await Rig.start(nursery, through(Tunnel(THERE), http2=http2))
-    other = await Rig.start(nursery, plain_snapshot(None, NODE), network=rig.network.machine("10.0.0.8"))
-    await nursery.start(RawUpstream(shout).run, rig.network, Address.parse(THERE))
+    harness = await Harness.start(nursery, through(Tunnel(THERE), http2=http2))
+    other = await Harness.start(nursery, plain_snapshot(None, NODE), network=harness.network.machine("10.0.0.8"))
+    await nursery.start(RawUpstream(shout).run, harness.network, Address.parse(THERE))
     assert other.address("virtualOutbound").port == 15001
-    assert await talk(rig) == b"hello ABC BYE"
+    assert await talk(harness) == b"hello ABC BYE"
 
 
 async def test_by_post(nursery, autojump_clock) -> None:
@@ -57,18 +57,18 @@ async def test_by_post(nursery, autojump_clock) -> None:
                 await stream.send(data.upper())
         await stream.send(b"", end=True)
 
-    rig = await Rig.start(nursery, through(Tunnel(THERE, post=True)))
-    await rig.upstream(PROXY, behaviour=proxy)
-    assert await talk(rig) == b"ABC"
+    harness = await Harness.start(nursery, through(Tunnel(THERE, post=True)))
+    await harness.upstream(PROXY, behaviour=proxy)
+    assert await talk(harness) == b"ABC"
 
 
 async def test_a_proxy_that_says_no(nursery, autojump_clock) -> None:
-    rig = await Rig.start(nursery, through(Tunnel("10.0.0.8:15001")))
-    await Rig.start(nursery, plain_snapshot(None, NODE), network=rig.network.machine("10.0.0.8"))
+    harness = await Harness.start(nursery, through(Tunnel("10.0.0.8:15001")))
+    await Harness.start(nursery, plain_snapshot(None, NODE), network=harness.network.machine("10.0.0.8"))
     with pytest.raises(ConnectionLost):
-        await talk(rig)
+        await talk(harness)
     await trio.testing.wait_all_tasks_blocked()
-    (line,) = await rig.logs()
+    (line,) = await harness.logs()
     assert line["response_flags"] == "UF,URX"
     assert "with status 503" in str(line)
-    assert rig.engine.upstreams["c"].usage.connections == 0
+    assert harness.engine.upstreams["c"].usage.connections == 0

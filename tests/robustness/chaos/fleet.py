@@ -26,7 +26,7 @@ from meshd.proxy.addresses import Binding, Bindings
 from meshd.testing.machines import ProcessNetwork
 from tests.certs.pki import RATINGS, REVIEWS, make_ca
 from tests.fakes import Answer, Behaviour, FakeUpstream, answer
-from tests.proxy.rig import EPOCH, Rig
+from tests.proxy.harness import EPOCH, Harness
 from tests.proxy.snapshots import cluster, endpoint, forward, inbound, outbound, route
 from tests.proxy.test_mtls import Holder, tls_side
 
@@ -71,7 +71,7 @@ class Server:
     def __init__(self, nursery: trio.Nursery, network: MemoryNetwork, ip: str, protocol: str) -> None:
         self.ip = ip
         self.app: FakeUpstream
-        self.rig: Rig
+        self.rig: Harness
         self.well = working(protocol)
         self.certificate = Holder(issue(RATINGS))
         self._nursery = nursery
@@ -114,7 +114,7 @@ class Server:
         bindings = Bindings(names=(("virtualInbound", Binding(Address("", 15006))),))
         with self._sidecar:
             async with trio.open_nursery() as process_nursery:
-                self.rig = await Rig.start(
+                self.rig = await Harness.start(
                     process_nursery,
                     self._snapshot,
                     network=self._sockets,
@@ -142,7 +142,7 @@ class Fleet:
         self.network.on_wire = _far
         self.rng = random.Random(seed)
         self.servers: list[Server] = []
-        self.caller: Rig
+        self.caller: Harness
         self.certificate = Holder(issue(REVIEWS))
         self._nursery = nursery
         self._version = 0
@@ -156,7 +156,7 @@ class Fleet:
         """Everybody."""
         for _ in range(count):
             await self.add()
-        self.caller = await Rig.start(
+        self.caller = await Harness.start(
             self._nursery,
             self.snapshot(),
             network=self.network.machine("10.0.0.1"),

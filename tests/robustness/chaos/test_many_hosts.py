@@ -9,7 +9,7 @@ from meshd.protocol.snapshot.cluster import OutlierDetection
 from meshd.protocol.snapshot.root import Snapshot
 from tests.counting import calls
 from tests.fakes import answer
-from tests.proxy.rig import Rig
+from tests.proxy.harness import Harness
 from tests.proxy.snapshots import cluster, forward, gateway, route
 
 WATCHED = {"outlier_detection": OutlierDetection()}
@@ -20,47 +20,47 @@ def hosts(count: int, first: int, **settings: object) -> Snapshot:
     return gateway(route(forward("c")), clusters=[cluster("c", **settings)], endpoints={"c": there}, version=str(first))
 
 
-def calls_of_a_change(rig: Rig, count: int) -> int:
+def calls_of_a_change(harness: Harness, count: int) -> int:
     """Python functions that are entered while half of so many hosts change."""
-    rig.apply(hosts(count, 0, **WATCHED))
-    prepared = rig.engine.prepare(hosts(count, count // 2, **WATCHED))
-    return calls(lambda: rig.engine.commit(prepared), builtin=False)
+    harness.apply(hosts(count, 0, **WATCHED))
+    prepared = harness.engine.prepare(hosts(count, count // 2, **WATCHED))
+    return calls(lambda: harness.engine.commit(prepared), builtin=False)
 
 
 async def test_the_work_grows_with_the_hosts(nursery, autojump_clock) -> None:
-    rig = await Rig.start(nursery)
-    few, many = calls_of_a_change(rig, 250), calls_of_a_change(rig, 1000)
+    harness = await Harness.start(nursery)
+    few, many = calls_of_a_change(harness, 250), calls_of_a_change(harness, 1000)
     assert few < many < 4.5 * few
     assert many < 30 * 1000
 
 
 async def test_who_stays_keeps_connections_and_requests(nursery, autojump_clock) -> None:
-    rig = await Rig.start(nursery, hosts(2, 500))
-    staying = [await rig.upstream(f"10.0.2.{at}:80", behaviour=answer(delay=5.0)) for at in range(2)]
+    harness = await Harness.start(nursery, hosts(2, 500))
+    staying = [await harness.upstream(f"10.0.2.{at}:80", behaviour=answer(delay=5.0)) for at in range(2)]
     answers = []
 
     async def ask() -> None:
-        answers.append((await rig.get()).status)
+        answers.append((await harness.get()).status)
 
     async with trio.open_nursery() as asking:
         for _ in range(8):
             asking.start_soon(ask)
         await trio.sleep(1.0)
         for first in (0, 500, 1, 400):
-            rig.apply(hosts(1000, first))
+            harness.apply(hosts(1000, first))
             await trio.sleep(0.1)
     assert answers == [200] * 8
-    rig.apply(hosts(2, 500))
-    assert (await rig.get()).status == 200
+    harness.apply(hosts(2, 500))
+    assert (await harness.get()).status == 200
     assert sum(each.connections for each in staying) == 8, "the ninth request found one of the eight connections"
 
 
 @pytest.mark.slow
 async def test_hosts_that_come_and_go_leave_nothing(nursery, autojump_clock) -> None:
-    rig = await Rig.start(nursery)
+    harness = await Harness.start(nursery)
     for number in range(100):
-        rig.apply(hosts(1000, number % 7 * 100, **WATCHED))
-    upstream = rig.engine.upstreams["c"]
+        harness.apply(hosts(1000, number % 7 * 100, **WATCHED))
+    upstream = harness.engine.upstreams["c"]
     assert (len(upstream.hosts), len(upstream.leaving)) == (1000, 0)
     assert upstream.outliers is not None
     assert len(upstream.outliers._hosts) == 1000

@@ -10,7 +10,7 @@ import trio
 from meshd.net.memory import StaticResolver
 from meshd.protocol.snapshot.cluster import Discovery
 from meshd.protocol.snapshot.route import RetryPolicy
-from tests.proxy.rig import Rig
+from tests.proxy.harness import Harness
 from tests.proxy.snapshots import cluster, forward, gateway, route
 from tests.robustness.chaos.fleet import PROTOCOLS, Fleet, Server
 
@@ -53,7 +53,7 @@ async def test_a_name_that_fails_and_changes_under_load(nursery, autojump_clock)
     names = StaticResolver({"api": ["10.0.0.1"]})
     clusters = [cluster("c", discovery=Discovery.DNS)]
     snapshot = gateway(route(forward("c", retry=RetryPolicy())), clusters=clusters, endpoints={"c": ["api:80"]})
-    rig = await Rig.start(nursery, snapshot, resolver=names)
+    rig = await Harness.start(nursery, snapshot, resolver=names)
     old, new = await rig.upstream("10.0.0.1:80"), await rig.upstream("10.0.0.2:80")
     answers = Counter()
     for now in (["10.0.0.1"], [], ["10.0.0.2"], ["10.0.0.2", "10.0.0.3"], []):

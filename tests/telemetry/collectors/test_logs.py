@@ -15,7 +15,7 @@ from meshd.protocol.snapshot.root import BothAccessLogs, LogCollector, LogForm, 
 from meshd.telemetry.collectors import sender
 from meshd.telemetry.collectors.logs import Entries, entry_of
 from tests.fakes import Behaviour, FakeUpstream, answer, hang, reset
-from tests.proxy.rig import EPOCH, Rig
+from tests.proxy.harness import EPOCH, Harness
 from tests.proxy.snapshots import NODE, cluster, forward, gateway, route, tcp
 from tests.telemetry.collectors.messages import Record, read_entries, read_records
 from tests.telemetry.records import finished, opaque, refused
@@ -45,7 +45,7 @@ def snapshot_of(target: LogTarget, direction: Direction = Direction.GATEWAY, *, 
 class Street:
     """One proxy between a client and a backend, and a collector."""
 
-    def __init__(self, rig: Rig, heard: FakeUpstream) -> None:
+    def __init__(self, rig: Harness, heard: FakeUpstream) -> None:
         self.rig = rig
         self.collector = heard
 
@@ -53,7 +53,7 @@ class Street:
     async def open(
         cls, nursery: trio.Nursery, snapshot: Snapshot, behaviour: Behaviour = YES, **options: object
     ) -> Street:
-        rig = await Rig.start(nursery, snapshot, **options)
+        rig = await Harness.start(nursery, snapshot, **options)
         await rig.upstream(APP, "app")
         return cls(rig, await rig.upstream(COLLECTOR, "collector", behaviour))
 
@@ -145,7 +145,7 @@ async def test_envoys_service_is_told_of_requests(nursery, autojump_clock) -> No
 
 async def test_trailers_are_told(nursery, autojump_clock) -> None:
     specification = collector(LogForm.ENVOY_HTTP, response_trailers=("X-Sum",))
-    rig = await Rig.start(nursery, snapshot_of(LogTarget(collector=specification)))
+    rig = await Harness.start(nursery, snapshot_of(LogTarget(collector=specification)))
     await rig.upstream(APP, "app", answer(200, b"x", trailers=[(b"x-sum", b"7")]))
     street = Street(rig, await rig.upstream(COLLECTOR, "collector", YES))
     await rig.get()

@@ -8,16 +8,16 @@ import attrs
 
 from meshd.protocol.snapshot.route import RetryPolicy
 from tests.fakes import answer, hang
-from tests.proxy.rig import Rig
+from tests.proxy.harness import Harness
 from tests.proxy.snapshots import forward, gateway, route
 
 A = "10.0.0.1:9080"
 
 
-def numbers(rig: Rig) -> dict[str, float]:
+def numbers(harness: Harness) -> dict[str, float]:
     """The series of ``pay``, by their names and codes."""
     found = {}
-    for line in rig.metrics().splitlines():
+    for line in harness.metrics().splitlines():
         series = re.fullmatch(r'envoy_vhost_route_(\w+)\{envoy_virtual_host="vh",envoy_route="pay"(.*)\} (\S+)', line)
         if series and "bucket" not in series[1]:
             found[series[1] + "".join(re.findall(r'code(?:_class)?="(\d+)"', series[2]))] = float(series[3])
@@ -27,12 +27,12 @@ def numbers(rig: Rig) -> dict[str, float]:
 async def test_a_route_that_asks_is_counted_by_itself(nursery, autojump_clock):
     retry = RetryPolicy(attempts=1, on=("5xx",))
     critical = attrs.evolve(route(forward("a", retry=retry, timeout=2.0), "/pay"), stat_prefix="pay")
-    rig = await Rig.start(nursery, gateway(critical, route(forward("a")), endpoints={"a": [A]}))
-    backend = await rig.upstream(A)
+    harness = await Harness.start(nursery, gateway(critical, route(forward("a")), endpoints={"a": [A]}))
+    backend = await harness.upstream(A)
     backend.script(answer(503), answer(delay=0.5), answer(404), hang())
-    assert [(await rig.get("/pay")).status for _ in range(3)] == [200, 404, 504]
-    await rig.get("/other")
-    found = numbers(rig)
+    assert [(await harness.get("/pay")).status for _ in range(3)] == [200, 404, 504]
+    await harness.get("/other")
+    found = numbers(harness)
     assert found.pop("upstream_rq_time_sum") > 2500
     assert found == {
         "upstream_rq_total": 4,
@@ -49,5 +49,5 @@ async def test_a_route_that_asks_is_counted_by_itself(nursery, autojump_clock):
 
 
 async def test_where_no_route_asks_there_are_none(nursery, autojump_clock):
-    rig = await Rig.start(nursery, gateway(route(forward("a")), endpoints={"a": [A]}))
-    assert "envoy_vhost" not in rig.metrics()
+    harness = await Harness.start(nursery, gateway(route(forward("a")), endpoints={"a": [A]}))
+    assert "envoy_vhost" not in harness.metrics()

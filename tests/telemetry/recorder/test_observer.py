@@ -24,7 +24,7 @@ from meshd.telemetry.recorder.entry import Entry
 from meshd.telemetry.recorder.json import MASK, MOST, Wanted, entries, is_secret, mask, render_records
 from meshd.telemetry.recorder.observer import FIXED, LONGEST, SHORT, Recorder
 from tests.fakes import answer
-from tests.proxy.rig import EPOCH, Rig
+from tests.proxy.harness import EPOCH, Harness
 from tests.proxy.snapshots import cluster, forward, gateway, route
 from tests.telemetry.records import finished, opaque, refused, tell
 
@@ -278,11 +278,11 @@ async def test_a_proxy_tells_of_a_retry_and_its_admin_page_shows_it(
         endpoints={"c": [A, B]},
         version="v7",
     )
-    rig = await Rig.start(nursery, snapshot)
-    await rig.upstream(A, behaviour=answer(503))
-    await rig.upstream(B, behaviour=answer(503))
-    assert (await rig.get("/reviews/0")).status == 503
-    admin = Admin(rig.engine, None, lambda: EPOCH + trio.current_time(), lambda: None, lambda _: None, lambda: "")
+    harness = await Harness.start(nursery, snapshot)
+    await harness.upstream(A, behaviour=answer(503))
+    await harness.upstream(B, behaviour=answer(503))
+    assert (await harness.get("/reviews/0")).status == 503
+    admin = Admin(harness.engine, None, lambda: EPOCH + trio.current_time(), lambda: None, lambda _: None, lambda: "")
     (found,) = read(admin.requests({"status": "503"}).body)
     assert read(admin.requests({"id": found["id"]}).body) == [found]
     assert found["attempts"] == 3
@@ -294,6 +294,6 @@ async def test_a_proxy_tells_of_a_retry_and_its_admin_page_shows_it(
 
 
 async def test_without_bytes_nothing_is_recorded(nursery: trio.Nursery, autojump_clock: trio.testing.MockClock) -> None:
-    rig = await Rig.start(nursery, gateway(route(DirectResponse(200, "hi"))), limits=ProxyLimits(recorded=0))
-    assert (await rig.get()).status == 200
-    assert rig.engine.deps.recorder.count == 0
+    harness = await Harness.start(nursery, gateway(route(DirectResponse(200, "hi"))), limits=ProxyLimits(recorded=0))
+    assert (await harness.get()).status == 200
+    assert harness.engine.deps.recorder.count == 0

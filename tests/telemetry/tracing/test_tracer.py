@@ -14,7 +14,7 @@ from meshd.protocol.snapshot.root import Snapshot
 from meshd.protocol.snapshot.route import RetryPolicy
 from meshd.protocol.snapshot.tracing import Collector, Form, Propagation, Tracing
 from tests.fakes import Answer, FakeUpstream, answer
-from tests.proxy.rig import Rig
+from tests.proxy.harness import Harness
 from tests.proxy.snapshots import cluster, forward, gateway, inbound, outbound, route
 from tests.telemetry.tracing.collector import ReceivedSpan, received
 
@@ -36,7 +36,7 @@ def tracing(form: Form = Form.OTLP_HTTP, **more: object) -> Tracing:
 class Street:
     """One proxy between a client and a backend, and a collector."""
 
-    def __init__(self, rig: Rig, app: FakeUpstream, collector: FakeUpstream, listener: str) -> None:
+    def __init__(self, rig: Harness, app: FakeUpstream, collector: FakeUpstream, listener: str) -> None:
         self.rig, self.app, self.collector, self.listener = rig, app, collector, listener
 
     @classmethod
@@ -44,7 +44,7 @@ class Street:
         cls, nursery: trio.Nursery, specification: Tracing | None, side: str = "outbound", *more: FilterSpec
     ) -> Street:
         """``side``: where the proxy stands."""
-        rig = await Rig.start(nursery, snapshot_of(specification, side, *more))
+        rig = await Harness.start(nursery, snapshot_of(specification, side, *more))
         app, collector = await rig.upstream(APP, "app"), await rig.upstream(COLLECTOR, "collector")
         names = {"outbound": "virtualOutbound", "inbound": "virtualInbound", "gateway": "0.0.0.0_80"}
         return cls(rig, app, collector, names[side])

@@ -79,7 +79,7 @@ def compile_fake(mesh: FakeMesh, scope: ProxyAttributes) -> Snapshot:
     return found
 
 
-class ControlRig:
+class ControlHarness:
     """A control plane's rooms. ``start`` and ``stop`` are its process's life; ``state`` survives it."""
 
     def __init__(self, network: Network, state: Path, clock: Callable[[], float], **options: object) -> None:
@@ -216,7 +216,7 @@ class ControlRig:
 
 
 @attrs.define
-class AgentRig:
+class AgentHarness:
     """An agent with a proxy that notes what it is given."""
 
     agent: Agent
@@ -250,7 +250,7 @@ def make_agent(
     lender: NodeAgentSocket | None = None,
     find_token: Callable[[], str] = lambda: "",
     **config: object,
-) -> AgentRig:
+) -> AgentHarness:
     settings: dict[str, object] = {
         "control": Address("control", CONTROL.port),
         "node": "reviews-1",
@@ -264,17 +264,17 @@ def make_agent(
     deps = AgentDependencies(
         network, resolver, Random(seed), LocalKeyMaker(), clock, lender=lender, find_token=find_token
     )
-    rig: AgentRig
+    harness: AgentHarness
 
     def apply(snapshot: Snapshot) -> None:
-        if rig.refuse:
-            raise ConfigError(rig.refuse)
-        rig.applied.append(snapshot)
+        if harness.refuse:
+            raise ConfigError(harness.refuse)
+        harness.applied.append(snapshot)
 
-    rig = AgentRig(Agent(AgentConfig(**{**settings, **config}), deps, apply))  # type: ignore[arg-type]
+    harness = AgentHarness(Agent(AgentConfig(**{**settings, **config}), deps, apply))  # type: ignore[arg-type]
     if load:
-        rig.agent.load()
-    return rig
+        harness.agent.load()
+    return harness
 
 
 def snapshot(mark: str, *, secrets: tuple[SecretRef, ...] = (), trust_domain: str = TRUST_DOMAIN) -> Snapshot:

@@ -58,7 +58,7 @@ class NoTls:
         raise AssertionError("no TLS here")
 
 
-class Rig:
+class Harness:
     """One proxy and its surroundings. Made by ``start``."""
 
     def __init__(self, nursery: trio.Nursery, network: MemoryNetwork, **deps: object) -> None:
@@ -96,14 +96,14 @@ class Rig:
         *,
         network: MemoryNetwork | None = None,
         **deps: object,
-    ) -> Rig:
+    ) -> Harness:
         """A running engine with ``snapshot`` applied."""
-        rig = cls(nursery, network or MemoryNetwork(), **deps)
-        nursery.start_soon(rig.timers.run)
-        await nursery.start(rig.engine.run)
+        harness = cls(nursery, network or MemoryNetwork(), **deps)
+        nursery.start_soon(harness.timers.run)
+        await nursery.start(harness.engine.run)
         if snapshot is not None:
-            rig.apply(snapshot)
-        return rig
+            harness.apply(snapshot)
+        return harness
 
     def apply(self, snapshot: Snapshot) -> None:
         """Change over."""
