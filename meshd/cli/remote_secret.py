@@ -60,7 +60,8 @@ def remote_secret(token: str, name: str, server: str) -> str:
     import yaml
 
     from meshd.app.kubeconfig import read_kubeconfig
-    from meshd.config.model.discovery.networks import LABEL, SYSTEM_NAMESPACES
+    from meshd.config.model.discovery.clusters import LABEL
+    from meshd.config.model.discovery.networks import SYSTEM_NAMESPACES
     from meshd.config.model.secrets import value_of
 
     if not _NAME.fullmatch(name):

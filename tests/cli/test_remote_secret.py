@@ -9,7 +9,7 @@ import pytest
 
 from meshd.app.control.kubernetes.remotes import access_of
 from meshd.cli.remote_secret import remote_secret
-from meshd.config.model.discovery.networks import remote_clusters
+from meshd.config.model.discovery.clusters import remote_clusters
 from meshd.errors import StartError
 from tests.config.model.documents import documents
 

@@ -17,8 +17,9 @@ from meshd.config.compiler.locality import ProxyLocalitySettings, prioritize_end
 from meshd.config.compiler.policies.authn import mode_at
 from meshd.config.kinds.fields import Map
 from meshd.config.kinds.security import MutualTLSMode, PeerAuthentication
+from meshd.config.model.discovery.clusters import view_of_cluster
 from meshd.config.model.discovery.localities import CLUSTER, NETWORK, Parts, format_locality, parts_of
-from meshd.config.model.discovery.networks import NetworkGateway, Networks, view_of_cluster
+from meshd.config.model.discovery.networks import NetworkGateway, Networks
 from meshd.config.model.discovery.services import Service, Source
 from meshd.config.model.discovery.workloads import Backend, Backends, selects
 from meshd.config.model.hosts import is_ip

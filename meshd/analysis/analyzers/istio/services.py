@@ -20,8 +20,8 @@ from meshd.config.kinds.kubernetes import ConfigMap, Secret, Service, ServicePor
 from meshd.config.kinds.networking.entries import ServiceEntry
 from meshd.config.kinds.problems import Level, Problem
 from meshd.config.model.codes import Code
+from meshd.config.model.discovery.clusters import LABEL, is_local
 from meshd.config.model.discovery.kubernetes import PROXY, KnownWorkload
-from meshd.config.model.discovery.networks import LABEL, is_local
 from meshd.config.model.discovery.services import HEADLESS, Protocol, protocol_of
 from meshd.config.model.discovery.workloads import selects
 from meshd.config.model.findings import Finding

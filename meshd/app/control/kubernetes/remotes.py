@@ -15,7 +15,7 @@ from meshd.analysis.analyzers.istio.services import UNKNOWN_REGISTRY
 from meshd.app.kubeconfig import KubeAccess, read_kubeconfig
 from meshd.app.process.runtime import Work
 from meshd.config.documents.source import SHARED, ListedClusters, Source, SourceSet
-from meshd.config.model.discovery.networks import RemoteCluster, remote_clusters
+from meshd.config.model.discovery.clusters import RemoteCluster, remote_clusters
 from meshd.config.model.findings import Finding
 from meshd.config.yaml.document import Document
 from meshd.control.sources.gateway_dns import GatewayNames

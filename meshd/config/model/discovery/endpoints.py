@@ -12,6 +12,7 @@ from meshd.config.kinds.kubernetes import Endpoints, EndpointSlice
 from meshd.config.kinds.mesh.config import MeshConfig
 from meshd.config.model.cache import IncrementalCache, replace_objects
 from meshd.config.model.discovery.accounts import RestrictedServiceIndex, Servers
+from meshd.config.model.discovery.clusters import with_locations
 from meshd.config.model.discovery.kubernetes import (
     Pods,
     backends_of_endpoints,
@@ -22,7 +23,7 @@ from meshd.config.model.discovery.kubernetes import (
 )
 from meshd.config.model.discovery.localities import CLUSTER, DISTRIBUTION
 from meshd.config.model.discovery.membership import ProxyServiceIndex
-from meshd.config.model.discovery.networks import ADDRESSES, Networks, networks_of, with_locations
+from meshd.config.model.discovery.networks import ADDRESSES, Networks, networks_of
 from meshd.config.model.discovery.services import (
     Service,
     Source,

@@ -15,7 +15,7 @@ from meshd.config.kinds.kubernetes import EndpointSlice
 from meshd.config.kinds.mesh.reader import holds_settings
 from meshd.config.kinds.problems import FIELD_WITHOUT_EFFECT, Level
 from meshd.config.kinds.registry import CORE, DISCOVERY, INGRESS
-from meshd.config.model.discovery.networks import is_remote_cluster_secret
+from meshd.config.model.discovery.clusters import is_remote_cluster_secret
 from meshd.config.model.findings import CANNOT_BE_READ, Finding
 from meshd.config.model.gateway_api.own_proxies import PARAMETERS
 from meshd.config.yaml.document import Key, Origin

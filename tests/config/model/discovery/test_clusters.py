@@ -13,7 +13,7 @@ from meshd.config.documents.merge import apply_source_set, combine
 from meshd.config.documents.source import SHARED, WRITTEN, Entry, SourceSet
 from meshd.config.kinds.kubernetes import EndpointSlice
 from meshd.config.kinds.mesh.config import ServiceSettings, Settings
-from meshd.config.model.discovery.networks import is_local
+from meshd.config.model.discovery.clusters import is_local
 from meshd.config.model.mesh import Mesh
 from meshd.config.model.proxy import ProxyAttributes
 from meshd.config.yaml.document import Document

@@ -1,0 +1,174 @@
+"""Meshes with several Kubernetes clusters: the services as each cluster sees them, and the remote clusters. Pure.
+
+A service that exists in several clusters is one service with the endpoints of all of them. It has one address in each
+cluster, and clients use the address of their own cluster. Cluster-local services (MeshConfig's ``serviceSettings``)
+only use endpoints of the same cluster. Source: Istio's ``aggregate/controller.go``, ``GetAddressForProxy`` and
+``cluster_local.go``.
+
+The format of the Secrets with access to remote clusters is that of Istio's
+``pkg/kube/multicluster/secretcontroller.go``.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Mapping
+from sys import intern
+from typing import Final
+from zlib import crc32
+
+import attrs
+
+from meshd.config.kinds.fields import Map
+from meshd.config.kinds.mesh.config import ServiceSettings
+from meshd.config.model.cache import IncrementalCache
+from meshd.config.model.discovery.localities import CLUSTER, NETWORK
+from meshd.config.model.discovery.networks import SYSTEM_NAMESPACES, Networks
+from meshd.config.model.discovery.services import Service
+from meshd.config.model.discovery.workloads import Backend, Backends, Workload
+from meshd.config.model.hosts import DOMAIN, covers, is_wildcard
+from meshd.config.model.secrets import value_of
+from meshd.config.yaml.document import Document
+
+# Meshes of several clusters: the cluster of each workload, and the differences between their views.
+
+LOCAL: Final = tuple(
+    f"{name}.svc.{DOMAIN}"
+    for name in ("*.kube-system", "kubernetes.default", "istiod.istio-system", "meshd-control.meshd-system")
+)
+"""Services that are cluster-local by default."""
+
+Services = tuple[Service, ...]
+Endpoints = Mapping[tuple[str, str], Backends]
+
+
+def with_locations(
+    workloads: Iterable[Workload], networks: Networks, home: str, cache: IncrementalCache
+) -> Iterator[Workload]:
+    """Workloads with the labels of their cluster and network.
+
+    Args:
+        workloads: The workloads.
+        networks: The networks of the mesh.
+        home: The name of the control plane's cluster; "" if it is in none.
+        cache: The results for the previous mesh.
+    """
+    has_networks = bool(networks.clusters or networks.blocks)
+    for each in workloads:
+        # The cluster of a pod is known; a sidecar sends its cluster when it registers.
+        named = each.cluster or ("" if each.pod else each.labels.get(CLUSTER, "")) or home
+        network = networks.network_of(each.labels, each.address, "" if named == home else named) if has_networks else ""
+        if named or network:
+            yield cache.call(_with_location, each, intern(named), intern(network), home)
+        else:
+            yield each
+
+
+def _with_location(workload: Workload, cluster: str, network: str, home: str) -> Workload:
+    known = {name: value for name, value in ((CLUSTER, cluster), (NETWORK, network)) if value}
+    return attrs.evolve(workload, labels=Map({**workload.labels, **known}), cluster="" if cluster == home else cluster)
+
+
+def is_local(host: str, settings: Iterable[ServiceSettings]) -> bool:
+    """Whether each cluster only uses its own endpoints for a service: the most specific pattern that matches decides."""
+    patterns = [
+        (pattern, each.settings is not None and each.settings.clusterLocal)
+        for each in settings
+        for pattern in each.hosts
+    ]
+    global_patterns = [pattern for pattern, local in patterns if not local]
+    defaults = [(each, True) for each in LOCAL if not any(covers(each, pattern) for pattern in global_patterns)]
+    found = [
+        (not is_wildcard(pattern), len(pattern), local)
+        for pattern, local in (*defaults, *patterns)
+        if covers(pattern, host)
+    ]
+    return max(found, default=(False, 0, False))[2]
+
+
+def view_of_cluster(
+    cluster: str, services: Services, backends: Endpoints, settings: tuple[ServiceSettings, ...]
+) -> tuple[Services, Endpoints]:
+    """The services as one cluster sees them: with its own addresses, and without the cluster-local endpoints of others.
+
+    A service that this cluster does not have keeps its address from another cluster. If that address belongs to
+    another service here, the service gets an unused one, because a service without an address would match all traffic
+    to its port.
+    """
+    own = {address for each in services for address in each.addresses_in(cluster)}
+    seen = tuple(_with_own_addresses(each, cluster, own) for each in services)
+    visible_backends = {**backends}
+    for service in services:
+        key = (service.host, service.namespace)
+        if service.registry and is_local(service.host, settings):
+            visible_backends[key] = tuple(
+                (port, tuple(each for each in listed if each.cluster == cluster)) for port, listed in backends[key]
+            )
+        elif service.headless:
+            visible_backends[key] = tuple((port, _unique_hostnames(listed, cluster)) for port, listed in backends[key])
+    return seen, visible_backends
+
+
+def _unique_hostnames(listed: tuple[Backend, ...], cluster: str) -> tuple[Backend, ...]:
+    """Both clusters may have a ``db-0`` of a headless service; the name then means the one of the client's cluster."""
+    own = {each.hostname for each in listed if each.cluster == cluster} - {""}
+    return tuple(
+        attrs.evolve(each, hostname="") if each.cluster != cluster and each.hostname in own else each for each in listed
+    )
+
+
+def _with_own_addresses(service: Service, cluster: str, own: set[str]) -> Service:
+    if not service.everywhere:
+        return service
+    addresses = service.addresses_in(cluster)
+    if not addresses and service.addresses:
+        addresses = tuple(each for each in service.addresses if each not in own) or (_unused_address(service.host),)
+    return service if addresses == service.addresses else attrs.evolve(service, addresses=addresses)
+
+
+def _unused_address(host: str) -> str:
+    """An address besides those that the proxies' DNS allocates (``proxy/capture/records.py``).
+
+    The same host always gets the same address.
+    """
+    digest = crc32(host.encode())
+    return f"240.241.{digest >> 8 & 255}.{digest & 255}"
+
+
+# Remote clusters from Secrets, as ``istioctl create-remote-secret`` writes them.
+
+LABEL: Final = "istio/multiCluster"
+
+
+@attrs.frozen
+class RemoteCluster:
+    """A remote cluster that has joined."""
+
+    name: str
+    secret: str
+    """The name of the Secret, for messages."""
+    kubeconfig: str = attrs.field(repr=False)
+
+
+def is_remote_cluster_secret(kind: str, namespace: str, labels: object) -> bool:
+    """Whether an object is such a Secret. It must be in a system namespace, because it can add workloads to the mesh."""
+    return (
+        kind == "Secret"
+        and namespace in SYSTEM_NAMESPACES
+        and isinstance(labels, Mapping)
+        and labels.get(LABEL) == "true"
+    )
+
+
+def remote_clusters(documents: Iterable[Document], home: str) -> tuple[RemoteCluster, ...]:
+    """All remote clusters, by name.
+
+    Operators may apply the same Secrets in all clusters, so the function ignores that of the control plane's own
+    cluster (``home``). If two Secrets name the same cluster, the older one counts.
+    """
+    secrets = [each for each in documents if is_remote_cluster_secret(each.kind, each.namespace, each.labels)]
+    found: dict[str, RemoteCluster] = {}
+    for secret in sorted(secrets, key=lambda each: each.age_key):
+        for name in sorted({*secret.resource.data, *secret.resource.stringData}):
+            if name != home and name not in found:
+                found[name] = RemoteCluster(name, str(secret.key), value_of(secret.resource, name))
+    return tuple(found[name] for name in sorted(found))
