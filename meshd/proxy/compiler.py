@@ -22,7 +22,7 @@ from meshd.exchange import (
     Response,
 )
 from meshd.filter_state import FilterStateClaim, FilterStateStore
-from meshd.net.http.validation import normalizer
+from meshd.net.http.paths import normalizer
 from meshd.policy.context import FilterContext
 from meshd.protocol.snapshot.chains import VIRTUAL_INBOUND, VIRTUAL_OUTBOUND, needs_inspection, server_first_ports
 from meshd.protocol.snapshot.listener import FilterChain, HttpManager, Listener

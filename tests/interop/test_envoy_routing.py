@@ -11,7 +11,7 @@ import pytest
 from meshd.errors import ProtocolError
 from meshd.exchange import Reply
 from meshd.net.http.headers import Headers, RequestHead
-from meshd.net.http.validation import normalizer
+from meshd.net.http.paths import normalizer
 from meshd.protocol.snapshot.listener import HttpManager
 from meshd.protocol.snapshot.matches import HeaderMatch, MatchKind, StringMatch
 from meshd.protocol.snapshot.route import DirectResponse, Redirect, RouteMatch

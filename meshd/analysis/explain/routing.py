@@ -31,7 +31,7 @@ from meshd.exchange import ConnectionInfo, Denial, Exchange, HeadFilter, Named, 
 from meshd.net.abc import TlsInfo
 from meshd.net.address import Address
 from meshd.net.http.headers import Headers, RequestHead, ResponseHead
-from meshd.net.http.validation import normalizer
+from meshd.net.http.paths import normalizer
 from meshd.policy.chain import build_connection_filters, build_filters
 from meshd.policy.context import FilterContext
 from meshd.policy.cors import ALLOW_ORIGIN, ORIGIN, CrossOrigin

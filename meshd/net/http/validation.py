@@ -1,34 +1,18 @@
-r"""Rejects HTTP/1 heads that are invalid or that two parsers could read differently (request smuggling), and normalizes request paths. Pure.
+"""Rejects HTTP/1 heads that are invalid or that two parsers could read differently (request smuggling). Pure.
 
 Request smuggling is possible when two parsers read the same message differently. Therefore everything that could be
 read in two ways is refused here, even if some parser accepts it. This module does not parse; it only refuses. Then
 ``net/http/h1/parser.py`` reads the head with h11. HTTP/2 uses the same rules for targets and authorities.
 
 Source: RFC 9112 sections 2 to 6, RFC 9110 sections 5.5, 7.2 and 7.6.
-
-Path normalization has Istio's modes, with the results of Envoy 1.40:
-
-- ``NONE``: as sent (only ``%00`` and ``#`` are refused).
-- ``BASE``: RFC 3986 dot segments are removed (``%2e`` counts as a dot), ``\`` becomes ``/``, percent-codes of
-  unreserved characters are decoded, and characters that are not allowed in a path are encoded. Other percent-codes
-  keep their case. ``//`` does not change.
-- ``MERGE_SLASHES``: in addition, several ``/`` become one.
-- ``DECODE_AND_MERGE_SLASHES``: before that, ``%2F`` and ``%5C`` become slashes.
-
-There are two intended differences from Envoy, so that a second normalisation never changes the result: a dot segment
-with a parameter (``/..;x/``, which some servers read as ``/../``) is also a dot segment in its encoded forms, and
-``///`` becomes ``/``.
-
-The query never changes.
 """
 
 from __future__ import annotations
 
 import re
-from collections.abc import Callable
 from typing import Final
 
-from meshd.errors import ConfigError, ProtocolError
+from meshd.errors import ProtocolError
 
 TOKEN: Final = rb"[-!#$%&'*+.^_`|~0-9A-Za-z]"
 HOP_BY_HOP: Final = frozenset(
@@ -357,140 +341,3 @@ def list_members(value: bytes) -> list[bytes]:
 def head_too_large() -> ProtocolError:
     """The error for a head that exceeds its limit."""
     return ProtocolError("the head is too large, or has too many headers", status=431, detail="http1.headers_too_large")
-
-
-MODES: Final = ("NONE", "BASE", "MERGE_SLASHES", "DECODE_AND_MERGE_SLASHES")
-
-_UNRESERVED: Final = frozenset(b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-._~")
-_PLAIN: Final = re.compile(rb"(?>/(?!\.)[A-Za-z0-9\-._~!$&'()*+,;=:@\[\]]*+)++(?:\?[^#]*+)?")
-"""Targets that need no change: no percent-code, and no dot at the start of a segment."""
-_PLAIN_MERGED: Final = re.compile(rb"(?>/(?![./])[A-Za-z0-9\-._~!$&'()*+,;=:@\[\]]*+)++(?:\?[^#]*+)?")
-"""The same, without empty segments except the last."""
-_HEX: Final = frozenset(b"0123456789abcdefABCDEF")
-_SLASHES: Final = re.compile(rb"//+")
-_ENCODED_SLASHES: Final = re.compile(rb"%(?:2[fF]|5[cC])")
-_SEPARATORS: Final = re.compile(rb"[/\\]")
-_ESCAPE: Final = re.compile(rb"%([0-9a-fA-F]{2})|[^A-Za-z0-9\-._~!$&'()*+,;=:@\[\]]")
-_CODED: Final = re.compile(rb"[^A-Za-z0-9\-._~!$&'()*+,;=:@\[\]/\\]")
-"""Finds characters to decode or encode."""
-_DOTS: Final = frozenset((b".", b".."))
-_FORBIDDEN: Final = re.compile(rb"[\x00-\x20\x7f-\xff#]")
-
-
-def normalizer(mode: str) -> Callable[[bytes], bytes]:
-    """The function that normalises a request target in this mode.
-
-    When nothing must change, it returns its argument in less than a microsecond. ``*`` and the empty target never
-    change. It raises ``ProtocolError`` (400, ``path_normalization_failed``) for paths without a safe meaning: with
-    ``%00``, a fragment, control characters or non-ASCII bytes, or without a slash at the start.
-
-    Raises:
-        ConfigError: the mode does not exist.
-    """
-    if mode not in MODES:
-        raise ConfigError(f"the path normalisation {mode!r} does not exist: expected one of {', '.join(MODES)}")
-    if mode == "NONE":
-        return _unchanged
-    merge = mode != "BASE"
-    decode = mode == "DECODE_AND_MERGE_SLASHES"
-    plain = (_PLAIN_MERGED if merge else _PLAIN).fullmatch
-
-    def normalize(target: bytes) -> bytes:
-        if plain(target):
-            return target
-        return _normalize(target, merge=merge, decode=decode)
-
-    return normalize
-
-
-def _unchanged(target: bytes) -> bytes:
-    if b"%00" in target or b"#" in target:
-        _check(target)
-    return target
-
-
-def _normalize(target: bytes, *, merge: bool, decode: bool) -> bytes:
-    if target in {b"*", b""}:
-        return target
-    path, mark, query = target.partition(b"?")
-    _check(target)
-    if path[:1] != b"/":
-        raise _refusal("does not begin with a slash")
-    if _FORBIDDEN.search(path):
-        raise _refusal("has bytes that must be percent-encoded")
-    if decode:
-        path = _ENCODED_SLASHES.sub(b"/", path)
-    path = _canonical(path)
-    if merge:
-        path = _SLASHES.sub(b"/", path)
-    return path + mark + query
-
-
-def _check(target: bytes) -> None:
-    if b"#" in target:
-        raise _refusal("has a fragment")
-    if b"%00" in target.partition(b"?")[0]:
-        raise _refusal("has an encoded NUL (%00)")
-
-
-def _refusal(what: str) -> ProtocolError:
-    return ProtocolError(f"the request's path {what}", status=400, detail="path_normalization_failed")
-
-
-def _canonical(path: bytes) -> bytes:
-    """Decode the segments, then remove dot segments; ``path`` begins with a slash.
-
-    A path may have 16,000 segments, so the code for each must be fast.
-    """
-    segments = _SEPARATORS.split(path)[1:]
-    if _CODED.search(path):
-        segments = [_decoded(segment) for segment in segments]
-    kept: list[bytes] = []
-    for segment in segments:
-        if segment[:1] != b"." or segment.partition(b";")[0] not in _DOTS:
-            kept.append(segment)
-        elif segment[:2] == b".." and kept:
-            kept.pop()
-    if segments[-1].partition(b";")[0] in _DOTS:
-        kept.append(b"")
-    return b"/" + b"/".join(kept)
-
-
-def _decoded(segment: bytes) -> bytes:
-    """Decode the unreserved characters of one segment, and encode unsafe bytes."""
-    if _ESCAPE.search(segment) is None:
-        return segment
-    pieces: list[bytes] = []
-    end = 0
-    for match in _ESCAPE.finditer(segment):
-        pieces.append(segment[end : match.start()])
-        end = match.end()
-        code = match.group(1)
-        if code is None:
-            byte = match.group()
-            pieces.append(byte if byte == b"%" else b"%%%02X" % byte[0])
-        else:
-            value = int(code, 16)
-            pieces.append(bytes((value,)) if value in _UNRESERVED else match.group())
-    pieces.append(segment[end:])
-    return _without_new_escapes(pieces)
-
-
-def _without_new_escapes(pieces: list[bytes]) -> bytes:
-    """Join the segments.
-
-    If decoding created a new percent-code, its ``%`` becomes ``%25`` (``%2%65`` is not ``%2e``).
-    """
-    joined = b"".join(pieces)
-    if b"%" not in pieces:
-        return joined
-    result = bytearray()
-    position = 0
-    for piece in pieces:
-        position += len(piece)
-        following = joined[position : position + 2]
-        if piece == b"%" and len(following) == 2 and following[0] in _HEX and following[1] in _HEX:
-            result += b"%25"
-        else:
-            result += piece
-    return bytes(result)

@@ -25,7 +25,7 @@ import attrs
 from meshd.errors import ConfigError
 from meshd.exchange import Exchange, Reply
 from meshd.net.http.headers import Headers, RequestHead, ResponseHead
-from meshd.net.http.validation import normalizer
+from meshd.net.http.paths import normalizer
 from meshd.policy.headers.edits import (
     FRAMING,
     RequestEdit,

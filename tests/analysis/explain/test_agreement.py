@@ -17,7 +17,7 @@ from meshd.analysis.explain.hops import Explanation, decide, explain
 from meshd.analysis.explain.request import Call, ExplainRequest, RequestOptions
 from meshd.errors import ProtocolError
 from meshd.net.http.headers import RequestHead
-from meshd.net.http.validation import normalizer
+from meshd.net.http.paths import normalizer
 from meshd.protocol.snapshot.listener import FilterChain, HttpManager, Listener
 from meshd.protocol.snapshot.matches import Direction
 from meshd.protocol.snapshot.matching import without_root

@@ -7,7 +7,7 @@ from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
 from meshd.errors import ConfigError, ProtocolError
-from meshd.net.http.validation import MODES, normalizer
+from meshd.net.http.paths import MODES, normalizer
 
 BASE, MERGE, DECODE = (normalizer(mode) for mode in MODES[1:])
 

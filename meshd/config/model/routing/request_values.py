@@ -11,7 +11,8 @@ from typing import Final
 from urllib.parse import quote
 
 from meshd.errors import ConfigError, ProtocolError
-from meshd.net.http.validation import check_authority, normalizer
+from meshd.net.http.paths import normalizer
+from meshd.net.http.validation import check_authority
 
 VISIBLE: Final = "".join(map(chr, range(0x21, 0x7F)))
 _ENCODED: Final = re.compile(r"[^!-~]")

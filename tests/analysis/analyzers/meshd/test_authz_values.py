@@ -8,7 +8,7 @@ import pytest
 
 from meshd.analysis.analyzers.meshd.authz_values import NEVER_NORMAL, ORDER, VARIANTS, policy_values
 from meshd.config.kinds.mesh.config import NormalizationType
-from meshd.net.http.validation import normalizer
+from meshd.net.http.paths import normalizer
 from tests.analysis.analyzers.meshd.cases import codes, lines, policy
 
 
