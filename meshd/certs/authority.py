@@ -51,8 +51,8 @@ from meshd.certs.x509.ca_keys import (
     usage,
 )
 from meshd.certs.x509.crl import Revocations, list_blocks, read_lists
-from meshd.certs.x509.crypto import facts_of, load_certificates, spki
-from meshd.certs.x509.parser import CertificateFacts
+from meshd.certs.x509.crypto import load_certificates, spki, summarize
+from meshd.certs.x509.parser import CertificateSummary
 from meshd.certs.x509.roots import TrustBundle
 from meshd.errors import IdentityError
 
@@ -101,7 +101,7 @@ class Issued:
 
     chain_pem: str
     """The certificate, then the intermediates, without the root."""
-    facts: CertificateFacts
+    summary: CertificateSummary
 
 
 class CertificateAuthority:
@@ -138,9 +138,9 @@ class CertificateAuthority:
         self._earlier = load_certificates(earlier) if earlier else []
         self.bundle = TrustBundle.of(trust_domain, *[to_pem(root) for root in roots])
         """The root above this CA."""
-        self.facts = facts_of(self._certificate)
+        self.summary = summarize(self._certificate)
         self._not_after = self._check_times([self._certificate, *intermediates, *roots[:1]])
-        sent = [] if self.facts.self_signed else [self._certificate, *intermediates]
+        sent = [] if self.summary.self_signed else [self._certificate, *intermediates]
         self._sent = "".join(to_pem(each) for each in sent)
         self._issuer_id = x509.AuthorityKeyIdentifier.from_issuer_subject_key_identifier(key_id(self._certificate))
 
@@ -175,12 +175,14 @@ class CertificateAuthority:
     def vouch_for(self, root: str) -> str:
         """Cross-sign another root (PEM), for proxies that only trust this one. Return "" if this CA is not a root."""
         return (
-            cross_sign_root(self._certificate, self._key, load_certificates(root)[0]) if self.facts.self_signed else ""
+            cross_sign_root(self._certificate, self._key, load_certificates(root)[0])
+            if self.summary.self_signed
+            else ""
         )
 
     def signs_as(self, other: CertificateAuthority) -> bool:
         """Whether another CA would sign with the same certificate and chain."""
-        return (self.facts, self.bundle, self._sent) == (other.facts, other.bundle, other._sent)
+        return (self.summary, self.bundle, self._sent) == (other.summary, other.bundle, other._sent)
 
     @property
     def not_after(self) -> float:
@@ -221,10 +223,10 @@ class CertificateAuthority:
             .add_extension(x509.SubjectKeyIdentifier(request.key_id), critical=False)
             .sign(self._key, hash_for(self._key))
         )
-        facts = CertificateFacts(
+        summary = CertificateSummary(
             subject.spiffe_id, float(begins), float(ends), f"{serial:x}", request.pin, is_ca=False, self_signed=False
         )
-        return Issued(to_pem(leaf) + self._sent, facts)
+        return Issued(to_pem(leaf) + self._sent, summary)
 
 
 def _unknown_signer(pem: str, signers: list[x509.Certificate]) -> str:

@@ -82,10 +82,10 @@ def test_a_leaf_is_a_svid(ca: CertificateAuthority) -> None:
 
 def test_life_is_what_was_asked_within_bounds(ca: CertificateAuthority) -> None:
     def life(ttl: float) -> float:
-        return ca.issue(csr(), Subject(REVIEWS), ttl).facts.not_after - NOW
+        return ca.issue(csr(), Subject(REVIEWS), ttl).summary.not_after - NOW
 
     assert life(0) == DAY
-    assert ca.issue(csr(), Subject(REVIEWS), 60).facts.not_before == NOW - BACKDATE
+    assert ca.issue(csr(), Subject(REVIEWS), 60).summary.not_before == NOW - BACKDATE
     assert life(3600) == 3600
     assert life(0.1) == 1
     assert life(1e12) == 90 * DAY
@@ -94,7 +94,7 @@ def test_life_is_what_was_asked_within_bounds(ca: CertificateAuthority) -> None:
 def test_a_leaf_never_outlives_its_ca() -> None:
     short = make_root("d", NOW, lifetime=DAY / 2)
     issued = CertificateAuthority(short, "d", clock).issue(csr(), Subject("spiffe://d/ns/a/sa/b"))
-    assert issued.facts.not_after == NOW + DAY / 2
+    assert issued.summary.not_after == NOW + DAY / 2
 
 
 def test_an_expired_ca_signs_nothing(root: CaMaterial) -> None:
@@ -212,16 +212,16 @@ async def test_openssl_takes_what_we_issue() -> None:
         authority = CertificateAuthority(material, "cluster.local", time.time)
         made = make_key_and_request()
         issued = authority.issue(made.csr_pem, Subject(REVIEWS))
-        facts = await LocalKeyMaker().accept(made.key_pem, issued.chain_pem, authority.bundle.pem)
-        assert facts == issued.facts
+        summary = await LocalKeyMaker().accept(made.key_pem, issued.chain_pem, authority.bundle.pem)
+        assert summary == issued.summary
         identity = Identity(
             REVIEWS,
             issued.chain_pem,
             made.key_pem,
             authority.bundle.pem,
-            facts.not_before,
-            facts.not_after,
-            facts.serial,
+            summary.not_before,
+            summary.not_after,
+            summary.serial,
         )
         _shake_hands(identity)
 
@@ -299,8 +299,8 @@ def test_no_key_in_a_repr(root: CaMaterial) -> None:
 
 def test_lifetimes_can_be_set(root: CaMaterial) -> None:
     ca = CertificateAuthority(root, "cluster.local", clock, Lifetimes(default=60, most=120))
-    assert ca.issue(csr(), Subject(REVIEWS)).facts.not_after == NOW + 60
-    assert ca.issue(csr(), Subject(REVIEWS), 1e6).facts.not_after == NOW + 120
+    assert ca.issue(csr(), Subject(REVIEWS)).summary.not_after == NOW + 60
+    assert ca.issue(csr(), Subject(REVIEWS), 1e6).summary.not_after == NOW + 120
 
 
 def test_accept_refuses_what_is_not_ours() -> None:

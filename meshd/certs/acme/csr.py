@@ -16,7 +16,7 @@ from meshd.certs.acme.records import IssuedCertificate
 from meshd.certs.acme.schedule import Lifetime, renewal_time
 from meshd.certs.tls.contexts import Credential
 from meshd.certs.tls.pinning import leaf_of
-from meshd.certs.x509.crypto import facts_of, key_to_pem, load_certificates, spki
+from meshd.certs.x509.crypto import key_to_pem, load_certificates, spki, summarize
 from meshd.errors import IdentityError
 from meshd.text import to_base64url
 
@@ -61,23 +61,23 @@ def check_issued(host: str, chain_pem: str, key_pem: str, now: float, draw: floa
     """
     try:
         leaf = load_certificates(chain_pem)[0]
-        facts, covered = facts_of(leaf), leaf_of(chain_pem).covers(host)
+        summary, covered = summarize(leaf), leaf_of(chain_pem).covers(host)
     except (IdentityError, ValueError) as error:
         raise AcmeError(INVALID, f"the authority sent no readable certificate: {error}") from error
     if spki(leaf) != spki(_read_key(key_pem)):
         raise AcmeError(INVALID, "the certificate of the authority has another key than the request")
     if not covered:
         raise AcmeError(INVALID, f"the certificate of the authority is not valid for {host}")
-    if now >= facts.not_after:
+    if now >= summary.not_after:
         raise AcmeError(
             INVALID, "the certificate of the authority has already expired: check the clock of this machine"
         )
-    lifetime = Lifetime(facts.not_before, facts.not_after)
+    lifetime = Lifetime(summary.not_before, summary.not_after)
     return IssuedCertificate(
         chain_pem=chain_pem,
         key_pem=key_pem,
-        not_before=facts.not_before,
-        not_after=facts.not_after,
+        not_before=summary.not_before,
+        not_after=summary.not_after,
         renew_at=renewal_time(lifetime, draw),
         renewal_id=_renewal_id(leaf),
     )

@@ -24,11 +24,11 @@ from meshd.certs.x509.crypto import (
     MAX_CHAIN,
     alt_names,
     extension,
-    facts_of,
     is_ca,
     issued_by,
     load_certificates,
     load_der,
+    summarize,
 )
 from meshd.certs.x509.inspection import PURPOSES, key_text
 from meshd.durations import truncated_duration
@@ -103,7 +103,7 @@ def faults_of(chain: Sequence[x509.Certificate], expected: ExpectedCertificate) 
 def _of_its_domain(leaf: x509.Certificate, expected: ExpectedCertificate) -> ExpectedCertificate:
     """If other trust domains are known, only their own roots may sign for them."""
     others = {} if expected.host else read_federated_roots(expected.foreign)
-    domain = facts_of(leaf).spiffe_id.removeprefix(SCHEME).partition("/")[0]
+    domain = summarize(leaf).spiffe_id.removeprefix(SCHEME).partition("/")[0]
     if domain not in others:
         return expected
     domains = (*expected.trust_domains, domain) if expected.trust_domains else ()
@@ -315,7 +315,7 @@ def _of_bans(leaf: x509.Certificate, banned: str) -> Iterator[Fault]:
 
 def _quoted_name(certificate: x509.Certificate) -> str:
     name = certificate.subject.rfc4514_string()
-    return repr(name) if name else f"({facts_of(certificate).pin[:19]})"
+    return repr(name) if name else f"({summarize(certificate).pin[:19]})"
 
 
 CONNECTION, TLS, SERVER, CLIENT, PROTOCOL = "connection", "TLS", "its certificate", "our certificate", "protocol"
@@ -452,7 +452,7 @@ def _steps(
     except IdentityError as error:
         yield SERVER, "", (Fault("unreadable", str(error), "replace the server's certificate"),)
         return
-    leaf = facts_of(shown[0])
+    leaf = summarize(shown[0])
     yield SERVER, leaf.spiffe_id or shown[0].subject.rfc4514_string(), faults_of(shown, expected)
     ended = _of_client(attempt, expected, ours, shown[0])
     yield CLIENT, _client_status(attempt, ours), (ended,) if ended else ()
@@ -514,7 +514,7 @@ def _of_client(
             "send the request through a sidecar, or use a certificate with --state or --cert and --key",
         )
     # Assume that the server has the same requirements for our certificate.
-    domain = facts_of(server).spiffe_id.removeprefix("spiffe://").partition("/")[0]
+    domain = summarize(server).spiffe_id.removeprefix("spiffe://").partition("/")[0]
     rules = attrs.evolve(
         expected, spiffe_id="", host="", purpose="client", trust_domains=(domain,) if domain else (), known=()
     )
@@ -536,4 +536,4 @@ def _of_client(
 def _client_status(attempt: Attempt, ours: tuple[x509.Certificate, ...]) -> str:
     if not attempt.certificate_requested:
         return "not requested"
-    return f"{facts_of(ours[0]).spiffe_id} is accepted" if ours else "requested, but optional"
+    return f"{summarize(ours[0]).spiffe_id} is accepted" if ours else "requested, but optional"

@@ -19,7 +19,7 @@ from cryptography.hazmat.primitives.asymmetric import ec, rsa
 from cryptography.hazmat.primitives.asymmetric.types import CertificateIssuerPrivateKeyTypes
 from cryptography.x509.oid import NameOID
 
-from meshd.certs.x509.crypto import facts_of, is_ca, key_to_pem, load_certificates, pin_of, spki, verify_path
+from meshd.certs.x509.crypto import is_ca, key_to_pem, load_certificates, pin_of, spki, summarize, verify_path
 from meshd.errors import IdentityError
 
 KIB = 1024
@@ -250,9 +250,9 @@ def path_above(
     Raises:
         IdentityError: a certificate between the CA and its root is missing.
     """
-    if facts_of(certificate).self_signed:
+    if summarize(certificate).self_signed:
         return [certificate], []
-    roots = [item for item in above if facts_of(item).self_signed]
+    roots = [item for item in above if summarize(item).self_signed]
     others = [item for item in above if item not in roots]
     chain: list[x509.Certificate] = []
     at = certificate

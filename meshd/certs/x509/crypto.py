@@ -23,7 +23,7 @@ from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.hazmat.primitives.asymmetric.types import CertificateIssuerPrivateKeyTypes, PrivateKeyTypes
 
-from meshd.certs.x509.parser import CertificateFacts, KeyAndRequest
+from meshd.certs.x509.parser import CertificateSummary, KeyAndRequest
 from meshd.certs.x509.roots import split_pem
 from meshd.errors import IdentityError
 
@@ -83,7 +83,7 @@ def load_der(data: bytes) -> x509.Certificate:
             ) from error
         try:
             # The library parses these parts only on access. An error must occur here, not later.
-            facts_of(found)
+            summarize(found)
             _ = found.subject.rfc4514_string(), found.issuer.rfc4514_string(), found.extensions
         except (ValueError, TypeError, UnsupportedAlgorithm, x509.DuplicateExtension) as error:
             raise IdentityError(f"a certificate has a part that cannot be read: {error}") from error
@@ -113,9 +113,9 @@ def alt_names(certificate: x509.Certificate) -> x509.SubjectAlternativeName:
     return extension(certificate, x509.SubjectAlternativeName) or x509.SubjectAlternativeName([])
 
 
-def facts_of(certificate: x509.Certificate) -> CertificateFacts:
+def summarize(certificate: x509.Certificate) -> CertificateSummary:
     """Return the facts about a certificate."""
-    return CertificateFacts(
+    return CertificateSummary(
         spiffe_id=_only_uri(certificate),
         not_before=certificate.not_valid_before_utc.timestamp(),
         not_after=certificate.not_valid_after_utc.timestamp(),
@@ -143,15 +143,15 @@ def is_ca(certificate: x509.Certificate) -> bool:
     return usage.key_cert_sign
 
 
-def describe(pem: str) -> tuple[CertificateFacts, ...]:
+def describe(pem: str) -> tuple[CertificateSummary, ...]:
     """Return the facts about every certificate in a PEM text."""
     try:
-        return tuple(facts_of(certificate) for certificate in load_certificates(pem))
+        return tuple(summarize(certificate) for certificate in load_certificates(pem))
     except (ValueError, UnsupportedAlgorithm) as error:
         raise IdentityError(f"a certificate cannot be read: {error}") from error
 
 
-def accept(key_pem: str, chain_pem: str, bundle_pem: str) -> CertificateFacts:
+def accept(key_pem: str, chain_pem: str, bundle_pem: str) -> CertificateSummary:
     """Check an issued chain before its use.
 
     The leaf must be for our key, and the chain must lead to a root of the bundle.
@@ -175,7 +175,7 @@ def accept(key_pem: str, chain_pem: str, bundle_pem: str) -> CertificateFacts:
     if is_ca(leaf):
         raise IdentityError("the certificate belongs to a CA, not to a workload")
     verify_path(chain, load_certificates(bundle_pem))
-    return facts_of(leaf)
+    return summarize(leaf)
 
 
 def verify_path(chain: list[x509.Certificate], roots: list[x509.Certificate]) -> x509.Certificate:
@@ -229,10 +229,10 @@ class LocalKeyMaker:
     async def make(self) -> KeyAndRequest:
         return make_key_and_request()
 
-    async def describe(self, pem: str) -> tuple[CertificateFacts, ...]:
+    async def describe(self, pem: str) -> tuple[CertificateSummary, ...]:
         return describe(pem)
 
-    async def accept(self, key_pem: str, chain_pem: str, bundle_pem: str) -> CertificateFacts:
+    async def accept(self, key_pem: str, chain_pem: str, bundle_pem: str) -> CertificateSummary:
         return accept(key_pem, chain_pem, bundle_pem)
 
 

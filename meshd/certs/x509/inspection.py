@@ -23,7 +23,7 @@ from cryptography.hazmat.primitives.asymmetric import ec, rsa
 from cryptography.hazmat.primitives.serialization import pkcs7
 from cryptography.x509.oid import ExtendedKeyUsageOID
 
-from meshd.certs.x509.crypto import alt_names, extension, facts_of, load_der, spki
+from meshd.certs.x509.crypto import alt_names, extension, load_der, spki, summarize
 from meshd.certs.x509.parser import INTEGER, SEQUENCE, items
 from meshd.durations import truncated_duration
 from meshd.errors import IdentityError
@@ -74,28 +74,28 @@ class Description:
 
 def describe_one(certificate: x509.Certificate) -> Description:
     """Describe a certificate. Unreadable extensions are left out."""
-    facts = facts_of(certificate)
+    summary = summarize(certificate)
     names = alt_names(certificate)
     usage = extension(certificate, x509.KeyUsage)
     purposes = extension(certificate, x509.ExtendedKeyUsage) or ()
     return Description(
         subject=certificate.subject.rfc4514_string(),
         issuer=certificate.issuer.rfc4514_string(),
-        spiffe_id=facts.spiffe_id,
+        spiffe_id=summary.spiffe_id,
         uris=tuple(names.get_values_for_type(x509.UniformResourceIdentifier)),
         dns=tuple(names.get_values_for_type(x509.DNSName)),
         ips=tuple(str(each) for each in names.get_values_for_type(x509.IPAddress)),
-        not_before=facts.not_before,
-        not_after=facts.not_after,
+        not_before=summary.not_before,
+        not_after=summary.not_after,
         key=key_text(certificate),
         signature=_signature(certificate),
         usage=tuple(each.replace("_", " ") for each in _USES if usage is not None and getattr(usage, each)),
         purposes=tuple(PURPOSES.get(each, each.dotted_string) for each in purposes),
-        authority=facts.is_ca,
-        self_signed=facts.self_signed,
-        serial=facts.serial,
+        authority=summary.is_ca,
+        self_signed=summary.self_signed,
+        serial=summary.serial,
         fingerprint=certificate.fingerprint(hashes.SHA256()).hex(),
-        pin=facts.pin,
+        pin=summary.pin,
     )
 
 

@@ -22,7 +22,7 @@ from typing import Any, Protocol
 
 import trio
 
-from meshd.certs.x509.parser import CertificateFacts, KeyAndRequest
+from meshd.certs.x509.parser import CertificateSummary, KeyAndRequest
 from meshd.errors import IdentityError
 
 SECONDS = 1.0
@@ -46,7 +46,7 @@ class Keys(Protocol):
         """
         ...
 
-    async def describe(self, pem: str) -> tuple[CertificateFacts, ...]:
+    async def describe(self, pem: str) -> tuple[CertificateSummary, ...]:
         """Return the facts of every certificate in a PEM text, in the same order.
 
         Raises:
@@ -54,7 +54,7 @@ class Keys(Protocol):
         """
         ...
 
-    async def accept(self, key_pem: str, chain_pem: str, bundle_pem: str) -> CertificateFacts:
+    async def accept(self, key_pem: str, chain_pem: str, bundle_pem: str) -> CertificateSummary:
         """Check that a chain was issued for this key below a root of the bundle. Return the facts of the leaf.
 
         Raises:
@@ -103,15 +103,15 @@ class KeyChild:
             raise IdentityError("the child process for keys returned no key")
         return KeyAndRequest(key, csr)
 
-    async def describe(self, pem: str) -> tuple[CertificateFacts, ...]:
-        return _facts(await self._request({"do": "describe", "pem": pem}))
+    async def describe(self, pem: str) -> tuple[CertificateSummary, ...]:
+        return _summaries(await self._request({"do": "describe", "pem": pem}))
 
-    async def accept(self, key_pem: str, chain_pem: str, bundle_pem: str) -> CertificateFacts:
+    async def accept(self, key_pem: str, chain_pem: str, bundle_pem: str) -> CertificateSummary:
         request = {"do": "accept", "key": key_pem, "chain": chain_pem, "bundle": bundle_pem}
-        facts = _facts(await self._request(request))
-        if len(facts) != 1:
+        summary = _summaries(await self._request(request))
+        if len(summary) != 1:
             raise IdentityError("the child process for keys returned no valid response")
-        return facts[0]
+        return summary[0]
 
     async def aclose(self) -> None:
         """End the child, and kill it if it does not end.
@@ -197,9 +197,9 @@ def _reply(line: bytes) -> dict[str, Any]:
     return reply
 
 
-def _facts(reply: dict[str, Any]) -> tuple[CertificateFacts, ...]:
+def _summaries(reply: dict[str, Any]) -> tuple[CertificateSummary, ...]:
     try:
-        return tuple(CertificateFacts(**fact) for fact in reply["facts"])
+        return tuple(CertificateSummary(**fact) for fact in reply["facts"])
     except (KeyError, TypeError) as error:
         raise IdentityError("the child process for keys returned no valid response") from error
 

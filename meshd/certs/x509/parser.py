@@ -217,7 +217,7 @@ def _out_of_time(fields: CertificateFields, now: float) -> str:
 
 
 @attrs.frozen
-class CertificateFacts:
+class CertificateSummary:
     """One certificate. Times are seconds since the epoch."""
 
     spiffe_id: str

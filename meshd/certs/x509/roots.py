@@ -15,7 +15,7 @@ from collections.abc import Iterable
 
 import attrs
 
-from meshd.certs.x509.parser import CertificateFacts
+from meshd.certs.x509.parser import CertificateSummary
 from meshd.errors import IdentityError
 
 MAX_ROOTS = 32
@@ -118,14 +118,14 @@ def check_pin_format(pin: str) -> str:
     return lower
 
 
-def pinned_roots(bundle: TrustBundle, facts: Iterable[CertificateFacts], pin: str) -> TrustBundle:
+def pinned_roots(bundle: TrustBundle, summaries: Iterable[CertificateSummary], pin: str) -> TrustBundle:
     """Return only the root that matches a pin, from a response of an unverified server.
 
     Other roots in the same response are ignored. They arrive again in the first response over a verified connection.
 
     Args:
         bundle: The roots in the response.
-        facts: The facts of each root, in the same order.
+        summaries: The facts of each root, in the same order.
         pin: ``sha256:…``, as the operator configured it.
 
     Raises:
@@ -134,8 +134,8 @@ def pinned_roots(bundle: TrustBundle, facts: Iterable[CertificateFacts], pin: st
     wanted = check_pin_format(pin)
     kept = [
         root
-        for root, fact in zip(bundle.roots, facts, strict=True)
-        if fact.is_ca and hmac.compare_digest(fact.pin, wanted)
+        for root, summary in zip(bundle.roots, summaries, strict=True)
+        if summary.is_ca and hmac.compare_digest(summary.pin, wanted)
     ]
     if not kept:
         raise IdentityError(

@@ -16,7 +16,7 @@ from meshd.certs.spiffe.id import SCHEME
 from meshd.certs.spiffe.svid import Identity
 from meshd.certs.storage import IDENTITY, saved_identity
 from meshd.certs.tls.diagnosis import KnownAuthority
-from meshd.certs.x509.crypto import facts_of, load_certificates
+from meshd.certs.x509.crypto import load_certificates, summarize
 from meshd.certs.x509.inspection import MOST, CertificateFileContents, read_certificate_file
 from meshd.certs.x509.roots import check_pin_format
 from meshd.control import discovery
@@ -111,7 +111,7 @@ def _pinned(found: Trusted, ca_hash: str, shown: tuple[x509.Certificate, ...]) -
         pin = check_pin_format(ca_hash)
     except IdentityError as error:
         raise StartError(f"--ca-hash: {error}", exit_code=USAGE) from error
-    named = tuple(each for each in (*found.roots, *shown) if facts_of(each).pin == pin)
+    named = tuple(each for each in (*found.roots, *shown) if summarize(each).pin == pin)
     if not named:
         raise StartError(
             "no certificate here has the hash of --ca-hash: give the root certificate itself with --trust-bundle FILE",

@@ -218,7 +218,7 @@ class Authority:
 
     def _issue(self, csr_pem: str, subject: Subject, ttl: float) -> Issued:
         issued = self._ca.issue(csr_pem, subject, ttl)
-        self._roots.note(self.root, issued.facts.not_after)
+        self._roots.note(self.root, issued.summary.not_after)
         return attrs.evolve(issued, chain_pem=issued.chain_pem + self._cross_signed) if self._cross_signed else issued
 
     def make_identity(self, subject: Subject, ttl: float = 0.0) -> Identity:
@@ -230,9 +230,9 @@ class Authority:
             chain_pem=issued.chain_pem,
             key_pem=made.key_pem,
             bundle_pem=self.bundle.pem,
-            not_before=issued.facts.not_before,
-            not_after=issued.facts.not_after,
-            serial=issued.facts.serial,
+            not_before=issued.summary.not_before,
+            not_after=issued.summary.not_after,
+            serial=issued.summary.serial,
             crl_pem=self.bundle.revocations,
         )
 
@@ -467,6 +467,6 @@ def _check_handshake(ca: CertificateAuthority, wall_clock: Callable[[], float]) 
     made = make_key_and_request()
     spiffe_id = f"spiffe://{ca.bundle.trust_domain}{CONTROL_PATH}"
     issued = ca.issue(made.csr_pem, Subject(spiffe_id))
-    facts = issued.facts
+    facts = issued.summary
     times = (facts.not_before, facts.not_after, facts.serial)
     verify_mtls_handshake(Identity(spiffe_id, issued.chain_pem, made.key_pem, ca.bundle.pem, *times), wall_clock)

@@ -108,9 +108,9 @@ class Issuer:
             self._audit.write(
                 "certificate_issued",
                 identity=str(spiffe),
-                serial=issued.facts.serial,
-                not_after=issued.facts.not_after,
-                key=issued.facts.pin,
+                serial=issued.summary.serial,
+                not_after=issued.summary.not_after,
+                key=issued.summary.pin,
                 by=by,
                 node=node,
                 peer=str(caller.peer),

@@ -19,7 +19,7 @@ from meshd.certs.renewal import Freshness
 from meshd.certs.spiffe.id import SpiffeId
 from meshd.certs.spiffe.svid import Identity, utc_text
 from meshd.certs.x509.keygen import Keys
-from meshd.certs.x509.parser import CertificateFacts, KeyAndRequest
+from meshd.certs.x509.parser import CertificateSummary, KeyAndRequest
 from meshd.certs.x509.roots import TrustBundle, check_pin_format, pinned_roots, split_pem
 from meshd.errors import ConfigError, IdentityError, StartError
 from meshd.net.address import Address
@@ -294,7 +294,7 @@ class Enrolment:
             banned=bundle.banned,
         )
 
-    def _check_certificate(self, certificate: CertificateFacts, trust_domain: str) -> None:
+    def _check_certificate(self, certificate: CertificateSummary, trust_domain: str) -> None:
         config = self._config
         spiffe = SpiffeId.parse(certificate.spiffe_id)
         if spiffe.trust_domain != trust_domain:

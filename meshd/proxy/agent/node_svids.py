@@ -25,7 +25,7 @@ from meshd.certs.spiffe.id import SpiffeId
 from meshd.certs.spiffe.svid import Identity, utc_text
 from meshd.certs.workload_api.identities import JwtIdentity, KeyringSnapshot, TokenUnavailable
 from meshd.certs.x509.keygen import Keys
-from meshd.certs.x509.parser import CertificateFacts, KeyAndRequest
+from meshd.certs.x509.parser import CertificateSummary, KeyAndRequest
 from meshd.certs.x509.roots import TrustBundle, split_pem
 from meshd.errors import ConfigError, IdentityError
 from meshd.net.backoff import Buckets, Rate
@@ -316,7 +316,7 @@ def _certificate_fields(entry: Entry) -> tuple[str, str, tuple[str, ...]]:
     return entry.name, entry.spiffe_id, entry.dns_names
 
 
-def _identity(key: KeyAndRequest, answer: WorkloadCertificate, certificate: CertificateFacts) -> Identity:
+def _identity(key: KeyAndRequest, answer: WorkloadCertificate, certificate: CertificateSummary) -> Identity:
     return Identity(
         spiffe_id=certificate.spiffe_id,
         chain_pem=answer.chain,

@@ -60,8 +60,8 @@ spec:
 
 def chain(snapshot: Snapshot, name: str, alpn: str = "h2") -> str:
     (listener,) = (each for each in snapshot.listeners if each.port == 443)
-    facts = ConnectionProperties(443, name, "tls", (alpn,))
-    found = select_chain(listener, facts)
+    summary = ConnectionProperties(443, name, "tls", (alpn,))
+    found = select_chain(listener, summary)
     return found.tls.certificate if found is not None and found.tls is not None else ""
 
 

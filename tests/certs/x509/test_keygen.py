@@ -25,8 +25,8 @@ async def test_one_child_makes_describes_and_accepts() -> None:
         assert "BEGIN PRIVATE KEY" in made.key_pem
         assert "BEGIN CERTIFICATE REQUEST" in made.csr_pem
         assert await keys.describe(ca.pem) == crypto.describe(ca.pem)
-        facts = await keys.accept(theirs.key_pem, theirs.chain_pem, ca.pem)
-        assert facts.spiffe_id == REVIEWS
+        summary = await keys.accept(theirs.key_pem, theirs.chain_pem, ca.pem)
+        assert summary.spiffe_id == REVIEWS
         with pytest.raises(IdentityError, match="another CA"):
             await keys.accept(theirs.key_pem, theirs.chain_pem, make_ca(name="other").pem)
         with pytest.raises(IdentityError, match="no certificate found"):

@@ -64,18 +64,18 @@ def test_der_is_what_pem_holds() -> None:
 
 def test_only_the_pinned_root_is_kept() -> None:
     bundle = TrustBundle.of("d", ONE.pem, TWO.pem)
-    facts = describe(bundle.pem)
-    assert pinned_roots(bundle, facts, facts[1].pin.upper().replace("SHA", "sha")).roots == bundle.roots[1:]
+    summary = describe(bundle.pem)
+    assert pinned_roots(bundle, summary, summary[1].pin.upper().replace("SHA", "sha")).roots == bundle.roots[1:]
     with pytest.raises(IdentityError, match="does not match the CA hash sha256:ffffffffffff"):
-        pinned_roots(bundle, facts, "sha256:" + "f" * 64)
+        pinned_roots(bundle, summary, "sha256:" + "f" * 64)
 
 
 def test_a_pinned_leaf_is_no_root() -> None:
     leaf = ONE.issue("spiffe://d/ns/a/sa/b").chain_pem
     bundle = TrustBundle.of("d", leaf)
-    facts = describe(bundle.pem)
+    summary = describe(bundle.pem)
     with pytest.raises(IdentityError, match="does not match the CA hash"):
-        pinned_roots(bundle, facts, facts[0].pin)
+        pinned_roots(bundle, summary, summary[0].pin)
 
 
 @pytest.mark.parametrize("pin", ["", "sha256:", "sha256:xyz", "sha1:" + "0" * 40, "0" * 64, "sha256:" + "0" * 63])

@@ -136,8 +136,8 @@ class Health:
     def _check_ca(self) -> Iterator[Line]:
         authority = self.context.authority
         signer, root = authority.signer, describe(authority.bundle.roots[0])[0]
-        times = (signer.facts.not_before, signer.facts.not_after, signer.not_after, root.not_after)
-        chain = SigningChain(authority.source.kind, *times, is_root=signer.facts.self_signed)
+        times = (signer.summary.not_before, signer.summary.not_after, signer.not_after, root.not_after)
+        chain = SigningChain(authority.source.kind, *times, is_root=signer.summary.self_signed)
         yield from check_chain(chain, self.context.wall_clock())
         text = "the files of the CA cannot be used; the previous CA signs until the control plane stops"
         hint = "correct or restore the files before the next start of the control plane"

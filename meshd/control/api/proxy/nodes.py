@@ -300,9 +300,9 @@ class NodeAgentApi:
             self._audit.write(
                 "certificate_issued",
                 identity=entry.spiffe_id,
-                serial=issued.facts.serial,
-                not_after=issued.facts.not_after,
-                key=issued.facts.pin,
+                serial=issued.summary.serial,
+                not_after=issued.summary.not_after,
+                key=issued.summary.pin,
                 by=by,
                 node=node,
                 peer=peer,

@@ -477,7 +477,7 @@ class RootRotation:
 
     def _rotate(self, successor: Successor | None) -> None:
         """Take the next step from our own root to another."""
-        steps, facts = self._steps, self._authority.signer.facts
+        steps, facts = self._steps, self._authority.signer.summary
         proxies = steps.lacking(successor.name) if successor else ProxiesWithoutRoot()
         situation = Situation(
             now=steps.own.wall_clock(),
