@@ -305,7 +305,7 @@ class Replica:
                     async with self._lock:
                         await self._read_all()
                     behind = False
-                batch = await client.wait_news(prefix, self._revision)
+                batch = await client.wait_events(prefix, self._revision)
                 async with self._lock:
                     behind = not await self._take(batch)
             except (MeshdError, OSError) as error:

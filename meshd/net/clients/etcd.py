@@ -225,11 +225,11 @@ class EtcdClient:
 
         Also return after a long time, or if etcd no longer has the changes.
 
-        Raises, Cancellation: as ``wait_news``.
+        Raises, Cancellation: as ``wait_events``.
         """
         await self._watch({"key": _encoded(key)}, revision)
 
-    async def wait_news(self, prefix: str, revision: int) -> WatchBatch:
+    async def wait_events(self, prefix: str, revision: int) -> WatchBatch:
         """Wait until a key with this prefix changes after a revision of the store. Also return after a long time.
 
         Raises:

@@ -135,7 +135,7 @@ class FakeClient:
         self.etcd.tell()
         return self.etcd.revision
 
-    async def wait_news(self, prefix: str, revision: int) -> WatchBatch:
+    async def wait_events(self, prefix: str, revision: int) -> WatchBatch:
         while True:
             await self._ask()
             found = tuple(each for each in self.etcd.events if each.revision > revision and each.key.startswith(prefix))

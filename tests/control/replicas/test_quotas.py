@@ -31,7 +31,7 @@ class Counter:
                 nursery.start_soon(self.quota_sync.run)
                 revision = self.client.etcd.revision
                 while True:
-                    news = await self.client.wait_news("state/", revision)
+                    news = await self.client.wait_events("state/", revision)
                     self.quota_sync.receive(news.events or ())
                     revision = news.revision
 

@@ -58,17 +58,17 @@ async def test_keys_leases_and_watches(tmp_path: Path) -> None:
             assert await client.change([Compare("a", value=b"1")], {"x/a": b""}, ["b"]) == first + 1
             found, revision = await client.get_some(["a", "b", "x/a"])
             assert ({key: item.value for key, item in found.items()}, revision) == ({"a": b"1", "x/a": b""}, first + 1)
-            news = await client.wait_news("x/", first)
+            news = await client.wait_events("x/", first)
             assert [(each.key, each.value) for each in news.events or ()] == [("x/a", b"")]
-            news = await client.wait_news("c", first)
+            news = await client.wait_events("c", first)
             assert [(each.key, each.value) for each in news.events or ()] == [("c", None)], "its lease has ended"
             assert not await client.keep_alive(lease)
             assert set(await client.get_all("x/", first)) == {"a"}
             await client.remove("x/", "x0")
-            news = await client.wait_news("x/", first + 1)
+            news = await client.wait_events("x/", first + 1)
             assert [(each.key, each.value) for each in news.events or ()] == [("x/a", None)]
             server.ask("kv/compaction", {"revision": str(news.revision)})
-            assert (await client.wait_news("x/", first)).events is None, "it cannot be told any more"
+            assert (await client.wait_events("x/", first)).events is None, "it cannot be told any more"
             client.close()
 
 
@@ -170,7 +170,7 @@ async def test_tokens_become_old_when_users_change(tmp_path: Path) -> None:
             server.ask("auth/user/add", {"name": "other", "password": "pass"}, token)
             assert await client.change((), {"a": b"2"}) == 3
             server.ask("auth/user/delete", {"name": "other"}, client._token)
-            assert (await client.wait_news("a", 2)).revision == 3
+            assert (await client.wait_events("a", 2)).revision == 3
             client.close()
 
 
@@ -181,7 +181,7 @@ async def test_a_watch_ends_without_a_leader(tmp_path: Path) -> None:
 
             async def watch() -> None:
                 with pytest.raises(ServiceError, match="no leader"):
-                    await client.wait_news("a", 1)
+                    await client.wait_events("a", 1)
 
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(watch)

@@ -98,7 +98,7 @@ async def test_a_token_that_is_not_valid_any_more_is_renewed(
     # A watch reports the same in its first message.
     gateway.token = "t2"
     with trio.move_on_after(1):
-        await client.wait_news("a", 7)
+        await client.wait_events("a", 7)
     assert gateway.logins == 3
 
 
@@ -160,7 +160,7 @@ async def test_a_watch_leaves_a_server_that_has_lost_its_cluster(
     found: list[WatchBatch] = []
 
     async def watch() -> None:
-        found.append(await client.wait_news("a", 7))
+        found.append(await client.wait_events("a", 7))
 
     async with trio.open_nursery() as nursery:
         nursery.start_soon(watch)
