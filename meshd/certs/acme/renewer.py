@@ -60,7 +60,7 @@ PARALLEL: Final = 4
 
 
 @attrs.frozen
-class Customer:
+class AccountSettings:
     """The operator, as the authority knows it."""
 
     contact: str
@@ -99,7 +99,7 @@ class AutomaticCertificates:
     Args:
         authority: Sends the requests.
         files: The state directory.
-        customer: The operator.
+        account_settings: The operator.
         context: The clock and the random numbers.
         make_metrics: Creates the metrics when they are first needed.
     """
@@ -108,13 +108,13 @@ class AutomaticCertificates:
         self,
         authority: Authority,
         files: StateFiles,
-        customer: Customer,
+        account_settings: AccountSettings,
         context: ClientContext,
         make_metrics: Callable[[], CertificateMetrics],
     ) -> None:
         self._authority = authority
         self._files = files
-        self._customer = customer
+        self._account_settings = account_settings
         self._context = context
         self._make_metrics = make_metrics
         self.kinds: tuple[str, ...] = (TLS_ALPN, HTTP)
@@ -382,16 +382,16 @@ class AutomaticCertificates:
                     logger.warning("the stored account is not used: %s", error)
             old = account
             if account is not None and self._needs_check(account, record):
-                account = await checked_account(self._authority, account, self._customer.external)
+                account = await checked_account(self._authority, account, self._account_settings.external)
                 if account is None:
                     logger.warning("the authority no longer accepts the account, so a new one is created")
             account = account or await self._register(old, record)
             if old is None or account.url != old.url or account.key is not old.key:
                 self._files.write_account(account)
                 logger.info("created an account", extra={"authority": self._authority.url, "account": account.url})
-            if account.contact != self._customer.contact:
+            if account.contact != self._account_settings.contact:
                 try:
-                    account = await change_contact(self._authority, account, self._customer.contact)
+                    account = await change_contact(self._authority, account, self._account_settings.contact)
                     self._files.write_account(account)
                 except AcmeError as error:
                     # Certificates are more important than the address. The next order tries it again.
@@ -408,7 +408,7 @@ class AutomaticCertificates:
 
     async def _register(self, old: Account | None, record: CertificateRecord) -> Account:
         """Create an account. After a failure, the orders of all hosts get the same error until the next attempt."""
-        now, customer = trio.current_time(), self._customer
+        now, account_settings = trio.current_time(), self._account_settings
         if self._refusal is not None:
             pause = pause_after(self._refusal, self._refusals, 0.0, record.remaining(self._context.wall_clock()))
             # A bit less than the shortest pause of an order, so that the order of a single host is not delayed.
@@ -421,7 +421,7 @@ class AutomaticCertificates:
             key = AccountKey.create()
             self._files.write_key(key)
         try:
-            account = await register(self._authority, key, customer.contact, customer.external)
+            account = await register(self._authority, key, account_settings.contact, account_settings.external)
         except AcmeError as error:
             same_kind = self._refusal is not None and self._refusal.outage == error.outage
             self._refusal, self._refused_at, self._refusals = error, now, self._refusals + 1 if same_kind else 1

@@ -17,7 +17,7 @@ from trio.testing import MockClock
 from meshd.app.proxy.certs.acme import AcmeMetrics
 from meshd.certs.acme.jws import ExternalAccount
 from meshd.certs.acme.orders import Authority
-from meshd.certs.acme.renewer import AutomaticCertificates, Customer
+from meshd.certs.acme.renewer import AccountSettings, AutomaticCertificates
 from meshd.certs.acme.storage import StateFiles
 from meshd.certs.tls.clients import client_tls
 from meshd.net.address import Address
@@ -57,7 +57,7 @@ class Setup:
         client = Authority(f"{URL}/directory", self.context, Trust(), "meshd/test")
         files = StateFiles(self.state, client.url)
         made = AutomaticCertificates(
-            client, files, Customer(email, external), self.context, lambda: AcmeMetrics(Registry())
+            client, files, AccountSettings(email, external), self.context, lambda: AcmeMetrics(Registry())
         )
 
         async def publish() -> None:

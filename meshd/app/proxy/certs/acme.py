@@ -18,7 +18,7 @@ from meshd.app.settings import AcmeSettings, GatewaySettings
 from meshd.certs.acme.jws import ExternalAccount
 from meshd.certs.acme.messages import HTTP, TLS_ALPN
 from meshd.certs.acme.orders import Authority
-from meshd.certs.acme.renewer import AutomaticCertificates, Customer
+from meshd.certs.acme.renewer import AccountSettings, AutomaticCertificates
 from meshd.certs.acme.snapshot import hosts_without_certificate, serves_plain_http, with_additions
 from meshd.certs.acme.storage import StateFiles
 from meshd.certs.spiffe.svid import IdentitySource, Secret
@@ -78,8 +78,8 @@ def create_certificates(
     authority = Authority(settings.directory, context, Trust(roots=settings.roots), f"meshd/{__version__}")
     external = ExternalAccount(settings.external_id, settings.external_key) if settings.external_id else None
     files = StateFiles(state, settings.directory)
-    customer = Customer(settings.email, external)
-    return AutomaticCertificates(authority, files, customer, context, lambda: AcmeMetrics(registry()))
+    account_settings = AccountSettings(settings.email, external)
+    return AutomaticCertificates(authority, files, account_settings, context, lambda: AcmeMetrics(registry()))
 
 
 @attrs.frozen(eq=False)
