@@ -19,7 +19,7 @@ _SUBJECT_ALT_NAME = bytes([0x55, 0x1D, 0x11])  # 2.5.29.17
 
 @attrs.frozen
 class Leaf:
-    """The facts of one certificate."""
+    """The names and the key of one certificate."""
 
     hosts: tuple[str, ...]
     """Its DNS names, including wildcards such as ``*.example.com``."""

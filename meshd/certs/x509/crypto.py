@@ -114,7 +114,7 @@ def alt_names(certificate: x509.Certificate) -> x509.SubjectAlternativeName:
 
 
 def summarize(certificate: x509.Certificate) -> CertificateSummary:
-    """Return the facts about a certificate."""
+    """Return the summary of a certificate."""
     return CertificateSummary(
         spiffe_id=_only_uri(certificate),
         not_before=certificate.not_valid_before_utc.timestamp(),
@@ -144,7 +144,7 @@ def is_ca(certificate: x509.Certificate) -> bool:
 
 
 def describe(pem: str) -> tuple[CertificateSummary, ...]:
-    """Return the facts about every certificate in a PEM text."""
+    """Return a summary of every certificate in a PEM text."""
     try:
         return tuple(summarize(certificate) for certificate in load_certificates(pem))
     except (ValueError, UnsupportedAlgorithm) as error:
@@ -157,7 +157,7 @@ def accept(key_pem: str, chain_pem: str, bundle_pem: str) -> CertificateSummary:
     The leaf must be for our key, and the chain must lead to a root of the bundle.
 
     Returns:
-        The leaf's facts. The caller must check its times and identity.
+        The summary of the leaf. The caller must check its times and identity.
 
     Raises:
         IdentityError: the key is different, or no trusted root has signed the chain.

@@ -47,7 +47,7 @@ class Keys(Protocol):
         ...
 
     async def describe(self, pem: str) -> tuple[CertificateSummary, ...]:
-        """Return the facts of every certificate in a PEM text, in the same order.
+        """Return a summary of every certificate in a PEM text, in the same order.
 
         Raises:
             IdentityError: the text contains no valid certificate.
@@ -55,7 +55,7 @@ class Keys(Protocol):
         ...
 
     async def accept(self, key_pem: str, chain_pem: str, bundle_pem: str) -> CertificateSummary:
-        """Check that a chain was issued for this key below a root of the bundle. Return the facts of the leaf.
+        """Check that a chain was issued for this key below a root of the bundle. Return the summary of the leaf.
 
         Raises:
             IdentityError: it was not.

@@ -125,7 +125,7 @@ def pinned_roots(bundle: TrustBundle, summaries: Iterable[CertificateSummary], p
 
     Args:
         bundle: The roots in the response.
-        summaries: The facts of each root, in the same order.
+        summaries: The summary of each root, in the same order.
         pin: ``sha256:…``, as the operator configured it.
 
     Raises:
