@@ -5,7 +5,7 @@ from __future__ import annotations
 from hypothesis import given
 from hypothesis import strategies as st
 
-from meshd.net.backoff import Buckets, Rate
+from meshd.net.token_bucket import Buckets, Rate
 
 
 def test_a_burst_then_the_rate() -> None:

@@ -22,7 +22,7 @@ from meshd.control.registry.proxies import Nodes
 from meshd.control.registry.status import BANNED, OTHER_DOMAINS, REVOCATION, Deviation, Node
 from meshd.control.sources.sidecars.workloads import Workload
 from meshd.control.store.apply import ConfigurationChanger
-from meshd.net.backoff import Rate
+from meshd.net.token_bucket import Rate
 from meshd.protocol.messages.health import HealthResponse
 from meshd.protocol.messages.proxy import MAX_MESSAGE, NodeStatus, SecretResponse
 from meshd.protocol.snapshot.encoder import Half

@@ -30,9 +30,9 @@ from meshd.control.quotas.api import QuotaLeaseApi
 from meshd.control.registry.status import NodeKey
 from meshd.control.replicas.agreement import SharedStateUnavailable
 from meshd.errors import ConfigError, ConnectionLost, DeadlineExceeded, IdentityError, ProtocolError
-from meshd.net.backoff import Buckets
 from meshd.net.http.abc import ServerStream
 from meshd.net.http.headers import Headers, ResponseHead
+from meshd.net.token_bucket import Buckets
 from meshd.protocol.messages.operator import MOST_SENT, SEND_TIMEOUT
 from meshd.protocol.messages.proxy import NODE_HEADER, BundleResponse, CertificateRequest, ErrorBody, read, write
 

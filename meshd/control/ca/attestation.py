@@ -28,7 +28,7 @@ from meshd.control.ca.issuer import Issuer
 from meshd.control.ca.tokens import TokenStore
 from meshd.control.replicas.agreement import Agreement, SingleControlPlane
 from meshd.errors import IdentityError
-from meshd.net.backoff import Buckets, Rate
+from meshd.net.token_bucket import Buckets, Rate
 from meshd.protocol.messages.node import Challenge, JoinRequest, JoinToken
 from meshd.protocol.messages.proxy import is_name, read, write
 

@@ -26,7 +26,7 @@ from meshd.control.audit import AuditLog
 from meshd.control.ca.authority import Authority
 from meshd.control.ca.tokens import TokenStore
 from meshd.errors import IdentityError
-from meshd.net.backoff import Buckets, Rate
+from meshd.net.token_bucket import Buckets, Rate
 from meshd.protocol.messages.proxy import CONTROL_PATH, CertificateRequest, CertificateResponse
 
 log = logging.getLogger(__name__)

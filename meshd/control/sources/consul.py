@@ -40,10 +40,11 @@ from meshd.control.sources.consul_catalog import (
 )
 from meshd.control.sources.instances import Instance
 from meshd.errors import ConfigError
-from meshd.net.backoff import Backoff, Buckets, Rate
+from meshd.net.backoff import Backoff
 from meshd.net.clients.http import ClientContext, ServiceClient
 from meshd.net.clients.service import Service, ServiceError
 from meshd.net.http.client import ClientResponse
+from meshd.net.token_bucket import Buckets, Rate
 
 T = TypeVar("T")
 SECONDS: Final = 1.0

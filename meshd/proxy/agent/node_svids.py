@@ -28,7 +28,7 @@ from meshd.certs.x509.keygen import Keys
 from meshd.certs.x509.parser import CertificateSummary, KeyAndRequest
 from meshd.certs.x509.roots import TrustBundle, split_pem
 from meshd.errors import ConfigError, IdentityError
-from meshd.net.backoff import Buckets, Rate
+from meshd.net.token_bucket import Buckets, Rate
 from meshd.protocol.messages.node import (
     MOST_AT_ONCE,
     Entry,

@@ -26,10 +26,11 @@ from meshd.control.graph.calls import RecordedCallsApi
 from meshd.control.registry.proxies import NodeLimits
 from meshd.errors import ConfigError, IdentityError
 from meshd.net.address import Address
-from meshd.net.backoff import Backoff, Rate
+from meshd.net.backoff import Backoff
 from meshd.net.http.h1.client import H1ClientConnection
 from meshd.net.http.headers import Headers, RequestHead
 from meshd.net.memory import MemoryNetwork
+from meshd.net.token_bucket import Rate
 from meshd.protocol.messages.evaluation import TrafficRequest
 from meshd.protocol.messages.operator import MOST_SENT, SentText
 from meshd.protocol.messages.proxy import MAX_BATCH, CertificateRequest, SecretResponse, write

@@ -25,8 +25,8 @@ from meshd.control.audit import live
 from meshd.control.ca.bans import IDENTITY, NODE, Ban
 from meshd.errors import IdentityError, StartError
 from meshd.net.address import Address
-from meshd.net.backoff import Rate
 from meshd.net.memory import MemoryNetwork, StaticResolver
+from meshd.net.token_bucket import Rate
 from meshd.protocol.messages.node import Entry, Selectors
 from meshd.proxy.agent import node_svids
 from meshd.proxy.agent.client import ControlPlaneConnectionStatus

@@ -23,7 +23,7 @@ from meshd.control.audit import AuditLog
 from meshd.control.ca.authority import Authority
 from meshd.control.ca.jwt import JwtAuthority
 from meshd.errors import IdentityError
-from meshd.net.backoff import Buckets, Rate
+from meshd.net.token_bucket import Buckets, Rate
 from meshd.protocol.messages.node import (
     EntriesResponse,
     Entry,
