@@ -91,7 +91,7 @@ async def test_a_sidecar_has_its_identity_from_the_agent(machine: Machine, tmp_p
 
 async def test_without_a_control_plane_it_speaks_mutual_tls(machine: Machine, tmp_path: Path, app: int) -> None:
     config, pair = tmp_path / "mesh.yaml", tmp_path / "ratings.pem"
-    ratings = machine.ring.held.identities[RATINGS]
+    ratings = machine.ring.snapshot.identities[RATINGS]
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.check_hostname = False
     context.load_verify_locations(cadata=ratings.bundle_pem)

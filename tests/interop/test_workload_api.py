@@ -59,7 +59,7 @@ async def agent(street: Street, tmp_path: Path) -> Agent:
     ring, path, timers = Ring(time.time()), tmp_path / "run" / "agent.sock", Timers()
     await trio.Path(path.parent).mkdir(mode=0o700)
     for_us = Selectors(uids=(os.geteuid(),))
-    ring.change(entries=tuple(attrs.evolve(each, selectors=for_us) for each in ring.held.entries))
+    ring.change(entries=tuple(attrs.evolve(each, selectors=for_us) for each in ring.snapshot.entries))
     street.nursery.start_soon(timers.run)
     street.nursery.start_soon(WorkloadApiServer(ring, timers, time.time).serve, open_socket(street.network, path))
     return Agent(path, ring)
@@ -150,7 +150,9 @@ async def test_an_envoy_serves_with_its_certificate_and_each_renewal(agent: Agen
     binary = Path(pytest.importorskip("envoy").__file__).parent / "_bin" / "envoy"
     # It is known by what it is.
     digest = hashlib.sha256(await away(binary.read_bytes)).hexdigest()
-    ring.change(entries=tuple(attrs.evolve(each, selectors=Selectors(sha256=(digest,))) for each in ring.held.entries))
+    ring.change(
+        entries=tuple(attrs.evolve(each, selectors=Selectors(sha256=(digest,))) for each in ring.snapshot.entries)
+    )
     envoy = running(tmp_path, resources(agent.path), "--service-node", "web", "--service-cluster", "web")
     ports = await away(envoy.__enter__)
     try:
@@ -159,7 +161,7 @@ async def test_an_envoy_serves_with_its_certificate_and_each_renewal(agent: Agen
             # It listens once it has its secrets.
             while (first := await shown(ports["web"], ring, friend, tmp_path)) is None:  # noqa: ASYNC110
                 await trio.sleep(0.05)
-            assert first == der(ring.held.identities["default/web"].chain_pem)
+            assert first == der(ring.snapshot.identities["default/web"].chain_pem)
             ring.renew("default/web")
             while await shown(ports["web"], ring, friend, tmp_path) == first:  # noqa: ASYNC110
                 await trio.sleep(0.05)

@@ -30,7 +30,7 @@ def admin_server(agent: NodeAgent, server: WorkloadApiServer, timers: Timers) ->
 
 
 def _entries(agent: NodeAgent) -> Page:
-    held = agent.held
+    held = agent.snapshot
     rows: list[dict[str, Any]] = []
     for entry in held.entries:
         identity = held.identities.get(entry.name)
@@ -52,8 +52,8 @@ def _registry(agent: NodeAgent, server: WorkloadApiServer) -> Registry:
     registry = Registry()
     for name, text, source in (
         ("ready", "1 when programs can get their identities, else 0.", lambda: not agent.waiting_for()),
-        ("entries", "Number of identities that programs of this machine can get.", lambda: len(agent.held.entries)),
-        ("certificates", "Number of certificates that the agent has for them.", lambda: len(agent.held.identities)),
+        ("entries", "Number of identities that programs of this machine can get.", lambda: len(agent.snapshot.entries)),
+        ("certificates", "Number of certificates that the agent has for them.", lambda: len(agent.snapshot.identities)),
         (
             "first_expiry_seconds",
             "Time when the first of these certificates expires, in seconds since 1970; 0 without certificates.",

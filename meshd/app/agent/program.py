@@ -152,7 +152,7 @@ class AgentProgram:
 
 
 async def _report_ready(agent: NodeAgent, path: Path, deps: ProcessDependencies) -> None:
-    held = agent.held
+    held = agent.snapshot
     while agent.waiting_for():
         held = await agent.wait_change(held)
     logger.info("programs get their identities at SPIFFE_ENDPOINT_SOCKET=unix://%s", path)

@@ -57,7 +57,7 @@ class Keyring(Protocol):
     """Created and filled by the node agent."""
 
     @property
-    def held(self) -> KeyringSnapshot:
+    def snapshot(self) -> KeyringSnapshot:
         """The present data. Never waits."""
         ...
 

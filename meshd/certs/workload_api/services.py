@@ -77,7 +77,7 @@ class WorkloadApi:
 
     async def _stream(self, caller: AttestedCaller, make: Make, call: ServerCall) -> None:
         """Send the present data, and send it again after every change, until cancelled."""
-        snapshot, last = self.keyring.held, b""
+        snapshot, last = self.keyring.snapshot, b""
         attestation = await caller.attest(snapshot)
         while True:
             found = issued(snapshot, attestation.entries)
@@ -110,7 +110,7 @@ class WorkloadApi:
                 SpiffeId.parse(request.spiffe_id)
             except IdentityError as error:
                 raise CallFailed(Code.INVALID_ARGUMENT, f"invalid requested SPIFFE ID: {error}") from error
-        entries = with_own_hints((await caller.attest(self.keyring.held)).entries)
+        entries = with_own_hints((await caller.attest(self.keyring.snapshot)).entries)
         wanted = [each for each in entries if request.spiffe_id in ("", each.spiffe_id)]
         if not wanted:
             raise CallFailed(Code.PERMISSION_DENIED, NO_IDENTITY)
@@ -130,7 +130,7 @@ class WorkloadApi:
         for name in ("audience", "svid"):
             if not getattr(request, name):
                 raise CallFailed(Code.INVALID_ARGUMENT, f"{name} must be specified")
-        snapshot = self.keyring.held
+        snapshot = self.keyring.snapshot
         check_ready(snapshot)
         # Only few callers use it, and it loads the cryptographic functions.
         from meshd.certs.workload_api.validation import check_svid
@@ -175,7 +175,7 @@ SERVICE = "/envoy.service.secret.v3.SecretDiscoveryService"
 class SdsStream:
     """The mutable state of a stream."""
 
-    held: KeyringSnapshot
+    snapshot: KeyringSnapshot
     requested: SecretRequest | None = None
     """The secrets that Envoy requests; None: no request yet."""
     sent: int = 0
@@ -220,7 +220,7 @@ class SecretDiscovery:
         requested = parse_discovery_request(
             await read_message(call, SECRETS.DiscoveryRequest) or SECRETS.DiscoveryRequest()
         )
-        snapshot = self.keyring.held
+        snapshot = self.keyring.snapshot
         found = _find(requested, snapshot, (await caller.attest(snapshot)).entries)
         if not found:
             # Envoy rejects a response without the secret.
@@ -228,7 +228,7 @@ class SecretDiscovery:
         await call.send(answer(found))
 
     async def _stream(self, caller: AttestedCaller, call: ServerCall) -> None:
-        stream = SdsStream(self.keyring.held)
+        stream = SdsStream(self.keyring.snapshot)
         # Tasks that receive events for this one, and end with it.
         async with trio.open_nursery() as listeners:
             listeners.start_soon(self._watch, stream)
@@ -243,11 +243,11 @@ class SecretDiscovery:
             raise stream.failure
 
     async def _answer(self, caller: AttestedCaller, call: ServerCall, stream: SdsStream) -> None:
-        before = stream.held
+        before = stream.snapshot
         attestation = await caller.attest(before)
         while not stream.ended:
             stream.changed = trio.Event()
-            snapshot = stream.held
+            snapshot = stream.snapshot
             if snapshot.entries is not before.entries:
                 attestation = await caller.attest(snapshot, attestation)
             before = snapshot
@@ -262,7 +262,7 @@ class SecretDiscovery:
 
     async def _watch(self, stream: SdsStream) -> None:
         while True:
-            stream.held = await self.keyring.wait_change(stream.held)
+            stream.snapshot = await self.keyring.wait_change(stream.snapshot)
             stream.changed.set()
 
     async def _listen(self, call: ServerCall, stream: SdsStream) -> None:

@@ -112,14 +112,14 @@ class NodeAgent:
         return SpiffeId.parse(identity.spiffe_id).node if identity is not None else ""
 
     @property
-    def held(self) -> KeyringSnapshot:
-        return self._keys.held
+    def snapshot(self) -> KeyringSnapshot:
+        return self._keys.snapshot
 
     async def wait_change(self, seen: KeyringSnapshot) -> KeyringSnapshot:
         return await self._keys.wait_change(seen)
 
     async def token(self, entry: Entry, audiences: tuple[str, ...]) -> JwtIdentity:
-        if entry not in self.held.entries:
+        if entry not in self.snapshot.entries:
             raise IdentityError(f"the WorkloadIdentity {entry.name} does not exist any more")
         if not self.node:
             raise TokenUnavailable(self.waiting_for())
@@ -136,7 +136,7 @@ class NodeAgent:
 
     def first_expiry(self) -> float:
         """When the first certificate of a program expires, in seconds since the epoch; 0 if there is none."""
-        return min((each.not_after for each in self.held.identities.values()), default=0.0)
+        return min((each.not_after for each in self.snapshot.identities.values()), default=0.0)
 
     def load(self) -> bool:
         """Load this machine's certificate from the disk. Return whether there is a valid one."""
@@ -238,7 +238,7 @@ class NodeAgent:
 
     async def _save_changes(self, file: NodeFile) -> NoReturn:
         while True:
-            held = self.held
+            held = self.snapshot
             file.save(held, self._version.decode("ascii", "replace"))
             await self.wait_change(held)
             # Several changes often arrive together.

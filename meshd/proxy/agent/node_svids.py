@@ -78,16 +78,16 @@ class NodeKeys:
         # All mutable state: the present data, and an event for its replacement; for each entry, when its next
         # certificate is due and the number of failures; and the machine's own identity, whose roots and lists apply to
         # all others.
-        self.held = KeyringSnapshot()
+        self.snapshot = KeyringSnapshot()
         self._changed = trio.Event()
         self._plans: dict[str, _Plan] = {}
         self._failures = 0
         self._node_identity: Identity | None = None
 
     async def wait_change(self, seen: KeyringSnapshot) -> KeyringSnapshot:
-        while self.held is seen:
+        while self.snapshot is seen:
             await self._changed.wait()
-        return self.held
+        return self.snapshot
 
     def trust(self, identity: Identity) -> None:
         """Use the roots and revocation lists of the machine's own certificate."""
@@ -106,26 +106,26 @@ class NodeKeys:
             }
         identities = {name: self._trusted(each) for name, each in self._valid_identities(own).items()}
         lost_root = before is not None and not set(split_pem(before.bundle_pem)) <= set(own.roots)
-        for name in self.held.identities.keys() - (() if lost_root else identities.keys()):
+        for name in self.snapshot.identities.keys() - (() if lost_root else identities.keys()):
             # The certificate is replaced soon: after a change of the mesh, the end of a ban, or the removal of a root.
             self._plans[name] = _Plan()
-        self._replace(attrs.evolve(self.held, trust_domain=domain, bundles=bundles, identities=identities))
+        self._replace(attrs.evolve(self.snapshot, trust_domain=domain, bundles=bundles, identities=identities))
 
     def _valid_identities(self, own: TrustBundle) -> Mapping[str, Identity]:
         """Return the present identities that belong to this mesh and are not banned."""
         assert self._node_identity is not None
-        before = self.held.bundles.get(self.held.trust_domain)
+        before = self.snapshot.bundles.get(self.snapshot.trust_domain)
         if before is not None and set(before.roots).isdisjoint(own.roots):
             return {}
         if not self._node_identity.banned:
-            return self.held.identities
+            return self.snapshot.identities
         # Only few meshes have bans.
         from meshd.certs.spiffe.federation import read_banned
 
         banned = read_banned(self._node_identity.banned)
         return {
             name: each
-            for name, each in self.held.identities.items()
+            for name, each in self.snapshot.identities.items()
             if each.spiffe_id not in banned.identities and int(each.serial, 16) not in banned.serials
         }
 
@@ -134,7 +134,7 @@ class NodeKeys:
 
         ``others``: key sets of other trust domains.
         """
-        held = self.held
+        held = self.snapshot
         present = {entry.name: entry for entry in entries}
         kept = {
             name: identity
@@ -155,7 +155,7 @@ class NodeKeys:
         self.set_entries(entries, jwks)
         rotation, now = self._config.rotation, self._deps.wall_clock()
         # The stored data may belong to another mesh, which this machine has left.
-        own = set(self.held.bundles[self.held.trust_domain].roots)
+        own = set(self.snapshot.bundles[self.snapshot.trust_domain].roots)
         ours = {
             roots for roots in {each.bundle_pem for each in identities.values()} if not own.isdisjoint(split_pem(roots))
         }
@@ -166,7 +166,7 @@ class NodeKeys:
         }
         for name, each in alive.items():
             self._plans[name] = _Plan(rotation.renew_at(each.not_before, each.not_after, self._deps.rng.uniform(-1, 1)))
-        self._replace(attrs.evolve(self.held, identities=alive))
+        self._replace(attrs.evolve(self.snapshot, identities=alive))
 
     async def run(self, channel: Channel) -> NoReturn:
         """Get and renew certificates, until cancelled."""
@@ -181,23 +181,23 @@ class NodeKeys:
                     await self._wait_until([plan.due for plan in self._plans.values()], now)
 
     def _due(self, now: float) -> list[Entry]:
-        return [entry for entry in self.held.entries if self._plans[entry.name].due <= now]
+        return [entry for entry in self.snapshot.entries if self._plans[entry.name].due <= now]
 
     async def _expire(self) -> NoReturn:
         """Remove expired certificates."""
         while True:
             now = self._deps.wall_clock()
-            identities = self.held.identities
+            identities = self.snapshot.identities
             alive = {name: each for name, each in identities.items() if each.not_after > now}
             if len(alive) != len(identities):
                 expired = ", ".join(sorted(identities.keys() - alive.keys()))
                 log.error("the certificates of workloads have expired", extra={"entries": expired[:1000]})
-                self._replace(attrs.evolve(self.held, identities=alive))
+                self._replace(attrs.evolve(self.snapshot, identities=alive))
             await self._wait_until([each.not_after for each in alive.values()], now)
 
     async def _wait_until(self, moments: list[float], now: float) -> None:
         """Wait until the first of these times, or until the data changes. The wall clock may be set in the meantime."""
-        seen = self.held
+        seen = self.snapshot
         with trio.move_on_after(self._config.rotation.sleep(min(moments, default=math.inf), now)):
             await self.wait_change(seen)
 
@@ -207,7 +207,7 @@ class NodeKeys:
                 new_keys = [await keys.make() for _ in entries]
                 answers = await self._request(channel, entries, new_keys)
                 # The roots may have been replaced during the request.
-                roots = self.held.bundles[self.held.trust_domain].pem
+                roots = self.snapshot.bundles[self.snapshot.trust_domain].pem
                 accepted = {}
                 for entry, key, answer in zip(entries, new_keys, answers, strict=True):
                     try:
@@ -272,7 +272,7 @@ class NodeKeys:
     def _store(self, identities: Mapping[Entry, Identity]) -> None:
         """Store all of them together, because the sockets' tasks handle each change."""
         # In the meantime, an entry may have been removed or changed.
-        present = {_certificate_fields(entry) for entry in self.held.entries}
+        present = {_certificate_fields(entry) for entry in self.snapshot.entries}
         accepted = {entry.name: each for entry, each in identities.items() if _certificate_fields(entry) in present}
         if not accepted:
             return
@@ -284,7 +284,7 @@ class NodeKeys:
                 "a workload has received a certificate",
                 extra={"entry": name, "identity": each.spiffe_id, "not_after": utc_text(each.not_after)},
             )
-        self._replace(attrs.evolve(self.held, identities={**self.held.identities, **accepted}))
+        self._replace(attrs.evolve(self.snapshot, identities={**self.snapshot.identities, **accepted}))
 
     def _postpone(self, entry: Entry, error: Exception) -> int:
         """Postpone the request. Return the number of consecutive failures, 0 for a removed entry."""
@@ -293,7 +293,7 @@ class NodeKeys:
             return 0
         plan.failures += 1
         rotation, now = self._config.rotation, self._deps.wall_clock()
-        identity = self.held.identities.get(entry.name)
+        identity = self.snapshot.identities.get(entry.name)
         remaining = identity.not_after - now if identity is not None else 0.0
         pause = rotation.retry_after(plan.failures, remaining, self._deps.rng.random())
         plan.due = now + max(pause, error.retry_after if isinstance(error, ControlError) else 0.0)
@@ -306,7 +306,7 @@ class NodeKeys:
         return with_trust_of(identity, own)
 
     def _replace(self, held: KeyringSnapshot) -> None:
-        self.held = held
+        self.snapshot = held
         self._changed.set()
         self._changed = trio.Event()
 

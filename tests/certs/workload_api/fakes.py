@@ -44,7 +44,7 @@ class Ring:
             Entry(f"default/{name}", spiffe_id, Selectors(uids=(1000,)), hint=hint)
             for name, spiffe_id, hint in (("web", WEB, "outside"), ("web-batch", BATCH, ""))
         )
-        self.held = KeyringSnapshot(
+        self.snapshot = KeyringSnapshot(
             OURS,
             True,
             entries,
@@ -55,19 +55,19 @@ class Ring:
 
     def change(self, **fields: object) -> None:
         """Hold something else."""
-        self.held = attrs.evolve(self.held, **fields)  # type: ignore[arg-type]
+        self.snapshot = attrs.evolve(self.snapshot, **fields)  # type: ignore[arg-type]
         self._changed.set()
         self._changed = trio.Event()
 
     def renew(self, name: str) -> None:
         """Another certificate for an entry."""
-        spiffe_id = next(each.spiffe_id for each in self.held.entries if each.name == name)
-        self.change(identities={**self.held.identities, name: self.ca.issue(spiffe_id)})
+        spiffe_id = next(each.spiffe_id for each in self.snapshot.entries if each.name == name)
+        self.change(identities={**self.snapshot.identities, name: self.ca.issue(spiffe_id)})
 
     async def wait_change(self, seen: KeyringSnapshot) -> KeyringSnapshot:
-        while self.held is seen:
+        while self.snapshot is seen:
             await self._changed.wait()
-        return self.held
+        return self.snapshot
 
     async def token(self, entry: Entry, audiences: tuple[str, ...]) -> JwtIdentity:
         self.audiences.append(audiences)

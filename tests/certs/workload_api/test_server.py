@@ -54,7 +54,7 @@ PROGRAM = str(Path("/proc/self/exe").readlink())
 
 def select(ring: Ring, web: Selectors, batch: Selectors) -> None:
     entries = [
-        attrs.evolve(each, selectors=wanted) for each, wanted in zip(ring.held.entries, (web, batch), strict=True)
+        attrs.evolve(each, selectors=wanted) for each, wanted in zip(ring.snapshot.entries, (web, batch), strict=True)
     ]
     ring.change(entries=tuple(entries))
 

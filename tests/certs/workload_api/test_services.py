@@ -52,7 +52,7 @@ async def test_nothing_is_said_when_nothing_of_it_has_changed(ring: Ring, client
         assert sorted(bundles) == [f"spiffe://{OURS}", f"spiffe://{PARTNER}"]
         ring.renew("default/web")
         await wait_all_tasks_blocked()
-        ring.change(bundles={OURS: ring.held.bundles[OURS]})
+        ring.change(bundles={OURS: ring.snapshot.bundles[OURS]})
         assert list(WORKLOAD.X509BundlesResponse.FromString(await stream.receive()).bundles) == [f"spiffe://{OURS}"]
 
 
@@ -69,7 +69,7 @@ async def test_who_loses_its_entry_is_told(ring: Ring, client: H2ClientConnectio
 async def test_a_certificate_that_has_not_come_yet_is_waited_for(
     ring: Ring, client: H2ClientConnection, autojump_clock: MockClock
 ) -> None:
-    identities = ring.held.identities
+    identities = ring.snapshot.identities
     ring.change(identities={})
     with call(client, "FetchX509SVID") as stream:
         await stream.send(b"")
@@ -104,8 +104,8 @@ async def test_methods_that_are_not_offered(client: H2ClientConnection) -> None:
 def test_a_hint_leads_to_one_identity(ring: Ring) -> None:
     from meshd.certs.workload_api.responses import issued
 
-    entries = tuple(attrs.evolve(each, hint="same") for each in ring.held.entries)
-    assert [each.entry.name for each in issued(ring.held, entries)] == ["default/web"]
+    entries = tuple(attrs.evolve(each, hint="same") for each in ring.snapshot.entries)
+    assert [each.entry.name for each in issued(ring.snapshot, entries)] == ["default/web"]
 
 
 async def fetch_jwt(client: H2ClientConnection, *audience: str, spiffe_id: str = "") -> list[tuple[str, str]]:
@@ -206,7 +206,7 @@ async def fetch(client: H2ClientConnection, message: bytes) -> dict[str, Any]:
 
 async def test_the_names_that_envoys_of_spire_ask_by(ring: Ring, client: H2ClientConnection) -> None:
     found = await fetch(client, request("default", "ROOTCA", "ALL", BATCH, PARTNER_ID))
-    identities = ring.held.identities
+    identities = ring.snapshot.identities
     for name, entry in (("default", "default/web"), (BATCH, "default/web-batch")):
         certificate = found[name].tls_certificate
         assert certificate.certificate_chain.inline_bytes.decode() == identities[entry].chain_pem
@@ -218,7 +218,7 @@ async def test_the_names_that_envoys_of_spire_ask_by(ring: Ring, client: H2Clien
 async def test_roots_for_an_envoy_that_wants_no_validator(ring: Ring, client: H2ClientConnection) -> None:
     for plain in (True, "true"):
         found = await fetch(client, request("ROOTCA", plain=plain))
-        assert found["ROOTCA"].validation_context.trusted_ca.inline_bytes.decode() == ring.held.bundles[OURS].pem
+        assert found["ROOTCA"].validation_context.trusted_ca.inline_bytes.decode() == ring.snapshot.bundles[OURS].pem
     assert domains((await fetch(client, request("ROOTCA", plain=False)))["ROOTCA"]) == [OURS]
     with pytest.raises(CallFailed, match="not authorized"):
         await fetch(client, request("ALL", plain=True))

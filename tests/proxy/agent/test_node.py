@@ -61,7 +61,7 @@ def make(network: MemoryNetwork, clock: Clock, control: ControlHarness) -> Calla
 
 async def until(agent: NodeAgent, holds: Callable[[KeyringSnapshot], bool], seconds: float = 100) -> KeyringSnapshot:
     with trio.fail_after(seconds):
-        held = agent.held
+        held = agent.snapshot
         while not holds(held):
             held = await agent.wait_change(held)
     return held
@@ -124,14 +124,14 @@ async def test_keys_are_renewed_and_never_shown_when_expired(
     first = (await until(agent, has("shop/payments"))).identities["shop/payments"]
     for _ in range(2):
         await trio.sleep(LIFE)
-        now = agent.held.identities["shop/payments"]
+        now = agent.snapshot.identities["shop/payments"]
         assert now.serial != first.serial
         assert now.not_after - clock() > 0.3 * LIFE
 
     await control.stop()
-    while "shop/payments" in agent.held.identities:
-        assert agent.held.identities["shop/payments"].not_after > clock()
-        await agent.wait_change(agent.held)
+    while "shop/payments" in agent.snapshot.identities:
+        assert agent.snapshot.identities["shop/payments"].not_after > clock()
+        await agent.wait_change(agent.snapshot)
     assert clock() == pytest.approx(now.not_after, abs=1)
 
 
@@ -172,12 +172,12 @@ async def test_keys_that_are_kept_outlive_a_restart_without_a_control_plane(
     await control.stop()
     assert stat.S_IMODE((tmp_path / "keys.json").stat().st_mode) == 0o600
     second = make(state_dir=tmp_path / "agent", file=file)
-    assert second.held.identities == before.identities
-    assert (second.held.entries, second.held.jwks, second.waiting_for()) == (before.entries, before.jwks, "")
+    assert second.snapshot.identities == before.identities
+    assert (second.snapshot.entries, second.snapshot.jwks, second.waiting_for()) == (before.entries, before.jwks, "")
     second.close()
     # What is no such file, or has ended since, is nothing.
     (tmp_path / "keys.json").write_text("{}")
-    assert make(state_dir=tmp_path / "agent", file=file).held.entries == ()
+    assert make(state_dir=tmp_path / "agent", file=file).snapshot.entries == ()
 
 
 @pytest.mark.parametrize(
@@ -261,7 +261,7 @@ async def test_a_banned_identity_is_not_handed_out(
     control.publisher.wake()
     await until(agent, has("shop/orders"), 10)
     await trio.sleep(60)
-    assert {*agent.held.identities} == {"shop/orders"}
+    assert {*agent.snapshot.identities} == {"shop/orders"}
     bans.remove(IDENTITY, PAYMENTS)
     assert control.authority.reload()
     control.publisher.wake()
@@ -287,21 +287,21 @@ async def test_roots_of_other_domains_are_handed_on(control: ControlHarness) -> 
     keys = NodeKeys(config, deps, ControlPlaneConnectionStatus(config, deps))
     own = control.authority.make_identity(Subject("spiffe://cluster.local/meshd/node/web-1"))
     keys.trust(own)
-    assert {*keys.held.bundles} == {"cluster.local"}
+    assert {*keys.snapshot.bundles} == {"cluster.local"}
     entry = Entry("shop/payments", PAYMENTS, Selectors(uids=(1,)))
     keys.restore((entry,), {entry.name: control.authority.make_identity(Subject(PAYMENTS))}, "")
-    assert {*keys.held.identities} == {entry.name}
+    assert {*keys.snapshot.identities} == {entry.name}
     roots = make_root("partner.example", control.clock()).certificate_pem
     keys.trust(attrs.evolve(own, foreign_pem=write_federated_roots({"partner.example": roots})))
-    assert {name: each.pem for name, each in keys.held.bundles.items()} == {
+    assert {name: each.pem for name, each in keys.snapshot.bundles.items()} == {
         "cluster.local": own.bundle_pem,
         "partner.example": roots,
     }
 
     # Another mesh's machine has nothing of this one's.
-    assert {*keys.held.identities} == {entry.name}
+    assert {*keys.snapshot.identities} == {entry.name}
     keys.trust(attrs.evolve(own, bundle_pem=roots))
-    assert keys.held.identities == {}
+    assert keys.snapshot.identities == {}
 
 
 @pytest.mark.slow
@@ -336,6 +336,6 @@ async def test_workloads_get_new_certificates_when_their_root_is_removed(
         control.identity.renew()
         control.publisher.wake()
         await trio.sleep(5)
-    found = agent.held.identities["shop/payments"]
+    found = agent.snapshot.identities["shop/payments"]
     assert before.bundle_pem not in found.bundle_pem
     assert accept(found.key_pem, found.chain_pem, found.bundle_pem).serial != before.serial

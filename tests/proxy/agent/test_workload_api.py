@@ -61,7 +61,7 @@ async def test_renewals_come_by_themselves(launch: Launch, machine: Machine, aut
     second = harness.agent.identity.current
     assert first is not None
     assert second is not None
-    assert second.serial == machine.ring.held.identities[first.spiffe_id].serial
+    assert second.serial == machine.ring.snapshot.identities[first.spiffe_id].serial
     assert second.lent_by == machine.lender.path
     assert second.serial != first.serial
 
@@ -194,7 +194,7 @@ async def test_whom_the_mesh_has_banned_stays_banned(
 def answer(**changes: object) -> tuple[KeyringSnapshot, bytes]:
     ring = Ring(0.0)
     ring.change(**changes)
-    return ring.held, x509_svids(ring.held, issued(ring.held, ring.held.entries))
+    return ring.snapshot, x509_svids(ring.snapshot, issued(ring.snapshot, ring.snapshot.entries))
 
 
 def test_what_the_api_says_is_read_as_the_library_writes_it() -> None:
