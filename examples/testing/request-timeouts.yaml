@@ -4,7 +4,7 @@ kind: MeshTest
 metadata:
   name: nobody waits for slow reviews
 config:
-- ../../meshd/demo/store
+- ../../meshd/app/demo/store
 - routes/reviews-half-second.yaml
 services:
   # Reviews that take two seconds, as they do when ratings do.
