@@ -94,8 +94,8 @@ def remote_secret(token: str, name: str, server: str) -> str:
         "labels": {LABEL: "true"},
         "annotations": {"networking.istio.io/cluster": name},
     }
-    made = {"apiVersion": "v1", "kind": "Secret", "metadata": metadata, "stringData": {name: text}}
-    return yaml.safe_dump(made, sort_keys=False)
+    manifest = {"apiVersion": "v1", "kind": "Secret", "metadata": metadata, "stringData": {name: text}}
+    return yaml.safe_dump(manifest, sort_keys=False)
 
 
 def _read(text: str) -> Secret:

@@ -24,12 +24,12 @@ def run(*arguments: str, given: str = "") -> tuple[int, str, str]:
 def test_what_comes_out_can_be_used(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.chdir(tmp_path)
     Path("old.yaml").write_text("---\n".join((denied('request.method == "POST"'), SERVICES)))
-    code, out, said = run("convert", "old.yaml")
+    code, out, text = run("convert", "old.yaml")
     assert code == 0
     (policy,) = yaml.safe_load_all(out)
     assert (policy["kind"], policy["spec"]["action"]) == ("AuthorizationPolicy", "DENY")
     assert (
-        said
+        text
         == "old.yaml:13:1: note rule default/denied: refused callers get the text `RBAC: access denied` instead of `Not allowed`\n"
     )
     assert json.loads(run("convert", "-o", "json", "old.yaml")[1]) == [policy]
@@ -38,12 +38,12 @@ def test_what_comes_out_can_be_used(tmp_path: Path, monkeypatch: pytest.MonkeyPa
 
 
 def test_the_exit_code_tells_what_is_not_exact() -> None:
-    code, out, said = run("convert", "-", given=denied('source.labels["a"] == "b"'))
+    code, out, text = run("convert", "-", given=denied('source.labels["a"] == "b"'))
     assert (code, len(list(yaml.safe_load_all(out)))) == (1, 3)
-    assert "<stdin>:13:1: stays rule default/denied: it identifies callers by source.labels[a]" in said
-    code, out, said = run("convert", "-", given=SERVICES)
+    assert "<stdin>:13:1: stays rule default/denied: it identifies callers by source.labels[a]" in text
+    code, out, text = run("convert", "-", given=SERVICES)
     assert (code, out) == (0, "")
-    assert "nothing to convert" in said
+    assert "nothing to convert" in text
 
 
 def test_convert_lists_resources(tmp_path: Path) -> None:

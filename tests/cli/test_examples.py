@@ -71,9 +71,9 @@ def test_there_are_some() -> None:
 @pytest.mark.skipif(not NOMAD, reason="needs nomad")
 @pytest.mark.parametrize("job", JOBS, ids=lambda path: path.name)
 def test_nomad_reads_the_jobs(job: Path) -> None:
-    said = subprocess.run([NOMAD, "job", "run", "-output", str(job)], capture_output=True, text=True, check=False)
-    assert said.returncode == 0, said.stderr
-    read = json.loads(said.stdout)["Job"]
+    process = subprocess.run([NOMAD, "job", "run", "-output", str(job)], capture_output=True, text=True, check=False)
+    assert process.returncode == 0, process.stderr
+    read = json.loads(process.stdout)["Job"]
     assert read["ID"] in {"meshd-control", "hello"}
     for group in read["TaskGroups"]:
         (service,) = group["Services"]

@@ -93,7 +93,7 @@ def test_a_bug_is_raised_whole() -> None:
 
 
 @pytest.mark.parametrize(
-    ("error", "said"),
+    ("error", "message"),
     [
         (PermissionError(errno.EACCES, "Permission denied", "/x/key.pem"), "/x/key.pem: permission denied"),
         (
@@ -103,8 +103,8 @@ def test_a_bug_is_raised_whole() -> None:
         (OSError(errno.EROFS, "Read-only file system", "/x/log"), "/x/log: read-only file system"),
     ],
 )
-def test_a_file_that_cannot_be_used_is_no_bug(error: OSError, said: str, capsys: pytest.CaptureFixture[str]) -> None:
+def test_a_file_that_cannot_be_used_is_no_bug(error: OSError, message: str, capsys: pytest.CaptureFixture[str]) -> None:
     with pytest.raises(SystemExit) as ended:
         end(nested(error))
     assert ended.value.code == 78
-    assert said in capsys.readouterr().err
+    assert message in capsys.readouterr().err

@@ -83,7 +83,7 @@ class _ProxyCheck:
     """The texts when no proxy has the problem, and when no connected one has it. None prints nothing."""
     bad: str
     """The text after the number of proxies with the problem."""
-    mend: str
+    hint: str
     state: str = ERROR
 
 
@@ -109,7 +109,7 @@ def check_proxies(rows: Sequence[Row], gone: Sequence[str], now: float) -> Itera
     for each in (*_PROXY_CHECKS, _certificates(now)) if running else ():
         wrong = [f"{row['name']}: {why}" for row in running if (why := each.why(row))]
         if wrong:
-            yield Line(PROXIES, each.state, f"{len(wrong)} of {len(connected)} {each.bad}", first(wrong), each.mend)
+            yield Line(PROXIES, each.state, f"{len(wrong)} of {len(connected)} {each.bad}", first(wrong), each.hint)
         elif each.good:
             yield Line(PROXIES, OK, each.good[0 if len(running) == len(rows) else 1])
     if gone:

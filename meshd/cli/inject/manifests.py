@@ -64,8 +64,8 @@ def _within(
     """The same resource with a sidecar in the pod template at a path."""
     name, *rest = path
     inner = part(value, name)
-    made = _within(inner, document, tuple(rest), sidecar, warn) if rest else _pod(inner, document, sidecar, warn)
-    return {**value, name: made}
+    injected = _within(inner, document, tuple(rest), sidecar, warn) if rest else _pod(inner, document, sidecar, warn)
+    return {**value, name: injected}
 
 
 def _pod(

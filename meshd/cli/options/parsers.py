@@ -15,7 +15,6 @@ from meshd.app.process.resources import AUTO
 from meshd.app.settings import Listening, ServiceBind
 from meshd.errors import ConfigError
 from meshd.net.address import Address, is_ip_literal
-from meshd.protocol.messages.proxy import MOST_WORKERS
 from meshd.text import NotText, read_text
 
 if TYPE_CHECKING:
@@ -149,6 +148,9 @@ def workers(text: str | int) -> int:
     """Parse a number, or ``auto``. Typer also passes the default value here."""
     if text == "auto":
         return AUTO
+    # Every command loads this module, and few of them need the messages.
+    from meshd.protocol.messages.proxy import MOST_WORKERS
+
     if isinstance(text, str) and text.isascii() and text.isdigit() and 0 < int(text) <= MOST_WORKERS:
         return int(text)
     if isinstance(text, int):

@@ -34,7 +34,7 @@ from meshd.config.model.mesh import Mesh
 from meshd.config.model.proxy import PROXY_PORTS, ProxyAttributes, peer_of, probe_of, with_workload_group_labels
 from meshd.config.model.routing.scope import policy_of
 from meshd.protocol.snapshot.cluster import Cluster, EndpointGroup
-from meshd.protocol.snapshot.encoder import Half, join, united
+from meshd.protocol.snapshot.encoder import Half, join, merge_halves
 from meshd.protocol.snapshot.filters import (
     AccessLists,
     Adapter,
@@ -86,7 +86,7 @@ def compile_snapshot(mesh: Mesh, scope: ProxyAttributes, memo: ResultCache | Non
     """
     memo = memo or ResultCache()
     own, shared = compile_halves(mesh, scope, memo)
-    snapshot = own.snapshot if shared is None else united(own.snapshot, shared.snapshot)
+    snapshot = own.snapshot if shared is None else merge_halves(own.snapshot, shared.snapshot)
     return attrs.evolve(snapshot, version=join(own, shared, memo.encoded, FORMAT).version)
 
 
@@ -102,7 +102,7 @@ def compile_halves(mesh: Mesh, scope: ProxyAttributes, memo: ResultCache) -> tup
     if not _ports_conflict(own.half.snapshot.listeners, shared.snapshot.listeners):
         return own.half, shared
     # The application's own ports and the outbound listeners may conflict, so this must check all sockets together.
-    whole = united(own.half.snapshot, shared.snapshot)
+    whole = merge_halves(own.half.snapshot, shared.snapshot)
     every = (*own.half.snapshot.listeners, *shared.snapshot.listeners)
     return Half(attrs.evolve(whole, listeners=_ordered(bindable(every, OWN_LISTENERS, PROXY_PORTS)))), None
 

@@ -394,7 +394,7 @@ def _own_leaves(names: Collection[str], own: _Branch, kind: str) -> Names:
     return tuple(each for each in own.names if each[0] not in names)
 
 
-def united(own: Snapshot, shared: Snapshot) -> Snapshot:
+def merge_halves(own: Snapshot, shared: Snapshot) -> Snapshot:
     """Both halves as one snapshot."""
     name, cluster = attrgetter("name"), attrgetter("cluster")
     return attrs.evolve(

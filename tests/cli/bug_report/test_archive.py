@@ -53,9 +53,9 @@ def test_without_a_mesh_it_says_what_is_missing(alone: Path, monkeypatch: pytest
     found = gather("")
     assert set(found.files) == {"platform.json"}
     assert set(found.missing) == {"control/", "proxies/"}
-    said = json.loads(found.files["platform.json"])
-    assert said["environment"]["MESHD_SIDECAR_TOKEN"] == "***"
-    assert "MESHD_RUNTIME_DIR" in said["environment"]
+    platform_info = json.loads(found.files["platform.json"])
+    assert platform_info["environment"]["MESHD_SIDECAR_TOKEN"] == "***"
+    assert "MESHD_RUNTIME_DIR" in platform_info["environment"]
 
 
 def test_the_archive_is_its_owners_and_replaces_nothing(tmp_path: Path) -> None:
@@ -100,8 +100,8 @@ def test_a_mesh_full_of_secrets_tells_none(tmp_path: Path) -> None:
         "127.0.0.1:0",
     )
     ports = (f"--{name}=127.0.0.1:0" for name in ("inbound", "outbound", "admin", "health", "stats"))
-    with socket.create_server(("127.0.0.1", 0)) as app, running(tmp_path, *control) as plane:
-        plane.wait_for("INFO serving")
+    with socket.create_server(("127.0.0.1", 0)) as app, running(tmp_path, *control) as control_plane:
+        control_plane.wait_for("INFO serving")
         upstream = f"127.0.0.1:{app.getsockname()[1]}"
         with running(tmp_path, "sidecar", "--service", "hello", "--upstream", upstream, *ports) as sidecar:
             sidecar.wait_for("INFO ready")

@@ -68,15 +68,15 @@ def test_an_authority_of_the_users_is_the_users(state: Path) -> None:
     roots, coming = Roots(state, time.time), make_ca().pem
     roots.remember(coming)
 
-    def told() -> str:
+    def root_state() -> str:
         shown = json.loads(run("show", "-o", "json", state=state))["roots"]
         return next(str(each["state"]) for each in shown if each["hash"].startswith(f"sha256:{id_of(coming)}"))
 
-    assert told() == "trusted", "it has signed nothing yet"
+    assert root_state() == "trusted", "it has signed nothing yet"
     with pytest.raises(Refused, match="there is no old root"):
         run("rotate", "forget", state=state)
     roots.note(id_of(coming), time.time() + 60)
-    assert told() == "old"
+    assert root_state() == "old"
 
 
 @pytest.mark.parametrize("names", [("ca-cert", "ca-key", "root-cert"), ("tls.crt", "tls.key", "ca.crt")])

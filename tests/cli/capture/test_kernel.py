@@ -30,14 +30,14 @@ class Kernel:
 
     saved: str = ""
     missing: frozenset[str] = frozenset()
-    told: list[tuple[str, str]] = attrs.field(factory=list)
+    commands: list[tuple[str, str]] = attrs.field(factory=list)
 
     def __call__(self, command: Sequence[str], given: str = "") -> str:
         if command[0] in self.missing:
             raise StartError(f"{command[0]} is not installed")
         if command[0].endswith("-save"):
             return self.saved
-        self.told.append((" ".join(command), given))
+        self.commands.append((" ".join(command), given))
         return ""
 
 
@@ -50,7 +50,7 @@ def test_rules_go_to_iptables_restore(tmp_path: Path) -> None:
 
     assert not install_rules(ALL, machine(kernel, tmp_path / "notes"))
 
-    ((command, text),) = kernel.told
+    ((command, text),) = kernel.commands
     assert command == "iptables-restore -w 30 --noflush"
     assert text == describe(ALL).split("\n", 1)[1]
 
@@ -59,7 +59,7 @@ def test_ipv6_has_a_program_of_its_own(tmp_path: Path) -> None:
     kernel = Kernel()
     install_rules(attrs.evolve(ALL, ipv6=True), machine(kernel, tmp_path))
 
-    assert [command.split()[0] for command, _ in kernel.told] == ["ip", "iptables-restore", "ip6tables-restore"]
+    assert [command.split()[0] for command, _ in kernel.commands] == ["ip", "iptables-restore", "ip6tables-restore"]
 
 
 def test_a_machine_without_ipv6_needs_none_of_it(tmp_path: Path) -> None:
@@ -77,7 +77,7 @@ def test_tproxy_is_shown_and_not_installed(tmp_path: Path) -> None:
     with pytest.raises(StartError, match="needs --dry-run"):
         install_rules(config, machine(kernel, tmp_path))
 
-    assert kernel.told == []
+    assert kernel.commands == []
     assert "-j TPROXY" in describe(config)
     assert "# ip -4 rule add fwmark 1337 lookup 133\n" in describe(config)
 

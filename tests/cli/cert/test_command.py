@@ -42,9 +42,9 @@ def files(tmp_path: Path) -> Path:
 
 
 def test_show(files: Path) -> None:
-    told = runner.invoke(app, ["cert", "show", str(files / "chain.pem")])
-    assert told.exit_code == 0
-    assert told.stdout.startswith(f"{REVIEWS}\n  valid ")
+    result = runner.invoke(app, ["cert", "show", str(files / "chain.pem")])
+    assert result.exit_code == 0
+    assert result.stdout.startswith(f"{REVIEWS}\n  valid ")
     (shown,) = json.loads(
         runner.invoke(app, ["cert", "show", "-", "-o", "json"], input=(files / "chain.pem").read_text()).stdout
     )
@@ -71,9 +71,9 @@ def test_show(files: Path) -> None:
 )
 def test_verify(files: Path, monkeypatch: pytest.MonkeyPatch, arguments: list[str], code: int, message: str) -> None:
     monkeypatch.chdir(files)
-    told = runner.invoke(app, ["cert", "verify", *arguments])
-    assert told.exit_code == code
-    assert message in told.output
+    result = runner.invoke(app, ["cert", "verify", *arguments])
+    assert result.exit_code == code
+    assert message in result.output
 
 
 def test_a_web_server_is_believed_as_by_any_program_of_this_machine(
@@ -90,17 +90,17 @@ def test_a_hash_stands_for_a_root_that_is_there(files: Path) -> None:
     both.write_text((files / "chain.pem").read_text() + CA.pem)
     (root,) = json.loads(runner.invoke(app, ["cert", "show", str(files / "roots.pem"), "-o", "json"]).stdout)
     assert runner.invoke(app, ["cert", "verify", str(both), "--ca-hash", root["pin"]]).exit_code == 0
-    told = runner.invoke(app, ["cert", "verify", str(files / "chain.pem"), "--ca-hash", root["pin"]])
-    assert isinstance(told.exception, StartError)
-    assert told.exception.exit_code == 2
-    assert "give the root certificate itself" in str(told.exception)
+    result = runner.invoke(app, ["cert", "verify", str(files / "chain.pem"), "--ca-hash", root["pin"]])
+    assert isinstance(result.exception, StartError)
+    assert result.exception.exit_code == 2
+    assert "give the root certificate itself" in str(result.exception)
 
 
 @pytest.mark.parametrize(("target", "code"), [("nothing.pem", 2), ("/etc/hostname", 1), ("127.0.0.1:0", 2)])
 def test_what_cannot_be_looked_at(target: str, code: int) -> None:
-    told = runner.invoke(app, ["cert", "show", target])
-    assert isinstance(told.exception, StartError)
-    assert told.exception.exit_code == code
+    result = runner.invoke(app, ["cert", "show", target])
+    assert isinstance(result.exception, StartError)
+    assert result.exception.exit_code == code
 
 
 def test_a_proxys_directory_is_a_certificate_and_says_whom_it_trusts(home: Path) -> None:
@@ -109,10 +109,10 @@ def test_a_proxys_directory_is_a_certificate_and_says_whom_it_trusts(home: Path)
     store.save_identity(CA.issue(REVIEWS))
     assert runner.invoke(app, ["cert", "show", str(state)]).stdout.startswith(REVIEWS)
     assert "is a directory" in str(runner.invoke(app, ["cert", "show", str(home)]).exception)
-    told = runner.invoke(app, ["cert", "explain", "127.0.0.1:1", "-o", "json"])
+    result = runner.invoke(app, ["cert", "explain", "127.0.0.1:1", "-o", "json"])
     store.close()
-    answer = json.loads(told.stdout)
-    assert (told.exit_code, answer["as"], answer["faults"][0]["code"]) == (1, REVIEWS, "unreachable")
+    answer = json.loads(result.stdout)
+    assert (result.exit_code, answer["as"], answer["faults"][0]["code"]) == (1, REVIEWS, "unreachable")
 
 
 def test_ban_and_unban_need_no_running_control_plane(home: Path) -> None:
@@ -120,8 +120,8 @@ def test_ban_and_unban_need_no_running_control_plane(home: Path) -> None:
     audit = AuditLog(home / "control" / "audit.log", time.time)
     audit.write("certificate_issued", identity=REVIEWS, serial="ab12", not_after=time.time() + 60, node="vm7")
     audit.close()
-    told = runner.invoke(app, ["cert", "ban", "default/reviews", "--reason", "stolen\nat night"])
-    assert f"identity {REVIEWS} is banned; certificates that are still valid: 1" in told.output
+    result = runner.invoke(app, ["cert", "ban", "default/reviews", "--reason", "stolen\nat night"])
+    assert f"identity {REVIEWS} is banned; certificates that are still valid: 1" in result.output
     assert "the audit log has no certificate" in runner.invoke(app, ["cert", "ban", "--node", "vm8"]).output
     assert runner.invoke(app, ["cert", "ban", "--node", "vm7"]).exit_code == 0
     assert authority.reload()
@@ -154,14 +154,14 @@ def server(files: Path) -> Iterator[str]:
 
 def test_a_server_is_as_good_as_a_file(files: Path, server: str) -> None:
     assert runner.invoke(app, ["cert", "show", server]).stdout.startswith(REVIEWS)
-    told = runner.invoke(app, ["cert", "verify", server, "--trust-bundle", str(files / "roots.pem")])
-    assert (told.exit_code, told.stdout.split()[0]) == (0, REVIEWS)
+    result = runner.invoke(app, ["cert", "verify", server, "--trust-bundle", str(files / "roots.pem")])
+    assert (result.exit_code, result.stdout.split()[0]) == (0, REVIEWS)
 
 
 def test_a_server_without_tls_is_named() -> None:
     with Console.running() as console:
-        told = runner.invoke(app, ["cert", "show", str(console.address)])
-        assert "shows no certificate: the server uses plain HTTP at this port" in str(told.exception)
+        result = runner.invoke(app, ["cert", "show", str(console.address)])
+        assert "shows no certificate: the server uses plain HTTP at this port" in str(result.exception)
 
 
 @pytest.mark.slow
@@ -169,7 +169,7 @@ def test_a_handshake_as_a_sidecar(files: Path, server: str) -> None:
     """It waits for a second whether the server has taken our certificate."""
     (files / "mine.pem").write_text((mine := CA.issue(RATINGS)).chain_pem + mine.key_pem)
     given = ["--cert", str(files / "mine.pem"), "--trust-bundle", str(files / "roots.pem"), "-o", "json"]
-    told = runner.invoke(app, ["cert", "explain", server, *given])
-    assert (told.exit_code, json.loads(told.stdout)["as"]) == (0, RATINGS), told.output
-    told = runner.invoke(app, ["cert", "explain", server, *given, "--id", RATINGS])
-    assert (told.exit_code, json.loads(told.stdout)["faults"][0]["code"]) == (1, "other-identity")
+    result = runner.invoke(app, ["cert", "explain", server, *given])
+    assert (result.exit_code, json.loads(result.stdout)["as"]) == (0, RATINGS), result.output
+    result = runner.invoke(app, ["cert", "explain", server, *given, "--id", RATINGS])
+    assert (result.exit_code, json.loads(result.stdout)["faults"][0]["code"]) == (1, "other-identity")

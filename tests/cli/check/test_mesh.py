@@ -30,7 +30,7 @@ WELL = NodeStatus(
 OTHER = attrs.evolve(WELL, name="db.one.80")
 
 
-def told(*nodes: NodeStatus, gone: tuple[str, ...] = (), **more: Any) -> dict[str, tuple[str, tuple[str, ...]]]:
+def problems(*nodes: NodeStatus, gone: tuple[str, ...] = (), **more: Any) -> dict[str, tuple[str, tuple[str, ...]]]:
     """What is not well: text, state and details."""
     rows = rows_of(NodesResponse(nodes, **more))
     return {line.text: (line.state, line.details) for line in check_proxies(rows, gone, NOW) if line.state != OK}
@@ -66,7 +66,7 @@ KEY = ("db.one.80", "shop", "web")
 def test_what_is_wrong_with_a_proxy(
     change: dict[str, Any], more: dict[str, Any], text: str, state: str, detail: str
 ) -> None:
-    assert told(WELL, attrs.evolve(OTHER, **change), **more) == {text: (state, (f"db.one.80.shop: {detail}",))}
+    assert problems(WELL, attrs.evolve(OTHER, **change), **more) == {text: (state, (f"db.one.80.shop: {detail}",))}
 
 
 NEW = (Starting(*KEY),)
@@ -84,26 +84,26 @@ ALONE = {"service": "db", "healthy": False}
 )
 def test_a_proxy_that_has_just_started_has_not_failed(change: dict[str, Any], trouble: str) -> None:
     nodes, unwell = (WELL, attrs.evolve(OTHER, **change)), (Unwell(*KEY, trouble),)
-    assert told(*nodes, unwell=unwell, starting=NEW) == {}
+    assert problems(*nodes, unwell=unwell, starting=NEW) == {}
     assert good(*nodes, unwell=unwell, starting=NEW)[1:3] == [
         "1 of 2 are starting",
         "the others run their configuration",
     ]
-    assert told(*nodes, unwell=unwell), "after the start period, it is a problem"
+    assert problems(*nodes, unwell=unwell), "after the start period, it is a problem"
 
 
 @pytest.mark.parametrize("change", [{"status": "REFUSED"}, {"status": "NEVER", "reason": "no port"}, ALONE])
 def test_the_start_period_hides_no_failure(change: dict[str, Any]) -> None:
-    assert [state for state, _ in told(WELL, attrs.evolve(OTHER, **change), starting=NEW).values()] == [ERROR]
+    assert [state for state, _ in problems(WELL, attrs.evolve(OTHER, **change), starting=NEW).values()] == [ERROR]
 
 
 def test_who_is_not_there() -> None:
-    found = told(WELL, silent=(Silent(OTHER, NOW - 60),), gone=("a", "b", "c", "d"))
+    found = problems(WELL, silent=(Silent(OTHER, NOW - 60),), gone=("a", "b", "c", "d"))
     assert found == {
         "1 of 2 are silent": (ERROR, ("db.one.80.shop: no request since 2027-01-15T07:59:00Z",)),
         "4 services without any proxy: callers get status 503": (WARNING, ("a", "b", "c", "and 1 more")),
     }
-    assert told() == {"no proxy is connected": (WARNING, ())}
+    assert problems() == {"no proxy is connected": (WARNING, ())}
     assert check_proxy_readiness({"one": "", "two": "not ready: no certificate"}).details == (
         "two: not ready: no certificate",
     )
@@ -120,14 +120,14 @@ RESTORED = attrs.evolve(OTHER, last_seen=0.0, status="NEVER", applied="", health
 def test_after_a_restart_of_the_control_plane_nothing_is_claimed_about_absent_proxies() -> None:
     back = "it has not connected since the control plane started"
     text, lines = "1 of 1 are not connected", (f"db.one.80.shop: {back}",)
-    assert told(RESTORED, absent=(Absent(*KEY, back),)) == {text: (ERROR, lines)}
-    assert told(RESTORED) == {text: (ERROR, lines)}, "an older control plane does not report absent proxies"
+    assert problems(RESTORED, absent=(Absent(*KEY, back),)) == {text: (ERROR, lines)}
+    assert problems(RESTORED) == {text: (ERROR, lines)}, "an older control plane does not report absent proxies"
     assert good(RESTORED) == []
 
 
 def test_a_killed_proxy_does_not_run_its_configuration() -> None:
     killed = (Absent(*KEY, "its connection to the control plane ended at 2027-01-15T08:00:00Z"),)
-    assert list(told(WELL, OTHER, absent=killed)) == ["1 of 2 are not connected"]
+    assert list(problems(WELL, OTHER, absent=killed)) == ["1 of 2 are not connected"]
     assert good(WELL, OTHER, absent=killed) == [
         "the others run their configuration",
         "the services of the others respond to their sidecars",
@@ -146,7 +146,7 @@ def test_rows_for_programs_have_the_same_state_as_the_table() -> None:
 
 
 def test_services_whose_proxies_all_stopped_are_reported() -> None:
-    assert list(told(gone=("a",))) == [
+    assert list(problems(gone=("a",))) == [
         "no proxy is connected",
         "1 service without any proxy: callers get status 503",
     ]

@@ -65,7 +65,7 @@ def test_objects_are_edited_and_chosen_by_label(tmp_path: Path, monkeypatch: pyt
         assert finished(tmp_path, "apply", "-f", "routes.yaml")[0] == 0
         text = finished(tmp_path, "get", "vs", "-l", "app in (a, b)", "-o", "yaml")[1]
         assert [each["metadata"]["name"] for each in yaml.safe_load_all(text)] == ["a", "b"]
-        for editor, code, said in (
+        for editor, code, expected_output in (
             ("sed -i s/200/404/", 0, "VirtualService default/a configured"),
             ("true", 0, "nothing was changed"),
             ("false", 1, "the editor 'false' ended with exit code 1"),
@@ -73,7 +73,7 @@ def test_objects_are_edited_and_chosen_by_label(tmp_path: Path, monkeypatch: pyt
         ):
             monkeypatch.setenv("EDITOR", editor)
             found = finished(tmp_path, "edit", "vs", "a")
-            assert (found[0], said in found[1]) == (code, True), found
+            assert (found[0], expected_output in found[1]) == (code, True), found
         # What is refused is not lost, and neither are remarks.
         monkeypatch.setenv("EDITOR", "sed -i s/hosts/hsots/")
         code, text = finished(tmp_path, "edit", "vs", "a")

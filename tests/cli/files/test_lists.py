@@ -38,9 +38,9 @@ def run(folder: Path, *arguments: str, action: str = "DENY") -> tuple[int, str]:
 @pytest.mark.parametrize("encoding", ["utf-8", "utf-16"])
 def test_an_explanation_names_the_lists_line(tmp_path: Path, encoding: str) -> None:
     (tmp_path / "robots.txt").write_bytes("# robots\r\n*/sa/reviews\r\n".encode(encoding))
-    code, said = run(tmp_path, "explain", *CALL, "--config", str(tmp_path))
+    code, printed = run(tmp_path, "explain", *CALL, "--config", str(tmp_path))
     assert code == 3
-    assert "sa/reviews is on the list (line 2 of robots.txt)" in said
+    assert "sa/reviews is on the list (line 2 of robots.txt)" in printed
 
 
 @pytest.mark.slow
@@ -48,17 +48,19 @@ def test_an_explanation_names_the_lists_line(tmp_path: Path, encoding: str) -> N
 def test_without_a_good_one_it_says_that_the_proxy_looks(tmp_path: Path, text: str | None) -> None:
     if text is not None:
         (tmp_path / "robots.txt").write_text(text)
-    code, said = run(tmp_path, "explain", *CALL, "--config", str(tmp_path), action="ALLOW")
+    code, printed = run(tmp_path, "explain", *CALL, "--config", str(tmp_path), action="ALLOW")
     assert code == 0
-    assert "the proxy also uses robots.txt, which this explanation does not load" in said
+    assert "the proxy also uses robots.txt, which this explanation does not load" in printed
 
 
 @pytest.mark.slow
 def test_an_analysis_names_the_wrong_line(tmp_path: Path) -> None:
     (tmp_path / "robots.txt").write_text("*/sa/robot\nwho knows?\n")
-    code, said = run(tmp_path, "analyze", str(tmp_path))
+    code, printed = run(tmp_path, "analyze", str(tmp_path))
     assert code != 0
-    assert "MD0105" in said
-    assert "proxies cannot load this list of AccessList default/robots: line 2: 'who knows?' is not a principal" in said
+    assert "MD0105" in printed
+    assert (
+        "proxies cannot load this list of AccessList default/robots: line 2: 'who knows?' is not a principal" in printed
+    )
     (tmp_path / "robots.txt").write_text("*/sa/robot\n")
     assert "MD0105" not in run(tmp_path, "analyze", str(tmp_path))[1]

@@ -83,8 +83,11 @@ def test_what_the_manifests_tell_the_control_plane() -> None:
         each for each in documents if (each["kind"], each["metadata"]["name"]) == ("Deployment", "meshd-control")
     )
     (container,) = control["spec"]["template"]["spec"]["containers"]
-    said = understood(container["args"])
-    assert (str(said["store"])[:11], said["webhook_service"].host) == ("kubernetes:", "meshd-control.meshd-system.svc")
+    parsed = understood(container["args"])
+    assert (str(parsed["store"])[:11], parsed["webhook_service"].host) == (
+        "kubernetes:",
+        "meshd-control.meshd-system.svc",
+    )
 
 
 @pytest.mark.parametrize(("text", "words"), [("a: [", "shop.yaml: while parsing"), ("kind: Pod", "has no list")])

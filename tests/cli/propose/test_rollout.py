@@ -15,7 +15,7 @@ from meshd.protocol.messages.operator import ChangeRequest, ChangeResponse, Obje
 POLICY = "kind: AuthorizationPolicy\nmetadata: {name: reviews, namespace: shop}\n"
 
 
-class Plane:
+class FakeControlPlane:
     """The policies of a control plane, and the changes that it gets."""
 
     def __init__(self, *policies: dict[str, Any]) -> None:
@@ -46,31 +46,31 @@ def policy(name: str, **annotations: str) -> dict[str, Any]:
     return {"metadata": {"name": name, "namespace": "shop", "annotations": annotations}}
 
 
-def connect(monkeypatch: pytest.MonkeyPatch, *policies: dict[str, Any]) -> Plane:
-    plane = Plane(*policies)
-    monkeypatch.setattr(rollout, "find", plane.find)
-    monkeypatch.setattr(rollout, "ask", plane.ask)
-    return plane
+def connect(monkeypatch: pytest.MonkeyPatch, *policies: dict[str, Any]) -> FakeControlPlane:
+    control_plane = FakeControlPlane(*policies)
+    monkeypatch.setattr(rollout, "find", control_plane.find)
+    monkeypatch.setattr(rollout, "ask", control_plane.ask)
+    return control_plane
 
 
 @pytest.mark.parametrize("present", [policy("ratings"), policy("reviews", **{DRY_RUN: "true", PROPOSED: "1"})])
 def test_a_policy_in_dry_run(monkeypatch: pytest.MonkeyPatch, present: dict[str, Any]) -> None:
-    plane = connect(monkeypatch, present)
+    control_plane = connect(monkeypatch, present)
     apply_in_dry_run(POLICY, "")
-    (applied,) = plane.applied
+    (applied,) = control_plane.applied
     assert applied["metadata"]["annotations"][DRY_RUN] == "true"
-    assert plane.searches == 1
+    assert control_plane.searches == 1
 
 
 def test_a_policy_in_force_is_not_replaced(monkeypatch: pytest.MonkeyPatch) -> None:
-    plane = connect(monkeypatch, policy("reviews"))
+    control_plane = connect(monkeypatch, policy("reviews"))
     with pytest.raises(StartError, match="the mesh already has a policy shop/reviews"):
         apply_in_dry_run(POLICY, "")
-    assert plane.applied == []
+    assert control_plane.applied == []
 
 
 def test_only_proposed_policies_are_enforced(monkeypatch: pytest.MonkeyPatch) -> None:
     proposed = policy("reviews", **{DRY_RUN: "true", PROPOSED: "1", "team": "a"})
-    plane = connect(monkeypatch, policy("ratings", **{DRY_RUN: "true"}), proposed)
+    control_plane = connect(monkeypatch, policy("ratings", **{DRY_RUN: "true"}), proposed)
     enforce_policies("")
-    assert plane.applied == [policy("reviews", team="a")]
+    assert control_plane.applied == [policy("reviews", team="a")]

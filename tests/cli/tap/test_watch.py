@@ -38,11 +38,13 @@ class Console:
     """A proxy with its admin interface, and a client of that."""
 
     async def start(self, nursery: trio.Nursery, stack: AsyncExitStack) -> Console:
-        self.rig = await Harness.start(nursery, gateway(route(DirectResponse(200, "hi"))))
+        self.harness = await Harness.start(nursery, gateway(route(DirectResponse(200, "hi"))))
         wall = lambda: EPOCH + trio.current_time()  # noqa: E731
-        admin = Admin(self.rig.engine, None, wall, lambda: None, lambda _: None, lambda: "")
-        await nursery.start(admin.server(self.rig.timers).serve, self.rig.network.listen(ADMIN))
-        world = ProcessDependencies(self.rig.network, self.rig.timers, random.Random(1), wall, StaticResolver({}))
+        admin = Admin(self.harness.engine, None, wall, lambda: None, lambda _: None, lambda: "")
+        await nursery.start(admin.server(self.harness.timers).serve, self.harness.network.listen(ADMIN))
+        world = ProcessDependencies(
+            self.harness.network, self.harness.timers, random.Random(1), wall, StaticResolver({})
+        )
         self.client = await stack.enter_async_context(client_of(world, PROXY))
         return self
 
@@ -52,7 +54,7 @@ async def test_what_comes_is_shown_once_and_in_order(
 ) -> None:
     async with AsyncExitStack() as stack:
         console = await Console().start(nursery, stack)
-        await console.rig.get("/before")
+        await console.harness.get("/before")
         await trio.sleep(5)
         seen: list[str] = []
         told: list[str] = []
@@ -64,7 +66,7 @@ async def test_what_comes_is_shown_once_and_in_order(
         nursery.start_soon(live)
         await trio.sleep(1)
         for path in ("/1", "/2", "/3"):
-            await console.rig.get(path)
+            await console.harness.get(path)
             await trio.sleep(0.1)
         await trio.sleep(2)
         assert seen == ["/1", "/2", "/3"]
@@ -85,7 +87,7 @@ async def test_a_proxy_that_begins_later_is_seen_and_a_silent_one_told_of_once(
     async with AsyncExitStack() as stack:
         console = await Console().start(nursery, stack)
         world = ProcessDependencies(
-            console.rig.network, console.rig.timers, random.Random(1), lambda: EPOCH, StaticResolver({})
+            console.harness.network, console.harness.timers, random.Random(1), lambda: EPOCH, StaticResolver({})
         )
         gone = Proxy("gone", "default", "sidecar", Address("127.0.0.1", 15001))
         client = await stack.enter_async_context(client_of(world, gone))
@@ -106,7 +108,7 @@ async def test_a_proxy_that_begins_later_is_seen_and_a_silent_one_told_of_once(
         silent.due = trio.current_time() + 1
         nursery.start_soon(watch, [silent], TapOptions(()), show, told.append, join)
         await trio.sleep(10)
-        await console.rig.get("/later")
+        await console.harness.get("/later")
         await trio.sleep(1)
         assert seen == ["door /later"]
         assert len(told) == 1
@@ -119,9 +121,9 @@ async def test_who_remembers_a_request_and_who_does_not_answer(
 ) -> None:
     async with AsyncExitStack() as stack:
         console = await Console().start(nursery, stack)
-        await console.rig.get("/a")
-        await console.rig.get("/b")
-        first, second = (entry.request_id.decode() for entry in entries(console.rig.engine.deps.recorder))
+        await console.harness.get("/a")
+        await console.harness.get("/b")
+        first, second = (entry.request_id.decode() for entry in entries(console.harness.engine.deps.recorder))
         told: list[str] = []
         (hop,) = await collect_request_hops(first, {PROXY: console.client}, told.append)
         assert (hop.proxy, hop.record["path"]) == ("gateway default/door", "/b")

@@ -67,8 +67,8 @@ def answer(more: bool = False, older: int = 0, **requests: tuple[Seen, ...]) -> 
 class Screen:
     def __init__(self) -> None:
         self.lines: list[str] = []
-        self.told: list[str] = []
-        self.output = MeshTapOutput(self.show, self.told.append)
+        self.messages: list[str] = []
+        self.output = MeshTapOutput(self.show, self.messages.append)
 
     def show(self, proxy: Proxy, record: Mapping[str, Any]) -> None:
         self.lines.append(f"{proxy.name} {record['path']} {record['node']}")
@@ -86,25 +86,25 @@ def test_each_request_is_shown_once_in_the_order_of_their_ends() -> None:
         ["a", "/5"],
     ]
     assert screen.lines[0].endswith("a.vm.1")
-    assert screen.told == ["watching 2 proxies; Ctrl-C stops"]
+    assert screen.messages == ["watching 2 proxies; Ctrl-C stops"]
 
 
-@pytest.mark.parametrize(("filtered", "told"), [(False, [TOO_MANY]), (True, [])])
-def test_what_cannot_be_shown_is_told_of_once(filtered: bool, told: list[str]) -> None:
+@pytest.mark.parametrize(("filtered", "messages"), [(False, [TOO_MANY]), (True, [])])
+def test_what_cannot_be_shown_is_told_of_once(filtered: bool, messages: list[str]) -> None:
     """With filters, numbers are left out because they do not fit."""
     screen = Screen()
     screen.output.answer(answer(a=seen(1)), first=True, live=True, filtered=filtered)
-    screen.told.clear()
+    screen.messages.clear()
     for number in (5, 9):
         screen.output.answer(answer(a=seen(number)), first=False, live=True, filtered=filtered)
-    assert screen.told == told
+    assert screen.messages == messages
 
 
 def test_who_cannot_be_asked_is_told_of() -> None:
     screen = Screen()
     screen.output.answer(answer(older=3), first=True, live=False, filtered=False)
-    assert screen.told[0].startswith("3 proxies of an older release cannot be asked")
-    assert screen.told[1] == "the proxies remember no such request"
+    assert screen.messages[0].startswith("3 proxies of an older release cannot be asked")
+    assert screen.messages[1] == "the proxies remember no such request"
 
 
 def test_a_control_plane_that_is_away_is_told_of_once_each_time() -> None:
@@ -113,4 +113,4 @@ def test_a_control_plane_that_is_away_is_told_of_once_each_time() -> None:
         screen.output.report_error("gone")
     screen.output.answer(answer(), first=False, live=True, filtered=False)
     screen.output.report_error("gone")
-    assert screen.told == ["gone; asking again"] * 2
+    assert screen.messages == ["gone; asking again"] * 2

@@ -31,7 +31,7 @@ INBOUND = Listener(
 
 
 @pytest.mark.parametrize(
-    ("facts", "expected"),
+    ("connection", "expected"),
     [
         (ConnectionProperties(1234), "catch-all"),
         (ConnectionProperties(1234, "x.example.com", "tls", ("h2",)), "catch-all"),
@@ -51,9 +51,9 @@ INBOUND = Listener(
         (ConnectionProperties(443, "a.example.com", "raw_buffer"), None),
     ],
 )
-def test_filter_chains(facts: ConnectionProperties, expected: str | None) -> None:
+def test_filter_chains(connection: ConnectionProperties, expected: str | None) -> None:
     steps: list[Step] = []
-    found = select_chain(INBOUND, facts, steps.append)
+    found = select_chain(INBOUND, connection, steps.append)
     assert (found.name if found is not None else None) == expected
     assert [step.matched for step in steps if step.matched] == [True] * (expected is not None)
     assert steps[-1].matched == (expected is not None)
@@ -122,8 +122,8 @@ def test_the_longest_prefix_counts_and_what_no_chain_takes_the_default_one_does(
     address: str, server_name: str, expected: str
 ) -> None:
     steps: list[Step] = []
-    facts = ConnectionProperties(9999, server_name, destination_ip=address)
-    found = select_chain(BY_ADDRESS, facts, steps.append)
+    connection = ConnectionProperties(9999, server_name, destination_ip=address)
+    found = select_chain(BY_ADDRESS, connection, steps.append)
     assert found is not None
     assert found.name == expected
     assert steps[-1].matched

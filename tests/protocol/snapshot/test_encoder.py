@@ -9,7 +9,7 @@ from hypothesis import strategies as st
 from meshd.errors import ConfigError
 from meshd.protocol.snapshot.cluster import Cluster
 from meshd.protocol.snapshot.decoder import decode, wanted
-from meshd.protocol.snapshot.encoder import EncodeMemo, Half, Joined, encode, join, united
+from meshd.protocol.snapshot.encoder import EncodeMemo, Half, Joined, encode, join, merge_halves
 from meshd.protocol.snapshot.formats import FORMAT
 from meshd.protocol.snapshot.listener import Listener
 from meshd.protocol.snapshot.matches import Direction
@@ -64,7 +64,7 @@ def test_it_is_written_as_if_it_were_one(
         # Mostly little is another, and nothing comes or goes.
         last = shared = others if anew or not last else {name: others.get(name, port) for name, port in last.items()}
         ours, theirs = snapshot(own, table="own"), snapshot(shared, table="shared", secret="a")
-        whole = united(ours, theirs)
+        whole = merge_halves(ours, theirs)
         assert whole.telemetry == ours.telemetry
         found = join(Half(ours), Half(theirs, place="all"), memo, reader)
         plain = encode(whole, reader=reader)
@@ -109,7 +109,7 @@ def test_of_two_with_one_name_the_shared_one_stays() -> None:
     found = join(Half(own), Half(shared, place="all"), EncodeMemo(), FORMAT)
     read = decode(found.manifest, found.parts.__getitem__)
     assert [(each.name, each.port) for each in read.clusters] == [("a", 1), ("b", 0), ("c", 0)]
-    assert read.clusters == united(own, shared).clusters
+    assert read.clusters == merge_halves(own, shared).clusters
 
 
 def test_two_listeners_of_one_name_are_a_mistake() -> None:
