@@ -248,7 +248,7 @@ class RedisClient:
         self._rng = context.rng
         self._dialer = Dialer(context.network, context.resolver, self._limits.connect)
         self._tls = context.tls(Trust(), (), context.wall_clock)
-        self.trouble = ""
+        self.problem = ""
         """The current problem with Redis; "" if none is known."""
         # The rest of the mutable state: the connection; the commands that wait for a connection; the event that wakes
         # ``run``; whether ``run`` was started; and whether the client is closed.
@@ -334,8 +334,8 @@ class RedisClient:
         return tuple(replies)
 
     def _submit(self, commands: tuple[Command, ...]) -> RedisPipeline:
-        if self.trouble or self._closed.is_set():
-            raise self._error(self.trouble or CLOSED)
+        if self.problem or self._closed.is_set():
+            raise self._error(self.problem or CLOSED)
         connection = self._connection
         if len(self._queued) + (connection.waiting if connection is not None else 0) >= self._limits.waiting:
             raise self._error("has too many commands without a result")
@@ -354,9 +354,9 @@ class RedisClient:
         """
         connection = self._connection
         if connection is None:
-            self.trouble = self.trouble or reason
+            self.problem = self.problem or reason
         elif connection.last_reply_at <= since:
-            self.trouble = reason
+            self.problem = reason
             connection.abort(RedisFault(reason))
 
     def _refuse(self, reason: str) -> None:
@@ -376,12 +376,12 @@ class RedisClient:
         failures = 0
         try:
             while True:
-                if not self.trouble:
+                if not self.problem:
                     await self._wanted.wait()
                 if self._closed.is_set():
                     return
                 failures = 0 if await self._serve() else failures + 1
-                if self.trouble:
+                if self.problem:
                     with trio.move_on_after(self._limits.pauses.after(max(1, failures), self._rng.random())):
                         await self._closed.wait()
         finally:
@@ -393,10 +393,10 @@ class RedisClient:
         try:
             connection = await self._connect()
         except MeshdError as error:
-            self.trouble = describe_redis_failure(error)
-            self._refuse(self.trouble)
+            self.problem = describe_redis_failure(error)
+            self._refuse(self.problem)
             return False
-        self.trouble = ""
+        self.problem = ""
         self._wanted = trio.Event()
         self._connection = connection
         if self._closed.is_set():
@@ -409,7 +409,7 @@ class RedisClient:
         finally:
             self._connection = None
         if connection.demoted or (reason and not connection.has_replied):
-            self.trouble = self.trouble or connection.demoted or reason
+            self.problem = self.problem or connection.demoted or reason
             return False
         return True
 

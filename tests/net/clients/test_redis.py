@@ -85,7 +85,7 @@ async def test_nobody_listens_and_then_somebody_does(
         await client.ask(("ECHO", "a"), within=1)
     await place.serve(fake_redis(echo), 6379)
     await trio.sleep(5)
-    assert client.trouble == ""
+    assert client.problem == ""
     assert await client.ask(("ECHO", "a"), within=1) == (b"a",)
 
 

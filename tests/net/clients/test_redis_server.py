@@ -62,9 +62,9 @@ async def test_passwords(tmp_path: Path) -> None:
                 await client.ask(("GET", "a"), within=5)
             logins.write_text(f"redis://anna:wrong@{where}")
             with trio.fail_after(60):
-                while "WRONGPASS" not in client.trouble:  # noqa: ASYNC110 - it is told nobody
+                while "WRONGPASS" not in client.problem:  # noqa: ASYNC110 - it is told nobody
                     await trio.sleep(0.01)
-                assert "check the user and the password" in client.trouble
+                assert "check the user and the password" in client.problem
                 logins.write_text(f"redis://anna:pw@{where}")
                 assert await persist(client, ("GET", "a")) == (None,)
         logins.write_text(f"redis://:open%20sesame@{where}")
@@ -140,5 +140,5 @@ async def test_a_failover(tmp_path: Path) -> None:
                 await client.evaluate(write, ("a",), within=5)
             with trio.fail_after(60):
                 await persist(client, ("REPLICAOF", "NO", "ONE"))
-            assert not client.trouble, "it has connected again"
+            assert not client.problem, "it has connected again"
             assert await client.evaluate(write, ("a",), within=5) == 2
