@@ -5,7 +5,8 @@ from __future__ import annotations
 import time
 from pathlib import Path
 
-from meshd.certs.authority import CertificateAuthority, Subject, make_root
+from meshd.certs.authority import CertificateAuthority, Subject
+from meshd.certs.x509.ca_keys import make_root
 from meshd.certs.x509.crypto import make_key_and_request
 
 TRUST_DOMAIN = "cluster.local"

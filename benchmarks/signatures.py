@@ -17,7 +17,8 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from benchmarks.figures import Figure, Goal
 from benchmarks.lab import Lab
 from meshd.app.process.runtime import GC_THRESHOLD
-from meshd.certs.authority import CertificateAuthority, Subject, make_root
+from meshd.certs.authority import CertificateAuthority, Subject
+from meshd.certs.x509.ca_keys import make_root
 from meshd.certs.x509.crypto import make_key_and_request
 
 REQUESTS = 50

@@ -32,9 +32,6 @@ from meshd.certs.spiffe.svid import Identity, utc_text
 from meshd.certs.tls.contexts import mesh_context
 from meshd.certs.tls.peers import verify_spiffe
 from meshd.certs.x509.ca_keys import (
-    BACKDATE,
-    MAX_CSR,
-    ROOT_LIFETIME,
     CaMaterial,
     at_second,
     backdate,
@@ -44,9 +41,7 @@ from meshd.certs.x509.ca_keys import (
     key_id,
     load_certificate,
     load_key,
-    make_root,
     path_above,
-    request_pin,
     to_pem,
     usage,
 )
@@ -55,20 +50,6 @@ from meshd.certs.x509.crypto import load_certificates, spki, summarize
 from meshd.certs.x509.parser import CertificateSummary
 from meshd.certs.x509.roots import TrustBundle
 from meshd.errors import IdentityError
-
-__all__ = [
-    "BACKDATE",
-    "MAX_CSR",
-    "ROOT_LIFETIME",
-    "CaMaterial",
-    "CertificateAuthority",
-    "Issued",
-    "Lifetimes",
-    "Subject",
-    "check_request",
-    "make_root",
-    "request_pin",
-]
 
 SECONDS = 1.0
 HOURS = 3600 * SECONDS

@@ -11,18 +11,10 @@ from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import dsa, ec, ed25519, rsa
 from cryptography.x509.oid import ExtendedKeyUsageOID
 
-from meshd.certs.authority import (
-    BACKDATE,
-    MAX_CSR,
-    CaMaterial,
-    CertificateAuthority,
-    Lifetimes,
-    Subject,
-    make_root,
-    request_pin,
-)
+from meshd.certs.authority import CertificateAuthority, Lifetimes, Subject
 from meshd.certs.spiffe.svid import Identity
 from meshd.certs.tls.contexts import TlsSettings, mesh_context
+from meshd.certs.x509.ca_keys import BACKDATE, MAX_CSR, CaMaterial, make_root, request_pin
 from meshd.certs.x509.crypto import LocalKeyMaker, accept, describe, key_to_pem, load_certificates, make_key_and_request
 from meshd.errors import IdentityError
 from tests.certs.pki import REVIEWS, make_ca, to_pem

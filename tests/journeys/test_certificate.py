@@ -12,9 +12,9 @@ import trio
 import trio.testing
 from attrs import evolve as attrs_evolve
 
-from meshd.certs.authority import make_root
 from meshd.certs.spiffe.svid import Identity
 from meshd.certs.tls.contexts import TlsSettings, mesh_context
+from meshd.certs.x509.ca_keys import make_root
 from meshd.control.ca.bans import IDENTITY, Ban, Bans
 from meshd.errors import MeshdError, StartError
 from meshd.net.tls.connection import wrap_client

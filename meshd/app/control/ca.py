@@ -13,9 +13,10 @@ import trio
 from meshd.app.control.settings import CaFiles, ControlSettings
 from meshd.app.pem import read_pem
 from meshd.app.process.runtime import ProcessDependencies
-from meshd.certs.authority import CaMaterial, Lifetimes
+from meshd.certs.authority import Lifetimes
 from meshd.certs.files import ensure_directory
 from meshd.certs.tls.clients import client_context
+from meshd.certs.x509.ca_keys import CaMaterial
 from meshd.certs.x509.crypto import describe
 from meshd.control.ca.authority import Authority, RevocationLists, open_authority
 from meshd.control.ca.issuer import Issuer

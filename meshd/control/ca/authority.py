@@ -20,9 +20,10 @@ from typing import Final
 import attrs
 
 from meshd.certs import files
-from meshd.certs.authority import CaMaterial, CertificateAuthority, Issued, Lifetimes, Subject, verify_mtls_handshake
+from meshd.certs.authority import CertificateAuthority, Issued, Lifetimes, Subject, verify_mtls_handshake
 from meshd.certs.spiffe.federation import FederatedTrust
 from meshd.certs.spiffe.svid import Identity, utc_text
+from meshd.certs.x509.ca_keys import CaMaterial
 from meshd.certs.x509.crl import list_blocks, read_lists
 from meshd.certs.x509.crypto import describe, make_key_and_request
 from meshd.certs.x509.roots import TrustBundle

@@ -17,10 +17,11 @@ from random import Random
 import attrs
 import trio
 
-from meshd.certs.authority import Subject, check_request, request_pin
+from meshd.certs.authority import Subject
 from meshd.certs.renewal import Rotation
 from meshd.certs.spiffe.id import SpiffeId
 from meshd.certs.spiffe.svid import Identity
+from meshd.certs.x509.ca_keys import check_request, request_pin
 from meshd.control.api.requests import Caller, Refusal, ServiceAccount, is_loopback
 from meshd.control.audit import AuditLog
 from meshd.control.ca.authority import Authority

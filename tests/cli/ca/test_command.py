@@ -58,7 +58,7 @@ def test_one_step_is_named(state: Path) -> None:
 
 
 def test_an_authority_of_the_users_is_the_users(state: Path) -> None:
-    from meshd.certs.authority import CaMaterial
+    from meshd.certs.x509.ca_keys import CaMaterial
 
     other = make_ca()
     open_authority(state, "cluster.local", time.time, plugin=CaMaterial(other.pem, key_to_pem(other.key)))

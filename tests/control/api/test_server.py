@@ -11,9 +11,10 @@ import pytest
 import trio
 from trio.testing import MockClock
 
-from meshd.certs.authority import MAX_CSR, Subject
+from meshd.certs.authority import Subject
 from meshd.certs.spiffe.bundle import SpiffeBundle, read_bundle
 from meshd.certs.spiffe.federation import FederatedTrust
+from meshd.certs.x509.ca_keys import MAX_CSR
 from meshd.certs.x509.crypto import describe
 from meshd.control.api.context import ApiLimits
 from meshd.control.api.listener import ServingLimits

@@ -12,8 +12,9 @@ import pytest
 import trio
 from trio.testing import MockClock
 
-from meshd.certs.authority import CaMaterial, Lifetimes, Subject, make_root
+from meshd.certs.authority import Lifetimes, Subject
 from meshd.certs.spiffe.svid import Identity
+from meshd.certs.x509.ca_keys import CaMaterial, make_root
 from meshd.certs.x509.crypto import describe, key_to_pem
 from meshd.control.ca.authority import Authority, RevocationLists, open_authority
 from meshd.control.ca.issuer import ControlIdentity

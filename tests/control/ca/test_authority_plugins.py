@@ -12,7 +12,7 @@ from cryptography.hazmat.primitives import hashes
 from cryptography.hazmat.primitives.asymmetric import rsa
 from cryptography.x509.oid import NameOID
 
-from meshd.certs.authority import CaMaterial
+from meshd.certs.x509.ca_keys import CaMaterial
 from meshd.control.ca.authority import open_authority
 from meshd.errors import ConfigError
 from tests.certs.pki import key_to_pem, make_ca, to_pem

@@ -14,10 +14,11 @@ import trio
 from trio.testing import MockClock
 
 from meshd.app.control.ca import steps_of
-from meshd.certs.authority import Lifetimes, Subject, make_root
+from meshd.certs.authority import Lifetimes, Subject
 from meshd.certs.jwt.tokens import read_token
 from meshd.certs.spiffe.federation import FederatedTrust, write_federated_roots
 from meshd.certs.workload_api.identities import KeyringSnapshot, TokenUnavailable
+from meshd.certs.x509.ca_keys import make_root
 from meshd.certs.x509.crypto import LocalKeyMaker, accept, describe
 from meshd.config.extensions.workload_identity import ProcessSelectors, WorkloadIdentity
 from meshd.config.model.resource import NamedResource

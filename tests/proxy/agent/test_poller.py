@@ -10,7 +10,8 @@ import pytest
 import trio
 from trio.testing import MockClock
 
-from meshd.certs.authority import Subject, make_root
+from meshd.certs.authority import Subject
+from meshd.certs.x509.ca_keys import make_root
 from meshd.net.http.abc import ServerStream
 from meshd.net.http.headers import Headers, ResponseHead
 from meshd.protocol.messages.proxy import BundleResponse, CertificateResponse, write

@@ -15,9 +15,10 @@ from trio.testing import MockClock, wait_all_tasks_blocked
 
 from meshd.app.proxy.reports import EjectedEndpoints
 from meshd.certs import files
-from meshd.certs.authority import Lifetimes, Subject, make_root
+from meshd.certs.authority import Lifetimes, Subject
 from meshd.certs.storage import Keystore
 from meshd.certs.tls.contexts import TlsContexts
+from meshd.certs.x509.ca_keys import make_root
 from meshd.config.model.mesh import Mesh
 from meshd.config.model.proxy import ProxyAttributes
 from meshd.control.api.listener import ApiListener, make_tls_handshaker

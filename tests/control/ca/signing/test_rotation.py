@@ -9,7 +9,8 @@ from pathlib import Path
 import pytest
 
 from meshd.certs import files
-from meshd.certs.authority import CaMaterial, Subject
+from meshd.certs.authority import Subject
+from meshd.certs.x509.ca_keys import CaMaterial
 from meshd.certs.x509.crypto import load_certificates, verify_path
 from meshd.control.ca.authority import Authority, RevocationLists, open_authority
 from meshd.control.ca.signing.roots import OwnCa, Roots
