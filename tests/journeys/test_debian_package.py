@@ -14,7 +14,7 @@ from pathlib import Path
 import attrs
 import pytest
 
-from tests.test_release import RELEASE, packages  # noqa: F401 - a fixture
+from tests.project.test_release import RELEASE, packages  # noqa: F401 - a fixture
 from tools.artefacts import deb
 
 COPY = """

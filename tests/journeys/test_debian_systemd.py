@@ -18,7 +18,7 @@ from packaging.requirements import Requirement
 
 from tests.containers import container
 from tests.journeys.test_debian_package import reason_against
-from tests.test_release import RELEASE, ROOT
+from tests.project.test_release import RELEASE, ROOT
 from tools.artefacts import deb
 
 SYSTEMD = Path("/lib/systemd/systemd")

@@ -266,7 +266,7 @@ class ControlPlane:
         reachable = console.address if console is not None and isinstance(self._deps.network, SocketNetwork) else None
         warnings = tuple(check_console(reachable, private=self.settings.private_console))
         for line in warnings:
-            logger.warning("%s; %s", line.text, line.mend)
+            logger.warning("%s; %s", line.text, line.hint)
         store, supervisor = pipeline.store.source.name, pipeline.supervisor
         health = Health(context, components.rotation, components.audit, components.domains, supervisor, store, warnings)
         if self._upstream_ca is not None:

@@ -243,7 +243,7 @@ def load_certificate(material: CaMaterial, public: bytes) -> tuple[x509.Certific
 
 
 def path_above(
-    certificate: x509.Certificate, above: list[x509.Certificate]
+    certificate: x509.Certificate, issuers: list[x509.Certificate]
 ) -> tuple[list[x509.Certificate], list[x509.Certificate]]:
     """Sort the certificates above a CA into roots (its own first) and intermediates (from the CA upwards).
 
@@ -252,8 +252,8 @@ def path_above(
     """
     if summarize(certificate).self_signed:
         return [certificate], []
-    roots = [item for item in above if summarize(item).self_signed]
-    others = [item for item in above if item not in roots]
+    roots = [item for item in issuers if summarize(item).self_signed]
+    others = [item for item in issuers if item not in roots]
     chain: list[x509.Certificate] = []
     at = certificate
     while following := next((item for item in others if item.subject == at.issuer and item not in chain), None):

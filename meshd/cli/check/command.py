@@ -76,7 +76,11 @@ def check(
             _show(line, first=not lines or lines[-1].part != line.part)
         lines.append(line)
     if output != "table":
-        emit_data(output, [attrs.asdict(line) for line in lines])
+        from meshd.protocol.snapshot.codec import key_of
+
+        emit_data(
+            output, [{key_of(each): getattr(line, each.name) for each in attrs.fields(type(line))} for line in lines]
+        )
     if any(line.state in ("error", failure_threshold.lower()) for line in lines):
         raise typer.Exit(PROBLEMS_FOUND)
 
@@ -105,7 +109,7 @@ def nagios_report(lines: Sequence[Line]) -> tuple[str, int]:
     word, code = NAGIOS_STATES[problems[0].state if problems else "ok"]
     texts = [f"{line.text} ({'; '.join(line.details)})" if line.details else line.text for line in problems]
     first = f"MESHD {word} - {'; '.join(texts) or 'no problems'}"
-    solutions = [f"{line.text}: {line.mend}" for line in problems if line.mend]
+    solutions = [f"{line.text}: {line.hint}" for line in problems if line.hint]
     return "\n".join(_for_nagios(each) for each in (first, *solutions)), code
 
 
@@ -125,5 +129,5 @@ def _show(line: Line, *, first: bool) -> None:
     print(f"  {mark} {printable(line.text)}")
     for each in line.details:
         print(f"      {printable(each)}")
-    if line.mend:
-        print(f"      -> {line.mend}", flush=True)
+    if line.hint:
+        print(f"      -> {line.hint}", flush=True)

@@ -29,7 +29,7 @@ from meshd.protocol.messages.health import (
     first,
     report,
 )
-from meshd.protocol.messages.operator import Remark
+from meshd.protocol.messages.operator import FindingRow
 from meshd.protocol.messages.proxy import START_PERIOD, CertificateStatus
 
 CLOCK_TOLERANCE: Final = 60.0
@@ -92,7 +92,7 @@ class LocalProxy:
     """Its name in `meshd proxy-status`."""
     unready: str = ""
     status: ProxyStatus = ProxyStatus()
-    findings: tuple[Remark, ...] | None = None
+    findings: tuple[FindingRow, ...] | None = None
     """About its configuration files; None if it is meant to have a control plane."""
     application: str = ""
     """The problem of its application."""
@@ -184,7 +184,7 @@ def hint_for(problem: str) -> str:
     return next((hint for words, hint in HINTS if any(each in problem for each in words)), REACH)
 
 
-def check_findings(findings: Sequence[Remark], part: str = CONTROL) -> Line:
+def check_findings(findings: Sequence[FindingRow], part: str = CONTROL) -> Line:
     """Check the findings about the configuration."""
     for level, state in (("Error", ERROR), ("Warning", WARNING)):
         found = [
@@ -202,7 +202,7 @@ def check_clock(offset: float) -> Iterator[Line]:
     """Compare the clocks. ``offset``: the seconds by which this machine is ahead of the control plane."""
     if abs(offset) > CLOCK_TOLERANCE:
         text = f"the clock is {rounded_duration(abs(offset))} {'ahead of' if offset > 0 else 'behind'} that of the control plane"
-        yield Line(HERE, WARNING, text, mend=SET_CLOCK)
+        yield Line(HERE, WARNING, text, hint=SET_CLOCK)
 
 
 def check_links(machine: Machine, now: float) -> Iterator[Line]:
@@ -221,7 +221,7 @@ def check_links(machine: Machine, now: float) -> Iterator[Line]:
             text = f"this machine cannot use {'one of its control planes' if working else 'its control plane'}"
             yield Line(CONTROL, WARNING if working else ERROR, text, (link.problem,), hint_for(link.problem))
     for line in dict.fromkeys(_reported(machine, CONTROL)):
-        yield attrs.evolve(line, mend=f"for the operator of the control plane: {line.mend}")
+        yield attrs.evolve(line, hint=f"for the operator of the control plane: {line.hint}")
 
 
 def _reported(machine: Machine, part: str) -> Iterator[Line]:
@@ -253,7 +253,7 @@ def check_identities(machine: Machine, now: float) -> Iterator[Line]:
         ):
             text = f"the certificate of {identity.spiffe_id} expired at {utc_text(identity.not_after)}"
             unused = f"; if it is no longer needed, remove {each.directory}"
-            yield Line(HERE, WARNING if machine.proxies else ERROR, text, mend=JOIN_AGAIN + unused)
+            yield Line(HERE, WARNING if machine.proxies else ERROR, text, hint=JOIN_AGAIN + unused)
     running = {each.agent.node for each in machine.proxies if each.agent is not None}
     silent = {name for each in machine.members if each.health for name in each.health.silent}
     stopped = sorted(name for name in silent - running if machine.host in name)
@@ -262,7 +262,7 @@ def check_identities(machine: Machine, now: float) -> Iterator[Line]:
     yield from check_clock(max((each.clock_offset for each in machine.members), key=abs, default=0.0))
     if machine.members and not (machine.proxies or machine.hanging or machine.unseen or machine.agent):
         hint = "start one with `meshd sidecar --upstream :8080`, or start its systemd unit"
-        yield Line(HERE, WARNING, "this machine has joined the mesh, but no proxy of yours runs", mend=hint)
+        yield Line(HERE, WARNING, "this machine has joined the mesh, but no proxy of yours runs", hint=hint)
 
 
 def check_proxy_readiness(reasons: Mapping[str, str]) -> Line:

@@ -34,7 +34,7 @@ from meshd.cli.check.state import LIMITS, inspect_machine
 from meshd.cli.clients.control import ask_control_plane, find_own, has_default_control_plane, resolve_control_plane
 from meshd.cli.clock import wall_clock
 from meshd.cli.proxy_status.rows import rows_of
-from meshd.control.ca.signing.expiry import CURES, ROOT_SOON, expired
+from meshd.control.ca.signing.expiry import EXPIRY_HINTS, ROOT_SOON, expired
 from meshd.errors import StartError
 from meshd.net.address import Address, is_loopback
 from meshd.net.clients.service import Service
@@ -53,7 +53,7 @@ from meshd.protocol.messages.health import (
     counted,
     first,
 )
-from meshd.protocol.messages.operator import Remark
+from meshd.protocol.messages.operator import FindingRow
 from meshd.protocol.messages.proxy import BundleResponse, CertificateStatus, NodesResponse
 
 Row = Mapping[str, Any]
@@ -64,12 +64,12 @@ T = TypeVar("T")
 def check_root_certificates(ends: Sequence[float], now: float) -> Line:
     """Check the roots of an older control plane, which does not check its CA. ``ends``: when each one expires."""
     left = max(ends, default=0.0) - now
-    hint = f"{CURES['own']}; with your own CA, replace its files"
+    hint = f"{EXPIRY_HINTS['own']}; with your own CA, replace its files"
     if left <= 0:
-        return Line(CONTROL, ERROR, "all root certificates of the mesh have expired", mend=hint)
+        return Line(CONTROL, ERROR, "all root certificates of the mesh have expired", hint=hint)
     if left < ROOT_SOON:
         text = f"the last root certificate of the mesh expires in {counted(int(left / DAY), 'day')}"
-        return Line(CONTROL, WARNING, text, mend=hint)
+        return Line(CONTROL, WARNING, text, hint=hint)
     return Line(CONTROL, OK, f"the root certificate of the mesh is valid for {counted(int(left / DAY), 'day')}")
 
 
@@ -91,7 +91,7 @@ def check_proxies(rows: Sequence[Row], gone: Sequence[str], now: float) -> Itera
     """Check whether the proxies are connected, run their configuration, and have a healthy service."""
     if not rows:
         hint = "start one with `meshd sidecar --upstream :8080 --service NAME`"
-        yield Line(PROXIES, WARNING, "no proxy is connected", mend=hint)
+        yield Line(PROXIES, WARNING, "no proxy is connected", hint=hint)
     for status, what, hint in _DISCONNECTED:
         away = [f"{row['name']}: {row['absent']}" for row in rows if row["status"] == status]
         if away:
@@ -299,7 +299,7 @@ def _of_control_plane(service: Service, now: float) -> Iterator[Line]:
         yield from health.lines
         yield from check_clock(wall_clock() - health.at)
     try:
-        findings = _ask(service, tuple[Remark, ...], "findings")
+        findings = _ask(service, tuple[FindingRow, ...], "findings")
     except StartError as error:
         if not health.covered or "status 503" not in str(error):
             raise
@@ -347,7 +347,7 @@ def _of_machine(machine: Machine, before: Sequence[Line], known: set[str]) -> li
     lines = list(check_local_proxies(machine, known, reachable=reachable))
     served = [each for proxy in machine.proxies if proxy.node not in known for each in proxy.served]
     hint = "renew or correct them; running proxies read changed files"
-    lines += (attrs.evolve(line, part=HERE, mend=line.mend and hint) for line in check_served_certificates(served))
+    lines += (attrs.evolve(line, part=HERE, hint=line.hint and hint) for line in check_served_certificates(served))
     # The proxies know the exact reasons, and know them seconds before the control plane does.
     reported_states = {line.state for line in before if line.part == TRAFFIC}
     for line in check_requests(recorded_requests(machine.proxies), "meshd tap"):

@@ -30,7 +30,7 @@ from meshd.errors import StartError
 from meshd.net.clients.http import ServiceClient
 from meshd.net.clients.service import Limits, Service, ServiceError, Trust
 from meshd.protocol.messages.health import ENOUGH, RECENT, HealthResponse
-from meshd.protocol.messages.operator import Remark
+from meshd.protocol.messages.operator import FindingRow
 from meshd.protocol.messages.proxy import CONTROL_PATH, NODE_HEADER
 
 LIMITS: Final = Limits(connect=4.0, answer=8.0, total=8.0, tries=1)
@@ -116,7 +116,7 @@ async def _ask_proxy(deps: ProcessDependencies, proxy: Proxy, now: float) -> Loc
         with suppress(ServiceError):
             found = attrs.evolve(found, status=await client.ask(ProxyStatus, "status"))
         with suppress(ServiceError):
-            found = attrs.evolve(found, findings=await client.ask(tuple[Remark, ...], "findings"))
+            found = attrs.evolve(found, findings=await client.ask(tuple[FindingRow, ...], "findings"))
         with suppress(ServiceError):
             found = attrs.evolve(found, application=(await client.ask(_Application, "application")).trouble)
         with suppress(ServiceError):

@@ -24,10 +24,10 @@ from meshd.errors import UNUSABLE, ConfigError, MeshdError, StartError
 from meshd.net.clients.service import ServiceError, response_error_message
 from meshd.protocol.messages.operator import (
     MOST_SENT,
+    FindingRow,
     ObjectRow,
     ObjectsRequest,
     ObjectsResponse,
-    Remark,
     WaitRequest,
     WaitResponse,
 )
@@ -213,14 +213,14 @@ def _refused(error: ServiceError) -> Refused:
     try:
         found = json.loads(error.body)
         body = found if isinstance(found, dict) else {}
-        rows = [Remark(**each) for each in body.get("findings", ())]
+        rows = [FindingRow(**each) for each in body.get("findings", ())]
     except (ValueError, TypeError, RecursionError):
         rows = []
     exit_code = UNUSABLE if body.get("code") == "unusable" else 1
     return Refused(response_error_message(error.body, most=4000), findings_of(rows), exit_code)
 
 
-def findings_of(remarks: Sequence[Remark]) -> tuple[Finding, ...]:
+def findings_of(remarks: Sequence[FindingRow]) -> tuple[Finding, ...]:
     """Convert the findings of the control plane to this program's type."""
     if not remarks:
         return ()

@@ -13,7 +13,7 @@ from meshd.config.model.hosts import matches_workload_name
 from meshd.errors import MeshdError
 from meshd.net.address import Address
 from meshd.net.clients.service import Service
-from meshd.protocol.messages.proxy import Behind, NodesResponse, NodeStatus
+from meshd.protocol.messages.proxy import LaggingNode, NodesResponse, NodeStatus
 
 LIMITS = attrs.evolve(CONTROL_LIMITS, answer=5.0, total=5.0)
 """Seconds. The control plane has this data in memory, so it hangs if it needs longer."""
@@ -92,7 +92,7 @@ def _api(control: str) -> Service:
     )
 
 
-def _row(node: NodeStatus, behind: Behind | None, trouble: str) -> dict[str, Any]:
+def _row(node: NodeStatus, behind: LaggingNode | None, trouble: str) -> dict[str, Any]:
     return {
         # A node agent has no namespace.
         "name": f"{node.name}.{node.namespace}" if node.namespace else node.name,

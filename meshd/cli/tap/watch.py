@@ -20,7 +20,7 @@ from meshd.net.address import Address
 from meshd.net.clients.http import ServiceClient
 from meshd.net.clients.service import Limits, Service, ServiceError, response_error_message
 from meshd.protocol.messages.proxy import write
-from meshd.protocol.messages.recorder import MOST_SECONDS, MOST_SHOWN, ProxySightings, TapRequest, TapResponse
+from meshd.protocol.messages.recorder import MOST_SECONDS, MOST_SHOWN, ProxyTapResult, TapRequest, TapResponse
 from meshd.telemetry.recorder.json import MOST
 
 POLL_INTERVAL = 0.25
@@ -280,7 +280,7 @@ class MeshTapOutput:
             self.announce(f"{problem}; asking again")
         self._error = problem
 
-    def _fresh(self, proxy: ProxySightings) -> Iterable[Record]:
+    def _fresh(self, proxy: ProxyTapResult) -> Iterable[Record]:
         shown = self._shown.setdefault((proxy.namespace, proxy.name), RecordCursor())
         node: Mapping[str, str] = {"node": proxy.name}
         return shown.take([{**node, **attrs.asdict(seen)} for seen in proxy.requests])
@@ -298,7 +298,7 @@ def _about(answer: TapResponse, *, live: bool) -> Iterable[str]:
         yield f"{older} cannot be asked: update them, or run `meshd tap` on their machines"
 
 
-def _proxy(each: ProxySightings) -> Proxy:
+def _proxy(each: ProxyTapResult) -> Proxy:
     return Proxy(each.workload, each.namespace, each.kind, NOWHERE)
 
 

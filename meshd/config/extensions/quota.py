@@ -113,7 +113,7 @@ def compile_quota(policy: NamedResource[Quota]) -> filters.Quota:
         cost=spec.cost,
         cost_header=spec.costHeader.lower(),
         failure_deny=spec.failureModeDeny,
-        told=spec.quotaHeaders,
+        adds_headers=spec.quotaHeaders,
         redis=spec.redis,
         dry_run=policy.dry_run,
     )

@@ -277,7 +277,7 @@ def _compile_limit(policy: NamedResource[RateLimit], index: int, limit: Limit, c
         by=limit.by,
         only=compiler.rule(policy, Rule(limit.from_, limit.to, limit.when)),
         dry_run=policy.dry_run,
-        told=policy.resource.rateLimitHeaders and not policy.dry_run,
+        adds_headers=policy.resource.rateLimitHeaders and not policy.dry_run,
         shared=policy.resource.shared,
         redis=policy.resource.redis,
     )
@@ -299,7 +299,7 @@ def _compile_service(
         timeout=service.timeout,
         failure_deny=service.failureModeDeny,
         dry_run=policy.dry_run,
-        told=policy.resource.rateLimitHeaders and not policy.dry_run,
+        adds_headers=policy.resource.rateLimitHeaders and not policy.dry_run,
     )
     try:
         target = compiler.service(service.host, service.port, policy.namespace)

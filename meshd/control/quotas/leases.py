@@ -110,7 +110,7 @@ class Account:
         end = self.turn(allowance, now, wall)
         holder = self.holders.pop(ask.holder, None)
         if holder is None:
-            holder = Holder(used=ask.told, last_request=now)
+            holder = Holder(used=ask.confirmed, last_request=now)
         self.holders[ask.holder] = holder
         fresh = max(0, ask.used - holder.used)
         self._record_use(holder, fresh, now)

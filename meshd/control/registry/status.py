@@ -16,7 +16,7 @@ from meshd.control.registry.pods import PodLabels
 from meshd.control.sources.sidecars.workloads import Workload
 from meshd.protocol.messages.certs import FileCertificates
 from meshd.protocol.messages.operator import GraphNode
-from meshd.protocol.messages.proxy import Absent, Ejecting, NodeStatus, PollStatus, Starting
+from meshd.protocol.messages.proxy import Absent, EjectingNode, NodeStatus, PollStatus, Starting
 from meshd.protocol.messages.reports import NONE, Ejections, Trouble, Troubles
 
 
@@ -164,11 +164,11 @@ def absence(node: Node, now: float, ttl: float) -> str:
     return ""
 
 
-def ejecting(nodes: Iterable[Node], now: float) -> tuple[Ejecting, ...]:
+def ejecting(nodes: Iterable[Node], now: float) -> tuple[EjectingNode, ...]:
     """Return the number of endpoints that each proxy ejects now (trio's clock)."""
     counted = ((node, len(node.ejected(now))) for node in nodes)
     return tuple(
-        Ejecting(node.key.name, node.workload.namespace, node.workload.service_account, hosts)
+        EjectingNode(node.key.name, node.workload.namespace, node.workload.service_account, hosts)
         for node, hosts in counted
         if hosts
     )

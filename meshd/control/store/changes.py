@@ -13,7 +13,7 @@ from meshd.config.documents.version import CLUSTER, version_of
 from meshd.config.model.findings import Finding
 from meshd.config.yaml.document import Document, Key
 from meshd.control.store.plan import Action, ChangeNotPossible, Step, StoreView
-from meshd.protocol.messages.operator import MIB, ObjectChange, ObjectRow, PastChange, Remark
+from meshd.protocol.messages.operator import MIB, FindingRow, ObjectChange, ObjectRow, PastChange
 
 MOST_CHANGES: Final = 200
 """The number of stored changes."""
@@ -270,10 +270,10 @@ def change_of(step: Step, *, texts: bool = True) -> ObjectChange:
     )
 
 
-def remarks(findings: Iterable[Finding]) -> Iterator[Remark]:
+def remarks(findings: Iterable[Finding]) -> Iterator[FindingRow]:
     """Return findings in the form of ``GET /v1/findings``, the worst first, without duplicates."""
     for finding in sorted(set(findings), key=lambda finding: finding.sort_key):
-        yield Remark(**finding.to_json())
+        yield FindingRow(**finding.to_json())
 
 
 def past_change(change: Change) -> PastChange:

@@ -17,7 +17,7 @@ import attrs
 from cattrs import Converter
 from cattrs.cols import homogenous_tuple_structure_factory, mapping_structure_factory
 from cattrs.errors import AttributeValidationNote, BaseValidationError, IterableValidationNote
-from cattrs.gen import make_dict_structure_fn
+from cattrs.gen import make_dict_structure_fn, override
 
 from meshd.errors import ConfigError
 
@@ -34,7 +34,7 @@ def decode_json(data: bytes, kind: type[T]) -> T:
     Args:
         data: The JSON text.
         kind: An attrs class, a ``tuple[..., ...]`` or a ``dict[str, ...]`` of such classes, enums and primitives.
-            A field with another name in JSON has this name in ``attrs.field(alias=...)``.
+            A field with another name in JSON has this name in ``attrs.field(alias=...)`` or ``metadata["key"]``.
 
     Raises:
         ConfigError: the text has another structure; the path names the wrong value.
@@ -114,6 +114,13 @@ def _checked_factory(kind: type, name: str, make: Callable[[Any, Converter], Any
     return factory
 
 
+def _record_hook(kind: type, converter: Converter) -> Any:
+    keys: dict[str, Any] = {
+        each.name: override(rename=each.metadata.get("key", each.alias)) for each in attrs.fields(kind)
+    }
+    return make_dict_structure_fn(kind, converter, **keys)
+
+
 def _member(value: Any, kind: type[Enum]) -> Enum:
     for member in kind:
         if member.value == value:
@@ -139,7 +146,7 @@ def _converter() -> Converter:
             _checked_factory(list, "a list", homogenous_tuple_structure_factory),
         ),
         (lambda kind: get_origin(kind) is dict, _checked_factory(dict, "an object", mapping_structure_factory)),
-        (attrs.has, _checked_factory(dict, "an object", make_dict_structure_fn)),
+        (attrs.has, _checked_factory(dict, "an object", _record_hook)),
     )
     for predicate, factory in factories:
         converter.register_structure_hook_factory(predicate, factory)

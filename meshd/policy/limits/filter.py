@@ -35,7 +35,7 @@ class RateLimiter:
         """
         compiled_limits = self._compiled_limits = compile_limits(specification.limits, context)
         self._limits = Limits(each for each in compiled_limits if not each.limit.dry_run)
-        self._adds_headers = any(each.limit.told for each in compiled_limits)
+        self._adds_headers = any(each.limit.adds_headers for each in compiled_limits)
         self.decides_only = not self._adds_headers
         self._dry_run = None
         if any(each.limit.dry_run for each in compiled_limits):

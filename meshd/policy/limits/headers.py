@@ -21,7 +21,7 @@ ENVOY_NAME: Final = "envoy.filters.http.local_ratelimit"
 
 def record_lowest_remaining(exchange: Exchange, found: Iterable[tuple[CompiledLimit, float]]) -> None:
     """Remember the limit with the smallest remaining number, among those with these headers."""
-    candidates = [(left, compiled) for compiled, left in found if compiled.limit.told]
+    candidates = [(left, compiled) for compiled, left in found if compiled.limit.adds_headers]
     if candidates:
         left, compiled = min(candidates, key=lambda each: each[0])
         reset = math.ceil(round(compiled.counter.wait(left), 3))

@@ -152,7 +152,7 @@ class QuotaFilter:
         response = await next(exchange)
         for compiled, share in found:
             compiled.correct_cost(share, exchange, response)
-            if compiled.quota.told:
+            if compiled.quota.adds_headers:
                 for header, value in compiled.headers(share, trio.current_time()):
                     response.head.headers.set(header, value)
         return response

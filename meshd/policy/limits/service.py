@@ -229,7 +229,8 @@ class ServiceLimiter:
             verdict = Verdict(failure=specification.trouble)
         else:
             verdict = parse_rate_limit_response(
-                await exchange.ask(make_rate_limit_request(specification, descriptors)), add_headers=specification.told
+                await exchange.ask(make_rate_limit_request(specification, descriptors)),
+                add_headers=specification.adds_headers,
             )
         if verdict.metadata:
             exchange.note({ENVOY_NAME: verdict.metadata})

@@ -87,7 +87,7 @@ class Rule:
 def _rule(report: MixerReport, context: ObserverContext, failures: Counter) -> Rule:
     try:
         reporters: list[Report] = [_metric(each, context) for each in report.metrics]
-        for each in report.told:
+        for each in report.remote_reports:
             # Only few rules use external adapters.
             from meshd.policy.mixer.sender import make_batches
 

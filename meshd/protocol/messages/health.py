@@ -32,7 +32,7 @@ class Line:
     text: str
     details: tuple[str, ...] = ()
     """The affected proxies, and the reason. A workload does not get the details about the control plane."""
-    mend: str = ""
+    hint: str = attrs.field(default="", metadata={"key": "mend"})
 
 
 @attrs.frozen
@@ -58,10 +58,10 @@ def first(details: Sequence[str]) -> tuple[str, ...]:
     return (*details[:MOST_DETAILS], *((f"and {more} more",) if more > 0 else ()))
 
 
-def report(part: str, state: str, text: str, problems: Iterable[str], mend: str) -> Iterator[Line]:
+def report(part: str, state: str, text: str, problems: Iterable[str], hint: str) -> Iterator[Line]:
     """Yield a line if there are problems. Empty texts are no problems."""
     if details := tuple(filter(None, problems)):
-        yield Line(part, state, text, first(details), mend)
+        yield Line(part, state, text, first(details), hint)
 
 
 RECENT: Final = 60.0
@@ -104,8 +104,8 @@ def check_requests(targets: Sequence[RecentRequests], tap: str) -> Iterator[Line
             if each.state == state
         ]
         text = f"{share} requests to {counted(len(failing), 'service')} fail"
-        mend = f"`{tap} --since 2m` lists them, and `meshd why` explains one"
-        yield from report(TRAFFIC, state, text, failing, mend)
+        hint = f"`{tap} --since 2m` lists them, and `meshd why` explains one"
+        yield from report(TRAFFIC, state, text, failing, hint)
     refused = [each.target for each in targets if each.refused == each.requests >= LEAST_FAILURES]
     text = f"all requests to {counted(len(refused), 'service')} are refused with status 401, 403 or 429"
     yield from report(TRAFFIC, WARNING, text, refused, f"`{tap} --since 2m` shows the policy or the limit")

@@ -218,7 +218,7 @@ class ObjectChange:
 
 
 @attrs.frozen
-class Remark:
+class FindingRow:
     """A finding, as in ``GET /v1/findings``."""
 
     code: str
@@ -235,7 +235,7 @@ class ChangeResponse:
 
     version: str
     changes: tuple[ObjectChange, ...] = ()
-    findings: tuple[Remark, ...] = ()
+    findings: tuple[FindingRow, ...] = ()
 
 
 @attrs.frozen

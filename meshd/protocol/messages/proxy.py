@@ -259,7 +259,7 @@ class NodeStatus:
 
 
 @attrs.frozen
-class Behind:
+class LaggingNode:
     """A node that does not have its complete configuration."""
 
     name: str
@@ -272,7 +272,7 @@ class Behind:
 
 
 @attrs.frozen
-class Unwell:
+class UnhealthyNode:
     """A node whose application has a problem, with the reason."""
 
     name: str
@@ -282,7 +282,7 @@ class Unwell:
 
 
 @attrs.frozen
-class Ejecting:
+class EjectingNode:
     """A node that has ejected endpoints, and their number."""
 
     name: str
@@ -292,7 +292,7 @@ class Ejecting:
 
 
 @attrs.frozen
-class Placed:
+class ClusterNode:
     """A node that names its cluster, which is usually another one than that of the control plane."""
 
     name: str
@@ -361,15 +361,15 @@ class NodesResponse:
     """
 
     nodes: tuple[NodeStatus, ...]
-    behind: tuple[Behind, ...] = ()
+    behind: tuple[LaggingNode, ...] = ()
     gone: tuple[str, ...] = ()
     """The hosts of services whose workloads are all gone. Requests to them get the status 503 until an operator removes
     them."""
-    unwell: tuple[Unwell, ...] = ()
-    ejecting: tuple[Ejecting, ...] = ()
+    unwell: tuple[UnhealthyNode, ...] = ()
+    ejecting: tuple[EjectingNode, ...] = ()
     silent: tuple[Silent, ...] = ()
     """Nodes that no longer take part in the mesh; ``nodes`` does not contain them."""
-    placed: tuple[Placed, ...] = ()
+    placed: tuple[ClusterNode, ...] = ()
     absent: tuple[Absent, ...] = ()
     """Nodes of ``nodes`` that are not connected now. Their other values are the last known ones."""
     certificates: tuple[CertificateStatus, ...] = ()
@@ -414,11 +414,11 @@ class ForgetResponse:
 
 @attrs.frozen
 class ErrorBody:
-    """The reason for a refused request: ``code`` for programs, ``message`` and ``mend`` (the fix) for people."""
+    """The reason for a refused request: ``code`` for programs, ``message`` and ``hint`` (the fix) for people."""
 
     code: str = attrs.field(validator=at_most(64))
     message: str = attrs.field(validator=at_most(2048))
-    mend: str = attrs.field(default="", validator=at_most(2048))
+    hint: str = attrs.field(default="", validator=at_most(2048), metadata={"key": "mend"})
 
 
 @cache

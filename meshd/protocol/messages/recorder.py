@@ -48,7 +48,7 @@ class Try:
 
 
 @attrs.frozen
-class RecalledPolicy:
+class FoundPolicy:
     """A rule that denied a request, or an ALLOW rule that did not match."""
 
     document: str
@@ -56,7 +56,7 @@ class RecalledPolicy:
 
 
 @attrs.frozen
-class Recalled:
+class FoundRequest:
     """A recorded request: the fields of ``telemetry/recorder/json.py`` without headers."""
 
     id: str
@@ -79,7 +79,7 @@ class Recalled:
     detail: str
     reason: str
     answered_by: str
-    policies: tuple[RecalledPolicy, ...]
+    policies: tuple[FoundPolicy, ...]
     virtual_host: str
     route: str
     document: str
@@ -99,21 +99,21 @@ class Recalled:
 
 
 @attrs.frozen
-class Recollection:
+class SearchResult:
     """The response of a proxy to the search with this number."""
 
     number: int
-    requests: tuple[Recalled, ...] = ()
+    requests: tuple[FoundRequest, ...] = ()
 
 
 @attrs.frozen
-class ProxyRecollection:
+class ProxySearchResult:
     """A response with the name of its proxy."""
 
     name: str
     namespace: str
     kind: str
-    requests: tuple[Recalled, ...]
+    requests: tuple[FoundRequest, ...]
 
 
 @attrs.frozen
@@ -123,7 +123,7 @@ class RecallResponse:
     It has the records, the number of proxies that were asked, and the number of those without a response in time.
     """
 
-    proxies: tuple[ProxyRecollection, ...]
+    proxies: tuple[ProxySearchResult, ...]
     asked: int
     silent: int
 
@@ -188,7 +188,7 @@ class TapQuestion:
 
 
 @attrs.frozen
-class Seen(Recalled):
+class Seen(FoundRequest):
     """A request with its number, which distinguishes it from the others of the same proxy."""
 
     number: int
@@ -201,7 +201,7 @@ class Seen(Recalled):
 
 
 @attrs.frozen
-class Sightings:
+class TapResult:
     """The response of a proxy to the search with this number, newest requests first."""
 
     number: int
@@ -211,7 +211,7 @@ class Sightings:
 
 
 @attrs.frozen
-class ProxySightings:
+class ProxyTapResult:
     """A response with the name of its node in ``proxy-status`` and the name of its workload."""
 
     name: str
@@ -229,7 +229,7 @@ class TapResponse:
     that do not support the search. ``more``: whether there are older requests that match.
     """
 
-    proxies: tuple[ProxySightings, ...]
+    proxies: tuple[ProxyTapResult, ...]
     asked: int
     silent: int
     older: int

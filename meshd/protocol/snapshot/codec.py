@@ -309,21 +309,28 @@ def hints_of(kind: type) -> dict[str, typing.Any]:
 
 def _record(kind: type, codecs: Codecs) -> Codec:
     hints = hints_of(kind)
-    fields = [(field.name, codecs.of(hints[field.name]), _default(field)) for field in attrs.fields(kind)]
+    fields = [
+        (field.name, key_of(field), codecs.of(hints[field.name]), _default(field)) for field in attrs.fields(kind)
+    ]
     return Codec(_record_writer(kind, fields, codecs), _record_reader(kind, fields, codecs))
 
 
-Fields = list[tuple[str, Codec, typing.Any]]
-"""The fields of a class: name, codec, default value."""
+def key_of(field: attrs.Attribute[typing.Any]) -> str:
+    """The name of a field in JSON. ``metadata={"key": ...}`` keeps a released name that the code no longer uses."""
+    return str(field.metadata.get("key", field.name))
+
+
+Fields = list[tuple[str, str, Codec, typing.Any]]
+"""The fields of a class: name, key, codec, default value."""
 
 
 def _record_writer(kind: type, fields: Fields, codecs: Codecs) -> Write:
-    parts = [f"{kind.__name__}.{name}" for name, _, _ in fields]
+    parts = [f"{kind.__name__}.{key}" for _, key, _, _ in fields]
     planned = [(*field, codecs.spell(part), codecs.beyond(part)) for field, part in zip(fields, parts, strict=True)]
 
     def write(value: typing.Any) -> Json:
         plain: dict[str, Json] = {}
-        for name, codec, default, spelled, beyond in planned:
+        for name, _, codec, default, spelled, beyond in planned:
             each = getattr(value, name)
             if each is default or each == default:
                 continue
@@ -341,8 +348,9 @@ def _record_writer(kind: type, fields: Fields, codecs: Codecs) -> Write:
 
 
 def _record_reader(kind: type, fields: Fields, codecs: Codecs) -> Read:
-    readers = {name: codec.read for name, codec, _ in fields}
-    needed = {name for name, _, default in fields if default is attrs.NOTHING}
+    readers = {key: codec.read for _, key, codec, _ in fields}
+    names = {key: name for name, key, _, _ in fields}
+    needed = {key for _, key, _, default in fields if default is attrs.NOTHING}
 
     def read(value: Json, path: str) -> typing.Any:
         if type(value) is not dict:
@@ -357,7 +365,7 @@ def _record_reader(kind: type, fields: Fields, codecs: Codecs) -> Read:
                 codecs.note(f"{kind.__name__}.{name}")
                 continue
             try:
-                arguments[name] = reader(each, f"{path}.{name}")
+                arguments[names[name]] = reader(each, f"{path}.{name}")
             except OmittedValue:
                 if name in needed:
                     raise

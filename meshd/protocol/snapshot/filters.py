@@ -116,7 +116,7 @@ class Quota:
     """A response header (in lower case) with the real cost of the request."""
     failure_deny: bool = False
     """Refuse requests while the control plane or Redis cannot count them."""
-    told: bool = False
+    adds_headers: bool = attrs.field(default=False, metadata={"key": "told"})
     """Every response has the remaining amount."""
     redis: str = ""
     """The Redis server that counts; "" for the control plane."""
@@ -303,7 +303,7 @@ class RateLimit:
     """The requests that the limit applies to; None for all."""
     dry_run: bool = False
     """Count and report, but refuse no request."""
-    told: bool = False
+    adds_headers: bool = attrs.field(default=False, metadata={"key": "told"})
     """Responses have the remaining number (``x-ratelimit-*``)."""
     shared: bool = False
     """All proxies of the mesh count together."""
@@ -358,7 +358,7 @@ class RateLimitService:
     failure_deny: bool = False
     """Refuse requests if the service does not respond."""
     dry_run: bool = False
-    told: bool = False
+    adds_headers: bool = attrs.field(default=False, metadata={"key": "told"})
     """The same as in ``RateLimit``, both fields."""
 
 

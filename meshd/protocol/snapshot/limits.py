@@ -66,7 +66,7 @@ class Ask:
     """The unused rest of the leased amount."""
     used: int = attrs.field(default=0, validator=_count)
     """All that the holder has ever admitted for this key, including requests admitted without a lease."""
-    told: int = attrs.field(default=0, validator=_count)
+    confirmed: int = attrs.field(default=0, validator=_count, metadata={"key": "told"})
     """The part of ``used`` that the pool has already confirmed."""
     ago: float = attrs.field(default=0.0, validator=_count)
     """The mean age in seconds of the unconfirmed part."""

@@ -138,7 +138,7 @@ class MixerReport:
     match: str = ""
     metrics: tuple[MixerMetric, ...] = ()
     lines: tuple[MixerLine, ...] = ()
-    told: tuple[MixerTold, ...] = ()
+    remote_reports: tuple[MixerTold, ...] = attrs.field(default=(), metadata={"key": "told"})
     records: tuple[MixerRecord, ...] = ()
 
 

@@ -118,7 +118,7 @@ class ControlError(MeshdError):
     """
 
     def __init__(self, status: int, body: ErrorBody, retry_after: float = 0.0) -> None:
-        super().__init__(f"{body.message}{'; ' if body.mend else ''}{body.mend}")
+        super().__init__(f"{body.message}{'; ' if body.hint else ''}{body.hint}")
         self.status = status
         self.code = body.code
         self.retry_after = retry_after

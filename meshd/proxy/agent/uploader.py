@@ -9,7 +9,7 @@ import trio
 
 from meshd.errors import ConfigError
 from meshd.protocol.messages.proxy import read
-from meshd.protocol.messages.recorder import MOST_RECORDS, Recalled, Recollection, Seen, Sightings, TapQuestion
+from meshd.protocol.messages.recorder import MOST_RECORDS, FoundRequest, SearchResult, Seen, TapQuestion, TapResult
 from meshd.protocol.snapshot.codec import Codecs
 from meshd.proxy.agent.client import Channel, ControlPlaneRequest, fill_message
 
@@ -34,11 +34,11 @@ async def upload_recorded_request(
     if not (number.isdigit() and len(number) < 16 and wanted):
         return
 
-    def message(found: tuple[Recalled, ...]) -> Recollection:
-        return Recollection(int(number), found)
+    def message(found: tuple[FoundRequest, ...]) -> SearchResult:
+        return SearchResult(int(number), found)
 
     with trio.move_on_after(TIMEOUT):
-        found = _as(Recalled, await recall({"id": wanted, "limit": str(MOST_RECORDS)}))
+        found = _as(FoundRequest, await recall({"id": wanted, "limit": str(MOST_RECORDS)}))
         await _post(channel, node, "/v1/recollections", message, found)
 
 
@@ -59,8 +59,8 @@ async def upload_latest_requests(
     with trio.move_on_after(TIMEOUT):
         records = await recall({**filters, **limits})
 
-        def message(found: tuple[Seen, ...]) -> Sightings:
-            return Sightings(wanted.number, found, more=len(found) < len(records))
+        def message(found: tuple[Seen, ...]) -> TapResult:
+            return TapResult(wanted.number, found, more=len(found) < len(records))
 
         found = _as(Seen, [{"worker": 0, **record} for record in records[:most]])
         await _post(channel, node, "/v1/sightings", message, found)

@@ -45,7 +45,7 @@ def test_monitoring_can_count_warnings(monkeypatch: pytest.MonkeyPatch, argument
 
 def test_the_first_line_for_nagios_names_all_problems() -> None:
     assert nagios_report(WARNED[:1]) == ("MESHD OK - no problems", 0)
-    failed = Line("control plane", "error", "no control plane responds", mend="start it")
+    failed = Line("control plane", "error", "no control plane responds", hint="start it")
     text, code = nagios_report((*WARNED, failed))
     assert text.splitlines() == [
         f"MESHD CRITICAL - no control plane responds; {SOON} (file shop.crt / it expires soon)",

@@ -80,7 +80,7 @@ def failing(why: str) -> tuple[Link]:
 )  # fmt: skip
 def test_cause_and_cure(change: dict[str, Any], state: str, cause: str, cure: str) -> None:
     (line,) = problems(**change)
-    assert (line.state, cause in "\n".join((line.text, *line.details)), cure in line.mend) == (state, True, True), line
+    assert (line.state, cause in "\n".join((line.text, *line.details)), cure in line.hint) == (state, True, True), line
 
 
 def test_a_new_proxy_with_a_known_problem_is_not_starting() -> None:

@@ -11,16 +11,16 @@ from meshd.cli.check.machine import check_findings, check_proxy_readiness
 from meshd.cli.check.mesh import check_proxies, check_root_certificates, check_served_certificates
 from meshd.cli.proxy_status.rows import rows_of
 from meshd.protocol.messages.health import DAY, ERROR, OK, WARNING
-from meshd.protocol.messages.operator import Remark
+from meshd.protocol.messages.operator import FindingRow
 from meshd.protocol.messages.proxy import (
     Absent,
-    Behind,
     CertificateStatus,
+    LaggingNode,
     NodesResponse,
     NodeStatus,
     Silent,
     Starting,
-    Unwell,
+    UnhealthyNode,
 )
 
 NOW = 1_800_000_000.0
@@ -58,9 +58,9 @@ KEY = ("db.one.80", "shop", "web")
         ({"status": "REFUSED", "reason": "no port"}, {}, "1 of 2 could not apply their configuration", ERROR, "no port"),
         ({"status": "NEVER"}, {}, "1 of 2 could not apply their configuration", ERROR, "it has not applied any configuration yet"),
         ({"status": "STALE", "published": "b"}, {}, "1 of 2 do not run the newest configuration yet", WARNING, "runs a, not b"),
-        ({"healthy": False}, {"unwell": (Unwell(*KEY, "refused"),)}, "1 of 2 have an unhealthy service", ERROR, "refused"),
+        ({"healthy": False}, {"unwell": (UnhealthyNode(*KEY, "refused"),)}, "1 of 2 have an unhealthy service", ERROR, "refused"),
         ({"certificate_expiry": NOW - 1}, {}, "1 of 2 have an expired mesh certificate", ERROR, "at 2027-01-15T07:59:59Z"),
-        ({}, {"behind": (Behind(*KEY, ("quotas",)),)}, "1 of 2 have an old release that does not support all of their configuration", WARNING, "quotas"),
+        ({}, {"behind": (LaggingNode(*KEY, ("quotas",)),)}, "1 of 2 have an old release that does not support all of their configuration", WARNING, "quotas"),
     ],
 )  # fmt: skip
 def test_what_is_wrong_with_a_proxy(
@@ -83,7 +83,7 @@ ALONE = {"service": "db", "healthy": False}
     ],
 )
 def test_a_proxy_that_has_just_started_has_not_failed(change: dict[str, Any], trouble: str) -> None:
-    nodes, unwell = (WELL, attrs.evolve(OTHER, **change)), (Unwell(*KEY, trouble),)
+    nodes, unwell = (WELL, attrs.evolve(OTHER, **change)), (UnhealthyNode(*KEY, trouble),)
     assert problems(*nodes, unwell=unwell, starting=NEW) == {}
     assert good(*nodes, unwell=unwell, starting=NEW)[1:3] == [
         "1 of 2 are starting",
@@ -153,7 +153,7 @@ def test_services_whose_proxies_all_stopped_are_reported() -> None:
 
 
 def test_configuration_and_authority() -> None:
-    wrong, odd = Remark("X", "Error", "no such host", "VirtualService a/b"), Remark("Y", "Warning", "odd")
+    wrong, odd = FindingRow("X", "Error", "no such host", "VirtualService a/b"), FindingRow("Y", "Warning", "odd")
     assert (check_findings((odd,)).state, check_findings((odd, wrong)).state) == (WARNING, ERROR)
     assert check_findings((odd, wrong)).details == ("VirtualService a/b: no such host",)
     assert (

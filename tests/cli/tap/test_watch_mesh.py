@@ -10,7 +10,7 @@ import pytest
 
 from meshd.cli.clients.proxy import Proxy
 from meshd.cli.tap.watch import TOO_MANY, MeshTapOutput
-from meshd.protocol.messages.recorder import ProxySightings, Seen, TapResponse
+from meshd.protocol.messages.recorder import ProxyTapResult, Seen, TapResponse
 
 RECORD = Seen(
     id="88875c58",
@@ -60,7 +60,7 @@ def seen(*numbers: int) -> tuple[Seen, ...]:
 
 
 def answer(more: bool = False, older: int = 0, **requests: tuple[Seen, ...]) -> TapResponse:
-    proxies = (ProxySightings(f"{name}.vm.1", name, "default", "sidecar", found) for name, found in requests.items())
+    proxies = (ProxyTapResult(f"{name}.vm.1", name, "default", "sidecar", found) for name, found in requests.items())
     return TapResponse(tuple(proxies), 2, 0, older, more)
 
 

@@ -77,7 +77,7 @@ def mesh(namespace: str = "default", labels: str = "app: web", dry: str = "false
 
 def test_a_quota_says_what_was_written() -> None:
     allowance = Allowance("Quota default/plans", 10000, period="day", time_zone="Europe/Berlin")
-    quota = Quota(allowance, ("request.headers[x-api-key]",), 2, "x-cost", failure_deny=True, told=True)
+    quota = Quota(allowance, ("request.headers[x-api-key]",), 2, "x-cost", failure_deny=True, adds_headers=True)
     found = http_filter(Quotas, mesh())
     assert found == Quotas((quota,))
     tried = http_filter(Quotas, mesh(dry="true"))

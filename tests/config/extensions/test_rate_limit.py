@@ -182,7 +182,7 @@ def test_a_dry_run_is_said_by_istios_annotation() -> None:
     for metadata, expected in (("", (False, True)), ('annotations: {istio.io/dry-run: "true"}, ', (True, False))):
         found = of(text.replace("metadata: {", f"metadata: {{{metadata}"))
         assert found is not None
-        assert (found.limits[0].dry_run, found.limits[0].told) == expected
+        assert (found.limits[0].dry_run, found.limits[0].adds_headers) == expected
 
 
 @pytest.mark.parametrize(

@@ -79,10 +79,10 @@ class Handler(BaseHTTPRequestHandler):
         self.server.asked.append((self.command, self.path, body))
         status, value = self.server.answers.get(path, (404, {"code": "not_found", "message": f"nothing at {path}"}))
         if self.server.credential and self.headers["authorization"] != f"Bearer {self.server.credential}":
-            mend = "send the credential from `meshd operator add` in the header authorization: Bearer ..."
+            hint = "send the credential from `meshd operator add` in the header authorization: Bearer ..."
             status, value = (
                 401,
-                {"code": "no_credential", "message": "only operators can use the console", "mend": mend},
+                {"code": "no_credential", "message": "only operators can use the console", "mend": hint},
             )
         if callable(value):
             value = value(body)

@@ -50,7 +50,7 @@ def test_a_grant_that_was_lost_on_the_way_comes_back() -> None:
 
 def test_after_a_restart_only_what_was_not_confirmed_is_counted() -> None:
     restored = Account(spent=50.0, begun=int(NOON - DAY / 2))
-    lease = ask(restored, BUDGET, holds=5, used=52, told=50)
+    lease = ask(restored, BUDGET, holds=5, used=52, confirmed=50)
     assert (restored.spent, restored.lent, lease.left) == (52, 5, 43)
 
 

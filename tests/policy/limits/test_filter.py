@@ -197,8 +197,8 @@ def test_a_dry_run_refuses_nobody_and_tells() -> None:
 
 def test_callers_are_told_what_is_left() -> None:
     item = limiter(
-        attrs.evolve(LIMIT, burst=3, told=True),
-        attrs.evolve(LIMIT, rule=1, burst=2, by=("request.path",), told=True),
+        attrs.evolve(LIMIT, burst=3, adds_headers=True),
+        attrs.evolve(LIMIT, rule=1, burst=2, by=("request.path",), adds_headers=True),
         attrs.evolve(LIMIT, resource="RateLimit default/silent", burst=1, by=("source.ip",)),
     )
 

@@ -142,7 +142,10 @@ async def test_headers_both_ways_and_what_is_left(nursery, autojump_clock) -> No
     with_metadata = M.RateLimitResponse(overall_code=1)
     with_metadata.dynamic_metadata.update({"tier": "gold"})
     at = await street(
-        nursery, attrs.evolve(SETTINGS, told=True), answered, say(1, dynamic_metadata=with_metadata.dynamic_metadata)
+        nursery,
+        attrs.evolve(SETTINGS, adds_headers=True),
+        answered,
+        say(1, dynamic_metadata=with_metadata.dynamic_metadata),
     )
     got = await at.call(x_plan="mine")
     assert at.app.requests[0].headers.get_all(b"x-plan") == [b"mine", b"told"]

@@ -13,11 +13,11 @@ from meshd.errors import ConfigError
 from meshd.protocol.messages import proxy
 from meshd.protocol.messages.proxy import (
     MAX_BATCH,
-    Behind,
     BundleResponse,
     CertificateRequest,
     CertificateResponse,
     ErrorBody,
+    LaggingNode,
     NodesResponse,
     NodeStatus,
     PartsRequest,
@@ -146,7 +146,7 @@ def test_the_control_planes_id() -> None:
 def test_answers_of_newer_releases_are_read_at_any_depth() -> None:
     node = {"name": "a", "namespace": "", "service_account": "", "held_back": "x", "later": 1}
     assert read(NodesResponse, json.dumps({"nodes": [], "behind": [node], "more": 2}).encode(), lenient=True) == (
-        NodesResponse((), (Behind("a", "", "", held_back="x"),))
+        NodesResponse((), (LaggingNode("a", "", "", held_back="x"),))
     )
 
 

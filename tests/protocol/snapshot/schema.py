@@ -15,7 +15,7 @@ import attrs
 
 from meshd.protocol.messages import proxy
 from meshd.protocol.snapshot import decoder
-from meshd.protocol.snapshot.codec import Codecs, hints_of
+from meshd.protocol.snapshot.codec import Codecs, hints_of, key_of
 
 SENT_BY_PROXIES = (
     proxy.Registration,
@@ -46,7 +46,7 @@ def _enter(kind: typing.Any, known: Known, found: dict[str, str]) -> None:
     elif isinstance(kind, type) and attrs.has(kind):
         hints = hints_of(kind)
         for field in attrs.fields(kind):
-            part = f"{kind.__name__}.{field.name}"
+            part = f"{kind.__name__}.{key_of(field)}"
             if part in found or not known(part):
                 continue
             found[part] = f"{_describe(hints[field.name], known)}{_default(field)}"

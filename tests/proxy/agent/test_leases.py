@@ -75,7 +75,7 @@ async def test_without_a_control_plane_it_is_told_soon(
     await control.start(nursery)
     control.publish(reviews=agent.applied[-1])
     await trio.sleep(20)
-    (lease,) = await agent.agent.pool.ask(PLANS, [Ask("a", "1", used=7, told=7)])
+    (lease,) = await agent.agent.pool.ask(PLANS, [Ask("a", "1", used=7, confirmed=7)])
     assert lease.left == 993
 
 

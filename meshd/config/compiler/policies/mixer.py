@@ -397,7 +397,7 @@ def compile_reports(view: ProxyView) -> MixerReports | None:
 def _reports(mixer: Mixer, *namespaces: str) -> tuple[MixerReport, ...]:
     rules = [each for each in mixer.rules if each.namespace in namespaces]
     compiled = (_report(mixer, each) for each in sorted(rules, key=lambda each: (each.namespace, each.name)))
-    return tuple(each for each in compiled if each.metrics or each.lines or each.told or each.records)
+    return tuple(each for each in compiled if each.metrics or each.lines or each.remote_reports or each.records)
 
 
 def _service_name(view: ProxyView) -> str:

@@ -32,14 +32,14 @@ from meshd.protocol.messages.operator import (
     TokensResponse,
 )
 from meshd.protocol.messages.proxy import (
-    Behind,
+    ClusterNode,
     ForgetRequest,
     ForgetResponse,
+    LaggingNode,
     NodesResponse,
-    Placed,
     Registered,
     RegistrationsResponse,
-    Unwell,
+    UnhealthyNode,
     read,
     write,
 )
@@ -195,23 +195,23 @@ class OperatorApiHandlers:
             return ()
         return () if published is None else published.servers
 
-    def _behind(self) -> Iterator[Behind]:
+    def _behind(self) -> Iterator[LaggingNode]:
         for node in self._context.nodes:
             deviation = self._context.deviation(node)
             if deviation != NO_DEVIATION:
                 workload = node.workload
                 named = (node.key.name, workload.namespace, workload.service_account)
-                yield Behind(*named, deviation.left_out, deviation.held_back)
+                yield LaggingNode(*named, deviation.left_out, deviation.held_back)
 
-    def _unwell(self) -> Iterator[Unwell]:
+    def _unwell(self) -> Iterator[UnhealthyNode]:
         for each in self._context.nodes.workloads:
             if trouble := "; ".join(filter(None, (each.registration.trouble, each.refused))):
-                yield Unwell(each.node, each.namespace, each.service_account, trouble)
+                yield UnhealthyNode(each.node, each.namespace, each.service_account, trouble)
 
-    def _placed(self) -> Iterator[Placed]:
+    def _placed(self) -> Iterator[ClusterNode]:
         for each in self._context.nodes.workloads:
             if cluster := dict(each.registration.labels).get(CLUSTER, ""):
-                yield Placed(each.node, each.namespace, each.service_account, cluster)
+                yield ClusterNode(each.node, each.namespace, each.service_account, cluster)
 
     async def _findings(self, _: Request, __: Operator) -> Answer:
         return list_findings(self._context)

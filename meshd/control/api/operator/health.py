@@ -59,7 +59,7 @@ def check_console(address: Address | None, *, private: bool) -> Iterator[Line]:
             f"the console at {address} is open to the network: every client can read the configuration and the traffic"
         )
         hint = "start the control plane with --private-console, or with --console 127.0.0.1:15014"
-        yield Line(CONTROL, WARNING, text, mend=hint)
+        yield Line(CONTROL, WARNING, text, hint=hint)
 
 
 def check_vault(problem: str) -> Line:

@@ -22,16 +22,16 @@ from meshd.control.registry.status import Node, NodeKey
 from meshd.protocol.messages.proxy import ASKED_HEADER, WANTED_HEADER, read, write
 from meshd.protocol.messages.recorder import (
     MOST_RECORDS,
-    ProxyRecollection,
-    ProxySightings,
+    ProxySearchResult,
+    ProxyTapResult,
     RecallRequest,
     RecallResponse,
-    Recollection,
+    SearchResult,
     Seen,
-    Sightings,
     TapQuestion,
     TapRequest,
     TapResponse,
+    TapResult,
 )
 
 SECONDS = 1.0
@@ -45,10 +45,10 @@ MOST_PROXIES = 200
 class _Search:
     number: int
     waiting: set[NodeKey]
-    found: list[ProxyRecollection] = attrs.field(factory=list)
+    found: list[ProxySearchResult] = attrs.field(factory=list)
     done: trio.Event = attrs.field(factory=trio.Event)
 
-    def receive(self, node: Node, report: Recollection) -> None:
+    def receive(self, node: Node, report: SearchResult) -> None:
         """Record the response of a proxy. A second response is ignored."""
         if node.key not in self.waiting:
             return
@@ -56,7 +56,7 @@ class _Search:
         if report.requests and len(self.found) < MOST_PROXIES:
             workload = node.workload
             name = (node.key.name, workload.namespace, workload.registration.kind)
-            self.found.append(ProxyRecollection(*name, report.requests[:MOST_RECORDS]))
+            self.found.append(ProxySearchResult(*name, report.requests[:MOST_RECORDS]))
         if not self.waiting:
             self.done.set()
 
@@ -107,7 +107,7 @@ class RecordedRequestSearch:
     async def receive(self, request: Request) -> Answer:
         """``POST /v1/recollections``, for proxies. Late responses are accepted and ignored."""
         node = self._polling.node_of(request)
-        report = read(Recollection, request.body)
+        report = read(SearchResult, request.body)
         if self._open is not None and self._open.number == report.number:
             self._open.receive(node, report)
         return Answer(204, headers=())
@@ -135,7 +135,7 @@ class _Watch:
     done: trio.Event = attrs.field(factory=trio.Event)
     _order: count[int] = attrs.field(factory=count)
 
-    def receive(self, node: Node, report: Sightings) -> None:
+    def receive(self, node: Node, report: TapResult) -> None:
         """Record the response of a proxy. A second response is ignored."""
         if node.key not in self.waiting:
             return
@@ -151,7 +151,7 @@ class _Watch:
             self.done.set()
 
     @property
-    def proxies(self) -> tuple[ProxySightings, ...]:
+    def proxies(self) -> tuple[ProxyTapResult, ...]:
         """Return the requests by proxy, the newest first."""
         by_node: dict[NodeKey, list[tuple[Node, Seen]]] = {}
         for _, _, node, sighting in sorted(self.found, key=lambda each: each[:2], reverse=True):
@@ -225,7 +225,7 @@ class RecordedRequestWatch:
     async def receive(self, request: Request) -> Answer:
         """``POST /v1/sightings``, for proxies. Late responses are accepted and ignored."""
         node = self._polling.node_of(request)
-        report = read(Sightings, request.body)
+        report = read(TapResult, request.body)
         if (question := self._open.get(report.number)) is not None:
             question.receive(node, report)
         return Answer(204, headers=())
@@ -264,6 +264,6 @@ class RecordedRequestWatch:
             del self._audited[next(iter(self._audited))]
 
 
-def _sightings(node: Node, requests: Iterable[Seen]) -> ProxySightings:
+def _sightings(node: Node, requests: Iterable[Seen]) -> ProxyTapResult:
     workload = node.workload
-    return ProxySightings(node.key.name, workload.name, workload.namespace, workload.registration.kind, tuple(requests))
+    return ProxyTapResult(node.key.name, workload.name, workload.namespace, workload.registration.kind, tuple(requests))

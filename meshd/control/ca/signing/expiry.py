@@ -24,7 +24,7 @@ IMMINENT: Final = 1 * DAY
 ROOT: Final = "the root certificate of the mesh"
 CA: Final = "the CA certificate that signs for the mesh"
 BETWEEN: Final = "a certificate between the mesh's CA and its root"
-CURES: Final = {
+EXPIRY_HINTS: Final = {
     "own": "replace it with `meshd ca rotate --all`; `meshd ca show` shows the progress",
     "files": "replace the files of --ca-dir or --ca-cert; a running control plane loads them",
     "vault": "create a new issuer in Vault's PKI engine, and then run `meshd ca rotate --all`",
@@ -32,7 +32,7 @@ CURES: Final = {
 """The solution for each kind of source."""
 EXPIRED_HINTS: Final = {
     "own": "run `meshd ca rotate prepare` and `meshd ca rotate activate --force`",
-    "files": CURES["files"],
+    "files": EXPIRY_HINTS["files"],
     "vault": "make sure that Vault is unsealed and has a valid issuer; the control plane's log has its response",
 }
 
@@ -63,7 +63,7 @@ def check_chain(chain: SigningChain, now: float) -> Iterator[Line]:
         yield _judge(CA, left, CA_SOON, chain.source)
     elif left < Rotation().alarm * (chain.ends - chain.begins):
         when = f"expires in {rounded_duration(left)}" if left > 0 else "has expired"
-        yield Line(CONTROL, ERROR, f"{CA} {when}, and Vault has not renewed it", mend=EXPIRED_HINTS["vault"])
+        yield Line(CONTROL, ERROR, f"{CA} {when}, and Vault has not renewed it", hint=EXPIRED_HINTS["vault"])
     else:
         yield Line(CONTROL, OK, f"{CA} is valid for {rounded_duration(left)}, and is renewed automatically")
 
@@ -71,7 +71,7 @@ def check_chain(chain: SigningChain, now: float) -> Iterator[Line]:
 def expired(name: str, source: str) -> Line:
     """Return the line for a CA certificate that has expired."""
     hint = EXPIRED_HINTS.get(source, "run `meshd check` on the machine of the control plane")
-    return Line(CONTROL, ERROR, f"{name} has expired", mend=f"{hint}; then the other machines must join again")
+    return Line(CONTROL, ERROR, f"{name} has expired", hint=f"{hint}; then the other machines must join again")
 
 
 def _judge(name: str, left: float, soon: float, source: str) -> Line:
@@ -80,4 +80,4 @@ def _judge(name: str, left: float, soon: float, source: str) -> Line:
     if left >= soon:
         return Line(CONTROL, OK, f"{name} is valid for {rounded_duration(left)}")
     text = f"{name} expires in {rounded_duration(left)}; then all connections in the mesh fail"
-    return Line(CONTROL, ERROR if left < IMMINENT else WARNING, text, mend=CURES[source])
+    return Line(CONTROL, ERROR if left < IMMINENT else WARNING, text, hint=EXPIRY_HINTS[source])

@@ -8,7 +8,7 @@ The rules for a pool:
 - For each key, it stores the used amount and the lease of each holder. The sum of both never exceeds the allowance,
   unless holders have used more than their leases.
 - It counts each used amount once. An ``Ask`` has the total amount of a holder, so the pool may get the same one
-  twice. For an unknown or forgotten holder, it counts the unconfirmed part: ``used - told``.
+  twice. For an unknown or forgotten holder, it counts the unconfirmed part: ``used - confirmed``.
 - It forgets a lease when the lease expires. A lease of a budget ends with its period, so the lease of a stopped
   process counts as used until then.
 

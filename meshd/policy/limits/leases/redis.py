@@ -56,13 +56,13 @@ PARTS: Final = 1_000_000
 LEND: Final = Script("""
 -- KEYS: an account (spent, lent, spare, lately, seen, begun, and a field for each holder); the last reports.
 -- ARGV: amount, the decrease of a bucket per ms (0 for a budget), start and end of the period in s;
---   holder, wanted, needed, holds, used, told, and the mean age of the unconfirmed part in ms.
+--   holder, wanted, needed, holds, used, confirmed, and the mean age of the unconfirmed part in ms.
 -- Times are in ms. With many holders, each sends fewer requests and has a larger reserve.
 local PACE, BUDGET_PACE, ASKS_IN_A_MS, SILENT, GONE, LATELY, ANEW = 100, 1000, 0.2, 3000, 3600000, 10000, 60000
 local account, heard, holder = KEYS[1], KEYS[2], ARGV[5]
 local amount, flow, begun, ends = tonumber(ARGV[1]), tonumber(ARGV[2]), tonumber(ARGV[3]), tonumber(ARGV[4])
 local wanted, needed, holds = tonumber(ARGV[6]), tonumber(ARGV[7]), tonumber(ARGV[8])
-local used, told, ago = tonumber(ARGV[9]), tonumber(ARGV[10]), tonumber(ARGV[11])
+local used, confirmed, ago = tonumber(ARGV[9]), tonumber(ARGV[10]), tonumber(ARGV[11])
 local time = redis.call('TIME')
 local now = time[1] * 1000 + math.floor(time[2] / 1000)
 local budget = flow == 0
@@ -88,8 +88,8 @@ end
 local function word_of(name)
   local word = redis.call('HGET', account, ':' .. name)
   if not word then return 0, 0, nil end
-  local has, did, said = string.match(word, '(%S+) (%S+) (%S+)')
-  return tonumber(has), tonumber(did), tonumber(said)
+  local has, did, counted = string.match(word, '(%S+) (%S+) (%S+)')
+  return tonumber(has), tonumber(did), tonumber(counted)
 end
 local function pace_of(holders) return math.max(budget and BUDGET_PACE or PACE, holders / ASKS_IN_A_MS) end
 local silent = budget and GONE or math.max(SILENT, 30 * pace_of(redis.call('ZCARD', heard)))
@@ -102,9 +102,9 @@ for _, name in ipairs(redis.call('ZRANGEBYSCORE', heard, '-inf', now - silent)) 
 end
 
 -- Apply the report of this holder.
-local had, did, said = word_of(holder)
-said = said or told
-local fresh = math.max(0, used - said)
+local had, did, counted = word_of(holder)
+counted = counted or confirmed
+local fresh = math.max(0, used - counted)
 local does = did * math.exp(math.min(0, (redis.call('ZSCORE', heard, holder) or now) - now) / LATELY) + fresh
 lately = math.max(does, lately + does - did)
 if budget then
@@ -136,7 +136,7 @@ elseif free == 0 then
 end
 local function whole(value) return string.format('%.0f', value) end
 local function exact(value) return string.format('%.17g', value) end
-redis.call('HSET', account, ':' .. holder, whole(holds) .. ' ' .. exact(does) .. ' ' .. whole(math.max(used, said)),
+redis.call('HSET', account, ':' .. holder, whole(holds) .. ' ' .. exact(does) .. ' ' .. whole(math.max(used, counted)),
   'spent', exact(spent), 'lent', whole(lent), 'spare', exact(spare), 'lately', exact(lately),
   'seen', whole(now), 'begun', whole(period))
 local keep = math.ceil(budget and left + 60000 or silent + amount / flow)
@@ -208,4 +208,4 @@ def _keys(allowance: Allowance, ask: Ask) -> tuple[str, str]:
 
 
 def _arguments(ask: Ask) -> tuple[str | int, ...]:
-    return ask.holder, ask.wanted, ask.needed, ask.holds, ask.used, ask.told, round(ask.ago * 1000)
+    return ask.holder, ask.wanted, ask.needed, ask.holds, ask.used, ask.confirmed, round(ask.ago * 1000)

@@ -188,7 +188,7 @@ def _limit(limit: RateLimit) -> tuple[Json, Json]:
         "tokens_per_fill": limit.requests,
         "fill_interval": duration(limit.seconds),
     }
-    described: Json = {"actions": actions, "x_ratelimit_option": "DRAFT_VERSION_03" if limit.told else "OFF"}
+    described: Json = {"actions": actions, "x_ratelimit_option": "DRAFT_VERSION_03" if limit.adds_headers else "OFF"}
     return described, {"entries": entries, "token_bucket": bucket}
 
 
@@ -252,7 +252,7 @@ def _service_filter(spec: RateLimitService, limits: Sequence[Json]) -> Json:
         failure_mode_deny=spec.failure_deny,
         rate_limited_as_resource_exhausted=True,
         rate_limit_service={"grpc_service": service, "transport_api_version": "V3"},
-        enable_x_ratelimit_headers="DRAFT_VERSION_03" if spec.told else "OFF",
+        enable_x_ratelimit_headers="DRAFT_VERSION_03" if spec.adds_headers else "OFF",
         filter_enforced=_share(all_=not spec.dry_run),
         rate_limits=list(limits),
     )

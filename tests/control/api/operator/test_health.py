@@ -37,7 +37,7 @@ async def problems(mesh: Mesh, identity: str = "") -> list[Line]:
 
 async def expect(mesh: Mesh, state: str, cause: str, cure: str, identity: str = "") -> None:
     found = await problems(mesh, identity)
-    content = [(line.state, cause in "\n".join((line.text, *line.details)), cure in line.mend) for line in found]
+    content = [(line.state, cause in "\n".join((line.text, *line.details)), cure in line.hint) for line in found]
     assert content == [(state, True, True)], found
 
 
@@ -63,7 +63,7 @@ def full(*_: object, **__: object) -> None:
     ],
 )
 def test_a_console_that_is_open_to_the_network(host: str, private: bool, warned: bool) -> None:
-    assert ["--private-console" in line.mend for line in check_console(Address(host, 1), private=private)] == [
+    assert ["--private-console" in line.hint for line in check_console(Address(host, 1), private=private)] == [
         True
     ] * warned
 
@@ -122,7 +122,7 @@ async def test_the_files_of_the_ca_are_lost(mesh: Mesh) -> None:
     key = mesh.control.state / "ca/key.pem"
     key.rename(mesh.directory / "key")
     await mesh.sleep(6)
-    assert "restore the files" in (await problems(mesh))[0].mend
+    assert "restore the files" in (await problems(mesh))[0].hint
     (mesh.directory / "key").rename(key)
     await mesh.sleep(6)
     assert await problems(mesh) == []

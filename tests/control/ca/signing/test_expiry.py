@@ -37,4 +37,4 @@ def test_enough_time_is_no_problem() -> None:
 )
 def test_cause_and_cure(found: list[Line], state: str, cause: str, cure: str) -> None:
     (line,) = found
-    assert (line.state, cause in line.text, cure in line.mend) == (state, True, True), line
+    assert (line.state, cause in line.text, cure in line.hint) == (state, True, True), line

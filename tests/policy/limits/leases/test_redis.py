@@ -114,7 +114,7 @@ async def test_who_is_silent_has_nothing_any_more(place: Place) -> None:
 async def test_the_same_word_may_come_twice(place: Place) -> None:
     for _ in range(2):
         assert (await place.ask(BUDGET, "a", used=30)).left == 70
-    assert (await place.ask(BUDGET, "another", used=50, told=45)).left == 65
+    assert (await place.ask(BUDGET, "another", used=50, confirmed=45)).left == 65
 
 
 async def test_a_period_ends_for_all_at_once(place: Place, nursery: trio.Nursery) -> None:
@@ -132,9 +132,11 @@ async def test_redis_goes_and_comes_back(place: Place) -> None:
     await place.ask(BUDGET, "a", used=30)
     place.redis.stop()
     with pytest.raises(LeaseStoreError, match="the Redis at 127"):
-        await place.ask(BUDGET, "a", used=31, told=30)
+        await place.ask(BUDGET, "a", used=31, confirmed=30)
     place.redis.start()
-    assert (await persist(lambda: place.ask(BUDGET, "a", used=31, told=30))).left == 99, "it has forgotten the rest"
+    assert (await persist(lambda: place.ask(BUDGET, "a", used=31, confirmed=30))).left == 99, (
+        "it has forgotten the rest"
+    )
 
 
 async def persist(ask: Callable[[], Awaitable[Lease]]) -> Lease:

@@ -14,7 +14,7 @@ from benchmarks.figures import HEADING, Figure, Goal, Sample, medians, ratio, sp
 from benchmarks.load import _milliseconds
 from tests.programs import PATIENCE
 
-ROOT = Path(__file__).parents[1]
+ROOT = Path(__file__).parents[2]
 
 
 @pytest.mark.parametrize(

@@ -13,7 +13,7 @@ from meshd import __version__
 from meshd.control.kubernetes.injection.resources import DEFAULT, parse_resources
 from tools import chart
 
-PLAIN = Path(__file__).parents[1] / "deploy" / "meshd.yaml"
+PLAIN = Path(__file__).parents[2] / "deploy" / "meshd.yaml"
 
 pytestmark = [pytest.mark.slow, pytest.mark.skipif(not chart.HELM, reason="needs helm")]
 

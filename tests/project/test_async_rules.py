@@ -83,7 +83,7 @@ def test_the_one_that_ruff_has(tmp_path: Path) -> None:
     source = "import trio\n\n\nasync def wait():\n    with trio.move_on_after(1):\n        pass\n"
     (tmp_path / "a.py").write_text(source)
     ruff = Path(sys.executable).with_name("ruff")
-    config = Path(__file__).parents[1] / "pyproject.toml"
+    config = Path(__file__).parents[2] / "pyproject.toml"
     done = subprocess.run(
         [ruff, "check", "--no-cache", "--config", config, "a.py"], cwd=tmp_path, capture_output=True, check=False
     )

@@ -15,7 +15,7 @@ from re import _constants, _parser
 
 import pytest
 
-ROOT = Path(__file__).parents[1]
+ROOT = Path(__file__).parents[2]
 POSSESSIVE = re.compile(r"[*+?}]\+")
 SAFE = (_constants.ATOMIC_GROUP, _constants.IN, _constants.ANY, _constants.LITERAL, _constants.NOT_LITERAL)
 

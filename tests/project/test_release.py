@@ -23,7 +23,7 @@ from tools.artefacts import deb, image, sbom
 from tools.artefacts.archives import Member, directory, files_below, tar
 from tools.artefacts.source import Release
 
-ROOT = Path(__file__).parents[1]
+ROOT = Path(__file__).parents[2]
 RELEASE = Release(ROOT, "0.2.0rc1", "0123456789abcdef" * 2 + "01234567", 1_700_000_000)
 
 

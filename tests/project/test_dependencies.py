@@ -10,7 +10,7 @@ from meshd.protocol.snapshot.filters import SNAPSHOT_FEATURES
 from meshd.protocol.snapshot.formats import FORMAT
 from tools.dependency_costs import MODULES
 
-ROOT = Path(__file__).parents[1]
+ROOT = Path(__file__).parents[2]
 REFERENCE = ROOT / "docs" / "reference"
 
 
