@@ -186,7 +186,7 @@ def test_many_calls_go_in_portions() -> None:
     calls = [{"url": f"http://x/{'a' * 5_000}"}] * 25
     found = remote.batches(calls)
     assert [each for batch in found for each in batch] == calls
-    assert all(len(json.dumps(batch)) <= remote.BODY + 5_100 for batch in found)
+    assert all(len(json.dumps(batch)) <= remote.MOST_BODY + 5_100 for batch in found)
     assert [len(each) for each in remote.batches([{"url": "x"}] * 2_500)] == [1_000, 1_000, 500]
 
 

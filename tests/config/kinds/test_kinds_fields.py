@@ -162,7 +162,7 @@ def test_every_type_is_istios(protos: Protos) -> None:
 
 def plain(text: str) -> str:
     """A type without the class's name, which may be ours."""
-    return re.sub(r"\[\w+\]\(#[^)]*\)", "a message", text)
+    return re.sub(r"\[\w+\]\([^)]*\)", "a message", text)
 
 
 def istio_type(protos: Protos, message: Message, kind: str) -> str:
