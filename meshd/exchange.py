@@ -316,6 +316,25 @@ class Exchange:
         """Send this body instead of the one that ``hold_body`` returned."""
         raise NotImplementedError("only an exchange of a proxy has a body")
 
+    def watch_body(self, pass_on: Callable[[bytes], bytes]) -> None:
+        """Call a function with each piece of the request body, first with the data that has already arrived.
+
+        The function returns its argument, or raises ``ProtocolError`` to end the request.
+        """
+        raise NotImplementedError("only an exchange of a proxy has a body")
+
+    def has_whole_body(self) -> bool:
+        """Whether the request body has arrived completely."""
+        return True
+
+    def limit_idle(self, seconds: float, what: str) -> None:
+        """Replace the stream idle timeout of this request. ``what`` names the setting in the reason."""
+        raise NotImplementedError("only an exchange of a proxy has timeouts")
+
+    def is_running(self) -> bool:
+        """Whether the proxy still handles the request or its response."""
+        return False
+
 
 class Trace(Protocol):
     """The trace of a request, for the code that sends its attempts."""

@@ -28,6 +28,7 @@ from meshd.protocol.snapshot.filters import (
     AccessLists,
     Adapter,
     Authorization,
+    BodyLimit,
     ChallengeResponses,
     Cors,
     ExternalAuthorization,
@@ -165,6 +166,12 @@ def _challenge(specification: ChallengeResponses, _context: FilterContext) -> An
     return ChallengeResponder(specification)
 
 
+def _body_limit(specification: BodyLimit, _context: FilterContext) -> Any:
+    from meshd.policy.body_limit import BodyLimiter
+
+    return BodyLimiter(specification)
+
+
 def _tracer(specification: Tracing, context: FilterContext) -> Any:
     from meshd.telemetry.tracing.filter import make_tracer
 
@@ -189,6 +196,7 @@ FILTERS: tuple[FilterRegistration, ...] = (
     FilterRegistration("quota", Quotas, (_quota,)),
     FilterRegistration("mixer", MixerRules, (_mixer,)),
     FilterRegistration("adapter", Adapter, (_adapter,)),
+    FilterRegistration("body-limit", BodyLimit, (_body_limit,)),
     FilterRegistration("grpc-web", GrpcWeb, (_plain(GrpcWebCalls),)),
     FilterRegistration("fault", Fault, (make_delay, make_abort)),
     FilterRegistration("cors", Cors, (_plain(CrossOrigin),)),

@@ -374,6 +374,17 @@ class ChallengeResponses:
 
 
 @attrs.frozen
+class BodyLimit:
+    """The maximum size of a request body in bytes. Larger requests get the status 413."""
+
+    resource: str
+    """The resource, such as ``Ingress default/web``."""
+    most: int
+    hold: bool = False
+    """The request continues only when its body is complete, so the body must fit into memory."""
+
+
+@attrs.frozen
 class GrpcWeb:
     """Converts gRPC-Web calls of browsers to gRPC."""
 
@@ -504,6 +515,7 @@ FilterSpec = (
     | HeaderPolicies
     | Quotas
     | Tracing
+    | BodyLimit
 )
 
 SNAPSHOT_FEATURES = (
@@ -518,6 +530,7 @@ SNAPSHOT_FEATURES = (
     Feature("automatic certificates (ACME)", 3, "ChallengeResponses", protects=False),
     Feature("traces", 2, "Tracing", protects=False),
     Feature("external authorization (CUSTOM)", 2, "ExternalAuthorization", protects=True),
+    Feature("limits for the size of request bodies", 4, "BodyLimit", protects=True),
     *FEATURES,
 )
 """The format that added each filter, and all other additions (see ``formats.py``). The encoder uses this list."""

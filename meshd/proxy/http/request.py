@@ -9,11 +9,12 @@ from __future__ import annotations
 
 import contextlib
 from collections.abc import Awaitable, Callable
+from functools import partial
 from typing import Protocol
 
 import trio
 
-from meshd.errors import MeshdError
+from meshd.errors import DeadlineExceeded, MeshdError
 from meshd.exchange import Answer, ConnectionInfo, Exchange, Question, Reply
 from meshd.net.abc import Connection
 from meshd.net.address import Address
@@ -64,6 +65,7 @@ class ProxyExchange(Exchange):
         "no_route",
         "nursery",
         "observed_body",
+        "own_idle_timeout",
         "scope",
         "stream",
         "tunnel",
@@ -105,6 +107,8 @@ class ProxyExchange(Exchange):
         self.deadline: Timer | None = None
         self.idle: Timer | None = None
         """Ends the exchange when no data was transferred for the manager's ``stream_idle_timeout``."""
+        self.own_idle_timeout = 0.0
+        """Replaces that timeout, see ``limit_idle``."""
         self.tunnel: Tunnel | None = None
         """The upstream side after a change of protocol. Bytes are forwarded until both sides have ended."""
 
@@ -131,6 +135,26 @@ class ProxyExchange(Exchange):
     def replace_body(self, data: bytes) -> None:
         self.body = data
 
+    def watch_body(self, pass_on: Callable[[bytes], bytes]) -> None:
+        # That module imports this one.
+        from meshd.proxy.http.upload import PassedBody
+
+        pass_on(self.body)
+        if self.nursery is not None:
+            self.observed_body = PassedBody(getattr(self, "observed_body", self.stream.body), pass_on)
+
+    def has_whole_body(self) -> bool:
+        return self.nursery is None
+
+    def limit_idle(self, seconds: float, what: str) -> None:
+        if self.idle is not None:
+            self.idle.cancel()
+        self.own_idle_timeout = seconds
+        self.idle = self.config.timers.after(seconds, partial(self.abort, DeadlineExceeded(what)))
+
+    def is_running(self) -> bool:
+        return self.stream.on_abort is not None
+
     def abort(self, error: Exception) -> None:
         """End the exchange: the current wait raises ``error``, and so does the next one."""
         if self.failure is not None:
@@ -144,7 +168,7 @@ class ProxyExchange(Exchange):
     def touch(self) -> None:
         """Data was transferred: restart the idle timer."""
         if self.idle is not None:
-            self.idle.deadline = self.config.now() + self.manager.http.stream_idle_timeout
+            self.idle.deadline = self.config.now() + (self.own_idle_timeout or self.manager.http.stream_idle_timeout)
 
     def client_gone(self, error: Exception) -> None:
         """The client disconnected or reset its stream (``ServerStream.on_abort``)."""

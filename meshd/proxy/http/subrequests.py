@@ -116,7 +116,7 @@ def make_mirroring_forwarder(forward: Forward, last: Next, context: FilterContex
             for mirror in chosen:
                 mirror.copy(exchange, None)
             return pending
-        source = exchange.stream.body
+        source = getattr(exchange, "observed_body", exchange.stream.body)
         bodies = [CopiedBody(source, mirror.buffer, MOST_BEHIND) for mirror in chosen]
         exchange.observed_body = observed_body = MirroredBody(source, bodies)
         exchange.nursery.start_soon(observed_body.watch)

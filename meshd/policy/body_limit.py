@@ -1,0 +1,64 @@
+"""Refuses requests whose body is larger than a limit (status 413). Pure.
+
+A declared length decides at once. A body of unknown length is counted while it is forwarded, so a large limit needs no
+memory; the server of a longer body never gets its end.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+import attrs
+
+from meshd.errors import ProtocolError
+from meshd.exchange import TOO_LARGE, Exchange, Next, Reply, Response
+from meshd.protocol.snapshot.filters import BodyLimit
+from meshd.protocol.snapshot.matches import Recorder, Step
+
+
+class BodyLimiter:
+    """The filter. It waits only if it must hold the body."""
+
+    __slots__ = ("_limit", "_reason")
+
+    def __init__(self, limit: BodyLimit) -> None:
+        self._limit = limit
+        self._reason = f"the request body is larger than the {limit.most} bytes that {limit.resource} allows"
+
+    async def __call__(self, exchange: Exchange, next: Next) -> Response | Reply:
+        request, limit = exchange.request, self._limit
+        if request.length is not None and request.length > limit.most:
+            return self._refusal()
+        if request.length == 0 or request.upgrade or request.method == b"CONNECT":
+            return await next(exchange)
+        if limit.hold:
+            if await exchange.hold_body(limit.most) is None:
+                return self._refusal()
+        elif request.length is None:
+            try:
+                exchange.watch_body(self._counter())
+            except ProtocolError:
+                return self._refusal()
+        return await next(exchange)
+
+    def _refusal(self) -> Reply:
+        return attrs.evolve(TOO_LARGE, reason=self._reason)
+
+    def _counter(self) -> Callable[[bytes], bytes]:
+        left = self._limit.most
+
+        def count(data: bytes) -> bytes:
+            nonlocal left
+            left -= len(data)
+            if left < 0:
+                raise ProtocolError(self._reason, status=TOO_LARGE.status, detail=TOO_LARGE.detail)
+            return data
+
+        return count
+
+    def explain(self, exchange: Exchange, record: Recorder) -> Reply | None:
+        """Report the limit to a recorder."""
+        limit = self._limit
+        because = f"the request body may have at most {limit.most} bytes"
+        record(Step("filter", -1, matched=True, because=because, resource=limit.resource, name="body-limit"))
+        return self._refusal() if (exchange.request.length or 0) > limit.most else None
