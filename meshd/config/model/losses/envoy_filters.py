@@ -47,14 +47,14 @@ _MODES: Final = {"SERVER": INBOUND, "CLIENT": EVERYWHERE - INBOUND}
 """For Istio, a gateway is a client."""
 _FILTERS: Final = ("HTTP_FILTER", "NETWORK_FILTER", "LISTENER_FILTER")
 _ROUTES: Final = ("ROUTE_CONFIGURATION", "VIRTUAL_HOST", "HTTP_ROUTE")
-_ADDING: Final = ("ADD", "INSERT_FIRST", "INSERT_BEFORE", "INSERT_AFTER")
+ADDING: Final = ("ADD", "INSERT_FIRST", "INSERT_BEFORE", "INSERT_AFTER")
 _PATHS: Final = {"prefix": MatchKind.PREFIX, "path": MatchKind.EXACT, "pathseparatedprefix": MatchKind.PATH_PREFIX}
 _FIELDS: Final = frozenset({"workloadSelector", "targetRefs", "priority"})
 """The fields of an EnvoyFilter without patches."""
 
 
 def filter_losses(document: Document, targets: Targets) -> Iterator[Loss]:
-    """The patches of an EnvoyFilter that protect. The warning about the kind covers the others."""
+    """The patches of an EnvoyFilter that protect, for a proxy that does not carry it out."""
     spec = document.resource.get("spec")
     patches = items(look_up(spec, "configPatches"))
     if not patches and document.stands_in and any(each for name, each in fields(spec).items() if name not in _FIELDS):
@@ -66,7 +66,7 @@ def filter_losses(document: Document, targets: Targets) -> Iterator[Loss]:
     }
     for index, patch in enumerate(patches):
         if what := _protection(patch, discovered):
-            selections = targets.select(document, _directions(patch), _traffic(patch))
+            selections = targets.select(document, directions_of(patch), traffic_of(patch))
             name = text(look_up(patch, "patch", "value", "name")) if _part(patch) == "HTTP_FILTER" else ""
             yield Loss(("spec", "configPatches", index), what, selections=selections, filter=name, instead=INSTEAD)
 
@@ -78,7 +78,7 @@ def exemptions(document: Document, targets: Targets) -> Iterator[tuple[str, Sele
         certain = look_up(patch, "patch", "operation") == "MERGE" and not look_up(patch, "match", "proxy")
         if certain and _part(patch) in _ROUTES and look_up(patch, "match", "context") != "WAYPOINT":
             for name in disabled_filters(look_up(patch, "patch", "value")):
-                yield from ((name, each) for each in targets.select(document, _directions(patch), _traffic(patch)))
+                yield from ((name, each) for each in targets.select(document, directions_of(patch), traffic_of(patch)))
 
 
 def _part(patch: Any) -> str:
@@ -90,7 +90,7 @@ def _protection(patch: Any, discovered: Mapping[str, Any]) -> str:
     part, operation, value = _part(patch), look_up(patch, "patch", "operation"), look_up(patch, "patch", "value")
     if operation == "REMOVE":
         return "" if part in _FILTERS else f"the removal of a {part}"
-    if part in ("EXTENSION_CONFIG", "BOOTSTRAP") or (part in ("CLUSTER", "LISTENER") and operation in _ADDING):
+    if part in ("EXTENSION_CONFIG", "BOOTSTRAP") or (part in ("CLUSTER", "LISTENER") and operation in ADDING):
         # No traffic of meshd reaches these parts. A filter that uses them has its own patch.
         return ""
     if part not in _FILTERS and not (field(value, "name") and field(value, "typedconfig")):
@@ -99,16 +99,18 @@ def _protection(patch: Any, discovered: Mapping[str, Any]) -> str:
         value = discovered.get(text(field(value, "name")), value)
     matched = look_up(patch, "match", "listener", "filterChain", "filter")
     name = look_up(matched, "subFilter", "name") if part == "HTTP_FILTER" else look_up(matched, "name")
-    return filter_protection(value, "" if operation in _ADDING else text(name))
+    return filter_protection(value, "" if operation in ADDING else text(name))
 
 
-def _directions(patch: Any) -> frozenset[Direction]:
+def directions_of(patch: Any) -> frozenset[Direction]:
+    """The directions of the context of a patch."""
     return _CONTEXTS.get(text(look_up(patch, "match", "context")), EVERYWHERE)
 
 
-def _traffic(patch: Any) -> Traffic:
+def traffic_of(patch: Any) -> Traffic:
+    """The traffic that the match of a patch selects."""
     part, match = _part(patch), look_up(patch, "match")
-    added = look_up(patch, "patch", "value") if look_up(patch, "patch", "operation") in _ADDING else None
+    added = look_up(patch, "patch", "value") if look_up(patch, "patch", "operation") in ADDING else None
     if part in _ROUTES:
         return _routes(part, look_up(match, "routeConfiguration"), added)
     if part == "CLUSTER":

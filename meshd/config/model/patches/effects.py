@@ -1,0 +1,149 @@
+"""The results of translators, and the interface between them and the compiler. Pure values.
+
+A translation has two steps. The first one reads a patch without a proxy, and decides whether it is a loss. Its results
+are frozen and hashable, because they are keys of the compiler's cache. The second one creates the filters of one proxy.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Hashable, Iterable, Mapping
+from typing import Any, TypeAlias
+
+import attrs
+
+from meshd.config.extensions.abc import ServiceCluster
+from meshd.config.model.patches.values import Message
+from meshd.protocol.snapshot.cluster import Cluster, EndpointGroup
+from meshd.protocol.snapshot.filters import FilterSpec
+from meshd.protocol.snapshot.matches import Direction
+
+
+@attrs.frozen
+class Site:
+    """The place of an inserted filter in one proxy, for some routes."""
+
+    resource: str
+    """The EnvoyFilter that inserts the filter, and the next field is the index of its patch."""
+    patch: int
+    name: str
+    direction: Direction
+    identity: str
+    """The SPIFFE ID of the proxy."""
+    cluster: Callable[[str], ServiceCluster]
+    """Adds a cluster to the proxy by Envoy's name for it. It raises ``ConfigError`` if there is none."""
+    route: Any = None
+    """The result of ``read_route`` for the most specific ``typed_per_filter_config``; None if there is none."""
+    levels: tuple[Any, ...] = ()
+    """The same for the route, the virtual host and the route table, as far as they have one."""
+    route_values: tuple[RouteValue, ...] = ()
+    """The values for this type of filter, those of the route first."""
+    key: str = ""
+    """Names the routes with these settings; "" for routes without settings."""
+
+
+@attrs.frozen
+class HttpTranslator:
+    """The translation of one HTTP filter of Envoy."""
+
+    name: str
+    """Envoy's name, such as ``envoy.filters.http.cors``. It counts only if the patch has no type."""
+    types: tuple[str, ...]
+    """The types of its ``typed_config``."""
+    read: Callable[[Message], Hashable]
+    build: Callable[[Any, Site], Iterable[FilterSpec]]
+    """Creates the filters from the result of ``read``. If it raises ``ConfigError``, the requests are refused."""
+    summary: str
+    """What meshd carries out, for the manual."""
+    route_types: tuple[str, ...] = ()
+    """The types in ``typed_per_filter_config``."""
+    read_route: Callable[[Message], Hashable] | None = None
+    """Returns ``DISABLED`` if the routes do not run the filter."""
+    counts: bool = False
+    """Whether each route or virtual host with settings has its own state, and therefore its own ``Site.key``."""
+
+
+DISABLED = "disabled"
+
+
+@attrs.frozen
+class Insertion:
+    """A new HTTP filter. Without a translator, it is only a name beside which other patches can insert."""
+
+    name: str
+    translator: HttpTranslator | None = None
+    settings: Hashable = None
+    disabled: bool = False
+    """Only routes with settings for the filter run it."""
+
+
+@attrs.frozen
+class Removal:
+    """The removal of the inserted HTTP filter that the patch matches."""
+
+
+@attrs.frozen
+class RouteSetting:
+    """An entry of ``typed_per_filter_config``. ``settings`` is None if it only enables the filter."""
+
+    name: str
+    translator: HttpTranslator | None
+    settings: Hashable
+
+
+@attrs.frozen
+class RouteValue:
+    """A field of a route or a virtual host that all filters of one type read, such as ``rate_limits``."""
+
+    filter: str
+    """The ``name`` of the translator."""
+    value: Hashable
+    level: str = ""
+    """The ``applyTo`` of the patch. The compiler sets it."""
+
+
+@attrs.frozen
+class Change:
+    """Replaces each selected part of a snapshot that has the class ``part`` by ``function(part, *arguments)``.
+
+    The classes are ``Listener``, ``HttpManager``, ``TcpProxy``, ``VirtualHost``, ``Route`` and ``Cluster``.
+    """
+
+    part: type
+    function: Callable[..., Any]
+    """A function of a module, because a lambda would differ in each translation."""
+    arguments: tuple[Hashable, ...] = ()
+
+
+def _evolve(part: Any, *fields: tuple[str, Hashable]) -> Any:
+    return attrs.evolve(part, **dict(fields))
+
+
+def set_fields(part: type, **fields: Hashable) -> Change:
+    """A change that sets fields."""
+    return Change(part, _evolve, tuple(fields.items()))
+
+
+@attrs.frozen
+class AddedCluster:
+    """A new cluster. A proxy gets it if one of its filters or routes uses it."""
+
+    cluster: Cluster
+    endpoints: EndpointGroup
+    host: str = ""
+    """The Host header of the requests to it; "" for its name."""
+
+
+Effect: TypeAlias = Insertion | Removal | RouteSetting | RouteValue | Change | AddedCluster
+
+
+@attrs.frozen
+class SettingsTranslator:
+    """The translation of some fields of a listener, a connection manager, a route or a cluster."""
+
+    read: Callable[[Message], Iterable[Effect]]
+    """Reads the fields that it knows, and leaves the others to other translators."""
+    summary: str
+    """The fields, for the manual."""
+
+
+SettingsTranslators: TypeAlias = Mapping[str, tuple[SettingsTranslator, ...]]

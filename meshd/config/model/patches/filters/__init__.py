@@ -1,0 +1,1 @@
+"""The translators of Envoy's HTTP filters. ``patches/registry.py`` lists them."""

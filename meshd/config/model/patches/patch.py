@@ -1,0 +1,103 @@
+"""The patches of an EnvoyFilter, and their order for a proxy. Pure.
+
+meshd has no version of Istio, so ``proxyVersion`` always matches. Source: Istio's ``pilot/pkg/model/envoyfilter.go``,
+and ``EnvoyFilters`` in ``push_context.go``.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Any, Final
+
+import attrs
+
+from meshd.config.kinds.fields import look_up
+from meshd.config.model.losses.envoy_filters import ADDING, directions_of, traffic_of
+from meshd.config.model.losses.loss import Traffic, items, text
+from meshd.config.yaml.document import Document, Path
+from meshd.protocol.snapshot.matches import Direction
+
+MANAGER: Final = "envoy.filters.network.http_connection_manager"
+ROUTER: Final = "envoy.filters.http.router"
+_OLD_NAMES: Final = {
+    "envoy.http_connection_manager": MANAGER,
+    "envoy.tcp_proxy": "envoy.filters.network.tcp_proxy",
+    "envoy.listener.proxy_protocol": "envoy.filters.listener.proxy_protocol",
+    "envoy.listener.tls_inspector": "envoy.filters.listener.tls_inspector",
+    "envoy.rate_limit": "envoy.filters.http.ratelimit",
+    **{
+        f"envoy.{each}": f"envoy.filters.http.{each}"
+        for each in ("router", "buffer", "cors", "ext_authz", "fault", "grpc_web", "gzip", "lua")
+    },
+}
+"""The names of filters before Envoy 1.14."""
+
+
+def current_name(name: str) -> str:
+    """The name of a filter in today's Envoy."""
+    return _OLD_NAMES.get(name, name)
+
+
+@attrs.frozen(cache_hash=True)
+class Patch:
+    """One entry of ``configPatches``. ``document.origin_of(patch.path)`` has its file and line."""
+
+    resource: str
+    """The resource, such as ``EnvoyFilter default/login``."""
+    index: int
+    apply_to: str
+    operation: str
+    value: Any
+    """``patch.value`` as frozen plain data, and the next field is ``match`` in the same form."""
+    match: Any
+    directions: frozenset[Direction]
+    traffic: Traffic
+    filter_class: str = ""
+
+    @property
+    def path(self) -> Path:
+        """The position in its document."""
+        return ("spec", "configPatches", self.index)
+
+    @property
+    def adds(self) -> bool:
+        """Whether the value is a new part."""
+        return self.operation in ADDING
+
+    @property
+    def network_filter(self) -> str:
+        """The network filter that the match names; "" for none."""
+        return current_name(text(look_up(self.match, "listener", "filterChain", "filter", "name")))
+
+    @property
+    def http_filter(self) -> str:
+        """The HTTP filter that the match names; "" for none."""
+        return current_name(text(look_up(self.match, "listener", "filterChain", "filter", "subFilter", "name")))
+
+    @property
+    def proxy_version(self) -> str:
+        """The expression for the versions of Istio; "" for all."""
+        return text(look_up(self.match, "proxy", "proxyVersion"))
+
+
+def patches_of(document: Document) -> Iterator[Patch]:
+    """The patches of an EnvoyFilter in their order."""
+    for index, each in enumerate(items(document.resource.get("spec", "configPatches"))):
+        yield Patch(
+            str(document.key),
+            index,
+            apply_to=text(look_up(each, "applyTo")),
+            operation=text(look_up(each, "patch", "operation")),
+            value=look_up(each, "patch", "value"),
+            match=look_up(each, "match"),
+            directions=directions_of(each),
+            traffic=traffic_of(each),
+            filter_class=text(look_up(each, "patch", "filterClass")),
+        )
+
+
+def rank(document: Document, root_namespace: str) -> tuple[Any, ...]:
+    """The sort key of EnvoyFilters: the priority, then the root namespace, then the age and the name."""
+    priority = document.resource.get("spec", "priority")
+    age = (document.creation_timestamp or "~", f"{document.name}.{document.namespace}")
+    return (priority if type(priority) is int else 0, document.namespace != root_namespace, *age)

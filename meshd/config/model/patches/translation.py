@@ -1,0 +1,225 @@
+"""Translates an EnvoyFilter completely, or names the parts that meshd cannot carry out. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Hashable, Iterable, Iterator
+from typing import Final
+
+import attrs
+
+from meshd.config.kinds.fields import look_up
+from meshd.config.model.losses.envoy_values import field
+from meshd.config.model.losses.loss import EVERYWHERE, Chains, Loss, Workloads, accepts, closure_name, text
+from meshd.config.model.losses.targets import Targets, references_of
+from meshd.config.model.patches.effects import (
+    DISABLED,
+    Effect,
+    HttpTranslator,
+    Insertion,
+    Removal,
+    RouteSetting,
+)
+from meshd.config.model.patches.patch import MANAGER, Patch, current_name, patches_of, rank
+from meshd.config.model.patches.registry import HTTP_FILTERS, SETTINGS
+from meshd.config.model.patches.statistics import is_unnecessary
+from meshd.config.model.patches.values import Message, Untranslatable
+from meshd.config.yaml.document import Document
+from meshd.errors import ConfigError
+
+ROUTE_PARTS: Final = ("HTTP_ROUTE", "VIRTUAL_HOST", "ROUTE_CONFIGURATION")
+"""The most specific part comes first."""
+_NETWORK_FILTERS: Final = {MANAGER: "HttpConnectionManager", "envoy.filters.network.tcp_proxy": "TcpProxy"}
+_OWN_FILTERS: Final = frozenset(
+    f"envoy.filters.http.{each}" for each in ("rbac", "jwt_authn", "ext_authz", "grpc_web", "fault", "cors", "router")
+)
+"""The filters that Istio creates from other resources. Patches cannot remove or replace their counterparts in meshd."""
+_FILTER_CONFIG: Final = "envoy.config.route.v3.FilterConfig"
+
+
+@attrs.frozen(cache_hash=True)
+class TranslatedPatch:
+    """A patch with its effects."""
+
+    patch: Patch
+    effects: tuple[Effect, ...]
+
+
+@attrs.frozen(cache_hash=True)
+class Translation:
+    """The patches of a resource. If there are ``losses``, the only effects are the names of the inserted filters."""
+
+    patches: tuple[TranslatedPatch, ...]
+    losses: tuple[Loss, ...] = ()
+
+
+@attrs.frozen(cache_hash=True)
+class EnvoyFilter:
+    """An EnvoyFilter, as the mesh model stores it."""
+
+    resource: str
+    closure: str
+    """The name of its closures."""
+    workloads: tuple[Workloads, ...]
+    patches: tuple[TranslatedPatch, ...]
+    translated: bool
+    """Whether meshd's own proxy carries it out."""
+    accepts_losses: bool = False
+    stands_in: bool = False
+
+
+def envoy_filters_of(translations: Iterable[tuple[Document, Translation]], targets: Targets) -> tuple[EnvoyFilter, ...]:
+    """All EnvoyFilters in Istio's order."""
+    return tuple(
+        EnvoyFilter(
+            str(document.key),
+            closure_name(document),
+            tuple(
+                each.workloads for each in targets.select(document, EVERYWHERE, Chains()) if each.traffic == Chains()
+            ),
+            with_targets(document, translation, targets).patches,
+            translated=not with_targets(document, translation, targets).losses,
+            accepts_losses=accepts(document),
+            stands_in=document.stands_in,
+        )
+        for document, translation in sorted(translations, key=lambda each: rank(each[0], targets.config.rootNamespace))
+    )
+
+
+def with_targets(document: Document, translation: Translation, targets: Targets) -> Translation:
+    """The translation, or a loss if the resource is for a waypoint."""
+    if translation.losses or not any(
+        targets.is_for_waypoint(document.namespace, each) for each in references_of(document)
+    ):
+        return translation
+    return _lost(document, (Untranslatable(("spec", "targetRefs"), "patches for a waypoint"),))
+
+
+def translate(document: Document) -> Translation:
+    """The translation of an EnvoyFilter."""
+    if document.stands_in:
+        return _lost(document, (Untranslatable(("spec",), "invalid patches"),))
+    translated, failures = [], []
+    for patch in patches_of(document):
+        try:
+            translated.append(TranslatedPatch(patch, _translate(patch)))
+        except Untranslatable as error:
+            failures.append(error)
+    return _lost(document, failures) if failures else Translation(tuple(translated))
+
+
+def _lost(document: Document, failures: Iterable[Untranslatable]) -> Translation:
+    def names(patch: Patch) -> tuple[Effect, ...]:
+        name = current_name(text(field(patch.value, "name")))
+        inserts = patch.apply_to == "HTTP_FILTER" and patch.adds
+        return (Insertion(name, disabled=field(patch.value, "disabled") is True),) if inserts else ()
+
+    return Translation(
+        tuple(TranslatedPatch(each, names(each)) for each in patches_of(document)),
+        tuple(Loss(each.path, each.what, protects=False) for each in failures),
+    )
+
+
+def _translate(patch: Patch) -> tuple[Effect, ...]:
+    if look_up(patch.match, "context") == "WAYPOINT" or look_up(patch.match, "waypoint") is not None:
+        raise Untranslatable((*patch.path, "match"), "a patch for a waypoint")
+    if look_up(patch.match, "proxy", "metadata") and not _only_statistics(patch):
+        raise Untranslatable((*patch.path, "match", "proxy", "metadata"), "a condition for the metadata of a proxy")
+    if _only_statistics(patch):
+        return ()
+    value = Message(patch.value, (*patch.path, "patch", "value"))
+    try:
+        effects = tuple(_effects(patch, value))
+    except ConfigError as error:
+        raise Untranslatable(value.path, f"this value ({error.message})") from error
+    if unread := tuple(value.unread()):
+        names = ", ".join(dict.fromkeys(str(each[-1]) for each in unread))
+        raise Untranslatable(unread[0], f"the field{'s' if ',' in names else ''} {names}")
+    return effects
+
+
+def _only_statistics(patch: Patch) -> bool:
+    """Whether a patch adds one of Istio's filters for metrics, of which meshd needs none."""
+    value = Message(patch.value, (*patch.path, "patch", "value"))
+    if patch.apply_to == "CLUSTER" and patch.operation == "MERGE":
+        filters = value.messages("filters")
+        return bool(filters) and all(map(is_unnecessary, filters)) and not any(value.unread())
+    harmless = patch.adds or (patch.http_filter or patch.network_filter).startswith("istio.")
+    return patch.apply_to in ("HTTP_FILTER", "NETWORK_FILTER") and harmless and is_unnecessary(value)
+
+
+def _effects(patch: Patch, value: Message) -> Iterable[Effect]:
+    part, merges = patch.apply_to, patch.operation == "MERGE"
+    if part == "HTTP_FILTER" and not merges:
+        return _http_filter(patch, value)
+    if part == "NETWORK_FILTER" and merges:
+        return _network_filter(patch, value)
+    if part in ROUTE_PARTS and merges:
+        return (*_route_settings(value), *_settings(part, value))
+    if (part in ("LISTENER", "CLUSTER") and merges) or (part == "LISTENER_FILTER" and patch.adds):
+        return _settings(part, value)
+    if patch.adds and SETTINGS.get(f"new {part}"):
+        return _settings(f"new {part}", value)
+    name = text(field(patch.value, "name"))
+    raise Untranslatable((*patch.path, "patch"), f"{patch.operation} for {f'the {part} {name}' if name else part}")
+
+
+def _settings(part: str, value: Message) -> Iterator[Effect]:
+    for translator in SETTINGS[part]:
+        yield from translator.read(value)
+
+
+def _network_filter(patch: Patch, value: Message) -> Iterable[Effect]:
+    config = value.typed()
+    part = config.type.rpartition(".")[2]
+    if part not in _NETWORK_FILTERS.values() or _NETWORK_FILTERS.get(patch.network_filter or MANAGER) is None:
+        raise Untranslatable(config.path, f"changes of the filter {patch.network_filter or config.type}")
+    if _NETWORK_FILTERS.get(patch.network_filter, part) != part:
+        raise Untranslatable(config.path, f"the type {part} for the filter {patch.network_filter}")
+    if _NETWORK_FILTERS.get(current_name(value.text("name")), part) != part:
+        value.refuse("name", "with this value")
+    return _settings(part, config)
+
+
+def _http_filter(patch: Patch, value: Message) -> Iterator[Effect]:
+    if not patch.adds:
+        own = patch.http_filter in _OWN_FILTERS or patch.http_filter.startswith("istio")
+        if own or patch.operation not in ("REMOVE", "REPLACE"):
+            raise Untranslatable((*patch.path, "patch"), f"{patch.operation} for the filter {patch.http_filter}")
+        if patch.operation == "REMOVE":
+            value.ignore_rest()
+            yield Removal()
+            return
+    name, config = current_name(value.text("name")), value.typed()
+    found = (each for each in HTTP_FILTERS if (config.type in each.types if config.type else name == each.name))
+    translator = next(found, None)
+    if translator is None:
+        raise Untranslatable(value.path, f"the filter {name or config.type}")
+    value.ignore("is_optional")
+    yield Insertion(name, translator, translator.read(config), disabled=value.flag("disabled"))
+
+
+def _route_settings(value: Message) -> Iterator[RouteSetting]:
+    for key, entry in value.mapping("typed_per_filter_config").items():
+        name, config = current_name(key), entry.unpacked()
+        if config.type == _FILTER_CONFIG:
+            config.ignore("is_optional")
+            if config.flag("disabled") and name not in _OWN_FILTERS - _translated_names():
+                config.ignore("config")
+                yield RouteSetting(name, None, DISABLED)
+                continue
+            config = config.typed("config")
+            if not config.type and name not in _OWN_FILTERS - _translated_names():
+                yield RouteSetting(name, None, None)
+                continue
+        yield RouteSetting(name, *_read_route(name, config))
+
+
+def _translated_names() -> set[str]:
+    return {each.name for each in HTTP_FILTERS}
+
+
+def _read_route(name: str, config: Message) -> tuple[HttpTranslator, Hashable]:
+    for each in HTTP_FILTERS:
+        if config.type in each.route_types and each.read_route is not None:
+            return each, each.read_route(config)
+    raise Untranslatable(config.path, f"the settings of a route for the filter {name}")
