@@ -121,8 +121,10 @@ def _parse_v2(data: bytes, most: int) -> ProxyProtocolHeader | None:
     return ProxyProtocolHeader(size, Address(hosts[0], ports[0]), Address(hosts[1], ports[1]))
 
 
-async def read_header(connection: Connection, most: int = MAX_HEADER) -> ProxyProtocolHeader:
+async def read_header(connection: Connection, most: int = MAX_HEADER, *, optional: bool = False) -> ProxyProtocolHeader:
     """Read the header of a new connection. The data after it stays unread. The caller sets the deadline.
+
+    With ``optional``, other first bytes count as a header without addresses.
 
     Raises:
         ProtocolError: the header is missing or invalid.
@@ -134,7 +136,8 @@ async def read_header(connection: Connection, most: int = MAX_HEADER) -> ProxyPr
         if not more:
             raise ConnectionLost("the connection ended before its PROXY protocol header")
         data += more
-        header = parse(data, most)
+        missing = not (SIGNATURE.startswith(data[: len(SIGNATURE)]) or b"PROXY ".startswith(data[:6]))
+        header = ProxyProtocolHeader(0) if optional and missing else parse(data, most)
         if header is not None:
             if len(data) > header.size:
                 connection.unread(data[header.size :])

@@ -5,12 +5,12 @@ has a kind of its own, it also needs a module and a line in ``config/extensions`
 
 The order is Istio's: authorization first, then limits, then the changes that a route makes. This order applies within a
 filter chain and within a route, for any order of their specifications. The filters of a filter chain come before
-those of its routes. ``meshd explain`` and the access log show the names in this list.
+those of its routes. An ``InsertedFilter`` names its own position. ``meshd explain`` and the access log show the names in this list.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Collection, Iterable
 from typing import Any
 
 import attrs
@@ -37,6 +37,7 @@ from meshd.protocol.snapshot.filters import (
     GrpcWeb,
     HeaderEdit,
     HeaderPolicies,
+    InsertedFilter,
     Quotas,
     RateLimits,
     RateLimitService,
@@ -201,6 +202,8 @@ FILTERS: tuple[FilterRegistration, ...] = (
     FilterRegistration("fault", Fault, (make_delay, make_abort)),
     FilterRegistration("cors", Cors, (_plain(CrossOrigin),)),
     FilterRegistration("headers", HeaderEdit, (_plain(HeaderEdits),)),
+    # Its own position is that of the router, which follows all filters.
+    FilterRegistration("router", InsertedFilter, ()),
 )
 
 
@@ -216,7 +219,16 @@ def registrations_in_order(specifications: Collection[FilterSpec]) -> tuple[tupl
     for specification in specifications:
         if type(specification) not in positions:
             raise ConfigError(f"{type(specification).__name__} is not a filter")
-    ordered = sorted(specifications, key=lambda each: positions[type(each)])
+    by_name = {registration.name: position for position, registration in enumerate(FILTERS)}
+
+    def place(each: FilterSpec) -> float:
+        if not isinstance(each, InsertedFilter):
+            return positions[type(each)]
+        if each.before not in by_name:
+            raise ConfigError(f"{each.before} is not a position for a filter", origin=each.resource)
+        return by_name[each.before] - 0.5
+
+    ordered = sorted(specifications, key=place)
     return tuple((FILTERS[positions[type(each)]], each) for each in ordered)
 
 
@@ -226,12 +238,25 @@ def build_filters(specifications: Collection[FilterSpec], context: FilterContext
     Raises:
         ConfigError: a specification is invalid.
     """
-    return tuple(
-        Named(registration.name, item)
-        for registration, specification in registrations_in_order(specifications)
-        for make in registration.requests
-        if (item := make(specification, context)) is not None
-    )
+    filters: list[Named] = []
+    for registration, specification in registrations_in_order(specifications):
+        if isinstance(specification, InsertedFilter):
+            filters += _inserted(specification, context)
+        items = (make(specification, context) for make in registration.requests)
+        filters += (Named(registration.name, item) for item in items if item is not None)
+    return tuple(filters)
+
+
+def _inserted(specification: InsertedFilter, context: FilterContext) -> Iterable[Named]:
+    def build(specifications: Iterable[FilterSpec]) -> list[Named]:
+        return [named for each in specifications for named in build_filters((each,), context)]
+
+    if not specification.variants:
+        return build(specification.filters)
+    from meshd.policy.inserted import by_route
+
+    variants = {each.key: build(each.filters) for each in specification.variants}
+    return by_route(specification.name, {"": build(specification.filters), **variants})
 
 
 def build_connection_filters(

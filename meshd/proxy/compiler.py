@@ -247,8 +247,22 @@ def _compile_manager(
         direction=listener.direction,
         select=router.selector(http),
         normalize=normalizer(http.path_normalization),
-        run=compile_chain(_filters(http.filters, context), enter_route),
+        run=_chain(http, context),
         error_pages=_error_pages(http.filters),
+    )
+
+
+def _chain(http: HttpManager, context: FilterContext) -> Next:
+    late = [each for each in http.filters if getattr(each, "before", "") == "router"]
+    if not late and not http.sets_server:
+        return compile_chain(_filters(http.filters, context), enter_route)
+    # Only proxies with EnvoyFilters need this module.
+    from meshd.proxy.http.inserted import ServerHeader, after_route_filters
+
+    first = (Named("server-header", ServerHeader(http)),) if http.sets_server else ()
+    early = _filters([each for each in http.filters if each not in late], context)
+    return compile_chain(
+        (*first, *early), after_route_filters(_filters(late, context), enter_route) if late else enter_route
     )
 
 
@@ -319,7 +333,7 @@ def _plan(entry: RouteEntry, route: Route, context: FilterContext) -> RoutePlan:
     claim = context.kept.since(mark)
     action = entry.forward
     if action is None:
-        return RoutePlan(compile_chain(filters, _direct_response), kept=claim)
+        return RoutePlan(compile_chain(filters, _direct_response), kept=claim, filters=filters, action=_direct_response)
     retry = RetryPlan.of(action.retry) if action.retry is not None and action.retry.attempts > 0 else None
     if retry is None and action.retry is not None and action.retry.per_try_timeout:
         retry = RetryPlan.of(action.retry)
@@ -339,4 +353,6 @@ def _plan(entry: RouteEntry, route: Route, context: FilterContext) -> RoutePlan:
         retry=retry,
         missing_cluster_status=action.missing_cluster_status,
         kept=claim,
+        filters=filters,
+        action=last,
     )

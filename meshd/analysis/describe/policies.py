@@ -69,7 +69,7 @@ def _closure_lines(config: MeshConfiguration, workloads: tuple[PolicySubject, ..
     affected: dict[str, dict[str, None]] = {}
     for closure in config.mesh.closures:
         selected, named = closure.selection.workloads, CLOSURE.fullmatch(closure.name)
-        if named is None or selected.gateway or not isinstance(closure.selection.traffic, Chains):
+        if named is None or closure.translated or selected.gateway or not isinstance(closure.selection.traffic, Chains):
             continue
         for subject in workloads:
             if selected.namespace in {"", subject.namespace} and selects(selected.labels, dict(subject.labels)):

@@ -19,18 +19,29 @@ from meshd.config.compiler.view import ProxyView
 from meshd.config.model.discovery.membership import Target
 from meshd.config.model.discovery.workloads import selects
 from meshd.config.model.gateway_api.annotations import GATEWAY_NAME, GATEWAY_NAMESPACE
-from meshd.config.model.losses.loss import BODY, STATUS, Chains, Closure, Clusters, Routes, Selection, Workloads
+from meshd.config.model.losses.loss import (
+    ACTIONS,
+    BODY,
+    STATUS,
+    Chains,
+    Closure,
+    Clusters,
+    Routes,
+    Selection,
+    Workloads,
+)
 from meshd.protocol.snapshot.cluster import Cluster, Discovery
 from meshd.protocol.snapshot.filters import Authorization, AuthorizationPolicy, AuthorizationRule, FilterSpec
 from meshd.protocol.snapshot.listener import FilterChain, Listener, TcpProxy
-from meshd.protocol.snapshot.matches import Direction, Redirect, RouteMatch
+from meshd.protocol.snapshot.matches import Direction, RouteMatch
 from meshd.protocol.snapshot.names import parse_cluster_name
 from meshd.protocol.snapshot.root import Snapshot
-from meshd.protocol.snapshot.route import DirectResponse, Forward, Route, RouteTable, VirtualHost
+from meshd.protocol.snapshot.route import DirectResponse, Route, RouteTable, VirtualHost
 
 ISTIO_PORTS: Final = {80: 8080, 443: 8443}
 """The ports of servers, each with the port on which a gateway of Istio listens for it and which patches name."""
-_ACTIONS: Final = {"ROUTE": Forward, "REDIRECT": Redirect, "DIRECT_RESPONSE": DirectResponse}
+PATCHES_SINCE: Final = 4
+"""The first format of snapshots with the effects of EnvoyFilters."""
 
 
 def closures_for(view: ProxyView, direction: Direction) -> tuple[Closure, ...]:
@@ -39,7 +50,7 @@ def closures_for(view: ProxyView, direction: Direction) -> tuple[Closure, ...]:
     def applies(selection: Selection) -> bool:
         # The inbound side of a gateway's Service is the gateway.
         own = direction is Direction.GATEWAY and _is_own_service(selection, view.targets)
-        return (own or direction in selection.directions) and _selects(selection.workloads, view)
+        return (own or direction in selection.directions) and selects_proxy(selection.workloads, view)
 
     def narrowed(selection: Selection) -> Selection:
         own = direction is Direction.GATEWAY and direction not in selection.directions
@@ -52,7 +63,7 @@ def closures_for(view: ProxyView, direction: Direction) -> tuple[Closure, ...]:
             exemptions=tuple(map(narrowed, filter(applies, each.exemptions))),
         )
         for each in view.mesh.closures
-        if applies(each.selection)
+        if applies(each.selection) and not (each.translated and view.scope.reads >= PATCHES_SINCE)
     )
 
 
@@ -63,7 +74,8 @@ def _is_own_service(selection: Selection, targets: Iterable[Target]) -> bool:
     return any(each.service.host == clusters.service for each in targets)
 
 
-def _selects(workloads: Workloads, view: ProxyView) -> bool:
+def selects_proxy(workloads: Workloads, view: ProxyView) -> bool:
+    """Whether a proxy is one of these workloads."""
     scope = view.scope
     labels = dict(scope.labels)
     if not workloads.gateway:
@@ -83,7 +95,7 @@ def close(snapshot: Snapshot, closures: Iterable[Closure], targets: tuple[Target
         if isinstance(traffic, Routes):
             snapshot = _close_routes(snapshot, closure, traffic, None)
         elif isinstance(traffic, Chains):
-            snapshot = _close_chains(snapshot, closure, _chain_test(snapshot, traffic))
+            snapshot = _close_chains(snapshot, closure, chain_test(snapshot, traffic))
         elif Direction.INBOUND in closure.selection.directions:
             snapshot = _close_chains(snapshot, closure, _inbound_test(traffic, targets))
         else:
@@ -102,7 +114,16 @@ def _ports(snapshot: Snapshot, listener: Listener) -> set[int]:
     return ports
 
 
-def _chain_test(snapshot: Snapshot, chains: Chains) -> ChainTest:
+def is_listener(snapshot: Snapshot, chains: Chains, listener: Listener) -> bool:
+    """Whether the conditions for listeners match."""
+    ports = _ports(snapshot, listener)
+    listener_names = {listener.name, *(names.listener(listener.host, each) for each in ports)}
+    return chains.port in {0, *ports} and chains.listener in {"", *listener_names}
+
+
+def chain_test(snapshot: Snapshot, chains: Chains) -> ChainTest:
+    """A function that decides whether a filter chain is one of these."""
+
     def test(listener: Listener, chain: FilterChain) -> bool:
         match = chain.match
         ports = {match.destination_port} if listener.direction is Direction.INBOUND else _ports(snapshot, listener)
@@ -193,19 +214,15 @@ def _close_routes(
     snapshot: Snapshot, closure: Closure, routes: Routes, table_names: Collection[str] | None
 ) -> Snapshot:
     """``table_names``: the route tables that may change; None for all."""
-    ports: dict[str, set[int]] = {}
-    for listener in snapshot.listeners:
-        for chain in listener.every_chain:
-            if chain.http is not None and listener.direction is Direction.GATEWAY:
-                ports.setdefault(chain.http.route_table, set()).update(_ports(snapshot, listener))
+    ports = table_ports(snapshot)
     changed: set[str] = set()
 
     def closed(table: RouteTable) -> RouteTable:
-        own = ports.get(table.name) or _port_in_name(table.name)
-        if (table_names is not None and table.name not in table_names) or not _is_table(routes, table.name, own):
+        own = ports[table.name]
+        if (table_names is not None and table.name not in table_names) or not is_table(routes, table.name, own):
             return table
         exempt = [each.traffic for each in closure.exemptions if isinstance(each.traffic, Routes)]
-        exempt = [each for each in exempt if _is_table(each, table.name, own)]
+        exempt = [each for each in exempt if is_table(each, table.name, own)]
         if routes.new_domains:
             hosts = _with_domains(table.virtual_hosts, closure, routes.new_domains)
         else:
@@ -221,13 +238,24 @@ def _close_routes(
     )
 
 
+def table_ports(snapshot: Snapshot) -> dict[str, set[int]]:
+    """The numbers by which a patch may name the port of each route table."""
+    ports: dict[str, set[int]] = {}
+    for listener in snapshot.listeners:
+        for chain in listener.every_chain:
+            if chain.http is not None and listener.direction is Direction.GATEWAY:
+                ports.setdefault(chain.http.route_table, set()).update(_ports(snapshot, listener))
+    return {each.name: ports.get(each.name) or _port_in_name(each.name) for each in snapshot.route_tables}
+
+
 def _port_in_name(table: str) -> set[int]:
     """The port of a sidecar's route table: ``9080``, ``reviews:9080`` or ``inbound|9080||``."""
     port = table.removeprefix("inbound|").rstrip("|").rpartition(":")[2]
     return {int(port)} if port.isdecimal() else set()
 
 
-def _is_table(routes: Routes, name: str, ports: set[int]) -> bool:
+def is_table(routes: Routes, name: str, ports: set[int]) -> bool:
+    """Whether the conditions for route tables match."""
     namespace, _, gateway = routes.gateway.partition("/")
     # Istio reads the port name and the Gateway only from the names of tables for HTTPS, and only at gateways.
     of_gateway = name.startswith(("http.", "https."))
@@ -239,7 +267,7 @@ def _is_table(routes: Routes, name: str, ports: set[int]) -> bool:
     )
 
 
-def _is_host(routes: Routes, host: VirtualHost, ports: set[int], *, exactly: bool) -> bool:
+def is_host(routes: Routes, host: VirtualHost, ports: set[int], *, exactly: bool) -> bool:
     """Hosts with the same routes are one virtual host. Unless ``exactly`` is set, the name of each one selects it."""
     domains = host.domains[:1] if exactly and not host.service else host.domains
     host_names = {host.name, *(f"{domain}:{port}" for domain in domains for port in ports)}
@@ -247,25 +275,26 @@ def _is_host(routes: Routes, host: VirtualHost, ports: set[int], *, exactly: boo
     return routes.virtual_host in {"", *host_names} and routes.domain.lower() in {"", *host.domains, *with_ports}
 
 
-def _is_route(routes: Routes, route: Route) -> bool:
+def is_route(routes: Routes, route: Route) -> bool:
+    """Whether the conditions for single routes match."""
     return (
         routes.name in {"", route.name}
         and routes.origin in {"", route.origin.resource}
-        and isinstance(route.action, _ACTIONS.get(routes.action, object))
+        and isinstance(route.action, ACTIONS.get(routes.action, object))
     )
 
 
 def _close_host(
     host: VirtualHost, closure: Closure, routes: Routes, exempt: list[Routes], ports: set[int]
 ) -> VirtualHost:
-    if not _is_host(routes, host, ports, exactly=False):
+    if not is_host(routes, host, ports, exactly=False):
         return host
     if routes.new_path is not None:
         return attrs.evolve(host, routes=(_refusal(closure, RouteMatch(path=routes.new_path)), *host.routes))
-    exempt = [each for each in exempt if _is_host(each, host, ports, exactly=True)]
+    exempt = [each for each in exempt if is_host(each, host, ports, exactly=True)]
 
     def closed(route: Route) -> Route:
-        if not _is_route(routes, route) or any(_is_route(each, route) for each in exempt):
+        if not is_route(routes, route) or any(is_route(each, route) for each in exempt):
             return route
         return attrs.evolve(_refusal(closure, route.match), origin=route.origin)
 

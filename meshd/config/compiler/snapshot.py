@@ -8,6 +8,7 @@ order of documents.
 from __future__ import annotations
 
 from collections.abc import Iterable
+from typing import TYPE_CHECKING
 
 import attrs
 
@@ -52,6 +53,17 @@ from meshd.protocol.snapshot.root import Snapshot, Telemetry
 from meshd.protocol.snapshot.route import RouteTable
 from meshd.protocol.snapshot.tracing import Tracing
 
+if TYPE_CHECKING:
+    from meshd.config.model.patches.translation import TranslatedPatch
+
+
+@attrs.frozen(cache_hash=True)
+class _OutboundPatches:
+    """The patches for the requests that a sidecar sends."""
+
+    patches: tuple[TranslatedPatch, ...]
+    identity: str
+
 
 @attrs.frozen
 class _OwnPart:
@@ -66,6 +78,7 @@ class _OwnPart:
     """How the proxy traces the requests that it sends."""
     closures: tuple[Closure, ...]
     """The outbound traffic that the proxy refuses."""
+    patches: _OutboundPatches | None = None
 
 
 def compile_snapshot(mesh: Mesh, scope: ProxyAttributes, memo: ResultCache | None = None) -> Snapshot:
@@ -97,8 +110,9 @@ def compile_halves(mesh: Mesh, scope: ProxyAttributes, memo: ResultCache) -> tup
     if own.shared_view is None:
         return own.half, None
     shared = memo.call(compile_outbound, own.mesh, own.shared_view, own.sending, memo)
-    if own.closures:
-        shared = memo.call(_closed_outbound, own.mesh, own.shared_view, own.sending, own.closures, memo)
+    if own.closures or own.patches:
+        changes = (own.patches, own.closures)
+        shared = memo.call(_changed_outbound, own.mesh, own.shared_view, own.sending, changes, memo)
     if not _ports_conflict(own.half.snapshot.listeners, shared.snapshot.listeners):
         return own.half, shared
     # The application's own ports and the outbound listeners may conflict, so this must check all sockets together.
@@ -107,11 +121,35 @@ def compile_halves(mesh: Mesh, scope: ProxyAttributes, memo: ResultCache) -> tup
     return Half(attrs.evolve(whole, listeners=_ordered(bindable(every, OWN_LISTENERS, PROXY_PORTS)))), None
 
 
-def _closed_outbound(
-    mesh: Mesh, shared_view: SharedView, tracing: Tracing | None, closures: tuple[Closure, ...], memo: ResultCache
+def _changed_outbound(
+    mesh: Mesh,
+    shared_view: SharedView,
+    tracing: Tracing | None,
+    changes: tuple[_OutboundPatches | None, tuple[Closure, ...]],
+    memo: ResultCache,
 ) -> Half:
     shared = memo.call(compile_outbound, mesh, shared_view, tracing, memo)
-    return Half(close(shared.snapshot, closures), place=(shared.place, closures))
+    snapshot, (outbound, closures) = shared.snapshot, changes
+    if outbound is not None:
+        from meshd.config.compiler.patches import apply_patches, patch_clusters
+
+        view = ProxyView(mesh, shared_view.scope, memo, shared_view)
+        snapshot = apply_patches(snapshot, outbound.patches, view, Direction.OUTBOUND, outbound.identity)
+        snapshot = patch_clusters(snapshot, outbound.patches, "outbound")
+    return Half(close(snapshot, closures), place=(shared.place, changes))
+
+
+def _patched(snapshot: Snapshot, view: ProxyView) -> tuple[Snapshot, _OutboundPatches | None]:
+    """The proxy's own part with the effects of EnvoyFilters, and the patches for the shared part."""
+    # Most meshes have no EnvoyFilter and need not load this module.
+    from meshd.config.compiler.patches import apply_patches, patch_clusters, patches_for
+
+    direction = Direction.GATEWAY if view.is_gateway else Direction.INBOUND
+    received = patches_for(view, direction)
+    sent = received if view.is_gateway else patches_for(view, Direction.OUTBOUND)
+    snapshot = apply_patches(snapshot, received, view, direction, view.scope.identity)
+    snapshot = patch_clusters(patch_clusters(snapshot, received, "inbound"), sent, "outbound")
+    return snapshot, _OutboundPatches(sent, view.scope.identity) if sent and not view.is_gateway else None
 
 
 def _ports_conflict(own: tuple[Listener, ...], shared: tuple[Listener, ...]) -> bool:
@@ -127,6 +165,7 @@ def _own(mesh: Mesh, scope: ProxyAttributes, memo: ResultCache) -> _OwnPart:
     view = ProxyView(mesh, with_workload_group_labels(scope, mesh.workload_groups), memo)
     sending, receiving = sides(view)
     snapshot = _gateway(view) if view.is_gateway else _sidecar(view)
+    snapshot, patches = _patched(snapshot, view) if view.mesh.envoy_filters else (snapshot, None)
     outbound: tuple[Closure, ...] = ()
     if view.mesh.closures:
         received = closures_for(view, Direction.GATEWAY if view.is_gateway else Direction.INBOUND)
@@ -140,6 +179,7 @@ def _own(mesh: Mesh, scope: ProxyAttributes, memo: ResultCache) -> _OwnPart:
         None if view.is_gateway else view.shared_view,
         None if sending is None else sending.specification,
         outbound,
+        patches,
     )
 
 

@@ -66,6 +66,7 @@ MIXER_KINDS: dict[str, type[Any]] = {
 INGRESS = "networking.k8s.io"
 INGRESS_EFFECT = "Ingresses of Istio's class configure the ingress gateway; meshd skips all others"
 
+PATCH_EFFECT = "the usual patches are translated; a finding names each other one"
 POD_EFFECT = "meshd reads the labels, service account, node and named ports of pods that are endpoints"
 NODE_EFFECT = "meshd reads the region and zone labels of nodes to find the locality of their pods"
 
@@ -154,7 +155,7 @@ FOREIGN_KINDS: tuple[Kind, ...] = (
     *_foreign(CORE, ("v1",), "ServiceAccount"),
     Kind(CORE, ("v1",), "Pod", UntypedResource, in_spec=False, effect=POD_EFFECT),
     Kind(CORE, ("v1",), "Node", UntypedResource, in_spec=False, namespaced=False, effect=NODE_EFFECT),
-    *_foreign(NETWORKING, ("v1alpha3",), "EnvoyFilter"),
+    Kind(NETWORKING, ("v1alpha3",), "EnvoyFilter", UntypedResource, in_spec=False, effect=PATCH_EFFECT),
     *_foreign(EXTENSIONS, ("v1alpha1",), "WasmPlugin", "TrafficExtension"),
     Kind(GATEWAY_API, ("v1", "v1alpha2"), "UDPRoute", UntypedResource, in_spec=False, unsupported_reason=NO_UDP),
 )

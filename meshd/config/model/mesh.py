@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 from functools import partial
 from itertools import chain
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import attrs
 
@@ -40,7 +40,7 @@ from meshd.config.model.discovery.workloads import Backends
 from meshd.config.model.gateway_api.conversion import translate
 from meshd.config.model.hosts import DOMAIN, visible
 from meshd.config.model.losses.loss import Closure, accepts
-from meshd.config.model.losses.search import POLICIES, find_closures
+from meshd.config.model.losses.search import ENVOY_FILTER, POLICIES, find_closures
 from meshd.config.model.losses.targets import Targets
 from meshd.config.model.mixer.rules import OF_MIXER, Mixer
 from meshd.config.model.proxy import Groups
@@ -51,6 +51,9 @@ from meshd.config.model.secrets import authorities_of
 from meshd.config.model.settings import config_of
 from meshd.config.yaml.document import Document, Key
 from meshd.protocol.snapshot.diff import Replaced
+
+if TYPE_CHECKING:
+    from meshd.config.model.patches.translation import EnvoyFilter
 
 
 @attrs.define(eq=False)
@@ -92,11 +95,23 @@ class _DocumentIndex:
         """The documents of a kind that has its own class."""
         return (self.others if group == GATEWAY_API else self.kinds).get(name, [])
 
-    def closures(self, config: MeshConfig) -> tuple[Closure, ...]:
+    def envoy_filters(self, config: MeshConfig, cache: IncrementalCache) -> tuple[EnvoyFilter, ...]:
+        """The EnvoyFilters in the order in which they apply."""
+        documents = [each for each in self.untyped if (each.key.group, each.kind) == ENVOY_FILTER]
+        if not documents:
+            return ()
+        # Most meshes have no EnvoyFilter and need not load the translators.
+        from meshd.config.model.patches.translation import envoy_filters_of, translate
+
+        translations = cache.each("EnvoyFilter", translate, documents)
+        return envoy_filters_of(zip(documents, translations, strict=True), Targets(self.kind, config))
+
+    def closures(self, config: MeshConfig, envoy_filters: Iterable[EnvoyFilter]) -> tuple[Closure, ...]:
         """The traffic that proxies refuse because meshd cannot carry out its protection."""
         policies = (each for group, name in POLICIES for each in self.kind(name, group))
         attached = (each for each in policies if each.resource.targetRefs or getattr(each.resource, "targetRef", None))
-        return find_closures(chain(self.untyped, attached), Targets(self.kind, config))
+        translated = {each.resource for each in envoy_filters if each.translated}
+        return find_closures(chain(self.untyped, attached), Targets(self.kind, config), translated)
 
     def _table(self, document: Document) -> dict[str, list[Document]] | None:
         if document.key.group == CORE and document.kind in self.cluster:
@@ -142,6 +157,8 @@ class Mesh:
     request_authentications: tuple[NamedResource[RequestAuthentication], ...] = ()
     extensions: tuple[NamedResource[Any], ...] = ()
     """The policies of ``meshd.dev``, one kind after the other."""
+    envoy_filters: tuple[EnvoyFilter, ...] = ()
+    """In the order in which they apply."""
     closures: tuple[Closure, ...] = ()
     mixer: Mixer = Mixer()
     """The policies of Istio 1.4."""
@@ -207,6 +224,7 @@ class Mesh:
         ).of(resources("VirtualService", config.defaultVirtualServiceExportTo))
         translated = translate(others, kinds, config, DOMAIN)
         ingress_routes, ingress_gateways = ingress.translate(ingresses, services, config, DOMAIN)
+        envoy_filters = found.envoy_filters(config, cache)
         return cls(
             config=config,
             networks=registry.networks,
@@ -225,7 +243,8 @@ class Mesh:
             authorization_policies=resources("AuthorizationPolicy"),
             request_authentications=resources("RequestAuthentication"),
             extensions=tuple(each for kind in POLICY_KINDS for each in resources(kind.name)),
-            closures=found.closures(config),
+            envoy_filters=envoy_filters,
+            closures=found.closures(config, envoy_filters),
             mixer=Mixer.of({kind: resources(kind) for kind in OF_MIXER if kind in kinds}),
             workload_identities=resources("WorkloadIdentity"),
             proxy_configs=resources("ProxyConfig"),

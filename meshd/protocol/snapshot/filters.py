@@ -498,6 +498,29 @@ class ExternalAuthorization:
     """The headers of a negative response that the client gets; empty for all (HTTP)."""
 
 
+@attrs.frozen
+class FilterVariant:
+    """An inserted filter with the settings of the routes that name ``key``."""
+
+    key: str
+    filters: tuple[FilterSpec, ...] = ()
+
+
+@attrs.frozen
+class InsertedFilter:
+    """An HTTP filter of an EnvoyFilter, translated into ``filters``, which run in their order."""
+
+    name: str
+    """The name in the patch."""
+    resource: str
+    patch: int
+    """The index of the patch in the resource."""
+    before: str
+    """Its position: a name in ``policy/chain.py``, or ``router``. Filters with the same position keep their order."""
+    filters: tuple[FilterSpec, ...] = ()
+    variants: tuple[FilterVariant, ...] = ()
+
+
 FilterSpec = (
     Authorization
     | Fault
@@ -516,6 +539,7 @@ FilterSpec = (
     | Quotas
     | Tracing
     | BodyLimit
+    | InsertedFilter
 )
 
 SNAPSHOT_FEATURES = (

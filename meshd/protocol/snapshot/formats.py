@@ -120,6 +120,19 @@ FEATURES: Final[tuple[Feature, ...]] = (
     Feature("required user tokens (presence: REQUIRED)", 3, "TokenRule.required", protects=True),
     # A sidecar sets this itself, from its flags.
     Feature("", 4, "Cluster.source_address", protects=False),
+    Feature("EnvoyFilters", 4, "InsertedFilter", "Route.variants", protects=True),
+    Feature(
+        "settings of listeners from EnvoyFilters",
+        4,
+        "HttpManager.limits",
+        "HttpManager.buffer_limit",
+        "HttpManager.keeps_request_id",
+        "HttpManager.server_name",
+        "HttpManager.server_header",
+        "Listener.proxy_protocol_optional",
+        "Listener.keepalive",
+        protects=False,
+    ),
 )
 
 

@@ -81,6 +81,23 @@ class DownstreamTls:
 
 
 @attrs.frozen
+class HttpOverrides:
+    """Limits of a filter chain that replace those of the process. They have the same names; None replaces nothing."""
+
+    max_head: int | None = None
+    max_headers: int | None = None
+    max_requests: int | None = None
+    underscores: bool | None = None
+    header_timeout: float | None = None
+    idle_timeout: float | None = None
+    stream_idle_timeout: float | None = None
+    connection_age: float | None = None
+    h2_max_streams: int | None = None
+    h2_stream_window: int | None = None
+    h2_connection_window: int | None = None
+
+
+@attrs.frozen
 class HttpManager:
     """The treatment of HTTP requests on a filter chain (Envoy's HTTP connection manager).
 
@@ -110,6 +127,20 @@ class HttpManager:
     """0 uses the proxy's own limit."""
     accept_http_10: bool = False
     upgrades: tuple[str, ...] = ("websocket",)
+    limits: HttpOverrides | None = None
+    buffer_limit: int = 0
+    """The bytes of a request body that the proxy keeps for a retry; 0 uses the proxy's own limit."""
+    keeps_request_id: bool = False
+    """With ``use_remote_address``: keep the client's x-request-id."""
+    server_name: str = ""
+    """The header ``server`` of responses; "" leaves it unchanged."""
+    server_header: str = ""
+    """``if_absent`` sets this header only if it is missing, and ``keep`` never sets it."""
+
+    @property
+    def sets_server(self) -> bool:
+        """Whether the proxy may change the header ``server``."""
+        return self.server_header == "if_absent" or (bool(self.server_name) and not self.server_header)
 
 
 @attrs.frozen
@@ -185,6 +216,10 @@ class Listener:
     """Every connection starts with a PROXY protocol header (version 1 or 2) that has the address of the client."""
     default_destination_port: int = 0
     """For inbound connections without capture: the assumed port of the application."""
+    proxy_protocol_optional: bool = False
+    """With ``proxy_protocol``: also accept connections without the header."""
+    keepalive: tuple[int, int, int] | None = None
+    """TCP keep-alive for the connections of clients, as in ``Cluster``."""
 
     @property
     def every_chain(self) -> tuple[FilterChain, ...]:

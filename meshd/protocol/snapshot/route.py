@@ -161,6 +161,8 @@ class Route:
     origin: Origin = Origin()
     stat_prefix: str = ""
     """An additional name for the metrics of this route."""
+    variants: tuple[tuple[str, str], ...] = ()
+    """The names of inserted filters for which this route has settings, each with the key of its ``FilterVariant``."""
 
 
 @attrs.frozen

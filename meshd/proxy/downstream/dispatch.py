@@ -45,6 +45,7 @@ from meshd.net.http.headers import ResponseHead
 from meshd.net.http.limits import HttpLimits
 from meshd.net.http.server import serve_connection
 from meshd.net.sniffing import Sniffed, inspect, inspect_nowait
+from meshd.net.tcp import SocketConnection
 from meshd.net.timers import Timers
 from meshd.net.tls.connection import refuse_protocols
 from meshd.protocol.snapshot.chains import VIRTUAL_INBOUND, VIRTUAL_OUTBOUND, ConnectionProperties, select_chain
@@ -155,10 +156,12 @@ async def read_proxy_protocol(context: DownstreamContext, accepted: NewConnectio
 
     connection = accepted.connection
     limits = context.deps.limits
+    listener = context.active_config.current.listeners.get(accepted.listener)
+    optional = listener is not None and listener.listener.proxy_protocol_optional
     header, why = None, f"no PROXY protocol header within {limits.sniff_timeout:g} s"
     with trio.move_on_after(limits.sniff_timeout):
         try:
-            header = await read_header(connection, limits.max_proxy_header)
+            header = await read_header(connection, limits.max_proxy_header, optional=optional)
         except (ConnectionLost, ProtocolError) as error:
             why = str(error)
     if header is None:
@@ -183,6 +186,9 @@ async def choose_chain(
     listener = config.listeners.get(name)
     if listener is None:
         return None
+    keepalive = listener.listener.keepalive
+    if keepalive is not None and isinstance(connection, SocketConnection):
+        connection.keep_alive(*keepalive)
     matched = match_listener(connection, accepted.bound, config, listener)
     if is_connection_loop(connection, matched, context.deps.own_connections, config.now()):
         context.refuse(connection, name, "loop", LOOP)
@@ -451,7 +457,9 @@ async def serve_http(
         record_request(info, context.active_config.current, error, reply, head)
         return head, body
 
-    maximum_age = _MaximumAge(context, listener, chain_connections.drain) if deps.limits.connection_age else None
+    own_age = None if settings.limits is None else settings.limits.connection_age
+    age = deps.limits.connection_age if own_age is None else own_age
+    maximum_age = _MaximumAge(context, listener, chain_connections.drain, age) if age else None
     try:
         await serve_connection(
             http.connection,
@@ -473,14 +481,14 @@ async def serve_http(
 class _MaximumAge:
     """The drain of one connection: it begins with the drain of its chain, or at the maximum age."""
 
-    def __init__(self, context: DownstreamContext, listener: str, chain: Drain) -> None:
+    def __init__(self, context: DownstreamContext, listener: str, chain: Drain, age: float) -> None:
         deps = context.deps
         self.drain = Drain()
         self.drain.follow(chain)
         self._chain = chain
         self._counter = context.counters.aged.labels(listener)
         # A random part spreads the reconnects of connections that were opened at the same time.
-        self._timer = deps.timers.after(deps.limits.connection_age * (0.9 + 0.2 * deps.rng.random()), self._reached)
+        self._timer = deps.timers.after(age * (0.9 + 0.2 * deps.rng.random()), self._reached)
 
     def _reached(self) -> None:
         self._counter.inc()
@@ -501,10 +509,21 @@ def _close_proxy_protocol_connections(config: CompiledSnapshot, info: Connection
 
 
 def _combine_limits(http: HttpManager, limits: HttpLimits) -> HttpLimits:
-    return attrs.evolve(
+    combined = attrs.evolve(
         limits,
         idle_timeout=min(http.idle_timeout or math.inf, limits.idle_timeout or math.inf),
         header_timeout=http.request_headers_timeout or limits.header_timeout,
         # In Istio, 0 means "off". The limit of the process then still ends inactive streams.
         stream_idle_timeout=http.stream_idle_timeout or limits.stream_idle_timeout,
     )
+    if http.limits is None:
+        return combined
+    own = {name: value for name, value in attrs.asdict(http.limits).items() if value is not None}
+    own.pop("connection_age", None)
+    if "max_head" in own:
+        # Envoy limits only the whole head.
+        own["max_uri"] = own["max_head"]
+    for name in ("idle_timeout", "header_timeout"):
+        if own.get(name) == 0:
+            own[name] = math.inf
+    return attrs.evolve(combined, **own)

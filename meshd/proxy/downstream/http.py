@@ -269,6 +269,10 @@ def _apply_header_policies(exchange: ProxyExchange, response: Response) -> None:
     pages = exchange.manager.error_pages
     if pages is not None:
         pages.show(exchange, response)
+    if exchange.manager.http.sets_server:
+        from meshd.proxy.http.inserted import ServerHeader
+
+        ServerHeader(exchange.manager.http).response(exchange, response.head)
 
 
 def _tunnel_kind(head: RequestHead) -> str:

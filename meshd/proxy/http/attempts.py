@@ -104,7 +104,9 @@ class UpstreamAttempts:
         if exchange.grpc:
             self._read_grpc_deadline()
         if exchange.nursery is not None:
-            keep = exchange.config.limits.replay_bytes if retry is not None else 0
+            keep = (
+                (exchange.manager.http.buffer_limit or exchange.config.limits.replay_bytes) if retry is not None else 0
+            )
             body = getattr(exchange, "observed_body", exchange.stream.body)
             self.upload = RequestUpload(body, exchange.body, keep=keep, done=self._request_complete)
         elif self.timeout:

@@ -111,6 +111,7 @@ class ForwardingHeaders:
         "_entry",
         "_entry_line",
         "_hops",
+        "_keeps_id",
         "_peer",
         "_proto",
         "_proto_line",
@@ -131,6 +132,7 @@ class ForwardingHeaders:
         self.untrusted = http.use_remote_address
         """Whether the client is untrusted."""
         self._hops = http.trusted_hops
+        self._keeps_id = http.keeps_request_id
         self._peer = peer.host.encode()
         self._proto = b"http" if tls is None else b"https"
         self._entry = client_cert_entry(tls, complete=http.use_remote_address)
@@ -217,6 +219,7 @@ class ForwardingHeaders:
                 head.scheme, proto_line = scheme, b""
             else:
                 headers.remove(FORWARDED_PROTO)
+        own_id = headers.get(REQUEST_ID) if self._keeps_id else None
         before = b""
         for line in headers.cut(self._removed):
             if line[:16].lower() == b"x-forwarded-for:":
@@ -225,7 +228,7 @@ class ForwardingHeaders:
         if self._appends:
             certificates = headers.get(CLIENT_CERT)
             headers.set(CLIENT_CERT, certificates + b"," + self._entry if certificates else self._entry)
-        exchange.request_id = request_id = self._request_id()
+        exchange.request_id = request_id = own_id or self._request_id()
         if not before and not exchange.remote_host and proto_line:
             headers.append(b"%b%b\r\n" % (self._untrusted_lines, request_id))
             return

@@ -29,7 +29,7 @@ from typing import Final, Protocol
 import attrs
 
 from meshd.errors import ConfigError, ResponseFlag
-from meshd.exchange import Exchange, Next, Reply, Response
+from meshd.exchange import Exchange, Named, Next, Reply, Response
 from meshd.net.http.headers import RequestHead, ResponseHead
 from meshd.policy.headers.edits import check_host, compile_request, compile_response
 from meshd.policy.matchers import RequestPredicate, compile_rest
@@ -72,6 +72,9 @@ class RoutePlan:
     """The state of its filters that later snapshots keep (``filter_state.py``)."""
     timeout_status: int = 504
     """The status of the response after the timeout."""
+    filters: tuple[Named, ...] = ()
+    action: Next | None = None
+    """The two parts of ``run``, for filters that a chain inserts between them."""
     limited: bool = False
     """Whether the route has any timeout. Not an argument."""
     reads_heads: bool = False

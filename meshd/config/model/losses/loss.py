@@ -14,7 +14,8 @@ import attrs
 
 from meshd.config.kinds.fields import TRUE, Map
 from meshd.config.yaml.document import Document, Path
-from meshd.protocol.snapshot.matches import Direction, StringMatch
+from meshd.protocol.snapshot.matches import Direction, Redirect, StringMatch
+from meshd.protocol.snapshot.route import DirectResponse, Forward
 
 ACCEPT: Final = "meshd.dev/accept-unenforced"
 """With ``"true"``, the owner of a resource accepts that meshd serves traffic without its protection."""
@@ -28,6 +29,8 @@ INBOUND: Final = frozenset({Direction.INBOUND})
 OUTBOUND: Final = frozenset({Direction.OUTBOUND})
 RECEIVED: Final = frozenset({Direction.INBOUND, Direction.GATEWAY})
 """The traffic to which policies apply."""
+ACTIONS: Final = {"ROUTE": Forward, "REDIRECT": Redirect, "DIRECT_RESPONSE": DirectResponse}
+"""The values of ``Routes.action``."""
 
 
 @attrs.frozen
@@ -130,6 +133,8 @@ class Closure:
     selection: Selection
     exemptions: tuple[Selection, ...] = ()
     """Routes that disable the lost filter."""
+    translated: bool = False
+    """Only proxies of older releases refuse the traffic, because the others carry out the resource."""
 
 
 def accepts(document: Document) -> bool:

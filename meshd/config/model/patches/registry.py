@@ -4,19 +4,20 @@ from __future__ import annotations
 
 from typing import Final
 
+from meshd.config.model.patches import cluster_settings, listeners, manager, routes
 from meshd.config.model.patches.effects import HttpTranslator, SettingsTranslators
 
 HTTP_FILTERS: Final[tuple[HttpTranslator, ...]] = ()
 
 SETTINGS: Final[SettingsTranslators] = {
-    "LISTENER": (),
-    "LISTENER_FILTER": (),
-    "HttpConnectionManager": (),
-    "TcpProxy": (),
-    "ROUTE_CONFIGURATION": (),
-    "VIRTUAL_HOST": (),
-    "HTTP_ROUTE": (),
-    "CLUSTER": (),
+    "LISTENER": (listeners.LISTENER,),
+    "LISTENER_FILTER": (listeners.LISTENER_FILTER,),
+    "HttpConnectionManager": (manager.MANAGER,),
+    "TcpProxy": (listeners.TCP_PROXY,),
+    "ROUTE_CONFIGURATION": (routes.TABLE,),
+    "VIRTUAL_HOST": (routes.HOST,),
+    "HTTP_ROUTE": (routes.ROUTE,),
+    "CLUSTER": (cluster_settings.CLUSTER,),
     "new CLUSTER": (),
 }
 """The translators for the value of a MERGE, by its ``applyTo`` or the type of its network filter.

@@ -21,6 +21,7 @@ from meshd.config.model.patches.effects import (
 )
 from meshd.config.model.patches.patch import MANAGER, Patch, current_name, patches_of, rank
 from meshd.config.model.patches.registry import HTTP_FILTERS, SETTINGS
+from meshd.config.model.patches.routes import read_new_route
 from meshd.config.model.patches.statistics import is_unnecessary
 from meshd.config.model.patches.values import Message, Untranslatable
 from meshd.config.yaml.document import Document
@@ -155,6 +156,8 @@ def _effects(patch: Patch, value: Message) -> Iterable[Effect]:
         return _network_filter(patch, value)
     if part in ROUTE_PARTS and merges:
         return (*_route_settings(value), *_settings(part, value))
+    if part == "HTTP_ROUTE" and patch.adds:
+        return read_new_route(patch, value)
     if (part in ("LISTENER", "CLUSTER") and merges) or (part == "LISTENER_FILTER" and patch.adds):
         return _settings(part, value)
     if patch.adds and SETTINGS.get(f"new {part}"):

@@ -1,0 +1,471 @@
+"""Applies translated EnvoyFilters (``config/model/patches``) to the snapshot of a proxy. Pure.
+
+A patch finds its position in the list of HTTP filters that Istio would create for the same filter chain. As in Istio,
+it has no effect if the filter beside which it inserts is missing. Outbound filters are stored in routes, because
+explicit proxy ports and ``--bind`` use the route tables but not the filter chains. Source: Istio's
+``pilot/pkg/networking/core/envoyfilter``.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from typing import Any, Final, TypeVar
+
+import attrs
+
+from meshd.config.compiler import closures
+from meshd.config.compiler.names import by_cluster, by_name
+from meshd.config.compiler.outbound import secrets_of
+from meshd.config.compiler.providers import service_access
+from meshd.config.compiler.tls import secret_refs
+from meshd.config.compiler.view import ProxyView
+from meshd.config.extensions.abc import ServiceCluster
+from meshd.config.kinds.fields import Map
+from meshd.config.model.losses.envoy_values import filter_protection
+from meshd.config.model.losses.loss import Chains, Clusters, Routes, fields
+from meshd.config.model.patches.effects import (
+    DISABLED,
+    AddedCluster,
+    Change,
+    Insertion,
+    Removal,
+    RouteSetting,
+    RouteValue,
+    Site,
+)
+from meshd.config.model.patches.patch import MANAGER, ROUTER, Patch
+from meshd.config.model.patches.translation import ROUTE_PARTS, EnvoyFilter, TranslatedPatch
+from meshd.config.model.providers import find_service
+from meshd.errors import ConfigError
+from meshd.protocol.snapshot.cluster import Cluster, EndpointGroup
+from meshd.protocol.snapshot.filters import (
+    Authorization,
+    AuthorizationPolicy,
+    AuthorizationRule,
+    ExternalAuthorization,
+    FilterSpec,
+    FilterVariant,
+    GrpcWeb,
+    InsertedFilter,
+    TokenRules,
+)
+from meshd.protocol.snapshot.listener import FilterChain, HttpManager, Listener
+from meshd.protocol.snapshot.matches import Direction
+from meshd.protocol.snapshot.names import parse_cluster_name
+from meshd.protocol.snapshot.root import Snapshot
+from meshd.protocol.snapshot.route import Route, RouteTable, VirtualHost
+
+Part = TypeVar("Part")
+
+_ISTIO_FILTERS: Final[tuple[tuple[str, type | None, str], ...]] = (
+    ("istio.metadata_exchange", None, "external-authorization"),
+    ("envoy.filters.http.ext_authz", ExternalAuthorization, "external-authorization"),
+    ("envoy.filters.http.jwt_authn", TokenRules, "tokens"),
+    ("istio_authn", None, "authorization"),
+    ("envoy.filters.http.rbac", Authorization, "authorization"),
+    ("envoy.filters.http.grpc_web", GrpcWeb, "grpc-web"),
+    ("envoy.filters.http.grpc_stats", None, "fault"),
+    ("istio.alpn", None, "fault"),
+    ("envoy.filters.http.fault", None, "fault"),
+    ("envoy.filters.http.cors", None, "cors"),
+    ("istio.stats", None, "router"),
+    (ROUTER, None, "router"),
+)
+"""Istio's HTTP filters: the name, the filter of meshd without which it is missing, and the position before it."""
+_CLASSES: Final = {"AUTHN": "istio_authn", "AUTHZ": "envoy.filters.http.grpc_web", "STATS": "istio.stats"}
+"""The filter before which ADD inserts a filter of each ``filterClass``."""
+
+
+def envoy_filters_for(view: ProxyView) -> tuple[EnvoyFilter, ...]:
+    """The EnvoyFilters that select a proxy, translated or not, in Istio's order."""
+    return tuple(
+        each for each in view.mesh.envoy_filters if any(closures.selects_proxy(one, view) for one in each.workloads)
+    )
+
+
+def patches_for(view: ProxyView, direction: Direction) -> tuple[TranslatedPatch, ...]:
+    """The patches that have an effect on one side of a proxy. All sides can use an added cluster."""
+    if view.scope.reads < closures.PATCHES_SINCE:
+        return ()
+    patches = (each for envoy_filter in envoy_filters_for(view) for each in envoy_filter.patches if each.effects)
+    return tuple(
+        each for each in patches if direction in each.patch.directions or isinstance(each.effects[0], AddedCluster)
+    )
+
+
+def apply_patches(
+    snapshot: Snapshot, patches: tuple[TranslatedPatch, ...], view: ProxyView, direction: Direction, identity: str
+) -> Snapshot:
+    """One side of a proxy with the result of ``patches_for``."""
+    return _Patcher(snapshot, patches, view, direction, identity).patched() if patches else snapshot
+
+
+def patch_clusters(snapshot: Snapshot, patches: tuple[TranslatedPatch, ...], kind: str) -> Snapshot:
+    """Change the clusters for one direction: ``inbound`` or ``outbound``."""
+    changes = [(each.patch, one) for each in patches for one in each.effects if _changes(one, Cluster)]
+    if not changes:
+        return snapshot
+
+    def patched(cluster: Cluster) -> Cluster:
+        if cluster.name.lower().startswith("inbound") != (kind == "inbound"):
+            return cluster
+        return _changed(cluster, (change for patch, change in changes if _is_cluster(patch, cluster)))
+
+    return attrs.evolve(snapshot, clusters=tuple(map(patched, snapshot.clusters)))
+
+
+def _is_cluster(patch: Patch, cluster: Cluster) -> bool:
+    match = patch.traffic
+    assert isinstance(match, Clusters)
+    name = parse_cluster_name(cluster.name)
+    if match.name or name is None:
+        return match.name == cluster.name or match == Clusters()
+    # Istio ignores the service for inbound clusters, whose names have none.
+    services = {"", name.host, match.service if name.direction == "inbound" else ""}
+    return match.service in services and match.subset in {"", name.subset} and str(match.port) in {"0", name.port}
+
+
+def _changes(effect: object, part: type) -> bool:
+    return isinstance(effect, Change) and effect.part is part
+
+
+def _changed(part: Part, effects: Iterable[Any]) -> Part:
+    """The same object if nothing changes, because the encoder recognizes unchanged parts by their identity."""
+    new = part
+    for each in effects:
+        if _changes(each, type(part)):
+            new = each.function(new, *each.arguments)
+    return part if new == part else new
+
+
+def _effects(patches: Iterable[TranslatedPatch]) -> Iterator[Any]:
+    return (one for each in patches for one in each.effects)
+
+
+@attrs.frozen
+class _Inserted:
+    """A filter in Istio's list that a patch has added."""
+
+    patch: Patch
+    insertion: Insertion
+
+
+@attrs.frozen
+class _Own:
+    """One of Istio's own filters."""
+
+    name: str
+    position: str
+    present: bool
+
+
+def _name(entry: _Inserted | _Own) -> str:
+    if isinstance(entry, _Own):
+        return entry.name if entry.present else ""
+    return entry.insertion.name
+
+
+def _in_order(http: HttpManager, patches: Iterable[TranslatedPatch]) -> list[tuple[_Inserted, str]]:
+    """The inserted filters of a chain, each with its position among the filters of meshd."""
+    kinds = {None, *map(type, http.filters)}
+    entries: list[_Inserted | _Own] = [_Own(name, at, kind in kinds) for name, kind, at in _ISTIO_FILTERS]
+    for each in patches:
+        for effect in each.effects:
+            if isinstance(effect, Removal):
+                entries = [one for one in entries if isinstance(one, _Own) or _name(one) != each.patch.http_filter]
+            elif isinstance(effect, Insertion):
+                _insert(entries, _Inserted(each.patch, effect))
+    found, position = [], ""
+    for entry in reversed(entries):
+        if isinstance(entry, _Own):
+            position = entry.position
+        else:
+            found.append((entry, position))
+    return found[::-1]
+
+
+def _insert(entries: list[_Inserted | _Own], new: _Inserted) -> None:
+    patch = new.patch
+    if patch.proxy_version:
+        # Every version matches, so only the last of the copies for several versions of Istio counts.
+        entries[:] = [each for each in entries if not _is_other_version(each, new)]
+    # No filter can follow the router.
+    last = len(entries) - 1
+    if patch.operation == "ADD":
+        before = _CLASSES.get(patch.filter_class, ROUTER)
+        at = next(at for at, each in enumerate(entries) if isinstance(each, _Own) and each.name == before)
+    elif patch.operation == "INSERT_FIRST" or not patch.http_filter:
+        at = last if patch.operation == "INSERT_AFTER" else 0
+    else:
+        at = next((at for at, each in enumerate(entries) if _name(each) == patch.http_filter), -1)
+        at = min(at + 1, last) if at >= 0 and patch.operation == "INSERT_AFTER" else at
+    if patch.operation == "REPLACE":
+        if patch.http_filter and at >= 0:
+            entries[at] = new
+    elif at >= 0:
+        entries.insert(at, new)
+
+
+def _is_other_version(entry: _Inserted | _Own, new: _Inserted) -> bool:
+    # A lost resource must not displace a filter that works.
+    return (
+        isinstance(entry, _Inserted)
+        and entry.insertion.name == new.insertion.name
+        and new.insertion.translator is not None
+        and entry.patch.proxy_version not in ("", new.patch.proxy_version)
+    )
+
+
+Settings = tuple[tuple[RouteSetting | RouteValue, str], ...]
+"""The settings of a route for filters, the most specific first, each with the name of the part that has it."""
+
+
+class _Patcher:
+    """Patches one side of one proxy."""
+
+    def __init__(
+        self,
+        snapshot: Snapshot,
+        patches: tuple[TranslatedPatch, ...],
+        view: ProxyView,
+        direction: Direction,
+        identity: str,
+    ) -> None:
+        self._snapshot = snapshot
+        self._patches = patches
+        self._view = view
+        self._direction = direction
+        self._identity = identity
+        self._of_chains = [
+            (each, closures.chain_test(snapshot, each.patch.traffic))
+            for each in patches
+            if isinstance(each.patch.traffic, Chains) and each.patch.apply_to in ("HTTP_FILTER", "NETWORK_FILTER")
+        ]
+        # The whole mutable state: the clusters that filters use, the settings of the routes of each table by the name
+        # of a filter and a key, and the filters that were created.
+        self._clusters: dict[str, tuple[tuple[Cluster, ...], tuple[EndpointGroup, ...]]] = {}
+        self._variants: dict[str, dict[tuple[str, str], Settings]] = {}
+        self._built: dict[tuple[_Inserted, str], tuple[FilterSpec, ...]] = {}
+
+    def patched(self) -> Snapshot:
+        snapshot = self._snapshot
+        inserted: dict[str, dict[tuple[_Inserted, str], None]] = {}
+        for listener in snapshot.listeners:
+            for chain in listener.every_chain:
+                if chain.http is not None and (found := _in_order(chain.http, self._for_chain(listener, chain))):
+                    outbound = self._direction is Direction.OUTBOUND
+                    for table in (chain.http.route_table, *((str(listener.port),) if outbound else ())):
+                        inserted.setdefault(table, {}).update(dict.fromkeys(found))
+        ports = closures.table_ports(snapshot)
+        tables = tuple(
+            self._table(each, ports[each.name], [*inserted.get(each.name, ())]) for each in snapshot.route_tables
+        )
+        listeners = tuple(map(self._listener, snapshot.listeners))
+        snapshot = attrs.evolve(snapshot, route_tables=tables, listeners=listeners)
+        if not self._clusters:
+            return snapshot
+        clusters = [each for found, _ in self._clusters.values() for each in found]
+        secrets = secret_refs(secrets_of(clusters), self._view.scope.namespace, self._view.mesh.secrets)
+        return attrs.evolve(
+            snapshot,
+            clusters=by_name((*clusters, *snapshot.clusters)),
+            endpoints=by_cluster(
+                (*(each for _, found in self._clusters.values() for each in found), *snapshot.endpoints)
+            ),
+            secrets=tuple(sorted({*secrets, *snapshot.secrets}, key=lambda each: each.name)),
+        )
+
+    def _for_chain(self, listener: Listener, chain: FilterChain) -> list[TranslatedPatch]:
+        return [
+            each
+            for each, test in self._of_chains
+            if test(listener, chain)
+            and (each.patch.apply_to != "HTTP_FILTER" or each.patch.network_filter in ("", MANAGER))
+        ]
+
+    def _listener(self, listener: Listener) -> Listener:
+        own = (each for each in self._patches if each.patch.apply_to in ("LISTENER", "LISTENER_FILTER"))
+        new = attrs.evolve(
+            _changed(listener, _effects(each for each in own if self._is_listener(each.patch, listener))),
+            chains=tuple(self._chain(listener, each) for each in listener.chains),
+            default_chain=listener.default_chain and self._chain(listener, listener.default_chain),
+        )
+        return listener if new == listener else new
+
+    def _is_listener(self, patch: Patch, listener: Listener) -> bool:
+        match = patch.traffic
+        assert isinstance(match, Chains)
+        if patch.apply_to == "LISTENER_FILTER" and listener.name.startswith("virtual"):
+            # Istio ignores the port, because these listeners serve all ports.
+            match = attrs.evolve(match, port=0)
+        return closures.is_listener(self._snapshot, match, listener)
+
+    def _chain(self, listener: Listener, chain: FilterChain) -> FilterChain:
+        patches = self._for_chain(listener, chain)
+        if chain.http is None:
+            return attrs.evolve(chain, tcp=_changed(chain.tcp, _effects(patches))) if patches else chain
+        http = _changed(chain.http, _effects(patches))
+        if self._direction is not Direction.OUTBOUND:
+            variants = self._variants.get(http.route_table, {})
+            filters = (self._for_all_routes(each, at, variants) for each, at in _in_order(chain.http, patches))
+            http = attrs.evolve(
+                http, filters=(*http.filters, *(each for each in filters if each.filters or each.variants))
+            )
+        return attrs.evolve(chain, http=http)
+
+    def _for_all_routes(
+        self, entry: _Inserted, position: str, variants: dict[tuple[str, str], Settings]
+    ) -> InsertedFilter:
+        name = entry.insertion.name
+        own = (
+            FilterVariant(key, self._build(entry, key, each))
+            for (of, key), each in sorted(variants.items())
+            if of == name
+        )
+        return InsertedFilter(
+            name, entry.patch.resource, entry.patch.index, position, self._build(entry, "", ()), tuple(own)
+        )
+
+    def _table(self, table: RouteTable, ports: set[int], inserted: list[tuple[_Inserted, str]]) -> RouteTable:
+        patches = [
+            each
+            for part in ROUTE_PARTS
+            for each in self._patches
+            if each.patch.apply_to == part and closures.is_table(_routes(each), table.name, ports)
+        ]
+        if not patches and not (inserted and self._direction is Direction.OUTBOUND):
+            return table
+        hosts = []
+        for host in _separate_hosts(table.virtual_hosts, patches, ports):
+            own = [each for each in patches if closures.is_host(_routes(each), host, ports, exactly=True)]
+            new = _changed(host, _effects(own))
+            routes = tuple(self._route(each, own, inserted, table.name, host.name) for each in new.routes)
+            hosts.append(new if routes == new.routes else attrs.evolve(new, routes=routes))
+        return table if tuple(hosts) == table.virtual_hosts else RouteTable(table.name, tuple(hosts))
+
+    def _route(
+        self, route: Route, patches: list[TranslatedPatch], inserted: list[tuple[_Inserted, str]], table: str, host: str
+    ) -> Route:
+        patches = [each for each in patches if closures.is_route(_routes(each), route)]
+        origin = route.origin
+        places = dict(
+            zip(ROUTE_PARTS, (f"{host} {origin.resource} {origin.rule} {origin.match}", host, table), strict=True)
+        )
+        route = _changed(route, _effects(patches))
+        for entry, position in inserted:
+            name = entry.insertion.name
+            settings = _settings_for(entry.insertion, patches, places)
+            key = "; ".join(place for _, place in settings)
+            if self._direction is Direction.OUTBOUND:
+                if filters := self._build(entry, key, settings):
+                    new = InsertedFilter(name, entry.patch.resource, entry.patch.index, position, filters)
+                    route = attrs.evolve(route, filters=(*route.filters, new))
+            elif settings:
+                self._variants.setdefault(table, {})[name, key] = settings
+                route = attrs.evolve(route, variants=tuple({**dict(route.variants), name: key}.items()))
+        return route
+
+    def _build(self, entry: _Inserted, key: str, settings: Settings) -> tuple[FilterSpec, ...]:
+        if (entry, key) not in self._built:
+            try:
+                self._built[entry, key] = self._filters(entry, key, settings)
+            except ConfigError as error:
+                self._built[entry, key] = (_refusal(entry.patch, error.message),)
+        return self._built[entry, key]
+
+    def _filters(self, entry: _Inserted, key: str, settings: Settings) -> tuple[FilterSpec, ...]:
+        insertion, translator = entry.insertion, entry.insertion.translator
+        levels = [each for each, _ in settings if isinstance(each, RouteSetting)]
+        if levels[0].settings == DISABLED if levels else insertion.disabled:
+            return ()
+        if translator is None:
+            # The closures of the lost resource do not know that another resource enables or configures its filter.
+            if levels and _could_refuse(entry.patch, self._view):
+                raise ConfigError(f"meshd cannot carry out its filter {insertion.name}")
+            return ()
+        own = tuple(each.settings for each in levels if each.translator == translator and each.settings != DISABLED)
+        site = Site(
+            entry.patch.resource,
+            entry.patch.index,
+            insertion.name,
+            self._direction,
+            self._identity,
+            cluster=self._cluster,
+            route=own[0] if own else None,
+            levels=own,
+            route_values=tuple(each for each, _ in settings if isinstance(each, RouteValue)),
+            key=key,
+        )
+        return tuple(translator.build(insertion.settings, site))
+
+    def _cluster(self, name: str) -> ServiceCluster:
+        added = (each for each in _effects(self._patches) if isinstance(each, AddedCluster))
+        new = next((each for each in added if each.cluster.name == name), None)
+        if new is not None:
+            found = ServiceCluster(new.host or name, name, (), (new.cluster,), (new.endpoints,))
+        else:
+            found = _service_cluster(self._view, name)
+        self._clusters[found.cluster] = (found.clusters, found.endpoints)
+        return found
+
+
+def _service_cluster(view: ProxyView, name: str) -> ServiceCluster:
+    parts = parse_cluster_name(name)
+    if parts is None or parts.direction != "outbound" or not (parts.port.isascii() and parts.port.isdecimal()):
+        raise ConfigError(f"there is no cluster {name}")
+    service = find_service(view.mesh, parts.host, int(parts.port[:6]), view.scope.namespace)
+    access = service_access(view, service, int(parts.port))
+    if not parts.subset:
+        return ServiceCluster(service.host, access.cluster, access.own_ports(view), access.clusters, access.endpoints)
+    clusters = tuple(each for each in view.clusters(access.service) if each.name == name)
+    if not clusters:
+        raise ConfigError(f"the service {service.host} has no subset {parts.subset}")
+    endpoints = tuple(each for each in view.endpoints(access.service) if each.cluster == name)
+    return ServiceCluster(service.host, name, access.own_ports(view), clusters, endpoints)
+
+
+def _routes(patch: TranslatedPatch) -> Routes:
+    assert isinstance(patch.patch.traffic, Routes)
+    return patch.patch.traffic
+
+
+def _separate_hosts(
+    hosts: Iterable[VirtualHost], patches: list[TranslatedPatch], ports: set[int]
+) -> Iterator[VirtualHost]:
+    """Hosts of a gateway with the same routes are one virtual host. One that a patch names gets its own."""
+    named = {_routes(each).virtual_host for each in patches}
+    for host in hosts:
+        others = () if host.service else host.domains[1:]
+        own = {domain: name for domain in others for port in sorted(ports) if (name := f"{domain}:{port}") in named}
+        own = {domain: name for domain, name in own.items() if name != host.name}
+        yield attrs.evolve(host, domains=tuple(each for each in host.domains if each not in own)) if own else host
+        yield from (attrs.evolve(host, name=name, domains=(domain,)) for domain, name in own.items())
+
+
+def _settings_for(insertion: Insertion, patches: list[TranslatedPatch], places: dict[str, str]) -> Settings:
+    """A later entry of ``typed_per_filter_config`` replaces an earlier one of the same part."""
+    translator = insertion.translator
+    found: dict[object, tuple[RouteSetting | RouteValue, str]] = {}
+    for each in patches:
+        part = each.patch.apply_to
+        place = places[part] if translator is not None and translator.counts else ""
+        name = f"{each.patch.resource} {each.patch.index} {place}".rstrip()
+        for effect in each.effects:
+            if isinstance(effect, RouteSetting) and effect.name == insertion.name:
+                found[part] = (effect, name)
+            elif isinstance(effect, RouteValue) and translator is not None and effect.filter == translator.name:
+                found[len(found)] = (attrs.evolve(effect, level=part), name)
+    return tuple(found.values())
+
+
+def _could_refuse(patch: Patch, view: ProxyView) -> bool:
+    """Whether a lost filter could refuse requests on routes that have settings for it."""
+    accepted = any(each.resource == patch.resource and each.accepts_losses for each in view.mesh.envoy_filters)
+    enabled = Map({name: each for name, each in fields(patch.value).items() if name != "disabled"})
+    return not accepted and (bool(filter_protection(enabled)) or "lua" in repr(patch.value).lower())
+
+
+def _refusal(patch: Patch, why: str) -> Authorization:
+    name = f"unenforced[{patch.resource.replace(' ', '/')}]"
+    reason = f"{patch.resource} cannot work, so meshd refuses the traffic that it selects: {why}"
+    return Authorization(deny=(AuthorizationPolicy(name, (AuthorizationRule(),), reason=reason),))

@@ -1,0 +1,94 @@
+"""Translates changes of the clusters that the mesh already has. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Any, Final
+
+import attrs
+
+from meshd.config.model.patches.effects import Change, Effect, SettingsTranslator, set_fields
+from meshd.config.model.patches.listeners import NEVER
+from meshd.config.model.patches.manager import read_header_case
+from meshd.config.model.patches.values import Message
+from meshd.protocol.snapshot.cluster import Balancing, Cluster
+
+_HTTP_OPTIONS: Final = "envoy.extensions.upstreams.http.v3.HttpProtocolOptions"
+_PROBES: Final = ("keepalive_time", "keepalive_interval", "keepalive_probes")
+
+
+def _read(value: Message) -> Iterator[Effect]:
+    # This only limits memory: both proxies stop reading when a buffer is full.
+    value.ignore("per_connection_buffer_limit_bytes")
+    if seconds := value.duration("connect_timeout"):
+        yield _limits(connect_timeout=seconds)
+    if most := value.integer("max_requests_per_connection"):
+        yield _limits(max_requests_per_connection=most)
+    if seconds := value.duration("dns_refresh_rate"):
+        yield set_fields(Cluster, dns_refresh=seconds)
+    if policy := value.choice("lb_policy", tuple(Balancing)):
+        yield set_fields(Cluster, balancing=Balancing(policy), hashing=None, utilization=None)
+    keepalive = value.message("upstream_connection_options").message("tcp_keepalive")
+    if any(probes := tuple(keepalive.integer(each) for each in _PROBES)):
+        yield Change(Cluster, _with_keepalive, probes)
+    yield from _common_options(value.message("common_http_protocol_options"))
+    read_header_case(value.message("http_protocol_options"))
+    if value.has("http2_protocol_options"):
+        yield set_fields(Cluster, http2=True, client_protocol=False)
+        yield from _http2_options(value.message("http2_protocol_options"))
+    for entry in value.mapping("typed_extension_protocol_options").values():
+        options = entry.unpacked()
+        if options.type != _HTTP_OPTIONS:
+            value.refuse("typed_extension_protocol_options", f"with the type {options.type}")
+        yield from _http_options(options)
+
+
+def _http_options(options: Message) -> Iterator[Effect]:
+    yield from _common_options(options.message("common_http_protocol_options"))
+    follows = options.has("use_downstream_protocol_config")
+    versions = options.message("use_downstream_protocol_config" if follows else "explicit_http_config")
+    if versions.present:
+        yield set_fields(Cluster, http2=not follows and versions.has("http2_protocol_options"), client_protocol=follows)
+    read_header_case(versions.message("http_protocol_options"))
+    yield from _http2_options(versions.message("http2_protocol_options"))
+
+
+def _common_options(options: Message) -> Iterator[Effect]:
+    if options.has("idle_timeout"):
+        yield _limits(idle_timeout=options.duration("idle_timeout") or NEVER)
+    if options.has("max_connection_duration"):
+        yield _limits(max_connection_duration=options.duration("max_connection_duration"))
+    if most := options.integer("max_requests_per_connection"):
+        yield _limits(max_requests_per_connection=most)
+
+
+def _http2_options(options: Message) -> Iterator[Effect]:
+    if most := options.integer("max_concurrent_streams"):
+        yield _limits(max_concurrent_streams=most)
+    pings = options.message("connection_keepalive")
+    interval, timeout = pings.duration("interval"), pings.duration("timeout")
+    if interval and not timeout:
+        options.refuse("connection_keepalive", "without a timeout")
+    if interval:
+        yield set_fields(Cluster, pings=(interval, timeout))
+
+
+def _limits(**fields: float) -> Change:
+    return Change(Cluster, _with_limits, tuple(fields.items()))
+
+
+def _with_limits(cluster: Cluster, *fields: tuple[str, Any]) -> Cluster:
+    return attrs.evolve(cluster, limits=attrs.evolve(cluster.limits, **dict(fields)))
+
+
+def _with_keepalive(cluster: Cluster, after: int, interval: int, probes: int) -> Cluster:
+    own = cluster.keepalive
+    return attrs.evolve(cluster, keepalive=(after or own[0], interval or own[1], probes or own[2]))
+
+
+CLUSTER: Final = SettingsTranslator(
+    _read,
+    "`connect_timeout`, `lb_policy`, `dns_refresh_rate`, `tcp_keepalive`, the version of HTTP, `idle_timeout`, "
+    "`max_connection_duration`, `max_requests_per_connection`, `max_concurrent_streams`, `connection_keepalive`, "
+    "`preserve_case`",
+)

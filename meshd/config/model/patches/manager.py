@@ -1,0 +1,136 @@
+"""Translates the settings of Envoy's HTTP connection manager. Pure.
+
+Istio merges messages as Protocol Buffers do: ``false``, 0 and the first member of an enumeration change nothing,
+except in durations. So these values have no effect here either.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Any, Final
+
+import attrs
+
+from meshd.config.model.patches.effects import Change, Effect, SettingsTranslator, set_fields
+from meshd.config.model.patches.values import Message
+from meshd.policy.headers.edits import check_operations
+from meshd.protocol.snapshot.listener import HttpManager, HttpOverrides
+from meshd.protocol.snapshot.matches import HeaderOperations
+
+KIB: Final = 1024
+_FORWARDING: Final = {
+    "SANITIZE": "",
+    "FORWARD_ONLY": "forward_only",
+    "APPEND_FORWARD": "append_forward",
+    "SANITIZE_SET": "sanitize_set",
+    "ALWAYS_FORWARD_ONLY": "always_forward",
+}
+_SERVER_HEADER: Final = {"OVERWRITE": "", "APPEND_IF_ABSENT": "if_absent", "PASS_THROUGH": "keep"}
+_NORMALIZATIONS: Final = ("NONE", "BASE", "MERGE_SLASHES", "DECODE_AND_MERGE_SLASHES")
+"""Each one includes those before it."""
+_PRESERVE_CASE: Final = "PreserveCaseFormatterConfig"
+_WINDOWS: Final = {"least": 65535, "most": 2**31 - 1}
+"""The sizes of HTTP/2 windows that Envoy accepts."""
+
+
+def _read(config: Message) -> Iterator[Effect]:
+    config.ignore("stat_prefix")
+    # meshd always does these.
+    config.ignore("strip_trailing_host_dot", "generate_request_id")
+    for name in ("skip_xff_append", "strip_any_host_port", "always_set_request_id_in_response"):
+        config.only(name, False)  # noqa: FBT003 - a value of the field
+    if config.duration("request_timeout"):
+        config.refuse("request_timeout", "with a value other than 0s")
+    http1 = config.message("http_protocol_options")
+    read_header_case(http1)
+    server_name = config.text("server_name")
+    check_operations(HeaderOperations(set=(("server", server_name.replace("%", "%%")),)), request=False)
+    fields = {
+        "use_remote_address": config.flag("use_remote_address"),
+        "trusted_hops": config.integer("xff_num_trusted_hops"),
+        "forward_client_cert": _FORWARDING[config.choice("forward_client_cert_details", _FORWARDING, "SANITIZE")],
+        "keeps_request_id": config.flag("preserve_external_request_id"),
+        "accept_http_10": http1.flag("accept_http_10"),
+        "server_name": server_name,
+        "server_header": _SERVER_HEADER[config.choice("server_header_transformation", _SERVER_HEADER, "OVERWRITE")],
+    }
+    yield set_fields(HttpManager, **{name: value for name, value in fields.items() if value})
+    if config.has("stream_idle_timeout"):
+        yield set_fields(HttpManager, stream_idle_timeout=config.duration("stream_idle_timeout"))
+    if limits := tuple(_limits(config)):
+        yield Change(HttpManager, _with_limits, limits)
+    if level := _normalization(config):
+        yield Change(HttpManager, _with_normalization, (level,))
+    if upgrades := tuple(map(_upgrade, config.messages("upgrade_configs"))):
+        yield Change(HttpManager, _with_upgrades, upgrades)
+
+
+def read_header_case(http1: Message) -> None:
+    """Accept the formatter that keeps the case of header names, because meshd always keeps it."""
+    formatter = http1.message("header_key_format").message("stateful_formatter")
+    formatter.ignore("name")
+    if formatter.present and not formatter.typed().type.endswith(_PRESERVE_CASE):
+        formatter.refuse("typed_config", "with another formatter than preserve_case")
+
+
+def _limits(config: Message) -> Iterator[tuple[str, Any]]:
+    common, http2 = config.message("common_http_protocol_options"), config.message("http2_protocol_options")
+    for message, name, own in (
+        (config, "stream_idle_timeout", "stream_idle_timeout"),
+        (config, "request_headers_timeout", "header_timeout"),
+        (common, "idle_timeout", "idle_timeout"),
+        (common, "max_connection_duration", "connection_age"),
+    ):
+        if message.has(name):
+            yield own, message.duration(name)
+    underscores = common.choice("headers_with_underscores_action", ("REJECT_REQUEST",), "ALLOW")
+    sizes = {
+        "max_head": config.integer("max_request_headers_kb", most=8192) * KIB,
+        "max_headers": common.integer("max_headers_count"),
+        "max_requests": common.integer("max_requests_per_connection"),
+        "h2_max_streams": http2.integer("max_concurrent_streams", most=2**31 - 1),
+        "h2_stream_window": http2.integer("initial_stream_window_size", **_WINDOWS),
+        "h2_connection_window": http2.integer("initial_connection_window_size", **_WINDOWS),
+    }
+    yield from ((name, value) for name, value in sizes.items() if value)
+    if underscores != "ALLOW":
+        yield "underscores", False
+
+
+def _with_limits(http: HttpManager, *limits: tuple[str, Any]) -> HttpManager:
+    return attrs.evolve(http, limits=attrs.evolve(http.limits or HttpOverrides(), **dict(limits)))
+
+
+def _normalization(config: Message) -> int:
+    escaped = config.choice("path_with_escaped_slashes_action", ("UNESCAPE_AND_FORWARD",))
+    normalizes, merges = config.flag("normalize_path"), config.flag("merge_slashes")
+    if escaped and not merges:
+        config.refuse("path_with_escaped_slashes_action", "without merge_slashes")
+    return 3 if escaped else 2 if merges else int(normalizes)
+
+
+def _with_normalization(http: HttpManager, level: int) -> HttpManager:
+    level = max(level, _NORMALIZATIONS.index(http.path_normalization))
+    return attrs.evolve(http, path_normalization=_NORMALIZATIONS[level])
+
+
+def _upgrade(config: Message) -> str:
+    config.only("enabled", True)  # noqa: FBT003 - a value of the field
+    name = config.text("upgrade_type").lower()
+    if name in ("", "connect"):
+        config.refuse("upgrade_type", "with this value")
+    return name
+
+
+def _with_upgrades(http: HttpManager, *upgrades: str) -> HttpManager:
+    return attrs.evolve(http, upgrades=tuple(dict.fromkeys((*http.upgrades, *upgrades))))
+
+
+MANAGER: Final = SettingsTranslator(
+    _read,
+    "`xff_num_trusted_hops`, `use_remote_address`, `forward_client_cert_details`, `preserve_external_request_id`, "
+    "`server_name`, `server_header_transformation`, `max_request_headers_kb`, `stream_idle_timeout`, "
+    "`request_headers_timeout`, `normalize_path`, `merge_slashes`, `upgrade_configs` without CONNECT; "
+    "`idle_timeout`, `max_connection_duration`, `max_headers_count`, `max_requests_per_connection`, refusal of "
+    "underscores; `accept_http_10`, `preserve_case`; the streams and windows of HTTP/2",
+)

@@ -1,0 +1,252 @@
+"""Translates the settings of routes, virtual hosts and route tables, and new routes that respond themselves. Pure.
+
+The header changes of a route come first, then those of its virtual host, then those of the table, as in Envoy.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Any, Final
+
+import attrs
+
+from meshd.config.kinds.fields import look_up
+from meshd.config.model.losses.loss import ACTIONS, text
+from meshd.config.model.patches.effects import Change, Effect, SettingsTranslator, set_fields
+from meshd.config.model.patches.headers import combine, read_header_operations
+from meshd.config.model.patches.patch import Patch
+from meshd.config.model.patches.values import Message
+from meshd.config.validation.fields import regex
+from meshd.policy.headers.edits import check_host
+from meshd.protocol.snapshot.matches import HeaderMatch, HeaderOperations, MatchKind, Redirect, RouteMatch, StringMatch
+from meshd.protocol.snapshot.route import DirectResponse, Forward, Origin, RetryPolicy, Route, VirtualHost
+
+_CONDITIONS: Final = frozenset(
+    {
+        *("5xx", "gateway-error", "reset", "reset-before-request", "connect-failure", "refused-stream"),
+        *("retriable-4xx", "retriable-status-codes"),
+        *("cancelled", "deadline-exceeded", "internal", "resource-exhausted", "unavailable"),
+    }
+)
+_ENVOY_RETRY: Final = RetryPolicy(attempts=1, on=(), ignore_previous_hosts=False, host_selection_attempts=1)
+"""Envoy's defaults, for a route without retries."""
+_BACKOFF_GROWTH: Final = 10
+_PATHS: Final = {"prefix": MatchKind.PREFIX, "path": MatchKind.EXACT, "path_separated_prefix": MatchKind.PATH_PREFIX}
+_STRINGS: Final = {"exact": MatchKind.EXACT, "prefix": MatchKind.PREFIX, "suffix": MatchKind.SUFFIX}
+_REDIRECTS: Final = {
+    "MOVED_PERMANENTLY": 301,
+    "FOUND": 302,
+    "SEE_OTHER": 303,
+    "TEMPORARY_REDIRECT": 307,
+    "PERMANENT_REDIRECT": 308,
+}
+
+
+def _read_headers(value: Message) -> Iterator[Effect]:
+    request = read_header_operations(value, "request_headers_to_add", "request_headers_to_remove")
+    response = read_header_operations(value, "response_headers_to_add", "response_headers_to_remove")
+    if (request, response) != (HeaderOperations(), HeaderOperations()):
+        yield Change(Route, _with_headers, (request, response))
+
+
+def _with_headers(route: Route, request: HeaderOperations, response: HeaderOperations) -> Route:
+    return attrs.evolve(
+        route,
+        request_headers=combine(route.request_headers, request),
+        response_headers=combine(route.response_headers, response),
+    )
+
+
+def _read_host(value: Message) -> Iterator[Effect]:
+    yield from _read_headers(value)
+    # meshd always sends this header, as Istio does.
+    value.ignore("include_request_attempt_count")
+    if value.has("retry_policy"):
+        yield Change(Route, _with_default_retries, tuple(_retries(value.message("retry_policy"))))
+    if value.choice("require_tls", ("ALL",), "NONE") == "ALL":
+        yield set_fields(VirtualHost, require_tls=True)
+
+
+def _read_route(value: Message) -> Iterator[Effect]:
+    yield from _read_headers(value)
+    if (answer := _answer(value)) is not None:
+        yield set_fields(Route, action=answer)
+    action = value.message("route")
+    limits = action.message("max_stream_duration")
+    for message, name in ((limits, "max_stream_duration"), (limits, "grpc_timeout_header_max")):
+        if message.duration(name):
+            message.refuse(name, "with a value other than 0s")
+    if action.has("timeout"):
+        yield Change(Route, _with_forward, (("timeout", action.duration("timeout")),))
+    if action.has("retry_policy"):
+        yield Change(Route, _with_retries, tuple(_retries(action.message("retry_policy"))))
+    if rewrites := tuple(_rewrites(action)):
+        yield Change(Route, _with_rewrites, rewrites)
+
+
+def _with_forward(route: Route, *fields: tuple[str, Any]) -> Route:
+    if not isinstance(route.action, Forward):
+        return route
+    return attrs.evolve(route, action=attrs.evolve(route.action, **dict(fields)))
+
+
+def _retries(policy: Message) -> Iterator[tuple[str, Any]]:
+    on = tuple(filter(None, (each.strip() for each in policy.text("retry_on").split(","))))
+    if not _CONDITIONS.issuperset(on):
+        policy.refuse("retry_on", "with this value")
+    predicates = policy.messages("retry_host_predicate")
+    for each in predicates:
+        if not (each.typed().type or each.text("name")).endswith(("PreviousHostsPredicate", "previous_hosts")):
+            each.refuse("name", "with this value")
+        each.ignore("name")
+    backoff = policy.message("retry_back_off")
+    base = backoff.duration("base_interval")
+    fields = {
+        "on": on,
+        "attempts": policy.integer("num_retries"),
+        "status_codes": policy.integers("retriable_status_codes"),
+        "per_try_timeout": policy.duration("per_try_timeout"),
+        "base_interval": base,
+        "max_interval": backoff.duration("max_interval", base * _BACKOFF_GROWTH),
+        "ignore_previous_hosts": bool(predicates),
+        "host_selection_attempts": policy.integer("host_selection_retry_max_attempts"),
+    }
+    # 0 changes nothing in Istio's merge, but the author wants no retries.
+    return (each for each in fields.items() if each[1] or (each[0] == "attempts" and policy.has("num_retries")))
+
+
+def _with_retries(route: Route, *fields: tuple[str, Any]) -> Route:
+    if not isinstance(route.action, Forward):
+        return route
+    own = route.action.retry or _ENVOY_RETRY
+    new = attrs.evolve(own, **dict(fields))
+    codes = tuple(dict.fromkeys((*own.status_codes, *new.status_codes)))
+    return _with_forward(route, ("retry", attrs.evolve(new, status_codes=codes)))
+
+
+def _with_default_retries(route: Route, *fields: tuple[str, Any]) -> Route:
+    """The policy of a virtual host applies only to routes without one."""
+    return _with_retries(route, *fields) if isinstance(route.action, Forward) and route.action.retry is None else route
+
+
+def _rewrites(action: Message) -> Iterator[tuple[str, Any]]:
+    if host := action.text("host_rewrite_literal"):
+        check_host(host)
+        yield "host", host
+    if action.has("regex_rewrite"):
+        rewrite = action.message("regex_rewrite")
+        substitution = _printable(rewrite, "substitution")
+        yield from (("regex", (_pattern(rewrite.message("pattern"), substitution), substitution)), ("prefix", None))
+        yield "full", None
+    elif prefix := _printable(action, "prefix_rewrite"):
+        yield from (("prefix", prefix), ("regex", None), ("full", None))
+
+
+def _with_rewrites(route: Route, *fields: tuple[str, Any]) -> Route:
+    if not isinstance(route.action, Forward):
+        return route
+    return _with_forward(route, ("rewrite", attrs.evolve(route.action.rewrite, **dict(fields))))
+
+
+def _printable(message: Message, name: str) -> str:
+    """A text that becomes a part of a request line or a header."""
+    value = message.text(name)
+    if not all("!" <= each <= "~" for each in value):
+        message.refuse(name, ", which may only contain the characters of a URL")
+    return value
+
+
+def _pattern(matcher: Message, replacement: str | None = None) -> str:
+    matcher.ignore("google_re2")
+    pattern = matcher.text("regex")
+    if not pattern or any(regex(pattern, (), replacement)):
+        matcher.refuse("regex", ", which is not a valid expression")
+    return pattern
+
+
+def _answer(value: Message) -> DirectResponse | Redirect | None:
+    if value.has("direct_response"):
+        response = value.message("direct_response")
+        if not response.has("status"):
+            value.refuse("direct_response", "without a status")
+        return DirectResponse(
+            response.integer("status", least=200, most=599), response.message("body").text("inline_string")
+        )
+    if not value.has("redirect"):
+        return None
+    redirect = value.message("redirect")
+    host = redirect.text("host_redirect")
+    check_host(host)
+    return Redirect(
+        _REDIRECTS[redirect.choice("response_code", _REDIRECTS, "MOVED_PERMANENTLY")],
+        "https" if redirect.flag("https_redirect") else redirect.choice("scheme_redirect", ("http", "https")),
+        host,
+        redirect.integer("port_redirect", most=65535),
+        path=_printable(redirect, "path_redirect"),
+        prefix=_printable(redirect, "prefix_rewrite") or None,
+    )
+
+
+def read_new_route(patch: Patch, value: Message) -> Iterator[Effect]:
+    """A route with a direct response or a redirect, at the position of its patch."""
+    answer = _answer(value)
+    if answer is None:
+        value.refuse("route", "in a new route")
+    route = Route(
+        value.text("name"),
+        _match(value.message("match")),
+        answer,
+        response_headers=read_header_operations(value, "response_headers_to_add", "response_headers_to_remove"),
+        origin=Origin(patch.resource, patch.index, section="configPatches"),
+    )
+    beside = look_up(patch.match, "routeConfiguration", "vhost", "route")
+    yield Change(VirtualHost, _with_route, (route, patch.operation, beside))
+
+
+def _match(match: Message) -> RouteMatch:
+    ignore_case = not match.flag("case_sensitive", default=True)
+    name = next((each for each in _PATHS if match.has(each)), "")
+    if name:
+        path = StringMatch(_PATHS[name], match.text(name), ignore_case)
+    else:
+        path = StringMatch(MatchKind.REGEX, _pattern(match.message("safe_regex")))
+    return RouteMatch(path, headers=tuple(map(_header_match, match.messages("headers"))))
+
+
+def _header_match(header: Message) -> HeaderMatch:
+    name, strings = header.text("name").lower(), header.message("string_match")
+    if not name or name.startswith(":") or name == "host":
+        header.refuse("name", "with this value")
+    found = StringMatch(MatchKind.PRESENT)
+    header.only("present_match", True)  # noqa: FBT003 - a value of the field
+    for form, kind in _STRINGS.items():
+        if strings.has(form):
+            found = StringMatch(kind, strings.text(form), strings.flag("ignore_case"))
+        elif header.has(f"{form}_match"):
+            found = StringMatch(kind, header.text(f"{form}_match"))
+    if strings.has("safe_regex"):
+        found = StringMatch(MatchKind.REGEX, _pattern(strings.message("safe_regex")))
+    return HeaderMatch(name, found)
+
+
+def _with_route(host: VirtualHost, route: Route, operation: str, beside: Any) -> VirtualHost:
+    """Source: ``patchHTTPRoutes`` in Istio's ``rc_patch.go``."""
+    name, action = text(look_up(beside, "name")), ACTIONS.get(text(look_up(beside, "action")), object)
+    matched = (at for at, each in enumerate(host.routes) if name in ("", each.name) and isinstance(each.action, action))
+    if operation == "ADD" or beside is None:
+        at = len(host.routes) if operation in ("ADD", "INSERT_AFTER") else 0
+    elif (found := next(matched, None)) is None:
+        return host
+    else:
+        at = {"INSERT_FIRST": 0, "INSERT_BEFORE": found}.get(operation, found + 1)
+    return attrs.evolve(host, routes=(*host.routes[:at], route, *host.routes[at:]))
+
+
+_HEADERS: Final = "headers to add and to remove"
+TABLE: Final = SettingsTranslator(_read_headers, _HEADERS)
+HOST: Final = SettingsTranslator(_read_host, f"{_HEADERS}, `retry_policy`, `require_tls`")
+ROUTE: Final = SettingsTranslator(
+    _read_route,
+    f"{_HEADERS}, `timeout`, `retry_policy`, `prefix_rewrite`, `regex_rewrite`, `host_rewrite_literal`, "
+    "`direct_response`, `redirect`; new routes with one of the last two",
+)

@@ -1,0 +1,86 @@
+"""Runs the variant of an inserted filter that belongs to the route of a request.
+
+Each variant is a list of filters. The chain gets one step for each index of these lists, so that a request has no
+work for the variants of other routes. The first step chooses the variant for the whole request.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping, Sequence
+from typing import Any
+
+from meshd.exchange import Exchange, Named, Next, Reply, Response, waits
+from meshd.net.http.headers import ResponseHead
+from meshd.protocol.snapshot.matches import Recorder
+
+
+class _Chosen(dict["_Choice", str]):
+    """The key of the variant that a request uses for each filter."""
+
+
+class _Choice:
+    """Chooses the variant. A later change of the route does not change it."""
+
+    def __init__(self, name: str) -> None:
+        self._name = name
+
+    def key(self, exchange: Exchange) -> str:
+        chosen = exchange.get_state(_Chosen)
+        if chosen is None:
+            exchange.set_state(chosen := _Chosen())
+        key = chosen.get(self)
+        if key is None:
+            if exchange.reroute and (find_route := getattr(exchange, "find_route", None)) is not None:
+                # An earlier filter has changed the request, and the settings of the new route apply.
+                exchange.reroute = False
+                find_route()
+            variants = () if exchange.route is None else exchange.route.variants
+            key = chosen[self] = next((key for name, key in variants if name == self._name), "")
+        return key
+
+
+class _Step:
+    """The filters with the same index, by the key of their variant."""
+
+    def __init__(self, choice: _Choice, items: Mapping[str, Any]) -> None:
+        self._choice = choice
+        self._items = items
+
+    def explain(self, exchange: Exchange, record: Recorder) -> Reply | None:
+        item = self._items.get(self._choice.key(exchange))
+        reply: Reply | None = None
+        if hasattr(item, "explain"):
+            reply = item.explain(exchange, record)  # type: ignore[union-attr]
+        elif item is not None and not waits(item):
+            reply = item.request(exchange)
+        return reply
+
+
+class _HeadStep(_Step):
+    def request(self, exchange: Exchange) -> Reply | None:
+        item = self._items.get(self._choice.key(exchange))
+        return None if item is None else item.request(exchange)
+
+    def response(self, exchange: Exchange, response: ResponseHead) -> None:
+        item = self._items.get(self._choice.key(exchange))
+        if item is not None:
+            item.response(exchange, response)
+
+
+class _WaitingStep(_Step):
+    async def __call__(self, exchange: Exchange, next: Next) -> Response | Reply:
+        item = self._items.get(self._choice.key(exchange))
+        found: Response | Reply = await (next(exchange) if item is None else item(exchange, next))
+        return found
+
+
+def by_route(name: str, variants: Mapping[str, Sequence[Named]]) -> Iterator[Named]:
+    """The steps for the filter with Envoy's name ``name``. The variant "" is for routes without settings."""
+    choice = _Choice(name)
+    for index in range(max(map(len, variants.values()))):
+        steps: dict[tuple[str, bool], dict[str, Any]] = {}
+        for key, filters in variants.items():
+            if index < len(filters):
+                steps.setdefault((filters[index].name, waits(filters[index].item)), {})[key] = filters[index].item
+        for (step, waiting), items in steps.items():
+            yield Named(step, _WaitingStep(choice, items) if waiting else _HeadStep(choice, items))

@@ -1,0 +1,66 @@
+"""Parts of a filter chain that only EnvoyFilters configure: filters directly before the router, and the header ``server``.
+
+In Istio, fault injection and CORS come before such filters, so a login filter does not see preflight requests. In
+meshd they belong to the route. The chain therefore continues with the filters of the route, then with the inserted
+ones, and then with the action of the route.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Sequence
+from functools import lru_cache
+from typing import Final
+
+from meshd.exchange import Exchange, Named, Next, Reply, Response
+from meshd.net.http.headers import ResponseHead
+from meshd.protocol.snapshot.listener import HttpManager
+from meshd.proxy.http.chain import compile_chain
+from meshd.proxy.http.request import ProxyExchange
+from meshd.proxy.http.router import RoutePlan
+
+KEPT_CHAINS: Final = 1024
+"""The number of routes with filters of their own for which a chain keeps the joined filters."""
+
+
+def after_route_filters(inserted: Sequence[Named], enter_route: Next) -> Next:
+    """Replaces ``enter_route`` at the end of a filter chain."""
+
+    @lru_cache(maxsize=KEPT_CHAINS)
+    def chain_for(own: tuple[Named, ...]) -> Next:
+        def finish(exchange: Exchange) -> Awaitable[Response]:
+            plan = _current_plan(exchange)
+            # If an inserted filter has changed the route, the filters of the new route must still run.
+            if plan is None or plan.filters != own or plan.action is None:
+                return enter_route(exchange)
+            return plan.action(exchange)
+
+        return compile_chain((*own, *inserted), finish)
+
+    def enter(exchange: Exchange) -> Awaitable[Response]:
+        plan = _current_plan(exchange)
+        return chain_for(() if plan is None else plan.filters)(exchange)
+
+    return enter
+
+
+def _current_plan(exchange: Exchange) -> RoutePlan | None:
+    assert isinstance(exchange, ProxyExchange)
+    if exchange.reroute:
+        exchange.reroute = False
+        exchange.find_route()
+    return None if exchange.entry is None else exchange.entry.plan
+
+
+class ServerHeader:
+    """Sets the header ``server`` of responses."""
+
+    def __init__(self, http: HttpManager) -> None:
+        self._name = http.server_name.encode() or b"istio-envoy"
+        self._overwrites = not http.server_header
+
+    def request(self, exchange: Exchange) -> Reply | None:  # noqa: ARG002
+        return None
+
+    def response(self, exchange: Exchange, response: ResponseHead) -> None:  # noqa: ARG002
+        if self._overwrites or b"server" not in response.headers:
+            response.headers.set(b"server", self._name)
