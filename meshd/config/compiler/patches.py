@@ -285,10 +285,11 @@ class _Patcher:
 
     def _listener(self, listener: Listener) -> Listener:
         own = (each for each in self._patches if each.patch.apply_to in ("LISTENER", "LISTENER_FILTER"))
+        new = _changed(listener, _effects(each for each in own if self._is_listener(each.patch, listener)))
         new = attrs.evolve(
-            _changed(listener, _effects(each for each in own if self._is_listener(each.patch, listener))),
-            chains=tuple(self._chain(listener, each) for each in listener.chains),
-            default_chain=listener.default_chain and self._chain(listener, listener.default_chain),
+            new,
+            chains=tuple(self._chain(listener, each) for each in new.chains),
+            default_chain=new.default_chain and self._chain(listener, new.default_chain),
         )
         return listener if new == listener else new
 
