@@ -20,6 +20,8 @@ from urllib.parse import parse_qsl
 import attrs
 
 from meshd.exchange import Exchange
+from meshd.exchange import Response as ProxyResponse
+from meshd.net.http.abc import Body
 from meshd.net.http.headers import Headers
 
 HELD = 64 * 1024
@@ -143,6 +145,11 @@ class Request:
         return _text(self._exchange.request.authority)
 
     @property
+    def server_name(self) -> str:
+        """The name that the client sent in its TLS handshake (SNI); "" without one."""
+        return self._exchange.connection.server_name
+
+    @property
     def headers(self) -> Fields:
         """The header fields. The adapter can change them."""
         return Fields(self._exchange.request.headers)
@@ -193,13 +200,62 @@ class Request:
         return await self._services.fetch(method, url, headers or {}, body)
 
 
+class _HeldBody:
+    """A body whose beginning an adapter has read (``Body``)."""
+
+    def __init__(self, rest: Body) -> None:
+        self.data = bytearray()
+        self.rest = rest
+
+    @property
+    def ended(self) -> bool:
+        return not self.data and self.rest.ended
+
+    @property
+    def trailers(self) -> Headers | None:
+        return self.rest.trailers
+
+    async def receive(self) -> bytes:
+        return self.receive_nowait() if self.data else await self.rest.receive()
+
+    def receive_nowait(self) -> bytes:
+        data, self.data = bytes(self.data), bytearray()
+        return data or self.rest.receive_nowait()
+
+
 class Response:
-    """A response before the client gets it. An adapter can change its headers."""
+    """A response before the client gets it. An adapter can change its headers, and in an ``async`` method its body."""
 
-    __slots__ = ("headers", "request", "status")
+    __slots__ = ("_response", "headers", "request", "status")
 
-    def __init__(self, status: int, headers: Headers, request: Request) -> None:
+    def __init__(self, status: int, headers: Headers, request: Request, response: ProxyResponse | None = None) -> None:
+        self._response = response
         self.status = status
         self.headers = Fields(headers)
         self.request = request
         """The request of this response, with the headers that the application received."""
+
+    async def body(self, most: int = HELD) -> bytes | None:
+        """The body, which is also forwarded unchanged; None if it is larger than ``most`` bytes, or a tunnel."""
+        response = self._response
+        if response is None or response.head.upgrade:
+            return None
+        if not isinstance(response.body, _HeldBody):
+            response.body = _HeldBody(response.body)
+        held = response.body
+        while not held.rest.ended and max(len(held.data), response.head.length or 0) <= most:
+            held.data += await held.rest.receive()
+        return bytes(held.data) if held.rest.ended and len(held.data) <= most else None
+
+    def set_body(self, data: bytes) -> None:
+        """Send this body instead of the one that ``body`` returned.
+
+        Raises:
+            ValueError: ``body`` has not returned the whole body.
+        """
+        response = self._response
+        if response is None or not isinstance(response.body, _HeldBody) or not response.body.rest.ended:
+            raise ValueError("set_body needs the whole body: call `await response.body()` first")
+        response.body.data = bytearray(data)
+        # With a length, HTTP/1.1 cannot send trailers.
+        response.head.length = len(data) if response.body.trailers is None else None

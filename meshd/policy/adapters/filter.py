@@ -21,7 +21,7 @@ from meshd.net.http.headers import ResponseHead
 from meshd.net.log_limit import LogLimit
 from meshd.policy import adapter
 from meshd.policy.adapter import Answer, Fetched, Request
-from meshd.policy.adapters.loader import Source, describe_adapter_error
+from meshd.policy.adapters.loader import Code, Source, describe_adapter_error
 from meshd.policy.adapters.memory import MIB, MOST, MemoryUsage
 from meshd.policy.adapters.watchdog import AdapterTimeout, Watchdog, WatchedCoroutine
 from meshd.policy.context import FilterContext, ServiceClientContext
@@ -221,14 +221,22 @@ class AsyncAdapterFilter:
         self._call = call
 
     async def __call__(self, exchange: Exchange, next: Next) -> Response | Reply:
-        reply = await self._decide(exchange)
+        call = self._call
+        request = Request(exchange, call.services)
+        reply = await self._run(lambda code: code.request(request), call.to_reply)
         if reply is not None:
             return reply
         response = await next(exchange)
-        self._call.respond(exchange, response.head)
-        return response
+        code = call.source.code
+        if code is None or code.response is None or not code.response_waits:
+            call.respond(exchange, response.head)
+            return response
+        method, head = code.response, response.head
+        seen = adapter.Response(head.status, head.headers, request, response)
+        # The method may have to remove secrets from the body, so its failure is that of the request.
+        return await self._run(lambda _: method(seen), lambda _: None) or response
 
-    async def _decide(self, exchange: Exchange) -> Reply | None:
+    async def _run(self, start: Callable[[Code], Any], finish: Callable[[object], Reply | None]) -> Reply | None:
         call = self._call
         began = perf_counter()
         code = call.source.current_code(began)
@@ -237,9 +245,8 @@ class AsyncAdapterFilter:
         answer: Any = None
         try:
             with trio.fail_after(call.specification.timeout):
-                steps = code.request(Request(exchange, call.services))
                 answer = await WatchedCoroutine(
-                    steps, call.watchdog, call.timeout, partial(call.memory.begin, code), call.memory.end
+                    start(code), call.watchdog, call.timeout, partial(call.memory.begin, code), call.memory.end
                 )
         except (trio.TooSlowError, AdapterTimeout):
             return call.failed(call.timeout_message)
@@ -249,7 +256,7 @@ class AsyncAdapterFilter:
             return call.failed(call.error_message(error))
         finally:
             call.seconds.inc(perf_counter() - began)
-        return call.to_reply(answer)
+        return finish(answer)
 
 
 class ExplainedAdapter:

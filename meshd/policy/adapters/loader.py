@@ -36,6 +36,7 @@ class Code:
     request: Callable[..., Any]
     response: Callable[..., Any] | None
     waits: bool
+    response_waits: bool = False
 
 
 class Source:
@@ -153,7 +154,9 @@ class Source:
             request, response = getattr(instance, "request", None), getattr(instance, "response", None)
             if not callable(request):
                 raise ConfigError(f"the class {self._name} has no method request(self, request)", origin=origin)
-            return Code(request, response, inspect.iscoroutinefunction(request))
+            if not inspect.iscoroutinefunction(response):
+                return Code(request, response, inspect.iscoroutinefunction(request))
+            return Code(_as_async(request), response, waits=True, response_waits=True)
         if not callable(found):
             raise ConfigError(f"{self._name} is neither a function nor a class", origin=origin)
         waits = inspect.iscoroutinefunction(found)
@@ -161,6 +164,13 @@ class Source:
             return Code(found, None, waits)
         settings = dict(self._settings)
         return Code(lambda request: found(request, settings), None, waits)
+
+
+def _as_async(function: Callable[..., Any]) -> Callable[..., Any]:
+    async def call(request: object) -> Any:
+        return function(request)
+
+    return function if inspect.iscoroutinefunction(function) else call
 
 
 def _takes(function: Callable[..., Any], arguments: int) -> bool:

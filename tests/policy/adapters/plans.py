@@ -51,3 +51,14 @@ def returns(request: Request) -> bool:
 
 async def hangs(request: Request) -> None:
     await trio.sleep_forever()
+
+
+class Redacted:
+    def request(self, request: Request) -> None:
+        request.headers["x-server-name"] = request.server_name
+
+    async def response(self, response: Response) -> None:
+        body = await response.body(20)
+        response.headers["x-read"] = str(body is not None)
+        if body is not None or "x-always" in response.request.headers:
+            response.set_body((body or b"").replace(b"secret", b"*"))

@@ -73,6 +73,20 @@ async def test_an_async_one_sees_the_body(mesh: Mesh) -> None:
     assert (await mesh.call("frontend", "POST http://reviews/", body=b"abcdef")).status == 413
 
 
+async def test_an_async_method_changes_the_body_of_a_response(mesh: Mesh) -> None:
+    reviews = await opened(mesh, "name: Redacted")
+    reviews.behave(respond(200, "a secret word"))
+    short = await mesh.call("frontend", "GET http://reviews/")
+    assert (short.body, short.headers["x-read"]) == (b"a * word", "True")
+    assert reviews.requests[0].headers["x-server-name"] == "outbound_.80_._.reviews.default.svc.cluster.local"
+    reviews.behave(respond(200, "secret" * 50_000))
+    long = await mesh.call("frontend", "GET http://reviews/")
+    assert (long.body, long.headers["x-read"]) == (b"secret" * 50_000, "False")
+    failed = await mesh.call("frontend", "GET http://reviews/", headers={"x-always": "1"})
+    assert (failed.status, failed.body) == (500, b"policy error")
+    assert "set_body needs the whole body" in failed.headers["x-meshd-reason"]
+
+
 @pytest.mark.parametrize(
     ("spec", "why"),
     [
