@@ -1,4 +1,4 @@
-"""What policies cost a request: a thousand exact rules against ten, and a token that was verified before.
+"""What policies cost a request: a thousand exact rules against ten, a token that was verified before, and a script.
 
 Everything happens in this process, by the filters that a proxy has. Requests are made beforehand; the quickest turns
 count, since the work is the same each time, and what is more was taken by other programs.
@@ -9,6 +9,7 @@ from __future__ import annotations
 import time
 from collections.abc import Callable
 from random import Random
+from types import SimpleNamespace
 
 from benchmarks.figures import Figure, Goal
 from benchmarks.lab import Lab
@@ -19,6 +20,7 @@ from meshd.policy.authz.attributes import account_pattern
 from meshd.policy.authz.filter import RequestAuthorization
 from meshd.policy.context import FilterContext
 from meshd.policy.jwt.filter import TokenCheck
+from meshd.policy.lua.filter import make_script
 from meshd.protocol.snapshot.filters import (
     Authorization,
     AuthorizationPolicy,
@@ -28,6 +30,7 @@ from meshd.protocol.snapshot.filters import (
     TokenRule,
     TokenRules,
 )
+from meshd.protocol.snapshot.lua import LuaScript
 from meshd.protocol.snapshot.matches import Direction, MatchKind, StringMatch
 from meshd.testing.cases.jwt import KEYS, token
 
@@ -42,10 +45,19 @@ def cost(lab: Lab) -> list[Figure]:
     """Microseconds of a request."""
     more = max(_more(lab, rule) for rule in (_by_path, _by_principal, _by_account, _by_both))
     checked = _quickest(lab, TokenCheck(TokenRules((_ISSUER,)), FilterContext(Random(1))), 0)
+    scripted = _quickest(lab, _script(), 0)
     return [
         Figure("1,000 exact rules of a policy instead of 10", max(more, 0.0), "µs/request", Goal(20, 2, least=True)),
         Figure("a token that was verified before", checked, "µs/request", Goal(5, 3, least=True)),
+        Figure("a Lua script that sets one header", scripted, "µs/request", Goal(15, 10, least=True)),
     ]
+
+
+def _script() -> HeadFilter:
+    code = 'function envoy_on_request(handle) handle:headers():replace("x-region", "eu") end'
+    # A script that does not fail writes no log, and so needs no timers.
+    context = FilterContext(Random(1), surroundings=SimpleNamespace(timers=None))
+    return make_script(LuaScript("EnvoyFilter shop/region", code), context, 0)
 
 
 def _more(lab: Lab, rule: Made) -> float:

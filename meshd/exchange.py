@@ -17,6 +17,7 @@ from typing import Any, Final, Protocol, TypeVar
 import attrs
 
 from meshd.errors import ResponseFlag
+from meshd.net.abc import TlsInfo
 from meshd.net.address import Address
 from meshd.net.http.abc import Body
 from meshd.net.http.headers import Headers, RequestHead, ResponseHead
@@ -300,6 +301,23 @@ class Exchange:
             MeshdError: the client did not send the whole body. The filter should not catch this.
         """
         raise NotImplementedError("only an exchange of a proxy has a body")
+
+    def request_trailers(self) -> Headers | None:
+        """The trailers of the request, after ``hold_body`` has returned the whole body."""
+        return None
+
+    def buffer_limit(self) -> int:
+        """The listener's own limit for bodies in memory (``per_connection_buffer_limit_bytes``); 0 without one."""
+        return 0
+
+    def tls_info(self) -> TlsInfo | None:
+        """The TLS handshake with the client; None without TLS."""
+        return None
+
+    def has_cluster(self, name: str) -> bool:
+        """Whether ``ask`` can send requests to this cluster."""
+        del name
+        return False
 
     def ask(self, question: Question) -> Awaitable[Answer]:
         """Send a request to a service of the mesh over the connections of this proxy. Only for filters that wait.

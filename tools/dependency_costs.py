@@ -21,6 +21,7 @@ MODULES = {
     "google-re2": "re2",
     "h11": "h11",
     "idna": "idna",
+    "lupa": "lupa.luajit21",
     "outcome": "outcome",
     "protobuf": "google.protobuf.json_format",
     "pyyaml": "yaml",

@@ -43,6 +43,7 @@ from meshd.protocol.snapshot.filters import (
     RateLimitService,
     TokenRules,
 )
+from meshd.protocol.snapshot.lua import LuaScript
 from meshd.protocol.snapshot.mixer_rules import MixerRules
 from meshd.protocol.snapshot.tracing import Tracing
 from meshd.telemetry.metrics.prometheus import Registry
@@ -161,6 +162,15 @@ def _adapter(specification: Adapter, context: FilterContext) -> Any:
     return make_adapter(specification, context)
 
 
+def _script(side: int) -> Factory:
+    def make(specification: LuaScript, context: FilterContext) -> Any:
+        from meshd.policy.lua.filter import make_script
+
+        return make_script(specification, context, side)
+
+    return make
+
+
 def _challenge(specification: ChallengeResponses, _context: FilterContext) -> Any:
     from meshd.policy.challenge import ChallengeResponder
 
@@ -197,6 +207,7 @@ FILTERS: tuple[FilterRegistration, ...] = (
     FilterRegistration("quota", Quotas, (_quota,)),
     FilterRegistration("mixer", MixerRules, (_mixer,)),
     FilterRegistration("adapter", Adapter, (_adapter,)),
+    FilterRegistration("lua", LuaScript, (_script(1), _script(0))),
     FilterRegistration("body-limit", BodyLimit, (_body_limit,)),
     FilterRegistration("grpc-web", GrpcWeb, (_plain(GrpcWebCalls),)),
     FilterRegistration("fault", Fault, (make_delay, make_abort)),

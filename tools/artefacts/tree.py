@@ -35,6 +35,10 @@ def install(wheel: Path, constraints: Path, target: Path) -> None:
             with TemporaryDirectory() as folder:
                 _pip(Path(folder), "--no-deps", "--only-binary=:all:", f"--python-version={python}", *names)
                 _add_extensions(Path(folder), target)
+    # lupa has seven versions of Lua, and meshd uses one. The others would add 16 MB.
+    for path in target.glob("lupa/lua*.so"):
+        if not path.name.startswith("luajit21."):
+            path.unlink()
     shutil.rmtree(target / "bin", ignore_errors=True)
     for path in target.glob("*.dist-info/*"):
         if path.name in ABOUT_PIP:

@@ -10,6 +10,7 @@ import attrs
 
 from meshd.protocol.snapshot.formats import FEATURES, Feature
 from meshd.protocol.snapshot.limits import Allowance
+from meshd.protocol.snapshot.lua import LuaScript
 from meshd.protocol.snapshot.matches import HeaderMatch, HeaderOperations, Percent, Redirect, RouteMatch, StringMatch
 from meshd.protocol.snapshot.mixer_rules import MixerRules
 from meshd.protocol.snapshot.tracing import Tracing
@@ -539,6 +540,7 @@ FilterSpec = (
     | Quotas
     | Tracing
     | BodyLimit
+    | LuaScript
     | InsertedFilter
 )
 
@@ -555,6 +557,7 @@ SNAPSHOT_FEATURES = (
     Feature("traces", 2, "Tracing", protects=False),
     Feature("external authorization (CUSTOM)", 2, "ExternalAuthorization", protects=True),
     Feature("limits for the size of request bodies", 4, "BodyLimit", protects=True),
+    Feature("Lua scripts", 4, "LuaScript", protects=True),
     *FEATURES,
 )
 """The format that added each filter, and all other additions (see ``formats.py``). The encoder uses this list."""

@@ -16,10 +16,10 @@ import trio
 
 from meshd.errors import DeadlineExceeded, MeshdError
 from meshd.exchange import Answer, ConnectionInfo, Exchange, Question, Reply
-from meshd.net.abc import Connection
+from meshd.net.abc import Connection, TlsInfo
 from meshd.net.address import Address
 from meshd.net.http.abc import Body, ServerStream
-from meshd.net.http.headers import ResponseHead
+from meshd.net.http.headers import Headers, ResponseHead
 from meshd.net.http.relay import TunnelEndpoint
 from meshd.net.timers import Timer
 from meshd.proxy.config import CompiledConnectionManager, CompiledSnapshot
@@ -125,6 +125,18 @@ class ProxyExchange(Exchange):
 
     def hold_body(self, most: int, *, part: bool = False) -> Awaitable[bytes | None]:
         return self.config.hold_body(self, most, part)
+
+    def request_trailers(self) -> Headers | None:
+        return self.stream.body.trailers
+
+    def buffer_limit(self) -> int:
+        return self.manager.http.buffer_limit
+
+    def tls_info(self) -> TlsInfo | None:
+        return self.stream.connection.tls
+
+    def has_cluster(self, name: str) -> bool:
+        return name in self.config.upstreams
 
     def ask(self, question: Question) -> Awaitable[Answer]:
         return self.config.ask(self.config, self.connection, question)

@@ -86,6 +86,6 @@ LISTENER_FILTER: Final = SettingsTranslator(
 LISTENER: Final = SettingsTranslator(
     _read_listener,
     "`listener_filters`, `listener_filters_timeout`, `socket_options` for keep-alive, "
-    "`per_connection_buffer_limit_bytes` (the largest body for a retry)",
+    "`per_connection_buffer_limit_bytes` (the largest body for a retry or a script)",
 )
 TCP_PROXY: Final = SettingsTranslator(_read_tcp_proxy, "`idle_timeout`")

@@ -6,8 +6,9 @@ from typing import Final
 
 from meshd.config.model.patches import cluster_settings, listeners, manager, routes
 from meshd.config.model.patches.effects import HttpTranslator, SettingsTranslators
+from meshd.config.model.patches.filters import lua
 
-HTTP_FILTERS: Final[tuple[HttpTranslator, ...]] = ()
+HTTP_FILTERS: Final[tuple[HttpTranslator, ...]] = (lua.TRANSLATOR,)
 
 SETTINGS: Final[SettingsTranslators] = {
     "LISTENER": (listeners.LISTENER,),
@@ -16,7 +17,7 @@ SETTINGS: Final[SettingsTranslators] = {
     "TcpProxy": (listeners.TCP_PROXY,),
     "ROUTE_CONFIGURATION": (routes.TABLE,),
     "VIRTUAL_HOST": (routes.HOST,),
-    "HTTP_ROUTE": (routes.ROUTE,),
+    "HTTP_ROUTE": (routes.ROUTE, lua.ROUTE_METADATA),
     "CLUSTER": (cluster_settings.CLUSTER,),
     "new CLUSTER": (),
 }

@@ -1,0 +1,1 @@
+"""Envoy's Lua filter. Only programs with a script load this package."""

@@ -1,0 +1,129 @@
+"""The methods with which a script reads and changes bodies and trailers.
+
+``body`` holds the whole body. The chunks of a response pass the script as they arrive (``filter.py``). A request has one
+chunk with its whole body, because later filters and retries need the changed body.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import partial
+from typing import Final
+
+import attrs
+
+from meshd.exchange import TOO_LARGE, Reply
+from meshd.net.http.headers import ResponseHead
+from meshd.policy.lua.run import Run, as_number, as_text
+from meshd.policy.lua.sandbox import MIB, Object, ScriptError, Stopped, Wait
+
+DEFAULT_BODY: Final = MIB
+"""The size of a body that a script reads as a whole (Envoy's default buffer limit)."""
+MOST_BODY: Final = 8 * MIB
+"""The same with a higher limit of the listener: half of the memory that a script may keep."""
+BUFFER: Final = Object("buffer")
+TRAILERS: Final = Object("trailers")
+NEXT_CHUNK: Final = Wait(None)
+END_OF_BODY: Final = Wait(None)
+_RESPONSE_TOO_LARGE: Final = Reply(500, b"Internal Server Error", detail="response_payload_too_large")
+
+
+async def _hold(run: Run) -> None:
+    """Read the whole body, or set the reply for one that is too large."""
+    if run.held:
+        return
+    most, body, data = min(run.exchange.buffer_limit() or DEFAULT_BODY, MOST_BODY), run.body, None
+    if body is None:
+        data = await run.exchange.hold_body(most)
+        run.trailers = run.exchange.request_trailers()
+    elif body.ended or (run.head.length or 0) <= most:
+        read = bytearray()
+        while not body.ended and len(read) <= most:
+            read += await body.receive()
+        data, run.trailers = bytes(read) if len(read) <= most else None, body.trailers
+    if data is None:
+        reason = f"the Lua script of {run.script.resource} reads the body, which has more than {most} bytes"
+        run.reply = attrs.evolve(TOO_LARGE if body is None else _RESPONSE_TOO_LARGE, reason=reason)
+    run.held, run.data = True, data or None
+
+
+def _is_empty(run: Run) -> bool:
+    head = run.head
+    if run.body is not None:
+        return run.body.ended or bool(head.upgrade)
+    if isinstance(head, ResponseHead):
+        raise Stopped("it reads a body through a computed name; write handle:body()")
+    return head.length == 0 or bool(head.upgrade) or head.method == b"CONNECT"
+
+
+def body(run: Run, always: object = None, *_: object) -> object:
+    """``handle:body()``."""
+    if run.streams:
+        raise ScriptError("cannot call body() after body streaming has started")
+
+    def found() -> Object | None:
+        if always is True and run.data is None and not run.head.upgrade:
+            run.data = b""
+        return None if run.data is None else BUFFER
+
+    async def read() -> Object | None:
+        await _hold(run)
+        return found()
+
+    return found() if run.held or _is_empty(run) else Wait(read)
+
+
+def next_chunk(run: Run, begins: object = None, *_: object) -> object:
+    """``handle:bodyChunks()`` if ``begins``, and then each call of its iterator."""
+    if begins:
+        if run.held or run.streams:
+            raise ScriptError("cannot call bodyChunks after body processing has begun")
+        return None
+    if run.held or _is_empty(run):
+        return None
+    run.streams = True
+    return NEXT_CHUNK if run.side else Wait(partial(_after_body, run, BUFFER))
+
+
+def trailers(run: Run, *_: object) -> object:
+    """``handle:trailers()``."""
+    if run.held or _is_empty(run):
+        return None if run.trailers is None else TRAILERS
+    run.streams = True
+    return END_OF_BODY if run.side else Wait(partial(_after_body, run, TRAILERS))
+
+
+async def _after_body(run: Run, wanted: Object) -> Object | None:
+    await _hold(run)
+    return None if (run.data if wanted is BUFFER else run.trailers) is None else wanted
+
+
+def _data(run: Run) -> bytes:
+    if run.data is None:
+        raise ScriptError("object used outside of proper scope")
+    return run.data
+
+
+def _get_bytes(run: Run, index: object = None, length: object = None, *_: object) -> bytes:
+    data, start, size = _data(run), int(as_number(index)), int(as_number(length))
+    if start < 0 or size < 0 or start + size > len(data):
+        raise ScriptError("index/length must be >= 0 and (index + length) must be <= buffer size")
+    return data[start : start + size]
+
+
+def _set_bytes(run: Run, data: object = None, *_: object) -> int:
+    _data(run)
+    run.data, run.edited = as_text(data), True
+    if not run.streams or not run.side:
+        # With a length, HTTP/1.1 cannot send trailers.
+        run.head.length = len(run.data) if run.trailers is None else None
+    if not run.side:
+        run.exchange.replace_body(run.data)
+    return len(run.data)
+
+
+BUFFER_METHODS: Final[dict[str, Callable[..., object]]] = {
+    "length": lambda run, *_: len(_data(run)),
+    "getBytes": _get_bytes,
+    "setBytes": _set_bytes,
+}

@@ -1,0 +1,63 @@
+"""Finds in the text of a script what meshd cannot run. The script does not run.
+
+A script can hide a name from this search, for example with ``_G["i" .. "o"]``. The sandbox then stops it, and the request
+is refused.
+"""
+
+from __future__ import annotations
+
+import re
+from functools import lru_cache
+from typing import Final
+
+from meshd.policy.lua.api import MISSING_METHODS
+from meshd.policy.lua.sandbox import MISSING, syntax_error
+
+MOST_CODE: Final = 256 * 1024
+"""The size of a script in characters: four times Istio's limit for a TrafficExtension."""
+_MODULES: Final = frozenset(("bit", "coroutine", "math", "os", "string", "table"))
+_METHODS: Final = frozenset(name for names in MISSING_METHODS.values() for name in names)
+_WORD: Final = re.compile(
+    r"""(?P<comment>--\[(?P<a>=*+)\[.*?\](?P=a)\]|--[^\n]*+)|\[(?P<b>=*+)\[.*?\](?P=b)\]"""
+    r"""|"(?>[^"\\]|\\.)*+"|'(?>[^'\\]|\\.)*+'|\w++|\.\.++|[=~<>]=|::|\S""",
+    re.DOTALL,
+)
+
+
+def _declared(words: list[str]) -> set[str]:
+    """The names of the script's own variables, functions and parameters."""
+    names: set[str] = set()
+    in_list = in_function = False
+    for before, word, after in zip(["", *words], words, [*words[1:], ""], strict=False):
+        in_list = word in ("local", "for") or (in_list and (before in ("local", "for", ",") or word == ","))
+        in_function = word == "function" or (in_function and word != ")")
+        if (in_list or in_function or (after == "=" and before not in ("{", ","))) and before not in (".", ":"):
+            names.add(word)
+    return names
+
+
+@lru_cache(maxsize=256)
+def script_problem(code: str) -> str:
+    """The reason why meshd cannot run a script, or ""."""
+    if len(code) > MOST_CODE:
+        return f"it has more than {MOST_CODE // 1024} KiB"
+    if error := syntax_error(code):
+        return f"it has a syntax error ({error})"
+    matches = [each for each in _WORD.finditer(code) if not each["comment"]]
+    words = [each[0] for each in matches]
+    own = _declared(words)
+    for at, word in enumerate(words):
+        before, after = words[at - 1] if at else "", words[at + 1 : at + 3]
+        if word == "__len" or (before == ":" and word in _METHODS and words[at - 3] != "function"):
+            name = word
+        elif before in (".", ":") or after[:1] == ["="]:
+            continue
+        elif word == "require":
+            name = "" if any(each[1:-1] in _MODULES for each in after) else word
+        else:
+            # `local io = io` does not make a library the script's own variable.
+            is_own = word in own and words[at - 2 : at] != [word, "="]
+            name = next((each for each in (word, word + "".join(after)) if each in MISSING and not is_own), "")
+        if name:
+            return f"its line {code.count(chr(10), 0, matches[at].start()) + 1} uses {name}, which meshd does not have"
+    return ""

@@ -1,0 +1,302 @@
+"""The filter that runs a Lua script for each request and response.
+
+If a script fails, the request continues, as in Envoy. If meshd stops a script that Envoy would run, the client gets
+the status 500, because the script might have refused the request.
+"""
+
+from __future__ import annotations
+
+import logging
+import re
+from typing import Final
+
+from meshd.errors import Denied
+from meshd.exchange import Exchange, Filter, HeadFilter, Next, Question, Reply, Response
+from meshd.net.http.abc import Body
+from meshd.net.http.headers import Headers, ResponseHead
+from meshd.net.log_limit import LogLimit
+from meshd.policy.context import FilterContext
+from meshd.policy.lua.api import API
+from meshd.policy.lua.bodies import BUFFER, END_OF_BODY, NEXT_CHUNK, TRAILERS
+from meshd.policy.lua.run import Run
+from meshd.policy.lua.sandbox import Sandbox, ScriptError, Stopped, Wait
+from meshd.protocol.snapshot.lua import LuaScript
+from meshd.protocol.snapshot.matches import Recorder, Step
+
+log = logging.getLogger(__name__)
+
+MOST_LINES: Final = 6000
+"""The lines that a script logs in a minute; the others are counted."""
+LONGEST_LINE: Final = 4096
+MOST_BESIDE: Final = 1024
+"""The running asynchronous calls of a script (Envoy's default for the requests of a cluster); others are dropped."""
+MOST_HELD_BESIDE: Final = 32 * 1024 * 1024
+"""The bytes of their bodies, as for the copies of a mirror."""
+_WAITS: Final = re.compile(r"\b(?:body|bodyChunks|trailers|httpCall)\b")
+
+
+class Script:
+    """A loaded script. It keeps its global variables when other parts of the configuration change."""
+
+    def __init__(self, specification: LuaScript, context: FilterContext) -> None:
+        assert context.surroundings is not None
+        self.wall_clock = context.wall_clock
+        self._code, self._resource, self._rng = specification.code, specification.resource, context.rng
+        self._lines = LogLimit(context.surroundings.timers, first=MOST_LINES)
+        self._errors = LogLimit(context.surroundings.timers)
+        failures = context.registry.counter(
+            "meshd_lua_failures_total",
+            "Calls of Lua scripts that failed (the request continued) or were stopped (it was refused).",
+            ("resource", "outcome"),
+        )
+        self._failed, self._stopped = (failures.labels(self._resource, each) for each in ("failed", "stopped"))
+        # The whole mutable state: the sandbox or the reason why there is none, and the asynchronous calls.
+        self._beside = self._held_beside = 0
+        self._problem = ""
+        self._sandbox = self._load()
+
+    def _load(self) -> Sandbox | None:
+        try:
+            return Sandbox(self._code, API, self._rng.random())
+        except (ScriptError, Stopped) as error:
+            self._problem = f"it cannot be loaded: {error}"
+            log.error("cannot load a Lua script", extra={"resource": self._resource, "error": str(error)})  # noqa: TRY400 - no bug
+            return None
+
+    def has(self, side: int) -> bool:
+        """Whether this side needs a filter. A script that cannot be loaded refuses all requests."""
+        return not side if self._sandbox is None else bool(self._sandbox.sides[side])
+
+    def sandbox(self, side: int) -> Sandbox | None:
+        """The sandbox, if the script has a function for this side.
+
+        Raises:
+            Stopped: the script cannot be loaded.
+        """
+        sandbox = self._sandbox
+        if sandbox is not None and sandbox.full:
+            sandbox = self._sandbox = self._load()
+        if sandbox is None:
+            if side:
+                return None
+            raise Stopped(self._problem)
+        return sandbox if sandbox.sides[side] else None
+
+    def log(self, level: int, message: bytes) -> None:
+        text = message[:LONGEST_LINE].decode("utf-8", "replace")
+        self._lines.log(log, level, "script log", kind={"resource": self._resource}, extra={"text": text})
+
+    def send_beside(self, exchange: Exchange, question: Question) -> None:
+        size = len(question.body)
+        if self._beside >= MOST_BESIDE or self._held_beside + size > MOST_HELD_BESIDE:
+            self._report("an asynchronous call of a Lua script was dropped", "too many calls are running")
+            return
+
+        async def send() -> None:
+            try:
+                await exchange.ask(question)
+            finally:
+                self._beside -= 1
+                self._held_beside -= size
+
+        self._beside += 1
+        self._held_beside += size
+        exchange.beside(send)
+
+    def failed(self, error: ScriptError | Stopped) -> Reply | None:
+        """Record the early end of a call, and return the response if the request must be refused."""
+        if isinstance(error, ScriptError):
+            self._failed.inc()
+            self._report("a Lua script failed", str(error))
+            return None
+        self._stopped.inc()
+        self._report("a Lua script was stopped", str(error))
+        reason = f"the Lua script of {self._resource} was stopped, because {error}"
+        return Reply(500, b"policy error", detail="lua_stopped", reason=reason)
+
+    def _report(self, message: str, why: str) -> None:
+        self._errors.log(log, logging.ERROR, message, kind={"resource": self._resource}, extra={"error": why})
+
+
+def _check_request(run: Run) -> None:
+    request = run.exchange.request
+    if not run.side and not (request.method and request.scheme and (request.target or request.method == b"CONNECT")):
+        raise Stopped("it removes the header ':method', ':scheme' or ':path'")
+
+
+class HeadScript:
+    """The filter for one function of a script that reads no body and calls no service."""
+
+    def __init__(self, specification: LuaScript, script: Script, side: int) -> None:
+        self._specification = specification
+        self._script = script
+        self.decides_only = not side
+
+    def request(self, exchange: Exchange) -> Reply | None:
+        return self._call(exchange, None) if self.decides_only else None
+
+    def response(self, exchange: Exchange, response: ResponseHead) -> None:
+        if not self.decides_only and (reply := self._call(exchange, response)) is not None:
+            # A head filter cannot replace the response.
+            raise Denied(reply.detail, status=reply.status)
+
+    def _call(self, exchange: Exchange, response: ResponseHead | None) -> Reply | None:
+        script, run = self._script, None
+        try:
+            sandbox = script.sandbox(response is not None)
+            if sandbox is None:
+                return None
+            run = Run(self._specification, script, exchange, response)
+            try:
+                if sandbox.start(run) is not None:
+                    sandbox.forget(run)
+                    if run.reply is None:
+                        raise Stopped("it calls a method through a computed name; write handle:body()")
+            except ScriptError as error:
+                script.failed(error)
+            if run.reply is None:
+                _check_request(run)
+        except Stopped as error:
+            return script.failed(error)
+        return run.reply
+
+
+class ScriptedBody:
+    """A response body after a script has begun to read it (``Body``). Each further chunk passes the script."""
+
+    def __init__(self, script: Script, sandbox: Sandbox, run: Run, source: Body, wait: Wait | None) -> None:
+        self._script, self._sandbox, self._run, self._source = script, sandbox, run, source
+        # The whole mutable state: what the script waits for, and the data that it has already read.
+        self._wait = wait
+        self._data = run.data or b""
+        self.ended = False
+        self.trailers: Headers | None = None
+
+    def receive_nowait(self) -> bytes:
+        if self._wait is not None or not self._source.ended:
+            return b""
+        data, self._data = self._data, b""
+        self.ended, self.trailers = True, self._source.trailers
+        return data
+
+    async def receive(self) -> bytes:
+        run, source = self._run, self._source
+        while not self._data and not source.ended:
+            self._data = await source.receive()
+            run.trailers, run.held = source.trailers, source.ended
+            if self._wait is NEXT_CHUNK and self._data:
+                run.data = self._data
+                await self._resume(BUFFER)
+                self._data, run.data = run.data, None
+        if self._wait is not None and source.ended:
+            await self._resume(TRAILERS if self._wait is END_OF_BODY and run.trailers is not None else None)
+        data, self._data = self._data, b""
+        self.ended, self.trailers = source.ended, source.trailers
+        return data
+
+    async def _resume(self, result: object) -> None:
+        self._wait = None
+        try:
+            self._wait = await _advance(self._script, self._sandbox, self._run, result)
+        except Stopped as error:
+            self._script.failed(error)
+            # The head is already sent, so the client gets an incomplete response.
+            raise Denied("lua_stopped", status=500) from None
+
+    def __del__(self) -> None:
+        # No call tells a body that its client has left.
+        if self._wait is not None:
+            self._sandbox.forget(self._run)
+
+
+_START: Final = object()
+
+
+async def _advance(script: Script, sandbox: Sandbox, run: Run, result: object = _START) -> Wait | None:
+    """Run a script until it ends (None) or waits for a chunk of the response.
+
+    Raises:
+        Stopped: the request must be refused.
+    """
+    wait = None
+    try:
+        wait = sandbox.start(run) if result is _START else sandbox.resume(run, result)
+        while wait is not None and wait.result is not None:
+            result = await wait.result()
+            # A body that is too large ends the script.
+            wait = None if run.reply else sandbox.resume(run, result)
+    except ScriptError as error:
+        script.failed(error)
+        wait = None
+    except BaseException:
+        sandbox.forget(run)
+        raise
+    if run.reply is not None:
+        sandbox.forget(run)
+        return None
+    _check_request(run)
+    return wait
+
+
+class WaitingScript:
+    """The filter for one function of a script that may read a body or call a service."""
+
+    def __init__(self, specification: LuaScript, script: Script, side: int) -> None:
+        self._specification = specification
+        self._script = script
+        self._side = side
+
+    async def __call__(self, exchange: Exchange, next: Next) -> Response | Reply:
+        if not self._side:
+            return await self._call(exchange, None) or await next(exchange)
+        response = await next(exchange)
+        return await self._call(exchange, response) or response
+
+    async def _call(self, exchange: Exchange, response: Response | None) -> Reply | None:
+        script = self._script
+        run = Run(self._specification, script, exchange, None if response is None else response.head)
+        run.body = None if response is None else response.body
+        try:
+            if (sandbox := script.sandbox(run.side)) is None:
+                return None
+            wait = await _advance(script, sandbox, run)
+        except Stopped as error:
+            return script.failed(error)
+        if response is not None and (wait is not None or run.held or run.edited):
+            if wait is not None and "setBytes" in self._specification.code:
+                response.head.length = None
+            response.body = ScriptedBody(script, sandbox, run, response.body, wait)
+        return run.reply
+
+
+class ExplainedScript:
+    """The filter for explanations, which never runs the script; a head filter."""
+
+    def __init__(self, specification: LuaScript) -> None:
+        self._specification = specification
+
+    def request(self, _: Exchange) -> Reply | None:
+        return None
+
+    def response(self, _: Exchange, __: ResponseHead) -> None:
+        pass
+
+    def explain(self, _: Exchange, record: Recorder) -> Reply | None:
+        """Report that the proxy would run the script."""
+        because = "its Lua script may change or refuse the request; explanations do not run it"
+        record(Step("filter", -1, matched=True, because=because, resource=self._specification.resource, name="lua"))
+        return None
+
+
+def make_script(specification: LuaScript, context: FilterContext, side: int) -> HeadFilter | Filter | None:
+    """Create the filter for ``envoy_on_request`` (side 0) or ``envoy_on_response`` (side 1).
+
+    The second comes first in a chain, so that it also gets the responses of the script itself, as in Envoy.
+    """
+    if context.surroundings is None:
+        return None if side else ExplainedScript(specification)
+    key = (LuaScript, specification.resource, specification.code)
+    script = context.kept.find(key, lambda: Script(specification, context))
+    if not script.has(side):
+        return None
+    return (WaitingScript if _WAITS.search(specification.code) else HeadScript)(specification, script, side)

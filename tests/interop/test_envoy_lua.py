@@ -1,0 +1,315 @@
+"""The same Lua scripts in a real Envoy and in a gateway of meshd. Each case is the script of one route."""
+
+from __future__ import annotations
+
+import http.client
+import json
+import socket
+import ssl
+import threading
+from collections.abc import Iterator
+from contextlib import closing, contextmanager
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from pathlib import Path
+
+import pytest
+import trustme
+
+from tests import programs
+from tests.interop import envoy
+from tests.ports import free_port
+
+pytestmark = pytest.mark.slow
+
+NAME = "envoy.filters.http.lua"
+TYPE = f"{envoy.FILTERS}.http.lua.v3.Lua"
+APP, DOWN = "outbound|80||app.example", "outbound|80||down.example"
+SHOW = """
+local function show(value)
+  if type(value) ~= "table" then return type(value) .. ":" .. tostring(value) end
+  local parts = {}
+  for key, each in pairs(value) do parts[#parts + 1] = tostring(key) .. "=" .. show(each) end
+  table.sort(parts)
+  return "{" .. table.concat(parts, ",") .. "}"
+end
+local function say(h, ...) h:respond({[":status"] = "200"}, select("#", ...) .. show({...})) end
+"""
+CALL = '{[":method"] = "POST", [":path"] = "%s", [":authority"] = "app", ["t-list"] = {"a", "b"}}'
+
+
+def request(body: str) -> str:
+    return f"function envoy_on_request(h) {body} end "
+
+
+def response(body: str) -> str:
+    return f"function envoy_on_response(h) {body} end "
+
+
+def says(values: str, before: str = "") -> str:
+    return request(f"{before} say(h, {values})")
+
+
+MARK = 'h:headers():add("t-mark", "1")'
+CASES = {
+    "get": says('a:get("T-Twice"), a:get(":path"), a:get("host"), a:get(":method"), a:get("t-no")', "a = h:headers()"),
+    "length": says('h:headers():get("content-length"), h:headers():get(":scheme")'),
+    "index": says('a:getNumValues("t-twice"), a:getAtIndex("t-twice", 1), a:getAtIndex("t-twice", 2)', "a=h:headers()"),
+    "pairs": says("t", 't = {} for k, v in pairs(h:headers()) do if k:find("^[:t]") then t[k .. v] = 1 end end'),
+    "edit": request(
+        'a = h:headers() a:add("T-New", 5) a:add("t-new", 0.5) a:replace("t-twice", "c") a:remove("t-one")'
+    ),
+    "path": request('h:headers():replace(":path", "/path/b?c") h:headers():replace(":authority", "other")'),
+    "method": request('h:headers():remove(":method") h:headers():add(":method", "PUT")'),
+    "reroute": request('h:headers():add("t-route", "other")'),
+    "respond": request(f'h:respond({{[":status"] = 403, ["t-a"] = {{"1", "2"}}}}, "no") {MARK}') + response(MARK),
+    "respond-empty": request('pcall(h.respond, h, {[":status"] = "302", ["t-to"] = "/x"}) error("late")'),
+    "respond-wrong": request(f'{MARK} h:respond({{[":status"] = "100"}}, "no") {MARK}'),
+    "respond-late": response(f'{MARK} h:respond({{[":status"] = "403"}}, "no") {MARK}'),
+    "error": request(f'{MARK} h:headers():add("t-nil", h:headers():get("t-no")) {MARK}') + response(MARK),
+    "unknown-method": request(f"{MARK} h:nothing() {MARK}"),
+    "yield": request(f"{MARK} coroutine.yield() {MARK}"),
+    "old-handle": request("old = h") + response(f'{MARK} old:headers():add("t-old", "1") {MARK}'),
+    "status": response('h:headers():add("t-was", h:headers():get(":status")) h:headers():replace(":status", "418")'),
+    "request-headers": response('h:headers():add("t-path", h:requestHeaders():get(":path"))'),
+    "globals": request('count = (count or 0) + 1 h:headers():add("t-count", count)'),
+    "body": says("b and b:length(), b and b:getBytes(1, 3), b and (pcall(b.getBytes, b, 1, 99))", "b = h:body()"),
+    "set-body": request('n = h:body(true):setBytes("another body") h:headers():add("t-size", n)'),
+    "chunks": request(f"n = 0 for c in h:bodyChunks() do n = n + c:length() end {MARK}")
+    + response('h:headers():add("t-size", n)'),
+    "trailers": request("t = h:trailers()") + response('h:headers():add("t-trailers", type(t))'),
+    "response-body": response(f"b = h:body() b:setBytes(b:getBytes(0, b:length()):upper() .. '!') {MARK}"),
+    "response-chunks": response(
+        "h:headers():remove('content-length') for c in h:bodyChunks() do c:setBytes(c:getBytes(0, c:length()):upper()) end"
+    ),
+    "response-last-chunk": response(
+        "h:headers():replace('content-length', 3) for c in h:bodyChunks() do c:setBytes('') z = c end z:setBytes('end')"
+    ),
+    "response-trailers": response(f"{MARK} h:trailers() {MARK}"),
+    "own-body": request('h:respond({[":status"] = "401"}, "no")') + response('h:body():setBytes("not you")'),
+    "large": response(f"h:body() {MARK}"),
+    "call": says('a[":status"], a["t-app"], b', f'a, b = h:httpCall("{APP}", {CALL % "/x"}, "hello", 60000)'),
+    "call-options": says(
+        'a["t-app"]', f'a = h:httpCall("{APP}", {CALL % "/x"}, nil, {{return_duplicate_headers = true}})'
+    ),
+    "call-down": says('a[":status"]', f'a = h:httpCall("{DOWN}", {CALL % "/x"}, "", 60000)'),
+    "call-slow": says('a[":status"], b', f'a, b = h:httpCall("{APP}", {CALL % "/never"}, "", 20)'),
+    "call-wrong": request(f'{MARK} h:httpCall("{APP}", {{}}, "", 1000) {MARK}'),
+    "call-beside": says(f'h:httpCall("{APP}", {CALL % "/never"}, "", 60000, true)'),
+    "call-in-response": response(f'a = h:httpCall("{APP}", {CALL % "/x"}, "", 0) h:headers():add("t-s", a[":status"])'),
+    "dynamic": says(
+        'm:get("a"), m:get("b")',
+        'm = h:streamInfo():dynamicMetadata() m:set("a", "k", {x = {1, "b"}, y = true}) m:set("a", "n", 1.5)',
+    ),
+    "metadata": says('h:metadata():get("plan"), h:route():metadata():get("plan"), h:metadata():get("no")'),
+    "context": says('h:filterContext():get("limit")'),
+    "stream": says(
+        "s:protocol(), s:requestedServerName(), s:routeName(), s:downstreamDirectRemoteAddress():match('.*:'),"
+        " s:downstreamLocalAddress():match('.*:'), s:downstreamSslConnection(), h:connection():ssl() == nil",
+        "s = h:streamInfo()",
+    ),
+    "helpers": says(
+        "h:base64Escape('a\\0\\255'), h:base64Decode('YQ=='), h:base64Decode('?'), h:timestamp() > 1e12,"
+        " #h:timestampString(EnvoyTimestampResolution.MICROSECOND), type(h)",
+        "h:logInfo('hello') h:logDebug(1)",
+    ),
+    "libraries": says(
+        "bit.bxor(5, 3), os.date('!%Y', 0), math.floor(2.5), table.concat(t, '-'), table.unpack({7}), ('a b'):starts(),"
+        " ('%5.1f'):format(2), coroutine.wrap(function() coroutine.yield(3) end)(), xpcall(error, string.upper, 'x', 0)",
+        "t = {3, 1} table.insert(t, 1, 2) table.sort(t) math.randomseed(os.clock())"
+        " function string.starts(s) return s:match('%a+') end",
+    ),
+}
+TLS_METHODS = """peerCertificatePresented peerCertificateValidated subjectPeerCertificate issuerPeerCertificate tlsVersion
+    uriSanPeerCertificate dnsSansPeerCertificate sha256PeerCertificateDigest serialNumberPeerCertificate
+    validFromPeerCertificate expirationPeerCertificate urlEncodedPemEncodedPeerCertificate"""
+TLS = says(
+    ", ".join(f"s:{each}()" for each in TLS_METHODS.split())
+    + ", p:commonName(), p:organizationName(), h:streamInfo():requestedServerName(), h:connection():ssl() ~= nil",
+    "s = h:streamInfo():downstreamSslConnection() p = s:parsedSubjectPeerCertificate()",
+)
+SETTINGS = {
+    **{name: {"source_code": {"inline_string": SHOW + code}} for name, code in {**CASES, "tls": TLS}.items()},
+    "named": {"name": "other"},
+    "unknown-name": {"name": "missing"},
+    "disabled": {"disabled": True},
+    "default": None,
+}
+SETTINGS["context"]["filter_context"] = {"limit": {"most": 5}}
+FILTER = {
+    "name": NAME,
+    "typed_config": {
+        "@type": TYPE,
+        "default_source_code": {"inline_string": request('h:headers():add("t-script", "default")')},
+        "source_codes": {"other": {"inline_string": request('h:headers():add("t-script", "other")')}},
+    },
+}
+LARGE = 2 * 1024 * 1024
+
+
+def of_route(name: str) -> dict[str, object]:
+    settings = SETTINGS[name]
+    metadata = {"metadata": {"filter_metadata": {NAME: {"plan": ["gold", 2]}}}} if name == "metadata" else {}
+    return {"typed_per_filter_config": {NAME: {"@type": f"{TYPE}PerRoute", **settings}}, **metadata} if settings else {}
+
+
+class App(BaseHTTPRequestHandler):
+    protocol_version = "HTTP/1.1"
+    wbufsize = -1
+
+    def do_GET(self) -> None:
+        data = self.rfile.read(int(self.headers.get("content-length", 0)))
+        if self.path == "/never":
+            self.rfile.read(1)
+            return
+        seen = sorted((name.lower(), value) for name, value in self.headers.items() if name.lower().startswith("t-"))
+        body = repr((self.command, self.path, self.headers["host"], seen, data)).encode()
+        body = bytes(LARGE) if self.path == "/large/a" else body
+        self.send_response(200)
+        for name, value in (("content-length", len(body)), ("t-app", "1"), ("t-app", "2")):
+            self.send_header(name, str(value))
+        self.end_headers()
+        self.wfile.write(body)
+
+    do_POST = do_PUT = do_GET  # noqa: N815
+
+    def log_message(self, *_: object) -> None:
+        pass
+
+
+class Server(ThreadingHTTPServer):
+    def handle_error(self, *_: object) -> None:
+        """A proxy closes the connection of a response that is too large."""
+
+
+def envoy_resources(app: int, down: int, folder: Path) -> dict[str, list[object]]:
+    routes = [
+        {
+            "match": {"prefix": "/", "headers": [{"name": "t-route", "string_match": {"exact": "other"}}]},
+            "direct_response": {"status": 202},
+        },
+        *({"name": n, "match": {"prefix": f"/{n}/"}, "route": {"cluster": APP}, **of_route(n)} for n in SETTINGS),
+    ]
+    router = {"name": "router", "typed_config": {"@type": f"{envoy.FILTERS}.http.router.v3.Router"}}
+    plain, secure = (envoy.http_listener(name, routes, http_filters=[FILTER, router]) for name in ("plain", "tls"))
+    files = {name: {"filename": str(folder / name)} for name in ("chain", "key", "ca")}
+    secure["filter_chains"][0]["transport_socket"] = {
+        "name": "tls",
+        "typed_config": {
+            "@type": "type.googleapis.com/envoy.extensions.transport_sockets.tls.v3.DownstreamTlsContext",
+            "common_tls_context": {
+                "tls_certificates": [{"certificate_chain": files["chain"], "private_key": files["key"]}],
+                "validation_context": {"trusted_ca": files["ca"]},
+            },
+        },
+    }
+    inspector = {"@type": f"{envoy.FILTERS}.listener.tls_inspector.v3.TlsInspector"}
+    secure["listener_filters"] = [{"name": "inspector", "typed_config": inspector}]
+    clusters = []
+    for name, port in ((APP, app), (DOWN, down)):
+        endpoint = {"endpoint": {"address": {"socket_address": {"address": "127.0.0.1", "port_value": port}}}}
+        clusters.append(
+            {"name": name, "load_assignment": {"cluster_name": name, "endpoints": [{"lb_endpoints": [endpoint]}]}}
+        )
+    return {"listeners": [plain, secure], "clusters": clusters}
+
+
+def documents(app: int, down: int, folder: Path) -> Iterator[tuple[str, str, object]]:
+    for name, port in (("app", app), ("down", down)):
+        ports = [{"number": 80, "name": "http", "protocol": "HTTP", "targetPort": port}]
+        found = {"resolution": "STATIC", "endpoints": [{"address": "127.0.0.1"}]}
+        yield "ServiceEntry", name, {"hosts": [f"{name}.example"], "ports": ports, **found}
+    files = {"serverCertificate": "chain", "privateKey": "key", "caCertificates": "ca"}
+    tls = {"mode": "MUTUAL", **{field: str(folder / name) for field, name in files.items()}}
+    servers = [
+        {"port": {"number": 80, "name": "http", "protocol": "HTTP"}, "hosts": ["*"]},
+        {"port": {"number": 443, "name": "https", "protocol": "HTTPS"}, "hosts": ["*"], "tls": tls},
+    ]
+    yield "Gateway", "web", {"selector": {"istio": "ingressgateway"}, "servers": servers}
+    other = {"match": [{"headers": {"t-route": {"exact": "other"}}}], "directResponse": {"status": 202}}
+    to_app = [{"destination": {"host": "app.example"}}]
+    routes = [{"name": name, "match": [{"uri": {"prefix": f"/{name}/"}}], "route": to_app} for name in SETTINGS]
+    yield "VirtualService", "web", {"hosts": ["*"], "gateways": ["web"], "http": [other, *routes]}
+    patches = [{"applyTo": "HTTP_FILTER", "patch": {"operation": "INSERT_FIRST", "value": FILTER}}]
+    for name in filter(of_route, SETTINGS):
+        match = {"routeConfiguration": {"vhost": {"route": {"name": name}}}}
+        patches.append(
+            {"applyTo": "HTTP_ROUTE", "match": match, "patch": {"operation": "MERGE", "value": of_route(name)}}
+        )
+    yield "EnvoyFilter", "scripts", {"configPatches": patches}
+
+
+@contextmanager
+def application() -> Iterator[int]:
+    with Server(("127.0.0.1", 0), App) as server:
+        threading.Thread(target=server.serve_forever, args=(0.05,)).start()
+        try:
+            yield server.server_port
+        finally:
+            server.shutdown()
+
+
+@pytest.fixture(scope="module")
+def proxies(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[list[dict[str, int]], ssl.SSLContext]]:
+    """The ports of Envoy and of meshd, and the TLS settings of a client."""
+    folder, ca = tmp_path_factory.mktemp("lua"), trustme.CA()
+    server = ca.issue_cert("shop.example")
+    for name, pem in (("chain", server.cert_chain_pems[0]), ("key", server.private_key_pem), ("ca", ca.cert_pem)):
+        pem.write_to_path(folder / name)
+    context = ssl.create_default_context()
+    ca.configure_trust(context)
+    ca.issue_cert("a.example", "b.example", common_name="Ann B", organization_name="Shop").configure_cert(context)
+    with application() as app, socket.socket() as down:
+        # A port that is bound and does not listen refuses connections.
+        down.bind(("127.0.0.1", 0))
+        places = (app, down.getsockname()[1], folder)
+        texts = (
+            json.dumps(
+                {
+                    "apiVersion": "networking.istio.io/v1alpha3",
+                    "kind": kind,
+                    "metadata": {"name": name, "namespace": "istio-system"},
+                    "spec": spec,
+                }
+            )
+            for kind, name, spec in documents(*places)
+        )
+        (folder / "mesh.yaml").write_text("\n---\n".join(texts))
+        own = {"plain": free_port(), "tls": free_port()}
+        flags = ("--port", f"80=127.0.0.1:{own['plain']}", "--port", f"443=127.0.0.1:{own['tls']}")
+        flags += ("--admin", "off", "--health", "off", "--stats", "off")
+        with (
+            envoy.running(folder, envoy_resources(*places)) as theirs,
+            programs.running_forked(folder, "gateway", "--config", "mesh.yaml", *flags) as gateway,
+        ):
+            gateway.wait_for("INFO ready")
+            yield [theirs, own], context
+
+
+def ask(port: int, name: str, body: bytes | None, context: ssl.SSLContext | None = None) -> tuple[object, ...]:
+    with closing(http.client.HTTPConnection("127.0.0.1", port, timeout=programs.PATIENCE)) as connection:
+        connection.connect()
+        if context is not None:
+            connection.sock = context.wrap_socket(connection.sock, server_hostname="shop.example")
+        connection.putrequest("GET" if body is None else "POST", f"/{name}/a", skip_host=True)
+        for header in (("host", "shop.example"), ("t-one", "1"), ("t-twice", "a"), ("t-twice", "b")):
+            connection.putheader(*header)
+        if body is not None:
+            connection.putheader("content-length", len(body))
+        connection.endheaders(body)
+        answer = connection.getresponse()
+        headers = [(key.lower(), value) for key, value in answer.getheaders() if key.lower().startswith("t-")]
+        return answer.status, sorted(headers), answer.read()[:5000]
+
+
+@pytest.mark.parametrize("name", [each for each in SETTINGS if each != "tls"])
+def test_a_script_has_the_same_effect(proxies, name: str) -> None:
+    theirs, own = ([ask(ports["plain"], name, body) for body in (None, b"some text")] for ports in proxies[0])
+    assert own == theirs
+    # A script that fails in both proxies would compare nothing.
+    assert "say(" not in CASES.get(name, "") or all(each[2][:1].isdigit() for each in own)
+
+
+def test_a_script_sees_the_same_certificate(proxies) -> None:
+    theirs, own = (ask(ports["tls"], "tls", None, proxies[1]) for ports in proxies[0])
+    assert own == theirs
+    assert b"string:Ann B" in own[2]

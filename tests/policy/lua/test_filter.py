@@ -1,0 +1,150 @@
+"""Scripts in a mesh: the cases in which meshd differs from Envoy, or that need sidecars."""
+
+from __future__ import annotations
+
+import json
+import logging
+
+import pytest
+
+from meshd.testing import Mesh, Service, echo, respond
+
+pytestmark = pytest.mark.slow
+
+AUTH = '"outbound|80||auth.default.svc.cluster.local"'
+HEAD = '{[":method"] = "GET", [":path"] = "/may", [":authority"] = "auth"}'
+
+BUFFER_LIMIT = """
+apiVersion: networking.istio.io/v1alpha3
+kind: EnvoyFilter
+metadata: {name: limit}
+spec:
+  configPatches:
+  - {applyTo: LISTENER, patch: {operation: MERGE, value: {per_connection_buffer_limit_bytes: 2000000}}}
+"""
+
+
+def envoy_filter(code: str, context: str = "SIDECAR_INBOUND", app: str = "reviews") -> str:
+    config = {"@type": "type.googleapis.com/envoy.extensions.filters.http.lua.v3.Lua", "inlineCode": code}
+    patch = {"operation": "INSERT_FIRST", "value": {"name": "envoy.lua", "typed_config": config}}
+    patches = [{"applyTo": "HTTP_FILTER", "match": {"context": context}, "patch": patch}]
+    return f"""
+apiVersion: networking.istio.io/v1alpha3
+kind: EnvoyFilter
+metadata: {{name: script}}
+spec: {{workloadSelector: {{labels: {{app: {app}}}}}, configPatches: {json.dumps(patches)}}}
+"""
+
+
+def with_script(mesh: Mesh, body: str, side: str = "request", before: str = "") -> Service:
+    mesh.apply(envoy_filter(f"{before} function envoy_on_{side}(h) {body} end"))
+    mesh.service("frontend")
+    return mesh.service("reviews", echo())
+
+
+STOPS = {
+    "while true do end": "",
+    "pcall(function() _G['i' .. 'o'].open('x') end)": "it uses io",
+    "h['st' .. 'ats'](h)": "it uses stats",
+    "h:headers():add('a', 'b\\r\\nc: d')": "invalid name or value",
+    "h:headers():add('a b', 'c')": "invalid name or value",
+    "for i = 1, 1e5 do h:headers():add('a', 'b') end": "more than 256 KiB",
+    "local t = {} t.t = t h:streamInfo():dynamicMetadata():set('a', 'b', t)": "more than 32 levels",
+    "h['bo' .. 'dy'](h)": "computed name",
+}
+REQUEST_STOPS = {
+    "h:headers():replace(':path', '/a b')": "invalid name or value",
+    "h:headers():remove(':path')": "it removes the header",
+}
+WAITING_STOPS = {
+    f"h:httpCall('nowhere', {HEAD}, '', 100)": "which this proxy does not have",
+    f"while true do h:httpCall({AUTH}, {HEAD}, '', 100, true) end": "more than 64 times",
+    "coroutine.wrap(function() h:body() end)()": "inside a coroutine",
+    "h:body() while true do end": "",
+}
+
+
+@pytest.mark.parametrize("side", ["request", "response"])
+@pytest.mark.parametrize("waits", [False, True])
+async def test_a_stopped_script_refuses_the_request(
+    mesh: Mesh, caplog: pytest.LogCaptureFixture, side: str, waits: bool
+) -> None:
+    cases = WAITING_STOPS if waits else {**STOPS, **(REQUEST_STOPS if side == "request" else {})}
+    source = "h:headers()" if side == "request" else "h:requestHeaders()"
+    branches = " ".join(f"if case == '{at}' then {code} end" for at, code in enumerate(cases))
+    reviews = with_script(mesh, f"local case = {source}:get('case') {branches}", side)
+    mesh.service("auth")
+    reviews.behave(respond(200, "secret"))
+    for at, why in enumerate(cases.values()):
+        caplog.clear()
+        answer = await mesh.call("frontend", "POST http://reviews/", headers={"case": str(at)}, body="a")
+        assert (answer.status, b"secret" in answer.body) == (500, False)
+        (record,) = (each for each in caplog.records if each.message == "a Lua script was stopped")
+        assert why in record.error
+    assert len(reviews.requests) == (len(cases) if side == "response" else 0)
+    assert (await mesh.call("frontend", "GET http://reviews/")).body == b"secret"
+
+
+async def test_a_failed_script_is_logged_and_counted(mesh: Mesh, caplog: pytest.LogCaptureFixture) -> None:
+    reviews = with_script(mesh, "h:logWarn('hello')\nerror('oops')")
+    assert (await mesh.call("frontend", "GET http://reviews/")).status == 200
+    logged, failed = (each for each in caplog.records if each.name.endswith("lua.filter"))
+    assert (logged.levelno, logged.text, failed.error) == (logging.WARNING, "hello", "script:2: oops")
+    _, page = await reviews.workloads[0].proxy.admin("/stats/prometheus")
+    assert b'meshd_lua_failures_total{resource="EnvoyFilter default/script",outcome="failed"} 1' in page
+
+
+async def test_a_script_that_cannot_be_loaded_refuses_requests(mesh: Mesh) -> None:
+    with_script(mesh, "", before="error('oops')")
+    answer = await mesh.call("frontend", "GET http://reviews/")
+    assert answer.status == 500
+    assert "it cannot be loaded: script:1: oops" in answer.headers["x-meshd-reason"]
+
+
+async def test_a_login_that_needs_a_module_stays_closed(mesh: Mesh) -> None:
+    reviews = with_script(mesh, "if not require('jwt').ok(h) then h:respond({[':status'] = '401'}) end")
+    answer = await mesh.call("frontend", "GET http://reviews/")
+    assert (answer.status, reviews.requests) == (403, [])
+
+
+async def test_a_script_that_keeps_too_much_memory_is_loaded_again(mesh: Mesh) -> None:
+    with_script(mesh, "kept[#kept + 1] = ('x'):rep(3e6 + #kept)", before="kept = {}")
+    statuses = [(await mesh.call("frontend", "GET http://reviews/")).status for _ in range(9)]
+    assert (statuses[0], statuses.count(500), statuses[-1]) == (200, 1, 200)
+
+
+async def test_a_script_knows_the_caller_and_calls_services(mesh: Mesh) -> None:
+    body = f"""local head = {HEAD}
+        head.caller = h:streamInfo():downstreamSslConnection():uriSanPeerCertificate()[1]
+        h:httpCall({AUTH}, head, "log", 1000, true)
+        local answer, text = h:httpCall({AUTH}, head, "", 1000)
+        h:respond({{[":status"] = answer[":status"]}}, text)"""
+    with_script(mesh, body)
+    auth = mesh.service("auth", respond(401, "no"))
+    answer = await mesh.call("frontend", "GET http://reviews/")
+    await mesh.sleep(1)
+    assert (answer.status, answer.body) == (401, b"no")
+    assert sorted(each.body for each in auth.requests) == [b"", b"log"]
+    assert auth.requests[0].headers["caller"] == "spiffe://cluster.local/ns/default/sa/frontend"
+
+
+async def test_a_script_for_outbound_requests(mesh: Mesh) -> None:
+    code = "function envoy_on_request(h) h:headers():add('x-from', 'script') end"
+    mesh.apply(envoy_filter(code, "SIDECAR_OUTBOUND", "frontend"))
+    mesh.service("frontend")
+    reviews = mesh.service("reviews")
+    await mesh.call("frontend", "GET http://reviews/")
+    assert reviews.requests[0].headers.get("x-from") == "script"
+
+
+async def test_large_bodies(mesh: Mesh) -> None:
+    code = """function envoy_on_request(h) h:body() end
+        function envoy_on_response(h) for c in h:bodyChunks() do c:setBytes(c:getBytes(0, c:length()):upper()) end end"""
+    mesh.apply(envoy_filter(code))
+    mesh.service("frontend")
+    reviews = mesh.service("reviews", respond(200, "a" * 3_000_000))
+    assert (await mesh.call("frontend", "POST http://reviews/", body=b"b" * 1_000_000)).body == b"A" * 3_000_000
+    assert reviews.requests[0].body == b"b" * 1_000_000
+    assert (await mesh.call("frontend", "POST http://reviews/", body=b"b" * 1_100_000)).status == 413
+    mesh.apply(BUFFER_LIMIT)
+    assert (await mesh.call("frontend", "POST http://reviews/", body=b"b" * 1_100_000)).status == 200
