@@ -1,0 +1,287 @@
+"""Sends the same requests through meshd's gateway and through a real Envoy with the same patches, and compares.
+
+One pair of gateways serves all cases of a test module. Each case has its own port, routes, service and EnvoyFilter::
+
+    @pytest.fixture(scope="module")
+    def rig(tmp_path_factory):
+        with patch_rig(tmp_path_factory.mktemp("rig"), {"hops": [manager({"xff_num_trusted_hops": 1})]}) as found:
+            yield found
+
+    def test_hops(rig):
+        assert rig.compare("hops", headers={"x-forwarded-for": "192.0.2.1"}).upstream["x-envoy-external-address"]
+
+The route ``admin`` has the prefix ``/admin``, and the route ``rest`` has all other paths. The service of a case is the
+backend, whose cluster is ``BACKEND`` for filters. A request sets its status and its delay with ``x-status`` and
+``x-delay``.
+"""
+
+from __future__ import annotations
+
+import http.client
+import json
+import socket
+import threading
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import ExitStack, contextmanager, suppress
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from pathlib import Path
+from typing import Any
+
+import attrs
+
+from tests.app.envoy.executable import envoy
+from tests.ports import free_port
+from tests.programs import PATIENCE, running, until
+
+HOST = "site.test"
+BACKEND = "outbound|80||backend.test"
+MANAGER = "envoy.filters.network.http_connection_manager"
+TYPES = "type.googleapis.com/envoy.extensions"
+FIRST_PORT = 9000
+CLIENT = "127.0.0.2"
+"""For 127.0.0.1, Envoy would write the address of the machine into x-forwarded-for."""
+DIFFERENT = frozenset({"date", "server", "x-request-id", "content-length", "transfer-encoding", "connection"})
+"""Headers that differ between the proxies without any patch, as those of ``OWN`` do."""
+OWN = ("x-meshd-", "x-envoy-peer-", "x-envoy-decorator-", "x-envoy-upstream-", "x-envoy-expected-")
+_MATCHES = {
+    **dict.fromkeys(("LISTENER", "LISTENER_FILTER", "NETWORK_FILTER", "HTTP_FILTER"), "listener"),
+    **dict.fromkeys(("ROUTE_CONFIGURATION", "VIRTUAL_HOST", "HTTP_ROUTE"), "routeConfiguration"),
+}
+
+Patch = dict[str, Any]
+
+
+def patch(part: str, operation: str, value: Any, **match: Any) -> Patch:
+    return {"applyTo": part, "match": match, "patch": {"operation": operation, "value": value}}
+
+
+def manager(settings: Mapping[str, Any]) -> Patch:
+    kind = f"{TYPES}.filters.network.http_connection_manager.v3.HttpConnectionManager"
+    value = {"typed_config": {"@type": kind, **settings}}
+    return patch("NETWORK_FILTER", "MERGE", value, listener={"filterChain": {"filter": {"name": MANAGER}}})
+
+
+def http_filter(value: Any, operation: str = "INSERT_BEFORE", beside: str = "envoy.filters.http.router") -> Patch:
+    named = {"name": MANAGER, "subFilter": {"name": beside}}
+    return patch("HTTP_FILTER", operation, value, listener={"filterChain": {"filter": named}})
+
+
+def route(name: str, value: Any, operation: str = "MERGE") -> Patch:
+    return patch("HTTP_ROUTE", operation, value, routeConfiguration={"vhost": {"route": {"name": name}}})
+
+
+@attrs.frozen
+class Seen:
+    """The response, and the last request that the backend got for it. The status is 0 if there is no response."""
+
+    status: int
+    headers: dict[str, str] = attrs.field(factory=dict)
+    body: bytes = b""
+    calls: int = 0
+    target: str = ""
+    upstream: dict[str, str] = attrs.field(factory=dict)
+    upstream_body: bytes = b""
+    names: tuple[str, ...] = attrs.field(default=(), eq=False)
+    """The names of the request's headers at the backend, in their own case."""
+
+
+class _Backend(ThreadingHTTPServer):
+    requests: list[tuple[str, list[tuple[str, str]], bytes]]
+    stopped: threading.Event
+
+    def handle_error(self, *_arguments: object) -> None:
+        """A proxy closes its connection after a timeout."""
+
+
+class _Handler(BaseHTTPRequestHandler):
+    protocol_version = "HTTP/1.1"
+    server: _Backend
+
+    def _body(self) -> bytes:
+        if "transfer-encoding" not in self.headers:
+            return self.rfile.read(int(self.headers.get("content-length", "0")))
+        body = b""
+        while size := int(self.rfile.readline(), 16):
+            body += self.rfile.read(size + 2)[:-2]
+        self.rfile.readline()
+        return body
+
+    def do_GET(self) -> None:
+        self.server.requests.append((self.path, self.headers.items(), self._body()))
+        self.server.stopped.wait(float(self.headers.get("x-delay", "0")))
+        body = b"backend " * int(self.headers.get("x-repeat", "1"))
+        self.send_response_only(int(self.headers.get("x-status", "200")))
+        for name, value in (("server", "app"), ("content-type", "text/plain"), ("content-length", str(len(body)))):
+            self.send_header(name, value)
+        self.end_headers()
+        self.wfile.write(body)
+
+    do_POST = do_PUT = do_OPTIONS = do_GET  # noqa: N815 - the names of http.server
+
+
+def _compared(lines: Sequence[tuple[str, str]], ignored: frozenset[str]) -> dict[str, str]:
+    found: dict[str, list[str]] = {}
+    for name, value in lines:
+        if name.lower() not in ignored and not name.lower().startswith(OWN):
+            found.setdefault(name.lower(), []).append(value)
+    return {name: ",".join(values) for name, values in found.items()}
+
+
+@attrs.frozen
+class Rig:
+    """``ports`` has the ports of meshd and of Envoy for each case."""
+
+    ports: Mapping[str, tuple[int, ...]]
+    backend: _Backend
+
+    def both(
+        self,
+        case: str,
+        request: str = "GET /",
+        *,
+        headers: Mapping[str, str] | None = None,
+        body: bytes = b"",
+        before: bytes = b"",
+        also: Sequence[str] = (),
+        ignore: Sequence[str] = (),
+    ) -> list[Seen]:
+        """The results of meshd and of Envoy.
+
+        Args:
+            case: The name of the case.
+            request: The method and the target.
+            headers: The headers of the request.
+            body: The body of the request.
+            before: The first bytes of the connection.
+            also: Headers of ``DIFFERENT`` that are compared.
+            ignore: Further headers that are not compared.
+        """
+        fields = {"host": HOST, **({"content-length": str(len(body))} if body else {}), **(headers or {})}
+        head = "".join(f"{name}: {value}\r\n" for name, value in fields.items())
+        data = before + f"{request} HTTP/1.1\r\n{head}\r\n".encode() + body
+        return [self._send(port, data, DIFFERENT.difference(also).union(ignore)) for port in self.ports[case]]
+
+    def compare(self, case: str, request: str = "GET /", **more: Any) -> Seen:
+        """The result, which must be equal for both proxies. The arguments are those of ``both``."""
+        own, of_envoy = self.both(case, request, **more)
+        assert own == of_envoy, f"\nmeshd: {own}\nEnvoy: {of_envoy}"
+        return own
+
+    def _send(self, port: int, data: bytes, ignored: frozenset[str]) -> Seen:
+        self.backend.requests.clear()
+        seen = Seen(0)
+        with (
+            socket.create_connection(("127.0.0.1", port), PATIENCE, (CLIENT, 0)) as connection,
+            suppress(ConnectionError),
+        ):
+            connection.sendall(data)
+            with http.client.HTTPResponse(connection) as response:
+                response.begin()
+                seen = Seen(response.status, _compared(response.getheaders(), ignored), response.read())
+        if not self.backend.requests:
+            return seen
+        target, lines, body = self.backend.requests[-1]
+        upstream, names = _compared(lines, ignored), tuple(name for name, _ in lines)
+        calls = len(self.backend.requests)
+        return attrs.evolve(seen, calls=calls, target=target, upstream=upstream, upstream_body=body, names=names)
+
+
+def _resource(kind: str, name: str, spec: Any) -> str:
+    api = f"networking.istio.io/{'v1alpha3' if kind == 'EnvoyFilter' else 'v1'}"
+    metadata = {"name": name, "namespace": "istio-system"}
+    return json.dumps({"apiVersion": api, "kind": kind, "metadata": metadata, "spec": spec}) + "\n---\n"
+
+
+def service(host: str, port: int, protocol: str = "HTTP") -> str:
+    """A server on loopback with the cluster ``outbound|80||HOST``."""
+    spec = {
+        "hosts": [host],
+        "ports": [{"number": 80, "name": "own", "protocol": protocol}],
+        "resolution": "STATIC",
+        "endpoints": [{"address": "127.0.0.1", "ports": {"own": port}}],
+    }
+    return _resource("ServiceEntry", host, spec)
+
+
+def _for_port(each: Patch, port: int) -> Patch:
+    match = {"context": "GATEWAY", **each.get("match", {})}
+    if name := _MATCHES.get(each["applyTo"]):
+        match[name] = {"portNumber": port, **match.get(name, {})}
+    elif each["applyTo"] == "CLUSTER" and each["patch"]["operation"] == "MERGE":
+        match["cluster"] = {"service": f"case-{port}.test"}
+    return {**each, "match": match}
+
+
+def _case(port: int, patches: Sequence[Patch], backend: int, settings: Mapping[str, Any]) -> str:
+    name = f"case-{port}"
+    server = {"port": {"number": port, "name": name, "protocol": "HTTP"}, "hosts": [HOST]}
+    rule = {"route": [{"destination": {"host": f"{name}.test", "port": {"number": 80}}}], **settings}
+    rules = [{"name": "admin", "match": [{"uri": {"prefix": "/admin"}}], **rule}, {"name": "rest", **rule}]
+    return (
+        service(f"{name}.test", backend)
+        + _resource("Gateway", name, {"selector": {"istio": "ingressgateway"}, "servers": [server]})
+        + _resource("VirtualService", name, {"hosts": [HOST], "gateways": [name], "http": rules})
+        + _resource("EnvoyFilter", name, {"configPatches": [_for_port(each, port) for each in patches]})
+    )
+
+
+def _listens(port: int) -> bool:
+    with socket.socket() as connection:
+        return connection.connect_ex(("127.0.0.1", port)) == 0
+
+
+@contextmanager
+def patch_rig(
+    home: Path,
+    cases: Mapping[str, Sequence[Patch]],
+    resources: str = "",
+    rules: Mapping[str, Mapping[str, Any]] | None = None,
+) -> Iterator[Rig]:
+    """Start the backend and both gateways.
+
+    Args:
+        home: An empty directory.
+        cases: The patches of each case. The rig limits them to the port of the case.
+        resources: Further YAML, such as the result of ``service``.
+        rules: Further fields for the routes of some cases, such as ``corsPolicy``.
+    """
+    program = envoy()
+    with ExitStack() as stack:
+        backend = stack.enter_context(_Backend(("127.0.0.1", 0), _Handler))
+        backend.requests, backend.stopped = [], threading.Event()
+        threading.Thread(target=backend.serve_forever, args=(0.05,), daemon=True).start()
+        stack.callback(backend.shutdown)
+        stack.callback(backend.stopped.set)
+        numbers = dict(zip(cases, range(FIRST_PORT, FIRST_PORT + len(cases)), strict=True))
+        texts = (_case(numbers[each], cases[each], backend.server_port, (rules or {}).get(each, {})) for each in cases)
+        (home / "mesh.yaml").write_text("".join(texts) + service("backend.test", backend.server_port) + resources)
+        ports = {case: (free_port(), free_port()) for case in cases}
+        ready = []
+        for side, flags in enumerate(((), ("--envoy", program, "--workers", "1"))):
+            health = free_port()
+            own = [f"--port={numbers[case]}=127.0.0.1:{ports[case][side]}" for case in cases]
+            own += ["--admin=off", "--stats=off", "--access-log=off", "--drain-timeout=0", f"--state={home}/{side}"]
+            gateway = stack.enter_context(
+                running(
+                    home, "gateway", "--config=mesh.yaml", f"--health=127.0.0.1:{health}", *own, *flags, forked=True
+                )
+            )
+            # An Envoy must not outlive the test.
+            stack.callback(gateway.stop)
+            ready.append((gateway, health))
+        for gateway, health in ready:
+            until(lambda gateway=gateway, health=health: gateway.process.poll() is not None or _is_ready(health))
+            assert gateway.process.poll() is None, gateway.text
+        until(lambda: all(_listens(port) for pair in ports.values() for port in pair))
+        yield Rig(ports, backend)
+
+
+def _is_ready(port: int) -> bool:
+    connection = http.client.HTTPConnection("127.0.0.1", port, timeout=PATIENCE)
+    try:
+        connection.request("GET", "/healthz/ready")
+        return connection.getresponse().status == http.HTTPStatus.OK
+    except OSError:
+        return False
+    finally:
+        connection.close()
