@@ -12,9 +12,10 @@ from typing import Final, TypeAlias
 from meshd.analysis.analyzers.context import Analyzer, AnalyzerContext, finding_of, findings_of
 from meshd.analysis.analyzers.istio.services import ServiceIndex
 from meshd.analysis.analyzers.istio.virtual_services import NOT_FOUND
+from meshd.config.compiler.servers import PLAIN_HTTP
 from meshd.config.kinds.fields import Map
 from meshd.config.kinds.kubernetes import Secret, Service
-from meshd.config.kinds.networking.proxies import Gateway, ServerTLSSettings
+from meshd.config.kinds.networking.proxies import Gateway, Server, ServerTLSSettings
 from meshd.config.kinds.problems import Level, Problem
 from meshd.config.model.codes import Code
 from meshd.config.model.discovery.kubernetes import GATEWAY_LABELS, GATEWAY_NAMESPACE, KnownWorkload, labels_text
@@ -35,7 +36,8 @@ CONFLICTING: Final = Code(
     "IST0145",
     "ConflictingGateways",
     Level.ERROR,
-    "Several Gateways of one workload have the same hosts on the same port. The workload uses only one of them.",
+    "Several Gateways of one workload have the same hosts on the same port. The workload uses only one of them. "
+    "Servers for plain HTTP are merged instead: the level is then Info, or Warning if only some redirect to HTTPS.",
     "Merge their servers, or use different hosts or ports.",
 )
 BAD_CREDENTIAL: Final = Code(
@@ -236,40 +238,45 @@ def _certificate(tls: ServerTLSSettings | None) -> tuple[str, ...]:
 Claim: TypeAlias = tuple[int, str, str]
 """Port, bind address, and host as it is written."""
 Selector: TypeAlias = Map[str, str]
+Claims: TypeAlias = dict[Claim, dict[Selector, list[tuple[Document, Server]]]]
 
 
 def conflicts(context: AnalyzerContext) -> Iterable[Finding]:
     """Finds Gateways of one workload that have the same host on the same port."""
-    claims: dict[Claim, dict[Selector, list[Document]]] = {}
+    claims: Claims = {}
     for document in context.all(Gateway):
         for server in document.resource.servers:
             for host in server.hosts:
                 by_selector = claims.setdefault((server.port.number, server.bind, host), {})
-                by_selector.setdefault(document.resource.selector, []).append(document)
+                by_selector.setdefault(document.resource.selector, []).append((document, server))
     for document in context.all(Gateway):
         yield from findings_of(document, _conflicts(context, document, claims))
 
 
-def _conflicts(
-    context: AnalyzerContext, document: Document, claims: dict[Claim, dict[Selector, list[Document]]]
-) -> Iterator[Problem]:
+def _conflicts(context: AnalyzerContext, document: Document, claims: Claims) -> Iterator[Problem]:
     gateway: Gateway = document.resource
     for index, server in enumerate(gateway.servers):
         number = server.port.number
-        conflicting = {
-            f"{other.namespace}/{other.name}"
+        conflicting = [
+            (other, its_server)
             for host in server.hosts
             for selector, others in claims[number, server.bind, host].items()
             if _same_workload(context, gateway.selector, selector)
-            for other in others
+            for other, its_server in others
             if other is not document
-        }
-        if conflicting:
-            yield CONFLICTING.problem(
-                ("spec", "servers", index),
-                f"conflicts with {', '.join(sorted(conflicting))}: both have the same workload "
-                f"({labels_text(gateway.selector)}), port {number} and hosts ({', '.join(server.hosts)})",
-            )
+        ]
+        if not conflicting:
+            continue
+        names = ", ".join(sorted({f"{other.namespace}/{other.name}" for other, _ in conflicting}))
+        both = f"both have the same workload ({labels_text(gateway.selector)}), port {number} and hosts ({', '.join(server.hosts)})"
+        servers = (server, *(each for _, each in conflicting))
+        if any(each.port.protocol.upper() not in PLAIN_HTTP for each in servers):
+            level, message = Level.ERROR, f"conflicts with {names}: {both}"
+        elif len({each.tls is not None and each.tls.httpsRedirect for each in servers}) > 1:
+            level, message = Level.WARNING, f"conflicts with {names}: {both}, but only one has httpsRedirect"
+        else:
+            level, message = Level.INFO, f"overlaps with {names}: {both}, so the gateway serves the routes of both"
+        yield CONFLICTING.problem(("spec", "servers", index), message, level=level)
 
 
 def _same_workload(context: AnalyzerContext, one: Selector, other: Selector) -> bool:

@@ -212,8 +212,8 @@ def test_gateways_at_addresses_of_their_own() -> None:
 def test_gateways_conflict_across_namespaces() -> None:
     source = join(gateway("one"), gateway("two", ns="other"))
     assert [each.message.partition(":")[0] for each in ask(conflicts, source)] == [
-        "conflicts with other/two",
-        "conflicts with default/one",
+        "overlaps with other/two",
+        "overlaps with default/one",
     ]
 
 
@@ -221,3 +221,15 @@ def test_a_gateway_does_not_conflict_with_itself() -> None:
     server = "{port: {name: %s, number: 80, protocol: HTTP}, hosts: [a.example.com]}"
     two = istio("Gateway", "g", f"{{selector: {{{MINE}}}, servers: [{server % 'a'}, {server % 'b'}]}}")
     assert summaries(conflicts, two) == []
+
+
+@pytest.mark.parametrize(
+    ("other", "level"),
+    [
+        (gateway("two", ns="other"), "Info"),
+        (gateway("two").replace("hosts:", "tls: {httpsRedirect: true}, hosts:"), "Warning"),
+        (gateway("two", tls=SIMPLE), "Error"),
+    ],
+)
+def test_servers_for_plain_http_are_merged(other: str, level: str) -> None:
+    assert [each.level for each in ask(conflicts, join(gateway("one"), other))] == [level, level]
