@@ -16,7 +16,7 @@ from meshd.config.kinds.mesh.config import MeshConfig, MeshNetworks
 
 @attrs.frozen
 class ServicePort:
-    """A port of a Service. ``targetPort`` is a number, a name, or None, which means ``port``."""
+    """A port of a Service. ``targetPort`` is a number or a name. None and 0 mean ``port``."""
 
     port: int
     name: str = ""

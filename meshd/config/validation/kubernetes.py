@@ -56,7 +56,7 @@ def _kubernetes_ports(ports: tuple[ServicePort, ...], path: Path) -> Iterator[Pr
     for index, port in enumerate(ports):
         here = (*path, index)
         yield from fields.port(port.port, (*here, "port"))
-        if isinstance(port.targetPort, int):
+        if isinstance(port.targetPort, int) and port.targetPort:
             yield from fields.port(port.targetPort, (*here, "targetPort"))
         if len(ports) > 1 and not port.name:
             yield _refused_by_kubernetes(here, "if there are several ports, each needs a name")

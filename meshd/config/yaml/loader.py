@@ -59,6 +59,7 @@ from meshd.config.yaml.positions import Node, Positions, mark
 from meshd.text import printable, read_text
 
 ENVELOPE = frozenset({"apiVersion", "kind", "metadata", "status"})
+INSTALLATION = ("install.istio.io", "IstioOperator")
 
 
 def is_list(value: dict[str, Any]) -> bool:
@@ -273,6 +274,9 @@ class Loader:
             if not isinstance(value[name], str):
                 return refused(error((name,), f"expected text, found {describe(value[name])}"))
         group, _, version = api_version.rpartition("/")
+        if (group, kind_name) == INSTALLATION and isinstance(metadata := value.get("metadata") or {}, dict):
+            # istioctl needs no name, and uses this one.
+            value = {**value, "metadata": {"name": "installed-state", **metadata}}
         kind = self._kinds.get((group, kind_name))
         if kind is None:
             changed = hints.kustomization_problem(value) if group == hints.KUSTOMIZE else None
@@ -395,6 +399,9 @@ class Loader:
         """The finding for a kind that meshd does not know."""
         if group in OLD_SECURITY:
             message = f"the kind {name} is from Istio 1.4, and meshd does not carry it out: convert it to a current kind with `meshd convert`"
+            return warning(("kind",), message, code=KIND_NOT_SUPPORTED)
+        if (group, name) == INSTALLATION:
+            message = "an IstioOperator has no effect: install meshd with its Helm chart, and put meshConfig into the ConfigMap istio"
             return warning(("kind",), message, code=KIND_NOT_SUPPORTED)
         if group in NOT_YET_GROUPS:
             return _no_effect(name)

@@ -329,7 +329,7 @@ def from_kubernetes(
 
 def _kubernetes_port(port: KubernetesPort) -> Port:
     protocol = protocol_of(port.port, port.name, port.appProtocol)
-    target = port.port if port.targetPort is None else port.targetPort
+    target = port.targetPort or port.port
     alone = _server_first_protocol(port.name, port.appProtocol)
     return Port(port.port, port.name, protocol, target, alone, any_version=port.appProtocol == ANY_HTTP)
 
