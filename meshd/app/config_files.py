@@ -6,6 +6,7 @@ This module uses no clock, no file watching and no trio, so that it loads quickl
 from __future__ import annotations
 
 import math
+import os
 from collections.abc import Iterable, Iterator, Sequence
 from pathlib import Path
 
@@ -23,7 +24,7 @@ from meshd.config.model.findings import NOTHING_FOUND, Finding
 from meshd.config.yaml.document import Document, Key, Origin
 from meshd.config.yaml.loader import Loader
 
-__all__ = ["STDIN", "STDIN_NAME", "Loaded", "load"]
+__all__ = ["STDIN", "STDIN_NAME", "Loaded", "load", "merge_entries", "nothing_in", "offline_loader", "read_paths"]
 
 
 @attrs.frozen
@@ -69,28 +70,56 @@ def load(
         namespace: The namespace of resources that do not name one.
         recursive: Whether to read subdirectories, too.
     """
+    loader = offline_loader(namespace)
+    found = read_paths(paths, loader, stdin, recursive=recursive)
+    findings = (*found.findings, *nothing_in(paths, found.entries, found.findings))
+    return merge_entries(loader, found.entries, findings, mesh_config, mesh_networks)
+
+
+def offline_loader(namespace: str) -> Loader:
+    """A loader for commands that do not run the configuration."""
     # Only the process that runs the configuration knows whether it orders certificates.
-    loader = Loader(namespace=namespace, without_certificate=Level.WARNING)
+    return Loader(namespace=namespace, without_certificate=Level.WARNING)
+
+
+def read_paths(
+    paths: Sequence[Path | str],
+    loader: Loader,
+    stdin: bytes | str | None,
+    *,
+    recursive: bool,
+    skipped: frozenset[str] = frozenset(),
+) -> SourceSet:
+    """The first step of ``load``: all objects, not yet merged. ``DirectoryStore`` describes ``skipped``."""
     files = [path for path in paths if str(path) != STDIN]
     if not recursive:
-        files = [each for path in files for each in _without_directories(Path(path))]
-    read = DirectoryStore(files, loader, wall_clock=lambda: math.inf).read()
+        files = [each for path in files for each in _without_directories(Path(path), skipped)]
+    read = DirectoryStore(files, loader, wall_clock=lambda: math.inf, skipped=skipped).read()
     entries = list(read.entries)
     if stdin is not None and STDIN in [str(path) for path in paths]:
         # Standard input comes last. The newest version of a resource wins.
         entries += read_entries(loader, stdin, STDIN_NAME, math.inf)
     named = {str(Path(path)) for path in paths}
     entries = [downgrade_foreign_file_findings(entry) if entry.file not in named else entry for entry in entries]
-    findings = [*read.findings, *_nothing_in(paths, entries, read.findings)]
+    return attrs.evolve(read, entries=tuple(entries))
+
+
+def merge_entries(
+    loader: Loader,
+    entries: Iterable[Entry],
+    findings: Iterable[Finding],
+    mesh_config: Path | str | None,
+    mesh_networks: Path | str | None,
+) -> Loaded:
+    """The second step of ``load``: each resource once, with the settings of the separate files."""
+    entries, findings = list(entries), list(findings)
     for name, file in (("mesh", mesh_config), ("meshNetworks", mesh_networks)):
         if file is not None:
             apply_settings(loader, entries, findings, name, str(file))
     return _merge(entries, findings)
 
 
-def _nothing_in(
-    paths: Sequence[Path | str], entries: Iterable[Entry], findings: Iterable[Finding]
-) -> Iterator[Finding]:
+def nothing_in(paths: Sequence[Path | str], entries: Iterable[Entry], findings: Iterable[Finding]) -> Iterator[Finding]:
     """The paths without any content. A check of nothing would find no errors and look successful."""
     covered = {entry.file for entry in entries} | {finding.origin.file for finding in findings}
     covered |= {str(parent) for file in covered for parent in Path(file).parents}
@@ -100,12 +129,14 @@ def _nothing_in(
             yield Finding(NOTHING_FOUND, Level.WARNING, "there is no configuration of a mesh here", origin=Origin(name))
 
 
-def _without_directories(path: Path) -> list[Path]:
+def _without_directories(path: Path, skipped: frozenset[str]) -> list[Path]:
     """The file itself, or the files of a directory without its subdirectories."""
     try:
         inner = sorted(path.iterdir()) if path.is_dir() else [path]
     except OSError:
         return [path]
+    if path.is_dir():
+        inner = [each for each in inner if skipped.isdisjoint(map(os.path.realpath, (path, each)))]
     return [each for each in inner if each == path or (each.suffix in SUFFIXES and each.is_file())]
 
 

@@ -131,6 +131,14 @@ class AnalysisFlags(NamedTuple):
         bool,
         typer.Option("--ignore-unknown", help="Do not report files and YAML documents that are not configuration."),
     ] = False
+    render: Annotated[
+        bool,
+        typer.Option(
+            "--render",
+            help="Render Helm charts (with their default values) and kustomizations with your `helm`, `kustomize` or "
+            "`kubectl`, without network. Without this flag they are skipped.",
+        ),
+    ] = False
     analyzer: Annotated[
         list[str] | None,
         typer.Option("--analyzer", parser=analyzer_of, metavar="NAME", help="Run only this analyzer (repeatable)."),
@@ -150,6 +158,8 @@ class AnalysisFlags(NamedTuple):
             analyzers=tuple(self.analyzer or ()),
             recursive=self.recursive,
             ignore_unknown=self.ignore_unknown,
+            packages=True,
+            render=self.render,
         )
 
 
@@ -197,6 +207,7 @@ def analyze(
         where,
         [each for each in report.findings if _reaches(each, output_flags.output_threshold)],
         output_flags.output,
+        complete=bool(paths) and not request.analyzers,
     )
     if report.unreadable:
         raise typer.Exit(UNUSABLE)
@@ -236,6 +247,7 @@ def _of_control_plane(control: str, request: Request) -> tuple[Report, str]:
         "--mesh-networks": request.mesh_networks,
         "--analyzer": request.analyzers,
         "--ignore-unknown": request.ignore_unknown,
+        "--render": request.render,
         "--no-recursive": not request.recursive,
     }
     for flag, given in for_files.items():
@@ -267,17 +279,24 @@ def _list(output: str) -> None:
         emit_data(output, rows)
 
 
-def _print(report: Report, where: str, shown: list[Finding], output: str) -> None:
-    from meshd.cli.analyze.report import Style, lines, log_lines, summary
+def _print(report: Report, where: str, shown: list[Finding], output: str, *, complete: bool) -> None:
+    """Print the findings. Only a ``complete`` analysis, with all resources and all analyzers, has a verdict."""
+    from meshd.cli.analyze.report import Style, grouped_lines, log_lines, summary
+    from meshd.cli.analyze.verdict import has_verdict, skipped_text, verdict, without_repetition
 
     match output:
         case "table":
             from meshd.analysis.analyzers.registry import CODES
 
             width = shutil.get_terminal_size().columns if sys.stdout.isatty() else 0
-            for line in lines(shown, CODES, Style(coloured(sys.stdout), width)):
+            style = Style(coloured(sys.stdout), width)
+            with_verdict = complete and (report.of_repository or has_verdict(report.unsuppressed))
+            for line in grouped_lines(without_repetition(shown) if with_verdict else shown, CODES, style):
                 print(line)
-            print(summary(shown, where, report.suppressed))
+            if with_verdict:
+                for line in verdict(report.unsuppressed, report.resources, CODES, style):
+                    print(line)
+            print(summary(shown, where, report.suppressed, skipped_text(report.unsuppressed)))
         case "log":
             for line in log_lines(shown):
                 print(line)

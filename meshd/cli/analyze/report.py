@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import textwrap
+from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 
 import attrs
@@ -18,6 +19,10 @@ BOLD, DIM = "1", "2"
 MOST_SIMILAR = 3
 """How many findings of level Info with the same code are shown per file, and how many files are named for one message.
 The report only counts the others."""
+MOST_MESSAGES = {Level.ERROR: 10, Level.WARNING: 2, Level.INFO: 1}
+"""How many different messages a group of findings shows."""
+MOST_INFOS = 10
+"""If there are more findings of level Info, the grouped report only counts them."""
 UNSUPPORTED = frozenset({FIELD_NOT_SUPPORTED, KIND_NOT_SUPPORTED})
 """Warnings about the limits of meshd, not about errors in the configuration. If there are many, the report only counts
 them, so that they do not hide the errors."""
@@ -42,6 +47,52 @@ class Style:
 def lines(findings: Sequence[Finding], known_codes: Mapping[str, Code], style: Style) -> Iterator[str]:
     """The whole report without its last line."""
     counted, shown = _split_counted(findings)
+    yield from _by_file(shown, known_codes, style)
+    yield from _end(counted, shown, known_codes, style)
+
+
+def grouped_lines(findings: Sequence[Finding], known_codes: Mapping[str, Code], style: Style) -> Iterator[str]:
+    """Like ``lines``, but the findings of a code are shown together if they are many, or if some are equal."""
+    counted, shown = _split_counted(findings)
+    infos = Counter(each.code for each in shown if each.level is Level.INFO)
+    if infos.total() > MOST_INFOS:
+        shown = [each for each in shown if each.level is not Level.INFO]
+    groups: dict[tuple[Level, str], dict[str, list[Finding]]] = {}
+    for finding in sorted(shown, key=lambda each: each.sort_key):
+        groups.setdefault((finding.level, finding.code), {}).setdefault(_text(finding), []).append(finding)
+    single = {key for key, group in groups.items() if len(group) == sum(map(len, group.values())) <= MOST_SIMILAR}
+    yield from _by_file([each for each in shown if (each.level, each.code) in single], known_codes, style)
+    for (level, code), group in groups.items():
+        if (level, code) not in single:
+            yield f"{style.paint(level, COLOURS[level])}  {code}  {style.paint(_name(code, known_codes), BOLD)}".rstrip()
+            yield from _group(group, MOST_MESSAGES[Level.ERROR if code in UNSUPPORTED else level], style)
+            yield ""
+    if infos.total() > MOST_INFOS:
+        names = [f"{number} {code} {_name(code, known_codes)}".rstrip() for code, number in infos.most_common()]
+        yield from wrapped("", f"{infos.total()} infos: {first_names(names)} (all with -o log).", style)
+    yield from _end(counted, shown, known_codes, style)
+
+
+def _group(by_message: Mapping[str, Sequence[Finding]], most: int, style: Style) -> Iterator[str]:
+    """The most frequent messages of one code, each with its first places."""
+    ordered = sorted(by_message.items(), key=lambda each: -len(each[1]))
+    for message, findings in ordered[:most]:
+        places = [f"{each.resource} ({each.origin})" if each.resource else str(each.origin) for each in findings]
+        yield from wrapped("  ", message, style)
+        yield from wrapped("    ", first_names(places), style)
+    if hidden := sum(len(findings) for _, findings in ordered[most:]):
+        yield style.paint(f"  {hidden} more (all with -o log)", DIM)
+
+
+def _name(code: str, known_codes: Mapping[str, Code]) -> str:
+    return known_codes[code].name if code in known_codes else ""
+
+
+def _text(finding: Finding) -> str:
+    return f"{finding.path}: {finding.message}" if finding.path else finding.message
+
+
+def _by_file(shown: Sequence[Finding], known_codes: Mapping[str, Code], style: Style) -> Iterator[str]:
     files: dict[str, list[Finding]] = {}
     common = _common(shown)
     for finding in sorted(shown, key=lambda each: (each.origin, each.sort_key)):
@@ -54,11 +105,17 @@ def lines(findings: Sequence[Finding], known_codes: Mapping[str, Code], style: S
     for (level, code, message), places in common.items():
         yield style.paint(f"{len(places)} files", BOLD)
         yield f"  {style.paint(level, COLOURS[level])}  {code}"
-        yield from _wrapped("    ", message, style)
-        yield from _wrapped("    ", _first_names(places), style)
+        yield from wrapped("    ", message, style)
+        yield from wrapped("    ", first_names(places), style)
         yield ""
+
+
+def _end(
+    counted: Sequence[Finding], shown: Sequence[Finding], known_codes: Mapping[str, Code], style: Style
+) -> Iterator[str]:
+    """The number of findings that are only counted, and the advice."""
     if counted:
-        yield from _wrapped("", _counted_summary(counted), style)
+        yield from wrapped("", _counted_summary(counted), style)
         yield ""
     remedies = [
         (code, known_codes[code].remedy) for code in _codes(shown) if code in known_codes and known_codes[code].remedy
@@ -66,7 +123,7 @@ def lines(findings: Sequence[Finding], known_codes: Mapping[str, Code], style: S
     if remedies:
         yield style.paint("How to fix it", BOLD)
         for code, remedy in remedies:
-            yield from _wrapped(f"  {code}  ", remedy, style)
+            yield from wrapped(f"  {code}  ", remedy, style)
         yield ""
 
 
@@ -105,10 +162,10 @@ def _common(findings: Sequence[Finding]) -> dict[tuple[Level, str, str], list[st
     return {key: list(files.values()) for key, files in places.items() if key[1] and len(files) > MOST_SIMILAR}
 
 
-def _first_names(places: Sequence[str]) -> str:
+def first_names(places: Sequence[str], *, most: int = MOST_SIMILAR) -> str:
     """The first few names."""
-    more = f" and {len(places) - MOST_SIMILAR} more" if len(places) > MOST_SIMILAR else ""
-    return printable(", ".join(places[:MOST_SIMILAR])) + more
+    more = f" and {len(places) - most} more" if len(places) > most else ""
+    return printable(", ".join(places[:most])) + more
 
 
 def _codes(findings: Iterable[Finding]) -> list[str]:
@@ -125,11 +182,9 @@ def _file(findings: Sequence[Finding], known_codes: Mapping[str, Code], style: S
         level = style.paint(f"{finding.level:<{level_width}}", COLOURS[finding.level])
         yield f"  {style.paint(f'{place:<{place_width}}', DIM)}  {level}  {finding.code}  {finding.resource}".rstrip()
         indent = " " * (place_width + 4)
-        message = f"{finding.path}: {finding.message}" if finding.path else finding.message
-        yield from _wrapped(indent, message, style)
+        yield from wrapped(indent, _text(finding), style)
     for code, number in hidden.items():
-        name = known_codes[code].name if code in known_codes else ""
-        yield style.paint(f"  {number} more {code} {name} (all with -o json)", DIM)
+        yield style.paint(f"  {number} more {code} {_name(code, known_codes)} (all with -o json)", DIM)
 
 
 def _place(finding: Finding) -> str:
@@ -152,7 +207,7 @@ def _condensed(findings: Sequence[Finding]) -> tuple[list[Finding], dict[str, in
     return shown, {code: number - MOST_SIMILAR for code, number in seen.items() if number > MOST_SIMILAR}
 
 
-def _wrapped(indent: str, text: str, style: Style) -> Iterator[str]:
+def wrapped(indent: str, text: str, style: Style) -> Iterator[str]:
     """Text with an indent, wrapped at the width. Words are never broken."""
     if style.width < len(indent) + 20:
         yield indent + text
@@ -167,14 +222,16 @@ def _wrapped(indent: str, text: str, style: Style) -> Iterator[str]:
     )
 
 
-def summary(findings: Sequence[Finding], what: str, suppressed: int) -> str:
-    """``2 errors, 1 warning in 14 documents of 3 files (1 suppressed)``."""
+def summary(findings: Sequence[Finding], what: str, suppressed: int, skipped: str = "") -> str:
+    """``2 errors, 1 warning in 14 documents of 3 files (1 suppressed)``. ``skipped``: what was not analyzed."""
     numbers = []
     for level in (Level.ERROR, Level.WARNING, Level.INFO):
         number = sum(finding.level is level for finding in findings)
         if number:
             numbers.append(f"{number} {level.lower()}{'' if number == 1 else 's'}")
     quiet = f" ({suppressed} suppressed)" if suppressed else ""
+    if skipped:
+        return f"{', '.join(numbers) or 'No findings'} in {what}{quiet}; not analyzed: {skipped}."
     return f"{', '.join(numbers) or 'No problems'} in {what}{quiet}."
 
 
@@ -191,5 +248,4 @@ def log_line(finding: Finding) -> str:
     """One finding in the format of istioctl."""
     where = printable(str(finding.origin))
     named = " ".join(part for part in (finding.resource, where) if part)
-    message = f"{finding.path}: {finding.message}" if finding.path else finding.message
-    return f"{finding.level.value} [{finding.code}] ({named}) {message}"
+    return f"{finding.level.value} [{finding.code}] ({named}) {_text(finding)}"

@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 import logging
 import re
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from datetime import datetime
 from pathlib import Path
 from types import MappingProxyType
@@ -17,15 +17,18 @@ from meshd.analysis.analyzers.cert_files import read_certificates_and_keys
 from meshd.analysis.analyzers.context import Analyzer, AnalyzerContext
 from meshd.analysis.analyzers.registry import ALL_ANALYZERS, ANALYZERS, CODES, run
 from meshd.analysis.analyzers.suppression import Suppression, is_suppressed_by_annotation, suppressions_from_annotations
-from meshd.app.config_files import Loaded, load
-from meshd.app.input import STDIN, standard_input
+from meshd.app.config_files import Loaded, merge_entries, offline_loader
+from meshd.cli.analyze.content import Content, read_content
+from meshd.cli.analyze.references import with_outside_resources
+from meshd.cli.analyze.variants import configures_mesh
 from meshd.cli.clients.control import CONTROL_LIMITS, api_service, ask_control_plane, find_own
 from meshd.cli.files.lists import findings_of_lists
 from meshd.config.extensions.registry import KINDS
 from meshd.config.kinds.fields import DEFAULT_NAMESPACE
 from meshd.config.kinds.problems import SCHEMA_ERROR, SCHEMA_WARNING, SYNTAX_ERROR, Level
-from meshd.config.model.findings import CANNOT_BE_READ, Finding
-from meshd.config.yaml.document import Document, Origin
+from meshd.config.model.codes import NOT_ANALYZED
+from meshd.config.model.findings import CANNOT_BE_READ, DEFINED_TWICE, Finding
+from meshd.config.yaml.document import Document, Key, Origin
 from meshd.control.sources.sidecars.workloads import (
     Workload,
     documents,
@@ -36,6 +39,8 @@ from meshd.control.sources.sidecars.workloads import (
 from meshd.errors import MeshdError
 from meshd.net.clients.service import Service
 from meshd.protocol.messages.proxy import Registration, read
+
+SKIPPED: Final = NOT_ANALYZED.code
 
 VALIDATION: Final = "schema.ValidationAnalyzer."
 """The prefix of Istio's names for the validation of a kind."""
@@ -60,7 +65,8 @@ class Request:
 
     ``namespace``: the namespace of resources that do not name one. Unless ``everywhere`` is set, only findings of
     this namespace are returned. "" is the default namespace, with all findings. ``analyzers``: the names of the
-    analyzers to run, () for the default ones.
+    analyzers to run, () for the default ones. ``packages``: whether charts, kustomizations and templates are
+    recognized, unlike in a store. ``render``: whether the first two are rendered or skipped.
     """
 
     paths: tuple[Path, ...] = ()
@@ -72,17 +78,26 @@ class Request:
     analyzers: tuple[str, ...] = ()
     recursive: bool = True
     ignore_unknown: bool = False
+    packages: bool = False
+    render: bool = False
 
 
 @attrs.frozen
 class Report:
-    """The findings. ``unreadable``: a part of the input could not be read."""
+    """The findings. ``unreadable``: a part of the input could not be read.
+
+    ``unsuppressed`` also has the suppressed findings. ``resources`` are the analyzed resources that configure a mesh.
+    ``of_repository``: the input is the source of a project.
+    """
 
     findings: tuple[Finding, ...]
     documents: int
     files: int
     suppressed: int = 0
     unreadable: bool = False
+    unsuppressed: tuple[Finding, ...] = ()
+    resources: frozenset[str] = frozenset()
+    of_repository: bool = False
 
 
 def analyse(request: Request, now: datetime | None = None, registered: tuple[Document, ...] = ()) -> Report:
@@ -93,15 +108,50 @@ def analyse(request: Request, now: datetime | None = None, registered: tuple[Doc
         now: The current time, to find expired certificates.
         registered: The services that proxies have registered at the control plane of these files.
     """
-    stdin = standard_input() if STDIN in (str(path) for path in request.paths) else None
-    loaded = load(
-        request.paths,
-        request.mesh_config,
-        request.mesh_networks,
-        stdin,
-        namespace=request.namespace or DEFAULT_NAMESPACE,
-        recursive=request.recursive,
+    loader = offline_loader(request.namespace or DEFAULT_NAMESPACE)
+    content = read_content(
+        request.paths, loader, recursive=request.recursive, packages=request.packages, rendered=request.render
     )
+    found: list[Finding] = []
+    by_annotation: dict[str, frozenset[str]] = {}
+    keys: set[Key] = set()
+    analyzed: set[Key] = set()
+    for variant in content.variants():
+        loaded = merge_entries(loader, variant.entries, content.findings, request.mesh_config, request.mesh_networks)
+        own = (*_validation_findings(loaded, request), *_cross_findings(loaded, request, content, now, registered))
+        known = set(found)
+        found += (each for each in own if each.origin.file not in variant.borrowed and each not in known)
+        by_annotation |= suppressions_from_annotations((*loaded.documents, *loaded.refused))
+        analyzed.update(each.key for each in (*loaded.documents, *loaded.refused))
+        keys |= analyzed | loaded.unusable
+    # Each document of a template has the same finding.
+    found = [*(each for each in found if each.code != SKIPPED), *{each for each in found if each.code == SKIPPED}]
+    resources = {str(key) for key in analyzed if configures_mesh(key) and _is_shown(key.namespace, request)}
+    if content.repository.recognized:
+        # Examples and alternatives repeat their workloads.
+        found = [
+            attrs.evolve(each, level=Level.INFO)
+            if each.code == DEFINED_TWICE and each.resource not in resources
+            else each
+            for each in found
+        ]
+    selected, suppressed = select_findings(found, request, by_annotation)
+    return Report(
+        selected,
+        len(keys),
+        content.files + len({request.mesh_config, request.mesh_networks} - {None, *request.paths}),
+        suppressed,
+        any(map(is_unreadable, found)),
+        tuple(_shown(sorted(found, key=lambda finding: finding.sort_key), request)),
+        frozenset(resources),
+        content.repository.recognized,
+    )
+
+
+def _cross_findings(
+    loaded: Loaded, request: Request, content: Content, now: datetime | None, registered: tuple[Document, ...]
+) -> Iterator[Finding]:
+    """The findings that need more than one resource, or another file."""
     documents = (
         join_groups(drop_redeclared_services((*loaded.documents, *registered))) if registered else loaded.documents
     )
@@ -109,21 +159,9 @@ def analyse(request: Request, now: datetime | None = None, registered: tuple[Doc
         documents, refused=loaded.refused, unusable=loaded.unusable, now=now, read_file=read_certificates_and_keys
     )
     context = attrs.evolve(context, expected=loaded.expected)
-    lists = findings_of_lists(loaded.documents)
-    found = [
-        *_validation_findings(loaded, request),
-        *lists,
-        *filter(is_user_actionable, run(context, _chosen(request.analyzers))),
-    ]
-    by_annotation = suppressions_from_annotations((*loaded.documents, *loaded.refused))
-    selected, suppressed = select_findings(found, request, by_annotation)
-    return Report(
-        selected,
-        len(loaded.documents) + len(loaded.refused) + len(loaded.unusable),
-        loaded.files,
-        suppressed,
-        any(is_unreadable(finding) for finding in _validation_findings(loaded, request)),
-    )
+    yield from findings_of_lists(loaded.documents)
+    found = filter(is_user_actionable, run(context, _chosen(request.analyzers)))
+    yield from with_outside_resources(found, context, content.skipped_words) if content.repository.recognized else found
 
 
 def select_findings(
@@ -149,10 +187,14 @@ def _validation_findings(loaded: Loaded, request: Request) -> tuple[Finding, ...
     """The findings from reading and validating each resource alone."""
     findings: Iterable[Finding] = loaded.findings
     if request.ignore_unknown:
-        findings = (each for each in findings if each.code != SYNTAX_ERROR and each.resource)
+        findings = (each for each in findings if each.code == SKIPPED or (each.code != SYNTAX_ERROR and each.resource))
     if request.analyzers:
         kinds = {name.removeprefix(VALIDATION) for name in request.analyzers if name.startswith(VALIDATION)}
-        findings = (each for each in findings if is_unreadable(each) or each.resource.partition(" ")[0] in kinds)
+        findings = (
+            each
+            for each in findings
+            if is_unreadable(each) or each.code == SKIPPED or each.resource.partition(" ")[0] in kinds
+        )
     return tuple(findings)
 
 
@@ -164,9 +206,11 @@ def _chosen(names: tuple[str, ...]) -> tuple[Analyzer, ...]:
 
 def _shown(findings: list[Finding], request: Request) -> list[Finding]:
     """Remove findings of other namespaces, if a namespace was named. Findings without a namespace stay."""
-    if not request.namespace or request.everywhere:
-        return findings
-    return [each for each in findings if _namespace(each.resource) in {"", request.namespace}]
+    return [each for each in findings if _is_shown(_namespace(each.resource), request)]
+
+
+def _is_shown(namespace: str, request: Request) -> bool:
+    return not request.namespace or request.everywhere or namespace in {"", request.namespace}
 
 
 def _namespace(resource: str) -> str:

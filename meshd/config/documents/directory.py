@@ -116,6 +116,7 @@ class DirectoryStore:
         limits: The limits of the store.
         name: The name of the source.
         last_good: Stores the configuration in force on ``save``; None for no storage.
+        skipped: The real paths of files and directories that are not read, unless a file is one of ``paths``.
     """
 
     def __init__(
@@ -127,6 +128,7 @@ class DirectoryStore:
         limits: DirectoryLimits = DEFAULT_DIRECTORY_LIMITS,
         name: str = "files",
         last_good: LastGoodStore | None = None,
+        skipped: frozenset[str] = frozenset(),
     ) -> None:
         self.name = name
         self.paths = tuple(str(Path(path)) for path in paths)
@@ -135,6 +137,7 @@ class DirectoryStore:
         self._wall_clock = wall_clock
         self._limits = limits
         self._last_good = last_good
+        self._skipped = skipped
         # The only mutable state: the content of each file at the last reading.
         self._files: dict[str, _File] = {}
 
@@ -164,6 +167,8 @@ class DirectoryStore:
             gone = isinstance(error, FileNotFoundError) and not path.endswith(SUFFIXES)
             if named or not gone:
                 self._add_unreadable(scan, path, error, directory=not path.endswith(SUFFIXES))
+            return
+        if self._skipped and os.path.realpath(path) in self._skipped and (not named or stat.S_ISDIR(status.st_mode)):
             return
         if stat.S_ISDIR(status.st_mode):
             self._add_directory(scan, path, status, level)

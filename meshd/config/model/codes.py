@@ -54,6 +54,16 @@ NOT_SUPPORTED: Final = Code(
 )
 """Analyzers report this code, too."""
 
+NOT_ANALYZED: Final = Code(
+    "MD0190",
+    "NotAnalyzed",
+    Level.WARNING,
+    "`meshd analyze` skipped a Helm chart, a kustomization or a template, so its resources are not checked. The level "
+    "is Error if the command names this directory itself, or if `--render` cannot render it. It is Info for a template "
+    "without configuration of a mesh.",
+    "Add --render, or render it yourself and pass the result to `meshd analyze -`.",
+)
+
 CONFIG_CODES: Final = (
     Code(
         "IST0106",
@@ -78,6 +88,7 @@ CONFIG_CODES: Final = (
         "configuration.",
     ),
     NOT_SUPPORTED,
+    NOT_ANALYZED,
     Code(
         "MD0003",
         "KindNotSupported",

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from meshd.analysis.analyzers.registry import CODES
-from meshd.cli.analyze.report import MOST_SIMILAR, Style, lines, log_line, log_lines, summary
+from meshd.cli.analyze.report import MOST_SIMILAR, Style, grouped_lines, lines, log_line, log_lines, summary
 from meshd.config.kinds.problems import Level
 from meshd.config.model.codes import Code
 from meshd.config.model.findings import Finding
@@ -120,3 +120,24 @@ def test_a_line_of_istioctls() -> None:
 def test_nothing_that_a_terminal_would_obey() -> None:
     evil = Finding("MD0007", Level.ERROR, "a\x1b[2J", origin=Origin("f\x1b[2J"))
     assert not any("\x1b" in line for line in (*lines([evil], {}, Style()), log_line(evil)))
+
+
+def test_equal_findings_are_grouped() -> None:
+    equal = [Finding("IST0101", Level.ERROR, "m", f"Gateway a/{n}", Origin("f", n)) for n in range(1, 9)]
+    similar = [Finding("IST0138", Level.WARNING, f"w{n}", f"Gateway a/{n}", Origin("f", n)) for n in range(1, 6)]
+    infos = [Finding("IST0118", Level.INFO, f"i{n}") for n in range(11)]
+    assert list(grouped_lines([*equal, *similar, *infos], {}, Style())) == [
+        "Error  IST0101",
+        "  m",
+        "    Gateway a/1 (f:1), Gateway a/2 (f:2), Gateway a/3 (f:3) and 5 more",
+        "",
+        "Warning  IST0138",
+        "  w1",
+        "    Gateway a/1 (f:1)",
+        "  w2",
+        "    Gateway a/2 (f:2)",
+        "  3 more (all with -o log)",
+        "",
+        "11 infos: 11 IST0118 (all with -o log).",
+    ]
+    assert list(grouped_lines([ERROR, INFO], {}, Style())) == list(lines([ERROR, INFO], {}, Style()))

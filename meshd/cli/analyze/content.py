@@ -1,0 +1,111 @@
+"""Reads the input of ``meshd analyze``: plain files, and the output of charts and kustomizations."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator, Sequence
+from functools import cached_property
+from itertools import groupby
+from pathlib import Path
+from typing import Final
+
+import attrs
+
+from meshd.app.config_files import nothing_in, read_paths
+from meshd.app.input import STDIN, STDIN_NAME, standard_input
+from meshd.cli.analyze.render import Rendered, render
+from meshd.cli.analyze.repository import Package, Repository, find_packages, read_bytes, without_templates
+from meshd.cli.analyze.variants import MOST_VARIANTS, Entries, Variant, group_packages, variant_of
+from meshd.config.documents.source import Entry, downgrade_foreign_file_findings, read_entries
+from meshd.config.kinds.problems import Level
+from meshd.config.model.codes import NOT_ANALYZED
+from meshd.config.model.findings import Finding
+from meshd.config.yaml.loader import Loader
+
+BEGINNING: Final = 64 * 1024
+"""The number of bytes of a skipped file that are searched for names. Larger files are usually schemas."""
+
+_WORD: Final = re.compile(rb"[a-z0-9][a-z0-9-]*")
+
+
+@attrs.frozen(slots=False)
+class Content:
+    """All objects of the input, in groups of packages that agree, and the findings from reading it."""
+
+    repository: Repository
+    groups: Sequence[Sequence[Entries]]
+    findings: tuple[Finding, ...]
+
+    @property
+    def files(self) -> int:
+        """The number of texts that were read."""
+        return len({entry.file for group in self.groups for entries in group for entry in entries})
+
+    def variants(self) -> Iterator[Variant]:
+        """The entries for each analysis."""
+        everything = [entries for group in self.groups for entries in group]
+        return (variant_of(group, everything) for group in self.groups)
+
+    @cached_property
+    def skipped_words(self) -> set[bytes]:
+        """The words of the files that were not analyzed. They include the names of their resources."""
+        own = (each for group in self.groups for entries in group for entry in entries for each in entry.findings)
+        paths = {each.origin.file for each in (*self.findings, *own) if each.code == NOT_ANALYZED.code}
+        if any(package.directory in paths for package in self.repository.packages):
+            paths |= self.repository.parts
+        files = (file for path in map(Path, paths) for file in (path, *path.rglob("*.y*ml")))
+        return {word for file in files for word in _WORD.findall(read_bytes(file)[:BEGINNING])}
+
+
+def read_content(paths: Sequence[Path], loader: Loader, *, recursive: bool, packages: bool, rendered: bool) -> Content:
+    """Read files, directories and standard input.
+
+    Args:
+        paths: The paths of the command line.
+        loader: Converts texts to documents.
+        recursive: Whether to read subdirectories, too.
+        packages: Whether to recognize charts, kustomizations and templates.
+        rendered: Whether to render charts and kustomizations, instead of skipping them.
+    """
+    named = {str(path) for path in paths}
+    repository = find_packages(paths, recursive=recursive) if packages else Repository()
+    stdin = standard_input() if STDIN in named else None
+    found = read_paths(paths, loader, stdin, recursive=recursive, skipped=repository.parts)
+    plain = _of_repository(repository, found.entries, named | {STDIN_NAME}) if repository.recognized else found.entries
+    findings = list(found.findings)
+    outputs: list[tuple[Package, Entries]] = []
+    for package in repository.packages:
+        output = render(package, loader.namespace) if rendered else _skipped(package)
+        # A check of only this directory must not succeed without checking anything.
+        refused = package.directory in named and not output.texts
+        findings += (attrs.evolve(each, level=Level.ERROR) if refused else each for each in output.findings)
+        outputs.append((package, tuple(_of_output(output, loader))))
+    groups = group_packages((plain, *(entries for _, entries in outputs)))
+    left_out = {id(entries) for group in groups[MOST_VARIANTS:] for entries in group}
+    why = f"the directories have more than {MOST_VARIANTS} variants of their resources: analyze it separately"
+    findings += (package.skipped(why, Level.ERROR) for package, entries in outputs if id(entries) in left_out)
+    with_output = (Entry(file=package.directory) for package, entries in outputs if entries)
+    findings += tuple(nothing_in(paths, (*plain, *with_output), findings))
+    return Content(repository, groups[:MOST_VARIANTS], tuple(findings))
+
+
+def _skipped(package: Package) -> Rendered:
+    return Rendered(findings=(package.skipped(package.obstacle or f"add --render to analyze it with {package.tool}"),))
+
+
+def _of_repository(repository: Repository, entries: Entries, named: set[str]) -> Entries:
+    """A file on the command line is meant as configuration, so it keeps its errors."""
+    result: list[Entry] = []
+    for file, group in groupby(entries, key=lambda entry: entry.file):
+        own = tuple(group)
+        has_errors = any(each.level is Level.ERROR for entry in own for each in entry.findings)
+        if has_errors and file not in named:
+            own = tuple(without_templates(own, read_bytes(file), may_be_patch=repository.may_be_patch(file)))
+        result += own
+    return result
+
+
+def _of_output(output: Rendered, loader: Loader) -> Iterator[Entry]:
+    """The output can still have placeholders, for example those that Flux replaces."""
+    for file, text in output.texts.items():
+        yield from without_templates(map(downgrade_foreign_file_findings, read_entries(loader, text, file)), text)

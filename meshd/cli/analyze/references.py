@@ -1,0 +1,73 @@
+"""Lowers the level of findings about missing resources that a repository usually does not contain. Pure.
+
+Secrets are kept out of Git, other tools install gateways and add-ons, and a skipped directory has resources, too.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Collection, Iterable, Iterator
+from typing import Final
+
+import attrs
+
+from meshd.analysis.analyzers.context import AnalyzerContext
+from meshd.analysis.analyzers.istio.virtual_services import NOT_FOUND
+from meshd.config.kinds.fields import DEFAULT_NAMESPACE
+from meshd.config.kinds.problems import Level
+from meshd.config.model.findings import Finding
+
+_MISSING: Final = re.compile(r'(?:there is no (Secret|gateway|namespace)|no service has the (host)) "([^"]+)"')
+_NO_GATEWAY: Final = "no workload has the labels "
+_WITHOUT_TARGET: Final = frozenset({"IST0127", "IST0174", "MD0049", "MD0068"})
+"""The codes for a rule whose workload or service is unknown."""
+_NOT_ON_GATEWAY: Final = "IST0132"
+"""Istio also reports this code if the gateway is missing."""
+_SKIPPED: Final = "a skipped directory"
+
+
+def with_outside_resources(
+    findings: Iterable[Finding], context: AnalyzerContext, skipped: Collection[bytes]
+) -> Iterator[Finding]:
+    """The findings of a repository.
+
+    Args:
+        findings: The findings of the analyzers.
+        context: The resources that were analyzed.
+        skipped: The words of the files that were not analyzed.
+    """
+    namespaces = {each.namespace for each in context.documents if each.kind in {"Service", "Deployment"}}
+    without_gateway: set[str] = set()
+    for finding in sorted(findings, key=lambda each: each.code != NOT_FOUND.code):
+        place = _place(finding, namespaces, skipped) if finding.code == NOT_FOUND.code else ""
+        if skipped and (finding.code in _WITHOUT_TARGET or finding.message.startswith("no workload of namespace")):
+            place = _SKIPPED
+        if place and finding.message.startswith("there is no gateway"):
+            without_gateway.add(finding.resource)
+        if finding.code == _NOT_ON_GATEWAY and finding.resource in without_gateway:
+            continue
+        if place:
+            yield attrs.evolve(finding, level=Level.INFO, message=f"{finding.message}; but {place} may have it")
+        else:
+            yield finding
+
+
+def _place(finding: Finding, namespaces: set[str], skipped: Collection[bytes]) -> str:
+    """Where the missing resource probably is; "" if the reference is probably wrong."""
+    if finding.message.startswith(_NO_GATEWAY):
+        return "the cluster"
+    missing = _MISSING.match(finding.message)
+    if missing is None:
+        return ""
+    kind, name, namespace = missing[1] or missing[2], missing[3], ""
+    if kind == "host":
+        name, namespace = f"{name}.".split(".")[:2]
+    elif kind == "gateway":
+        namespace, _, name = name.rpartition("/")
+    # A Service without a namespace is read as one of `default`, but `kubectl -n` can install it anywhere.
+    if "did you mean" in finding.message and f"did you mean {name}.{DEFAULT_NAMESPACE}." not in finding.message:
+        return ""
+    own = finding.resource.partition(" ")[2].partition("/")[0]
+    if kind in {"Secret", "namespace"} or (namespace not in {"", own} and namespace not in namespaces):
+        return "the cluster"
+    return _SKIPPED if name.encode() in skipped else ""

@@ -1,0 +1,179 @@
+"""Renders a chart or a kustomization with the user's own program, without network and without plugins."""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import re
+import shutil
+import signal
+import subprocess
+import tempfile
+import threading
+from collections.abc import Iterator, Mapping, Sequence
+from pathlib import Path
+from typing import Final
+
+import attrs
+
+from meshd.cli.analyze.repository import MESH_RESOURCE, UNUSED, Package, Tool, read_bytes
+from meshd.config.kinds.problems import Level
+from meshd.config.model.codes import NOT_ANALYZED
+from meshd.config.model.findings import Finding
+from meshd.config.yaml.document import Origin
+from meshd.config.yaml.parser import DEFAULT_LIMITS, parse
+
+TIMEOUT: Final = 120.0
+"""Seconds for one directory. kustomize needs about 20 s for all of Kubeflow."""
+LONGEST_ERROR: Final = 180
+"""The number of characters that are shown of a program's error."""
+LARGE_DEFINITION: Final = 16 * 1024
+"""Bytes. Larger CustomResourceDefinitions are left out: they are most of the output, and configure no proxy."""
+MOST_REPEATED_KEYS: Final = 16
+"""The number of repeated keys that are removed from one document. Each one needs another reading."""
+
+_NO_PROXY_SERVER: Final = "http://127.0.0.1:0"
+OFFLINE: Final = {
+    # No server can listen at port 0, so a download fails, for example that of a schema which a chart names.
+    **dict.fromkeys(("HTTP_PROXY", "HTTPS_PROXY", "http_proxy", "https_proxy"), _NO_PROXY_SERVER),
+    **dict.fromkeys(("NO_PROXY", "no_proxy"), ""),
+    **dict.fromkeys(("KUBECONFIG", "HELM_PLUGINS"), os.devnull),
+    "GIT_ALLOW_PROTOCOL": "none",
+    "HELM_NO_PLUGINS": "1",
+    # The user's defaults for kubectl could enable plugins.
+    "KUBERC": "off",
+}
+
+_DOCUMENT: Final = re.compile(rb"^(?=---$)", re.MULTILINE)
+_DEFINITION: Final = re.compile(rb"^kind: CustomResourceDefinition$", re.MULTILINE)
+_SOURCE: Final = re.compile(rb"---\n# Source: [^/\n]+/(.+)")
+_RELEASE: Final = re.compile(r"[a-z0-9](?:[a-z0-9-]{0,51}[a-z0-9])?")
+_REPEATED: Final = re.compile(r"is here twice; it is first in line (\d+)")
+_ONE_LINE: Final = re.compile(rb"( *)[\w\"'][^ ]*: +[^ \n|>].*\n(?!\1 )")
+_MISSING: Final = re.compile(r"missing in charts/ directory: (.+)")
+
+
+@attrs.frozen
+class Rendered:
+    """The output for one package, by the name under which findings show it, and what is missing in it."""
+
+    texts: Mapping[str, bytes] = attrs.field(factory=dict, repr=False)
+    findings: tuple[Finding, ...] = ()
+
+
+class _Failed(Exception):
+    """The program gave no result. Raised and caught only in this module."""
+
+
+def render(package: Package, namespace: str, timeout: float = TIMEOUT) -> Rendered:
+    """Render a package. A chart gets its default values, and its own name as the name of the release."""
+    if package.obstacle:
+        level = Level.WARNING if package.obstacle == UNUSED else Level.ERROR
+        return Rendered(findings=(package.skipped(package.obstacle, level),))
+    try:
+        output = _run(_command(package, namespace), timeout)
+    except _Failed as error:
+        return Rendered(findings=(package.skipped(str(error), Level.ERROR),))
+    documents: dict[str, list[bytes]] = {}
+    file = package.directory
+    for document in _DOCUMENT.split(output):
+        if package.tool is Tool.HELM and (source := _SOURCE.match(document)):
+            file = str(Path(package.directory, source[1].decode(errors="replace")))
+            document = _without_repeated_keys(document)  # noqa: PLW2901
+        unused = len(document) > LARGE_DEFINITION and _DEFINITION.search(document)
+        documents.setdefault(file, []).append(b"\n" * document.count(b"\n") if unused else document)
+    texts = {f"{file} (rendered)": b"".join(parts) for file, parts in documents.items()}
+    return Rendered(texts, tuple(_disabled(package, documents)) if package.tool is Tool.HELM else ())
+
+
+def _without_repeated_keys(document: bytes) -> bytes:
+    """Helm installs the last value of a key. Charts often repeat a label, because two helpers write it."""
+    if _DEFINITION.search(document):
+        return document
+    lines = document.split(b"\n")
+    for _ in range(MOST_REPEATED_KEYS):
+        repeated = next(filter(None, (_REPEATED.search(str(each)) for each in parse(document).mistakes)), None)
+        if repeated is None:
+            break
+        first = int(repeated[1]) - 1
+        if not _ONE_LINE.match(b"\n".join(lines[first : first + 2])):
+            break
+        lines[first] = b""
+        document = b"\n".join(lines)
+    return document
+
+
+def _disabled(package: Package, documents: Mapping[str, object]) -> Iterator[Finding]:
+    """The templates with configuration of a mesh that give no output. The user's values may enable them."""
+    message = "skipped template: the chart's default values disable it; use `helm template -f VALUES | meshd analyze -`"
+    for file in sorted(Path(package.directory).rglob("templates/**/*.y*ml")):
+        if str(file) not in documents and not file.name.startswith("_") and MESH_RESOURCE.search(read_bytes(file)):
+            yield Finding(NOT_ANALYZED.code, Level.WARNING, message, origin=Origin(str(file)))
+
+
+def _command(package: Package, namespace: str) -> list[str]:
+    # An absolute path is never taken for a flag, a URL or a chart of a repository.
+    directory = os.path.realpath(package.directory)
+    if package.tool is Tool.HELM:
+        release = package.name if _RELEASE.fullmatch(package.name) else "release"
+        commands = [["helm", "template", release, directory, f"--namespace={namespace}"]]
+    else:
+        commands = [["kustomize", "build", directory], ["kubectl", "kustomize", directory]]
+    for name, *arguments in commands:
+        if program := shutil.which(name):
+            return [program, *arguments]
+    raise _Failed(f"install {' or '.join(each[0] for each in commands)}, or add it to PATH")
+
+
+def _run(command: Sequence[str], timeout: float) -> bytes:
+    """The output of a program, within the limits for time and size."""
+    name, limit = Path(command[0]).name, DEFAULT_LIMITS.max_bytes
+    with tempfile.TemporaryFile() as errors:
+        try:
+            process = subprocess.Popen(  # noqa: S603 - The arguments are a list, and no shell reads them.
+                command,
+                stdin=subprocess.DEVNULL,
+                stdout=subprocess.PIPE,
+                stderr=errors,
+                env={**os.environ, **OFFLINE},
+                start_new_session=True,
+            )
+        except OSError as error:
+            raise _Failed(f"{name} cannot be started: {error.strerror}") from error
+        timer = threading.Timer(timeout, _kill, (process,))
+        with process:
+            assert process.stdout is not None
+            timer.start()
+            try:
+                output = process.stdout.read(limit + 1)
+                if len(output) > limit:
+                    raise _Failed(f"{name} writes more than {limit} bytes")
+                status = process.wait()
+            finally:
+                timer.cancel()
+                _kill(process)
+        if status == -signal.SIGKILL:
+            raise _Failed(f"{name} was killed; the time limit is {timeout:g} s")
+        if status:
+            errors.seek(0)
+            raise _Failed(_reason(name, errors.read(limit).decode(errors="replace")) or f"{name} exits with {status}")
+    return output
+
+
+def _kill(process: subprocess.Popen[bytes]) -> None:
+    if process.returncode is None:
+        with contextlib.suppress(ProcessLookupError):
+            os.killpg(process.pid, signal.SIGKILL)
+
+
+def _reason(name: str, errors: str) -> str:
+    """The error of a program as one line, without the warnings before it."""
+    if missing := _MISSING.search(errors):
+        return f"its dependencies are missing ({missing[1][:LONGEST_ERROR]}): run `helm dependency build` first"
+    start = re.search(r"^error: ", errors, re.IGNORECASE | re.MULTILINE)
+    text = " ".join(errors[start.end() if start else 0 :].partition("Use --debug")[0].split())
+    if len(text) > LONGEST_ERROR:
+        # Both programs write the place first and the cause last.
+        text = f"{text[: LONGEST_ERROR // 3]} ... {text[-LONGEST_ERROR * 2 // 3 :]}"
+    advice = "; if it needs values, use `helm template -f VALUES | meshd analyze -`" if name == Tool.HELM else ""
+    return text and f"{name} fails: {text}{advice}"

@@ -1,0 +1,128 @@
+"""The end of a report: what runs unchanged, what differs, what would be closed, and what was not analyzed. Pure."""
+
+from __future__ import annotations
+
+import re
+from collections import Counter
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from typing import Final
+
+from meshd.cli.analyze.report import BOLD, Style, first_names, wrapped
+from meshd.config.kinds.problems import FIELD_NOT_SUPPORTED, KIND_NOT_SUPPORTED, Level
+from meshd.config.model.codes import NOT_ANALYZED, Code
+from meshd.config.model.findings import CLOSED, DEFINED_TWICE, Finding
+
+MOST_REASONS: Final = 4
+"""The number of reasons that each part shows, so that the verdict fits a screen."""
+
+REFUSED: Final = frozenset({"MD0097", "MD0160", CLOSED})
+"""The codes of resources whose traffic the proxies refuse."""
+DIFFERENT: Final = frozenset({FIELD_NOT_SUPPORTED, KIND_NOT_SUPPORTED, "MD0071", "MD0161", "MD0162"})
+"""The codes of resources that have less effect than they had with Istio or with their ingress controller."""
+
+_REPEATED: Final = re.compile(
+    r"^meshd cannot carry out |, which could refuse requests, so the proxies refuse all traffic that it selects"
+    r"|, or add the annotation .*| \(also in lines? [\d, ]+\)$"
+)
+"""The parts of messages that the heading already says."""
+
+
+def has_verdict(findings: Iterable[Finding]) -> bool:
+    """Whether there is more to say than the number of mistakes."""
+    return any(each.code in REFUSED | DIFFERENT or is_skipped(each) for each in findings)
+
+
+def is_skipped(finding: Finding) -> bool:
+    """Whether a finding says that configuration of a mesh may have been left out."""
+    return finding.code == NOT_ANALYZED.code and finding.level is not Level.INFO
+
+
+def verdict(
+    findings: Sequence[Finding], resources: Collection[str], known_codes: Mapping[str, Code], style: Style
+) -> Iterator[str]:
+    """The lines of the verdict.
+
+    Args:
+        findings: All findings, also the hidden ones: to hide a finding does not change what the proxies do.
+        resources: The analyzed resources that configure a mesh.
+        known_codes: The codes with their remedies.
+        style: The style of the report.
+    """
+    refused = [each for each in findings if each.code in REFUSED]
+    closed = _resources(refused)
+    different = [each for each in findings if each.code in DIFFERENT and each.resource not in closed]
+    wrong = _resources(each for each in findings if each.level is Level.ERROR and not is_skipped(each))
+    wrong -= closed | _resources(different)
+    unchanged = set(resources) - closed - _resources(different) - wrong
+    yield style.paint("Verdict", BOLD)
+    yield from wrapped("  ", _unchanged(unchanged, len(closed.union(resources, _resources(different)))), style)
+    for heading, own in (("Differs", different), ("Would be closed", refused)):
+        if own:
+            yield f"  {heading}: {_count(len(_resources(own)), 'resource')}"
+            yield from _reasons(own, known_codes, style)
+    if wrong:
+        yield from wrapped("  ", f"Has errors: {first_names(sorted(wrong))}", style)
+    twice = {each.resource for each in findings if each.code == DEFINED_TWICE} & set(resources)
+    if twice:
+        text = f"Defined twice: {_count(len(twice), 'resource')}; only one definition of each is analyzed"
+        yield from wrapped("  ", text, style)
+    if skipped := [each for each in findings if is_skipped(each)]:
+        yield f"  Not analyzed ({NOT_ANALYZED.code}): {skipped_text(skipped)}"
+        yield from _reasons(skipped, known_codes, style)
+    yield ""
+
+
+def without_repetition(findings: Sequence[Finding]) -> Sequence[Finding]:
+    """The findings for the list above the verdict, which often has all reasons for skipped directories."""
+    if len({each.message for each in findings if is_skipped(each)}) > MOST_REASONS:
+        return findings
+    return [each for each in findings if not is_skipped(each)]
+
+
+def skipped_text(findings: Iterable[Finding]) -> str:
+    """``2 Helm charts, 1 template``; "" if nothing was skipped."""
+    kinds = Counter(each.message.partition(":")[0].removeprefix("skipped ") for each in findings if is_skipped(each))
+    return ", ".join(_count(number, kind) for kind, number in sorted(kinds.items()))
+
+
+def _unchanged(unchanged: Collection[str], total: int) -> str:
+    if not total:
+        return "No resource of a mesh was analyzed."
+    kinds = Counter(each.partition(" ")[0] for each in sorted(unchanged)).most_common()
+    listed = f" ({first_names([f'{number} {kind}' for kind, number in kinds])})" if kinds else ""
+    return f"Runs unchanged: {len(unchanged)} of {_count(total, 'resource')} of the mesh{listed}"
+
+
+def _reasons(findings: Sequence[Finding], known_codes: Mapping[str, Code], style: Style) -> Iterator[str]:
+    """One line for each reason, with its resources and the replacement. The most frequent reason comes first."""
+    names: dict[str, dict[str, None]] = {}
+    many = len({each.message for each in findings}) > MOST_REASONS
+    for finding in findings:
+        reason = _reason(finding, known_codes)
+        if many and is_skipped(finding):
+            # The list above the verdict has the details.
+            reason = re.sub(r" \(.*\)(?=:)|(?<= fails): .*", "", reason)
+        names.setdefault(reason, {})[finding.resource or finding.origin.file] = None
+    ordered = sorted(names.items(), key=lambda each: -len(each[1]))
+    for reason, own in ordered[:MOST_REASONS]:
+        yield from wrapped("    ", f"{first_names(list(own), most=2)}: {reason}", style)
+    if len(ordered) > MOST_REASONS:
+        yield f"    {_count(len(ordered) - MOST_REASONS, 'more reason')} (all with -o log)"
+
+
+def _reason(finding: Finding, known_codes: Mapping[str, Code]) -> str:
+    if finding.code == CLOSED:
+        return f"it is invalid. {known_codes[CLOSED].remedy}"
+    if finding.code == NOT_ANALYZED.code:
+        return finding.message.partition(": ")[2]
+    reason = _REPEATED.sub("", finding.message)
+    field = finding.path.rpartition(".")[2]
+    return f"{field}: {reason}" if field not in {"", "kind"} and field not in reason else reason
+
+
+def _resources(findings: Iterable[Finding]) -> set[str]:
+    return {each.resource or each.origin.file for each in findings}
+
+
+def _count(number: int, noun: str) -> str:
+    return f"{number} {noun}{'' if number == 1 else 's'}"

@@ -1,0 +1,49 @@
+"""The verdict at the end of a report."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+
+from meshd.analysis.analyzers.registry import CODES
+from meshd.cli.analyze.report import Style
+from meshd.cli.analyze.verdict import DIFFERENT, REFUSED, verdict
+from meshd.config.kinds.problems import Level
+from meshd.config.model.findings import Finding
+from meshd.config.yaml.document import Origin
+from tests.cli.analyze.projects import ROUTE, SERVICE, write
+from tests.cli.analyze.test_command import run
+
+PLUGIN = """\
+apiVersion: extensions.istio.io/v1alpha1
+kind: WasmPlugin
+metadata: {name: login}
+spec: {url: 'oci://example.invalid/login', phase: AUTHN}
+"""
+UDP = "apiVersion: gateway.networking.k8s.io/v1alpha2\nkind: UDPRoute\nmetadata: {name: dns}\nspec: {}\n"
+
+
+@pytest.mark.parametrize("flags", [(), ("-S", "MD0160", "-S", "MD0003"), ("--output-threshold", "Error")])
+def test_the_three_parts(tmp_path: Path, flags: tuple[str, ...]) -> None:
+    output = run(write(tmp_path, {"a.yaml": f"{SERVICE}---\n{ROUTE}---\n{PLUGIN}---\n{UDP}"}), *flags)[1]
+    unchanged, differs, udp, closed, plugin, _, _ = output.partition("Verdict\n")[2].splitlines()
+    assert unchanged == "  Runs unchanged: 1 of 3 resources of the mesh (1 VirtualService)"
+    assert (differs, closed) == ("  Differs: 1 resource", "  Would be closed: 1 resource")
+    assert udp.startswith("    UDPRoute default/dns: ")
+    assert plugin.startswith("    WasmPlugin default/login: ")
+    assert "replace it by" in plugin
+    assert "could refuse" not in plugin
+
+
+def test_it_fits_a_screen() -> None:
+    findings = [
+        Finding(code, Level.ERROR, f"skipped template: {n}", f"Kind {code}/{n}", Origin(f"{n}.yaml"))
+        for code in ("MD0002", "MD0006", "MD0160", "MD0190", "IST0106")
+        for n in range(500)
+    ]
+    assert len(list(verdict(findings, {each.resource for each in findings}, CODES, Style()))) <= 23
+
+
+def test_its_codes_exist() -> None:
+    assert CODES.keys() >= DIFFERENT | REFUSED
