@@ -19,7 +19,7 @@ from meshd.errors import ConfigError
 from meshd.exchange import ForConnections, Named
 from meshd.policy.authz.filter import ConnectionAuthorization, RequestAuthorization
 from meshd.policy.context import FilterContext
-from meshd.policy.cors import CrossOrigin
+from meshd.policy.cors import CrossOrigin, EarlyCrossOrigin
 from meshd.policy.faults import make_abort, make_delay
 from meshd.policy.grpc_web import GrpcWebCalls
 from meshd.policy.headers.edits import HeaderEdits
@@ -34,13 +34,20 @@ from meshd.protocol.snapshot.filters import (
     ExternalAuthorization,
     Fault,
     FilterSpec,
+    GlobalRateLimit,
     GrpcWeb,
     HeaderEdit,
+    HeaderMutations,
     HeaderPolicies,
     InsertedFilter,
+    LocalRateLimit,
+    LocalReplies,
     Quotas,
     RateLimits,
     RateLimitService,
+    ResponseCompression,
+    RouteCors,
+    TokenRequirements,
     TokenRules,
 )
 from meshd.protocol.snapshot.lua import LuaScript
@@ -171,6 +178,36 @@ def _script(side: int) -> Factory:
     return make
 
 
+def _required_tokens(specification: TokenRequirements, context: FilterContext) -> Any:
+    from meshd.policy.jwt.requirements import RequiredTokens
+
+    return RequiredTokens(specification, context)
+
+
+def _local_limit(specification: LocalRateLimit, context: FilterContext) -> Any:
+    from meshd.policy.limits.local import LocalLimiter
+
+    return LocalLimiter(specification, context)
+
+
+def _global_limit(specification: GlobalRateLimit, context: FilterContext) -> Any:
+    from meshd.policy.limits.remote import GlobalLimiter
+
+    return GlobalLimiter(specification, context)
+
+
+def _header_mutations(specification: HeaderMutations, _context: FilterContext) -> Any:
+    from meshd.policy.headers.mutations import HeaderMutator
+
+    return HeaderMutator(specification)
+
+
+def _fixed_compressor(specification: ResponseCompression, context: FilterContext) -> Any:
+    from meshd.policy.compression.filter import Compressor
+
+    return Compressor(specification, context)
+
+
 def _challenge(specification: ChallengeResponses, _context: FilterContext) -> Any:
     from meshd.policy.challenge import ChallengeResponder
 
@@ -213,6 +250,15 @@ FILTERS: tuple[FilterRegistration, ...] = (
     FilterRegistration("fault", Fault, (make_delay, make_abort)),
     FilterRegistration("cors", Cors, (_plain(CrossOrigin),)),
     FilterRegistration("headers", HeaderEdit, (_plain(HeaderEdits),)),
+    # Only EnvoyFilters have these, and their patches define the positions.
+    FilterRegistration("required-tokens", TokenRequirements, (_required_tokens,)),
+    FilterRegistration("local-rate-limit", LocalRateLimit, (_local_limit,)),
+    FilterRegistration("global-rate-limit", GlobalRateLimit, (_global_limit,)),
+    FilterRegistration("header-mutation", HeaderMutations, (_header_mutations,)),
+    FilterRegistration("compressor", ResponseCompression, (_fixed_compressor,)),
+    FilterRegistration("route-cors", RouteCors, (lambda _specification, _context: EarlyCrossOrigin(),)),
+    # Responses to errors do not pass the filters, so ``proxy/http/replies.py`` applies these settings.
+    FilterRegistration("local-replies", LocalReplies, ()),
     # Its own position is that of the router, which follows all filters.
     FilterRegistration("router", InsertedFilter, ()),
 )

@@ -125,6 +125,31 @@ class CrossOrigin:
             response.headers.set(EXPOSE_HEADERS, exposed)
 
 
+class EarlyCrossOrigin:
+    """Applies the policy of a request's route before the filters of the route run."""
+
+    __slots__ = ("_compiled",)
+
+    def __init__(self) -> None:
+        # The whole mutable state: the policies that requests have used.
+        self._compiled: dict[Cors, CrossOrigin] = {}
+
+    def request(self, exchange: Exchange) -> Reply | None:
+        policy = self._policy_for(exchange)
+        return None if policy is None else policy.request(exchange)
+
+    def response(self, exchange: Exchange, response: ResponseHead) -> None:
+        policy = self._policy_for(exchange)
+        if policy is not None:
+            policy.response(exchange, response)
+
+    def _policy_for(self, exchange: Exchange) -> CrossOrigin | None:
+        for each in () if exchange.route is None else exchange.route.filters:
+            if isinstance(each, Cors):
+                return self._compiled.get(each) or self._compiled.setdefault(each, CrossOrigin(each))
+        return None
+
+
 def _origin(exchange: Exchange) -> bytes:
     values = exchange.request.headers.get_all(ORIGIN)
     return values[0] if values else b""

@@ -54,6 +54,7 @@ from meshd.telemetry.registry import OBSERVERS
 
 if TYPE_CHECKING:
     from meshd.policy.error_pages import EarlyErrorPages
+    from meshd.policy.local_replies import ReplyRewriter
     from meshd.protocol.snapshot.filters import FilterSpec
 
 
@@ -249,6 +250,7 @@ def _compile_manager(
         normalize=normalizer(http.path_normalization),
         run=_chain(http, context),
         error_pages=_error_pages(http.filters),
+        reply_rewriter=_reply_rewriter(http.filters),
     )
 
 
@@ -279,6 +281,20 @@ def _error_pages(specifications: Collection[FilterSpec]) -> EarlyErrorPages | No
     from meshd.policy.error_pages import EarlyErrorPages
 
     return EarlyErrorPages(rules)
+
+
+def _reply_rewriter(specifications: Collection[FilterSpec]) -> ReplyRewriter | None:
+    if not specifications:
+        return None
+    from meshd.protocol.snapshot.filters import LocalReplies
+
+    replies = next((each for each in specifications if isinstance(each, LocalReplies)), None)
+    if replies is None:
+        return None
+    # Most proxies have no such settings.
+    from meshd.policy.local_replies import ReplyRewriter
+
+    return ReplyRewriter(replies)
 
 
 def _filters(specifications: Collection[FilterSpec], context: FilterContext) -> tuple[Named, ...]:

@@ -34,6 +34,7 @@ from meshd.telemetry.observers import Observers
 
 if TYPE_CHECKING:
     from meshd.policy.error_pages import EarlyErrorPages
+    from meshd.policy.local_replies import ReplyRewriter
     from meshd.proxy.capture.records import NameTable
 
 
@@ -88,6 +89,8 @@ class CompiledConnectionManager:
     """Runs the filters of the chain, then those of the route, then the action of the route."""
     error_pages: EarlyErrorPages | None = None
     """For errors before the filters have run. None if the chain has no error pages."""
+    reply_rewriter: ReplyRewriter | None = None
+    """Changes the proxy's own responses; None if the chain has no such settings."""
 
 
 @attrs.frozen(eq=False)

@@ -1,4 +1,4 @@
-"""The filter that compresses responses with gzip and zstd, for rules of header policies with ``compression``.
+"""The filter that compresses responses with gzip and zstd, for header policies and for Envoy's ``compressor``.
 
 The body is compressed as it arrives. After each piece, the compressor returns all its data, so that server-sent events
 are not delayed. A long piece is compressed in parts, and other tasks run between them.
@@ -35,7 +35,7 @@ from meshd.policy.compression.rules import (
     restore_tags,
 )
 from meshd.policy.context import FilterContext
-from meshd.protocol.snapshot.filters import Compression, HeaderPolicies, HeaderRule
+from meshd.protocol.snapshot.filters import Compression, HeaderPolicies, HeaderRule, ResponseCompression
 
 _log = logging.getLogger(__name__)
 
@@ -145,9 +145,14 @@ class CompressedBody:
 class Compressor:
     """The filter. It is the first one, so it compresses the response that all other filters have changed."""
 
-    __slots__ = ("_matches", "_open", "_start")
+    __slots__ = ("_fixed", "_matches", "_open", "_start")
 
-    def __init__(self, specification: HeaderPolicies, context: FilterContext) -> None:
+    def __init__(self, specification: HeaderPolicies | ResponseCompression, context: FilterContext) -> None:
+        self._fixed = None
+        if isinstance(specification, ResponseCompression):
+            self._fixed = specification
+            rule = HeaderRule(specification.resource, 0, compression=specification.compression)
+            specification = HeaderPolicies((rule,))
         chosen = [(rule, rule.compression) for rule in specification.rules if rule.compression is not None]
         self._matches = {each: compile_content_types(each.content_types) for _, each in chosen}
         self._start: dict[str, Callable[[], Compress]] = {GZIP: start_gzip}
@@ -169,13 +174,16 @@ class Compressor:
         unchanged = forbids_changes(exchange.request.headers)
         # This applies to all requests, because a rule may match only the GET that returned the tag.
         stored = restore_tags(exchange.request, accepted)
+        fixed = self._fixed
+        if fixed is not None and fixed.hide_accept_encoding:
+            exchange.request.headers.remove(b"accept-encoding")
         response = await next(exchange)
         head = response.head
         if stored and head.status == 304:
             mark_not_modified(head, stored, accepted)
         # The rules of the header policies have stored the settings.
-        settings = exchange.get_state(Compression)
-        if settings is None:
+        settings = exchange.get_state(Compression) if fixed is None else fixed.compression
+        if settings is None or (fixed is not None and fixed.skip_tagged and b"etag" in head.headers):
             return response
         if not depends_on_client(settings, self._matches[settings], head):
             if is_part_of_compressible(self._matches[settings], head):

@@ -1,7 +1,7 @@
 """The external authorization filter (Istio's action CUSTOM) for requests and for TCP connections.
 
 The rules of the policies only select the requests for the external authorizer; all others continue without a call.
-The normal authorization policies come after it and still apply.
+The normal authorization policies come after it and still apply. The authorizer of an EnvoyFilter has no rules.
 
 For a TCP connection, the proxy calls the authorizer when it has chosen the filter chain, before it forwards any byte.
 
@@ -22,12 +22,14 @@ from meshd.policy.authz.index import find_first
 from meshd.policy.authz.rules import Rule, compile_rules
 from meshd.policy.context import FilterContext
 from meshd.policy.ext_authz.result import Verdict, edit_headers, edit_request
+from meshd.policy.metadata import compile_metadata_match
 from meshd.protocol.snapshot.filters import ExternalAuthorization
 from meshd.protocol.snapshot.matches import Recorder, Step
 from meshd.protocol.snapshot.route import Forward
 from meshd.telemetry.metrics.prometheus import Registry
 
 ENVOY_NAME: Final = "envoy.filters.http.ext_authz"
+FAILURE_ALLOWED: Final = b"x-envoy-auth-failure-mode-allowed"
 
 
 class AuthorizerProtocol(Protocol):
@@ -70,20 +72,22 @@ class ExternalAuthorizer:
         ConfigError: a rule, or a header for the authorizer, is invalid.
     """
 
-    __slots__ = ("_counters", "_protocol", "_rules", "_specification")
+    __slots__ = ("_counters", "_enabled", "_protocol", "_rules", "_specification")
 
     def __init__(self, specification: ExternalAuthorization, context: FilterContext) -> None:
         self._specification = specification
         self._rules = CustomRules(specification, http=True)
         self._protocol = authorizer_protocol_for(specification, context)
         self._counters = Counters(context.registry)
+        self._enabled = None if specification.only_if is None else compile_metadata_match(specification.only_if)
 
     async def __call__(self, exchange: Exchange, next: Next) -> Response | Reply:
         specification = self._specification
         rule = self._rules.match(exchange)
-        if rule is None or (exchange.route is None and not specification.unrouted):
+        selected = rule is not None or (specification.resource and (self._enabled is None or self._enabled(exchange)))
+        if not selected or (exchange.route is None and not specification.unrouted):
             return await next(exchange)
-        if specification.trouble:
+        if specification.trouble and rule is not None:
             return deny_without_provider(specification, rule)
         body, partial = b"", None
         if specification.most_body and exchange.request.length != 0 and not exchange.request.upgrade:
@@ -92,7 +96,8 @@ class ExternalAuthorizer:
                 return attrs.evolve(
                     TOO_LARGE,
                     reason=f"the request body is larger than the {specification.most_body} bytes that the external"
-                    f" authorizer {specification.provider} checks: send less, or raise maxRequestBytes",
+                    f" authorizer {specification.provider} checks: send less, or raise "
+                    + ("max_request_bytes" if specification.resource else "maxRequestBytes"),
                 )
             if held:
                 body, partial = held[: specification.most_body], len(held) > specification.most_body
@@ -124,13 +129,16 @@ class ExternalAuthorizer:
             self._counters.count("error", exchange)
             if specification.fail_open:
                 self._counters.count("failure_mode_allowed", exchange)
+                if specification.mark_failures:
+                    exchange.request.headers.set(FAILURE_ALLOWED, b"true")
                 return Verdict()
             reply = verdict.reply or Reply(0)
             reply.status = reply.status or specification.error_status
             return _refusal(
                 reply,
                 "ext_authz_error",
-                f"{authorizer} failed: {verdict.failure}: start the authorizer, or set failOpen",
+                f"{authorizer} failed: {verdict.failure}: start the authorizer, or set "
+                + ("failure_mode_allow" if specification.resource else "failOpen"),
             )
         if verdict.reply is not None:
             self._counters.count("denied", exchange)
@@ -144,7 +152,14 @@ class ExternalAuthorizer:
 
     def explain(self, exchange: Exchange, record: Recorder) -> Reply | None:
         """Report to a recorder which rule would call which authorizer, without a call."""
-        return self._rules.explain(exchange, record)
+        specification = self._specification
+        if not specification.resource:
+            return self._rules.explain(exchange, record)
+        because = _describe_call(specification)
+        if specification.only_if is not None:
+            because = f"if the metadata {':'.join(specification.only_if.path)} matches: {because}"
+        record(Step("filter", -1, True, because, specification.resource, "external-authorization"))  # noqa: FBT003
+        return None
 
 
 class CustomRules:
@@ -164,9 +179,10 @@ class CustomRules:
             return None
         return self._find(subject)
 
-    def because(self, rule: Rule) -> str:
+    def because(self, rule: Rule | None) -> str:
         """The beginning of a reason."""
-        return f"external authorizer {self._specification.provider} (called because of {rule.policy} rule {rule.index})"
+        cause = self._specification.resource if rule is None else f"{rule.policy} rule {rule.index}"
+        return f"external authorizer {self._specification.provider} (called because of {cause})"
 
     def explain(self, subject: Subject, record: Recorder) -> Reply | None:
         specification = self._specification

@@ -23,7 +23,9 @@ from meshd.net.http.headers import Headers, RequestHead
 from meshd.policy.ext_authz.http import PARTIAL
 from meshd.policy.ext_authz.result import AuthorizerHeaderEdit, HeaderAppendMode, Verdict, edit_headers
 from meshd.policy.grpc import grpc_request, response_message
+from meshd.policy.metadata import metadata_value
 from meshd.protocol.snapshot.filters import ExternalAuthorization
+from meshd.protocol.snapshot.matching import compile_any
 
 METHOD: Final = "/envoy.service.auth.v3.Authorization/Check"
 
@@ -31,7 +33,14 @@ MESSAGES: Final = declare(
     "envoy.service.auth.v3",
     {
         "CheckRequest": {"attributes": (1, "AttributeContext")},
-        "AttributeContext": {"source": (1, "Peer"), "destination": (2, "Peer"), "request": (4, "Request")},
+        "AttributeContext": {
+            "source": (1, "Peer"),
+            "destination": (2, "Peer"),
+            "request": (4, "Request"),
+            "context_extensions": (10, "map<string, string>"),
+            "metadata_context": (11, "Metadata"),
+        },
+        "Metadata": {"filter_metadata": (1, "map<string, google.protobuf.Struct>")},
         "Peer": {"address": (1, "Address"), "service": (2, "string"), "principal": (4, "string")},
         "Address": {"socket_address": (1, "SocketAddress")},
         "SocketAddress": {"address": (2, "string"), "port_value": (3, "optional uint32")},
@@ -95,14 +104,16 @@ _NOT_UTF8: Final = re.compile("[\udc80-\udcff]")
 class GrpcAuthorizer:
     """The gRPC protocol of external authorizers."""
 
-    __slots__ = ("_clock", "_specification")
+    __slots__ = ("_clock", "_hidden", "_sent", "_specification")
 
     def __init__(self, specification: ExternalAuthorization, clock: Callable[[], float]) -> None:
         self._specification = specification
         self._clock = clock
+        self._sent = compile_any(specification.request_headers) if specification.request_headers else None
+        self._hidden = compile_any(specification.hidden_headers) if specification.hidden_headers else None
 
     def question(self, exchange: Exchange, body: bytes, *, partial: bool | None) -> Question:
-        """Create the request to the authorizer, which gets all headers."""
+        """Create the request to the authorizer, which by default gets all headers."""
         request, attributes = exchange.request, self._attributes(exchange.connection)
         http = attributes.request.http
         http.id = exchange.request_id.decode("ascii", "replace")
@@ -117,10 +128,19 @@ class GrpcAuthorizer:
         else:
             http.body = _text(body)
         headers = _all_headers(request)
+        if self._sent is not None or self._hidden is not None:
+            headers = {name: value for name, value in headers.items() if self._is_sent(name.encode())}
         if partial is not None:
             headers[PARTIAL.decode()] = "true" if partial else "false"
         http.headers.update(headers)
+        attributes.context_extensions.update(self._specification.context)
+        for name in self._specification.metadata_namespaces:
+            if (found := metadata_value(exchange, (name,))) is not None:
+                attributes.metadata_context.filter_metadata[name].update(found)
         return self._call(attributes)
+
+    def _is_sent(self, name: bytes) -> bool:
+        return bool(self._sent is None or self._sent(name)) and not (self._hidden is not None and self._hidden(name))
 
     def connection_question(self, connection: ConnectionInfo) -> Question:
         """Create the request to the authorizer for a TCP connection."""
@@ -144,7 +164,10 @@ class GrpcAuthorizer:
     def _call(self, attributes: Any) -> Question:
         specification = self._specification
         message = MESSAGES.CheckRequest(attributes=attributes).SerializeToString()
-        return grpc_request(specification.cluster, specification.host, METHOD, message, specification.timeout)
+        question = grpc_request(specification.cluster, specification.host, METHOD, message, specification.timeout)
+        for name, value in specification.added_headers:
+            question.head.headers.add(name.encode(), value.encode())
+        return question
 
     def verdict(self, exchange: Exchange | None, answer: Answer) -> Verdict:  # noqa: ARG002 - required by AuthorizerProtocol
         if answer.head is None:

@@ -33,12 +33,25 @@ class HttpAuthorizer:
         ConfigError: a header for all requests to the authorizer is invalid.
     """
 
-    __slots__ = ("_add", "_allowed", "_denied", "_sent", "_specification", "_upstream")
+    __slots__ = (
+        "_add",
+        "_allowed",
+        "_appended",
+        "_denied",
+        "_hidden",
+        "_noted",
+        "_sent",
+        "_specification",
+        "_upstream",
+    )
 
     def __init__(self, specification: ExternalAuthorization) -> None:
         self._specification = specification
         self._sent = _names(specification.request_headers)
         self._upstream = _names(specification.upstream_headers)
+        self._hidden = _names(specification.hidden_headers)
+        self._appended = _names(specification.appended_headers)
+        self._noted = _names(specification.metadata_headers)
         self._allowed = _names(specification.allowed_headers)
         self._denied = _names(specification.denied_headers) if specification.denied_headers else None
         self._add = compile_request(HeaderOperations(set=specification.added_headers))
@@ -49,13 +62,13 @@ class HttpAuthorizer:
         for name, value in request.headers.items():
             if name in sent:
                 sent[name] = b"%b,%b" % (sent[name], value)
-            elif name in _ALWAYS_SENT or (self._sent(name) and name != PARTIAL):
+            elif (name in _ALWAYS_SENT or (self._sent(name) and name != PARTIAL)) and not self._hidden(name):
                 sent[name] = value
         if partial is not None:
             sent[PARTIAL] = b"true" if partial else b"false"
         head = RequestHead(
             request.method,
-            specification.path_prefix.encode() + request.target,
+            specification.path.encode() or specification.path_prefix.encode() + request.target,
             request.authority,
             Headers.of(sent.items()),
             length=len(body),
@@ -73,11 +86,20 @@ class HttpAuthorizer:
         removed = head.headers.get(REMOVED) or b""
         head.headers.remove(REMOVED)
         items = tuple(head.headers.items())
+        metadata = {name.decode(): value.decode("utf-8", "replace") for name, value in items if self._noted(name)}
         if head.status != 200:
-            return Verdict(self._denial(head.status, items, answer.body, grpc=exchange.grpc))
+            return Verdict(self._denial(head.status, items, answer.body, grpc=exchange.grpc), metadata=metadata)
         names = tuple(name.strip().lower() for name in removed.split(b",") if name.strip())
         return Verdict(
-            request=tuple(AuthorizerHeaderEdit(name, value) for name, value in items if self._upstream(name)),
+            request=(
+                *(AuthorizerHeaderEdit(name, value) for name, value in items if self._upstream(name)),
+                *(
+                    AuthorizerHeaderEdit(name, value, HeaderAppendMode.ADD)
+                    for name, value in items
+                    if self._appended(name)
+                ),
+            ),
+            metadata=metadata,
             removed=names,
             response=tuple(
                 AuthorizerHeaderEdit(name, value, HeaderAppendMode.ADD) for name, value in items if self._allowed(name)

@@ -13,7 +13,7 @@ from __future__ import annotations
 
 import json
 import re
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping
 from typing import Any, Final
 
 import attrs
@@ -44,6 +44,7 @@ MOST_CACHED: Final = 512
 """The maximum number of cached tokens for one place, about 4 KiB each. Beyond it, the oldest one is removed."""
 MISSING: Final = "Jwt is missing"
 """Envoy's message for a request without a required token. Its response names no error (RFC 6750, section 3.1)."""
+UNKNOWN_ISSUER: Final = "Jwt issuer is not configured"
 LONGEST_REALM: Final = 256
 """The maximum length in bytes of the path in a refusal (Envoy)."""
 
@@ -124,6 +125,9 @@ class VerifiedToken:
         return self.begins <= now <= self.ends and (source is None or source.keys is self.keys)
 
 
+FoundTokens = list[tuple[TokenLocation, VerifiedToken]]
+
+
 def _claim(claims: Mapping[str, Any], name: str) -> Any:
     """A claim by its name, which may contain dots (``https://example.com/role``), or else by its path."""
     found: Any = claims
@@ -148,56 +152,77 @@ class TokenCheck:
 
     decides_only = True
 
-    def __init__(self, specification: TokenRules, context: FilterContext) -> None:
+    def __init__(self, specification: TokenRules, context: FilterContext, *, check_preflights: bool = False) -> None:
         compiled = [(rule, _compile(rule, context)) for rule in specification.rules]
         self.locations = token_locations(compiled)
         self._required = tuple(compiled_rule for rule, compiled_rule in compiled if rule.required)
         self._reroute = specification.reroute
+        self._check_preflights = check_preflights
         named = ((rule.payload_header, *(header for header, _ in rule.claim_headers)) for rule in specification.rules)
         self._own_headers = _header_pattern({name.lower().encode() for names in named for name in names if name})
         self._clock: Callable[[], float] = context.wall_clock
-        self._refused = context.registry.counter(
+        self.refused = context.registry.counter(
             "meshd_refused_tokens_total", "Requests refused because of an invalid token (401, 403).", ()
         )
 
     def request(self, exchange: Exchange) -> Reply | None:
         """Verify every token, and store the claims of the first one for the next filters."""
-        head = exchange.request
-        now = self._clock()
-        found: list[tuple[TokenLocation, VerifiedToken]] = []
-        if head.method != b"OPTIONS" or not is_preflight(head):
-            try:
-                for location in self.locations:
-                    value = location.read(head)
-                    if value is None:
-                        continue
-                    cached = location.cache.get(value)
-                    if cached is None or not cached.holds(now):
-                        cached = _verify(location, value, now)
-                        if cached is None:
-                            continue
-                    found.append((location, cached))
-                if self._required:
-                    self._check_required(found)
-            except BadToken as error:
-                self._refused.labels().inc()
-                return _refuse(head, error)
+        try:
+            found = self.verify(exchange.request)
+        except BadToken as error:
+            self.refused.labels().inc()
+            return refuse(exchange.request, error)
         self._apply(exchange, found)
         return None
 
-    def _check_required(self, found: Sequence[tuple[TokenLocation, VerifiedToken]]) -> None:
+    def verify(self, head: RequestHead) -> FoundTokens:
+        """The tokens of a request, which remains unchanged.
+
+        Raises:
+            BadToken: a token is invalid, or a required one is missing.
+        """
+        found: FoundTokens = []
+        if head.method == b"OPTIONS" and self._is_exempt(head):
+            return found
+        now = self._clock()
+        for location in self.locations:
+            value = location.read(head)
+            if value is None:
+                continue
+            cached = location.cache.get(value)
+            if cached is None or not cached.holds(now):
+                cached = _verify(location, value, now)
+                if cached is None:
+                    continue
+            found.append((location, cached))
+        if self._required:
+            self._check_required(found)
+        return found
+
+    def _is_exempt(self, head: RequestHead) -> bool:
+        return not self._check_preflights and is_preflight(head)
+
+    def _check_required(self, found: FoundTokens) -> None:
         """Raise ``BadToken`` if a required rule has no token in the request."""
         for rule in self._required:
             if not any(token.by is rule for _, token in found):
                 raise BadToken(MISSING, f"every request needs a token of {rule.rule.issuer or 'the configured issuer'}")
 
-    def _apply(self, exchange: Exchange, verified: list[tuple[TokenLocation, VerifiedToken]]) -> None:
-        head = exchange.request
+    def _apply(self, exchange: Exchange, verified: FoundTokens) -> None:
+        if self._own_headers is not None:
+            self.remove_forged_headers(exchange.request)
+        if verified:
+            exchange.request.claims = verified[0][1].claims
+            self.forward(exchange, verified)
+
+    def remove_forged_headers(self, head: RequestHead) -> None:
+        """Remove the headers that only the proxy may set."""
         if self._own_headers is not None:
             head.headers.cut(self._own_headers)
-        if not verified:
-            return
-        head.claims = verified[0][1].claims
+
+    def forward(self, exchange: Exchange, verified: FoundTokens) -> None:
+        """Give the application the configured data of valid tokens."""
+        head = exchange.request
         for location, token in verified:
             if not token.by.rule.keep:
                 location.remove(head)
@@ -215,14 +240,9 @@ class TokenCheck:
         An explanation shows the effect of a token, not its origin.
         """
         try:
-            accepted = [
-                (location, _accept_unverified(location, token, record))
-                for location, token in self.found(exchange.request)
-            ]
-            if not is_preflight(exchange.request):
-                self._check_required(accepted)
+            accepted = self.assume_valid(exchange.request, record)
         except BadToken as error:
-            refusal = _refuse(exchange.request, error)
+            refusal = refuse(exchange.request, error)
             record(_step(refusal.reason))
             return refusal
         if not accepted:
@@ -230,13 +250,20 @@ class TokenCheck:
         self._apply(exchange, accepted)
         return None
 
+    def assume_valid(self, head: RequestHead, record: Recorder) -> FoundTokens:
+        """The same as ``verify`` for explanations, without a check of signatures and times."""
+        accepted = [(location, _accept_unverified(location, token, record)) for location, token in self.found(head)]
+        if not self._is_exempt(head):
+            self._check_required(accepted)
+        return accepted
+
     def found(self, head: RequestHead) -> Iterator[tuple[TokenLocation, bytes]]:
         """The tokens of a request before their verification.
 
         Raises:
             BadToken: there are several tokens in one place.
         """
-        if not is_preflight(head):
+        if not self._is_exempt(head):
             for location in self.locations:
                 value = location.read(head)
                 token = location.token(value) if value is not None else None
@@ -262,7 +289,7 @@ def _verify(location: TokenLocation, value: bytes, now: float) -> VerifiedToken 
     if found is None:
         return None
     token = read_token(found)
-    problem = BadToken("Jwt issuer is not configured", f"it is {token.issuer!r:.200}")
+    problem = BadToken(UNKNOWN_ISSUER, f"it is {token.issuer!r:.200}")
     for rule in rules_for(location, token):
         try:
             verified = rule.verify(token, now)
@@ -283,7 +310,7 @@ def _accept_unverified(location: TokenLocation, text: bytes, record: Recorder) -
             check_audience(token.claims, rule.audiences)
         record(_step(f"a token of {token.issuer}; the explanation assumes that it is signed and not expired"))
         return rule.accept(token)
-    raise BadToken("Jwt issuer is not configured", f"it is {token.issuer!r:.200}")
+    raise BadToken(UNKNOWN_ISSUER, f"it is {token.issuer!r:.200}")
 
 
 def _step(because: str) -> Step:
@@ -294,8 +321,13 @@ def _compile(rule: TokenRule, context: FilterContext) -> _Rule:
     source = None
     if not rule.keys and context.surroundings is not None:
         deps = context.surroundings
-        key = ("keys of tokens", rule.issuer, rule.keys_url)
-        source = context.kept.find(key, lambda: KeySource(rule.issuer, rule.keys_url, deps, context.registry))
+        key = ("keys of tokens", rule.issuer, rule.keys_url, rule.keys_cluster, rule.refresh)
+        source = context.kept.find(
+            key,
+            lambda: KeySource(
+                rule.issuer, rule.keys_url, deps, context.registry, cluster=rule.keys_cluster, refresh=rule.refresh
+            ),
+        )
     inline_keys = read_keys(json.loads(rule.keys)) if rule.keys else ()
     return _Rule(rule, inline_keys, source, frozenset(map(audience, rule.audiences)))
 
@@ -305,7 +337,8 @@ def rules_for(location: TokenLocation, token: Token) -> Iterator[_Rule]:
     return (rule for rule in location.rules if rule.rule.issuer in ("", token.issuer))
 
 
-def _refuse(head: RequestHead, error: BadToken) -> Reply:
+def refuse(head: RequestHead, error: BadToken) -> Reply:
+    """The response for an invalid or missing token."""
     # The query is left out, because it may contain the token.
     path = head.target.partition(b"?")[0][:LONGEST_REALM].replace(b'"', b"%22")
     realm = b"%b://%b%b" % (head.scheme, head.authority.replace(b'"', b""), path)
@@ -322,22 +355,28 @@ def _refuse(head: RequestHead, error: BadToken) -> Reply:
 class FetchedTokens:
     """The filter that waits for missing keys."""
 
-    def __init__(self, check: TokenCheck, sources: Mapping[KeySource, float]) -> None:
+    def __init__(self, check: TokenCheck) -> None:
         self._check = check
-        self._sources = sources
+        self.sources = {
+            rule.source: rule.rule.timeout
+            for location in check.locations
+            for rule in location.rules
+            if rule.source is not None
+        }
         """Each source with its timeout in seconds."""
         self.explain = check.explain
 
     async def __call__(self, exchange: Exchange, next: Next) -> Response | Reply:
-        now = trio.current_time()
-        for source, timeout in self._sources.items():
-            if now >= source.next_fetch:
-                await source.refresh_if_due(exchange, timeout)
-        await self._wait_for_keys(exchange)
+        await self.load_keys(exchange)
         reply = self._check.request(exchange)
         return reply if reply is not None else await next(exchange)
 
-    async def _wait_for_keys(self, exchange: Exchange) -> None:
+    async def load_keys(self, exchange: Exchange) -> None:
+        """Refresh old keys, and wait for those that the tokens of a request need."""
+        now = trio.current_time()
+        for source, timeout in self.sources.items():
+            if now >= source.next_fetch:
+                await source.refresh_if_due(exchange, timeout)
         head = exchange.request
         if all((value := location.read(head)) is None or value in location.cache for location in self._check.locations):
             return
@@ -354,10 +393,5 @@ class FetchedTokens:
 def make_tokens(specification: TokenRules, context: FilterContext) -> HeadFilter | FetchedTokens:
     """Create the filter for the rules of a proxy. It waits only if keys must be loaded."""
     check = TokenCheck(specification, context)
-    sources = {
-        rule.source: rule.rule.timeout
-        for location in check.locations
-        for rule in location.rules
-        if rule.source is not None
-    }
-    return FetchedTokens(check, sources) if sources else check
+    fetched = FetchedTokens(check)
+    return fetched if fetched.sources else check

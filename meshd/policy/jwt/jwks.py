@@ -12,17 +12,19 @@ from __future__ import annotations
 import json
 import logging
 from typing import TYPE_CHECKING, Any, Final
+from urllib.parse import urlsplit
 
 import trio
 
 from meshd.certs.jwt.keys import Key, read_keys
 from meshd.certs.tls.clients import client_context
 from meshd.errors import ConfigError, MeshdError
+from meshd.exchange import Exchange, Question
 from meshd.net.clients.http import ServiceClient
 from meshd.net.clients.service import Limits, Service
+from meshd.net.http.headers import Headers, RequestHead
 
 if TYPE_CHECKING:
-    from meshd.exchange import Exchange
     from meshd.policy.context import ServiceClientContext
     from meshd.telemetry.metrics.prometheus import Registry
 
@@ -42,8 +44,19 @@ _log = logging.getLogger(__name__)
 class KeySource:
     """The keys of one issuer. They continue to exist when the configuration changes."""
 
-    def __init__(self, issuer: str, url: str, deps: ServiceClientContext, registry: Registry) -> None:
-        """``url``: the URL of the keys; "" to get it from the issuer."""
+    def __init__(
+        self,
+        issuer: str,
+        url: str,
+        deps: ServiceClientContext,
+        registry: Registry,
+        *,
+        cluster: str = "",
+        refresh: float = 0.0,
+    ) -> None:
+        """``url``: the URL of the keys; "" to get it from the issuer. The last two are as in ``TokenRule``."""
+        self._cluster = cluster
+        self._refresh = refresh or REFRESH
         self._issuer = issuer
         self._url = url
         self._deps = deps
@@ -71,11 +84,11 @@ class KeySource:
         """
         if self._loaded is None:
             loaded = self._loaded = trio.Event()
-            self.next_fetch = trio.current_time() + REFRESH
+            self.next_fetch = trio.current_time() + self._refresh
 
             async def fetch() -> None:
                 try:
-                    await self._fetch(seconds)
+                    await self._fetch(exchange, seconds)
                 finally:
                     self._loaded = None
                     loaded.set()
@@ -89,7 +102,7 @@ class KeySource:
         late = trio.current_time() - self.next_fetch
         if self.keys and late >= 0:
             loaded = self.refresh(exchange, seconds)
-            if late >= REFRESH:
+            if late >= self._refresh:
                 # There was no request for a long time, and the issuer may have revoked the keys since.
                 await loaded.wait()
 
@@ -103,12 +116,12 @@ class KeySource:
         if again or self._loaded is not None:
             await self.refresh(exchange, seconds).wait()
 
-    async def _fetch(self, seconds: float) -> None:
+    async def _fetch(self, exchange: Exchange, seconds: float) -> None:
         self._last_fetch = trio.current_time()
         try:
             with trio.move_on_after(seconds) as limit:
                 url = self._url or await self._discover(seconds)
-                keys = read_keys(await self._get_json(url, seconds))
+                keys = read_keys(await (self._ask_cluster(exchange) if self._cluster else self._get_json(url, seconds)))
                 if not keys:
                     raise ConfigError("the response contains no usable public key", origin=url)
             if limit.cancelled_caught:
@@ -150,10 +163,25 @@ class KeySource:
             answer = await client.request("GET", headers=(("accept", "application/json"),))
         finally:
             client.close()
-        try:
-            return json.loads(answer.body)
-        except (ValueError, RecursionError) as error:
-            raise ConfigError("the response is not valid JSON", origin=url) from error
+        return _parse_json(answer.body, url)
+
+    async def _ask_cluster(self, exchange: Exchange) -> Any:
+        parts = urlsplit(self._url)
+        target = (parts.path or "/") + (f"?{parts.query}" if parts.query else "")
+        head = RequestHead(b"GET", target.encode(), parts.netloc.encode(), Headers())
+        answer = await exchange.ask(Question(self._cluster, head, most=LARGEST))
+        if answer.head is None or answer.head.status != 200:
+            raise ConfigError(
+                f"the status is {answer.head.status}" if answer.head else answer.failure, origin=self._url
+            )
+        return _parse_json(answer.body, self._url)
+
+
+def _parse_json(body: bytes, url: str) -> Any:
+    try:
+        return json.loads(body)
+    except (ValueError, RecursionError) as error:
+        raise ConfigError("the response is not valid JSON", origin=url) from error
 
 
 def has_matching_key(keys: tuple[Key, ...], name: str, algorithm: str) -> bool:

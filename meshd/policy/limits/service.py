@@ -136,12 +136,22 @@ def make_rate_limit_request(specification: RateLimitService, descriptors: Iterab
     )
 
 
-def parse_rate_limit_response(answer: Answer, *, add_headers: bool) -> Verdict:
-    """Convert a response; ``add_headers``: the client gets headers with the remaining number."""
+def parse_rate_limit_response(answer: Answer, *, add_headers: bool, mark_refusals: bool = True) -> Verdict:
+    """Convert a response.
+
+    Args:
+        answer: The response of the service.
+        add_headers: The client gets headers with the remaining number.
+        mark_refusals: A refusal has the headers ``retry-after`` and ``x-envoy-ratelimited``.
+    """
     if answer.head is None:
         return Verdict(failure=answer.failure)
     try:
-        verdict = _read_verdict(decode(MESSAGES.RateLimitResponse, response_message(answer)), add_headers=add_headers)
+        verdict = _read_verdict(
+            decode(MESSAGES.RateLimitResponse, response_message(answer)),
+            add_headers=add_headers,
+            mark_refusals=mark_refusals,
+        )
         for edits in (verdict.request, verdict.response):
             # Check the headers now, before they have any effect.
             edit_headers(Headers(), edits)
@@ -150,10 +160,10 @@ def parse_rate_limit_response(answer: Answer, *, add_headers: bool) -> Verdict:
     return verdict
 
 
-def _read_verdict(message: Any, *, add_headers: bool) -> Verdict:
+def _read_verdict(message: Any, *, add_headers: bool, mark_refusals: bool) -> Verdict:
     over = message.overall_code == OVER_LIMIT
     response = [*_edits(message.response_headers_to_add), *(_limit_headers(message.statuses) if add_headers else ())]
-    if over:
+    if over and mark_refusals:
         waits = (each.duration_until_reset.seconds for each in message.statuses if each.code == OVER_LIMIT)
         wait = max(waits, default=0)
         response += [AuthorizerHeaderEdit(b"retry-after", b"%d" % wait)] if wait > 0 else []
@@ -200,10 +210,11 @@ class ServiceLimiter:
         ConfigError: a descriptor uses an attribute that requests do not have.
     """
 
-    __slots__ = ("_counters", "_descriptors", "_dry_run", "_name", "_refused", "_specification")
+    __slots__ = ("_counters", "_descriptors", "_dry_run", "_mark_refusals", "_name", "_refused", "_specification")
 
-    def __init__(self, specification: RateLimitService, context: FilterContext) -> None:
+    def __init__(self, specification: RateLimitService, context: FilterContext, *, mark_refusals: bool = True) -> None:
         self._specification = specification
+        self._mark_refusals = mark_refusals
         self._name = policy_name(specification.resource)
         self._descriptors = tuple(
             Descriptor.of(each, specification.resource, index) for index, each in enumerate(specification.descriptors)
@@ -221,8 +232,11 @@ class ServiceLimiter:
         }
 
     async def __call__(self, exchange: Exchange, next: Next) -> Response | Reply:
+        return await self.limit(exchange, self._descriptors_for(exchange), next)
+
+    async def limit(self, exchange: Exchange, descriptors: list[Entries], next: Next) -> Response | Reply:
+        """Send these descriptors to the service, and refuse the request or let it continue."""
         specification = self._specification
-        descriptors = self._descriptors_for(exchange)
         if not descriptors or exchange.route is None:
             return await next(exchange)
         if specification.trouble:
@@ -231,6 +245,7 @@ class ServiceLimiter:
             verdict = parse_rate_limit_response(
                 await exchange.ask(make_rate_limit_request(specification, descriptors)),
                 add_headers=specification.adds_headers,
+                mark_refusals=self._mark_refusals,
             )
         if verdict.metadata:
             exchange.note({ENVOY_NAME: verdict.metadata})
@@ -305,6 +320,11 @@ class ServiceLimiter:
             because = why_not or self._describe_call(found)
             record(Step("filter", -1, not why_not, because, self._specification.resource, "rate-limit-service"))
         return None
+
+    def explain_call(self, entries: Entries) -> Step:
+        """The step of an explanation for one descriptor that the service gets."""
+        because, resource = self._describe_call(entries), self._specification.resource
+        return Step("filter", -1, matched=True, because=because, resource=resource, name="rate-limit-service")
 
     def _describe_call(self, entries: Entries) -> str:
         specification = self._specification

@@ -6,6 +6,8 @@ The filters themselves are in ``policy/``. ``FilterSpec`` is the complete list o
 
 from __future__ import annotations
 
+from enum import StrEnum
+
 import attrs
 
 from meshd.protocol.snapshot.formats import FEATURES, Feature
@@ -422,6 +424,10 @@ class TokenRule:
     """Claims that are lists separated by spaces, such as ``scope``."""
     required: bool = False
     """Every request must have a token for this rule, and its places may contain no token of an optional rule."""
+    keys_cluster: str = ""
+    """The cluster that gets the request for ``keys_url``; "" for the host of the URL."""
+    refresh: float = 0.0
+    """Seconds until the keys are loaded again; 0.0 for the proxy's default."""
 
 
 @attrs.frozen
@@ -447,6 +453,222 @@ class Adapter:
     settings: str = "{}"
     timeout: float = 0.1
     fail_open: bool = False
+
+
+@attrs.frozen
+class MetadataMatch:
+    """A condition for a value that an earlier filter has stored. Without ``text`` and ``flag``, any value matches."""
+
+    path: tuple[str, ...]
+    """The name of the filter, then the keys."""
+    text: StringMatch | None = None
+    flag: bool | None = None
+    invert: bool = False
+
+
+@attrs.frozen
+class RouteCors:
+    """Applies the ``Cors`` of the route at an earlier position, such as before an authorizer."""
+
+    resource: str
+
+
+class HeaderAction(StrEnum):
+    """The kinds of header changes in Envoy."""
+
+    APPEND = "APPEND_IF_EXISTS_OR_ADD"
+    ADD_IF_ABSENT = "ADD_IF_ABSENT"
+    SET = "OVERWRITE_IF_EXISTS_OR_ADD"
+    SET_IF_PRESENT = "OVERWRITE_IF_EXISTS"
+    REMOVE = "REMOVE"
+
+
+@attrs.frozen
+class HeaderMutation:
+    """One change of a header. The name is in lower case, and the value may contain operators (``%REQ(x)%``)."""
+
+    action: HeaderAction
+    name: str
+    value: str = ""
+
+
+@attrs.frozen
+class HeaderMutations:
+    """Changes of headers, one after the other (Envoy's ``header_mutation``)."""
+
+    request: tuple[HeaderMutation, ...] = ()
+    response: tuple[HeaderMutation, ...] = ()
+
+
+@attrs.frozen
+class ResponseCompression:
+    """Compresses the responses to all requests (Envoy's ``compressor``)."""
+
+    resource: str
+    compression: Compression
+    hide_accept_encoding: bool = False
+    """Remove this header from requests, so that the application does not compress."""
+    skip_tagged: bool = False
+    """Do not compress responses with an ``ETag``."""
+
+
+@attrs.frozen
+class ReplyCondition:
+    """Conditions for one of the proxy's own responses. All must match."""
+
+    lowest: int = 0
+    highest: int = 999
+    """The range of the status."""
+    flags: tuple[tuple[str, ...], ...] = ()
+    """The response needs one flag of each list; any flag for an empty list."""
+    headers: tuple[HeaderMatch, ...] = ()
+    """Conditions for the request."""
+
+
+@attrs.frozen
+class ReplyFormat:
+    """The body of the proxy's own responses: a text with operators, or a JSON object whose texts have operators."""
+
+    text: str
+    content_type: str
+    is_json: bool = False
+
+
+@attrs.frozen
+class ReplyMapper:
+    """Changes the responses that match one of the conditions. 0 and None keep a value."""
+
+    conditions: tuple[ReplyCondition, ...]
+    status: int = 0
+    body: str | None = None
+    headers: tuple[HeaderMutation, ...] = ()
+    format: ReplyFormat | None = None
+
+
+@attrs.frozen
+class LocalReplies:
+    """Changes of the proxy's own responses (Envoy's ``local_reply_config``). The first matching mapper applies."""
+
+    mappers: tuple[ReplyMapper, ...] = ()
+    format: ReplyFormat | None = None
+
+
+class ActionSource(StrEnum):
+    """The origin of the value of a ``RateLimitAction``."""
+
+    VALUE = "value"
+    HEADER = "header"
+    PARAMETER = "parameter"
+    ADDRESS = "address"
+    METADATA = "metadata"
+
+
+@attrs.frozen
+class RateLimitAction:
+    """Creates one entry of a descriptor. If the request has no value for it, there is no descriptor."""
+
+    key: str
+    source: ActionSource = ActionSource.VALUE
+    value: str = ""
+    """The value itself, or the default for missing metadata."""
+    path: tuple[str, ...] = ()
+    """The name of the header or the parameter, or the path in the metadata."""
+    optional: bool = False
+    """Without a value, only this entry is missing."""
+    match: RouteMatch | None = None
+    """The requests that have ``value``; with ``invert``, those that do not have it."""
+    invert: bool = False
+    prefix_lengths: tuple[int, int] | None = None
+    """The value is the network of the client, with these lengths for IPv4 and IPv6."""
+
+
+@attrs.frozen
+class TokenBucket:
+    """A bucket for the requests with this descriptor, or without ``entries`` for all.
+
+    For an entry with an empty value, each value of the requests has its own bucket.
+    """
+
+    max_tokens: int
+    tokens_per_fill: int
+    seconds: float
+    entries: tuple[tuple[str, str], ...] = ()
+
+
+@attrs.frozen
+class LocalRateLimit:
+    """Limits that each proxy counts itself (Envoy's ``local_ratelimit``)."""
+
+    resource: str
+    scope: str
+    """Filters with the same resource and scope share their buckets."""
+    buckets: tuple[TokenBucket, ...]
+    enabled: Percent
+    enforced: Percent
+    actions: tuple[tuple[RateLimitAction, ...], ...] = ()
+    """The actions of each descriptor."""
+    always_default: bool = True
+    """A request that matches a descriptor also needs a token of the bucket for all requests."""
+    status: int = 429
+    adds_headers: bool = False
+    """Responses have the remaining number (``x-ratelimit-*``)."""
+    refusal_headers: tuple[HeaderMutation, ...] = ()
+    unenforced_headers: tuple[HeaderMutation, ...] = ()
+    """Headers for requests that exceed a limit, but are not refused."""
+    resource_exhausted: bool = False
+    """gRPC clients get RESOURCE_EXHAUSTED instead of UNAVAILABLE."""
+
+
+@attrs.frozen
+class GlobalRateLimit:
+    """A rate limit service that gets the descriptors of actions (Envoy's ``ratelimit``)."""
+
+    service: RateLimitService
+    """It has no descriptors of its own."""
+    actions: tuple[tuple[RateLimitAction, ...], ...]
+    status: int = 429
+    error_status: int = 500
+    marks_refusals: bool = True
+    """Refusals have the header ``x-envoy-ratelimited``."""
+    refusal_headers: tuple[HeaderMutation, ...] = ()
+    resource_exhausted: bool = False
+    """As in ``LocalRateLimit``."""
+
+
+@attrs.frozen
+class TokenProvider:
+    """An issuer in ``TokenRequirements``. Its rule is ``required``."""
+
+    rule: TokenRule
+    metadata_key: str = ""
+    """Later filters find the claims below this key."""
+    reroute: bool = False
+
+
+@attrs.frozen
+class TokenRequirement:
+    """A valid token of a provider, or else all of the parts. The numbers are indexes in ``TokenRequirements``."""
+
+    provider: int = -1
+    parts: tuple[int, ...] = ()
+    one_of: bool = False
+    """One of the parts is enough."""
+    allow_missing: bool = False
+    """With ``one_of``: a request without a token is allowed."""
+    allow_failed: bool = False
+    """With ``one_of``: every request is allowed."""
+
+
+@attrs.frozen
+class TokenRequirements:
+    """The tokens that requests need (Envoy's ``jwt_authn``)."""
+
+    resource: str
+    providers: tuple[TokenProvider, ...]
+    requirements: tuple[TokenRequirement, ...]
+    rules: tuple[tuple[RouteMatch, int], ...]
+    """The first match selects the requirement with this index. With -1 or without a match, no token is necessary."""
+    allow_preflights: bool = False
 
 
 @attrs.frozen
@@ -488,15 +710,34 @@ class ExternalAuthorization:
     """Send the body as bytes, not as text (gRPC)."""
     path_prefix: str = ""
     request_headers: tuple[StringMatch, ...] = ()
-    """The request headers that the service gets, in addition to method, path, host and ``authorization`` (HTTP)."""
+    """The request headers that the service gets, in addition to method, path, host and ``authorization``. A gRPC
+    service gets only these, or all if there are none."""
     added_headers: tuple[tuple[str, str], ...] = ()
-    """Headers that the proxy adds to each request to the service (HTTP)."""
+    """Headers that the proxy adds to each request to the service."""
     upstream_headers: tuple[StringMatch, ...] = ()
     """The headers of a positive response that the application gets (HTTP)."""
     allowed_headers: tuple[StringMatch, ...] = ()
     """The headers of a positive response that the client gets with the application's response (HTTP)."""
     denied_headers: tuple[StringMatch, ...] = ()
     """The headers of a negative response that the client gets; empty for all (HTTP)."""
+    resource: str = ""
+    """The EnvoyFilter that defines the authorizer. Then there are no ``policies``, and it gets all requests."""
+    only_if: MetadataMatch | None = None
+    """With ``resource``: the authorizer gets only these requests."""
+    path: str = ""
+    """The path of all requests to the service (HTTP)."""
+    hidden_headers: tuple[StringMatch, ...] = ()
+    """The request headers that the service never gets."""
+    appended_headers: tuple[StringMatch, ...] = ()
+    """The same as ``upstream_headers``, but the client's headers with these names remain (HTTP)."""
+    metadata_headers: tuple[StringMatch, ...] = ()
+    """The headers of a response that later filters get as metadata (HTTP)."""
+    context: tuple[tuple[str, str], ...] = ()
+    """Values that the service gets with each request (gRPC)."""
+    metadata_namespaces: tuple[str, ...] = ()
+    """The filters whose metadata the service gets (gRPC)."""
+    mark_failures: bool = False
+    """With ``fail_open``: a header tells the application that the service has failed."""
 
 
 @attrs.frozen
@@ -538,6 +779,13 @@ FilterSpec = (
     | AccessLists
     | HeaderPolicies
     | Quotas
+    | TokenRequirements
+    | LocalRateLimit
+    | GlobalRateLimit
+    | HeaderMutations
+    | ResponseCompression
+    | LocalReplies
+    | RouteCors
     | Tracing
     | BodyLimit
     | LuaScript
@@ -558,6 +806,39 @@ SNAPSHOT_FEATURES = (
     Feature("external authorization (CUSTOM)", 2, "ExternalAuthorization", protects=True),
     Feature("limits for the size of request bodies", 4, "BodyLimit", protects=True),
     Feature("Lua scripts", 4, "LuaScript", protects=True),
+    Feature(
+        "ext_authz of an EnvoyFilter",
+        4,
+        "ExternalAuthorization.resource",
+        "ExternalAuthorization.only_if",
+        "ExternalAuthorization.path",
+        "ExternalAuthorization.hidden_headers",
+        "ExternalAuthorization.appended_headers",
+        "ExternalAuthorization.metadata_headers",
+        "ExternalAuthorization.context",
+        "ExternalAuthorization.metadata_namespaces",
+        "ExternalAuthorization.mark_failures",
+        protects=True,
+    ),
+    Feature(
+        "jwt_authn of an EnvoyFilter",
+        4,
+        "TokenRequirements",
+        "TokenRule.keys_cluster",
+        "TokenRule.refresh",
+        protects=True,
+    ),
+    Feature("rate limits of an EnvoyFilter", 4, "LocalRateLimit", "GlobalRateLimit", protects=True),
+    # A change may remove a header that a client has forged.
+    Feature("header_mutation of an EnvoyFilter", 4, "HeaderMutations", protects=True),
+    Feature(
+        "compressor, cors and local_reply_config of an EnvoyFilter",
+        4,
+        "ResponseCompression",
+        "RouteCors",
+        "LocalReplies",
+        protects=False,
+    ),
     *FEATURES,
 )
 """The format that added each filter, and all other additions (see ``formats.py``). The encoder uses this list."""

@@ -1,0 +1,56 @@
+"""The filter for Envoy's ``ratelimit``: a rate limit service gets the descriptors that actions create.
+
+``service.py`` calls the service. This module gives the responses the configured status and headers.
+"""
+
+from __future__ import annotations
+
+from meshd.errors import ResponseFlag
+from meshd.exchange import Exchange, Next, Reply, Response
+from meshd.policy.context import FilterContext
+from meshd.policy.headers.edits import compile_response
+from meshd.policy.headers.mutations import compile_mutations, mutated_headers
+from meshd.policy.limits.actions import ActionDescriptor
+from meshd.policy.limits.service import ServiceLimiter
+from meshd.protocol.snapshot.filters import GlobalRateLimit
+from meshd.protocol.snapshot.matches import Recorder
+
+
+class GlobalLimiter:
+    """The filter.
+
+    Raises (when created):
+        ConfigError: a header or a regular expression is invalid.
+    """
+
+    __slots__ = ("_descriptors", "_limiter", "_mark_refusal", "_specification")
+
+    def __init__(self, specification: GlobalRateLimit, context: FilterContext) -> None:
+        self._specification = specification
+        self._descriptors = tuple(map(ActionDescriptor, specification.actions))
+        self._limiter = ServiceLimiter(specification.service, context, mark_refusals=False)
+        self._mark_refusal = compile_mutations(specification.refusal_headers, compile_response)
+
+    async def __call__(self, exchange: Exchange, next: Next) -> Response | Reply:
+        specification = self._specification
+        descriptors = [entries for each in self._descriptors if (entries := each.read(exchange))]
+        found = await self._limiter.limit(exchange, descriptors, next)
+        if not isinstance(found, Reply):
+            return found
+        if ResponseFlag.RATE_LIMITED not in found.flags:
+            found.status = specification.error_status
+            return found
+        found.status = specification.status
+        if not specification.resource_exhausted:
+            found.grpc_status = -1
+        if specification.marks_refusals:
+            found.headers = (*found.headers, (b"x-envoy-ratelimited", b"true"))
+        found.headers = mutated_headers(exchange, found, self._mark_refusal)
+        return found
+
+    def explain(self, exchange: Exchange, record: Recorder) -> Reply | None:
+        """Report to a recorder which data the service would get, without a call."""
+        for each in self._descriptors:
+            if entries := each.read(exchange):
+                record(self._limiter.explain_call(entries))
+        return None

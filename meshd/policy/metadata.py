@@ -1,0 +1,46 @@
+"""Reads the data that filters store for later filters (Envoy's dynamic metadata). Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Mapping
+from typing import Any, Final
+
+from meshd.exchange import Exchange
+from meshd.protocol.snapshot.filters import MetadataMatch
+from meshd.protocol.snapshot.matching import compile_string
+
+TOKENS_NAME: Final = "envoy.filters.http.jwt_authn"
+CLAIMS_KEY: Final = "payload"
+"""Istio stores the claims of a verified token below this name and key. meshd has them in the request."""
+
+
+def metadata_value(exchange: Exchange, path: Iterable[str]) -> Any:
+    """The value at a path that begins with the name of a filter; None if there is none."""
+    found: Any = getattr(exchange, "metadata", {})
+    if (claims := getattr(exchange.request, "claims", None)) is not None:
+        found = {**found, TOKENS_NAME: {**found.get(TOKENS_NAME, {}), CLAIMS_KEY: claims}}
+    for key in path:
+        found = found.get(key) if isinstance(found, Mapping) else None
+    return found
+
+
+def compile_metadata_match(match: MetadataMatch) -> Callable[[Exchange], bool]:
+    """A predicate for requests.
+
+    Raises:
+        ConfigError: a regular expression is not valid RE2.
+    """
+    holds = None if match.text is None else compile_string(match.text)
+
+    def test(exchange: Exchange) -> bool:
+        value = metadata_value(exchange, match.path)
+        if holds is not None:
+            found = isinstance(value, str) and bool(holds(value.encode("utf-8", "surrogateescape")))
+        elif match.flag is not None:
+            found = value is match.flag
+        else:
+            # Envoy's `present_match` is false for an object.
+            found = value is not None and not isinstance(value, Mapping)
+        return found != match.invert
+
+    return test
