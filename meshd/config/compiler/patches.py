@@ -396,16 +396,23 @@ class _Patcher:
             levels=own,
             route_values=tuple(each for each, _ in settings if isinstance(each, RouteValue)),
             key=key,
+            route_key=next(
+                (place for each, place in settings if isinstance(each, RouteSetting) and each.translator), ""
+            ),
+            lost_filters=tuple(
+                each.name for each in _effects(self._patches) if isinstance(each, Insertion) and each.translator is None
+            ),
         )
         return tuple(translator.build(insertion.settings, site))
 
-    def _cluster(self, name: str) -> ServiceCluster:
+    def _cluster(self, wanted: str | AddedCluster) -> ServiceCluster:
         added = (each for each in _effects(self._patches) if isinstance(each, AddedCluster))
-        new = next((each for each in added if each.cluster.name == name), None)
-        if new is not None:
-            found = ServiceCluster(new.host or name, name, (), (new.cluster,), (new.endpoints,))
+        wanted = next((each for each in added if each.cluster.name == wanted), wanted)
+        if isinstance(wanted, AddedCluster):
+            name = wanted.cluster.name
+            found = ServiceCluster(wanted.host or name, name, (), (wanted.cluster,), (wanted.endpoints,))
         else:
-            found = _service_cluster(self._view, name)
+            found = _service_cluster(self._view, wanted)
         self._clusters[found.cluster] = (found.clusters, found.endpoints)
         return found
 

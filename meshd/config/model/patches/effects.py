@@ -29,8 +29,8 @@ class Site:
     direction: Direction
     identity: str
     """The SPIFFE ID of the proxy."""
-    cluster: Callable[[str], ServiceCluster]
-    """Adds a cluster to the proxy by Envoy's name for it. It raises ``ConfigError`` if there is none."""
+    cluster: Callable[[str | AddedCluster], ServiceCluster]
+    """Adds a cluster to the proxy. It raises ``ConfigError`` if no cluster has this name in Envoy."""
     route: Any = None
     """The result of ``read_route`` for the most specific ``typed_per_filter_config``; None if there is none."""
     levels: tuple[Any, ...] = ()
@@ -39,6 +39,10 @@ class Site:
     """The values for this type of filter, those of the route first."""
     key: str = ""
     """Names the routes with these settings; "" for routes without settings."""
+    route_key: str = ""
+    """Names the part that has ``route``; "" if there is none."""
+    lost_filters: tuple[str, ...] = ()
+    """The inserted filters of this proxy that meshd cannot carry out."""
 
 
 @attrs.frozen

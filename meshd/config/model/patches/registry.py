@@ -6,20 +6,43 @@ from typing import Final
 
 from meshd.config.model.patches import cluster_settings, listeners, manager, routes
 from meshd.config.model.patches.effects import HttpTranslator, SettingsTranslators
-from meshd.config.model.patches.filters import lua
+from meshd.config.model.patches.filters import (
+    buffer,
+    clusters,
+    compressor,
+    cors,
+    ext_authz,
+    grpc_web,
+    header_mutation,
+    jwt,
+    local_reply,
+    lua,
+    rate_limits,
+)
 
-HTTP_FILTERS: Final[tuple[HttpTranslator, ...]] = (lua.TRANSLATOR,)
+HTTP_FILTERS: Final[tuple[HttpTranslator, ...]] = (
+    lua.TRANSLATOR,
+    ext_authz.EXT_AUTHZ,
+    jwt.JWT_AUTHN,
+    rate_limits.LOCAL_RATE_LIMIT,
+    rate_limits.GLOBAL_RATE_LIMIT,
+    compressor.COMPRESSOR,
+    cors.CORS,
+    grpc_web.GRPC_WEB,
+    header_mutation.HEADER_MUTATION,
+    buffer.BUFFER,
+)
 
 SETTINGS: Final[SettingsTranslators] = {
     "LISTENER": (listeners.LISTENER,),
     "LISTENER_FILTER": (listeners.LISTENER_FILTER,),
-    "HttpConnectionManager": (manager.MANAGER,),
+    "HttpConnectionManager": (manager.MANAGER, local_reply.LOCAL_REPLY),
     "TcpProxy": (listeners.TCP_PROXY,),
-    "ROUTE_CONFIGURATION": (routes.TABLE,),
-    "VIRTUAL_HOST": (routes.HOST,),
-    "HTTP_ROUTE": (routes.ROUTE, lua.ROUTE_METADATA),
+    "ROUTE_CONFIGURATION": (routes.TABLE, cors.TABLE_CORS),
+    "VIRTUAL_HOST": (routes.HOST, rate_limits.HOST_ACTIONS, cors.HOST_CORS),
+    "HTTP_ROUTE": (routes.ROUTE, lua.ROUTE_METADATA, rate_limits.ROUTE_ACTIONS, cors.ROUTE_CORS),
     "CLUSTER": (cluster_settings.CLUSTER,),
-    "new CLUSTER": (),
+    "new CLUSTER": (clusters.NEW_CLUSTER,),
 }
 """The translators for the value of a MERGE, by its ``applyTo`` or the type of its network filter.
 
