@@ -131,6 +131,7 @@ class HeadScript:
         self._specification = specification
         self._script = script
         self.decides_only = not side
+        self.identity = (script, side)
 
     def request(self, exchange: Exchange) -> Reply | None:
         return self._call(exchange, None) if self.decides_only else None
@@ -245,6 +246,7 @@ class WaitingScript:
         self._specification = specification
         self._script = script
         self._side = side
+        self.identity = (script, side)
 
     async def __call__(self, exchange: Exchange, next: Next) -> Response | Reply:
         if not self._side:

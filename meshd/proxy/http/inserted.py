@@ -43,6 +43,27 @@ def after_route_filters(inserted: Sequence[Named], enter_route: Next) -> Next:
     return enter
 
 
+class ReroutingAction:
+    """The action of a route with scripts among its own filters (outbound). They may have changed the route."""
+
+    def __init__(self, filters: Sequence[Named], action: Next, enter_route: Next) -> None:
+        self._scripts = {each.item.identity for each in filters if hasattr(each.item, "identity")}
+        self._action = action
+        self._enter_route = enter_route
+
+    def __call__(self, exchange: Exchange) -> Awaitable[Response]:
+        route = exchange.route
+        plan = _current_plan(exchange)
+        if plan is None or plan.action is None:
+            return self._enter_route(exchange)
+        if exchange.route is route:
+            return self._action(exchange)
+        # The filters of the new route must also run, but no script runs twice, and the route changes only once.
+        filters = [each for each in plan.filters if getattr(each.item, "identity", None) not in self._scripts]
+        action = plan.action._action if isinstance(plan.action, ReroutingAction) else plan.action
+        return compile_chain(filters, action)(exchange)
+
+
 def _current_plan(exchange: Exchange) -> RoutePlan | None:
     assert isinstance(exchange, ProxyExchange)
     if exchange.reroute:
