@@ -86,6 +86,7 @@ CASES = {
     ),
     "response-trailers": response(f"{MARK} h:trailers() {MARK}"),
     "own-body": request('h:respond({[":status"] = "401"}, "no")') + response('h:body():setBytes("not you")'),
+    "down": response(f'{MARK} h:body(true):setBytes("sorry")'),
     "large": response(f"h:body() {MARK}"),
     "call": says('a[":status"], a["t-app"], b', f'a, b = h:httpCall("{APP}", {CALL % "/x"}, "hello", 60000)'),
     "call-options": says(
@@ -187,7 +188,15 @@ def envoy_resources(app: int, down: int, folder: Path) -> dict[str, list[object]
             "match": {"prefix": "/", "headers": [{"name": "t-route", "string_match": {"exact": "other"}}]},
             "direct_response": {"status": 202},
         },
-        *({"name": n, "match": {"prefix": f"/{n}/"}, "route": {"cluster": APP}, **of_route(n)} for n in SETTINGS),
+        *(
+            {
+                "name": n,
+                "match": {"prefix": f"/{n}/"},
+                "route": {"cluster": DOWN if n == "down" else APP},
+                **of_route(n),
+            }
+            for n in SETTINGS
+        ),
     ]
     router = {"name": "router", "typed_config": {"@type": f"{envoy.FILTERS}.http.router.v3.Router"}}
     plain, secure = (envoy.http_listener(name, routes, http_filters=[FILTER, router]) for name in ("plain", "tls"))
@@ -226,8 +235,11 @@ def documents(app: int, down: int, folder: Path) -> Iterator[tuple[str, str, obj
     ]
     yield "Gateway", "web", {"selector": {"istio": "ingressgateway"}, "servers": servers}
     other = {"match": [{"headers": {"t-route": {"exact": "other"}}}], "directResponse": {"status": 202}}
-    to_app = [{"destination": {"host": "app.example"}}]
-    routes = [{"name": name, "match": [{"uri": {"prefix": f"/{name}/"}}], "route": to_app} for name in SETTINGS]
+    to_app, to_down = ([{"destination": {"host": f"{name}.example"}}] for name in ("app", "down"))
+    routes = [
+        {"name": name, "match": [{"uri": {"prefix": f"/{name}/"}}], "route": to_down if name == "down" else to_app}
+        for name in SETTINGS
+    ]
     yield "VirtualService", "web", {"hosts": ["*"], "gateways": ["web"], "http": [other, *routes]}
     patches = [{"applyTo": "HTTP_FILTER", "patch": {"operation": "INSERT_FIRST", "value": FILTER}}]
     for name in filter(of_route, SETTINGS):

@@ -152,11 +152,13 @@ def _sentence(explanation: Explanation) -> str:
 
 
 def _provided(explanation: Explanation) -> str:
-    """Further conditions: an explanation does not call external authorizers."""
+    """Further conditions: an explanation does not call external authorizers, and runs no scripts."""
     if not explanation.served:
         return ""
-    steps = (step for hop in explanation.hops for step in hop.decision.steps)
+    steps = [step for hop in explanation.hops for step in hop.decision.steps]
     providers = dict.fromkeys(printable(step.name) for step in steps if step.at == "provider")
+    scripts = (step.resource for step in steps if (step.at, step.name) == ("filter", "lua"))
+    providers |= dict.fromkeys(f"the script of {printable(each)}" for each in scripts)
     return f", if {' and '.join(providers)} {'allows' if len(providers) == 1 else 'allow'} it" if providers else ""
 
 

@@ -38,11 +38,11 @@ def _declared(words: list[str]) -> set[str]:
 
 @lru_cache(maxsize=256)
 def script_problem(code: str) -> str:
-    """The reason why meshd cannot run a script, or ""."""
+    """The reason why meshd cannot run a script, or "". It completes "a script that"."""
     if len(code) > MOST_CODE:
-        return f"it has more than {MOST_CODE // 1024} KiB"
+        return f"has more than {MOST_CODE // 1024} KiB"
     if error := syntax_error(code):
-        return f"it has a syntax error ({error})"
+        return f"has a syntax error ({error})"
     matches = [each for each in _WORD.finditer(code) if not each["comment"]]
     words = [each[0] for each in matches]
     own = _declared(words)
@@ -59,5 +59,5 @@ def script_problem(code: str) -> str:
             is_own = word in own and words[at - 2 : at] != [word, "="]
             name = next((each for each in (word, word + "".join(after)) if each in MISSING and not is_own), "")
         if name:
-            return f"its line {code.count(chr(10), 0, matches[at].start()) + 1} uses {name}, which meshd does not have"
+            return f"uses {name} in its line {code.count(chr(10), 0, matches[at].start()) + 1}"
     return ""

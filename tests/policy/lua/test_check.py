@@ -10,8 +10,8 @@ from meshd.policy.lua.check import MOST_CODE, script_problem
 @pytest.mark.parametrize(
     ("code", "problem"),
     [
-        ("local json = require 'cjson'", "line 1 uses require"),
-        ("\npcall(require, name)", "line 2 uses require"),
+        ("local json = require 'cjson'", "uses require in its line 1"),
+        ("\npcall(require, name)", "uses require in its line 2"),
         ("local f = io.open('x')", "uses io"),
         ("local io = io", "uses io"),
         ("x = loadfile('a')()", "uses loadfile"),

@@ -7,7 +7,9 @@ import logging
 
 import pytest
 
+from meshd.analysis.explain.text import explanation_text
 from meshd.testing import Mesh, Service, echo, respond
+from tests.analysis.explain.documents import explained
 
 pytestmark = pytest.mark.slow
 
@@ -128,13 +130,35 @@ async def test_a_script_knows_the_caller_and_calls_services(mesh: Mesh) -> None:
     assert auth.requests[0].headers["caller"] == "spiffe://cluster.local/ns/default/sa/frontend"
 
 
-async def test_a_script_for_outbound_requests(mesh: Mesh) -> None:
-    code = "function envoy_on_request(h) h:headers():add('x-from', 'script') end"
+async def test_a_script_changes_the_route_of_an_outbound_request(mesh: Mesh) -> None:
+    code = """function envoy_on_request(h)
+          h:headers():add('x-from', 'script')
+          h:headers():replace(':authority', h:headers():get('x-to'))
+        end
+        function envoy_on_response(h) h:headers():add('x-back', 'script') end"""
     mesh.apply(envoy_filter(code, "SIDECAR_OUTBOUND", "frontend"))
     mesh.service("frontend")
-    reviews = mesh.service("reviews")
-    await mesh.call("frontend", "GET http://reviews/")
-    assert reviews.requests[0].headers.get("x-from") == "script"
+    for service in (mesh.service("reviews"), mesh.service("ratings")):
+        answer = await mesh.call("frontend", "GET http://reviews/", headers={"x-to": service.name})
+        (seen,) = service.requests
+        assert (seen.headers["x-from"], answer.headers["x-back"]) == ("script", "script")
+
+
+def test_an_explanation_names_the_script_and_does_not_run_it() -> None:
+    script = envoy_filter("function envoy_on_request(h) h:respond({[':status'] = '403'}) end")
+    explanation = explained(script, from_="default/productpage")
+    assert explanation.served
+    assert ", if the script of EnvoyFilter default/script allows it" in explanation_text(explanation)
+
+
+@pytest.mark.parametrize("before", ["", "h:body():setBytes('text')", "for _ in h:bodyChunks() do end"])
+async def test_a_script_changes_the_trailers_of_a_response(mesh: Mesh, before: str) -> None:
+    code = f"function envoy_on_response(h) {before} local t = h:trailers() t:replace('b', t:get('a') .. '2') end"
+    mesh.apply(envoy_filter(code))
+    mesh.service("frontend")
+    mesh.service("reviews", respond(200, "text", trailers={"a": "1"}), protocol="http2")
+    answer = await mesh.call("frontend", "GET http://reviews/", protocol="h2")
+    assert (answer.body, answer.trailers["a"], answer.trailers["b"]) == (b"text", "1", "12")
 
 
 async def test_large_bodies(mesh: Mesh) -> None:

@@ -48,7 +48,7 @@ def read_code(message: Message, name: str) -> str:
         from meshd.policy.lua.check import script_problem
 
         if problem := script_problem(code):
-            message.refuse(name, f"with this Lua script: {problem}")
+            message.refuse(name, f"with a Lua script that {problem}")
     return code
 
 
