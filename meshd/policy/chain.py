@@ -306,7 +306,9 @@ def build_filters(specifications: Collection[FilterSpec], context: FilterContext
 
 def _inserted(specification: InsertedFilter, context: FilterContext) -> Iterable[Named]:
     def build(specifications: Iterable[FilterSpec]) -> list[Named]:
-        return [named for each in specifications for named in build_filters((each,), context)]
+        # The access log and ``meshd why`` show this name, which must not contain spaces.
+        of = f"[{specification.resource.replace(' ', '/')}]"
+        return [Named(one.name + of, one.item) for each in specifications for one in build_filters((each,), context)]
 
     if not specification.variants:
         return build(specification.filters)

@@ -32,11 +32,19 @@ from meshd.net.abc import TlsInfo
 from meshd.net.address import Address
 from meshd.net.http.headers import Headers, RequestHead, ResponseHead
 from meshd.net.http.paths import normalizer
-from meshd.policy.chain import build_connection_filters, build_filters
+from meshd.policy.chain import build_connection_filters, build_filters, registrations_in_order
 from meshd.policy.context import FilterContext
 from meshd.policy.cors import ALLOW_ORIGIN, ORIGIN, CrossOrigin
 from meshd.protocol.snapshot.chains import VIRTUAL_INBOUND, ConnectionProperties, select_chain, select_listener
-from meshd.protocol.snapshot.filters import Cors, ExternalAuthorization, Fault, FilterSpec, HeaderPolicies, TokenRules
+from meshd.protocol.snapshot.filters import (
+    Cors,
+    ExternalAuthorization,
+    Fault,
+    FilterSpec,
+    HeaderPolicies,
+    InsertedFilter,
+    TokenRules,
+)
 from meshd.protocol.snapshot.listener import DownstreamTls, FilterChain, HttpManager, Listener
 from meshd.protocol.snapshot.matches import Direction, HeaderOperations, Recorder, Step
 from meshd.protocol.snapshot.matching import (
@@ -70,7 +78,7 @@ FILTER_CONTEXT: Final = FilterContext(rng=_HighestRandom())
 
 def first_filter_reply(specifications: Collection[FilterSpec], exchange: Exchange, record: Recorder) -> Reply | None:
     """The first response of one of the filters. They change the headers of the request as in a proxy."""
-    for each in build_filters(specifications, FilterContext(rng=_HighestRandom())):
+    for each in _filters_in_order(specifications, exchange, record):
         if waits(each.item) and not hasattr(each.item, "explain"):
             continue
         reply = _run_filter(each.item, exchange, record)  # type: ignore[arg-type]
@@ -79,6 +87,24 @@ def first_filter_reply(specifications: Collection[FilterSpec], exchange: Exchang
                 _record_answer(each, reply, record)
             return reply
     return None
+
+
+def _filters_in_order(specifications: Collection[FilterSpec], exchange: Exchange, record: Recorder) -> Iterator[Named]:
+    """The filters for the request's route. Each filter of an EnvoyFilter gets a step when the request reaches it."""
+    context = FilterContext(rng=_HighestRandom())
+    for _, each in registrations_in_order(specifications):
+        if not isinstance(each, InsertedFilter):
+            yield from build_filters((each,), context)
+            continue
+        key = dict(exchange.route.variants).get(each.name) if exchange.route is not None else None
+        filters = next((one.filters for one in each.variants if one.key == key), each.filters)
+        because = f"inserted by {each.resource}"
+        if key is not None or not filters:
+            because += ", with the settings of this route" if filters else ", but not active on this route"
+        record(
+            Step("filter", each.patch, matched=bool(filters), because=because, resource=each.resource, name=each.name)
+        )
+        yield from build_filters((attrs.evolve(each, filters=filters, variants=()),), context)
 
 
 def _run_filter(item: HeadFilter, exchange: Exchange, record: Recorder) -> Reply | None:
@@ -253,9 +279,12 @@ def decide_http_request(
         return end_decision(decision, Verdict.DENY, str(error), error.status), exchange
     # Routes may depend on claims of a token, and on the path that a policy normalized. So these steps come first, also
     # in the output.
-    early = tuple(
-        each for each in manager.filters if isinstance(each, HeaderPolicies | TokenRules | ExternalAuthorization)
-    )
+    early = tuple(filter(_precedes_routing, manager.filters))
+    late = tuple(each for each in manager.filters if isinstance(each, InsertedFilter) and each.before == "router")
+    if any(isinstance(each, InsertedFilter) for each in early):
+        # Their settings come from the route of the unchanged request.
+        first, _ = _find(snapshot, manager, head, decision, lambda _step: None)
+        exchange.route = first.route if isinstance(first, RouteEntry) else None
     reply = first_filter_reply(early, exchange, record)
     if reply is not None:
         return _answered(decision, _verdict_of(reply), reply), exchange
@@ -269,13 +298,20 @@ def decide_http_request(
     if isinstance(entry, RouteEntry):
         exchange.route, exchange.virtual_host = entry.route, entry.virtual_host
     # Filters come before the missing route: a denied client must not learn which routes exist.
-    reply = first_filter_reply([each for each in manager.filters if each not in early], exchange, record)
+    done = (*early, *(late if isinstance(entry, RouteEntry) else ()))
+    reply = first_filter_reply([each for each in manager.filters if each not in done], exchange, record)
     if reply is not None:
         return _answered(decision, _verdict_of(reply), reply), exchange
     if isinstance(entry, Reply):
         verdict = Verdict.REDIRECT if entry.status == 301 else Verdict.NO_ROUTE
         return _answered(decision, verdict, entry), exchange
-    return _apply_route(entry, exchange, decision, record), exchange
+    return _apply_route(entry, late, exchange, decision, record), exchange
+
+
+def _precedes_routing(specification: FilterSpec) -> bool:
+    if isinstance(specification, InsertedFilter):
+        return specification.before in ("external-authorization", "tokens", "authorization")
+    return isinstance(specification, HeaderPolicies | TokenRules | ExternalAuthorization)
 
 
 def _exchange(call: Call, info: ConnectionInfo, manager: HttpManager) -> Exchange:
@@ -370,11 +406,14 @@ def _verdict_of(reply: Reply) -> Verdict:
     return Verdict.DIRECT_RESPONSE if intended else Verdict.DENY
 
 
-def _apply_route(entry: RouteEntry, exchange: Exchange, decision: Decision, record: Recorder) -> Decision:
+def _apply_route(
+    entry: RouteEntry, late: tuple[FilterSpec, ...], exchange: Exchange, decision: Decision, record: Recorder
+) -> Decision:
+    """``late``: the filters of the chain that follow those of the route."""
     route = entry.route
     fault = next((each for each in route.filters if isinstance(each, Fault)), None)
     decision = attrs.evolve(decision, fault=fault, response_headers=route.response_headers)
-    reply = first_filter_reply(route.filters, exchange, record)
+    reply = first_filter_reply((*route.filters, *late), exchange, record)
     cors_headers = _cross_origin(route, exchange, reply, record)
     if reply is not None:
         answered = _answered(decision, _verdict_of(reply), reply)

@@ -46,12 +46,26 @@ def relevant_findings(
     named = {step.resource for hop in explanation.hops for step in hop.decision.steps}
     named |= {hop.decision.mtls.resource for hop in explanation.hops}
     scopes = [hop.view.scope for hop in explanation.hops]
-    return [
+    lost = [each.resource for each in config.mesh.envoy_filters if not each.translated]
+    patched = (each for each in lost if any(_is_for(config, each, scope) for scope in scopes))
+    return [found for each in patched for found in _lost_patches(config, each)] + [
         each
         for each in findings
         if (each.code in WITHOUT_EFFECT and each.resource and each.resource in named)
         or (each.code == KIND_NOT_SUPPORTED and any(_is_for(config, each.resource, scope) for scope in scopes))
     ]
+
+
+def _lost_patches(config: MeshConfiguration, resource: str) -> Iterable[Finding]:
+    """The parts of an EnvoyFilter that have no effect."""
+    from meshd.analysis.analyzers.context import findings_of
+    from meshd.analysis.analyzers.meshd.losses import loss_problem
+    from meshd.config.model.patches.translation import translate
+
+    document = config.places.document(resource)
+    if document is None:
+        return ()
+    return findings_of(document, (loss_problem(document, each) for each in translate(document).losses))
 
 
 def _is_for(config: MeshConfiguration, resource: str, scope: ProxyAttributes) -> bool:

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import re
 import shutil
-from typing import Annotated
+from collections.abc import Callable, Mapping
+from typing import Annotated, Any
 
 import attrs
 import typer
@@ -78,6 +79,13 @@ def why(
         emit_data(output, [{"proxy": hop.proxy, **hop.record} for hop in hops])
         return
     positions = ResourcePositions(control)
-    hops = [attrs.evolve(hop, record={**hop.record, "reason": positions.add_to(hop.record["reason"])}) for hop in hops]
+    hops = [attrs.evolve(hop, record={**hop.record, **_with_positions(hop.record, positions.add_to)}) for hop in hops]
     for line in request_details(hops, shutil.get_terminal_size().columns, None):
         print(line)
+
+
+def _with_positions(record: Mapping[str, Any], add_to: Callable[[str], str]) -> dict[str, str]:
+    """The texts of a record that name resources, with their files and lines."""
+    # A filter of an EnvoyFilter has a name such as ``lua[EnvoyFilter/default/login]``.
+    answered_by = re.sub(r"\[EnvoyFilter/(.*)\]$", r" of EnvoyFilter \1", record["answered_by"])
+    return {"reason": add_to(record["reason"]), "answered_by": add_to(answered_by)}

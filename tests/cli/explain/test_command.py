@@ -183,7 +183,7 @@ FILTER = """
 apiVersion: networking.istio.io/v1alpha3
 kind: EnvoyFilter
 metadata: {{name: more, namespace: {namespace}}}
-spec: {{workloadSelector: {{labels: {{app: {app}}}}}, configPatches: []}}
+spec: {{workloadSelector: {{labels: {{app: {app}}}}}, configPatches: [{{applyTo: BOOTSTRAP, patch: {{operation: MERGE, value: {{}}}}}}]}}
 """
 
 
@@ -202,7 +202,7 @@ def test_a_kind_without_effect_is_told_where_it_is_for_who_calls(
     config.write_text(MESH + FILTER.format(namespace=namespace, app=app))
     asked = ("GET", "http://reviews:9080/reviews/0", "--from", "default/page", "--labels", "app=productpage")
     stderr = run(*asked, "--config", config).stderr
-    assert (f"MD0003 EnvoyFilter {namespace}/more" in stderr) is told
+    assert (f"MD0002 EnvoyFilter {namespace}/more" in stderr) is told
 
 
 def test_a_document_with_a_mistake_is_left_out_and_told(config: Path) -> None:
