@@ -72,6 +72,9 @@ _ISTIO_FILTERS: Final[tuple[tuple[str, type | None, str], ...]] = (
     (ROUTER, None, "router"),
 )
 """Istio's HTTP filters: the name, the filter of meshd without which it is missing, and the position before it."""
+_SWITCHABLE: Final = ("envoy.filters.http.ext_authz", "envoy.filters.http.jwt_authn")
+_OWN: Final = "istio:"
+"""Distinguishes these filters from inserted ones with the same name."""
 _CLASSES: Final = {"AUTHN": "istio_authn", "AUTHZ": "envoy.filters.http.grpc_web", "STATS": "istio.stats"}
 """The filter before which ADD inserts a filter of each ``filterClass``."""
 
@@ -242,9 +245,10 @@ class _Patcher:
             if isinstance(each.patch.traffic, Chains) and each.patch.apply_to in ("HTTP_FILTER", "NETWORK_FILTER")
         ]
         # The whole mutable state: the clusters that filters use, the settings of the routes of each table by the name
-        # of a filter and a key, and the filters that were created.
+        # of a filter and a key, the patches that disable Istio's own filters in each table, and the created filters.
         self._clusters: dict[str, tuple[tuple[Cluster, ...], tuple[EndpointGroup, ...]]] = {}
         self._variants: dict[str, dict[tuple[str, str], Settings]] = {}
+        self._disabling: dict[str, dict[str, Patch]] = {}
         self._built: dict[tuple[_Inserted, str], tuple[FilterSpec, ...]] = {}
 
     def patched(self) -> Snapshot:
@@ -257,6 +261,9 @@ class _Patcher:
                     for table in (chain.http.route_table, *((str(listener.port),) if outbound else ())):
                         inserted.setdefault(table, {}).update(dict.fromkeys(found))
         ports = closures.table_ports(snapshot)
+        if self._direction is Direction.OUTBOUND:
+            for name in ports.keys() - inserted.keys():
+                inserted[name] = dict.fromkeys(_in_order(HttpManager(), self._for_any_chain(ports[name])))
         tables = tuple(
             self._table(each, ports[each.name], [*inserted.get(each.name, ())]) for each in snapshot.route_tables
         )
@@ -274,6 +281,11 @@ class _Patcher:
             ),
             secrets=tuple(sorted({*secrets, *snapshot.secrets}, key=lambda each: each.name)),
         )
+
+    def _for_any_chain(self, ports: set[int]) -> list[TranslatedPatch]:
+        """The patches with no other condition than a port. Explicit proxy ports also use tables without a listener."""
+        wanted = [Chains(port, tcp=False) for port in (0, *ports)]
+        return [each for each, _ in self._of_chains if each.patch.traffic in wanted]
 
     def _for_chain(self, listener: Listener, chain: FilterChain) -> list[TranslatedPatch]:
         return [
@@ -308,7 +320,10 @@ class _Patcher:
         http = _changed(chain.http, _effects(patches))
         if self._direction is not Direction.OUTBOUND:
             variants = self._variants.get(http.route_table, {})
-            filters = (self._for_all_routes(each, at, variants) for each, at in _in_order(chain.http, patches))
+            filters = [self._for_all_routes(each, at, variants) for each, at in _in_order(chain.http, patches)]
+            if disabling := self._disabling.get(http.route_table):
+                http, switched = _switchable(http, disabling)
+                filters += switched
             http = attrs.evolve(
                 http, filters=(*http.filters, *(each for each in filters if each.filters or each.variants))
             )
@@ -353,6 +368,9 @@ class _Patcher:
             zip(ROUTE_PARTS, (f"{host} {origin.resource} {origin.rule} {origin.match}", host, table), strict=True)
         )
         route = _changed(route, _effects(patches))
+        for name, patch in _disabled_own_filters(patches) if self._direction is not Direction.OUTBOUND else ():
+            self._disabling.setdefault(table, {})[name] = patch
+            route = attrs.evolve(route, variants=(*route.variants, (_OWN + name, DISABLED)))
         for entry, position in inserted:
             name = entry.insertion.name
             settings = _settings_for(entry.insertion, patches, places)
@@ -430,6 +448,28 @@ def _service_cluster(view: ProxyView, name: str) -> ServiceCluster:
         raise ConfigError(f"the service {service.host} has no subset {parts.subset}")
     endpoints = tuple(each for each in view.endpoints(access.service) if each.cluster == name)
     return ServiceCluster(service.host, name, access.own_ports(view), clusters, endpoints)
+
+
+def _disabled_own_filters(patches: list[TranslatedPatch]) -> Iterator[tuple[str, Patch]]:
+    """The filters of CUSTOM policies and RequestAuthentications that the patches of one route disable."""
+    found: dict[str, tuple[RouteSetting, Patch]] = {}
+    # The most specific part counts, and of its patches the last one.
+    for each in sorted(patches, key=lambda one: -ROUTE_PARTS.index(one.patch.apply_to)):
+        settings = (one for one in each.effects if isinstance(one, RouteSetting) and one.name in _SWITCHABLE)
+        found.update((one.name, (one, each.patch)) for one in settings)
+    return ((name, patch) for name, (setting, patch) in found.items() if setting.settings == DISABLED)
+
+
+def _switchable(http: HttpManager, disabling: dict[str, Patch]) -> tuple[HttpManager, list[InsertedFilter]]:
+    """The chain without the filters that some routes disable, and these filters with an empty variant."""
+    switched = []
+    for name, kind, position in _ISTIO_FILTERS:
+        own = tuple(each for each in http.filters if type(each) is kind)
+        if own and (patch := disabling.get(name)) is not None:
+            http = attrs.evolve(http, filters=tuple(each for each in http.filters if type(each) is not kind))
+            variants = (FilterVariant(DISABLED),)
+            switched.append(InsertedFilter(_OWN + name, patch.resource, patch.index, position, own, variants))
+    return http, switched
 
 
 def _routes(patch: TranslatedPatch) -> Routes:
