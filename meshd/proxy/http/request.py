@@ -48,6 +48,30 @@ class Tunnel(TunnelEndpoint, Protocol):
         ...
 
 
+class PassedBody:
+    """Reads another ``Body`` and calls ``pass_on`` for each piece."""
+
+    __slots__ = ("_body", "_pass_on")
+
+    def __init__(self, body: Body, pass_on: Callable[[bytes], bytes]) -> None:
+        self._body = body
+        self._pass_on = pass_on
+
+    @property
+    def ended(self) -> bool:
+        return self._body.ended
+
+    @property
+    def trailers(self) -> Headers | None:
+        return self._body.trailers
+
+    async def receive(self) -> bytes:
+        return self._pass_on(await self._body.receive())
+
+    def receive_nowait(self) -> bytes:
+        return self._pass_on(self._body.receive_nowait())
+
+
 class ProxyExchange(Exchange):
     """One request and its response in this proxy."""
 
@@ -148,9 +172,6 @@ class ProxyExchange(Exchange):
         self.body = data
 
     def watch_body(self, pass_on: Callable[[bytes], bytes]) -> None:
-        # That module imports this one.
-        from meshd.proxy.http.upload import PassedBody
-
         pass_on(self.body)
         if self.nursery is not None:
             self.observed_body = PassedBody(getattr(self, "observed_body", self.stream.body), pass_on)
