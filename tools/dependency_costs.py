@@ -16,6 +16,7 @@ from collections.abc import Iterable
 RUNS = 5
 MODULES = {
     "attrs": "attrs",
+    "bcrypt": "bcrypt",
     "cattrs": "cattrs",
     "cryptography": "cryptography.x509",
     "google-re2": "re2",
@@ -23,6 +24,7 @@ MODULES = {
     "idna": "idna",
     "lupa": "lupa.luajit21",
     "outcome": "outcome",
+    "passlib": "passlib.handlers.sha2_crypt",
     "protobuf": "google.protobuf.json_format",
     "pyyaml": "yaml",
     "trio": "trio",

@@ -52,6 +52,7 @@ from meshd.protocol.snapshot.filters import (
 )
 from meshd.protocol.snapshot.lua import LuaScript
 from meshd.protocol.snapshot.mixer_rules import MixerRules
+from meshd.protocol.snapshot.nginx import NginxLocation
 from meshd.protocol.snapshot.tracing import Tracing
 from meshd.telemetry.metrics.prometheus import Registry
 
@@ -220,6 +221,12 @@ def _body_limit(specification: BodyLimit, _context: FilterContext) -> Any:
     return BodyLimiter(specification)
 
 
+def _nginx(specification: NginxLocation, context: FilterContext) -> Any:
+    from meshd.policy.nginx.filter import LocationFilter
+
+    return LocationFilter(specification, context)
+
+
 def _tracer(specification: Tracing, context: FilterContext) -> Any:
     from meshd.telemetry.tracing.filter import make_tracer
 
@@ -246,6 +253,7 @@ FILTERS: tuple[FilterRegistration, ...] = (
     FilterRegistration("adapter", Adapter, (_adapter,)),
     FilterRegistration("lua", LuaScript, (_script(1), _script(0))),
     FilterRegistration("body-limit", BodyLimit, (_body_limit,)),
+    FilterRegistration("ingress-nginx", NginxLocation, (_nginx,)),
     FilterRegistration("grpc-web", GrpcWeb, (_plain(GrpcWebCalls),)),
     FilterRegistration("fault", Fault, (make_delay, make_abort)),
     FilterRegistration("cors", Cors, (_plain(CrossOrigin),)),

@@ -66,6 +66,11 @@ class ServiceClientContext(Protocol):
         ...
 
 
+async def at_once(function: Callable[[], bool]) -> bool:
+    """The default for ``in_thread``: run the function in the event loop."""
+    return function()
+
+
 @attrs.frozen
 class FilterContext:
     """The context of all filters in one snapshot."""
@@ -87,3 +92,7 @@ class FilterContext:
     """The pool for shared limits; None if there is none."""
     memory: Callable[[], int] = lambda: 0
     """The memory of the process in bytes; 0 if it is unknown."""
+    secret: Callable[[str], str] = lambda _name: ""
+    """The private text of a secret of the snapshot, such as password hashes; "" if it is missing."""
+    in_thread: Callable[[Callable[[], bool]], Awaitable[bool]] = at_once
+    """Runs a slow function without blocking the event loop."""

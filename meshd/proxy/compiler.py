@@ -103,6 +103,8 @@ def _compile(
         deps,
         deps.pool,
         deps.memory.used,
+        secret=deps.secret,
+        in_thread=deps.in_thread,
     )
     router = Router.compile(snapshot.route_tables, previous.router if previous is not None else None)
     _plan_routes(router, context)

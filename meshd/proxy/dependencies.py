@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import random
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from typing import TYPE_CHECKING
 
 import attrs
@@ -13,6 +13,7 @@ from meshd.net.http.limits import HOURS, HttpLimits
 from meshd.net.log_limit import LogLimit
 from meshd.net.tcp import Pipes
 from meshd.net.timers import Timers
+from meshd.policy.context import at_once
 from meshd.proxy.addresses import Bindings, OwnConnections
 from meshd.proxy.limits import Memory, NoOtherWorkers, OtherWorkers, ProxyLimits
 from meshd.proxy.tasks import BackgroundTasks
@@ -70,6 +71,9 @@ class ProxyDependencies:
     """``network`` records the connections that it opens, to detect when the kernel captures them."""
     adapters: str = ""
     """The directory with policy code of this machine (adapters), or ""."""
+    secret: Callable[[str], str] = lambda _name: ""
+    """This field and the next one are those of ``FilterContext``."""
+    in_thread: Callable[[Callable[[], bool]], Awaitable[bool]] = at_once
     lists: str = ""
     """The directory with lists of callers on this machine, or ""."""
     tasks: BackgroundTasks = attrs.field(factory=BackgroundTasks)

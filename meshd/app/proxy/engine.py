@@ -80,8 +80,15 @@ def make_engine(deps: ProcessDependencies, network: Network, engine_deps: Engine
             lists=engine_deps.lists,
             on_trouble=engine_deps.on_trouble,
             pool=engine_deps.pool,
+            secret=partial(_private_text, engine_deps),
+            in_thread=deps.work,
         )
     )
+
+
+def _private_text(engine_deps: EngineDependencies, name: str) -> str:
+    secret = engine_deps.secrets.get(name)
+    return "" if secret is None else secret.key_pem
 
 
 def _make_keys(deps: ProcessDependencies, engine_deps: EngineDependencies) -> TlsKeys:

@@ -15,6 +15,7 @@ from meshd.protocol.snapshot.limits import Allowance
 from meshd.protocol.snapshot.lua import LuaScript
 from meshd.protocol.snapshot.matches import HeaderMatch, HeaderOperations, Percent, Redirect, RouteMatch, StringMatch
 from meshd.protocol.snapshot.mixer_rules import MixerRules
+from meshd.protocol.snapshot.nginx import NginxLocation
 from meshd.protocol.snapshot.tracing import Tracing
 
 
@@ -788,6 +789,7 @@ FilterSpec = (
     | RouteCors
     | Tracing
     | BodyLimit
+    | NginxLocation
     | LuaScript
     | InsertedFilter
 )
@@ -839,6 +841,7 @@ SNAPSHOT_FEATURES = (
         "LocalReplies",
         protects=False,
     ),
+    Feature("Ingresses of ingress-nginx", 4, "NginxLocation", "StringMatch.decoded", protects=True),
     *FEATURES,
 )
 """The format that added each filter, and all other additions (see ``formats.py``). The encoder uses this list."""

@@ -39,6 +39,8 @@ class StringMatch:
     kind: MatchKind
     value: str = ""
     ignore_case: bool = False
+    decoded: bool = False
+    """For paths: compare the form that nginx compares (``matching.decoded_path``)."""
 
 
 @attrs.frozen

@@ -17,6 +17,7 @@ its result counts.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping
+from functools import lru_cache
 from operator import attrgetter
 from typing import Final, Protocol
 
@@ -103,8 +104,30 @@ def headers_for(name: str) -> Callable[[Request], HeaderList]:
     return lambda request: _SingleValue(read(request))
 
 
+@lru_cache(maxsize=1)
+def decoded_path(path: bytes) -> bytes:
+    """The path without percent-codes, dot segments and repeated slashes. All routes of a request need the same one."""
+    if b"%" not in path and b"//" not in path and b"/." not in path:
+        return path
+    # Few proxies need this module.
+    from urllib.parse import unquote_to_bytes
+
+    segments = unquote_to_bytes(path).split(b"/")
+    kept: list[bytes] = []
+    for segment in segments:
+        if segment == b"..":
+            del kept[-1:]
+        elif segment not in (b"", b"."):
+            kept.append(segment)
+    if segments[-1] in (b"", b".", b".."):
+        kept.append(b"")
+    return b"/" + b"/".join(kept)
+
+
 def match_string(match: StringMatch, value: bytes) -> bool:
     """Tell whether the value matches."""
+    if match.decoded:
+        value = decoded_path(value)
     wanted = match.value.encode()
     if match.ignore_case and match.kind is not MatchKind.REGEX:
         wanted, value = wanted.lower(), value.lower()
@@ -397,6 +420,9 @@ def compile_string(match: StringMatch) -> Predicate:
     Raises:
         ConfigError: the regular expression is not valid RE2.
     """
+    if match.decoded:
+        plain = compile_string(StringMatch(match.kind, match.value, match.ignore_case))
+        return lambda value: plain(decoded_path(value))
     wanted = match.value.encode()
     if match.kind is MatchKind.REGEX:
         return full_match(match.value)

@@ -43,6 +43,21 @@ def search(pattern: str) -> Callable[[bytes], object]:
     return _compile(pattern, captures=False).search  # type: ignore[no-any-return]
 
 
+def captures(pattern: str) -> Callable[[bytes], tuple[bytes, ...] | None]:
+    """A function that returns the groups of the first match in a text, or None. A group without a match is empty.
+
+    Raises:
+        ConfigError: the pattern is not valid RE2.
+    """
+    compiled = _compile(pattern, captures=True)
+
+    def find(text: bytes) -> tuple[bytes, ...] | None:
+        match = compiled.search(text)
+        return None if match is None else tuple(group or b"" for group in match.groups())
+
+    return find
+
+
 def substitute(pattern: str, replacement: str) -> Callable[[bytes], bytes]:
     r"""A function that replaces every match, as RE2's ``GlobalReplace``.
 

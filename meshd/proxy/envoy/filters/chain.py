@@ -37,6 +37,7 @@ from meshd.protocol.snapshot.filters import (
     TokenRules,
 )
 from meshd.protocol.snapshot.mixer_rules import MixerRules
+from meshd.protocol.snapshot.nginx import NginxLocation
 from meshd.protocol.snapshot.route import Forward, RouteTable, Session
 from meshd.protocol.snapshot.tracing import Tracing
 from meshd.proxy.envoy.filters import ext_authz, jwt, rate_limits, rbac
@@ -313,6 +314,11 @@ def route_filters(filters: Sequence[FilterSpec], omit: ReportOmission) -> Json:
     """
     result: Json = {}
     for spec in filters:
+        for location in (each for each in filters if isinstance(each, NginxLocation)):
+            raise ConfigError(
+                "Envoy does not support the Ingresses of ingress-nginx: start this gateway without --envoy, or remove "
+                f"{location.resource}"
+            )
         known = PER_ROUTE_FILTERS.get(type(spec))
         if known is None or known.name in result:
             raise ConfigError(f"Envoy does not support {type(spec).__name__} for single routes")

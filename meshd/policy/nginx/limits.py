@@ -1,0 +1,62 @@
+"""Limits the rate and the running requests of each client, with nginx's status 503. Pure."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from meshd.errors import ResponseFlag
+from meshd.exchange import Exchange, Reply, client_address_key
+from meshd.policy.authz.attributes import remote_ip
+from meshd.policy.cidr import compile_blocks
+from meshd.policy.context import FilterContext
+from meshd.policy.limits.filter import RateLimiter
+from meshd.protocol.snapshot.filters import RateLimit, RateLimits
+from meshd.protocol.snapshot.nginx import NginxLocation
+
+STATUS: Final = 503
+_FEW: Final = 64
+
+
+class _Running:
+    """The requests of each client. Ended ones are removed later, so the end of a request needs no work."""
+
+    def __init__(self) -> None:
+        self._by_client: dict[str, list[Exchange]] = {}
+        self._until_sweep = _FEW
+
+    def admit(self, client: str, exchange: Exchange, most: int) -> bool:
+        self._until_sweep -= 1
+        if self._until_sweep <= 0:
+            running = ((key, [each for each in known if each.is_running()]) for key, known in self._by_client.items())
+            self._by_client = {key: known for key, known in running if known}
+            self._until_sweep = max(_FEW, sum(map(len, self._by_client.values())))
+        own = self._by_client.setdefault(client, [])
+        if len(own) >= most:
+            own[:] = [each for each in own if each.is_running()]
+        if len(own) >= most:
+            return False
+        own.append(exchange)
+        return True
+
+
+class ClientLimits:
+    """The limits of one location. All locations of an Ingress share their counters."""
+
+    def __init__(self, location: NginxLocation, context: FilterContext) -> None:
+        self._location = location
+        self._exempt = compile_blocks(location.unlimited)
+        self._running: _Running = context.kept.find(("running requests", location.resource), _Running)
+        limits = (RateLimit(location.resource, at, *each, by=("remote.ip",)) for at, each in enumerate(location.rates))
+        self._rates = RateLimiter(RateLimits(tuple(limits)), context)
+
+    def __call__(self, exchange: Exchange) -> Reply | None:
+        address, most = remote_ip(exchange), self._location.most_running
+        if self._exempt(address):
+            return None
+        reply = self._rates.request(exchange)
+        if reply is not None:
+            reply.status = STATUS
+        elif most and not self._running.admit(client_address_key(address), exchange, most):
+            reason = f"{self._location.resource} allows {most} running requests for each client (limit-connections)"
+            return Reply(STATUS, flags=(ResponseFlag.RATE_LIMITED,), detail="local_rate_limited", reason=reason)
+        return reply
