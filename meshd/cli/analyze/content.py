@@ -14,12 +14,13 @@ import attrs
 from meshd.app.config_files import nothing_in, read_paths
 from meshd.app.input import STDIN, STDIN_NAME, standard_input
 from meshd.cli.analyze.render import Rendered, render
-from meshd.cli.analyze.repository import Package, Repository, find_packages, read_bytes, without_templates
-from meshd.cli.analyze.variants import MOST_VARIANTS, Entries, Variant, group_packages, variant_of
+from meshd.cli.analyze.repository import UNLISTED, Package, Repository, find_packages, read_bytes, without_templates
+from meshd.cli.analyze.variants import MOST_VARIANTS, Entries, Variant, configures_mesh, group_packages, variant_of
 from meshd.config.documents.source import Entry, downgrade_foreign_file_findings, read_entries
 from meshd.config.kinds.problems import Level
 from meshd.config.model.codes import NOT_ANALYZED
 from meshd.config.model.findings import Finding
+from meshd.config.yaml.document import Origin
 from meshd.config.yaml.loader import Loader
 
 BEGINNING: Final = 64 * 1024
@@ -80,6 +81,13 @@ def read_content(paths: Sequence[Path], loader: Loader, *, recursive: bool, pack
         refused = package.directory in named and not output.texts
         findings += (attrs.evolve(each, level=Level.ERROR) if refused else each for each in output.findings)
         outputs.append((package, tuple(_of_output(output, loader))))
+    defined = {entry.key for _, entries in outputs for entry in entries if entry.key and configures_mesh(entry.key)}
+    plain = [
+        _unlisted(each)
+        if each.key in defined and each.file not in named and repository.may_be_patch(each.file)
+        else each
+        for each in plain
+    ]
     groups = group_packages((plain, *(entries for _, entries in outputs)))
     left_out = {id(entries) for group in groups[MOST_VARIANTS:] for entries in group}
     why = f"the directories have more than {MOST_VARIANTS} variants of their resources: analyze it separately"
@@ -93,13 +101,18 @@ def _skipped(package: Package) -> Rendered:
     return Rendered(findings=(package.skipped(package.obstacle or f"add --render to analyze it with {package.tool}"),))
 
 
+def _unlisted(entry: Entry) -> Entry:
+    finding = Finding(NOT_ANALYZED.code, Level.WARNING, f"skipped {UNLISTED}", origin=Origin(entry.file))
+    return Entry(findings=(finding,), file=entry.file)
+
+
 def _of_repository(repository: Repository, entries: Entries, named: set[str]) -> Entries:
     """A file on the command line is meant as configuration, so it keeps its errors."""
     result: list[Entry] = []
     for file, group in groupby(entries, key=lambda entry: entry.file):
         own = tuple(group)
-        has_errors = any(each.level is Level.ERROR for entry in own for each in entry.findings)
-        if has_errors and file not in named:
+        has_problems = any(each.level is not Level.INFO for entry in own for each in entry.findings)
+        if has_problems and file not in named:
             own = tuple(without_templates(own, read_bytes(file), may_be_patch=repository.may_be_patch(file)))
         result += own
     return result

@@ -15,7 +15,7 @@ import attrs
 from meshd.config.documents.directory import DEFAULT_DIRECTORY_LIMITS
 from meshd.config.documents.source import Entry
 from meshd.config.kinds.mesh.reader import holds_settings
-from meshd.config.kinds.problems import NO_OBJECT, Level
+from meshd.config.kinds.problems import KIND_NOT_SUPPORTED, NO_OBJECT, Level
 from meshd.config.model.codes import NOT_ANALYZED
 from meshd.config.model.findings import Finding
 from meshd.config.yaml.document import Key, Origin
@@ -23,6 +23,7 @@ from meshd.config.yaml.parser import DEFAULT_LIMITS, TEMPLATE, parse
 
 CHART: Final = "Chart.yaml"
 KUSTOMIZATIONS: Final = ("kustomization.yaml", "kustomization.yml", "Kustomization")
+UNLISTED: Final = "file: no kustomization lists it, so it may be a patch; give its name to check it"
 UNUSED: Final = "no kustomization includes this component: add it to an overlay"
 
 MESH_RESOURCE: Final = re.compile(
@@ -36,10 +37,15 @@ _RESOURCE: Final = re.compile(
     rb"|Virtual|Destination|Sidecar|Workload|Authorization|Peer|Request|Envoy|Wasm|Telemetry|Ingress|[A-Z]+Route)"
 )
 _PLACEHOLDER: Final = re.compile(rb"\{[{%]|\$[({]\w|<[\w<][\w <>-]{0,80}>|#@")
+_REMOTE_SCHEMA: Final = re.compile(rb'"\$ref"\s*:\s*"(https?://[^"#]*)')
 _YTT: Final = re.compile(rb"^ *#@", re.MULTILINE)
 _URL: Final = re.compile(r"(?:git::)?(?:[a-z][a-z0-9+]*://|[\w.-]+@[\w.-]+[:/]|github\.com[:/])", re.IGNORECASE)
 
-_INCLUDES: Final = frozenset({"resources", "bases", "components", "generators", "transformers", "validators"})
+_REMOTE_PATH: Final = re.compile(rb"""(?:path:|^ *-) +["']?(?:[\w.-]+=)?(https?://[^\s"']+)""", re.MULTILINE)
+
+_PLUGINS: Final = frozenset({"generators", "transformers", "validators"})
+"""The files of these fields can name more files."""
+_INCLUDES: Final = _PLUGINS | {"resources", "bases", "components"}
 _FILES: Final = _INCLUDES | {"crds", "configurations", "patchesStrategicMerge", "path", "files", "envs", "env"}
 """The fields of a kustomization that name files or directories."""
 _WITHOUT_CHANGES: Final = frozenset({"apiVersion", "kind", "metadata", "resources", "bases", "images", "replicas"})
@@ -128,12 +134,20 @@ def find_packages(paths: Iterable[Path], *, recursive: bool = True) -> Repositor
             chart = _fields(Path(directory, CHART))
             parts.add(os.path.realpath(directory))
             if chart.get("type") != "library":
-                charts.append(Package(Tool.HELM, directory, str(chart.get("name", ""))))
+                charts.append(Package(Tool.HELM, directory, str(chart.get("name", "")), _chart_obstacle(directory)))
         elif not names.isdisjoint(KUSTOMIZATIONS):
             listed[os.path.realpath(directory)] = directory
     packages, files = _kustomize_packages(listed)
     recognized = bool(parts or listed) or any(os.path.lexists(root / ".git") for root in roots)
     return Repository((*charts, *packages), frozenset(parts | files), frozenset(listed), recognized)
+
+
+def _chart_obstacle(directory: str) -> str:
+    for schema in Path(directory).rglob("values.schema.json"):
+        if remote := _REMOTE_SCHEMA.search(read_bytes(schema)):
+            url = remote[1].decode(errors="replace")
+            return f"it needs the network for a schema ({url}): pass the output of `helm template` to `meshd analyze -`"
+    return ""
 
 
 def _kustomize_packages(listed: Mapping[str, str]) -> tuple[list[Package], set[str]]:
@@ -193,6 +207,8 @@ def _kustomization(directory: str) -> _Kustomization:
         obstacles.append("it has helmCharts, which kustomize may download")
     for field, name in _references(fields):
         path = os.path.realpath(Path(directory, name))
+        if field in _PLUGINS and (remote := _REMOTE_PATH.search(read_bytes(path))):
+            name = remote[1].decode(errors="replace")  # noqa: PLW2901
         if _URL.match(name) or (field in _INCLUDES and not os.path.lexists(path) and re.search(r"\w//|\?ref=", name)):
             obstacles.append(f"it needs the network for a remote base ({name})")
         elif field in _INCLUDES and _kustomization_file(path):
@@ -242,19 +258,28 @@ def without_templates(entries: Iterable[Entry], text: bytes, *, may_be_patch: bo
 
     for entry in entries:
         errors = [each for each in entry.findings if each.level is Level.ERROR]
-        if errors and foreign:
+        # The loader takes every file with a key such as `components` for a kustomization.
+        if (errors and foreign) or any(_is_about_kustomization(each) for each in entry.findings):
             message = "this file does not configure a mesh"
-            finding = Finding(NO_OBJECT, Level.INFO, message, origin=errors[0].origin)
+            finding = Finding(NO_OBJECT, Level.INFO, message, origin=entry.findings[0].origin)
             yield Entry(findings=(finding,), file=entry.file)
         elif errors and (for_ytt or all(map(has_placeholder, errors))):
             yield skipped(entry, "template: fill in its values, and pass the result to `meshd analyze -`")
         elif errors and may_be_patch:
-            yield skipped(entry, "file: it may be a patch, but no kustomization lists it; give its name to check it")
+            yield skipped(entry, UNLISTED)
         elif errors and entry.key is not None and _is_data(entry.key) and b"tls.crt" not in text:
             lowered = tuple(attrs.evolve(each, level=Level.INFO) for each in entry.findings)
             yield Entry(entry.key, findings=lowered, file=entry.file)
         else:
             yield entry
+
+
+def _is_about_kustomization(finding: Finding) -> bool:
+    return finding.code == KIND_NOT_SUPPORTED and finding.resource.partition(" ")[0] in {
+        "",
+        "Kustomization",
+        "Component",
+    }
 
 
 def _is_data(key: Key) -> bool:

@@ -19,7 +19,8 @@ needs_kubectl = pytest.mark.skipif(not shutil.which("kubectl"), reason="kubectl 
 
 @needs_kubectl
 def test_each_overlay_is_analyzed(tmp_path: Path) -> None:
-    assert found(write(tmp_path, OVERLAYS), "--render") == ["Error IST0101 dev (rendered)"]
+    write(tmp_path, {**OVERLAYS, "prod/unused.yaml": ROUTE.replace("host: shop", "host: other")})
+    assert found(tmp_path, "--render") == ["Error IST0101 dev (rendered)", "Warning MD0190 prod/unused.yaml"]
 
 
 @needs_kubectl

@@ -120,3 +120,17 @@ def test_mistakes_in_a_repository_stay_errors(tmp_path: Path) -> None:
 def test_a_patch_that_no_kustomization_lists(tmp_path: Path) -> None:
     write(tmp_path, {**OVERLAYS, "prod/old.yaml": f"{ROUTE}$patch: delete\n"})
     assert found(tmp_path) == ["Warning MD0190 dev", "Warning MD0190 prod", "Warning MD0190 prod/old.yaml"]
+
+
+def test_a_file_that_only_resembles_a_kustomization(tmp_path: Path) -> None:
+    assert found(write(tmp_path, {**GIT, "realm.json": '{"components": {}}'})) == []
+
+
+def test_files_that_make_a_program_download_something(tmp_path: Path) -> None:
+    files = {
+        "chart/values.schema.json": '{"$ref": "https://example.invalid/schema.json"}',
+        "a/kustomization.yaml": "transformers: [patch.yaml]",
+        "a/patch.yaml": "apiVersion: builtin\nkind: PatchTransformer\npath: https://example.invalid/patch.yaml\n",
+    }
+    packages = find_packages([write(tmp_path, {**CHART, **files})]).packages
+    assert ["it needs the network" in each.obstacle for each in packages] == [True, True]
