@@ -28,6 +28,9 @@ INTERCEPTION: Final = "sidecar.istio.io/interceptionMode"
 INTERCEPTION_MODES: Final = ("REDIRECT", "TPROXY", "NONE")
 LOG_LEVEL: Final = "sidecar.istio.io/logLevel"
 IMAGE: Final = "sidecar.istio.io/proxyImage"
+ENVOY: Final = "meshd.dev/envoy"
+"""``true`` or an image of Envoy, which then handles the traffic of the pod's proxy."""
+ENVOY_IMAGE: Final = "docker.io/envoyproxy/envoy:v1.40.0"
 DNS_CAPTURE: Final = "ISTIO_META_DNS_CAPTURE"
 LOG_LEVELS: Final = {
     **dict.fromkeys(("trace", "debug"), "debug"),
@@ -89,6 +92,20 @@ def proxy_image(annotations: Annotations, default: str) -> str:
     image = annotations.get(IMAGE, "").strip()
     # Istio uses the annotation only if it names a registry or a repository.
     return image if ("/" in image or ":" in image) and not is_istio_image(image) else default
+
+
+def envoy_image(annotations: Annotations, default: str) -> str:
+    """Return the image from which the proxy gets its Envoy; "" if it runs without one.
+
+    Raises:
+        ConfigError: the value is invalid.
+    """
+    value = annotations.get(ENVOY, "false").strip()
+    if value in {"true", "false"}:
+        return default if value == "true" else ""
+    if not re.fullmatch(r"[^\s/:]+[/:]\S+", value):
+        raise invalid(ENVOY, f"{value!r} is not valid: use true, false or an image, such as {ENVOY_IMAGE}")
+    return value
 
 
 def log_level(annotations: Annotations) -> str:

@@ -20,9 +20,11 @@ import attrs
 
 from meshd.control.kubernetes.injection import probes
 from meshd.control.kubernetes.injection.annotations import (
+    ENVOY_IMAGE,
     Annotations,
     ProxySettings,
     capture_flags,
+    envoy_image,
     invalid,
     is_gateway,
     log_level,
@@ -72,6 +74,9 @@ CAPTURE: Final = "meshd.dev/capture"
 """Annotation: ``node`` or ``init``, for a pod that needs another way than the mesh has."""
 STATE: Final = "meshd-state"
 STATE_PATH: Final = "/var/lib/meshd"
+ENVOY_COPY: Final = "meshd-envoy"
+"""The init container that copies Envoy from its image, because the image of meshd has none."""
+ENVOY_PATH: Final = f"{STATE_PATH}/envoy"
 DISPOSABLE: Final = "cluster-autoscaler.kubernetes.io/safe-to-evict-local-volumes"
 """Annotation: the volumes whose data may be lost when the cluster autoscaler removes the node of a pod. The autoscaler
 keeps a node if a pod has another ``emptyDir`` volume."""
@@ -108,6 +113,8 @@ class Sidecar:
     resources: Resources = DEFAULT
     pull_secrets: tuple[str, ...] = ()
     """The names of the Secrets for the registry of ``image``."""
+    envoy_image: str = ENVOY_IMAGE
+    """The image for pods that ask for Envoy."""
 
 
 def inject(pod: Mapping[str, Any], sidecar: Sidecar, workload: str = "") -> dict[str, Any]:
@@ -127,7 +134,8 @@ def inject(pod: Mapping[str, Any], sidecar: Sidecar, workload: str = "") -> dict
         containers = _gateway_containers(spec, proxy)
     else:
         containers = _sidecar_containers(pod, proxy, sidecar)
-    spec = {name: value for name, value in (spec | containers).items() if value != []}
+    spec = _with_envoy(spec | containers, envoy_image(annotations, sidecar.envoy_image), proxy)
+    spec = {name: value for name, value in spec.items() if value != []}
     spec["volumes"] = _volumes(spec, annotations)
     if sidecar.pull_secrets:
         secrets = spec.get("imagePullSecrets") or []
@@ -152,7 +160,7 @@ def injection_warnings(pod: Mapping[str, Any]) -> list[str]:
     user = own.get("runAsUser") or USER
     for container in all_containers(spec):
         context = part(spec, "securityContext") | part(container, "securityContext")
-        if container.get("name") not in {PROXY, INIT, VALIDATION} and user in (
+        if container.get("name") not in {PROXY, INIT, VALIDATION, ENVOY_COPY} and user in (
             context.get("runAsUser"),
             context.get("runAsGroup"),
         ):
@@ -218,6 +226,19 @@ def _sidecar_containers(pod: Mapping[str, Any], proxy: dict[str, Any], sidecar: 
     proxy.pop("restartPolicy", None)
     containers = [proxy, *applications] if settings.holds_application else [*applications, proxy]
     return {"initContainers": [*inits, *capture], "containers": containers}
+
+
+def _with_envoy(spec: Mapping[str, Any], image: str, proxy: Mapping[str, Any]) -> dict[str, Any]:
+    """Add the container that copies Envoy. It is the first one, so no other one starts if it fails."""
+    others = [each for each in spec.get("initContainers") or () if each.get("name") != ENVOY_COPY]
+    container = {
+        "name": ENVOY_COPY,
+        "image": image,
+        "command": ["cp", "-f", "/usr/local/bin/envoy", ENVOY_PATH],
+        **{name: copy.deepcopy(proxy[name]) for name in ("resources", "securityContext")},
+        "volumeMounts": [{"name": STATE, "mountPath": STATE_PATH}],
+    }
+    return {**spec, "initContainers": [container, *others] if image else others}
 
 
 def _capture_way(annotations: Annotations, sidecar: Sidecar) -> str:
@@ -312,6 +333,8 @@ def _arguments(annotations: Annotations, settings: ProxySettings, sidecar: Sidec
     yield from ("--token-file", f"/var/run/secrets/{TOKEN}/token", "--state", f"{STATE_PATH}/proxy")
     yield from ("--namespace", "$(POD_NAMESPACE)", "--service-account", "$(SERVICE_ACCOUNT)")
     yield from ("--log-level", log_level(annotations))
+    if envoy_image(annotations, sidecar.envoy_image):
+        yield from ("--envoy", ENVOY_PATH)
     if settings.workers:
         yield from ("--workers", settings.workers)
     duration = settings.drain_duration

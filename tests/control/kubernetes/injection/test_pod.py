@@ -473,3 +473,30 @@ def test_a_pod_gets_the_image_the_pull_secret_and_the_volumes_that_it_expects():
     assert spec["imagePullSecrets"] == [{"name": "mesh"}, {"name": "own"}]
     assert {"name": "istio-envoy", "emptyDir": {}} in spec["volumes"]
     assert spec["initContainers"][1]["volumeMounts"][-1] == {"name": "data", "mountPath": "/d", "readOnly": True}
+
+
+@pytest.mark.parametrize(
+    ("annotations", "where"),
+    [
+        ({}, "initContainers"),
+        ({"sidecar.istio.io/nativeSidecar": "false"}, "containers"),
+        ({"inject.istio.io/templates": "gateway"}, "containers"),
+    ],
+)
+@pytest.mark.parametrize(("value", "image"), [("true", "envoy:mesh"), ("example.com/envoy:2", "example.com/envoy:2")])
+def test_an_annotation_gives_the_proxy_an_envoy_before_anything_starts(annotations, where, value, image):
+    sidecar = attrs.evolve(SIDECAR, envoy_image="envoy:mesh")
+    made = inject(with_proxy({}, **annotations, **{"meshd.dev/envoy": value}), sidecar)
+    first, proxy = made["spec"]["initContainers"][0], proxy_of(made, where)
+    assert (first["image"], first["command"][-1]) == (image, value_after(proxy, "--envoy"))
+    assert first["volumeMounts"][0] in proxy["volumeMounts"]
+    assert first["securityContext"] == proxy["securityContext"]
+    assert names(inject(made, sidecar), "initContainers") == names(made, "initContainers")
+    assert injection_warnings(made) == []
+
+
+def test_a_pod_gets_no_envoy_unless_it_asks_and_is_refused_with_an_unclear_value():
+    assert inject(pod(**{"meshd.dev/envoy": "false"}), SIDECAR)["spec"] == inject(pod(), SIDECAR)["spec"]
+    assert "envoy" not in json.dumps(proxy_of(inject(pod(), SIDECAR))["args"])
+    with pytest.raises(ConfigError, match="use true, false or an image"):
+        inject(pod(**{"meshd.dev/envoy": "yes"}), SIDECAR)
