@@ -56,6 +56,11 @@ def closures_for(view: ProxyView, direction: Direction) -> tuple[Closure, ...]:
         own = direction is Direction.GATEWAY and direction not in selection.directions
         return Selection(Workloads(), frozenset({direction}), Chains() if own else selection.traffic)
 
+    raw = {each.closure for each in view.mesh.raw_resources} if view.scope.envoy else set()
+
+    def is_carried_out(closure: Closure) -> bool:
+        return closure.name in raw if view.scope.envoy else closure.translated and view.scope.reads >= PATCHES_SINCE
+
     return tuple(
         attrs.evolve(
             each,
@@ -63,7 +68,7 @@ def closures_for(view: ProxyView, direction: Direction) -> tuple[Closure, ...]:
             exemptions=tuple(map(narrowed, filter(applies, each.exemptions))),
         )
         for each in view.mesh.closures
-        if applies(each.selection) and not (each.translated and view.scope.reads >= PATCHES_SINCE)
+        if applies(each.selection) and not is_carried_out(each)
     )
 
 

@@ -40,7 +40,7 @@ from meshd.config.model.discovery.workloads import Backends
 from meshd.config.model.gateway_api.conversion import translate
 from meshd.config.model.hosts import DOMAIN, visible
 from meshd.config.model.losses.loss import Closure, accepts
-from meshd.config.model.losses.search import ENVOY_FILTER, POLICIES, find_closures
+from meshd.config.model.losses.search import ENVOY_FILTER, ENVOY_KINDS, POLICIES, find_closures
 from meshd.config.model.losses.targets import Targets
 from meshd.config.model.mixer.rules import OF_MIXER, Mixer
 from meshd.config.model.proxy import Groups
@@ -53,6 +53,7 @@ from meshd.config.yaml.document import Document, Key
 from meshd.protocol.snapshot.diff import Replaced
 
 if TYPE_CHECKING:
+    from meshd.config.model.patches.raw import RawResource
     from meshd.config.model.patches.translation import EnvoyFilter
 
 
@@ -105,6 +106,15 @@ class _DocumentIndex:
 
         translations = cache.each("EnvoyFilter", translate, documents)
         return envoy_filters_of(zip(documents, translations, strict=True), Targets(self.kind, config))
+
+    def raw_resources(self, config: MeshConfig) -> tuple[RawResource, ...]:
+        """The EnvoyFilters and plugins for proxies that run Envoy."""
+        documents = [each for each in self.untyped if (each.key.group, each.kind) in ENVOY_KINDS]
+        if not documents:
+            return ()
+        from meshd.config.model.patches.raw import raw_resources
+
+        return raw_resources(documents, Targets(self.kind, config))
 
     def closures(self, config: MeshConfig, envoy_filters: Iterable[EnvoyFilter]) -> tuple[Closure, ...]:
         """The traffic that proxies refuse because meshd cannot carry out its protection."""
@@ -159,6 +169,8 @@ class Mesh:
     """The policies of ``meshd.dev``, one kind after the other."""
     envoy_filters: tuple[EnvoyFilter, ...] = ()
     """In the order in which they apply."""
+    raw_resources: tuple[RawResource, ...] = ()
+    """The same and the plugins, for proxies that run Envoy."""
     closures: tuple[Closure, ...] = ()
     mixer: Mixer = Mixer()
     """The policies of Istio 1.4."""
@@ -244,6 +256,7 @@ class Mesh:
             request_authentications=resources("RequestAuthentication"),
             extensions=tuple(each for kind in POLICY_KINDS for each in resources(kind.name)),
             envoy_filters=envoy_filters,
+            raw_resources=found.raw_resources(config),
             closures=found.closures(config, envoy_filters),
             mixer=Mixer.of({kind: resources(kind) for kind in OF_MIXER if kind in kinds}),
             workload_identities=resources("WorkloadIdentity"),

@@ -56,6 +56,8 @@ class ProxyAttributes:
     """The WorkloadGroup that the proxy named; ``labels`` do not contain its labels yet."""
     reads: int = FORMAT
     """The newest snapshot format that the proxy's release supports."""
+    envoy: bool = False
+    """Whether an Envoy handles its traffic."""
 
     @property
     def identity(self) -> str:

@@ -114,6 +114,7 @@ def scope_of(workload: Workload, trust_domain: str, pod: PodLabels | None = None
         app_host=registration.app_host,
         trust_domain=trust_domain,
         group=registration.group,
+        envoy=registration.envoy,
     )
 
 
@@ -134,7 +135,7 @@ def row(node: Node, version: str) -> NodeStatus:
         status=judge(status, version),
         applied=status.applied,
         published=version,
-        reason=status.reason,
+        reason=status.reason or "; ".join(f"{each.resource}: {each.problem}" for each in node.troubles.rows),
         last_seen=node.last_seen,
         certificate_expiry=node.certificate_expiry,
         healthy=registration.healthy and not registration.trouble and node.last_seen > 0 and not node.lost_at,

@@ -147,6 +147,8 @@ class Registration:
     """The WorkloadGroup of the same namespace with further settings."""
     trouble: str = attrs.field(default="", validator=[at_most(MAX_REASON), one_line])
     """A problem of the application as text. If a healthy workload has one, it gets requests only if there is no other."""
+    envoy: bool = False
+    """Whether an Envoy handles its traffic, and applies EnvoyFilters itself."""
 
 
 @attrs.frozen

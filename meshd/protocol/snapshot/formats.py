@@ -118,6 +118,8 @@ FEATURES: Final[tuple[Feature, ...]] = (
     Feature("compression of responses", 3, "HeaderRule.compression", protects=False),
     Feature("error pages", 3, "HeaderRule.error_page", protects=False),
     Feature("required user tokens (presence: REQUIRED)", 3, "TokenRule.required", protects=True),
+    # A control plane that does not know about the Envoy of a proxy refuses the traffic of these patches.
+    Feature("", 4, "Registration.envoy", protects=False),
     # A sidecar sets this itself, from its flags.
     Feature("", 4, "Cluster.source_address", protects=False),
     Feature("EnvoyFilters", 4, "InsertedFilter", "Route.variants", protects=True),

@@ -87,7 +87,8 @@ def proxy_labels(gateway: Document) -> Labels:
 
 def proxy_annotations(gateway: Document) -> Labels:
     """The annotations of the proxies. Those of the Gateway itself change often, and each change would restart the proxies."""
-    settings = {name: value for name, value in gateway.annotations.items() if name.startswith(PROXY_PREFIX)}
+    prefixes = (PROXY_PREFIX, "meshd.dev/envoy")
+    settings = {name: value for name, value in gateway.annotations.items() if name.startswith(prefixes)}
     return Map({**settings, **_copied(_infrastructure(gateway).annotations)})
 
 

@@ -23,6 +23,8 @@ POLICIES: Final = (
 """The supported kinds that decide about access and can have ``targetRefs``."""
 
 ENVOY_FILTER: Final = (NETWORKING, "EnvoyFilter")
+ENVOY_KINDS: Final = (ENVOY_FILTER, (EXTENSIONS, "WasmPlugin"), (EXTENSIONS, "TrafficExtension"))
+"""The kinds that a proxy with Envoy can run."""
 
 _UNTYPED: Final[Mapping[tuple[str, str], Callable[[Document, Targets], Iterator[Loss]]]] = {
     (EXTENSIONS, "WasmPlugin"): envoy_filters.plugin_losses,

@@ -123,9 +123,9 @@ def _lost(document: Document, failures: Iterable[Untranslatable]) -> Translation
 def _translate(patch: Patch) -> tuple[Effect, ...]:
     if look_up(patch.match, "context") == "WAYPOINT" or look_up(patch.match, "waypoint") is not None:
         raise Untranslatable((*patch.path, "match"), "a patch for a waypoint")
-    if look_up(patch.match, "proxy", "metadata") and not _only_statistics(patch):
+    if look_up(patch.match, "proxy", "metadata") and not only_statistics(patch):
         raise Untranslatable((*patch.path, "match", "proxy", "metadata"), "a condition for the metadata of a proxy")
-    if _only_statistics(patch):
+    if only_statistics(patch):
         return ()
     value = Message(patch.value, (*patch.path, "patch", "value"))
     try:
@@ -138,7 +138,7 @@ def _translate(patch: Patch) -> tuple[Effect, ...]:
     return effects
 
 
-def _only_statistics(patch: Patch) -> bool:
+def only_statistics(patch: Patch) -> bool:
     """Whether a patch adds one of Istio's filters for metrics, of which meshd needs none."""
     value = Message(patch.value, (*patch.path, "patch", "value"))
     if patch.apply_to == "CLUSTER" and patch.operation == "MERGE":

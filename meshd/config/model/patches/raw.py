@@ -1,0 +1,230 @@
+"""EnvoyFilters and WasmPlugins as patches for proxies that run Envoy, which need no translation. Pure.
+
+Source of the settings of a plugin: Istio's ``pilot/pkg/model/extensions.go``.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Iterable, Iterator, Mapping
+from typing import Any, Final
+
+import attrs
+
+from meshd.config.kinds.fields import Map, look_up
+from meshd.config.model.losses import envoy_filters
+from meshd.config.model.losses.envoy_values import field, filter_protection
+from meshd.config.model.losses.loss import (
+    EVERYWHERE,
+    INBOUND,
+    Chains,
+    Workloads,
+    accepts,
+    closure_name,
+    fields,
+    items,
+    number,
+    text,
+)
+from meshd.config.model.losses.targets import Targets
+from meshd.config.model.patches.patch import Patch, patches_of, rank
+from meshd.config.model.patches.translation import only_statistics
+from meshd.config.model.patches.values import Untranslatable
+from meshd.config.yaml.document import Document
+from meshd.protocol.snapshot.envoy import ClusterCondition, EnvoyPatch, ListenerCondition, RouteCondition
+
+_TYPES: Final = "type.googleapis.com/"
+_PHASES: Final = ("AUTHN", "AUTHZ", "STATS")
+_MODES: Final = {"SERVER": INBOUND, "CLIENT": EVERYWHERE - INBOUND}
+_FAILURE_POLICIES: Final = {"FAIL_OPEN": "FAIL_OPEN", "FAIL_RELOAD": "FAIL_RELOAD"}
+_MERGES: Final = ("MERGE", "MERGE_AND_REPLACE_LIST")
+_EDITS: Final = (*_MERGES, "REMOVE", *envoy_filters.ADDING)
+_OPERATIONS: Final = {
+    **dict.fromkeys(("LISTENER", "FILTER_CHAIN", "CLUSTER"), (*_MERGES, "ADD", "REMOVE")),
+    **dict.fromkeys(("LISTENER_FILTER", "NETWORK_FILTER", "HTTP_FILTER"), (*_EDITS, "REPLACE")),
+    "ROUTE_CONFIGURATION": _MERGES,
+    "VIRTUAL_HOST": (*_MERGES, "ADD", "REMOVE", "REPLACE"),
+    "HTTP_ROUTE": _EDITS,
+    "EXTENSION_CONFIG": ("ADD",),
+}
+"""The operations that Istio carries out for each ``applyTo``."""
+
+
+@attrs.frozen(cache_hash=True)
+class RawResource:
+    """The patches of one resource, and the proxies that it selects."""
+
+    closure: str
+    """The name of its closures, which a proxy with Envoy does not get."""
+    workloads: tuple[Workloads, ...]
+    patches: tuple[EnvoyPatch, ...]
+
+
+def raw_resources(documents: Iterable[Document], targets: Targets) -> tuple[RawResource, ...]:
+    """The resources that Envoy can run, in Istio's order: EnvoyFilters also change the filters of plugins."""
+    root = targets.config.rootNamespace
+
+    def order(document: Document) -> tuple[Any, ...]:
+        priority, *rest = rank(document, root)
+        return (1, priority, *rest) if document.kind == "EnvoyFilter" else (0, -priority, *rest)
+
+    found = (raw_resource(each, targets) for each in sorted(documents, key=order))
+    return tuple(each for each in found if each is not None)
+
+
+def raw_resource(document: Document, targets: Targets) -> RawResource | None:
+    """None if Envoy cannot run the resource either. Then its losses apply to all proxies."""
+    selections = targets.select(document, EVERYWHERE, Chains())
+    if document.stands_in or any(each.traffic != Chains() for each in selections):
+        return None
+    try:
+        patches = [
+            *(_filter_patches(document, targets) if document.kind == "EnvoyFilter" else _plugin_patches(document))
+        ]
+    except Untranslatable:
+        return None
+    if accepts(document):
+        patches = [attrs.evolve(each, protects=False) for each in patches]
+    return RawResource(closure_name(document), tuple(each.workloads for each in selections), tuple(patches))
+
+
+def _json(value: Any) -> str:
+    return json.dumps(
+        value, default=lambda each: dict(each) if isinstance(each, Mapping) else str(each), separators=(",", ":")
+    )
+
+
+def _filter_patches(document: Document, targets: Targets) -> Iterator[EnvoyPatch]:
+    protecting = {each.path for each in envoy_filters.filter_losses(document, targets)}
+    for patch in patches_of(document):
+        if only_statistics(patch):
+            continue
+        for_waypoint = look_up(patch.match, "context") == "WAYPOINT" or look_up(patch.match, "waypoint") is not None
+        known = patch.operation in _OPERATIONS.get(patch.apply_to, ())
+        if for_waypoint or not known or look_up(patch.match, "proxy", "metadata"):
+            raise Untranslatable(patch.path, "this patch")
+        # Another resource may enable a disabled filter for its routes.
+        enabled = Map({key: each for key, each in fields(patch.value).items() if key != "disabled"})
+        dormant = field(patch.value, "disabled") is True and bool(filter_protection(enabled))
+        yield EnvoyPatch(
+            patch.resource,
+            f"spec.configPatches[{patch.index}]",
+            patch.apply_to,
+            patch.operation,
+            _json(fields(patch.value)),
+            tuple(sorted(patch.directions)),
+            _listener_condition(patch),
+            _route_condition(look_up(patch.match, "routeConfiguration")),
+            _cluster_condition(look_up(patch.match, "cluster")),
+            phase=_phase_of(patch.filter_class),
+            protects=patch.path in protecting or dormant,
+        )
+
+
+def _phase_of(filter_class: str) -> str:
+    """A filter of a class comes after Istio's filters for authentication and authorization, and before its statistics."""
+    return {"AUTHN": "AUTHZ", "AUTHZ": "STATS", "STATS": "LAST"}.get(filter_class, "")
+
+
+def _listener_condition(patch: Patch) -> ListenerCondition:
+    listener = look_up(patch.match, "listener")
+    chain = look_up(listener, "filterChain")
+    return ListenerCondition(
+        port=number(look_up(listener, "portNumber")),
+        name=text(look_up(listener, "name")),
+        listener_filter=text(look_up(listener, "listenerFilter")),
+        chain=text(look_up(chain, "name")),
+        server_name=text(look_up(chain, "sni")).lower(),
+        transport=text(look_up(chain, "transportProtocol")),
+        protocols=tuple(filter(None, text(look_up(chain, "applicationProtocols")).split(","))),
+        destination_port=number(look_up(chain, "destinationPort")),
+        filter=patch.network_filter,
+        http_filter=patch.http_filter,
+    )
+
+
+def _route_condition(match: Any) -> RouteCondition:
+    action = text(look_up(match, "vhost", "route", "action"))
+    return RouteCondition(
+        port=number(look_up(match, "portNumber")),
+        table=text(look_up(match, "name")),
+        port_name=text(look_up(match, "portName")),
+        gateway=text(look_up(match, "gateway")),
+        virtual_host=text(look_up(match, "vhost", "name")),
+        domain=text(look_up(match, "vhost", "domainName")),
+        name=text(look_up(match, "vhost", "route", "name")),
+        action="" if action == "ANY" else action,
+    )
+
+
+def _cluster_condition(match: Any) -> ClusterCondition:
+    name, service, subset = (text(look_up(match, each)) for each in ("name", "service", "subset"))
+    return ClusterCondition(name, service, subset, number(look_up(match, "portNumber")))
+
+
+def _plugin_patches(document: Document) -> Iterator[EnvoyPatch]:
+    """One patch for each port and direction, so that no filter chain gets the plugin twice."""
+    spec = document.resource.get("spec")
+    wasm, script = look_up(spec, "wasm") or spec, text(look_up(spec, "lua", "inlineCode"))
+    if not script and not text(look_up(wasm, "url")):
+        raise Untranslatable(("spec",), "a plugin without code")
+    family = "network" if look_up(wasm, "type") == "NETWORK" else "http"
+    name = f"{document.namespace}.{document.name}"
+    settings = (
+        {"@type": f"{_TYPES}envoy.extensions.filters.http.lua.v3.Lua", "default_source_code": {"inline_string": script}}
+        if script
+        else {"@type": f"{_TYPES}envoy.extensions.filters.{family}.wasm.v3.Wasm", "config": _plugin(name, wasm)}
+    )
+    value = _json({"name": f"extensions.istio.io/{document.kind.lower()}/{name}", "typed_config": settings})
+    phase = text(look_up(spec, "phase"))
+    matches = [
+        (_MODES.get(text(look_up(match, "mode")), EVERYWHERE), number(look_up(port, "number")))
+        for match in items(look_up(spec, "match")) or (None,)
+        for port in items(look_up(match, "ports")) or (None,)
+    ]
+    for direction in sorted(EVERYWHERE):
+        ports = {port for directions, port in matches if direction in directions}
+        for port in (0,) if 0 in ports else sorted(ports):
+            yield EnvoyPatch(
+                str(document.key),
+                "spec",
+                f"{family.upper()}_FILTER",
+                "ADD",
+                value,
+                (direction,),
+                ListenerCondition(port),
+                phase=phase if phase in _PHASES else "LAST",
+                protects=look_up(wasm, "failStrategy") != "FAIL_OPEN",
+            )
+
+
+def _plugin(name: str, wasm: Any) -> dict[str, Any]:
+    """Envoy's ``PluginConfig``. The proxy replaces the URL with a local file."""
+    variables = items(look_up(wasm, "vmConfig", "env"))
+    from_host = [each for each in variables if look_up(each, "valueFrom") == "HOST"]
+    remote = {"http_uri": {"uri": text(look_up(wasm, "url"))}, "sha256": text(look_up(wasm, "sha256"))}
+    config = look_up(wasm, "pluginConfig")
+    return {
+        "name": name,
+        "root_id": text(look_up(wasm, "pluginName")),
+        "vm_config": {
+            "runtime": "envoy.wasm.runtime.v8",
+            # Envoy would share one machine between plugins with the same code, but their variables may differ.
+            "vm_id": name,
+            "code": {"remote": remote},
+            "environment_variables": {
+                "host_env_keys": [text(look_up(each, "name")) for each in from_host],
+                "key_values": {
+                    text(look_up(each, "name")): text(look_up(each, "value"))
+                    for each in variables
+                    if each not in from_host
+                },
+            },
+        },
+        "failure_policy": _FAILURE_POLICIES.get(text(look_up(wasm, "failStrategy")), "FAIL_CLOSED"),
+        **(
+            {"configuration": {"@type": f"{_TYPES}google.protobuf.StringValue", "value": _json(config)}}
+            if config
+            else {}
+        ),
+    }

@@ -1,0 +1,76 @@
+"""The patches of EnvoyFilters and the Wasm plugins of a proxy that runs Envoy. Pure values."""
+
+from __future__ import annotations
+
+import attrs
+
+from meshd.protocol.snapshot.matches import Direction
+
+
+@attrs.frozen
+class ListenerCondition:
+    """``match.listener`` of a patch. In this class and the next ones, an empty field matches everything."""
+
+    port: int = 0
+    name: str = ""
+    listener_filter: str = ""
+    chain: str = ""
+    server_name: str = ""
+    transport: str = ""
+    protocols: tuple[str, ...] = ()
+    destination_port: int = 0
+    filter: str = ""
+    http_filter: str = ""
+
+
+@attrs.frozen
+class RouteCondition:
+    """``match.routeConfiguration`` of a patch."""
+
+    port: int = 0
+    table: str = ""
+    port_name: str = ""
+    gateway: str = ""
+    virtual_host: str = ""
+    domain: str = ""
+    name: str = ""
+    action: str = ""
+
+
+@attrs.frozen
+class ClusterCondition:
+    """``match.cluster`` of a patch."""
+
+    name: str = ""
+    service: str = ""
+    subset: str = ""
+    port: int = 0
+
+
+@attrs.frozen(cache_hash=True)
+class EnvoyPatch:
+    """One change of Envoy's configuration. ``apply_to`` and ``operation`` have Istio's values."""
+
+    resource: str
+    """Its origin: ``EnvoyFilter shop/login``. The patches of one resource are applied together or not at all."""
+    path: str
+    """Its place in the resource: ``spec.configPatches[0]``."""
+    apply_to: str
+    operation: str
+    value: str = "{}"
+    """An object in JSON."""
+    directions: tuple[Direction, ...] = tuple(Direction)
+    listener: ListenerCondition = ListenerCondition()
+    routes: RouteCondition = RouteCondition()
+    cluster: ClusterCondition = ClusterCondition()
+    phase: str = ""
+    """The place of an added filter: ``AUTHN``, ``AUTHZ``, ``STATS``, or ``LAST`` for a plugin without a phase."""
+    protects: bool = True
+    """Whether the proxy refuses the selected traffic if it cannot apply the patch."""
+
+
+@attrs.frozen
+class EnvoyPatches:
+    """All patches of a proxy, in the order in which they are applied."""
+
+    patches: tuple[EnvoyPatch, ...]
