@@ -91,16 +91,19 @@ def patches_for(view: ProxyView, direction: Direction) -> tuple[TranslatedPatch,
     if view.scope.reads < closures.PATCHES_SINCE:
         return ()
     patches = (each for envoy_filter in envoy_filters_for(view) for each in envoy_filter.patches if each.effects)
-    return tuple(
-        each for each in patches if direction in each.patch.directions or isinstance(each.effects[0], AddedCluster)
-    )
+    found = tuple(each for each in patches if direction in each.patch.directions or _adds_cluster(each))
+    return () if all(map(_adds_cluster, found)) else found
+
+
+def _adds_cluster(patch: TranslatedPatch) -> bool:
+    return isinstance(patch.effects[0], AddedCluster)
 
 
 def apply_patches(
-    snapshot: Snapshot, patches: tuple[TranslatedPatch, ...], view: ProxyView, direction: Direction, identity: str
+    snapshot: Snapshot, patches: tuple[TranslatedPatch, ...], view: ProxyView, direction: Direction
 ) -> Snapshot:
     """One side of a proxy with the result of ``patches_for``."""
-    return _Patcher(snapshot, patches, view, direction, identity).patched() if patches else snapshot
+    return _Patcher(snapshot, patches, view, direction).patched() if patches else snapshot
 
 
 def patch_clusters(snapshot: Snapshot, patches: tuple[TranslatedPatch, ...], kind: str) -> Snapshot:
@@ -232,13 +235,13 @@ class _Patcher:
         patches: tuple[TranslatedPatch, ...],
         view: ProxyView,
         direction: Direction,
-        identity: str,
     ) -> None:
         self._snapshot = snapshot
         self._patches = patches
         self._view = view
         self._direction = direction
-        self._identity = identity
+        # Proxies with different identities share their outbound configuration.
+        self._identity = "" if direction is Direction.OUTBOUND else view.scope.identity
         self._of_chains = [
             (each, closures.chain_test(snapshot, each.patch.traffic))
             for each in patches

@@ -57,14 +57,6 @@ if TYPE_CHECKING:
     from meshd.config.model.patches.translation import TranslatedPatch
 
 
-@attrs.frozen(cache_hash=True)
-class _OutboundPatches:
-    """The patches for the requests that a sidecar sends."""
-
-    patches: tuple[TranslatedPatch, ...]
-    identity: str
-
-
 @attrs.frozen
 class _OwnPart:
     """The part of the snapshot that belongs to one proxy."""
@@ -78,7 +70,8 @@ class _OwnPart:
     """How the proxy traces the requests that it sends."""
     closures: tuple[Closure, ...]
     """The outbound traffic that the proxy refuses."""
-    patches: _OutboundPatches | None = None
+    patches: tuple[TranslatedPatch, ...] = ()
+    """The patches for the requests that a sidecar sends."""
 
 
 def compile_snapshot(mesh: Mesh, scope: ProxyAttributes, memo: ResultCache | None = None) -> Snapshot:
@@ -125,21 +118,21 @@ def _changed_outbound(
     mesh: Mesh,
     shared_view: SharedView,
     tracing: Tracing | None,
-    changes: tuple[_OutboundPatches | None, tuple[Closure, ...]],
+    changes: tuple[tuple[TranslatedPatch, ...], tuple[Closure, ...]],
     memo: ResultCache,
 ) -> Half:
     shared = memo.call(compile_outbound, mesh, shared_view, tracing, memo)
-    snapshot, (outbound, closures) = shared.snapshot, changes
-    if outbound is not None:
+    snapshot, (patches, closures) = shared.snapshot, changes
+    if patches:
         from meshd.config.compiler.patches import apply_patches, patch_clusters
 
         view = ProxyView(mesh, shared_view.scope, memo, shared_view)
-        snapshot = apply_patches(snapshot, outbound.patches, view, Direction.OUTBOUND, outbound.identity)
-        snapshot = patch_clusters(snapshot, outbound.patches, "outbound")
+        snapshot = apply_patches(snapshot, patches, view, Direction.OUTBOUND)
+        snapshot = patch_clusters(snapshot, patches, "outbound")
     return Half(close(snapshot, closures), place=(shared.place, changes))
 
 
-def _patched(snapshot: Snapshot, view: ProxyView) -> tuple[Snapshot, _OutboundPatches | None]:
+def _patched(snapshot: Snapshot, view: ProxyView) -> tuple[Snapshot, tuple[TranslatedPatch, ...]]:
     """The proxy's own part with the effects of EnvoyFilters, and the patches for the shared part."""
     # Most meshes have no EnvoyFilter and need not load this module.
     from meshd.config.compiler.patches import apply_patches, patch_clusters, patches_for
@@ -147,9 +140,9 @@ def _patched(snapshot: Snapshot, view: ProxyView) -> tuple[Snapshot, _OutboundPa
     direction = Direction.GATEWAY if view.is_gateway else Direction.INBOUND
     received = patches_for(view, direction)
     sent = received if view.is_gateway else patches_for(view, Direction.OUTBOUND)
-    snapshot = apply_patches(snapshot, received, view, direction, view.scope.identity)
+    snapshot = apply_patches(snapshot, received, view, direction)
     snapshot = patch_clusters(patch_clusters(snapshot, received, "inbound"), sent, "outbound")
-    return snapshot, _OutboundPatches(sent, view.scope.identity) if sent and not view.is_gateway else None
+    return snapshot, () if view.is_gateway else sent
 
 
 def _ports_conflict(own: tuple[Listener, ...], shared: tuple[Listener, ...]) -> bool:
@@ -165,7 +158,7 @@ def _own(mesh: Mesh, scope: ProxyAttributes, memo: ResultCache) -> _OwnPart:
     view = ProxyView(mesh, with_workload_group_labels(scope, mesh.workload_groups), memo)
     sending, receiving = sides(view)
     snapshot = _gateway(view) if view.is_gateway else _sidecar(view)
-    snapshot, patches = _patched(snapshot, view) if view.mesh.envoy_filters else (snapshot, None)
+    snapshot, patches = _patched(snapshot, view) if view.mesh.envoy_filters else (snapshot, ())
     outbound: tuple[Closure, ...] = ()
     if view.mesh.closures:
         received = closures_for(view, Direction.GATEWAY if view.is_gateway else Direction.INBOUND)

@@ -28,7 +28,7 @@ class Site:
     name: str
     direction: Direction
     identity: str
-    """The SPIFFE ID of the proxy."""
+    """The SPIFFE ID of the proxy; "" for outbound filters."""
     cluster: Callable[[str | AddedCluster], ServiceCluster]
     """Adds a cluster to the proxy. It raises ``ConfigError`` if no cluster has this name in Envoy."""
     route: Any = None
