@@ -1,20 +1,26 @@
-"""External authorizers of AuthorizationPolicies: workloads with several of them, and providers that are missing or not usable. Pure.
+"""External authorizers: workloads with several of them, and missing services of providers and EnvoyFilters. Pure.
 
 Source: Istio's ``pilot/pkg/security/authz`` (one external authorizer for each workload).
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 from typing import Final
 
 from meshd.analysis.analyzers.context import Analyzer, AnalyzerContext, finding_of
+from meshd.config.extensions.abc import ServiceCluster
 from meshd.config.kinds.problems import Level, Problem
 from meshd.config.kinds.security import Action, AuthorizationPolicy
 from meshd.config.model.codes import Code
 from meshd.config.model.findings import Finding
-from meshd.config.model.providers import unusable_provider_reason
+from meshd.config.model.patches.effects import AddedCluster, Insertion, Site
+from meshd.config.model.patches.filters import lua
+from meshd.config.model.providers import find_service, unusable_provider_reason
 from meshd.config.yaml.document import Document
+from meshd.errors import ConfigError
+from meshd.protocol.snapshot.matches import Direction
+from meshd.protocol.snapshot.names import parse_cluster_name
 
 SEVERAL_AUTHORIZERS: Final = Code(
     "MD0060",
@@ -30,6 +36,14 @@ NO_AUTHORIZER: Final = Code(
     Level.WARNING,
     "A policy with action CUSTOM denies every request that it matches, because its provider is not usable.",
     "Define the provider in the extensionProviders of MeshConfig, with an existing service.",
+)
+NO_CLUSTER: Final = Code(
+    "MD0170",
+    "FilterClusterNotFound",
+    Level.WARNING,
+    "A filter of an EnvoyFilter calls a cluster that does not exist. The proxies refuse its requests; for a rate limit "
+    "service, failure_mode_deny decides.",
+    "Use the name `outbound|PORT||HOST` of an existing service, or add the cluster with a patch.",
 )
 
 
@@ -62,6 +76,48 @@ def missing_authorizers(context: AnalyzerContext) -> Iterable[Finding]:
             yield finding_of(document, NO_AUTHORIZER.problem(("spec", "provider"), message))
 
 
+def missing_clusters(context: AnalyzerContext) -> Iterable[Finding]:
+    """Finds filters of EnvoyFilters whose authorizer, key server or rate limit service is not known."""
+    envoy_filters = {each.resource: each for each in context.mesh.envoy_filters}
+    effects = (one for each in envoy_filters.values() for patch in each.patches for one in patch.effects)
+    added = {each.cluster.name for each in effects if isinstance(each, AddedCluster)}
+    for document in context.documents:
+        envoy_filter = envoy_filters.get(str(document.key))
+        for each in () if envoy_filter is None else envoy_filter.patches:
+            names = (name for one in each.effects if isinstance(one, Insertion) for name in _clusters_of(one))
+            for name in names:
+                if name not in added and (why := _missing_service(context, name, document.namespace)):
+                    message = f"this filter cannot call the cluster {name}, because {why}"
+                    yield finding_of(document, NO_CLUSTER.problem((*each.patch.path, "patch", "value"), message))
+
+
+def _clusters_of(insertion: Insertion) -> Iterator[str]:
+    """The clusters that a translator requests when it creates its filter."""
+    names: dict[str, None] = {}
+
+    def record(cluster: str | AddedCluster) -> ServiceCluster:
+        if isinstance(cluster, str):
+            names[cluster] = None
+        return ServiceCluster("", "", (), (), ())
+
+    # A script requests a cluster for each of its texts, because any of them could be a name.
+    if insertion.translator is not None and insertion.translator is not lua.TRANSLATOR:
+        site = Site("", 0, insertion.name, Direction.INBOUND, "", record)
+        tuple(insertion.translator.build(insertion.settings, site))
+    yield from names
+
+
+def _missing_service(context: AnalyzerContext, cluster: str, namespace: str) -> str:
+    parts = parse_cluster_name(cluster)
+    if parts is None or parts.direction != "outbound" or not (parts.port.isascii() and parts.port.isdecimal()):
+        return "no patch adds it, and its name does not have the form outbound|PORT||HOST"
+    try:
+        find_service(context.mesh, parts.host, int(parts.port[:6]), namespace)
+    except ConfigError as error:
+        return error.message
+    return ""
+
+
 def _several(document: Document, others: list[str]) -> Problem:
     return SEVERAL_AUTHORIZERS.problem(
         ("spec", "provider"),
@@ -85,4 +141,5 @@ def _scope(document: Document) -> tuple[tuple[str, str], ...]:
 ANALYZERS: Final = (
     Analyzer("meshd.Authorizers", "each workload has one external authorizer", (SEVERAL_AUTHORIZERS,), authorizers),
     Analyzer("meshd.Providers", "external authorizers exist", (NO_AUTHORIZER,), missing_authorizers),
+    Analyzer("meshd.FilterClusters", "the clusters of filters in EnvoyFilters exist", (NO_CLUSTER,), missing_clusters),
 )

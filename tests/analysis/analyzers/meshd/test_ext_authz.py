@@ -4,9 +4,13 @@ from __future__ import annotations
 
 import pytest
 
-from meshd.analysis.analyzers.meshd.ext_authz import authorizers, missing_authorizers
+from meshd.analysis.analyzers.meshd.ext_authz import authorizers, missing_authorizers, missing_clusters
 from tests.analysis.analyzers.meshd.cases import lines, policy
+from tests.config.compiler.test_closures import envoy_filter, resource
+from tests.config.model.patches.filters.cases import authorizer, inserted
 from tests.config.validation.cases import text
+from tests.interop.patch_rig import patch
+from tests.interop.test_patched_filters import ADDED, global_limit
 
 MATCH = "selector: {matchLabels: {app: a}}"
 
@@ -55,3 +59,23 @@ data: {mesh: '{extensionProviders: [{name: one, envoyExtAuthzHttp: {service: aut
     assert "no extensionProvider 'two'; it has one" in line
     assert "there is no service auth.example" in lines(missing_authorizers, custom("a", "one"), settings)[0]
     assert lines(missing_authorizers, custom("a", "one"), settings, text("ServiceEntry", entry)) == []
+
+
+@pytest.mark.parametrize(
+    ("config", "why"),
+    [
+        (authorizer(), ""),
+        (authorizer(cluster="outbound|1||login.default.svc.cluster.local"), "has no port 1"),
+        (authorizer(cluster="outbound|1||other.test"), "there is no service other.test"),
+        (authorizer(cluster="added"), ""),
+        (authorizer(cluster="other"), "no patch adds it"),
+        (
+            global_limit() | {"rate_limit_service": {"grpc_service": {"envoy_grpc": {"cluster_name": "a"}}}},
+            "no patch adds it",
+        ),
+    ],
+)
+def test_the_cluster_of_a_filter(config: dict[str, object], why: str) -> None:
+    service = resource("v1", "Service", {"ports": [{"name": "http", "port": 9080}]}, name="login")
+    found = lines(missing_clusters, service + envoy_filter(inserted(config), patch("CLUSTER", "ADD", ADDED)))
+    assert [(line[:6], why in line) for line in found] == ([("MD0170", True)] if why else [])

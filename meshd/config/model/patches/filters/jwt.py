@@ -158,6 +158,9 @@ class _RequirementTable:
             provider = self._named_provider(named)
             rule = attrs.evolve(provider.rule, audiences=named.texts("audiences") or provider.rule.audiences)
             return self._token_of(attrs.evolve(provider, rule=rule))
+        for name in ("requires_any", "requires_all"):
+            if message.has(name) and not message.message(name).messages("requirements"):
+                message.refuse(name, "without requirements")
         if message.has("requires_any"):
             return self._one_of(message.message("requires_any").messages("requirements"))
         if _is_exception(message):

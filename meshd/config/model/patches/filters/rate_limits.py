@@ -251,8 +251,6 @@ def _read_global_route(config: Message) -> _GlobalRouteSettings:
 def _build_global(settings: _GlobalSettings, site: Site) -> Iterator[GlobalRateLimit]:
     route, limit = site.route or _GlobalRouteSettings(), settings.limit
     actions = route.actions or limit.actions or _actions_at(site, settings.stage, route.of_host)
-    if not actions:
-        return
     service = attrs.evolve(limit.service, resource=site.resource, domain=route.domain or limit.service.domain)
     try:
         cluster = site.cluster(settings.service.cluster)
@@ -261,7 +259,8 @@ def _build_global(settings: _GlobalSettings, site: Site) -> Iterator[GlobalRateL
         service = attrs.evolve(service, trouble=error.message)
     else:
         service = attrs.evolve(service, cluster=cluster.cluster, host=settings.service.authority or cluster.host)
-    yield attrs.evolve(limit, service=service, actions=actions)
+    if actions:
+        yield attrs.evolve(limit, service=service, actions=actions)
 
 
 GLOBAL_RATE_LIMIT: Final = HttpTranslator(

@@ -1,0 +1,25 @@
+"""Token providers of EnvoyFilters at sidecars."""
+
+from __future__ import annotations
+
+import pytest
+import trio
+
+from meshd.testing import Mesh, respond
+from tests.config.compiler.test_closures import envoy_filter
+from tests.config.model.patches.filters.cases import LOGIN_CLUSTER, inserted, tokens
+from tests.interop.test_patched_filters import OTHER_SIGNER, SIGNER, bearer
+
+pytestmark = pytest.mark.slow
+
+
+async def test_keys_come_from_the_cluster_and_expire(mesh: Mesh) -> None:
+    remote = {"http_uri": {"uri": "https://login/keys?a=b", "cluster": LOGIN_CLUSTER}, "cache_duration": "30s"}
+    mesh.put(envoy_filter(inserted(tokens({"remote_jwks": remote})), app="web"))
+    login = mesh.service("login", [respond(200, SIGNER.jwks), respond(200, OTHER_SIGNER.jwks)])
+    mesh.service("web"), mesh.service("client")
+    headers = bearer()
+    assert (await mesh.call("client", "GET http://web:9080/", headers=headers)).status == 200
+    await trio.sleep(61)
+    assert (await mesh.call("client", "GET http://web:9080/", headers=headers)).status == 401
+    assert [each.path for each in login.requests] == ["/keys?a=b"] * 2
