@@ -46,6 +46,7 @@ from meshd.protocol.snapshot.filters import (
     RateLimits,
     RateLimitService,
     ResponseCompression,
+    ResponseDecompression,
     RouteCors,
     TokenRequirements,
     TokenRules,
@@ -209,6 +210,12 @@ def _fixed_compressor(specification: ResponseCompression, context: FilterContext
     return Compressor(specification, context)
 
 
+def _decompressor(specification: ResponseDecompression, _context: FilterContext) -> Any:
+    from meshd.policy.compression.decompressor import Decompressor
+
+    return Decompressor(specification)
+
+
 def _challenge(specification: ChallengeResponses, _context: FilterContext) -> Any:
     from meshd.policy.challenge import ChallengeResponder
 
@@ -264,6 +271,7 @@ FILTERS: tuple[FilterRegistration, ...] = (
     FilterRegistration("global-rate-limit", GlobalRateLimit, (_global_limit,)),
     FilterRegistration("header-mutation", HeaderMutations, (_header_mutations,)),
     FilterRegistration("compressor", ResponseCompression, (_fixed_compressor,)),
+    FilterRegistration("decompressor", ResponseDecompression, (_decompressor,)),
     FilterRegistration("route-cors", RouteCors, (lambda _specification, _context: EarlyCrossOrigin(),)),
     # Responses to errors do not pass the filters, so ``proxy/http/replies.py`` applies these settings.
     FilterRegistration("local-replies", LocalReplies, ()),

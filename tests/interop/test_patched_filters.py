@@ -73,8 +73,12 @@ class Backend(BaseHTTPRequestHandler):
             ]
         elif self.headers["x-tag"]:
             headers.append(("etag", self.headers["x-tag"]))
-        lines = "".join(f"{name}: {value}\r\n" for name, value in (*headers, ("content-length", len(seen))))
-        self.wfile.write(f"HTTP/1.1 {status} Status\r\n{lines}\r\n{seen}".encode())
+        body = seen.encode()
+        if self.headers["x-zip"]:
+            body = gzip.compress(body)
+            headers += [("content-encoding", "gzip"), ("cache-control", self.headers["x-zip"])]
+        lines = "".join(f"{name}: {value}\r\n" for name, value in (*headers, ("content-length", len(body))))
+        self.wfile.write(f"HTTP/1.1 {status} Status\r\n{lines}\r\n".encode() + body)
 
     do_POST = do_OPTIONS = do_GET  # noqa: N815 - the names of the base class
 
@@ -209,11 +213,11 @@ PROVIDERS = {
         "payload_in_metadata": "claims",
     },
     "local": {"issuer": "other", "local_jwks": {"inline_string": OTHER_SIGNER.jwks}, "forward": True},
-    "second": {"issuer": "other", "local_jwks": {"inline_string": OTHER_SIGNER.jwks}, "from_params": ["second"]},
+    "second": {"issuer": "second", "local_jwks": {"inline_string": OTHER_SIGNER.jwks}, "from_params": ["second"]},
 }
 REMOTE, LOCAL_KEYS = {"provider_name": "remote"}, {"provider_name": "local"}
 GOOD, OTHER = bearer(aud="shop"), bearer(OTHER_SIGNER, iss="other")
-GZIP = {"@type": "type.googleapis.com/envoy.extensions.compression.gzip.compressor.v3.Gzip", "memory_level": 9}
+GZIP: Json = {"@type": "type.googleapis.com/envoy.extensions.compression.gzip.compressor.v3.Gzip", "memory_level": 9}
 
 CASES = {
     "ext_authz over HTTP": Case(
@@ -365,7 +369,7 @@ CASES = {
             Request(403, "/app/any", bearer(aud="bank")),
             Request(401, "/app/any", bearer(iss="nobody")),
             Request(401, "/app/all", GOOD),
-            Request(200, f"/app/all?a=1&second={OTHER_SIGNER.token(iss='other')}", GOOD),
+            Request(200, f"/app/all?a=1&second={OTHER_SIGNER.token(iss='second')}", GOOD),
             Request(200, "/open", {"x-subject": "forged"}),
             Request(401, "/open", bearer(aud="shop", exp=1)),
             Request(401, "/open", {"authorization": "Bearer nonsense"}),
@@ -527,6 +531,23 @@ CASES = {
             Request(200, "/open", {**ZIP, "x-type": "application/json"}),
         ],
         routes={"open": per_filter("gzip", "compressor.v3.CompressorPerRoute", disabled=True)},
+    ),
+    "decompressor": Case(
+        {
+            "gunzip": typed(
+                "decompressor.v3.Decompressor",
+                decompressor_library={
+                    "name": "gzip",
+                    "typed_config": {"@type": GZIP["@type"].replace(".compressor", ".decompressor")},
+                },
+                request_direction_config={"common_config": {"enabled": {"default_value": False, "runtime_key": "k"}}},
+            )
+        },
+        [
+            Request(200),
+            Request(200, headers={"x-zip": "public", "accept-encoding": "gzip;q=0.5, br"}),
+            Request(200, headers={"x-zip": "no-transform"}),
+        ],
     ),
     "cors": Case(
         {},

@@ -514,6 +514,14 @@ class ResponseCompression:
 
 
 @attrs.frozen
+class ResponseDecompression:
+    """Decompresses responses with gzip (Envoy's ``decompressor``)."""
+
+    advertise: bool
+    """Add gzip to the ``Accept-Encoding`` of requests."""
+
+
+@attrs.frozen
 class ReplyCondition:
     """Conditions for one of the proxy's own responses. All must match."""
 
@@ -785,6 +793,7 @@ FilterSpec = (
     | GlobalRateLimit
     | HeaderMutations
     | ResponseCompression
+    | ResponseDecompression
     | LocalReplies
     | RouteCors
     | Tracing
@@ -837,6 +846,7 @@ SNAPSHOT_FEATURES = (
         "compressor, cors and local_reply_config of an EnvoyFilter",
         4,
         "ResponseCompression",
+        "ResponseDecompression",
         "RouteCors",
         "LocalReplies",
         protects=False,

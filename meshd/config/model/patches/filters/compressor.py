@@ -52,7 +52,7 @@ def _read(config: Message) -> _Settings:
     library.ignore(*_TUNING)
     config.only("choose_first", False)  # noqa: FBT003 - a value of the field
     requests = config.message("request_direction_config")
-    if requests.present and _is_enabled(requests.message("common_config"), "enabled"):
+    if requests.present and is_enabled(requests.message("common_config"), "enabled"):
         config.refuse("request_direction_config", ", which compresses requests")
     requests.message("common_config").ignore("min_content_length", "content_type")
     if config.has("response_direction_config"):
@@ -67,10 +67,11 @@ def _read(config: Message) -> _Settings:
         hide_accept_encoding=config.flag("remove_accept_encoding_header"),
         skip_tagged=config.flag("disable_on_etag_header"),
     )
-    return _Settings(compression, _is_enabled(common, enabled))
+    return _Settings(compression, is_enabled(common, enabled))
 
 
-def _is_enabled(message: Message, name: str) -> bool:
+def is_enabled(message: Message, name: str) -> bool:
+    """A field with a ``RuntimeFeatureFlag``. meshd has no runtime values, so the default value applies."""
     message.message(name).ignore("runtime_key")
     return message.message(name).flag("default_value", default=True)
 
