@@ -58,6 +58,8 @@ class ConnectionInfo:
     """Whether the kernel redirected the connection. Then ``local`` is the original destination of the client."""
     direct: Address | None = None
     """The address of the load balancer, when ``peer`` comes from a PROXY protocol header."""
+    handshake: TlsInfo | None = attrs.field(default=None, eq=False, repr=False)
+    """For the access log, which is written after the connection may have ended."""
     logged: bytes = b""
     """``local peer server-name`` for log lines, rendered once for each connection. Not an argument."""
 
@@ -182,6 +184,7 @@ class Exchange:
         "request",
         "request_id",
         "reroute",
+        "responded",
         "response_headers",
         "response_trailers",
         "route",
@@ -189,8 +192,10 @@ class Exchange:
         "status",
         "trace",
         "tries",
+        "uploaded",
         "upstream_failure",
         "upstream_host",
+        "upstream_link",
         "upstream_local",
         "upstream_mtls",
         "upstream_peer",
@@ -206,6 +211,15 @@ class Exchange:
 
     metadata: Mapping[str, Mapping[str, Any]]
     """Data of filters for the access log, by their names in Envoy. Most requests have none."""
+
+    responded: float
+    """When the server's response head arrived (trio's clock); not set before."""
+
+    uploaded: float | None
+    """When the request body was complete; None while it arrives. Not set if it arrived with the head."""
+
+    upstream_link: tuple[str, TlsInfo | None]
+    """The HTTP version and the TLS handshake of the last connection to a server; not set without one."""
 
     response_trailers: Headers
     """The trailers of the response, for the access log. Only set when there are some."""

@@ -43,7 +43,7 @@ PARTS = {
     "certs.acme": "certs net net.http net.clients protocol.snapshot",
     "certs.workload_api": "certs net net.http net.grpc protocol.messages",
     "telemetry.cel": "protocol.snapshot",
-    "telemetry": f"{EXCHANGE} telemetry.cel net.grpc net.protobuf",
+    "telemetry": f"{EXCHANGE} certs telemetry.cel net.grpc net.protobuf",
     "telemetry.calls": f"{EXCHANGE} telemetry",
     "policy.mixer.language": "net.protobuf protocol.snapshot",
     "policy": f"{EXCHANGE} {LANGUAGES} telemetry certs net.grpc net.protobuf net.clients",

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from functools import lru_cache
 from typing import Final
 
@@ -14,7 +15,7 @@ from meshd.telemetry.attributes import vocabulary
 from meshd.telemetry.cel.compiler import compile_cel
 from meshd.telemetry.cel.parser import CelError
 from meshd.telemetry.logs.formatter import compile_format
-from meshd.telemetry.logs.operators import LOG_OPERATORS, OPERATOR
+from meshd.telemetry.logs.operators import DETAILS, DETAILS_SINCE, OPERATOR
 from meshd.telemetry.metrics.labels import REQUEST_LABELS
 
 LABELS: Final = frozenset(REQUEST_LABELS)
@@ -45,16 +46,25 @@ def log_format_error(settings: AccessLog) -> str:
 
 
 def unknown_operators(layout: str) -> list[str]:
-    """The names of the operators in a format that proxies do not have."""
-    names = (found[1] for found in OPERATOR.finditer(layout))
-    return [name for name in dict.fromkeys(names) if name and name not in LOG_OPERATORS]
+    """The names of the operators in a format that proxies do not have, or not with their arguments."""
+    return list(dict.fromkeys(found[1] for found in OPERATOR.finditer(layout) if _is_unknown(found)))
+
+
+def _is_unknown(found: re.Match[str]) -> bool:
+    # In a JSON format, the quotes of an expression are still escaped here.
+    return found[1] not in (None, "CEL") and bool(log_format_error(AccessLog(layout=found[0])))
+
+
+def layout_for(layout: str, reads: int) -> str:
+    """A format with ``-`` for the operators that a proxy of an older release would reject."""
+    if reads >= DETAILS_SINCE:
+        return layout
+    return OPERATOR.sub(lambda found: "-" if found[1] in DETAILS else found[0], layout)
 
 
 def usable_layout(settings: AccessLog) -> str:
     """A format with ``-`` for its unknown operators; "" if it has another error."""
-    layout = OPERATOR.sub(
-        lambda found: "-" if found[1] and found[1] not in LOG_OPERATORS else found[0], settings.layout
-    )
+    layout = OPERATOR.sub(lambda found: "-" if _is_unknown(found) else found[0], settings.layout)
     return "" if log_format_error(attrs.evolve(settings, layout=layout)) else layout
 
 

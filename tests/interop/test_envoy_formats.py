@@ -28,7 +28,13 @@ from tests.interop.envoy import FILTERS, binary, http_listener
 pytestmark = pytest.mark.slow
 ARGUMENTS = {
     "CEL": "request.path",
+    "COMMON_DURATION": "DS_RX_BEG:US_RX_BEG:us",
     "DYNAMIC_METADATA": "a:b",
+    "ENVIRONMENT": "HOME",
+    "QUERY_PARAM": "a",
+    "REQUEST_HEADER": "x-a",
+    "RESPONSE_HEADER": "x-a",
+    "RESPONSE_TRAILER": "x-a",
     "REQ": "x-a?x-b",
     "REQ_WITHOUT_QUERY": ":path",
     "RESP": "x-a",

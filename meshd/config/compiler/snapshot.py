@@ -261,7 +261,7 @@ def _assemble(
         endpoints=by_cluster((*endpoints, *adapters.endpoints, *logged.endpoints)),
         telemetry=Telemetry(
             node=node,
-            access_log=access_log(view.own_config),
+            access_log=access_log(view.own_config, scope.reads),
             mixer=compile_reports(view),
             measures=compile_measures(telemetries, view.config),
             access_logs=logged.logs,

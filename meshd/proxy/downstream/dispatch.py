@@ -338,6 +338,7 @@ def _info(
         mtls=tls is not None and bool(tls.peer_certificate),
         listener=listener.name,
         chain=chain.chain.kind,
+        handshake=tls,
     )
 
 

@@ -97,6 +97,7 @@ class TcpConnection:
         await upstream.wait_ready()
         host, other = await self._connect(upstream)
         exchange.upstream_local = str(other.local)
+        exchange.upstream_link = ("", other.tls)
         exchange.upstream_mtls = other.tls is not None and bool(other.tls.peer_uri)
         series = config.tcp_metrics.series(exchange)
         series.opened.inc()

@@ -104,6 +104,7 @@ class UpstreamAttempts:
         if exchange.grpc:
             self._read_grpc_deadline()
         if exchange.nursery is not None:
+            exchange.uploaded = None
             keep = (
                 (exchange.manager.http.buffer_limit or exchange.config.limits.replay_bytes) if retry is not None else 0
             )
@@ -340,6 +341,8 @@ class UpstreamAttempts:
 
     def _request_complete(self) -> None:
         """The client has sent the whole request: start the timeouts of the route and of the current attempt."""
+        if self.upload is not None:
+            self.exchange.uploaded = trio.current_time()
         if self.try_timer is not None and self.retry is not None:
             self.try_timer.cancel()
             self.try_timer = self.exchange.config.timers.after(self.retry.per_try_timeout, self._try_timed_out)

@@ -220,6 +220,7 @@ def begin_try(exchange: ProxyExchange, host: Host, pooled: Pooled) -> RequestHea
     exchange.upstream_peer = host.endpoint.peer
     exchange.upstream_local = pooled.local
     exchange.upstream_mtls = pooled.mtls
+    exchange.upstream_link = pooled.link
     head = exchange.request
     if exchange.attempts == 1:
         # ``ForwardingHeaders`` removed this header from all requests that arrive here.
@@ -235,7 +236,8 @@ def end_try(exchange: ProxyExchange, host: Host, response: ResponseHead, began: 
     """Record that a response head arrived, and after how long."""
     if exchange.idle is not None:
         exchange.touch()
-    exchange.upstream_service_time_ms = service_time = int((exchange.config.now() - began) * 1000)
+    exchange.responded = now = exchange.config.now()
+    exchange.upstream_service_time_ms = service_time = int((now - began) * 1000)
     headers = response.headers
     headers.remove(_SERVICE_TIME)
     headers.append(b"x-envoy-upstream-service-time: %d\r\n" % service_time)

@@ -178,6 +178,7 @@ async def _read(exchange: ProxyExchange, most: int) -> None:
     # Only an upload can send trailers.
     if body.ended and body.trailers is None:
         exchange.nursery = None
+        exchange.uploaded = now()
 
 
 _CLOSED: Final = (MeshdError, trio.ClosedResourceError, trio.BrokenResourceError)

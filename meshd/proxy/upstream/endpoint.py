@@ -38,7 +38,7 @@ if TYPE_CHECKING:
 class Pooled:
     """A connection in a pool. Opened and closed by ``pool.py``."""
 
-    __slots__ = ("client", "dropped", "local", "mtls", "multiplexed", "opened_at", "sent_metadata")
+    __slots__ = ("client", "dropped", "link", "local", "mtls", "multiplexed", "opened_at", "sent_metadata")
 
     def __init__(self, client: ClientConnection, opened_at: float, *, mtls: bool) -> None:
         self.client = client
@@ -51,6 +51,8 @@ class Pooled:
         self.dropped = False
         """Closed by its pool and no longer counted."""
         self.local = str(client.connection.local)
+        self.link = ("HTTP/2" if self.multiplexed else "HTTP/1.1", client.connection.tls)
+        """For ``Exchange.upstream_link``."""
 
     @property
     def unproven(self) -> bool:

@@ -4,8 +4,7 @@ A format is parsed once into literals and values. A value is a function of the e
 clock at its end. None or "" means "unknown": ``-`` in a log line, ``null`` in JSON, nothing in a header. Invalid
 bytes from peers become surrogates in the text, so that the code that writes it can escape them.
 
-Only operators that an exchange can really answer are supported. All others cause a ``ConfigError`` that lists the
-supported ones.
+Only operators that an exchange can really answer are supported. All others cause a ``ConfigError``.
 """
 
 from __future__ import annotations
@@ -14,6 +13,7 @@ import json
 import re
 from collections.abc import Callable, Mapping
 from datetime import UTC, datetime
+from functools import partial
 from operator import attrgetter
 from typing import Any
 
@@ -155,6 +155,8 @@ def _literal(piece: str, text: str) -> str:
 def _value(name: str, argument: str, length: str | None, operators: Mapping[str, Factory]) -> Value:
     factory = operators.get(name)
     if factory is None:
+        if operators is LOG_OPERATORS:
+            raise ConfigError(f"%{name}% is not supported: docs/observe/access-logs.md lists the operators")
         raise ConfigError(f"%{name}% is not supported: expected one of {', '.join(sorted(operators))}")
     value = factory(argument)
     return value if length is None else _cut(value, int(length))
@@ -415,8 +417,36 @@ HEADER_OPERATORS: Mapping[str, Factory] = {
 }
 """The operators for header values: everything that is known before the end of the exchange."""
 
+_TLS_FIELDS = (
+    "TLS_VERSION TLS_CIPHER LOCAL_URI_SAN PEER_DNS_SAN PEER_SUBJECT PEER_ISSUER PEER_CERT PEER_CERT_V_START "
+    "PEER_CERT_V_END"
+)
+_OTHER_DETAILS = (
+    "COMMON_DURATION REQUEST_DURATION REQUEST_TX_DURATION RESPONSE_DURATION RESPONSE_TX_DURATION EMIT_TIME "
+    "REQUEST_HEADER RESPONSE_HEADER RESPONSE_TRAILER REQUEST_HEADERS_BYTES RESPONSE_HEADERS_BYTES "
+    "RESPONSE_TRAILERS_BYTES PATH QUERY_PARAM RESPONSE_FLAGS_LONG STREAM_ID UNIQUE_ID CONNECTION_ID HOSTNAME "
+    "ENVIRONMENT DOWNSTREAM_DIRECT_REMOTE_PORT DOWNSTREAM_PEER_SERIAL DOWNSTREAM_PEER_FINGERPRINT_256 "
+    "UPSTREAM_REMOTE_ADDRESS UPSTREAM_REMOTE_ADDRESS_WITHOUT_PORT UPSTREAM_REMOTE_PORT UPSTREAM_HOST_NAME "
+    "UPSTREAM_LOCAL_ADDRESS_WITHOUT_PORT UPSTREAM_LOCAL_PORT UPSTREAM_PROTOCOL UPSTREAM_PEER_URI_SAN"
+)
+DETAILS = frozenset(
+    (*_OTHER_DETAILS.split(), *(f"{side}STREAM_{name}" for side in ("UP", "DOWN") for name in _TLS_FIELDS.split()))
+)
+"""The operators of ``details.py``."""
+DETAILS_SINCE = 4
+"""The snapshot format of the first release with these operators."""
+
+
+def _detail_operator(name: str, argument: str) -> Value:
+    # Loaded here because the default formats have none of them.
+    from meshd.telemetry.logs.details import OPERATORS
+
+    return OPERATORS[name](argument)
+
+
 LOG_OPERATORS: Mapping[str, Factory] = {
     **HEADER_OPERATORS,
+    **{name: partial(_detail_operator, name) for name in sorted(DETAILS)},
     "CEL": _cel,
     "CONNECTION_TERMINATION_DETAILS": _plain(_termination),
     "DYNAMIC_METADATA": _metadata,

@@ -47,7 +47,7 @@ def test_a_log_format_that_cannot_be_used_is_told() -> None:
     [line] = [
         line for line in problem_lines(f"{HEAD}  mesh: 'accessLogFormat: \"%NOPE%\"'\n") if "accessLogFormat" in line
     ]
-    assert line.startswith("warning MD0002 data.mesh.accessLogFormat: %NOPE% is not supported: expected one of")
+    assert line.startswith("warning MD0002 data.mesh.accessLogFormat: %NOPE% is not supported: docs/")
     assert line.endswith("; log lines have - for %NOPE%")
     [line] = [
         line for line in problem_lines(f"{HEAD}  mesh: 'accessLogFormat: \"100%\"'\n") if "accessLogFormat" in line

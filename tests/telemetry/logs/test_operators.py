@@ -118,7 +118,7 @@ def test_a_connection_has_no_request() -> None:
 @pytest.mark.parametrize(
     ("form", "message"),
     [
-        ("%NOPE%", "%NOPE% is not supported: expected one of BYTES_RECEIVED"),
+        ("%NOPE%", "%NOPE% is not supported: docs/observe/access-logs.md lists"),
         ("%FILTER_STATE(a)%", "is not supported"),
         ("50%", "write %% for a percent sign"),
         ("%REQ%", "needs its name"),

@@ -32,8 +32,9 @@ from meshd.config.kinds.telemetry import AccessLogging, Telemetry, WorkloadMode
 from meshd.config.model.providers import PEERS, attributes_of, layout_of
 from meshd.config.model.proxy import GATEWAY, ProxyAttributes
 from meshd.config.model.resource import NamedResource
-from meshd.policy.checks import log_format_error, usable_layout
+from meshd.policy.checks import layout_for, log_format_error, usable_layout
 from meshd.protocol.snapshot.cluster import Cluster, EndpointGroup
+from meshd.protocol.snapshot.formats import FORMAT
 from meshd.protocol.snapshot.root import AccessLog, BothAccessLogs, LogCollector, LogForm, LogTarget
 
 Remote = EnvoyHttpGrpcV3LogProvider | EnvoyTcpGrpcV3LogProvider | EnvoyOpenTelemetryLogProvider
@@ -87,6 +88,7 @@ def resolve_collectors(view: ProxyView, logs: BothAccessLogs | None) -> Resolved
     found: dict[str, CollectorCluster] = {}
 
     def with_cluster(target: LogTarget) -> LogTarget:
+        target = attrs.evolve(target, layout=layout_for(target.layout, view.scope.reads))
         original = target.collector
         if original is None:
             return target
@@ -95,6 +97,7 @@ def resolve_collectors(view: ProxyView, logs: BothAccessLogs | None) -> Resolved
         cluster = found[original.provider] = find_collector_cluster(view, remote.service, remote.port, http2=True)
         collector = attrs.evolve(
             original,
+            labels=tuple((name, layout_for(form, view.scope.reads)) for name, form in original.labels),
             cluster=cluster.cluster,
             host=cluster.host,
             own_ports=cluster.own_ports,
@@ -122,7 +125,7 @@ BUILT_IN: Final = "envoy"
 """The provider to which MeshConfig's format applies."""
 
 
-def access_log(config: MeshConfig) -> AccessLog:
+def access_log(config: MeshConfig, reads: int = FORMAT) -> AccessLog:
     """The access log with ``accessLogEncoding`` and ``accessLogFormat``.
 
     If they are not valid, it has Istio's default format, and validation warns about them.
@@ -131,7 +134,7 @@ def access_log(config: MeshConfig) -> AccessLog:
     if not config.accessLogFormat:
         return plain
     wanted = AccessLog(encoding=plain.encoding, layout=config.accessLogFormat)
-    return attrs.evolve(plain, layout=usable_layout(wanted))
+    return attrs.evolve(plain, layout=layout_for(usable_layout(wanted), reads))
 
 
 def compile_access_logs(telemetries: Iterable[NamedResource[Telemetry]], config: MeshConfig) -> BothAccessLogs | None:

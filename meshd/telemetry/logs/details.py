@@ -1,0 +1,267 @@
+"""The operators of Envoy that Istio's default formats do not have: times, sizes, TLS and parts of addresses.
+
+A proxy loads this module only for a format with one of them. ``operators.py`` lists their names.
+Source: Envoy's "Substitution Formatter".
+"""
+
+from __future__ import annotations
+
+import hashlib
+import os
+import uuid
+from collections.abc import Callable, Mapping
+from functools import lru_cache
+from typing import Final
+from urllib.parse import quote, unquote
+
+from meshd.errors import ConfigError, ResponseFlag
+from meshd.exchange import Exchange
+from meshd.net.abc import TlsInfo
+from meshd.net.http.headers import Headers
+from meshd.telemetry.logs.operators import LOG_OPERATORS, Factory, Scalar, Value, clock, start_time
+
+Moment = Callable[[Exchange, float], float | None]
+"""A point in trio's time, from the exchange and its end; None if the exchange did not reach it."""
+
+
+def _of(read: Callable[[Exchange], Scalar]) -> Factory:
+    """An operator without an argument."""
+    return _choice({"": lambda exchange, _now, _wall: read(exchange)})
+
+
+def _choice(values: Mapping[str, Value]) -> Factory:
+    """An operator with one of some arguments."""
+
+    def factory(argument: str) -> Value:
+        if argument not in values:
+            expected = ", ".join(filter(None, values)) or "no argument"
+            raise ConfigError(f"the argument ({argument}) of an operator is not supported: expected {expected}")
+        return values[argument]
+
+    return factory
+
+
+# Times.
+
+
+def _received(exchange: Exchange, _now: float) -> float | None:
+    """The end of the request. Only a body that arrives after its head has a time of its own."""
+    return getattr(exchange, "uploaded", exchange.started) if exchange.request.method else None
+
+
+def _responded(exchange: Exchange, _now: float) -> float | None:
+    return getattr(exchange, "responded", None)
+
+
+def _sending(exchange: Exchange, now: float) -> float | None:
+    responded = _responded(exchange, now)
+    # The service time is rounded down, so the result is at most one millisecond too late.
+    return None if responded is None else responded - exchange.upstream_service_time_ms / 1000
+
+
+def _sent(exchange: Exchange, now: float) -> float | None:
+    began, received = _sending(exchange, now), _received(exchange, now)
+    return None if began is None or received is None else max(began, received)
+
+
+_MOMENTS: Final[Mapping[str, Moment]] = {
+    "DS_RX_BEG": lambda exchange, _now: exchange.started,
+    "DS_RX_END": _received,
+    "US_TX_BEG": _sending,
+    "US_TX_END": _sent,
+    "US_RX_BEG": _responded,
+    # The proxy forwards a response while it arrives.
+    "US_RX_END": lambda exchange, now: None if _responded(exchange, now) is None else now,
+    "DS_TX_BEG": _responded,
+    "DS_TX_END": lambda _exchange, now: now,
+}
+_PRECISIONS: Final = {"ms": 1e3, "us": 1e6, "ns": 1e9}
+
+
+def _common_duration(argument: str) -> Value:
+    first, _, rest = argument.partition(":")
+    second, _, precision = rest.partition(":")
+    if first not in _MOMENTS or second not in _MOMENTS or (precision or "ms") not in _PRECISIONS:
+        raise ConfigError(
+            f"%COMMON_DURATION({argument})% is not supported: expected START:END:PRECISION, with two of "
+            f"{', '.join(_MOMENTS)} and one of {', '.join(_PRECISIONS)}"
+        )
+    start, end, factor = _MOMENTS[first], _MOMENTS[second], _PRECISIONS[precision or "ms"]
+
+    def value(exchange: Exchange, now: float, _wall: float) -> Scalar:
+        began, ended = start(exchange, now), end(exchange, now)
+        return None if began is None or ended is None else int((ended - began) * factor)
+
+    return value
+
+
+def _duration(points: str) -> Factory:
+    return _choice({"": _common_duration(points)})
+
+
+def _emit_time(argument: str) -> Value:
+    show = start_time(argument)
+    return lambda exchange, _now, wall: show(exchange, exchange.started, wall)
+
+
+# Requests and responses.
+
+
+def _size(headers: Headers | None) -> int:
+    return 0 if headers is None else sum(len(name) + len(value) for name, value in headers.items())
+
+
+def _request_size(exchange: Exchange) -> int:
+    """Envoy counts the parts of the request line as headers."""
+    head = exchange.request
+    parts = (b":method", head.method, b":path", head.target, b":authority", head.authority, b":scheme", head.scheme)
+    return _size(head.headers) + sum(map(len, parts)) if head.method else 0
+
+
+def _response_size(exchange: Exchange) -> int:
+    return 0 if exchange.response_headers is None else _size(exchange.response_headers) + len(":status200")
+
+
+def _text(value: bytes) -> str:
+    return value.decode("utf-8", "surrogateescape")
+
+
+def _path(argument: str) -> Value:
+    query, _, source = argument.partition(":")
+    headers = {"ORIG": "x-envoy-original-path", "PATH": ":path", "ORIG_OR_PATH": "x-envoy-original-path?:path"}
+    if query not in ("", "WQ", "NQ") or (source and source not in headers):
+        raise ConfigError(f"%PATH({argument})% is not supported: expected WQ or NQ, then one of {', '.join(headers)}")
+    return LOG_OPERATORS["REQ_WITHOUT_QUERY" if query == "NQ" else "REQ"](headers[source or "ORIG_OR_PATH"])
+
+
+def _query_parameter(name: str) -> Value:
+    if not name:
+        raise ConfigError("%QUERY_PARAM% needs the name of a parameter, such as %QUERY_PARAM(page)%")
+
+    def value(exchange: Exchange, _now: float, _wall: float) -> Scalar:
+        pairs = (each.partition("=") for each in _text(exchange.request.query).split("&"))
+        return next((unquote(found, errors="surrogateescape") for key, _, found in pairs if key == name), None)
+
+    return value
+
+
+_LONG_FLAGS: Final = {
+    "NR": "NoRouteFound",
+    "URX": "UpstreamRetryLimitExceeded",
+    "NC": "NoClusterFound",
+    "DC": "DownstreamConnectionTermination",
+    "UT": "UpstreamRequestTimeout",
+    "UC": "UpstreamConnectionTermination",
+    "RLSE": "RateLimitServiceError",
+    "UAEX": "UnauthorizedExternalService",
+    "OM": "OverloadManagerTerminated",
+    "DF": "DnsResolutionFailed",
+}
+"""The flags whose names in Envoy differ from those of ``ResponseFlag``."""
+
+
+def _long_flags(exchange: Exchange) -> str:
+    names = (_LONG_FLAGS.get(each) or ResponseFlag(each).name.title().replace("_", "") for each in exchange.flags)
+    return ",".join(names) or "-"
+
+
+def _host(address: str) -> str:
+    return address.rpartition(":")[0].strip("[]")
+
+
+def _port(address: str) -> Scalar:
+    port = address.rpartition(":")[2]
+    return int(port) if port.isdecimal() else None
+
+
+def _environment(name: str) -> Value:
+    if not name:
+        raise ConfigError("%ENVIRONMENT% needs the name of a variable, such as %ENVIRONMENT(POD_NAMESPACE)%")
+    found = os.environ.get(name) or "-"
+    return lambda _exchange, _now, _wall: found
+
+
+# TLS.
+
+
+@lru_cache(maxsize=256)
+def _certificate_fields(der: bytes) -> Mapping[str, str]:
+    # This module loads a large library, and few formats need it.
+    from meshd.certs.x509.details import read_details
+
+    try:
+        details = read_details(der)
+    except ValueError:
+        return {}
+    return {
+        "ISSUER": details.issuer,
+        "SERIAL": details.serial_number,
+        "CERT_V_START": clock()(details.valid_from),
+        "CERT_V_END": clock()(details.expiration),
+    }
+
+
+def _of_certificate(field: str) -> Callable[[TlsInfo], Scalar]:
+    return lambda tls: _certificate_fields(tls.peer_certificate).get(field) if tls.peer_certificate else None
+
+
+_TLS: Final[Mapping[str, Callable[[TlsInfo], Scalar]]] = {
+    "TLS_VERSION": lambda tls: tls.version,
+    "TLS_CIPHER": lambda tls: tls.cipher,
+    "LOCAL_URI_SAN": lambda tls: tls.local_uri,
+    "PEER_URI_SAN": lambda tls: ",".join(tls.peer_uris) or tls.peer_uri,
+    "PEER_DNS_SAN": lambda tls: ",".join(tls.peer_dns),
+    "PEER_SUBJECT": lambda tls: tls.peer_subject,
+    "PEER_CERT": lambda tls: quote(tls.peer_pem(), safe="") if tls.peer_certificate else None,
+    "PEER_FINGERPRINT_256": lambda tls: hashlib.sha256(der).hexdigest() if (der := tls.peer_certificate) else None,
+    **{f"PEER_{field}": _of_certificate(field) for field in ("ISSUER", "SERIAL", "CERT_V_START", "CERT_V_END")},
+}
+
+
+def _downstream(read: Callable[[TlsInfo], Scalar]) -> Factory:
+    return _of(lambda exchange: None if (tls := exchange.connection.handshake) is None else read(tls))
+
+
+def _upstream(read: Callable[[TlsInfo], Scalar]) -> Factory:
+    return _of(lambda exchange: None if (tls := getattr(exchange, "upstream_link", _NO_LINK)[1]) is None else read(tls))
+
+
+_NO_LINK: Final = ("", None)
+
+OPERATORS: Final[Mapping[str, Factory]] = {
+    "COMMON_DURATION": _common_duration,
+    "REQUEST_DURATION": _duration("DS_RX_BEG:DS_RX_END"),
+    "REQUEST_TX_DURATION": _duration("DS_RX_BEG:US_TX_END"),
+    "RESPONSE_DURATION": _duration("DS_RX_BEG:US_RX_BEG"),
+    "RESPONSE_TX_DURATION": _duration("US_RX_BEG:DS_TX_END"),
+    "EMIT_TIME": _emit_time,
+    "REQUEST_HEADER": LOG_OPERATORS["REQ"],
+    "RESPONSE_HEADER": LOG_OPERATORS["RESP"],
+    "RESPONSE_TRAILER": LOG_OPERATORS["TRAILER"],
+    "REQUEST_HEADERS_BYTES": _of(_request_size),
+    "RESPONSE_HEADERS_BYTES": _of(_response_size),
+    "RESPONSE_TRAILERS_BYTES": _of(lambda exchange: _size(getattr(exchange, "response_trailers", None))),
+    "PATH": _path,
+    "QUERY_PARAM": _query_parameter,
+    "RESPONSE_FLAGS_LONG": _of(_long_flags),
+    "STREAM_ID": _choice({"": LOG_OPERATORS["REQ"]("x-request-id")}),
+    "UNIQUE_ID": _of(lambda _exchange: str(uuid.uuid4())),
+    # JSON parsers read 53 bits exactly.
+    "CONNECTION_ID": _of(lambda exchange: hash((id(exchange.connection), exchange.connection.logged)) % 2**53),
+    "HOSTNAME": _of(lambda _exchange: os.uname().nodename),
+    "ENVIRONMENT": _environment,
+    "DOWNSTREAM_DIRECT_REMOTE_PORT": _of(lambda exchange: exchange.connection.peer.port),
+    "UPSTREAM_REMOTE_ADDRESS": LOG_OPERATORS["UPSTREAM_HOST"],
+    "UPSTREAM_REMOTE_ADDRESS_WITHOUT_PORT": _of(lambda exchange: _host(exchange.upstream_host)),
+    "UPSTREAM_REMOTE_PORT": _of(lambda exchange: _port(exchange.upstream_host)),
+    "UPSTREAM_HOST_NAME": LOG_OPERATORS["UPSTREAM_HOST"],
+    "UPSTREAM_LOCAL_ADDRESS_WITHOUT_PORT": _of(lambda exchange: _host(exchange.upstream_local)),
+    "UPSTREAM_LOCAL_PORT": _of(lambda exchange: _port(exchange.upstream_local)),
+    "UPSTREAM_PROTOCOL": _of(lambda exchange: getattr(exchange, "upstream_link", _NO_LINK)[0]),
+    **{f"DOWNSTREAM_{name}": _downstream(read) for name, read in _TLS.items() if name != "PEER_URI_SAN"},
+    **{
+        f"UPSTREAM_{name}": _upstream(read)
+        for name, read in _TLS.items()
+        if name not in ("PEER_SERIAL", "PEER_FINGERPRINT_256")
+    },
+}
