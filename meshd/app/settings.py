@@ -110,7 +110,8 @@ class ProxySettings:
     health: Listening = Listening.default("", 15021)
     stats: Listening = Listening.default("", 15090)
     logging: Logging = Logging()
-    drain_timeout: float = DRAIN_TIMEOUT
+    drain_timeout: float | None = None
+    """None without the flag: the mesh's settings apply, or else ``DRAIN_TIMEOUT``."""
     control: ControlAccess = ControlAccess()
     workload: Workload = Workload()
     config: tuple[Path, ...] = ()

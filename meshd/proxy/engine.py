@@ -127,7 +127,7 @@ class Engine:
         self.certificate_check.look_at(config.snapshot)
         if previous is not None and not previous.kept.empty:
             # Running requests of the old configuration may still use the state of its filters.
-            self.deps.timers.after(self.deps.limits.drain_timeout, partial(self._release_state, previous.kept))
+            self.deps.timers.after(self.drain_timeout(stopping=False), partial(self._release_state, previous.kept))
         _log.info(
             "configuration applied",
             extra={
@@ -136,6 +136,11 @@ class Engine:
                 "clusters": len(self._upstreams.present),
             },
         )
+
+    def drain_timeout(self, *, stopping: bool) -> float:
+        """Seconds for running exchanges, when the proxy stops or when a listener or the process is replaced."""
+        default = self.deps.limits.drain_timeout
+        return default if self.config is None else self.config.snapshot.drain_timeout(default, stopping=stopping)
 
     def _release_state(self, kept: FilterStateClaim) -> None:
         # Logging the last exchanges needs the configuration with which they began.
@@ -182,7 +187,7 @@ class Engine:
         if limits.drain_grace:
             self._acceptors.announce()
             await trio.sleep(limits.drain_grace)
-        await self._end(trio.current_time() + (limits.drain_timeout if grace is None else grace))
+        await self._end(trio.current_time() + (self.drain_timeout(stopping=True) if grace is None else grace))
 
     async def hand_over(self) -> None:
         """Stop while another process accepts connections in place of this one (hot restart).
@@ -193,7 +198,7 @@ class Engine:
         self._draining = True
         self._acceptors.stop_listening()
         self._acceptors.announce()
-        with trio.move_on_after(self.deps.limits.drain_timeout):
+        with trio.move_on_after(self.drain_timeout(stopping=False)):
             await self._acceptors.wait_done()
         await self._end(trio.current_time())
 

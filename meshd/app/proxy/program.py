@@ -21,7 +21,7 @@ from meshd.app.proxy.calls import OnDemandCallCounter
 from meshd.app.proxy.engine import EngineDependencies, make_engine
 from meshd.app.proxy.idle_ports import IdlePorts
 from meshd.app.proxy.sources.abc import Feed
-from meshd.app.settings import Listening, ProxySettings
+from meshd.app.settings import DRAIN_TIMEOUT, Listening, ProxySettings
 from meshd.errors import ConfigError, StartError
 from meshd.net.abc import Listener, Network
 from meshd.net.address import Address
@@ -342,6 +342,10 @@ class Proxy:
     def _adapt(self, snapshot: Snapshot) -> Snapshot:
         """Add the settings of this process to a snapshot: the role's ports, and JSON for the access log."""
         snapshot = self.role.adapt(snapshot)
+        if snapshot.process is not None:
+            from meshd.app.proxy.configured import with_flags
+
+            snapshot = with_flags(snapshot, self.settings)
         if self.settings.logging.format != "json" or snapshot.telemetry.access_log.encoding == "JSON":
             return snapshot
         access_log = attrs.evolve(snapshot.telemetry.access_log, encoding="JSON", layout="")
@@ -433,9 +437,8 @@ class Proxy:
         memory = limits.proxy.memory
         if not any(setting.name == "memory" for setting in settings.limits):
             memory = default_limit()
-        return attrs.evolve(
-            limits, proxy=attrs.evolve(limits.proxy, drain_timeout=settings.drain_timeout, memory=memory)
-        )
+        drain_timeout = DRAIN_TIMEOUT if settings.drain_timeout is None else settings.drain_timeout
+        return attrs.evolve(limits, proxy=attrs.evolve(limits.proxy, drain_timeout=drain_timeout, memory=memory))
 
     def _open_access_log(self) -> LogWriter | None:
         target = self.settings.logging.access_log

@@ -25,7 +25,7 @@ from meshd.app.process import runtime
 from meshd.app.process.children import die_with_parent, wait_ended
 from meshd.app.process.runtime import ProcessDependencies
 from meshd.app.proxy.sidecar import Sidecar, make
-from meshd.app.settings import SidecarSettings
+from meshd.app.settings import DRAIN_TIMEOUT, SidecarSettings
 from meshd.errors import StartError
 from meshd.net.address import Address
 
@@ -180,7 +180,8 @@ def run(settings: SidecarSettings, command: Sequence[str]) -> int:
     if sidecar.role.application is not None:
         sidecar.role.application.expected = True
     with stdout_for_application() as stdout:
-        runner = ApplicationRunner(sidecar, command, settings.drain_timeout, os.environ, stdout=stdout)
+        stop_timeout = DRAIN_TIMEOUT if settings.drain_timeout is None else settings.drain_timeout
+        runner = ApplicationRunner(sidecar, command, stop_timeout, os.environ, stdout=stdout)
         runtime.run(runner, settings.logging)
     return runner.code
 

@@ -22,7 +22,7 @@ import typer
 
 from meshd.app.limits import Setting
 from meshd.app.process.resources import AUTO
-from meshd.app.settings import DRAIN_TIMEOUT, ControlAccess, Listening, Logging, ProxySettings
+from meshd.app.settings import ControlAccess, Listening, Logging, ProxySettings
 from meshd.cli.options import parsers
 from meshd.net.address import Address
 
@@ -158,13 +158,13 @@ EnvoyOption = Annotated[
     ),
 ]
 DrainTimeoutOption = Annotated[
-    float,
+    float | None,
     typer.Option(
         "--drain-timeout",
         parser=parsers.seconds,
         metavar="SECONDS",
         help="When the proxy stops, how long active requests may take to finish.",
-        show_default="5",
+        show_default="the mesh's terminationDrainDuration, or 5",
     ),
 ]
 TakeoverOption = Annotated[
@@ -338,7 +338,7 @@ class ProxyFlags(NamedTuple):
     workers: WorkersOption = None
     envoy: EnvoyOption = ""
     redis_logins: RedisLoginsOption = None
-    drain_timeout: DrainTimeoutOption = DRAIN_TIMEOUT
+    drain_timeout: DrainTimeoutOption = None
     takeover: TakeoverOption = False
     access_log: AccessLogOption = "-"
     log_format: LogFormatOption = "text"

@@ -25,6 +25,7 @@ from meshd.config.compiler.policies.extensions import compile_extensions
 from meshd.config.compiler.policies.mixer import compile_adapter_clusters, compile_mixer, compile_reports
 from meshd.config.compiler.policies.selection import mention_labels, telemetries_for
 from meshd.config.compiler.ports import bindable
+from meshd.config.compiler.process import process_settings
 from meshd.config.compiler.telemetry.logs import access_log, compile_access_logs, resolve_collectors
 from meshd.config.compiler.telemetry.metrics import compile_measures
 from meshd.config.compiler.telemetry.tracing import add_tracing_to_snapshot, sides
@@ -269,5 +270,6 @@ def _assemble(
         ),
         secrets=secret_refs(secret_names_of_listeners(ordered) | secrets_of(own), scope.namespace, view.mesh.secrets),
         trust_domain=scope.trust_domain,
+        process=process_settings(view.own_config.defaultConfig),
         concurrency=max(0, view.own_config.defaultConfig.concurrency or 0),
     )

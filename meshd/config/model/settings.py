@@ -61,6 +61,24 @@ def settings_for(
     return attrs.evolve(config, defaultConfig=proxies)
 
 
+def concurrency_values(
+    config: MeshConfig, proxy_configs: Iterable[NamedResource[ProxyConfig]]
+) -> tuple[tuple[str, Mapping[str, str], int], ...]:
+    """Each value of ``concurrency`` with its namespace ("" for all) and its selector, the highest priority first."""
+    found = [
+        (
+            "" if each.namespace == config.rootNamespace and not _selector(each) else each.namespace,
+            _selector(each),
+            value,
+        )
+        for each in proxy_configs
+        if (value := each.resource.concurrency) is not None
+    ]
+    found.sort(key=lambda each: (not each[1], not each[0]))
+    default = config.defaultConfig.concurrency
+    return tuple(found) if default is None else (*found, ("", Map(), default))
+
+
 def _applicable(
     scope: ProxyAttributes, root: str, proxy_configs: tuple[NamedResource[ProxyConfig], ...]
 ) -> Iterator[ProxyConfig]:

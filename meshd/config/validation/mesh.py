@@ -146,9 +146,10 @@ def proxy_config(proxy: ProxyConfig, path: Path, namespace: str) -> Iterator[Pro
             yield error((*path, name), "the value is empty: remove the field to use the default")
     if proxy.serviceCluster == "":
         yield error((*path, "serviceCluster"), "the value is empty: remove the field")
-    yield from fields.duration(proxy.drainDuration, (*path, "drainDuration"))
-    if proxy.drainDuration >= fields.SHORTEST_DURATION and not float(proxy.drainDuration).is_integer():
-        yield error((*path, "drainDuration"), "the drain time must be in whole seconds")
+    if (drain := proxy.drainDuration) is not None:
+        yield from fields.duration(drain, (*path, "drainDuration"))
+        if drain >= fields.SHORTEST_DURATION and not float(drain).is_integer():
+            yield error((*path, "drainDuration"), "the drain time must be in whole seconds")
     addresses = [
         ("discoveryAddress", proxy.discoveryAddress),
         ("statsdUdpAddress", proxy.statsdUdpAddress),

@@ -27,7 +27,7 @@ from meshd.protocol.snapshot.cluster import Cluster, EndpointGroup
 from meshd.protocol.snapshot.codec import MARK, Codecs, Json, OmittedValue, UnknownPart
 from meshd.protocol.snapshot.listener import Listener
 from meshd.protocol.snapshot.merkle import Limits, TreeReader, digest, parse, read_names
-from meshd.protocol.snapshot.root import Probe, SecretRef, Snapshot, Telemetry
+from meshd.protocol.snapshot.root import Probe, ProcessSettings, SecretRef, Snapshot, Telemetry
 from meshd.protocol.snapshot.route import RouteTable, VirtualHost
 
 MANIFEST: Final = 1
@@ -63,6 +63,7 @@ BRANCHES: Final[dict[str, Any]] = {
     "endpoints": EndpointGroup,
     "listeners": Listener,
     "probe": Probe,
+    "process": ProcessSettings,
     "routes": RouteTable,
     "secrets": SecretRef,
     "telemetry": Telemetry,
@@ -262,6 +263,7 @@ def _assemble(top: _Manifest, version: str, found: Mapping[str, Branch], memo: D
         secrets=every("secrets"),
         trust_domain=top.trust_domain,
         probe=next(iter(every("probe")), None),
+        process=next(iter(every("process")), None),
         concurrency=next(iter(every("concurrency")), 0),
     )
 

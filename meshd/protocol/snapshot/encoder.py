@@ -188,6 +188,7 @@ def collections_of(snapshot: Snapshot) -> dict[str, tuple[Any, ...]]:
         "endpoints": snapshot.endpoints,
         "listeners": snapshot.listeners,
         "probe": () if snapshot.probe is None else (snapshot.probe,),
+        "process": () if snapshot.process is None else (snapshot.process,),
         "routes": snapshot.route_tables,
         "secrets": snapshot.secrets,
         "telemetry": (snapshot.telemetry,),
@@ -209,6 +210,7 @@ _LEAVES: Final[Mapping[str, Callable[[tuple[Any, ...]], Leaves]]] = {
     "endpoints": lambda values: ((each.cluster, each, each) for each in values),
     "listeners": _named,
     "probe": lambda values: (("probe", each, each) for each in values),
+    "process": lambda values: (("process", each, each) for each in values),
     "routes": lambda values: ((each.name, each, attrs.evolve(each, virtual_hosts=())) for each in values),
     "secrets": _named,
     "telemetry": lambda values: (("telemetry", each, each) for each in values),
@@ -238,7 +240,7 @@ T = TypeVar("T")
 
 OVERLAPPING: Final = frozenset({"clusters", "endpoints", "secrets"})
 """Both halves may contain the same names only in these collections; the shared value is used."""
-NEVER_SHARED: Final = frozenset({"concurrency", "probe", "telemetry"})
+NEVER_SHARED: Final = frozenset({"concurrency", "probe", "process", "telemetry"})
 """Collections that are never in the shared half."""
 
 

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Final
 import attrs
 
 from meshd.protocol.snapshot.cluster import Cluster, EndpointGroup, Peer
-from meshd.protocol.snapshot.listener import Listener
+from meshd.protocol.snapshot.listener import HttpOverrides, Listener
 from meshd.protocol.snapshot.matches import WORKLOAD, single_secrets
 from meshd.protocol.snapshot.route import RouteTable
 
@@ -195,6 +195,17 @@ class SecretRef:
 
 
 @attrs.frozen
+class ProcessSettings:
+    """Settings of ProxyConfig that a flag of the proxy replaces. None means that the mesh has no value."""
+
+    termination_drain: float | None = None
+    """Seconds for running exchanges when the proxy stops."""
+    drain: float | None = None
+    """The same when a listener, a filter chain or the process is replaced."""
+    limits: HttpOverrides | None = None
+
+
+@attrs.frozen
 class Probe:
     """The health check of a sidecar for its application. Durations are in seconds."""
 
@@ -237,6 +248,13 @@ class Snapshot:
     """Without a probe, the application counts as healthy."""
     concurrency: int = 0
     """The number of workers if the proxy takes it from the configuration; 0 for one worker per available processor."""
+    process: ProcessSettings | None = None
+
+    def drain_timeout(self, default: float, *, stopping: bool) -> float:
+        """Seconds for running exchanges, when the proxy stops or when a listener or the process is replaced."""
+        process = self.process or ProcessSettings()
+        own = process.termination_drain if stopping else process.drain
+        return default if own is None else own
 
     @property
     def served_certificates(self) -> tuple[str, ...]:

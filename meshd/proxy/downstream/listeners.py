@@ -102,7 +102,7 @@ class Acceptor:
     def adopt(self) -> None:
         """Apply a new configuration: connections whose filter chain no longer exists end, see ``FilterChainConnections``."""
         deps = self._context.deps
-        deadline = trio.current_time() + deps.limits.drain_timeout
+        deadline = _drain_deadline(self._context)
         self._chains.adopt(self._context.active_config.current.listeners, self.name, deps.timers, deadline)
 
     def drain(self, deadline: float) -> None:
@@ -281,7 +281,7 @@ class Acceptors:
         self._context.admission.acceptors = tuple(after.values())
         removed = set(before.values()).difference(after.values())
         if removed:
-            deadline = trio.current_time() + self._context.deps.limits.drain_timeout
+            deadline = _drain_deadline(self._context)
             for acceptor in removed:
                 acceptor.drain(deadline)
                 if self._nursery is not None:
@@ -373,3 +373,9 @@ class Acceptors:
     def addresses(self) -> Mapping[str, Address]:
         """The real address of each listener in the current configuration."""
         return {name: acceptor.address for name, acceptor in self.present.items()}
+
+
+def _drain_deadline(context: DownstreamContext) -> float:
+    """When the connections of a removed listener or filter chain end."""
+    default, config = context.deps.limits.drain_timeout, context.active_config.committed
+    return trio.current_time() + (default if config is None else config.snapshot.drain_timeout(default, stopping=False))

@@ -262,8 +262,14 @@ def _tables(manager: HttpManager, context: TranslationContext) -> tuple[RouteTab
 
 def _protocols(manager: HttpManager, limits: EnvoyLimits) -> Json:
     """Timeouts and sizes: those of the configuration for this chain, else those of the process."""
+    own = {} if manager.limits is None else {k: v for k, v in attrs.asdict(manager.limits).items() if v is not None}
+    limits = attrs.evolve(limits, **{name: own[name] for name in own.keys() & attrs.fields_dict(EnvoyLimits).keys()})
+    windows = {
+        "initial_stream_window_size": "h2_stream_window",
+        "initial_connection_window_size": "h2_connection_window",
+    }
     common: dict[str, Any] = {
-        "idle_timeout": duration(_least(manager.idle_timeout, limits.idle_timeout)),
+        "idle_timeout": duration(own.get("idle_timeout", _least(manager.idle_timeout, limits.idle_timeout))),
         "max_headers_count": limits.max_headers,
         "headers_with_underscores_action": "ALLOW" if limits.underscores else "REJECT_REQUEST",
     }
@@ -278,6 +284,7 @@ def _protocols(manager: HttpManager, limits: EnvoyLimits) -> Json:
         "http2_protocol_options": {
             "max_concurrent_streams": limits.h2_max_streams,
             "allow_connect": bool(manager.upgrades),
+            **{field: own[name] for field, name in windows.items() if name in own},
         },
         "stream_idle_timeout": duration(manager.stream_idle_timeout or limits.stream_idle_timeout),
         "request_headers_timeout": duration(manager.request_headers_timeout or limits.header_timeout),

@@ -316,7 +316,7 @@ def test_protobuf() -> None:
     assert Level.ERROR not in {problem.level for problem in problems}
     assert config.trustDomain == "a.example"
     assert config.defaultConfig.concurrency == 2
-    assert config.defaultConfig.drainDuration == 45.0
+    assert config.defaultConfig.statusPort == 15020
     assert config.defaultConfig.tracing is not None
     assert config.defaultConfig.tracing.sampling == 10.5
     assert config.outboundTrafficPolicy.mode == "REGISTRY_ONLY"

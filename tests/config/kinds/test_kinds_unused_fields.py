@@ -24,14 +24,17 @@ WITHOUT_EFFECT: Final = {
     "warned": {
         "AdapterTls": "authHeader customHeader oauth tokenPath",
         "CertificateData": "certSigners",
+        "ConnectionSettings": "clusterPerConnectionBufferLimitBytes globalDownstreamConnectionLimit httpDrainTimeout "
+        "httpHeadersWithUnderscoresAction httpMaxStreamDuration httpMergeSlashes httpPathWithEscapedSlashesAction "
+        "httpRequestTimeout listenerConnectionLimit listenerPerConnectionBufferLimitBytes profile",
         "ExtensionProvider": "datadog lightstep opencensus sds skywalking stackdriver",
         "MeshConfig": "disableEnvoyListenerLog discoverySelectors enableEnvoyAccessLogService inboundClusterStatName "
         "inboundTrafficPolicy outboundClusterStatName proxyInboundListenPort proxyListenPort serviceEntryVisibility "
         "serviceScopeConfigs trustDomain",
         "OpenTelemetryTracingProvider": "dynatraceSampler",
-        "ProxyConfig": "caCertificatesPem connectionSettings drainDuration envoyAccessLogService envoyMetricsService "
-        "extraStatTags holdApplicationUntilProxyStarts interceptionMode privateKeyProvider proxyAdminPort "
-        "proxyStatsMatcher statsdUdpAddress statusPort terminationDrainDuration",
+        "ProxyConfig": "caCertificatesPem envoyAccessLogService envoyMetricsService "
+        "extraStatTags interceptionMode privateKeyProvider proxyAdminPort "
+        "proxyStatsMatcher statsdUdpAddress statusPort",
         "ProxyHeaders": "attemptCount envoyDebugHeaders metadataExchangeHeaders preserveHttp1HeaderCase requestId server "
         "setCurrentClientCertDetails xForwardedHost xForwardedPort",
         "ResourceDetectors": "dynatrace",

@@ -15,6 +15,7 @@ from meshd.app.control.settings import ControlSettings
 from meshd.app.process.runtime import ProcessDependencies
 from meshd.certs.tls.contexts import TlsContexts
 from meshd.config.kinds.mesh.config import MeshConfig
+from meshd.config.model.settings import concurrency_values
 from meshd.config.yaml.document import Document
 from meshd.control.api.listener import ApiListener, make_tls_handshaker
 from meshd.control.ca.issuer import ControlIdentity
@@ -92,6 +93,9 @@ def proxy_settings(settings: ControlSettings, components: Components) -> Sidecar
         revision=settings.revision,
         metadata=config.defaultConfig.proxyMetadata,
         merges_metrics=config.enablePrometheusMerge,
+        holds_application=bool(config.defaultConfig.holdApplicationUntilProxyStarts),
+        drain_grace=config.defaultConfig.terminationDrainDuration,
+        concurrency=concurrency_values(config, mesh.proxy_configs if mesh is not None else ()),
         capture=settings.capture,
         resources=parse_resources(settings.proxy_resources) if settings.proxy_resources else DEFAULT,
         pull_secrets=settings.proxy_pull_secrets,

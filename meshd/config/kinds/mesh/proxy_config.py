@@ -285,7 +285,7 @@ class PathWithEscapedSlashesAction(StrEnum):
 
 @attrs.frozen
 class ConnectionSettings:
-    """Limits of listeners and connections; absent values come from the profile."""
+    """Limits of listeners and connections; absent values are those of ``--limit``."""
 
     profile: Profile = Profile.SIDECAR
     listenerPerConnectionBufferLimitBytes: Int32 | None = None
@@ -310,6 +310,22 @@ class ConnectionSettings:
     listenerConnectionLimit: Int32 | None = None
     globalDownstreamConnectionLimit: Int32 | None = None
 
+    UNSUPPORTED: ClassVar[frozenset[str]] = frozenset(
+        {
+            "clusterPerConnectionBufferLimitBytes",
+            "globalDownstreamConnectionLimit",
+            "httpDrainTimeout",
+            "httpHeadersWithUnderscoresAction",
+            "httpMaxStreamDuration",
+            "httpMergeSlashes",
+            "httpPathWithEscapedSlashesAction",
+            "httpRequestTimeout",
+            "listenerConnectionLimit",
+            "listenerPerConnectionBufferLimitBytes",
+            "profile",
+        }
+    )
+
 
 @attrs.frozen
 class RemoteService:
@@ -322,16 +338,16 @@ class RemoteService:
 
 @attrs.frozen
 class ProxyConfig:
-    """Settings of the proxy processes; every default is that of Istio.
+    """Settings of the proxy processes; every default is that of Istio, except that both drain times are 5 s.
 
-    ``concurrency`` applies to proxies that run with ``--workers auto``.
+    ``concurrency`` applies to injected proxies, and to others that run with ``--workers auto``.
     """
 
     configPath: str = "./etc/istio/proxy"
     binaryPath: str = "/usr/local/bin/envoy"
     serviceCluster: str | None = None
     tracingServiceName: TracingServiceName | None = None
-    drainDuration: Duration = Duration(45.0)
+    drainDuration: Duration | None = None
     discoveryAddress: str = "istiod.istio-system.svc:15012"
     discoveryRefreshDelay: Duration | None = None
     zipkinAddress: str = ""
@@ -354,7 +370,7 @@ class ProxyConfig:
     statusPort: Int32 = 15020
     extraStatTags: tuple[str, ...] = ()
     gatewayTopology: Topology | None = None
-    terminationDrainDuration: Duration = Duration(5.0)
+    terminationDrainDuration: Duration | None = None
     meshId: str = ""
     readinessProbe: ReadinessProbe | None = None
     proxyStatsMatcher: ProxyStatsMatcher | None = None
@@ -371,19 +387,15 @@ class ProxyConfig:
     UNSUPPORTED: ClassVar[frozenset[str]] = frozenset(
         {
             "caCertificatesPem",
-            "connectionSettings",
-            "drainDuration",
             "envoyAccessLogService",
             "envoyMetricsService",
             "extraStatTags",
-            "holdApplicationUntilProxyStarts",
             "interceptionMode",
             "privateKeyProvider",
             "proxyAdminPort",
             "proxyStatsMatcher",
             "statsdUdpAddress",
             "statusPort",
-            "terminationDrainDuration",
         }
     )
     IRRELEVANT: ClassVar[frozenset[str]] = frozenset(

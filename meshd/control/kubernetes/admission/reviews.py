@@ -71,7 +71,7 @@ def give_sidecar(request: AdmissionRequest, sidecar: Sidecar) -> bytes:
     try:
         if injection_skip_reason(request.object, request.namespace):
             return request.answer()
-        made = inject(request.object, sidecar)
+        made = inject(request.object, sidecar, namespace=request.namespace)
         warnings = injection_warnings(request.object)
     except ConfigError as error:
         return request.refuse(f"no sidecar can be injected: {error}")

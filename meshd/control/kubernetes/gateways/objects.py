@@ -223,7 +223,7 @@ def _deployment(gateway: Document, sidecar: Sidecar) -> dict[str, Any]:
             "containers": [{"name": PROXY, "image": "auto"}],
         },
     }
-    pod = inject(template, sidecar)
+    pod = inject(template, sidecar, namespace=gateway.namespace)
     del pod["metadata"]["generateName"]
     return {"selector": {"matchLabels": _selector(gateway)}, "template": pod}
 

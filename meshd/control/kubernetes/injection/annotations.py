@@ -132,8 +132,8 @@ class ProxySettings:
         return parse_bool(self.metadata.get(DNS_CAPTURE), default=False)
 
 
-def proxy_settings(annotations: Annotations, mesh_metadata: Mapping[str, str]) -> ProxySettings:
-    """Read the settings of a pod's proxy.
+def proxy_settings(annotations: Annotations, mesh_metadata: Mapping[str, str], *, holds: bool = False) -> ProxySettings:
+    """Read the settings of a pod's proxy. ``holds``: the mesh's ``holdApplicationUntilProxyStarts``.
 
     Raises:
         ConfigError: a value is invalid.
@@ -149,7 +149,7 @@ def proxy_settings(annotations: Annotations, mesh_metadata: Mapping[str, str]) -
         workers = "" if concurrency is None else str(min(max(0, int(concurrency)), MOST_WORKERS) or "auto")
     except (TypeError, ValueError) as error:
         raise invalid(CONFIG, f"terminationDrainDuration or concurrency is invalid: {error}") from error
-    holds_application = parse_bool(config.get("holdApplicationUntilProxyStarts"), default=False)
+    holds_application = parse_bool(config.get("holdApplicationUntilProxyStarts"), default=holds)
     return ProxySettings({**mesh_metadata, **_metadata(config)}, mode, drain_duration, workers, holds_application)
 
 

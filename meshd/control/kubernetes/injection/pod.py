@@ -113,14 +113,20 @@ class Sidecar:
     resources: Resources = DEFAULT
     pull_secrets: tuple[str, ...] = ()
     """The names of the Secrets for the registry of ``image``."""
+    holds_application: bool = False
+    """The mesh's ``holdApplicationUntilProxyStarts``."""
+    drain_grace: float | None = None
+    """The mesh's ``terminationDrainDuration``."""
+    concurrency: tuple[tuple[str, Mapping[str, str], int], ...] = ()
+    """Each value of ``concurrency`` with its namespace ("" for all) and its selector. The first match counts."""
     envoy_image: str = ENVOY_IMAGE
     """The image for pods that ask for Envoy."""
 
 
-def inject(pod: Mapping[str, Any], sidecar: Sidecar, workload: str = "") -> dict[str, Any]:
+def inject(pod: Mapping[str, Any], sidecar: Sidecar, workload: str = "", namespace: str = "") -> dict[str, Any]:
     """Return the pod (or pod template) with its proxy.
 
-    ``workload``: the name of the object that contains a pod template.
+    ``workload``: the name of the object that contains a pod template. ``namespace``: that of the pod.
 
     Raises:
         ConfigError: an annotation, or the pod's own container for the proxy, is invalid.
@@ -129,6 +135,10 @@ def inject(pod: Mapping[str, Any], sidecar: Sidecar, workload: str = "") -> dict
     metadata, spec = part(pod, "metadata"), part(pod, "spec")
     annotations = part(metadata, "annotations")
     workload = workload or workload_name(metadata)
+    if _concurrency(sidecar, namespace, part(metadata, "labels")) != 1:
+        # The proxy then reads the number from its configuration. A flag or the pod's own variable has priority.
+        variable = f"MESHD_{'GATEWAY' if is_gateway(annotations) else 'SIDECAR'}_WORKERS"
+        sidecar = attrs.evolve(sidecar, metadata={variable: "auto", **sidecar.metadata})
     proxy = _proxy(pod, sidecar, workload)
     if is_gateway(annotations):
         containers = _gateway_containers(spec, proxy)
@@ -144,6 +154,15 @@ def inject(pod: Mapping[str, Any], sidecar: Sidecar, workload: str = "") -> dict
         context = part(spec, "securityContext")
         spec["securityContext"] = context | {"sysctls": _by_name(LOW_PORTS, *(context.get("sysctls") or ()))}
     return {**pod, "metadata": _metadata(metadata, spec, sidecar, workload), "spec": spec}
+
+
+def _concurrency(sidecar: Sidecar, namespace: str, labels: Mapping[str, str]) -> int:
+    matching = (
+        value
+        for own, selector, value in sidecar.concurrency
+        if own in ("", namespace) and selector.items() <= labels.items()
+    )
+    return next(matching, 1)
 
 
 def injection_warnings(pod: Mapping[str, Any]) -> list[str]:
@@ -192,7 +211,7 @@ def _gateway_containers(spec: Mapping[str, Any], proxy: Mapping[str, Any]) -> di
 
 def _sidecar_containers(pod: Mapping[str, Any], proxy: dict[str, Any], sidecar: Sidecar) -> dict[str, list[Any]]:
     spec, annotations = part(pod, "spec"), part(pod, "metadata", "annotations")
-    settings = proxy_settings(annotations, sidecar.metadata)
+    settings = proxy_settings(annotations, sidecar.metadata, holds=sidecar.holds_application)
     rewrites = parse_bool(annotations.get("sidecar.istio.io/rewriteAppHTTPProbers"), default=True)
     original_probes: dict[str, Any] = {}
     lists: dict[str, list[Any]] = {"initContainers": [], "containers": []}
@@ -339,8 +358,12 @@ def _arguments(annotations: Annotations, settings: ProxySettings, sidecar: Sidec
         yield from ("--workers", settings.workers)
     duration = settings.drain_duration
     if not _is_native(annotations, sidecar):
+        duration = sidecar.drain_grace if duration is None else duration
         # The proxy gets the signal to stop before all nodes know about it. Until then it still receives requests.
-        yield from ("--limit", f"drain-grace={format_duration(DRAIN_GRACE if duration is None else duration)}")
+        yield from (
+            "--limit",
+            f"drain-grace={format_duration(DRAIN_GRACE if duration is None else max(0.0, duration))}",
+        )
     elif duration is not None:
         yield from ("--drain-timeout", format_duration(duration))
 

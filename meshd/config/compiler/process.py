@@ -1,0 +1,41 @@
+"""The settings of ProxyConfig for which a proxy also has flags. The proxy decides between the two. Pure."""
+
+from __future__ import annotations
+
+from meshd.config.kinds.mesh.proxy_config import ConnectionSettings, ProxyConfig
+from meshd.protocol.snapshot.listener import HttpOverrides
+from meshd.protocol.snapshot.root import ProcessSettings
+
+LEAST_WINDOW = 65_535
+"""RFC 9113 section 6.9.2."""
+
+
+def process_settings(config: ProxyConfig) -> ProcessSettings | None:
+    """None if the configuration has no such setting."""
+    found = ProcessSettings(
+        _seconds(config.terminationDrainDuration), _seconds(config.drainDuration), _limits(config.connectionSettings)
+    )
+    return None if found == ProcessSettings() else found
+
+
+def _seconds(duration: float | None) -> float | None:
+    return None if duration is None else max(0.0, float(duration))
+
+
+def _at_least(least: int, value: int | None) -> int | None:
+    return None if value is None else max(least, value)
+
+
+def _limits(settings: ConnectionSettings | None) -> HttpOverrides | None:
+    if settings is None:
+        return None
+    found = HttpOverrides(
+        header_timeout=_seconds(settings.httpRequestHeadersTimeout),
+        idle_timeout=_seconds(settings.httpIdleTimeout),
+        stream_idle_timeout=_seconds(settings.httpStreamIdleTimeout),
+        connection_age=_seconds(settings.httpMaxConnectionDuration),
+        h2_max_streams=_at_least(1, settings.httpMaxConcurrentStreams),
+        h2_stream_window=_at_least(LEAST_WINDOW, settings.http2InitialStreamWindowSize),
+        h2_connection_window=_at_least(LEAST_WINDOW, settings.http2InitialConnectionWindowSize),
+    )
+    return None if found == HttpOverrides() else found
