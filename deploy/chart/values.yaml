@@ -28,6 +28,10 @@ sidecar:
 # istio.io/rev get sidecars: for a cluster in which another mesh uses istio-injection.
 revision: ""
 
+# Whether namespaces and pods with the label istio.io/dataplane-mode=ambient get sidecars, which carry out the policies
+# of waypoints. With a revision, they still need the label istio.io/rev.
+ambientOnSidecars: false
+
 # For several clusters in one mesh (docs/operate/multi-cluster.md).
 # What this cluster is called; other clusters know it by this name.
 cluster: ""

@@ -333,6 +333,13 @@ class WebhookFlags(NamedTuple):
             help="The revision of these sidecars. Pods select it with the label istio.io/rev.",
         ),
     ] = "default"
+    ambient_on_sidecars: Annotated[
+        bool,
+        typer.Option(
+            "--ambient-on-sidecars",
+            help="Let sidecars carry out the policies of Istio's waypoints, as with ambientOnSidecars in MeshConfig.",
+        ),
+    ] = False
     deploy_gateways: Annotated[
         bool,
         typer.Option(
@@ -517,6 +524,7 @@ def settings_of(
         proxy_pull_secrets=tuple(admission.proxy_pull_secret or ()),
         capture=admission.capture,
         revision=admission.revision,
+        ambient_on_sidecars=admission.ambient_on_sidecars,
         deploy_gateways=admission.deploy_gateways,
         cluster=mesh.cluster,
         mesh=MeshFiles(mesh.mesh_config, mesh.mesh_networks),

@@ -184,3 +184,36 @@ def test_permissions_to_start_proxies_can_be_left_out() -> None:
     assert "deployments" not in rules(deployGateways=False)
     without = rendered(control={"deployGateways": False})["Deployment", "meshd-control"]
     assert "--no-deploy-gateways" in without["spec"]["template"]["spec"]["containers"][0]["args"]
+
+
+def _selects(selector: Any, labels: dict[str, str]) -> bool:
+    return all(
+        (each["key"] in labels and labels[each["key"]] in each.get("values", [labels[each["key"]]]))
+        == (each["operator"] == "In")
+        for each in selector["matchExpressions"]
+    )
+
+
+def test_pods_in_ambient_mode_get_sidecars_with_the_setting() -> None:
+    ambient, none = {"istio.io/dataplane-mode": "ambient"}, {"istio.io/dataplane-mode": "none"}
+    cases: list[tuple[dict[str, str], dict[str, str], int]] = [
+        (ambient, {}, 1),
+        (ambient, ambient, 1),
+        ({}, ambient, 1),
+        (ambient | {"istio-injection": "disabled"}, {}, 1),
+        (ambient, none, 0),
+        (ambient, {"sidecar.istio.io/inject": "false"}, 0),
+        (ambient | {"istio.io/rev": "other"}, {}, 0),
+        (ambient | {"kubernetes.io/metadata.name": "meshd-system"}, {}, 0),
+        ({}, {}, 0),
+    ]
+    for setting in (True, False):
+        found = rendered(ambientOnSidecars=setting)
+        webhooks = found["MutatingWebhookConfiguration", "meshd"]["webhooks"]
+        for namespace, pod, count in cases:
+            calls = [
+                _selects(w["namespaceSelector"], namespace) and _selects(w["objectSelector"], pod) for w in webhooks
+            ]
+            assert sum(calls) == count * setting, (namespace, pod)
+        flags = found["Deployment", "meshd-control"]["spec"]["template"]["spec"]["containers"][0]["args"]
+        assert ("--ambient-on-sidecars" in flags) is setting

@@ -92,6 +92,9 @@ spec:
         {{- if not .Values.control.deployGateways }}
         - --no-deploy-gateways
         {{- end }}
+        {{- if .Values.ambientOnSidecars }}
+        - --ambient-on-sidecars
+        {{- end }}
         - --revision={{ .Values.revision | default "default" }}
         - --trust-domain={{ .Values.control.trustDomain }}
         {{- if .Values.cluster }}

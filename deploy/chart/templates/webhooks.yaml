@@ -98,4 +98,42 @@ webhooks:
     matchExpressions:
     - {key: sidecar.istio.io/inject, operator: In, values: ["true"]}
     - {key: istio.io/rev, operator: DoesNotExist}
+{{- if .Values.ambientOnSidecars }}
+# Namespaces in ambient mode
+- name: ambient.namespace.injection.meshd.dev
+  clientConfig: *client
+  rules: *pods
+  failurePolicy: Fail
+  sideEffects: None
+  admissionReviewVersions: [v1]
+  namespaceSelector:
+    matchExpressions:
+    - {key: istio.io/dataplane-mode, operator: In, values: [ambient]}
+    - {key: istio-injection, operator: NotIn, values: [enabled]}
+    - {key: istio.io/rev, operator: DoesNotExist}
+    - {key: kubernetes.io/metadata.name, operator: NotIn, values: [{{ .Release.Namespace | quote }}, kube-system]}
+  objectSelector:
+    matchExpressions:
+    - {key: istio.io/dataplane-mode, operator: NotIn, values: [none]}
+    - {key: sidecar.istio.io/inject, operator: NotIn, values: ["false"]}
+    - {key: istio.io/rev, operator: DoesNotExist}
+# Pods in ambient mode, in other namespaces
+- name: ambient.object.injection.meshd.dev
+  clientConfig: *client
+  rules: *pods
+  failurePolicy: Fail
+  sideEffects: None
+  admissionReviewVersions: [v1]
+  namespaceSelector:
+    matchExpressions:
+    - {key: istio.io/dataplane-mode, operator: NotIn, values: [ambient]}
+    - {key: istio-injection, operator: NotIn, values: [enabled]}
+    - {key: istio.io/rev, operator: DoesNotExist}
+    - {key: kubernetes.io/metadata.name, operator: NotIn, values: [{{ .Release.Namespace | quote }}, kube-system]}
+  objectSelector:
+    matchExpressions:
+    - {key: istio.io/dataplane-mode, operator: In, values: [ambient]}
+    - {key: sidecar.istio.io/inject, operator: NotIn, values: ["false"]}
+    - {key: istio.io/rev, operator: DoesNotExist}
+{{- end }}
 {{- end }}

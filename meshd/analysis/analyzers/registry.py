@@ -35,6 +35,7 @@ from meshd.analysis.analyzers.istio import telemetry as istio_telemetry
 from meshd.analysis.analyzers.istio.injection import IGNORED_NAMESPACES
 from meshd.analysis.analyzers.istio.unreported import UNREPORTED
 from meshd.analysis.analyzers.meshd import (
+    ambient,
     authz,
     authz_values,
     certificates,
@@ -60,6 +61,7 @@ from meshd.config.model.findings import Finding
 from meshd.config.yaml.document import Document
 
 MODULES: Final = (
+    ambient,
     authz,
     authz_values,
     certificates,

@@ -12,6 +12,7 @@ from meshd.analysis.explain.config import CLOSURE, Labels, MeshConfiguration
 from meshd.config.compiler.policies.authn import effective_mtls_mode, peer_authentications_for
 from meshd.config.compiler.policies.selection import policies_for_workload
 from meshd.config.kinds.security import Action, AuthorizationPolicy, MutualTLSMode, PeerAuthentication, Rule
+from meshd.config.model.ambient import Binding
 from meshd.config.model.discovery.workloads import selects
 from meshd.config.model.losses.loss import Chains
 from meshd.config.model.mesh import Mesh
@@ -127,7 +128,15 @@ def _in_order(mesh: Mesh, subject: PolicySubject) -> Iterator[NamedResource[Any]
         mesh.authorization_policies,
         mesh.extensions,
     )
+    bindings: list[Binding] = []
+    if mesh.waypoints is not None:
+        labels = dict(subject.labels)
+        services = mesh.serving.candidates(subject.namespace, subject.labels, "")
+        keys = ((each.host, each.namespace) for each in services if selects(each.selector, labels))
+        bindings += filter(None, map(mesh.waypoints.services.get, keys))
+        bindings.append(mesh.waypoints.binding(subject.namespace, labels, "workload"))
     for policies in everything:
+        yield from (each for binding in bindings for each in binding.policies(policies, mesh.root_namespace))
         yield from policies_for_workload(policies, subject.namespace, subject.labels, mesh.root_namespace)
 
 

@@ -10,7 +10,14 @@ from typing import Final
 import attrs
 
 from meshd.analysis.analyzers.istio.annotations import INJECT
-from meshd.analysis.analyzers.istio.injection import AMBIENT, DATAPLANE_MODE, IGNORED_NAMESPACES, INJECTION, REVISION
+from meshd.analysis.analyzers.istio.injection import (
+    AMBIENT,
+    DATAPLANE_MODE,
+    IGNORED_NAMESPACES,
+    INJECTION,
+    REVISION,
+    asks_for_ambient,
+)
 from meshd.analysis.explain.decision import ConnectionSecurity, Decision, DecisionStep, RouteTaken
 from meshd.config.compiler.cache import ResultCache
 from meshd.config.compiler.clusters import rules_of
@@ -331,7 +338,10 @@ def why_no_sidecar(config: MeshConfiguration, workload: KnownWorkload) -> str:
         return "its pod runs without one"
     if workload.spec.get("hostNetwork") is True or workload.namespace in IGNORED_NAMESPACES:
         return "pods with hostNetwork and those of Kubernetes itself get none"
-    return _why_not_injected(workload, config.places.document(f"Namespace /{workload.namespace}"))
+    namespace = config.places.document(f"Namespace /{workload.namespace}")
+    if config.mesh.config.ambientOnSidecars and asks_for_ambient(workload.labels, namespace):
+        return ""
+    return _why_not_injected(workload, namespace)
 
 
 def _why_not_injected(workload: KnownWorkload, namespace: Document | None) -> str:
@@ -341,6 +351,8 @@ def _why_not_injected(workload: KnownWorkload, namespace: Document | None) -> st
         return "" if labels[INJECTION] == "enabled" else f"its namespace has {INJECTION}={labels[INJECTION]}"
     if REVISION in labels or REVISION in workload.labels or workload.labels.get(INJECT) == "true":
         return ""
-    if AMBIENT in (labels.get(DATAPLANE_MODE), workload.labels.get(DATAPLANE_MODE)):
-        return "it relies on ambient mode, which meshd does not have"
+    if asks_for_ambient(workload.labels, namespace):
+        return "it relies on ambient mode, and the mesh does not have the setting ambientOnSidecars"
+    if labels.get(DATAPLANE_MODE) == AMBIENT:
+        return f"it has {DATAPLANE_MODE}: none"
     return "" if namespace is None else f"its namespace does not have the label {INJECTION}=enabled"

@@ -26,6 +26,7 @@ import attrs
 import trio
 
 from meshd.app.control import registries
+from meshd.app.control.ambient import AmbientSetting
 from meshd.app.control.ca import Upstream
 from meshd.app.control.components import ApiCallbacks, Components, open_components
 from meshd.app.control.gc import GarbageCollection
@@ -148,6 +149,7 @@ class ControlPlane:
             registries.sources_of(settings, deps),
             open_remote_clusters(settings, state, deps),
             self.on_loaded,
+            AmbientSetting() if settings.ambient_on_sidecars else None,
         )
 
     async def _open_state(self, state: Path) -> Components:

@@ -92,6 +92,8 @@ class ControlSettings:
     """The revision of these sidecars."""
     deploy_gateways: bool = True
     """Whether the Gateways of a cluster get their own proxies. This also needs ``proxy_image``."""
+    ambient_on_sidecars: bool = False
+    """Whether to set the field of this name in MeshConfig."""
     private_console: bool = False
     """Whether only operators can use the console."""
     trust_domain: str = "cluster.local"

@@ -49,6 +49,12 @@ def inject(
             help="Add the sidecar as an init container that keeps running (Kubernetes 1.29 and later), not as a normal container.",
         ),
     ] = True,
+    ambient_on_sidecars: Annotated[
+        bool,
+        typer.Option(
+            "--ambient-on-sidecars", help="Give no sidecar to pods with the label istio.io/dataplane-mode=none."
+        ),
+    ] = False,
 ) -> None:
     """Add a sidecar to the pods in YAML files, if you do not use the webhook. Other resources stay unchanged.
 
@@ -59,6 +65,10 @@ def inject(
     from meshd.cli.inject.manifests import inject_files
 
     for text in inject_files(
-        file, (proxy_image, control, ca_hash), native=native, warn=lambda line: print(line, file=sys.stderr)
+        file,
+        (proxy_image, control, ca_hash),
+        native=native,
+        ambient=ambient_on_sidecars,
+        warn=lambda line: print(line, file=sys.stderr),
     ):
         sys.stdout.write(text)

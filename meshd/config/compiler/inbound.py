@@ -221,6 +221,8 @@ class InboundPolicies:
     policies: tuple[Policy, ...]
     http: tuple[FilterSpec, ...]
     tcp: tuple[FilterSpec, ...]
+    by_port: tuple[tuple[int, InboundPolicies], ...] = ()
+    """The ports that have other filters, because of the policies of waypoints."""
 
 
 @attrs.frozen
@@ -324,7 +326,7 @@ class ChainBuilder:
         match = FilterChainMatch(
             destination_port=port, transport_protocol=chain_type.transport, application_protocols=chain_type.alpn
         )
-        inbound_policies = self.inbound_policies
+        inbound_policies = dict(self.inbound_policies.by_port).get(port, self.inbound_policies)
         if chain_type.http:
             filters = with_grpc_web(inbound_policies.http, served.protocol)
             manager = attrs.evolve(self.connection_settings.sidecar_http(), route_table=served.cluster, filters=filters)
@@ -365,7 +367,9 @@ def compile_inbound(
     served = served_ports(view, sidecar)
     builder = ChainBuilder(inbound_policies, scope, connection_settings)
     # A policy may name ports that no service has; they are passed through, with the mTLS mode of this policy.
-    set_ports = ports_set(inbound_policies.policies, scope.namespace, scope.labels)
+    set_ports = sorted(
+        {*ports_set(inbound_policies.policies, scope.namespace, scope.labels), *dict(inbound_policies.by_port)}
+    )
     passed = [number for number in set_ports if number not in {each.port for each in served}]
     virtual = Listener(
         name=names.VIRTUAL_INBOUND,

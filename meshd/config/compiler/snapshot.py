@@ -20,10 +20,12 @@ from meshd.config.compiler.names import by_cluster, by_name
 from meshd.config.compiler.outbound import OWN_LISTENERS, compile_outbound, secrets_of, special_clusters, with_reasons
 from meshd.config.compiler.policies import authz
 from meshd.config.compiler.policies.authn import OwnIssuer, compile_tokens, rules_for
+from meshd.config.compiler.policies.callers import CallerCheck, caller_checks, with_checks
 from meshd.config.compiler.policies.ext_authz import CompiledAuthorizers, compile_external_authorization
 from meshd.config.compiler.policies.extensions import compile_extensions
 from meshd.config.compiler.policies.mixer import compile_adapter_clusters, compile_mixer, compile_reports
-from meshd.config.compiler.policies.selection import mention_labels, telemetries_for
+from meshd.config.compiler.policies.selection import mention_labels
+from meshd.config.compiler.policies.waypoints import WaypointPolicies, authorizations, policies_by_port, telemetries_of
 from meshd.config.compiler.ports import bindable
 from meshd.config.compiler.process import process_settings
 from meshd.config.compiler.telemetry.logs import access_log, compile_access_logs, resolve_collectors
@@ -69,6 +71,8 @@ class _OwnPart:
     """How the proxy sees other workloads; None for a gateway, which shares nothing with other proxies."""
     sending: Tracing | None
     """How the proxy traces the requests that it sends."""
+    checks: tuple[CallerCheck, ...]
+    """The policies of waypoints that the proxy carries out as a caller."""
     closures: tuple[Closure, ...]
     """The outbound traffic that the proxy refuses."""
     patches: tuple[TranslatedPatch, ...] = ()
@@ -104,8 +108,8 @@ def compile_halves(mesh: Mesh, scope: ProxyAttributes, memo: ResultCache) -> tup
     if own.shared_view is None:
         return own.half, None
     shared = memo.call(compile_outbound, own.mesh, own.shared_view, own.sending, memo)
-    if own.closures or own.patches:
-        changes = (own.patches, own.closures)
+    if own.closures or own.patches or own.checks:
+        changes = (own.patches, own.checks, own.closures)
         shared = memo.call(_changed_outbound, own.mesh, own.shared_view, own.sending, changes, memo)
     if not _ports_conflict(own.half.snapshot.listeners, shared.snapshot.listeners):
         return own.half, shared
@@ -119,17 +123,18 @@ def _changed_outbound(
     mesh: Mesh,
     shared_view: SharedView,
     tracing: Tracing | None,
-    changes: tuple[tuple[TranslatedPatch, ...], tuple[Closure, ...]],
+    changes: tuple[tuple[TranslatedPatch, ...], tuple[CallerCheck, ...], tuple[Closure, ...]],
     memo: ResultCache,
 ) -> Half:
     shared = memo.call(compile_outbound, mesh, shared_view, tracing, memo)
-    snapshot, (patches, closures) = shared.snapshot, changes
+    snapshot, (patches, checks, closures) = shared.snapshot, changes
     if patches:
         from meshd.config.compiler.patches import apply_patches, patch_clusters
 
         view = ProxyView(mesh, shared_view.scope, memo, shared_view)
         snapshot = apply_patches(snapshot, patches, view, Direction.OUTBOUND)
         snapshot = patch_clusters(snapshot, patches, "outbound")
+    snapshot = with_checks(snapshot, checks) if checks else snapshot
     return Half(close(snapshot, closures), place=(shared.place, changes))
 
 
@@ -160,6 +165,9 @@ def _own(mesh: Mesh, scope: ProxyAttributes, memo: ResultCache) -> _OwnPart:
     sending, receiving = sides(view)
     snapshot = _gateway(view) if view.is_gateway else _sidecar(view)
     snapshot, patches = _patched(snapshot, view) if view.mesh.envoy_filters else (snapshot, ())
+    checks = () if view.mesh.waypoints is None else caller_checks(view)
+    if checks and view.is_gateway:
+        snapshot = with_checks(snapshot, checks)
     outbound: tuple[Closure, ...] = ()
     if view.mesh.closures:
         received = closures_for(view, Direction.GATEWAY if view.is_gateway else Direction.INBOUND)
@@ -172,13 +180,14 @@ def _own(mesh: Mesh, scope: ProxyAttributes, memo: ResultCache) -> _OwnPart:
         view.mesh,
         None if view.is_gateway else view.shared_view,
         None if sending is None else sending.specification,
+        checks,
         outbound,
         patches,
     )
 
 
 def _sidecar(view: ProxyView) -> Snapshot:
-    inbound_policies, authorizers = _guard(view)
+    inbound_policies, authorizers = _guard(view) if view.mesh.waypoints is None else _guard_with_waypoints(view)
     inbound = compile_inbound(view, inbound_policies, view.own_sidecar)
     policy = policy_of(view.config, view.own_sidecar)
     snapshot = _assemble(
@@ -204,25 +213,47 @@ def _gateway(view: ProxyView) -> Snapshot:
     )
 
 
-def _guard(view: ProxyView) -> tuple[InboundPolicies, CompiledAuthorizers]:
+def _guard_with_waypoints(view: ProxyView) -> tuple[InboundPolicies, CompiledAuthorizers]:
+    """The same as ``_guard``, for each port."""
+    attached = policies_by_port(view)
+    guards = {each: _guard(view, each) for each in dict.fromkeys(attached.values())}
+    by_port = tuple((port, guards[each][0]) for port, each in attached.items() if each != attached[0])
+    return attrs.evolve(guards[attached[0]][0], by_port=by_port), CompiledAuthorizers(
+        clusters=tuple(one for _, each in guards.values() for one in each.clusters),
+        endpoints=tuple(one for _, each in guards.values() for one in each.endpoints),
+    )
+
+
+def _guard(view: ProxyView, attached: tuple[WaypointPolicies, ...] = ()) -> tuple[InboundPolicies, CompiledAuthorizers]:
     """Authorization and rate limits, for HTTP requests and for TCP connections, and the external authorizer."""
     scope, mesh = view.scope, view.mesh
     place = (scope.namespace, scope.labels, mesh.root_namespace)
     policies = authz.policies_for(mesh.authorization_policies, *place)
     rules = rules_for(mesh.request_authentications, *place)
+    rules = (
+        tuple(dict.fromkeys((*rules, *(rule for each in attached for rule in each.token_rules)))) if attached else rules
+    )
     tokens = compile_tokens(rules, OwnIssuer.of(scope.trust_domain, mesh.jwks), reroute=view.is_gateway)
     domains = (scope.trust_domain, *mesh.config.trustDomainAliases)
     authorization = authz.compile_authorization(policies, domains, tcp=False, tokens=bool(rules))
-    extensions = compile_extensions(view, domains, tokens=bool(rules))
+    extensions = compile_extensions(
+        view,
+        domains,
+        tokens=bool(rules),
+        attached=tuple(dict.fromkeys(one for each in attached for one in each.extensions)),
+    )
     mixer = compile_mixer(view)
     policy_filters = sorted(extensions.http if mixer is None else (*extensions.http, mixer), key=_position)
     reroutes = any(getattr(each, "reroute", False) for each in (tokens, *extensions.http))
-    authorizers = compile_external_authorization(view, policies, domains, unrouted=reroutes)
+    every = dict.fromkeys((*policies, *(one for each in attached for one in each.authorization)))
+    authorizers = compile_external_authorization(view, every, domains, unrouted=reroutes)
     opaque = authz.compile_authorization(policies, domains, tcp=True, tokens=bool(rules))
+    http = (authorizers.http, tokens, *authorizations(view, authorization, attached, tcp=False), *policy_filters)
+    tcp = (authorizers.tcp, *authorizations(view, opaque, attached, tcp=True), *extensions.tcp)
     inbound_policies = InboundPolicies(
         policies=view.policies(scope.namespace),
-        http=tuple(each for each in (authorizers.http, tokens, authorization, *policy_filters) if each is not None),
-        tcp=tuple(each for each in (authorizers.tcp, opaque, *extensions.tcp) if each is not None),
+        http=tuple(each for each in http if each is not None),
+        tcp=tuple(each for each in tcp if each is not None),
     )
     return inbound_policies, attrs.evolve(
         authorizers,
@@ -249,7 +280,7 @@ def _assemble(
     scope = view.scope
     ordered = _ordered(listeners)
     adapters = compile_adapter_clusters(view)
-    telemetries = telemetries_for(view.mesh.telemetries, scope.namespace, dict(scope.labels), view.mesh.root_namespace)
+    telemetries = telemetries_of(view)
     logged = resolve_collectors(view, compile_access_logs(telemetries, view.config))
     own = with_reasons(by_name((*clusters, *adapters.clusters, *logged.clusters)), view.mesh.unwell)
     node = peer_of(dict(scope.labels), workload=scope.name, namespace=scope.namespace, principal=scope.identity)

@@ -24,6 +24,7 @@ from meshd.config.kinds.networking.virtual_service import VirtualService
 from meshd.config.kinds.registry import CORE, GATEWAY_API, INGRESS
 from meshd.config.kinds.security import DRY_RUN, AuthorizationPolicy, PeerAuthentication, RequestAuthentication
 from meshd.config.kinds.telemetry import Telemetry
+from meshd.config.model.ambient import Waypoints
 from meshd.config.model.cache import IncrementalCache
 from meshd.config.model.discovery.accounts import RestrictedServiceIndex
 from meshd.config.model.discovery.endpoints import (
@@ -172,6 +173,8 @@ class Mesh:
     raw_resources: tuple[RawResource, ...] = ()
     """The same and the plugins, for proxies that run Envoy."""
     closures: tuple[Closure, ...] = ()
+    waypoints: Waypoints | None = None
+    """None without the setting ``ambientOnSidecars``."""
     mixer: Mixer = Mixer()
     """The policies of Istio 1.4."""
     workload_identities: tuple[NamedResource[WorkloadIdentity], ...] = ()
@@ -258,6 +261,7 @@ class Mesh:
             envoy_filters=envoy_filters,
             raw_resources=found.raw_resources(config),
             closures=found.closures(config, envoy_filters),
+            waypoints=Waypoints.of(found.kind, config),
             mixer=Mixer.of({kind: resources(kind) for kind in OF_MIXER if kind in kinds}),
             workload_identities=resources("WorkloadIdentity"),
             proxy_configs=resources("ProxyConfig"),

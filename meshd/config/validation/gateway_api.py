@@ -52,7 +52,13 @@ from meshd.config.kinds.gateway_api.routes import (
 from meshd.config.kinds.problems import FIELD_NOT_SUPPORTED, Problem, error, warning
 from meshd.config.model.discovery.services import TOKEN
 from meshd.config.model.gateway_api.backend_tls import SYSTEM
-from meshd.config.model.gateway_api.listeners import ROUTES, WITHOUT_HOSTS, gateway_of_listener_set, route_kinds
+from meshd.config.model.gateway_api.listeners import (
+    ROUTES,
+    WAYPOINT_CLASS,
+    WITHOUT_HOSTS,
+    gateway_of_listener_set,
+    route_kinds,
+)
 from meshd.config.model.gateway_api.routes import parent_gateway, parent_service
 from meshd.config.model.gateway_api.tls import (
     CIPHER_SUITES,
@@ -72,7 +78,9 @@ from meshd.config.yaml.document import Document, Path
 def validate_gateway(document: Document) -> Iterator[Problem]:
     """A Gateway."""
     gateway: Gateway = document.resource
-    yield from _listeners(gateway.listeners)
+    # An analyzer reports a waypoint, because its effect depends on the mesh's settings.
+    is_waypoint = gateway.gatewayClassName == WAYPOINT_CLASS
+    yield from (each for each in _listeners(gateway.listeners) if not is_waypoint or each.code != FIELD_NOT_SUPPORTED)
     for index, address in enumerate(gateway.addresses):
         if address.type != "Hostname":
             message = "meshd listens on the addresses of --port; it reads only an address of type Hostname with the name of a Service"

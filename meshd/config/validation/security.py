@@ -55,7 +55,6 @@ def validate_request_authentication(document: Document) -> Iterator[Problem]:
     policy: RequestAuthentication = document.resource
     path: Path = ("spec",)
     yield from selectors.selector_or_target_refs(policy, path)
-    yield from selectors.unsupported_targets(policy, path)
     if len(policy.jwtRules) > MOST_JWT_RULES:
         yield error((*path, "jwtRules"), f"more than {MOST_JWT_RULES} rules", at_value=False)
     for index, rule in enumerate(policy.jwtRules):
@@ -217,7 +216,6 @@ def validate(document: Document) -> Iterator[Problem]:
     policy: AuthorizationPolicy = document.resource
     path: Path = ("spec",)
     yield from selectors.selector_or_target_refs(policy, path)
-    yield from selectors.unsupported_targets(policy, path)
     yield from _action(document, policy, path)
     yield from _dry_run(document, policy)
     if len(policy.rules) > MOST_RULES:

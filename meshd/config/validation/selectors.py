@@ -9,7 +9,7 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Protocol
 
 from meshd.config.kinds.fields import PolicyTargetReference, WorkloadSelector
-from meshd.config.kinds.problems import FIELD_NOT_SUPPORTED, Problem, error, warning
+from meshd.config.kinds.problems import Problem, error, warning
 from meshd.config.kinds.registry import GATEWAY_API
 from meshd.config.validation import fields
 from meshd.config.yaml.document import Path
@@ -64,17 +64,6 @@ def selector_or_target_refs(policy: WorkloadPolicy, path: Path) -> Iterator[Prob
         yield error((*path, "targetRefs"), f"more than {MOST_TARGETS} targets", at_value=False)
     for index, reference in enumerate(policy.targetRefs):
         yield from target(reference, (*path, "targetRefs", index))
-
-
-def unsupported_targets(policy: WorkloadPolicy, path: Path) -> Iterator[Problem]:
-    """Warnings for valid targets that do not exist in a mesh of meshd, so that the policy has no effect on them."""
-    reference = _single(policy)
-    single = () if reference is None else (((*path, "targetRef"), reference),)
-    listed = (((*path, "targetRefs", index), each) for index, each in enumerate(policy.targetRefs))
-    for where, reference in (*single, *listed):
-        if reference.kind != "Gateway" and (reference.group, reference.kind) in TARGETS:
-            reason = f"meshd has no waypoints, and only they apply policies for a {reference.kind}"
-            yield warning(where, f"{reason}; use a selector for its workloads", code=FIELD_NOT_SUPPORTED)
 
 
 def target(reference: PolicyTargetReference, path: Path) -> Iterator[Problem]:

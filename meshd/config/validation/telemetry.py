@@ -31,7 +31,6 @@ def validate(document: Document) -> Iterator[Problem]:
     telemetry: Telemetry = document.resource
     path: Path = ("spec",)
     yield from selectors.selector_or_target_refs(telemetry, path)
-    yield from selectors.unsupported_targets(telemetry, path)
     if len(telemetry.tracing) > 1:
         yield warning((*path, "tracing"), "only one entry of tracing has an effect: merge all entries into one")
     for index, tracing in enumerate(telemetry.tracing):

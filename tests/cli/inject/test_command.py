@@ -11,6 +11,9 @@ import yaml
 from typer.testing import CliRunner
 
 from meshd.cli.commands import application
+from meshd.config.kinds.mesh.config import MeshConfig
+from meshd.config.kinds.mesh.proxy_config import ProxyConfig
+from meshd.config.model.settings import concurrency_values
 from meshd.control.kubernetes.injection.pod import Sidecar, inject
 
 FILE = """
@@ -96,3 +99,33 @@ def test_a_file_that_cannot_be_used(tmp_path: Path, text: str, words: str) -> No
     result = CliRunner().invoke(application(), ["inject", "-f", str(tmp_path / "shop.yaml"), *FLAGS])
     assert result.exit_code != 0
     assert words in str(result.exception)
+
+
+def test_a_pod_can_leave_ambient_mode() -> None:
+    text = FILE.replace("labels: {app: web}", "labels: {istio.io/dataplane-mode: none}")
+    for flags, injected in (((), True), (("--ambient-on-sidecars",), False)):
+        result = CliRunner().invoke(application(), ["inject", "-f", "-", *FLAGS, *flags], input=text)
+        assert ("initContainers" in next(yaml.safe_load_all(result.stdout))["spec"]["template"]["spec"]) is injected
+
+
+def test_the_settings_of_the_mesh_are_defaults() -> None:
+    concurrency = concurrency_values(MeshConfig(defaultConfig=ProxyConfig(concurrency=2)), ())
+    sidecar = Sidecar(
+        "meshd:1",
+        "https://c",
+        "sha256:ab",
+        native=False,
+        holds_application=True,
+        drain_grace=30.0,
+        concurrency=concurrency,
+    )
+    pod: dict[str, Any] = {"spec": {"containers": [{"name": "web", "image": "web"}]}}
+    proxy, _ = inject(pod, sidecar)["spec"]["containers"]
+    assert "postStart" in proxy["lifecycle"]
+    assert "drain-grace=30s" in proxy["args"]
+    assert {"name": "MESHD_SIDECAR_WORKERS", "value": "auto"} in proxy["env"]
+    text = "{holdApplicationUntilProxyStarts: false, terminationDrainDuration: 1s}"
+    _, proxy = inject(pod | {"metadata": {"annotations": {"proxy.istio.io/config": text}}}, sidecar)["spec"][
+        "containers"
+    ]
+    assert "drain-grace=1s" in proxy["args"]

@@ -41,10 +41,6 @@ def test_good_policies(spec: str) -> None:
         ("{action: DENY}", "DENY without rules never applies"),
         ("{action: CUSTOM, rules: [{}]}", "CUSTOM needs provider.name"),
         ("{provider: {name: x}}", "a provider needs action CUSTOM"),
-        (
-            "{targetRefs: [{group: gateway.networking.k8s.io, kind: Gateway, name: x}, {kind: Service, name: x}]}",
-            "warning MD0002 spec.targetRefs[1]: meshd has no waypoints, and only they apply policies for a Service",
-        ),
         ("{targetRefs: [{kind: Pod, name: x}]}", '"Pod" is not one of Gateway'),
         ("{selector: {}, targetRefs: [{kind: Gateway, name: x}]}", "only one of targetRefs or selector"),
     ],

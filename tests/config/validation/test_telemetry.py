@@ -78,7 +78,6 @@ def test_bad(spec: str, message: str) -> None:
         ("metrics: [{overrides: [{match: {metric: GRPC_REQUEST_MESSAGES}}]}]", ""),
         ("metrics: [{overrides: [{match: {customMetric: mine}}]}]", "there is no metric mine"),
         ("metrics: [{overrides: [{match: {customMetric: requests_total}}]}]", ""),
-        ("targetRefs: [{kind: Service, group: '', name: a}]", "meshd has no waypoints"),
     ],
 )
 def test_what_meshd_has_not(spec: str, message: str) -> None:

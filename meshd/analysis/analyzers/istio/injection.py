@@ -6,7 +6,7 @@ Source: Istio's ``analyzers/injection`` and ``analyzers/util/in_mesh.go``.
 from __future__ import annotations
 
 import json
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Mapping
 from typing import Any, Final
 
 from meshd.analysis.analyzers.context import Analyzer, AnalyzerContext, finding_of, findings_of
@@ -81,6 +81,8 @@ def in_mesh(workload: KnownWorkload, context: AnalyzerContext) -> bool:
         if value is not None:
             return value == "true"
     namespace = context.namespaces.get(workload.namespace)
+    if context.mesh.config.ambientOnSidecars and relies_on_ambient(workload, context):
+        return workload.document.kind != "Pod" or not workload.document.status.get("podIP")
     if namespace is None:
         return not context.namespaces and workload.document.kind != "Pod"
     return namespace.labels.get(INJECTION) == "enabled"
@@ -89,6 +91,17 @@ def in_mesh(workload: KnownWorkload, context: AnalyzerContext) -> bool:
 def is_ambient(workload: KnownWorkload) -> bool:
     """Whether a pod runs in ambient mode, without a sidecar."""
     return workload.annotations.get("ambient.istio.io/redirection") == "enabled"
+
+
+def relies_on_ambient(workload: KnownWorkload, context: AnalyzerContext) -> bool:
+    """Whether the labels of a pod or of its namespace ask for ambient mode."""
+    return asks_for_ambient(workload.labels, context.namespaces.get(workload.namespace))
+
+
+def asks_for_ambient(labels: Mapping[str, str], namespace: Document | None) -> bool:
+    """The same for the labels of a pod. They have priority, so ``none`` excludes it."""
+    mode = labels.get(DATAPLANE_MODE)
+    return mode == AMBIENT or (mode != "none" and is_ambient_namespace(namespace))
 
 
 def is_ambient_namespace(namespace: Document | None) -> bool:

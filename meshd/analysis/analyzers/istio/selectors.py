@@ -130,7 +130,7 @@ def sidecars(context: AnalyzerContext) -> Iterable[Finding]:
         selector = document.resource.workloadSelector
         if selector is not None and selector.labels:
             selections.append((document, selector.labels))
-        elif is_ambient_namespace(context.namespaces.get(document.namespace)):
+        elif is_ambient_namespace(context.namespaces.get(document.namespace)) and context.mesh.waypoints is None:
             message = "the Sidecar has no effect: the pods of its namespace run in ambient mode, without sidecars"
             yield finding_of(document, INEFFECTIVE.problem(("metadata", "name"), message))
         else:
@@ -144,7 +144,7 @@ def _selecting_sidecars(context: AnalyzerContext, selections: Sequence[Selection
     yield from _missing(context, selections, ("spec", "workloadSelector"))
     ineffective: set[str] = set()
     for workload, documents in _shared(context, selections):
-        if is_ambient(workload):
+        if is_ambient(workload) and context.mesh.waypoints is None:
             for document in documents:
                 if str(document.key) not in ineffective:
                     ineffective.add(str(document.key))

@@ -20,6 +20,7 @@ from meshd.config.kinds.gateway_api.references import (
 from meshd.config.kinds.gateway_api.routes import GRPCRoute, HTTPRoute, TCPRoute, TLSRoute
 from meshd.config.kinds.problems import Level, Problem
 from meshd.config.kinds.registry import GATEWAY_API
+from meshd.config.model.ambient import SETTING
 from meshd.config.model.codes import Code
 from meshd.config.model.findings import Finding
 from meshd.config.model.gateway_api import infrastructure
@@ -29,6 +30,7 @@ from meshd.config.model.gateway_api.conversion import listeners_of
 from meshd.config.model.gateway_api.listeners import (
     ROUTES,
     UNSERVED_CLASSES,
+    WAYPOINT_CLASS,
     GatewayListener,
     allows,
     gateway_of_listener_set,
@@ -137,6 +139,8 @@ def _why_unattached(
         # Without any Gateway of that namespace here, they are kept elsewhere.
         has_others = any(each.namespace == key.namespace for each in context.kind(parent.kind, GATEWAY_API))
         return f"there is no {key}" if has_others and key not in context.unusable else ""
+    if parent.kind == "Gateway" and context.by_key[key].resource.gatewayClassName == WAYPOINT_CLASS:
+        return f"{key} is a waypoint, which takes only routes whose parent is a Service or a ServiceEntry, as in Istio"
     listeners_of_parent = [place for place in places if place.owner.key == key]
     accepting = [place for place in listeners_of_parent if place.takes(document, parent)]
     if not listeners_of_parent or any(any(place.hosts_of(_hosts(document))) for place in accepting):
@@ -222,7 +226,7 @@ def listeners(context: AnalyzerContext) -> Iterable[Finding]:
     classes = {document.name: document.resource for document in context.all(GatewayClass)}
     served = {(place.owner.key, place.index) for place in served_gateway_listeners(context)}
     for document in context.all(Gateway):
-        yield from findings_of(document, _unserved(document, classes, served))
+        yield from findings_of(document, _unserved(context, document, classes, served))
     for document in context.all(ListenerSet):
         yield from findings_of(document, _unserved_set(context, document, classes, served))
 
@@ -263,10 +267,16 @@ def _grants(context: AnalyzerContext) -> Grants:
     return Grants(context.all(ReferenceGrant))
 
 
-def _unserved(document: Document, classes: dict[str, GatewayClass], served: set[tuple[Key, int]]) -> Iterator[Problem]:
+def _unserved(
+    context: AnalyzerContext, document: Document, classes: dict[str, GatewayClass], served: set[tuple[Key, int]]
+) -> Iterator[Problem]:
     name = document.resource.gatewayClassName
     path: Path = ("spec", "gatewayClassName")
-    if name in UNSERVED_CLASSES:
+    if name == WAYPOINT_CLASS:
+        if not context.mesh.config.ambientOnSidecars:
+            message = f"gateways of this mesh do not support the class {name}: set {SETTING}"
+            yield NOT_SERVED.problem(path, message, at_value=True)
+    elif name in UNSERVED_CLASSES:
         yield NOT_SERVED.problem(path, f"gateways of this mesh do not support the class {name}", at_value=True)
     elif not serves_gateway_class(document.resource, classes):
         controller = classes[name].controllerName

@@ -6,11 +6,20 @@ from collections.abc import Iterable, Iterator
 from typing import Final
 
 from meshd.analysis.analyzers.context import Analyzer, AnalyzerContext, finding_of, findings_of
-from meshd.analysis.analyzers.istio.injection import AMBIENT, DATAPLANE_MODE, in_mesh, is_ambient_namespace
+from meshd.analysis.analyzers.istio.annotations import INJECT
+from meshd.analysis.analyzers.istio.injection import (
+    AMBIENT,
+    DATAPLANE_MODE,
+    IGNORED_NAMESPACES,
+    in_mesh,
+    is_ambient_namespace,
+    relies_on_ambient,
+)
 from meshd.config.kinds.networking.virtual_service import VirtualService
 from meshd.config.kinds.problems import Level, Problem
 from meshd.config.kinds.registry import INGRESS
 from meshd.config.kinds.security import AuthorizationPolicy
+from meshd.config.model.ambient import SETTING
 from meshd.config.model.codes import NOT_SUPPORTED, Code
 from meshd.config.model.findings import Finding
 from meshd.config.model.gateway_api.http_routes import route_losses
@@ -41,10 +50,10 @@ AMBIENT_MODE: Final = Code(
     "MD0162",
     "AmbientMode",
     Level.ERROR,
-    "A namespace or a pod has the label for Istio's ambient mode. meshd gives such pods no proxy, so they accept all "
+    "A namespace or a pod has the label for Istio's ambient mode, but its pods have no proxy. They accept all "
     "callers, whatever the policies are.",
-    "Give the namespace the label istio-injection=enabled, and restart its pods. If Istio still serves it, give it "
-    'the annotation `meshd.dev/accept-unenforced: "true"`.',
+    "Set `ambientOnSidecars`, or give the namespace the label istio-injection=enabled. Then restart the pods. If Istio "
+    'still serves them, add the annotation `meshd.dev/accept-unenforced: "true"`.',
 )
 
 
@@ -98,6 +107,9 @@ def _experimental_conditions(document: Document) -> Iterator[Problem]:
 
 def ambient(context: AnalyzerContext) -> Iterable[Finding]:
     """Finds namespaces and pods that rely on ambient mode, and therefore have no proxy."""
+    if context.mesh.config.ambientOnSidecars:
+        yield from _without_sidecars(context)
+        return
     for document in context.kind("Namespace"):
         if is_ambient_namespace(document):
             yield finding_of(document, _without_proxy(document, ("metadata",), "the pods of this namespace"))
@@ -114,13 +126,33 @@ def ambient(context: AnalyzerContext) -> Iterable[Finding]:
             yield finding_of(workload.document, _without_proxy(workload.document, metadata, "these pods"))
 
 
+def _without_sidecars(context: AnalyzerContext) -> Iterator[Finding]:
+    """The pods that have no sidecar despite the setting."""
+    for workload in context.pods.everything:
+        document = workload.document
+        if document is None or not relies_on_ambient(workload, context) or in_mesh(workload, context):
+            continue
+        if workload.spec.get("hostNetwork") is True or workload.namespace in IGNORED_NAMESPACES:
+            continue  # Istio leaves these out of ambient mode too.
+        path = (*workload.path[:-1], "metadata")
+        lost = "these pods rely on ambient mode but have no sidecar, so no policy protects them"
+        if accepts(document) or accepts(context.namespaces.get(workload.namespace, document)):
+            yield finding_of(document, ACCEPTED.problem(path, f"{lost}, as {ACCEPT} allows"))
+            continue
+        fix = "install the chart with ambientOnSidecars=true, and restart them"
+        if INJECT in workload.labels or INJECT in workload.annotations:
+            fix = f"remove {INJECT}, or add the label {DATAPLANE_MODE}=none"
+        yield finding_of(document, AMBIENT_MODE.problem(path, f"{lost}: {fix}"))
+
+
 def _without_proxy(document: Document, metadata: Path, pods: str) -> Problem:
     path = (*metadata, "labels", DATAPLANE_MODE)
     lost = f"meshd has no ambient mode, so {pods} have no proxy, and no policy protects them"
     if accepts(document):
         return ACCEPTED.problem(path, f"{lost}, as {ACCEPT} allows")
     return AMBIENT_MODE.problem(
-        path, f"{lost}: give the namespace the label istio-injection=enabled and restart them, or {_ACCEPT}"
+        path,
+        f"{lost}: set {SETTING} or give the namespace the label istio-injection=enabled, and restart them; or {_ACCEPT}",
     )
 
 

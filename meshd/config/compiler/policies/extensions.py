@@ -23,10 +23,15 @@ from meshd.protocol.snapshot.filters import AuthorizationRule
 from meshd.protocol.snapshot.matches import HeaderOperations, Redirect, RouteMatch
 
 
-def compile_extensions(view: ProxyView, trust_domains: tuple[str, ...], *, tokens: bool) -> CompiledFilters:
-    """The filters of one proxy. ``trust_domains`` and ``tokens`` are as in ``compile_authorization``."""
+def compile_extensions(
+    view: ProxyView, trust_domains: tuple[str, ...], *, tokens: bool, attached: tuple[NamedResource[Any], ...] = ()
+) -> CompiledFilters:
+    """The filters of one proxy. ``trust_domains`` and ``tokens`` are as in ``compile_authorization``.
+
+    ``attached`` are the policies for its waypoints.
+    """
     mesh, scope = view.mesh, view.scope
-    policies = tuple(policies_for_workload(mesh.extensions, scope.namespace, scope.labels, mesh.root_namespace))
+    policies = (*policies_for_workload(mesh.extensions, scope.namespace, scope.labels, mesh.root_namespace), *attached)
     compiler = _Compiler(view, trust_domains, tokens)
     compiled = CompiledFilters()
     for kind in POLICY_KINDS:

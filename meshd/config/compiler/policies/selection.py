@@ -33,7 +33,7 @@ def applies_to(policy: NamedResource[Policy], namespace: str, labels: Mapping[st
 
     A selector selects workloads of the policy's namespace, or of all namespaces in the root namespace. ``targetRefs``
     select the proxies of a Gateway (Gateway API) in the same namespace, which have the Gateway's name as a label.
-    Only waypoints serve other targets, and meshd has none.
+    Other targets are for waypoints (``waypoints.py``).
     """
     spec = policy.resource
     single: PolicyTargetReference | None = getattr(spec, "targetRef", None)

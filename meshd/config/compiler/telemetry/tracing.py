@@ -11,7 +11,8 @@ from typing import Final
 import attrs
 
 from meshd.config.compiler.names import by_cluster, by_name
-from meshd.config.compiler.policies.selection import provider_named, telemetries_for
+from meshd.config.compiler.policies.selection import provider_named
+from meshd.config.compiler.policies.waypoints import telemetries_of
 from meshd.config.compiler.providers import TraceCollectorClusters, collector_at, collector_of
 from meshd.config.compiler.view import ProxyView
 from meshd.config.kinds.mesh.providers import ServiceAttributeEnrichment, TraceContextOption
@@ -21,7 +22,7 @@ from meshd.config.kinds.mesh.proxy_config import Tracing as ProxyTracing
 from meshd.config.kinds.telemetry import CustomTag, WorkloadMode
 from meshd.config.kinds.telemetry import Tracing as TelemetryTracing
 from meshd.config.model.proxy import GATEWAY
-from meshd.policy.checks import log_format_error
+from meshd.policy.checks import layout_for, log_format_error
 from meshd.protocol.snapshot.listener import FilterChain, Listener
 from meshd.protocol.snapshot.matches import Direction
 from meshd.protocol.snapshot.root import AccessLog, Snapshot
@@ -102,9 +103,7 @@ def sides(view: ProxyView) -> tuple[Side | None, Side | None]:
 
     None means no tracing. For a gateway, the first setting applies to all requests.
     """
-    scope = view.scope
-    telemetries = telemetries_for(view.mesh.telemetries, scope.namespace, dict(scope.labels), view.mesh.root_namespace)
-    entries = [each for telemetry in telemetries for each in telemetry.resource.tracing]
+    entries = [each for telemetry in telemetries_of(view) for each in telemetry.resource.tracing]
     if entries or view.config.defaultProviders.tracing:
         return _side(view, entries, client=True), _side(view, entries, client=False)
     if not view.config.enableTracing:
@@ -196,20 +195,20 @@ def _base(view: ProxyView, target: TraceCollectorClusters, provider: str, tags: 
         provider,
         target.collector,
         per_ten_thousand=round(share * 100),
-        tags=_tags(tags or own.customTags, proxies),
+        tags=_tags(tags or own.customTags, proxies, view.scope.reads),
         longest_path=own.maxPathTagLength or DEFAULT_LENGTH,
         mesh=proxies.meshId,
         naming=_NAMINGS[proxies.tracingServiceName],
     )
 
 
-def _tags(tags: Mapping[str, CustomTag | ProxyTag], proxies: ProxyConfig) -> tuple[Tag, ...]:
+def _tags(tags: Mapping[str, CustomTag | ProxyTag], proxies: ProxyConfig, reads: int) -> tuple[Tag, ...]:
     """Sorted by name. A tag with an invalid format is omitted, and validation warns about it."""
-    found = (_tag(name, each, proxies.proxyMetadata) for name, each in sorted(tags.items()))
+    found = (_tag(name, each, proxies.proxyMetadata, reads) for name, each in sorted(tags.items()))
     return tuple(each for each in found if each is not None)
 
 
-def _tag(name: str, tag: CustomTag | ProxyTag, metadata: Mapping[str, str]) -> Tag | None:
+def _tag(name: str, tag: CustomTag | ProxyTag, metadata: Mapping[str, str], reads: int) -> Tag | None:
     if tag.literal is not None:
         return Tag(name, TagKind.LITERAL, tag.literal.value)
     if (variable := tag.environment) is not None:
@@ -219,7 +218,7 @@ def _tag(name: str, tag: CustomTag | ProxyTag, metadata: Mapping[str, str]) -> T
         return Tag(name, TagKind.ENVIRONMENT, variable.name, variable.defaultValue)
     if tag.header is not None:
         return Tag(name, TagKind.HEADER, tag.header.name, tag.header.defaultValue)
-    form = tag.formatter.value if isinstance(tag, CustomTag) and tag.formatter is not None else ""
+    form = layout_for(tag.formatter.value, reads) if isinstance(tag, CustomTag) and tag.formatter is not None else ""
     return Tag(name, TagKind.FORMAT, form) if form and not log_format_error(AccessLog(layout=form)) else None
 
 

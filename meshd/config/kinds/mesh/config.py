@@ -318,6 +318,8 @@ class MeshConfig:
     serviceEntryVisibility: ServiceEntryVisibility | None = None
     policyCheckFailOpen: bool = False
     """Fields of Istio 1.4 for its policies (``config.istio.io``)."""
+    ambientOnSidecars: bool = False
+    """A field of meshd: pods in ambient mode get sidecars, and these carry out the policies of waypoints."""
 
     UNSUPPORTED: ClassVar[frozenset[str]] = frozenset(
         {

@@ -40,7 +40,8 @@ from meshd.config.model.resource import NamedResource
 from meshd.config.yaml.document import Document, Key
 
 CONTROLLER: Final = "istio.io/gateway-controller"
-UNSERVED_CLASSES: Final = frozenset({"istio-waypoint", "istio-remote", "istio-east-west"})
+WAYPOINT_CLASS: Final = "istio-waypoint"
+UNSERVED_CLASSES: Final = frozenset({WAYPOINT_CLASS, "istio-remote", "istio-east-west"})
 """Istio's classes that are not for gateways at the edge."""
 
 SELECTOR: Final = Map({"istio": "ingressgateway"})

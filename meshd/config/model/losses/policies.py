@@ -12,6 +12,7 @@ from meshd.config.kinds.fields import TRUE, Map, look_up
 from meshd.config.kinds.mesh.config import OutboundTrafficPolicyMode
 from meshd.config.kinds.networking.virtual_service import HTTPMatchRequest, HTTPRoute
 from meshd.config.kinds.security import DRY_RUN, Action, AuthorizationPolicy
+from meshd.config.model.ambient import SETTING
 from meshd.config.model.gateway_api.annotations import GATEWAY_NAME
 from meshd.config.model.hosts import DOMAIN, service_host
 from meshd.config.model.losses.envoy_values import FIRST_ERROR_STATUS
@@ -56,13 +57,15 @@ def can_refuse(document: Document) -> bool:
 
 def waypoint_losses(document: Document, targets: Targets) -> Iterator[Loss]:
     """The targets of a valid policy that only a waypoint serves."""
+    if targets.config.ambientOnSidecars:
+        return
     for reference in references_of(document):
         if targets.is_for_waypoint(document.namespace, reference) and can_refuse(document):
             yield Loss(
                 ("spec", "targetRefs" if reference in document.resource.targetRefs else "targetRef"),
                 f"the rules for the waypoint of {reference.kind} {reference.name}",
                 selections=tuple(targets.behind_waypoint(document.namespace, reference)),
-                instead="a selector for the workloads, which need sidecars",
+                instead=f"a selector for the workloads, which need sidecars, or set {SETTING}",
             )
 
 

@@ -8,22 +8,19 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import cached_property
-from typing import Any, Final
+from typing import Any
 
 import attrs
 
 from meshd.config.kinds.fields import PolicyTargetReference, UntypedResource, look_up
 from meshd.config.kinds.mesh.config import MeshConfig
 from meshd.config.kinds.registry import CORE, GATEWAY_API, NETWORKING
-from meshd.config.model.gateway_api.listeners import serves_gateway_class
+from meshd.config.model.ambient import USE_WAYPOINT, WAYPOINT_NAMESPACE
+from meshd.config.model.gateway_api.listeners import WAYPOINT_CLASS, serves_gateway_class
 from meshd.config.model.hosts import DOMAIN, service_host
 from meshd.config.model.losses.loss import EVERYWHERE, Clusters, Selection, Traffic, Workloads, fields, items, text
 from meshd.config.yaml.document import Document
 from meshd.protocol.snapshot.matches import Direction
-
-WAYPOINT_CLASS: Final = "istio-waypoint"
-USE_WAYPOINT: Final = "istio.io/use-waypoint"
-WAYPOINT_NAMESPACE: Final = "istio.io/use-waypoint-namespace"
 
 Lookup = Callable[[str, str], Sequence[Document]]
 """Returns the documents of a kind, by its name and group."""

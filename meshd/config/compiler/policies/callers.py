@@ -1,0 +1,217 @@
+"""The policies of waypoints at the calling proxies, for traffic that no sidecar of the service can check. Pure.
+
+This is the traffic to external hosts and to workloads without sidecars. It is also that of routes which change a
+request or send it to other workloads, because a waypoint checks a request before it routes it.
+
+The caller and the port are known here, so only conditions on requests remain for the proxy. Callers verify no tokens
+and call no authorizers: with such policies, they refuse the traffic.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from typing import Any
+
+import attrs
+
+from meshd.config.compiler.policies.authz import NEVER, compile_authorization
+from meshd.config.compiler.policies.waypoints import WaypointPolicies
+from meshd.config.compiler.view import ProxyView
+from meshd.config.extensions.registry import ACCESS_KINDS
+from meshd.config.kinds.networking.virtual_service import VirtualService
+from meshd.config.kinds.security import Action
+from meshd.config.model.discovery.services import Service
+from meshd.config.model.hosts import MESH, covers, resolve
+from meshd.config.model.losses.loss import BODY, STATUS
+from meshd.config.model.mesh import Mesh
+from meshd.config.model.resource import NamedResource
+from meshd.policy.authz.callers import KnownCaller
+from meshd.protocol.snapshot.filters import Authorization, AuthorizationPolicy, AuthorizationRule
+from meshd.protocol.snapshot.listener import FilterChain, Listener, TcpProxy
+from meshd.protocol.snapshot.names import parse_cluster_name
+from meshd.protocol.snapshot.root import Snapshot
+from meshd.protocol.snapshot.route import DirectResponse, Forward, Route, VirtualHost
+
+
+@attrs.frozen
+class UncheckedService:
+    """A service with policies for a waypoint, whose own sidecars do not see all of its traffic."""
+
+    service: Service
+    policies: WaypointPolicies
+    lacks_sidecars: bool
+    routes: tuple[str, ...]
+    """The resources whose routes change its requests or send them to other workloads."""
+
+    @property
+    def cause(self) -> str:
+        """Why its callers must check."""
+        if self.lacks_sidecars:
+            return f"{self.service.host} has endpoints without a sidecar of its own"
+        return f"{self.routes[0]} rewrites requests for {self.service.host} or sends them to other workloads"
+
+    @property
+    def protections(self) -> tuple[NamedResource[Any], ...]:
+        """The policies that could refuse a request, and that callers cannot carry out."""
+        policies = self.policies
+        return (
+            *policies.tokens,
+            *(each for each in policies.authorization if each.resource.action is Action.CUSTOM and not each.dry_run),
+            *(each for each in policies.extensions if any(each.kind == name for _, name in ACCESS_KINDS)),
+        )
+
+
+def unchecked_services(mesh: Mesh) -> tuple[UncheckedService, ...]:
+    """The services whose callers must carry out policies."""
+    if mesh.waypoints is None:
+        return ()
+    rules: dict[str, list[NamedResource[VirtualService]]] = {}
+    for rule in mesh.virtual_services:
+        for host in rule.resource.hosts if MESH in (rule.resource.gateways or (MESH,)) else ():
+            rules.setdefault("*" if "*" in host else resolve(host, rule.namespace, mesh.domain), []).append(rule)
+    found = []
+    for service in mesh.services:
+        binding = mesh.waypoints.services.get((service.host, service.namespace))
+        policies = None if binding is None else WaypointPolicies.of(mesh, binding)
+        if policies is None or not (policies.authorization or policies.tokens or policies.extensions):
+            continue
+        backends = [each for _, listed in mesh.backends[service.host, service.namespace] for each in listed]
+        lacks = not (service.selector or backends) or any(
+            not each.mtls or each.namespace != service.namespace for each in backends
+        )
+        wide = (each for each in rules.get("*", ()) if any(covers(one, service.host) for one in each.resource.hosts))
+        routes = tuple(str(each) for each in (*rules.get(service.host, ()), *wide) if _diverts(mesh, each, service))
+        if lacks or routes:
+            found.append(UncheckedService(service, policies, lacks, routes))
+    return tuple(found)
+
+
+def _diverts(mesh: Mesh, rule: NamedResource[VirtualService], service: Service) -> bool:
+    spec = rule.resource
+    if any(each.rewrite is not None for each in spec.http):
+        return True
+    for destination in (
+        one.destination for routes in (spec.http, spec.tls, spec.tcp) for each in routes for one in each.route
+    ):
+        for other in mesh.by_host.get(resolve(destination.host, rule.namespace, mesh.domain), ()):
+            # A Service for one version usually selects some of the same pods.
+            is_part = bool(service.selector) and set(service.selector) <= set(other.selector)
+            if other.namespace != service.namespace or not (other.host == service.host or is_part):
+                return True
+            if not {each.target for each in other.ports} <= {each.target for each in service.ports}:
+                return True
+    return False
+
+
+@attrs.frozen
+class CallerCheck:
+    """The check of one proxy for one port of a service. A text is the reason for refusing everything."""
+
+    host: str
+    port: int
+    by_cluster: bool
+    """Whether it applies to all traffic for the endpoints of the service, and not only to that for its name."""
+    routes: tuple[str, ...]
+    http: Authorization | str | None
+    tcp: str
+
+
+def caller_checks(view: ProxyView) -> tuple[CallerCheck, ...]:
+    """The checks of one proxy. Proxies with equal results share their outbound side."""
+    scope = view.scope
+    caller = KnownCaller(scope.identity.removeprefix("spiffe://"), scope.address)
+    domains = (scope.trust_domain, *view.config.trustDomainAliases)
+    found = []
+    for each in view.memo.call(unchecked_services, view.mesh):
+        lost = next((policy for policy in each.protections if not policy.accepts_losses), None)
+        reason = f"meshd cannot carry out {lost}, because {each.cause}: see `meshd analyze`" if lost else ""
+        for port in each.service.ports:
+            policies = WaypointPolicies.of(view.mesh, each.policies.binding, port.number).authorization
+            http, tcp = (
+                reason or _decide(compile_authorization(policies, domains, tcp=tcp), caller) for tcp in (False, True)
+            )
+            if isinstance(tcp, Authorization):
+                tcp = f"the policies for {each.service.host} have conditions that callers cannot check for TCP"
+            if http or tcp:
+                found.append(
+                    CallerCheck(each.service.host, port.number, each.lacks_sidecars, each.routes, http, tcp or "")
+                )
+    return tuple(found)
+
+
+def _decide(authorization: Authorization | None, caller: KnownCaller) -> Authorization | str | None:
+    """The rest of a filter for one caller: None if it allows everything, a reason if it allows nothing."""
+    if authorization is None:
+        return None
+    always = AuthorizationRule()
+    deny, allow = (_for_caller(each, caller) for each in (authorization.deny, authorization.allow or ()))
+    if denying := next((each for each in deny if always in each.rules), None):
+        return f"denied by {denying.name}"
+    if authorization.allow is not None and not allow:
+        return f"no ALLOW rule of {', '.join(each.name for each in authorization.allow)} matches this caller and port"
+    is_open = authorization.allow is None or any(always in each.rules for each in allow)
+    return Authorization(deny, None if is_open else allow) if deny or not is_open else None
+
+
+def _for_caller(policies: Iterable[AuthorizationPolicy], caller: KnownCaller) -> tuple[AuthorizationPolicy, ...]:
+    """The policies that can match a caller, without their conditions on it. The rules keep their numbers."""
+
+    def rest(rule: AuthorizationRule) -> AuthorizationRule:
+        known = tuple(each for each in rule.conditions if each.key.startswith(("source.", "remote.")))
+        if not caller.matches(AuthorizationRule(rule.sources, conditions=known)):
+            return NEVER
+        return attrs.evolve(rule, sources=(), conditions=tuple(each for each in rule.conditions if each not in known))
+
+    found = (attrs.evolve(each, rules=tuple(map(rest, each.rules))) for each in policies)
+    return tuple(each for each in found if set(each.rules) - {NEVER})
+
+
+def with_checks(snapshot: Snapshot, checks: tuple[CallerCheck, ...]) -> Snapshot:
+    """The outbound side of a sidecar, or a gateway, with the result of ``caller_checks``."""
+    by_service: dict[tuple[str, str], list[CallerCheck]] = {}
+    by_rule: dict[tuple[str, int], list[CallerCheck]] = {}
+    for check in checks:
+        by_service.setdefault((check.host, str(check.port)), []).append(check)
+        for name in check.routes:
+            by_rule.setdefault((name, check.port), []).append(check)
+
+    def of_clusters(clusters: Iterable[str]) -> Iterator[CallerCheck]:
+        for name in filter(None, map(parse_cluster_name, clusters)):
+            yield from (each for each in by_service.get((name.host, name.port), ()) if each.by_cluster)
+
+    def checked_route(route: Route, host: VirtualHost) -> Route:
+        if not isinstance(route.action, Forward):
+            return route
+        named = by_service.get((host.service, host.name.rpartition(":")[2]), ())
+        found = dict.fromkeys(
+            each.http for each in (*named, *of_clusters(one.cluster for one in route.action.clusters))
+        )
+        if reason := next((each for each in found if isinstance(each, str)), ""):
+            return Route(route.name, route.match, DirectResponse(STATUS, BODY, reason), origin=route.origin)
+        filters = tuple(each for each in found if isinstance(each, Authorization))
+        return attrs.evolve(route, filters=(*filters, *route.filters)) if filters else route
+
+    def checked_chain(chain: FilterChain, listener: Listener) -> FilterChain:
+        if chain.tcp is None:
+            return chain
+        named = by_rule.get((chain.tcp.origin.resource, chain.match.destination_port or listener.port), ())
+        found = (*named, *of_clusters(name for name, _ in chain.tcp.clusters))
+        if reason := next((each.tcp for each in found if each.tcp), ""):
+            # ``--bind`` copies only the destination of a chain, so a filter would not be enough.
+            return attrs.evolve(chain, tcp=TcpProxy((("denied", 1),), missing=(("denied", reason),)))
+        return chain
+
+    def checked_listener(listener: Listener) -> Listener:
+        default = listener.default_chain and checked_chain(listener.default_chain, listener)
+        chains = tuple(checked_chain(each, listener) for each in listener.chains)
+        return attrs.evolve(listener, chains=chains, default_chain=default)
+
+    def checked_host(host: VirtualHost) -> VirtualHost:
+        return attrs.evolve(host, routes=tuple(checked_route(each, host) for each in host.routes))
+
+    tables = (
+        attrs.evolve(each, virtual_hosts=tuple(map(checked_host, each.virtual_hosts))) for each in snapshot.route_tables
+    )
+    return attrs.evolve(
+        snapshot, listeners=tuple(map(checked_listener, snapshot.listeners)), route_tables=tuple(tables)
+    )

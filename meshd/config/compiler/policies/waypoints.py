@@ -1,0 +1,220 @@
+"""The policies of waypoints, at the sidecars that receive the traffic (``config/model/ambient.py``). Pure.
+
+The receiving sidecar checks every connection, so a caller gains nothing by a pod's address or by having no sidecar.
+It cannot see which service the caller meant. So the policies of each service on a port must allow a request, and then
+those of the workload. Each of these steps is an ordinary authorization filter, which older proxies and Envoy support.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from typing import Any, Final
+
+import attrs
+
+from meshd.config.compiler.cache import CachedLookup
+from meshd.config.compiler.policies.authz import compile_authorization
+from meshd.config.compiler.policies.selection import telemetries_for
+from meshd.config.compiler.view import ProxyView
+from meshd.config.kinds import security as api
+from meshd.config.kinds.telemetry import Telemetry
+from meshd.config.model.ambient import Binding
+from meshd.config.model.discovery.membership import ProxyServiceIndex
+from meshd.config.model.discovery.services import Service
+from meshd.config.model.discovery.workloads import selects
+from meshd.config.model.mesh import Mesh
+from meshd.config.model.proxy import ProxyAttributes
+from meshd.config.model.resource import NamedResource
+from meshd.policy.authz.callers import KnownCaller
+from meshd.protocol.snapshot.filters import Authorization, AuthorizationPolicy, AuthorizationRule, Condition, Source
+from meshd.protocol.snapshot.matches import MatchKind, StringMatch
+
+Policies = tuple[NamedResource[api.AuthorizationPolicy], ...]
+
+_ANY_IDENTITY: Final = (StringMatch(MatchKind.NON_EMPTY),)
+_IDENTITY_KEYS: Final = ("source.principal", "source.namespace")
+_IDENTITY_FIELDS: Final = ("principals", "namespaces", "service_accounts")
+_NOTHING: Final = api.Rule(to=(api.To(api.Operation(ports=("0",))),))
+
+
+@attrs.frozen
+class WaypointPolicies:
+    """The policies of one service or workload."""
+
+    binding: Binding
+    authorization: Policies
+    tokens: tuple[NamedResource[api.RequestAuthentication], ...]
+    extensions: tuple[NamedResource[Any], ...]
+
+    @classmethod
+    def of(cls, mesh: Mesh, binding: Binding, port: int = 0) -> WaypointPolicies:
+        """``port``: the port of the service, if it is not that of the connections."""
+        root = mesh.root_namespace
+        policies = binding.policies(mesh.authorization_policies, root)
+        return cls(
+            binding,
+            tuple(_at_port(each, str(port)) for each in policies) if port else policies,
+            binding.policies(mesh.request_authentications, root),
+            binding.policies(mesh.extensions, root),
+        )
+
+    @property
+    def token_rules(self) -> tuple[api.JWTRule, ...]:
+        """The rules of its RequestAuthentications."""
+        return tuple(rule for each in self.tokens for rule in each.resource.jwtRules)
+
+    def __bool__(self) -> bool:
+        return bool(self.binding.waypoint or self.authorization or self.tokens or self.extensions)
+
+
+def _at_port(policy: NamedResource[api.AuthorizationPolicy], port: str) -> NamedResource[api.AuthorizationPolicy]:
+    """A policy whose conditions on ports are decided. A waypoint sees the port of the service, not that of the pod."""
+
+    def holds(values: tuple[str, ...], not_values: tuple[str, ...]) -> bool:
+        listed, excluded = ({each.lstrip("0") for each in texts} for texts in (values, not_values))
+        return (not values or port in listed) and port not in excluded
+
+    def decided(rule: api.Rule) -> api.Rule:
+        operations = [each.operation or api.Operation() for each in rule.to]
+        if api.Operation() in operations:
+            return rule
+        left = [attrs.evolve(each, ports=(), notPorts=()) for each in operations if holds(each.ports, each.notPorts)]
+        on_port = [each for each in rule.when if each.key == "destination.port"]
+        if (operations and not left) or not all(holds(each.values, each.notValues) for each in on_port):
+            return _NOTHING
+        when = tuple(each for each in rule.when if each not in on_port)
+        return attrs.evolve(rule, to=() if api.Operation() in left else tuple(map(api.To, left)), when=when)
+
+    return attrs.evolve(
+        policy, resource=attrs.evolve(policy.resource, rules=tuple(map(decided, policy.resource.rules)))
+    )
+
+
+def _selecting_services(index: ProxyServiceIndex, scope: ProxyAttributes) -> tuple[Service, ...]:
+    candidates = index.candidates(scope.namespace, scope.labels, "")
+    return tuple(each for each in candidates if selects(each.selector, dict(scope.labels)))
+
+
+_SELECTING_SERVICES: Final = CachedLookup("serving", _selecting_services)
+
+
+def policies_by_port(view: ProxyView) -> dict[int, tuple[WaypointPolicies, ...]]:
+    """The policies for each port of a sidecar's application; 0 stands for all other ports."""
+    mesh, scope, waypoints = view.mesh, view.scope, view.mesh.waypoints
+    assert waypoints is not None
+    ports = [(each.service, each.port.number, each.number) for each in view.targets]
+    known = {(service.host, port) for service, port, _ in ports}
+    # The number of a named target port is unknown until the pod is an endpoint.
+    ports += [
+        (service, port.number, 0)
+        for service in view.memo.call(_SELECTING_SERVICES, mesh, scope)
+        for port in service.ports
+        if (service.host, port.number) not in known and not scope.app_ports
+    ]
+    found: dict[int, list[WaypointPolicies]] = {0: []}
+    for service, port, number in ports:
+        listed = found.setdefault(number, [])
+        binding = waypoints.services.get((service.host, service.namespace))
+        if binding is not None and (policies := WaypointPolicies.of(mesh, binding, 0 if port == number else port)):
+            # A port that may not belong to the service does not trust its waypoint.
+            listed.append(policies if number else attrs.evolve(policies, binding=Binding(service.namespace, None)))
+    own = WaypointPolicies.of(mesh, waypoints.binding(scope.namespace, dict(scope.labels), "workload"))
+    for listed in found.values():
+        if own and all(each.binding.waypoint != own.binding.waypoint for each in listed):
+            listed.append(own)
+    return {number: tuple(listed) for number, listed in found.items()}
+
+
+def telemetries_of(view: ProxyView) -> tuple[NamedResource[Telemetry], ...]:
+    """The Telemetries of a proxy, the most general first: its own, those for its waypoints, those for its services."""
+    mesh, scope, waypoints = view.mesh, view.scope, view.mesh.waypoints
+    own = telemetries_for(mesh.telemetries, scope.namespace, dict(scope.labels), mesh.root_namespace)
+    if waypoints is None or view.is_gateway:
+        return own
+    services = (waypoints.services.get((each.service.host, each.service.namespace)) for each in view.targets)
+    bindings = [waypoints.binding(scope.namespace, dict(scope.labels), "workload"), *filter(None, services)]
+    general = (attrs.evolve(each, targets=frozenset()) for each in bindings)
+    found = (one for each in (*general, *bindings) for one in each.policies(mesh.telemetries, mesh.root_namespace))
+    return (*own, *dict.fromkeys(found))
+
+
+def authorizations(
+    view: ProxyView, own: Authorization | None, attached: tuple[WaypointPolicies, ...], *, tcp: bool
+) -> tuple[Authorization, ...]:
+    """The filters of one port: those of the waypoints, then ``own``, that of the workload."""
+    domain = view.scope.trust_domain
+    domains = (domain, *view.config.trustDomainAliases)
+    found = []
+    for policies in attached:
+        compiled = compile_authorization(policies.authorization, domains, tcp=tcp, tokens=bool(policies.token_rules))
+        if compiled is None:
+            continue
+        if compiled.allow is not None and own is not None and not policies.binding.for_ingress:
+            compiled = attrs.evolve(compiled, allow=(*compiled.allow, *_for_gateways(view, own)))
+        found.append(compiled)
+    for waypoint in dict.fromkeys(each.binding.waypoint for each in attached):
+        if own is not None and waypoint is not None and waypoint.account:
+            own = _behind(own, KnownCaller(f"{domain}/ns/{waypoint.namespace}/sa/{waypoint.account}"))
+    return tuple(each for each in (*dict.fromkeys(found), own) if each is not None)
+
+
+def _for_gateways(view: ProxyView, own: Authorization) -> Iterator[AuthorizationPolicy]:
+    """The workload's ALLOW rules for the gateways whose principals they list. In Istio, these use no waypoint."""
+    assert view.mesh.waypoints is not None
+    accounts = view.mesh.waypoints.ingress_accounts
+    gateways = {StringMatch(MatchKind.EXACT, f"{view.scope.trust_domain}/ns/{at}/sa/{name}") for at, name in accounts}
+
+    def narrowed(rule: AuthorizationRule) -> Iterator[AuthorizationRule]:
+        for source in rule.sources:
+            if principals := tuple(each for each in source.principals if each in gateways):
+                yield attrs.evolve(rule, sources=(attrs.evolve(source, principals=principals),))
+
+    for policy in own.allow or ():
+        if rules := tuple(each for rule in policy.rules for each in narrowed(rule)):
+            yield attrs.evolve(policy, rules=rules)
+
+
+def _behind(own: Authorization, waypoint: KnownCaller) -> Authorization:
+    """The workload's filter for callers that have passed a waypoint.
+
+    In Istio, the workload then sees the waypoint's identity. So an ALLOW rule for this identity allows all callers of
+    the mesh, and a DENY rule with an exception for it denies none of them. Callers without mutual TLS cannot use a
+    waypoint.
+    """
+
+    def changed(policies: Iterable[AuthorizationPolicy], *, allow: bool) -> tuple[AuthorizationPolicy, ...]:
+        return tuple(
+            attrs.evolve(policy, rules=tuple(_rule_behind(each, waypoint, allow=allow) for each in policy.rules))
+            for policy in policies
+        )
+
+    allow = None if own.allow is None else changed(own.allow, allow=True)
+    return attrs.evolve(own, deny=changed(own.deny, allow=False), allow=allow)
+
+
+def _rule_behind(rule: AuthorizationRule, waypoint: KnownCaller, *, allow: bool) -> AuthorizationRule:
+    names = _IDENTITY_FIELDS if allow else tuple(f"not_{each}" for each in _IDENTITY_FIELDS)
+
+    def source(old: Source) -> Source:
+        fields: dict[str, Any] = {name: getattr(old, name) for name in names}
+        if not any(fields.values()) or waypoint.matches(AuthorizationRule((Source(**fields),))) != allow:
+            return old
+        fields = dict.fromkeys(names, ()) | {names[0]: _ANY_IDENTITY}
+        return attrs.evolve(old, **fields)
+
+    def conditions(old: Condition) -> Iterator[Condition]:
+        part = Condition(old.key, old.values) if allow else Condition(old.key, (), old.not_values)
+        is_identity = old.key in _IDENTITY_KEYS and bool(part.values or part.not_values)
+        if not is_identity or waypoint.matches(AuthorizationRule(conditions=(part,))) != allow:
+            yield old
+            return
+        yield Condition("source.principal", *((_ANY_IDENTITY, ()) if allow else ((), _ANY_IDENTITY)))
+        rest = Condition(old.key, (), old.not_values) if allow else Condition(old.key, old.values)
+        if rest.values or rest.not_values:
+            yield rest
+
+    return attrs.evolve(
+        rule,
+        sources=tuple(map(source, rule.sources)),
+        conditions=tuple(each for old in rule.conditions for each in conditions(old)),
+    )
