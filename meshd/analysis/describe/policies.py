@@ -14,7 +14,8 @@ from meshd.config.compiler.policies.selection import policies_for_workload
 from meshd.config.kinds.security import Action, AuthorizationPolicy, MutualTLSMode, PeerAuthentication, Rule
 from meshd.config.model.ambient import Binding
 from meshd.config.model.discovery.workloads import selects
-from meshd.config.model.losses.loss import Chains
+from meshd.config.model.gateway_api.annotations import GATEWAY_NAME
+from meshd.config.model.losses.loss import Chains, Workloads
 from meshd.config.model.mesh import Mesh
 from meshd.config.model.resource import NamedResource
 from meshd.config.yaml.document import parse_path
@@ -62,7 +63,7 @@ def policies_of(config: MeshConfiguration, workloads: Iterable[PolicySubject]) -
     lines = _lines(
         config, subjects, partial(_in_order, config.mesh), lambda policy: order.get(_rank(policy), len(order))
     )
-    return (*_closure_lines(config, subjects), *lines)
+    return (*_closure_lines(config, subjects), *lines, *_patch_lines(config, subjects))
 
 
 def _closure_lines(config: MeshConfiguration, workloads: tuple[PolicySubject, ...]) -> Iterator[PolicyLine]:
@@ -80,6 +81,24 @@ def _closure_lines(config: MeshConfiguration, workloads: tuple[PolicySubject, ..
         yield PolicyLine(
             name, "meshd cannot carry it out, and refuses the traffic that it selects", config.places.of(name), only
         )
+
+
+def _patch_lines(config: MeshConfiguration, workloads: tuple[PolicySubject, ...]) -> Iterator[PolicyLine]:
+    """The EnvoyFilters that meshd carries out for these workloads."""
+    for each in config.mesh.envoy_filters:
+        selected_by = dict.fromkeys(
+            one.name for one in workloads if any(_is_one_of(one, some) for some in each.workloads)
+        )
+        if each.translated and selected_by:
+            only = () if len(selected_by) == len({one.name for one in workloads}) else tuple(selected_by)
+            changes = ", ".join(dict.fromkeys(one.patch.summary for one in each.patches if one.effects))
+            yield PolicyLine(each.resource, changes or "meshd does not need it", config.places.of(each.resource), only)
+
+
+def _is_one_of(subject: PolicySubject, workloads: Workloads) -> bool:
+    labels = dict(subject.labels)
+    inside = workloads.namespace in {"", subject.namespace} and workloads.gateway in {"", labels.get(GATEWAY_NAME)}
+    return inside and selects(workloads.labels, labels)
 
 
 def _lines(

@@ -56,6 +56,7 @@ RULES: Final = {
     ("AccessList", "http"): ("spec", "entries"),
     ("HeaderPolicy", "http"): ("spec", "rules"),
     ("HTTPRoute", "http"): ("spec", "rules"),
+    ("EnvoyFilter", "http"): ("spec", "configPatches"),
     ("Ingress", "http"): ("spec", "rules"),
     ("GRPCRoute", "http"): ("spec", "rules"),
     ("TLSRoute", "tls"): ("spec", "rules"),

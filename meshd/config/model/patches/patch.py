@@ -16,6 +16,7 @@ from meshd.config.model.losses.envoy_filters import ADDING, directions_of, traff
 from meshd.config.model.losses.loss import Traffic, items, text
 from meshd.config.yaml.document import Document, Path
 from meshd.protocol.snapshot.matches import Direction
+from meshd.text import printable
 
 MANAGER: Final = "envoy.filters.network.http_connection_manager"
 ROUTER: Final = "envoy.filters.http.router"
@@ -63,6 +64,14 @@ class Patch:
     def adds(self) -> bool:
         """Whether the value is a new part."""
         return self.operation in ADDING
+
+    @property
+    def summary(self) -> str:
+        """Its operation in words, such as "adds the HTTP filter login"."""
+        verb = "adds" if self.adds else {"REMOVE": "removes", "REPLACE": "replaces"}.get(self.operation, "changes")
+        part = self.apply_to.lower().replace("_", " ").replace("http", "HTTP")
+        name = text(look_up(self.value, "name")) if self.adds else self.http_filter or self.network_filter
+        return f"{verb} the {part} {printable(name)}" if name else f"{verb} {part}s"
 
     @property
     def network_filter(self) -> str:

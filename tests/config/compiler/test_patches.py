@@ -1,0 +1,244 @@
+"""Real proxies run inserted filters where, and in the order in which, Istio would."""
+
+from __future__ import annotations
+
+import json
+from typing import Any
+
+import pytest
+
+from meshd.analysis.describe.subject import describe
+from meshd.analysis.explain.text import explanation_text
+from meshd.config.compiler.cache import ResultCache
+from meshd.config.compiler.snapshot import compile_snapshot
+from meshd.config.model.mesh import Mesh as MeshModel
+from meshd.config.model.proxy import ProxyAttributes
+from meshd.protocol.snapshot.encoder import encode
+from meshd.protocol.snapshot.formats import FIRST
+from meshd.protocol.snapshot.root import Snapshot
+from meshd.testing import Mesh
+from tests.analysis.explain.documents import configuration, explained, place
+from tests.config.compiler.test_closures import SITES, at_gateway, envoy_filter, resource, security
+from tests.config.model.documents import documents
+from tests.interop.patch_rig import TYPES, http_filter, manager, patch, route
+
+pytestmark = pytest.mark.slow
+
+RBAC = "envoy.filters.http.rbac"
+OFF = {"@type": f"{TYPES}.filters.http.lua.v3.LuaPerRoute", "disabled": True}
+ON = {"@type": "type.googleapis.com/envoy.config.route.v3.FilterConfig", "config": {}}
+NO_ADMIN = security(
+    "AuthorizationPolicy", {"action": "DENY", "rules": [{"to": [{"operation": {"paths": ["/admin"]}}]}]}, namespace="istio-system"
+)  # fmt: skip
+GATEWAY = ProxyAttributes("gateway", "istio-system", labels=(("istio", "ingressgateway"),))
+
+
+def script(name: str, code: str) -> dict[str, Any]:
+    return {"name": name, "typed_config": {"@type": f"{TYPES}.filters.http.lua.v3.Lua", "inline_code": code}}
+
+
+def mark(name: str) -> dict[str, Any]:
+    """A filter that adds its name to responses. They pass the filters from the last to the first."""
+    return script(name, f'function envoy_on_response(h) h:headers():add("x-marks", "{name}") end')
+
+
+def within(context: str, each: dict[str, Any]) -> dict[str, Any]:
+    return {**each, "match": {**each["match"], "context": context}}
+
+
+def settings(name: str, value: Any) -> dict[str, Any]:
+    return {"typed_per_filter_config": {name: value}}
+
+
+def host(name: str, value: Any) -> dict[str, Any]:
+    return patch("VIRTUAL_HOST", "MERGE", value, routeConfiguration={"vhost": {"name": name}})
+
+
+def of_class(name: str, filter_class: str) -> dict[str, Any]:
+    return {"applyTo": "HTTP_FILTER", "patch": {"operation": "ADD", "filterClass": filter_class, "value": mark(name)}}
+
+
+def for_version(version: str) -> dict[str, Any]:
+    return patch("HTTP_FILTER", "INSERT_FIRST", mark("a"), proxy={"proxyVersion": version})
+
+
+def ranked(name: str, priority: int = 0, **metadata: Any) -> str:
+    spec = {"priority": priority, "configPatches": [within("SIDECAR_INBOUND", http_filter(mark(name)))]}
+    return resource("networking.istio.io/v1alpha3", "EnvoyFilter", spec, name=name, **metadata)
+
+
+def marks(answer: Any) -> str:
+    return "".join(reversed(answer.headers.get("x-marks", "").replace(" ", "").split(",")))
+
+
+async def at_urls(mesh: Mesh, text: str, *urls: str, **more: Any) -> list[str]:
+    assert not [each for each in mesh.put(text) if each.level == "Error"]
+    mesh.service("web")
+    gateway = mesh.gateway()
+    return [marks(await gateway.call(url if " " in url else f"GET http://{url}", **more)) for url in urls]
+
+
+POSITIONS = {
+    "around authorization": (
+        [http_filter(mark("d")), http_filter(mark("c"), "INSERT_AFTER", RBAC), http_filter(mark("b"), beside=RBAC), http_filter(mark("a"), "INSERT_FIRST")],
+        ["abcd", "ab"],
+    ),
+    "beside each other": (
+        [http_filter(mark("b"), beside=RBAC), http_filter(mark("c"), "INSERT_AFTER", "b"), http_filter(mark("a"), beside="b")],
+        ["abc", "abc"],
+    ),
+    "classes": ([of_class("d", "UNSPECIFIED"), of_class("c", "STATS"), of_class("b", "AUTHZ"), of_class("a", "AUTHN")], ["abcd", "a"]),
+    "missing neighbour": ([http_filter(mark("a"), beside="envoy.filters.http.jwt_authn")], ["", ""]),
+    "old name": ([http_filter(mark("a"), beside="envoy.router")], ["a", ""]),
+    "removed and replaced": (
+        [http_filter(mark("a")), http_filter(mark("b")), http_filter(None, "REMOVE", "a"), http_filter(mark("c"), "REPLACE", "b")],
+        ["c", ""],
+    ),
+    "versions": ([for_version("^1\\.20"), for_version("^1\\.21")], ["a", "a"]),
+}  # fmt: skip
+
+
+@pytest.mark.parametrize("case", POSITIONS)
+async def test_positions(mesh: Mesh, case: str) -> None:
+    patches, expected = POSITIONS[case]
+    text = SITES + NO_ADMIN + at_gateway(*(within("GATEWAY", {"match": {}, **each}) for each in patches))
+    assert await at_urls(mesh, text, "a.test/", "a.test/admin") == expected
+
+
+ROUTES = {
+    "port": ([patch("HTTP_FILTER", "INSERT_FIRST", mark("a"), listener={"portNumber": 81})], ["", "", "a", ""]),
+    "off for a route": ([http_filter(mark("a")), route("admin", settings("a", OFF))], ["a", "", "a", "a"]),
+    "on for a route": ([http_filter({**mark("a"), "disabled": True}), route("admin", settings("a", ON))], ["", "a", "", ""]),
+    "the route wins": (
+        [http_filter(mark("a")), route("admin", settings("a", ON)), host("a.test:80", settings("a", OFF))],
+        ["", "a", "a", "a"],
+    ),
+}  # fmt: skip
+
+
+@pytest.mark.parametrize("case", ROUTES)
+async def test_matches_and_settings_of_routes(mesh: Mesh, case: str) -> None:
+    patches, expected = ROUTES[case]
+    text = SITES + at_gateway(*(within("GATEWAY", each) for each in patches))
+    assert await at_urls(mesh, text, "a.test/", "a.test/admin", "a.test:81/", "b.test/") == expected
+
+
+async def test_one_of_two_hosts_with_the_same_routes(mesh: Mesh) -> None:
+    sites = SITES.replace("  hosts: [a.test]\n", "  hosts: [a.test, b.test]\n")
+    text = sites + at_gateway(within("GATEWAY", http_filter(mark("a"))), host("b.test:80", settings("a", OFF)))
+    assert await at_urls(mesh, text, "a.test/", "b.test/") == ["a", ""]
+
+
+async def test_cors_responds_before_the_last_filters(mesh: Mesh) -> None:
+    sites = SITES.replace("{name: admin,", "{name: admin, corsPolicy: {allowOrigins: [{exact: 'http://o.test'}]},")
+    patches = (http_filter(mark("a"), "INSERT_FIRST"), http_filter(mark("b")))
+    text = sites + at_gateway(*(within("GATEWAY", each) for each in patches))
+    headers = {"origin": "http://o.test", "access-control-request-method": "PUT"}
+    assert await at_urls(mesh, text, "OPTIONS http://a.test/admin", "a.test/admin", headers=headers) == ["a", "ab"]
+
+
+async def test_the_order_of_resources(mesh: Mesh) -> None:
+    old = {"creationTimestamp": "2020-01-01T00:00:00Z"}
+    resources = (ranked("z", -1), ranked("y", namespace="istio-system"), ranked("x", **old), ranked("a"), ranked("b"))
+    mesh.put("".join(resources) + ranked("c", namespace="other"))
+    mesh.service("web"), mesh.service("client")
+    assert marks(await mesh.call("client", "GET http://web:9080/")) == "zyxab"
+
+
+async def test_contexts_and_selectors_follow_changes(mesh: Mesh) -> None:
+    mesh.service("web"), mesh.service("client")
+    for context, app, expected in (
+        ("SIDECAR_OUTBOUND", "client", "a"),
+        ("SIDECAR_OUTBOUND", "web", ""),
+        ("SIDECAR_INBOUND", "web", "a"),
+        ("ANY", "", "aa"),
+        ("GATEWAY", "", ""),
+    ):
+        mesh.put(envoy_filter(within(context, http_filter(mark("a"))), app=app), "filter")
+        await mesh.settled()
+        assert marks(await mesh.call("client", "GET http://web:9080/")) == expected, (context, app)
+
+
+async def test_the_server_header_of_an_error(mesh: Mesh) -> None:
+    mesh.put(SITES + at_gateway(manager({"server_name": "shop"})))
+    answer = await mesh.gateway().call("GET http://a.test/")
+    assert (answer.status, answer.headers["server"]) == (503, "shop")
+
+
+async def test_a_route_disables_the_filter_of_a_request_authentication(mesh: Mesh) -> None:
+    rules = {
+        "selector": {"matchLabels": dict(GATEWAY.labels)},
+        "jwtRules": [{"issuer": "a", "jwksUri": "http://keys.test/"}],
+    }
+    off = {"@type": f"{TYPES}.filters.http.jwt_authn.v3.PerRouteConfig", "disabled": True}
+    disabling = at_gateway(route("admin", settings("envoy.filters.http.jwt_authn", off)))
+    mesh.put(SITES + security("RequestAuthentication", rules, namespace="istio-system") + disabling)
+    mesh.service("web")
+    gateway, headers = mesh.gateway(), {"authorization": "Bearer invalid"}
+    answers = [await gateway.call(f"GET http://a.test{each}", headers=headers) for each in ("/", "/admin")]
+    assert [each.status for each in answers] == [401, 200]
+
+
+async def test_an_outbound_filter_for_a_host_without_a_service(mesh: Mesh) -> None:
+    rules = {"hosts": ["old.test"], "http": [{"directResponse": {"status": 410}}]}
+    text = resource("networking.istio.io/v1", "VirtualService", rules)
+    mesh.put(text + envoy_filter(within("SIDECAR_OUTBOUND", http_filter(mark("a")))))
+    mesh.service("client")
+    answer = await mesh.call("client", "GET http://old.test/")
+    assert (answer.status, marks(answer)) == (410, "a")
+
+
+GUARD = http_filter(script("a", 'function envoy_on_request(h) h:respond({[":status"] = "401"}, "") end'))
+
+
+async def test_a_lost_filter_that_another_resource_enables(mesh: Mesh) -> None:
+    unknown = {"name": "a", "disabled": True, "typed_config": {"@type": "a/b.v3.Login"}}
+    enabling = envoy_filter(route("admin", settings("a", ON)), name="other", namespace="istio-system")
+    mesh.put(SITES + at_gateway(within("GATEWAY", http_filter(unknown))) + enabling)
+    mesh.service("web")
+    gateway = mesh.gateway()
+    assert [(await gateway.call(f"GET http://a.test{each}")).status for each in ("/", "/admin")] == [200, 403]
+
+
+def compiled(*patches: Any, scope: ProxyAttributes = GATEWAY) -> Snapshot:
+    web = resource("v1", "Service", {"ports": [{"name": "http", "port": 9080}]}, name="web")
+    return compile_snapshot(MeshModel.of(documents(SITES + web + at_gateway(*patches))), scope, ResultCache())
+
+
+def test_an_older_proxy_gets_the_closure() -> None:
+    old = ProxyAttributes("gateway", "istio-system", labels=GATEWAY.labels, reads=FIRST)
+    assert b"unenforced[" in b"".join(encode(compiled(GUARD, scope=old), reader=FIRST).parts.values())
+    assert b"unenforced[" not in b"".join(encode(compiled(GUARD)).parts.values())
+
+
+def test_settings_of_listeners_and_clusters() -> None:
+    probes = [{"level": 1, "name": 9, "int_value": 1}, {"level": 6, "name": 4, "int_value": 45}]
+    own = {"connect_timeout": "2s", "upstream_connection_options": {"tcp_keepalive": {"keepalive_time": 30}}}
+    snapshot = compiled(
+        patch("LISTENER", "MERGE", {"socket_options": probes, "per_connection_buffer_limit_bytes": 99}, listener={"portNumber": 81}),
+        patch("CLUSTER", "MERGE", own, cluster={"service": "web.default.svc.cluster.local"}),
+    )  # fmt: skip
+    listeners = {each.port: (each.keepalive, each.chains[0].http.buffer_limit) for each in snapshot.listeners}
+    assert listeners == {80: (None, 0), 81: ((45, 0, 0), 99)}
+    changed = [each for each in snapshot.clusters if each.limits.connect_timeout == 2]
+    assert [(each.service_name, each.keepalive) for each in changed] == [("web", (30, 0, 0))]
+
+
+def test_explain_shows_the_filter_and_the_line_of_its_patch() -> None:
+    text = envoy_filter().replace("[]", f"[\n{json.dumps(within('SIDECAR_INBOUND', GUARD))}]")
+    found = explained(text, from_="default/web")
+    (step,) = (
+        each
+        for each in found.hops[-1].decision.steps
+        if each.resource == "EnvoyFilter default/guard" and each.name == "a"
+    )
+    assert step.file == place("applyTo", text)
+    assert "a: inserted by EnvoyFilter default/guard" in explanation_text(found)
+
+
+def test_describe_shows_the_resource() -> None:
+    text = envoy_filter(within("SIDECAR_INBOUND", GUARD), app="reviews")
+    (line,) = (
+        each for each in describe(configuration(text), "reviews", "default").policies if "guard" in each.resource
+    )
+    assert (line.does, line.file) == ("adds the HTTP filter a", place("EnvoyFilter", text))
