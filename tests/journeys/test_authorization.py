@@ -41,7 +41,7 @@ spec:
 def test_the_page_works(page: str, files: list[str], place: dict[str, str], tmp_path: Path) -> None:  # noqa: F811
     # The exit code is 3, as the page says.
     text = read(page).replace("--from default/backup", "--from default/backup && exit 1 || test $? = 3")
-    played = steps(after_playground(text), ("8081", "15006"))
+    played = steps(after_playground(text), ("8081", "15006", "15101"))
     assert [step["file"] for step in played if step["file"]] == files
     play(played, place, tmp_path)
 

@@ -20,7 +20,7 @@ pytestmark = [
 @pytest.mark.timeout(300)
 def test_the_page_works(place: dict[str, str], tmp_path: Path) -> None:  # noqa: F811
     text = read("security/certificate-authority.md") + read("security/revoke-and-recover.md")
-    played = steps(after_playground(text), ("8081", "15006"))
+    played = steps(after_playground(text), ("8081", "15006", "15101"))
     commands = "".join(step["text"] for step in played if step["kind"] == "sh")
     assert "meshd ca rotate activate\n" in commands
     assert "meshd cert ban " in commands

@@ -33,8 +33,8 @@ def bootstrap(node: str, peer: Peer, sockets: EnvoySockets, limits: EnvoyLimits,
         "node": {"id": node, "cluster": f"{peer.app or peer.workload or 'proxy'}.{peer.namespace or 'default'}"},
         "admin": {"address": {"pipe": {"path": sockets.admin, "mode": OWNER_ONLY}}},
         "dynamic_resources": {
-            "lds_config": sockets.source("lds"),
-            "cds_config": sockets.source("cds"),
+            "lds_config": sockets.source("lds", ""),
+            "cds_config": sockets.source("cds", ""),
             "ads_config": {
                 "api_type": "GRPC",
                 "transport_api_version": "V3",

@@ -151,7 +151,7 @@ def _discovery(cluster: Cluster, group: EndpointGroup | None, sockets: EnvoySock
     if cluster.discovery is Discovery.ORIGINAL_DESTINATION:
         return _forward_proxy(cluster) if cluster.dynamic_dns else _original_destination(cluster)
     if cluster.discovery is Discovery.ENDPOINTS and group is not None:
-        return {"type": "EDS", "eds_cluster_config": {"eds_config": sockets.source("eds")}}
+        return {"type": "EDS", "eds_cluster_config": {"eds_config": sockets.source("eds", cluster.name)}}
     found = load_assignment(cluster, group or EndpointGroup(cluster.name, ()))
     if cluster.discovery is Discovery.ENDPOINTS or not found["endpoints"]:
         return {"type": "STATIC", "load_assignment": found}

@@ -50,8 +50,9 @@ class EnvoySockets:
         """The socket from which Envoy loads its configuration."""
         return f"{self.folder}/configuration.sock"
 
-    def source(self, kind: str) -> Json:
-        """The ``ConfigSource`` of a kind of resources. Kinds are Envoy's abbreviations: ``rds``, ``eds``, ``sds``."""
+    def source(self, kind: str, name: str) -> Json:
+        """The ``ConfigSource`` of a resource. Kinds are Envoy's abbreviations: ``rds``, ``eds``, ``sds``."""
+        del name  # One address serves all names. A subclass that writes files needs the name.
         if kind == "eds":
             return {"resource_api_version": "V3", "ads": {}}
         return {

@@ -205,7 +205,7 @@ def http_manager(manager: HttpManager, routes: str, chain: FilterChainContext, c
     outbound = chain.direction is Direction.OUTBOUND
     settings: Json = {
         "stat_prefix": chain.name,
-        "rds": {"config_source": context.sockets.source("rds"), "route_config_name": routes},
+        "rds": {"config_source": context.sockets.source("rds", routes), "route_config_name": routes},
         "http_filters": [
             *([restore_application_headers()] if outbound else []),
             *http_filters(manager.filters, tables, context.omit, origin=chain.origin, by_table=True),

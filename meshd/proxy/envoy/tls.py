@@ -459,4 +459,4 @@ def _validation_context(roots: str, known: Json, sockets: EnvoySockets) -> Json:
 
 
 def _reference(name: str, sockets: EnvoySockets) -> Json:
-    return {"name": name, "sds_config": sockets.source("sds")}
+    return {"name": name, "sds_config": sockets.source("sds", name)}
