@@ -224,6 +224,17 @@ def _guard_with_waypoints(view: ProxyView) -> tuple[InboundPolicies, CompiledAut
     )
 
 
+def _patch_verifies_tokens(view: ProxyView) -> bool:
+    """Whether an EnvoyFilter inserts ``jwt_authn``. Policies can then have conditions for its claims."""
+    # Most meshes have no EnvoyFilter.
+    from meshd.config.compiler.patches import envoy_filters_for
+    from meshd.config.model.patches.effects import Insertion
+    from meshd.config.model.patches.filters.jwt import JWT_AUTHN
+
+    effects = (one for each in envoy_filters_for(view) for patch in each.patches for one in patch.effects)
+    return any(isinstance(each, Insertion) and each.translator is JWT_AUTHN for each in effects)
+
+
 def _guard(view: ProxyView, attached: tuple[WaypointPolicies, ...] = ()) -> tuple[InboundPolicies, CompiledAuthorizers]:
     """Authorization and rate limits, for HTTP requests and for TCP connections, and the external authorizer."""
     scope, mesh = view.scope, view.mesh
@@ -234,12 +245,13 @@ def _guard(view: ProxyView, attached: tuple[WaypointPolicies, ...] = ()) -> tupl
         tuple(dict.fromkeys((*rules, *(rule for each in attached for rule in each.token_rules)))) if attached else rules
     )
     tokens = compile_tokens(rules, OwnIssuer.of(scope.trust_domain, mesh.jwks), reroute=view.is_gateway)
+    verifies = bool(rules) or (bool(mesh.envoy_filters) and _patch_verifies_tokens(view))
     domains = (scope.trust_domain, *mesh.config.trustDomainAliases)
-    authorization = authz.compile_authorization(policies, domains, tcp=False, tokens=bool(rules))
+    authorization = authz.compile_authorization(policies, domains, tcp=False, tokens=verifies)
     extensions = compile_extensions(
         view,
         domains,
-        tokens=bool(rules),
+        tokens=verifies,
         attached=tuple(dict.fromkeys(one for each in attached for one in each.extensions)),
     )
     mixer = compile_mixer(view)
@@ -247,7 +259,7 @@ def _guard(view: ProxyView, attached: tuple[WaypointPolicies, ...] = ()) -> tupl
     reroutes = any(getattr(each, "reroute", False) for each in (tokens, *extensions.http))
     every = dict.fromkeys((*policies, *(one for each in attached for one in each.authorization)))
     authorizers = compile_external_authorization(view, every, domains, unrouted=reroutes)
-    opaque = authz.compile_authorization(policies, domains, tcp=True, tokens=bool(rules))
+    opaque = authz.compile_authorization(policies, domains, tcp=True, tokens=verifies)
     http = (authorizers.http, tokens, *authorizations(view, authorization, attached, tcp=False), *policy_filters)
     tcp = (authorizers.tcp, *authorizations(view, opaque, attached, tcp=True), *extensions.tcp)
     inbound_policies = InboundPolicies(

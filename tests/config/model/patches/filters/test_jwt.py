@@ -6,8 +6,9 @@ import pytest
 import trio
 
 from meshd.testing import Mesh, respond
-from tests.config.compiler.test_closures import envoy_filter
+from tests.config.compiler.test_closures import envoy_filter, security
 from tests.config.model.patches.filters.cases import LOGIN_CLUSTER, inserted, tokens
+from tests.interop.patch_rig import patch
 from tests.interop.test_patched_filters import OTHER_SIGNER, SIGNER, bearer
 
 pytestmark = pytest.mark.slow
@@ -23,3 +24,13 @@ async def test_keys_come_from_the_cluster_and_expire(mesh: Mesh) -> None:
     await trio.sleep(61)
     assert (await mesh.call("client", "GET http://web:9080/", headers=headers)).status == 401
     assert [each.path for each in login.requests] == ["/keys?a=b"] * 2
+
+
+@pytest.mark.parametrize(("key", "status"), [("payload", 200), ("other", 403)])
+async def test_policies_read_the_claims_below_istios_key(mesh: Mesh, key: str, status: int) -> None:
+    config = tokens({"local_jwks": {"inline_string": SIGNER.jwks}, "payload_in_metadata": key})
+    policy = security("AuthorizationPolicy", {"rules": [{"from": [{"source": {"requestPrincipals": ["me/anna"]}}]}]})
+    first = patch("HTTP_FILTER", "INSERT_FIRST", {"name": "own", "typed_config": config}, context="SIDECAR_INBOUND")
+    mesh.put(envoy_filter(first, app="web") + policy)
+    mesh.service("web"), mesh.service("client")
+    assert (await mesh.call("client", "GET http://web:9080/", headers=bearer())).status == status
