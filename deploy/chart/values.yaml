@@ -32,6 +32,9 @@ revision: ""
 # of waypoints. With a revision, they still need the label istio.io/rev.
 ambientOnSidecars: false
 
+# A class of Ingresses, such as nginx, that the gateway serves as ingress-nginx does (docs/kubernetes/ingress-nginx.md).
+ingressNginxClass: ""
+
 # For several clusters in one mesh (docs/operate/multi-cluster.md).
 # What this cluster is called; other clusters know it by this name.
 cluster: ""

@@ -340,6 +340,14 @@ class WebhookFlags(NamedTuple):
             help="Let sidecars carry out the policies of Istio's waypoints, as with ambientOnSidecars in MeshConfig.",
         ),
     ] = False
+    ingress_nginx_class: Annotated[
+        str,
+        typer.Option(
+            "--ingress-nginx-class",
+            metavar="NAME",
+            help="Serve the Ingresses of this class as ingress-nginx does, as with ingressNginx in MeshConfig.",
+        ),
+    ] = ""
     deploy_gateways: Annotated[
         bool,
         typer.Option(
@@ -525,6 +533,7 @@ def settings_of(
         capture=admission.capture,
         revision=admission.revision,
         ambient_on_sidecars=admission.ambient_on_sidecars,
+        ingress_nginx_class=admission.ingress_nginx_class,
         deploy_gateways=admission.deploy_gateways,
         cluster=mesh.cluster,
         mesh=MeshFiles(mesh.mesh_config, mesh.mesh_networks),

@@ -217,3 +217,10 @@ def test_pods_in_ambient_mode_get_sidecars_with_the_setting() -> None:
             assert sum(calls) == count * setting, (namespace, pod)
         flags = found["Deployment", "meshd-control"]["spec"]["template"]["spec"]["containers"][0]["args"]
         assert ("--ambient-on-sidecars" in flags) is setting
+
+
+def test_the_class_of_ingress_nginx_becomes_a_flag() -> None:
+    for name, expected in (("", []), ("nginx", ["--ingress-nginx-class=nginx"])):
+        control = rendered(ingressNginxClass=name)["Deployment", "meshd-control"]
+        flags = control["spec"]["template"]["spec"]["containers"][0]["args"]
+        assert [each for each in flags if "nginx" in each] == expected

@@ -92,6 +92,9 @@ spec:
         {{- if not .Values.control.deployGateways }}
         - --no-deploy-gateways
         {{- end }}
+        {{- with .Values.ingressNginxClass }}
+        - {{ printf "--ingress-nginx-class=%s" . | quote }}
+        {{- end }}
         {{- if .Values.ambientOnSidecars }}
         - --ambient-on-sidecars
         {{- end }}

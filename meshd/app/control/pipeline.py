@@ -18,10 +18,10 @@ from typing import Any
 import attrs
 import trio
 
-from meshd.app.control.ambient import AmbientSetting
 from meshd.app.control.changes import BackgroundAnalysis, findings_of_change, without_suppressed_findings
 from meshd.app.control.components import Components
 from meshd.app.control.kubernetes.remotes import RemoteClusters, SourceMetrics
+from meshd.app.control.mesh_flags import FlagSettings
 from meshd.app.control.settings import ControlSettings
 from meshd.app.control.stores import OpenStore
 from meshd.app.findings import FindingLog
@@ -63,8 +63,7 @@ class ConfigPipeline:
     remotes: RemoteClusters
     on_loaded: Callable[[], None]
     """Called after the first analysis."""
-    ambient: AmbientSetting | None = None
-    """Set by ``--ambient-on-sidecars``."""
+    flags: FlagSettings = attrs.field(factory=FlagSettings)
     published: trio.Event = attrs.field(factory=trio.Event, init=False)
     """Set when there is a configuration."""
     model_cache: IncrementalCache = attrs.field(factory=IncrementalCache, init=False)
@@ -122,8 +121,8 @@ class ConfigPipeline:
         """Publish the declared resources and the remembered services. The analysis follows later."""
         components, remotes, services = self._components, self.remotes, self._components.services
         documents = services.complete(self._declared.documents, remotes.listed()) if change else self.documents
-        if change and self.ambient is not None:
-            documents = self.ambient(documents)
+        if change:
+            documents = self.flags(documents)
         if change is Change.CONTENT:
             mesh = Mesh.of(documents, self.model_cache, jwks=components.node_agents.tokens.jwks, home=remotes.home)
             # Trusted roots come first, because the published configuration may need them.

@@ -26,12 +26,12 @@ import attrs
 import trio
 
 from meshd.app.control import registries
-from meshd.app.control.ambient import AmbientSetting
 from meshd.app.control.ca import Upstream
 from meshd.app.control.components import ApiCallbacks, Components, open_components
 from meshd.app.control.gc import GarbageCollection
 from meshd.app.control.kubernetes.store import is_kubernetes, open_remote_clusters, reviewer_of
 from meshd.app.control.local import ControlPlaneDescriptor, serve_owner
+from meshd.app.control.mesh_flags import FlagSettings
 from meshd.app.control.pipeline import ConfigPipeline
 from meshd.app.control.preflight import usable_directories
 from meshd.app.control.settings import ControlSettings
@@ -149,7 +149,9 @@ class ControlPlane:
             registries.sources_of(settings, deps),
             open_remote_clusters(settings, state, deps),
             self.on_loaded,
-            AmbientSetting() if settings.ambient_on_sidecars else None,
+            FlagSettings(
+                settings.ambient_on_sidecars, settings.ingress_nginx_class, settings.webhook_service.namespace
+            ),
         )
 
     async def _open_state(self, state: Path) -> Components:

@@ -94,6 +94,8 @@ class ControlSettings:
     """Whether the Gateways of a cluster get their own proxies. This also needs ``proxy_image``."""
     ambient_on_sidecars: bool = False
     """Whether to set the field of this name in MeshConfig."""
+    ingress_nginx_class: str = ""
+    """The ``className`` of ``ingressNginx`` in MeshConfig; "" leaves that setting unchanged."""
     private_console: bool = False
     """Whether only operators can use the console."""
     trust_domain: str = "cluster.local"

@@ -19,6 +19,7 @@ from meshd.config.compiler.cache import ResultCache
 from meshd.config.compiler.clusters import ExtraClusters
 from meshd.config.compiler.http import ConnectionSettings, with_grpc_web
 from meshd.config.compiler.inbound import MESH_ALPN, InboundPolicies, SnapshotPart
+from meshd.config.compiler.nginx import compile_backends
 from meshd.config.compiler.routes.matches import catches_all
 from meshd.config.compiler.routes.tcp import tcp_route, tls_routes
 from meshd.config.compiler.servers import GatewayServerOnPort, merge_servers, servers_of
@@ -226,11 +227,12 @@ def compile_gateway(view: ProxyView, inbound_policies: InboundPolicies) -> Snaps
     if certificate:
         clusters = [with_certificate(each, certificate) for each in clusters]
     endpoints = [each for service in services for each in view.endpoints(service) if each.cluster in used]
+    nginx = compile_backends(view, tables.values(), used)
     return SnapshotPart(
         listeners=tuple(listeners),
         tables=tuple(tables.values()),
-        clusters=(*clusters, *passthrough.clusters),
-        endpoints=(*endpoints, *passthrough.endpoints),
+        clusters=(*clusters, *passthrough.clusters, *nginx.clusters),
+        endpoints=(*endpoints, *passthrough.endpoints, *nginx.endpoints),
     )
 
 

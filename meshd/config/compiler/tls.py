@@ -29,7 +29,7 @@ from meshd.config.model.discovery.services import Service
 from meshd.config.model.discovery.workloads import Backends
 from meshd.config.model.gateway_api.annotations import CONFIG_MAP, CREDENTIAL, OWN_CERTIFICATE
 from meshd.config.model.resource import NamedResource
-from meshd.config.model.secrets import CA_SUFFIX, KUBERNETES, secret_at, value_of, version
+from meshd.config.model.secrets import CA_SUFFIX, KUBERNETES, PASSWORDS, secret_at, value_of, version
 from meshd.config.validation.fields import known_curves
 from meshd.protocol.snapshot.cluster import Cluster, TlsMode, UpstreamTls, names_of
 from meshd.protocol.snapshot.listener import DownstreamTls, Listener
@@ -60,7 +60,7 @@ def secret_refs(
     found = []
     for name in sorted({single for each in secret_names for single in single_secrets(each)}):
         secret = secret_at(secrets, name, namespace)
-        if name.startswith((KUBERNETES, CREDENTIAL, CONFIG_MAP, FILE_CERTIFICATE, FILE_ROOT, FILE_LISTS)):
+        if name.startswith((KUBERNETES, CREDENTIAL, CONFIG_MAP, FILE_CERTIFICATE, FILE_ROOT, FILE_LISTS, *PASSWORDS)):
             found.append(SecretRef(name, "" if secret is None else version(secret)))
     return tuple(found)
 

@@ -44,6 +44,7 @@ from meshd.config.model.losses.loss import Closure, accepts
 from meshd.config.model.losses.search import ENVOY_FILTER, ENVOY_KINDS, POLICIES, find_closures
 from meshd.config.model.losses.targets import Targets
 from meshd.config.model.mixer.rules import OF_MIXER, Mixer
+from meshd.config.model.nginx.result import Conversion, NginxIngresses
 from meshd.config.model.proxy import Groups
 from meshd.config.model.resource import NamedResource, Resource
 from meshd.config.model.routing import delegates, ingress
@@ -175,6 +176,7 @@ class Mesh:
     closures: tuple[Closure, ...] = ()
     waypoints: Waypoints | None = None
     """None without the setting ``ambientOnSidecars``."""
+    nginx: NginxIngresses = NginxIngresses()
     mixer: Mixer = Mixer()
     """The policies of Istio 1.4."""
     workload_identities: tuple[NamedResource[WorkloadIdentity], ...] = ()
@@ -239,6 +241,7 @@ class Mesh:
         ).of(resources("VirtualService", config.defaultVirtualServiceExportTo))
         translated = translate(others, kinds, config, DOMAIN)
         ingress_routes, ingress_gateways = ingress.translate(ingresses, services, config, DOMAIN)
+        nginx = _convert_nginx(ingresses, services, config)
         envoy_filters = found.envoy_filters(config, cache)
         return cls(
             config=config,
@@ -249,10 +252,10 @@ class Mesh:
             services=services,
             backends=registry.backends,
             unwell=registry.unwell,
-            virtual_services=_by_age((*rules, *translated.virtual_services, *ingress_routes)),
+            virtual_services=_by_age((*rules, *translated.virtual_services, *ingress_routes, *nginx.virtual_services)),
             destination_rules=resources("DestinationRule", config.defaultDestinationRuleExportTo),
             backend_tls=translated.backend_tls,
-            gateways=_by_age((*resources("Gateway"), *translated.gateways, *ingress_gateways)),
+            gateways=_by_age((*resources("Gateway"), *translated.gateways, *ingress_gateways, *nginx.gateways)),
             sidecars=resources("Sidecar"),
             peer_authentications=resources("PeerAuthentication"),
             authorization_policies=resources("AuthorizationPolicy"),
@@ -266,7 +269,8 @@ class Mesh:
             workload_identities=resources("WorkloadIdentity"),
             proxy_configs=resources("ProxyConfig"),
             telemetries=resources("Telemetry"),
-            gateway_secrets=translated.secrets,
+            gateway_secrets=translated.secrets | nginx.secrets,
+            nginx=nginx.additions,
             secrets=authorities_of(kinds.get("ConfigMap", ()))
             | {(each.namespace, each.name): each.resource for each in kinds.get("Secret", ())},
             workload_groups=registry.groups,
@@ -294,6 +298,15 @@ class Mesh:
         """The services that a namespace sees, by host, with one service for each host."""
         found = (self.service(host, viewer) for host in sorted(self.by_host))
         return tuple(service for service in found if service is not None)
+
+
+def _convert_nginx(ingresses: list[Document], services: tuple[Service, ...], config: MeshConfig) -> Conversion:
+    if config.ingressNginx is None:
+        return Conversion()
+    # Most meshes do not need this module.
+    from meshd.config.model.nginx.conversion import convert
+
+    return convert(ingresses, services, config, DOMAIN)
 
 
 def _find_services(found: _DocumentIndex, config: MeshConfig, home: str, cache: IncrementalCache) -> ServiceRegistry:

@@ -7,8 +7,18 @@ from typing import Generic, TypeVar
 import attrs
 
 from meshd.config.kinds.fields import Map
+from meshd.protocol.snapshot.filters import FilterSpec
 
 Resource = TypeVar("Resource")
+
+
+@attrs.frozen
+class RuleAdditions:
+    """The parts of an http rule that a VirtualService cannot express."""
+
+    filters: tuple[FilterSpec, ...]
+    subset: str = ""
+    """The settings of its clusters (``NginxIngresses.backends``)."""
 
 
 @attrs.frozen(cache_hash=True)
@@ -37,6 +47,8 @@ class NamedResource(Generic[Resource]):
     destinations."""
     http_matches: tuple[int, ...] = ()
     """For the same routes: the index of the match in its rule for each http rule; -1 for a rule without matches."""
+    http_additions: tuple[RuleAdditions, ...] = ()
+    """For Ingresses of ingress-nginx: the filters and the cluster settings of each http rule."""
 
     def __str__(self) -> str:
         return f"{self.kind} {self.namespace}/{self.name}"

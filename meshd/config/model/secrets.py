@@ -19,7 +19,7 @@ from meshd.config.kinds.kubernetes import Secret
 from meshd.config.model.gateway_api.annotations import CONFIG_MAP, CREDENTIAL
 from meshd.config.model.proxy import ProxyAttributes
 from meshd.config.yaml.document import Document
-from meshd.protocol.messages.proxy import SecretResponse
+from meshd.protocol.messages.proxy import MAX_PEM, SecretResponse
 from meshd.text import NotText, read_text
 
 KUBERNETES: Final = "kubernetes://"
@@ -27,6 +27,11 @@ CA_SUFFIX: Final = "-cacert"
 """The suffix of a certificate's name that means the CA certificates for the verification of clients."""
 OF_CONFIG_MAP: Final = "configmap/"
 """The prefix of a ConfigMap's name among Secrets; no Secret has such a name."""
+PASSWORD_FILE: Final = "htpasswd://"  # noqa: S105 - a scheme
+"""The prefix of ``NAMESPACE/NAME`` for the password hashes in the key ``auth`` of a Secret."""
+PASSWORD_MAP: Final = "htpasswd-map://"  # noqa: S105 - a scheme
+"""The same for a Secret with one key for each user."""
+PASSWORDS: Final = (PASSWORD_FILE, PASSWORD_MAP)
 VERSION_LENGTH: Final = 16
 
 
@@ -46,6 +51,9 @@ def find_secret(
             Names of files on the proxy's machine have no result here.
         elsewhere: Secrets that proxies of other namespaces may have too (``Mesh.gateway_secrets``).
     """
+    if name.startswith(PASSWORDS):
+        secret = secret_at(secrets, name, "") if (scope.namespace, name) in elsewhere else None
+        return None if secret is None else SecretResponse(name, version(secret), key=_password_file(secret, name))
     roots_only = name.startswith(CONFIG_MAP)
     if name.startswith(CREDENTIAL) and (scope.namespace, name.removesuffix(CA_SUFFIX)) not in elsewhere:
         if (scope.namespace, name) not in elsewhere:
@@ -61,6 +69,13 @@ def find_secret(
         return public
     certificate, key = value_of(secret, "tls.crt", "cert"), value_of(secret, "tls.key", "key")
     return attrs.evolve(public, certificate=certificate, key=key)
+
+
+def _password_file(secret: Secret, name: str) -> str:
+    """The hashes in the form of htpasswd; "" if they are too large. Proxies protect them like a private key."""
+    lines = (f"{user}:{value_of(secret, user).strip()}" for user in sorted({*secret.data, *secret.stringData}))
+    text = "\n".join(lines) if name.startswith(PASSWORD_MAP) else value_of(secret, "auth")
+    return text if len(text) <= MAX_PEM else ""
 
 
 def secret_at(secrets: Mapping[tuple[str, str], Secret], name: str, namespace: str) -> Secret | None:
@@ -86,7 +101,7 @@ def names_for(
             if (namespace, f"{name}{CA_SUFFIX}") not in secrets and value_of(secret, "ca.crt", "cacert"):
                 yield f"{KUBERNETES}{name}{CA_SUFFIX}"
     for name in sorted(name for namespace, name in elsewhere if namespace == scope.namespace):
-        names = (name,) if name.endswith(CA_SUFFIX) else (name, f"{name}{CA_SUFFIX}")
+        names = (name,) if name.endswith(CA_SUFFIX) or name.startswith(PASSWORDS) else (name, f"{name}{CA_SUFFIX}")
         yield from (each for each in names if secret_at(secrets, each, "") is not None)
 
 
@@ -123,8 +138,8 @@ def place_of(name: str, namespace: str) -> tuple[str, str] | None:
         # The name may contain the namespace, but proxies may not have Secrets of other namespaces.
         owner, _, plain = name.removeprefix(KUBERNETES).rpartition("/")
         return (namespace, plain) if owner in {"", namespace} else None
-    if name.startswith(CREDENTIAL):
-        owner, _, plain = name.removeprefix(CREDENTIAL).partition("/")
+    if name.startswith((CREDENTIAL, *PASSWORDS)):
+        owner, _, plain = name.partition("://")[2].partition("/")
         return owner, plain
     if name.startswith(CONFIG_MAP):
         owner, slash, plain = name.removeprefix(CONFIG_MAP).rpartition("/")

@@ -14,7 +14,7 @@ import trio
 
 from meshd.net.http.abc import Body
 from meshd.net.http.headers import Headers
-from meshd.proxy.http.upload import PassedBody
+from meshd.proxy.http.request import PassedBody
 
 
 @attrs.define(eq=False)

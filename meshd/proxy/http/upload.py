@@ -33,33 +33,8 @@ from meshd.net.http.headers import Headers, RequestHead
 from meshd.net.http.relay import LONG, splice_body
 from meshd.net.timers import Timer
 from meshd.proxy.http.replies import ClientGone, StreamIdle
-from meshd.proxy.http.request import ProxyExchange
+from meshd.proxy.http.request import PassedBody, ProxyExchange
 from meshd.telemetry.metrics.istio import MessageCounter
-
-
-class PassedBody:
-    """Reads another ``Body`` and calls ``pass_on`` for each piece."""
-
-    __slots__ = ("_body", "_pass_on")
-
-    def __init__(self, body: Body, pass_on: Callable[[bytes], bytes]) -> None:
-        self._body = body
-        self._pass_on = pass_on
-
-    @property
-    def ended(self) -> bool:
-        return self._body.ended
-
-    @property
-    def trailers(self) -> Headers | None:
-        return self._body.trailers
-
-    async def receive(self) -> bytes:
-        return self._pass_on(await self._body.receive())
-
-    def receive_nowait(self) -> bytes:
-        return self._pass_on(self._body.receive_nowait())
-
 
 # Ends requests whose bodies arrive too slowly (status 408).
 

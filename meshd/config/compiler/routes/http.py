@@ -47,7 +47,7 @@ from meshd.config.kinds.networking.virtual_service import HeaderOperations as Ap
 from meshd.config.model.discovery.services import of_rule
 from meshd.config.model.hosts import MESH, resolve
 from meshd.config.model.losses.policies import enforceable_match
-from meshd.config.model.resource import NamedResource
+from meshd.config.model.resource import NamedResource, RuleAdditions
 from meshd.config.validation.gateway_api import REDIRECT_CODES
 from meshd.config.validation.virtual_service import GRPC_CODES, http2_error
 from meshd.errors import ConfigError
@@ -377,6 +377,8 @@ def compile_routes(
             if rule.gateway_api:
                 which = rule.http_matches[index]
                 route = _without_cluster(route)
+            if rule.http_additions:
+                route = _with_additions(route, rule.http_additions[index])
             prefix = match.statPrefix if match is not None else ""
             found.append(attrs.evolve(route, origin=Origin(resource, number, which), stat_prefix=prefix))
             if catches_all(route.match):
@@ -385,6 +387,20 @@ def compile_routes(
             # A rule without a match would match everything, even if it has no valid action (Istio).
             break
     return tuple(found)
+
+
+def _with_additions(route: Route, additions: RuleAdditions) -> Route:
+    """A route of ingress-nginx. It compares the decoded path, and has clusters of its own (``compiler/nginx.py``)."""
+    match, action, subset = route.match, route.action, f"|{additions.subset}|"
+    if match.path is not None:
+        match = attrs.evolve(match, path=attrs.evolve(match.path, decoded=True))
+    if isinstance(action, Forward):
+        action = attrs.evolve(
+            action,
+            clusters=tuple(attrs.evolve(each, cluster=each.cluster.replace("||", subset)) for each in action.clusters),
+            missing=tuple((name.replace("||", subset), why) for name, why in action.missing),
+        )
+    return attrs.evolve(route, match=match, action=action, filters=additions.filters)
 
 
 def _without_cluster(route: Route) -> Route:

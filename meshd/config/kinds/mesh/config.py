@@ -258,6 +258,17 @@ class Certificate:
     dnsNames: tuple[str, ...] = ()
 
 
+@attrs.frozen
+class IngressNginx:
+    """A setting of meshd: the gateways also serve the Ingresses of ingress-nginx, with its annotations and defaults."""
+
+    className: str = "nginx"
+    gatewayNamespaces: tuple[str, ...] = ("istio-system", "meshd-system")
+    """Only proxies in these namespaces get the Secrets that the Ingresses name."""
+    defaultCertificate: str = ""
+    """The Secret for hosts without a certificate, as ``NAMESPACE/NAME``."""
+
+
 _EVERYBODY = ("*",)
 
 
@@ -276,6 +287,7 @@ class MeshConfig:
     ingressService: str = "istio-ingressgateway"
     ingressControllerMode: IngressControllerMode = IngressControllerMode.STRICT
     ingressSelector: str = ""
+    ingressNginx: IngressNginx | None = None
     enableTracing: bool = True
     accessLogFile: str = ""
     accessLogFormat: str = ""

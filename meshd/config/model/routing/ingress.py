@@ -55,6 +55,12 @@ def controllers(classes: Iterable[Document]) -> dict[str, str]:
     return {each.name: str(each.resource.get("spec", "controller")) for each in classes}
 
 
+def is_nginx(document: Document, config: MeshConfig) -> bool:
+    """Whether the gateways serve an Ingress as ingress-nginx does. Its IngressClass need not exist."""
+    name = document.annotations.get(CLASS) or document.resource.get("spec", "ingressClassName")
+    return config.ingressNginx is not None and name == config.ingressNginx.className
+
+
 def is_ours(document: Document, classes: Mapping[str, str], config: MeshConfig) -> bool:
     """Whether the gateways of this mesh serve an Ingress.
 
@@ -63,6 +69,8 @@ def is_ours(document: Document, classes: Mapping[str, str], config: MeshConfig) 
         classes: The result of ``controllers``.
         config: Sets the class of the mesh, and whether Ingresses without a class belong to it.
     """
+    if is_nginx(document, config):
+        return True
     annotation = document.annotations.get(CLASS)
     if annotation is not None:
         return config.ingressControllerMode is not IngressControllerMode.OFF and annotation == config.ingressClass
@@ -95,6 +103,7 @@ def translate(
     found = tuple(documents)
     classes = controllers(each for each in found if each.kind == "IngressClass")
     ours = [each for each in found if each.kind == "Ingress" and is_ours(each, classes, config)]
+    ours = [each for each in ours if not is_nginx(each, config)]
     if not ours:
         return (), ()
     ports = {(each.host, port.name): port.number for each in services for port in each.ports}

@@ -17,7 +17,7 @@ from meshd.config.model.discovery.kubernetes import is_istiod
 from meshd.config.model.discovery.workloads import selects
 from meshd.config.model.gateway_api.infrastructure import balancer_addresses
 from meshd.config.model.hosts import is_ip
-from meshd.config.model.routing.ingress import NAMESPACE, controllers, gateway_selector, is_ours
+from meshd.config.model.routing.ingress import NAMESPACE, controllers, gateway_selector, is_nginx, is_ours
 from meshd.config.yaml.document import Document
 
 
@@ -63,10 +63,13 @@ def ingress_statuses(
         # An empty status would delete DNS records, although the gateway's pods may only be restarting.
         return ()
     classes = controllers(kinds.get("IngressClass", ()))
+    # While ingress-nginx runs, it writes the status of its class.
+    has_nginx = any(each.labels.get("app.kubernetes.io/name") == "ingress-nginx" for each in kinds.get("Pod", ()))
     return tuple(
         IngressStatus(each, tuple(sorted(addresses)))
         for each in kinds.get("Ingress", ())
         if is_ours(each, classes, config) and each.labels.get("istio.io/rev", revision) == revision
+        if not (has_nginx and is_nginx(each, config))
     )
 
 

@@ -38,6 +38,8 @@ MOST: Final = 100_000
 """The highest number of objects of one type. Kubernetes is tested with 10,000 Services and 150,000 pods, a hundred in
 each EndpointSlice."""
 CERTIFICATES: Final = frozenset({"tls.crt", "cert", "ca.crt", "cacert", "ca.crl", "crl"})
+_HASHES: Final = ("JGFw", "JDJh", "JDJi", "JDJ5", "JDEk", "JDUk", "JDYk", "e1NI", "e1NT", "e1BM")
+"""The first three bytes of password hashes in base64: $apr1$, $2a$, $2b$, $2y$, $1$, $5$, $6$, {SHA}, {SSHA}, {PLAIN}."""
 AUTHORITIES: Final = frozenset({"ca.crt", "cacert"})
 USED: Final = AUTHORITIES.union(PARAMETERS)
 """Keys of ConfigMaps that a mesh uses: certificates, and parameters of Gateways."""
@@ -78,8 +80,13 @@ def is_relevant_object(kind: str, value: Mapping[str, Any]) -> bool:
     if is_remote_cluster_secret(kind, str(metadata.get("namespace")), metadata.get("labels")):
         return True
     if kind == "Secret":
-        return not CERTIFICATES.isdisjoint(data)
+        return not CERTIFICATES.isdisjoint(data) or _has_passwords(data)
     return holds_settings(str(metadata.get("name"))) or not USED.isdisjoint(data)
+
+
+def _has_passwords(data: Mapping[str, Any]) -> bool:
+    """Whether a Secret may be the ``auth-secret`` of an Ingress: an htpasswd file, or a hash for each user."""
+    return "auth" in data or any(str(value).startswith(_HASHES) for value in data.values())
 
 
 def _without_hints(entry: Entry) -> Entry:

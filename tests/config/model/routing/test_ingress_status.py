@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from meshd.config.kinds.mesh.config import MeshConfig
+from meshd.config.kinds.mesh.config import IngressNginx, MeshConfig
 from meshd.config.model.routing.ingress_status import ingress_statuses
 from tests.config.model.documents import documents
 
@@ -78,3 +78,10 @@ def test_without_a_service_name_the_nodes_count() -> None:
 def test_nothing_is_written_without_a_gateway_or_beside_istio() -> None:
     assert written(TEAM) == {}
     assert written(CHART, pod("istio-system", {"app": "istiod"})) == {}
+
+
+def test_the_class_of_ingress_nginx_gets_a_status_when_that_controller_is_gone() -> None:
+    config = MeshConfig(ingressNginx=IngressNginx())
+    controller = pod("ingress-nginx", {"app.kubernetes.io/name": "ingress-nginx"})
+    assert set(written(CHART, controller, config=config)) == {"ours"}
+    assert set(written(CHART, config=config)) == {"ours", "other"}

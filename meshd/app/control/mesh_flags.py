@@ -1,0 +1,61 @@
+"""The flags of the control plane that change the mesh's settings. Pure.
+
+The Helm chart uses these flags, because the ConfigMap ``istio`` belongs to the operator or to Istio.
+"""
+
+from __future__ import annotations
+
+from typing import Any
+
+import attrs
+import yaml
+
+from meshd.config.kinds.fields import Map
+from meshd.config.kinds.kubernetes import ConfigMap
+from meshd.config.kinds.mesh.config import IngressNginx, MeshConfig
+from meshd.config.kinds.mesh.reader import NAME, NAMESPACE
+from meshd.config.yaml.document import Document
+
+_EMPTY = Document.of(ConfigMap(), NAME, namespace=NAMESPACE)
+
+
+@attrs.define(eq=False)
+class FlagSettings:
+    """Writes the flags into the ConfigMap, so that the compiler, analyses and explanations all read them."""
+
+    ambient_on_sidecars: bool = False
+    ingress_nginx_class: str = ""
+    namespace: str = NAMESPACE
+    """The namespace of the control plane, in which the chart also installs the gateway."""
+    # The whole mutable state: the last ConfigMap and its result. The model recognizes unchanged ones by their identity.
+    _last: tuple[Document, Document] | None = attrs.field(default=None, init=False)
+
+    def __call__(self, documents: tuple[Document, ...]) -> tuple[Document, ...]:
+        """The same resources with the settings."""
+        if not (self.ambient_on_sidecars or self.ingress_nginx_class):
+            return documents
+        old = next((each for each in documents if each.key == _EMPTY.key), _EMPTY)
+        if old.stands_in:
+            # The ConfigMap is invalid. Without the settings, proxies refuse the traffic that needs them.
+            return documents
+        if self._last is None or self._last[0] is not old:
+            self._last = (old, self._with_settings(old))
+        return (self._last[1], *(each for each in documents if each is not old))
+
+    def _with_settings(self, document: Document) -> Document:
+        old: ConfigMap = document.resource
+        mesh = old.mesh or MeshConfig()
+        written: dict[str, Any] = {}
+        if self.ambient_on_sidecars:
+            mesh, written["ambientOnSidecars"] = attrs.evolve(mesh, ambientOnSidecars=True), True
+        if self.ingress_nginx_class:
+            nginx = mesh.ingressNginx or IngressNginx()
+            namespaces = tuple(dict.fromkeys((*nginx.gatewayNamespaces, self.namespace)))
+            nginx = attrs.evolve(nginx, className=self.ingress_nginx_class, gatewayNamespaces=namespaces)
+            mesh, written["ingressNginx"] = attrs.evolve(mesh, ingressNginx=nginx), attrs.asdict(nginx)
+        try:
+            text = yaml.safe_dump({**(yaml.safe_load(old.data.get("mesh", "")) or {}), **written})
+        except yaml.YAMLError:
+            # meshd's own parser accepts more than this library. Only commands read the text, and the mesh does not.
+            return attrs.evolve(document, resource=attrs.evolve(old, mesh=mesh))
+        return attrs.evolve(document, resource=attrs.evolve(old, mesh=mesh, data=Map({**old.data, "mesh": text})))

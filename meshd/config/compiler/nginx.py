@@ -1,0 +1,77 @@
+"""The clusters and secrets that a gateway needs for the Ingresses of ingress-nginx. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from typing import Final
+
+import attrs
+
+from meshd.config.compiler import names
+from meshd.config.compiler.clusters import ExtraClusters
+from meshd.config.compiler.view import ProxyView
+from meshd.config.model.nginx.result import Backend
+from meshd.protocol.snapshot.cluster import Balancing, Cluster, Discovery, Endpoint, EndpointGroup, Hashing
+from meshd.protocol.snapshot.nginx import HASH_HEADER, NginxLocation
+from meshd.protocol.snapshot.route import RouteTable
+
+CONNECT_TIMEOUT: Final = 5.0
+"""Seconds (ingress-nginx's ``proxy-connect-timeout``)."""
+
+
+def _locations(tables: Iterable[RouteTable]) -> Iterator[NginxLocation]:
+    routes = (route for table in tables for host in table.virtual_hosts for route in host.routes)
+    return (each for route in routes for each in route.filters if isinstance(each, NginxLocation))
+
+
+def passwords_of(view: ProxyView, tables: Iterable[RouteTable]) -> set[str]:
+    """The names of the secrets for basic authentication."""
+    return {each.passwords for each in _locations(tables)} if view.is_gateway and view.mesh.nginx.backends else set()
+
+
+def compile_backends(view: ProxyView, tables: Iterable[RouteTable], used: Iterable[str]) -> ExtraClusters:
+    """The clusters among ``used`` that belong to Ingresses, and those of their ``auth-url``."""
+    if not view.mesh.nginx.backends:
+        return ExtraClusters((), ())
+    clusters: list[Cluster] = []
+    groups: list[EndpointGroup] = []
+    for name in sorted({*used, *(each.auth.cluster for each in _locations(tables) if each.auth is not None)}):
+        port, subset, host = name.split("|", 3)[1:] if name.count("|") >= 3 else ("", "", "")
+        backend = view.mesh.nginx.backends.get(subset)
+        found = None if backend is None else _destination(view, view.aliases.get(host, host), int(port))
+        if backend is not None and found is not None:
+            clusters.append(_with_settings(attrs.evolve(found[0], name=name, addresses=()), backend))
+            groups += (attrs.evolve(each, cluster=name) for each in found[1])
+    return ExtraClusters(tuple(clusters), tuple(groups))
+
+
+def _destination(view: ProxyView, host: str, port: int) -> tuple[Cluster, list[EndpointGroup]] | None:
+    """The ordinary cluster of a service with its endpoints. Other hosts are found by DNS."""
+    name, service = names.outbound_cluster(port, "", host), view.services.get(host)
+    cluster = next((each for each in view.clusters(service) if each.name == name), None) if service else None
+    if service is not None and cluster is not None:
+        endpoints = [each for each in view.endpoints(service) if each.cluster == name]
+        if cluster.discovery is not Discovery.ORIGINAL_DESTINATION:
+            return cluster, endpoints
+        if service.headless:
+            # A gateway has no original destination, so it balances among the pods.
+            return attrs.evolve(cluster, discovery=Discovery.ENDPOINTS), endpoints
+    if not host or host.endswith(f".svc.{view.mesh.domain}"):
+        return None
+    cluster = Cluster(name, Discovery.DNS, service=host, service_name=host, port=port, external=True)
+    return cluster, [EndpointGroup(name, (Endpoint(host, port),))]
+
+
+def _with_settings(cluster: Cluster, backend: Backend) -> Cluster:
+    """An annotation has priority over a DestinationRule, and a DestinationRule over nginx's defaults."""
+    timeout = backend.connect_timeout or (cluster.limits.connect_timeout if cluster.rules else CONNECT_TIMEOUT)
+    return attrs.evolve(
+        cluster,
+        limits=attrs.evolve(cluster.limits, connect_timeout=timeout),
+        balancing=backend.balancing or (cluster.balancing if cluster.rules else Balancing.ROUND_ROBIN),
+        hashing=Hashing(header=HASH_HEADER) if backend.hashed else cluster.hashing,
+        http2=backend.http2 or (cluster.http2 and backend.tls is None),
+        client_protocol=cluster.client_protocol and not backend.http2,
+        tls=backend.tls or cluster.tls,
+        tls_reason="the annotations of the Ingress require TLS" if backend.tls else cluster.tls_reason,
+    )

@@ -1,0 +1,331 @@
+"""Converts the annotations of one Ingress to the settings of its paths, with the defaults of ingress-nginx. Pure.
+
+Source: ``docs/user-guide/nginx-configuration/annotations.md`` and ``internal/ingress/annotations`` of ingress-nginx.
+"""
+
+from __future__ import annotations
+
+import re
+from typing import Final
+
+import attrs
+
+from meshd.config.kinds.networking.virtual_service import HTTPRetry
+from meshd.config.model.gateway_api.annotations import CREDENTIAL
+from meshd.config.model.losses.ingress import Reach
+from meshd.config.model.nginx.annotations import NAME_FORM, URL, Annotations, is_pattern
+from meshd.config.model.nginx.result import Backend
+from meshd.config.model.secrets import CA_SUFFIX, PASSWORD_FILE, PASSWORD_MAP
+from meshd.net.http.limits import HttpLimits
+from meshd.protocol.snapshot.cluster import Balancing, TlsMode, UpstreamTls
+from meshd.protocol.snapshot.filters import BodyLimit
+from meshd.protocol.snapshot.nginx import AuthRequest, ClientCertificate, NginxLocation
+
+BODY_SIZE: Final = 1024 * 1024
+TIMEOUT: Final = 60
+BURST: Final = 5
+MOST_HELD: Final = 8 * 1024 * 1024
+"""Bytes. nginx holds larger bodies on disk, but meshd has only memory for this."""
+METHODS: Final = "GET, PUT, POST, DELETE, PATCH, OPTIONS"
+HEADERS: Final = (
+    "DNT,Keep-Alive,User-Agent,X-Requested-With,If-Modified-Since,Cache-Control,Content-Type,Range,Authorization"
+)
+
+_AUTH_URL: Final = re.compile(
+    r"(https?)://(\$host|\$http_host|\$best_http_host|[A-Za-z0-9][A-Za-z0-9.-]*)(?::([1-9][0-9]{0,4}))?([/?][!-\"$-~]*|\$request_uri)?"
+)
+_HEADER: Final = rf"(?i)(?!(?:host|content-length|transfer-encoding|connection|upgrade|te|expect|trailer)$){NAME_FORM}"
+_BALANCING: Final = {"round_robin": Balancing.ROUND_ROBIN, "ewma": Balancing.LEAST_REQUEST}
+
+
+@attrs.frozen
+class AuthUrl:
+    """The address in ``auth-url``. ``host`` is "" for the host of the request."""
+
+    tls: bool
+    host: str
+    port: int
+
+
+@attrs.frozen
+class Canary:
+    """The requests that go to the backends of a canary Ingress."""
+
+    header: str
+    value: str
+    pattern: str
+    cookie: str
+    weight: int
+    total: int
+
+
+@attrs.frozen
+class Settings:
+    """The settings of one Ingress. ``location`` lacks what depends on the host or the path."""
+
+    annotations: Annotations
+    location: NginxLocation
+    backend: Backend = Backend()
+    body_limit: BodyLimit | None = None
+    auth_url: AuthUrl | None = None
+    retries: HTTPRetry | None = None
+    canary: Canary | None = None
+    use_regex: bool = False
+    ssl_redirect: bool = True
+    cookie_path: str = ""
+    # These apply to the whole host.
+    authorities: str = ""
+    """The Secret for client certificates."""
+    trust_anyone: bool = False
+    passthrough: bool = False
+    app_root: str = ""
+    aliases: tuple[str, ...] = ()
+    www_redirect: bool = False
+
+
+def read_settings(annotations: Annotations) -> Settings:
+    """The settings. ``annotations`` records the losses."""
+    if annotations.flag("canary"):
+        return Settings(annotations, NginxLocation(annotations.resource), canary=_canary(annotations))
+    backend = _backend(annotations)
+    auth_url, auth = _auth(annotations)
+    authorities, trust_anyone, certificate = _client_certificate(annotations)
+    origins, cors_headers = _cors(annotations)
+    location = NginxLocation(
+        annotations.resource,
+        client_certificate=certificate,
+        cors_origins=origins,
+        cors_headers=cors_headers,
+        redirect=_redirect(annotations),
+        https_only=annotations.flag("force-ssl-redirect"),
+        keep_slash=annotations.flag("preserve-trailing-slash"),
+        rates=_rates(annotations),
+        most_running=annotations.number("limit-connections"),
+        unlimited=annotations.blocks("limit-allowlist", "limit-whitelist", reach=Reach.NOTHING),
+        denied=annotations.blocks("denylist-source-range", reach=Reach.PATHS),
+        allowed=annotations.blocks("allowlist-source-range", "whitelist-source-range", reach=Reach.PATHS),
+        passwords=_passwords(annotations),
+        realm=annotations.text("auth-realm", r"[^\x00-\x1f\x7f\"\\]+"),
+        auth=auth,
+        satisfy_any=annotations.text("satisfy", "any|all") == "any",
+        # Without its rewrite, an Ingress would publish other paths of the application.
+        rewrite=annotations.template("rewrite-target", reach=Reach.PATHS),
+        request_headers=_request_headers(annotations),
+        hash_key=annotations.template("upstream-hash-by"),
+        cookie=_cookie(annotations),
+        send_timeout=float(annotations.number("proxy-send-timeout") or TIMEOUT),
+        read_timeout=float(annotations.number("proxy-read-timeout") or TIMEOUT),
+    )
+    _skip_fulfilled(annotations)
+    return Settings(
+        annotations,
+        location,
+        attrs.evolve(backend, hashed=bool(location.hash_key)),
+        _body_limit(annotations, grpc=backend.http2),
+        auth_url,
+        retries=_retries(annotations),
+        use_regex=annotations.flag("use-regex"),
+        ssl_redirect=annotations.flag("ssl-redirect", default=True),
+        cookie_path=annotations.text("session-cookie-path", r"/[!-:<-~]*"),
+        authorities=authorities,
+        trust_anyone=trust_anyone,
+        passthrough=annotations.flag("ssl-passthrough"),
+        app_root=annotations.template("app-root", r"/[!-~]*"),
+        aliases=tuple(
+            each.lower() for each in annotations.items("server-alias", r"(?:\*\.)?[A-Za-z0-9][A-Za-z0-9.-]*")
+        ),
+        www_redirect=annotations.flag("from-to-www-redirect"),
+    )
+
+
+def _skip_fulfilled(annotations: Annotations) -> None:
+    """Accept the values that describe what a gateway always does."""
+    # It removes endpoints before they stop and uses mutual TLS, which are the two reasons for service-upstream.
+    annotations.flag("service-upstream")
+    # There is no global authentication.
+    annotations.flag("enable-global-auth")
+    annotations.text("proxy-buffering", "off")
+    annotations.text("proxy-http-version", r"1\.1")
+    if annotations.size("proxy-buffer-size", 0) > HttpLimits().max_response_head:
+        annotations.lose("proxy-buffer-size", f"above {HttpLimits().max_response_head // 1024}k")
+
+
+def _body_limit(annotations: Annotations, *, grpc: bool) -> BodyLimit | None:
+    most = annotations.size("proxy-body-size", BODY_SIZE)
+    hold = annotations.text("proxy-request-buffering", "on|off") == "on" and not grpc
+    if hold and not 0 < most <= MOST_HELD:
+        annotations.lose("proxy-request-buffering", f"for bodies above {MOST_HELD // 1024**2}m")
+    return BodyLimit(annotations.resource, most, hold and most <= MOST_HELD) if most else None
+
+
+def _retries(annotations: Annotations) -> HTTPRetry | None:
+    """Only retries for requests that no server has processed; nginx also repeats idempotent ones."""
+    tries = annotations.number("proxy-next-upstream-tries")
+    if annotations.text("proxy-next-upstream", "off|error") == "off":
+        tries = 1
+    return HTTPRetry(attempts=min(tries, 100) - 1) if tries else None
+
+
+def _backend(annotations: Annotations) -> Backend:
+    protocol = annotations.text("backend-protocol", "(?i)HTTPS?|GRPCS?").upper()
+    return Backend(
+        connect_timeout=float(annotations.number("proxy-connect-timeout")),
+        http2=protocol.startswith("GRPC"),
+        tls=_backend_tls(annotations) if protocol.endswith("S") else None,
+        balancing=_BALANCING.get(annotations.text("load-balance", "|".join(_BALANCING))),
+    )
+
+
+def _backend_tls(annotations: Annotations) -> UpstreamTls:
+    """Nginx verifies the server only with ``proxy-ssl-verify``."""
+    verifies = annotations.text("proxy-ssl-verify", "on|off", reach=Reach.PATHS) == "on"
+    secret = annotations.secret("proxy-ssl-secret", Reach.PATHS)
+    name = annotations.text("proxy-ssl-name", NAME_FORM, reach=Reach.PATHS)
+    if verifies and not (secret and name):
+        annotations.lose("proxy-ssl-verify", "without proxy-ssl-secret and proxy-ssl-name", Reach.PATHS)
+    return UpstreamTls(
+        TlsMode.MUTUAL if secret else TlsMode.SIMPLE,
+        sni=name if annotations.text("proxy-ssl-server-name", "on|off") == "on" else "",
+        subject_alt_names=(name,) if verifies else (),
+        credential=f"{CREDENTIAL}{secret}" if secret else "",
+        insecure_skip_verify=not verifies,
+        validation=f"{CREDENTIAL}{secret}{CA_SUFFIX}" if verifies else "",
+    )
+
+
+def _passwords(annotations: Annotations) -> str:
+    basic = annotations.text("auth-type", "basic", reach=Reach.PATHS)
+    is_map = annotations.text("auth-secret-type", "auth-file|auth-map", reach=Reach.PATHS) == "auth-map"
+    if not annotations.peek("auth-type"):
+        return ""
+    if not annotations.peek("auth-secret"):
+        annotations.lose("auth-type", "without auth-secret", Reach.PATHS)
+    secret = annotations.secret("auth-secret", Reach.PATHS)
+    return f"{PASSWORD_MAP if is_map else PASSWORD_FILE}{secret}" if basic and secret else ""
+
+
+def _auth(annotations: Annotations) -> tuple[AuthUrl | None, AuthRequest | None]:
+    url = annotations.template("auth-url", reach=Reach.PATHS)
+    found = _AUTH_URL.fullmatch(url)
+    if found is None or int(found[3] or 0) > 65535:
+        if url:
+            annotations.lose("auth-url", "with this URL", Reach.PATHS)
+        return None, None
+    for name in ("auth-snippet", "auth-proxy-set-headers"):
+        # The decision of the service may depend on them.
+        if annotations.peek(name):
+            annotations.lose(name, reach=Reach.PATHS)
+    scheme, host, port, target = found.groups("")
+    signin, parameter = (
+        annotations.template("auth-signin"),
+        annotations.text("auth-signin-redirect-param", NAME_FORM, "rd"),
+    )
+    if signin and not re.search(rf"[?&]{re.escape(parameter)}=[^&]", signin):
+        signin += f"{'&' if '?' in signin else '?'}{parameter}=$scheme://$http_host$escaped_request_uri"
+    auth = AuthRequest(
+        cluster="",
+        host="$host" if host.startswith("$") else host,
+        target=target if target.startswith(("/", "$")) else f"/{target}",
+        method=annotations.text("auth-method", "GET|HEAD|POST|PUT|PATCH|DELETE|OPTIONS", "GET", Reach.PATHS),
+        signin=signin,
+        back=annotations.template("auth-request-redirect") or "$request_uri",
+        response_headers=tuple(
+            each.lower() for each in annotations.items("auth-response-headers", _HEADER, Reach.PATHS)
+        ),
+        always_set_cookie=annotations.flag("auth-always-set-cookie"),
+    )
+    tls = scheme == "https"
+    return AuthUrl(
+        tls, "" if host.startswith("$") else host.lower().removesuffix("."), int(port or (443 if tls else 80))
+    ), auth
+
+
+def _client_certificate(annotations: Annotations) -> tuple[str, bool, ClientCertificate | None]:
+    mode = annotations.text("auth-tls-verify-client", "on|off|optional|optional_no_ca", "on")
+    secret = annotations.secret("auth-tls-secret", Reach.HOSTS)
+    subject = annotations.text("auth-tls-match-cn", reach=Reach.HOSTS)
+    if subject and not (secret and mode in ("on", "optional") and is_pattern(subject)):
+        annotations.lose("auth-tls-match-cn", "without a verified certificate and an RE2 expression", Reach.HOSTS)
+        subject = ""
+    certificate = ClientCertificate(
+        required=mode == "on",
+        subject=subject,
+        error_page=annotations.template("auth-tls-error-page"),
+        forwarded=annotations.flag("auth-tls-pass-certificate-to-upstream"),
+    )
+    return (secret, mode == "optional_no_ca", certificate) if secret and mode != "off" else ("", False, None)
+
+
+def _cors(annotations: Annotations) -> tuple[str, tuple[tuple[str, str], ...]]:
+    origins = annotations.items("cors-allow-origin", r"\*|null|[a-z-]+://(?:\*\.)?[A-Za-z0-9.-]+(?::[0-9]+)?")
+    headers = {
+        "allow-credentials": "true" if annotations.flag("cors-allow-credentials", default=True) else "",
+        "allow-methods": annotations.text("cors-allow-methods", default=METHODS),
+        "allow-headers": ",".join(annotations.items("cors-allow-headers", rf"\*|{NAME_FORM}")) or HEADERS,
+        "expose-headers": ",".join(annotations.items("cors-expose-headers", rf"\*|{NAME_FORM}")),
+        "max-age": str(annotations.number("cors-max-age", 1728000)),
+    }
+    pattern = "(?i)" + "|".join(re.escape(each).replace(r"\*", "[a-z0-9-]+") for each in origins)
+    if "*" in origins or not annotations.peek("cors-allow-origin"):
+        pattern = "*"
+    elif not origins:
+        pattern = ""
+    if not annotations.flag("enable-cors"):
+        return "", ()
+    return pattern, tuple((f"access-control-{name}", value) for name, value in headers.items() if value)
+
+
+def _redirect(annotations: Annotations) -> tuple[int, str] | None:
+    found = [
+        (
+            int(annotations.text(f"{kind}-redirect-code", "30[0-8]", status)),
+            annotations.template(f"{kind}-redirect", URL, Reach.PATHS),
+        )
+        for kind, status in (("temporal", "302"), ("permanent", "301"))
+    ]
+    return next((each for each in found if each[1]), None)
+
+
+def _rates(annotations: Annotations) -> tuple[tuple[int, float, int], ...]:
+    """Nginx's burst does not include the first request."""
+    multiplier = annotations.number("limit-burst-multiplier") or BURST
+    rates = ((annotations.number("limit-rps"), 1.0), (annotations.number("limit-rpm"), 60.0))
+    return tuple((requests, seconds, requests * multiplier + 1) for requests, seconds in rates if requests)
+
+
+def _request_headers(annotations: Annotations) -> tuple[tuple[str, str], ...]:
+    headers = {
+        "host": annotations.template("upstream-vhost", r"[A-Za-z0-9$_{}.:-]+", service=True),
+        "x-forwarded-prefix": annotations.template("x-forwarded-prefix"),
+    }
+    return tuple((name, value) for name, value in headers.items() if value)
+
+
+def _cookie(annotations: Annotations) -> tuple[str, str] | None:
+    """The attributes lack the path."""
+    name = annotations.text("session-cookie-name", NAME_FORM, "INGRESSCOOKIE")
+    # Browsers prefer Max-Age to Expires, and both annotations are seconds from now.
+    seconds = [annotations.number(f"session-cookie-{each}") for each in ("max-age", "expires")]
+    attributes = {
+        "Max-Age": str(seconds[0] or seconds[1] or ""),
+        "Domain": annotations.text("session-cookie-domain", NAME_FORM),
+        "SameSite": annotations.text("session-cookie-samesite", "(?i)None|Lax|Strict"),
+    }
+    text = "".join(f"; {key}={value}" for key, value in attributes.items() if value) + "; HttpOnly"
+    secure = "; Secure" if annotations.flag("session-cookie-secure") else ""
+    # A session stays with its endpoint until that fails, also with a canary.
+    annotations.text("affinity-mode", "persistent")
+    annotations.text("affinity-canary-behavior", "sticky")
+    annotations.text("session-cookie-change-on-failure", "true")
+    return (name, text + secure) if annotations.text("affinity", "cookie") else None
+
+
+def _canary(annotations: Annotations) -> Canary:
+    header, pattern = annotations.text("canary-by-header", NAME_FORM), annotations.text("canary-by-header-pattern")
+    value = annotations.text("canary-by-header-value")
+    if pattern and not value and not (is_pattern(pattern) and is_pattern(f".*(?:{pattern}).*")):
+        annotations.lose("canary-by-header-pattern", "with an expression that RE2 does not support")
+        header = ""
+    total = max(100, min(annotations.number("canary-weight-total"), 2**31 - 1))
+    weight = min(annotations.number("canary-weight"), total)
+    return Canary(header.lower(), value, pattern, annotations.text("canary-by-cookie", NAME_FORM), weight, total)

@@ -1,0 +1,34 @@
+"""The flags that change the mesh's settings."""
+
+from __future__ import annotations
+
+from meshd.app.control.mesh_flags import FlagSettings
+from meshd.config.kinds.mesh.config import IngressNginx
+from meshd.config.model.mesh import Mesh
+from tests.config.compiler.policies.ambient import resource
+from tests.config.model.documents import documents
+
+
+def test_the_other_settings_stay() -> None:
+    setting = FlagSettings(ambient_on_sidecars=True)
+    assert Mesh.of(setting(())).waypoints is not None
+    given = tuple(
+        documents(resource("v1", "ConfigMap", "istio", {"mesh": "ingressClass: a"}, namespace="istio-system"))
+    )
+    [changed] = setting(given)
+    config = Mesh.of([changed]).config
+    assert (config.ambientOnSidecars, config.ingressClass) == (True, "a")
+    assert "ambientOnSidecars: true" in changed.resource.data["mesh"]
+    assert setting(given)[0] is changed
+
+
+def test_the_gateway_of_the_chart_gets_the_secrets_of_ingress_nginx() -> None:
+    text = "ingressNginx: {defaultCertificate: a/b, gatewayNamespaces: [edge]}"
+    given = tuple(documents(resource("v1", "ConfigMap", "istio", {"mesh": text}, namespace="istio-system")))
+    [changed] = FlagSettings(ingress_nginx_class="public", namespace="mesh")(given)
+    again = documents(resource("v1", "ConfigMap", "istio", dict(changed.resource.data), namespace="istio-system"))
+    for config in (Mesh.of([changed]).config, Mesh.of(again).config):
+        assert (config.ingressNginx, config.ambientOnSidecars) == (
+            IngressNginx("public", ("edge", "mesh"), "a/b"),
+            False,
+        )

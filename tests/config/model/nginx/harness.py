@@ -1,0 +1,82 @@
+"""Ingresses for ingress-nginx, and a mesh whose gateway serves them."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Mapping
+from typing import Any
+
+import trustme
+
+from meshd.testing import Action, Answer, Gateway, Mesh, Received, respond
+
+SETTING = """
+apiVersion: v1
+kind: ConfigMap
+metadata: {name: istio, namespace: istio-system}
+data: {mesh: "ingressNginx: {}"}
+"""
+
+
+def backend(service: str) -> dict[str, Any]:
+    return {"service": {"name": service, "port": {"number": 9080}}}
+
+
+def ingress(
+    annotations: Mapping[str, str] | None = None,
+    *paths: str,
+    name: str = "web",
+    host: str = "a.test",
+    to: str = "web",
+    **spec: Any,
+) -> str:
+    """A path has the type Prefix, unless it begins with ``=`` (Exact) or ``~`` (ImplementationSpecific)."""
+    kinds = {"=": "Exact", "~": "ImplementationSpecific"}
+    listed = [
+        {"path": path.lstrip("=~"), "pathType": kinds.get(path[0], "Prefix"), "backend": backend(to)}
+        for path in paths or ("/",)
+    ]
+    given = {f"nginx.ingress.kubernetes.io/{key}": value for key, value in (annotations or {}).items()}
+    document = {
+        "apiVersion": "networking.k8s.io/v1",
+        "kind": "Ingress",
+        "metadata": {"name": name, "namespace": "default", "annotations": given},
+        "spec": {"ingressClassName": "nginx", "rules": [{"host": host, "http": {"paths": listed}}], **spec},
+    }
+    return f"\n---\n{json.dumps(document)}\n"
+
+
+def secret(name: str, data: Mapping[str, str]) -> str:
+    document = {"apiVersion": "v1", "kind": "Secret", "metadata": {"name": name}, "stringData": data}
+    return f"\n---\n{json.dumps(document)}\n"
+
+
+async def serve(mesh: Mesh, *documents: str, **services: Any) -> Gateway:
+    """The gateway. The service ``web`` always exists."""
+    for name, behaviour in {"web": mirror, **services}.items():
+        mesh.service(name, behaviour)
+    gateway = mesh.gateway()
+    await mesh.apply(SETTING, *documents)
+    return gateway
+
+
+def mirror(request: Received) -> Action:
+    """Respond with the request as JSON."""
+    return respond(body=json.dumps({"path": request.path, "host": request.host, **request.headers}))
+
+
+def seen(answer: Answer) -> dict[str, str]:
+    """The request that ``mirror`` got."""
+    assert answer.status == 200, answer
+    return json.loads(answer.body)
+
+
+CA = trustme.CA()
+TRUST = CA.cert_pem.bytes().decode()
+TLS = [{"hosts": ["a.test"], "secretName": "site"}]
+
+
+def certificate(name: str, *hosts: str) -> str:
+    leaf = CA.issue_cert(*hosts)
+    chain, key = leaf.cert_chain_pems[0].bytes().decode(), leaf.private_key_pem.bytes().decode()
+    return secret(name, {"tls.crt": chain, "tls.key": key, "ca.crt": TRUST})

@@ -1,0 +1,273 @@
+"""Hosts, certificates, canaries and backends of Ingresses for ingress-nginx, with requests through a gateway."""
+
+from __future__ import annotations
+
+from collections import Counter
+
+import attrs
+import pytest
+
+from meshd.config.model.mesh import Mesh
+from meshd.config.model.proxy import ProxyAttributes
+from meshd.config.model.secrets import find_secret
+from meshd.errors import ConfigError
+from meshd.proxy.envoy.filters.chain import route_filters
+from tests.config.compiler.rendering import compiled, documents
+from tests.config.model.gateway_api.test_routes import INGRESS
+from tests.config.model.nginx.harness import SETTING, TLS, TRUST, backend, certificate, ingress, secret, seen, serve
+
+pytestmark = pytest.mark.slow
+
+
+async def test_the_class_needs_the_setting_and_other_classes_keep_their_behaviour(mesh) -> None:
+    mesh.service("web")
+    gateway = mesh.gateway()
+    other = ingress({"rewrite-target": "/x"}, name="other", host="b.test").replace(
+        '"annotations": {', '"annotations": {"kubernetes.io/ingress.class": "istio", '
+    )
+    await mesh.apply(ingress(), other)
+    assert (await gateway.call("GET http://a.test/")).status == 404
+    before = await gateway.call("POST http://b.test/", body=b"x" * 1_100_000)
+    await mesh.apply(SETTING)
+    assert (await gateway.call("GET http://a.test/")).status == 200
+    assert (await gateway.call("POST http://b.test/", body=b"x" * 1_100_000)).status == before.status == 200
+
+
+async def test_hosts(mesh) -> None:
+    gateway = await serve(
+        mesh,
+        ingress({"server-alias": "b.test, c.test", "from-to-www-redirect": "true", "app-root": "/app"}, "/app"),
+        ingress({}, "/only", name="c", host="c.test", to="other", defaultBackend=backend("rest")),
+        ingress(name="wild", host="*.wild.test", to="other"),
+        ingress(name="any", host="", to="rest"),
+        other=b"other",
+        rest=b"rest",
+    )
+    assert seen(await gateway.call("GET http://b.test/app"))["x-forwarded-host"] == "b.test"
+    for url, status, location in (
+        ("http://a.test/", 302, "http://a.test/app"),
+        ("http://www.a.test/x?y", 308, "http://a.test/x?y"),
+        ("http://a.test/unknown", 404, None),
+    ):
+        answer = await gateway.call("GET", url)
+        assert (answer.status, answer.headers.get("location")) == (status, location)
+    for url, body in (
+        ("c.test/only", b"other"),
+        ("c.test/app", b"rest"),
+        ("x.wild.test/", b"other"),
+        ("y.x.wild.test/", b"rest"),
+        ("unknown.test/", b"rest"),
+    ):
+        assert (await gateway.call(f"GET http://{url}")).body == body
+
+
+async def test_https(mesh) -> None:
+    gateway = await serve(
+        mesh,
+        certificate("site", "a.test"),
+        ingress(tls=TLS),
+        ingress({"ssl-redirect": "false"}, "/plain", name="plain"),
+        ingress({}, "~/.well-known/acme-challenge/t", name="solver"),
+        ingress({"force-ssl-redirect": "true", "preserve-trailing-slash": "true"}, name="forced", host="b.test"),
+    )
+    for url, location in (("a.test/x/", "https://a.test/x"), ("b.test/x/", "https://b.test/x/")):
+        answer = await gateway.call(f"GET http://{url}")
+        assert (answer.status, answer.headers["location"]) == (308, location)
+    for path in ("/plain", "/.well-known/acme-challenge/t"):
+        answer = await gateway.call(f"GET http://a.test{path}")
+        assert (answer.status, answer.headers.get("strict-transport-security")) == (200, None)
+    answer = await gateway.call("GET https://a.test/x", trust=TRUST)
+    assert answer.headers["strict-transport-security"] == "max-age=31536000; includeSubDomains"
+    assert (seen(answer)["x-forwarded-port"], seen(answer)["x-scheme"]) == ("443", "https")
+
+
+async def test_the_default_certificate(mesh) -> None:
+    mesh.service("web")
+    gateway = mesh.gateway()
+    await mesh.apply(
+        SETTING.replace("{}", "{defaultCertificate: default/all}"), certificate("all", "a.test"), ingress()
+    )
+    assert (await gateway.call("GET https://a.test/", trust=TRUST)).status == 200
+    assert (await gateway.call("GET http://a.test/")).status == 200
+
+
+def test_only_the_namespaces_of_gateways_get_secrets() -> None:
+    login = {"auth-type": "basic", "auth-secret": "users"}
+    model = Mesh.of(
+        documents(SETTING + certificate("site", "a.test") + secret("users", {"auth": "a:b"}) + ingress(login, tls=TLS))
+    )
+    for name in ("kubernetes-gateway://default/site", "htpasswd://default/users"):
+        for namespace, allowed in (("meshd-system", True), ("default", False)):
+            scope: ProxyAttributes = attrs.evolve(INGRESS, namespace=namespace)
+            assert (find_secret(model.secrets, scope, name, model.gateway_secrets) is not None) == allowed
+
+
+async def test_canaries(mesh) -> None:
+    rules = {"canary": "true", "canary-by-header": "X-Try", "canary-by-cookie": "try", "canary-weight": "50"}
+    gateway = await serve(
+        mesh,
+        ingress({"rewrite-target": "/"}, "/a", "/b", "/c", to="old"),
+        ingress({**rules, "canary-weight-total": "200"}, "/a", name="a", to="new"),
+        ingress({**rules, "canary-weight": "0", "canary-by-header-value": "yes"}, "/b", name="b", to="new"),
+        ingress({**rules, "canary-weight": "0", "canary-by-header-pattern": "^v[2-9]"}, "/c", name="c", to="new"),
+        old=b"old",
+        new=b"new",
+    )
+    for path, headers, body in (
+        ("/a", {"x-try": "always", "cookie": "try=never"}, b"new"),
+        ("/a", {"x-try": "never", "cookie": "try=always"}, b"old"),
+        ("/a", {"x-try": "other", "cookie": "a=b; try=always; c=d"}, b"new"),
+        ("/b", {"x-try": "yes"}, b"new"),
+        ("/b", {"x-try": "always", "cookie": "retry=always"}, b"old"),
+        ("/c", {"x-try": "v2.1"}, b"new"),
+        ("/c", {"x-try": "av2"}, b"old"),
+    ):
+        for _ in range(5):
+            assert (await gateway.call(f"GET http://a.test{path}", headers=headers)).body == body
+    counts = Counter([(await gateway.call("GET http://a.test/a")).body for _ in range(100)])
+    assert 10 <= counts[b"new"] <= 40
+
+
+async def test_affinity_and_hashing(mesh) -> None:
+    mesh.service("many", v1=b"1", v2=b"2", v3=b"3")
+    cookie = {"session-cookie-name": "route", "session-cookie-max-age": "60", "session-cookie-samesite": "Strict"}
+    gateway = await serve(
+        mesh,
+        ingress({"affinity": "cookie", **cookie}, "/sticky", to="many"),
+        ingress({"upstream-hash-by": "$arg_user"}, "/hashed", name="hashed", to="many"),
+        ingress({}, "/any", name="any", to="many"),
+    )
+
+    async def bodies(path: str, **headers: str) -> set[bytes]:
+        return {(await gateway.call(f"GET http://a.test{path}", headers=headers)).body for _ in range(3)}
+
+    first = await gateway.call("GET http://a.test/sticky")
+    value, _, attributes = first.headers["set-cookie"].partition("; ")
+    assert attributes == "Path=/sticky; Max-Age=60; SameSite=Strict; HttpOnly"
+    assert await bodies("/sticky", cookie=value) == {first.body}
+    assert await bodies("/any") == {b"1", b"2", b"3"}
+    by_user = [await bodies(f"/hashed?user={user}") for user in range(10)]
+    assert {len(each) for each in by_user} == {1}
+    assert len(set().union(*by_user)) > 1
+
+
+TLS_SERVER = """
+---
+apiVersion: networking.istio.io/v1
+kind: Gateway
+metadata: {name: server, namespace: default}
+spec:
+  selector: {role: server}
+  servers:
+  - {port: {number: 9080, name: https, protocol: HTTPS}, hosts: ["*"], tls: {mode: %s, credentialName: server}}
+---
+apiVersion: networking.istio.io/v1
+kind: VirtualService
+metadata: {name: server, namespace: default}
+spec:
+  hosts: ["*"]
+  gateways: [server]
+  http: [{directResponse: {status: 200}, headers: {response: {set: {x-protocol: "%%PROTOCOL%%"}}}}]
+---
+apiVersion: networking.istio.io/v1
+kind: ServiceEntry
+metadata: {name: server, namespace: default}
+spec:
+  hosts: [server.default.svc.cluster.local]
+  ports: [{number: 9080, name: tcp, protocol: TCP}]
+  resolution: STATIC
+  endpoints: [{address: %s}]
+"""
+VERIFIED = {
+    "backend-protocol": "HTTPS",
+    "proxy-ssl-secret": "default/client",
+    "proxy-ssl-verify": "on",
+    "proxy-ssl-name": "a.test",
+}
+
+
+@pytest.mark.parametrize(
+    ("mode", "annotations", "url", "protocol"),
+    [
+        ("SIMPLE", {"backend-protocol": "HTTPS"}, "http://a.test/", "HTTP/1.1"),
+        ("SIMPLE", {"backend-protocol": "GRPCS"}, "http://a.test/", "HTTP/2"),
+        ("SIMPLE", {}, "http://a.test/", None),
+        ("MUTUAL", VERIFIED, "http://a.test/", "HTTP/1.1"),
+        ("MUTUAL", {**VERIFIED, "proxy-ssl-name": "b.test"}, "http://a.test/", None),
+        ("SIMPLE", {"ssl-passthrough": "true"}, "https://a.test/", "HTTP/1.1"),
+    ],
+)
+async def test_backends_with_tls(mesh, mode, annotations, url, protocol) -> None:
+    server = mesh.gateway("server", namespace="default", labels={"role": "server"})
+    secrets = certificate("server", "a.test") + certificate("client", "gateway.test")
+    gateway = await serve(mesh, secrets, TLS_SERVER % (mode, server.ip), ingress(annotations, to="server"))
+    assert (await gateway.call("GET", url, trust=TRUST)).headers.get("x-protocol") == protocol
+
+
+@pytest.mark.parametrize(
+    ("annotations", "own", "neighbour"),
+    [
+        ({"configuration-snippet": "deny all;"}, 403, 200),
+        ({"configuration-snippet": "more_set_headers 'a: b';"}, 200, 200),
+        ({"server-snippet": "location /x { return 403; }"}, 403, 403),
+        ({"auth-type": "digest", "auth-secret": "users"}, 403, 200),
+        ({"auth-type": "basic", "auth-secret": "other/users"}, 403, 200),
+        ({"auth-url": "http://$http_x_server/auth"}, 403, 200),
+        ({"auth-url": "http://$host/a/auth"}, 403, 200),
+        ({"auth-url": "http://web.default.svc:9080/", "auth-snippet": "proxy_set_header x-group admins;"}, 403, 200),
+        ({"whitelist-source-range": "10.0.0.0/33"}, 403, 200),
+        ({"rewrite-target": "/$unknown"}, 403, 200),
+        ({"ssl-passthrough": "true", "whitelist-source-range": "10.0.0.0/8"}, 403, 403),
+        ({"proxy-body-size": "large"}, 200, 200),
+    ],
+)
+async def test_a_lost_protection_closes_its_traffic(mesh, annotations, own, neighbour) -> None:
+    gateway = await serve(mesh, ingress(annotations, "/a"), ingress(name="open"))
+    for path, status in (("/a/x", own), ("//a%2Fx", own), ("/b", neighbour)):
+        assert (await gateway.call(f"GET http://a.test{path}")).status == status
+
+
+async def test_an_accepted_loss_leaves_the_other_annotations(mesh) -> None:
+    text = ingress({"configuration-snippet": "deny all;", "rewrite-target": "/x"}, "/a").replace(
+        '"annotations": {', '"annotations": {"meshd.dev/accept-unenforced": "true", '
+    )
+    gateway = await serve(mesh, text)
+    assert seen(await gateway.call("GET http://a.test/a"))["path"] == "/x"
+
+
+async def test_an_expression_that_re2_lacks_closes_its_paths(mesh) -> None:
+    gateway = await serve(mesh, ingress({"use-regex": "true"}, "~/admin/(?!open)"), ingress(name="open"))
+    assert (await gateway.call("GET http://a.test/admin/x")).status == 403
+    assert (await gateway.call("GET http://a.test/other")).status == 200
+
+
+def test_findings_name_the_annotation() -> None:
+    annotations = {
+        "enable-cors": "true",
+        "proxy-buffer-size": "16k",
+        "proxy-read-timeout": "1m",
+        "custom-http-errors": "404",
+        "enable-modsecurity": "true",
+    }
+    losses = Mesh.of(documents(SETTING + ingress(annotations))).nginx.losses["default", "web"]
+    assert {loss.path[-1].partition("/")[2]: loss.protects for loss in losses} == {
+        "proxy-read-timeout": False,
+        "custom-http-errors": False,
+        "enable-modsecurity": True,
+    }
+
+
+def test_envoy_refuses_them() -> None:
+    [table] = compiled(SETTING + ingress(), INGRESS).route_tables
+    with pytest.raises(ConfigError, match="start this gateway without --envoy, or remove Ingress default/web"):
+        route_filters(table.virtual_hosts[0].routes[0].filters, print)
+
+
+@pytest.mark.parametrize(
+    ("annotations", "attempts"),
+    [({}, 2), ({"proxy-next-upstream-tries": "5"}, 4), ({"proxy-next-upstream": "off"}, None)],
+)
+def test_retries(annotations, attempts) -> None:
+    [table] = compiled(SETTING + ingress(annotations), INGRESS).route_tables
+    retry = table.virtual_hosts[0].routes[0].action.retry
+    assert (retry and retry.attempts) == attempts

@@ -1,0 +1,138 @@
+"""The annotations of ingress-nginx that concern single requests, with requests through a gateway."""
+
+from __future__ import annotations
+
+import pytest
+import trio
+
+from meshd.testing import respond
+from tests.config.model.nginx.harness import ingress, seen, serve
+
+pytestmark = pytest.mark.slow
+
+
+async def test_headers_for_the_application(mesh) -> None:
+    annotations = {"upstream-vhost": "$service_name.$namespace", "x-forwarded-prefix": "/$1", "rewrite-target": "/$2"}
+    gateway = await serve(mesh, ingress(annotations, "~/(v[0-9])/(.*)"))
+    got = seen(await gateway.call("GET http://a.test/v1/x", headers={"proxy": "p", "x-real-ip": "1.1.1.1"}))
+    assert (got["host"], got["path"], got["x-forwarded-prefix"]) == ("web.default", "/x", "/v1")
+    assert (got["x-forwarded-host"], got["x-real-ip"]) == ("a.test", got["x-forwarded-for"])
+    assert "proxy" not in got
+
+
+async def test_redirects(mesh) -> None:
+    gateway = await serve(
+        mesh,
+        ingress({"permanent-redirect": "https://b.test$request_uri"}, "/a"),
+        ingress({"permanent-redirect": "https://b.test", "permanent-redirect-code": "308"}, "/b", name="b"),
+        ingress({"temporal-redirect": "https://b.test$uri"}, "/c", name="c"),
+    )
+    for path, expected in (
+        ("/a/x?y=1", (301, "https://b.test/a/x?y=1")),
+        ("/b/x?y=1", (308, "https://b.test")),
+        ("/c/%0D%0Ax:y", (302, "https://b.test/c/%0D%0Ax:y")),
+    ):
+        answer = await gateway.call(f"GET http://a.test{path}")
+        assert (answer.status, answer.headers["location"]) == expected
+
+
+async def test_cors(mesh) -> None:
+    listed = {"cors-allow-origin": "https://*.b.test, https://c.test", "cors-allow-methods": "PUT", "cors-max-age": "5"}
+    gateway = await serve(
+        mesh,
+        ingress({"enable-cors": "true", "auth-type": "basic", "auth-secret": "missing"}, "/all"),
+        ingress({"enable-cors": "true", "cors-expose-headers": "x-a", **listed}, "/some", name="some"),
+    )
+    answer = await gateway.call("OPTIONS http://a.test/all", headers={"origin": "https://x.test"})
+    assert (answer.status, answer.headers["access-control-allow-origin"]) == (204, "*")
+    assert answer.headers["access-control-max-age"] == "1728000"
+    answer = await gateway.call("GET http://a.test/some", headers={"origin": "https://x.b.test"})
+    assert {name.removeprefix("access-control-"): value for name, value in answer.headers.items()}.items() >= {
+        "allow-origin": "https://x.b.test",
+        "allow-credentials": "true",
+        "allow-methods": "PUT",
+        "expose-headers": "x-a",
+        "max-age": "5",
+    }.items()
+    for origin in ("https://y.x.b.test", "https://c.test.x.test"):
+        answer = await gateway.call("OPTIONS http://a.test/some", headers={"origin": origin})
+        assert (answer.status, answer.headers.get("access-control-allow-origin")) == (200, None)
+
+
+async def test_address_lists(mesh) -> None:
+    friend, stranger = mesh.outsider(), mesh.outsider()
+    gateway = await serve(
+        mesh,
+        ingress({"whitelist-source-range": f"192.0.2.0/30, {friend.ip}"}, "/allow"),
+        ingress({"denylist-source-range": f"{stranger.ip}/32"}, "/deny", name="deny"),
+        ingress(name="open"),
+    )
+    for path in ("/allow", "/deny", "//allow", "/allow%2Fx", "/x/..%2Fallow"):
+        assert (await friend.call(f"GET http://a.test{path}", to=gateway)).status == 200
+        assert (await stranger.call(f"GET http://a.test{path}", to=gateway)).status == 403
+
+
+async def test_the_body_size(mesh) -> None:
+    gateway = await serve(
+        mesh,
+        ingress(),
+        ingress({"proxy-body-size": "1k", "proxy-request-buffering": "on"}, "/small", name="small"),
+        ingress({"proxy-body-size": "0"}, "/any", name="any"),
+    )
+    for path, size, status in (
+        ("/", 2**20, 200),
+        ("/", 2**20 + 1, 413),
+        ("/small", 1024, 200),
+        ("/small", 1025, 413),
+        ("/any", 2**20 + 1, 200),
+    ):
+        assert (await gateway.call(f"POST http://a.test{path}", body=b"x" * size)).status == status
+
+
+async def test_the_read_timeout(mesh) -> None:
+    gateway = await serve(
+        mesh,
+        ingress(to="slow"),
+        ingress({"proxy-read-timeout": "5"}, "/short", name="short", to="slow"),
+        ingress({"proxy-read-timeout": "120"}, "/long", name="long", to="slow"),
+        slow=respond(delay=90),
+    )
+    for path, status, seconds in (("/", 504, 60), ("/short", 504, 5), ("/long", 200, 90)):
+        answer = await gateway.call(f"GET http://a.test{path}", timeout=200)
+        assert (answer.status, round(answer.took)) == (status, seconds)
+
+
+async def test_rates(mesh) -> None:
+    friend, stranger = mesh.outsider(), mesh.outsider()
+    gateway = await serve(
+        mesh,
+        ingress({"limit-rps": "1", "limit-whitelist": friend.ip}, "/a", "/b"),
+        ingress({"limit-rpm": "1", "limit-burst-multiplier": "2"}, "/c", name="c"),
+    )
+
+    async def passed(client, paths: str) -> int:
+        statuses = [(await client.call(f"GET http://a.test/{path}", to=gateway)).status for path in paths]
+        assert set(statuses) <= {200, 503}
+        return statuses.count(200)
+
+    assert [await passed(stranger, "ab" * 5), await passed(friend, "ab" * 5), await passed(friend, "c" * 5)] == [
+        6,
+        10,
+        3,
+    ]
+    await mesh.sleep(2.1)
+    assert [await passed(stranger, "aaaa"), await passed(friend, "c")] == [2, 0]
+
+
+async def test_running_requests(mesh) -> None:
+    gateway = await serve(mesh, ingress({"limit-connections": "2"}, to="slow"), slow=respond(delay=5))
+    statuses: list[int] = []
+
+    async def call() -> None:
+        statuses.append((await gateway.call("GET http://a.test/")).status)
+
+    for _ in range(2):
+        async with trio.open_nursery() as nursery:
+            for _ in range(3):
+                nursery.start_soon(call)
+    assert statuses == [503, 200, 200] * 2
