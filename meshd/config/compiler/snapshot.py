@@ -17,6 +17,7 @@ from meshd.config.compiler.closures import close, closures_for
 from meshd.config.compiler.gateway import compile_gateway
 from meshd.config.compiler.inbound import InboundPolicies, compile_inbound, compile_served_ports
 from meshd.config.compiler.names import by_cluster, by_name
+from meshd.config.compiler.nginx import passwords_of
 from meshd.config.compiler.outbound import OWN_LISTENERS, compile_outbound, secrets_of, special_clusters, with_reasons
 from meshd.config.compiler.policies import authz
 from meshd.config.compiler.policies.authn import OwnIssuer, compile_tokens, rules_for
@@ -290,6 +291,7 @@ def _assemble(
 ) -> Snapshot:
     """Sort the proxy's own part into canonical order."""
     scope = view.scope
+    tables = tuple(tables)
     ordered = _ordered(listeners)
     adapters = compile_adapter_clusters(view)
     telemetries = telemetries_of(view)
@@ -311,7 +313,11 @@ def _assemble(
             access_logs=logged.logs,
             served=compile_served_ports(view),
         ),
-        secrets=secret_refs(secret_names_of_listeners(ordered) | secrets_of(own), scope.namespace, view.mesh.secrets),
+        secrets=secret_refs(
+            secret_names_of_listeners(ordered) | secrets_of(own) | passwords_of(view, tables),
+            scope.namespace,
+            view.mesh.secrets,
+        ),
         trust_domain=scope.trust_domain,
         process=process_settings(view.own_config.defaultConfig),
         concurrency=max(0, view.own_config.defaultConfig.concurrency or 0),

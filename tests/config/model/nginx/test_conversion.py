@@ -197,6 +197,7 @@ VERIFIED = {
         ("SIMPLE", {"ssl-passthrough": "true"}, "https://a.test/", "HTTP/1.1"),
     ],
 )
+@pytest.mark.long
 async def test_backends_with_tls(mesh, mode, annotations, url, protocol) -> None:
     server = mesh.gateway("server", namespace="default", labels={"role": "server"})
     secrets = certificate("server", "a.test") + certificate("client", "gateway.test")

@@ -1,0 +1,83 @@
+"""Basic authentication with the hashes of htpasswd."""
+
+from __future__ import annotations
+
+import base64
+
+import bcrypt
+import pytest
+
+from meshd.control.sources.kubernetes.cache import is_relevant_object
+from meshd.policy.nginx.passwords import verify
+from tests.config.compiler.rendering import compiled
+from tests.config.model.gateway_api.test_routes import INGRESS
+from tests.config.model.nginx.harness import SETTING, ingress, secret, seen, serve
+
+# OpenSSL computed these hashes of "secret".
+APR1 = "$apr1$saltsalt$LrttParrLPdxvgutaSXWJ0"
+HASHES = (
+    APR1,
+    "$1$saltsalt$9xy1btjgzLYfb7hivXtC//",
+    "$5$saltsalt$0IyaXrmV7.sGNS6tirgqHLqX/G.FBvgkYA.lpPdS5sA",
+    "$6$saltsalt$TVLlQcbpFVof5W3Yz4DTP6gRstiNuHwwTt6GLc1E5n0U0aDehy0S5knV8wiOQSpT0Y77vwPZN.Pq.H91p5hVO1",
+    "{SHA}5en6G6MezRroT3XKqkdPOmY/BfQ=",
+)
+BCRYPT = bcrypt.hashpw(b"secret", bcrypt.gensalt(4)).decode().replace("$2b$", "$2y$")
+LOGIN = {"auth-type": "basic", "auth-secret": "users", "auth-realm": "Staff only"}
+
+
+def basic(credentials: str) -> dict[str, str]:
+    return {"authorization": f"Basic {base64.b64encode(credentials.encode()).decode()}"}
+
+
+@pytest.mark.parametrize("hashed", [*HASHES, BCRYPT, "{PLAIN}secret"], ids=lambda each: each[:3])
+def test_formats(hashed) -> None:
+    assert verify(b"secret", hashed)
+    assert not any(verify(wrong, hashed) for wrong in (b"", b"Secret", b"\xff\0", b"x" * 100))
+
+
+@pytest.mark.parametrize(
+    "hashed", ["", "secret", "$apr1$", BCRYPT.replace("$04$", "$31$"), "$6$rounds=999999999$a$b"], ids=range(5)
+)
+def test_invalid_and_expensive_hashes_match_nothing(hashed) -> None:
+    assert not verify(b"secret", hashed)
+
+
+@pytest.mark.slow
+async def test_requests(mesh) -> None:
+    gateway = await serve(
+        mesh,
+        ingress(LOGIN),
+        ingress({**LOGIN, "auth-secret": "map", "auth-secret-type": "auth-map"}, "/map", name="map"),
+        secret("map", {"bob": BCRYPT}),
+    )
+
+    async def status(credentials: str, path: str = "/") -> int:
+        return (await gateway.call(f"GET http://a.test{path}", headers=basic(credentials))).status
+
+    assert await status("ann:secret") == 503
+    mesh.put(secret("users", {"auth": f"# staff\nann:{APR1}\n"}), "users.yaml")
+    await mesh.settled()
+    answer = await gateway.call("GET http://a.test/")
+    assert (answer.status, answer.headers["www-authenticate"]) == (401, 'Basic realm="Staff only"')
+    assert "authorization" not in seen(await gateway.call("GET http://a.test/", headers=basic("ann:secret")))
+    assert [await status(each) for each in ("ann:secret", "ann:wrong", "bob:secret", "ann")] == [200, 401, 401, 401]
+    assert [await status(each, "/map") for each in ("bob:secret", "ann:secret")] == [200, 401]
+    mesh.put(secret("users", {"auth": "ann:{PLAIN}new"}), "users.yaml")
+    await mesh.settled()
+    assert [await status(each) for each in ("ann:secret", "ann:new")] == [401, 200]
+
+
+def test_a_snapshot_has_only_the_name_of_the_secret() -> None:
+    snapshot = compiled(SETTING + ingress(LOGIN) + secret("users", {"auth": f"ann:{APR1}"}), INGRESS)
+    assert [each.name for each in snapshot.secrets] == ["htpasswd://default/users"]
+    assert APR1[-22:] not in repr(snapshot)
+
+
+def test_a_control_plane_stores_only_secrets_with_hashes() -> None:
+    def stored(key: str, text: str) -> bool:
+        return is_relevant_object("Secret", {"metadata": {}, "data": {key: base64.b64encode(text.encode()).decode()}})
+
+    assert stored("auth", f"ann:{APR1}")
+    assert all(stored("ann", each) for each in (*HASHES, BCRYPT))
+    assert not stored("password", "of a database")
