@@ -11,6 +11,7 @@ import gzip
 import http.client
 import json
 import re
+import ssl
 import threading
 from collections.abc import Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
@@ -21,6 +22,7 @@ from typing import Any
 import attrs
 import grpc
 import pytest
+import trustme
 import yaml
 
 from meshd.policy.ext_authz import grpc as authorization
@@ -36,7 +38,7 @@ ROUTES = ("app", "open", "special")
 SIGNER, OTHER_SIGNER = Signer(), Signer(kid="k2")
 SERVICE = "outbound|80||backend.example"
 ALWAYS = {"runtime_key": "key", "default_value": {"numerator": 100, "denominator": "HUNDRED"}}
-GRPC_PORT = 54321
+GRPC_PORT = 7
 """The fixture replaces this number by the real port."""
 
 
@@ -92,12 +94,18 @@ class Backend(BaseHTTPRequestHandler):
         return body
 
 
-def check(message: bytes, _context: grpc.ServicerContext) -> bytes:
+def check(message: bytes, context: grpc.ServicerContext) -> bytes:
     """The gRPC authorizer."""
     attributes = authorization.MESSAGES.CheckRequest.FromString(message).attributes
     request = attributes.request.http
-    call_headers = compared(each for each in _context.invocation_metadata() if each[0].startswith("x-"))
-    seen = [sorted(compared(request.headers.items())), sorted(attributes.context_extensions.items()), request.body]
+    call_headers = compared(each for each in context.invocation_metadata() if each[0].startswith("x-"))
+    seen: list[object] = [
+        sorted(compared(request.headers.items())),
+        sorted(attributes.context_extensions.items()),
+        request.body,
+    ]
+    metadata = attributes.metadata_context.filter_metadata
+    seen.append({name: dict(each.items()).get("x-user") for name, each in metadata.items()})
     response = authorization.MESSAGES.CheckResponse()
     if request.path.endswith("no"):
         response.status.code, response.denied_response.status.code = 7, 402
@@ -322,6 +330,44 @@ CASES = {
             Request(401, headers=bearer(aud="shop", trusted="true")),
             Request(401, headers=bearer(OTHER_SIGNER, aud="shop", trusted=True)),
         ],
+    ),
+    "metadata of an authorizer with TLS": Case(
+        {
+            "login": http_authorizer(
+                service={
+                    "server_uri": {"uri": "https://login.example", "cluster": "secure", "timeout": "60s"},
+                    "path_prefix": "/check",
+                    "authorization_request": {"allowed_headers": names("x-say")},
+                    "authorization_response": {"dynamic_metadata_from_headers": names("x-user")},
+                }
+            ),
+            "second": typed(
+                "ext_authz.v3.ExtAuthz",
+                grpc_service={"envoy_grpc": {"cluster_name": "added"}, "timeout": "60s"},
+                metadata_context_namespaces=["envoy.filters.http.ext_authz"],
+            ),
+            "limit": global_limit(),
+        },
+        [Request(401), Request(200, headers=YES)],
+        host=actions(
+            [
+                {
+                    "metadata": {
+                        "descriptor_key": "user",
+                        "metadata_key": {"key": "envoy.filters.http.ext_authz", "path": [{"key": "x-user"}]},
+                    }
+                }
+            ],
+            [
+                {
+                    "metadata": {
+                        "descriptor_key": "plan",
+                        "metadata_key": {"key": "a", "path": [{"key": "b"}]},
+                        "default_value": "free",
+                    }
+                }
+            ],
+        ),
     ),
     "jwt_authn with rules": Case(
         {
@@ -680,6 +726,25 @@ def cluster(name: str, port: int, **more: object) -> Json:
 ADDED = cluster("added", GRPC_PORT, type="STRICT_DNS", connect_timeout="60s", http2_protocol_options={})
 
 
+@pytest.fixture(scope="module")
+def secure(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Json]:
+    """A cluster for a backend with TLS."""
+    home = tmp_path_factory.mktemp("tls")
+    authority, context = trustme.CA(), ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    authority.issue_cert("login.example").configure_cert(context)
+    authority.cert_pem.write_to_path(home / "root.pem")
+    settings = {
+        "@type": "type.googleapis.com/envoy.extensions.transport_sockets.tls.v3.UpstreamTlsContext",
+        "sni": "login.example",
+        "common_tls_context": {"validation_context": {"trusted_ca": {"filename": str(home / "root.pem")}}},
+    }
+    with ThreadingHTTPServer(("127.0.0.1", 0), Backend) as backend:
+        backend.socket = context.wrap_socket(backend.socket, server_side=True)
+        threading.Thread(target=backend.serve_forever, daemon=True).start()
+        yield cluster("secure", backend.server_port, transport_socket={"name": "tls", "typed_config": settings})
+        backend.shutdown()
+
+
 def envoy_listener(name: str, case: Case) -> Json:
     routes = []
     for route in ROUTES:
@@ -768,7 +833,9 @@ def servers() -> Iterator[tuple[int, int]]:
 
 
 @pytest.fixture(scope="module")
-def ports(servers: tuple[int, int], tmp_path_factory: pytest.TempPathFactory) -> Iterator[dict[str, tuple[int, int]]]:
+def ports(
+    servers: tuple[int, int], secure: Json, tmp_path_factory: pytest.TempPathFactory
+) -> Iterator[dict[str, tuple[int, int]]]:
     """The ports of Envoy and of meshd for each case."""
     home, (http_port, grpc_port) = tmp_path_factory.mktemp("filters"), servers
 
@@ -784,14 +851,19 @@ def ports(servers: tuple[int, int], tmp_path_factory: pytest.TempPathFactory) ->
         resolution="STATIC",
         endpoints=[{"address": "127.0.0.1", "ports": {"http": http_port, "grpc": grpc_port}}],
     )
-    documents = [entry, resource("EnvoyFilter", "added", configPatches=[patch("CLUSTER", "ADD", ADDED)])]
+    documents = [
+        entry,
+        resource("EnvoyFilter", "added", configPatches=[patch("CLUSTER", "ADD", each) for each in (ADDED, secure)]),
+    ]
     documents += [each for name, case in CASES.items() for each in meshd_resources(numbers[name], case)]
     (home / "mesh.yaml").write_text(yaml.safe_dump_all(with_port(documents)))
     listeners = [envoy_listener(str(numbers[name]), case) for name, case in CASES.items()]
     arguments = [word for number in numbers.values() for word in ("--port", f"{number}=127.0.0.1:0")]
     arguments += ["--admin", "off", "--health", "off", "--stats", "off"]
     with (
-        running(home, with_port({"listeners": listeners, "clusters": [cluster(SERVICE, http_port), ADDED]})) as envoy,
+        running(
+            home, with_port({"listeners": listeners, "clusters": [cluster(SERVICE, http_port), ADDED, secure]})
+        ) as envoy,
         programs.running(home, "gateway", "--config", "mesh.yaml", *arguments) as program,
     ):
         ours = dict(re.findall(r"_(\d+)=127\.0\.0\.1:(\d+)", program.wait_for(r"INFO ready .*")[0]))
