@@ -52,7 +52,7 @@ def identities(context: Json) -> list[str]:
 def test_endpoints_are_followed_in_a_file() -> None:
     endpoint = Endpoint("10.0.0.1", 80)
     given = Cluster("outbound|80||a.b")
-    assert made(given, endpoint)["eds_cluster_config"] == {"eds_config": PLACES.source("eds")}
+    assert made(given, endpoint)["eds_cluster_config"] == {"eds_config": PLACES.source("eds", "a")}
     assert uses_eds(given, EndpointGroup(given.name, ()))
     nobody = made(Cluster("BlackHoleCluster"))
     assert (nobody["type"], nobody["load_assignment"]["endpoints"]) == ("STATIC", [])

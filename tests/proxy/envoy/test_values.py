@@ -39,9 +39,9 @@ def test_headers() -> None:
 
 def test_what_changes_is_asked_for_at_one_place() -> None:
     places = EnvoySockets("/run/envoy")
-    routes, secrets = places.source("rds"), places.source("sds")
+    routes, secrets = places.source("rds", "a"), places.source("sds", "a")
     assert routes["api_config_source"] == secrets["api_config_source"]
     assert "initial_fetch_timeout" in secrets, "an Envoy must not wait long for a missing secret"
-    assert places.source("lds")["api_config_source"]["cluster_names"] == [CONFIGURATION]
-    assert places.source("eds") == {"resource_api_version": "V3", "ads": {}}
+    assert places.source("lds", "a")["api_config_source"]["cluster_names"] == [CONFIGURATION]
+    assert places.source("eds", "a") == {"resource_api_version": "V3", "ads": {}}
     assert places.admin != places.configuration
