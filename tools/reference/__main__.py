@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from tools.reference import analysis, cli, fields, limits
+from tools.reference import analysis, cli, fields, limits, patches
 
 REFERENCE = Path(__file__).parents[2] / "docs" / "reference"
 FOLDERS = ("cli", "fields")
@@ -13,7 +13,13 @@ FOLDERS = ("cli", "fields")
 
 def pages() -> dict[str, str]:
     """The text of each generated page, by its path below docs/reference."""
-    return {"analysis.md": analysis.page(), "limits.md": limits.page(), **cli.pages(), **fields.pages()}
+    return {
+        "analysis.md": analysis.page(),
+        "limits.md": limits.page(),
+        "../traffic/envoy-filters.md": patches.page(),
+        **cli.pages(),
+        **fields.pages(),
+    }
 
 
 def main() -> None:
