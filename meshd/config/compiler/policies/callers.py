@@ -132,6 +132,9 @@ def caller_checks(view: ProxyView) -> tuple[CallerCheck, ...]:
             )
             if isinstance(tcp, Authorization):
                 tcp = f"the policies for {each.service.host} have conditions that callers cannot check for TCP"
+            if scope.envoy and isinstance(http, Authorization):
+                # Envoy would reject the whole configuration.
+                http = f"a caller with --envoy cannot check conditions on HTTP, and {each.cause}"
             if http or tcp:
                 found.append(
                     CallerCheck(each.service.host, port.number, each.lacks_sidecars, each.routes, http, tcp or "")
