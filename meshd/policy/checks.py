@@ -15,7 +15,7 @@ from meshd.telemetry.attributes import vocabulary
 from meshd.telemetry.cel.compiler import compile_cel
 from meshd.telemetry.cel.parser import CelError
 from meshd.telemetry.logs.formatter import compile_format
-from meshd.telemetry.logs.operators import DETAILS, DETAILS_SINCE, OPERATOR
+from meshd.telemetry.logs.operators import FORMAT_4_OPERATORS, OPERATOR
 from meshd.telemetry.metrics.labels import REQUEST_LABELS
 
 LABELS: Final = frozenset(REQUEST_LABELS)
@@ -57,9 +57,9 @@ def _is_unknown(found: re.Match[str]) -> bool:
 
 def layout_for(layout: str, reads: int) -> str:
     """A format with ``-`` for the operators that a proxy of an older release would reject."""
-    if reads >= DETAILS_SINCE:
+    if reads >= 4:
         return layout
-    return OPERATOR.sub(lambda found: "-" if found[1] in DETAILS else found[0], layout)
+    return OPERATOR.sub(lambda found: "-" if found[1] in FORMAT_4_OPERATORS else found[0], layout)
 
 
 def usable_layout(settings: AccessLog) -> str:

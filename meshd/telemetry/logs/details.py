@@ -10,6 +10,7 @@ import hashlib
 import os
 import uuid
 from collections.abc import Callable, Mapping
+from datetime import UTC, datetime
 from functools import lru_cache
 from typing import Final
 from urllib.parse import quote, unquote
@@ -18,8 +19,11 @@ from meshd.errors import ConfigError, ResponseFlag
 from meshd.exchange import Exchange
 from meshd.net.abc import TlsInfo
 from meshd.net.http.headers import Headers
-from meshd.telemetry.logs.operators import LOG_OPERATORS, Factory, Scalar, Value, clock, start_time
 
+Scalar = str | int | None
+Value = Callable[[Exchange, float, float], Scalar]
+Factory = Callable[[str], Value]
+"""The types of ``operators.py``, which imports this module."""
 Moment = Callable[[Exchange, float], float | None]
 """A point in trio's time, from the exchange and its end; None if the exchange did not reach it."""
 
@@ -99,11 +103,6 @@ def _duration(points: str) -> Factory:
     return _choice({"": _common_duration(points)})
 
 
-def _emit_time(argument: str) -> Value:
-    show = start_time(argument)
-    return lambda exchange, _now, wall: show(exchange, exchange.started, wall)
-
-
 # Requests and responses.
 
 
@@ -124,14 +123,6 @@ def _response_size(exchange: Exchange) -> int:
 
 def _text(value: bytes) -> str:
     return value.decode("utf-8", "surrogateescape")
-
-
-def _path(argument: str) -> Value:
-    query, _, source = argument.partition(":")
-    headers = {"ORIG": "x-envoy-original-path", "PATH": ":path", "ORIG_OR_PATH": "x-envoy-original-path?:path"}
-    if query not in ("", "WQ", "NQ") or (source and source not in headers):
-        raise ConfigError(f"%PATH({argument})% is not supported: expected WQ or NQ, then one of {', '.join(headers)}")
-    return LOG_OPERATORS["REQ_WITHOUT_QUERY" if query == "NQ" else "REQ"](headers[source or "ORIG_OR_PATH"])
 
 
 def _query_parameter(name: str) -> Value:
@@ -184,6 +175,10 @@ def _environment(name: str) -> Value:
 # TLS.
 
 
+def _time(moment: float) -> str:
+    return datetime.fromtimestamp(moment, UTC).strftime("%Y-%m-%dT%H:%M:%S.000Z")
+
+
 @lru_cache(maxsize=256)
 def _certificate_fields(der: bytes) -> Mapping[str, str]:
     # This module loads a large library, and few formats need it.
@@ -196,8 +191,8 @@ def _certificate_fields(der: bytes) -> Mapping[str, str]:
     return {
         "ISSUER": details.issuer,
         "SERIAL": details.serial_number,
-        "CERT_V_START": clock()(details.valid_from),
-        "CERT_V_END": clock()(details.expiration),
+        "CERT_V_START": _time(details.valid_from),
+        "CERT_V_END": _time(details.expiration),
     }
 
 
@@ -234,27 +229,19 @@ OPERATORS: Final[Mapping[str, Factory]] = {
     "REQUEST_TX_DURATION": _duration("DS_RX_BEG:US_TX_END"),
     "RESPONSE_DURATION": _duration("DS_RX_BEG:US_RX_BEG"),
     "RESPONSE_TX_DURATION": _duration("US_RX_BEG:DS_TX_END"),
-    "EMIT_TIME": _emit_time,
-    "REQUEST_HEADER": LOG_OPERATORS["REQ"],
-    "RESPONSE_HEADER": LOG_OPERATORS["RESP"],
-    "RESPONSE_TRAILER": LOG_OPERATORS["TRAILER"],
     "REQUEST_HEADERS_BYTES": _of(_request_size),
     "RESPONSE_HEADERS_BYTES": _of(_response_size),
     "RESPONSE_TRAILERS_BYTES": _of(lambda exchange: _size(getattr(exchange, "response_trailers", None))),
-    "PATH": _path,
     "QUERY_PARAM": _query_parameter,
     "RESPONSE_FLAGS_LONG": _of(_long_flags),
-    "STREAM_ID": _choice({"": LOG_OPERATORS["REQ"]("x-request-id")}),
     "UNIQUE_ID": _of(lambda _exchange: str(uuid.uuid4())),
     # JSON parsers read 53 bits exactly.
     "CONNECTION_ID": _of(lambda exchange: hash((id(exchange.connection), exchange.connection.logged)) % 2**53),
     "HOSTNAME": _of(lambda _exchange: os.uname().nodename),
     "ENVIRONMENT": _environment,
     "DOWNSTREAM_DIRECT_REMOTE_PORT": _of(lambda exchange: exchange.connection.peer.port),
-    "UPSTREAM_REMOTE_ADDRESS": LOG_OPERATORS["UPSTREAM_HOST"],
     "UPSTREAM_REMOTE_ADDRESS_WITHOUT_PORT": _of(lambda exchange: _host(exchange.upstream_host)),
     "UPSTREAM_REMOTE_PORT": _of(lambda exchange: _port(exchange.upstream_host)),
-    "UPSTREAM_HOST_NAME": LOG_OPERATORS["UPSTREAM_HOST"],
     "UPSTREAM_LOCAL_ADDRESS_WITHOUT_PORT": _of(lambda exchange: _host(exchange.upstream_local)),
     "UPSTREAM_LOCAL_PORT": _of(lambda exchange: _port(exchange.upstream_local)),
     "UPSTREAM_PROTOCOL": _of(lambda exchange: getattr(exchange, "upstream_link", _NO_LINK)[0]),

@@ -422,19 +422,16 @@ _TLS_FIELDS = (
     "PEER_CERT_V_END"
 )
 _OTHER_DETAILS = (
-    "COMMON_DURATION REQUEST_DURATION REQUEST_TX_DURATION RESPONSE_DURATION RESPONSE_TX_DURATION EMIT_TIME "
-    "REQUEST_HEADER RESPONSE_HEADER RESPONSE_TRAILER REQUEST_HEADERS_BYTES RESPONSE_HEADERS_BYTES "
-    "RESPONSE_TRAILERS_BYTES PATH QUERY_PARAM RESPONSE_FLAGS_LONG STREAM_ID UNIQUE_ID CONNECTION_ID HOSTNAME "
-    "ENVIRONMENT DOWNSTREAM_DIRECT_REMOTE_PORT DOWNSTREAM_PEER_SERIAL DOWNSTREAM_PEER_FINGERPRINT_256 "
-    "UPSTREAM_REMOTE_ADDRESS UPSTREAM_REMOTE_ADDRESS_WITHOUT_PORT UPSTREAM_REMOTE_PORT UPSTREAM_HOST_NAME "
+    "COMMON_DURATION REQUEST_DURATION REQUEST_TX_DURATION RESPONSE_DURATION RESPONSE_TX_DURATION "
+    "REQUEST_HEADERS_BYTES RESPONSE_HEADERS_BYTES RESPONSE_TRAILERS_BYTES QUERY_PARAM RESPONSE_FLAGS_LONG UNIQUE_ID "
+    "CONNECTION_ID HOSTNAME ENVIRONMENT DOWNSTREAM_DIRECT_REMOTE_PORT DOWNSTREAM_PEER_SERIAL "
+    "DOWNSTREAM_PEER_FINGERPRINT_256 UPSTREAM_REMOTE_ADDRESS_WITHOUT_PORT UPSTREAM_REMOTE_PORT "
     "UPSTREAM_LOCAL_ADDRESS_WITHOUT_PORT UPSTREAM_LOCAL_PORT UPSTREAM_PROTOCOL UPSTREAM_PEER_URI_SAN"
 )
 DETAILS = frozenset(
     (*_OTHER_DETAILS.split(), *(f"{side}STREAM_{name}" for side in ("UP", "DOWN") for name in _TLS_FIELDS.split()))
 )
 """The operators of ``details.py``."""
-DETAILS_SINCE = 4
-"""The snapshot format of the first release with these operators."""
 
 
 def _detail_operator(name: str, argument: str) -> Value:
@@ -444,9 +441,35 @@ def _detail_operator(name: str, argument: str) -> Value:
     return OPERATORS[name](argument)
 
 
+def _emit_time(argument: str) -> Value:
+    show = start_time(argument)
+    return lambda exchange, _now, wall: show(exchange, exchange.started, wall)
+
+
+def _path(argument: str) -> Value:
+    query, _, source = argument.partition(":")
+    headers = {"ORIG": "x-envoy-original-path", "PATH": ":path", "ORIG_OR_PATH": "x-envoy-original-path?:path"}
+    if query not in ("", "WQ", "NQ") or (source and source not in headers):
+        raise ConfigError(f"%PATH({argument})% is not supported: expected WQ or NQ, then one of {', '.join(headers)}")
+    return (_without_query if query == "NQ" else _header(_request_header))(headers[source or "ORIG_OR_PATH"])
+
+
+FORMAT_4_OPERATORS: Mapping[str, Factory] = {
+    **{name: partial(_detail_operator, name) for name in sorted(DETAILS)},
+    "EMIT_TIME": _emit_time,
+    "PATH": _path,
+    "REQUEST_HEADER": _header(_request_header),
+    "RESPONSE_HEADER": _header(_response_header),
+    "RESPONSE_TRAILER": _header(_response_trailer),
+    "STREAM_ID": _plain(_header(_request_header)("x-request-id")),
+    "UPSTREAM_HOST_NAME": _attribute("upstream_host"),
+    "UPSTREAM_REMOTE_ADDRESS": _attribute("upstream_host"),
+}
+"""The operators that proxies with an older snapshot format do not have."""
+
 LOG_OPERATORS: Mapping[str, Factory] = {
     **HEADER_OPERATORS,
-    **{name: partial(_detail_operator, name) for name in sorted(DETAILS)},
+    **FORMAT_4_OPERATORS,
     "CEL": _cel,
     "CONNECTION_TERMINATION_DETAILS": _plain(_termination),
     "DYNAMIC_METADATA": _metadata,

@@ -96,8 +96,8 @@ def test_one_s_own_text_ends_in_a_line_feed() -> None:
         (AccessLog(encoding="JSON", format="{"), "not valid JSON"),
         (AccessLog(encoding="JSON", format="[" * 100_000), "not valid JSON"),
         (AccessLog(encoding="JSON", format='{"a":' * 20 + "1" + "}" * 20), "nested more than 16 deep"),
-        (AccessLog(encoding="JSON", format='{"a": "%NOPE%"}'), "expected one of"),
-        (AccessLog(format="%NOPE%"), "expected one of"),
+        (AccessLog(encoding="JSON", format='{"a": "%NOPE%"}'), "lists the operators"),
+        (AccessLog(format="%NOPE%"), "lists the operators"),
     ],
 )
 def test_formats_that_cannot_be_compiled(settings: AccessLog, message: str) -> None:
