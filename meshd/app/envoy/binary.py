@@ -78,6 +78,10 @@ def command(program: EnvoyProgram, bootstrap: str, *, workers: int, level: str) 
         *("-c", bootstrap),
         *("--concurrency", str(workers)),
         "--disable-hot-restart",
+        # Otherwise Envoy would run a filter of a patch without a misspelt field, such as its rules.
+        "--reject-unknown-dynamic-fields",
+        # Most Lua filters use a deprecated field, and Envoy would warn at each change.
+        "--skip-deprecated-logs",
         # During a drain, Envoy closes connections with the next response, and not only with some random later one.
         *("--drain-strategy", "immediate"),
         *("--drain-time-s", str(DRAIN_TIME)),

@@ -62,6 +62,7 @@ EXIT_TIMEOUT = 2 * SECONDS
 """Seconds for Envoy to write its last log lines and end. Then it is killed."""
 WARMING: Final = "^(cluster_manager[.]warming_clusters|listener_manager[.]total_listeners_warming)$"
 STARTED: Final = "^listener_manager[.]workers_started$"
+NO_REASON: Final = "it gives no reason"
 STARTING: Final = "Envoy is starting"
 
 
@@ -162,6 +163,7 @@ class EnvoyManager:
     Attributes:
         desk: The configuration server of the current Envoy.
         life: The current Envoy.
+        on_rejected: Called when Envoy has not accepted the desired configuration. It may set another one.
         waiting: Why Envoy does not serve, "" when it does.
     """
 
@@ -178,6 +180,7 @@ class EnvoyManager:
         self._admin = admin
         self._command = command
         self._refused = refused
+        self.on_rejected: Callable[[], None] = lambda: None
         # The whole mutable state: the desired configuration with an event for its next change; the current Envoy, and
         # the last change that it runs, with an event for that; whether any Envoy has served; whether the proxy is
         # stopping.
@@ -259,7 +262,12 @@ class EnvoyManager:
                 await changed.wait()
                 continue
             accepted = await self.change(xds, sent, wanted)
-            done = self._done = wanted.serial
+            done = wanted.serial
+            if not accepted and wanted is self._wanted:
+                self.on_rejected()
+                if wanted is not self._wanted:
+                    continue
+            self._done = done
             if accepted and self.waiting:
                 await self._wait_for_stats(STARTED, 1)
                 self.waiting, self._served = "", True
@@ -274,11 +282,16 @@ class EnvoyManager:
         changed = [name for name, each in clusters.items() if known.get(name) != each]
         xds.show(first | {CLUSTERS: answer("clusters", clusters.values())})
         accepted = await self._settle(xds, [CLUSTERS])
+        if not accepted:
+            # Otherwise each later response would contain the rejected cluster.
+            sent.clusters = known
         if changed:
             xds.endpoints.repeat(name for name in changed if name in known)
             await self._wait_warm()
         xds.show({key: each for key, each in every.items() if key != CLUSTERS})
-        accepted &= await self._settle(xds, [LISTENERS])
+        if not await self._settle(xds, [LISTENERS]):
+            # Envoy does not request the routes of rejected listeners.
+            return False
         if sent.listeners != every[LISTENERS].version:
             sent.listeners = every[LISTENERS].version
             await self._wait_warm()
@@ -295,7 +308,11 @@ class EnvoyManager:
         with trio.move_on_after(APPLY_TIMEOUT):
             for key in keys:
                 accepted = await xds.wait_acknowledged(key)
-                self._refused(key[0], "" if accepted else self._why())
+                while not accepted and key[0] == "routes" and not self._rejections(key[0]):
+                    # A new listener also requests routes again, so only the log shows a rejection.
+                    await trio.sleep(LAST_POLL)
+                    accepted = await xds.wait_acknowledged(key)
+                self._refused(key[0], "" if accepted else [NO_REASON, *self._rejections(key[0])][-1])
                 if not accepted:
                     return False
             return True
@@ -315,6 +332,5 @@ class EnvoyManager:
             await trio.sleep(delay)
             delay = min(2 * delay, LAST_POLL)
 
-    def _why(self) -> str:
-        rejections = [each for each in self.process.errors if "rejected" in each]
-        return rejections[-1] if rejections else "it gives no reason"
+    def _rejections(self, kind: str) -> list[str]:
+        return [each for each in self.process.errors if f"discovery:{kind} rejected" in each]

@@ -9,6 +9,7 @@ translates each accepted configuration, and Envoy requests it in parts.
     EnvoyDataPlane
     ├ XdsServer      answers Envoy's requests for configuration (xds.py)
     ├ EnvoyManager   starts, configures and restarts Envoy (process.py)
+    ├ EnvoyPatcher   applies EnvoyFilters, and loads Wasm modules (patches.py)
     └ _watch         translates again when certificates change without a new configuration
 """
 
@@ -31,7 +32,9 @@ import trio
 
 from meshd.app.envoy.admin import EjectionReporter, EnvoyAdmin, wait_idle
 from meshd.app.envoy.binary import ENVOY_LEVELS, EnvoyProgram, command, find
+from meshd.app.envoy.modules import load
 from meshd.app.envoy.pages import EnvoyAdminPages, EnvoyMetrics, bucket_settings
+from meshd.app.envoy.patches import EnvoyPatcher
 from meshd.app.envoy.process import EnvoyManager
 from meshd.app.envoy.translation import SnapshotTranslator, bounds_of, secrets_for
 from meshd.app.process.resources import AUTO, workers_for
@@ -40,6 +43,7 @@ from meshd.app.proxy.sources.abc import Feed
 from meshd.app.settings import ProxySettings
 from meshd.certs import files
 from meshd.certs.spiffe.svid import Identity, IdentitySource, Secret
+from meshd.certs.tls.clients import client_context
 from meshd.control.api.listener import ApiListener, ServingLimits
 from meshd.control.discovery import runtime_directory
 from meshd.errors import ConfigError, StartError
@@ -54,7 +58,7 @@ from meshd.proxy.admin.server import Action, Page, Query
 from meshd.proxy.engine import Engine
 from meshd.proxy.envoy.bootstrap import bootstrap
 from meshd.proxy.envoy.context import EnvoySockets
-from meshd.proxy.envoy.resources import Resources
+from meshd.proxy.envoy.resources import KINDS, Resources
 from meshd.proxy.limits import Readiness
 
 if TYPE_CHECKING:
@@ -111,6 +115,13 @@ class EnvoyDataPlane:
         self._admin = EnvoyAdmin(self._sockets.admin, deps)
         self._translator = SnapshotTranslator(self._sockets, self._limits, envoy_settings.log)
         self._manager = EnvoyManager(self._admin, self._command, self._on_refusal)
+        self._manager.on_rejected = self._on_rejected
+        self._patcher = EnvoyPatcher(
+            Path(self._sockets.folder),
+            lambda module: load(module, client_context(deps)),
+            self._translator.log_unsupported,
+            engine.deps.on_trouble,
+        )
         self._metrics = EnvoyMetrics(engine.deps.registry, self._admin, lambda: self._translator.known)
         self._ejections = EjectionReporter(self._admin, engine.deps.on_ejection)
         self._pages = EnvoyAdminPages(engine, self._admin, self._metrics)
@@ -121,7 +132,9 @@ class EnvoyDataPlane:
         # for which it was translated; the log level; and the errors of Envoy, by kind of resource.
         self.count = envoy_settings.threads
         self._snapshot: Snapshot | None = None
+        self._unpatched: Resources | None = None
         self._identity: Identity | None = None
+        self._was_ready = False
         self._level = envoy_settings.log_level
         self._refusals: dict[str, str] = {}
         self._commands, self._queued_commands = trio.open_memory_channel[tuple[str, Query]](MAX_COMMANDS)
@@ -153,7 +166,20 @@ class EnvoyDataPlane:
     def _want(self, snapshot: Snapshot, resources: Resources) -> None:
         self._snapshot, self._identity = snapshot, self._settings.identity.current
         self._metrics.adopt(snapshot)
-        self._manager.want(resources, secrets_for(snapshot, self._identity, self._settings.secrets))
+        self._unpatched = resources
+        self._send()
+
+    def _send(self) -> None:
+        snapshot, resources = self._snapshot, self._unpatched
+        assert snapshot is not None
+        assert resources is not None
+        secrets = secrets_for(snapshot, self._identity, self._settings.secrets)
+        self._manager.want(self._patcher.apply(resources, snapshot), secrets)
+
+    def _on_rejected(self) -> None:
+        kind = next((each for each in KINDS if each in self._refusals), "")
+        if kind and self._patcher.reject(kind, self._refusals[kind]):
+            self._send()
 
     def _on_refusal(self, kind: str, why: str) -> None:
         before = self._refusals.pop(kind, "")
@@ -191,6 +217,7 @@ class EnvoyDataPlane:
             async with trio.open_nursery() as envoy_nursery:
                 envoy_nursery.start_soon(ApiListener(self._answer, self._deps.timers, limits=limits).serve, listener)
                 envoy_nursery.start_soon(self._watch)
+                envoy_nursery.start_soon(self._patcher.run, self._send)
                 envoy_nursery.start_soon(self._send_commands)
                 envoy_nursery.start_soon(self._count)
                 envoy_nursery.start_soon(self._engine.certificate_check.run)
@@ -285,7 +312,10 @@ class EnvoyDataPlane:
     def _why_not_serving(self) -> str:
         """An Envoy that rejected a configuration keeps the old one, if it has one."""
         refused = (f"Envoy rejects the {kind}: {why}" for kind, why in self._refusals.items())
-        return self._manager.waiting and next(refused, self._manager.waiting)
+        if self._manager.waiting:
+            return next(refused, self._manager.waiting)
+        self._was_ready = self._was_ready or not self._patcher.loading
+        return "" if self._was_ready else "a Wasm module is loading"
 
     def set_level(self, level: str) -> None:
         """Set Envoy's log level."""

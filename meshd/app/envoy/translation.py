@@ -73,10 +73,10 @@ class SnapshotTranslator:
         """
         if self.bounds.connect:
             snapshot = with_shared_tcp_ports(snapshot)
-        logs = access_loggers(snapshot.telemetry, LogPlace(self.log, TEXT_FORMAT, JSON_FORMAT), self._log_unsupported)
+        logs = access_loggers(snapshot.telemetry, LogPlace(self.log, TEXT_FORMAT, JSON_FORMAT), self.log_unsupported)
         context = TranslationContext(
             sockets=self.places,
-            omit=self._log_unsupported,
+            omit=self.log_unsupported,
             tables={each.name: each for each in snapshot.route_tables},
             listeners=snapshot.listeners,
             clusters={each.name: each for each in snapshot.clusters},
@@ -97,7 +97,7 @@ class SnapshotTranslator:
         """The parts for logs and metrics."""
         counted = set(Direction) if telemetry.metrics else set()
         if telemetry.measures is not None:
-            self._log_unsupported("changes of metric tags by a Telemetry, and single disabled metrics")
+            self.log_unsupported("changes of metric tags by a Telemetry, and single disabled metrics")
             counted -= {Direction.INBOUND} if telemetry.measures.server.disabled else set()
             counted -= {Direction.OUTBOUND, Direction.GATEWAY} if telemetry.measures.client.disabled else set()
         return {each: [*logs.get(each, ()), *([count(each)] if each in counted else [])] for each in Direction}
@@ -110,12 +110,13 @@ class SnapshotTranslator:
         """The same object as long as its content does not change, because other caches depend on it."""
         found = accepted_identities(identity, refusing=True)
         if found.serials:
-            self._log_unsupported("bans of single certificates of servers: you can ban their identities instead")
+            self.log_unsupported("bans of single certificates of servers: you can ban their identities instead")
         if found != self._peers:
             self._peers = found
         return self._peers
 
-    def _log_unsupported(self, what: str) -> None:
+    def log_unsupported(self, what: str) -> None:
+        """Log a feature that is left out, once."""
         if what not in self._unsupported:
             self._unsupported.add(what)
             logger.info("Envoy does not support: %s", what)

@@ -219,12 +219,16 @@ class XdsServer:
             # A new subscriber also needs it, for example after a cluster was created again. The pauses between
             # repetitions grow.
             state.refusals += 1
-            if key in WHOLE:
+            if key in WHOLE or key[0] == "routes":
                 self._notify(state)
             await self._wait_other(key, state)
-        while (resource := self._shown.get(key)) is None or resource.version == has:
+        # Envoy keeps the valid parts of a rejected response, so it needs its old version again, too.
+        partial = key in WHOLE and state.sent not in {"", has}
+        while (resource := self._shown.get(key)) is None or (resource.version == has and not partial):
             await self._state(key).changed.wait()
-        self._state(key).sent = resource.version
+        state = self._state(key)
+        if state.sent != resource.version:
+            state.sent, state.refusals = resource.version, 0
         return resource
 
     async def _wait_other(self, key: Key, state: _ResourceState) -> None:

@@ -99,6 +99,7 @@ class GatewayRole:
             name=workload.service,
             # The same label as with a control plane, because policies often select a gateway by ``app``.
             labels=tuple(sorted({"app": workload.service, **dict(workload.labels)}.items())),
+            envoy=bool(self.settings.envoy),
         )
         paths = tuple(str(path) for path in self.settings.config)
         agent_identity = discovery.find_agent_identity(self.settings, self._account(), deps)
@@ -125,7 +126,11 @@ class GatewayRole:
 
         workload = self.settings.workload
         registration = Registration(
-            kind="gateway", service=workload.service, labels=workload.labels, release=__version__
+            kind="gateway",
+            service=workload.service,
+            labels=workload.labels,
+            release=__version__,
+            envoy=bool(self.settings.envoy),
         )
         identity = control.NodeIdentity(workload.namespace, self._account(), self.node(deps), state, registration)
         node_agent = discovery.find_identity_agent(self.settings, deps)

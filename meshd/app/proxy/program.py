@@ -262,6 +262,9 @@ class Proxy:
         assert self._idle_ports is not None
         self._idle_ports.interrupt()
         adapted = self._adapt(snapshot)
+        if snapshot.envoy is not None and not self.settings.envoy:
+            # The stored configuration of an earlier run may depend on the patches for its protection.
+            raise ConfigError("the configuration has patches for Envoy, but this proxy runs without --envoy")
         try:
             encoded = self._data_plane.pack(adapted) if self._data_plane is not None else None
             prepared = self._engine.prepare(adapted)

@@ -215,6 +215,7 @@ class SidecarRole:
             app_ports=(upstream.port,) if upstream else (),
             app_host=self._application_host(),
             group=workload.group,
+            envoy=bool(self.settings.envoy),
         )
         paths = tuple(str(path) for path in self.settings.config)
         agent_identity = discovery.find_agent_identity(self.settings, self._account(), deps)
@@ -245,6 +246,7 @@ class SidecarRole:
             release=__version__,
             anywhere=inbound is not None and advertised is None,
             group=workload.group,
+            envoy=bool(self.settings.envoy),
         )
         identity = control.NodeIdentity(workload.namespace, self._account(), self.node(deps), state, registration)
         node_agent = discovery.find_identity_agent(self.settings, deps)

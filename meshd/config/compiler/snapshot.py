@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING
 import attrs
 
 from meshd.config.compiler.cache import ResultCache
-from meshd.config.compiler.closures import close, closures_for
+from meshd.config.compiler.closures import close, closures_for, selects_proxy
 from meshd.config.compiler.gateway import compile_gateway
 from meshd.config.compiler.inbound import InboundPolicies, compile_inbound, compile_served_ports
 from meshd.config.compiler.names import by_cluster, by_name
@@ -40,6 +40,7 @@ from meshd.config.model.proxy import PROXY_PORTS, ProxyAttributes, peer_of, prob
 from meshd.config.model.routing.scope import policy_of
 from meshd.protocol.snapshot.cluster import Cluster, EndpointGroup
 from meshd.protocol.snapshot.encoder import Half, join, merge_halves
+from meshd.protocol.snapshot.envoy import EnvoyPatches
 from meshd.protocol.snapshot.filters import (
     AccessLists,
     Adapter,
@@ -152,6 +153,19 @@ def _patched(snapshot: Snapshot, view: ProxyView) -> tuple[Snapshot, tuple[Trans
     return snapshot, () if view.is_gateway else sent
 
 
+def _with_raw_patches(snapshot: Snapshot, view: ProxyView) -> Snapshot:
+    """The proxy's own part with the patches that its Envoy applies instead of their translations."""
+    own = {Direction.GATEWAY} if view.is_gateway else {Direction.INBOUND, Direction.OUTBOUND}
+    patches = tuple(
+        attrs.evolve(patch, directions=directions)
+        for each in view.mesh.raw_resources
+        if any(selects_proxy(workloads, view) for workloads in each.workloads)
+        for patch in each.patches
+        if (directions := tuple(one for one in patch.directions if one in own))
+    )
+    return attrs.evolve(snapshot, envoy=EnvoyPatches(patches)) if patches else snapshot
+
+
 def _ports_conflict(own: tuple[Listener, ...], shared: tuple[Listener, ...]) -> bool:
     ports = {each.port for each in own if each.bound}
     return any(each.bound and each.port in ports for each in shared)
@@ -165,7 +179,11 @@ def _own(mesh: Mesh, scope: ProxyAttributes, memo: ResultCache) -> _OwnPart:
     view = ProxyView(mesh, with_workload_group_labels(scope, mesh.workload_groups), memo)
     sending, receiving = sides(view)
     snapshot = _gateway(view) if view.is_gateway else _sidecar(view)
-    snapshot, patches = _patched(snapshot, view) if view.mesh.envoy_filters else (snapshot, ())
+    patches: tuple[TranslatedPatch, ...] = ()
+    if scope.envoy:
+        snapshot = _with_raw_patches(snapshot, view)
+    elif view.mesh.envoy_filters:
+        snapshot, patches = _patched(snapshot, view)
     checks = () if view.mesh.waypoints is None else caller_checks(view)
     if checks and view.is_gateway:
         snapshot = with_checks(snapshot, checks)

@@ -67,6 +67,7 @@ INGRESS = "networking.k8s.io"
 INGRESS_EFFECT = "Ingresses of Istio's class configure the ingress gateway; meshd skips all others"
 
 PATCH_EFFECT = "the usual patches are translated; a finding names each other one"
+PLUGIN_EFFECT = "proxies with --envoy run it"
 POD_EFFECT = "meshd reads the labels, service account, node and named ports of pods that are endpoints"
 NODE_EFFECT = "meshd reads the region and zone labels of nodes to find the locality of their pods"
 
@@ -156,7 +157,8 @@ FOREIGN_KINDS: tuple[Kind, ...] = (
     Kind(CORE, ("v1",), "Pod", UntypedResource, in_spec=False, effect=POD_EFFECT),
     Kind(CORE, ("v1",), "Node", UntypedResource, in_spec=False, namespaced=False, effect=NODE_EFFECT),
     Kind(NETWORKING, ("v1alpha3",), "EnvoyFilter", UntypedResource, in_spec=False, effect=PATCH_EFFECT),
-    *_foreign(EXTENSIONS, ("v1alpha1",), "WasmPlugin", "TrafficExtension"),
+    Kind(EXTENSIONS, ("v1alpha1",), "WasmPlugin", UntypedResource, in_spec=False, effect=PLUGIN_EFFECT),
+    Kind(EXTENSIONS, ("v1alpha1",), "TrafficExtension", UntypedResource, in_spec=False, effect=PLUGIN_EFFECT),
     Kind(GATEWAY_API, ("v1", "v1alpha2"), "UDPRoute", UntypedResource, in_spec=False, unsupported_reason=NO_UDP),
 )
 """Kinds that are kept as plain data, in any version."""

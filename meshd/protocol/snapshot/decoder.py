@@ -25,6 +25,7 @@ import attrs
 from meshd.errors import ConfigError
 from meshd.protocol.snapshot.cluster import Cluster, EndpointGroup
 from meshd.protocol.snapshot.codec import MARK, Codecs, Json, OmittedValue, UnknownPart
+from meshd.protocol.snapshot.envoy import EnvoyPatches
 from meshd.protocol.snapshot.listener import Listener
 from meshd.protocol.snapshot.merkle import Limits, TreeReader, digest, parse, read_names
 from meshd.protocol.snapshot.root import Probe, ProcessSettings, SecretRef, Snapshot, Telemetry
@@ -61,6 +62,7 @@ BRANCHES: Final[dict[str, Any]] = {
     "clusters": Cluster,
     "concurrency": int,
     "endpoints": EndpointGroup,
+    "envoy": EnvoyPatches,
     "listeners": Listener,
     "probe": Probe,
     "process": ProcessSettings,
@@ -262,6 +264,7 @@ def _assemble(top: _Manifest, version: str, found: Mapping[str, Branch], memo: D
         telemetry=next(iter(every("telemetry")), Telemetry()),
         secrets=every("secrets"),
         trust_domain=top.trust_domain,
+        envoy=next(iter(every("envoy")), None),
         probe=next(iter(every("probe")), None),
         process=next(iter(every("process")), None),
         concurrency=next(iter(every("concurrency")), 0),

@@ -186,6 +186,7 @@ def collections_of(snapshot: Snapshot) -> dict[str, tuple[Any, ...]]:
         "clusters": snapshot.clusters,
         "concurrency": (snapshot.concurrency,) if snapshot.concurrency else (),
         "endpoints": snapshot.endpoints,
+        "envoy": () if snapshot.envoy is None else (snapshot.envoy,),
         "listeners": snapshot.listeners,
         "probe": () if snapshot.probe is None else (snapshot.probe,),
         "process": () if snapshot.process is None else (snapshot.process,),
@@ -208,6 +209,7 @@ _LEAVES: Final[Mapping[str, Callable[[tuple[Any, ...]], Leaves]]] = {
     "clusters": _named,
     "concurrency": lambda values: (("concurrency", each, each) for each in values),
     "endpoints": lambda values: ((each.cluster, each, each) for each in values),
+    "envoy": lambda values: (("envoy", each, each) for each in values),
     "listeners": _named,
     "probe": lambda values: (("probe", each, each) for each in values),
     "process": lambda values: (("process", each, each) for each in values),
@@ -240,7 +242,7 @@ T = TypeVar("T")
 
 OVERLAPPING: Final = frozenset({"clusters", "endpoints", "secrets"})
 """Both halves may contain the same names only in these collections; the shared value is used."""
-NEVER_SHARED: Final = frozenset({"concurrency", "probe", "process", "telemetry"})
+NEVER_SHARED: Final = frozenset({"concurrency", "envoy", "probe", "process", "telemetry"})
 """Collections that are never in the shared half."""
 
 

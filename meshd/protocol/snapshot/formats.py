@@ -120,6 +120,7 @@ FEATURES: Final[tuple[Feature, ...]] = (
     Feature("required user tokens (presence: REQUIRED)", 3, "TokenRule.required", protects=True),
     # A control plane that does not know about the Envoy of a proxy refuses the traffic of these patches.
     Feature("", 4, "Registration.envoy", protects=False),
+    Feature("patches for Envoy", 4, "Snapshot.envoy", protects=True),
     Feature("drain times and connectionSettings of ProxyConfig", 4, "Snapshot.process", protects=False),
     # A sidecar sets this itself, from its flags.
     Feature("", 4, "Cluster.source_address", protects=False),

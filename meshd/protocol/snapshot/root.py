@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Final
 import attrs
 
 from meshd.protocol.snapshot.cluster import Cluster, EndpointGroup, Peer
+from meshd.protocol.snapshot.envoy import EnvoyPatches
 from meshd.protocol.snapshot.listener import HttpOverrides, Listener
 from meshd.protocol.snapshot.matches import WORKLOAD, single_secrets
 from meshd.protocol.snapshot.route import RouteTable
@@ -255,6 +256,9 @@ class Snapshot:
         process = self.process or ProcessSettings()
         own = process.termination_drain if stopping else process.drain
         return default if own is None else own
+
+    envoy: EnvoyPatches | None = None
+    """Only a proxy that runs Envoy gets them, instead of their translations and closures."""
 
     @property
     def served_certificates(self) -> tuple[str, ...]:

@@ -15,6 +15,7 @@ from meshd.analysis.analyzers.istio.injection import (
     is_ambient_namespace,
     relies_on_ambient,
 )
+from meshd.analysis.analyzers.meshd.envoy import NEEDS_ENVOY, with_envoy
 from meshd.config.kinds.networking.virtual_service import VirtualService
 from meshd.config.kinds.problems import Level, Problem
 from meshd.config.kinds.registry import INGRESS
@@ -74,7 +75,8 @@ def unenforced(context: AnalyzerContext) -> Iterable[Finding]:
         elif document.kind in ("HTTPRoute", "GRPCRoute"):
             served = (document.kind, document.namespace, document.name) in targets.served_routes
             losses = route_losses(document) if served else ()
-        yield from findings_of(document, (loss_problem(document, each) for each in losses))
+        losses, others = with_envoy(document, losses, context, targets)
+        yield from findings_of(document, (*(loss_problem(document, each) for each in losses), *others))
     for document in context.all(AuthorizationPolicy):
         yield from findings_of(document, _experimental_conditions(document) if can_refuse(document) else ())
 
@@ -83,7 +85,8 @@ def loss_problem(document: Document, loss: Loss) -> Problem:
     """The finding for a loss."""
     lost = f"meshd cannot carry out {loss.what}"
     if not loss.protects:
-        return NOT_SUPPORTED.problem(loss.path, f"{lost}: it has no effect")
+        instead = f"; replace it by {loss.instead}" if loss.instead else ""
+        return NOT_SUPPORTED.problem(loss.path, f"{lost}: it has no effect{instead}")
     if accepts(document):
         return ACCEPTED.problem(loss.path, f"{lost}, and serves the traffic without it, as {ACCEPT} allows")
     return NOT_ENFORCED.problem(
@@ -160,7 +163,7 @@ ANALYZERS: Final = (
     Analyzer(
         "meshd.Unenforced",
         "meshd can carry out all configuration that could refuse a request",
-        (NOT_SUPPORTED, NOT_ENFORCED, ACCEPTED),
+        (NOT_SUPPORTED, NOT_ENFORCED, ACCEPTED, NEEDS_ENVOY),
         unenforced,
     ),
     Analyzer("meshd.Ambient", "no workload relies on ambient mode", (ACCEPTED, AMBIENT_MODE), ambient),

@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING
 import attrs
 import trio
 
+from meshd.analysis.analyzers.meshd.envoy import for_envoy
 from meshd.analysis.analyzers.registry import analyze
 from meshd.app.findings import FindingLog
 from meshd.app.mesh_config import with_settings_of
@@ -215,7 +216,7 @@ class StaticFeed:
 
     def _update(self, merged: MergeResult, change: Change) -> None:
         if change:
-            self._analysed = analyze(merged.documents)
+            self._analysed = analyze(for_envoy(merged.documents) if self.scope.envoy else merged.documents)
         self._found, self._refused = (*merged.findings, *self._analysed), ""
         self._findings.update(self._found)
         if change is not Change.CONTENT:

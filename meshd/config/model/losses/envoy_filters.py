@@ -173,10 +173,11 @@ def _path(match: Any) -> StringMatch:
 
 
 def plugin_losses(document: Document, targets: Targets) -> Iterator[Loss]:
-    """A WasmPlugin or a TrafficExtension, unless it is a harmless script."""
+    """A WasmPlugin or a TrafficExtension. It protects, unless it is a harmless script."""
     spec = document.resource.get("spec")
     script = look_up(spec, "lua")
     if script is not None and not script_protects(text(look_up(script, "inlineCode"))):
+        yield Loss(("spec",), "the Lua script", protects=False)
         return
     tcp = "NETWORK" in (look_up(spec, "type"), look_up(spec, "wasm", "type"))
     selections: list[Selection] = []

@@ -1,0 +1,88 @@
+"""Decides whether the losses of an EnvoyFilter or a plugin count, because proxies with Envoy run such resources. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from typing import Final
+
+import attrs
+
+from meshd.analysis.analyzers.context import AnalyzerContext
+from meshd.config.kinds.fields import Map, look_up
+from meshd.config.kinds.problems import Level, Problem
+from meshd.config.kinds.registry import GATEWAY_API
+from meshd.config.model.codes import NOT_SUPPORTED, Code
+from meshd.config.model.gateway_api.infrastructure import proxy_annotations
+from meshd.config.model.losses.loss import Loss, Workloads
+from meshd.config.model.losses.search import ENVOY_KINDS
+from meshd.config.model.losses.targets import Targets
+from meshd.config.yaml.document import Document
+
+ENVOY: Final = "meshd.dev/envoy"
+"""On pods, it chooses Envoy. On a resource, it states that the proxies which the resource selects run Envoy."""
+
+NEEDS_ENVOY: Final = Code(
+    "MD0166",
+    "NeedsEnvoy",
+    Level.INFO,
+    "Only proxies with `--envoy` carry out this EnvoyFilter or plugin, and the annotation `meshd.dev/envoy` states that "
+    "its proxies have it. Other proxies refuse the traffic that it protects.",
+)
+_USE_ENVOY: Final = f'--envoy for its proxies (the annotation {ENVOY}: "true" on their pods, or else on this resource)'
+
+
+def for_envoy(documents: Iterable[Document]) -> tuple[Document, ...]:
+    """The documents of a proxy that runs Envoy, for its own analysis."""
+    return tuple(
+        attrs.evolve(each, annotations=Map({**each.annotations, ENVOY: "true"})) if _is_envoy_kind(each) else each
+        for each in documents
+    )
+
+
+def _is_envoy_kind(document: Document) -> bool:
+    return (document.key.group, document.kind) in ENVOY_KINDS
+
+
+def with_envoy(
+    document: Document, losses: Iterable[Loss], context: AnalyzerContext, targets: Targets
+) -> tuple[Iterable[Loss], Iterable[Problem]]:
+    """The losses that remain, with Envoy as their replacement, and the findings instead of the others."""
+    if not _is_envoy_kind(document):
+        return losses, ()
+    # Most meshes have no such resource and need not load the translators.
+    from meshd.config.model.patches.raw import raw_resource
+
+    losses, raw = tuple(losses), raw_resource(document, targets)
+    if raw is None or not losses:
+        return losses, ()
+    selected = [each for workloads in raw.workloads for each in _annotations(workloads, context)]
+    if _chooses_envoy(document.annotations) or (selected and all(map(_chooses_envoy, selected))):
+        return (), _envoy_problems(document)
+    return [attrs.evolve(each, instead=_USE_ENVOY) for each in losses], ()
+
+
+def _chooses_envoy(annotations: Map[str, str]) -> bool:
+    return annotations.get(ENVOY, "false") != "false"
+
+
+def _annotations(workloads: Workloads, context: AnalyzerContext) -> Iterator[Map[str, str]]:
+    """The annotations of the known pods."""
+    if not workloads.gateway:
+        yield from (
+            each.annotations for each in context.pods.select(dict(workloads.labels), workloads.namespace or None)
+        )
+    for each in context.kind("Gateway", GATEWAY_API) if workloads.gateway else ():
+        if (each.namespace, each.name) == (workloads.namespace, workloads.gateway):
+            yield proxy_annotations(each)
+
+
+def _envoy_problems(document: Document) -> Iterator[Problem]:
+    yield NEEDS_ENVOY.problem(("spec",), "only proxies with --envoy carry out this resource")
+    for path in (("spec",), ("spec", "wasm")):
+        wasm = document.resource.get(*path)
+        if look_up(wasm, "imagePullSecret"):
+            yield NOT_SUPPORTED.problem((*path, "imagePullSecret"), "it has no effect: the image must be public")
+        if look_up(wasm, "imagePullPolicy") == "Always":
+            yield NOT_SUPPORTED.problem(
+                (*path, "imagePullPolicy"), "it has no effect: a proxy loads a module again if url or sha256 changes"
+            )

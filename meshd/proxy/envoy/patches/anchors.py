@@ -1,0 +1,100 @@
+"""Placeholders for the filters that only Istio has, and for the phases of plugins. Pure.
+
+Patches name these filters to choose a position. The placeholders are in a chain only while it is patched. Source of
+the order: Istio's ``pilot/pkg/networking/core/listener_builder.go``.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+from typing import Final
+
+from meshd.protocol.snapshot.filters import Cors, Fault
+from meshd.proxy.envoy.filters.chain import PER_ROUTE_FILTERS
+from meshd.proxy.envoy.values import Json
+
+HTTP: Final = "envoy.filters.http."
+MANAGER: Final = "envoy.filters.network.http_connection_manager"
+TCP_PROXY: Final = "envoy.filters.network.tcp_proxy"
+ROUTER: Final = f"{HTTP}router"
+_MARK: Final = "meshd.placeholder"
+_RETRY: Final = "again"
+_EARLIER_NAMES: Final = {
+    "envoy.http_connection_manager": MANAGER,
+    "envoy.tcp_proxy": TCP_PROXY,
+    **{f"envoy.{name}": HTTP + name for name in ("router", "cors", "fault", "ext_authz", "lua", "grpc_web")},
+    **{f"envoy.listener.{name}": f"envoy.filters.listener.{name}" for name in ("tls_inspector", "http_inspector")},
+}
+_AFTER_CORS: Final = frozenset(
+    {
+        _RETRY,
+        ROUTER,
+        *(
+            HTTP + name
+            for name in ("header_mutation", "header_to_metadata", "dynamic_forward_proxy", "stateful_session")
+        ),
+    }
+)
+
+
+def current_name(name: object) -> str:
+    """The name of a filter in today's Envoy."""
+    return _EARLIER_NAMES.get(str(name), str(name))
+
+
+def phase_name(phase: str) -> str:
+    """The name of the placeholder before which the filters of a phase go."""
+    return f"meshd.phase.{phase}"
+
+
+def is_placeholder(entry: Json) -> bool:
+    """Whether Envoy does not get this filter."""
+    return _MARK in entry
+
+
+def _placeholders(*names: str) -> list[Json]:
+    return [{"name": name, _MARK: True} for name in names]
+
+
+def _first(filters: list[Json], names: Collection[str], start: int = 0) -> int:
+    return next((at for at in range(start, len(filters)) if filters[at].get("name") in names), len(filters))
+
+
+def _add_security_phases(filters: list[Json], family: str, end: int) -> None:
+    """``end`` is the position after the filters that decide about access."""
+    filters[end:end] = _placeholders(phase_name("STATS"), phase_name("LAST"))
+    authorizer = _first(filters, {f"{family}ext_authz"})
+    start = authorizer + 1 if authorizer < end else 0
+    policies = min(end, _first(filters, {f"{family}rbac"}, start))
+    filters[policies:policies] = _placeholders("istio_authn", phase_name("AUTHZ"))
+    filters[start:start] = _placeholders(phase_name("AUTHN"))
+    filters[:0] = _placeholders("istio.metadata_exchange")
+
+
+def add_network_anchors(filters: list[Json]) -> None:
+    """Add the placeholders to the network filters of a chain."""
+    end = _first(filters, {MANAGER, TCP_PROXY})
+    if filters[-1].get("name") == TCP_PROXY:
+        filters[end:end] = _placeholders("istio.stats")
+    _add_security_phases(filters, "envoy.filters.network.", end)
+
+
+def add_http_anchors(filters: list[Json]) -> None:
+    """Add the placeholders to HTTP filters, and the filters for faults and CORS, which patches of routes may need."""
+    at = _first(filters, _AFTER_CORS)
+    filters[at:at] = _placeholders("istio.stats")
+    for kind, before in ((Cors, "istio.stats"), (Fault, f"{HTTP}cors")):
+        idle = PER_ROUTE_FILTERS[kind].idle
+        if _first(filters, {idle["name"]}) == len(filters):
+            filters.insert(_first(filters, {before}), idle)
+    at = _first(filters, {f"{HTTP}fault"})
+    filters[at:at] = _placeholders(f"{HTTP}grpc_stats", "istio.alpn")
+    _add_security_phases(filters, HTTP, _first(filters, {f"{HTTP}grpc_web", f"{HTTP}grpc_stats"}))
+
+
+def remove_anchors(filters: list[Json]) -> None:
+    """Remove the placeholders. The filter for retries returns to the router, so that no other one sees its header."""
+    retry = [each for each in filters if each.get("name") == _RETRY]
+    filters[:] = [each for each in filters if not is_placeholder(each) and each.get("name") != _RETRY]
+    at = _first(filters, {ROUTER})
+    filters[at:at] = retry

@@ -1,0 +1,106 @@
+"""A real Envoy runs EnvoyFilters and WasmPlugins, and refuses the traffic of those that it cannot run."""
+
+from __future__ import annotations
+
+import hashlib
+import http.client
+import json
+import sys
+from contextlib import ExitStack, closing
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from tests.app.envoy import wasm
+from tests.app.envoy.executable import envoy
+from tests.app.envoy.test_envoy_mesh import QUIET, WHERE, app, call, outbound, put  # noqa: F401 - a fixture
+from tests.app.envoy.test_supervisor import gateway
+from tests.app.workers.test_workers_processes import get
+from tests.config.compiler.test_closures import TYPES, envoy_filter, patch, resource
+from tests.programs import PATIENCE, answering, finished, running, until
+
+pytestmark = [
+    pytest.mark.slow,
+    pytest.mark.skipif(sys.platform != "linux", reason="only Linux lets a port be held for another process"),
+]
+
+SCRIPT = 'function envoy_on_response(handle) handle:headers():add("x-plugin", "script") end'
+EVERYONE = {"policies": {"all": {"permissions": [{"any": True}], "principals": [{"any": True}]}}}
+
+
+def http_filter(name: str, kind: str, context: str = "GATEWAY", **settings: Any) -> str:
+    value = {"name": name, "typed_config": {"@type": f"{TYPES}.http.{kind}", **settings}}
+    return envoy_filter(patch("HTTP_FILTER", "INSERT_FIRST", value, context), name=name)
+
+
+def plugin(**spec: Any) -> str:
+    return resource("extensions.istio.io/v1alpha1", "WasmPlugin", spec)
+
+
+def test_a_gateway_runs_each_resource_completely_or_refuses_its_traffic(tmp_path: Path) -> None:
+    module = tmp_path / "plugin.wasm"
+    url, sha256 = f"file://{module}", hashlib.sha256(wasm.plugin()).hexdigest()
+    (tmp_path / "empty.wasm").write_bytes(wasm.plugin()[:8])
+    script = http_filter("script", "lua.v3.Lua", inline_code=SCRIPT)
+    refusal = {"match": {"prefix": "/"}, "direct_response": {"status": 401}, "misspelt": 1}
+    inspector = {"listener_filters": [{"name": "envoy.listener.http_inspector"}]}
+    plain, closed = (200, ["script"]), (403, ["script"])
+    cases = (
+        ("", plain, ""),
+        (http_filter("a", "rbac.v3.RBAC", rulez=EVERYONE), closed, "rulez"),
+        (http_filter("a", "rbac.v3.RBAC", rules=EVERYONE), plain, ""),
+        (http_filter("a", "buffer.v3.Buffer", misspelt=1), plain, "it has no effect"),
+        (envoy_filter(patch("HTTP_ROUTE", "INSERT_FIRST", refusal, "GATEWAY")), closed, "misspelt"),
+        (envoy_filter(patch("CLUSTER", "ADD", {"name": "a", "type": "WRONG"}, "GATEWAY")), plain, "WRONG"),
+        (envoy_filter(patch("LISTENER", "MERGE", {"filter_chains": 1}, "GATEWAY")), plain, "istio-system/guard"),
+        (envoy_filter(patch("LISTENER", "MERGE", inspector, "GATEWAY")), plain, ""),
+        (plugin(url=url, failStrategy="FAIL_OPEN"), plain, "no such file"),
+        (plugin(url=url, sha256=sha256, pluginConfig={"a": 1}), (200, ['{"a":1}', "script"]), ""),
+        (plugin(url=url, sha256="0" * 64), closed, f"its sha256 is {sha256}"),
+        (plugin(url=f"file://{tmp_path}/empty.wasm"), closed, "Envoy rejects"),
+        ("", plain, ""),
+    )
+    with gateway(tmp_path) as (_, address, admin):
+
+        def state(problem: str) -> tuple[Any, ...]:
+            with closing(http.client.HTTPConnection(address, timeout=PATIENCE)) as connection:
+                connection.request("GET", "/")
+                response = connection.getresponse()
+            found = [each for each in json.loads(get(f"http://{admin}/findings")) if each["level"] == "Error"]
+            reported = len(found) == 1 and problem in str(found) if problem else not found
+            return (response.status, response.headers.get_all("x-plugin", [])), reported
+
+        for text, response, problem in cases:
+            if "sha256" in text:
+                module.write_bytes(wasm.plugin())
+            patches = (script + text).replace('"metadata": {', '"metadata": {"namespace": "istio-system", ')
+            put(tmp_path / "ingress.yaml", f"{answering(8080)}\n---\n{patches}")
+            until(lambda wanted=response, problem=problem: state(problem) == (wanted, True), text)
+
+
+@pytest.mark.long
+def test_only_the_proxies_with_envoy_get_the_patches_from_a_control_plane(tmp_path: Path, app: int) -> None:  # noqa: F811
+    store = tmp_path / "store"
+    store.mkdir()
+    flags = ("--listen", "127.0.0.1:0", "--console", "127.0.0.1:0", "--state", str(tmp_path / "state"))
+    sidecar, with_envoy = ("sidecar", *WHERE, *QUIET), ("--envoy", envoy(), "--workers", "1")
+    (tmp_path / "plugin.wasm").write_bytes(wasm.plugin())
+    with ExitStack() as mesh:
+        mesh.enter_context(running(tmp_path, "control", "--store", str(store), *flags)).wait_for("INFO serving")
+        server, client = (
+            mesh.enter_context(running(tmp_path, *sidecar, *own))
+            for own in (("--service", "hello", "--upstream", f":{app}", *with_envoy), ("--service", "client"))
+        )
+        proxy = outbound(client)
+        until(lambda: call(proxy)[0] == 200)
+        put(store / "a.yaml", plugin(url=f"file://{tmp_path}/plugin.wasm"))
+        until(lambda: call(proxy)[0] == 403)
+        selector = {"matchLabels": {"app": "hello"}}
+        put(store / "a.yaml", plugin(url=f"file://{tmp_path}/plugin.wasm", selector=selector))
+        until(lambda: call(proxy)[0] == 200)
+        put(store / "a.yaml", plugin(url=f"file://{tmp_path}/missing.wasm", selector=selector))
+        until(lambda: call(proxy)[0] == 403)
+        for command in ("check", "proxy-status"):
+            until(lambda command=command: "missing.wasm is not loaded" in finished(tmp_path, command)[1], command)
+        assert (client.stop(), server.stop()) == (0, 0)
