@@ -67,3 +67,20 @@ async def test_satisfy_any(mesh) -> None:
     assert (await gateway.call("GET http://a.test/")).status == 401
     assert (await gateway.call("GET http://a.test/", headers={"cookie": "200"})).status == 200
     assert (await gateway.call("GET http://a.test/all", headers={"cookie": "200"})).status == 403
+
+
+async def test_the_details(mesh) -> None:
+    asked: list[Received] = []
+    annotations = {
+        "auth-url": URL,
+        "auth-method": "POST",
+        "auth-request-redirect": "https://$host/back",
+        "auth-signin": "https://login.test/?a=b",
+        "auth-signin-redirect-param": "next",
+        "auth-always-set-cookie": "true",
+    }
+    gateway = await serve(mesh, ingress(annotations), login=lambda request: asked.append(request) or login(request))
+    answer = await gateway.call("GET http://a.test/x")
+    assert answer.headers["location"] == "https://login.test/?a=b&next=http://a.test%2Fx"
+    assert (asked[0].method, asked[0].headers["x-auth-request-redirect"]) == ("POST", "https://a.test/back")
+    assert (await gateway.call("GET http://a.test/", headers={"cookie": "403"})).headers["set-cookie"] == "fresh=1"

@@ -2,10 +2,15 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
+
 import pytest
 import trio
 
-from meshd.testing import respond
+from meshd.errors import MeshdError
+from meshd.net.address import Address
+from meshd.net.http.headers import ResponseHead
+from meshd.testing import Action, respond
 from tests.config.model.nginx.harness import ingress, seen, serve
 
 pytestmark = pytest.mark.slow
@@ -14,10 +19,12 @@ pytestmark = pytest.mark.slow
 async def test_headers_for_the_application(mesh) -> None:
     annotations = {"upstream-vhost": "$service_name.$namespace", "x-forwarded-prefix": "/$1", "rewrite-target": "/$2"}
     gateway = await serve(mesh, ingress(annotations, "~/(v[0-9])/(.*)"))
-    got = seen(await gateway.call("GET http://a.test/v1/x", headers={"proxy": "p", "x-real-ip": "1.1.1.1"}))
+    got = seen(
+        await gateway.call("GET http://a.test/v1/x", headers={"proxy": "p", "x_user": "forged", "x-real-ip": "1.1.1.1"})
+    )
     assert (got["host"], got["path"], got["x-forwarded-prefix"]) == ("web.default", "/x", "/v1")
     assert (got["x-forwarded-host"], got["x-real-ip"]) == ("a.test", got["x-forwarded-for"])
-    assert "proxy" not in got
+    assert got.keys().isdisjoint(("proxy", "x_user"))
 
 
 async def test_redirects(mesh) -> None:
@@ -136,3 +143,27 @@ async def test_running_requests(mesh) -> None:
             for _ in range(3):
                 nursery.start_soon(call)
     assert statuses == [503, 200, 200] * 2
+
+
+async def test_timeouts_of_uploads_and_websockets(mesh) -> None:
+    gateway = await serve(mesh, ingress({"proxy-send-timeout": "20", "proxy-read-timeout": "5"}), web=upgrade)
+    for head, status, seconds in (
+        (b"POST / HTTP/1.1\r\ncontent-length: 9", b"504", 20),
+        (b"GET / HTTP/1.1\r\nconnection: upgrade\r\nupgrade: websocket", b"101", 5),
+    ):
+        connection = await mesh.outsider()._client.connect(Address(gateway.ip, 80))
+        started = mesh.now()
+        await connection.send(head + b"\r\nhost: a.test\r\n\r\n")
+        assert (await connection.receive()).split()[1] == status
+        if status == b"101":
+            with suppress(MeshdError):
+                await connection.receive()
+        assert round(mesh.now() - started) == seconds
+
+
+def upgrade(_request) -> Action:
+    async def act(stream, _received) -> None:
+        await stream.respond(ResponseHead(101, upgrade=b"websocket"), end=False)
+        await trio.sleep(100)
+
+    return Action(act)

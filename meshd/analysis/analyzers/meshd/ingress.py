@@ -40,6 +40,8 @@ def missing_classes(context: AnalyzerContext) -> Iterable[Finding]:
         ):
             continue
         hint = f"use {' or '.join(own)}" if own else f"create it with the controller {CONTROLLER}"
+        if name == "nginx":
+            hint = "set ingressNginx: {className: nginx} in MeshConfig"
         message = (
             f"the IngressClass {name} does not exist, so the gateways of this mesh do not serve this Ingress: if they "
             f"should, {hint}"

@@ -29,7 +29,7 @@ from meshd.config.model.losses.loss import ACCEPT, Loss, accepts
 from meshd.config.model.losses.policies import can_refuse, pseudo_header_losses
 from meshd.config.model.losses.search import losses_of
 from meshd.config.model.losses.targets import Targets
-from meshd.config.model.routing.ingress import controllers, is_ours
+from meshd.config.model.routing.ingress import controllers, is_nginx, is_ours
 from meshd.config.yaml.document import Document, Path
 
 NOT_ENFORCED: Final = Code(
@@ -69,7 +69,8 @@ def unenforced(context: AnalyzerContext) -> Iterable[Finding]:
     for document in context.documents:
         losses = losses_of(document, targets)
         if (document.key.group, document.kind) == (INGRESS, "Ingress") and is_ours(document, classes, config):
-            losses = ingress_losses(document)
+            converted = context.mesh.nginx.losses.get((document.namespace, document.name), ())
+            losses = converted if is_nginx(document, config) else ingress_losses(document)
         elif isinstance(document.resource, VirtualService):
             losses = pseudo_header_losses(document)
         elif document.kind in ("HTTPRoute", "GRPCRoute"):

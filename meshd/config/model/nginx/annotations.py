@@ -20,7 +20,7 @@ from meshd.policy.cidr import read_block
 from meshd.policy.nginx.variables import compile_template
 
 PREFIX: Final = "nginx.ingress.kubernetes.io/"
-NAME_FORM: Final = r"[A-Za-z0-9_.-]+"
+NAME_FORM: Final = r"[A-Za-z0-9_.-]{1,253}"
 """The name of a header or a cookie."""
 URL: Final = r"[!-~]+"
 
@@ -37,7 +37,7 @@ _OF_INGRESS: Final = re.compile(r"\$(?:\{(namespace|ingress_name)\}|(namespace|i
 @lru_cache(maxsize=4096)
 def is_pattern(pattern: str) -> bool:
     """Whether proxies accept a regular expression. RE2 lacks some constructs of nginx's PCRE."""
-    return not any(regex(pattern, ()))
+    return not any(regex(pattern, ())) and not any(regex(pattern, (), replacement=""))
 
 
 class Annotations:

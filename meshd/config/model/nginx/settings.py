@@ -26,6 +26,8 @@ TIMEOUT: Final = 60
 BURST: Final = 5
 MOST_HELD: Final = 8 * 1024 * 1024
 """Bytes. nginx holds larger bodies on disk, but meshd has only memory for this."""
+LONGEST_ORIGINS: Final = 32 * 1024
+"""Characters of the expression for all origins. A proxy could not compile a much longer one."""
 METHODS: Final = "GET, PUT, POST, DELETE, PATCH, OPTIONS"
 HEADERS: Final = (
     "DNT,Keep-Alive,User-Agent,X-Requested-With,If-Modified-Since,Cache-Control,Content-Type,Range,Authorization"
@@ -268,6 +270,9 @@ def _cors(annotations: Annotations) -> tuple[str, tuple[tuple[str, str], ...]]:
     pattern = "(?i)" + "|".join(re.escape(each).replace(r"\*", "[a-z0-9-]+") for each in origins)
     if "*" in origins or not annotations.peek("cors-allow-origin"):
         pattern = "*"
+    elif len(pattern) > LONGEST_ORIGINS:
+        annotations.lose("cors-allow-origin", "with so many origins")
+        pattern = ""
     elif not origins:
         pattern = ""
     if not annotations.flag("enable-cors"):

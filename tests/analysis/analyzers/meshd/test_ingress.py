@@ -31,6 +31,7 @@ spec: {%s}
         (CLASS, "", "ingressClassName: mesh", ""),
         (CLASS, "kubernetes.io/ingress.class: nginx", "ingressClassName: mash", ""),
         (CLASS, "", "", ""),
+        ("", "", "ingressClassName: nginx", "Info: set ingressNginx: {className: nginx} in MeshConfig"),
     ],
 )
 def test_a_class_that_does_not_exist(before: str, annotations: str, spec: str, found: str) -> None:

@@ -7,6 +7,8 @@ from collections import Counter
 import attrs
 import pytest
 
+from meshd.analysis.analyzers.context import AnalyzerContext
+from meshd.analysis.analyzers.meshd.losses import unenforced
 from meshd.config.model.mesh import Mesh
 from meshd.config.model.proxy import ProxyAttributes
 from meshd.config.model.secrets import find_secret
@@ -272,3 +274,13 @@ def test_retries(annotations, attempts) -> None:
     [table] = compiled(SETTING + ingress(annotations), INGRESS).route_tables
     retry = table.virtual_hosts[0].routes[0].action.retry
     assert (retry and retry.attempts) == attempts
+
+
+def test_the_analysis_reports_only_what_is_lost() -> None:
+    annotations = {
+        "whitelist-source-range": "10.0.0.0/8",
+        "ssl-redirect": "false",
+        "configuration-snippet": "deny all;",
+    }
+    [finding] = unenforced(AnalyzerContext(documents(SETTING + ingress(annotations))))
+    assert (finding.code, "configuration-snippet" in finding.message) == ("MD0160", True)
