@@ -3,6 +3,8 @@ image: meshd:0.1.0
 # Secrets of this namespace with credentials for a private registry, as in [{name: registry}]. Pods with sidecars need one
 # in their own namespace.
 imagePullSecrets: []
+# The image from which pods with the annotation meshd.dev/envoy get Envoy. The default is Envoy's own image.
+envoyImage: ""
 
 # Whether the chart installs the resource definitions that the cluster lacks. Argo CD and `helm template` cannot see
 # existing definitions: set this to false there if Istio or another controller has installed its own.
@@ -82,6 +84,8 @@ gateway:
   # The label app is always meshd-gateway.
   podLabels:
     istio: ingressgateway
+  # Whether Envoy handles the traffic of the gateway, for example to run a WasmPlugin.
+  envoy: false
   # LoadBalancer, NodePort or ClusterIP.
   serviceType: LoadBalancer
   # What a cloud is told about its load balancer.

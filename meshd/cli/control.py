@@ -298,6 +298,15 @@ class WebhookFlags(NamedTuple):
         str,
         typer.Option("--proxy-image", metavar="IMAGE", help="The container image of the sidecars that /inject adds."),
     ] = ""
+    envoy_image: Annotated[
+        str,
+        typer.Option(
+            "--envoy-image",
+            metavar="IMAGE",
+            help="The image from which pods with the annotation meshd.dev/envoy get Envoy.",
+            show_default="Envoy's own image",
+        ),
+    ] = ""
     proxy_resources: Annotated[
         str,
         typer.Option(
@@ -528,6 +537,7 @@ def settings_of(
         webhooks=admission.webhooks or defaults.webhooks,
         webhook_service=admission.webhook_service,
         proxy_image=admission.proxy_image,
+        envoy_image=admission.envoy_image,
         proxy_resources=admission.proxy_resources,
         proxy_pull_secrets=tuple(admission.proxy_pull_secret or ()),
         capture=admission.capture,

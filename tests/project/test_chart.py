@@ -224,3 +224,9 @@ def test_the_class_of_ingress_nginx_becomes_a_flag() -> None:
         control = rendered(ingressNginxClass=name)["Deployment", "meshd-control"]
         flags = control["spec"]["template"]["spec"]["containers"][0]["args"]
         assert [each for each in flags if "nginx" in each] == expected
+
+
+def test_the_values_choose_envoy_and_its_image() -> None:
+    found = rendered(envoyImage="example.com/envoy:1", gateway={"envoy": True})
+    assert control_flags(found)["--envoy-image"] == "example.com/envoy:1"
+    assert found["Deployment", "meshd-gateway"]["spec"]["template"]["metadata"]["annotations"]["meshd.dev/envoy"]

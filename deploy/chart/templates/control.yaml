@@ -82,6 +82,9 @@ spec:
         - --webhooks=:15017
         - --webhook-service={{ .Release.Namespace }}/meshd-control
         - --proxy-image={{ .Values.image }}
+        {{- with .Values.envoyImage }}
+        - --envoy-image={{ . }}
+        {{- end }}
         - --capture={{ include "meshd.capture" . }}
         {{- with (.Values.sidecar).resources }}
         - {{ printf "--proxy-resources=%s" (toJson .) | quote }}

@@ -55,6 +55,9 @@ spec:
         {{- end }}
       annotations:
         inject.istio.io/templates: gateway
+        {{- if .Values.gateway.envoy }}
+        meshd.dev/envoy: "true"
+        {{- end }}
     spec:
       serviceAccountName: meshd-gateway
       {{- if .Values.imagePullSecrets }}

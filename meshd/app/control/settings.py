@@ -83,6 +83,8 @@ class ControlSettings:
     webhook_service: ServiceAddress = ServiceAddress()
     proxy_image: str = ""
     """The container image of the sidecars that pods get; "": pods get no sidecar."""
+    envoy_image: str = ""
+    """The image for pods that ask for Envoy; "" for the default."""
     proxy_resources: str = ""
     """Their requests and limits as JSON; "" for the defaults."""
     proxy_pull_secrets: tuple[str, ...] = ()

@@ -22,6 +22,7 @@ from meshd.control.ca.issuer import ControlIdentity
 from meshd.control.kubernetes.admission.ca_bundle import LOOK, UninjectedPods, WebhookCaBundleUpdater
 from meshd.control.kubernetes.admission.ownership import Controllers
 from meshd.control.kubernetes.admission.server import Webhooks
+from meshd.control.kubernetes.injection.annotations import ENVOY_IMAGE
 from meshd.control.kubernetes.injection.pod import Sidecar
 from meshd.control.kubernetes.injection.resources import DEFAULT, parse_resources
 
@@ -99,6 +100,7 @@ def proxy_settings(settings: ControlSettings, components: Components) -> Sidecar
         capture=settings.capture,
         resources=parse_resources(settings.proxy_resources) if settings.proxy_resources else DEFAULT,
         pull_secrets=settings.proxy_pull_secrets,
+        envoy_image=settings.envoy_image or ENVOY_IMAGE,
     )
 
 
