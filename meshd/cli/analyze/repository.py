@@ -38,6 +38,7 @@ _RESOURCE: Final = re.compile(
 )
 _PLACEHOLDER: Final = re.compile(rb"\{[{%]|\$[({]\w|<[\w<][\w <>-]{0,80}>|#@")
 _REMOTE_SCHEMA: Final = re.compile(rb'"\$ref"\s*:\s*"(https?://[^"#]*)')
+_OWN_KIND: Final = re.compile(rb"^kind:.*", re.MULTILINE)
 _YTT: Final = re.compile(rb"^ *#@", re.MULTILINE)
 _URL: Final = re.compile(r"(?:git::)?(?:[a-z][a-z0-9+]*://|[\w.-]+@[\w.-]+[:/]|github\.com[:/])", re.IGNORECASE)
 
@@ -244,6 +245,9 @@ def without_templates(entries: Iterable[Entry], text: bytes, *, may_be_patch: bo
     """
     lines = text.split(b"\n")
     foreign = not _RESOURCE.search(text) and not MESH_RESOURCE.search(text)
+    if _OWN_KIND.search(text) and not re.search(rb"^apiVersion:", text, re.MULTILINE):
+        # A tool's own file can name resources in its fields.
+        foreign = not any(_RESOURCE.search(each) for each in _OWN_KIND.findall(text))
     for_ytt = bool(_YTT.search(text))
     is_template = cache(lambda: bool(re.search(rb"^ *\{[{%]", text, re.MULTILINE)))
     level = Level.WARNING if MESH_RESOURCE.search(text) else Level.INFO

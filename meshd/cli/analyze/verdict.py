@@ -15,11 +15,15 @@ from meshd.config.model.findings import CLOSED, DEFINED_TWICE, Finding
 MOST_REASONS: Final = 4
 """The number of reasons that each part shows, so that the verdict fits a screen."""
 
-REFUSED: Final = frozenset({"MD0097", "MD0160", CLOSED})
+_NO_PROVIDER: Final = "MD0097"
+REFUSED: Final = frozenset({_NO_PROVIDER, "MD0160", CLOSED})
 """The codes of resources whose traffic the proxies refuse."""
-DIFFERENT: Final = frozenset({FIELD_NOT_SUPPORTED, KIND_NOT_SUPPORTED, "MD0071", "MD0161", "MD0162"})
+DIFFERENT: Final = frozenset(
+    {FIELD_NOT_SUPPORTED, KIND_NOT_SUPPORTED, "MD0071", "MD0161", "MD0162", "MD0163", "MD0166"}
+)
 """The codes of resources that have less effect than they had with Istio or with their ingress controller."""
 
+_WORKLOADS: Final = ("Deployment ", "StatefulSet ", "DaemonSet ", "Pod ")
 _REPEATED: Final = re.compile(
     r"^meshd cannot carry out |, which could refuse requests, so the proxies refuse all traffic that it selects"
     r"|, or add the annotation .*| \(also in lines? [\d, ]+\)$"
@@ -94,8 +98,9 @@ def _unchanged(unchanged: Collection[str], total: int) -> str:
 
 
 def _reasons(findings: Sequence[Finding], known_codes: Mapping[str, Code], style: Style) -> Iterator[str]:
-    """One line for each reason, with its resources and the replacement. The most frequent reason comes first."""
+    """One line for each reason, with its resources and the replacement."""
     names: dict[str, dict[str, None]] = {}
+    ranks: dict[str, tuple[bool, bool]] = {}
     many = len({each.message for each in findings}) > MOST_REASONS
     for finding in findings:
         reason = _reason(finding, known_codes)
@@ -103,7 +108,9 @@ def _reasons(findings: Sequence[Finding], known_codes: Mapping[str, Code], style
             # The list above the verdict has the details.
             reason = re.sub(r" \(.*\)(?=:)|(?<= fails): .*", "", reason)
         names.setdefault(reason, {})[finding.resource or finding.origin.file] = None
-    ordered = sorted(names.items(), key=lambda each: -len(each[1]))
+        # Errors come first, and the annotations of workloads last.
+        ranks.setdefault(reason, (finding.level is not Level.ERROR, finding.resource.startswith(_WORKLOADS)))
+    ordered = sorted(names.items(), key=lambda each: (ranks[each[0]], -len(each[1])))
     for reason, own in ordered[:MOST_REASONS]:
         yield from wrapped("    ", f"{first_names(list(own), most=2)}: {reason}", style)
     if len(ordered) > MOST_REASONS:
@@ -113,6 +120,8 @@ def _reasons(findings: Sequence[Finding], known_codes: Mapping[str, Code], style
 def _reason(finding: Finding, known_codes: Mapping[str, Code]) -> str:
     if finding.code == CLOSED:
         return f"it is invalid. {known_codes[CLOSED].remedy}"
+    if finding.code == _NO_PROVIDER:
+        return f"{finding.message.partition('because ')[2]}. {known_codes[_NO_PROVIDER].remedy}"
     if finding.code == NOT_ANALYZED.code:
         return finding.message.partition(": ")[2]
     reason = _REPEATED.sub("", finding.message)

@@ -122,8 +122,9 @@ def test_a_patch_that_no_kustomization_lists(tmp_path: Path) -> None:
     assert found(tmp_path) == ["Warning MD0190 dev", "Warning MD0190 prod", "Warning MD0190 prod/old.yaml"]
 
 
-def test_a_file_that_only_resembles_a_kustomization(tmp_path: Path) -> None:
-    assert found(write(tmp_path, {**GIT, "realm.json": '{"components": {}}'})) == []
+@pytest.mark.parametrize("text", ["components: {}", "kind: Bundle\nwait:\n  kind: Service\n"])
+def test_files_of_other_programs(tmp_path: Path, text: str) -> None:
+    assert found(write(tmp_path, {**GIT, "tool.yaml": text})) == []
 
 
 def test_files_that_make_a_program_download_something(tmp_path: Path) -> None:
