@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 import logging
 import re
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Mapping
 from datetime import datetime
 from pathlib import Path
 from types import MappingProxyType
@@ -15,12 +15,14 @@ import attrs
 
 from meshd.analysis.analyzers.cert_files import read_certificates_and_keys
 from meshd.analysis.analyzers.context import Analyzer, AnalyzerContext
+from meshd.analysis.analyzers.meshd.ingress import NO_CLASS
 from meshd.analysis.analyzers.registry import ALL_ANALYZERS, ANALYZERS, CODES, run
 from meshd.analysis.analyzers.suppression import Suppression, is_suppressed_by_annotation, suppressions_from_annotations
 from meshd.app.config_files import Loaded, merge_entries, offline_loader
-from meshd.cli.analyze.content import Content, read_content
+from meshd.cli.analyze.content import read_content
 from meshd.cli.analyze.references import with_outside_resources
 from meshd.cli.analyze.variants import configures_mesh
+from meshd.cli.analyze.verdict import unserved_ingresses
 from meshd.cli.clients.control import CONTROL_LIMITS, api_service, ask_control_plane, find_own
 from meshd.cli.files.lists import findings_of_lists
 from meshd.config.extensions.registry import KINDS
@@ -86,7 +88,7 @@ class Request:
 class Report:
     """The findings. ``unreadable``: a part of the input could not be read.
 
-    ``unsuppressed`` also has the suppressed findings. ``resources`` are the analyzed resources that configure a mesh.
+    ``unsuppressed`` is for the verdict, and also has suppressed findings. ``resources`` are the analyzed resources that configure a mesh.
     ``of_repository``: the input is the source of a project.
     """
 
@@ -112,13 +114,22 @@ def analyse(request: Request, now: datetime | None = None, registered: tuple[Doc
     content = read_content(
         request.paths, loader, recursive=request.recursive, packages=request.packages, rendered=request.render
     )
+    of_repository = content.repository.recognized
     found: list[Finding] = []
+    unserved: list[Finding] = []
     by_annotation: dict[str, frozenset[str]] = {}
     keys: set[Key] = set()
     analyzed: set[Key] = set()
     for variant in content.variants():
         loaded = merge_entries(loader, variant.entries, content.findings, request.mesh_config, request.mesh_networks)
-        own = (*_validation_findings(loaded, request), *_cross_findings(loaded, request, content, now, registered))
+        context = _context(loaded, now, registered)
+        across = filter(is_user_actionable, run(context, _chosen(request.analyzers)))
+        own = (
+            *_validation_findings(loaded, request),
+            *findings_of_lists(loaded.documents),
+            *(with_outside_resources(across, context, content.skipped_words) if of_repository else across),
+        )
+        unserved += (each for each in unserved_ingresses(context) if each.origin.file not in variant.borrowed)
         known = set(found)
         found += (each for each in own if each.origin.file not in variant.borrowed and each not in known)
         by_annotation |= suppressions_from_annotations((*loaded.documents, *loaded.refused))
@@ -127,7 +138,7 @@ def analyse(request: Request, now: datetime | None = None, registered: tuple[Doc
     # Each document of a template has the same finding.
     found = [*(each for each in found if each.code != SKIPPED), *{each for each in found if each.code == SKIPPED}]
     resources = {str(key) for key in analyzed if configures_mesh(key) and _is_shown(key.namespace, request)}
-    if content.repository.recognized:
+    if of_repository:
         # Examples and alternatives repeat their workloads.
         found = [
             attrs.evolve(each, level=Level.INFO)
@@ -136,32 +147,27 @@ def analyse(request: Request, now: datetime | None = None, registered: tuple[Doc
             for each in found
         ]
     selected, suppressed = select_findings(found, request, by_annotation)
+    for_verdict = (*(each for each in found if each.code != NO_CLASS.code), *unserved)
     return Report(
         selected,
         len(keys),
         content.files + len({request.mesh_config, request.mesh_networks} - {None, *request.paths}),
         suppressed,
         any(map(is_unreadable, found)),
-        tuple(_shown(sorted(found, key=lambda finding: finding.sort_key), request)),
+        tuple(_shown(sorted(for_verdict, key=lambda finding: finding.sort_key), request)),
         frozenset(resources),
-        content.repository.recognized,
+        of_repository,
     )
 
 
-def _cross_findings(
-    loaded: Loaded, request: Request, content: Content, now: datetime | None, registered: tuple[Document, ...]
-) -> Iterator[Finding]:
-    """The findings that need more than one resource, or another file."""
+def _context(loaded: Loaded, now: datetime | None, registered: tuple[Document, ...]) -> AnalyzerContext:
     documents = (
         join_groups(drop_redeclared_services((*loaded.documents, *registered))) if registered else loaded.documents
     )
     context = AnalyzerContext.of(
         documents, refused=loaded.refused, unusable=loaded.unusable, now=now, read_file=read_certificates_and_keys
     )
-    context = attrs.evolve(context, expected=loaded.expected)
-    yield from findings_of_lists(loaded.documents)
-    found = filter(is_user_actionable, run(context, _chosen(request.analyzers)))
-    yield from with_outside_resources(found, context, content.skipped_words) if content.repository.recognized else found
+    return attrs.evolve(context, expected=loaded.expected)
 
 
 def select_findings(

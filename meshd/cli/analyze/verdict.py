@@ -7,10 +7,14 @@ from collections import Counter
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from typing import Final
 
+from meshd.analysis.analyzers.context import AnalyzerContext, finding_of
+from meshd.analysis.analyzers.meshd.ingress import NO_CLASS
 from meshd.cli.analyze.report import BOLD, Style, first_names, wrapped
 from meshd.config.kinds.problems import FIELD_NOT_SUPPORTED, KIND_NOT_SUPPORTED, Level
+from meshd.config.kinds.registry import INGRESS
 from meshd.config.model.codes import NOT_ANALYZED, Code
 from meshd.config.model.findings import CLOSED, DEFINED_TWICE, Finding
+from meshd.config.model.routing.ingress import CLASS, controllers, is_ours
 
 MOST_REASONS: Final = 4
 """The number of reasons that each part shows, so that the verdict fits a screen."""
@@ -19,7 +23,7 @@ _NO_PROVIDER: Final = "MD0097"
 REFUSED: Final = frozenset({_NO_PROVIDER, "MD0160", CLOSED})
 """The codes of resources whose traffic the proxies refuse."""
 DIFFERENT: Final = frozenset(
-    {FIELD_NOT_SUPPORTED, KIND_NOT_SUPPORTED, "MD0071", "MD0161", "MD0162", "MD0163", "MD0166"}
+    {FIELD_NOT_SUPPORTED, KIND_NOT_SUPPORTED, NO_CLASS.code, "MD0161", "MD0162", "MD0163", "MD0166"}
 )
 """The codes of resources that have less effect than they had with Istio or with their ingress controller."""
 
@@ -34,6 +38,19 @@ _REPEATED: Final = re.compile(
 def has_verdict(findings: Iterable[Finding]) -> bool:
     """Whether there is more to say than the number of mistakes."""
     return any(each.code in REFUSED | DIFFERENT or is_skipped(each) for each in findings)
+
+
+def unserved_ingresses(context: AnalyzerContext) -> Iterator[Finding]:
+    """The Ingresses of other controllers. They are no mistake, so only the verdict shows them."""
+    classes = controllers(context.kind("IngressClass", INGRESS))
+    for document in context.kind("Ingress", INGRESS):
+        if not is_ours(document, classes, context.mesh.config):
+            name = document.annotations.get(CLASS) or document.resource.get("spec", "ingressClassName")
+            what = f"the class {name}" if name else "Ingresses without a class"
+            instead = f"keep their controller, or use the class {context.mesh.config.ingressClass}"
+            if "nginx" in str(name):
+                instead = f"set ingressNginx: {{className: {name}}} in MeshConfig"
+            yield finding_of(document, NO_CLASS.problem((), f"meshd does not serve {what}: {instead}"))
 
 
 def is_skipped(finding: Finding) -> bool:

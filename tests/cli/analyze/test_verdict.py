@@ -47,3 +47,23 @@ def test_it_fits_a_screen() -> None:
 
 def test_its_codes_exist() -> None:
     assert CODES.keys() >= DIFFERENT | REFUSED
+
+
+def test_an_ingress_of_another_controller_does_not_count_as_unchanged(tmp_path: Path) -> None:
+    ingress = """\
+apiVersion: networking.k8s.io/v1
+kind: Ingress
+metadata: {name: shop, annotations: {kubernetes.io/ingress.class: nginx}}
+spec:
+  rules:
+  - host: shop.example.com
+    http:
+      paths: [{path: /, pathType: Prefix, backend: {service: {name: shop, port: {number: 80}}}}]
+"""
+    write(
+        tmp_path, {".git/HEAD": "", ".mesh": "ingressNginx: {className: nginx}", "a.yaml": f"{SERVICE}---\n{ingress}"}
+    )
+    output = run(tmp_path)[1]
+    assert "Runs unchanged: 0 of 1 " in output
+    assert "meshd does not serve the class nginx: set ingressNginx: {className: nginx} in MeshConfig" in output
+    assert "Runs unchanged: 2 of 2 " in run(tmp_path, "--mesh-config", tmp_path / ".mesh")[1]
