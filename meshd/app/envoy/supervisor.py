@@ -282,13 +282,13 @@ class EnvoyDataPlane:
         See ``Engine.drain``.
         """
         limits = self._engine.deps.limits
-        await self._end(self._engine.drain, grace=limits.drain_grace)
+        await self._end(self._engine.drain, grace=limits.drain_grace, stopping=True)
 
     async def hand_over(self) -> None:
         """Drain while another process accepts in our place; see ``Engine.hand_over``."""
-        await self._end(self._engine.hand_over, grace=0.0)
+        await self._end(self._engine.hand_over, grace=0.0, stopping=False)
 
-    async def _end(self, stop_engine: Callable[[], Awaitable[None]], *, grace: float) -> None:
+    async def _end(self, stop_engine: Callable[[], Awaitable[None]], *, grace: float, stopping: bool) -> None:
         self.expect_end()
         # The supervisor's engine has no requests. It only closes its sockets.
         async with trio.open_nursery() as drain_nursery:
@@ -297,7 +297,7 @@ class EnvoyDataPlane:
             await self._admin.post("/drain_listeners", {"graceful": "", "skip_exit": ""})
             await trio.sleep(grace)
             await self._admin.post("/drain_listeners")
-            with trio.move_on_after(self._engine.deps.limits.drain_timeout):
+            with trio.move_on_after(self._engine.drain_timeout(stopping=stopping)):
                 await wait_idle(self._admin)
             await self._metrics.poll()
         await self._manager.end()
