@@ -50,10 +50,12 @@ NEWER = {
     ("JWTRule", "presence"),
     ("LoadBalancerSettings", "backendUtilization"),
     ("MeshConfig", "defaultInboundHttpRetryPolicy"),
+    ("MeshConfig", "ambientOnSidecars"),
+    ("MeshConfig", "ingressNginx"),
     ("MeshConfig", "policyCheckFailOpen"),
     ("ServerTLSSettings", "ecdhCurves"),
 }
-"""In Istio's code and not yet in the list, or in Istio 1.4 and not any more."""
+"""In Istio's code and not yet in the list, in Istio 1.4 and not any more, or only in meshd."""
 STATUSES = {"ServiceEntryStatus", "ServiceEntryAddress"}
 UNUSED = {("type/v1beta1/selector.proto", "PortSelector"), ("type/v1beta1/selector.proto", "WorkloadMode")}
 """Messages of which no field of a kind here is made."""
