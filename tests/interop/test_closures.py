@@ -25,11 +25,13 @@ EARLIER = "3e94db04"
 START = "import runpy, sys; sys.path.insert(0, %r); del sys.argv[1:3]; runpy.run_module('meshd', run_name='__main__')"
 """Replaces the ``-m meshd`` that follows it."""
 TLS = {"transport_socket": {"name": "tls", "typed_config": {"@type": "a.v3.Tls"}}}
+UNKNOWN = {"metadata": {"TEAM": "shop"}}
+"""With this condition, a proxy with Envoy cannot apply a patch either."""
 CLOSURES = (
-    (login("SIDECAR_INBOUND"), 403),
-    (login("SIDECAR_OUTBOUND"), 403),
-    (patch("NETWORK_FILTER", "INSERT_FIRST", RBAC, "ANY"), 403),
-    (patch("CLUSTER", "MERGE", TLS, "SIDECAR_OUTBOUND"), 503),
+    (login("SIDECAR_INBOUND", proxy=UNKNOWN), 403),
+    (login("SIDECAR_OUTBOUND", proxy=UNKNOWN), 403),
+    (patch("NETWORK_FILTER", "INSERT_FIRST", RBAC, "ANY", proxy=UNKNOWN), 403),
+    (patch("CLUSTER", "MERGE", TLS, "SIDECAR_OUTBOUND", proxy=UNKNOWN), 503),
 )
 
 
@@ -70,7 +72,7 @@ def test_proxies_refuse_and_commands_fail(
         proxy = outbound(client)
         until(lambda: call(proxy)[0] == 200)
 
-        (tmp_path / "guard.yaml").write_text(envoy_filter(login("SIDECAR_INBOUND")))
+        (tmp_path / "guard.yaml").write_text(envoy_filter(login("SIDECAR_INBOUND", proxy=UNKNOWN)))
         code, said = finished(tmp_path, "apply", "-f", "guard.yaml")
         assert (code != 0, "MD0160" in said) == (True, True), said
         assert finished(tmp_path, "apply", "--force", "-f", "guard.yaml")[0] == 0
