@@ -19,7 +19,7 @@ from meshd.config.model.findings import Finding
 
 _MISSING: Final = re.compile(r'(?:there is no (Secret|gateway|namespace)|no service has the (host)) "([^"]+)"')
 _NO_GATEWAY: Final = "no workload has the labels "
-_WITHOUT_TARGET: Final = frozenset({"IST0127", "IST0174", "MD0049", "MD0068"})
+_WITHOUT_TARGET: Final = frozenset({"IST0127", "IST0174", "MD0049", "MD0068", "MD0170"})
 """The codes for a rule whose workload or service is unknown."""
 _NOT_ON_GATEWAY: Final = "IST0132"
 """Istio also reports this code if the gateway is missing."""

@@ -30,7 +30,7 @@ DIFFERENT: Final = frozenset(
 _WORKLOADS: Final = ("Deployment ", "StatefulSet ", "DaemonSet ", "Pod ")
 _REPEATED: Final = re.compile(
     r"^meshd cannot carry out |, which could refuse requests, so the proxies refuse all traffic that it selects"
-    r"|, or add the annotation .*| \(also in lines? [\d, ]+\)$"
+    r"|[,;] or add the annotation .*| \(also in lines? [\d, ]+\)$"
 )
 """The parts of messages that the heading already says."""
 
