@@ -20,7 +20,7 @@ MOST_REASONS: Final = 4
 """The number of reasons that each part shows, so that the verdict fits a screen."""
 
 _NO_PROVIDER: Final = "MD0097"
-REFUSED: Final = frozenset({_NO_PROVIDER, "MD0160", CLOSED})
+REFUSED: Final = frozenset({_NO_PROVIDER, "MD0160", "MD0170", CLOSED})
 """The codes of resources whose traffic the proxies refuse."""
 DIFFERENT: Final = frozenset(
     {FIELD_NOT_SUPPORTED, KIND_NOT_SUPPORTED, NO_CLASS.code, "MD0161", "MD0162", "MD0163", "MD0166"}
@@ -69,7 +69,7 @@ def verdict(
         known_codes: The codes with their remedies.
         style: The style of the report.
     """
-    refused = [each for each in findings if each.code in REFUSED]
+    refused = [each for each in findings if each.code in REFUSED and each.level is not Level.INFO]
     closed = _resources(refused)
     different = [each for each in findings if each.code in DIFFERENT and each.resource not in closed]
     wrong = _resources(each for each in findings if each.level is Level.ERROR and not is_skipped(each))
