@@ -88,9 +88,10 @@ def test_only_the_proxies_with_envoy_get_the_patches_from_a_control_plane(tmp_pa
     (tmp_path / "plugin.wasm").write_bytes(wasm.plugin())
     with ExitStack() as mesh:
         mesh.enter_context(running(tmp_path, "control", "--store", str(store), *flags)).wait_for("INFO serving")
+        hello = ("--service", "hello", "--upstream", f":{app}", "--state", str(tmp_path / "hello"))
         server, client = (
             mesh.enter_context(running(tmp_path, *sidecar, *own))
-            for own in (("--service", "hello", "--upstream", f":{app}", *with_envoy), ("--service", "client"))
+            for own in ((*hello, *with_envoy), ("--service", "client"))
         )
         proxy = outbound(client)
         until(lambda: call(proxy)[0] == 200)
@@ -104,3 +105,5 @@ def test_only_the_proxies_with_envoy_get_the_patches_from_a_control_plane(tmp_pa
         for command in ("check", "proxy-status"):
             until(lambda command=command: "missing.wasm is not loaded" in finished(tmp_path, command)[1], command)
         assert (client.stop(), server.stop()) == (0, 0)
+        # The stored configuration has neither a translation nor a closure.
+        mesh.enter_context(running(tmp_path, *sidecar, *hello)).wait_for("this proxy runs without --envoy")
