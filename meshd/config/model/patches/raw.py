@@ -6,6 +6,7 @@ Source of the settings of a plugin: Istio's ``pilot/pkg/model/extensions.go``.
 from __future__ import annotations
 
 import json
+import re
 from collections.abc import Iterable, Iterator, Mapping
 from typing import Any, Final
 
@@ -31,9 +32,12 @@ from meshd.config.model.patches.patch import Patch, patches_of, rank
 from meshd.config.model.patches.translation import only_statistics
 from meshd.config.model.patches.values import Untranslatable
 from meshd.config.yaml.document import Document
+from meshd.durations import parse_duration
 from meshd.protocol.snapshot.envoy import ClusterCondition, EnvoyPatch, ListenerCondition, RouteCondition
 
 _TYPES: Final = "type.googleapis.com/"
+_DURATION_FIELD: Final = re.compile(r"(?:timeout|interval|duration|delay|ttl|time|rate|window)$", re.IGNORECASE)
+_DURATION: Final = re.compile(r"(?:[0-9]{1,6}(?:\.[0-9]{1,9})?(?:ms|s|m|h)){1,4}")
 _PHASES: Final = ("AUTHN", "AUTHZ", "STATS")
 _MODES: Final = {"SERVER": INBOUND, "CLIENT": EVERYWHERE - INBOUND}
 _FAILURE_POLICIES: Final = {"FAIL_OPEN": "FAIL_OPEN", "FAIL_RELOAD": "FAIL_RELOAD"}
@@ -94,6 +98,17 @@ def _json(value: Any) -> str:
     )
 
 
+def _with_seconds(value: Any, name: str = "") -> Any:
+    """Istio reads durations such as ``500ms`` and ``1h``, but Envoy reads only seconds."""
+    if isinstance(value, Mapping):
+        return {key: _with_seconds(each, str(key)) for key, each in value.items()}
+    if isinstance(value, tuple):
+        return [_with_seconds(each) for each in value]
+    if isinstance(value, str) and _DURATION_FIELD.search(name) and _DURATION.fullmatch(value):
+        return f"{parse_duration(value):.9f}".rstrip("0").rstrip(".") + "s"
+    return value
+
+
 def _filter_patches(document: Document, targets: Targets) -> Iterator[EnvoyPatch]:
     protecting = {each.path for each in envoy_filters.filter_losses(document, targets)}
     for patch in patches_of(document):
@@ -111,7 +126,7 @@ def _filter_patches(document: Document, targets: Targets) -> Iterator[EnvoyPatch
             f"spec.configPatches[{patch.index}]",
             patch.apply_to,
             patch.operation,
-            _json(fields(patch.value)),
+            _json(_with_seconds(fields(patch.value))),
             tuple(sorted(patch.directions)),
             _listener_condition(patch),
             _route_condition(look_up(patch.match, "routeConfiguration")),

@@ -264,3 +264,12 @@ def test_no_way_through_a_sidecar_bypasses_a_filter_for_one_port():
     for name in explicit:
         assert result.routes("web.example.com:9080", name) == [CLOSED]
         assert CLOSED not in result.routes("web.example.com:9090", name)
+
+
+@pytest.mark.parametrize(
+    ("given", "seconds"), [("50ms", "0.05s"), ("1m30s", "90s"), ("0s", "0s"), ("999999h", "3599996400s")]
+)
+def test_durations_have_the_units_that_istio_reads(given, seconds):
+    value = {"connect_timeout": given, "alt_stat_name": given}
+    cluster = Result(envoy_filter(patch("CLUSTER", "MERGE", value, "GATEWAY"))).clusters[WEB]
+    assert (cluster["connect_timeout"], cluster["alt_stat_name"]) == (seconds, given)
