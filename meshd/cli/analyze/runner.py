@@ -133,7 +133,7 @@ def analyse(request: Request, now: datetime | None = None, registered: tuple[Doc
         known = set(found)
         found += (each for each in own if each.origin.file not in variant.borrowed and each not in known)
         by_annotation |= suppressions_from_annotations((*loaded.documents, *loaded.refused))
-        analyzed.update(each.key for each in (*loaded.documents, *loaded.refused))
+        analyzed.update(each.key for each in (*loaded.documents, *loaded.refused) if not each.derived)
         keys |= analyzed | loaded.unusable
     # Each document of a template has the same finding.
     found = [*(each for each in found if each.code != SKIPPED), *{each for each in found if each.code == SKIPPED}]

@@ -12,13 +12,16 @@ process everything.
 
 from __future__ import annotations
 
+from bisect import insort
 from collections.abc import Iterable, Iterator, Mapping
 from operator import attrgetter
 from typing import Final, TypeAlias
 
 import attrs
 
+from meshd.config.documents.installation import SETTINGS_KEY, choose_settings
 from meshd.config.documents.source import MADE, SHARED, Entry, SourceSet
+from meshd.config.kinds.mesh.installation import INSTALLATION
 from meshd.config.kinds.problems import Level
 from meshd.config.model.cache import IncrementalCache, replace_objects
 from meshd.config.model.findings import CLOSED, DEFINED_TWICE, LAST_GOOD_IN_FORCE, Finding
@@ -40,6 +43,8 @@ class EffectiveSourceSet:
 
     good: UsableEntries = attrs.field(factory=dict)
     findings: tuple[Finding, ...] = ()
+    repeated: tuple[Entry, ...] = ()
+    """The entries that a later one of the same file replaces."""
 
 
 @attrs.frozen
@@ -93,7 +98,7 @@ def apply_source_set(previous: UsableEntries, incoming: SourceSet) -> EffectiveS
         if place not in good and entry.stand_in is not None:
             good[place] = attrs.evolve(entry, document=entry.stand_in)
             findings.append(_substitute_finding(entry, entry.stand_in))
-    return EffectiveSourceSet(good, tuple(findings))
+    return EffectiveSourceSet(good, tuple(findings), tuple(entry for _, entry in repeated))
 
 
 def combine(sources: Iterable[EffectiveSourceSet], cache: IncrementalCache | None = None) -> MergeResult:
@@ -105,15 +110,20 @@ def combine(sources: Iterable[EffectiveSourceSet], cache: IncrementalCache | Non
     cache.turn()
     definitions: dict[Key, list[Entry]] = {}
     findings: list[Finding] = []
+    repeated: list[Entry] = []
     for each in sources:
         findings += each.findings
+        repeated += each.repeated
         for (key, _), entry in each.good.items():
             definitions.setdefault(key, []).append(entry)
     documents: list[Document] = []
+    operators = [entry.document for entry in repeated if entry.key is not None and _is_operator(entry.key)]
     for key in sorted(definitions, key=_BY_KEY):
         entries = definitions[key]
         *losers, winner = entries if len(entries) == 1 else _ordered(entries)
         assert winner.document is not None
+        if _is_operator(key):
+            operators += (each.document for each in (*losers, winner))
         joined = [each.document for each in losers if each.rank == SHARED] if key.kind in IN_EACH_CLUSTER else ()
         documents.append(cache.call(_with_other_clusters, winner.document, *joined) if joined else winner.document)
         for loser in losers:
@@ -121,7 +131,19 @@ def combine(sources: Iterable[EffectiveSourceSet], cache: IncrementalCache | Non
                 # meshd created this entry itself, and will remove it when it learns about the other one.
                 continue
             findings.append(_defined_twice(loser, winner, _priority_reason(loser, winner)))
+    if operators:
+        config_map = next((each for each in documents if each.key == SETTINGS_KEY), None)
+        has_map = config_map is not None or str(SETTINGS_KEY) in {each.resource for each in findings}
+        made, found = cache.call(choose_settings, has_map, config_map, *operators)
+        findings += found
+        if made is not None:
+            documents = [each for each in documents if each is not config_map]
+            insort(documents, made, key=lambda each: _BY_KEY(each.key))
     return MergeResult(tuple(documents), tuple(sorted(set(findings), key=lambda finding: finding.sort_key)))
+
+
+def _is_operator(key: Key) -> bool:
+    return (key.group, key.kind) == INSTALLATION
 
 
 def _ordered(entries: list[Entry]) -> list[Entry]:
@@ -268,12 +290,17 @@ def _combine_incrementally(
     for one, other in zip(before, now, strict=True):
         if one is other:
             continue
+        if one.repeated != other.repeated:
+            return None
         pairs = replaced(tuple(one.good.values()), tuple(other.good.values()))
         if pairs is None or len(pairs) > MOST_REPLACED or not all(_same_priority(*pair) for pair in pairs):
             return None
         replacements += _documents(pairs)
     defined_twice = {finding.resource for finding in merged.findings if finding.code == DEFINED_TWICE}
     if any(str(new.key) in defined_twice for _, new in replacements):
+        return None
+    if any(_is_operator(new.key) or new.key == SETTINGS_KEY for _, new in replacements):
+        # These objects decide together about the settings of the mesh.
         return None
     documents = replace_objects(merged.documents, replacements)
     return None if documents is None else MergeResult(documents, merged.findings)

@@ -48,7 +48,8 @@ def marks_of(documents: Iterable[Document], cache: IncrementalCache) -> dict[str
     return {
         identify(document): cache.call(_mark, document)
         for document in documents
-        if not (document.origin.file.startswith(CLUSTER) and (document.key.group, document.kind) in VOLATILE_KINDS)
+        if not document.derived
+        and not (document.origin.file.startswith(CLUSTER) and (document.key.group, document.kind) in VOLATILE_KINDS)
     }
 
 

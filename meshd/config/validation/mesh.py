@@ -12,11 +12,13 @@ import attrs
 
 from meshd.config.kinds.kubernetes import ConfigMap
 from meshd.config.kinds.mesh.config import CertificateData, IstioNetworkGateway, MeshConfig, MeshNetworks
+from meshd.config.kinds.mesh.installation import is_for_mesh, read_settings, written_path
 from meshd.config.kinds.mesh.providers import ExtensionProvider
 from meshd.config.kinds.mesh.proxy_config import PrivateKeyProvider, ProxyConfig, Tracing
+from meshd.config.kinds.mesh.reader import NAME, NAMESPACE
 from meshd.config.kinds.networking.proxies import ProxyConfig as ProxyConfigResource
 from meshd.config.kinds.networking.virtual_service import HTTPRetry
-from meshd.config.kinds.problems import FIELD_NOT_SUPPORTED, FIELD_WITHOUT_EFFECT, Problem, error, warning
+from meshd.config.kinds.problems import FIELD_NOT_SUPPORTED, FIELD_WITHOUT_EFFECT, Problem, any_error, error, warning
 from meshd.config.model.hosts import is_ip
 from meshd.config.model.providers import PEERS, attributes_of, authorizer_of, layout_of, mistakes
 from meshd.config.validation import fields, selectors
@@ -48,6 +50,17 @@ def validate(document: Document) -> Iterator[Problem]:
         yield from mesh_config(settings.mesh, ("data", "mesh"), document.namespace)
     if settings.meshNetworks is not None:
         yield from mesh_networks(settings.meshNetworks, ("data", "meshNetworks"))
+
+
+def installation(document: Document) -> Iterator[Problem]:
+    """The same rules for the mesh settings in an IstioOperator."""
+    if not is_for_mesh(document):
+        return
+    settings, problems = read_settings(document)
+    if not any_error(problems):
+        problems += validate(Document.of(settings, NAME, namespace=NAMESPACE))
+    for problem in problems:
+        yield attrs.evolve(problem, path=written_path(document, problem.path))
 
 
 def mesh_config(mesh: MeshConfig, path: Path, namespace: str) -> Iterator[Problem]:

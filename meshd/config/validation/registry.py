@@ -71,6 +71,7 @@ FOREIGN: dict[tuple[str, str], Callable[[Document], Iterator[Problem]]] = {
     ("networking.istio.io", "EnvoyFilter"): extensions.validate,
     ("extensions.istio.io", "WasmPlugin"): extensions.validate_wasm_plugin,
     ("extensions.istio.io", "TrafficExtension"): extensions.validate_traffic_extension,
+    ("install.istio.io", "IstioOperator"): mesh.installation,
 }
 """Kinds of Istio that are kept as plain data, by group and name."""
 

@@ -109,6 +109,8 @@ class Document:
     """The cluster that contains the object; "" for the cluster of the control plane (``model/discovery/clusters.py``)."""
     elsewhere: tuple[Document, ...] = ()
     """The same object in other clusters."""
+    derived: bool = False
+    """Whether meshd created the object from another one (``documents/installation.py``)."""
 
     @classmethod
     def of(cls, resource: object, name: str, *, namespace: str = DEFAULT_NAMESPACE, **others: Any) -> Document:

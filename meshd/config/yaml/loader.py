@@ -21,6 +21,7 @@ from meshd.config.extensions.registry import ACCESS_KINDS, KINDS
 from meshd.config.kinds.conversion import Converter, describe, suggestion
 from meshd.config.kinds.fields import DEFAULT_NAMESPACE, Map, Metadata, UntypedResource, freeze, look_up
 from meshd.config.kinds.kubernetes import ConfigMap
+from meshd.config.kinds.mesh.installation import INSTALLATION
 from meshd.config.kinds.mesh.reader import NAME as SETTINGS_NAME
 from meshd.config.kinds.mesh.reader import NAMESPACE as SETTINGS_NAMESPACE
 from meshd.config.kinds.mesh.reader import SettingsReader, holds_settings
@@ -59,7 +60,6 @@ from meshd.config.yaml.positions import Node, Positions, mark
 from meshd.text import printable, read_text
 
 ENVELOPE = frozenset({"apiVersion", "kind", "metadata", "status"})
-INSTALLATION = ("install.istio.io", "IstioOperator")
 
 
 def is_list(value: dict[str, Any]) -> bool:
@@ -401,8 +401,11 @@ class Loader:
             message = f"the kind {name} is from Istio 1.4, and meshd does not carry it out: convert it to a current kind with `meshd convert`"
             return warning(("kind",), message, code=KIND_NOT_SUPPORTED)
         if (group, name) == INSTALLATION:
-            message = "an IstioOperator has no effect: install meshd with its Helm chart, and put meshConfig into the ConfigMap istio"
-            return warning(("kind",), message, code=KIND_NOT_SUPPORTED)
+            message = (
+                "meshd reads only meshConfig and meshNetworks of an IstioOperator, and not in a cluster; "
+                "the other parts are installation settings: use the values of the Helm chart meshd for them"
+            )
+            return info(("kind",), message)
         if group in NOT_YET_GROUPS:
             return _no_effect(name)
         groups = sorted({kind.api_version for kind in (*KINDS, *FOREIGN_KINDS) if kind.name == name})

@@ -52,4 +52,4 @@ def test_kubernetes_accepts_the_target_port_0(tmp_path: Path) -> None:
 
 def test_istioctl_accepts_an_installation_without_a_name(tmp_path: Path) -> None:
     text = "apiVersion: install.istio.io/v1alpha1\nkind: IstioOperator\nspec: {profile: minimal}\n"
-    assert found(write(tmp_path, {"a.yaml": text})) == ["Warning MD0003 a.yaml"]
+    assert found(write(tmp_path, {"a.yaml": text})) == ["Info MD0005 a.yaml"]

@@ -326,10 +326,11 @@ data: {mesh: "{outboundTrafficPolicy: {mode: REGISTRY_ONLY}, unknown: 1}"}
     "text",
     [
         resource("networking.istio.io/v1", "Sidecar", {**REGISTRY_ONLY, "egres": []}),
-        resource("install.istio.io/v1alpha1", "IstioOperator", {"meshConfig": REGISTRY_ONLY}),
+        resource("install.istio.io/v1alpha1", "IstioOperator", {"meshConfig": REGISTRY_ONLY}, namespace="other"),
+        resource("install.istio.io/v1alpha1", "IstioOperator", {"values": {"meshConfig": {**REGISTRY_ONLY, "a": 1}}}),
         SETTINGS,
     ],
-    ids=["invalid Sidecar", "IstioOperator", "invalid MeshConfig"],
+    ids=["invalid Sidecar", "unused IstioOperator", "invalid IstioOperator", "invalid MeshConfig"],
 )
 async def test_unknown_hosts_stay_refused(mesh: Mesh, text: str) -> None:
     mesh.put(text)

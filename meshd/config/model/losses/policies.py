@@ -10,6 +10,7 @@ import attrs
 
 from meshd.config.kinds.fields import TRUE, Map, look_up
 from meshd.config.kinds.mesh.config import OutboundTrafficPolicyMode
+from meshd.config.kinds.mesh.installation import PLACES
 from meshd.config.kinds.networking.virtual_service import HTTPMatchRequest, HTTPRoute
 from meshd.config.kinds.security import DRY_RUN, Action, AuthorizationPolicy
 from meshd.config.model.ambient import SETTING
@@ -119,7 +120,8 @@ def invalid_losses(document: Document, targets: Targets) -> Iterator[Loss]:
 
 def installation_losses(document: Document, targets: Targets) -> Iterator[Loss]:
     """An IstioOperator that refuses unknown hosts, unless the mesh's own settings do this too."""
-    path = ("spec", "meshConfig", "outboundTrafficPolicy", "mode")
+    paths = [(*place, "outboundTrafficPolicy", "mode") for place in reversed(PLACES["mesh"])]
+    path = next((each for each in paths if document.resource.get(*each)), paths[0])
     own = targets.config.outboundTrafficPolicy.mode
     if document.resource.get(*path) == "REGISTRY_ONLY" and own is not OutboundTrafficPolicyMode.REGISTRY_ONLY:
         selections = (Selection(Workloads(), OUTBOUND, UNKNOWN_HOSTS),)

@@ -1,0 +1,124 @@
+"""Creates the ConfigMap ``istio`` from an IstioOperator, as ``istioctl install`` does. Pure.
+
+The compiler, the analyses and the explanations then need only one source of settings. The control plane does not
+watch IstioOperators in a cluster, so this concerns only files and stores.
+"""
+
+from __future__ import annotations
+
+import json
+from typing import Any, Final
+
+import attrs
+
+from meshd.config.documents.text import to_yaml
+from meshd.config.kinds.fields import Map, freeze, look_up
+from meshd.config.kinds.mesh.installation import is_for_mesh, overlay, read_settings, written_path, written_settings
+from meshd.config.kinds.mesh.reader import NAME, NAMESPACE
+from meshd.config.kinds.problems import KIND_NOT_SUPPORTED, Problem, info, warning
+from meshd.config.kinds.registry import CORE
+from meshd.config.model.findings import Finding, of_problem
+from meshd.config.yaml.document import Document, Key, Path
+from meshd.config.yaml.parser import parse
+from meshd.config.yaml.positions import Node, Positions, mark
+
+SETTINGS_KEY: Final = Key(CORE, "ConfigMap", NAMESPACE, NAME)
+MOST_NAMED: Final = 3
+"""The number of other IstioOperators that a finding names."""
+
+
+def choose_settings(
+    has_map: bool,  # noqa: FBT001 - IncrementalCache passes no keywords
+    config_map: Document | None,
+    *operators: Document,
+) -> tuple[Document | None, tuple[Finding, ...]]:
+    """The ConfigMap from an IstioOperator, if one counts, and the findings for the others.
+
+    Args:
+        has_map: Whether the sources have a ConfigMap ``istio``, even an invalid one.
+        config_map: The ConfigMap ``istio`` in force.
+        operators: All IstioOperators, also those with equal names.
+    """
+    setting = [each for each in operators if written_settings(each)]
+    own = [each for each in setting if is_for_mesh(each)]
+    foreign = f"the IstioOperator is not in the root namespace: move it to {NAMESPACE}"
+    findings = [_unused(each, foreign) for each in setting if not is_for_mesh(each)]
+    if has_map and not _is_networks_file(config_map):
+        return None, (*findings, *(_overridden(each, config_map) for each in own))
+    different = list({json.dumps(written_settings(each), sort_keys=True, default=str): each for each in own}.values())
+    if len(different) > 1:
+        first, *others = different
+        named = ", ".join(str(each.origin) for each in others[:MOST_NAMED]) + (" ..." if others[MOST_NAMED:] else "")
+        why = f"other IstioOperators have different ones ({named}): keep only one, or create the ConfigMap {NAME}"
+        return None, (*findings, _unused(first, why))
+    chosen = next((each for each in own if not each.stands_in), None)
+    if chosen is None:
+        return None, tuple(findings)
+    if look_up(freeze(written_settings(chosen)), "mesh", "rootNamespace") not in (None, NAMESPACE):
+        # Earlier releases ignored this IstioOperator. An upgrade must not limit the policies of the mesh to one namespace.
+        why = (
+            f"with their rootNamespace, the policies in {NAMESPACE} would stop protecting the whole mesh: "
+            f"if you want that, put the settings into the ConfigMap {NAME}"
+        )
+        return None, (*findings, _unused(chosen, why))
+    return _config_map(chosen, config_map), tuple(findings)
+
+
+def _is_networks_file(config_map: Document | None) -> bool:
+    """Whether the ConfigMap only stands for the file of ``--mesh-networks``."""
+    if config_map is None or config_map.stands_in:
+        return False
+    return config_map.resource.mesh is None and not config_map.has(("kind",))
+
+
+def _place(operator: Document) -> Path:
+    return written_path(operator, ("data", next(iter(written_settings(operator)))))
+
+
+def _unused(operator: Document, why: str) -> Finding:
+    problem = warning(_place(operator), f"these settings have no effect, because {why}", code=KIND_NOT_SUPPORTED)
+    return _finding(problem, operator)
+
+
+def _finding(problem: Problem, operator: Document) -> Finding:
+    return of_problem(attrs.evolve(problem, at_value=False), operator)
+
+
+def _overridden(operator: Document, config_map: Document | None) -> Finding:
+    """Repositories often have the ConfigMap that istioctl made from the IstioOperator. Then no setting is lost."""
+    texts = {} if config_map is None or config_map.stands_in else config_map.resource.data
+    written = written_settings(operator)
+    present = {name: tree.value for name in written for tree in parse(texts.get(name, "")).trees}
+    if overlay(present, written) == present:
+        return _finding(info(_place(operator), f"the ConfigMap {NAME} counts, and has these settings too"), operator)
+    return _unused(operator, f"the ConfigMap {NAME} or --mesh-config counts instead: put them there")
+
+
+def _config_map(operator: Document, networks_file: Document | None) -> Document:
+    written = written_settings(operator)
+    texts = {name: to_yaml(value) for name, value in written.items()}
+    resource = attrs.evolve(read_settings(operator)[0], data=Map(texts))
+    if networks_file is not None:
+        other = networks_file.resource
+        resource = attrs.evolve(resource, data=Map({**texts, **other.data}), meshNetworks=other.meshNetworks)
+    top = _mark(operator, ())
+    data = {name: _marks(operator, ("data", name), value) for name, value in written.items()}
+    marks = Positions((top, {"data": (top, data)}))
+    return Document.of(
+        resource, NAME, namespace=NAMESPACE, origin=operator.origin, marks=marks, derived=networks_file is None
+    )
+
+
+def _mark(operator: Document, path: Path) -> int:
+    key, value = operator.origin_of(path), operator.origin_of(path, value=True)
+    return mark((key.line, key.column), (value.line, value.column))
+
+
+def _marks(operator: Document, path: Path, value: Any) -> Node:
+    """The positions in the IstioOperator for a part of the ConfigMap."""
+    own = _mark(operator, written_path(operator, path))
+    if isinstance(value, dict):
+        return own, {name: _marks(operator, (*path, name), each) for name, each in value.items()}
+    if isinstance(value, list):
+        return own, [_marks(operator, (*path, index), each) for index, each in enumerate(value)]
+    return own
