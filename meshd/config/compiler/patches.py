@@ -20,9 +20,7 @@ from meshd.config.compiler.providers import service_access
 from meshd.config.compiler.tls import secret_refs
 from meshd.config.compiler.view import ProxyView
 from meshd.config.extensions.abc import ServiceCluster
-from meshd.config.kinds.fields import Map
-from meshd.config.model.losses.envoy_values import filter_protection
-from meshd.config.model.losses.loss import Chains, Clusters, Routes, fields
+from meshd.config.model.losses.loss import Chains, Clusters, Routes
 from meshd.config.model.patches.effects import (
     DISABLED,
     AddedCluster,
@@ -33,7 +31,8 @@ from meshd.config.model.patches.effects import (
     RouteValue,
     Site,
 )
-from meshd.config.model.patches.patch import MANAGER, ROUTER, Patch
+from meshd.config.model.patches.neighbours import could_refuse
+from meshd.config.model.patches.patch import ISTIO_FILTERS, ISTIO_NAMES, MANAGER, ROUTER, Patch
 from meshd.config.model.patches.translation import ROUTE_PARTS, EnvoyFilter, TranslatedPatch
 from meshd.config.model.providers import find_service
 from meshd.errors import ConfigError
@@ -45,9 +44,7 @@ from meshd.protocol.snapshot.filters import (
     ExternalAuthorization,
     FilterSpec,
     FilterVariant,
-    GrpcWeb,
     InsertedFilter,
-    TokenRules,
 )
 from meshd.protocol.snapshot.listener import FilterChain, HttpManager, Listener
 from meshd.protocol.snapshot.matches import Direction
@@ -57,21 +54,6 @@ from meshd.protocol.snapshot.route import Route, RouteTable, VirtualHost
 
 Part = TypeVar("Part")
 
-_ISTIO_FILTERS: Final[tuple[tuple[str, type | None, str], ...]] = (
-    ("istio.metadata_exchange", None, "external-authorization"),
-    ("envoy.filters.http.ext_authz", ExternalAuthorization, "external-authorization"),
-    ("envoy.filters.http.jwt_authn", TokenRules, "tokens"),
-    ("istio_authn", None, "authorization"),
-    ("envoy.filters.http.rbac", Authorization, "authorization"),
-    ("envoy.filters.http.grpc_web", GrpcWeb, "grpc-web"),
-    ("envoy.filters.http.grpc_stats", None, "fault"),
-    ("istio.alpn", None, "fault"),
-    ("envoy.filters.http.fault", None, "fault"),
-    ("envoy.filters.http.cors", None, "cors"),
-    ("istio.stats", None, "router"),
-    (ROUTER, None, "router"),
-)
-"""Istio's HTTP filters: the name, the filter of meshd without which it is missing, and the position before it."""
 _SWITCHABLE: Final = ("envoy.filters.http.ext_authz", "envoy.filters.http.jwt_authn")
 _OWN: Final = "istio:"
 """Distinguishes these filters from inserted ones with the same name."""
@@ -174,7 +156,10 @@ def _name(entry: _Inserted | _Own) -> str:
 def _in_order(http: HttpManager, patches: Iterable[TranslatedPatch]) -> list[tuple[_Inserted, str]]:
     """The inserted filters of a chain, each with its position among the filters of meshd."""
     kinds = {None, *map(type, http.filters)}
-    entries: list[_Inserted | _Own] = [_Own(name, at, kind in kinds) for name, kind, at in _ISTIO_FILTERS]
+    if ExternalAuthorization in kinds:
+        # Istio also creates an rbac filter for a CUSTOM policy.
+        kinds.add(Authorization)
+    entries: list[_Inserted | _Own] = [_Own(name, at, kind in kinds) for name, kind, at in ISTIO_FILTERS]
     for each in patches:
         for effect in each.effects:
             if isinstance(effect, Removal):
@@ -205,6 +190,9 @@ def _insert(entries: list[_Inserted | _Own], new: _Inserted) -> None:
     else:
         at = next((at for at, each in enumerate(entries) if _name(each) == patch.http_filter), -1)
         at = min(at + 1, last) if at >= 0 and patch.operation == "INSERT_AFTER" else at
+        if at < 0 and new.insertion.translator is None and patch.http_filter not in ISTIO_NAMES:
+            # Istio may have the neighbour, so the routes that enable the lost filter must be closed.
+            at = last
     if patch.operation == "REPLACE":
         if patch.http_filter and at >= 0:
             entries[at] = new
@@ -466,7 +454,7 @@ def _disabled_own_filters(patches: list[TranslatedPatch]) -> Iterator[tuple[str,
 def _switchable(http: HttpManager, disabling: dict[str, Patch]) -> tuple[HttpManager, list[InsertedFilter]]:
     """The chain without the filters that some routes disable, and these filters with an empty variant."""
     switched = []
-    for name, kind, position in _ISTIO_FILTERS:
+    for name, kind, position in ISTIO_FILTERS:
         own = tuple(each for each in http.filters if type(each) is kind)
         if own and (patch := disabling.get(name)) is not None:
             http = attrs.evolve(http, filters=tuple(each for each in http.filters if type(each) is not kind))
@@ -512,8 +500,7 @@ def _settings_for(insertion: Insertion, patches: list[TranslatedPatch], places: 
 def _could_refuse(patch: Patch, view: ProxyView) -> bool:
     """Whether a lost filter could refuse requests on routes that have settings for it."""
     accepted = any(each.resource == patch.resource and each.accepts_losses for each in view.mesh.envoy_filters)
-    enabled = Map({name: each for name, each in fields(patch.value).items() if name != "disabled"})
-    return not accepted and (bool(filter_protection(enabled)) or "lua" in repr(patch.value).lower())
+    return not accepted and (could_refuse(patch) or "lua" in repr(patch.value).lower())
 
 
 def _refusal(patch: Patch, why: str) -> Authorization:

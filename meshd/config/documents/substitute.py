@@ -18,6 +18,7 @@ import attrs
 
 from meshd.config.extensions.registry import ACCESS_KINDS
 from meshd.config.kinds.fields import TRUE, Map, UntypedResource, freeze
+from meshd.config.kinds.kubernetes import ConfigMap
 from meshd.config.kinds.mesh.reader import NAME, NAMESPACE
 from meshd.config.kinds.problems import Level
 from meshd.config.kinds.registry import (
@@ -34,6 +35,7 @@ from meshd.config.kinds.registry import (
 from meshd.config.kinds.security import DRY_RUN
 from meshd.config.model.losses.ingress import Reach, reaches
 from meshd.config.model.losses.loss import ACCEPT, BODY, STATUS
+from meshd.config.model.losses.nginx_controller import is_of_controller, protecting_keys
 from meshd.config.model.mixer.rules import CHECKING, PERMISSION_DENIED
 from meshd.config.validation.registry import validate
 from meshd.config.validation.selectors import TARGETS
@@ -68,7 +70,7 @@ def restrictive_policy(loader: Loader, loaded: LoadResult) -> Document | None:
         settings = (
             _text(_fields(value.get("data")).get("mesh")) if (key.namespace, key.name) == (NAMESPACE, NAME) else ""
         )
-        return _plain(loaded, {}) if _REGISTRY_ONLY.search(settings) else None
+        return _plain(loaded, {}) if _REGISTRY_ONLY.search(settings) else _nginx_settings(loaded, key, value)
     if kind not in _SUBSTITUTES and kind not in _PLAIN and not is_attached_kind(*kind):
         return None
     # Fields beside ``spec`` have the wrong indentation. ``labels`` belongs to the metadata.
@@ -83,6 +85,15 @@ def restrictive_policy(loader: Loader, loaded: LoadResult) -> Document | None:
     _, paths = _read(loader, loaded, spec)
     substitutes = (_read(loader, loaded, each)[0] for each in _SUBSTITUTES[kind](spec, paths))
     return next(filter(None, substitutes), None)
+
+
+def _nginx_settings(loaded: LoadResult, key: Key, value: Mapping[str, Any]) -> Document | None:
+    """The protections in an invalid ConfigMap of ingress-nginx. Its values may lack their quotes."""
+    labels = Map({str(name): str(each) for name, each in _fields(value["metadata"].get("labels")).items()})
+    data = {str(name): str(each) for name, each in _fields(value.get("data")).items()}
+    keys = protecting_keys(data) if is_of_controller(key.name, labels) else ()
+    resource = ConfigMap(Map({each: data[each] for each in keys}))
+    return attrs.evolve(_plain(loaded, {}), resource=resource, labels=labels) if keys else None
 
 
 def _protects(key: Key, spec: Spec, annotations: Mapping[str, str]) -> bool:

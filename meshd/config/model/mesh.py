@@ -21,7 +21,7 @@ from meshd.config.kinds.mesh.config import MeshConfig
 from meshd.config.kinds.networking.destination_rule import DestinationRule
 from meshd.config.kinds.networking.proxies import Gateway, ProxyConfig, Sidecar
 from meshd.config.kinds.networking.virtual_service import VirtualService
-from meshd.config.kinds.registry import CORE, GATEWAY_API, INGRESS
+from meshd.config.kinds.registry import CORE, GATEWAY_API, INGRESS, NETWORKING
 from meshd.config.kinds.security import DRY_RUN, AuthorizationPolicy, PeerAuthentication, RequestAuthentication
 from meshd.config.kinds.telemetry import Telemetry
 from meshd.config.model.ambient import Waypoints
@@ -95,12 +95,14 @@ class _DocumentIndex:
             self.untyped.append(document)
 
     def kind(self, name: str, group: str) -> list[Document]:
-        """The documents of a kind that has its own class."""
+        """The documents of a kind that has its own class, or the EnvoyFilters."""
+        if (group, name) == ENVOY_FILTER:
+            return [each for each in self.untyped if (each.key.group, each.kind) == ENVOY_FILTER]
         return (self.others if group == GATEWAY_API else self.kinds).get(name, [])
 
     def envoy_filters(self, config: MeshConfig, cache: IncrementalCache) -> tuple[EnvoyFilter, ...]:
         """The EnvoyFilters in the order in which they apply."""
-        documents = [each for each in self.untyped if (each.key.group, each.kind) == ENVOY_FILTER]
+        documents = self.kind("EnvoyFilter", NETWORKING)
         if not documents:
             return ()
         # Most meshes have no EnvoyFilter and need not load the translators.
@@ -241,7 +243,7 @@ class Mesh:
         ).of(resources("VirtualService", config.defaultVirtualServiceExportTo))
         translated = translate(others, kinds, config, DOMAIN)
         ingress_routes, ingress_gateways = ingress.translate(ingresses, services, config, DOMAIN)
-        nginx = _convert_nginx(ingresses, services, config)
+        nginx = _convert_nginx(found, services, config)
         envoy_filters = found.envoy_filters(config, cache)
         return cls(
             config=config,
@@ -300,13 +302,16 @@ class Mesh:
         return tuple(service for service in found if service is not None)
 
 
-def _convert_nginx(ingresses: list[Document], services: tuple[Service, ...], config: MeshConfig) -> Conversion:
+def _convert_nginx(found: _DocumentIndex, services: tuple[Service, ...], config: MeshConfig) -> Conversion:
     if config.ingressNginx is None:
         return Conversion()
     # Most meshes do not need this module.
+    from meshd.config.model.losses.nginx_controller import controller_losses
     from meshd.config.model.nginx.conversion import convert
 
-    return convert(ingresses, services, config, DOMAIN)
+    others = chain(found.ingresses, found.cluster["Pod"], found.untyped)
+    of_controller = tuple(controller_losses(found.kinds.get("ConfigMap", ()), others, config))
+    return convert(found.ingresses, services, config, DOMAIN, of_controller)
 
 
 def _find_services(found: _DocumentIndex, config: MeshConfig, home: str, cache: IncrementalCache) -> ServiceRegistry:

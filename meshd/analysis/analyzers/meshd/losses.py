@@ -16,6 +16,7 @@ from meshd.analysis.analyzers.istio.injection import (
     relies_on_ambient,
 )
 from meshd.analysis.analyzers.meshd.envoy import NEEDS_ENVOY, with_envoy
+from meshd.config.kinds.kubernetes import ConfigMap
 from meshd.config.kinds.networking.virtual_service import VirtualService
 from meshd.config.kinds.problems import Level, Problem
 from meshd.config.kinds.registry import INGRESS
@@ -71,6 +72,8 @@ def unenforced(context: AnalyzerContext) -> Iterable[Finding]:
         if (document.key.group, document.kind) == (INGRESS, "Ingress") and is_ours(document, classes, config):
             converted = context.mesh.nginx.losses.get((document.namespace, document.name), ())
             losses = converted if is_nginx(document, config) else ingress_losses(document)
+        elif isinstance(document.resource, ConfigMap):
+            losses = context.mesh.nginx.controller_losses.get((document.namespace, document.name), ())
         elif isinstance(document.resource, VirtualService):
             losses = pseudo_header_losses(document)
         elif document.kind in ("HTTPRoute", "GRPCRoute"):

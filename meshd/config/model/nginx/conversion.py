@@ -6,7 +6,7 @@ All losses are found before the first rule is created, because one loss closes a
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
 from typing import Final
 
 import attrs
@@ -31,6 +31,7 @@ from meshd.config.model.discovery.services import Service
 from meshd.config.model.gateway_api.annotations import CREDENTIAL
 from meshd.config.model.losses.ingress import Reach
 from meshd.config.model.losses.loss import BODY, STATUS, Loss, accepts, closure_name, closure_reason, items
+from meshd.config.model.losses.nginx_controller import INSTEAD
 from meshd.config.model.nginx.annotations import OF_SERVICE, Annotations, is_pattern
 from meshd.config.model.nginx.hosts import ANY_HOST, Host, Location, collect_hosts, ordered_matches
 from meshd.config.model.nginx.result import Backend, Conversion, NginxIngresses
@@ -55,11 +56,23 @@ class _Rule:
     origin: tuple[str, int]
 
 
-def convert(documents: Iterable[Document], services: Iterable[Service], config: MeshConfig, domain: str) -> Conversion:
-    """Convert the Ingresses of the class. The arguments are those of ``routing.ingress.translate``."""
+def convert(
+    documents: Iterable[Document],
+    services: Iterable[Service],
+    config: MeshConfig,
+    domain: str,
+    of_controller: Sequence[tuple[Document, tuple[Loss, ...]]],
+) -> Conversion:
+    """Convert the Ingresses of the class. ``of_controller`` has the ConfigMaps of ingress-nginx with their losses."""
     assert config.ingressNginx is not None
     ours = (each for each in documents if each.kind == "Ingress" and is_nginx(each, config))
     ingresses = [read_settings(Annotations(each)) for each in ours]
+    for document, lost in of_controller:
+        keys = [str(each.path[-1]) for each in lost if each.protects]
+        if keys and not accepts(document):
+            loss = Loss(("spec",), f"{', '.join(keys)} in {document.key}", instead=INSTEAD)
+            for settings in ingresses:
+                settings.annotations.add(loss, Reach.PATHS)
     ports = {(each.host, port.name): port.number for each in services for port in each.ports}
     converter = _Converter(collect_hosts(ingresses, ports, domain), config, domain)
     converter.find_losses(ingresses)
@@ -74,7 +87,7 @@ def convert(documents: Iterable[Document], services: Iterable[Service], config: 
         frozenset(
             (namespace, name) for namespace in config.ingressNginx.gatewayNamespaces for name in converter.secrets
         ),
-        NginxIngresses(converter.backends, losses),
+        NginxIngresses(converter.backends, losses, {(each.namespace, each.name): lost for each, lost in of_controller}),
     )
 
 

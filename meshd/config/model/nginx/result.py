@@ -39,6 +39,8 @@ class NginxIngresses:
     """By their subset."""
     losses: Mapping[tuple[str, str], tuple[Loss, ...]] = attrs.field(factory=dict)
     """By the namespace and the name of the Ingress."""
+    controller_losses: Mapping[tuple[str, str], tuple[Loss, ...]] = attrs.field(factory=dict)
+    """By the namespace and the name of the controller's ConfigMap."""
 
 
 @attrs.frozen

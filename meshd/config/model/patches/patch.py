@@ -15,11 +15,28 @@ from meshd.config.kinds.fields import look_up
 from meshd.config.model.losses.envoy_filters import ADDING, directions_of, traffic_of
 from meshd.config.model.losses.loss import Traffic, items, text
 from meshd.config.yaml.document import Document, Path
+from meshd.protocol.snapshot.filters import Authorization, ExternalAuthorization, GrpcWeb, TokenRules
 from meshd.protocol.snapshot.matches import Direction
 from meshd.text import printable
 
 MANAGER: Final = "envoy.filters.network.http_connection_manager"
 ROUTER: Final = "envoy.filters.http.router"
+ISTIO_FILTERS: Final[tuple[tuple[str, type | None, str], ...]] = (
+    ("istio.metadata_exchange", None, "external-authorization"),
+    ("envoy.filters.http.ext_authz", ExternalAuthorization, "external-authorization"),
+    ("envoy.filters.http.jwt_authn", TokenRules, "tokens"),
+    ("istio_authn", None, "authorization"),
+    ("envoy.filters.http.rbac", Authorization, "authorization"),
+    ("envoy.filters.http.grpc_web", GrpcWeb, "grpc-web"),
+    ("envoy.filters.http.grpc_stats", None, "fault"),
+    ("istio.alpn", None, "fault"),
+    ("envoy.filters.http.fault", None, "fault"),
+    ("envoy.filters.http.cors", None, "cors"),
+    ("istio.stats", None, "router"),
+    (ROUTER, None, "router"),
+)
+"""Istio's HTTP filters: the name, the filter of meshd without which it is missing, and the position before it."""
+ISTIO_NAMES: Final = frozenset(name for name, _, _ in ISTIO_FILTERS)
 _OLD_NAMES: Final = {
     "envoy.http_connection_manager": MANAGER,
     "envoy.tcp_proxy": "envoy.filters.network.tcp_proxy",

@@ -19,13 +19,15 @@ from meshd.config.model.patches.effects import (
     Removal,
     RouteSetting,
 )
-from meshd.config.model.patches.patch import MANAGER, Patch, current_name, patches_of, rank
+from meshd.config.model.patches.neighbours import could_refuse, neighbour_of, without_known_neighbour
+from meshd.config.model.patches.patch import ISTIO_NAMES, MANAGER, Patch, current_name, patches_of, rank
 from meshd.config.model.patches.registry import HTTP_FILTERS, SETTINGS
 from meshd.config.model.patches.routes import read_new_route
 from meshd.config.model.patches.statistics import is_unnecessary
 from meshd.config.model.patches.values import Message, Untranslatable
 from meshd.config.yaml.document import Document
 from meshd.errors import ConfigError
+from meshd.text import printable
 
 ROUTE_PARTS: Final = ("HTTP_ROUTE", "VIRTUAL_HOST", "ROUTE_CONFIGURATION")
 """The most specific part comes first."""
@@ -87,12 +89,21 @@ def envoy_filters_of(translations: Iterable[tuple[Document, Translation]], targe
 
 
 def with_targets(document: Document, translation: Translation, targets: Targets) -> Translation:
-    """The translation, or a loss if the resource is for a waypoint."""
-    if translation.losses or not any(
-        targets.is_for_waypoint(document.namespace, each) for each in references_of(document)
-    ):
+    """The translation, or a loss if the resource is for a waypoint, or if a protection has no known position."""
+    if translation.losses:
         return translation
-    return _lost(document, (Untranslatable(("spec", "targetRefs"), "patches for a waypoint"),))
+    if any(targets.is_for_waypoint(document.namespace, each) for each in references_of(document)):
+        return _lost(document, (Untranslatable(("spec", "targetRefs"), "patches for a waypoint"),))
+    # Istio may have a filter that meshd does not know, and would then run the new one.
+    failures = [
+        Untranslatable((*patch.path, "match"), f"a position beside the unknown filter {printable(patch.http_filter)}")
+        for patch in (each.patch for each in translation.patches)
+        if neighbour_of(patch)
+        and patch.http_filter not in ISTIO_NAMES
+        and (patch.resource, patch.index) in without_known_neighbour(targets)
+        and could_refuse(patch)
+    ]
+    return _lost(document, failures) if failures else translation
 
 
 def translate(document: Document) -> Translation:

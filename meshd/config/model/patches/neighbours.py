@@ -1,0 +1,73 @@
+"""Finds the patches whose neighbour is unknown. The neighbour is the HTTP filter that gives a new one its position. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from functools import lru_cache
+
+from meshd.config.kinds.fields import Map
+from meshd.config.kinds.registry import NETWORKING
+from meshd.config.model.losses.envoy_values import field, filter_protection
+from meshd.config.model.losses.loss import EVERYWHERE, Chains, Workloads, fields, text
+from meshd.config.model.losses.targets import Targets
+from meshd.config.model.patches.patch import ISTIO_NAMES, Patch, current_name, patches_of
+from meshd.config.model.patches.statistics import is_unnecessary
+from meshd.config.model.patches.values import Message, Untranslatable
+
+
+def neighbour_of(patch: Patch) -> str:
+    """The filter without which a patch inserts nothing; "" if it needs none."""
+    needs = patch.apply_to == "HTTP_FILTER" and patch.operation in ("INSERT_BEFORE", "INSERT_AFTER", "REPLACE")
+    return patch.http_filter if needs else ""
+
+
+def could_refuse(patch: Patch) -> bool:
+    """Whether the filter of a patch could refuse requests, also if only some routes enable it."""
+    return bool(filter_protection(Map({key: each for key, each in fields(patch.value).items() if key != "disabled"})))
+
+
+def may_overlap(some: Iterable[Workloads], others: Iterable[Workloads]) -> bool:
+    """Whether one proxy could belong to both."""
+    return any(
+        all(
+            not first or not second or first == second
+            for first, second in ((one.namespace, other.namespace), (one.gateway, other.gateway))
+        )
+        and all(dict(other.labels).get(name, value) == value for name, value in one.labels)
+        for other in others
+        for one in some
+    )
+
+
+@lru_cache(maxsize=1)
+def without_known_neighbour(targets: Targets) -> frozenset[tuple[str, int]]:
+    """The resource and index of each patch whose neighbour is not Istio's, and not added at a known position.
+
+    Only patches of the same or the root namespace count, so that a tenant cannot open the traffic of others.
+    The cache serves all resources of one mesh.
+    """
+    root = targets.config.rootNamespace
+    placed: list[tuple[Patch, str, list[Workloads]]] = []
+    waiting: dict[str, list[tuple[Patch, str, list[Workloads]]]] = {}
+    for document in targets.kind("EnvoyFilter", NETWORKING):
+        workloads = [each.workloads for each in targets.select(document, EVERYWHERE, Chains())]
+        for patch in filter(_inserts, patches_of(document)):
+            name = neighbour_of(patch)
+            own = waiting.setdefault(name, []) if name and name not in ISTIO_NAMES else placed
+            own.append((patch, document.namespace, workloads))
+    while placed:
+        patch, namespace, workloads = placed.pop()
+        name = current_name(text(field(patch.value, "name")))
+        for each in waiting.pop(name, ()):
+            meets = namespace in (root, each[1]) and patch.directions & each[0].directions
+            (placed if meets and may_overlap(workloads, each[2]) else waiting.setdefault(name, [])).append(each)
+    return frozenset((patch.resource, patch.index) for own in waiting.values() for patch, _, _ in own)
+
+
+def _inserts(patch: Patch) -> bool:
+    # meshd leaves out Istio's filters for metrics, so they give no position to another filter.
+    adds = patch.apply_to == "HTTP_FILTER" and (patch.adds or patch.operation == "REPLACE")
+    try:
+        return adds and not is_unnecessary(Message(patch.value, patch.path))
+    except Untranslatable:
+        return False

@@ -1,0 +1,111 @@
+"""The protections in the ConfigMap of ingress-nginx close the Ingresses of its class."""
+
+from __future__ import annotations
+
+import json
+from typing import Any
+
+import pytest
+
+from meshd.analysis.analyzers.context import AnalyzerContext
+from meshd.analysis.analyzers.meshd.losses import unenforced
+from meshd.config.model.losses.loss import ACCEPT
+from meshd.config.model.losses.nginx_controller import protecting_keys
+from meshd.control.sources.kubernetes.cache import is_relevant_object
+from tests.config.model.documents import documents
+from tests.config.model.nginx.harness import SETTING, ingress, serve
+
+LABELS = {"app.kubernetes.io/name": "ingress-nginx"}
+LOGIN = {"global-auth-url": "http://login.test/check"}
+ACCEPTS = {ACCEPT: "true"}
+CLOSED = {"MD0160 ConfigMap", "MD0160 Ingress"}
+WARNED = {"Warning ConfigMap"}
+
+
+def resource(api: str, kind: str, metadata: dict[str, Any], **rest: Any) -> str:
+    return f"\n---\n{json.dumps({'apiVersion': api, 'kind': kind, 'metadata': metadata, **rest})}\n"
+
+
+def settings(data: Any, **metadata: Any) -> str:
+    usual = {"name": "ingress-nginx-controller", "namespace": "ingress-nginx"}
+    return resource("v1", "ConfigMap", usual | metadata, data=data)
+
+
+def controller(kind: str, api: str) -> str:
+    return resource(api, kind, {"name": "controller", "namespace": "edge", "labels": LABELS}, spec={})
+
+
+def installed_in(namespace: str) -> str:
+    metadata = {"name": "nginx", "annotations": {"meta.helm.sh/release-namespace": namespace}}
+    return resource("networking.k8s.io/v1", "IngressClass", metadata, spec={"controller": "k8s.io/ingress-nginx"})
+
+
+def test_keys_that_could_refuse_a_request() -> None:
+    lists = ["whitelist-source-range", "denylist-source-range", "block-cidrs", "block-user-agents", "block-referers"]
+    data = {
+        **LOGIN,
+        **dict.fromkeys(lists, "10.0.0.0/8"),
+        **dict.fromkeys(("http-snippet", "server-snippet", "location-snippet"), "deny all;"),
+        "enable-modsecurity": "true",
+        "plugins": "login",
+        "bind-address": "10.0.0.1",
+    }
+    assert protecting_keys(data) == sorted(data)
+    harmless = {"enable-modsecurity": "false", "whitelist-source-range": "0.0.0.0/0", "server-snippet": "gzip on;"}
+    assert not protecting_keys({**harmless, "global-auth-url": "", "global-auth-method": "GET"})
+
+
+ELSEWHERE = settings(LOGIN, namespace="edge")
+CASES = {
+    "usual name": (settings(LOGIN), CLOSED),
+    "label": (settings(LOGIN, name="other", namespace="kube-system", labels=LABELS), CLOSED),
+    "another ConfigMap": (settings(LOGIN, name="other"), set()),
+    "tenant": (ELSEWHERE, WARNED),
+    "pod": (ELSEWHERE + controller("Pod", "v1"), CLOSED),
+    "deployment": (ELSEWHERE + controller("Deployment", "apps/v1"), CLOSED),
+    "release": (ELSEWHERE + installed_in("edge"), CLOSED),
+    "pod of a tenant": (ELSEWHERE + controller("Pod", "v1") + installed_in("ingress-nginx"), WARNED),
+    "accepted": (settings(LOGIN, annotations=ACCEPTS), {"MD0161 ConfigMap"}),
+    "other keys": (settings({"use-gzip": "true", "hsts": "false"}), WARNED),
+    "the chart's keys": (settings({"allow-snippet-annotations": "false"}), set()),
+    "no keys": (settings(None), set()),
+}
+
+
+@pytest.mark.parametrize("case", CASES)
+def test_findings(case: str) -> None:
+    text, expected = CASES[case]
+    found = [
+        f"{'Warning' if each.level.value == 'Warning' else each.code} {each.resource.partition(' ')[0]}"
+        for each in unenforced(AnalyzerContext(documents(SETTING + ingress() + text)))
+    ]
+    assert sorted(found) == sorted(expected)
+
+
+def test_the_configmap_needs_the_setting() -> None:
+    assert not [*unenforced(AnalyzerContext(documents(ingress() + settings(LOGIN))))]
+
+
+def test_the_control_plane_keeps_the_configmap() -> None:
+    listed = ({"name": "rke2-ingress-nginx-controller"}, {"name": "a", "labels": LABELS}, {"name": "a"})
+    assert [is_relevant_object("ConfigMap", {"metadata": each, "data": LOGIN}) for each in listed] == [
+        True,
+        True,
+        False,
+    ]
+
+
+@pytest.mark.slow
+async def test_the_gateway_refuses_requests_until_the_loss_is_accepted(mesh) -> None:
+    accepted = ingress(name="open", host="b.test").replace('"annotations": {', f'"annotations": {{"{ACCEPT}": "true"')
+    gateway = await serve(mesh, ingress(), accepted, settings(LOGIN))
+    assert [(await gateway.call(f"GET http://{each}.test/")).status for each in "ab"] == [403, 200]
+    await mesh.apply(settings(LOGIN, annotations=ACCEPTS), ELSEWHERE)
+    assert (await gateway.call("GET http://a.test/")).status == 200
+
+
+@pytest.mark.slow
+async def test_an_invalid_configmap_also_closes(mesh) -> None:
+    mesh.put(SETTING + ingress() + settings({"enable-modsecurity": True, "hsts": ["no text"]}))
+    mesh.service("web")
+    assert (await mesh.gateway().call("GET http://a.test/")).status == 403
