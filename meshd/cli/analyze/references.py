@@ -18,6 +18,9 @@ from meshd.config.kinds.problems import Level
 from meshd.config.model.findings import Finding
 
 _MISSING: Final = re.compile(r'(?:there is no (Secret|gateway|namespace)|no service has the (host)) "([^"]+)"')
+_NO_AUTHORIZER: Final = re.compile(
+    r"the service of the extensionProvider .*: there is no service [\w-]+\.([\w-]+)\.svc\.\S+$"
+)
 _NO_GATEWAY: Final = "no workload has the labels "
 _WITHOUT_TARGET: Final = frozenset({"IST0127", "IST0174", "MD0049", "MD0068", "MD0170"})
 """The codes for a rule whose workload or service is unknown."""
@@ -40,6 +43,8 @@ def with_outside_resources(
     without_gateway: set[str] = set()
     for finding in sorted(findings, key=lambda each: each.code != NOT_FOUND.code):
         place = _place(finding, namespaces, skipped) if finding.code == NOT_FOUND.code else ""
+        if (authorizer := _NO_AUTHORIZER.search(finding.message)) and authorizer[1] not in namespaces:
+            place = "the cluster"
         if skipped and (finding.code in _WITHOUT_TARGET or finding.message.startswith("no workload of namespace")):
             place = _SKIPPED
         if place and finding.message.startswith("there is no gateway"):

@@ -46,6 +46,27 @@ def test_what_a_skipped_chart_may_define(tmp_path: Path, host: str, level: str) 
     assert f"{level} IST0101 a.yaml" in found(tmp_path)
 
 
+AUTHORIZER = """\
+apiVersion: install.istio.io/v1alpha1
+kind: IstioOperator
+spec:
+  meshConfig:
+    extensionProviders: [{name: login, envoyExtAuthzHttp: {service: login.%s.svc.cluster.local, port: 80}}]
+---
+apiVersion: security.istio.io/v1
+kind: AuthorizationPolicy
+metadata: {name: login}
+spec: {action: CUSTOM, provider: {name: login}, rules: [{}]}
+"""
+
+
+@pytest.mark.parametrize(("namespace", "level"), [("auth", "Info"), ("default", "Warning")])
+def test_the_cluster_may_have_the_authorizer_of_another_namespace(tmp_path: Path, namespace: str, level: str) -> None:
+    write(tmp_path, {"a.yaml": AUTHORIZER % namespace, "service.yaml": SERVICE})
+    assert "Warning MD0097 a.yaml" in found(tmp_path)
+    assert f"{level} MD0097 a.yaml" in found(write(tmp_path, GIT))
+
+
 def test_kubernetes_accepts_the_target_port_0(tmp_path: Path) -> None:
     assert found(write(tmp_path, {"a.yaml": SERVICE.replace("port: 80", "port: 80, targetPort: 0")})) == []
 
