@@ -346,7 +346,7 @@ def _plan_routes(router: Router, context: FilterContext) -> None:
 
 
 def _after_scripts(filters: tuple[Named, ...], action: Next) -> Next:
-    if all(each.name != "lua" for each in filters):
+    if not any(each.name.startswith("lua") for each in filters):
         return action
     from meshd.proxy.http.inserted import ReroutingAction
 

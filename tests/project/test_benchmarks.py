@@ -107,9 +107,10 @@ def test_a_measurement_runs() -> None:
 def test_what_policies_cost_is_measured() -> None:
     command = [sys.executable, "-m", "benchmarks", "--only", "policies", "--rounds", "1", "--json"]
     done = subprocess.run(command, cwd=ROOT, check=False, capture_output=True, text=True, timeout=PATIENCE)
-    rules, checked = json.loads(done.stdout)["policies"]
+    rules, checked, script = json.loads(done.stdout)["policies"]
     assert "verdict" in rules
     assert checked["value"] > 0
+    assert script["value"] > 0
 
 
 @pytest.mark.slow

@@ -25,7 +25,6 @@ BUFFER: Final = Object("buffer")
 TRAILERS: Final = Object("trailers")
 NEXT_CHUNK: Final = Wait(None)
 END_OF_BODY: Final = Wait(None)
-_RESPONSE_TOO_LARGE: Final = Reply(500, b"Internal Server Error", detail="response_payload_too_large")
 
 
 async def _hold(run: Run) -> None:
@@ -43,7 +42,11 @@ async def _hold(run: Run) -> None:
         data, run.trailers = bytes(read) if len(read) <= most else None, body.trailers
     if data is None:
         reason = f"the Lua script of {run.script.resource} reads the body, which has more than {most} bytes"
-        run.reply = attrs.evolve(TOO_LARGE if body is None else _RESPONSE_TOO_LARGE, reason=reason)
+        run.reply = (
+            attrs.evolve(TOO_LARGE, reason=reason)
+            if body is None
+            else Reply(500, b"Internal Server Error", detail="response_payload_too_large", reason=reason)
+        )
     run.held, run.data = True, data or None
 
 

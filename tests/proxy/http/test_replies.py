@@ -324,6 +324,8 @@ LATER = {
     "ext_authz/filter.py": "``_refusal`` adds the reason",
     "ext_authz/http.py": "``_refusal`` adds the reason",
     "ext_authz/grpc.py": "``_refusal`` adds the reason",
+    "nginx/auth_request.py": "``_refusal`` adds the reason",
+    "nginx/certificates.py": "``_missing`` adds the reason",
     "mixer/grpc.py": "``_refusal`` of the check adds the reason",
 }
 
