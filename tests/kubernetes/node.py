@@ -10,12 +10,14 @@ import subprocess
 import textwrap
 import time
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from pathlib import Path
 
 import attrs
+import pytest
 
 from meshd import __version__
+from tests.app.envoy.executable import envoy
 
 SCRIPT = Path(__file__).with_name("node.sh")
 PAGES = Path(__file__).parents[2] / "docs" / "kubernetes"
@@ -122,6 +124,8 @@ def started(directory: Path, release: Path) -> Iterator[Node]:
     """A node that has the image of a release, as if it had pulled it from the registry of the manual."""
     for file in release.iterdir():
         (directory / file.name).symlink_to(file.resolve())
+    with suppress(pytest.skip.Exception):
+        (directory / "envoy").symlink_to(envoy())
     node = Node(directory)
     try:
         node.control("up")

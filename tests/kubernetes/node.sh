@@ -126,6 +126,10 @@ E
     for a in $("$R/bin/busybox" --list); do [ "$a" = busybox ] || ln -s busybox "$R/bin/$a"; done
     image busybox:local "$R" '["sh"]'
     image pause:local "$R" '["sh","-c","trap exit TERM; sleep 2147483647 & wait"]'
+    if [ -e "$BASE/envoy" ]; then  # at the same path as in Envoy's own image
+        install -D -m 755 "$BASE/envoy" "$R/usr/local/bin/envoy"
+        image envoy:local "$R" '["sh"]'
+    fi
 
     retry kubectl get --raw /readyz
     kubectl create clusterrolebinding apiserver-kubelet --clusterrole=system:kubelet-api-admin --user=kube-apiserver-kubelet-client || true

@@ -428,6 +428,36 @@ def test_a_new_installation_continues_from_a_backup(node):
     node.until(f"{CONTROL} meshd proxy-status", "client")
 
 
+def test_configuration_for_ambient_mode_ingress_nginx_and_envoy_works(node):
+    values = "ambientOnSidecars=true,ingressNginxClass=nginx,envoyImage=docker.io/library/envoy:local"
+    node.run(f"helm upgrade meshd meshd-chart-{__version__}.tgz --namespace meshd-system --reuse-values --set {values}")
+    wait_replaced(node, "meshd-system")
+    labels = (
+        "pod-security.kubernetes.io/enforce=restricted istio.io/dataplane-mode=ambient istio.io/use-waypoint=waypoint"
+    )
+    node.run(f"kubectl create namespace foreign; kubectl label namespace foreign {labels}")
+    application = Path(__file__).with_name("application.py")
+    node.run(f"kubectl -n foreign create configmap application --from-file={application}")
+    node.apply(workload("Deployment", "web", template({"app": "web"}, server("meshd"))), "foreign")
+    edge = template({"app": "edge"}, server("envoy"), annotations={"meshd.dev/envoy": "true"})
+    node.apply(workload("Deployment", "edge", edge), "foreign")
+    node.until(f"kubectl -n foreign apply -f {application.with_name('foreign.yaml')}")
+
+    assert "sa/client" in answer(node, "http://web.foreign/")["certificate"]
+    node.until(f"{call('http://web.foreign/admin')} || true", "^403")
+    node.until(f"{call('http://web.foreign/script')} || true", "^418 from Lua")
+
+    address = node.get("service meshd-gateway -n meshd-system")["spec"]["clusterIP"]
+    curl = f"curl -s -w ' %{{http_code}}' -H 'Host: web.example.com' http://{address}/app/script"
+    node.until(curl, " 401$")
+    node.until(f"{curl} --user user:secret", "from Lua 418")
+
+    if (node.directory / "envoy").exists():
+        assert answer(node, "http://edge.foreign/")["version"] == "envoy"
+        node.until(f"{call('http://edge.foreign/admin')} || true", "^403")
+    node.run("kubectl delete namespace foreign --wait=false")
+
+
 def test_the_removal_keeps_the_definitions_and_the_applications(node):
     _namespace, sidecars, _gateways, uninstall, definitions = blocks("operate", "Uninstall")
     node.run("kubectl -n shop delete peerauthentication default; kubectl -n shop delete pod client --wait=false")
