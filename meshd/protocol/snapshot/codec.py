@@ -301,10 +301,12 @@ def _tagged(members: list[type], codecs: Codecs) -> Codec:
 def hints_of(kind: type) -> dict[str, typing.Any]:
     """The types of a class's fields. This takes most of the time to create a codec."""
     # The modules that use these names do not import them at runtime.
+    from meshd.protocol.snapshot.envoy import EnvoyPatches
     from meshd.protocol.snapshot.filters import FilterSpec
     from meshd.protocol.snapshot.mixer_reports import MixerReports
 
-    return typing.get_type_hints(kind, localns={"FilterSpec": FilterSpec, "MixerReports": MixerReports})
+    names = {"EnvoyPatches": EnvoyPatches, "FilterSpec": FilterSpec, "MixerReports": MixerReports}
+    return typing.get_type_hints(kind, localns=names)
 
 
 def _record(kind: type, codecs: Codecs) -> Codec:

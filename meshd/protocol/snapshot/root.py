@@ -12,12 +12,13 @@ from typing import TYPE_CHECKING, Final
 import attrs
 
 from meshd.protocol.snapshot.cluster import Cluster, EndpointGroup, Peer
-from meshd.protocol.snapshot.envoy import EnvoyPatches
 from meshd.protocol.snapshot.listener import HttpOverrides, Listener
 from meshd.protocol.snapshot.matches import WORKLOAD, single_secrets
 from meshd.protocol.snapshot.route import RouteTable
 
 if TYPE_CHECKING:
+    from meshd.protocol.snapshot.envoy import EnvoyPatches
+
     # Only proxies with Mixer rules import these classes.
     from meshd.protocol.snapshot.mixer_reports import MixerReports
 
