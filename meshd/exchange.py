@@ -416,6 +416,10 @@ class Named:
 
     name: str
     item: HeadFilter | Filter
+    identity: object = None
+    """Equal for two filters that do the same work, so that a request whose route changes passes only one of them."""
+    reroutes: bool = False
+    """Whether the filter can ask for another route."""
 
 
 def waits(candidate: Any) -> bool:

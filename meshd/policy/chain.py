@@ -10,7 +10,8 @@ those of its routes. An ``InsertedFilter`` names its own position. ``meshd expla
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Iterable
+from collections.abc import Callable, Collection, Iterable, Iterator
+from importlib import import_module
 from typing import Any
 
 import attrs
@@ -61,6 +62,13 @@ Factory = Callable[[Any, FilterContext], Any]
 """Creates the filter of a specification; None if it has nothing to do. May raise ``ConfigError``."""
 
 
+def _from_factories(registration: FilterRegistration, specification: Any, context: FilterContext) -> Iterator[Named]:
+    for make in registration.requests:
+        if (item := make(specification, context)) is not None:
+            identity = getattr(item, "identity", specification)
+            yield Named(registration.name, item, identity, registration.reroutes(specification))
+
+
 @attrs.frozen
 class FilterRegistration:
     """One type of specification with its filters.
@@ -72,6 +80,11 @@ class FilterRegistration:
     specification: type
     requests: tuple[Factory, ...]
     connections: Factory | None = None
+    reroutes: Callable[[Any], bool] = lambda specification: getattr(specification, "reroute", False)
+    """Whether the filters of a specification can ask for another route."""
+    before: Callable[[Any], str] = lambda _specification: ""
+    """The name of the line before which a specification runs; "" for the position of its own line."""
+    build: Callable[[FilterRegistration, Any, FilterContext], Iterable[Named]] = _from_factories
 
 
 def _plain(constructor: Callable[[Any], Any]) -> Factory:
@@ -84,51 +97,37 @@ def _counted(constructor: Callable[[Any, Registry], Any]) -> Factory:
     return lambda specification, context: constructor(specification, context.registry)
 
 
-# These functions import their filters, so that a proxy loads only the filters that it has.
+def _only_if(wanted: Callable[[Any], bool], make: Factory) -> Factory:
+    return lambda specification, context: make(specification, context) if wanted(specification) else None
 
 
-def _authorizer(specification: ExternalAuthorization, context: FilterContext) -> Any:
-    from meshd.policy.ext_authz.filter import ExternalAuthorizer
+@attrs.frozen
+class Lazy:
+    """A class or function of a module that the first call imports, so that a proxy loads only the filters that it has."""
 
-    return ExternalAuthorizer(specification, context)
+    module: str
+    """The name below ``meshd.policy``."""
+    name: str
 
+    def load(self) -> Any:
+        return getattr(import_module(f"meshd.policy.{self.module}"), self.name)
 
-def _connection_authorizer(specification: ExternalAuthorization, context: FilterContext) -> Any:
-    from meshd.policy.ext_authz.filter import ConnectionAuthorizer
-
-    return ConnectionAuthorizer(specification, context)
-
-
-def _tokens(specification: TokenRules, context: FilterContext) -> Any:
-    from meshd.policy.jwt.filter import make_tokens
-
-    return make_tokens(specification, context)
+    def __call__(self, *arguments: Any) -> Any:
+        return self.load()(*arguments)
 
 
-def _rate_limit_service(specification: RateLimitService, context: FilterContext) -> Any:
-    from meshd.policy.limits.service import ServiceLimiter
-
-    return ServiceLimiter(specification, context)
-
-
-def _shared_limits(specification: RateLimits, context: FilterContext) -> Any:
-    if not any(limit.shared for limit in specification.limits):
-        return None
-    from meshd.policy.limits.leases.filter import SharedLimits
-
-    return SharedLimits(specification, context)
-
-
-def _mixer(specification: MixerRules, context: FilterContext) -> Any:
-    from meshd.policy.mixer.filter import make_mixer_filter
-
-    return make_mixer_filter(specification, context)
-
-
-def _access_list(specification: AccessLists, context: FilterContext) -> Any:
-    from meshd.policy.lists.filter import make_access_list
-
-    return make_access_list(specification, context)
+_COMPRESSOR = Lazy("compression.filter", "Compressor")
+_HEADER_POLICY = (
+    _only_if(lambda policies: any(rule.compression is not None for rule in policies.rules), _COMPRESSOR),
+    _only_if(
+        lambda policies: any(rule.error_page is not None for rule in policies.rules),
+        lambda _specification, _context: Lazy("error_pages", "ErrorPages")(),
+    ),
+    _plain(Lazy("headers.filter", "HeaderRules")),
+)
+_SHARED_LIMITS = _only_if(
+    lambda limits: any(limit.shared for limit in limits.limits), Lazy("limits.leases.filter", "SharedLimits")
+)
 
 
 def _connection_access_list(specification: AccessLists, context: FilterContext) -> Any:
@@ -137,101 +136,8 @@ def _connection_access_list(specification: AccessLists, context: FilterContext) 
     return ConnectionAccessCheck(CompiledLists(specification, context))
 
 
-def _header_policy(specification: HeaderPolicies, _context: FilterContext) -> Any:
-    from meshd.policy.headers.filter import HeaderRules
-
-    return HeaderRules(specification)
-
-
-def _compressor(specification: HeaderPolicies, context: FilterContext) -> Any:
-    if all(rule.compression is None for rule in specification.rules):
-        return None
-    from meshd.policy.compression.filter import Compressor
-
-    return Compressor(specification, context)
-
-
-def _error_pages(specification: HeaderPolicies, _context: FilterContext) -> Any:
-    if all(rule.error_page is None for rule in specification.rules):
-        return None
-    from meshd.policy.error_pages import ErrorPages
-
-    return ErrorPages()
-
-
-def _quota(specification: Quotas, context: FilterContext) -> Any:
-    from meshd.policy.limits.quota import QuotaFilter
-
-    return QuotaFilter(specification, context)
-
-
-def _adapter(specification: Adapter, context: FilterContext) -> Any:
-    from meshd.policy.adapters.filter import make_adapter
-
-    return make_adapter(specification, context)
-
-
 def _script(side: int) -> Factory:
-    def make(specification: LuaScript, context: FilterContext) -> Any:
-        from meshd.policy.lua.filter import make_script
-
-        return make_script(specification, context, side)
-
-    return make
-
-
-def _required_tokens(specification: TokenRequirements, context: FilterContext) -> Any:
-    from meshd.policy.jwt.requirements import RequiredTokens
-
-    return RequiredTokens(specification, context)
-
-
-def _local_limit(specification: LocalRateLimit, context: FilterContext) -> Any:
-    from meshd.policy.limits.local import LocalLimiter
-
-    return LocalLimiter(specification, context)
-
-
-def _global_limit(specification: GlobalRateLimit, context: FilterContext) -> Any:
-    from meshd.policy.limits.remote import GlobalLimiter
-
-    return GlobalLimiter(specification, context)
-
-
-def _header_mutations(specification: HeaderMutations, _context: FilterContext) -> Any:
-    from meshd.policy.headers.mutations import HeaderMutator
-
-    return HeaderMutator(specification)
-
-
-def _fixed_compressor(specification: ResponseCompression, context: FilterContext) -> Any:
-    from meshd.policy.compression.filter import Compressor
-
-    return Compressor(specification, context)
-
-
-def _decompressor(specification: ResponseDecompression, _context: FilterContext) -> Any:
-    from meshd.policy.compression.decompressor import Decompressor
-
-    return Decompressor(specification)
-
-
-def _challenge(specification: ChallengeResponses, _context: FilterContext) -> Any:
-    from meshd.policy.challenge import ChallengeResponder
-
-    return ChallengeResponder(specification)
-
-
-def _body_limit(specification: BodyLimit, _context: FilterContext) -> Any:
-    from meshd.policy.body_limit import BodyLimiter
-
-    return BodyLimiter(specification)
-
-
-def _nginx(specification: NginxLocation, context: FilterContext) -> Any:
-    from meshd.policy.nginx.filter import LocationFilter
-
-    return LocationFilter(specification, context)
+    return lambda specification, context: Lazy("lua.filter", "make_script")(specification, context, side)
 
 
 def _tracer(specification: Tracing, context: FilterContext) -> Any:
@@ -240,43 +146,73 @@ def _tracer(specification: Tracing, context: FilterContext) -> Any:
     return make_tracer(specification, context.kept, context.rng)
 
 
+def _inserted(_: FilterRegistration, specification: InsertedFilter, context: FilterContext) -> Iterable[Named]:
+    def build(specifications: Iterable[FilterSpec]) -> list[Named]:
+        # The access log and ``meshd why`` show this name, which must not contain spaces.
+        of = f"[{specification.resource.replace(' ', '/')}]"
+        filters = (one for each in specifications for one in build_filters((each,), context))
+        return [attrs.evolve(each, name=each.name + of) for each in filters]
+
+    if not specification.variants:
+        return build(specification.filters)
+    from meshd.policy.inserted import by_route
+
+    variants = {each.key: build(each.filters) for each in specification.variants}
+    return by_route(specification.name, {"": build(specification.filters), **variants})
+
+
 FILTERS: tuple[FilterRegistration, ...] = (
     FilterRegistration("tracing", Tracing, (_tracer,)),
     # The authority cannot fulfil the conditions of any policy.
-    FilterRegistration("certificate-challenge", ChallengeResponses, (_challenge,)),
+    FilterRegistration("certificate-challenge", ChallengeResponses, (_plain(Lazy("challenge", "ChallengeResponder")),)),
     # This filter comes before all policies. So they see the same request as the application, and no changed path
     # bypasses them.
-    FilterRegistration("header-policy", HeaderPolicies, (_compressor, _error_pages, _header_policy)),
-    FilterRegistration("external-authorization", ExternalAuthorization, (_authorizer,), _connection_authorizer),
-    FilterRegistration("tokens", TokenRules, (_tokens,)),
+    FilterRegistration("header-policy", HeaderPolicies, _HEADER_POLICY),
+    FilterRegistration(
+        "external-authorization",
+        ExternalAuthorization,
+        (Lazy("ext_authz.filter", "ExternalAuthorizer"),),
+        Lazy("ext_authz.filter", "ConnectionAuthorizer"),
+    ),
+    FilterRegistration("tokens", TokenRules, (Lazy("jwt.filter", "make_tokens"),)),
     FilterRegistration(
         "authorization", Authorization, (_counted(RequestAuthorization),), _counted(ConnectionAuthorization)
     ),
-    FilterRegistration("access-list", AccessLists, (_access_list,), _connection_access_list),
-    FilterRegistration("rate-limit", RateLimits, (_shared_limits, RateLimiter)),
-    FilterRegistration("rate-limit-service", RateLimitService, (_rate_limit_service,)),
-    FilterRegistration("quota", Quotas, (_quota,)),
-    FilterRegistration("mixer", MixerRules, (_mixer,)),
-    FilterRegistration("adapter", Adapter, (_adapter,)),
-    FilterRegistration("lua", LuaScript, (_script(1), _script(0))),
-    FilterRegistration("body-limit", BodyLimit, (_body_limit,)),
-    FilterRegistration("ingress-nginx", NginxLocation, (_nginx,)),
+    FilterRegistration(
+        "access-list", AccessLists, (Lazy("lists.filter", "make_access_list"),), _connection_access_list
+    ),
+    FilterRegistration("rate-limit", RateLimits, (_SHARED_LIMITS, RateLimiter)),
+    FilterRegistration("rate-limit-service", RateLimitService, (Lazy("limits.service", "ServiceLimiter"),)),
+    FilterRegistration("quota", Quotas, (Lazy("limits.quota", "QuotaFilter"),)),
+    FilterRegistration("mixer", MixerRules, (Lazy("mixer.filter", "make_mixer_filter"),)),
+    FilterRegistration("adapter", Adapter, (Lazy("adapters.filter", "make_adapter"),)),
+    # Every script can call clearRouteCache().
+    FilterRegistration("lua", LuaScript, (_script(1), _script(0)), reroutes=lambda _script: True),
+    FilterRegistration("body-limit", BodyLimit, (_plain(Lazy("body_limit", "BodyLimiter")),)),
+    FilterRegistration("ingress-nginx", NginxLocation, (Lazy("nginx.filter", "LocationFilter"),)),
     FilterRegistration("grpc-web", GrpcWeb, (_plain(GrpcWebCalls),)),
     FilterRegistration("fault", Fault, (make_delay, make_abort)),
     FilterRegistration("cors", Cors, (_plain(CrossOrigin),)),
     FilterRegistration("headers", HeaderEdit, (_plain(HeaderEdits),)),
     # Only EnvoyFilters have these, and their patches define the positions.
-    FilterRegistration("required-tokens", TokenRequirements, (_required_tokens,)),
-    FilterRegistration("local-rate-limit", LocalRateLimit, (_local_limit,)),
-    FilterRegistration("global-rate-limit", GlobalRateLimit, (_global_limit,)),
-    FilterRegistration("header-mutation", HeaderMutations, (_header_mutations,)),
-    FilterRegistration("compressor", ResponseCompression, (_fixed_compressor,)),
-    FilterRegistration("decompressor", ResponseDecompression, (_decompressor,)),
+    FilterRegistration(
+        "required-tokens",
+        TokenRequirements,
+        (Lazy("jwt.requirements", "RequiredTokens"),),
+        reroutes=lambda tokens: any(each.reroute for each in tokens.providers),
+    ),
+    FilterRegistration("local-rate-limit", LocalRateLimit, (Lazy("limits.local", "LocalLimiter"),)),
+    FilterRegistration("global-rate-limit", GlobalRateLimit, (Lazy("limits.remote", "GlobalLimiter"),)),
+    FilterRegistration("header-mutation", HeaderMutations, (_plain(Lazy("headers.mutations", "HeaderMutator")),)),
+    FilterRegistration("compressor", ResponseCompression, (_COMPRESSOR,)),
+    FilterRegistration(
+        "decompressor", ResponseDecompression, (_plain(Lazy("compression.decompressor", "Decompressor")),)
+    ),
     FilterRegistration("route-cors", RouteCors, (lambda _specification, _context: EarlyCrossOrigin(),)),
     # Responses to errors do not pass the filters, so ``proxy/http/replies.py`` applies these settings.
     FilterRegistration("local-replies", LocalReplies, ()),
     # Its own position is that of the router, which follows all filters.
-    FilterRegistration("router", InsertedFilter, ()),
+    FilterRegistration("router", InsertedFilter, (), before=lambda inserted: inserted.before, build=_inserted),
 )
 
 
@@ -295,11 +231,12 @@ def registrations_in_order(specifications: Collection[FilterSpec]) -> tuple[tupl
     by_name = {registration.name: position for position, registration in enumerate(FILTERS)}
 
     def place(each: FilterSpec) -> float:
-        if not isinstance(each, InsertedFilter):
-            return positions[type(each)]
-        if each.before not in by_name:
-            raise ConfigError(f"{each.before} is not a position for a filter", origin=each.resource)
-        return by_name[each.before] - 0.5
+        position = positions[type(each)]
+        if not (before := FILTERS[position].before(each)):
+            return position
+        if before not in by_name:
+            raise ConfigError(f"{before} is not a position for a filter", origin=getattr(each, "resource", ""))
+        return by_name[before] - 0.5
 
     ordered = sorted(specifications, key=place)
     return tuple((FILTERS[positions[type(each)]], each) for each in ordered)
@@ -311,27 +248,8 @@ def build_filters(specifications: Collection[FilterSpec], context: FilterContext
     Raises:
         ConfigError: a specification is invalid.
     """
-    filters: list[Named] = []
-    for registration, specification in registrations_in_order(specifications):
-        if isinstance(specification, InsertedFilter):
-            filters += _inserted(specification, context)
-        items = (make(specification, context) for make in registration.requests)
-        filters += (Named(registration.name, item) for item in items if item is not None)
-    return tuple(filters)
-
-
-def _inserted(specification: InsertedFilter, context: FilterContext) -> Iterable[Named]:
-    def build(specifications: Iterable[FilterSpec]) -> list[Named]:
-        # The access log and ``meshd why`` show this name, which must not contain spaces.
-        of = f"[{specification.resource.replace(' ', '/')}]"
-        return [Named(one.name + of, one.item) for each in specifications for one in build_filters((each,), context)]
-
-    if not specification.variants:
-        return build(specification.filters)
-    from meshd.policy.inserted import by_route
-
-    variants = {each.key: build(each.filters) for each in specification.variants}
-    return by_route(specification.name, {"": build(specification.filters), **variants})
+    lines = registrations_in_order(specifications)
+    return tuple(one for registration, each in lines for one in registration.build(registration, each, context))
 
 
 def build_connection_filters(

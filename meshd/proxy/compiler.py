@@ -345,8 +345,8 @@ def _plan_routes(router: Router, context: FilterContext) -> None:
             raise ConfigError(error.message, origin=error.origin or where, path=error.path, code=error.code) from error
 
 
-def _after_scripts(filters: tuple[Named, ...], action: Next) -> Next:
-    if not any(each.name.startswith("lua") for each in filters):
+def _with_rerouting(filters: tuple[Named, ...], action: Next) -> Next:
+    if not any(each.reroutes for each in filters):
         return action
     from meshd.proxy.http.inserted import ReroutingAction
 
@@ -359,7 +359,7 @@ def _plan(entry: RouteEntry, route: Route, context: FilterContext) -> RoutePlan:
     claim = context.kept.since(mark)
     action = entry.forward
     if action is None:
-        direct = _after_scripts(filters, _direct_response)
+        direct = _with_rerouting(filters, _direct_response)
         return RoutePlan(compile_chain(filters, direct), kept=claim, filters=filters, action=direct)
     retry = RetryPlan.of(action.retry) if action.retry is not None and action.retry.attempts > 0 else None
     if retry is None and action.retry is not None and action.retry.per_try_timeout:
@@ -374,7 +374,7 @@ def _plan(entry: RouteEntry, route: Route, context: FilterContext) -> RoutePlan:
         from meshd.proxy.http.subrequests import make_mirroring_forwarder
 
         last = make_mirroring_forwarder(action, last, context)
-    last = _after_scripts(filters, last)
+    last = _with_rerouting(filters, last)
     return RoutePlan(
         compile_chain(filters, last),
         timeout=action.timeout,

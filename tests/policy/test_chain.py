@@ -2,15 +2,18 @@
 
 from __future__ import annotations
 
+import inspect
 import random
+import re
 import typing
 
 import pytest
 
 from meshd.errors import ConfigError
 from meshd.exchange import waits
+from meshd.policy import chain
 from meshd.policy.authz.filter import ConnectionAuthorization, RequestAuthorization
-from meshd.policy.chain import FILTERS, build_connection_filters, build_filters
+from meshd.policy.chain import FILTERS, Lazy, build_connection_filters, build_filters
 from meshd.policy.context import FilterContext
 from meshd.policy.faults import Abort, Delay
 from meshd.policy.headers.edits import HeaderEdits
@@ -44,3 +47,10 @@ def test_connections_know_authorization_only() -> None:
 def test_a_specification_nobody_knows_is_refused() -> None:
     with pytest.raises(ConfigError, match="object is not a filter"):
         build_filters((object(),), CONTEXT)  # type: ignore[arg-type]
+
+
+@pytest.mark.slow
+def test_every_lazy_factory_exists() -> None:
+    names = re.findall(r'Lazy\("([\w.]+)", "(\w+)"\)', inspect.getsource(chain))
+    assert len(names) == inspect.getsource(chain).count("Lazy(")
+    assert all(callable(Lazy(*each).load()) for each in names)

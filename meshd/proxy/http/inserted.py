@@ -44,10 +44,10 @@ def after_route_filters(inserted: Sequence[Named], enter_route: Next) -> Next:
 
 
 class ReroutingAction:
-    """The action of a route with scripts among its own filters (outbound). They may have changed the route."""
+    """The action of a route whose own filters may have changed the route (outbound)."""
 
     def __init__(self, filters: Sequence[Named], action: Next, enter_route: Next) -> None:
-        self._scripts = {each.item.identity for each in filters if hasattr(each.item, "identity")}
+        self._passed = [each.identity for each in filters]
         self._action = action
         self._enter_route = enter_route
 
@@ -58,8 +58,8 @@ class ReroutingAction:
             return self._enter_route(exchange)
         if exchange.route is route:
             return self._action(exchange)
-        # The filters of the new route must also run, but no script runs twice, and the route changes only once.
-        filters = [each for each in plan.filters if getattr(each.item, "identity", None) not in self._scripts]
+        # The filters of the new route must also run, but none runs twice, and the route changes only once.
+        filters = [each for each in plan.filters if each.identity not in self._passed]
         action = plan.action._action if isinstance(plan.action, ReroutingAction) else plan.action
         return compile_chain(filters, action)(exchange)
 
