@@ -6,24 +6,24 @@ certificates from a control plane; Envoy's do the same work from files.
 
 from __future__ import annotations
 
-import struct
+import json
 import subprocess
 import sys
 import time
 from functools import partial
+from pathlib import Path
+from urllib.parse import urlsplit
 
-from benchmarks.figures import Figure, Goal, ratio, table
-from benchmarks.lab import LOAD_CPU, PATIENCE, Lab, free_port
-from benchmarks.load import Door, h2load, wrk
+from benchmarks import grpc_calls
+from benchmarks.figures import Figure, Goal, Sample, ratio, table
+from benchmarks.lab import LOAD_CPU, PATIENCE, Lab, cpu_seconds, free_port
+from benchmarks.load import Door, wrk
 from benchmarks.pki import Pki
-from benchmarks.targets import backend, envoy, fill, meshd, nginx, program
+from benchmarks.targets import backend, envoy, fill, meshd, program
 
 HTTP1_OVER_ENVOY = Goal(0.85, 1.1)
-GRPC_OVER_ENVOY = Goal(target=0.5)
-MESSAGE = struct.pack(">BI", 0, 100) + b"m" * 100
-"""A gRPC message: not compressed, its length, 100 bytes."""
-
-GRPC_HEADERS = ("content-type: application/grpc", "te: trailers")
+GRPC_OVER_ENVOY = Goal(target=1.2)
+_GRPC_CALLS = (sys.executable, "-m", "benchmarks.grpc_calls")
 
 
 def http1(lab: Lab) -> list[Figure]:
@@ -40,18 +40,30 @@ def http1(lab: Lab) -> list[Figure]:
 
 
 def grpc(lab: Lab) -> list[Figure]:
-    """Unary calls, HTTP/2 all the way, 4 connections with 20 streams each."""
-    (lab.folder / "message").write_bytes(MESSAGE)
-    (lab.folder / "message").chmod(0o644)
-    port = free_port()
-    lab.start("grpc", nginx(fill("grpc.conf", lab.folder, {"PORT": port})), port, cpu=LOAD_CPU)
-    doors = pairs(lab, port, grpc=True)
-    options = ("-c4", "-m20", f"--data={lab.folder / 'message'}")
-    load = partial(h2load, log=lab.folder / "requests.tsv", seconds=lab.terms.seconds, options=options)
-    samples = lab.interleaved(doors, load)
+    """Unary calls with deadlines (``grpc_calls.py``), HTTP/2 all the way, 4 connections with 20 streams each."""
+    samples = lab.interleaved(grpc_pairs(lab), partial(grpc_load, seconds=lab.terms.seconds))
     lab.say(table("sidecar pair over mTLS, gRPC unary, 4 connections x 20 streams", samples))
     share = ratio(samples, "meshd", "envoy")
-    return [] if share is None else [Figure("gRPC unary through a pair", share, "of envoy's", GRPC_OVER_ENVOY)]
+    return (
+        []
+        if share is None
+        else [Figure("gRPC unary through a pair, with deadlines", share, "of envoy's", GRPC_OVER_ENVOY)]
+    )
+
+
+def grpc_pairs(lab: Lab) -> dict[str, Door]:
+    """Start a gRPC server, and the pairs before it."""
+    port = free_port()
+    lab.start("grpc", [*_GRPC_CALLS, "serve", str(port)], port, cpu=LOAD_CPU)
+    return pairs(lab, port, grpc=True)
+
+
+def grpc_load(door: Door, *, seconds: int) -> Sample:
+    """Call through a pair for some seconds."""
+    command = ["taskset", "-c", LOAD_CPU, *_GRPC_CALLS, "call", str(urlsplit(door.url).port), str(seconds)]
+    before = cpu_seconds(*door.pids)
+    done = subprocess.run(command, check=True, stdout=subprocess.PIPE, cwd=Path(__file__).parents[1])
+    return Sample(**json.loads(done.stdout), cpu=cpu_seconds(*door.pids) - before)
 
 
 def pairs(lab: Lab, port: int, *, grpc: bool) -> dict[str, Door]:
@@ -67,10 +79,9 @@ def pairs(lab: Lab, port: int, *, grpc: bool) -> dict[str, Door]:
         outbound, pids = start(lab, port, grpc=grpc)
         url = f"http://127.0.0.1:{outbound}/api/echo"
         if grpc:
-            # curl makes the authority of Host; h2load sends a header as it is given.
-            call = ["--http2-prior-knowledge", "--data-binary", f"@{lab.folder / 'message'}"]
-            _until_served(url, MESSAGE, *call, "-H", GRPC_HEADERS[0], "-H", GRPC_HEADERS[1])
-            doors[name] = Door(url, pids, (":authority: backend", *GRPC_HEADERS))
+            _until_called(outbound)
+            grpc_calls.check_deadline(outbound)
+            doors[name] = Door(url, pids)
         else:
             _until_served(url, b"x" * 1024)
             doors[name] = Door(url, pids, ("Host: backend",), counter=port)
@@ -114,9 +125,18 @@ def _envoy_pair(lab: Lab, port: int, *, grpc: bool) -> tuple[int, tuple[int, ...
     return outbound, (server, client)
 
 
-def _until_served(url: str, expected: bytes, *options: str) -> None:
+def _until_called(port: int) -> None:
+    """``_until_served`` for gRPC."""
+    deadline = time.monotonic() + PATIENCE
+    while not grpc_calls.succeeds(port):
+        if time.monotonic() > deadline:
+            raise SystemExit(f"gRPC calls to port {port} fail")
+        time.sleep(0.1)
+
+
+def _until_served(url: str, expected: bytes) -> None:
     """The client's sidecar hears of the service a moment after it listens; a failed call is quick, so none may count."""
-    command = ["curl", "--silent", "--show-error", "--max-time", "5", "--header", "Host: backend", *options, url]
+    command = ["curl", "--silent", "--show-error", "--max-time", "5", "--header", "Host: backend", url]
     deadline = time.monotonic() + PATIENCE
     while (done := subprocess.run(command, check=False, capture_output=True)).stdout != expected:
         if time.monotonic() > deadline:

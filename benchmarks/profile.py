@@ -24,10 +24,10 @@ from pathlib import Path
 
 from benchmarks.figures import Sample
 from benchmarks.http2 import PATHS, STREAMS
-from benchmarks.lab import LOAD_CPU, PATIENCE, Lab, Terms, cpu_seconds, free_port
+from benchmarks.lab import PATIENCE, Lab, Terms, cpu_seconds
 from benchmarks.load import Door, h2load, wrk
-from benchmarks.pair import MESSAGE, pairs
-from benchmarks.targets import backend, fill, gateways, nginx
+from benchmarks.pair import grpc_load, grpc_pairs, pairs
+from benchmarks.targets import backend, gateways
 from meshd.net import timers
 
 ROWS = ("http1", "tls", "pair", "http2", "grpc")
@@ -55,14 +55,8 @@ def loads(lab: Lab, row: str) -> Iterator[tuple[str, tuple[int, ...], Load]]:
         yield "HTTP/2 in, HTTP/1.1 out", door.pids, partial(h2load, door, log=log, seconds=seconds, options=STREAMS)
         return
     if row == "grpc":
-        message = lab.folder / "message"
-        message.write_bytes(MESSAGE)
-        message.chmod(0o644)
-        port = free_port()
-        lab.start("grpc", nginx(fill("grpc.conf", lab.folder, {"PORT": port})), port, cpu=LOAD_CPU)
-        door = pairs(lab, port, grpc=True)["meshd"]
-        options = (*STREAMS, f"--data={message}")
-        yield "sidecar pair, gRPC", door.pids, partial(h2load, door, log=log, seconds=seconds, options=options)
+        door = grpc_pairs(lab)["meshd"]
+        yield "sidecar pair, gRPC", door.pids, partial(grpc_load, door, seconds=seconds)
         return
     if row == "pair":
         name, door = "sidecar pair, HTTP/1.1 with mutual TLS", pairs(lab, backend(lab), grpc=False)["meshd"]

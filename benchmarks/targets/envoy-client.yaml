@@ -28,6 +28,13 @@ static_resources:
               routes:
               - match: {prefix: /admin}
                 direct_response: {status: 404}
+              - match: {prefix: /api/shop.v1.Shop/}
+                route:
+                  cluster: backend
+                  timeout: 15s
+                  # Istio uses this field for the header grpc-timeout.
+                  max_grpc_timeout: 15s
+                  retry_policy: {num_retries: 2, retry_on: "connect-failure,refused-stream,unavailable", host_selection_retry_max_attempts: 5}
               - match: {prefix: /}
                 route:
                   cluster: backend

@@ -59,7 +59,9 @@ static_resources:
             virtual_hosts:
             - name: inbound
               domains: ["*"]
-              routes: [{match: {prefix: /}, route: {cluster: app, timeout: 0s}}]
+              routes:
+              - match: {prefix: /}
+                route: {cluster: app, timeout: 0s, max_stream_duration: {max_stream_duration: 0s, grpc_timeout_header_max: 0s}}
   clusters:
   - name: app
     type: STATIC

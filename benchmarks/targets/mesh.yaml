@@ -16,6 +16,12 @@ spec:
   - match:
     - uri: {prefix: /admin}
     directResponse: {status: 404}
+  - match:
+    - uri: {prefix: /api/shop.v1.Shop/}
+    timeout: 15s
+    retries: {attempts: 2, retryOn: "connect-failure,refused-stream,unavailable"}
+    route:
+    - destination: {host: backend}
   - route:
     - destination: {host: backend}
 ---
