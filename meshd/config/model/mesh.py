@@ -309,8 +309,7 @@ def _convert_nginx(found: _DocumentIndex, services: tuple[Service, ...], config:
     from meshd.config.model.losses.nginx_controller import controller_losses
     from meshd.config.model.nginx.conversion import convert
 
-    others = chain(found.ingresses, found.cluster["Pod"], found.untyped)
-    of_controller = tuple(controller_losses(found.kinds.get("ConfigMap", ()), others, config))
+    of_controller = tuple(controller_losses(found.kinds.get("ConfigMap", ()), found.ingresses, config))
     return convert(found.ingresses, services, config, DOMAIN, of_controller)
 
 

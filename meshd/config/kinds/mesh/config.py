@@ -267,6 +267,8 @@ class IngressNginx:
     """Only proxies in these namespaces get the Secrets that the Ingresses name."""
     defaultCertificate: str = ""
     """The Secret for hosts without a certificate, as ``NAMESPACE/NAME``."""
+    controllerNamespaces: tuple[str, ...] = ("ingress-nginx", "kube-system")
+    """The protections in a ConfigMap of ingress-nginx count in these namespaces."""
 
 
 _EVERYBODY = ("*",)

@@ -22,8 +22,6 @@ _NAMES: Final = re.compile(
     r"(?:.+-)?(?:ingress-nginx|nginx-ingress)(?:-.+)?-controller|ingress-nginx|nginx-configuration"
     r"|nginx-load-balancer-(?:microk8s-)?conf"
 )
-_NAMESPACES: Final = ("ingress-nginx", "kube-system")
-_WORKLOADS: Final = ("Pod", "Deployment", "DaemonSet")
 _RELEASE_NAMESPACE: Final = "meta.helm.sh/release-namespace"
 _PROTECTING: Final = re.compile(
     r"global-auth-url|\w+-source-range|block-[\w-]+|enable-(?:modsecurity|owasp-modsecurity-crs)|\w+-snippet|plugins"
@@ -49,35 +47,28 @@ def protecting_keys(data: Mapping[str, str]) -> list[str]:
 
 
 def controller_losses(
-    maps: Iterable[Document], others: Iterable[Document], config: MeshConfig
+    maps: Iterable[Document], ingresses: Iterable[Document], config: MeshConfig
 ) -> Iterator[tuple[Document, tuple[Loss, ...]]]:
-    """The ConfigMaps of the controller with their losses. ``others`` has the workloads and the IngressClasses."""
-    assert config.ingressNginx is not None
-    own = [each for each in maps if isinstance(each.resource, ConfigMap) and is_of_controller(each.name, each.labels)]
-    # A tenant must not close the Ingresses of all others with a ConfigMap in its own namespace.
-    namespaces = {*_NAMESPACES, config.rootNamespace, *config.ingressNginx.gatewayNamespaces}
-    if any(each.namespace not in namespaces for each in own):
-        namespaces |= _installed_in(others, config.ingressNginx.className)
-    for document in own:
-        yield document, tuple(_losses(document.resource.data, counts=document.namespace in namespaces))
-
-
-def _installed_in(documents: Iterable[Document], class_name: str) -> set[str]:
-    """The namespaces of the controller. The IngressClass has priority, because a tenant can give a pod any label."""
-    found = set()
-    for each in documents:
-        if (each.kind, each.name) == ("IngressClass", class_name) and _RELEASE_NAMESPACE in each.annotations:
-            return {each.annotations[_RELEASE_NAMESPACE]}
-        if each.kind in _WORKLOADS and not each.cluster and is_of_controller("", each.labels):
-            found.add(each.namespace)
-    return found
+    """The ConfigMaps of the controller with their losses. ``ingresses`` also has the IngressClasses."""
+    nginx = config.ingressNginx
+    assert nginx is not None
+    # A tenant must not close the Ingresses of all others. It can give any name and label to its ConfigMaps and pods,
+    # so only the mesh's settings and the IngressClass, which belongs to no namespace, name the trusted namespaces.
+    classes = (each for each in ingresses if (each.kind, each.name) == ("IngressClass", nginx.className))
+    trusted = {config.rootNamespace, *nginx.controllerNamespaces, *nginx.gatewayNamespaces}
+    trusted.update(each.annotations[_RELEASE_NAMESPACE] for each in classes if _RELEASE_NAMESPACE in each.annotations)
+    for each in maps:
+        if isinstance(each.resource, ConfigMap) and is_of_controller(each.name, each.labels):
+            yield each, tuple(_losses(each.resource.data, counts=each.namespace in trusted))
 
 
 def _losses(data: Mapping[str, str], *, counts: bool) -> Iterator[Loss]:
     protecting = protecting_keys(data)
     for key in protecting:
         what = f"the setting {key} of ingress-nginx"
-        what += "" if counts else ", which closes no Ingress because the controller is not known in this namespace"
+        what += (
+            "" if counts else ", which closes no Ingress because ingressNginx.controllerNamespaces lacks this namespace"
+        )
         yield Loss(("data", key), what, protects=counts, instead=INSTEAD)
     rest = sorted(key for key in data.keys() - protecting if data[key].strip() and not _UNNECESSARY.fullmatch(key))
     if rest and counts:

@@ -61,10 +61,10 @@ CASES = {
     "label": (settings(LOGIN, name="other", namespace="kube-system", labels=LABELS), CLOSED),
     "another ConfigMap": (settings(LOGIN, name="other"), set()),
     "tenant": (ELSEWHERE, WARNED),
-    "pod": (ELSEWHERE + controller("Pod", "v1"), CLOSED),
-    "deployment": (ELSEWHERE + controller("Deployment", "apps/v1"), CLOSED),
+    "pod of a tenant": (ELSEWHERE + controller("Pod", "v1"), WARNED),
+    "deployment of a tenant": (ELSEWHERE + controller("Deployment", "apps/v1"), WARNED),
     "release": (ELSEWHERE + installed_in("edge"), CLOSED),
-    "pod of a tenant": (ELSEWHERE + controller("Pod", "v1") + installed_in("ingress-nginx"), WARNED),
+    "release elsewhere": (ELSEWHERE + installed_in("ingress-nginx"), WARNED),
     "accepted": (settings(LOGIN, annotations=ACCEPTS), {"MD0161 ConfigMap"}),
     "other keys": (settings({"use-gzip": "true", "hsts": "false"}), WARNED),
     "the chart's keys": (settings({"allow-snippet-annotations": "false"}), set()),
@@ -80,6 +80,14 @@ def test_findings(case: str) -> None:
         for each in unenforced(AnalyzerContext(documents(SETTING + ingress() + text)))
     ]
     assert sorted(found) == sorted(expected)
+
+
+@pytest.mark.parametrize(("namespace", "closed"), [("edge", True), ("ingress-nginx", False)])
+def test_the_setting_names_the_trusted_namespaces(namespace: str, *, closed: bool) -> None:
+    data = {"mesh": "ingressNginx: {controllerNamespaces: [edge]}"}
+    text = resource("v1", "ConfigMap", {"name": "istio", "namespace": "istio-system"}, data=data)
+    found = unenforced(AnalyzerContext(documents(text + ingress() + settings(LOGIN, namespace=namespace))))
+    assert any(each.resource.startswith("Ingress ") for each in found) == closed
 
 
 def test_the_configmap_needs_the_setting() -> None:
