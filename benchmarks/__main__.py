@@ -74,6 +74,7 @@ def main() -> int:
     parser.add_argument("--rounds", type=int, default=5)
     parser.add_argument("--seconds", type=int, default=1, help="of one run")
     parser.add_argument("--starts", type=int, default=1, help="how often to begin anew with other processes")
+    parser.add_argument("--mix", type=int, default=0, help="another number gives other mixed traffic")
     parser.add_argument("--json", action="store_true", help="the figures for programs; tables go to stderr")
     parser.add_argument("--write", type=Path, metavar="PAGE", help="put the figures into the table of this page")
     arguments = parser.parse_args()
@@ -83,7 +84,8 @@ def main() -> int:
         parser.error(f"--only {arguments.only}: nothing begins so; there are {', '.join(MEASUREMENTS)}")
     if arguments.write and not arguments.write.is_file():
         parser.error(f"--write {arguments.write}: there is no such page to put figures into")
-    terms = Terms(arguments.rounds, arguments.seconds, frozenset(filter(None, arguments.peers.split(","))))
+    peers = frozenset(filter(None, arguments.peers.split(",")))
+    terms = Terms(arguments.rounds, arguments.seconds, peers, arguments.mix)
     figures = {
         name: medians([measure(name, terms, quiet=arguments.json) for _ in range(arguments.starts)]) for name in chosen
     }

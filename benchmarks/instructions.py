@@ -21,10 +21,11 @@ import ssl
 import subprocess
 import tempfile
 import time
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from pathlib import Path
 
+from benchmarks import mixed
 from benchmarks.grpc_calls import GrpcPair
 from benchmarks.lab import cpu_seconds, free_port
 from benchmarks.load import TYPICAL_HEADERS
@@ -40,8 +41,6 @@ _COUNTING_KINDS = (
     "Proxy.apply = lambda self, snapshot: (self.count_calls(ComparedNames()), apply(self, snapshot))[1]; "
 )
 _MESHD = "import runpy; runpy.run_module('meshd', run_name='__main__', alter_sys=True)"
-_END = b"\r\n\r\n"
-_BODY = b"x" * 1024
 _ROUTE = "    - destination: {host: backend.example, port: {number: 80}}\n"
 _MIRROR = "    mirrors: [{destination: {host: backend.example, port: {number: 80}}, percentage: {value: 0.0001}}]\n"
 
@@ -58,21 +57,19 @@ SEEING = {"bare": BARE, "records": BARE, "traces": TRACED}
 hundred is traced as well."""
 
 
-def request(number: int) -> bytes:
-    """A browser's request; another ``number`` gives another path and id."""
-    headers = (
-        "\r\n".join(TYPICAL_HEADERS).replace("6a7b8c9d0e0f", f"{number:012x}").replace("5a6b7c8d9e0f", f"{number:012x}")
-    )
-    return f"GET /api/items/{number} HTTP/1.1\r\nHost: 127.0.0.1:8080\r\n{headers}\r\n\r\n".encode()
+_EQUAL = mixed.Request(
+    "\r\n".join(["GET /api/items HTTP/1.1", "Host: 127.0.0.1:8080", *TYPICAL_HEADERS, "", ""]).encode(), b"", 0
+)
+_EQUAL_RESPONSE = mixed.Response(200, (("ETag", '"6942b1a0-400"'), ("Accept-Ranges", "bytes")), 1024, chunked=False)
 
 
-def response(number: int) -> bytes:
-    """An answer such as nginx gives; another ``number`` gives another trace id."""
-    return (
-        b"HTTP/1.1 200 OK\r\nServer: nginx\r\nDate: Fri, 18 Dec 2026 15:00:00 GMT\r\nContent-Type: text/plain\r\n"
-        b"Content-Length: %d\r\nLast-Modified: Fri, 18 Dec 2026 14:00:00 GMT\r\nConnection: keep-alive\r\n"
-        b'ETag: "6942b1a0-400"\r\nX-Trace: %032x\r\nAccept-Ranges: bytes\r\n\r\n%b' % (len(_BODY), number, _BODY)
-    )
+def _is_whole(message: bytes) -> bool:
+    """Whether a request or a response has arrived completely."""
+    head, end, body = message.partition(b"\r\n\r\n")
+    if b"transfer-encoding: chunked" in head:
+        return body.endswith(b"0\r\n\r\n")
+    length = re.search(rb"content-length: (\d+)", head)
+    return bool(end) and len(body) == (int(length[1]) if length else 0)
 
 
 class Pair:
@@ -93,29 +90,28 @@ class Pair:
         self._clients = [tls.wrap_socket(each, server_hostname="localhost") for each in clients] if tls else clients
         self._servers: list[socket.socket] = []
         self._number = 0
+        self._requests = mixed.requests("shop.example")
+        self._responses = mixed.responses()
 
     def run(self, rounds: int, *, varied: bool) -> int:
-        """Have every client ask ``rounds`` times; gives the number of requests."""
+        """Have every client ask ``rounds`` times; gives the number of requests. ``varied``: with mixed traffic."""
         for _ in range(rounds):
             for client in self._clients:
                 self._number += varied
-                client.sendall(request(self._number))
-            asked = self._gather(self._servers, len(self._clients), lambda data: data.endswith(_END), self._backend)
-            for server in asked:
-                server.sendall(response(self._number if varied else 0))
-            self._gather(self._clients, len(self._clients), lambda data: data.endswith(_BODY))
+                request = self._requests[self._number % mixed.REQUESTS] if varied else _EQUAL
+                client.sendall(request.head + request.body)
+            for server, message in self._gather(self._servers, len(self._clients), self._backend).items():
+                response = self._responses[int(message.split(b"/", 4)[3])] if varied else _EQUAL_RESPONSE
+                server.sendall(response.wire(self._number))
+            self._gather(self._clients, len(self._clients))
         return rounds * len(self._clients)
 
     def _gather(
-        self,
-        sockets: list[socket.socket],
-        count: int,
-        whole: Callable[[bytes], bool],
-        listener: socket.socket | None = None,
-    ) -> list[socket.socket]:
+        self, sockets: list[socket.socket], count: int, listener: socket.socket | None = None
+    ) -> dict[socket.socket, bytes]:
         """Wait until ``count`` of the sockets have got a whole message."""
         heard: dict[socket.socket, bytes] = {}
-        done: list[socket.socket] = []
+        done: dict[socket.socket, bytes] = {}
         with selectors.DefaultSelector() as selector:
             for each in (*sockets, *([listener] if listener else [])):
                 selector.register(each, selectors.EVENT_READ)
@@ -131,14 +127,15 @@ class Pair:
                         selector.register(sockets[-1], selectors.EVENT_READ)
                         continue
                     heard[source] = heard.get(source, b"") + source.recv(65536)
-                    if whole(heard[source]):
-                        done.append(source)
+                    if _is_whole(heard[source]):
+                        done[source] = heard[source]
         return done
 
 
 def configure(config: Path, settings: Sequence[str], collector: int) -> None:
     """Add settings of the backend (``POLICIES``, ``mirror``) and ``SEEING`` to a gateway's configuration."""
-    text = config.read_text()
+    # Under valgrind, the first requests can take longer than the timeouts of the route.
+    text = config.read_text().replace("imeout: 5s", "imeout: 500s").replace("imeout: 15s", "imeout: 1500s")
     if "mirror" in settings:
         text = text.replace(_ROUTE, _ROUTE + _MIRROR)
     policies = [POLICIES[each] for each in settings if each in POLICIES]
@@ -224,6 +221,7 @@ def main() -> None:
         help="unary gRPC calls, 20 at once on each connection",
     )
     kinds.add_argument("--tls", dest="kind", action="store_const", const="tls", help="clients use TLS 1.3")
+    parser.add_argument("--equal", action="store_true", help="also measure equal requests")
     parser.add_argument("--time", action="store_true", help="processor time instead of instructions")
     parser.add_argument(
         "--with",
@@ -240,8 +238,8 @@ def main() -> None:
     connections = arguments.connections or (4 if arguments.kind == "grpc" else 16)
     running = gateway(connections, arguments.settings, profiled=not arguments.time, kind=arguments.kind)
     with running as (pair, process, folder):
-        for varied in (False, True):
-            name = "changing headers" if varied else "same headers"
+        for varied in (True, False) if arguments.equal else (True,):
+            name = "mixed traffic" if varied else "equal requests"
             pair.run(20, varied=varied)
             if arguments.time:
                 best = min(_timed(pair, process, arguments.rounds, varied=varied) for _ in range(15))

@@ -35,6 +35,8 @@ class Terms:
     """Of one run; wrk takes whole ones."""
     peers: frozenset[str] = frozenset()
     """Whom to measure; empty: everybody."""
+    mix: int = 0
+    """The seed of the mixed traffic."""
 
     def wants(self, name: str) -> bool:
         """Is this one of them?"""

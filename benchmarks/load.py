@@ -12,13 +12,16 @@ import re
 import signal
 import subprocess
 import time
+from collections.abc import Callable
+from functools import partial
 from pathlib import Path
 from urllib.request import urlopen
 
 import attrs
 
+from benchmarks import mixed
 from benchmarks.figures import Sample
-from benchmarks.lab import LOAD_CPU, cpu_seconds
+from benchmarks.lab import LOAD_CPU, Lab, cpu_seconds
 
 HERE = Path(__file__).parent / "targets"
 
@@ -47,11 +50,13 @@ class Door:
     """More of the load generator's own."""
     counter: int = 0
     """The port of the backend, which counts its requests (``targets/backend.conf``)."""
+    arguments: tuple[str, ...] = ()
+    """For the script of the load generator."""
 
     def command(self, generator: list[str]) -> list[str]:
         """The complete command of a load generator."""
         headers = [part for header in (*TYPICAL_HEADERS, *self.headers) for part in ("-H", header)]
-        return ["taskset", "-c", LOAD_CPU, *generator, *self.options, *headers, self.url]
+        return ["taskset", "-c", LOAD_CPU, *generator, *self.options, *headers, self.url, *self.arguments]
 
 
 def _run(door: Door, generator: list[str]) -> tuple[str, float]:
@@ -65,11 +70,21 @@ def _run(door: Door, generator: list[str]) -> tuple[str, float]:
     return done.stdout, used
 
 
-def wrk(door: Door, *, connections: int, seconds: int, script: str = "") -> Sample:
-    """Closed-loop HTTP/1.1 load with wrk, one thread; ``script``: a Lua file of ``targets``."""
+def traffic(lab: Lab, host: str, *, connections: int, seconds: int) -> dict[str, Callable[[Door], Sample]]:
+    """The two loads of HTTP/1.1 by their names. ``host`` is in the requests of mixed traffic."""
+    file = lab.folder / "requests"
+    file.write_bytes(b"\0".join(each.head + each.body for each in mixed.requests(host, lab.terms.mix)))
+    load = partial(wrk, connections=connections, seconds=seconds)
+    return {"mixed traffic": partial(load, script="mixed.lua", argument=str(file)), "equal requests": load}
+
+
+def wrk(door: Door, *, connections: int, seconds: int, script: str = "", argument: str = "") -> Sample:
+    """Closed-loop HTTP/1.1 load with wrk, one thread; ``script``: a Lua file of ``targets``, which gets ``argument``."""
     command = ["wrk", "-t1", f"-c{connections}", "--latency"]
     if script:
         command += ["-s", str(HERE / script)]
+    if argument:
+        door = attrs.evolve(door, arguments=(argument,))
     if door.counter:
         command.append(f"-d{seconds + MARGIN}s")
         text, done, took, used = _measure_open_connections(door, command, connections, seconds)

@@ -9,6 +9,7 @@ from pathlib import Path
 
 import attrs
 
+from benchmarks import mixed
 from benchmarks.lab import LOAD_CPU, Lab, free_port
 from benchmarks.load import Door
 from benchmarks.pki import Pki
@@ -84,6 +85,13 @@ def _meshd(folder: Path, values: Mapping[str, object]) -> list[str]:
     return meshd("gateway", "--config", fill("meshd.yaml", folder, values), *ports)
 
 
+def _haproxy(folder: Path, values: Mapping[str, object]) -> list[str]:
+    """HAProxy writes its access log to standard output."""
+    (folder / "gateway.pem").write_text((folder / "gateway.crt").read_text() + (folder / "gateway.key").read_text())
+    config = fill("haproxy.cfg", folder, values)
+    return ["sh", "-c", 'exec "$0" -db -f "$1" >/dev/null', program("haproxy"), str(config)]
+
+
 def _aiohttp(_folder: Path, values: Mapping[str, object]) -> list[str]:
     return [
         sys.executable,
@@ -97,18 +105,20 @@ def _aiohttp(_folder: Path, values: Mapping[str, object]) -> list[str]:
 TARGETS = (
     Target("meshd", "", _meshd),
     Target("envoy", "envoy", lambda folder, values: envoy("envoy.yaml", folder, values)),
+    Target("haproxy", "haproxy", _haproxy, ("http", "https")),
     Target("nginx", "nginx", lambda folder, values: nginx(fill("nginx.conf", folder, values)), ("http", "https")),
     Target("aiohttp", "", _aiohttp, ("http",)),
 )
 
 
 def backend(lab: Lab) -> int:
-    """Start nginx with a body of 1 KiB for every path, and 10 kB for ``/api/10k``; its port."""
+    """Start nginx with the responses of mixed traffic, 10 kB for ``/api/10k``, and 1 KiB for other paths; its port."""
     for name, size in (("1k.txt", 1024), ("10k.txt", 10_000)):
         (lab.folder / name).write_bytes(b"x" * size)
         (lab.folder / name).chmod(0o644)
     port = free_port()
-    lab.start("backend", nginx(fill("backend.conf", lab.folder, {"PORT": port})), port, cpu=LOAD_CPU)
+    config = fill("backend.conf", lab.folder, {"PORT": port, "MIXED": mixed.nginx_locations(lab.terms.mix)})
+    lab.start("backend", nginx(config), port, cpu=LOAD_CPU)
     return port
 
 

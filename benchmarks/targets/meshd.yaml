@@ -24,6 +24,8 @@ spec:
     directResponse: {status: 404}
   - match:
     - uri: {prefix: /}
+    timeout: 15s
+    retries: {attempts: 2, perTryTimeout: 5s, retryOn: "connect-failure,refused-stream,gateway-error"}
     route:
     - destination: {host: backend.example, port: {number: 80}}
   tcp:
