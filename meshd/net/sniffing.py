@@ -15,64 +15,52 @@ required.
 from __future__ import annotations
 
 import re
-import struct
+from typing import Final, NamedTuple
 
 import attrs
 
 from meshd.net.abc import Connection
 
-KIB = 1024
+KIB: Final = 1024
 
-MAX_HELLO = 16 * KIB
+MAX_HELLO: Final = 16 * KIB
 """A longer ClientHello is treated as unknown. Envoy's tls_inspector reads 16 KiB."""
-MAX_RECORD = 16 * KIB + 256
+MAX_RECORD: Final = 16 * KIB + 256
 """RFC 8446, section 5.2: the maximum size of a record."""
-MAX_FRAGMENTS = 16
+MAX_FRAGMENTS: Final = 16
 """Maximum number of records in a ClientHello. Each check costs time for every record, and a client could put a single
 byte into each."""
-MAX_LINE = 8 * KIB
+MAX_LINE: Final = 8 * KIB
 """Length after which an incomplete request line is treated as HTTP/1. The limit of the HTTP codec then refuses it."""
 
-PREFACE = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
+PREFACE: Final = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
 """RFC 9113, section 3.4."""
 
-_HANDSHAKE = 22
-_CLIENT_HELLO = 1
-_SERVER_NAME, _SUPPORTED_GROUPS, _ALPN, _SUPPORTED_VERSIONS = 0, 10, 16, 43
-_EXTENSION = struct.Struct(">HH")
-"""The type and the length of an extension."""
-_HOST_NAME = re.compile(rb"[A-Za-z0-9._*-]{1,255}")
-_TOKEN = rb"[!#$%&'*+.^_`|~0-9A-Za-z-]+"
-_REQUEST_LINE = re.compile(
+_HANDSHAKE: Final = 22
+_CLIENT_HELLO: Final = 1
+_SERVER_NAME: Final = 0
+_SUPPORTED_GROUPS: Final = 10
+_ALPN: Final = 16
+_SUPPORTED_VERSIONS: Final = 43
+_HOST_NAME: Final = re.compile(rb"[A-Za-z0-9._*-]{1,255}")
+_TOKEN: Final = rb"[!#$%&'*+.^_`|~0-9A-Za-z-]+"
+_REQUEST_LINE: Final = re.compile(
     rb"(?:\r?\n)*"
     + _TOKEN
     + rb" (?:[/*]|[A-Za-z][A-Za-z0-9+.-]*://|(?<=CONNECT )[^ ])[^ \x00-\x1f\x7f]*(?: HTTP/[0-9]\.[0-9])?\r?\n"
 )
-_OLD = (b" HTTP/1.0\r\n", b" HTTP/1.0\n")
-_LINE_SO_FAR = re.compile(rb"(?:\r?\n)*\r?(?:" + _TOKEN + rb"(?: [^\x00-\x1f\x7f]*\r?)?)?")
+_OLD: Final = (b" HTTP/1.0\r\n", b" HTTP/1.0\n")
+_LINE_SO_FAR: Final = re.compile(rb"(?:\r?\n)*\r?(?:" + _TOKEN + rb"(?: [^\x00-\x1f\x7f]*\r?)?)?")
 
 
-@attrs.frozen
-class ClientHello:
-    """The values in a TLS ClientHello.
-
-    ``server_name`` is in lower case, "" when there is none. ``versions`` are the numbers in the message (0x0304 is
-    TLS 1.3), in the client's order.
-    """
+class ClientHello(NamedTuple):
+    """The values in a TLS ClientHello. ``server_name`` is in lower case, "" when there is none."""
 
     server_name: str = ""
     alpn: tuple[str, ...] = ()
-    versions: tuple[int, ...] = ()
-    curves: bytes = attrs.field(default=b"", eq=False)
+    curves: bytes = b""
     """The elliptic curves as in the message, two bytes for each. Only ``certs/tls/curves.py`` needs them, so they are
-    neither checked nor compared."""
-
-
-@attrs.frozen
-class Tls:
-    """A ClientHello."""
-
-    hello: ClientHello
+    not checked."""
 
 
 @attrs.frozen
@@ -97,7 +85,7 @@ class NeedMore:
     """There are too few bytes to decide."""
 
 
-Verdict = Tls | Http1 | Http2Preface | Opaque | NeedMore
+Verdict = ClientHello | Http1 | Http2Preface | Opaque | NeedMore
 
 
 def classify(data: bytes, *, tls: bool, http: bool) -> Verdict:
@@ -136,109 +124,97 @@ def _classify_http(data: bytes) -> Verdict:
 def _classify_tls(data: bytes) -> Verdict:
     """Combine the records of the handshake message, and then parse it."""
     message = b""
-    at = 0
+    at, size = 0, len(data)
     for _ in range(MAX_FRAGMENTS):
-        header = data[at : at + 5]
-        # Clients send 0x0300 to 0x0304. RFC 8446 says that the value must be ignored.
-        if (header[0:1] or b"\x16") != b"\x16" or (header[1:2] or b"\x03") != b"\x03":
+        # Clients send the versions 0x0300 to 0x0304. RFC 8446 says that the value must be ignored.
+        if (at < size and data[at] != _HANDSHAKE) or (at + 1 < size and data[at + 1] != 3):
             return Opaque()
-        if len(header) < 5:
+        if at + 5 > size:
             return NeedMore()
-        length = int.from_bytes(header[3:5])
+        length = data[at + 3] << 8 | data[at + 4]
         if not 0 < length <= MAX_RECORD:
             return Opaque()
         message += data[at + 5 : at + 5 + length]
         verdict = _read_message(message)
-        if not isinstance(verdict, NeedMore):
-            return verdict
         at += 5 + length
-        if at > len(data):
+        if not isinstance(verdict, NeedMore) or at > size:
             return verdict
     return Opaque()
 
 
 def _read_message(message: bytes) -> Verdict:
-    if message[:1] not in (b"", bytes([_CLIENT_HELLO])):
+    if message and message[0] != _CLIENT_HELLO:
         return Opaque()
     if len(message) < 4:
         return NeedMore()
-    length = int.from_bytes(message[1:4])
+    length = message[1] << 16 | message[2] << 8 | message[3]
     if length > MAX_HELLO:
         return Opaque()
     if len(message) < 4 + length:
         return NeedMore()
     try:
-        return Tls(_read_hello(_Reader(message[4 : 4 + length])))
+        return _read_hello(message, 4 + length)
     except _Malformed:
         return Opaque()
 
 
-def _read_hello(reader: _Reader) -> ClientHello:
-    """RFC 8446, section 4.1.2."""
-    legacy_version = reader.number(2)
-    reader.take(32)  # random
-    reader.vector(1)  # session id
-    reader.vector(2)  # cipher suites
-    reader.vector(1)  # compression methods
-    extensions = _read_extensions(reader.vector(2) if reader.left else b"")
-    if reader.left:
+def _read_hello(data: bytes, end: int) -> ClientHello:
+    """RFC 8446, section 4.1.2. Section 4.2 allows each type of extension only once."""
+    at = _skip_short(data, 4 + 2 + 32, end)  # the header, the version and the random bytes; then the session id
+    at = _skip(data, at, end)  # cipher suites
+    at = _skip_short(data, at, end)  # compression methods
+    if at == end:
+        return ClientHello()
+    if _skip(data, at, end) != end:
         raise _Malformed
-    name, alpn, versions = extensions.get(_SERVER_NAME), extensions.get(_ALPN), extensions.get(_SUPPORTED_VERSIONS)
-    return ClientHello(
-        "" if name is None else _read_server_name(_Reader(_Reader(name).vector(2))),
-        () if alpn is None else _read_alpn(_Reader(_Reader(alpn).vector(2))),
-        (legacy_version,) if versions is None else _read_versions(_Reader(_Reader(versions).vector(1))),
-        extensions.get(_SUPPORTED_GROUPS, b"")[2:],
-    )
-
-
-def _read_extensions(data: bytes) -> dict[int, bytes]:
-    """The body of each extension, by its type. RFC 8446, section 4.2, allows each type only once."""
-    found: dict[int, bytes] = {}
-    end, size = 0, len(data)
-    while end + _EXTENSION.size <= size:
-        kind, length = _EXTENSION.unpack_from(data, end)
-        if kind in found:
+    at += 2
+    name, curves = "", b""
+    alpn: tuple[str, ...] = ()
+    seen: set[int] = set()
+    while at < end:
+        start, stop = at + 4, _skip(data, at + 2, end)
+        kind = data[at] << 8 | data[at + 1]
+        if kind in seen:
             raise _Malformed
-        start = end + _EXTENSION.size
-        end = start + length
-        found[kind] = data[start:end]
-    if end != size:
-        raise _Malformed
-    return found
+        seen.add(kind)
+        if kind == _SERVER_NAME:
+            name = _read_server_name(data, start + 2, _skip(data, start, stop))
+        elif kind == _ALPN:
+            alpn = _read_alpn(data, start + 2, _skip(data, start, stop))
+        elif kind == _SUPPORTED_GROUPS:
+            curves = data[start + 2 : stop]
+        elif kind == _SUPPORTED_VERSIONS and (_skip_short(data, start, stop) - start - 1) % 2:
+            raise _Malformed
+        at = stop
+    return ClientHello(name, alpn, curves)
 
 
-def _read_server_name(names: _Reader) -> str:
+def _read_server_name(data: bytes, at: int, end: int) -> str:
     """RFC 6066, section 3: at most one name of each type, and only one type exists."""
     found = ""
-    while names.left:
-        kind, value = names.number(1), names.vector(2)
-        if kind == 0:
+    while at < end:
+        stop = _skip(data, at + 1, end)
+        if data[at] == 0:
+            value = data[at + 3 : stop]
             if found or not _HOST_NAME.fullmatch(value):
                 raise _Malformed
             # Some clients send the dot at the end of the name, although the RFC forbids it.
             found = value.decode("ascii").lower().removesuffix(".")
+        at = stop
     return found
 
 
-def _read_alpn(names: _Reader) -> tuple[str, ...]:
+def _read_alpn(data: bytes, at: int, end: int) -> tuple[str, ...]:
     """RFC 7301, section 3.1. Names that are not ASCII are GREASE (RFC 8701)."""
     found: list[str] = []
-    while names.left:
-        value = names.vector(1)
+    while at < end:
+        stop = _skip_short(data, at, end)
+        value = data[at + 1 : stop]
         if not value:
             raise _Malformed
         if value.isascii():
             found.append(value.decode("ascii"))
-    return tuple(found)
-
-
-def _read_versions(versions: _Reader) -> tuple[int, ...]:
-    found: list[int] = []
-    while versions.left:
-        version = versions.number(2)
-        if version >> 8 in (0x02, 0x03):  # the others are GREASE
-            found.append(version)
+        at = stop
     return tuple(found)
 
 
@@ -246,73 +222,52 @@ class _Malformed(Exception):  # used only in this file
     """The bytes are not a valid ClientHello."""
 
 
-class _Reader:
-    """Reads numbers and vectors of TLS from bytes."""
-
-    __slots__ = ("_at", "_data")
-
-    def __init__(self, data: bytes) -> None:
-        self._data = data
-        self._at = 0
-
-    @property
-    def left(self) -> int:
-        """The number of unread bytes."""
-        return len(self._data) - self._at
-
-    def take(self, count: int) -> bytes:
-        """The next ``count`` bytes."""
-        taken = self._data[self._at : self._at + count]
-        if len(taken) < count:
-            raise _Malformed
-        self._at += count
-        return taken
-
-    def number(self, size: int) -> int:
-        """An unsigned integer of ``size`` bytes."""
-        return int.from_bytes(self.take(size))
-
-    def vector(self, size: int) -> bytes:
-        """The bytes of a vector, after its length of ``size`` bytes."""
-        return self.take(self.number(size))
+def _skip(data: bytes, at: int, end: int) -> int:
+    """The position after the vector at ``at``, whose length has two bytes. The vector must not reach beyond ``end``."""
+    if at + 2 > end or (stop := at + 2 + (data[at] << 8 | data[at + 1])) > end:
+        raise _Malformed
+    return stop
 
 
-MAX_BYTES = 64 * KIB
+def _skip_short(data: bytes, at: int, end: int) -> int:
+    """The same for a vector whose length has one byte."""
+    if at >= end or (stop := at + 1 + data[at]) > end:
+        raise _Malformed
+    return stop
+
+
+MAX_BYTES: Final = 64 * KIB
 """Maximum bytes, as for Envoy's ``http_inspector`` and ``tls_inspector``."""
 
 
-@attrs.frozen
 class Sniffed:
     """The result of the detection. ``Sniffed()`` is a connection of an unknown protocol.
 
-    Attributes:
+    Args:
         hello: The ClientHello; None without TLS.
-        protocol: Without TLS: ``http/1.1``, ``h2c`` or "".
+        protocols: With TLS, the ALPN protocols of the client; otherwise ``http/1.1``, ``h2c`` or nothing.
         old: Whether it is HTTP/1.0.
         ended: Whether the peer ended its stream before the protocol was clear.
     """
 
-    hello: ClientHello | None = None
-    protocol: str = ""
-    old: bool = False
-    ended: bool = False
+    __slots__ = ("application_protocols", "ended", "hello", "old", "server_name", "transport_protocol")
 
-    @property
-    def transport_protocol(self) -> str:
-        """``tls`` or ``raw_buffer``, as in ``FilterChainMatch``."""
-        return "raw_buffer" if self.hello is None else "tls"
-
-    @property
-    def application_protocols(self) -> tuple[str, ...]:
-        """With TLS, the ALPN protocols of the client; otherwise the detected protocol."""
-        if self.hello is not None:
-            return self.hello.alpn
-        return (self.protocol,) if self.protocol else ()
-
-    @property
-    def server_name(self) -> str:
+    def __init__(
+        self,
+        hello: ClientHello | None = None,
+        protocols: tuple[str, ...] = (),
+        *,
+        old: bool = False,
+        ended: bool = False,
+    ) -> None:
+        self.hello: Final = hello
+        self.application_protocols: Final = protocols
+        self.old: Final = old
+        self.ended: Final = ended
+        self.transport_protocol: Final = "raw_buffer" if hello is None else "tls"
+        """As in ``FilterChainMatch``."""
+        self.server_name: Final = "" if hello is None else hello.server_name
         """The server name (SNI) in lower case, or ""."""
-        return self.hello.server_name if self.hello is not None else ""
 
 
 async def inspect(connection: Connection, *, tls: bool, http: bool, max_bytes: int = MAX_BYTES) -> Sniffed:
@@ -360,12 +315,10 @@ def inspect_nowait(connection: Connection, *, tls: bool, http: bool) -> Sniffed 
 
 
 def _sniffed(verdict: Verdict, *, ended: bool) -> Sniffed:
-    match verdict:
-        case Tls(hello):
-            return Sniffed(hello)
-        case Http1(old):
-            return Sniffed(protocol="http/1.1", old=old)
-        case Http2Preface():
-            return Sniffed(protocol="h2c")
-        case _:
-            return Sniffed(ended=ended)
+    if isinstance(verdict, Http1):
+        return Sniffed(None, ("http/1.1",), old=verdict.old)
+    if isinstance(verdict, Http2Preface):
+        return Sniffed(None, ("h2c",))
+    if isinstance(verdict, (Opaque, NeedMore)):
+        return Sniffed(ended=ended)
+    return Sniffed(verdict, verdict.alpn)

@@ -19,8 +19,6 @@ from meshd.net.sniffing import (
     Http2Preface,
     NeedMore,
     Opaque,
-    Sniffed,
-    Tls,
     classify,
     inspect,
     inspect_nowait,
@@ -71,18 +69,18 @@ def records(message: bytes, size: int = 16384) -> bytes:
 
 def test_openssl_s_hello_is_read():
     data = openssl_hello("Reviews.Default.svc", ("h2", "http/1.1"))
-    assert look(data) == Tls(ClientHello("reviews.default.svc", ("h2", "http/1.1"), (0x0304, 0x0303)))
+    assert look(data)[:2] == ("reviews.default.svc", ("h2", "http/1.1"))
 
 
 def test_a_tls_1_2_hello_without_names():
-    assert look(openssl_hello(maximum=ssl.TLSVersion.TLSv1_2)) == Tls(ClientHello("", (), (0x0303,)))
+    assert look(openssl_hello(maximum=ssl.TLSVersion.TLSv1_2))[:2] == ("", ())
 
 
 def test_a_hello_needs_all_its_bytes():
     data = openssl_hello("reviews", ("h2",))
     for end in range(1, len(data)):
         assert look(data[:end]) == NeedMore(), end
-    assert isinstance(look(data), Tls)
+    assert isinstance(look(data), ClientHello)
     assert look(data + b"more") == look(data)
 
 
@@ -92,7 +90,7 @@ def test_a_hello_may_be_spread_over_records(size):
     data = records(message, max(size, len(message) // MAX_FRAGMENTS + 1))
     for end in range(1, len(data)):
         assert look(data[:end]) == NeedMore(), end
-    assert look(data) == Tls(ClientHello("reviews", ("h2",), (0x0303,)))
+    assert look(data) == ClientHello("reviews", ("h2",))
 
 
 def test_a_hello_in_too_many_records_is_opaque():
@@ -102,14 +100,14 @@ def test_a_hello_in_too_many_records_is_opaque():
 
 
 def test_a_hello_without_extensions():
-    assert look(records(hello(None))) == Tls(ClientHello("", (), (0x0303,)))
+    assert look(records(hello(None))) == ClientHello("", ())
 
 
 def test_grease_is_left_out():
     body = extension(16, vector(2, vector(1, b"\x8a\x8a") + vector(1, b"h2")))
     body += extension(43, vector(1, b"\x7a\x7a\x03\x04"))
     body += extension(0x3A3A, b"\x00")
-    assert look(records(hello(body))) == Tls(ClientHello("", ("h2",), (0x0304,)))
+    assert look(records(hello(body))) == ClientHello("", ("h2",))
 
 
 @pytest.mark.parametrize(
@@ -123,7 +121,12 @@ def test_grease_is_left_out():
         hello(extension(0, vector(2, (b"\x00" + vector(2, b"a")) * 2))),
         hello(extension(16, vector(2, vector(1, b"")))),
         hello(extension(16, b"\x00\x05\x02h")),
+        # The lengths reach into the next extension.
+        hello(extension(16, b"\x00\x05\x02h2") + extension(0x0161, b"")),
+        hello(extension(0, b"") + extension(1, b"")),
+        hello(extension(43, vector(1, b"\x03"))),
         hello(b"\x00\x00\x00\x10a"),
+        hello(b"\x00"),
         hello(b"", tail=b"x"),
         b"\x01" + vector(3, b"\x03\x03"),
         b"\x02" + vector(3, bytes(40)),
@@ -238,11 +241,17 @@ def test_nothing_raises_and_a_verdict_never_changes(data):
 
 def test_a_server_name_is_without_the_root_s_dot() -> None:
     verdict = classify(openssl_hello("Shop.Example."), tls=True, http=False)
-    assert isinstance(verdict, Tls)
-    assert verdict.hello.server_name == "shop.example"
+    assert isinstance(verdict, ClientHello)
+    assert verdict.server_name == "shop.example"
 
 
 # Reading from a connection.
+
+UNKNOWN = ("raw_buffer", (), False)
+
+
+def summary(sniffed):
+    return sniffed.transport_protocol, sniffed.application_protocols, sniffed.ended
 
 
 async def test_everything_is_put_back():
@@ -276,14 +285,14 @@ async def test_plain_protocols(data, protocols):
 
 async def test_nothing_is_read_when_nothing_is_looked_for():
     _, server = memory_pair()
-    assert await inspect(server, tls=False, http=False) == Sniffed()
+    assert summary(await inspect(server, tls=False, http=False)) == UNKNOWN
 
 
 async def test_a_peer_that_ends_too_early():
     client, server = memory_pair()
     await client.send(b"GET /")
     await client.send_eof()
-    assert await inspect(server, tls=True, http=True) == Sniffed(ended=True)
+    assert summary(await inspect(server, tls=True, http=True)) == ("raw_buffer", (), True)
     assert await server.receive() == b"GET /"
     assert await server.receive() == b""
 
@@ -291,7 +300,7 @@ async def test_a_peer_that_ends_too_early():
 async def test_too_many_bytes_are_opaque():
     client, server = memory_pair()
     await client.send(b"\x16\x03\x01\x3f\xff\x01\x00\x3f\x00" + bytes(200))
-    assert await inspect(server, tls=True, http=True, max_bytes=100) == Sniffed()
+    assert summary(await inspect(server, tls=True, http=True, max_bytes=100)) == UNKNOWN
     assert len(await server.receive()) == 209
 
 
