@@ -26,12 +26,20 @@ import ssl
 from collections.abc import Callable, Iterator
 from datetime import UTC, datetime
 from pathlib import Path
+from typing import NamedTuple
 
 import attrs
 
 from meshd.certs.spiffe.svid import Identity, IdentitySource
 from meshd.certs.tls.peers import verify_times
-from meshd.certs.x509.parser import PEM_CERTIFICATE, fault_of_leaf, fault_of_roots, leaf_first, read_certificate
+from meshd.certs.x509.parser import (
+    PEM_CERTIFICATE,
+    certificates_of,
+    fault_of_leaf,
+    fault_of_roots,
+    leaf_first,
+    read_certificate,
+)
 from meshd.errors import ConfigError, IdentityError
 from meshd.net.tls.context import VerifyingSslContext
 
@@ -62,9 +70,8 @@ class Credential:
     key_pem: str = attrs.field(repr=False)
 
 
-@attrs.frozen
-class TlsSettings:
-    """The TLS settings that an operator may choose.
+class TlsSettings(NamedTuple):
+    """The TLS settings that an operator may choose. A tuple, because each handshake finds its context with it.
 
     Versions are ``TLSv1_2`` or ``TLSv1_3``. ``cipher_suites`` are OpenSSL's names for TLS 1.2; an empty list means
     ``CIPHERS``. ``ecdh_curves``: see ``certs/tls/curves.py``; an empty list means OpenSSL's default.
@@ -249,10 +256,26 @@ def mesh_context(
             context.check_peer = verify_federation(
                 identity.bundle_pem, identity.foreign_pem, identity.banned, context.check_peer
             )
-        load_credential(context, Credential(identity.chain_pem, identity.key_pem))
+        load_credential(context, Credential(_with_root(identity), identity.key_pem))
     except ConfigError as error:
         raise IdentityError(f"the identity {identity.spiffe_id} cannot be used: {error}") from error
     return context
+
+
+def _with_root(identity: Identity) -> str:
+    """Return the chain of an identity, with the root if the root itself has signed the certificate.
+
+    The peer gets the same in both cases. But for a single certificate, OpenSSL searches the root and verifies the
+    signature in every handshake, and ``ssl`` cannot switch this off.
+    """
+    try:
+        chain, roots = certificates_of(identity.chain_pem), certificates_of(identity.bundle_pem)
+    except (IdentityError, ValueError):
+        # ``load_credential`` reports this.
+        return identity.chain_pem
+    issuers = [text for text, root in roots if len(chain) == 1 and root.subject == root.issuer == chain[0][1].issuer]
+    # OpenSSL must choose among several roots with the same name.
+    return f"{identity.chain_pem}\n{issuers[0]}\n" if len(issuers) == 1 else identity.chain_pem
 
 
 def new_context(settings: TlsSettings, *, server: bool) -> VerifyingSslContext:

@@ -20,6 +20,9 @@ if TYPE_CHECKING:
     # Only few proxies have revocation lists.
     from meshd.certs.x509.crl import Revocations
 
+_DER = 2
+"""``_ssl.ENCODING_DER``, which is OpenSSL's ``X509_FILETYPE_ASN1``."""
+
 
 def verify_spiffe(
     *, ids: Collection[str] = (), trust_domains: Collection[str] = (), optional: bool = False, machines: bool = False
@@ -140,7 +143,7 @@ def verified_chain(tls: ssl.SSLObject) -> list[bytes]:
         chain = tls.get_verified_chain()
     else:
         inner = tls._sslobj  # type: ignore[attr-defined]
-        chain = [ssl.PEM_cert_to_DER_cert(link.public_bytes()) for link in inner.get_verified_chain() or ()]
+        chain = [link.public_bytes(_DER) for link in inner.get_verified_chain() or ()]
     if not chain:
         raise IdentityError("the peer's certificate chain was not verified")
     return chain

@@ -50,6 +50,8 @@ def gateway_server(
 
     def build() -> ssl.SSLContext:
         context = new_context(settings, server=True)
+        # Each ticket costs a tenth of a handshake. A client gets a new one with each connection, as from Go's servers.
+        context.num_tickets = 1
         for credential in credentials:
             load_credential(context, credential)
         if client_roots_pem:

@@ -14,6 +14,8 @@ Guarantees:
   missing.
 - Receiving never sends. When OpenSSL must respond to received data (after a key update), the response leaves with the
   next send, as RFC 8446, section 4.6.3, requires. Its size is limited.
+- When a client's first data arrives together with the end of its handshake, the session ticket leaves with the
+  response. This saves a packet.
 - ``receive_nowait`` and ``receive`` return decrypted data even when the transport has no new data.
 
 The caller sets deadlines. A cancelled handshake closes the connection.
@@ -21,9 +23,9 @@ The caller sets deadlines. A cancelled handshake closes the connection.
 
 from __future__ import annotations
 
-import contextlib
 import ssl
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
+from functools import lru_cache
 from typing import Any, Final
 
 import trio
@@ -47,6 +49,8 @@ MAX_UNSENT_ANSWERS: Final = 4 * KIB
 """Maximum bytes of OpenSSL's responses while this side only receives: more than 50 key updates."""
 MOST_ADDED: Final = MAX_UNSENT_ANSWERS + 1 * KIB
 """Maximum bytes that encryption adds to a message of a few records, including earlier responses."""
+MAX_HELD_TICKETS: Final = 1 * KIB
+"""Maximum bytes of session tickets that wait for the first response. They count towards ``MAX_UNSENT_ANSWERS``."""
 LAST_WORDS_TIME: Final = 1 * SECONDS
 """Maximum seconds to send close_notify or an alert to a peer that does not read, before the connection is closed."""
 
@@ -65,8 +69,10 @@ class TlsConnection:
         "_eof_sent",
         "_error",
         "_incoming",
+        "_inner",
         "_outgoing",
         "_pushed",
+        "_server_side",
         "_transport",
         "_truncated",
         "_unread",
@@ -86,11 +92,13 @@ class TlsConnection:
         self.on_closed: Callable[[TlsConnection], None] | None = None
         """Called once, when this connection is closed."""
         self._transport = transport
+        self._server_side = server_side
         self._incoming = ssl.MemoryBIO()
         self._outgoing = ssl.MemoryBIO()
         self.ssl_object = context.wrap_bio(self._incoming, self._outgoing, server_side, server_hostname)
         # The functions behind the methods of SSLObject, called directly to save time.
         inner = self.ssl_object._sslobj  # type: ignore[attr-defined]
+        self._inner: Any = inner
         self._decrypt: Callable[[int], bytes] = inner.read
         self._encrypt: Callable[[bytes | memoryview], int] = inner.write
         self._pushed = b""
@@ -257,8 +265,10 @@ class TlsConnection:
         self._eof_sent = True
         # OpenSSL waits for the peer's close_notify, which ``receive`` will read; or TLS has already failed, and nothing
         # can be sent.
-        with contextlib.suppress(ssl.SSLError):
-            self.ssl_object.unwrap()
+        try:  # noqa: SIM105 - ``suppress`` needs three calls for each connection
+            self._inner.shutdown()
+        except ssl.SSLError:
+            pass
         self._unread = self._incoming.pending
 
     def unread(self, data: bytes) -> None:
@@ -329,17 +339,12 @@ class TlsConnection:
             MeshdError: the handshake failed; ``aclose`` sends the reason to the peer.
         """
         received = 0
-        while True:
-            try:
-                self.ssl_object.do_handshake()
-            except ssl.SSLWantReadError:
-                pass
-            except ssl.SSLError as error:
-                raise self._fail(_explain(error, "the TLS handshake")) from error
-            else:
-                break
+        server_side = self._server_side
+        # The client sends first.
+        done = not server_side and self._continue_handshake()
+        while not done:
             if self._outgoing.pending:
-                await self._transport.send(self._outgoing.read())
+                await self._send_output()
             if received > max_bytes:
                 raise self._fail(ProtocolError("the TLS handshake has too many bytes", detail="tls_handshake"))
             data = await self._transport.receive()
@@ -347,9 +352,49 @@ class TlsConnection:
                 raise self._fail(ConnectionLost("the peer closed the connection during the TLS handshake"))
             received += len(data)
             self._incoming.write(data)
+            done = self._continue_handshake()
         self._unread = self._incoming.pending
-        if self._outgoing.pending:
-            await self._transport.send(self._outgoing.read())
+        unsent: int = self._outgoing.pending
+        # With TLS 1.3, the last output of a server contains only tickets. A client that has sent nothing more gets them
+        # at once: with Nagle's algorithm, it would wait for the delayed acknowledgement of its last packet.
+        holds = server_side and self._unread and unsent <= MAX_HELD_TICKETS and self._inner.version() == "TLSv1.3"
+        if unsent and not holds:
+            await self._send_output()
+
+    def _continue_handshake(self) -> bool:
+        """Let OpenSSL process the received messages. Returns whether the handshake is finished."""
+        try:
+            self._inner.do_handshake()
+        except ssl.SSLWantReadError:
+            return False
+        except ssl.SSLError as error:
+            raise self._fail(_explain(error, "the TLS handshake")) from error
+        return True
+
+    def _send_output(self) -> Awaitable[None]:
+        return self._transport.send(self._outgoing.read())
+
+    def describe(self, identity: str, server_name: str, local_uri: str) -> None:
+        """Set ``tls`` after a finished handshake."""
+        inner = self._inner
+        cipher = inner.cipher()
+        agreed = (inner.version() or "", cipher[0] if cipher else "", inner.selected_alpn_protocol() or "")
+        der: bytes = inner.getpeercert(True) or b""  # noqa: FBT003 - it has no keywords
+        if not der or inner.context.verify_mode == ssl.CERT_NONE:
+            self.tls = _without_certificate(agreed, server_name, identity, local_uri)
+            return
+        certificate: dict[str, Any] = inner.getpeercert(False) or {}  # noqa: FBT003 - as above
+        names = certificate.get("subjectAltName", ())
+        self.tls = TlsInfo(
+            *agreed,
+            server_name=server_name,
+            peer_uri=identity,
+            peer_certificate=der,
+            local_uri=local_uri,
+            peer_subject=render(certificate.get("subject", ())),
+            peer_dns=tuple([name for kind, name in names if kind == "DNS"]),
+            peer_uris=tuple([name for kind, name in names if kind == "URI"]),
+        )
 
     def __repr__(self) -> str:
         return f"<TlsConnection over {self._transport!r}>"
@@ -420,8 +465,7 @@ async def wrap_server(
     Cancellation: the connection is closed.
     """
     tls = TlsConnection(connection, context, server_side=True, server_hostname=None)
-    identity = await _begin(tls, verify, max_handshake_bytes)
-    tls.tls = _describe(tls.ssl_object, identity, server_name, local_uri)
+    tls.describe(await _begin(tls, context, verify, max_handshake_bytes), server_name, local_uri)
     return tls
 
 
@@ -464,8 +508,7 @@ async def wrap_client(
     except ValueError as error:
         connection.close()
         raise IdentityError(f"the server's certificate cannot be checked: {error}") from error
-    identity = await _begin(tls, verify, max_handshake_bytes)
-    tls.tls = _describe(tls.ssl_object, identity, server_hostname, local_uri)
+    tls.describe(await _begin(tls, context, verify, max_handshake_bytes), server_hostname, local_uri)
     return tls
 
 
@@ -474,14 +517,13 @@ def _certificate_host(name: str) -> str:
     return name.partition("%")[0] if ":" in name else name.removesuffix(".")
 
 
-async def _begin(tls: TlsConnection, verify: Verify | None, max_bytes: int) -> str:
+async def _begin(tls: TlsConnection, context: ssl.SSLContext, verify: Verify | None, max_bytes: int) -> str:
     """Run the handshake, check the peer and return its SPIFFE ID.
 
     After a failure, send an alert, close, and raise.
     """
     try:
         await tls.shake_hands(max_bytes)
-        context = tls.ssl_object.context
         if isinstance(context, VerifyingSslContext) and context.check_peer is not None:
             context.check_peer(tls.ssl_object)
         return verify(tls.ssl_object) if verify is not None else ""
@@ -493,20 +535,7 @@ async def _begin(tls: TlsConnection, verify: Verify | None, max_bytes: int) -> s
         raise
 
 
-def _describe(peer: ssl.SSLObject, identity: str, server_name: str, local_uri: str) -> TlsInfo:
-    """The result of a finished handshake."""
-    cipher = peer.cipher()
-    verified = peer.context.verify_mode != ssl.CERT_NONE
-    certificate: dict[str, Any] = (peer.getpeercert() or {}) if verified else {}
-    return TlsInfo(
-        version=peer.version() or "",
-        cipher=cipher[0] if cipher else "",
-        alpn=peer.selected_alpn_protocol() or "",
-        server_name=server_name,
-        peer_uri=identity,
-        peer_certificate=(peer.getpeercert(binary_form=True) or b"") if verified else b"",
-        local_uri=local_uri,
-        peer_subject=render(certificate.get("subject", ())),
-        peer_dns=tuple(name for kind, name in certificate.get("subjectAltName", ()) if kind == "DNS"),
-        peer_uris=tuple(name for kind, name in certificate.get("subjectAltName", ()) if kind == "URI"),
-    )
+@lru_cache(maxsize=64)
+def _without_certificate(agreed: tuple[str, str, str], server_name: str, identity: str, local_uri: str) -> TlsInfo:
+    """Most clients of a gateway have one of a few results, so they share it."""
+    return TlsInfo(*agreed, server_name, identity, local_uri=local_uri)

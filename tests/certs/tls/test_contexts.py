@@ -234,6 +234,39 @@ async def test_no_ticket_is_given_to_a_client_with_a_certificate(ca, clock):
         assert session is None or not session.has_ticket
 
 
+@pytest.mark.parametrize("others", [(), ("another root",), ("meshd test root",)])
+async def test_a_workload_sends_its_own_root_only(ca, clock, others):
+    """As OpenSSL does when it builds the chain itself. A second root may have the same name."""
+    identity = ca.issue(REVIEWS)
+    identity = attrs.evolve(identity, bundle_pem="".join(make_ca(name).pem for name in others) + identity.bundle_pem)
+    contexts = TlsContexts(Source(identity), wall_clock=clock)
+    for end in await meet(contexts.mesh_client(), contexts.mesh_server()):
+        sent = [link.public_bytes() for link in end.ssl_object._sslobj.get_unverified_chain()]
+        assert sent == [identity.chain_pem, ca.pem]
+
+
+async def test_a_gateway_resumes_sessions_until_its_certificate_changes(ca, clock):
+    contexts = TlsContexts(Source(None), wall_clock=clock)
+    client_context = contexts.web_client(roots_pem=ca.root_pem, verify_host=False)
+    session = None
+
+    async def resumes(identity: Identity) -> bool:
+        nonlocal session
+        client_end, server_end = memory_pair()
+        client = TlsConnection(client_end, client_context, server_side=False, server_hostname=None)
+        if session is not None:
+            client.ssl_object.session = session
+        server_context = gateway_server(contexts, Credential(identity.chain_pem, identity.key_pem))
+        _, server = await both(lambda: client.shake_hands(100_000), lambda: wrap_server(server_end, server_context))
+        await server.send(b"welcome")
+        assert await client.receive() == b"welcome"
+        session = client.ssl_object.session
+        return server.ssl_object.session_reused
+
+    old, new = ca.issue(dns=["shop.example"]), ca.issue(dns=["shop.example"])
+    assert [await resumes(each) for each in (old, old, old, new, new)] == [False, True, True, False, True]
+
+
 async def test_a_gateway_serves_by_name(ca, clock):
     contexts = TlsContexts(Source(None), wall_clock=clock)
     identity = ca.issue(dns=["bookinfo.example.com"])

@@ -9,7 +9,7 @@ from functools import partial
 import pytest
 import trio
 
-from meshd.certs.tls.contexts import TlsSettings, mesh_context, secret_file
+from meshd.certs.tls.contexts import Credential, TlsSettings, load_credential, mesh_context, new_context, secret_file
 from meshd.certs.tls.peers import verify_spiffe
 from meshd.errors import ConnectionLost, DeadlineExceeded, IdentityError, ProtocolError, TlsAlert
 from meshd.net.memory import MemoryConnection, memory_pair
@@ -451,3 +451,33 @@ async def test_a_server_is_called_as_its_certificate_says(ca, called, shown):
     )
     assert isinstance(client, TlsConnection), client
     assert heard == [shown]
+
+
+@pytest.mark.parametrize("request_data", [b"", b"request"])
+async def test_tickets_wait_only_for_the_response_to_data_that_has_arrived(ca, nursery, request_data):
+    identity = ca.issue(dns=["shop.example"])
+    context = new_context(TlsSettings(), server=True)
+    load_credential(context, Credential(identity.chain_pem, identity.key_pem))
+    incoming, outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
+    client = new_context(TlsSettings(), server=False).wrap_bio(incoming, outgoing)
+    client_end, server_end = memory_pair()
+
+    async def be_client() -> None:
+        with pytest.raises(ssl.SSLWantReadError):
+            client.do_handshake()
+        await client_end.send(outgoing.read())
+        incoming.write(await client_end.receive())
+        client.do_handshake()
+        if request_data:
+            client.write(request_data)
+        await client_end.send(outgoing.read())
+
+    nursery.start_soon(be_client)
+    server = await wrap_server(server_end, context)
+    early = client_end.receive_nowait() or b""
+    assert bool(early) != bool(request_data)
+    assert server.receive_nowait() == (request_data or None)
+    await server.send(b"response")
+    incoming.write(early + await client_end.receive())
+    assert client.read() == b"response"
+    assert client.session.has_ticket
