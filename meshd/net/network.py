@@ -15,7 +15,8 @@ import socket
 import sys
 from collections.abc import AsyncIterator, Callable, Iterable
 from contextlib import asynccontextmanager
-from typing import Generic, TypeVar
+from functools import lru_cache
+from typing import Any, Generic, TypeVar
 
 import attrs
 import trio
@@ -52,6 +53,16 @@ C = TypeVar("C")
 Adopt = Callable[[socket.socket, tuple[str, int]], C]
 
 
+def accept_socket(listener: Any) -> tuple[socket.socket, tuple[str, int]]:
+    """The same as ``listener.accept()``, but the new socket has the base class in C.
+
+    The methods in Python that create and close a socket take longer than their system calls.
+    """
+    fd, peer = listener._accept()
+    family = socket.SocketType.family.__get__(listener)
+    return socket.SocketType(family, socket.SOCK_STREAM, 0, fd), peer  # type: ignore[return-value]
+
+
 class SocketListener(Generic[C]):
     """A bound, listening socket (``Listener``). Created by ``SocketNetwork.listen``; the caller closes it.
 
@@ -61,6 +72,7 @@ class SocketListener(Generic[C]):
         adopt: Creates a connection from an accepted socket and the address of its peer.
         opening: Nothing is accepted before this event, because another process still accepts.
         only_local: Connections from other machines are closed, because the socket has more addresses than wanted.
+        accept: Accepts one connection of the socket.
     """
 
     def __init__(
@@ -71,10 +83,12 @@ class SocketListener(Generic[C]):
         *,
         opening: trio.Event | None = None,
         only_local: bool = False,
+        accept: Callable[[socket.socket], tuple[socket.socket, tuple[str, int]]] = accept_socket,
     ) -> None:
         self.address = address
         self._sock = sock
         self._adopt = adopt
+        self._accept = accept
         self._opening = opening
         self._only_local = only_local
         self._waiting: trio.CancelScope | None = None
@@ -89,7 +103,7 @@ class SocketListener(Generic[C]):
                 self._consecutive = 0
                 await trio.lowlevel.checkpoint()
             try:
-                sock, peer = self._sock.accept()
+                sock, peer = self._accept(self._sock)
             except BlockingIOError:
                 self._consecutive = 0
                 await trio.lowlevel.wait_readable(self._sock)
@@ -338,7 +352,7 @@ class SocketNetwork:
         sock.settimeout(0)
         if not _INHERITS_OPTIONS:
             self._options.apply(sock)
-        return SocketConnection(sock, self._poller, to_address(sock.getsockname()), to_address(peer))
+        return SocketConnection(sock, self._poller, _local_address(sock.getsockname()), to_address(peer))
 
     def hold(self, sock: socket.socket, address: Address) -> SocketConnection:
         """Create a connection from a connected socket without a network address (``net/unix.py``).
@@ -387,3 +401,7 @@ def to_address(name: tuple[str, int] | tuple[str, int, int, int]) -> Address:
     """Convert the result of ``getsockname``. IPv4 addresses of a dual-stack listener become normal IPv4 addresses."""
     host = name[0]
     return Address(host[7:] if host.startswith("::ffff:") and "." in host else host, name[1])
+
+
+_local_address = lru_cache(maxsize=64)(to_address)
+"""Accepted connections have few different local addresses."""

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import errno
 import logging
+import os
 import socket
 import sys
 
@@ -153,7 +154,7 @@ async def test_options_are_set_on_both_ends(network):
         assert sock.getsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY)
         assert sock.getsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE)
         assert sock.getsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPIDLE) == 60
-        assert not sock.get_inheritable()
+        assert not os.get_inheritable(sock.fileno())
         connection.close()
 
 
@@ -275,13 +276,17 @@ class FakeListeningSocket:
         return -1 if self.closed else 99
 
 
+def fake_listener(sock, adopt=lambda connection, peer: connection, **options):
+    return SocketListener(sock, LOOPBACK, adopt, accept=FakeListeningSocket.accept, **options)
+
+
 def overloaded() -> OSError:
     return OSError(errno.EMFILE, "Too many open files")
 
 
 async def test_a_shortage_is_waited_out_logged_once_a_burst(autojump_clock, caplog):
     sock = FakeListeningSocket(overloaded(), overloaded(), "first", overloaded(), "second", "third")
-    listener = SocketListener(sock, LOOPBACK, lambda connection, peer: connection)
+    listener = fake_listener(sock)
     with caplog.at_level(logging.WARNING):
         assert await listener.accept() == "first"
         assert trio.current_time() == pytest.approx(0.2)
@@ -298,7 +303,7 @@ async def test_a_shortage_is_waited_out_logged_once_a_burst(autojump_clock, capl
 @pytest.mark.parametrize("name", ["ECONNABORTED", "EPROTO", "EPERM", "ENETDOWN"])
 async def test_a_connection_that_died_in_the_backlog_is_skipped(name):
     sock = FakeListeningSocket(OSError(getattr(errno, name), name), "next")
-    listener = SocketListener(sock, LOOPBACK, lambda connection, peer: connection)
+    listener = fake_listener(sock)
     assert await listener.accept() == "next"
 
 
@@ -314,7 +319,7 @@ async def test_a_connection_that_dies_while_it_is_set_up_is_skipped():
             raise OSError(errno.EINVAL, "Invalid argument")
         return connection
 
-    listener = SocketListener(FakeListeningSocket(Dead(), "next"), LOOPBACK, adopt)
+    listener = fake_listener(FakeListeningSocket(Dead(), "next"), adopt)
     assert await listener.accept() == "next"
     assert len(closed) == 1
 
@@ -334,20 +339,20 @@ async def test_a_listener_for_this_machine_closes_connections_from_others():
 
     away, mapped, here = Accepted("192.0.2.1"), Accepted("::ffff:192.0.2.1"), Accepted("::ffff:127.0.0.1")
     sock = FakeListeningSocket(away, mapped, here)
-    listener = SocketListener(sock, LOOPBACK, lambda connection, peer: connection, only_local=True)
+    listener = fake_listener(sock, only_local=True)
     assert await listener.accept() is here
     assert (away.closed, mapped.closed, here.closed) == (True, True, False)
 
 
 async def test_any_other_error_of_accept_is_a_bug():
-    listener = SocketListener(FakeListeningSocket(OSError(errno.EFAULT, "Bad address")), LOOPBACK, lambda *_: None)
+    listener = fake_listener(FakeListeningSocket(OSError(errno.EFAULT, "Bad address")))
     with pytest.raises(OSError, match="Bad address"):
         await listener.accept()
 
 
 async def test_accepting_lets_others_run():
     sock = FakeListeningSocket(*["connection"] * 100)
-    listener = SocketListener(sock, LOOPBACK, lambda connection, peer: connection)
+    listener = fake_listener(sock)
     others = 0
 
     async def other() -> None:
