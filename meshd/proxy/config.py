@@ -120,6 +120,8 @@ class CompiledListener:
     """Whether this is the listener of an explicit proxy, where clients may name the destination (CONNECT)."""
     server_first: frozenset[int] = frozenset()
     """The ports at which the server may send first."""
+    selected: dict[tuple[object, ...], FilterChain] = attrs.field(factory=dict, init=False)
+    """The chains of recent connections, by their properties (``downstream/dispatch.py``)."""
 
     def inspects_at(self, port: int) -> bool:
         """``inspects`` for connections that were captured on their way to this port. Servers there may send first."""

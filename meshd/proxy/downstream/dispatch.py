@@ -67,14 +67,23 @@ _log = logging.getLogger(__name__)
 _CAPTURING: Final = frozenset({VIRTUAL_INBOUND, VIRTUAL_OUTBOUND})
 
 
-@attrs.frozen
+MAX_REMEMBERED_PROTOCOLS: Final = 4
+"""The selection of a chain is not remembered for a client that offers more, because its list may have 16 KiB."""
+
+
+# The classes for one connection do not use attrs, whose methods are not compiled.
+
+
 class ListenerConnection:
     """A connection with its listener. Filter chains and policies use ``port``."""
 
-    listener: CompiledListener
-    port: int
-    inspects: bool
-    captured: bool = False
+    __slots__ = ("captured", "inspects", "listener", "port")
+
+    def __init__(self, listener: CompiledListener, port: int, *, inspects: bool, captured: bool = False) -> None:
+        self.listener: Final = listener
+        self.port: Final = port
+        self.inspects: Final = inspects
+        self.captured: Final = captured
 
 
 def match_listener(
@@ -94,11 +103,13 @@ def match_listener(
     # Without capture, the destination is the port of the proxy. TPROXY does not change the destination.
     if not captures or destination.port == bound.port:
         port = bound_listener.default_destination_port or bound_listener.port
-        return ListenerConnection(listener, port, listener.inspects)
+        return ListenerConnection(listener, port, inspects=listener.inspects)
     connection.local = destination
     if bound_listener.name != VIRTUAL_INBOUND:
         listener = config.listener_for(destination) or listener
-    return ListenerConnection(listener, destination.port, listener.inspects_at(destination.port), captured=True)
+    return ListenerConnection(
+        listener, destination.port, inspects=listener.inspects_at(destination.port), captured=True
+    )
 
 
 def is_connection_loop(connection: Connection, matched: ListenerConnection, own: OwnConnections, now: float) -> bool:
@@ -107,14 +118,15 @@ def is_connection_loop(connection: Connection, matched: ListenerConnection, own:
     A service may call itself. Istio's rules redirect such a call to the outbound side, and then to the inbound side
     at the machine's own address (``ISTIO_IN_REDIRECT``). The connection after that has another source address.
     """
-    if not matched.captured or not own.contains(connection.peer, connection.local, now):
+    if not own.contains(connection.peer, connection.local, now):
         return False
     to_itself = connection.peer.host == connection.local.host not in {SOURCE_IPV4, SOURCE_IPV6}
     return not (to_itself and matched.listener.listener.name == VIRTUAL_INBOUND)
 
 
 def _destination(connection: Connection) -> Address:
-    found = connection.original_destination() if isinstance(connection, Redirected) else None
+    # The check of a protocol is slow, so the usual class comes first.
+    found = connection.original_destination() if isinstance(connection, (SocketConnection, Redirected)) else None
     return found or connection.local
 
 
@@ -124,26 +136,34 @@ LOOP: Final = "the proxy captures its own connections: run it as the user in `me
 _UNKNOWN_PROTOCOL: Final = Sniffed()
 
 
-@attrs.frozen(eq=False)
 class NewConnection:
-    """A new connection with the address that accepted it."""
+    """A new connection.
 
-    connection: Connection
-    listener: str
-    """The name of the listener that accepted it."""
-    bound: Address
-    direct: Address | None = None
-    """The address of the load balancer, when it opened the connection for a client."""
+    Args:
+        connection: The connection.
+        listener: The name of the listener that accepted it.
+        bound: The address that accepted it.
+        direct: The address of the load balancer, when it opened the connection for a client.
+    """
+
+    __slots__ = ("bound", "connection", "direct", "listener")
+
+    def __init__(self, connection: Connection, listener: str, bound: Address, direct: Address | None) -> None:
+        self.connection: Final = connection
+        self.listener: Final = listener
+        self.bound: Final = bound
+        self.direct: Final = direct
 
 
-@attrs.frozen(eq=False)
 class FilterChainConnection:
-    """A connection with its filter chain."""
+    """A connection after its TLS handshake, with its filter chain."""
 
-    connection: Connection
-    """After the TLS handshake."""
-    info: ConnectionInfo
-    chain: CompiledFilterChain
+    __slots__ = ("chain", "connection", "info")
+
+    def __init__(self, connection: Connection, info: ConnectionInfo, chain: CompiledFilterChain) -> None:
+        self.connection: Final = connection
+        self.info: Final = info
+        self.chain: Final = chain
 
 
 async def read_proxy_protocol(context: DownstreamContext, accepted: NewConnection) -> str | None:
@@ -190,25 +210,17 @@ async def choose_chain(
     if keepalive is not None and isinstance(connection, SocketConnection):
         connection.keep_alive(*keepalive)
     matched = match_listener(connection, accepted.bound, config, listener)
-    if is_connection_loop(connection, matched, context.deps.own_connections, config.now()):
+    if matched.captured and is_connection_loop(connection, matched, context.deps.own_connections, config.now()):
         context.refuse(connection, name, "loop", LOOP)
         return None
-    sniffed = await _sniff(context, connection, matched)
-    properties = ConnectionProperties(
-        destination_port=matched.port,
-        destination_ip=connection.local.host,
-        server_name=sniffed.server_name,
-        transport_protocol=sniffed.transport_protocol,
-        application_protocols=sniffed.application_protocols,
-    )
-    found = select_chain(matched.listener.listener, properties)
-    if sniffed.old and found is not None:
-        found = _for_old_http(matched.listener.listener, properties, found)
+    sniffed = await _sniff(context, connection, matched) if matched.inspects else _UNKNOWN_PROTOCOL
+    found = _select_chain(matched, connection.local.host, sniffed)
     if found is None:
         if not _closed_without_data(connection):
             # Loaded here because most proxies refuse no connection.
             from meshd.proxy.downstream.reasons import no_chain_reason
 
+            properties = _properties(matched, connection.local.host, sniffed)
             context.refuse(connection, name, "no_filter_chain", no_chain_reason(matched.listener.listener, properties))
         return None
     chain = matched.listener.chains_by_id[id(found)]
@@ -224,6 +236,36 @@ async def choose_chain(
             context.refuse(connection, name, "denied", ": ".join(filter(None, (denial.detail, denial.reason))), info)
             return None
     return FilterChainConnection(connection, info, chain)
+
+
+def _properties(matched: ListenerConnection, host: str, sniffed: Sniffed) -> ConnectionProperties:
+    return ConnectionProperties(
+        destination_port=matched.port,
+        destination_ip=host,
+        server_name=sniffed.server_name,
+        transport_protocol=sniffed.transport_protocol,
+        application_protocols=sniffed.application_protocols,
+    )
+
+
+def _select_chain(matched: ListenerConnection, host: str, sniffed: Sniffed) -> FilterChain | None:
+    """The filter chain for a connection to this address.
+
+    The selection looks at all chains, and a gateway may have thousands. So the listener remembers some results.
+    """
+    listener, selected = matched.listener.listener, matched.listener.selected
+    key = (matched.port, host, sniffed.server_name, sniffed.transport_protocol, sniffed.application_protocols)
+    found = selected.get(key)
+    if found is None:
+        found = select_chain(listener, _properties(matched, host, sniffed))
+        if found is not None and len(sniffed.application_protocols) <= MAX_REMEMBERED_PROTOCOLS:
+            # Clients choose the keys, so their number is limited by the size of the configuration.
+            if len(selected) >= 16 + 4 * len(listener.chains):
+                selected.clear()
+            selected[key] = found
+    if sniffed.old and found is not None:
+        return _for_old_http(listener, _properties(matched, host, sniffed), found)
+    return found
 
 
 def _closed_without_data(connection: Connection) -> bool:
@@ -261,8 +303,6 @@ def _for_old_http(listener: Listener, properties: ConnectionProperties, found: F
 
 
 async def _sniff(context: DownstreamContext, connection: Connection, matched: ListenerConnection) -> Sniffed:
-    if not matched.inspects:
-        return _UNKNOWN_PROTOCOL
     listener = matched.listener
     server_first = matched.port in listener.server_first
     http = listener.inspects_http and not server_first
@@ -299,15 +339,19 @@ async def _handshake(
     connection, tls = accepted.connection, chain.chain.tls
     assert tls is not None
     timeout = context.deps.limits.handshake_timeout
-    reason = f"the TLS handshake did not finish within {timeout:g} s"
-    with trio.move_on_after(timeout):
-        try:
-            if not has_no_common_alpn(tls, sniffed.application_protocols):
-                return await context.deps.tls.accept(connection, tls, sniffed.server_name)
-            reason = f"the client offers none of the protocols {', '.join(tls.alpn)} (ALPN)"
-            await refuse_protocols(connection)
-        except (IdentityError, ConfigError, ConnectionLost, ProtocolError) as error:
-            reason = str(error)
+    # A timer costs much less than a cancel scope.
+    timer = context.deps.timers.after(timeout, connection.close)
+    try:
+        if not has_no_common_alpn(tls, sniffed.application_protocols):
+            return await context.deps.tls.accept(connection, tls, sniffed.server_name)
+        reason = f"the client offers none of the protocols {', '.join(tls.alpn)} (ALPN)"
+        await refuse_protocols(connection)
+    except (IdentityError, ConfigError, ConnectionLost, ProtocolError) as error:
+        reason = str(error)
+    except trio.ClosedResourceError:
+        reason = f"the TLS handshake did not finish within {timeout:g} s"
+    finally:
+        timer.cancel()
     from meshd.proxy.downstream.reasons import handshake_reason
 
     context.refuse(connection, accepted.listener, "tls_handshake", handshake_reason(reason, chain.chain, port))
@@ -382,20 +426,28 @@ class FilterChainConnections:
 
 
 class ActiveFilterChains:
-    """The chains of one acceptor that have had connections. The whole mutable state is the dictionary of them."""
+    """The chains of one acceptor that have had connections."""
 
     def __init__(self, drain: Drain) -> None:
         """``drain``: the drain of the acceptor. When it begins, all chains drain."""
         self._drain = drain
+        # The whole mutable state: the chains, and the same by the identity of the snapshot's chain, because the hash of
+        # TLS settings is slow. An entry there contains this chain, so that no other object gets its identity.
         self._chains: dict[tuple[str, str, DownstreamTls | None], FilterChainConnections] = {}
+        self._by_identity: dict[tuple[str, int], tuple[FilterChain, FilterChainConnections]] = {}
 
     def of(self, listener: str, chain: FilterChain, *, captured: bool = False) -> FilterChainConnections:
         """The shared state for a new connection of this chain."""
-        key = (listener if captured else "", chain.kind, chain.tls)
+        foreign = listener if captured else ""
+        entry = self._by_identity.get((foreign, id(chain)))
+        if entry is not None:
+            return entry[1]
+        key = (foreign, chain.kind, chain.tls)
         known = self._chains.get(key)
         if known is None:
             known = self._chains[key] = FilterChainConnections(listener, chain, captured=captured)
             known.drain.follow(self._drain)
+        self._by_identity[foreign, id(chain)] = (chain, known)
         return known
 
     def adopt(self, listeners: Mapping[str, CompiledListener], own: str, timers: Timers, deadline: float) -> None:
@@ -407,6 +459,7 @@ class ActiveFilterChains:
             timers: Runs functions later.
             deadline: The end of the drain on trio's clock.
         """
+        self._by_identity.clear()
         for key, known in list(self._chains.items()):
             if not known.stays(listeners.get(known.listener if known.captured else own)):
                 del self._chains[key]

@@ -172,9 +172,9 @@ class Acceptor:
 
     async def _dispatch(self, connection: net.Connection) -> None:
         context = self._context
-        accepted, source = NewConnection(connection, self.name, self.address), ""
-        if self._expects_proxy_protocol():
-            accepted = attrs.evolve(accepted, direct=connection.peer)
+        direct = connection.peer if self._expects_proxy_protocol() else None
+        accepted, source = NewConnection(connection, self.name, self.address, direct), ""
+        if direct is not None:
             client = await read_proxy_protocol(context, accepted)
             if client is None:
                 return
@@ -186,7 +186,8 @@ class Acceptor:
             if serve is not None:
                 await serve()
         finally:
-            context.admission.sources.leave(source)
+            if source:
+                context.admission.sources.leave(source)
 
     async def _enter_chain(self, accepted: NewConnection) -> Callable[[], Awaitable[None]] | None:
         """Find the filter chain for a connection. Returns the function that serves it, or None."""

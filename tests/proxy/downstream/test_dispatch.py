@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 from contextlib import suppress
 
 import attrs
@@ -18,7 +19,14 @@ from meshd.net.proxy_protocol import render
 from meshd.protocol.snapshot.chains import VIRTUAL_INBOUND, VIRTUAL_OUTBOUND, select_listener, server_first_ports
 from meshd.protocol.snapshot.cluster import Cluster, Discovery, Endpoint, EndpointGroup, Peer
 from meshd.protocol.snapshot.filters import Authorization, AuthorizationPolicy, AuthorizationRule, Source
-from meshd.protocol.snapshot.listener import FilterChain, FilterChainMatch, HttpManager, Listener, TcpProxy
+from meshd.protocol.snapshot.listener import (
+    DownstreamTls,
+    FilterChain,
+    FilterChainMatch,
+    HttpManager,
+    Listener,
+    TcpProxy,
+)
 from meshd.protocol.snapshot.matches import Direction
 from meshd.protocol.snapshot.root import Snapshot
 from meshd.proxy.addresses import REMEMBERED, REMEMBERED_FOR, OwnConnections
@@ -28,8 +36,10 @@ from meshd.proxy.envoy.values import duration
 from meshd.proxy.limits import ProxyLimits
 from tests.config.compiler.rendering import SIDECAR, compiled
 from tests.fakes import RawUpstream, answer, read_answer
+from tests.net.test_sniffing import openssl_hello
 from tests.proxy.harness import Harness
 from tests.proxy.snapshots import assemble, forward, gateway, route, table
+from tests.proxy.test_mtls import Holder, tls_side, web_identity
 
 PASSTHROUGH = "PassthroughCluster"
 OUTBOUND = Address("127.0.0.1", 15001)
@@ -622,3 +632,47 @@ def test_envoy_gets_the_short_wait(port_name: str, timeout: float) -> None:
     tables, clusters = ({each.name: each for each in part} for part in (snapshot.route_tables, snapshot.clusters))
     context = TranslationContext(EnvoySockets("/run/envoy"), [].append, tables, snapshot.listeners, clusters)
     assert listeners.listener(inbound, "", 15006, context)["listener_filters_timeout"] == duration(timeout)
+
+
+async def test_a_handshake_that_does_not_finish_is_refused(nursery, autojump_clock, caplog) -> None:
+    tls = DownstreamTls("web", validation="", require_client_certificate=False)
+    side = tls_side(Holder(None), {"web": web_identity("shop.example")})
+    harness = await Harness.start(nursery, gateway(route(forward("a")), clusters=["a"], tls=tls), tls=side)
+    client = await harness.network.connect(harness.address())
+    began = trio.current_time()
+    await client.send(openssl_hello("shop.example"))
+    with caplog.at_level(logging.INFO):
+        while await client.receive():
+            pass
+        await trio.testing.wait_all_tasks_blocked()
+    assert trio.current_time() - began == pytest.approx(ProxyLimits().handshake_timeout)
+    assert [record.detail for record in caplog.records] == ["the TLS handshake did not finish within 10 s"]
+    assert harness.engine.statistics().connections == 0
+
+
+def by_server_name(cluster: str) -> Snapshot:
+    """``*.one`` leads to this cluster, all other names to ``ratings``."""
+    chains = (tcp("one", cluster, FilterChainMatch(server_names=("*.one",))), tcp("rest", "ratings"))
+    return attrs.evolve(SNAPSHOT, version=cluster, listeners=(Listener("sni", 443, Direction.GATEWAY, chains),))
+
+
+async def test_remembered_chains_are_limited_and_end_with_their_configuration(nursery, autojump_clock) -> None:
+    harness = (await start(nursery)).harness
+
+    async def server_of(name: str, alpn: tuple[str, ...] = ()) -> bytes:
+        client = await harness.network.connect(harness.address("sni"))
+        await client.send(openssl_hello(name, alpn))
+        server = (await client.receive()).split()[0]
+        client.close()
+        return server
+
+    harness.apply(by_server_name("reviews"))
+    selected = harness.engine.config.listeners["sni"].selected
+    assert await server_of("a.one", ("a", "b", "c", "d", "e")) == b"10.0.0.2:1"
+    assert not selected
+    for number in range(15):
+        for name, server in ((f"{number}.one", b"10.0.0.2:1"), (f"{number}.two", b"10.0.0.3:1")):
+            assert await server_of(name) == await server_of(name) == server
+    assert 0 < len(selected) <= 24
+    harness.apply(by_server_name("app"))
+    assert await server_of("14.one") == b"127.0.0.1:8080"
