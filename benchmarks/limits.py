@@ -133,8 +133,6 @@ def quickest(lab: Lab, ask: Callable[[Exchange], Reply | None]) -> float:
 
 def _request() -> RequestHead:
     headers = Headers(LINES)
-    # The proxy has looked for who asks, and so made them searchable.
-    headers.has_prefix(b"x-")
     return RequestHead(b"GET", b"/", b"reviews:9080", headers)
 
 

@@ -86,8 +86,6 @@ def _quickest(lab: Lab, decide: HeadFilter, number: int) -> float:
 
 def _request(number: int) -> RequestHead:
     headers = Headers(_LINES)
-    # The proxy has looked for who asks, and so made them searchable.
-    headers.has_prefix(b"x-")
     return RequestHead(b"GET", b"/%d" % number, b"reviews:9080", headers)
 
 

@@ -5,6 +5,9 @@ task waits for the earliest. Without entries nothing wakes, and with a ``MockClo
 
 Moving a timer to a later time costs nothing: ``timer.deadline = later`` only sets an attribute, and the heap is
 updated at the old time.
+
+Most timers are the deadlines of requests, which are cancelled within milliseconds. So a new timer first waits in a
+short list, and enters the heap only if it is still pending when that list is full or a timer is due.
 """
 
 from __future__ import annotations
@@ -19,17 +22,19 @@ import trio
 
 SWEEP_FROM: Final = 1000
 """Number of cancelled entries below which the heap is not cleaned."""
+MOST_RECENT: Final = 256
+"""Number of new timers that wait outside of the heap."""
 
 
 class Timer:
     """One pending call. Created by ``Timers.at``."""
 
-    __slots__ = ("_callback", "_queued", "_timers", "deadline")
+    __slots__ = ("_callback", "_timers", "deadline")
 
-    def __init__(self, timers: Timers, deadline: float, callback: Callable[[], None]) -> None:
-        self._timers = timers
+    def __init__(self, deadline: float, callback: Callable[[], None]) -> None:
+        self._timers: Timers | None = None
+        """The owner of the heap, when the timer has entered it."""
         self._callback: Callable[[], None] | None = callback
-        self._queued = deadline
         self.deadline = deadline
         """The time of the call on trio's clock. It may be moved to a later time. For an earlier time, cancel the timer
         and create another one."""
@@ -39,7 +44,8 @@ class Timer:
         if self._callback is not None:
             self._callback = None
             self.deadline = math.inf
-            self._timers._forget_one()
+            if self._timers is not None:
+                self._timers._forget_one()
 
 
 class Timers:
@@ -49,34 +55,46 @@ class Timers:
     """
 
     def __init__(self) -> None:
-        # The whole mutable state: the heap, the number of its cancelled entries, and the cancel scope of the current
-        # wait.
+        # The whole mutable state: the new timers, the heap, the number of its cancelled entries, and the current wait
+        # with its end.
+        self._recent: list[Timer] = []
         self._heap: list[tuple[float, int, Timer]] = []
         self._cancelled = 0
         self._sleep: trio.CancelScope | None = None
+        self._due = math.inf
         self._order = count()
 
     def at(self, deadline: float, callback: Callable[[], None]) -> Timer:
         """Call ``callback`` when trio's clock reaches ``deadline``."""
-        timer = Timer(self, deadline, callback)
-        self._push(timer)
+        timer = Timer(deadline, callback)
+        if len(self._recent) >= MOST_RECENT:
+            self._push_recent()
+        self._recent.append(timer)
+        if deadline < self._due and self._sleep is not None:
+            self._sleep.deadline = self._due = deadline
         return timer
 
     def after(self, seconds: float, callback: Callable[[], None]) -> Timer:
         """Call ``callback`` in ``seconds``."""
         return self.at(trio.current_time() + seconds, callback)
 
+    def pending(self) -> int:
+        """The number of calls that will be made."""
+        self._push_recent()
+        return len(self._heap) - self._cancelled
+
+    def _push_recent(self) -> None:
+        for timer in self._recent:
+            if timer._callback is not None:
+                self._push(timer)
+        self._recent.clear()
+
     def _push(self, timer: Timer) -> None:
-        timer._queued = timer.deadline
+        timer._timers = self
         heapq.heappush(self._heap, (timer.deadline, next(self._order), timer))
-        if self._sleep is not None and timer.deadline < self._sleep.deadline:
-            self._sleep.deadline = timer.deadline
 
     def _forget_one(self) -> None:
-        """Remove cancelled entries when they are the majority.
-
-        Most deadlines of requests are cancelled long before their time.
-        """
+        """Remove cancelled entries when they are the majority."""
         self._cancelled += 1
         if self._cancelled > SWEEP_FROM and 2 * self._cancelled > len(self._heap):
             self._heap = [entry for entry in self._heap if entry[2]._callback is not None]
@@ -86,13 +104,15 @@ class Timers:
     async def run(self) -> None:
         """Run the timers until cancelled."""
         while True:
-            due = self._heap[0][0] if self._heap else math.inf
-            with trio.CancelScope(deadline=due) as self._sleep:
+            self._push_recent()
+            self._due = self._heap[0][0] if self._heap else math.inf
+            with trio.CancelScope(deadline=self._due) as self._sleep:
                 await trio.sleep_forever()
             self._sleep = None
             self._fire(trio.current_time())
 
     def _fire(self, now: float) -> None:
+        self._push_recent()
         while self._heap and self._heap[0][0] <= now:
             timer = heapq.heappop(self._heap)[2]
             if timer._callback is None:
@@ -103,3 +123,4 @@ class Timers:
                 continue
             callback, timer._callback = timer._callback, None
             callback()
+            self._push_recent()

@@ -70,13 +70,6 @@ class Backlog:
 
         def enqueue(exchange: Exchange, now: float) -> None:
             exchange.ended = now
-            # The lower-case copies of headers for searches use as much memory as the headers, and are rarely needed
-            # again. They are released now, so that the next request can use this memory while it is in the processor's
-            # caches.
-            exchange.request.headers.searchable = None
-            headers = exchange.response_headers
-            if headers is not None:
-                headers.searchable = None
             if self._read is not read:
                 # Nothing waits, or only exchanges of another configuration.
                 self.catch_up()

@@ -71,7 +71,15 @@ async def test_cancelled_timers_do_not_pile_up(timers, autojump_clock):
         timers.after(3600, lambda: fired.append(0.0)).cancel()
         if not number % 100:
             timers.after(number / 100, lambda: fired.append(trio.current_time()))
-    assert len(timers._heap) < 3_000
+    assert len(timers._heap) + len(timers._recent) < 3_000
+    assert timers.pending() == 200
     await trio.sleep(4000)
     assert fired == sorted(fired)
     assert len(fired) == 200
+
+
+async def test_timers_that_were_cancelled_late_do_not_pile_up(timers):
+    for timer in [timers.after(3600, print) for _ in range(20_000)]:
+        timer.cancel()
+    assert len(timers._heap) < 3_000
+    assert timers.pending() == 0

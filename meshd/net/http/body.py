@@ -76,8 +76,10 @@ def whole_body(data: bytes) -> WholeBody | NoBody:
     return WholeBody(data) if data else NO_BODY_HERE
 
 
-class Encoder(Protocol):
-    """Adds the framing to one body."""
+class Encoder:
+    """Adds the framing to one body. This base class adds none."""
+
+    __slots__ = ()
 
     def encode(self, data: bytes, *, end: bool) -> bytes:
         """The data to send for these bytes of the body; b"" for nothing.
@@ -85,14 +87,16 @@ class Encoder(Protocol):
         Raises:
             ValueError: the body does not have the declared length.
         """
-        ...
+        del end
+        return data
 
     def encode_trailers(self, trailers: Headers) -> bytes:
         """The data that ends the body with trailers (dropped where the protocol does not allow them)."""
-        ...
+        del trailers
+        return self.encode(b"", end=True)
 
 
-class LengthEncoder:
+class LengthEncoder(Encoder):
     """A body with a declared length.
 
     With another length, the connection ends, so that the body never looks complete.
@@ -119,36 +123,20 @@ class LengthEncoder:
             raise ValueError(f"the body is longer than declared ({size - self.remaining:+d} bytes)")
         self.remaining -= size
 
-    def encode_trailers(self, trailers: Headers) -> bytes:
-        del trailers
-        return self.encode(b"", end=True)
 
-
-class PlainEncoder:
+class PlainEncoder(Encoder):
     """A body that ends with the stream, and the data of a tunnel."""
 
     __slots__ = ()
 
-    def encode(self, data: bytes, *, end: bool) -> bytes:
-        del end
-        return data
 
-    def encode_trailers(self, trailers: Headers) -> bytes:
-        del trailers
-        return b""
-
-
-class NoBodyEncoder:
+class NoBodyEncoder(Encoder):
     """A response without a body, whatever the caller sends: for HEAD, 204 and 304."""
 
     __slots__ = ()
 
     def encode(self, data: bytes, *, end: bool) -> bytes:
         del data, end
-        return b""
-
-    def encode_trailers(self, trailers: Headers) -> bytes:
-        del trailers
         return b""
 
 
@@ -319,7 +307,7 @@ def _broken(what: str) -> ProtocolError:
     return ProtocolError(what, detail="http1.codec_error")
 
 
-class ChunkedEncoder:
+class ChunkedEncoder(Encoder):
     """A chunked body. Each piece becomes a chunk."""
 
     __slots__ = ()

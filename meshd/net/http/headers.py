@@ -1,7 +1,7 @@
 """The heads of requests and responses with their header lists, and the header fields of gRPC and WebSocket that need decoding. Pure.
 
-``Headers`` keeps the header list as bytes. A search scans the bytes. A change removes or appends a line and creates
-new bytes, so copies do not change. Headers that arrive and leave with HTTP/1.1 are never converted to objects.
+``Headers`` keeps each line as it arrived, and its name in lower case. A search compares only names, so a long cookie
+costs nothing until the head is written.
 
 ``RequestHead`` and ``ResponseHead`` have the same meaning for all HTTP versions. The codecs guarantee:
 
@@ -24,11 +24,18 @@ from __future__ import annotations
 import base64
 import hashlib
 import re
-from collections.abc import Collection, Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from typing import Any, Final
 from urllib.parse import unquote_to_bytes
 
-_LINE: Final = re.compile(rb"([^:\r\n]++):[ \t]*+([^\r\n]*+)\r\n")
+MOST_NAMES: Final = 512
+LONGEST_NAME: Final = 64
+"""The limits of each cache of header names. Clients choose the names."""
+
+_LF: Final = 10
+_CR: Final = 13
+_SPACE: Final = 32
+_COLON: Final = 58
 
 
 def _line(name: bytes, value: bytes) -> bytes:
@@ -38,91 +45,119 @@ def _line(name: bytes, value: bytes) -> bytes:
         ValueError: the name or value would create more than one line. Received values are already checked; this
             protects against values from the configuration or a filter.
     """
-    if b"\n" in value or b"\r" in value or b"\0" in value or b"\n" in name or b":" in name or not name:
+    if _LF in value or _CR in value or 0 in value or _LF in name or _COLON in name or not name:
         raise ValueError(f"the header {name!r} has an invalid name or value")
-    return b"%b: %b\r\n" % (name, value)
+    return b"%b: %b" % (name, value)
+
+
+def value_of(line: bytes, name: bytes) -> bytes:
+    """The value in a header line with this name, without the spaces around it."""
+    start = len(name) + 2
+    if start < len(line) and line[start - 1] == _SPACE and line[start] > _SPACE and line[-1] > _SPACE:
+        return line[start:]
+    return line[start - 1 :].strip(b" \t")
+
+
+class NameGroups:
+    """Selects headers by their names. It remembers the result for each name.
+
+    Args:
+        pattern: A regular expression for whole names in lower case. It may have a group around each alternative.
+    """
+
+    __slots__ = ("_known", "_pattern")
+
+    def __init__(self, pattern: bytes) -> None:
+        self._pattern = re.compile(pattern)
+        # The whole mutable state.
+        self._known: dict[bytes, int] = {}
+
+    def group(self, name: bytes) -> int:
+        """The number of the group that matches, or 1 for a pattern without groups. 0 if the name does not match."""
+        group = self._known.get(name)
+        if group is None:
+            match = self._pattern.fullmatch(name)
+            group = 0 if match is None else match.lastindex or 1
+            if len(self._known) >= MOST_NAMES:
+                self._known.clear()
+            if len(name) <= LONGEST_NAME:
+                self._known[name] = group
+        return group
+
+
+UNDERSCORED: Final = NameGroups(rb".*_.*")
+"""Many servers (CGI, WSGI) read ``x_user`` as ``x-user``."""
 
 
 class Headers:
-    r"""An ordered list of headers, stored as bytes.
+    """An ordered list of headers.
 
-    It belongs to one exchange and must not be shared by several tasks. ``copy`` is cheap, because the bytes are
-    shared; each retry starts with a copy.
+    It belongs to one exchange and must not be shared by several tasks. Only its methods may change the two lists.
 
     Args:
         block: Valid lines ``name: value``, each with CR LF at the end.
-        lower: ``b"\r\n" + block.lower()``, if the caller already has it.
+        lines: Valid lines without their ends, which the object owns from now on.
+        names: The name of each of these lines, in lower case.
     """
 
-    __slots__ = ("block", "searchable")
+    __slots__ = ("lines", "names")
 
-    block: bytes
-    """The result of ``render``, for code that reads every head, because an attribute is twice as fast as a call. Only
-    methods of this class may change it."""
-
-    searchable: bytes | None
-    """Lower-case copy for searches, created when first needed. It begins with CR LF, so that each name can be found as
-    the start of a line. It may be deleted to save memory, and is then created again when needed."""
-
-    def __init__(self, block: bytes = b"", lower: bytes | None = None) -> None:
+    def __init__(
+        self,
+        block: bytes = b"",
+        _lower: bytes = b"",
+        *,
+        lines: list[bytes] | None = None,
+        names: list[bytes] | None = None,
+    ) -> None:
         # The whole mutable state.
-        self.block = block
-        self.searchable = lower
+        self.lines: list[bytes] = [] if lines is None else lines
+        self.names: list[bytes] = [] if names is None else names
+        if block:
+            self.append(block)
 
     @classmethod
     def of(cls, items: Iterable[tuple[bytes, bytes]]) -> Headers:
         """Create headers from (name, value) pairs."""
-        return cls(b"".join([_line(name, value) for name, value in items]))
+        headers = cls()
+        for name, value in items:
+            headers.add(name, value)
+        return headers
 
     def copy(self) -> Headers:
         """An independent copy."""
-        return Headers(self.block, self.searchable)
+        return Headers(lines=self.lines.copy(), names=self.names.copy())
 
     def get(self, name: bytes) -> bytes | None:
         """The value of a header. Several values are joined with ``,``, as in Envoy. None when absent."""
-        return self.find(b"\r\n" + name + b":")
-
-    def find(self, line: bytes) -> bytes | None:
-        r"""A faster ``get``: ``line`` is the start of the line, ``\r\nname:``."""
-        lower = self.searchable
-        if lower is None:
-            lower = self.searchable = b"\r\n" + self.block.lower()
-        # One search distinguishes no value, one and several. Two calls of ``find`` would take a quarter longer.
-        parts = lower.split(line)
-        if len(parts) != 2:
-            return b",".join(self.get_all(line[2:-1])) if len(parts) > 2 else None
-        # An index into the block is smaller by two than one into its lower-case copy.
-        start = len(parts[0]) + len(line) - 2
-        block = self.block
-        return block[start : block.find(b"\r", start)].strip(b" \t")
-
-    def opening(self, line: bytes) -> bytes:
-        r"""All lines before the last one with this start (``\r\nname:``), or b"" without such lines."""
-        lower = self.searchable
-        if lower is None:
-            lower = self.searchable = b"\r\n" + self.block.lower()
-        at = lower.rfind(line)
-        return self.block[:at] if at > 0 else b""
+        found = -1
+        for at, known in enumerate(self.names):
+            if known == name:
+                if found >= 0:
+                    return b",".join(self.get_all(name))
+                found = at
+        return None if found < 0 else value_of(self.lines[found], name)
 
     def get_all(self, name: bytes) -> list[bytes]:
         """All values of a header, in order."""
-        lower = self.searchable
-        if lower is None:
-            lower = self.searchable = b"\r\n" + self.block.lower()
-        values: list[bytes] = []
-        needle = b"\r\n" + name + b":"
-        at = lower.find(needle)
-        while at >= 0:
-            start = at + len(needle) - 2
-            values.append(self.block[start : lower.index(b"\r\n", start + 2) - 2].strip(b" \t"))
-            at = lower.find(needle, start)
-        return values
+        return [value_of(self.lines[at], name) for at, known in enumerate(self.names) if known == name]
+
+    def has(self, name: bytes) -> bool:
+        """The same as ``in``, which takes longer in compiled modules."""
+        for known in self.names:  # noqa: SIM110 - faster than a generator
+            if known == name:
+                return True
+        return False
 
     def __contains__(self, name: bytes) -> bool:
-        lower = self.searchable
-        if lower is None:
-            lower = self.searchable = b"\r\n" + self.block.lower()
-        return lower.find(b"\r\n" + name + b":") >= 0
+        return name in self.names
+
+    def has_any(self, groups: NameGroups) -> bool:
+        """Whether any name matches."""
+        for name in self.names:  # noqa: SIM110 - faster than a generator
+            if groups.group(name):
+                return True
+        return False
 
     def add(self, name: bytes, value: bytes) -> None:
         """Append a line.
@@ -130,24 +165,24 @@ class Headers:
         Raises:
             ValueError: the value contains CR, LF or NUL.
         """
-        line = _line(name, value)
-        self.block += line
-        if self.searchable is not None:
-            self.searchable += line.lower()
+        self.put(name.lower(), _line(name, value))
 
-    def append(self, lines: bytes) -> None:
-        """Append complete, valid lines: each with CR LF at the end, names in lower case."""
-        self.block += lines
-        if self.searchable is not None:
-            self.searchable += lines
+    def put(self, name: bytes, line: bytes) -> None:
+        """Append a valid line without its end. ``name`` is its name in lower case."""
+        self.lines.append(line)
+        self.names.append(name)
 
-    def extend(self, lines: Headers) -> None:
+    def append(self, block: bytes) -> None:
+        """Append valid lines, each with CR LF at the end."""
+        lines = block.split(b"\r\n")
+        lines.pop()
+        for line in lines:
+            self.put(line.partition(b":")[0].lower(), line)
+
+    def extend(self, headers: Headers) -> None:
         """Append all lines of other headers."""
-        self.block += lines.block
-        if self.searchable is not None:
-            if lines.searchable is None:
-                lines.searchable = b"\r\n" + lines.block.lower()
-            self.searchable += lines.searchable[2:]
+        self.lines.extend(headers.lines)
+        self.names.extend(headers.names)
 
     def set(self, name: bytes, value: bytes) -> None:
         """Replace all lines with this name by one at the end.
@@ -160,114 +195,57 @@ class Headers:
 
     def remove(self, name: bytes) -> None:
         """Remove all lines with this name."""
-        lower = self.searchable
-        if lower is None:
-            lower = self.searchable = b"\r\n" + self.block.lower()
-        needle = b"\r\n" + name + b":"
-        at = lower.find(needle)
-        while at >= 0:
-            # The range begins at the CR LF before the line. The block does not have the first CR LF, so there the same
-            # indices cover the line and its end.
-            end = lower.index(b"\r\n", at + 2)
-            self.block = self.block[:at] + self.block[end:]
-            self.searchable = lower = lower[:at] + lower[end:]
-            at = lower.find(needle, at)
+        if self.has(name):
+            names = self.names
+            for at in range(len(names) - 1, -1, -1):
+                if names[at] == name:
+                    names.pop(at)
+                    self.lines.pop(at)
 
-    def has_prefix(self, prefix: bytes) -> bool:
-        """Whether any name begins with this text (in lower case)."""
-        lower = self.searchable
-        if lower is None:
-            lower = self.searchable = b"\r\n" + self.block.lower()
-        # The operator ``in`` is slower here, because it first tries to convert the argument to a number.
-        return lower.find(b"\r\n" + prefix) >= 0
+    def cut(self, groups: NameGroups) -> None:
+        """Remove all lines whose names match."""
+        names = self.names
+        for at in range(len(names) - 1, -1, -1):
+            if groups.group(names[at]):
+                names.pop(at)
+                self.lines.pop(at)
 
-    def mentions(self, text: bytes) -> bool:
-        """Whether this text (in lower case) occurs anywhere, in a name or a value. A fast test for absent headers."""
-        lower = self.searchable
-        if lower is None:
-            lower = self.searchable = b"\r\n" + self.block.lower()
-        return lower.find(text) >= 0
+    def sort(self, groups: NameGroups) -> dict[int, bytes]:
+        """The values of several headers by their groups.
 
-    def mentions_any(self, texts: Iterable[bytes]) -> bool:
-        """``mentions`` for several texts."""
-        lower = self.searchable
-        if lower is None:
-            lower = self.searchable = b"\r\n" + self.block.lower()
-        # ``partition`` is faster here than ``find``.
-        return any(lower.partition(text)[1] for text in texts)
-
-    def cut(self, lines: re.Pattern[bytes]) -> list[bytes]:
-        r"""Remove all lines that match a pattern, in one search.
-
-        Args:
-            lines: Matches ``\r\nname: value`` in lower case, up to the CR LF at the end of the line.
-
-        Returns:
-            The removed lines without their ends.
+        Several values of one group are joined with ``,``, without empty ones, as in Envoy.
         """
-        lower = self.searchable
-        if lower is None:
-            lower = self.searchable = b"\r\n" + self.block.lower()
-        block = self.block
-        taken: list[bytes] = []
-        cut = 0
-        for match in lines.finditer(lower):
-            # As in ``remove``, the same indices cover the line and its end in the block. Each removal moves the rest.
-            start, end = match.span()
-            start -= cut
-            end -= cut
-            taken.append(block[start : end - 2])
-            block = block[:start] + block[end:]
-            lower = lower[:start] + lower[end:]
-            cut += end - start
-        self.block, self.searchable = block, lower
-        return taken
-
-    def sort(self, lines: re.Pattern[bytes], taken: Collection[int]) -> dict[int, bytes]:
-        """The values of several headers, in one search.
-
-        Args:
-            lines: As for ``cut``, with a group around each name.
-            taken: The groups whose lines are removed.
-
-        Returns:
-            The values by group. Several values of one name are joined with ``,``, without empty ones, as in Envoy.
-        """
-        lower = self.searchable
-        if lower is None:
-            lower = self.searchable = b"\r\n" + self.block.lower()
-        block = self.block
         values: dict[int, bytes] = {}
-        cuts: list[tuple[int, int]] = []
-        for match in lines.finditer(lower):
-            group = match.lastindex or 0
-            span = match.span()
-            value = block[match.end(group) - 1 : span[1] - 2].strip(b" \t")
-            if group not in values:
-                values[group] = value
-            elif value:
-                values[group] = values[group] + b"," + value if values[group] else value
-            if group in taken:
-                cuts.append(span)
-        # From the last to the first, so that earlier indices stay valid. As in ``remove``, the same indices cover the
-        # line and its end in the block.
-        for start, end in reversed(cuts):
-            block = block[:start] + block[end:]
-            lower = lower[:start] + lower[end:]
-        self.block, self.searchable = block, lower
+        for at, name in enumerate(self.names):
+            group = groups.group(name)
+            if group:
+                value, before = value_of(self.lines[at], name), values.get(group)
+                if not before:
+                    values[group] = value
+                elif value:
+                    values[group] = b"%b,%b" % (before, value)
         return values
 
     def items(self) -> Iterator[tuple[bytes, bytes]]:
-        """Pairs (lower-case name, value) in order."""
-        for name, value in _LINE.findall(self.block):
-            yield name.lower(), value.rstrip(b" \t")
+        """Pairs (lower-case name, value) in order. Later changes do not affect them."""
+        return iter([(name, value_of(self.lines[at], name)) for at, name in enumerate(self.names)])
 
     def render(self) -> bytes:
         """The HTTP/1.1 lines, without the blank line at the end."""
-        return self.block
+        return b"\r\n".join([*self.lines, b""])
+
+    def message(self, start: bytes, framing: bytes, data: bytes) -> bytes:
+        """An HTTP/1.1 message with these headers.
+
+        Args:
+            start: The lines before the headers, without the last CR LF.
+            framing: The lines after them, each with CR LF at the end.
+            data: The bytes after the head.
+        """
+        return b"\r\n".join([start, *self.lines, framing, data])
 
     def __len__(self) -> int:
-        return self.block.count(b"\n")
+        return len(self.lines)
 
     def __bool__(self) -> bool:
         return True

@@ -19,7 +19,7 @@ from typing import Final, TypeVar
 import attrs
 
 from meshd.errors import ConfigError
-from meshd.net.http.headers import RequestHead
+from meshd.net.http.headers import UNDERSCORED, NameGroups, RequestHead
 from meshd.policy.authz import attributes
 from meshd.policy.authz.attributes import Subject, accounts_of, compile_accounts
 from meshd.policy.authz.index import FEW, NO_KEYS, Entry, Key, Keys, common_required_values, find_first
@@ -208,13 +208,13 @@ def _methods(values: tuple[StringMatch, ...], not_values: tuple[StringMatch, ...
         def refused(subject: Subject) -> object:
             request = subject.request
             return holds(request.method) or (
-                request.headers.mentions(b"method") and any(map(holds, method_override_values(request)))
+                request.headers.has_any(_OVERRIDING) and any(map(holds, method_override_values(request)))
             )
 
         def allowed(subject: Subject) -> object:
             request = subject.request
             return holds(request.method) and (
-                not request.headers.mentions(b"method") or all(map(holds, method_override_values(request)))
+                not request.headers.has_any(_OVERRIDING) or all(map(holds, method_override_values(request)))
             )
 
         return refused if refuses else allowed
@@ -233,6 +233,7 @@ OVERRIDES: Final = tuple(
     for equivalent in (name, name.replace(b"-", b"_"))
 )
 """Headers with which many frameworks override the method of a request."""
+_OVERRIDING: Final = NameGroups(b"|".join(OVERRIDES))
 
 
 def _all_methods(subject: Subject) -> bytes:
@@ -296,7 +297,7 @@ def _headers(
         def refused(subject: Subject) -> object:
             headers = subject.request.headers
             found = headers.get_all(encoded)
-            if equivalents and headers.mentions(b"_"):
+            if equivalents and headers.has_any(UNDERSCORED):
                 found += [value for equivalent in equivalents for value in headers.get_all(equivalent)]
             return found and member(found)
 

@@ -14,7 +14,7 @@ import re
 from collections.abc import Callable, Iterable
 from typing import TYPE_CHECKING, Final
 
-from meshd.net.http.headers import Headers, RequestHead, ResponseHead
+from meshd.net.http.headers import Headers, NameGroups, RequestHead, ResponseHead
 from meshd.net.http.validation import list_members
 
 if TYPE_CHECKING:
@@ -47,6 +47,7 @@ _DIGESTS: Final = (b"content-digest", b"repr-digest", b"digest", b"content-md5")
 _ENCODING: Final = b"accept-encoding"
 _SUFFIX: Final = re.compile(rb'-meshd-(gzip|zstd)"')
 """The end of the tag of a compressed body. Servers use shorter suffixes for their own compression."""
+_CONDITIONAL: Final = NameGroups(rb"if.*")
 _IF_NONE_MATCH: Final = b"if-none-match"
 _CONDITIONS: Final = (b"if-match", _IF_NONE_MATCH, b"if")
 """The headers with entity tags. The last one is WebDAV's."""
@@ -162,7 +163,7 @@ def restore_tags(request: RequestHead, accepted: bytes) -> bytes:
         accepted: The client's ``Accept-Encoding``.
     """
     headers = request.headers
-    if not headers.has_prefix(b"if"):
+    if not headers.has_any(_CONDITIONAL):
         return b""
     stored = headers.get(_IF_NONE_MATCH) or b""
 

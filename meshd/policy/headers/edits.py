@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING
 
 from meshd.errors import ConfigError
 from meshd.exchange import Exchange, Reply
-from meshd.net.http.headers import Headers, RequestHead, ResponseHead
+from meshd.net.http.headers import Headers, NameGroups, RequestHead, ResponseHead
 from meshd.protocol.snapshot.matches import HeaderOperations
 from meshd.protocol.snapshot.matching import compile_header
 from meshd.telemetry.logs.operators import HEADER_OPERATORS, Value, parse_format
@@ -125,7 +125,7 @@ def compile_response(operations: HeaderOperations) -> ResponseEdit | None:
 class _Edits:
     """One compiled ``HeaderOperations``. Constant lines are prepared in advance."""
 
-    __slots__ = ("_dynamic", "_lines", "_removed", "_static", "empty", "host")
+    __slots__ = ("_dynamic", "_names", "_removed", "_static", "empty", "host")
 
     def __init__(self, operations: HeaderOperations, *, request: bool) -> None:
         self.host: Callable[[Exchange], bytes] | None = None
@@ -157,7 +157,7 @@ class _Edits:
                 static.append((name.encode(), template))
         self._removed = tuple(dict.fromkeys(removed))
         names = b"|".join(map(re.escape, self._removed))
-        self._lines = re.compile(rb"\r\n(?:%b):[^\r]*+" % names) if len(self._removed) > _FEW else None
+        self._names = NameGroups(names) if len(self._removed) > _FEW else None
         self._dynamic = tuple(dynamic)
         self._static = Headers.of(static) if static else None
         self.empty = not (removed or static or dynamic)
@@ -172,8 +172,8 @@ class _Edits:
             headers.extend(self._static)
 
     def _remove(self, headers: Headers) -> None:
-        if self._lines is not None:
-            headers.cut(self._lines)
+        if self._names is not None:
+            headers.cut(self._names)
             return
         for name in self._removed:
             headers.remove(name)

@@ -24,7 +24,7 @@ import attrs
 
 from meshd.errors import ConfigError
 from meshd.exchange import Exchange, Reply
-from meshd.net.http.headers import Headers, RequestHead, ResponseHead
+from meshd.net.http.headers import Headers, NameGroups, RequestHead, ResponseHead
 from meshd.net.http.paths import normalizer
 from meshd.policy.headers.edits import (
     FRAMING,
@@ -200,12 +200,8 @@ def _other_conditions(matches: Matches) -> Iterator[tuple[Bits, RequestPredicate
 
 def _reader(names: Sequence[str]) -> Callable[[Headers], Mapping[int, bytes]]:
     """A function that reads several headers in one search. It returns the values by the position of their names, from 1."""
-    if len(names) == 1:
-        line = b"\r\n%b:" % names[0].encode()
-        return lambda headers: {} if (value := headers.find(line)) is None else {1: value}
-    groups = b"|".join(b"(%b)" % re.escape(name.encode()) for name in names)
-    lines = re.compile(rb"\r\n(?:%b):[^\r]*+" % groups)
-    return lambda headers: headers.sort(lines, ())
+    groups = NameGroups(b"|".join(b"(%b)" % re.escape(name.encode()) for name in names))
+    return lambda headers: headers.sort(groups)
 
 
 @attrs.frozen(eq=False)

@@ -30,7 +30,7 @@ from meshd.certs.jwt.tokens import (
     read_token,
 )
 from meshd.exchange import Exchange, HeadFilter, Next, Reply, Response
-from meshd.net.http.headers import RequestHead, ResponseHead
+from meshd.net.http.headers import NameGroups, RequestHead, ResponseHead
 from meshd.policy.context import FilterContext
 from meshd.policy.cors import ORIGIN, REQUESTED_METHOD
 from meshd.policy.jwt.jwks import KeySource, has_matching_key
@@ -271,10 +271,10 @@ class TokenCheck:
                     yield location, token
 
 
-def _header_pattern(names: set[bytes]) -> re.Pattern[bytes] | None:
-    """A pattern for the headers that only the proxy may set. Many servers (CGI, WSGI) treat ``x_user`` as ``x-user``."""
+def _header_pattern(names: set[bytes]) -> NameGroups | None:
+    """The headers that only the proxy may set. Many servers (CGI, WSGI) treat ``x_user`` as ``x-user``."""
     patterns = (re.escape(name).replace(rb"\-", b"[-_]") for name in sorted(names))
-    return re.compile(rb"\r\n(?:%b):[^\r\n]*+" % b"|".join(patterns)) if names else None
+    return NameGroups(b"|".join(patterns)) if names else None
 
 
 def is_preflight(head: RequestHead) -> bool:

@@ -103,8 +103,7 @@ def rule_token_locations(rule: TokenRule) -> Iterable[tuple[int, str, str]]:
 
 
 def _header(name: bytes) -> tuple[ReadToken, RemoveToken]:
-    line = b"\r\n%b:" % name
-    return lambda head: head.headers.find(line), lambda head: head.headers.remove(name)
+    return lambda head: head.headers.get(name), lambda head: head.headers.remove(name)
 
 
 def _parameter(name: bytes) -> tuple[ReadToken, RemoveToken]:
@@ -124,7 +123,7 @@ def _parameter(name: bytes) -> tuple[ReadToken, RemoveToken]:
 
 def _cookie(name: bytes) -> tuple[ReadToken, RemoveToken]:
     def read(head: RequestHead) -> bytes | None:
-        text = head.headers.find(b"\r\ncookie:")
+        text = head.headers.get(b"cookie")
         if text is None or name not in text:
             return None
         # Several lines are joined by commas, which no token contains.

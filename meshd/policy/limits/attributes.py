@@ -60,5 +60,5 @@ def _header(name: str, attribute: str) -> Reader:
         return lambda exchange: elsewhere(exchange.request)
     if name.startswith(":"):
         raise ConfigError(f"limits cannot use {attribute}; the supported attributes are {', '.join(ELSEWHERE)}")
-    line = b"\r\n%b:" % name.encode()
-    return lambda exchange: exchange.request.headers.find(line) or b""
+    encoded = name.encode()
+    return lambda exchange: exchange.request.headers.get(encoded) or b""

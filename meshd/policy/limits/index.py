@@ -7,12 +7,14 @@ ambiguous, all limits are tested.
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable, Hashable, Iterable, Mapping
 from typing import Final, Generic, TypeVar
 
 import attrs
 
 from meshd.exchange import Exchange
+from meshd.net.http.headers import NameGroups
 from meshd.policy.authz.index import Key
 from meshd.policy.authz.rules import Rule
 from meshd.protocol.snapshot.filters import AuthorizationRule, Condition
@@ -109,18 +111,12 @@ def _header(name: bytes) -> Key:
     It returns None if the value is a list, or if the header may have another name that servers treat as equal
     (``x_user``).
     """
-    line = b"\r\n%b:" % name
-    equivalents = tuple(b"_%b" % part for part in name.split(b"-")[1:])
+    equivalents = NameGroups(rb"(?!%b\Z)%b" % (re.escape(name), b"[-_]".join(map(re.escape, re.split(rb"[-_]", name)))))
 
     def read(exchange: Exchange) -> bytes | None:
         headers = exchange.request.headers
-        value = headers.find(line) or b""
-        if b"," in value:
-            return None
-        for equivalent in equivalents:
-            if headers.mentions(equivalent):
-                return None
-        return value
+        value = headers.get(name) or b""
+        return None if b"," in value or headers.has_any(equivalents) else value
 
     return read
 

@@ -18,7 +18,7 @@ import attrs
 
 from meshd.errors import ConfigError
 from meshd.exchange import Ask, ConnectionInfo, Denial, Exchange, Next, Reply, Response
-from meshd.net.http.headers import ResponseHead
+from meshd.net.http.headers import UNDERSCORED, ResponseHead
 from meshd.policy.authz import attributes
 from meshd.policy.authz.attributes import Subject
 from meshd.policy.authz.filter import ConnectionSubject
@@ -97,7 +97,7 @@ def _header_values(subject: Subject, name: bytes) -> Iterator[bytes]:
     """
     headers = subject.request.headers
     found = headers.get_all(name)
-    if headers.mentions(b"_") or b"_" in name:
+    if headers.has_any(UNDERSCORED) or b"_" in name:
         normalized = name.replace(b"_", b"-")
         found = [value for other, value in headers.items() if other.replace(b"_", b"-") == normalized]
     for value in found:

@@ -10,12 +10,11 @@ Source: ``rootfs/etc/nginx/template/nginx.tmpl`` and ``lua/lua_ingress.lua`` of 
 from __future__ import annotations
 
 import hashlib
-import re
 from collections.abc import Awaitable, Callable
 from typing import Final
 
 from meshd.exchange import Exchange, Next, Reply, Response
-from meshd.net.http.headers import Headers
+from meshd.net.http.headers import Headers, NameGroups
 from meshd.policy.authz.attributes import remote_ip
 from meshd.policy.cidr import compile_blocks
 from meshd.policy.context import FilterContext
@@ -35,10 +34,10 @@ _FORWARDED: Final = (
     ("x-forwarded-scheme", "$scheme"),
     ("x-scheme", "$scheme"),
 )
-_UNDERSCORES: Final = rb"[^:\r_]*+_[^:\r]*+|proxy"
+_UNDERSCORES: Final = rb".*_.*|proxy"
 """nginx drops names with ``_``, because many applications read ``x_user`` as ``x-user``."""
-_UNTRUSTED: Final = re.compile(rb"\r\n(?:%b):[^\r]*+" % _UNDERSCORES)
-_UNTRUSTED_WITH_CERTIFICATE: Final = re.compile(rb"\r\n(?:%b|ssl-client-[^:\r]*+):[^\r]*+" % _UNDERSCORES)
+_UNTRUSTED: Final = NameGroups(_UNDERSCORES)
+_UNTRUSTED_WITH_CERTIFICATE: Final = NameGroups(_UNDERSCORES + rb"|ssl-client-.*")
 
 Check = Callable[[Exchange], Reply | None]
 

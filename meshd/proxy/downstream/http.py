@@ -222,15 +222,8 @@ class HttpConnection:
         if head.method == b"POST":
             kind = headers.get(b"content-type")
             exchange.grpc = kind is not None and kind.startswith(_GRPC) and kind[16:17] in (b"", b"+", b";")
-        forwarding = self._forwarding
-        # The same as ``ForwardingHeaders.apply``, with one call less for every request.
-        if headers.has_prefix(b"x-") or (forwarding.untrusted and headers.has_prefix(b"forwarded:")):
-            if forwarding.untrusted:
-                forwarding.apply_untrusted(exchange)
-            elif metadata := forwarding.apply_in_mesh(exchange):
-                self._update_peer(metadata)
-        else:
-            forwarding.apply_without_headers(exchange)
+        if metadata := self._forwarding.apply(exchange):
+            self._update_peer(metadata)
         exchange.downstream_peer = self._peer
         head.target = manager.normalize(head.target)
         authority = head.authority
@@ -283,7 +276,7 @@ def _tunnel_kind(head: RequestHead) -> str:
 def _send(exchange: ProxyExchange, response: Response) -> Awaitable[None]:
     """Send the response to the client. It returns an awaitable instead of adding an ``await``."""
     head = response.head
-    if b"date" not in head.headers:
+    if not head.headers.has(b"date"):
         head.headers.append(exchange.config.date.now())
     exchange.status = head.status
     exchange.response_headers = head.headers

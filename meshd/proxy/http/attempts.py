@@ -1,4 +1,4 @@
-"""The retries and timeouts of a request: makes attempts until one succeeds or the route allows no more.
+"""The retries and timeouts of a request: decides after each attempt whether the route allows another one.
 
 ``retries.py`` decides about the result of an attempt. This module waits for deadlines and back-off times, sends
 the body again, and finds the cause of a failure.
@@ -12,8 +12,6 @@ Source: Envoy's router filter, "HTTP headers (consumed from downstreams)"; Istio
 from __future__ import annotations
 
 import math
-from collections.abc import Awaitable, Callable
-from functools import partial
 from typing import Final
 
 import attrs
@@ -21,7 +19,6 @@ import trio
 
 from meshd.errors import (
     ConnectionLost,
-    DeadlineExceeded,
     MeshdError,
     ProtocolError,
     ResponseFlag,
@@ -37,15 +34,12 @@ from meshd.protocol.snapshot.route import Forward, RetryPolicy
 from meshd.proxy.http.replies import CallTimeout, RouteTimeout, StreamIdle, TryTimeout
 from meshd.proxy.http.request import ProxyExchange
 from meshd.proxy.http.retries import MOST_REPEATS, RetryPlan, failed_on_closing_connection
-from meshd.proxy.http.router import RoutePlan
+from meshd.proxy.http.router import RoutePlan, is_final
 from meshd.proxy.http.upload import RequestUpload
-from meshd.proxy.passthrough import passthrough_host, wait_for_dns_resolution
+from meshd.proxy.passthrough import application_host, passthrough_host, wait_for_dns_resolution
 from meshd.proxy.upstream.balancer import RequestSource
 from meshd.proxy.upstream.cluster import PassthroughUpstream, Upstream, pooled_view
 from meshd.proxy.upstream.endpoint import Host, NoResponse, StreamHandle, no_response_reason
-
-Attempt = Callable[[ProxyExchange, Upstream, Host, RequestUpload | None], Awaitable[ResponseHead]]
-"""Sends the request to one endpoint and returns the response head (``forwarder.attempt``)."""
 
 _EXPECTED_TIMEOUT: Final = b"x-envoy-expected-rq-timeout-ms"
 
@@ -54,41 +48,42 @@ class UpstreamAttempts:
     """The attempts of one exchange. ``__init__`` sets the whole mutable state."""
 
     __slots__ = (
+        "_is_simple",
         "avoid",
         "began",
         "due",
         "exchange",
         "flags",
         "host",
-        "limited",
         "past",
+        "plan",
         "repeated",
         "retry",
         "retrying",
         "since",
         "timeout",
-        "timeout_status",
         "try_timer",
         "upload",
         "upstream",
     )
 
-    def __init__(self, exchange: ProxyExchange, upstream: Upstream, plan: RoutePlan, host: Host | None = None) -> None:
-        """``host``: the host of the first attempt, when that was already made."""
+    def __init__(self, exchange: ProxyExchange, upstream: Upstream, plan: RoutePlan) -> None:
         self.exchange = exchange
-        self.host = host
+        self.host: Host | None = None
         """The host of the current attempt."""
         self.upstream = upstream
         self.retry = retry = plan.retry
         self.timeout = plan.timeout
-        self.timeout_status = plan.timeout_status
-        self.limited = plan.limited
-        """Whether there is any timeout."""
+        self.plan = plan
+        self._is_simple = upstream.simple and not (
+            exchange.request.version == "HTTP/2" and upstream.cluster.client_protocol
+        )
+        """Whether the request has no influence on the choice of the first host."""
         self.avoid: list[Host] = []
         self.past: list[Host] = []
         """The hosts of earlier attempts, when retries must use other localities."""
-        self.began = 0.0
-        """When the time of the deadline began; 0.0 before."""
+        self.began = math.inf
+        """When the timeout of the route began."""
         self.due = math.inf
         """The deadline of the gRPC client (trio's clock)."""
         self.since = exchange.started
@@ -110,8 +105,6 @@ class UpstreamAttempts:
             )
             body = getattr(exchange, "observed_body", exchange.stream.body)
             self.upload = RequestUpload(body, exchange.body, keep=keep, done=self._request_complete)
-        elif self.timeout:
-            self._request_complete()
 
     def settle(self) -> None:
         """Remove the exchange from the cluster's concurrent retries."""
@@ -119,76 +112,79 @@ class UpstreamAttempts:
             self.retrying = False
             self.upstream.usage.retries -= 1
 
-    async def run(self, attempt: Attempt, outcome: ResponseHead | Exception | None = None) -> ResponseHead:
-        """The head of the response, whose body follows on the exchange's ``lease``. The caller must always call ``settle`` afterwards.
-
-        Args:
-            attempt: Makes one attempt.
-            outcome: The result of the first attempt, when that was already made.
-
-        Raises:
-            MeshdError, OSError: the last failure.
-        """
-        while True:
-            if outcome is None:
-                self.exchange.attempts += 1
-                if self.upstream.usage.recent is not None:
-                    self.upstream.usage.recent.add(trio.current_time())
-                outcome = await self._try(attempt)
-            if isinstance(outcome, ResponseHead):
-                if not self._should_retry_response(outcome):
-                    self.exchange.flags.extend(self.flags)
-                    self._set_cookies(outcome)
-                    return outcome
-            else:
-                failure = classify_attempt_error(outcome, self.exchange)
-                if self._may_repeat(failure):
-                    outcome = None
-                    failed = await self._release_attempt()
-                    if failed is not None and ResponseFlag.UPSTREAM_CONNECTION_FAILURE is getattr(
-                        failure, "flag", None
-                    ):
-                        self._avoid(failed)
-                    continue
-                failure = add_protocol_hint(failure, self.exchange, self.upstream.cluster)
-                self._record_failure(failure)
-                if not self._should_retry_failure(failure):
-                    raise failure from (None if failure is outcome else outcome)
-            tried, outcome, ended = outcome, None, trio.current_time()
-            self.exchange.note_try(tried, ended - self.since)
-            self.settle()
-            await self._before_retry()
-            if self.exchange.trace is not None:
-                self.exchange.trace.again(
-                    self.exchange.request.headers, self.exchange.upstream_host, tried, ended, trio.current_time()
-                )
-
-    async def _try(self, attempt: Attempt) -> ResponseHead | Exception:
-        self.since = trio.current_time()
-        if self.limited:
-            self._start_try()
-        try:
-            self.host = host = await self._pick()
-            return await attempt(self.exchange, self.upstream, host, self.upload)
-        except (MeshdError, OSError) as error:
-            return error
-        finally:
-            if self.try_timer is not None:
-                self.try_timer.cancel()
-                self.try_timer = None
-
-    def _start_try(self) -> None:
-        """Send the remaining time to the server, and start the deadline when the request is complete."""
+    def begin(self) -> None:
+        """An attempt begins: start the deadlines if the request is complete, and send the remaining time to the server."""
         exchange, retry = self.exchange, self.retry
-        headers, expected = exchange.request.headers, self._expected_ms()
-        headers.set(_EXPECTED_TIMEOUT, b"%d" % expected)
+        exchange.attempts += 1
+        self.since = now = exchange.config.now()
+        if self.upstream.usage.recent is not None:
+            self.upstream.usage.recent.add(now)
+        if self.upload is None:
+            self._start_timeout(now)
+        per_try = 0.0 if retry is None else retry.per_try_timeout
+        if not (self.timeout or per_try or self.due < math.inf):
+            return
+        headers, expected = exchange.request.headers, self._expected_ms(now, per_try)
+        headers.remove(_EXPECTED_TIMEOUT)
+        headers.put(_EXPECTED_TIMEOUT, b"x-envoy-expected-rq-timeout-ms: %d" % expected)
         if exchange.grpc:
             write_grpc_timeout(headers, expected)
-        if retry is not None and retry.per_try_timeout:
-            due = trio.current_time() + retry.per_try_timeout if self.upload is None or self.upload.read else math.inf
+        if per_try:
+            due = now + per_try if self.upload is None or self.upload.read else math.inf
             self.try_timer = exchange.config.timers.at(due, self._try_timed_out)
 
-    async def _pick(self) -> Host:
+    def end(self) -> None:
+        """The attempt has its response head, or has failed."""
+        if self.try_timer is not None:
+            self.try_timer.cancel()
+            self.try_timer = None
+
+    def accept(self, head: ResponseHead) -> bool:
+        """Whether the client gets this response."""
+        if not is_final(self.plan, self.exchange, head) and self._should_retry_response(head):
+            return False
+        if self.flags:
+            self.exchange.flags.extend(self.flags)
+        if not self._is_simple:
+            self._set_cookies(head)
+        return True
+
+    async def prepare_next(self, outcome: ResponseHead | Exception) -> None:
+        """Wait until the next attempt may begin, after a failure or a response that ``accept`` refused.
+
+        Raises:
+            MeshdError, OSError: the last failure, if no attempt follows.
+        """
+        exchange = self.exchange
+        if isinstance(outcome, Exception):
+            failure = classify_attempt_error(outcome, exchange)
+            if self._may_repeat(failure):
+                failed = await self._release_attempt()
+                if failed is not None and ResponseFlag.UPSTREAM_CONNECTION_FAILURE is getattr(failure, "flag", None):
+                    self._avoid(failed)
+                return
+            failure = add_protocol_hint(failure, exchange, self.upstream.cluster)
+            self._record_failure(failure)
+            if not self._should_retry_failure(failure):
+                raise failure from (None if failure is outcome else outcome)
+        ended = trio.current_time()
+        exchange.note_try(outcome, ended - self.since)
+        self.settle()
+        await self._before_retry()
+        if exchange.trace is not None:
+            exchange.trace.again(exchange.request.headers, exchange.upstream_host, outcome, ended, trio.current_time())
+
+    def pick_nowait(self) -> Host | None:
+        """The host of a first attempt that needs no wait; otherwise None, and ``pick`` selects it."""
+        exchange, upstream = self.exchange, self.upstream
+        if not self._is_simple or exchange.attempts > 1:
+            return None
+        if isinstance(upstream, PassthroughUpstream):
+            return application_host(upstream, exchange.connection, exchange.config)
+        return upstream.only or upstream.pick()
+
+    async def pick(self) -> Host:
+        """The host of any attempt."""
         exchange = self.exchange
         return pooled_view(self.upstream, await self._choose(), exchange.connection, exchange.request)
 
@@ -230,15 +226,12 @@ class UpstreamAttempts:
 
             response.headers.append(new_cookies(source.hashed, self.exchange))
 
-    def _expected_ms(self) -> int:
-        left = self.timeout
-        if left and self.began:
-            left = max(0.001, self.began + left - trio.current_time())
-        if self.retry is not None and self.retry.per_try_timeout:
-            left = min(left, self.retry.per_try_timeout) if left else self.retry.per_try_timeout
-        if self.due < math.inf:
-            until = max(0.001, self.due - trio.current_time())
-            left = min(left, until) if left else until
+    def _expected_ms(self, now: float, per_try: float) -> int:
+        left = self.due - now
+        if self.timeout:
+            left = min(left, self.timeout - max(0.0, now - self.began))
+        if per_try:
+            left = min(left, per_try)
         return max(1, int(left * 1000))
 
     # Decisions after an attempt.
@@ -340,30 +333,25 @@ class UpstreamAttempts:
     # Deadlines.
 
     def _request_complete(self) -> None:
-        """The client has sent the whole request: start the timeouts of the route and of the current attempt."""
-        if self.upload is not None:
-            self.exchange.uploaded = trio.current_time()
+        """The upload has ended: start the timeouts of the route and of the current attempt."""
+        self.exchange.uploaded = now = trio.current_time()
         if self.try_timer is not None and self.retry is not None:
             self.try_timer.cancel()
-            self.try_timer = self.exchange.config.timers.after(self.retry.per_try_timeout, self._try_timed_out)
-        if self.timeout and not self.began:
-            self.began = trio.current_time()
-            if self.began + self.timeout < self.due:
-                self._end_at(self.began + self.timeout, RouteTimeout())
+            self.try_timer = self.exchange.config.timers.at(now + self.retry.per_try_timeout, self._try_timed_out)
+        self._start_timeout(now)
+
+    def _start_timeout(self, now: float) -> None:
+        if self.timeout and self.began == math.inf:
+            self.began = now
+            if now + self.timeout < self.due:
+                self.exchange.end_at(now + self.timeout, RouteTimeout)
 
     def _read_grpc_deadline(self) -> None:
         """Read the deadline of a gRPC client, which begins with its call."""
         seconds = read_grpc_timeout(self.exchange.request.headers)
         if seconds is not None:
-            self.limited = True
             self.due = self.exchange.started + seconds
-            self._end_at(self.due, CallTimeout())
-
-    def _end_at(self, deadline: float, error: DeadlineExceeded) -> None:
-        exchange = self.exchange
-        if exchange.deadline is not None:
-            exchange.deadline.cancel()
-        exchange.deadline = exchange.config.timers.at(deadline, partial(exchange.abort, error))
+            self.exchange.end_at(self.due, CallTimeout)
 
     def _try_timed_out(self) -> None:
         current = self.exchange.current

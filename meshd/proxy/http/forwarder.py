@@ -1,8 +1,8 @@
 """Forwards a request to its cluster and returns the response.
 
-In the common case (the request is complete, without timeouts, and a connection is free) the forwarder picks a host,
-sends the request and waits for the response head. This needs no task, nursery or cancel scope: timers enforce
-deadlines and abort the wait. ``attempts.py`` makes several attempts where the route allows it.
+The forwarder picks a host, sends the request and waits for the response head. For a complete request, this needs no
+task, nursery or cancel scope: timers enforce deadlines and abort the wait. ``attempts.py`` has these deadlines, and
+decides whether another attempt follows.
 
 Each failure before a response head becomes a local response here, so the filters always see a response. The only
 exception is a client that has disconnected, because it cannot receive a response.
@@ -17,9 +17,7 @@ from typing import TYPE_CHECKING, Final
 from meshd.errors import MeshdError, ResponseFlag, strip_traceback, upstream_protocol_error
 from meshd.exchange import REASON_HEADER, Exchange, Response
 from meshd.net.http.abc import Body, ClientStream
-from meshd.net.http.body import whole_body
-from meshd.net.http.h1.client import H1ClientConnection
-from meshd.net.http.headers import GRPC_TIMEOUT, WEBSOCKET, Headers, RequestHead, ResponseHead, is_websocket_accept
+from meshd.net.http.headers import WEBSOCKET, Headers, RequestHead, ResponseHead, is_websocket_accept
 from meshd.protocol.snapshot.matches import Direction
 from meshd.proxy.http.attempts import UpstreamAttempts, apply_header_overrides
 from meshd.proxy.http.headers import ATTEMPT_COUNT
@@ -33,10 +31,9 @@ from meshd.proxy.http.replies import (
     name_host,
 )
 from meshd.proxy.http.request import ProxyExchange
-from meshd.proxy.http.router import RoutePlan, Target, is_final
-from meshd.proxy.http.upload import RequestUpload, count_requests, count_responses
-from meshd.proxy.passthrough import application_host
-from meshd.proxy.upstream.cluster import PassthroughUpstream, Upstream
+from meshd.proxy.http.router import RoutePlan, Target
+from meshd.proxy.http.upload import count_requests, count_responses
+from meshd.proxy.upstream.cluster import Upstream
 from meshd.proxy.upstream.endpoint import Host, NoResponse, Pooled, StreamHandle, Waiter, no_response_reason
 from meshd.telemetry import peers
 
@@ -62,16 +59,8 @@ def forward(exchange: Exchange) -> Awaitable[Response]:
     upstream = config.upstreams.get(target.cluster)
     if upstream is None:
         response = respond_missing_cluster(exchange, target, plan)
-    elif (
-        plan.limited
-        or exchange.nursery is not None
-        or not upstream.simple
-        or (upstream.cluster.client_protocol and exchange.request.version == "HTTP/2")
-        or (exchange.grpc and GRPC_TIMEOUT in exchange.request.headers)
-    ):
-        response = run_upstream_attempts(UpstreamAttempts(exchange, upstream, plan), None)
     else:
-        response = _forward_once(exchange, upstream, plan)
+        response = run_upstream_attempts(UpstreamAttempts(exchange, upstream, plan))
     if requests is not None:
         response = count_responses(exchange, requests, response)
     return apply_response_edits(exchange, target, response) if target.edits_responses else response
@@ -96,143 +85,95 @@ async def apply_response_edits(exchange: ProxyExchange, target: Target, pending:
     return response
 
 
-async def _forward_once(exchange: ProxyExchange, upstream: Upstream, plan: RoutePlan) -> Response:
-    """The common case: one attempt. Further state is created only when the attempt fails."""
-    exchange.attempts = 1
-    outcome: ResponseHead | Exception
-    host: Host | None = None
-    try:
-        host = upstream.only or (
-            application_host(upstream, exchange.connection, exchange.config)
-            if isinstance(upstream, PassthroughUpstream)
-            else upstream.pick()
-        )
-        pooled = upstream.take(host) if is_whole(exchange) else None
-        if pooled is None:
-            outcome = await attempt(exchange, upstream, host, None)
-        else:
-            # The same as ``attempt``, without intermediate calls. The connection becomes free as soon as the response
-            # has arrived.
-            client = pooled.client
-            if TYPE_CHECKING:
-                assert isinstance(client, H1ClientConnection)
-            exchange.upstream_host = host.name
-            exchange.current = client
-            head = begin_try(exchange, host, pooled)
-            began = exchange.config.now()
-            try:
-                answer, data, stream = await client.fetch(head, exchange.body, exchange)
-            except BaseException:
-                exchange.current = rest = client.adopt(head)
-                exchange.lease = upstream.lease_of(host, pooled, rest)
-                raise
-            end_try(exchange, host, answer, began)
-            if stream is None and is_final(plan, exchange, answer):
-                exchange.current = None
-                client.release()
-                upstream.returned(host, pooled)
-                return make_upstream_response(exchange, answer, whole_body(data))
-            outcome = answer
-            exchange.current = rest = stream or client.adopt(head, data)
-            exchange.lease = upstream.lease_of(host, pooled, rest)
-    except (MeshdError, OSError) as error:
-        outcome = error
-    if isinstance(outcome, ResponseHead) and is_final(plan, exchange, outcome):
-        assert exchange.lease is not None
-        return make_upstream_response(exchange, outcome, exchange.lease.stream.body)
-    return await run_upstream_attempts(UpstreamAttempts(exchange, upstream, plan, host), outcome)
-
-
-async def run_upstream_attempts(attempts: UpstreamAttempts, outcome: ResponseHead | Exception | None) -> Response:
+async def run_upstream_attempts(attempts: UpstreamAttempts) -> Response:
     """The response of the attempts, or a reply with the reason why there is none."""
     exchange = attempts.exchange
     try:
-        head = await attempts.run(attempt, outcome)
+        head = await make_attempts(attempts)
         assert exchange.lease is not None
         return make_upstream_response(exchange, head, exchange.lease.stream.body)
     except (MeshdError, OSError) as error:
         if isinstance(exchange.failure, ClientGone):
             raise
-        exchange.release()
-        exchange.upstream_failure = str(error)
-        reply = from_error(error, attempts=exchange.attempts)
-        name_host(reply, exchange.upstream_host, own=exchange.connection.direction is Direction.INBOUND)
-        add_hint(reply)
-        reply.flags = (*attempts.flags, *reply.flags)
-        if isinstance(error, StreamIdle) and not exchange.stream.body.ended:
-            reply.status = 408
-        elif ResponseFlag.UPSTREAM_TIMEOUT in reply.flags and attempts.timeout_status != reply.status:
-            reply.status, reply.body = attempts.timeout_status, b""
-        strip_traceback(error)
-        return local_response(exchange, reply)
+        return _respond_to_failure(attempts, error)
     finally:
         attempts.settle()
 
 
-# One attempt: sends a request to a host and waits for the response head.
+async def make_attempts(attempts: UpstreamAttempts) -> ResponseHead:
+    """The head of the response, whose body follows on the exchange's ``lease``. The caller must call ``settle`` afterwards.
 
-_FIRST_ATTEMPT: Final = b"%b: 1\r\n" % ATTEMPT_COUNT
+    Raises:
+        MeshdError, OSError: the last failure; the exchange may still hold its stream.
+    """
+    exchange, upstream = attempts.exchange, attempts.upstream
+    outcome: ResponseHead | Exception
+    while True:
+        attempts.begin()
+        try:
+            attempts.host = host = attempts.pick_nowait() or await attempts.pick()
+            exchange.upstream_host = host.name
+            exchange.lease = lease = upstream.lease_nowait(host) or await _wait_for_stream(exchange, upstream, host)
+            exchange.current = stream = lease.stream
+            if exchange.failure is not None:
+                raise exchange.failure
+            head, began = _begin_try(exchange, host, lease.pooled), exchange.config.now()
+            if attempts.upload is None:
+                # After a request for another protocol, the stream stays open for that protocol.
+                await stream.send_head(head, exchange.body, end=not head.upgrade and head.method != b"CONNECT")
+            else:
+                await attempts.upload.begin(stream, head, exchange)
+            outcome = await stream.receive_head(exchange)
+            _end_try(exchange, host, outcome, began)
+        except (MeshdError, OSError) as error:
+            outcome = error
+        finally:
+            attempts.end()
+        if isinstance(outcome, ResponseHead) and attempts.accept(outcome):
+            return outcome
+        await attempts.prepare_next(outcome)
+
+
+def _respond_to_failure(attempts: UpstreamAttempts, error: Exception) -> Response:
+    exchange = attempts.exchange
+    exchange.release()
+    exchange.upstream_failure = str(error)
+    reply = from_error(error, attempts=exchange.attempts)
+    name_host(reply, exchange.upstream_host, own=exchange.connection.direction is Direction.INBOUND)
+    add_hint(reply)
+    reply.flags = (*attempts.flags, *reply.flags)
+    if isinstance(error, StreamIdle) and not exchange.stream.body.ended:
+        reply.status = 408
+    elif ResponseFlag.UPSTREAM_TIMEOUT in reply.flags and attempts.plan.timeout_status != reply.status:
+        reply.status, reply.body = attempts.plan.timeout_status, b""
+    strip_traceback(error)
+    return local_response(exchange, reply)
+
+
+# The record of one attempt.
+
 _SERVICE_TIME: Final = b"x-envoy-upstream-service-time"
 _GRPC_UNKNOWN: Final = 2
 """The status that the caller sees when a gRPC call ends without one."""
 
 
-async def attempt(
-    exchange: ProxyExchange, upstream: Upstream, host: Host, upload: RequestUpload | None
-) -> ResponseHead:
-    """Make one attempt and wait for its response head. The common case has the shortest path through this function.
-
-    Raises:
-        MeshdError, OSError: the reason why the attempt ended; the exchange still holds the stream.
-    """
-    exchange.upstream_host = host.name
-    exchange.lease = lease = upstream.lease_nowait(host) or await _wait_for_stream(exchange, upstream, host)
-    exchange.current = stream = lease.stream
-    if exchange.failure is not None:
-        raise exchange.failure
-    pooled = lease.pooled
-    head = begin_try(exchange, host, pooled)
-    began = exchange.config.now()
-    if upload is None:
-        # After a request for another protocol, the stream stays open for that protocol.
-        await stream.send_head(head, exchange.body, end=not head.upgrade and head.method != b"CONNECT")
-    else:
-        await upload.begin(stream, head, exchange)
-    response = await stream.receive_head(exchange)
-    end_try(exchange, host, response, began)
-    return response
-
-
-def is_whole(exchange: ProxyExchange) -> bool:
-    """Whether the whole request is here, and the status in the response head alone shows whether the attempt succeeded."""
-    request = exchange.request
-    return (
-        request.length == len(exchange.body)
-        and not request.upgrade
-        and request.method != b"CONNECT"
-        and exchange.failure is None
-        and not exchange.grpc
-    )
-
-
-def begin_try(exchange: ProxyExchange, host: Host, pooled: Pooled) -> RequestHead:
+def _begin_try(exchange: ProxyExchange, host: Host, pooled: Pooled) -> RequestHead:
     """Record the destination of an attempt, and return the head to send there."""
     exchange.upstream_peer = host.endpoint.peer
     exchange.upstream_local = pooled.local
     exchange.upstream_mtls = pooled.mtls
     exchange.upstream_link = pooled.link
     head = exchange.request
-    if exchange.attempts == 1:
-        # ``ForwardingHeaders`` removed this header from all requests that arrive here.
-        head.headers.append(_FIRST_ATTEMPT)
-    else:
-        head.headers.set(ATTEMPT_COUNT, b"%d" % exchange.attempts)
+    if exchange.attempts > 1:
+        # ``ForwardingHeaders`` removed this header before the first attempt.
+        head.headers.remove(ATTEMPT_COUNT)
+    head.headers.put(ATTEMPT_COUNT, b"x-envoy-attempt-count: %d" % exchange.attempts)
     if head.expect_continue or (pooled.mtls and pooled.sent_metadata is not exchange.config.node_metadata):
         head = _head_for_connection(head, exchange, pooled)
     return head
 
 
-def end_try(exchange: ProxyExchange, host: Host, response: ResponseHead, began: float) -> None:
+def _end_try(exchange: ProxyExchange, host: Host, response: ResponseHead, began: float) -> None:
     """Record that a response head arrived, and after how long."""
     if exchange.idle is not None:
         exchange.touch()
@@ -240,7 +181,7 @@ def end_try(exchange: ProxyExchange, host: Host, response: ResponseHead, began: 
     exchange.upstream_service_time_ms = service_time = int((now - began) * 1000)
     headers = response.headers
     headers.remove(_SERVICE_TIME)
-    headers.append(b"x-envoy-upstream-service-time: %d\r\n" % service_time)
+    headers.put(_SERVICE_TIME, b"x-envoy-upstream-service-time: %d" % service_time)
     if host.load is not None:
         host.load.update(headers, exchange.config.now())
     if exchange.grpc:

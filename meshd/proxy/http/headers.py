@@ -19,7 +19,7 @@ from typing import Final, Protocol
 from meshd.exchange import Exchange
 from meshd.net.abc import TlsInfo
 from meshd.net.address import Address, is_ip_literal
-from meshd.net.http.headers import Headers
+from meshd.net.http.headers import Headers, NameGroups
 from meshd.protocol.snapshot.listener import HttpManager
 from meshd.protocol.snapshot.matches import Direction
 
@@ -41,19 +41,20 @@ _URI_SEPARATORS: Final = re.compile(r"[^!#-+\--:<-~]")
 
 _SETTING: Final = ("append_forward", "sanitize_set")
 
-# Headers that untrusted clients must not set, and those that even a trusted proxy must not set. One search finds all.
-# The second expression of each pair keeps the client's certificate (``always_forward``).
-_UNTRUSTED: Final = re.compile(rb"\r\n(?:x-(?:envoy-|meshd-|request-id:|real-ip:|forwarded-)|forwarded:)[^\r]*+")
-_UNTRUSTED_BUT_CERTIFICATE: Final = re.compile(
-    rb"\r\n(?:x-(?:envoy-|meshd-|request-id:|real-ip:|forwarded-(?!client-cert:))|forwarded:)[^\r]*+"
+# Headers that untrusted clients must not set, and those that even a trusted proxy must not set. The second value of each
+# pair keeps the client's certificate (``always_forward``).
+_UNTRUSTED: Final = NameGroups(rb"x-(?:envoy-.*|meshd-.*|request-id|real-ip|forwarded-.*)|forwarded")
+_UNTRUSTED_BUT_CERTIFICATE: Final = NameGroups(
+    rb"x-(?:envoy-.*|meshd-.*|request-id|real-ip|forwarded-(?!client-cert\Z).*)|forwarded"
 )
-_RESERVED: Final = re.compile(rb"\r\nx-(?:envoy-|meshd-|request-id:|forwarded-(?:for|client-cert):)[^\r]*+")
-_RESERVED_BUT_CERTIFICATE: Final = re.compile(rb"\r\nx-(?:envoy-|meshd-|request-id:|forwarded-for:)[^\r]*+")
+_RESERVED: Final = NameGroups(rb"x-(?:envoy-.*|meshd-.*|request-id|forwarded-(?:for|client-cert))")
+_RESERVED_BUT_CERTIFICATE: Final = NameGroups(rb"x-(?:envoy-.*|meshd-.*|request-id|forwarded-for)")
 
 # Headers of a workload that the proxy reads or never forwards.
-_INSPECTED: Final = re.compile(
-    rb"\r\nx-(?:(envoy-attempt-count)|(forwarded-client-cert)|(request-id)|(forwarded-for)|(forwarded-proto)"
-    rb"|(meshd-peer-metadata)|(envoy-(?:upstream-rq-|retry-|retriable-|max-retries|hedge-)[^:\r]*+)):[^\r]*+"
+_PEER_METADATA: Final = b"x-meshd-peer-metadata"
+_INSPECTED: Final = NameGroups(
+    rb"x-(?:(envoy-attempt-count)|(forwarded-client-cert)|(request-id)|(forwarded-for)|(forwarded-proto)"
+    rb"|(meshd-peer-metadata)|(envoy-(?:upstream-rq-|retry-|retriable-|max-retries|hedge-).*))"
 )
 _ATTEMPTS: Final = 1
 _CERTIFICATE: Final = 2
@@ -105,11 +106,9 @@ class ForwardingHeaders:
 
     __slots__ = (
         "_appends",
-        "_certificate_line",
-        "_consumed",
-        "_default_lines",
         "_entry",
         "_entry_line",
+        "_forwards_certificate",
         "_hops",
         "_keeps_id",
         "_peer",
@@ -117,8 +116,7 @@ class ForwardingHeaders:
         "_proto_line",
         "_removed",
         "_request_id",
-        "_untrusted_lines",
-        "untrusted",
+        "_untrusted",
     )
 
     def __init__(
@@ -129,8 +127,7 @@ class ForwardingHeaders:
         *,
         request_id: Callable[[], bytes],
     ) -> None:
-        self.untrusted = http.use_remote_address
-        """Whether the client is untrusted."""
+        self._untrusted = http.use_remote_address
         self._hops = http.trusted_hops
         self._keeps_id = http.keeps_request_id
         self._peer = peer.host.encode()
@@ -140,59 +137,43 @@ class ForwardingHeaders:
         self._request_id = request_id
         # Rendered once, because nearly every request gets the same lines.
         certifies = bool(self._entry) and mode in _SETTING
-        self._entry_line = b"%b: %b\r\n" % (CLIENT_CERT, self._entry) if certifies else b""
+        self._entry_line = b"%b: %b" % (CLIENT_CERT, self._entry) if certifies else b""
         self._appends = bool(self._entry) and mode == "append_forward"
-        keeps = self._appends or mode == "always_forward"
+        self._forwards_certificate = mode == "always_forward"
+        keeps = self._appends or self._forwards_certificate
         if self._hops:
             self._removed = _RESERVED_BUT_CERTIFICATE if keeps else _RESERVED
         else:
             self._removed = _UNTRUSTED_BUT_CERTIFICATE if keeps else _UNTRUSTED
-        certificate = () if mode == "always_forward" else (_CERTIFICATE,)
-        self._consumed = frozenset((_ATTEMPTS, _METADATA, *certificate))
-        self._certificate_line = b"" if keeps else self._entry_line
-        self._proto_line = b"%b: %b\r\n" % (FORWARDED_PROTO, self._proto)
-        forwarded_for = b""
-        if self.untrusted:
-            forwarded_for = b"%b: %b\r\n%b: %b\r\n" % (FORWARDED_FOR, self._peer, EXTERNAL_ADDRESS, self._peer)
-        self._default_lines = b"%b%b%b%b: " % (self._entry_line, forwarded_for, self._proto_line, REQUEST_ID)
-        self._untrusted_lines = b"%b%b%b%b: " % (self._certificate_line, forwarded_for, self._proto_line, REQUEST_ID)
+        self._proto_line = b"%b: %b" % (FORWARDED_PROTO, self._proto)
 
-    def apply(self, exchange: Exchange) -> None:
-        """Edit the head of a request. Record its id and, with trusted proxies, the address of the client."""
-        headers = exchange.request.headers
-        if not headers.has_prefix(b"x-") and not (self.untrusted and headers.has_prefix(b"forwarded:")):
-            self.apply_without_headers(exchange)
-        elif self.untrusted:
-            self.apply_untrusted(exchange)
-        else:
-            self.apply_in_mesh(exchange)
+    def apply(self, exchange: Exchange) -> bytes:
+        """Edit the head of a request. Record its id and, with trusted proxies, the address of the client.
 
-    def apply_without_headers(self, exchange: Exchange) -> None:
-        """``apply`` for heads without any of these headers, which most untrusted clients send."""
-        head = exchange.request
-        head.scheme = self._proto
-        exchange.request_id = request_id = self._request_id()
-        head.headers.append(b"%b%b\r\n" % (self._default_lines, request_id))
-
-    def apply_in_mesh(self, exchange: Exchange) -> bytes:
-        """``apply`` inside the mesh, where headers are kept.
-
-        Returns the metadata of the peer (``telemetry/peers.py``), or b"".
+        Returns the metadata of a peer in the mesh (``telemetry/peers.py``), or b"".
         """
+        if self._untrusted:
+            self._apply_untrusted(exchange)
+            return b""
+        return self._apply_in_mesh(exchange)
+
+    def _apply_in_mesh(self, exchange: Exchange) -> bytes:
+        """Inside the mesh, most headers are kept."""
         head = exchange.request
         headers = head.headers
-        values = headers.sort(_INSPECTED, self._consumed)
+        values = headers.sort(_INSPECTED)
+        if _ATTEMPTS in values:
+            headers.remove(ATTEMPT_COUNT)
         certificates = values.get(_CERTIFICATE)
-        if certificates and self._appends:
-            headers.append(b"%b: %b,%b\r\n" % (CLIENT_CERT, certificates, self._entry))
-        elif self._entry_line:
-            headers.append(self._entry_line)
+        if certificates is not None and not self._forwards_certificate:
+            headers.remove(CLIENT_CERT)
+        self._add_certificate(headers, certificates)
         forwarded_for = values.get(_FOR)
         if forwarded_for:
             exchange.remote_host = _host_before(forwarded_for, self._hops)
         forwarded_proto = values.get(_PROTO)
         if forwarded_proto is None:
-            headers.append(self._proto_line)
+            headers.put(FORWARDED_PROTO, self._proto_line)
             head.scheme = self._proto
         else:
             head.scheme = _scheme(forwarded_proto, self._proto)
@@ -201,52 +182,49 @@ class ForwardingHeaders:
             if request_id is not None:
                 headers.remove(REQUEST_ID)
             request_id = self._request_id()
-            headers.append(b"%b: %b\r\n" % (REQUEST_ID, request_id))
+            headers.put(REQUEST_ID, b"x-request-id: " + request_id)
         exchange.request_id = request_id
         if _OVERRIDES in values and exchange.connection.direction is Direction.OUTBOUND:
             exchange.overrides = True
-        return values.get(_METADATA, b"")
+        metadata = values.get(_METADATA)
+        if metadata is None:
+            return b""
+        headers.remove(_PEER_METADATA)
+        return metadata
 
-    def apply_untrusted(self, exchange: Exchange) -> None:
-        """``apply`` for heads with headers that an untrusted client must not set."""
+    def _add_certificate(self, headers: Headers, before: bytes | None) -> None:
+        if before and self._appends:
+            headers.put(CLIENT_CERT, b"%b: %b,%b" % (CLIENT_CERT, before, self._entry))
+        elif self._entry_line:
+            headers.put(CLIENT_CERT, self._entry_line)
+
+    def _apply_untrusted(self, exchange: Exchange) -> None:
+        """At a gateway, the headers that the client must not set are replaced."""
         head = exchange.request
         headers = head.headers
-        head.scheme, proto_line = self._proto, self._proto_line
+        scheme = b""
         if self._hops:
             exchange.remote_host = forwarded_host(headers, self._hops - 1)
             scheme = _scheme(headers.get(FORWARDED_PROTO) or b"", b"")
-            if scheme:
-                head.scheme, proto_line = scheme, b""
-            else:
+            if not scheme:
                 headers.remove(FORWARDED_PROTO)
+        head.scheme = scheme or self._proto
         own_id = headers.get(REQUEST_ID) if self._keeps_id else None
         before = b""
-        for line in headers.cut(self._removed):
-            if line[:16].lower() == b"x-forwarded-for:":
-                value = line[16:].strip(b" \t")
-                before = b"%b,%b" % (before, value) if before else value
+        for value in headers.get_all(FORWARDED_FOR):
+            before = b"%b,%b" % (before, value) if before else value
+        headers.cut(self._removed)
+        certificates = None
         if self._appends:
             certificates = headers.get(CLIENT_CERT)
-            headers.set(CLIENT_CERT, certificates + b"," + self._entry if certificates else self._entry)
+            headers.remove(CLIENT_CERT)
+        self._add_certificate(headers, certificates)
+        headers.put(FORWARDED_FOR, b"x-forwarded-for: %b%b%b" % (before, b"," if before else b"", self._peer))
+        headers.put(EXTERNAL_ADDRESS, b"x-envoy-external-address: " + (exchange.remote_host.encode() or self._peer))
+        if not scheme:
+            headers.put(FORWARDED_PROTO, self._proto_line)
         exchange.request_id = request_id = own_id or self._request_id()
-        if not before and not exchange.remote_host and proto_line:
-            headers.append(b"%b%b\r\n" % (self._untrusted_lines, request_id))
-            return
-        peer = b"%b,%b" % (before, self._peer) if before else self._peer
-        external = exchange.remote_host.encode() or self._peer
-        headers.append(
-            b"%b%b: %b\r\n%b: %b\r\n%b%b: %b\r\n"
-            % (
-                self._certificate_line,
-                FORWARDED_FOR,
-                peer,
-                EXTERNAL_ADDRESS,
-                external,
-                proto_line,
-                REQUEST_ID,
-                request_id,
-            )
-        )
+        headers.put(REQUEST_ID, b"x-request-id: " + request_id)
 
 
 def forwarded_host(headers: Headers, hops: int) -> str:
@@ -267,6 +245,8 @@ def _host_before(value: bytes, hops: int) -> str:
 
 
 def _scheme(forwarded: bytes, own: bytes) -> bytes:
+    if forwarded in (b"http", b"https"):
+        return forwarded
     value = forwarded.partition(b",")[0].strip().lower()
     return value if value in (b"http", b"https") else own
 

@@ -76,6 +76,7 @@ class ProxyExchange(Exchange):
     """One request and its response in this proxy."""
 
     __slots__ = (
+        "_timeout",
         "body",
         "config",
         "current",
@@ -98,6 +99,9 @@ class ProxyExchange(Exchange):
     enter: Callable[[Address], Connection | None]
     """Set for a CONNECT without a route. It opens a connection that is treated like a captured connection to an address.
     Returns None when there are too many connections."""
+
+    _timeout: Callable[[], DeadlineExceeded]
+    """Creates the error for ``deadline``."""
 
     observed_body: Body
     """Set for an upload that is also mirrored. It replaces the body of the stream."""
@@ -197,6 +201,16 @@ class ProxyExchange(Exchange):
             self.current.abort(error)
         if self.scope is not None:
             self.scope.cancel()
+
+    def end_at(self, deadline: float, timeout: Callable[[], DeadlineExceeded]) -> None:
+        """Abort the exchange with such an error at this time (trio's clock). An earlier call has no effect any more."""
+        if self.deadline is not None:
+            self.deadline.cancel()
+        self._timeout = timeout
+        self.deadline = self.config.timers.at(deadline, self._timed_out)
+
+    def _timed_out(self) -> None:
+        self.abort(self._timeout())
 
     def touch(self) -> None:
         """Data was transferred: restart the idle timer."""

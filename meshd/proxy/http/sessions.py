@@ -50,7 +50,7 @@ def make_sticky_forwarder(session: Session, wall_clock: Callable[[], float]) -> 
         if upstream is None:
             response = respond_missing_cluster(exchange, target, plan)
         else:
-            response = run_upstream_attempts(_SessionAttempts(exchange, upstream, plan, sessions, wanted), None)
+            response = run_upstream_attempts(_SessionAttempts(exchange, upstream, plan, sessions, wanted))
         if requests is not None:
             response = count_responses(exchange, requests, response)
         return apply_response_edits(exchange, target, response) if target.edits_responses else response
@@ -111,6 +111,7 @@ class _SessionAttempts(UpstreamAttempts):
         self, exchange: ProxyExchange, upstream: Upstream, plan: RoutePlan, sessions: _Sessions, wanted: str
     ) -> None:
         super().__init__(exchange, upstream, plan)
+        self._is_simple = False
         self._sessions = sessions
         self._wanted = wanted
 

@@ -39,7 +39,7 @@ from meshd.protocol.snapshot.matches import Direction
 from meshd.protocol.snapshot.route import Forward, Mirror
 from meshd.proxy.config import CompiledConnectionManager, CompiledSnapshot
 from meshd.proxy.http.attempts import UpstreamAttempts
-from meshd.proxy.http.forwarder import attempt, run_upstream_attempts
+from meshd.proxy.http.forwarder import make_attempts, run_upstream_attempts
 from meshd.proxy.http.headers import FORWARDED_FOR
 from meshd.proxy.http.mirror import CopiedBody, MirrorBuffer, MirroredBody
 from meshd.proxy.http.replies import from_error, name_host
@@ -207,7 +207,7 @@ class _Mirror:
     async def _send(self, copy: ProxyExchange, upstream: Upstream) -> Counter:
         """Read the response to its end, and return the result."""
         try:
-            response = await run_upstream_attempts(UpstreamAttempts(copy, upstream, self._plan), None)
+            response = await run_upstream_attempts(UpstreamAttempts(copy, upstream, self._plan))
             if response.local:
                 return self._dropped if ResponseFlag.UPSTREAM_OVERFLOW in copy.flags else self._failed
             while not response.body.ended:
@@ -310,7 +310,7 @@ async def _try(config: CompiledSnapshot, connection: ConnectionInfo, question: Q
     exchange.grpc = question.grpc
     attempts = UpstreamAttempts(exchange, upstream, RoutePlan(UNPLANNED.run, timeout=question.timeout))
     try:
-        head = await attempts.run(attempt)
+        head = await make_attempts(attempts)
         assert exchange.lease is not None
         return await _read(head.status, Answer(head), exchange.lease.stream.body, question)
     except (MeshdError, OSError, trio.ClosedResourceError, trio.BrokenResourceError) as error:

@@ -35,7 +35,7 @@ from meshd.telemetry.collectors.otlp import (
 from meshd.telemetry.collectors.sender import LOGS, Batches, Encode, Sender
 from meshd.telemetry.logs.operators import LOG_OPERATORS, compile_format_parts, parse_format
 from meshd.telemetry.observers import ObserverContext
-from meshd.telemetry.tracing.headers import read_b3, read_w3c
+from meshd.telemetry.tracing.headers import B3_NAMES, read_b3, read_w3c
 
 ENVOY_METHOD: Final = "/envoy.service.accesslog.v3.AccessLogService/StreamAccessLogs"
 
@@ -322,7 +322,7 @@ def record_of(collector: LogCollector, body: Render, *, whole: bool) -> Render:
             *[attribute(6, name, value(exchange, now, wall)) for name, value in attributes],
         ]
         headers = exchange.request.headers
-        trace = read_w3c(headers) or (read_b3(headers) if headers.mentions(b"b3") else None)
+        trace = read_w3c(headers) or (read_b3(headers) if headers.has_any(B3_NAMES) else None)
         if trace is not None and trace.trace:
             # A proxy with tracing has written the id of its own span into the headers for the next host.
             parts.append(field(9, bytes.fromhex(trace.trace.decode()).rjust(16, b"\0")))

@@ -6,8 +6,7 @@ Otherwise it is rendered again with all values escaped.
 
 ``IstioLine`` is a fast renderer for Istio's default format. It renders successful requests without unusual values;
 the general renderer renders all others. Both must give exactly the same result, which a property test checks.
-``IstioLine`` is fast because it works with bytes, reuses rendered parts (for upstream connections, clients and
-responses), and searches for unusual characters in all lines of a batch at once.
+``IstioLine`` works with bytes, and searches for unusual characters in all lines of a batch at once.
 """
 
 from __future__ import annotations
@@ -23,7 +22,6 @@ from typing import TYPE_CHECKING, Final
 
 from meshd.errors import ConfigError
 from meshd.exchange import Exchange
-from meshd.net.http.headers import Headers
 from meshd.protocol.snapshot.root import AccessLog
 from meshd.telemetry.logs.operators import LOG_OPERATORS, Attribute, Scalar, Value, compile_format_parts, parse_format
 
@@ -32,28 +30,11 @@ if TYPE_CHECKING:
     from meshd.telemetry.observers import Observe, ObserverContext, Read, Reader
 
 
-MOST_CACHED: Final = 4096
-"""Maximum number of entries in each cache: for upstream connections, clients, routes and numbers."""
-LONGEST: Final = 1024
-"""Maximum bytes of the beginning of a client's head in the cache. All clients together use at most 8 MiB."""
-SMALL: Final = 256
-"""Smaller numbers, such as most durations in milliseconds, are in a list, which takes a fifth of the time of a
-dictionary."""
-
 _USUAL: Final = bytes(character for character in range(0x20, 0x7F) if character not in b'"\\')
-_UNUSUAL: Final = b"\0"
 _LEFT: Final = b'"' * 14 + b"\n"
 """The remaining characters of a line without unusual values, after the usual characters are removed."""
 
-_FOR: Final = b"\r\nx-forwarded-for:"
-_AGENT: Final = b"\r\nuser-agent:"
-_ID: Final = b"\r\nx-request-id:"
-_CHANGING: Final = (b"\0", 1, b"")
-"""Matches no head. Used for clients whose headers differ each time, so that nothing is cached."""
-
 General = Callable[[Exchange, float, float], bytes]
-_Client = tuple[bytes, int, bytes]
-"""The beginning of a client's heads, its length, and the resulting part of the log line."""
 
 
 class IstioLine:
@@ -63,30 +44,10 @@ class IstioLine:
         general: Renders the same format for any exchange.
     """
 
-    __slots__ = (
-        "_clients",
-        "_general",
-        "_moments",
-        "_numbers",
-        "_routes",
-        "_second",
-        "_small",
-        "_stamp",
-        "_statuses",
-        "_upstreams",
-    )
+    __slots__ = ("_general", "_second", "_stamp")
 
     def __init__(self, general: General) -> None:
-        # The whole mutable state: the rendered parts for upstream connections, clients, responses, numbers,
-        # milliseconds of a second and routes, and the last second.
-        self._upstreams: dict[tuple[str, str, str], bytes] = {}
-        self._clients: dict[bytes, _Client] = {}
-        self._statuses: dict[int, bytes] = {}
-        self._small = [b"%d " % number for number in range(SMALL)]
-        self._numbers: dict[int, bytes] = {}
-        # One more entry, because of rounding up.
-        self._moments = [b""] * 1001
-        self._routes: dict[str, bytes] = {"": b" -\n"}
+        # The whole mutable state: the last second, and its text.
         self._second, self._stamp = -1, b""
         self._general = general
 
@@ -105,144 +66,65 @@ class IstioLine:
             epoch: The wall clock when trio's clock was 0.
             lines: Receives the lines. An exchange whose rendering fails has none.
         """
-        first, rendered, values, rests = len(lines), list[Exchange](), [b""], [b""]
-        add, add_rendered, add_rest = lines.append, rendered.append, rests.append
-        small, numbers, moments, statuses, upstreams, routes = (
-            self._small, self._numbers, self._moments, self._statuses, self._upstreams, self._routes,
-        )  # fmt: skip
-        stamp, since_second = self._stamp, epoch - self._second
+        rendered, unchecked = list[Exchange](), list[bytes]()
         try:
             for exchange in exchanges:
-                request, request_id = exchange.request, exchange.request_id
-                service_time = exchange.upstream_service_time_ms
-                started, ended, method = exchange.started, exchange.ended, request.method
-                add_rendered(exchange)
-                if (
-                    exchange.detail != "via_upstream" or service_time < 0 or exchange.flags or exchange.remote_host
-                    or exchange.upstream_failure or not request_id or not method
-                ):  # fmt: skip
-                    add(self._general(exchange, ended, epoch + ended))
-                    continue
-                headers, connection = request.headers, exchange.connection.logged
-                client = self._clients.get(connection)
-                # (A slice is faster here than ``startswith``.)
-                if client is None or headers.block[: client[1]] != client[0]:
-                    client = self._client(headers, connection, values, known=client is not None)
-                else:
-                    add_rest(headers.block[client[1] :])
-                second = started + since_second
-                if not 0.0 <= second < 0.9995:
-                    stamp = self._start_second(epoch + started)
-                    since_second = epoch - self._second
-                    second = started + since_second
-                moment, duration = trunc(second * 1000.0 + 0.5), trunc((ended - started) * 1000.0)
-                key = (exchange.upstream_host, exchange.cluster, exchange.upstream_local)
-                status, sent, route = exchange.status, exchange.bytes_sent, exchange.route
-                name = route.name if route is not None else ""
-                target, authority = exchange.original_path or request.target or b"-", request.authority or b"-"
-                usual = status in statuses and not exchange.bytes_received and request.version == "HTTP/1.1"
-                add(b"".join((
-                    stamp, moments[moment] or self._moment(moment), method, b" ", target,
-                    statuses[status] if usual else self._status(request.version, status, exchange.bytes_received),
-                    numbers.get(sent) or self._number(sent),
-                    small[duration] if 0 <= duration < SMALL else self._number(duration),
-                    small[service_time] if service_time < SMALL else self._number(service_time),
-                    client[2], request_id, b'" "', authority, upstreams.get(key) or self._upstream(key, values),
-                    connection, routes.get(name) or self._route(name, values),
-                )))  # fmt: skip
-                values += (method, target, request_id, authority)
+                unchecked.append(self._usual(exchange, epoch))
+                rendered.append(exchange)
         finally:
-            again = _names_client(rests)
-            if again or b"".join(values).translate(None, _USUAL):
-                self._render_again(rendered, epoch, lines, first, again=again)
+            if b"".join(unchecked).translate(None, _USUAL) == _LEFT * len(unchecked):
+                lines += unchecked
+            else:
+                self._add_checked(rendered, unchecked, epoch, lines)
 
-    def _render_again(
-        self, exchanges: Iterable[Exchange], epoch: float, lines: list[bytes], first: int, *, again: bool
-    ) -> None:
-        """Some lines contain unusual characters: render these again with the general renderer.
+    def _add_checked(self, exchanges: list[Exchange], unchecked: list[bytes], epoch: float, lines: list[bytes]) -> None:
+        for exchange, line in zip(exchanges, unchecked, strict=True):
+            is_usual = line.translate(None, _USUAL) == _LEFT
+            lines.append(line if is_usual else self._general(exchange, exchange.ended, epoch + exchange.ended))
 
-        ``again``: the head of a request contains an address of the client, but earlier heads of the connection did
-        not.
-        """
-        # (The last exchange has no line when its rendering failed.)
-        for at, exchange in zip(range(first, len(lines)), exchanges, strict=False):
-            if again or lines[at].translate(None, _USUAL) != _LEFT:
-                lines[at] = b""
-                lines[at] = self._general(exchange, exchange.ended, epoch + exchange.ended)
-            if again:
-                connection, block = exchange.connection.logged, exchange.request.headers.block
-                prefix, size, _ = self._clients.get(connection, _CHANGING)
-                if block[:size] == prefix and _names_client((b"", block[size:])):
-                    self._clients[connection] = _CHANGING
-
-    def _client(self, headers: Headers, connection: bytes, values: list[bytes], *, known: bool) -> _Client:
-        """The beginning of a client's head, up to the request id, and the resulting part of the log line."""
-        forwarded_for, agent = headers.find(_FOR) or b"-", headers.find(_AGENT) or b"-"
-        text = b'"%b" "%b" "' % (forwarded_for, agent)
-        if len(self._clients) >= MOST_CACHED:
-            self._clients.clear()
-        opening = b"" if known else headers.opening(_ID)
-        usual = not (forwarded_for + agent + connection).translate(None, _USUAL)
-        size = len(opening)
-        kept = usual and 0 < size <= LONGEST and not _names_client((b"", headers.block[size:]))
-        self._clients[connection] = (opening, size, text) if kept else _CHANGING
-        if not usual:
-            values.append(_UNUSUAL)
-        return opening, size, text
-
-    def _start_second(self, moment: float) -> bytes:
-        self._second = trunc(moment + 0.0005)
-        self._stamp = datetime.fromtimestamp(self._second, UTC).strftime("[%Y-%m-%dT%H:%M:%S.").encode()
-        return self._stamp
-
-    def _moment(self, milliseconds: int) -> bytes:
-        text = self._moments[milliseconds] = b'%03dZ] "' % milliseconds
-        return text
-
-    def _number(self, number: int) -> bytes:
-        if len(self._numbers) >= MOST_CACHED:
-            self._numbers.clear()
-        text = self._numbers[number] = b"%d " % number
-        return text
-
-    def _status(self, version: str, status: int, received: int) -> bytes:
-        text = b' %b" %d - via_upstream - "-" %d ' % (version.encode(), status, received)
-        if not received and version == "HTTP/1.1" and 100 <= status < 1000:
-            self._statuses[status] = text
-        return text
-
-    def _upstream(self, key: tuple[str, str, str], values: list[bytes]) -> bytes:
-        host, cluster, local = map(_encoded, key)
-        text = b'" "%b" %b %b ' % (host, cluster, local)
-        if (host + cluster + local).translate(None, _USUAL):
-            values.append(_UNUSUAL)
-            return text
-        if len(self._upstreams) >= MOST_CACHED:
-            self._upstreams.clear()
-        self._upstreams[key] = text
-        return text
-
-    def _route(self, name: str, values: list[bytes]) -> bytes:
-        text = b" %b\n" % _encoded(name)
-        if text[:-1].translate(None, _USUAL):
-            values.append(_UNUSUAL)
-            return text
-        if len(self._routes) >= MOST_CACHED:
-            self._routes.clear()
-        self._routes[name] = text
-        return text
+    def _usual(self, exchange: Exchange, epoch: float) -> bytes:
+        """The line of an exchange without escapes."""
+        request, route, ended = exchange.request, exchange.route, exchange.ended
+        if (
+            exchange.detail != "via_upstream" or exchange.upstream_service_time_ms < 0 or exchange.flags
+            or exchange.upstream_failure or not exchange.request_id or not request.method
+        ):  # fmt: skip
+            return self._general(exchange, ended, epoch + ended)
+        second = exchange.started + (epoch - self._second)
+        if not 0.0 <= second < 0.9995:
+            self._second = trunc(epoch + exchange.started + 0.0005)
+            self._stamp = datetime.fromtimestamp(self._second, UTC).strftime("[%Y-%m-%dT%H:%M:%S.").encode()
+            second = exchange.started + (epoch - self._second)
+        moment, headers = int(second * 1000.0 + 0.5), request.headers
+        return (
+            b'%b%d%d%dZ] "%b %b %b" %d - via_upstream - "-" %d %d %d %d "%b" "%b" "%b" "%b" "%b" %b %b %b %b\n' % (
+                self._stamp, moment // 100, moment // 10 % 10, moment % 10,
+                request.method, exchange.original_path or request.target or b"-", request.version.encode(),
+                exchange.status, exchange.bytes_received, exchange.bytes_sent,
+                int((ended - exchange.started) * 1000.0), exchange.upstream_service_time_ms,
+                headers.get(b"x-forwarded-for") or b"-", headers.get(b"user-agent") or b"-",
+                exchange.request_id, request.authority or b"-",
+                _encoded(exchange.upstream_host), _encoded(exchange.cluster), _encoded(exchange.upstream_local),
+                _addresses(exchange), b"-" if route is None else _encoded(route.name),
+            )
+        )  # fmt: skip
 
 
-def _names_client(rests: Iterable[bytes]) -> bool:
-    """Whether some header lines (after b"") contain values for the client's part of a log line."""
-    lines = b"\r\n".join(rests).lower()
-    # ``partition`` is faster here than ``in``.
-    return bool(lines.partition(_FOR)[1] or lines.partition(_AGENT)[1])
+def _addresses(exchange: Exchange) -> bytes:
+    """The local address, that of the client, and the server name."""
+    logged, host = exchange.connection.logged, exchange.remote_host
+    if not host:
+        return logged
+    parts = logged.split(b" ", 2)
+    return b"%b %b:0 %b" % (parts[0], _encoded(f"[{host}]" if ":" in host else host), parts[2])
 
 
 def _encoded(text: str) -> bytes:
-    # A surrogate becomes an unusual character, so that the general renderer is used.
-    return text.encode("utf-8", "surrogatepass") or b"-"
+    try:
+        return text.encode() or b"-"
+    except UnicodeEncodeError:
+        # An unusual character, so that the general renderer is used.
+        return b"\0"
 
 
 # One access log line for each exchange: Istio's text or JSON format, or a custom one.

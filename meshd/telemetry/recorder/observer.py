@@ -154,7 +154,7 @@ def _record(number: int, version: str, exchange: Exchange) -> _Record:
     reason, remote, secrets = exchange.reason, exchange.remote_host, request.secrets
     texts = _DIVIDER.join((
         request.method, request.target, request.authority, exchange.request_id, exchange.original_path,
-        request.headers.block, answer.block if answer is not None else b"",
+        request.headers.render(), answer.render() if answer is not None else b"",
     ))  # fmt: skip
     size = FIXED + len(texts) + len(reason)
     if size > LONG or remote:

@@ -10,7 +10,7 @@ from __future__ import annotations
 import re
 from typing import Final, NamedTuple
 
-from meshd.net.http.headers import Headers
+from meshd.net.http.headers import Headers, NameGroups
 
 TRACEPARENT: Final = b"traceparent"
 TRACESTATE: Final = b"tracestate"
@@ -23,8 +23,8 @@ _DECISION: Final = {b"0": False, b"1": True, b"d": True, b"false": False, b"true
 _TRACE_ID = re.compile(rb"[0-9a-f]{32}|[0-9a-f]{16}", re.IGNORECASE)
 _SPAN_ID = re.compile(rb"[0-9a-f]{16}", re.IGNORECASE)
 
-_B3_LINES = re.compile(rb"\r\n(?:b3|x-b3-(?:traceid|spanid|parentspanid|sampled|flags)):[^\r]*+")
-_W3C_LINES = re.compile(rb"\r\ntrace(?:parent|state):[^\r]*+")
+B3_NAMES = NameGroups(rb"b3|x-b3-(?:traceid|spanid|parentspanid|sampled|flags)")
+_W3C_NAMES = NameGroups(rb"trace(?:parent|state)")
 
 
 class PropagatedTraceContext(NamedTuple):
@@ -42,7 +42,7 @@ class PropagatedTraceContext(NamedTuple):
 
 def read_w3c(headers: Headers) -> PropagatedTraceContext | None:
     """Read ``traceparent``."""
-    value = headers.find(b"\r\ntraceparent:")
+    value = headers.get(TRACEPARENT)
     found = _TRACEPARENT.fullmatch(value) if value else None
     if found is None:
         return None
@@ -91,16 +91,15 @@ def write_w3c(headers: Headers, trace: bytes, span: bytes, *, sampled: bool, con
     """
     if continued:
         headers.remove(TRACEPARENT)
-    elif headers.mentions(b"\r\ntrace"):
-        headers.cut(_W3C_LINES)
+    else:
+        headers.cut(_W3C_NAMES)
     headers.append(b"traceparent: 00-%b-%b-0%d\r\n" % (trace.rjust(32, b"0"), span, sampled))
 
 
 def write_b3(headers: Headers, trace: bytes, span: bytes, *, sampled: bool, parent: bytes = b"") -> None:
     """Write B3 headers for the next host: a single one if the request had it, otherwise several."""
     single = SINGLE in headers
-    if single or headers.mentions(b"\r\nx-b3-"):
-        headers.cut(_B3_LINES)
+    headers.cut(B3_NAMES)
     if single:
         lines = b"b3: %b-%b-%d%b\r\n" % (trace, span, sampled, b"-" + parent if parent else b"")
     else:

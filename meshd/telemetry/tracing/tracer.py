@@ -20,7 +20,7 @@ from typing import Final, Protocol
 import attrs
 
 from meshd.exchange import Exchange
-from meshd.net.http.headers import Headers, ResponseHead
+from meshd.net.http.headers import Headers, NameGroups, ResponseHead
 from meshd.protocol.snapshot.matches import Direction, Recorder, Step
 from meshd.protocol.snapshot.tracing import Propagation, Tracing
 from meshd.telemetry.tracing.headers import PropagatedTraceContext, read_b3, read_w3c, write_b3, write_w3c
@@ -107,11 +107,10 @@ def reason_for(request_id: bytes, headers: Headers, per_ten_thousand: int) -> by
         chance = int(request_id[:8], 16) % WHOLE
     except ValueError:
         return b""
-    if headers.mentions(b"-trace"):
-        if CLIENT_TRACE_ID in headers:
-            return BY_CLIENT
-        if FORCE_TRACE in headers:
-            return FORCED
+    if CLIENT_TRACE_ID in headers:
+        return BY_CLIENT
+    if FORCE_TRACE in headers:
+        return FORCED
     return SAMPLED if chance < per_ten_thousand else b""
 
 
@@ -127,12 +126,8 @@ def set_trace_reason(request_id: bytes, reason: bytes) -> bytes:
 MOST_TRIES: Final = 16
 """Maximum number of earlier attempts with their own span. If there are more, the first ones have one."""
 
-MOST_CACHED: Final = 4096
-LONGEST: Final = 1024
-"""Maximum number of connections for which the beginning of the head is cached, and its maximum bytes: 4 MiB in total."""
-
-_TRACED: Final = (b"trace", b"\r\nb3:", b"\r\nx-b3-")
-"""Parts of a head that show that it has trace headers."""
+_TRACED: Final = NameGroups(rb".*trace.*|b3|x-b3-.*")
+"""The headers that carry a trace, or ask for one."""
 _VERSION_4: Final = ord("4")
 _NO_CONTEXT: Final = PropagatedTraceContext(b"", b"", None)
 _UNSAMPLED: Final = {
@@ -169,17 +164,12 @@ class Tracer:
         self._w3c = specification.propagation is not Propagation.B3
         plain = specification.propagates and specification.long_ids
         self._unsampled = _UNSAMPLED.get(specification.propagation, b"") if plain else b""
-        # The whole mutable state: the beginning of heads without trace headers, by connection, up to the request id;
-        # and prepared header lines for traces that are not sampled.
-        self._prefixes: dict[bytes, bytes] = {}
+        # The whole mutable state: prepared header lines for traces that are not sampled.
         self._lines: list[bytes] = []
 
     def request(self, exchange: Exchange) -> None:
         headers, request_id = exchange.request.headers, exchange.request_id
-        # Most clients send the same headers in every request, and a comparison takes a third of the time of a search.
-        prefix = self._prefixes.get(exchange.connection.logged)
-        known = prefix is not None and headers.block == b"".join((prefix, request_id, b"\r\n"))
-        if not known and not self._is_new(exchange, first=prefix is None):
+        if headers.has_any(_TRACED):
             incoming = self._read(headers)
             # A trace that is not sampled needs no new ids, so its headers are forwarded unchanged.
             if incoming.sampled is not False:
@@ -197,18 +187,6 @@ class Tracer:
                 headers.append(self._lines.pop())
                 return
         self._trace(exchange, _NO_CONTEXT)
-
-    def _is_new(self, exchange: Exchange, *, first: bool) -> bool:
-        """Whether a request has no trace headers. ``first``: store the beginning of its head for the connection."""
-        headers = exchange.request.headers
-        if headers.mentions_any(_TRACED):
-            return False
-        if first:
-            prefix, before, _ = headers.render().rpartition(exchange.request_id + b"\r\n")
-            if len(self._prefixes) >= MOST_CACHED:
-                self._prefixes.clear()
-            self._prefixes[exchange.connection.logged] = prefix if before and len(prefix) <= LONGEST else b""
-        return True
 
     def response(self, exchange: Exchange, response: ResponseHead) -> None:
         """Responses do not change."""

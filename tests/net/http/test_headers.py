@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import re
-
 import pytest
 import trio
 from hypothesis import given
@@ -14,7 +12,7 @@ from meshd.net.http import headers
 from meshd.net.http.abc import ClientConnection, ServerStream
 from meshd.net.http.h1.client import H1ClientConnection
 from meshd.net.http.h2.client import connect_h2
-from meshd.net.http.headers import Headers, RequestHead, ResponseHead
+from meshd.net.http.headers import LONGEST_NAME, MOST_NAMES, Headers, NameGroups, RequestHead, ResponseHead
 from meshd.net.timers import Timers
 from tests.net.http.conftest import Serve
 
@@ -56,19 +54,18 @@ def test_edits_do_as_with_a_list(items: list[tuple[bytes, bytes]], edits: list[t
             model.append((name, value))
         elif what == "sort":
             groups = {1: b"a", 2: b"x-a"}
-            found = headers.sort(re.compile(rb"\r\n(?:(a)|(x-a)):[^\r]*"), [at for at in groups if groups[at] == name])
+            found = headers.sort(NameGroups(rb"(a)|(x-a)"))
             present = {at: [v for n, v in model if n == each] for at, each in groups.items()}
             assert found == {at: b",".join(filter(None, values)) for at, values in present.items() if values}
-            model = [pair for pair in model if pair[0] != name]
         elif what == "cut":
-            assert headers.has_prefix(name) == any(item[0].startswith(name) for item in model)
-            taken = [line.partition(b": ") for line in headers.cut(re.compile(rb"\r\n" + name + rb"[^\r]*"))]
-            assert [(n.lower(), v) for n, _, v in taken] == [item for item in model if item[0].startswith(name)]
+            starting = NameGroups(name + rb".*")
+            assert headers.has_any(starting) == any(item[0].startswith(name) for item in model)
+            headers.cut(starting)
             model = [item for item in model if not item[0].startswith(name)]
         wanted = [item[1] for item in model if item[0] == name]
         assert headers.get_all(name) == wanted
         assert headers.get(name) == (b",".join(wanted) if wanted else None)
-        assert (name in headers) == bool(wanted)
+        assert (name in headers) == headers.has(name) == bool(wanted)
         assert list(headers.items()) == model
         assert len(headers) == len(model)
         assert list(before.items()) == untouched
@@ -107,10 +104,18 @@ def test_a_request_knows_path_and_query_and_copies_alone() -> None:
     assert "404" in repr(ResponseHead(404))
 
 
-def test_how_a_head_opens() -> None:
-    one = Headers.of([(b"User-Agent", b"curl"), (b"x-id", b"1"), (b"x-up", b"2")])
-    opening = one.opening(b"\r\nx-id:")
-    assert (opening, one.opening(b"\r\nuser-agent:"), one.opening(b"\r\nx:")) == (b"User-Agent: curl\r\n", b"", b"")
+def test_groups_remember_few_and_short_names() -> None:
+    groups = NameGroups(rb"x-.*")
+    long = b"x-" + b"a" * LONGEST_NAME
+    assert [groups.group(b"x-%d" % number) for number in range(3 * MOST_NAMES)] == [1] * 3 * MOST_NAMES
+    assert (groups.group(long), groups.group(b"ax-")) == (1, 0)
+    assert len(groups._known) <= MOST_NAMES
+    assert long not in groups._known
+
+
+def test_a_message_has_one_blank_line() -> None:
+    assert Headers().message(b"HTTP/1.1 100 Continue", b"", b"") == b"HTTP/1.1 100 Continue\r\n\r\n"
+    assert Headers(b"A: 1\r\n").message(b"start", b"b: 2\r\n", b"body") == b"start\r\nA: 1\r\nb: 2\r\n\r\nbody"
 
 
 # A WebSocket is asked for and granted in one form, whichever HTTP says it.

@@ -144,7 +144,7 @@ def test_metadata_is_taken_out():
     introduction = ForwardingHeaders(HttpManager(), PEER, None, request_id=lambda: b"new-id")
     for headers, sent in ([(b"X-Meshd-Peer-Metadata", b"w=a")], b"w=a"), ([(b"x-other", b"")], b""):
         exchange = Exchange(info, RequestHead(b"GET", b"/", b"x", Headers.of(headers)), 0.0)
-        assert introduction.apply_in_mesh(exchange) == sent
+        assert introduction.apply(exchange) == sent
         assert b"x-meshd-peer-metadata" not in exchange.request.headers
 
 

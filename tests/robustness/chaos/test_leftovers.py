@@ -156,7 +156,7 @@ def footprint(rig: Harness) -> dict[str, object]:
         "connections": sum(
             not (wire.client if wire.client.peer.host in HOSTS else wire.server).closed for wire in rig.network.wires
         ),
-        "timers": sum(timer.deadline < float("inf") for _, _, timer in rig.timers._heap),
+        "timers": rig.timers.pending(),
         "downstream": rig.engine.open_connections(),
     }
     for name, upstream in rig.engine.upstreams.items():

@@ -148,7 +148,7 @@ def _made(method, target, host, agent, texts, numbers, where, flags) -> Exchange
     exchange.original_path = target if numbers[2] % 3 == 0 else b""
     if numbers[3] % 2:
         # As most are: answered by a backend, with nothing to remark.
-        exchange.detail, exchange.flags, exchange.remote_host, exchange.upstream_failure = "via_upstream", [], "", ""
+        exchange.detail, exchange.flags, exchange.upstream_failure = "via_upstream", [], ""
     return exchange
 
 
@@ -174,7 +174,7 @@ def test_the_quick_line_is_the_general_one(exchange: Exchange) -> None:
 @pytest.mark.slow
 @settings(max_examples=300, deadline=None)
 @given(st.lists(st.tuples(EXCHANGES, st.booleans(), VALUES), min_size=2, max_size=5))
-def test_what_is_kept_of_a_client_changes_no_line(asked: list[tuple[Exchange, bool, bytes]]) -> None:
+def test_a_batch_has_the_same_lines(asked: list[tuple[Exchange, bool, bytes]]) -> None:
     quick, general = compile_format(AccessLog()), compile_format(AccessLog(format=TEXT_FORMAT))
     together = compile_format(AccessLog())
     assert isinstance(together, IstioLine)
@@ -191,18 +191,6 @@ def test_what_is_kept_of_a_client_changes_no_line(asked: list[tuple[Exchange, bo
     together.add((exchange for exchange, *_ in asked), 1_800_000_000.0 - 101.0, lines)
     expected = [general(exchange, 101.0, 1_800_000_000.0) for exchange, *_ in asked]
     assert lines == [quick(exchange, 101.0, 1_800_000_000.0) for exchange, *_ in asked] == expected
-
-
-def test_no_long_head_is_kept() -> None:
-    quick, exchange = compile_format(AccessLog()), finished()
-    exchange.detail = "via_upstream"
-    lines = [(b"user-agent", b"a"), (b"cookie", b"c" * 2000), (b"x-request-id", b"1")]
-    exchange.request.headers, exchange.request_id = Headers.of(lines), b"1"
-    assert b' "-" "a" "1" ' in quick(exchange, NOW, WALL)
-    assert isinstance(quick, IstioLine)
-    assert max(len(opening) for opening, *_ in quick._clients.values()) < 10
-    exchange.request.headers = Headers.of([*lines[::2]])
-    assert b' "-" "a" "1" ' in quick(exchange, NOW, WALL)
 
 
 @pytest.mark.slow

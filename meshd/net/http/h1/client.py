@@ -8,7 +8,6 @@ request.
 from __future__ import annotations
 
 import contextlib
-import re
 from collections.abc import Callable
 from typing import Final
 
@@ -42,49 +41,38 @@ from meshd.net.http.body import (
 )
 from meshd.net.http.h1 import parser
 from meshd.net.http.h1.connection import H1Body, H1Transport, IncompleteHead, LengthBody
-from meshd.net.http.h1.parser import LastHead
 from meshd.net.http.h1.states import BEGUN, CLOSED, CUT, IDLE, SWITCHED
-from meshd.net.http.h1.template import ResponseTemplate
 from meshd.net.http.headers import Headers, RequestHead, ResponseHead
 from meshd.net.http.limits import HttpLimits, InformationalLimit
-from meshd.net.http.validation import head_too_large
+from meshd.net.http.validation import TOKEN, alphabet, consists_of, head_too_large
 from meshd.net.tcp import SocketConnection
 
-# Rewrites and the configuration may change targets and authorities after the first check. The result must still be a
-# single request line and a single Host header.
-_START: Final = re.compile(rb"[-!#$%&'*+.^_`|~0-9A-Za-z]++ [!-~]++ HTTP/1\.1\r\nhost: [!-+\--~]*+\r\n")
-_TARGET: Final = re.compile(rb"[!-~]++")
-_HAS_BODY: Final = frozenset((b"POST", b"PUT", b"PATCH"))
-"""Methods for which an empty body needs no Content-Length (RFC 9110 section 8.6)."""
+_METHOD: Final = alphabet(TOKEN)
+_TARGET: Final = alphabet(rb"[!-~]")
+_AUTHORITY: Final = alphabet(rb"[!-+\--~]")
 
 
-def render_start(head: RequestHead) -> bytes:
-    """The request line and the Host header of a head, for ``check_start``."""
-    target = head.authority if head.method == b"CONNECT" else head.target
-    return b"".join((head.method, b" ", target, b" HTTP/1.1\r\nhost: ", head.authority, b"\r\n"))
-
-
-def check_start(start: bytes) -> None:
-    """Refuse a start that is not that of a single valid request.
+def render_request(head: RequestHead, data: bytes = b"") -> bytes:
+    """The bytes of a request: its head, and the first bytes of its body.
 
     Raises:
-        ProtocolError: it is not one request line and one Host header.
+        ProtocolError: the head would not have a single request line and a single Host header. Rewrites and the
+            configuration may change targets and authorities after the first check.
     """
-    if _START.fullmatch(start) is None:
+    method, authority, length = head.method, head.authority, head.length
+    target = authority if method == b"CONNECT" else head.target
+    is_valid = consists_of(method, _METHOD) and consists_of(target, _TARGET)
+    if not is_valid or (authority and not consists_of(authority, _AUTHORITY)):
         raise ProtocolError("the target or the host of the request cannot be sent", detail="http1.invalid_url")
-
-
-def render_request(head: RequestHead, start: bytes, data: bytes = b"") -> bytes:
-    """The bytes of a request: its ``start``, headers, framing, and the first bytes of its body."""
-    length = head.length
-    framing = b"\r\n"
+    framing = b""
     if length is None:
-        framing = b"transfer-encoding: chunked\r\n\r\n"
-    elif length or head.method in _HAS_BODY:
-        framing = b"content-length: %d\r\n\r\n" % length
+        framing = b"transfer-encoding: chunked\r\n"
+    elif length or method in (b"POST", b"PUT", b"PATCH"):
+        # These methods have a length also for an empty body (RFC 9110 section 8.6).
+        framing = b"content-length: %d\r\n" % length
     elif head.upgrade:
-        framing = b"connection: upgrade\r\nupgrade: %b\r\n\r\n" % head.upgrade
-    return b"".join((start, head.headers.block, framing, data))
+        framing = b"connection: upgrade\r\nupgrade: %b\r\n" % head.upgrade
+    return head.headers.message(b"%b %b HTTP/1.1\r\nhost: %b" % (method, target, authority), framing, data)
 
 
 def _too_large() -> ProtocolError:
@@ -128,70 +116,35 @@ def _has_answered(transport: H1Transport) -> bool:
 
 
 class Heads:
-    """Writes and reads the heads of one client connection. Repeated heads are not checked again.
+    """Reads the response heads of one client connection.
 
     Args:
         transport: The connection.
         limits: The limits for responses.
     """
 
-    __slots__ = ("_authority", "_counts_lines", "_last", "_limits", "_method", "_start", "_template", "_transport")
+    __slots__ = ("_counts_lines", "_limits", "_max_head", "_transport")
 
     def __init__(self, transport: H1Transport, limits: HttpLimits) -> None:
         self._transport = transport
         self._limits = limits
-        # The strict grammar has its own limits; larger ones need the general parser.
+        self._max_head = limits.max_response_head
+        # Ordinary heads have their own limit, which may be too high.
         self._counts_lines = limits.max_headers < parser.MAX_HEADERS
-        # The start of the last valid request with its method and host, and earlier responses.
-        self._start = b""
-        self._method: bytes | None = None
-        self._authority = b""
-        self._last: LastHead[ResponseHead] = LastHead()
-        self._template = ResponseTemplate()
-
-    def start_of(self, head: RequestHead) -> bytes:
-        """The request line and the Host header.
-
-        Raises:
-            ProtocolError: they are invalid.
-        """
-        start = render_start(head)
-        if start != self._start:
-            # Mostly only the target is new.
-            if head.method != self._method or head.authority != self._authority or not _TARGET.fullmatch(head.target):
-                check_start(start)
-            self._start, self._method, self._authority = start, head.method, head.authority
-        return start
 
     def read_ordinary(self, data: bytes, request: RequestHead) -> tuple[ResponseHead, int, bool] | None:
         """The response head at the beginning of ``data``, if it is complete and ordinary.
 
         Otherwise ``read`` must parse it.
         """
-        last, limits = self._last, self._limits
-        kept = last.head
-        if kept is not None and data.startswith(last.raw) and request.method == last.method:
-            self._transport.buffer = data[len(last.raw) :]
-            return kept.copy(), last.framing, last.keep_alive
-        end = data.find(b"\r\n\r\n", 0, limits.max_response_head) + 4
-        if end < 4:
-            return None
+        end = data.find(b"\r\n\r\n", 0, self._max_head) + 4
         raw = data[:end]
-        if self._counts_lines and raw.count(b"\n") > limits.max_headers + 2:
+        if end < 4 or (self._counts_lines and raw.count(b"\n") > self._limits.max_headers + 2):
             return None
-        template, method = self._template, request.method
-        head = template.read(raw, method)
-        if head is not None:
-            framing, keep_alive = template.framing, template.keep_alive
-        else:
-            read = parser.parse_ordinary_response(raw, request)
-            if read is None:
-                return None
-            head, framing, keep_alive = read
-            template.remember(raw, method, head, framing, keep_alive=keep_alive)
-        self._transport.buffer = data[end:]
-        last.remember(raw, head, framing=framing, keep_alive=keep_alive, method=method)
-        return head, framing, keep_alive
+        read = parser.parse_ordinary_response(raw, request)
+        if read is not None:
+            self._transport.buffer = data[end:]
+        return read
 
     async def read(self, data: bytes, request: RequestHead) -> tuple[ResponseHead, int, bool]:
         """The response head at the beginning of ``data``, whatever its form is."""
@@ -213,7 +166,7 @@ class H1ClientStream:
 
     Args:
         transport: The connection, which also has the state of the exchange.
-        heads: Writes and reads the heads.
+        heads: Reads the response heads.
         limits: The limits for responses.
         release: Called once, when the exchange no longer uses the connection.
     """
@@ -244,12 +197,11 @@ class H1ClientStream:
     async def send_head(self, head: RequestHead, data: bytes = b"", *, end: bool) -> None:
         self._request = head
         transport = self._transport
-        start = self._heads.start_of(head)
         if end and not data and head.length == 0:
-            message = render_request(head, start)
+            message = render_request(head)
         else:
             encoder = self._encoder = self._encoder_for(head)
-            message = render_request(head, start, encoder.encode(data, end=end))
+            message = render_request(head, encoder.encode(data, end=end))
         transport.state = (
             transport.state.offer if head.upgrade or head.method == b"CONNECT" else transport.state.request
         )
@@ -334,7 +286,7 @@ class H1ClientStream:
             if status == 101 or (request.method == b"CONNECT" and 200 <= status < 300):
                 return self._begin_tunnel(request, head)
             if status >= 200:
-                return self.begin(head, read[1], keep_alive=read[2])
+                return self._begin(head, read[1], keep_alive=read[2])
             informational = informational or InformationalLimit(self._limits, "http1.codec_error")
             informational.count(trio.current_time())
             if informed is not None:
@@ -343,7 +295,7 @@ class H1ClientStream:
     def _ended_error(self, cause: str, *, responded: bool) -> UpstreamError:
         return (terminated if responded else unanswered)(cause, sent=self.request_bytes_sent)
 
-    def begin(self, head: ResponseHead, framing: int, *, keep_alive: bool) -> ResponseHead:
+    def _begin(self, head: ResponseHead, framing: int, *, keep_alive: bool) -> ResponseHead:
         """The final response head has arrived, and its body follows."""
         transport = self._transport
         transport.state = transport.state.respond
@@ -352,13 +304,6 @@ class H1ClientStream:
         if framing != NO_BODY:
             self.body = self._body(head, framing)
         return head
-
-    def follow(self, head: RequestHead, body: bytes) -> None:
-        """Continue after ``fetch`` has sent a request; ``body`` is the body of its response."""
-        self._request = head
-        self.request_bytes_sent = self._transport.state is not BEGUN
-        if body:
-            self.body = WholeBody(body)
 
     def _body(self, head: ResponseHead, framing: int) -> H1Body | LengthBody | WholeBody:
         if framing == LENGTH:
@@ -412,7 +357,6 @@ class H1ClientConnection:
         "_heads",
         "_limits",
         "_now",
-        "_stream",
         "_transport",
         "connection",
         "idle_since",
@@ -429,8 +373,6 @@ class H1ClientConnection:
         self._limits = limits = limits or HttpLimits()
         self._transport = transport = H1Transport(connection)
         self._heads = Heads(transport, limits)
-        self._stream: H1ClientStream | None = None
-        """The running exchange, unless ``fetch`` runs it alone."""
 
     def is_available(self) -> bool:
         """See ``ClientConnection``. A free connection with unexpected data is closed."""
@@ -454,80 +396,7 @@ class H1ClientConnection:
     def open(self) -> H1ClientStream:
         self._transport.state = self._transport.state.begin
         self.requests += 1
-        return self._make_stream()
-
-    def _make_stream(self) -> H1ClientStream:
-        stream = self._stream = H1ClientStream(self._transport, self._heads, self._limits, self.release)
-        return stream
-
-    async def fetch(
-        self, head: RequestHead, data: bytes = b"", informed: InformationalReceiver | None = None
-    ) -> tuple[ResponseHead, bytes, H1ClientStream | None]:
-        """A whole exchange in one call, which is the most frequent case and faster than a stream.
-
-        It has the same effect as ``open``, ``send_head``, ``receive_head`` and ``finish`` together, and continues
-        with a stream in less simple cases (a test compares both).
-
-        Args:
-            head: The head of a request that does not ask for another protocol.
-            data: The whole request body with ``head.length`` bytes.
-            informed: See ``ClientStream.receive_head``.
-
-        Returns:
-            The response head, and the whole body or the stream with the rest of it. Without a stream, the caller must
-            call ``release()`` or continue with ``adopt``.
-
-        Raises:
-            MeshdError: as ``ClientStream`` does; ``adopt(head).finish()`` then ends the exchange.
-        """
-        connection, transport, heads = self.connection, self._transport, self._heads
-        transport.state = transport.state.begin
-        self.requests += 1
-        message = render_request(head, heads.start_of(head), data)
-        transport.state = transport.state.whole_request
-        try:
-            sent = connection.send_nowait(message)
-        except ConnectionLost as error:
-            # The connection had already ended, so nothing was sent.
-            raise with_cause(unanswered(str(error), sent=False), error) from error
-        try:
-            if sent < len(message):
-                await send_rest(transport, message[sent:])
-            received = transport.buffer or await connection.receive()
-        except ConnectionLost as error:
-            raise with_cause(unanswered(str(error), sent=True), error) from error
-        read = heads.read_ordinary(received, head) if received else None
-        if read is not None:
-            response, framing, keep_alive = read
-            rest = transport.buffer
-            if keep_alive and (len(rest) == response.length if framing == LENGTH else framing == NO_BODY and not rest):
-                transport.buffer = b""
-                transport.state = transport.state.whole_response
-                return response, rest if framing == LENGTH else b"", None
-        elif received:
-            transport.buffer = received
-        stream = self.adopt(head)
-        return (
-            (
-                stream.begin(read[0], read[1], keep_alive=read[2])
-                if read is not None
-                else await stream.receive_head(informed)
-            ),
-            b"",
-            stream,
-        )
-
-    def adopt(self, head: RequestHead, body: bytes = b"") -> H1ClientStream:
-        """The exchange that ``fetch`` has begun, as a stream; ``body`` is the body from ``fetch``."""
-        stream = self._stream
-        if stream is None:
-            stream = self._make_stream()
-            stream.follow(head, body)
-        return stream
-
-    def abort(self, error: Exception) -> None:
-        """End the exchange that runs in ``fetch``, which then raises ``error``."""
-        self._transport.abort(error)
+        return H1ClientStream(self._transport, self._heads, self._limits, self.release)
 
     def close(self) -> None:
         transport = self._transport
@@ -538,8 +407,7 @@ class H1ClientConnection:
             self.connection.abort(terminated("this side closed the connection", sent=before is not BEGUN))
 
     def release(self) -> None:
-        """The exchange is over. Called by its stream, or by the caller of ``fetch``."""
-        self._stream = None
+        """The exchange is over. Called by its stream."""
         transport = self._transport
         transport.state = transport.state.release
         if transport.state is IDLE and not transport.buffer:

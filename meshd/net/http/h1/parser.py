@@ -1,39 +1,29 @@
-"""Parses HTTP/1.1 heads: ordinary heads with regular expressions, all others with h11. Pure.
+"""Parses HTTP/1.1 heads: ordinary heads line by line, all others with h11. Pure.
 
-The regular expressions accept only completely ordinary heads: HTTP/1.1, a target in origin-form, a plain host, and at
-most one header about framing. ``None`` means "not ordinary", not "invalid": then ``net/http/validation.py``
-and h11 decide. The regular expressions may accept less than h11 does, but never more, and never with another meaning.
-A property test with generated heads checks this. h11 is imported with the first head that is not ordinary, because
-most processes never receive one.
+A head is ordinary if it has HTTP/1.1, a path or an ``http`` URL as its target, a plain host, and at most one header
+about framing. ``None`` means "not ordinary", not "invalid": then ``net/http/validation.py`` and h11 decide. This parser
+may accept less than h11 does, but never more, and never with another meaning. A property test with generated heads
+checks this. h11 is imported with the first head that is not ordinary, because most processes never receive one.
 
-One regular expression checks every byte and finds the method, the target and the headers. A second one finds the
-headers about framing and the connection in a lower-case copy. These lines are then removed from both. All quantifiers
-are possessive, so the time is linear for every input.
-
-Nearly all heads have one Host header and at most two more lines about framing or the connection. For these heads, a
-single regular expression does everything in half the time (``_USUAL_REQUEST``, ``_USUAL_RESPONSE``). Requests with no
-such line except Host need two thirds of that (``_BARE_REQUEST``). A test checks that all ways give the same result.
-
-Health checks, polling clients and most servers send the same head repeatedly. A repeated head is not parsed again.
-The result of parsing depends only on the bytes of the head, on constants of the connection, and on the method of the
-request. So ``LastHead`` compares the bytes and returns a copy of the previous result. A property test compares this
-with parsing each head.
-
-``LastHead`` keeps one head for each connection, only when it arrived twice in a row (others would cost an unnecessary
-copy), and only if it is small (so that idle connections need little memory).
+The parser splits a head at each CR LF, and checks in one pass that it has no other control characters. So every value
+is valid. It then looks up the name of each line, which tells whether the line concerns the framing or the connection.
+Clients use few different names, so each name is checked only once.
 """
 
 from __future__ import annotations
 
 import re
-from typing import TYPE_CHECKING, Final, Generic, TypeVar, cast
+from typing import TYPE_CHECKING, Final, TypeVar
 
 from meshd.errors import ProtocolError
 from meshd.net.http.body import CHUNKED, LENGTH, NO_BODY, UNTIL_CLOSE
-from meshd.net.http.headers import WEBSOCKET, Headers, RequestHead, ResponseHead
-from meshd.net.http.limits import MOST_KEPT
+from meshd.net.http.headers import LONGEST_NAME, MOST_NAMES, WEBSOCKET, Headers, RequestHead, ResponseHead, value_of
 from meshd.net.http.validation import (
     HOP_BY_HOP,
+    MAX_LENGTH_DIGITS,
+    TOKEN,
+    alphabet,
+    consists_of,
     keeps_underscored,
     list_members,
     refuse_request,
@@ -45,88 +35,215 @@ from meshd.net.http.validation import (
 if TYPE_CHECKING:
     import h11
 
+Known = TypeVar("Known")
 
 MAX_HEADERS: Final = 100
 """Maximum number of header lines in an ordinary head."""
 
-_FIELDS: Final = rb"(?>[-!#$%&'*+.^_`|~0-9A-Za-z]++:[\t\x20-\x7e\x80-\xff]*+\r\n){0,100}+"
+_TEXT: Final = bytes([0x09, *range(0x20, 0x7F), *range(0x80, 0x100)])
+_COLON: Final = 0x3A
+_ZERO: Final = 0x30
+_LONGEST_METHOD: Final = 32
+_METHOD: Final = alphabet(rb"[A-Z]")
+_TARGET: Final = alphabet(rb"[!-\"$-~]")
+_NAME: Final = alphabet(TOKEN)
 # Ports up to 65535, because ports that the system selects can be above 60000.
 _PORT: Final = rb"(?:[0-5]?[0-9]{1,4}|6(?:[0-4][0-9]{3}|5(?:[0-4][0-9]{2}|5(?:[0-2][0-9]|3[0-5]))))"
 # Service names of Docker Compose may contain "_".
-_HOST_PORT: Final = rb"[0-9A-Za-z._~-]{1,200}+(?::" + _PORT + rb")?"
-_IPV6_PORT: Final = rb"\[[0-9A-Fa-f:.]{1,45}+\](?::" + _PORT + rb")?"
-_REQUEST: Final = re.compile(
-    rb"([A-Z]{1,32}+) (?:http://(" + _HOST_PORT + rb"))?(/[!-\"$-~]*+) HTTP/1\.1\r\n(" + _FIELDS + rb")\r\n"
-)
+_HOST_PORT: Final = re.compile(rb"(?:[0-9A-Za-z._~-]{1,200}+|\[[0-9A-Fa-f:.]{1,45}+\])(?::" + _PORT + rb")?")
 # Python's own server and many small ones respond with HTTP/1.0.
-_RESPONSE: Final = re.compile(rb"HTTP/1\.([01]) ([2-5][0-9][0-9])(?> ([\x20-\x7e]*+))?+\r\n(" + _FIELDS + rb")\r\n")
-# Groups: 1 the value of Host, 2 a length, 3 chunked, 4 close or keep-alive, 5 a line that is dropped, 6 to 8 an offer
-# to continue with HTTP/2, which Java's client sends in every request, 9 a client that waits before it sends its body. A
-# match without a group is any other line about framing or connection, which is not ordinary.
-_SPECIAL: Final = re.compile(
-    rb"\r\n(?:"
-    rb"host:[ \t]*+(" + _HOST_PORT + rb"|" + _IPV6_PORT + rb")[ \t]*+(?=\r)"
-    rb"|content-length:[ \t]*+([0-9]{1,18}+)[ \t]*+(?=\r)"
-    rb"|transfer-encoding:[ \t]*+(chunked)[ \t]*+(?=\r)"
-    rb"|connection:[ \t]*+(close|keep-alive)[ \t]*+(?=\r)"
-    rb"|(keep-alive|proxy-connection):[^\r]*+"
-    rb"|connection:[ \t]*+(upgrade,[ ]?http2-settings)[ \t]*+(?=\r)"
-    rb"|upgrade:[ \t]*+(h2c)[ \t]*+(?=\r)"
-    rb"|(http2-settings):[^\r]*+"
-    rb"|expect:[ \t]*+(100-continue)[ \t]*+(?=\r)"
-    rb"|(?:host|content-length|transfer-encoding|connection|te|upgrade|expect):"
-    rb")"
-)
-# Names with "_" that servers could read as a protected name with "-". ``validation.py`` refuses or removes them.
-_UNDERSCORED: Final = re.compile(
-    rb"\r\n(?=[^:]*_)(?:content[-_]length:|transfer[-_]encoding:|x[-_](?:forwarded|envoy|meshd)[-_])"
-)
-_WITHOUT_BODY: Final = (204, 304)
-_STATUSES: Final = {b"%d" % status: status for status in range(200, 600)}
+_STATUS_LINE: Final = re.compile(rb"HTTP/1\.([01]) ([2-5][0-9][0-9])(?> ([\x20-\x7e]*+))?+")
+
+_PLAIN: Final = 0
 _HOST: Final = 1
 _LENGTH: Final = 2
-_CHUNKED: Final = 3
+_CODING: Final = 3
 _CONNECTION: Final = 4
 _DROPPED: Final = 5
-_OFFER: Final = 6
-_SETTINGS: Final = 8
-_EXPECT: Final = 9
+_UPGRADE: Final = 6
+_SETTINGS: Final = 7
+_EXPECT: Final = 8
+_TE: Final = 9
+_UNUSUAL: Final = 10
+_KINDS: Final = {
+    b"host": _HOST,
+    b"content-length": _LENGTH,
+    b"transfer-encoding": _CODING,
+    b"connection": _CONNECTION,
+    b"keep-alive": _DROPPED,
+    b"proxy-connection": _DROPPED,
+    b"upgrade": _UPGRADE,
+    b"http2-settings": _SETTINGS,
+    b"expect": _EXPECT,
+    b"te": _TE,
+    # ``Connection: close`` names this header.
+    b"close": _UNUSUAL,
+}
+# Names with "_" that servers could read as a protected name with "-". ``validation.py`` refuses or removes them.
+_UNDERSCORED: Final = re.compile(
+    rb"(?=.*_)(?:content[-_]length|transfer[-_]encoding|x[-_](?:forwarded|envoy|meshd)[-_].*)"
+)
 
-# All other lines. Where possible, the first letter is enough to distinguish them.
-_PLAIN: Final = (
-    rb"(?>(?:[-!#$%&'*+.^`|~0-9ABDFGIJLMNOQRSV-Zabdfgijlmnoqrsv-z]|(?!(?i:host|content-length|transfer-encoding"
-    rb"|connection|keep-alive|proxy-connection|te|upgrade|expect):)[CEHKPTUcehkptu])"
-    rb"[-!#$%&'*+.^`|~0-9A-Za-z]*+:[\t\x20-\x7e\x80-\xff]*+\r\n)"
-)
-# Groups: a length, chunked, close.
-_ONE_SPECIAL: Final = (
-    rb"(?>(?i:content-length):[ \t]*+([0-9]{1,18}+)[ \t]*+\r\n"
-    rb"|(?i:transfer-encoding):[ \t]*+((?i:chunked))[ \t]*+\r\n"
-    rb"|(?i:connection):[ \t]*+(?:(?i:keep-alive)|((?i:close)))[ \t]*+\r\n)?+"
-)
-# The most frequent requests: only a target, with Host first and at most a keep-alive without effect.
-_KEEP_ALIVE: Final = rb"(?>(?i:connection: keep-alive)\r\n)?+"
-_BARE_REQUEST: Final = re.compile(
-    rb"(GET|HEAD) (/[!-\"$-~]*+) HTTP/1\.1\r\n(?i:host): ("
-    + _HOST_PORT + rb")\r\n" + _KEEP_ALIVE + rb"(" + _PLAIN + rb"{0,96}+)" + _KEEP_ALIVE + rb"\r\n"
-)  # fmt: skip
-# The number of lines in one match, chosen so that all together stay within MAX_HEADERS.
-_USUAL_REQUEST: Final = re.compile(
-    rb"([A-Z]{1,32}+) (/[!-\"$-~]*+) HTTP/1\.1\r\n("
-    + _PLAIN + rb"{0,24}+)(?i:host):[ \t]*+(" + _HOST_PORT + rb")[ \t]*+\r\n("
-    + _PLAIN + rb"{0,24}+)" + _ONE_SPECIAL + rb"("
-    + _PLAIN + rb"{0,24}+)" + _ONE_SPECIAL + rb"("
-    + _PLAIN + rb"{0,24}+)\r\n"
-)  # fmt: skip
-# Groups: status, reason, lines, lines, a length (else it is chunked), lines, lines.
-_KEPT_ALIVE: Final = rb"(?>(?i:connection: keep-alive|keep-alive:[ -~]*+)\r\n){0,2}+"
-_USUAL_RESPONSE: Final = re.compile(
-    rb"HTTP/1\.1 ([2-5][0-9][0-9])(?> ([\x20-\x7e]*+))?+\r\n("
-    + _PLAIN + rb"{0,24}+)" + _KEPT_ALIVE + rb"("
-    + _PLAIN + rb"{0,24}+)(?:(?i:content-length: )([0-9]{1,18}+)|(?i:transfer-encoding: chunked))\r\n("
-    + _PLAIN + rb"{0,24}+)" + _KEPT_ALIVE + rb"("
-    + _PLAIN + rb"{0,23}+)\r\n"
-)  # fmt: skip
+
+class _Name:
+    """The meaning of a header name."""
+
+    __slots__ = ("kind", "lower")
+
+    def __init__(self, written: bytes) -> None:
+        self.lower = lower = written.lower()
+        is_usual = consists_of(written, _NAME) and _UNDERSCORED.fullmatch(lower) is None
+        self.kind = _KINDS.get(lower, _PLAIN) if is_usual else _UNUSUAL
+
+
+class _Status:
+    """The meaning of a status line."""
+
+    __slots__ = ("code", "is_old", "reason")
+
+    def __init__(self, match: re.Match[bytes]) -> None:
+        self.is_old = match[1] == b"0"
+        self.code = int(match[2])
+        self.reason: bytes = match[3] or b""
+
+
+# The only mutable state: what was read before. Each value depends on its key alone.
+_NAMES: Final[dict[bytes, _Name]] = {}
+_STATUSES: Final[dict[bytes, _Status]] = {}
+_AUTHORITIES: Final[dict[bytes, bytes]] = {}
+
+
+def _remember(cache: dict[bytes, Known], text: bytes, known: Known) -> None:
+    if len(cache) >= MOST_NAMES:
+        cache.clear()
+    if len(text) <= LONGEST_NAME:
+        cache[text] = known
+
+
+def _name_of(line: bytes) -> _Name:
+    end, size = 0, len(line)
+    while end < size and line[end] != _COLON:
+        end += 1
+    written = line[:end] if end < size else b""
+    name = _NAMES.get(written)
+    if name is None:
+        name = _Name(written)
+        _remember(_NAMES, written, name)
+    return name
+
+
+def _status_of(line: bytes) -> _Status | None:
+    status = _STATUSES.get(line)
+    if status is None and (match := _STATUS_LINE.fullmatch(line)) is not None:
+        status = _Status(match)
+        _remember(_STATUSES, line, status)
+    return status
+
+
+def _authority_of(text: bytes) -> bytes:
+    """The text itself; b"" if it is not an ordinary host."""
+    authority = _AUTHORITIES.get(text)
+    if authority is None:
+        authority = b"" if _HOST_PORT.fullmatch(text) is None else text
+        _remember(_AUTHORITIES, text, authority)
+    return authority
+
+
+def _length_of(digits: bytes) -> int:
+    """The value of Content-Length; -1 if it is not a plain number."""
+    if not 0 < len(digits) <= MAX_LENGTH_DIGITS:
+        return -1
+    length = 0
+    for at in range(len(digits)):
+        digit = digits[at] - _ZERO
+        if not 0 <= digit <= 9:
+            return -1
+        length = length * 10 + digit
+    return length
+
+
+class _Fields:
+    """The lines of a head: the first one, the headers to forward, and the meaning of the others."""
+
+    __slots__ = (
+        "authority",
+        "chunked",
+        "closes",
+        "expects",
+        "first",
+        "has_settings",
+        "headers",
+        "keeps",
+        "length",
+        "offers",
+        "request_only",
+    )
+
+    def __init__(self) -> None:
+        self.first = b""
+        self.headers = Headers()
+        self.authority = b""
+        self.length = -1
+        self.chunked = False
+        self.closes = False
+        self.keeps = False
+        self.expects = False
+        self.offers = False
+        """Whether Connection offers to continue with HTTP/2, as Java's client does in every request."""
+        self.has_settings = False
+        self.request_only = False
+        """Whether a line is ordinary only in a request."""
+
+    def read(self, raw: bytes) -> bool:
+        """Read a head that ends with its first blank line. Returns whether all header lines are ordinary."""
+        lines = raw.split(b"\r\n", MAX_HEADERS + 2)
+        count = len(lines) - 2
+        if count < 1 or lines[count] or lines[count + 1] or len(raw.translate(None, _TEXT)) != 2 * (count + 1):
+            return False
+        self.first, headers = lines[0], self.headers
+        for at in range(1, count):
+            line = lines[at]
+            name = _name_of(line)
+            if name.kind == _PLAIN:
+                headers.put(name.lower, line)
+            elif not self._read_special(name.kind, value_of(line, name.lower)):
+                return False
+        # The settings are dropped, because Connection names them.
+        return self.offers or not self.has_settings
+
+    def _read_special(self, kind: int, value: bytes) -> bool:
+        if kind == _HOST and not self.authority:
+            self.authority, self.request_only = _authority_of(value), True
+            return bool(self.authority)
+        if kind == _LENGTH and self.length < 0 and not self.chunked:
+            self.length = _length_of(value)
+            return self.length >= 0
+        if kind == _DROPPED:
+            return True
+        word = value if value == b"keep-alive" else value.lower()
+        if kind == _CODING and self.length < 0 and not self.chunked and word == b"chunked":
+            self.chunked = True
+        elif kind == _CONNECTION and word == b"keep-alive":
+            self.keeps = True
+        elif kind == _CONNECTION and word == b"close":
+            self.closes = True
+        else:
+            self.request_only = True
+            return self._read_request_only(kind, word)
+        return True
+
+    def _read_request_only(self, kind: int, word: bytes) -> bool:
+        if kind == _CONNECTION and word in (b"upgrade, http2-settings", b"upgrade,http2-settings"):
+            self.offers = True
+        elif kind == _SETTINGS:
+            self.has_settings = True
+        elif kind == _EXPECT and word == b"100-continue":
+            self.expects = True
+        elif kind == _TE and word == b"trailers":
+            self.headers.put(b"te", b"te: trailers")
+        else:
+            return kind == _UPGRADE and word == b"h2c"
+        return True
 
 
 def parse_ordinary_request(raw: bytes, *, secure: bool = False) -> tuple[RequestHead, bool] | None:
@@ -139,87 +256,30 @@ def parse_ordinary_request(raw: bytes, *, secure: bool = False) -> tuple[Request
     Returns:
         As ``parse_request_with_h11``; None when the head is not ordinary.
     """
-    bare = _BARE_REQUEST.fullmatch(raw)
-    if bare is not None:
-        method, target, authority, block = bare.groups()
-        scheme = b"https" if secure else b"http"
-        return RequestHead(method, target, authority, Headers(block, b"\r\n" + block.lower()), scheme=scheme), True
-    usual = _USUAL_REQUEST.fullmatch(raw)
-    if usual is None:
-        return _read_request(raw, secure=secure)
-    method, target, before, authority, b1, length1, chunked1, close1, b2, length2, chunked2, close2, b3 = usual.groups()
-    length: int | None = 0
-    if length1 or length2 or chunked1 or chunked2:
-        if (length1 or chunked1) and (length2 or chunked2):
-            return None
-        length = None if chunked1 or chunked2 else int(length1 or length2)
-    if method == b"CONNECT":
+    fields = _Fields()
+    if not fields.read(raw):
         return None
-    block = b"%b%b%b%b" % (before, b1, b2, b3)
+    words, authority = fields.first.split(b" "), fields.authority
+    if len(words) != 3 or words[2] != b"HTTP/1.1" or not authority:
+        return None
+    method, target = words[0], words[1]
+    if not consists_of(method, _METHOD) or len(method) > _LONGEST_METHOD or method == b"CONNECT":
+        return None
+    if target.startswith(b"http://"):
+        named, slash, rest = target[7:].partition(b"/")
+        authority, target = _authority_of(named), slash + rest
+    if not (authority and target.startswith(b"/") and consists_of(target, _TARGET)):
+        return None
     head = RequestHead(
         method,
         target,
         authority,
-        Headers(block, b"\r\n" + block.lower()),
-        length=length,
+        fields.headers,
+        length=None if fields.chunked else max(0, fields.length),
         scheme=b"https" if secure else b"http",
+        expect_continue=fields.expects and (fields.chunked or fields.length > 0),
     )
-    return head, not (close1 or close2)
-
-
-def _read_request(raw: bytes, *, secure: bool) -> tuple[RequestHead, bool] | None:
-    """Parse any ordinary request head."""
-    match = _REQUEST.fullmatch(raw)
-    if match is None:
-        return None
-    start = match.start(4) - 2
-    lower = raw[start:-2].lower()
-    block = raw[start + 2 : -2]
-    authority = b""
-    length: int | None = -1
-    keep_alive = True
-    seen: set[int] = set()
-    cuts: list[tuple[int, int]] = []
-    for special in _SPECIAL.finditer(lower):
-        kind = special.lastindex
-        if kind == _HOST:
-            if authority:
-                return None
-            authority = raw[start + special.start(1) : start + special.end(1)]
-        elif kind == _LENGTH and length == -1:
-            length = int(special[2])
-        elif kind == _CHUNKED and length == -1:
-            length = None
-        elif kind == _CONNECTION and keep_alive:
-            keep_alive = special[4] != b"close"
-        elif kind is not None and kind >= _DROPPED:
-            seen.add(kind)
-        else:
-            return None
-        cuts.append(special.span())
-    if b"_" in lower and _UNDERSCORED.search(lower):
-        return None
-    # The headers that belong to the offer are dropped, because Connection names them.
-    if not authority or (_SETTINGS in seen and _OFFER not in seen):
-        return None
-    # From the last to the first, so that earlier indices stay valid. The headers do not have the CR LF at the beginning
-    # of ``lower``, so the same indices cover a line and its end.
-    for begin, end in reversed(cuts):
-        block = block[:begin] + block[end:]
-        lower = lower[:begin] + lower[end:]
-    method, named, target = match.group(1, 2, 3)
-    if method == b"CONNECT":
-        return None
-    head = RequestHead(
-        method,
-        target,
-        named or authority,
-        Headers(block, lower),
-        length=0 if length == -1 else length,
-        scheme=b"https" if secure else b"http",
-        expect_continue=_EXPECT in seen and length not in (-1, 0),
-    )
-    return head, keep_alive
+    return head, not fields.closes
 
 
 def parse_ordinary_response(raw: bytes, request: RequestHead) -> tuple[ResponseHead, int, bool] | None:
@@ -232,54 +292,17 @@ def parse_ordinary_response(raw: bytes, request: RequestHead) -> tuple[ResponseH
     Returns:
         As ``parse_response_with_h11``; None when the head is not ordinary.
     """
-    if request.method == b"CONNECT":
+    fields = _Fields()
+    if request.method == b"CONNECT" or not fields.read(raw) or fields.request_only:
         return None
-    usual = _USUAL_RESPONSE.fullmatch(raw)
-    if usual is None:
-        return _read_response(raw, request)
-    digits, reason, b1, b2, length, b3, b4 = usual.groups()
-    declared = None if length is None else int(length)
-    block = b1 + b2 + b3 + b4
-    head = ResponseHead(
-        _STATUSES[digits], Headers(block, b"\r\n" + block.lower()), length=declared, reason=reason or b""
-    )
-    if declared and request.method != b"HEAD" and head.status not in _WITHOUT_BODY:
-        return head, LENGTH, True
-    return _framed(head, request, declared, chunked=length is None, keep_alive=True)
-
-
-def _read_response(raw: bytes, request: RequestHead) -> tuple[ResponseHead, int, bool] | None:
-    """Parse any ordinary response head."""
-    match = _RESPONSE.fullmatch(raw)
-    if match is None:
+    status = _status_of(fields.first)
+    if status is None or (status.is_old and fields.chunked):
         return None
-    minor, status, reason, _ = match.groups()
-    start = match.start(4) - 2
-    lower = raw[start:-2].lower()
-    block = raw[start + 2 : -2]
-    declared: int | None = None
-    chunked = False
-    keep_alive, kept = True, minor == b"1"
-    cuts: list[tuple[int, int]] = []
-    for special in _SPECIAL.finditer(lower):
-        kind = special.lastindex
-        if kind == _LENGTH and declared is None and not chunked:
-            declared = int(special[2])
-        elif kind == _CHUNKED and declared is None and not chunked:
-            chunked = True
-        elif kind == _CONNECTION and keep_alive:
-            keep_alive = kept = special[4] != b"close"
-        elif kind != _DROPPED:
-            return None
-        cuts.append(special.span())
-    if chunked and minor == b"0":
-        return None
-    for begin, end in reversed(cuts):
-        block = block[:begin] + block[end:]
-        lower = lower[:begin] + lower[end:]
-    version = "HTTP/1.1" if minor == b"1" else "HTTP/1.0"
-    head = ResponseHead(int(status), Headers(block, lower), reason=reason or b"", version=version)
-    return _framed(head, request, declared, chunked=chunked, keep_alive=keep_alive and kept)
+    version = "HTTP/1.0" if status.is_old else "HTTP/1.1"
+    head = ResponseHead(status.code, fields.headers, reason=status.reason, version=version)
+    keep_alive = not fields.closes and (fields.keeps or not status.is_old)
+    declared = None if fields.length < 0 else fields.length
+    return _framed(head, request, declared, chunked=fields.chunked, keep_alive=keep_alive)
 
 
 def _framed(
@@ -288,7 +311,7 @@ def _framed(
     """The head with the framing of its body (RFC 9112 section 6.3)."""
     status = head.status
     head.length = declared
-    if status in _WITHOUT_BODY:
+    if status in (204, 304):
         if status == 204:
             if declared or chunked:
                 return None
@@ -303,37 +326,6 @@ def _framed(
     else:
         framing = LENGTH if declared else NO_BODY
     return head, framing, keep_alive
-
-
-Head = TypeVar("Head", bound=RequestHead | ResponseHead)
-
-
-class LastHead(Generic[Head]):
-    """The last head and its result. ``__init__`` sets the whole mutable state.
-
-    ``head`` is None until ``raw`` has arrived twice. Users must copy ``head`` before they change it.
-    """
-
-    __slots__ = ("framing", "head", "keep_alive", "method", "raw")
-
-    def __init__(self) -> None:
-        self.raw = b""
-        self.head: Head | None = None
-        self.framing = 0
-        self.keep_alive = False
-        self.method = b""
-        """The method of the request, for a response."""
-
-    def remember(self, raw: bytes, head: Head, *, keep_alive: bool, framing: int = 0, method: bytes = b"") -> None:
-        """Remember an ordinary head that was parsed."""
-        if raw == self.raw and method == self.method:
-            self.head = cast("Head", head.copy())
-            self.keep_alive = keep_alive
-            self.framing = framing
-        elif len(raw) <= MOST_KEPT:
-            self.raw = raw
-            self.head = None
-            self.method = method
 
 
 _NEVER_KEPT: Final = HOP_BY_HOP | {b"host", b"content-length", b"expect"}

@@ -30,32 +30,19 @@ from meshd.net.http.body import (
 )
 from meshd.net.http.h1 import parser
 from meshd.net.http.h1.connection import SLICE, ConnectionDeadlines, H1Body, H1Transport, LengthBody
-from meshd.net.http.h1.parser import LastHead
 from meshd.net.http.h1.states import ANSWERED, CLOSED, CUT, DONE, IDLE, SWITCHED
-from meshd.net.http.h1.template import RequestTemplate
 from meshd.net.http.handler import Service
 from meshd.net.http.headers import Headers, RequestHead, ResponseHead
 from meshd.net.http.validation import head_too_large
 
-_STATUS_LINES: Final = {status.value: b"HTTP/1.1 %d %b\r\n" % (status, status.phrase.encode()) for status in HTTPStatus}
-_WHOLE_STATUS_LINES: Final = {
-    (status.value, reason): _STATUS_LINES[status.value]
-    for status in HTTPStatus
-    if status.value >= 200 and status.value not in (204, 304)
-    for reason in (b"", status.phrase.encode())
-}
-"""Status lines by status and reason, for statuses whose responses have bodies."""
-_ODD_METHODS: Final = frozenset((b"HEAD", b"CONNECT"))
-"""Methods whose responses have other framing rules."""
+_PHRASES: Final = {status.value: status.phrase.encode() for status in HTTPStatus}
 _CONTINUE: Final = b"HTTP/1.1 100 Continue\r\n\r\n"
+_CHUNKED: Final = b"transfer-encoding: chunked\r\n"
 
 
 def status_line(head: ResponseHead, *, old: bool = False) -> bytes:
-    """The status line of a response; ``old`` for HTTP/1.0 clients."""
-    if head.reason or old or head.status not in _STATUS_LINES:
-        reason = head.reason or (HTTPStatus(head.status).phrase.encode() if head.status in _STATUS_LINES else b"")
-        return b"HTTP/1.%d %d %b\r\n" % (0 if old else 1, head.status, reason)
-    return _STATUS_LINES[head.status]
+    """The status line of a response without its end; ``old`` for HTTP/1.0 clients."""
+    return b"HTTP/1.%d %d %b" % (0 if old else 1, head.status, head.reason or _PHRASES.get(head.status, b""))
 
 
 class H1ServerStream:
@@ -141,7 +128,7 @@ class H1ServerStream:
         assert head.status != 101
         assert self._transport.state.answerable, "an informational response was sent after the final one"
         if self.request.version != "HTTP/1.0":
-            await self._inform(b"%b%b\r\n" % (status_line(head), head.headers.render()))
+            await self._inform(head.headers.message(status_line(head), b"", b""))
 
     async def send_continue(self) -> None:
         """Send 100 Continue to a client that waits with its body. Called when the body is first read."""
@@ -168,63 +155,38 @@ class H1ServerStream:
 
     async def respond(self, head: ResponseHead, data: bytes = b"", *, end: bool) -> None:
         assert self._transport.state.answerable, "a request can have only one response"
-        start = _WHOLE_STATUS_LINES.get((head.status, head.reason))
-        request = self.request
-        if (
-            start is None
-            or not end
-            or head.length != len(data)
-            or request.version != "HTTP/1.1"
-            or request.method in _ODD_METHODS
-        ):
-            await self._respond_general(head, data, end=end)
-            return
-        # The most frequent case: the response is one complete message.
-        end_of_head = b"\r\n" if self._begin_response() else b"connection: close\r\n\r\n"
-        transport = self._transport
-        wire = b"".join((start, head.headers.block, b"content-length: %d\r\n" % len(data), end_of_head, data))
-        if len(wire) > SLICE:
-            await transport.send(wire)
-        else:
-            # Nearly always the connection accepts all data immediately, and no deadline is needed.
-            sent = self.connection.send_nowait(wire)
-            if sent < len(wire):
-                await transport.send(wire[sent:])
-        self.bytes_sent = len(data)
-        transport.state = transport.state.end_response
-
-    async def _respond_general(self, head: ResponseHead, data: bytes, *, end: bool) -> None:
-        """Send a response of any other form."""
-        if head.status == 101 or (self.request.method == b"CONNECT" and 200 <= head.status < 300):
+        transport, request = self._transport, self.request
+        if head.status == 101 or (request.method == b"CONNECT" and 200 <= head.status < 300):
             await self._begin_tunnel(head)
             return
-        transport, request, length = self._transport, self.request, head.length
         old = request.version == "HTTP/1.0"
         keep_alive = self._begin_response()
-        framing = b""
+        framing, length = b"", head.length
         if request.method == b"HEAD" or head.status in (204, 304):
             encoder: Encoder = NoBodyEncoder()
             if head.status != 204 and length is not None and (length or head.status != 304):
                 framing = b"content-length: %d\r\n" % length
             elif length is None and head.status not in (204, 304) and not old:
-                framing = b"transfer-encoding: chunked\r\n"
+                framing = _CHUNKED
         elif length is not None:
-            encoder = LengthEncoder(length)
-            framing = b"content-length: %d\r\n" % length
+            encoder, framing = LengthEncoder(length), b"content-length: %d\r\n" % length
         elif old:
             encoder, keep_alive = PlainEncoder(), False
             transport.state = transport.state.closing
         else:
-            encoder = ChunkedEncoder()
-            framing = b"transfer-encoding: chunked\r\n"
+            encoder, framing = ChunkedEncoder(), _CHUNKED
         if not keep_alive:
             framing += b"connection: close\r\n"
         elif old:
             framing += b"connection: keep-alive\r\n"
         self._encoder = encoder
-        wire = encoder.encode(data, end=end)
-        await transport.send(b"%b%b%b\r\n%b" % (status_line(head, old=old), head.headers.render(), framing, wire))
-        self.bytes_sent = len(data) if wire else 0
+        body = encoder.encode(data, end=end)
+        wire = head.headers.message(status_line(head, old=old), framing, body)
+        # Nearly always the connection accepts all data immediately, and no deadline is needed.
+        sent = self.connection.send_nowait(wire) if len(wire) <= SLICE else 0
+        if sent < len(wire):
+            await transport.send(wire[sent:])
+        self.bytes_sent = len(data) if body else 0
         if end:
             transport.state = transport.state.end_response
 
@@ -241,7 +203,7 @@ class H1ServerStream:
         self.on_abort = None
         self._encoder = PlainEncoder()
         self.body = H1Body(transport, UntilCloseDecoder())
-        await transport.send(b"%b%b%b\r\n" % (status_line(head), head.headers.render(), switch))
+        await transport.send(head.headers.message(status_line(head), switch, b""))
 
     async def send(self, data: bytes, *, end: bool = False) -> None:
         transport, encoder = self._transport, self._encoder
@@ -312,12 +274,13 @@ class H1ServerConnection:
         "_idle_timeout",
         "_is_h2",
         "_is_strict",
-        "_last",
         "_limits",
+        "_max_head",
+        "_max_requests",
+        "_max_uri",
         "_requests",
         "_secure",
         "_service",
-        "_template",
         "_transport",
     )
 
@@ -334,8 +297,7 @@ class H1ServerConnection:
         shortest = min(self._idle_timeout, stream_idle, send_timeout, 60.0)
         self._deadlines = ConnectionDeadlines(service.timers, shortest, self._expired)
         self._transport = H1Transport(connection, self._deadlines, stream_idle=stream_idle, send_timeout=send_timeout)
-        self._last: LastHead[RequestHead] = LastHead()
-        self._template = RequestTemplate()
+        self._max_head, self._max_uri, self._max_requests = limits.max_head, limits.max_uri, limits.max_requests
         self._detect = detect
         self._is_h2 = False
         self._requests = 0
@@ -351,13 +313,14 @@ class H1ServerConnection:
             Exception: the error with which an exchange was aborted.
         """
         service, transport, deadlines = self._service, self._transport, self._deadlines
-        connection = transport.connection
-        service.drain.watch(self, self._drain)
+        connection, handler, drain = transport.connection, service.handler, service.drain
+        per_turn = self._limits.requests_per_turn
+        drain.watch(self, self._drain)
         try:
             while True:
                 data = transport.buffer
                 if not data:
-                    if service.drain.ending and self._requests:
+                    if drain.ending and self._requests:
                         return False
                     deadlines.reading = deadlines.now() + self._idle_timeout
                     data = await connection.receive()
@@ -373,7 +336,7 @@ class H1ServerConnection:
                 if stream is None:
                     return self._is_h2
                 try:
-                    await service.handler(stream)
+                    await handler(stream)
                 except Exception as error:  # noqa: BLE001 - whatever it is, it ends this exchange and nothing else
                     await service.fail(stream, error)
                 except BaseException:
@@ -386,7 +349,7 @@ class H1ServerConnection:
                     await self._finish_exchange(stream)
                     if transport.state.release is not IDLE:
                         return False
-                if not self._requests % self._limits.requests_per_turn:
+                if not self._requests % per_turn:
                     await trio.lowlevel.checkpoint()
                 transport.state = transport.state.release
         except (ConnectionLost, trio.ClosedResourceError):
@@ -396,46 +359,32 @@ class H1ServerConnection:
             return False
         finally:
             deadlines.end()
-            service.drain.forget(self)
+            drain.forget(self)
 
     async def _refuse(self, error: ProtocolError) -> None:
         """Respond to an invalid head."""
         head, data = self._service.on_protocol_error(self._transport.connection, error)
-        block = head.headers.render() + b"content-length: %d\r\nconnection: close\r\n" % len(data)
-        await self._transport.send(b"%b%b\r\n%b" % (status_line(head), block, data))
+        framing = b"content-length: %d\r\nconnection: close\r\n" % len(data)
+        await self._transport.send(head.headers.message(status_line(head), framing, data))
 
     def _read_ordinary(self, data: bytes) -> H1ServerStream | None:
         """The request at the beginning of ``data``, if its head is complete and ordinary.
 
         Otherwise ``_read_slowly`` must parse it.
         """
-        last, limits = self._last, self._limits
-        head = last.head
-        if head is not None and data.startswith(last.raw):
-            request, keep_alive, size = head.copy(), last.keep_alive, len(last.raw)
-        else:
-            size = data.find(b"\r\n\r\n", 0, limits.max_head) + 4
-            raw = data if size == len(data) else data[:size]
-            if size < 4 or (self._is_strict and not self._may_be_ordinary(raw)):
-                return None
-            similar = self._template.read(raw)
-            if similar is not None:
-                request, keep_alive = similar, self._template.keep_alive
-            else:
-                read = parser.parse_ordinary_request(raw, secure=self._secure)
-                if read is None:
-                    return None
-                request, keep_alive = read
-                self._template.remember(raw, request, keep_alive=keep_alive)
-            if len(request.target) > limits.max_uri:
-                return None
-            last.remember(raw, request, keep_alive=keep_alive)
+        size = data.find(b"\r\n\r\n", 0, self._max_head) + 4
+        raw = data[:size]
+        if size < 4 or (self._is_strict and not self._may_be_ordinary(raw)):
+            return None
+        read = parser.parse_ordinary_request(raw, secure=self._secure)
+        if read is None or len(read[0].target) > self._max_uri:
+            return None
         self._transport.buffer = data[size:]
-        return self._begin(request, keep_alive=keep_alive)
+        return self._begin(read[0], keep_alive=read[1])
 
     def _begin(self, request: RequestHead, *, keep_alive: bool) -> H1ServerStream:
         self._requests += 1
-        transport, limits = self._transport, self._limits
+        transport = self._transport
         stream = H1ServerStream(transport, request)
         if request.length != 0:
             transport.state = transport.state.request
@@ -443,12 +392,12 @@ class H1ServerConnection:
             if request.length:
                 stream.body = LengthBody(transport, request.length, before)
             else:
-                stream.body = H1Body(transport, ChunkedDecoder(limits), before)
+                stream.body = H1Body(transport, ChunkedDecoder(self._limits), before)
         elif request.upgrade or request.method == b"CONNECT":
             transport.state = transport.state.offer
         else:
             transport.state = transport.state.whole_request
-        if not keep_alive or self._service.drain.active or 0 < limits.max_requests <= self._requests:
+        if not keep_alive or self._service.drain.active or 0 < self._max_requests <= self._requests:
             transport.state = transport.state.closing
         return stream
 

@@ -3,27 +3,15 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Awaitable, Callable
 from random import Random
-from typing import TypeVar
 
 import pytest
-import trio
 from hypothesis import example, given, settings
 from hypothesis import strategies as st
-from trio.testing import MockClock
 
-from meshd.errors import MeshdError, ProtocolError
-from meshd.net.http.abc import ServerStream
+from meshd.errors import ProtocolError
 from meshd.net.http.h1 import parser
-from meshd.net.http.h1.client import H1ClientConnection
-from meshd.net.http.h1.parser import LastHead
-from meshd.net.http.handler import Drain
-from meshd.net.http.headers import Headers, RequestHead, ResponseHead
-from meshd.net.http.limits import MOST_KEPT, HttpLimits
-from meshd.net.http.server import serve_connection
-from meshd.net.memory import memory_pair
-from meshd.net.timers import Timers
+from meshd.net.http.headers import LONGEST_NAME, MOST_NAMES, RequestHead, ResponseHead
 from tests.net.http.heads import request_head, response_head
 
 ORDINARY = (
@@ -58,15 +46,9 @@ def agree_on_request(raw: bytes) -> bool:
     taken = parser.parse_ordinary_request(raw)
     if taken is None:
         return False
-    both = parser._read_request(raw, secure=False)
-    if both is not None:
-        assert (request_meaning(both[0]), both[1]) == (request_meaning(taken[0]), taken[1])
-        assert both[0].headers.render() == taken[0].headers.render()
     head, keep_alive = parser.parse_request_with_h11(raw)
     assert request_meaning(taken[0]) == request_meaning(head)
     assert taken[1] == keep_alive
-    searchable = taken[0].headers.searchable
-    assert searchable == b"\r\n" + taken[0].headers.render().lower()
     return True
 
 
@@ -74,14 +56,9 @@ def agree_on_response(raw: bytes, request: RequestHead) -> bool:
     taken = parser.parse_ordinary_response(raw, request)
     if taken is None:
         return False
-    both = parser._read_response(raw, request)
-    if both is not None:
-        assert (response_meaning(both[0]), *both[1:]) == (response_meaning(taken[0]), *taken[1:])
-        assert both[0].headers.render() == taken[0].headers.render()
     head, framing, keep_alive = parser.parse_response_with_h11(raw, request)
     assert response_meaning(taken[0]) == response_meaning(head)
     assert taken[1:] == (framing, keep_alive)
-    assert taken[0].headers.searchable == b"\r\n" + taken[0].headers.render().lower()
     return True
 
 
@@ -129,6 +106,11 @@ def test_usual_and_less_usual_heads_are_taken(raw: bytes) -> None:
         b"Host: a\r\nHTTP2-Settings: AAMA\r\nUpgrade: h2c\r\n",
         b"Host: a\r\nConnection: Upgrade, HTTP2-Settings\r\nUpgrade: websocket\r\nHTTP2-Settings: AAMA\r\n",
         b"Host: a\r\nhosT: b\r\n",
+        b"Host: a\r\nno colon\r\n",
+        b"Host: a\r\n: b\r\n",
+        b"Host: a\r\n\r\nb: c\r\n",
+        b"Host: a\r\nb: c\nd: e\r\n",
+        b"Host: a\r\nContent-Length: +1\r\n",
         b"Host: a\r\nContent-length : 1\r\n",
         b"Host: a\r\nContent_Length: 1\r\n",
         b"Host: a\r\nX-Forwarded_For: 10.0.0.1\r\n",
@@ -150,6 +132,7 @@ def test_ordinary_heads_are_taken() -> None:
     [
         b"Host: [fd00::12]:8080\r\n",
         b"Host: [::1]\r\n",
+        b"Host: a\r\nTE: Trailers\r\n",
         b"Host: my_service:8080\r\n",
         b"Host: a\r\nuser_id: 7\r\nX-Forwarded-For: a_b\r\nmy_x_forwarded_for: 1\r\n",
         b"Host: a\r\nContent-Length: 5\r\nExpect: 100-Continue\r\n",
@@ -217,7 +200,8 @@ def test_every_byte_of_an_ordinary_head_replaced(at: int) -> None:
 @pytest.mark.parametrize(
     "raw",
     [
-        b"GET / HTTP/1.1\r\nHost: h\r\nTE: trailers\r\n\r\n",
+        b"GET / HTTP/1.1\r\nHost: h\r\nTE: trailers, gzip\r\n\r\n",
+        b"GET / HTTP/1.1\r\nHost: h\r\nConnection: close\r\nClose: 1\r\n\r\n",
         b"GET / HTTP/1.1\r\nHost: h\r\nConnection: x-hop\r\nX-Hop: 1\r\n\r\n",
         b"GET / HTTP/1.1\r\nHost: h\r\nUpgrade: websocket\r\nConnection: upgrade\r\n\r\n",
         b"OPTIONS * HTTP/1.1\r\nHost: h\r\n\r\n",
@@ -240,143 +224,20 @@ def test_what_the_grammar_leaves_may_be_refused() -> None:
         parser.parse_request_with_h11(raw)
 
 
-# A head that comes again means what it would mean if it were read anew, whatever was done to the one before.
+def test_a_change_of_a_head_does_not_reach_the_next_one() -> None:
+    first, _ = parser.parse_ordinary_request(ORDINARY)
+    before = request_meaning(first)
+    first.headers.remove(b"accept")
+    first.headers.set(b"cookie", b"other")
+    assert request_meaning(parser.parse_ordinary_request(ORDINARY)[0]) == before
 
 
-T = TypeVar("T")
-METHODS = (b"GET", b"GET", b"GET", b"HEAD", b"POST")
-
-
-def spoil(head: RequestHead | ResponseHead) -> None:
-    """Everything a filter could do to a head."""
-    head.headers.set(b"spoilt", b"yes")
-    head.headers.remove(b"accept")
-    head.length = 77
-    if isinstance(head, RequestHead):
-        head.target, head.authority, head.method = b"/spoilt", b"spoilt", b"SPOILT"
-    else:
-        head.status, head.reason = 599, b"spoilt"
-
-
-async def served(raws: list[bytes]) -> list[object]:
-    """What a server makes of these requests, one after the other on one connection."""
-    ours, theirs = memory_pair()
-    seen: list[object] = []
-
-    async def handler(stream: ServerStream) -> None:
-        body = b""
-        while not stream.body.ended:
-            body += await stream.body.receive()
-        seen.append((request_meaning(stream.request), body))
-        spoil(stream.request)
-        stream.request.method = b"GET"
-        await stream.respond(ResponseHead(200, length=0), end=True)
-
-    async with trio.open_nursery() as nursery:
-        nursery.start_soon(lambda: serve_connection(ours, handler, timers=Timers(), drain=Drain()))
-        for raw in raws:
-            answer = None
-            try:
-                with trio.move_on_after(1):
-                    await theirs.send(raw)
-                    answer = await theirs.receive()
-            except (MeshdError, trio.ClosedResourceError) as error:
-                seen.append(type(error))
-            if not answer or b"connection: close" in answer:
-                seen.append(answer)
-                break
-            seen.append(answer)
-        theirs.close()
-    return seen
-
-
-async def answered(raws: list[tuple[bytes, bytes]]) -> list[object]:
-    """What a client makes of these (method, response), one after the other on one connection, or until it closes."""
-    ours, theirs = memory_pair()
-    client = H1ClientConnection(ours, limits=HttpLimits())
-    seen: list[object] = []
-    for method, raw in raws:
-        stream = client.open()
-        try:
-            with trio.move_on_after(1):
-                await stream.send_head(RequestHead(method, b"/", b"h"), end=True)
-                await theirs.receive()
-                await theirs.send(raw)
-                head = await stream.receive_head()
-                body = stream.body.receive_nowait()
-                seen.append((response_meaning(head), body, stream.body.ended))
-                spoil(head)
-        except MeshdError as error:
-            seen.append(type(error))
-        stream.finish()
-        seen.append(client.is_available())
-        if not client.is_available():
-            break
-    return seen
-
-
-def with_and_without_memory(play: Callable[[T], Awaitable[list[object]]], raws: T) -> None:
-    """The same must be seen."""
-
-    def forget(*_: object, **__: object) -> None:
-        pass
-
-    remembered = trio.run(play, raws, clock=MockClock(autojump_threshold=0))
-    with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(LastHead, "remember", forget)
-        assert trio.run(play, raws, clock=MockClock(autojump_threshold=0)) == remembered
-
-
-@settings(max_examples=60)
-@given(seed=st.integers(0, 2**32), order=st.lists(st.sampled_from((0, 0, 1, 2, 2, 2)), min_size=3, max_size=8))
-def test_requests_that_come_again_mean_the_same(seed: int, order: list[int]) -> None:
-    rng = Random(seed)
-    heads = [request_head(rng) for _ in range(2)]
-    heads.append(b"POST /x?y HTTP/1.1\r\nHost: h\r\nAccept: *\r\nContent-Length: 3\r\n\r\nabc")
-    raws = [heads[at] for at in order]
-
-    with_and_without_memory(served, raws)
-
-
-@settings(max_examples=100)
-@given(
-    seed=st.integers(0, 2**32),
-    order=st.lists(st.tuples(st.sampled_from((0, 2, 2, 2, 2)), st.sampled_from(METHODS)), min_size=3, max_size=8),
-)
-@example(seed=0, order=[(2, b"GET"), (2, b"GET"), (2, b"HEAD")])
-def test_responses_that_come_again_mean_the_same(seed: int, order: list[tuple[int, bytes]]) -> None:
-    rng = Random(seed)
-    heads = [response_head(rng) for _ in range(2)]
-    heads.append(b"HTTP/1.1 200 OK\r\nContent-Length: 3\r\n\r\nabc")
-    raws = [(method, heads[at]) for at, method in order]
-
-    with_and_without_memory(answered, raws)
-
-
-def test_a_head_is_kept_when_it_came_twice_and_is_nobody_elses() -> None:
-    last: LastHead[RequestHead] = LastHead()
-    head = RequestHead(b"GET", b"/", b"h", Headers(b"a: b\r\n"))
-    last.remember(b"raw", head, keep_alive=True)
-    assert last.head is None
-    last.remember(b"raw", head, keep_alive=True)
-    spoil(head)
-    assert last.head is not None
-    assert last.head.target == b"/"
-    assert last.head.headers.render() == b"a: b\r\n"
-    last.remember(b"other", head, keep_alive=True)
-    assert last.head is None
-
-
-def test_the_method_counts() -> None:
-    last: LastHead[ResponseHead] = LastHead()
-    last.remember(b"raw", ResponseHead(200), keep_alive=True, method=b"GET")
-    last.remember(b"raw", ResponseHead(200), keep_alive=True, method=b"HEAD")
-    assert last.head is None
-
-
-def test_a_large_head_is_not_kept() -> None:
-    last: LastHead[RequestHead] = LastHead()
-    for _ in range(3):
-        last.remember(b"x" * (MOST_KEPT + 1), RequestHead(b"GET", b"/", b"h"), keep_alive=True)
-    assert last.head is None
-    assert last.raw == b""
+def test_clients_cannot_fill_the_memory_with_names_or_hosts() -> None:
+    long = b"a" * (LONGEST_NAME + 1)
+    for number in range(2 * MOST_NAMES):
+        assert parser.parse_ordinary_request(b"GET / HTTP/1.1\r\nHost: h%d\r\nx-%d: a\r\n\r\n" % (number, number))
+        assert parser.parse_ordinary_response(b"HTTP/1.1 200 %d\r\n\r\n" % number, RequestHead(b"GET", b"/"))
+    assert agree_on_request(b"GET / HTTP/1.1\r\nHost: %b\r\n%b: a\r\n\r\n" % (long, long))
+    for cache in (parser._NAMES, parser._AUTHORITIES, parser._STATUSES):
+        assert 0 < len(cache) <= MOST_NAMES
+        assert long not in cache
