@@ -101,7 +101,7 @@ def _calls(*, huffman: bool) -> list[Frames]:
     tokens = [base64.urlsafe_b64encode(rng.randbytes(rng.randrange(375, 675))).decode() for _ in range(40)]
     calls: list[Frames] = []
     for _ in range(CYCLE):
-        fields = _request(rng.choice(_METHODS), f"{rng.choice((5, 8, 30)) * 10**6 - rng.randrange(20, 90_000)}u")
+        fields = _request(rng.choice(_METHODS), f"{rng.choice((10, 12, 30)) * 10**6 - rng.randrange(20, 90_000)}u")
         if rng.random() < 1 / 3:
             fields.append(("authorization", f"Bearer {rng.choice(tokens)}"))
         fields.append(("traceparent", f"00-{rng.randbytes(16).hex()}-{rng.randbytes(8).hex()}-00"))

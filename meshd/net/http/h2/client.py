@@ -11,7 +11,7 @@ from meshd.errors import ConnectionLost, MeshdError, ProtocolError, upstream_pro
 from meshd.net.abc import Connection
 from meshd.net.http.abc import InformationalReceiver
 from meshd.net.http.body import NO_BODY_HERE, LengthEncoder, NoBody, PlainEncoder
-from meshd.net.http.h2.connection import H2Engine, Waiter
+from meshd.net.http.h2.connection import H2Engine, Side, Waiter
 from meshd.net.http.h2.frames import (
     CANCEL,
     NO_ERROR,
@@ -79,7 +79,7 @@ class H2ClientStream(H2StreamBase):
                 "the server does not support upgrades over HTTP/2 (RFC 8441); HTTP/1.1 may work",
                 sent=False,
             )
-        lines = write_request(head)
+        headers = write_request(head)
         self._client.assign_id(self)
         self._request = head
         if not end or head.length != len(data):
@@ -87,9 +87,9 @@ class H2ClientStream(H2StreamBase):
             self._encoder = PlainEncoder() if plain else LengthEncoder(head.length or 0)
             data = self._encoder.encode(data, end=end)
         self.request_bytes_sent = True
-        if not self.begin_nowait(lines, data, end=end):
+        if not self.begin_nowait(headers, data, end=end):
             try:
-                await self.begin(lines, data, end=end)
+                await self.begin(headers, data, end=end)
             except MeshdError:
                 # A server may respond after the head and need no more of the request (RFC 9113 section 8.1).
                 if self._head is None or self.aborted:
@@ -175,8 +175,8 @@ class H2ClientStream(H2StreamBase):
         self._waiter.wake()
 
 
-class H2ClientConnection:
-    """An HTTP/2 connection to a server (``ClientConnection``, ``Side``).
+class H2ClientConnection(Side):
+    """An HTTP/2 connection to a server (``ClientConnection``).
 
     Created by ``connect_h2``; closed by its owner.
     """
@@ -333,9 +333,6 @@ class H2ClientConnection:
                 )
         if not self._active:
             self.engine.finish()
-
-    def rest(self) -> None:
-        """See ``Side``. This side keeps nothing that could be released."""
 
     def failed(self, error: Exception) -> None:
         if self._error is None:

@@ -14,7 +14,6 @@ from meshd.net.http.h2.frames import (
     CANCEL,
     DATA,
     END_STREAM,
-    HEADER,
     MAX_STREAM_ID,
     NO_ERROR,
     OUR_PING,
@@ -25,12 +24,14 @@ from meshd.net.http.h2.frames import (
     WINDOW_UPDATE,
     H2Error,
     frame,
+    frame_header,
     goaway_frame,
     head_frames,
 )
 from meshd.net.http.h2.hpack import HpackEncoder
 from meshd.net.http.h2.reader import H2Reader
 from meshd.net.http.h2.state import DEFAULT_WINDOW, Event, H2State, Stream
+from meshd.net.http.headers import Headers
 from meshd.net.http.limits import HttpLimits
 
 TINY_PIECE: Final = 128
@@ -143,17 +144,17 @@ class H2Codec:
         state.streams[stream_id] = Stream(state.stream_window, state.stream_credit)
         return stream_id
 
-    def send_head(self, stream_id: int, lines: bytes, *, end: bool) -> None:
+    def send_head(self, stream_id: int, headers: Headers, *, end: bool) -> None:
         """Send a request, a response, or trailers.
 
         Args:
             stream_id: An open stream. For others nothing is sent.
-            lines: The header lines as in ``Headers``, pseudo-headers first.
+            headers: The header list, with the pseudo-headers first.
             end: Whether this ends the message.
         """
         stream = self._state.streams.get(stream_id)
         if stream is not None:
-            self._state.put(head_frames(stream_id, self._encoder.encode(lines), end=end))
+            self._state.put(head_frames(stream_id, self._encoder.encode(headers), end=end))
             self._state.expect_idle(REACTIONS)
             if end:
                 self._end_sending(stream_id, stream)
@@ -173,7 +174,7 @@ class H2Codec:
         if end:
             self._end_sending(stream_id, stream)
 
-    def send_message(self, stream_id: int, lines: bytes, data: bytes, *, end: bool) -> bool:
+    def send_message(self, stream_id: int, headers: Headers, data: bytes, *, end: bool) -> bool:
         """Send a head and the beginning or all of its body, if the windows have room for it now.
 
         Returns:
@@ -184,7 +185,7 @@ class H2Codec:
         size = len(data)
         if stream is None or size > stream.window or size > state.window:
             return False
-        state.put(head_frames(stream_id, self._encoder.encode(lines), end=end and not size))
+        state.put(head_frames(stream_id, self._encoder.encode(headers), end=end and not size))
         if size:
             self._put_data(stream_id, stream, data, end=end)
         state.expect_idle(REACTIONS + size // BYTES_PER_REACTION)
@@ -200,12 +201,12 @@ class H2Codec:
         most = state.max_frame
         last = END_STREAM if end else 0
         if size <= most:
-            state.put(frame(DATA, last, stream_id, data))
+            state.put(frame_header(DATA, last, stream_id, size))
+            state.put(data)
             return
         for at in range(0, size, most):
             piece = data[at : at + most]
-            length = len(piece)
-            state.put(HEADER.pack(length >> 16, length & 0xFFFF, DATA, last if at + most >= size else 0, stream_id))
+            state.put(frame_header(DATA, last if at + most >= size else 0, stream_id, len(piece)))
             state.put(piece)
 
     def _end_sending(self, stream_id: int, stream: Stream) -> None:

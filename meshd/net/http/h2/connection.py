@@ -174,33 +174,20 @@ CLOSE_TIMEOUT: Final = 1.0
 """Seconds for sending the last output, usually a GOAWAY (Envoy ``delayed_close_timeout``)."""
 
 
-class Side(Protocol):
-    """The part of a connection that differs between client and server. Called by the engine."""
+class Side:
+    """The part of a connection that differs between client and server. Called by the engine.
+
+    This class itself ignores all calls. It is the side of an engine that has ended.
+    """
 
     def handle(self, event: Event) -> None:
         """Process an event from the peer."""
-        ...
 
     def rest(self) -> None:
         """Called regularly: release memory that is only kept for speed."""
-        ...
 
     def failed(self, error: Exception) -> None:
         """The connection has ended. Called once."""
-        ...
-
-
-class _EndedSide:
-    """The side of an engine that has ended. It ignores all calls."""
-
-    def handle(self, event: Event) -> None:
-        pass
-
-    def rest(self) -> None:
-        pass
-
-    def failed(self, error: Exception) -> None:
-        pass
 
 
 class Stream(Protocol):
@@ -303,7 +290,7 @@ class H2Engine:
             self.closed = True
             self._stop_timer()
             # Without these references, the side needs no garbage collection.
-            self._side = _EndedSide()
+            self._side = Side()
             self.on_deadline = self._side.rest
 
     def _stop_timer(self) -> None:

@@ -13,10 +13,10 @@ from meshd.errors import ConnectionLost, NoResponseError, ProtocolError, Respons
 from meshd.net.http.limits import HttpLimits
 
 PREFACE: Final = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
-HEADER: Final = struct.Struct(">BHBBI")
-"""The first nine bytes of a frame: length (in two parts), kind, flags, stream."""
+HEADER: Final = struct.Struct(">IBI")
+"""The first nine bytes of a frame: the length and the kind in one number, the flags, and the stream."""
 HEADER_SIZE: Final = 9
-_write_header: Final[Callable[[int, int, int, int, int], bytes]] = HEADER.pack
+_write_header: Final[Callable[[int, int, int], bytes]] = HEADER.pack
 DATA: Final = 0
 HEADERS: Final = 1
 PRIORITY: Final = 2
@@ -77,10 +77,14 @@ class H2Error(ProtocolError):
         self.code = code
 
 
+def frame_header(kind: int, flags: int, stream_id: int, size: int) -> bytes:
+    """The bytes before a payload of this size, which is at most 16 MiB."""
+    return _write_header(size * 256 + kind, flags, stream_id)
+
+
 def frame(kind: int, flags: int, stream_id: int, payload: bytes = b"") -> bytes:
-    """A whole frame. The payload has at most 16 MiB."""
-    size = len(payload)
-    return _write_header(size >> 16, size & 0xFFFF, kind, flags, stream_id) + payload
+    """A whole frame."""
+    return frame_header(kind, flags, stream_id, len(payload)) + payload
 
 
 def head_frames(stream_id: int, block: bytes, *, end: bool) -> bytes:

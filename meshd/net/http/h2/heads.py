@@ -6,29 +6,24 @@ in ``Headers``. Names and values follow the grammar of HTTP/1.1 (``net/http/vali
 field cannot become two lines there, or be confused with another header.
 
 The functions that read heads check the list as a whole. The resulting head has the same guarantees as one from
-HTTP/1.1: no part of it can be read as two lines, two requests, or another host. Heads to send are converted to lines,
-pseudo-headers first.
-
-Most headers of a client are the same in every request, such as its name and credentials. The decoder returns the same
-object for a repeated field (``net/http/h2/hpack.py``), so ``RequestHeadReader`` can compare two lists quickly. The result
-depends only on the fields, on whether a body follows, and on constants of the connection. When two lists differ only
-in ``:path``, their results differ only in the target. A property test compares this with reading each list. As in
-``net/http/h1/parser.py``, one head is kept, only when it arrived twice, and only if it is small.
+HTTP/1.1: no part of it can be read as two lines, two requests, or another host. Heads to send are converted to
+``Headers`` that begin with the pseudo-headers.
 
 Source: RFC 9113 section 8.2.
 """
 
 from __future__ import annotations
 
-import re
 from typing import Final
 
 from meshd.errors import ProtocolError
 from meshd.net.http.headers import ACCEPT, KEY, WEBSOCKET, Headers, RequestHead, ResponseHead, websocket_accept
-from meshd.net.http.limits import MOST_KEPT, HttpLimits
+from meshd.net.http.limits import HttpLimits
 from meshd.net.http.validation import (
+    alphabet,
     check_authority,
     check_method,
+    consists_of,
     head_too_large,
     keeps_underscored,
     read_length,
@@ -40,20 +35,24 @@ OVERHEAD: Final = 32
 """Bytes that each field counts in a table or a list, in addition to its content (RFC 7541 section 4.1)."""
 
 # The kinds of fields.
-PSEUDO: Final = ord(":")
+PLAIN: Final = 0
+PSEUDO: Final = 1
 """A pseudo-header such as ``:path``."""
-PLAIN: Final = ord(".")
-COOKIE: Final = ord(";")
+COOKIE: Final = 2
 """A part of the cookie."""
-SEPARATE: Final = ord("=")
+SEPARATE: Final = 3
 """A header that heads store in another form."""
-ODD: Final = ord("?")
-"""A header that needs another check, because it has ``_`` in its name or its sender marked it as secret."""
-WRONG: Final = ord("!")
+UNDERSCORED: Final = 4
+"""A header that needs another check, because it has ``_`` in its name."""
+WRONG: Final = 5
 """An invalid field."""
 
-_NAME: Final = re.compile(rb"[-!#$%&'*+.^_`|~0-9a-z]++")
-_VALUE: Final = re.compile(rb"[\t\x20-\x7e\x80-\xff]*+")
+
+_NAME: Final = alphabet(rb"[-!#$%&'*+.^_`|~0-9a-z]")
+_USUAL_NAME: Final = alphabet(rb"[-0-9a-z]")
+_VISIBLE: Final = alphabet(rb"[!-~]")
+_PATH: Final = alphabet(rb"[!-~\x80-\xff]")
+_VALUE: Final = alphabet(rb"[\t -~\x80-\xff]")
 SECRETS: Final = frozenset((b"authorization", b"proxy-authorization"))
 """Headers whose values never enter compression tables."""
 SHORT_COOKIE: Final = 20
@@ -80,7 +79,7 @@ _KINDS: Final = {
 
 
 class Field:
-    """A name and a value with their properties. Never changes.
+    """A name and a value with their properties.
 
     Args:
         name: As received.
@@ -89,37 +88,40 @@ class Field:
         secret: Whether the sender forbids compression tables, here and on later connections (RFC 7541 section 6.2.3).
     """
 
-    __slots__ = ("kind", "line", "name", "secret", "size", "value")
+    __slots__ = ("accepted", "kind", "line", "name", "secret", "size", "value")
 
     def __init__(self, name: bytes, value: bytes, *, secret: bool = False) -> None:
         self.name = name
         self.size = len(name) + len(value) + OVERHEAD
-        self.value = value = value if name[:1] == b":" else value.strip(b" \t")
-        self.secret = secret and name not in SECRETS and not (name == b"cookie" and len(value) < SHORT_COOKIE)
-        kind = _kind(name, value)
-        if (kind == PLAIN and name.find(b"_") >= 0) or (self.secret and kind in (PLAIN, COOKIE)):
-            kind = ODD
+        kind = _KINDS.get(name, PLAIN)
+        if value and (value[0] <= 0x20 or value[-1] <= 0x20) and kind != PSEUDO:
+            value = value.strip(b" \t")
+        if value and not consists_of(value, _VALUE):
+            kind = WRONG
+        elif kind == PLAIN and (len(name) <= len(b"te") or not consists_of(name, _USUAL_NAME)):
+            kind = _unusual_kind(name, value)
+        self.value = value
         self.kind = kind
-        self.line = b"%b: %b\r\n" % (name, value) if kind in (PLAIN, COOKIE, ODD) else b""
+        self.secret = secret and name not in SECRETS and not (kind == COOKIE and len(value) < SHORT_COOKIE)
+        self.line = b"" if kind in (PSEUDO, SEPARATE, WRONG) else b"%b: %b" % (name, value)
         """The line in ``Headers``; b"" for fields without one."""
+        self.accepted = False
+        """Whether the field has passed the further check of a method, an authority, a path or a trailer before."""
 
     def __repr__(self) -> str:
         return f"<Field {self.name!r}>"
 
 
-def _kind(name: bytes, value: bytes) -> int:
-    kind = _KINDS.get(name)
-    if kind is None:
-        kind = PLAIN
-        if _NAME.fullmatch(name) is None or (name == b"te" and value.lower() != b"trailers"):
-            return WRONG
-    return kind if _VALUE.fullmatch(value) is not None else WRONG
+def _unusual_kind(name: bytes, value: bytes) -> int:
+    if not consists_of(name, _NAME) or (name == b"te" and value.lower() != b"trailers"):
+        return WRONG
+    return UNDERSCORED if b"_" in name else PLAIN
 
 
 def explain(field: Field) -> ProtocolError:
     """Why a field is ``WRONG``. The message contains no arbitrary bytes of the field."""
     name = field.name
-    if _NAME.fullmatch(name) is None:
+    if not consists_of(name, _NAME):
         if name.startswith(b":"):
             return ProtocolError("the message has an unknown pseudo-header", detail="http2.invalid_header")
         return ProtocolError("the message has an invalid header name", detail="http2.invalid_header")
@@ -130,14 +132,89 @@ def explain(field: Field) -> ProtocolError:
     return ProtocolError("a header value has characters that are not allowed", detail="http2.invalid_header")
 
 
-_VALID_ORDER: Final = re.compile(rb":*+[^:!]*+")
-"""The valid order of the kinds of fields: pseudo-headers first (RFC 9113 section 8.3), and no invalid fields."""
-_START: Final = re.compile(
-    rb":method: [\x21-\x7e]++\r\n:authority: [\x21-\x7e]*+\r\n"
-    rb"(?>:scheme: https?\r\n:path: [\x21-\x7e\x80-\xff]++\r\n)?+"
-    rb"(?>:protocol: [-!#$%&'*+.^_`|~0-9a-z]++\r\n)?+"
-)
-_STATUS_LINES: Final = {status: b":status: %d\r\n" % status for status in range(100, 600)}
+_STATUS_LINES: Final = {status: b":status: %d" % status for status in range(100, 600)}
+_STATUSES: Final = {b"%d" % status: status for status in range(100, 600) if status != 101}
+
+
+class _Parts:
+    """A header list, checked as a whole and split into the parts of a head.
+
+    Args:
+        fields: From the codec; None for a list that was too large.
+        limits: The maximum number of headers.
+        is_request: Whether it is a request.
+
+    Raises:
+        ProtocolError: with status 400 or 431.
+    """
+
+    __slots__ = ("headers", "pseudo", "secrets", "separate")
+
+    def __init__(self, fields: list[Field] | None, limits: HttpLimits, *, is_request: bool = False) -> None:
+        if fields is None:
+            raise head_too_large()
+        separate: dict[bytes, Field] = {}
+        lines: list[bytes] = []
+        names: list[bytes] = []
+        cookies: list[bytes] = []
+        secrets: list[bytes] = []
+        pseudo = others = cookie_at = 0
+        for field in fields:
+            kind = field.kind
+            if kind in (PSEUDO, SEPARATE):
+                if kind == SEPARATE:
+                    others += 1
+                elif lines or others:
+                    raise ProtocolError("a pseudo-header follows a normal header", detail="http2.invalid_header")
+                else:
+                    pseudo += 1
+                count = len(separate)
+                separate[field.name] = field
+                if len(separate) == count:
+                    raise ProtocolError(
+                        "a header that is allowed only once occurs twice", detail="http2.duplicate_header"
+                    )
+                continue
+            if kind == WRONG:
+                raise explain(field)
+            if kind == UNDERSCORED and is_request and not keeps_underscored(field.name, allowed=limits.underscores):
+                others += 1
+                continue
+            if field.secret:
+                secrets.append(field.name)
+            if kind == COOKIE:
+                cookies.append(field.value)
+                if len(cookies) > 1:
+                    continue
+                cookie_at = len(lines)
+            lines.append(field.line)
+            names.append(field.name)
+        if len(lines) > limits.max_headers:
+            raise head_too_large()
+        if len(cookies) > 1:
+            # Clients may split a cookie into several fields. Other protocols need a single header (RFC 9113 section 8.2.3).
+            lines[cookie_at] = b"cookie: %b" % b"; ".join(cookies)
+        self.headers = Headers(lines=lines, names=names)
+        self.separate = separate
+        """The fields that a head stores in another form, by name."""
+        self.pseudo = pseudo
+        """How many of them are pseudo-headers."""
+        self.secrets = tuple(dict.fromkeys(secrets)) if secrets else ()
+
+    def value(self, name: bytes) -> bytes:
+        """The value of a separate field; b"" without one."""
+        field = self.separate.get(name)
+        return b"" if field is None else field.value
+
+    def length(self, *, ended: bool) -> int | None:
+        """The length of the body, if it is known."""
+        field = self.separate.get(b"content-length")
+        declared = None if field is None else read_length(field.value)
+        if not ended:
+            return declared
+        if declared:
+            raise ProtocolError("the body is shorter than declared", detail="http2.content_length_mismatch")
+        return 0
 
 
 def read_request(fields: list[Field] | None, *, ended: bool, secure: bool, limits: HttpLimits) -> RequestHead:
@@ -152,31 +229,31 @@ def read_request(fields: list[Field] | None, *, ended: bool, secure: bool, limit
     Raises:
         ProtocolError: with the status for the response.
     """
-    block, values, secrets = _collect(fields, limits, is_request=True)
-    method = values.get(b":method", b"")
-    check_method(method)
-    authority = _read_authority(values, limits)
+    parts = _Parts(fields, limits, is_request=True)
+    separate = parts.separate
+    method = _read_method(separate.get(b":method"))
+    authority = _read_authority(separate.get(b":authority"), separate.get(b"host"), limits)
     target = b""
-    if b":status" in values:
+    if b":status" in separate:
         raise ProtocolError("the request has a :status", detail="http2.invalid_header")
-    upgrade = values.get(b":protocol", b"").lower()
+    upgrade = parts.value(b":protocol")
     if upgrade:
         if method != b"CONNECT":
             raise ProtocolError(
                 "the request has a :protocol, but its method is not CONNECT", detail="http2.invalid_header"
             )
         # Stored in the form of HTTP/1.1, so that all other code knows only one form (RFC 8441 section 5).
-        method = b"GET"
+        method, upgrade = b"GET", upgrade.lower()
     if method != b"CONNECT":
-        target = read_target(method, values.get(b":path", b""), limits)
-        if values.get(b":scheme") not in (b"http", b"https"):
+        target = _read_target(method, separate.get(b":path"), limits)
+        if parts.value(b":scheme") not in (b"http", b"https"):
             raise ProtocolError("the scheme of the request is not supported", detail="http2.invalid_url")
-    elif b":path" in values or b":scheme" in values:
+    elif b":path" in separate or b":scheme" in separate:
         raise ProtocolError("the CONNECT request has a path or a scheme", detail="http2.invalid_url")
     # The data after it belongs to the tunnel, not to a body.
-    length = 0 if upgrade or method == b"CONNECT" else _length(values, ended=ended)
-    expect = values.get(b"expect", b"").lower()
-    if expect not in (b"", b"100-continue"):
+    length = 0 if upgrade or method == b"CONNECT" else parts.length(ended=ended)
+    expect = parts.value(b"expect")
+    if expect and expect.lower() != b"100-continue":
         raise ProtocolError(
             "the request has an Expect header that is not supported", status=417, detail="http2.expectation_failed"
         )
@@ -184,43 +261,50 @@ def read_request(fields: list[Field] | None, *, ended: bool, secure: bool, limit
         method,
         target,
         authority,
-        Headers(block, b"\r\n" + block.lower()),
+        parts.headers,
         length=length,
         scheme=b"https" if secure else b"http",
         version="HTTP/2",
         upgrade=upgrade,
-        expect_continue=bool(expect) and length != 0,
-        secrets=secrets,
+        expect_continue=len(expect) > 0 and length != 0,
+        secrets=parts.secrets,
     )
 
 
-def read_target(method: bytes, path: bytes, limits: HttpLimits) -> bytes:
-    """The target in a request's ``:path``.
+def _read_method(field: Field | None) -> bytes:
+    field = field or Field(b":method", b"")
+    if not field.accepted:
+        check_method(field.value)
+        field.accepted = True
+    return field.value
 
-    Raises:
-        ProtocolError: with status 400 or 414.
-    """
+
+def _read_target(method: bytes, field: Field | None, limits: HttpLimits) -> bytes:
+    field = field or Field(b":path", b"")
+    path = field.value
     if len(path) > limits.max_uri:
         raise ProtocolError("the URL of the request is too long", status=414, detail="http2.uri_too_long")
-    target, other = split_target(method, path)
-    if other is not None:
-        raise ProtocolError("the target of the request is invalid or not supported", detail="http2.invalid_url")
-    return target
+    if not field.accepted:
+        if split_target(method, path)[1] is not None:
+            raise ProtocolError("the target of the request is invalid or not supported", detail="http2.invalid_url")
+        # Only OPTIONS may have this target.
+        field.accepted = path != b"*"
+    return path
 
 
-def _read_authority(values: dict[bytes, bytes], limits: HttpLimits) -> bytes:
-    authority, host = values.get(b":authority"), values.get(b"host")
-    if authority is None:
-        authority = host or b""
-    elif host is not None and host.lower() != authority.lower():
+def _read_authority(field: Field | None, host: Field | None, limits: HttpLimits) -> bytes:
+    field = field or host or Field(b":authority", b"")
+    if host is not None and host.value.lower() != field.value.lower():
         raise ProtocolError("the request has different values in :authority and Host", detail="http2.invalid_authority")
-    try:
-        check_authority(authority)
-    except ProtocolError:
-        if not limits.hostless:
-            raise
-        return b"localhost"
-    return authority
+    if not field.accepted:
+        try:
+            check_authority(field.value)
+        except ProtocolError:
+            if not limits.hostless:
+                raise
+            return b"localhost"
+        field.accepted = True
+    return field.value
 
 
 def read_response(fields: list[Field] | None, request: RequestHead, *, ended: bool, limits: HttpLimits) -> ResponseHead:
@@ -239,21 +323,20 @@ def read_response(fields: list[Field] | None, request: RequestHead, *, ended: bo
 def _read_response(
     fields: list[Field] | None, request: RequestHead, *, ended: bool, limits: HttpLimits
 ) -> ResponseHead:
-    block, values, secrets = _collect(fields, limits)
-    digits = values.pop(b":status", b"")
-    if values and any(name.startswith(b":") for name in values):
+    parts = _Parts(fields, limits)
+    if parts.pseudo > (1 if b":status" in parts.separate else 0):
         raise ProtocolError("the response has pseudo-headers of a request", detail="http2.invalid_header")
-    status = int(digits) if len(digits) == 3 and digits.isdigit() else 0
-    if not 100 <= status <= 599 or status == 101:
+    status = _STATUSES.get(parts.value(b":status"), 0)
+    if not status:
         raise ProtocolError("the status of the response is out of range", detail="http2.invalid_status")
     if 200 <= status < 300 and (request.upgrade or request.method == b"CONNECT"):
-        return _read_switch(status, Headers(block), request)
+        return _read_switch(status, parts.headers, request)
     bodiless = request.method == b"HEAD" or status == 304
-    length = _length(values, ended=ended and not bodiless)
+    length = parts.length(ended=ended and not bodiless)
     if status == 204 and length:
         raise ProtocolError("the response has a body, but none is allowed", detail="http2.body_disallowed")
     length = 0 if status == 204 else length
-    return ResponseHead(status, Headers(block), length=length, version="HTTP/2", secrets=secrets)
+    return ResponseHead(status, parts.headers, length=length, version="HTTP/2", secrets=parts.secrets)
 
 
 def _read_switch(status: int, headers: Headers, request: RequestHead) -> ResponseHead:
@@ -271,197 +354,70 @@ def read_trailers(fields: list[Field] | None, limits: HttpLimits) -> Headers:
     Raises:
         ProtocolError: with status 400 or 431.
     """
-    block, values, _ = _collect(fields, limits)
-    if len(block) > limits.max_trailers:
+    parts = _Parts(fields, limits)
+    size = 0
+    for line in parts.headers.lines:
+        size += len(line) + len(b"\r\n")
+    if size > limits.max_trailers:
         raise head_too_large()
-    if values:
+    if parts.separate:
         raise ProtocolError("a trailer is only allowed as a header", detail="http2.invalid_trailer")
-    refuse_trailers(block)
-    return Headers(block)
+    for field in fields or []:
+        if not field.accepted:
+            refuse_trailers(field.name + b":")
+            field.accepted = True
+    return parts.headers
 
 
-def write_request(head: RequestHead) -> bytes:
-    """Convert a request head to the lines of a header list.
+def write_request(head: RequestHead) -> Headers:
+    """Convert a request head to a header list.
 
     Raises:
         ProtocolError: HTTP/2 cannot express the request.
     """
-    headers = head.headers
-    start = b":method: %b\r\n:authority: %b\r\n" % (b"CONNECT" if head.upgrade else head.method, head.authority)
-    if head.method != b"CONNECT":
-        start += b":scheme: %b\r\n:path: %b\r\n" % (head.scheme, head.target)
+    headers, method, authority = head.headers, head.method, head.authority
+    valid = consists_of(method, _VISIBLE) and (not authority or consists_of(authority, _VISIBLE))
+    listed = Headers()
+    listed.put(b":method", b":method: " + (b"CONNECT" if head.upgrade else method))
+    listed.put(b":authority", b":authority: " + authority)
+    if method != b"CONNECT":
+        valid = valid and head.scheme in (b"http", b"https") and consists_of(head.target, _PATH)
+        listed.put(b":scheme", b":scheme: http" if head.scheme == b"http" else b":scheme: https")
+        listed.put(b":path", b":path: " + head.target)
     if head.upgrade:
-        start += b":protocol: %b\r\n" % head.upgrade
+        valid = valid and consists_of(head.upgrade, _NAME)
+        listed.put(b":protocol", b":protocol: " + head.upgrade)
         headers = headers.copy()
         headers.remove(KEY)
-    if _START.fullmatch(start) is None:
+    if not valid:
         raise ProtocolError("the target or the host of the request cannot be sent", detail="http2.invalid_url")
-    length = b""
-    if head.length or (head.length == 0 and head.method in (b"POST", b"PUT", b"PATCH") and not _is_grpc(headers)):
-        length = b"content-length: %d\r\n" % head.length
-    lines = _marked(headers, head.secrets) if head.secrets else headers.render()
-    return b"%b%b%b" % (start, lines, length)
+    listed.extend(_marked(headers, head.secrets) if head.secrets else headers)
+    if head.length or (head.length == 0 and method in (b"POST", b"PUT", b"PATCH") and not _is_grpc(headers)):
+        listed.put(b"content-length", b"content-length: %d" % head.length)
+    return listed
 
 
-def write_response(head: ResponseHead, *, bodiless: bool = False) -> bytes:
-    """Convert a response head to the lines of a header list; ``bodiless`` for HEAD, 204 and 304."""
-    if head.status == 101:
-        headers = head.headers.copy()
-        headers.remove(ACCEPT)
-        return _STATUS_LINES[200] + headers.render()
-    length = b""
-    if head.length is not None and head.status >= 200 and (head.length or not (bodiless or _is_grpc(head.headers))):
-        length = b"content-length: %d\r\n" % head.length
-    lines = _marked(head.headers, head.secrets) if head.secrets else head.headers.render()
-    return b"%b%b%b" % (_STATUS_LINES[head.status], lines, length)
+def write_response(head: ResponseHead, *, bodiless: bool = False) -> Headers:
+    """Convert a response head to a header list; ``bodiless`` for HEAD, 204 and 304."""
+    status, length = head.status, head.length
+    listed = Headers()
+    listed.put(b":status", _STATUS_LINES[200 if status == 101 else status])
+    listed.extend(_marked(head.headers, head.secrets) if head.secrets else head.headers)
+    if status == 101:
+        listed.remove(ACCEPT)
+    elif length is not None and status >= 200 and (length or not (bodiless or _is_grpc(head.headers))):
+        listed.put(b"content-length", b"content-length: %d" % length)
+    return listed
 
 
 def _is_grpc(headers: Headers) -> bool:
     """Whether a message without a body must not get a length, because gRPC would pass it on as the sender's metadata."""
-    return b"grpc-status" in headers or (headers.get(b"content-type") or b"").startswith(b"application/grpc")
+    return headers.has(b"grpc-status") or (headers.get(b"content-type") or b"").startswith(b"application/grpc")
 
 
-def _marked(headers: Headers, secrets: tuple[bytes, ...]) -> bytes:
-    """The lines, with secrets marked for the encoder (``net/http/h2/hpack.py``)."""
-    return b"".join(
-        [b"%b:%b%b\r\n" % (name, b"\t" if name in secrets else b" ", value) for name, value in headers.items()]
-    )
-
-
-def _collect(
-    fields: list[Field] | None, limits: HttpLimits, *, is_request: bool = False
-) -> tuple[bytes, dict[bytes, bytes], tuple[bytes, ...]]:
-    """Split the fields: lines for ``Headers``, values that a head stores separately, and names of secrets.
-
-    Args:
-        fields: The fields of the head; None for too many.
-        limits: The maximum number of headers.
-        is_request: Whether it is a request.
-    """
-    if fields is None:
-        raise head_too_large()
-    lines: list[bytes] = []
-    values: dict[bytes, bytes] = {}
-    has_cookie, pseudo = False, 0
-    for field in fields:
-        kind = field.kind
-        if kind == PLAIN:
-            lines.append(field.line)
-        elif kind == PSEUDO and not lines and pseudo == len(values):
-            values[field.name] = field.value
-            pseudo += 1
-        elif kind == SEPARATE:
-            values[field.name] = field.value
-        elif kind == COOKIE and not has_cookie:
-            lines.append(field.line)
-            has_cookie = True
-        else:
-            break
-    if len(lines) + len(values) == len(fields) and len(lines) <= limits.max_headers:
-        return b"".join(lines), values, ()
-    return _collect_unusual(fields, limits, is_request=is_request)
-
-
-def _collect_unusual(
-    fields: list[Field], limits: HttpLimits, *, is_request: bool
-) -> tuple[bytes, dict[bytes, bytes], tuple[bytes, ...]]:
-    """``_collect`` for any list, also one with several cookies, with secrets, or with an error."""
-    kinds = bytes([field.kind for field in fields])
-    if _VALID_ORDER.fullmatch(kinds) is None:
-        wrong = next((field for field in fields if field.kind == WRONG), None)
-        raise (
-            explain(wrong)
-            if wrong
-            else ProtocolError("a pseudo-header follows a normal header", detail="http2.invalid_header")
-        )
-    values = {field.name: field.value for field in fields if not field.line}
-    cookies = kinds.count(COOKIE)
-    headers = kinds.count(PLAIN) + cookies
-    secrets: tuple[bytes, ...] = ()
-    if headers + len(values) != len(fields) and ODD in kinds:
-        fields, secrets = _filter_unusual(fields, limits, is_request=is_request)
-        cookies = sum([field.name == b"cookie" for field in fields])
-        headers = sum([bool(field.line) for field in fields])
-    if headers + len(values) != len(fields):
-        raise ProtocolError("a header that is allowed only once occurs twice", detail="http2.duplicate_header")
-    if headers - max(0, cookies - 1) > limits.max_headers:
-        raise head_too_large()
-    if cookies > 1:
-        # Clients may split a cookie into several fields. Other protocols need a single header (RFC 9113 section 8.2.3).
-        cookie = b"; ".join([field.value for field in fields if field.name == b"cookie"])
-        fields = [*(field for field in fields if field.name != b"cookie"), Field(b"cookie", cookie)]
-    return b"".join([field.line for field in fields]), values, secrets
-
-
-def _filter_unusual(
-    fields: list[Field], limits: HttpLimits, *, is_request: bool
-) -> tuple[list[Field], tuple[bytes, ...]]:
-    """The fields that a head keeps, and the names of its secrets."""
-    kept = [
-        field
-        for field in fields
-        if not is_request or b"_" not in field.name or keeps_underscored(field.name, allowed=limits.underscores)
-    ]
-    return kept, tuple({field.name: None for field in kept if field.secret})
-
-
-def _length(values: dict[bytes, bytes], *, ended: bool) -> int | None:
-    declared = read_length(values[b"content-length"]) if b"content-length" in values else None
-    if not ended:
-        return declared
-    if declared:
-        raise ProtocolError("the body is shorter than declared", detail="http2.content_length_mismatch")
-    return 0
-
-
-class RequestHeadReader:
-    """Reads the requests of one connection.
-
-    Args:
-        secure: Whether the connection has TLS.
-        limits: The number of headers and the length of the URL.
-    """
-
-    __slots__ = ("_at", "_ended", "_fields", "_head", "_limits", "_secure")
-
-    def __init__(self, *, secure: bool, limits: HttpLimits) -> None:
-        self._secure = secure
-        self._limits = limits
-        # The whole mutable state: the last list with the index of its path, whether it had no body, and its result
-        # after it arrived twice.
-        self._fields: list[Field] = []
-        self._at = 0
-        self._ended = False
-        self._head: RequestHead | None = None
-
-    def read(self, fields: list[Field] | None, *, ended: bool) -> RequestHead:
-        """The same as ``read_request``.
-
-        Raises:
-            ProtocolError: with the status for the response.
-        """
-        kept, at = self._fields, self._at
-        if (
-            not kept
-            or fields is None
-            or len(fields) != len(kept)
-            or fields[at].name != b":path"
-            or (fields is not kept and (fields[:at] != kept[:at] or fields[at + 1 :] != kept[at + 1 :]))
-            or ended != self._ended
-        ):
-            head = read_request(fields, ended=ended, secure=self._secure, limits=self._limits)
-            self._remember(fields or [], ended=ended)
-            return head
-        if self._head is None:
-            head = read_request(fields, ended=ended, secure=self._secure, limits=self._limits)
-            self._head = head.copy()
-            return head
-        head = self._head.copy()
-        head.target = read_target(head.method, fields[at].value, self._limits)
-        return head
-
-    def _remember(self, fields: list[Field], *, ended: bool) -> None:
-        self._head = None
-        self._ended = ended
-        self._fields = fields if sum([field.size for field in fields]) <= MOST_KEPT else []
-        self._at = next((at for at, field in enumerate(fields) if field.name == b":path"), 0)
+def _marked(headers: Headers, secrets: tuple[bytes, ...]) -> Headers:
+    """The headers, with secrets marked for the encoder (``net/http/h2/hpack.py``)."""
+    marked, names = Headers(), set(secrets)
+    for name, value in headers.items():
+        marked.put(name, b"%b:%b%b" % (name, b"\t" if name in names else b" ", value))
+    return marked

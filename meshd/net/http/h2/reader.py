@@ -64,7 +64,7 @@ LARGEST_FRAME: Final = 64 * KIB
 """Maximum bytes of a body in one frame, if the peer accepts so many."""
 _HEADERS_KIND: Final = bytes((HEADERS,))
 _SETTINGS_TAKEN: Final = frame(SETTINGS, ACK, 0)
-_read_header: Final[Callable[[bytes, int], tuple[int, int, int, int, int]]] = HEADER.unpack_from
+_read_header: Final[Callable[[bytes, int], tuple[int, int, int]]] = HEADER.unpack_from
 
 
 class H2Reader:
@@ -116,9 +116,10 @@ class H2Reader:
         at = self._read_preface(data) if self._preface else 0
         last = len(data) - HEADER_SIZE
         while at <= last:
-            high, low, kind, flags, stream_id = _read_header(data, at)
+            first, flags, stream_id = _read_header(data, at)
+            kind = first & 0xFF
             start = at + HEADER_SIZE
-            end = start + (high << 16 | low)
+            end = start + (first >> 8)
             if not self._begun:
                 if kind != SETTINGS or flags & ACK:
                     raise H2Error("the received data is not HTTP/2")

@@ -18,7 +18,7 @@ import trio
 from meshd.errors import ConnectionLost, DeadlineExceeded, ProtocolError, StreamReset
 from meshd.net.abc import Connection
 from meshd.net.http.body import NO_BODY_HERE, Encoder, LengthEncoder, NoBody, NoBodyEncoder, PlainEncoder
-from meshd.net.http.h2.connection import H2Engine, TaskPool
+from meshd.net.http.h2.connection import H2Engine, Side, TaskPool
 from meshd.net.http.h2.frames import (
     CANCEL,
     ENHANCE_YOUR_CALM,
@@ -29,7 +29,7 @@ from meshd.net.http.h2.frames import (
     REFUSED_STREAM,
     H2Error,
 )
-from meshd.net.http.h2.heads import RequestHeadReader, read_trailers, write_response
+from meshd.net.http.h2.heads import read_request, read_trailers, write_response
 from meshd.net.http.h2.state import (
     DataReceived,
     Event,
@@ -78,7 +78,9 @@ class H2ServerStream(H2StreamBase):
         self.connection = engine.connection
         self.request = request
         self.began = trio.current_time()
-        self.head_size = len(request.headers.render()) + len(request.target)
+        self.head_size = len(request.target)
+        for line in request.headers.lines:
+            self.head_size += len(line) + len(b"\r\n")
         self.body: H2Body | NoBody = NO_BODY_HERE
         if not ended:
             self.body = H2Body(self, expected=request.length, complete=False)
@@ -146,9 +148,9 @@ class H2ServerStream(H2StreamBase):
                 encoder = PlainEncoder() if head.length is None or tunnel else LengthEncoder(head.length)
             self._encoder = encoder
             data = encoder.encode(data, end=end)
-        lines = write_response(head, bodiless=bodiless or tunnel)
-        if not self.begin_nowait(lines, data, end=end or bodiless):
-            await self.begin(lines, data, end=end or bodiless)
+        headers = write_response(head, bodiless=bodiless or tunnel)
+        if not self.begin_nowait(headers, data, end=end or bodiless):
+            await self.begin(headers, data, end=end or bodiless)
         self.ended = end
 
     async def send(self, data: bytes, *, end: bool = False) -> None:
@@ -257,8 +259,8 @@ REFUSAL: Final = 0.2
 yet can cause many at once."""
 
 
-class H2ServerConnection:
-    """The connection of the streams (``Side``). Created and run by ``serve_h2``."""
+class H2ServerConnection(Side):
+    """The connection of the streams. Created and run by ``serve_h2``."""
 
     def __init__(self, connection: Connection, service: Service) -> None:
         self.connection = connection
@@ -272,7 +274,7 @@ class H2ServerConnection:
         )
         self.engine.on_deadline = self._close_idle
         self._service = service
-        self._requests = RequestHeadReader(secure=connection.tls is not None, limits=service.limits)
+        self._secure = connection.tls is not None
         self._discarded = DiscardedBodies(self.engine, service.timers)
         self._pool: TaskPool[H2ServerStream] | None = None
         self._live = 0
@@ -346,7 +348,7 @@ class H2ServerConnection:
                 self._count_premature(REFUSAL)
             return
         try:
-            request = self._requests.read(event.fields, ended=event.ended)
+            request = read_request(event.fields, ended=event.ended, secure=self._secure, limits=limits)
         except ProtocolError as error:
             self._refuse(event, error)
             return

@@ -217,24 +217,24 @@ class H2StreamBase(ABC):
         if self._error is not None:
             raise self._error
 
-    def begin_nowait(self, lines: bytes, data: bytes, *, end: bool) -> bool:
+    def begin_nowait(self, headers: Headers, data: bytes, *, end: bool) -> bool:
         """Send a head with the first bytes of its body, if this is possible immediately, as for most messages.
 
         Returns:
             False when it is not possible. Then nothing was sent, and ``begin`` must be called.
         """
         engine = self.engine
-        if not (engine.has_room_for(len(data)) and engine.codec.send_message(self.stream_id, lines, data, end=end)):
+        if not (engine.has_room_for(len(data)) and engine.codec.send_message(self.stream_id, headers, data, end=end)):
             return False
         self.send_ended = end
         self.bytes_sent = len(data)
         engine.flush()
         return True
 
-    async def begin(self, lines: bytes, data: bytes, *, end: bool) -> None:
+    async def begin(self, headers: Headers, data: bytes, *, end: bool) -> None:
         """Send a head and the first bytes of its body, as fast as the windows and the socket allow."""
         self.send_ended = end and not data
-        self.engine.codec.send_head(self.stream_id, lines, end=self.send_ended)
+        self.engine.codec.send_head(self.stream_id, headers, end=self.send_ended)
         self.engine.flush()
         if data:
             await self.write(data, end=end)
@@ -279,9 +279,8 @@ class H2StreamBase(ABC):
     def write_trailers(self, trailers: Headers) -> None:
         """End the message with trailers."""
         self.check()
-        lines = trailers.render()
-        if lines:
-            self.engine.codec.send_head(self.stream_id, lines, end=True)
+        if trailers.lines:
+            self.engine.codec.send_head(self.stream_id, trailers, end=True)
         else:
             self.engine.codec.send_data(self.stream_id, b"", end=True)
         self.send_ended = True

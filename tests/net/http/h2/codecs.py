@@ -5,7 +5,15 @@ from __future__ import annotations
 from meshd.net.http.h2.codec import H2Codec
 from meshd.net.http.h2.frames import END_HEADERS, END_STREAM, HEADERS, PREFACE, SETTINGS, frame
 from meshd.net.http.h2.state import Event, HeadReceived, InformationalReceived, TrailersReceived
+from meshd.net.http.headers import Headers
 from meshd.net.http.limits import HttpLimits
+
+
+def listed(block: bytes) -> Headers:
+    """The header list with these lines, which may have pseudo-headers."""
+    lines = block.splitlines()
+    return Headers(lines=lines, names=[line[: line.index(b":", 1)].lower() for line in lines])
+
 
 REQUEST_LINES = b":method: GET\r\n:scheme: http\r\n:authority: h\r\n:path: /\r\n"
 HELLO = frame(SETTINGS, 0, 0)

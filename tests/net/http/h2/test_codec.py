@@ -32,14 +32,14 @@ from meshd.net.http.h2.state import (
 )
 from meshd.net.http.headers import RequestHead
 from meshd.net.http.limits import HttpLimits
-from tests.net.http.h2.codecs import REQUEST_LINES, exchange, pair, pairs
+from tests.net.http.h2.codecs import REQUEST_LINES, exchange, listed, pair, pairs
 from tests.net.http.h2.peers import POST, REQUEST, GoAwayFilter
 
 
 def test_a_request_and_its_answer() -> None:
     client, server = pair()
     stream_id = client.next_stream_id()
-    client.send_head(stream_id, REQUEST_LINES + b"A: b\r\n", end=True)
+    client.send_head(stream_id, listed(REQUEST_LINES + b"A: b\r\n"), end=True)
     _, (head,) = exchange(client, server)
     assert isinstance(head, HeadReceived)
     assert head.ended
@@ -50,10 +50,10 @@ def test_a_request_and_its_answer() -> None:
         (b":path", b"/"),
         (b"a", b"b"),
     ]
-    server.send_head(stream_id, b":status: 103\r\n", end=False)
-    server.send_head(stream_id, b":status: 200\r\n", end=False)
+    server.send_head(stream_id, listed(b":status: 103\r\n"), end=False)
+    server.send_head(stream_id, listed(b":status: 200\r\n"), end=False)
     server.send_data(stream_id, b"hello", end=False)
-    server.send_head(stream_id, b"x-sum: 1\r\n", end=True)
+    server.send_head(stream_id, listed(b"x-sum: 1\r\n"), end=True)
     (early, answer, data, trailers), _ = exchange(client, server)
     assert isinstance(early, InformationalReceived)
     assert pairs(early) == [(b":status", b"103")]
@@ -89,10 +89,10 @@ def test_a_wrong_preface_is_told_goodbye() -> None:
 
 def test_streams_below_a_goaway_go_on() -> None:
     client, server = pair()
-    client.send_head(client.next_stream_id(), REQUEST_LINES, end=True)
+    client.send_head(client.next_stream_id(), listed(REQUEST_LINES), end=True)
     exchange(client, server)
     server.go_away(1)
-    server.send_head(1, b":status: 200\r\n", end=True)
+    server.send_head(1, listed(b":status: 200\r\n"), end=True)
     seen, _ = exchange(client, server)
     assert GoAway(1, 0) in seen
     assert any(isinstance(event, HeadReceived) for event in seen)
@@ -100,12 +100,12 @@ def test_streams_below_a_goaway_go_on() -> None:
 
 def test_resets_are_told_once_and_what_was_on_its_way_is_dropped() -> None:
     client, server = pair()
-    client.send_head(client.next_stream_id(), REQUEST_LINES, end=False)
+    client.send_head(client.next_stream_id(), listed(REQUEST_LINES), end=False)
     exchange(client, server)
     client.reset(1)
     client.reset(1)
     # The server does not know yet.
-    server.send_head(1, b":status: 200\r\n", end=False)
+    server.send_head(1, listed(b":status: 200\r\n"), end=False)
     server.send_data(1, bytes(1000), end=True)
     assert client.receive(server.take_output()) == []
     _, seen = exchange(client, server)
@@ -115,7 +115,7 @@ def test_resets_are_told_once_and_what_was_on_its_way_is_dropped() -> None:
 
 def test_windows_shrink_by_what_is_sent_and_open_again_for_what_was_taken() -> None:
     client, server = pair(HttpLimits(h2_stream_window=1000, h2_connection_window=100_000))
-    client.send_head(client.next_stream_id(), REQUEST_LINES, end=False)
+    client.send_head(client.next_stream_id(), listed(REQUEST_LINES), end=False)
     assert client.room(1) == client.stream_room(1) == 1000
     client.send_data(1, bytes(400), end=False)
     assert client.stream_room(1) == 600
@@ -135,13 +135,13 @@ def test_windows_shrink_by_what_is_sent_and_open_again_for_what_was_taken() -> N
 def test_a_whole_message_is_sent_at_once_or_not_at_all() -> None:
     client, server = pair(HttpLimits(h2_stream_window=1000))
     for _ in range(2):
-        client.send_head(client.next_stream_id(), REQUEST_LINES, end=True)
+        client.send_head(client.next_stream_id(), listed(REQUEST_LINES), end=True)
     exchange(client, server)
-    assert not server.send_message(1, b":status: 200\r\n", bytes(1001), end=True)
+    assert not server.send_message(1, listed(b":status: 200\r\n"), bytes(1001), end=True)
     assert server.take_output() == b""
-    assert server.send_message(1, b":status: 200\r\n", bytes(1000), end=True)
-    assert server.send_message(3, b":status: 204\r\n", b"", end=True)
-    assert not server.send_message(3, b":status: 200\r\n", b"", end=True)
+    assert server.send_message(1, listed(b":status: 200\r\n"), bytes(1000), end=True)
+    assert server.send_message(3, listed(b":status: 204\r\n"), b"", end=True)
+    assert not server.send_message(3, listed(b":status: 200\r\n"), b"", end=True)
     (head, data, bare), _ = exchange(client, server)
     assert isinstance(head, HeadReceived)
     assert not head.ended
@@ -176,7 +176,7 @@ def test_extended_connect_is_offered_and_its_protocol_let_through(offered: bool)
     exchange(client, server)
     assert client.peer_extended_connect is offered
     assert not server.peer_extended_connect
-    client.send_head(client.next_stream_id(), b":method: CONNECT\r\n:protocol: websocket\r\n", end=False)
+    client.send_head(client.next_stream_id(), listed(b":method: CONNECT\r\n:protocol: websocket\r\n"), end=False)
     _, (head,) = exchange(client, server)
     assert pairs(head) == [(b":method", b"CONNECT"), (b":protocol", b"websocket")]
 
@@ -295,7 +295,7 @@ def by_ours(codec: H2Codec) -> Callable[..., None]:
         if what == "head":
             if codec._state.client and stream_id == codec._state.next_id:
                 codec.next_stream_id()
-            codec.send_head(stream_id, b"".join(b"%b: %b\r\n" % field for field in content), end=end)
+            codec.send_head(stream_id, listed(b"".join(b"%b: %b\r\n" % field for field in content)), end=end)
         elif what == "data":
             codec.send_data(stream_id, content, end=end)
         else:
@@ -337,7 +337,9 @@ def test_both_sides_of_ours_are_understood(rng: Random, step: int) -> None:
             if isinstance(event, HeadReceived):
                 # The library in the client's place must have asked, too.
                 as_client.send_headers(event.stream_id, REQUEST, end_stream=event.ended)
-                server.send_head(event.stream_id, b"".join(b"%b: %b\r\n" % field for field in ANSWER), end=False)
+                server.send_head(
+                    event.stream_id, listed(b"".join(b"%b: %b\r\n" % field for field in ANSWER)), end=False
+                )
                 answering.open[event.stream_id] = 2000
             elif isinstance(event, ResetReceived):
                 answering.open.pop(event.stream_id, None)
@@ -384,7 +386,7 @@ def from_server(rng: Random) -> tuple[bytes, h2.connection.H2Connection, H2Codec
     talk = Talk(rng, client=False)
     for stream_id in (1, 3, 5):
         reference.send_headers(stream_id, REQUEST, end_stream=True)
-        ours.send_head(ours.next_stream_id(), b"".join(b"%b: %b\r\n" % field for field in REQUEST), end=True)
+        ours.send_head(ours.next_stream_id(), listed(b"".join(b"%b: %b\r\n" % field for field in REQUEST)), end=True)
         talk.open[stream_id] = 2000
     theirs.receive_data(reference.data_to_send())
     for stream_id in (1, 3, 5):

@@ -12,7 +12,6 @@ from hypothesis import strategies as st
 from meshd.errors import ProtocolError
 from meshd.net.http.h2.heads import (
     Field,
-    RequestHeadReader,
     read_request,
     read_response,
     read_trailers,
@@ -95,6 +94,13 @@ def test_expect() -> None:
         ([*pseudo(), (b"a", b"b\nc")], 400),
         ([*pseudo(), (b"a", b"\0")], 400),
         ([*pseudo(), (b"A", b"b")], 400),
+        ([*pseudo(), (b"", b"b")], 400),
+        ([*pseudo(), (b"Abc", b"b")], 400),
+        ([*pseudo(), (b"abc", b"\x7f")], 400),
+        ([*pseudo(), (b"abc", b"\rb")], 400),
+        ([*pseudo(), (b"te", b"gzip")], 400),
+        ([*pseudo(path=b""), (b"host", b"h"), (b":path", b"/")], 400),
+        ([*pseudo(path=b""), (b"x_envoy_a", b"b"), (b":path", b"/")], 400),
         ([*pseudo(), (b"a b", b"c")], 400),
         ([*pseudo(), (b"a: b\r\nc", b"d")], 400),
         ([*pseudo(), (b"content_length", b"1")], 400),
@@ -133,19 +139,19 @@ def test_secrets_are_marked_for_the_next_hop() -> None:
     fields = [*looked_at(pseudo()), Field(b"x-key", b"k", secret=True), Field(b"cookie", b"c" * 30, secret=True)]
     head = read_request(fields, ended=True, secure=False, limits=LIMITS).copy()
     assert b"x-key: k\r\n" in head.headers.render(), "over HTTP/1.1 nothing is to be seen of it"
-    assert write_request(head).endswith(b"x-key:\tk\r\ncookie:\t%b\r\n" % (b"c" * 30))
+    assert write_request(head).render().endswith(b"x-key:\tk\r\ncookie:\t%b\r\n" % (b"c" * 30))
 
 
 def test_connect() -> None:
     head = request([(b":method", b"CONNECT"), (b":authority", b"h:443")], ended=False)
     assert (head.target, head.authority, head.length) == (b"", b"h:443", 0)
-    assert write_request(head) == b":method: CONNECT\r\n:authority: h:443\r\n"
+    assert write_request(head).render() == b":method: CONNECT\r\n:authority: h:443\r\n"
 
 
 def test_extended_connect_is_an_upgrade() -> None:
     head = request(pseudo(method=b"CONNECT", path=b"/x", protocol=b"WebSocket"), ended=False)
     assert (head.method, head.target, head.upgrade, head.length) == (b"GET", b"/x", b"websocket", 0)
-    assert write_request(head) == (
+    assert write_request(head).render() == (
         b":method: CONNECT\r\n:authority: h\r\n:scheme: http\r\n:path: /x\r\n:protocol: websocket\r\n"
     )
 
@@ -194,16 +200,27 @@ def test_trailers() -> None:
             read_trailers(looked_at(fields), LIMITS)
 
 
+def test_a_field_that_was_accepted_in_one_place_is_still_checked_in_another() -> None:
+    star, kind = Field(b":path", b"*"), Field(b"content-type", b"text/plain")
+    options = [*looked_at(pseudo(method=b"OPTIONS", path=b"")), star, kind]
+    assert read_request(options, ended=True, secure=False, limits=LIMITS).target == b"*"
+    for _ in range(2):
+        with pytest.raises(ProtocolError, match="target"):
+            read_request([*looked_at(pseudo(path=b"")), star], ended=True, secure=False, limits=LIMITS)
+        with pytest.raises(ProtocolError, match="trailer"):
+            read_trailers([Field(b"a", b"b"), kind], LIMITS)
+
+
 def test_heads_become_header_lists() -> None:
     head = RequestHead(b"POST", b"/x", b"h", Headers(b"A: b\r\n"), length=0, scheme=b"https")
-    assert write_request(head) == (
+    assert write_request(head).render() == (
         b":method: POST\r\n:authority: h\r\n:scheme: https\r\n:path: /x\r\nA: b\r\ncontent-length: 0\r\n"
     )
     with pytest.raises(ProtocolError):
         write_request(RequestHead(b"GET", b"/", b"h", upgrade=b"a, b"))
-    assert write_response(ResponseHead(200, length=5)) == b":status: 200\r\ncontent-length: 5\r\n"
-    assert write_response(ResponseHead(304, length=0), bodiless=True) == b":status: 304\r\n"
-    assert write_response(ResponseHead(103)) == b":status: 103\r\n"
+    assert write_response(ResponseHead(200, length=5)).render() == b":status: 200\r\ncontent-length: 5\r\n"
+    assert write_response(ResponseHead(304, length=0), bodiless=True).render() == b":status: 304\r\n"
+    assert write_response(ResponseHead(103)).render() == b":status: 103\r\n"
 
 
 @pytest.mark.parametrize(
@@ -221,7 +238,7 @@ def test_what_would_be_read_as_another_request_is_not_written(head: RequestHead)
         write_request(head)
 
 
-# What is read by comparing means what it means when it is read anew.
+# A field of an earlier request means the same as a new one.
 
 
 MODERATE = settings(max_examples=60, deadline=None, suppress_health_check=[HealthCheck.too_slow])
@@ -263,11 +280,11 @@ def outcome(read: Callable[[], RequestHead]) -> RequestHead | int:
 
 @MODERATE
 @given(st.lists(st.tuples(LISTS, st.booleans()), max_size=20))
-def test_it_means_the_same(lists: list[tuple[list[Field] | None, bool]]) -> None:
-    last = RequestHeadReader(secure=True, limits=READER_LIMITS)
+def test_fields_that_repeat_mean_the_same(lists: list[tuple[list[Field] | None, bool]]) -> None:
     for fields, ended in lists:
-        expected = outcome(partial(read_request, fields, ended=ended, secure=True, limits=READER_LIMITS))
-        head = outcome(partial(last.read, fields, ended=ended))
+        new = fields and [Field(field.name, field.value) for field in fields]
+        expected = outcome(partial(read_request, new, ended=ended, secure=True, limits=READER_LIMITS))
+        head = outcome(partial(read_request, fields, ended=ended, secure=True, limits=READER_LIMITS))
         if isinstance(head, int):
             assert head == expected
             continue

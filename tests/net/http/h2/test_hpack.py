@@ -11,8 +11,10 @@ from hypothesis import strategies as st
 
 from meshd.net.http.h2.frames import COMPRESSION_ERROR, H2Error
 from meshd.net.http.h2.heads import read_request, write_request
-from meshd.net.http.h2.hpack import MOST_REMEMBERED, TABLE_SIZE, HpackDecoder, HpackEncoder, integer
+from meshd.net.http.h2.hpack import TABLE_SIZE, HpackDecoder, HpackEncoder, integer
+from meshd.net.http.headers import Headers
 from meshd.net.http.limits import HttpLimits
+from tests.net.http.h2.codecs import listed
 
 MODERATE = settings(max_examples=60, deadline=None, suppress_health_check=[HealthCheck.too_slow])
 Pair = tuple[bytes, bytes]
@@ -31,8 +33,8 @@ def pairs(decoder: HpackDecoder, block: bytes) -> list[Pair]:
     return [(field.name, field.value) for field in fields]
 
 
-def lines(fields: list[Pair]) -> bytes:
-    return b"".join(b"%b: %b\r\n" % field for field in fields)
+def lines(fields: list[Pair]) -> Headers:
+    return listed(b"".join(b"%b: %b\r\n" % field for field in fields))
 
 
 @MODERATE
@@ -76,7 +78,7 @@ def test_anything_means_the_same_to_both_or_nothing(block: bytes) -> None:
 
 
 def test_lines_are_read_as_heads_mean_them() -> None:
-    block = HpackEncoder().encode(b":path: /a: b\r\nContent-Type:text/html \r\nX-A:\t b\r\n")
+    block = HpackEncoder().encode(listed(b":path: /a: b\r\nContent-Type:text/html \r\nX-A:\t b\r\n"))
     assert pairs(HpackDecoder(1000), block) == [(b":path", b"/a: b"), (b"content-type", b"text/html"), (b"x-a", b"b")]
 
 
@@ -89,6 +91,14 @@ def test_what_repeats_becomes_short_and_what_does_not_pushes_nothing_out() -> No
     for number in range(1000):
         encoder.encode(lines([(b"x-request-id", b"%d" % number)]))
     assert len(encoder.encode(same)) == 3
+
+
+def test_tables_stay_in_step_while_lines_come_and_go() -> None:
+    encoder, theirs, ours = HpackEncoder(), hpack.Decoder(), HpackDecoder(10**6)
+    for number in range(700):
+        fields = [(b"a", b"b"), (b"grpc-timeout", b"%dm" % (number // 3)), (b"c", b"%d" % (number % 7))]
+        block = encoder.encode(lines(fields))
+        assert theirs.decode(block, raw=True) == pairs(ours, block) == fields
 
 
 @pytest.mark.parametrize(
@@ -162,22 +172,17 @@ def test_a_list_that_is_too_long_keeps_the_table_in_step() -> None:
     assert pairs(decoder, b"\xbe\xbf") == [(b"c", b"d"), (b"a", b"b")]
 
 
-def test_remembered_literals_are_bounded_and_mean_the_same() -> None:
+def test_a_literal_takes_its_name_from_the_present_table() -> None:
     decoder = HpackDecoder(10**6)
-    for _ in range(2):
-        for number in range(3 * MOST_REMEMBERED):
-            assert pairs(decoder, b"\x10\x01a\x02%02d" % number) == [(b"a", b"%02d" % number)]
-    # The same bytes, but the number now refers to another field.
     decoder.decode(b"\x40\x01x\x01y")
     assert pairs(decoder, b"\x0f\x2f\x01v") == [(b"x", b"v")]
     decoder.decode(b"\x40\x01z\x01y")
     assert pairs(decoder, b"\x0f\x2f\x01v") == [(b"z", b"v")]
 
 
-def test_a_block_that_repeats_is_the_same_until_the_table_changes() -> None:
+def test_a_block_that_repeats_follows_the_table() -> None:
     decoder = HpackDecoder(10**6)
     decoder.decode(b"\x40\x01a\x01b")
-    assert decoder.decode(b"\xbe\x82") is decoder.decode(b"\xbe\x82")
     assert pairs(decoder, b"\xbe\x82") == [(b"a", b"b"), (b":method", b"GET")]
     decoder.decode(b"\x40\x01c\x01d")
     assert pairs(decoder, b"\xbe\x82") == [(b"c", b"d"), (b":method", b"GET")]

@@ -42,7 +42,7 @@ from meshd.net.http.h2.state import (
     WindowOpened,
 )
 from meshd.net.http.limits import HttpLimits
-from tests.net.http.h2.codecs import HELLO, REQUEST_LINES, begun, head
+from tests.net.http.h2.codecs import HELLO, REQUEST_LINES, begun, head, listed
 
 BLOCK = b"\x82\x84\x86\x41\x01h"
 ONE = b"\0\0\0\1"
@@ -184,7 +184,7 @@ def test_settings_and_pings_are_acknowledged_in_order() -> None:
 def test_a_window_may_become_negative() -> None:
     codec = begun(client=False)
     codec.receive(HALF)
-    codec.send_head(1, b":status: 200\r\n", end=False)
+    codec.send_head(1, listed(b":status: 200\r\n"), end=False)
     codec.send_data(1, bytes(100), end=False)
     codec.receive(frame(SETTINGS, 0, 0, setting(4, 50)))
     assert codec.room(1) == -50
@@ -249,7 +249,7 @@ FROM_SERVER = {
 def test_refused_from_a_server(case: str) -> None:
     wire, code = FROM_SERVER[case]
     codec = begun(client=True)
-    codec.send_head(codec.next_stream_id(), REQUEST_LINES, end=False)
+    codec.send_head(codec.next_stream_id(), listed(REQUEST_LINES), end=False)
     with pytest.raises(H2Error) as refused:
         codec.receive(wire)
     assert refused.value.code == code
@@ -310,7 +310,7 @@ def test_what_the_peer_has_reason_for_is_credited() -> None:
     codec = begun(client=False, limits=HttpLimits(h2_idle_frames=2))
     window = frame(WINDOW_UPDATE, 0, 0, ONE)
     codec.receive(HALF)
-    codec.send_head(1, b":status: 200\r\n", end=False)
+    codec.send_head(1, listed(b":status: 200\r\n"), end=False)
     for _ in range(10):
         codec.receive(window * 2)
         codec.send_data(1, bytes(1000), end=False)
@@ -325,7 +325,7 @@ def test_reactions_to_many_streams_may_arrive_together() -> None:
     streams = range(1, 40, 2)
     for stream_id in streams:
         codec.receive(head(stream_id))
-        assert codec.send_message(stream_id, b":status: 200\r\n", bytes(3072), end=False)
+        assert codec.send_message(stream_id, listed(b":status: 200\r\n"), bytes(3072), end=False)
     codec.reset_idle_count()
     read = (1024).to_bytes(4, "big")
     for stream_id in streams:
@@ -338,6 +338,6 @@ def test_reactions_to_many_streams_may_arrive_together() -> None:
 def test_late_data_is_dropped_however_many_streams_were_reset() -> None:
     codec = begun(client=True, limits=HttpLimits(h2_max_streams=2))
     for stream_id in range(1, 40, 2):
-        codec.send_head(codec.next_stream_id(), REQUEST_LINES, end=True)
+        codec.send_head(codec.next_stream_id(), listed(REQUEST_LINES), end=True)
         codec.reset(stream_id)
     assert codec.receive(b"".join(frame(DATA, 0, stream_id, b"x") for stream_id in range(1, 40, 2))) == []
