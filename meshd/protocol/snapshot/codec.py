@@ -309,11 +309,29 @@ def hints_of(kind: type) -> dict[str, typing.Any]:
     return typing.get_type_hints(kind, localns=names)
 
 
+_RARE: typing.Final = ("EnvoyPatches", "FilterSpec", "MixerReports")
+"""The names that ``hints_of`` imports. Most snapshots have no such value, and their 60 classes need time and memory."""
+
+
+@cache
+def _usual_hints(kind: type) -> dict[str, typing.Any]:
+    """The same as ``hints_of``, without the fields whose types have a rare name."""
+    hints = typing.get_type_hints(kind, localns=dict.fromkeys(_RARE, object))
+    usual = (field.name for field in attrs.fields(kind) if not any(name in str(field.type) for name in _RARE))
+    return {name: hints[name] for name in usual}
+
+
+def _field(kind: type, name: str, codecs: Codecs) -> Codec:
+    """The codec of a field. That of a rare type is created with its first value; default values are never written."""
+    usual = _usual_hints(kind)
+    if name in usual:
+        return codecs.of(usual[name])
+    rare = cache(lambda: codecs.of(hints_of(kind)[name]))
+    return Codec(lambda value: rare().write(value), lambda value, path: rare().read(value, path))
+
+
 def _record(kind: type, codecs: Codecs) -> Codec:
-    hints = hints_of(kind)
-    fields = [
-        (field.name, key_of(field), codecs.of(hints[field.name]), _default(field)) for field in attrs.fields(kind)
-    ]
+    fields = [(each.name, key_of(each), _field(kind, each.name, codecs), _default(each)) for each in attrs.fields(kind)]
     return Codec(_record_writer(kind, fields, codecs), _record_reader(kind, fields, codecs))
 
 
