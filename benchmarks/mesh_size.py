@@ -71,8 +71,9 @@ UNITS = {
     "control plane, 20 moves": "ms",
     "first call of all, extra": "ms",
     "first call of a service, extra": "ms",
+    "first call of a service, extra processor time": "ms",
 }
-"""The figures of a round. All times but those of calls are processor time."""
+"""The figures of a round. The start and the moves are processor time."""
 
 
 class Server(Application):
@@ -143,6 +144,8 @@ class Mesh:
         """Run a meshd command in this mesh. The result has its log."""
         own = {"HOME": str(self.home), "MESHD_RUNTIME_DIR": str(self.home / "run")}
         environment = {"PYTHONPATH": str(Path(__file__).parents[1]), **os.environ, **own}
+        # An installed meshd has its bytecode.
+        environment.pop("PYTHONDONTWRITEBYTECODE", None)
         log = self.home / f"{name}.log"
         with log.open("wb") as output:
             command = [*MESHD, name, *arguments]
@@ -161,7 +164,8 @@ class Mesh:
             until(lambda: discovery.find(self.home / "run"), process, log)
             settle(process.pid)
             seconds, memory = cpu_seconds(process.pid), resident_kib(process.pid)
-            with self.sidecar():
+            with self.sidecar() as (_, _, connection):
+                call(connection, 0)
                 settle(process.pid)
             print(
                 f"{self.services} services: the control plane needs {seconds:.1f} s and {memory / 1024:.0f} MB to start,"
@@ -178,7 +182,7 @@ class Mesh:
         servers = ("--admin", "off", "--health", "off", "--stats", "off", "--access-log", "off")
         arguments = ("--service", "client", "--outbound", f"127.0.0.1:{port}", "--state", state, *servers)
         with self.run("sidecar", *arguments) as (process, log):
-            until(lambda: b" ready " in log.read_bytes(), process, log)
+            until(lambda: b" ready pid=" in log.read_bytes(), process, log)
             with contextlib.closing(HTTPConnection("127.0.0.1", port, timeout=PATIENCE)) as connection:
                 connection.connect()
                 connection.sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
@@ -190,7 +194,11 @@ class Mesh:
             extra = [call(connection, 0)]
             start = cpu_seconds(process.pid)
             extra[0] -= call(connection, 0)
-            extra += [call(connection, number) - call(connection, number) for number in range(1, CALLED)]
+            work = []
+            for number in range(1, CALLED):
+                began, first, between = cpu_seconds(process.pid), call(connection, number), cpu_seconds(process.pid)
+                extra.append(first - call(connection, number))
+                work.append(between - began - (cpu_seconds(process.pid) - between))
             settle(self._control)
             before = cpu_seconds(process.pid), cpu_seconds(self._control)
             for _ in range(MOVES):
@@ -200,7 +208,8 @@ class Mesh:
             time.sleep(0.2)
             sidecar = cpu_seconds(process.pid) - before[0]
             settle(self._control)
-            times = (start, sidecar, cpu_seconds(self._control) - before[1], extra[0], statistics.median(extra[1:]))
+            calls = (extra[0], statistics.median(extra[1:]), statistics.median(work))
+            times = (start, sidecar, cpu_seconds(self._control) - before[1], *calls)
             return dict(zip(UNITS, (resident_kib(process.pid) / 1024, *(each * 1000 for each in times)), strict=True))
 
     def _move(self) -> None:
