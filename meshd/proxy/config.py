@@ -7,27 +7,30 @@ began with it also end with it. Its values do not depend on exchanges.
 from __future__ import annotations
 
 import random
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable, Iterable, Mapping
 from datetime import UTC, datetime
 from typing import TYPE_CHECKING
 
 import attrs
 import trio
 
+from meshd.errors import ConfigError
 from meshd.exchange import Answer, ConnectionInfo, Exchange, ForConnections, Next, Question
 from meshd.filter_state import FilterStateClaim
 from meshd.net.abc import Resolver
 from meshd.net.address import Address
 from meshd.net.tcp import Pipes
 from meshd.net.timers import Timers
+from meshd.protocol.snapshot.addresses import VIRTUAL
 from meshd.protocol.snapshot.chains import needs_inspection, select_listener, terminates_tls
+from meshd.protocol.snapshot.cluster import Cluster
 from meshd.protocol.snapshot.listener import FilterChain, HttpManager, Listener, TcpProxy
 from meshd.protocol.snapshot.matches import Direction
 from meshd.protocol.snapshot.root import Snapshot
 from meshd.proxy.http.headers import RequestIds
 from meshd.proxy.http.router import Router, Selector
 from meshd.proxy.limits import ProxyLimits
-from meshd.proxy.shared_ports import VIRTUAL, has_shared_tcp_ports
+from meshd.proxy.shared_ports import has_shared_tcp_ports
 from meshd.proxy.upstream.cluster import Upstream
 from meshd.telemetry.metrics.istio import MessageMetrics, TcpMetrics
 from meshd.telemetry.observers import Observers
@@ -120,6 +123,8 @@ class CompiledListener:
     """Whether this is the listener of an explicit proxy, where clients may name the destination (CONNECT)."""
     server_first: frozenset[int] = frozenset()
     """The ports at which the server may send first."""
+    partial: bool = False
+    """Whether packs have further filter chains for server names: see ``CompiledSnapshot.with_server_name``."""
     selected: dict[tuple[object, ...], FilterChain] = attrs.field(factory=dict, init=False)
     """The chains of recent connections, by their properties (``downstream/dispatch.py``)."""
 
@@ -172,6 +177,29 @@ class CompiledSnapshot:
     """The addresses on which this proxy listens."""
     _names: NameTable | None = None
     _wrong_port_reasons: dict[Address, str] = attrs.Factory(dict)
+
+    def upstream(self, cluster: str) -> Upstream | None:
+        """The upstream of a cluster. None if it does not exist."""
+        return self.upstreams.get(cluster)
+
+    def with_server_name(self, listener: CompiledListener, _server_name: str) -> CompiledListener:
+        """A listener with its filter chains for a server name."""
+        return listener
+
+    def clusters_like(self, _host: str) -> tuple[Cluster, ...]:
+        """The clusters for an explanation about a host."""
+        return self.snapshot.clusters
+
+    def missing_cluster_reason(self, cluster: str, missing: Iterable[tuple[str, str]] = ()) -> str:
+        """Why ``upstream`` has no result. ``missing``: the reasons from the control plane."""
+        # Loaded here because most proxies start without a failure.
+        from meshd.proxy.reasons import missing_destination_reason
+
+        return missing_destination_reason(self.snapshot.clusters, cluster, missing)
+
+    def unreadable_reason(self, error: ConfigError) -> str:
+        """The reason for refusing a call whose configuration cannot be read."""
+        return str(error)
 
     def listener_for(self, destination: Address) -> CompiledListener | None:
         """The listener for a captured outbound connection."""

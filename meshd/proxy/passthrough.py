@@ -213,7 +213,7 @@ async def _resolve(exchange: ProxyExchange, name: str, upstream: PassthroughUpst
         # Loaded here because only requests to unknown hosts need it.
         from meshd.proxy.capture.records import services_like
 
-        cause = f"{name}: {cause}{services_like(exchange.config.snapshot.clusters, name)}"
+        cause = f"{name}: {cause}{services_like(exchange.config.clusters_like(name), name)}"
         raise UpstreamError("dns resolution failure", ResponseFlag.DNS_FAILURE, cause=cause)
     return addresses
 

@@ -12,10 +12,11 @@ from meshd.errors import ConfigError
 from meshd.exchange import ConnectionInfo
 from meshd.net.address import Address
 from meshd.net.http.headers import RequestHead
+from meshd.protocol.snapshot.addresses import OUTBOUND
 from meshd.protocol.snapshot.cluster import Cluster
 from meshd.protocol.snapshot.matches import Direction
 from meshd.protocol.snapshot.names import parse_cluster_name
-from meshd.proxy.capture.records import OUTBOUND, listed_ports, services_like, unreachable_port_reason
+from meshd.proxy.capture.records import listed_ports, services_like, unreachable_port_reason
 from meshd.proxy.passthrough import parse_authority_address
 
 OWN_PORT: Final = "virtualOutbound-blackhole"
@@ -56,13 +57,22 @@ def missing_destination_reason(clusters: Iterable[Cluster], cluster: str, missin
     )
 
 
+def wanted_address(request: RequestHead) -> Address:
+    """The host and the port of a request, also if they are not valid."""
+    try:
+        return parse_authority_address(request)
+    except ConfigError:
+        return Address(request.authority.decode("ascii", "replace"), 80)
+
+
+def bound_host(listener: str) -> str:
+    """The service of a listener for ``--bind``; "" for other listeners."""
+    return listener.removeprefix(BIND).rpartition("_")[0] if listener.startswith(BIND) else ""
+
+
 def blocked_host_reason(clusters: Iterable[Cluster], request: RequestHead, namespace: str) -> str:
     """Why a request to an unknown host is refused (``outboundTrafficPolicy: REGISTRY_ONLY``), and how to allow it."""
-    clusters = tuple(clusters)
-    try:
-        wanted = parse_authority_address(request)
-    except ConfigError:
-        wanted = Address(request.authority.decode("ascii", "replace"), 80)
+    clusters, wanted = tuple(clusters), wanted_address(request)
     return unreachable_port_reason(clusters, wanted.host, wanted.port, namespace, external=True) or _not_registered(
         wanted.host, services_like(clusters, wanted.host)
     )
@@ -71,9 +81,8 @@ def blocked_host_reason(clusters: Iterable[Cluster], request: RequestHead, names
 def closed_connection_reason(clusters: Iterable[Cluster], info: ConnectionInfo, namespace: str) -> str:
     """Why a connection has no destination (Istio's ``BlackHoleCluster``), and how to change that."""
     clusters = tuple(clusters)
-    if info.listener.startswith(BIND):
-        host, _, port = info.listener.removeprefix(BIND).rpartition("_")
-        return _bind_reason(clusters, host, int(port), namespace)
+    if host := bound_host(info.listener):
+        return _bind_reason(clusters, host, int(info.listener.rpartition("_")[2]), namespace)
     if info.direction is Direction.INBOUND:
         return f"port {info.destination_port} is a port of this proxy itself: connect to the port of the application"
     if info.chain.startswith(OWN_PORT):

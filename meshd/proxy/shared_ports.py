@@ -8,11 +8,9 @@ from __future__ import annotations
 
 from collections import Counter
 
+from meshd.protocol.snapshot.addresses import VIRTUAL
 from meshd.protocol.snapshot.matches import Direction
 from meshd.protocol.snapshot.root import Snapshot
-
-VIRTUAL = "240.240."
-"""The beginning of all virtual addresses (``proxy/capture/records.py``)."""
 
 
 def has_shared_tcp_ports(snapshot: Snapshot) -> bool:

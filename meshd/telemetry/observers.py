@@ -24,6 +24,7 @@ from meshd.filter_state import FilterStateClaim, FilterStateStore
 from meshd.protocol.snapshot.cluster import Cluster
 from meshd.protocol.snapshot.matches import Direction
 from meshd.protocol.snapshot.root import Telemetry
+from meshd.telemetry.metrics.labels import PackedPeers
 from meshd.telemetry.metrics.prometheus import Registry
 
 if TYPE_CHECKING:
@@ -157,6 +158,8 @@ class ObserverContext:
     """The request recorder (``telemetry/recorder/observer.py``). None: there is none."""
     backlog: Backlog | None = None
     """Stores exchanges until they are processed in batches. None: they are processed immediately."""
+    packed: PackedPeers | None = None
+    """Finds the other clusters, if the snapshot has packs."""
 
 
 @attrs.frozen

@@ -272,6 +272,28 @@ class Peer:
     """The labels of the workload. Servers get them if Mixer rules need them."""
 
 
+_COMMON_FIELDS: Final = (
+    "workload",
+    "namespace",
+    "app",
+    "version",
+    "canonical_service",
+    "canonical_revision",
+    "cluster",
+)
+
+
+def common_peer(peers: tuple[Peer, ...]) -> Peer | None:
+    """The common properties of workloads with one identity. Several workloads get the name of their service."""
+    if len(peers) < 2:
+        return peers[0] if peers else None
+    common = {
+        name: values.pop() for name in _COMMON_FIELDS if len(values := {getattr(peer, name) for peer in peers}) == 1
+    }
+    workload = common.get("workload") or common.get("canonical_service") or peers[0].principal.rpartition("/")[2]
+    return Peer(**{**common, "workload": workload}, principal=peers[0].principal)
+
+
 @attrs.frozen
 class Endpoint:
     """One address of a service. ``host`` is an IP literal, or a name if the cluster uses ``DNS``."""

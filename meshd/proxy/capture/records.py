@@ -27,12 +27,12 @@ import attrs
 
 from meshd.net.address import Address, is_ip_literal
 from meshd.net.dns.message import IN, Code, Kind, Malformed, answer, read_question, refusal
+from meshd.protocol.snapshot.addresses import VIRTUAL
 from meshd.protocol.snapshot.chains import chains_for_server_name
 from meshd.protocol.snapshot.cluster import Cluster, Discovery
 from meshd.protocol.snapshot.listener import FilterChain, Listener, TcpProxy
 from meshd.protocol.snapshot.matches import Direction
 from meshd.protocol.snapshot.root import Snapshot
-from meshd.proxy.shared_ports import VIRTUAL
 
 SLOTS = 256 * 254
 """Addresses that end with 0 or 255 are not used (Istio)."""

@@ -7,6 +7,7 @@ with 503 (flag OM) and closes the connection, and TCP connections are refused.
 from __future__ import annotations
 
 import logging
+from collections.abc import Iterator, Mapping
 
 import attrs
 
@@ -67,8 +68,29 @@ class ActiveConfiguration:
 
 def make_overloaded_configuration(config: CompiledSnapshot, counters: ProxyCounters) -> CompiledSnapshot:
     """A variant of a configuration in which every HTTP chain responds that the proxy is overloaded."""
-    listeners = {name: _refusing(listener, counters) for name, listener in config.listeners.items()}
-    return attrs.evolve(config, listeners=listeners)
+    return attrs.evolve(config, listeners=_RefusingListeners(config.listeners, counters))
+
+
+class _RefusingListeners(Mapping[str, CompiledListener]):
+    """The variants of listeners, also of those that are loaded from packs later."""
+
+    def __init__(self, listeners: Mapping[str, CompiledListener], counters: ProxyCounters) -> None:
+        self._listeners = listeners
+        self._counters = counters
+        # The whole mutable state: each listener with its variant, by name.
+        self._variants = {name: (each, _refusing(each, counters)) for name, each in listeners.items()}
+
+    def __getitem__(self, name: str) -> CompiledListener:
+        listener = self._listeners[name]
+        if name not in self._variants or self._variants[name][0] is not listener:
+            self._variants[name] = (listener, _refusing(listener, self._counters))
+        return self._variants[name][1]
+
+    def __iter__(self) -> Iterator[str]:
+        return iter(self._listeners)
+
+    def __len__(self) -> int:
+        return len(self._listeners)
 
 
 def _refusing(listener: CompiledListener, counters: ProxyCounters) -> CompiledListener:

@@ -214,6 +214,8 @@ async def choose_chain(
         context.refuse(connection, name, "loop", LOOP)
         return None
     sniffed = await _sniff(context, connection, matched) if matched.inspects else _UNKNOWN_PROTOCOL
+    if matched.listener.partial and sniffed.server_name:
+        matched = _with_server_name(context, config, matched, sniffed.server_name)
     found = _select_chain(matched, connection.local.host, sniffed)
     if found is None:
         if not _closed_without_data(connection):
@@ -266,6 +268,17 @@ def _select_chain(matched: ListenerConnection, host: str, sniffed: Sniffed) -> F
     if sniffed.old and found is not None:
         return _for_old_http(listener, _properties(matched, host, sniffed), found)
     return found
+
+
+def _with_server_name(
+    context: DownstreamContext, config: CompiledSnapshot, matched: ListenerConnection, server_name: str
+) -> ListenerConnection:
+    """Load the filter chains for a server name from the packs of a configuration."""
+    if context.active_config.current is not config:
+        # The connection would drain if the newer configuration lacked its filter chain.
+        context.active_config.current.with_server_name(matched.listener, server_name)
+    listener = config.with_server_name(matched.listener, server_name)
+    return ListenerConnection(listener, matched.port, inspects=matched.inspects, captured=matched.captured)
 
 
 def _closed_without_data(connection: Connection) -> bool:
@@ -449,6 +462,11 @@ class ActiveFilterChains:
             known.drain.follow(self._drain)
         self._by_identity[foreign, id(chain)] = (chain, known)
         return known
+
+    def captured(self) -> list[tuple[str, FilterChain]]:
+        """The chains that have captured connections now, each with the name of its listener."""
+        used = (each for each in self._chains.values() if each.opaque or each.drain.connections)
+        return [(each.listener, each.chain) for each in used if each.captured]
 
     def adopt(self, listeners: Mapping[str, CompiledListener], own: str, timers: Timers, deadline: float) -> None:
         """Apply a new configuration: end the connections of chains that it no longer has.

@@ -407,7 +407,7 @@ def _record_failure(exchange: ProxyExchange, error: BaseException) -> None:
         exchange.flags.append(flag)
     exchange.detail = detail
     if detail.startswith("upstream_reset") and not exchange.tunnel:
-        upstream = exchange.config.upstreams.get(exchange.cluster)
+        upstream = exchange.config.upstream(exchange.cluster)
         if upstream is not None and upstream.outliers is not None:
             upstream.outliers.cut(exchange.upstream_host)
 
@@ -518,7 +518,10 @@ async def _resolve(exchange: ProxyExchange, host: str) -> str:
     if is_ip_literal(host):
         return host
     config = exchange.config
-    known = config.names().find(host.lower().rstrip("."))
+    try:
+        known = config.names().find(host.lower().rstrip("."))
+    except ConfigError as error:
+        raise UpstreamError("no cluster", ResponseFlag.NO_CLUSTER, cause=config.unreadable_reason(error)) from error
     if known:
         return known[0]
     cause = f"{host}: DNS did not answer within {DNS_TIMEOUT:g} s"

@@ -24,7 +24,7 @@ from meshd.errors import ConfigError, ConnectionLost, MeshdError, with_cause
 from meshd.net import abc as net
 from meshd.net.address import Address
 from meshd.net.http.handler import Drain
-from meshd.protocol.snapshot.listener import Listener
+from meshd.protocol.snapshot.listener import FilterChain, Listener
 from meshd.proxy.addresses import Binding
 from meshd.proxy.downstream.context import DownstreamContext
 from meshd.proxy.downstream.dispatch import (
@@ -104,6 +104,10 @@ class Acceptor:
         deps = self._context.deps
         deadline = _drain_deadline(self._context)
         self._chains.adopt(self._context.active_config.current.listeners, self.name, deps.timers, deadline)
+
+    def captured_chains(self) -> list[tuple[str, FilterChain]]:
+        """See ``ActiveFilterChains.captured``."""
+        return self._chains.captured()
 
     def drain(self, deadline: float) -> None:
         """Stop listening, let running exchanges end, and close the rest at ``deadline`` (trio's clock)."""

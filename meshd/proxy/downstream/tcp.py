@@ -147,12 +147,9 @@ class TcpConnection:
             at -= weight
             if at < 0:
                 break
-        upstream = config.upstreams.get(name)
+        upstream = config.upstreams.get(name) or config.upstream(name)
         if upstream is None:
-            # Loaded here because most proxies start without a failure.
-            from meshd.proxy.reasons import missing_destination_reason
-
-            cause = missing_destination_reason(config.snapshot.clusters, name, tcp.missing)
+            cause = config.missing_cluster_reason(name, tcp.missing)
             raise UpstreamError("no cluster", ResponseFlag.NO_CLUSTER, cause=cause)
         return upstream
 
@@ -162,11 +159,12 @@ class TcpConnection:
         if error.flag is not ResponseFlag.NO_HEALTHY_UPSTREAM:
             return str(error)
         from meshd.protocol.snapshot.names import BLACK_HOLE
-        from meshd.proxy.reasons import closed_connection_reason
+        from meshd.proxy.reasons import bound_host, closed_connection_reason
 
         if exchange.cluster != BLACK_HOLE:
             return str(error)
-        return closed_connection_reason(snapshot.clusters, exchange.connection, snapshot.telemetry.node.namespace)
+        clusters = self._config.clusters_like(bound_host(exchange.connection.listener))
+        return closed_connection_reason(clusters, exchange.connection, snapshot.telemetry.node.namespace)
 
     async def _host(self, upstream: Upstream, failed: Sequence[Host]) -> Host:
         if not isinstance(upstream, PassthroughUpstream):

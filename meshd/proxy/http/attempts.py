@@ -213,7 +213,7 @@ class UpstreamAttempts:
         forward = exchange.entry.forward if exchange.entry is not None else None
         if forward is None or len(forward.clusters) == 1:
             return RequestSource(exchange, (self.upstream.cluster.hashing,))
-        others = (exchange.config.upstreams.get(each.cluster) for each in forward.clusters if each.weight)
+        others = (exchange.config.upstream(each.cluster) for each in forward.clusters if each.weight)
         hashings = (each.cluster.hashing for each in others if each is not None)
         return RequestSource(exchange, tuple(each for each in hashings if each is not None))
 

@@ -56,7 +56,7 @@ def forward(exchange: Exchange) -> Awaitable[Response]:
     requests = count_requests(exchange) if exchange.grpc else None
     if target.edits_requests:
         target.edit_request(exchange, exchange.request)
-    upstream = config.upstreams.get(target.cluster)
+    upstream = config.upstreams.get(target.cluster) or config.upstream(target.cluster)
     if upstream is None:
         response = respond_missing_cluster(exchange, target, plan)
     else:
@@ -68,13 +68,10 @@ def forward(exchange: Exchange) -> Awaitable[Response]:
 
 async def respond_missing_cluster(exchange: ProxyExchange, target: Target, plan: RoutePlan) -> Response:
     """The response for a destination that does not exist."""
-    # Loaded here because most proxies start without a failure.
-    from meshd.proxy.reasons import missing_destination_reason
-
     assert exchange.entry is not None
     forward = exchange.entry.forward
     missing = forward.missing if forward is not None else ()
-    reason = missing_destination_reason(exchange.config.snapshot.clusters, target.cluster, missing)
+    reason = exchange.config.missing_cluster_reason(target.cluster, missing)
     return local_response(exchange, missing_cluster(plan.missing_cluster_status, reason))
 
 

@@ -164,7 +164,7 @@ class ProxyExchange(Exchange):
         return self.stream.connection.tls
 
     def has_cluster(self, name: str) -> bool:
-        return name in self.config.upstreams
+        return self.config.upstream(name) is not None
 
     def ask(self, question: Question) -> Awaitable[Answer]:
         return self.config.ask(self.config, self.connection, question)

@@ -320,7 +320,7 @@ class CompiledVirtualHost:
         for path_holds, rest_holds, entry in self._entries:
             if (path_holds is None or path_holds(path)) and (rest_holds is None or rest_holds(request)):
                 return entry
-        return _not_found(f"{none_matches(len(self._entries), self.name)} {describe_request(request)}")
+        return not_found(f"{none_matches(len(self._entries), self.name)} {describe_request(request)}")
 
     def entries(self) -> Iterator[RouteEntry]:
         """All routes of the virtual host."""
@@ -395,7 +395,7 @@ class CompiledTable:
         """Find the virtual host, then its route."""
         found = self.find(request.authority)
         if found is None:
-            return _not_found(no_virtual_host_reason(self._table, request.authority))
+            return not_found(no_virtual_host_reason(self._table, request.authority))
         return found.select(request)
 
 
@@ -465,7 +465,33 @@ class Router:
                 self._chosen.clear()
             if len(authority) <= _LONGEST_REMEMBERED:
                 self._chosen[authority] = table
-        return _not_found(table.reason) if isinstance(table, NoRoute) else table.select(request)
+        return not_found(table.reason) if isinstance(table, NoRoute) else table.select(request)
+
+
+class HostFinder:
+    """Selects routes from virtual hosts that are compiled at their first request (``proxy/services.py``)."""
+
+    __slots__ = ("_find", "_remembered")
+
+    def __init__(self, find: Callable[[bytes], CompiledVirtualHost | Reply]) -> None:
+        self._find = find
+        # The only mutable state: known authorities with their virtual hosts.
+        self._remembered: dict[bytes, CompiledVirtualHost] = {}
+
+    def select(self, request: RequestHead) -> RouteEntry | Reply:
+        """Find the virtual host, then its route."""
+        authority = request.authority
+        known = self._remembered.get(authority)
+        if known is not None:
+            return known.select(request)
+        found = self._find(authority)
+        if isinstance(found, Reply):
+            return found
+        if len(self._remembered) >= _REMEMBERED_AUTHORITIES:
+            self._remembered.clear()
+        if len(authority) <= _LONGEST_REMEMBERED:
+            self._remembered[authority] = found
+        return found.select(request)
 
 
 _BY_PORT: Final = HttpManager(route_by_port=True)
@@ -476,7 +502,8 @@ def describe_request(request: RequestHead) -> str:
     return f"{text(request.method)} {text(request.target.partition(b'?')[0])}"
 
 
-def _not_found(reason: str) -> Reply:
+def not_found(reason: str) -> Reply:
+    """The response to a request without a route."""
     return Reply(404, flags=(ResponseFlag.NO_ROUTE,), detail="route_not_found", reason=reason)
 
 

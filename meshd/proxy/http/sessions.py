@@ -46,7 +46,7 @@ def make_sticky_forwarder(session: Session, wall_clock: Callable[[], float]) -> 
         requests = count_requests(exchange) if exchange.grpc else None
         if target.edits_requests:
             target.edit_request(exchange, exchange.request)
-        upstream = config.upstreams.get(target.cluster)
+        upstream = config.upstream(target.cluster)
         if upstream is None:
             response = respond_missing_cluster(exchange, target, plan)
         else:
@@ -136,7 +136,7 @@ def _with_host(entry: RouteEntry, config: CompiledSnapshot, wanted: str) -> Targ
     if not wanted:
         return None
     for target in entry.targets:
-        upstream = config.upstreams.get(target.cluster)
+        upstream = config.upstream(target.cluster)
         if upstream is not None and _host_at(upstream, wanted) is not None:
             return target
     return None

@@ -151,7 +151,7 @@ class _Mirror:
 
     def copy(self, exchange: ProxyExchange, body: CopiedBody | None) -> None:
         """Send a copy of a request whose head is complete; ``body`` follows ``exchange.body``."""
-        upstream = exchange.config.upstreams.get(self._cluster)
+        upstream = exchange.config.upstream(self._cluster)
         nursery = upstream.connector.nursery if upstream is not None else None
         if upstream is None or nursery is None:
             self._failed.inc()
@@ -225,9 +225,7 @@ class _Mirror:
 
 def _report_missing(exchange: ProxyExchange, cluster: str) -> None:
     """Log that a mirror does not exist. Clients do not notice this, because they get the response to their own request."""
-    from meshd.proxy.reasons import missing_destination_reason
-
-    reason = missing_destination_reason(exchange.config.snapshot.clusters, cluster, ())
+    reason = exchange.config.missing_cluster_reason(cluster)
     _log.warning("mirrored requests are lost", extra={"cluster": cluster, "reason": reason})
 
 
@@ -264,7 +262,7 @@ _LOST: Final = Answer(failure="the connection ended before the response")
 
 async def send_callout_request(config: CompiledSnapshot, connection: ConnectionInfo, question: Question) -> Answer:
     """Send a request and return the response, or the reason why there is none. Raises only what ends the filter."""
-    upstream = config.upstreams.get(question.cluster)
+    upstream = config.upstream(question.cluster)
     if upstream is None:
         return Answer(failure=f"the cluster {question.cluster} does not exist")
     if question.opaque:

@@ -30,7 +30,14 @@ from meshd.protocol.messages.graph import TIMES
 from meshd.protocol.snapshot.cluster import Cluster, EndpointGroup
 from meshd.protocol.snapshot.matches import Direction
 from meshd.protocol.snapshot.root import BothMeasures, Telemetry
-from meshd.telemetry.metrics.labels import REQUEST_LABELS, TCP_LABELS, Callers, PeerLabels, intended_cluster
+from meshd.telemetry.metrics.labels import (
+    REQUEST_LABELS,
+    TCP_LABELS,
+    Callers,
+    PackedPeers,
+    PeerLabels,
+    intended_cluster,
+)
 from meshd.telemetry.metrics.prometheus import Counter, Family, Histogram, Named, Registry
 from meshd.telemetry.observers import ObserverContext, Reader
 
@@ -140,7 +147,7 @@ def count_requests(context: ObserverContext) -> Reader | None:
     telemetry = context.telemetry
     if not telemetry.metrics:
         return None
-    requests = RequestMetrics(context.registry, telemetry, context.clusters)
+    requests = RequestMetrics(context.registry, telemetry, context.clusters, context.packed)
     if telemetry.measures is not None:
         return _count_with_overrides(context, telemetry.measures, requests)
     for family in (*requests.families, *tcp_families(context.registry), *message_families(context.registry)):
@@ -173,8 +180,10 @@ _Group = tuple[RequestSeries, list[float], list[int], list[int]]
 class RequestMetrics:
     """``istio_requests_total`` and the related metrics for one snapshot."""
 
-    def __init__(self, registry: Registry, telemetry: Telemetry, clusters: Iterable[Cluster]) -> None:
-        self._peer_labels = PeerLabels(telemetry, clusters)
+    def __init__(
+        self, registry: Registry, telemetry: Telemetry, clusters: Iterable[Cluster], packed: PackedPeers | None = None
+    ) -> None:
+        self._peer_labels = PeerLabels(telemetry, clusters, packed)
         self._total = registry.counter("istio_requests_total", "Requests that the proxy processed.", REQUEST_LABELS)
         self._duration = registry.histogram(
             "istio_request_duration_milliseconds",
@@ -315,8 +324,9 @@ class _LiveCounters:
         registry: Registry,
         telemetry: Telemetry,
         clusters: Iterable[Cluster],
+        packed: PackedPeers | None,
     ) -> None:
-        self._peer_labels = PeerLabels(telemetry, clusters)
+        self._peer_labels = PeerLabels(telemetry, clusters, packed)
         # Without metrics in the configuration, the counters are not part of the registry.
         self._families = families(registry if telemetry.metrics else Registry())
         self._sides: dict[bool, Side] = {}
@@ -344,10 +354,11 @@ class TcpMetrics:
         telemetry: Telemetry,
         clusters: Iterable[Cluster],
         endpoints: Iterable[EndpointGroup] = (),
+        packed: PackedPeers | None = None,
     ) -> None:
         """``endpoints`` are used to identify callers."""
-        self._counters = _LiveCounters(tcp_families, registry, telemetry, clusters)
-        self._callers = Callers(endpoints)
+        self._counters = _LiveCounters(tcp_families, registry, telemetry, clusters, packed)
+        self._callers = Callers(endpoints, packed)
 
     def series(self, exchange: Exchange) -> TcpSeries:
         """The metrics for a TCP connection."""
@@ -373,8 +384,10 @@ class MessageMetrics:
     They have no label for the status of a call, because it is unknown during the call (as in Istio).
     """
 
-    def __init__(self, registry: Registry, telemetry: Telemetry, clusters: Iterable[Cluster]) -> None:
-        self._counters = _LiveCounters(message_families, registry, telemetry, clusters)
+    def __init__(
+        self, registry: Registry, telemetry: Telemetry, clusters: Iterable[Cluster], packed: PackedPeers | None = None
+    ) -> None:
+        self._counters = _LiveCounters(message_families, registry, telemetry, clusters, packed)
         self._usual = telemetry.measures is None
         # The whole mutable state: the metrics by the values that distinguish calls, and the last entry that was used.
         self._series: dict[tuple[object, ...], tuple[Counter, ...]] = {}

@@ -7,31 +7,29 @@ such caller twice, once as unknown.
 
 from __future__ import annotations
 
-from collections.abc import Iterable
-from typing import Final
+from collections.abc import Callable, Iterable
+from typing import Final, NamedTuple
 
 from meshd.exchange import Exchange
-from meshd.protocol.snapshot.cluster import Cluster, EndpointGroup, Peer
+from meshd.protocol.snapshot.cluster import Cluster, EndpointGroup, Peer, common_peer
 from meshd.protocol.snapshot.matches import Direction
 from meshd.protocol.snapshot.root import Telemetry
 from meshd.protocol.snapshot.route import Forward
 
-_COMMON_FIELDS: Final = (
-    "workload",
-    "namespace",
-    "app",
-    "version",
-    "canonical_service",
-    "canonical_revision",
-    "cluster",
-)
+
+class PackedPeers(NamedTuple):
+    """Finds the clusters and the callers that are in the packs of a snapshot."""
+
+    cluster: Callable[[str], Cluster | None]
+    caller: Callable[[str, str], Peer | None] = lambda _principal, _host: None
 
 
 class Callers:
     """The workloads of one snapshot by identity. Collected when first needed."""
 
-    def __init__(self, endpoints: Iterable[EndpointGroup]) -> None:
+    def __init__(self, endpoints: Iterable[EndpointGroup], packed: PackedPeers | None = None) -> None:
         self._endpoints = endpoints
+        self._packed = packed
         self._known: dict[str, dict[tuple[str, Peer], None]] | None = None
 
     def find(self, principal: str, host: str) -> Peer | None:
@@ -46,11 +44,13 @@ class Callers:
         """
         if not principal:
             return None
+        if self._packed is not None and (found := self._packed.caller(principal, host)) is not None:
+            return found
         if self._known is None:
             self._known = self._by_identity()
         endpoints = self._known.get(principal, {})
         near = dict.fromkeys(peer for address, peer in endpoints if address == host)
-        return _common(tuple(near or dict.fromkeys(peer for _, peer in endpoints)))
+        return common_peer(tuple(near or dict.fromkeys(peer for _, peer in endpoints)))
 
     def _by_identity(self) -> dict[str, dict[tuple[str, Peer], None]]:
         found: dict[str, dict[tuple[str, Peer], None]] = {}
@@ -61,17 +61,6 @@ class Callers:
                         endpoint.host, endpoint.peer
                     ] = None
         return found
-
-
-def _common(peers: tuple[Peer, ...]) -> Peer | None:
-    """When several workloads are possible, use the name of their service."""
-    if len(peers) < 2:
-        return peers[0] if peers else None
-    common = {
-        name: values.pop() for name in _COMMON_FIELDS if len(values := {getattr(peer, name) for peer in peers}) == 1
-    }
-    workload = common.get("workload") or common.get("canonical_service") or peers[0].principal.rpartition("/")[2]
-    return Peer(**{**common, "workload": workload}, principal=peers[0].principal)
 
 
 # The labels of Istio's metrics that describe the two ends of a request.
@@ -102,12 +91,10 @@ TCP_LABELS: Final = (*ENDS, "request_protocol", "response_flags", "connection_se
 class PeerLabels:
     """The labels about the two workloads, which requests and TCP connections share."""
 
-    def __init__(self, telemetry: Telemetry, clusters: Iterable[Cluster]) -> None:
+    def __init__(self, telemetry: Telemetry, clusters: Iterable[Cluster], packed: PackedPeers | None = None) -> None:
         self._node = telemetry.node
-        self._called = {
-            cluster.name: (cluster.service, cluster.service_name or cluster.name, cluster.service_namespace)
-            for cluster in clusters
-        }
+        self._called = {cluster.name: _service_labels(cluster) for cluster in clusters}
+        self._packed = packed
         self._served = {port.cluster: (port.service, port.name, port.namespace) for port in telemetry.served}
 
     def labels(self, exchange: Exchange) -> tuple[str, ...]:
@@ -121,8 +108,10 @@ class PeerLabels:
             source, destination, secure = self._node, exchange.upstream_peer or _UNKNOWN_PEER, exchange.upstream_mtls
             source_principal, destination_principal = self._node.principal, destination.principal
         services, unnamed = (self._served, destination.canonical_service) if inbound else (self._called, "")
-        known = services.get(exchange.cluster or intended_cluster(exchange), ("", unnamed, ""))
-        service, service_name, service_namespace = known
+        name = exchange.cluster or intended_cluster(exchange)
+        if not (inbound or name in services) and self._packed is not None and (cluster := self._packed.cluster(name)):
+            services[name] = _service_labels(cluster)
+        service, service_name, service_namespace = services.get(name, ("", unnamed, ""))
         return (
             "destination" if inbound else "source",
             source.workload or UNKNOWN,
@@ -151,6 +140,10 @@ class PeerLabels:
         if exchange.connection.direction is not Direction.INBOUND:
             return UNKNOWN
         return "mutual_tls" if exchange.connection.mtls else "none"
+
+
+def _service_labels(cluster: Cluster) -> tuple[str, str, str]:
+    return cluster.service, cluster.service_name or cluster.name, cluster.service_namespace
 
 
 BLACK_HOLE: Final = "BlackHoleCluster"

@@ -1,0 +1,68 @@
+"""The virtual addresses of services that have no address of their own. Pure.
+
+Source: Istio's automatic allocation of addresses.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import ipaddress
+from collections.abc import Iterable
+from typing import Final
+
+from meshd.protocol.snapshot.cluster import Cluster, Discovery
+
+VIRTUAL: Final = "240.240."
+"""The beginning of all virtual addresses."""
+SLOTS: Final = 256 * 254
+"""Addresses that end with 0 or 255 are not used (Istio)."""
+OUTBOUND: Final = "outbound|"
+
+
+def is_service(cluster: Cluster) -> bool:
+    """Whether a cluster has all endpoints of a service's port."""
+    return cluster.name.startswith(OUTBOUND) and not cluster.subset and bool(cluster.service)
+
+
+def first_clusters(clusters: Iterable[Cluster]) -> dict[str, Cluster]:
+    """The cluster of each service's first port, by host."""
+    services: dict[str, Cluster] = {}
+    for cluster in filter(is_service, clusters):
+        services.setdefault(cluster.service, cluster)
+    return services
+
+
+def virtual_addresses(clusters: Iterable[Cluster]) -> dict[str, str]:
+    """The virtual addresses by host. ``clusters`` are all clusters of a proxy."""
+    return allocate(host for host, cluster in first_clusters(clusters).items() if needs_virtual(cluster))
+
+
+def needs_virtual(cluster: Cluster) -> bool:
+    """Whether the service of a cluster gets a virtual address."""
+    # Without endpoints in the configuration, the address of the name comes from normal DNS.
+    if cluster.headless or cluster.addresses or cluster.discovery is Discovery.ORIGINAL_DESTINATION:
+        return False
+    return not (cluster.service.startswith("*") or canonical_ip(cluster.service))
+
+
+def canonical_ip(host: str) -> str:
+    """The usual spelling of an IP address; "" if the host is not an IP address."""
+    try:
+        return str(ipaddress.ip_address(host))
+    except ValueError:
+        return ""
+
+
+def allocate(hosts: Iterable[str]) -> dict[str, str]:
+    """A virtual address for each host, computed from its hash. When it is taken, the next free address."""
+    taken: set[int] = set()
+    found: dict[str, str] = {}
+    for host in sorted(set(hosts)):
+        if len(taken) >= SLOTS:
+            break
+        slot = int.from_bytes(hashlib.sha256(host.encode("utf-8", "surrogateescape")).digest()[:8], "big") % SLOTS
+        while slot in taken:
+            slot = (slot + 1) % SLOTS
+        taken.add(slot)
+        found[host] = f"{VIRTUAL}{slot // 254}.{slot % 254 + 1}"
+    return found
