@@ -17,11 +17,11 @@ from urllib.parse import urlsplit
 from benchmarks import grpc_calls
 from benchmarks.figures import Figure, Goal, Sample, ratio, table
 from benchmarks.lab import LOAD_CPU, PATIENCE, Lab, cpu_seconds, free_port
-from benchmarks.load import Door, wrk
+from benchmarks.load import Door, traffic
 from benchmarks.pki import Pki
 from benchmarks.targets import backend, envoy, fill, meshd, program
 
-HTTP1_OVER_ENVOY = Goal(0.85, 1.1)
+HTTP1_OVER_ENVOY = Goal(0.85, 1.2)
 GRPC_OVER_ENVOY = Goal(target=1.2)
 _GRPC_CALLS = (sys.executable, "-m", "benchmarks.grpc_calls")
 
@@ -30,8 +30,8 @@ def http1(lab: Lab) -> list[Figure]:
     """HTTP/1.1 all the way, 16 connections, against Envoy's pair that speaks HTTP/1.1 too."""
     doors = pairs(lab, backend(lab), grpc=False)
     figures = []
-    for heads, script in (("same headers", ""), ("changing headers", "varied.lua")):
-        samples = lab.interleaved(doors, partial(wrk, connections=16, seconds=lab.terms.seconds, script=script))
+    for heads, load in traffic(lab, "backend", connections=16, seconds=lab.terms.seconds).items():
+        samples = lab.interleaved(doors, load)
         lab.say(table(f"sidecar pair over mTLS, HTTP/1.1, 16 connections, {heads}", samples))
         share = ratio(samples, "meshd", "envoy")
         if share is not None:

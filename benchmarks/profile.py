@@ -25,7 +25,7 @@ from pathlib import Path
 from benchmarks.figures import Sample
 from benchmarks.http2 import PATHS, STREAMS
 from benchmarks.lab import PATIENCE, Lab, Terms, cpu_seconds
-from benchmarks.load import Door, h2load, wrk
+from benchmarks.load import Door, h2load, traffic
 from benchmarks.pair import grpc_load, grpc_pairs, pairs
 from benchmarks.targets import backend, gateways
 from meshd.net import timers
@@ -65,8 +65,8 @@ def loads(lab: Lab, row: str) -> Iterator[tuple[str, tuple[int, ...], Load]]:
         gateway = gateways(lab, listener, "meshd")["meshd"]
         door = Door(f"{listener}://{host}:{gateway.ports[listener]}/", gateway.pids)
         name = "HTTP/1.1" if row == "http1" else "HTTP/1.1 with TLS"
-    for heads, script in (("same headers", ""), ("changing headers", "varied.lua")):
-        yield f"{name}, {heads}", door.pids, partial(wrk, door, connections=16, seconds=seconds, script=script)
+    load = traffic(lab, "backend", connections=16, seconds=seconds)["mixed traffic"]
+    yield f"{name}, mixed traffic", door.pids, partial(load, door)
 
 
 def profile(lab: Lab, pids: Sequence[int], load: Load) -> tuple[Sample, list[float]]:

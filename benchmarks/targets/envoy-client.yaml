@@ -38,8 +38,8 @@ static_resources:
               - match: {prefix: /}
                 route:
                   cluster: backend
-                  timeout: 0s
-                  retry_policy: {num_retries: 2, retry_on: "connect-failure,refused-stream,unavailable,cancelled,retriable-status-codes", host_selection_retry_max_attempts: 5}
+                  timeout: 15s
+                  retry_policy: {num_retries: 2, per_try_timeout: 5s, retry_on: "connect-failure,refused-stream,gateway-error,unavailable", host_selection_retry_max_attempts: 5}
   clusters:
   - name: backend
     type: STATIC

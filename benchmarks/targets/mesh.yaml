@@ -24,6 +24,8 @@ spec:
     - destination: {host: backend}
   - route:
     - destination: {host: backend}
+    timeout: 15s
+    retries: {attempts: 2, perTryTimeout: 5s, retryOn: "connect-failure,refused-stream,gateway-error,unavailable"}
 ---
 apiVersion: security.istio.io/v1
 kind: AuthorizationPolicy

@@ -8,10 +8,12 @@ messages. ``DelayedSends`` is a Trio instrument, because Trio calls instruments 
 functions neither wait nor raise exceptions.
 
 *Pollers.* ``trio.lowlevel.wait_readable`` registers a socket with the kernel for every wait. ``EdgePoller`` registers
-a socket once for all events, edge-triggered, and one task owns this epoll. The task waits in Trio until the epoll has
-events, and then all connections with events are woken together (measured: 1.4 times as many requests as with
-``trio.socket``). They are woken directly after Trio has checked for I/O, before the owning task runs. So they run in
-the same round and not in the next one, which saves two rounds for a single request.
+a socket once for all events, edge-triggered, in an epoll of its own (measured: 1.4 times as many requests as with
+``trio.socket``). All connections with events are woken directly after Trio has checked for I/O. So they run in the
+same round and not in the next one, which saves two rounds for a single request.
+
+This epoll must end Trio's own wait. So it is registered in Trio's epoll, once. That object is private: if Trio has
+changed it, a task calls ``wait_readable`` instead, which costs a system call and a step of a task in each round.
 
 A socket is registered with a function ``wake(flags, error)``. The poller calls the function outside of any task, so
 it must be quick and must not raise. ``flags`` are those of epoll. ``error`` is set when the poller had to read the
@@ -26,6 +28,7 @@ from __future__ import annotations
 import contextlib
 import select
 import socket
+from collections import defaultdict
 from collections.abc import Callable
 from typing import Final, Protocol
 
@@ -130,10 +133,24 @@ class _AfterIoWait(trio.abc.Instrument):
 
     def __init__(self, callback: Callable[[], None]) -> None:
         self._dispatch = callback
+        self.failed = trio.Event()
+        """Set after an error, because Trio then removes the instrument."""
 
     def after_io_wait(self, timeout: float) -> None:  # noqa: ARG002 - how Trio calls it
         """Called by Trio."""
-        self._dispatch()
+        try:
+            self._dispatch()
+        except BaseException:
+            self.failed.set()
+            raise
+
+
+def _trio_epoll() -> select.epoll | None:
+    """The epoll in which Trio waits, if Trio ignores events of descriptors that it does not know."""
+    manager = getattr(getattr(trio.lowlevel.current_task(), "_runner", None), "io_manager", None)
+    epoll = getattr(manager, "_epoll", None)
+    is_known = isinstance(epoll, select.epoll) and isinstance(getattr(manager, "_registered", None), defaultdict)
+    return epoll if is_known else None
 
 
 class EdgePoller:
@@ -174,12 +191,23 @@ class EdgePoller:
         try:
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(self.timers.run)
+                await self._wake_trio_until(instrument.failed)
                 await self._watch()
         finally:
             with contextlib.suppress(KeyError):
                 trio.lowlevel.remove_instrument(instrument)
             self.delayed_sends.stop()
             self._epoll.close()
+
+    async def _wake_trio_until(self, failed: trio.Event) -> None:
+        trio_epoll = _trio_epoll()
+        if trio_epoll is None:
+            return
+        trio_epoll.register(self._epoll.fileno(), READABLE)
+        try:
+            await failed.wait()
+        finally:
+            trio_epoll.unregister(self._epoll.fileno())
 
     async def _watch(self) -> None:
         while True:

@@ -3,7 +3,7 @@
 This module also has the clusters for original destinations, and endpoints with separate connections for each client
 or host name.
 
-``pick``, ``take`` and ``lease_nowait`` never wait; in the common case a request uses a free connection. ``lease``
+``pick`` and ``lease_nowait`` never wait; in the common case a request uses a free connection. ``lease``
 waits while a connection is opened.
 
 ``hosts.py`` manages the hosts, ``pool.py`` the connections, and ``breakers.py`` the limits
@@ -24,13 +24,11 @@ selects among the hosts of the cluster:
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from functools import partial
 
 from meshd.errors import NoResponseError, ResponseFlag, UpstreamError
 from meshd.exchange import ConnectionInfo
 from meshd.net.abc import Connection
 from meshd.net.address import Address, is_ip_literal
-from meshd.net.http.abc import ClientStream
 from meshd.net.http.headers import RequestHead
 from meshd.protocol.snapshot.cluster import Cluster, Endpoint, TlsMode
 from meshd.protocol.snapshot.matching import host_of
@@ -134,27 +132,7 @@ class Upstream(Members):
 
     # Streams.
 
-    def take(self, host: Host) -> Pooled | None:
-        """A free HTTP/1.1 connection for one exchange, which the caller ends with ``returned``.
-
-        Raises:
-            UpstreamError: the cluster's limit of requests is reached (UO).
-        """
-        usage = self.usage
-        idle = host.pool.idle
-        while idle:
-            if usage.active >= usage.most_requests:
-                raise usage.overflow("max_requests", usage.most_requests)
-            pooled = idle.pop()
-            if pooled.client.is_available():
-                host.begin()
-                host.outcomes.requests += 1
-                usage.active += 1
-                return pooled
-            self._connections.drop(host, pooled)
-        return None
-
-    def returned(self, host: Host, pooled: Pooled) -> None:
+    def _returned(self, host: Host, pooled: Pooled) -> None:
         """A stream has ended: the next request can use its connection, or the connection is closed."""
         self.usage.active -= 1
         host.end()
@@ -179,25 +157,23 @@ class Upstream(Members):
         if host.pool.waiters:
             self._serve(host)
 
-    def lease_of(self, host: Host, pooled: Pooled, stream: ClientStream) -> StreamHandle:
-        """A stream on a connection from ``take``, which can be released without knowing the pool."""
-        return StreamHandle(stream, pooled, partial(self.returned, host, pooled))
-
     def lease_nowait(self, host: Host) -> StreamHandle | None:
         """A stream on a connection that has room now. None when ``lease`` must wait for one.
 
         Raises:
             UpstreamError: the cluster's limit of requests is reached (UO).
         """
-        pooled = self.take(host)
-        if pooled is not None:
-            return self.lease_of(host, pooled, pooled.client.open())
-        if host.pool.multiplexed and (shared := host.pool.take()) is not None:
-            usage = self.usage
-            if usage.active >= usage.most_requests:
+        usage = self.usage
+        while (pooled := host.pool.take()) is not None:
+            if not (pooled.multiplexed or pooled.client.is_available()):
+                self._connections.drop(host, pooled)
+            elif usage.active < usage.most_requests:
+                host.begin()
+                return self._leased(host, pooled)
+            else:
+                if not pooled.multiplexed:
+                    self._connections.keep_idle(host, pooled)
                 raise usage.overflow("max_requests", usage.most_requests)
-            host.begin()
-            return self._leased(host, shared)
         return None
 
     async def lease(self, host: Host, waiter: Waiter) -> StreamHandle:
@@ -228,7 +204,7 @@ class Upstream(Members):
     def _leased(self, host: Host, pooled: Pooled) -> StreamHandle:
         host.outcomes.requests += 1
         self.usage.active += 1
-        lease = self.lease_of(host, pooled, pooled.client.open())
+        lease = StreamHandle(pooled.client.open(), host, pooled, self._returned)
         if pooled.multiplexed and self._connections.has_reuse_limit and self._connections.is_exhausted(pooled):
             # The connection keeps its running streams, and closes after the last one.
             host.pool.remove(pooled)

@@ -66,15 +66,18 @@ class Pooled:
 class StreamHandle:
     """An upstream stream in use. Its user must call ``release`` at the end."""
 
-    __slots__ = ("_give_back", "on_end", "pooled", "stream")
+    __slots__ = ("_give_back", "_host", "on_end", "pooled", "stream")
 
-    def __init__(self, stream: ClientStream, pooled: Pooled, give_back: Callable[[], None]) -> None:
+    def __init__(
+        self, stream: ClientStream, host: Host, pooled: Pooled, give_back: Callable[[Host, Pooled], None]
+    ) -> None:
         """``give_back`` is called once, when the stream has ended."""
         self.stream = stream
+        self._host = host
         self.pooled = pooled
         self.on_end: Callable[[], None] | None = None
         """Called before the stream is released, to read its final state."""
-        self._give_back: Callable[[], None] | None = give_back
+        self._give_back: Callable[[Host, Pooled], None] | None = give_back
 
     def release(self) -> None:
         """Release the stream, and abort it if it is incomplete. The next waiting request can use the connection."""
@@ -85,7 +88,7 @@ class StreamHandle:
             self.on_end()
             self.on_end = None
         self.stream.finish()
-        give_back()
+        give_back(self._host, self.pooled)
 
 
 class Waiter:
