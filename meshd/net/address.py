@@ -3,16 +3,15 @@
 from __future__ import annotations
 
 import ipaddress
-import re
+from typing import Final
 
 import attrs
 
 from meshd.errors import ConfigError
 
-EVERYWHERE = ("", "::", "0.0.0.0")  # noqa: S104 - to recognise them
+EVERYWHERE: Final = ("", "::", "0.0.0.0")  # noqa: S104 - to recognise them
 """The hosts with which a listener uses all interfaces."""
-_OCTET = r"(?:25[0-5]|2[0-4][0-9]|1[0-9][0-9]|[1-9]?[0-9])"
-_IPV4 = re.compile(rf"(?:{_OCTET}\.){{3}}{_OCTET}")
+_OCTETS: Final = frozenset(map(str, range(256)))
 
 
 @attrs.frozen
@@ -56,7 +55,8 @@ def is_ip_literal(host: str) -> bool:
     """Whether a text is an IPv4 or IPv6 address (no brackets; a zone such as ``fe80::1%eth0`` is allowed)."""
     if ":" not in host:
         # Sidecars check the client's address in each request from a gateway, and ``ipaddress`` takes much longer.
-        return _IPV4.fullmatch(host) is not None
+        parts = host.split(".", 4)
+        return len(parts) == 4 and _OCTETS.issuperset(parts)
     try:
         ipaddress.ip_address(host)
     except ValueError:

@@ -57,6 +57,13 @@ def _constants_without_final(tree: ast.Module) -> Iterator[str]:
             yield from (f"line {node.lineno}: {name}" for name in stored if name.isupper())
 
 
+def _fields_of_type_object(tree: ast.AST) -> Iterator[str]:
+    for node in ast.walk(tree):
+        if isinstance(node, ast.ClassDef) and node.decorator_list:
+            fields = (field for field in node.body if isinstance(field, ast.AnnAssign))
+            yield from (f"line {field.lineno}" for field in fields if ast.unparse(field.annotation) == "object")
+
+
 def _bases(tree: ast.AST) -> Iterator[tuple[str, str]]:
     """The classes of a module with each base class that the module imports: ("Record", "package.module.Outcomes")."""
     imported = {
@@ -88,6 +95,8 @@ def test_every_module_exists():
         # replaces has its type instead.
         (_constants_without_final, "A, BC = 1, 2\nDE = 3", 2),
         (_constants_without_final, "DE: Final = 3\nDE.close = 4", 0),
+        # mypyc searches ``object`` in the module, and the import fails.
+        (_fields_of_type_object, "@attrs.frozen\nclass A:\n    b: object\n    c: int", 1),
     ],
 )
 def test_the_search_finds_what_mypyc_translates_wrongly(find, source, expected):
@@ -96,7 +105,7 @@ def test_the_search_finds_what_mypyc_translates_wrongly(find, source, expected):
 
 def test_no_compiled_module_has_it():
     trees = {module: ast.parse(_path(module).read_text("utf-8")) for module in MODULES}
-    searches = (_called_in_slices, _optional_in_finally, _constants_without_final)
+    searches = (_called_in_slices, _optional_in_finally, _constants_without_final, _fields_of_type_object)
     found = {module: [line for search in searches for line in search(tree)] for module, tree in trees.items()}
     assert {module: lines for module, lines in found.items() if lines} == {}
 

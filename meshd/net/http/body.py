@@ -12,6 +12,7 @@ Source: RFC 9112 sections 6 and 7. The decoders refuse everything that the RFC o
 from __future__ import annotations
 
 import re
+from string import hexdigits
 from typing import Final, Protocol
 
 from meshd.errors import ConnectionLost, ProtocolError
@@ -147,9 +148,12 @@ UNTIL_CLOSE: Final = 3
 
 LAST_CHUNK: Final = b"0\r\n\r\n"
 
-# 16 digits are enough for 64-bit numbers. The extension must not contain control characters. Spaces before an extension
-# are part of the grammar (RFC 9112 section 7.1.1). Some servers add spaces at the end of the line.
-_CHUNK_LINE: Final = re.compile(rb"([0-9A-Fa-f]{1,16})([\t ]*+(?>;[\t\x20-\x7e\x80-\xff]*+)?+)\r\n")
+_SIZE_DIGITS: Final = 16
+"""Enough for 64-bit numbers."""
+_HEX_VALUES: Final = bytes([int(chr(byte), 16) if chr(byte) in hexdigits else 16 for byte in range(256)])
+# The extension must not contain control characters. Spaces before an extension are part of the grammar (RFC 9112 section
+# 7.1.1). Some servers add spaces at the end of the line.
+_EXTENSION: Final = re.compile(rb"[\t ]*+(?>;[\t\x20-\x7e\x80-\xff]*+)?+")
 _CHUNK_LINE_START: Final = re.compile(rb"[0-9A-Fa-f]{0,16}|[0-9A-Fa-f]{1,16}[\t ]*+(?:;[\t\x20-\x7e\x80-\xff]*+)?\r?")
 _TRAILERS: Final = re.compile(rb"(?>" + TOKEN + rb"++:[\t\x20-\x7e\x80-\xff]*+\r\n)*+\r\n")
 _TRAILERS_START: Final = re.compile(rb"[\t\x20-\x7e\x80-\xff\r\n]*+")
@@ -241,12 +245,10 @@ class ChunkedDecoder:
                 else:
                     raise _broken("a chunk is longer than its size")
             elif left == 0:
-                line = _CHUNK_LINE.match(data, at)
-                if line is None:
-                    self._check_start_of_line(data, at)
+                end = self._read_size_line(data, at)
+                if end < 0:
                     break
-                self._begin_chunk(line)
-                at = line.end()
+                at = end
             else:
                 end = self._end_of_trailers(data, at)
                 if end < 0:
@@ -258,12 +260,26 @@ class ChunkedDecoder:
             self._held = data[at:]
         return pieces[0] if len(pieces) == 1 else b"".join(pieces)
 
-    def _begin_chunk(self, line: re.Match[bytes]) -> None:
-        digits, extension = line.groups()
-        size = int(digits, 16)
+    def _read_size_line(self, data: bytes, start: int) -> int:
+        """The index after the size line of a chunk; -1 while it is incomplete."""
+        size, at, last = 0, start, min(len(data), start + _SIZE_DIGITS)
+        while at < last and (digit := _HEX_VALUES[data[at]]) < 16:
+            size = size * 16 + digit
+            at += 1
+        extension = 0
+        if data[at : at + 2] != b"\r\n" and (found := _EXTENSION.match(data, at)) is not None:
+            extension = found.end() - at
+        end = at + extension + 2
+        if at == start or data[end - 2 : end] != b"\r\n":
+            self._check_start_of_line(data, start)
+            return -1
+        self._begin_chunk(size, extension)
+        return end
+
+    def _begin_chunk(self, size: int, extension: int) -> None:
         if extension:
-            self._extensions += len(extension)
-            if len(extension) > self._limits.max_chunk_line or self._extensions > self._limits.max_chunk_extensions:
+            self._extensions += extension
+            if extension > self._limits.max_chunk_line or self._extensions > self._limits.max_chunk_extensions:
                 raise _broken("the body has too many chunk extensions")
         if self._extensions:
             # Uploads to S3 have a signature in each chunk. Only extensions without data are an attack.
@@ -278,7 +294,7 @@ class ChunkedDecoder:
 
     def _end_of_trailers(self, data: bytes, at: int) -> int:
         """The index after the trailers; -1 while they are incomplete."""
-        if data.startswith(b"\r\n", at):
+        if data[at : at + 2] == b"\r\n":
             self.ended = True
             return at + 2
         blank = data.find(b"\r\n\r\n", at)

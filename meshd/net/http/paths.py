@@ -23,14 +23,14 @@ from collections.abc import Callable
 from typing import Final
 
 from meshd.errors import ConfigError, ProtocolError
+from meshd.net.http.validation import alphabet, consists_of
 
 MODES: Final = ("NONE", "BASE", "MERGE_SLASHES", "DECODE_AND_MERGE_SLASHES")
 
 _UNRESERVED: Final = frozenset(b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-._~")
-_PLAIN: Final = re.compile(rb"(?>/(?!\.)[A-Za-z0-9\-._~!$&'()*+,;=:@\[\]]*+)++(?:\?[^#]*+)?")
-"""Targets that need no change: no percent-code, and no dot at the start of a segment."""
-_PLAIN_MERGED: Final = re.compile(rb"(?>/(?![./])[A-Za-z0-9\-._~!$&'()*+,;=:@\[\]]*+)++(?:\?[^#]*+)?")
-"""The same, without empty segments except the last."""
+_PLAIN: Final = alphabet(rb"[A-Za-z0-9\-._~!$&'()*+,;=:@\[\]/]")
+"""The characters of paths that need no change, unless a segment begins with a dot or is empty."""
+_HASH: Final = 0x23
 _HEX: Final = frozenset(b"0123456789abcdefABCDEF")
 _SLASHES: Final = re.compile(rb"//+")
 _ENCODED_SLASHES: Final = re.compile(rb"%(?:2[fF]|5[cC])")
@@ -58,10 +58,11 @@ def normalizer(mode: str) -> Callable[[bytes], bytes]:
         return _unchanged
     merge = mode != "BASE"
     decode = mode == "DECODE_AND_MERGE_SLASHES"
-    plain = (_PLAIN_MERGED if merge else _PLAIN).fullmatch
 
     def normalize(target: bytes) -> bytes:
-        if plain(target):
+        path, _, query = target.partition(b"?")
+        is_plain = path.startswith(b"/") and consists_of(path, _PLAIN) and not path.partition(b"/.")[1]
+        if is_plain and not (merge and path.partition(b"//")[1]) and not (query and _HASH in query):
             return target
         return _normalize(target, merge=merge, decode=decode)
 

@@ -63,7 +63,7 @@ def alphabet(characters: bytes) -> bytes:
 
 
 def consists_of(text: bytes, table: bytes) -> bool:
-    """Whether a text is not empty and has only bytes of an ``alphabet``. A regular expression takes five times as long."""
+    """Whether a text is not empty and has only bytes of an ``alphabet``. A regular expression takes longer."""
     return len(text) > 0 and text.translate(table) == text
 
 

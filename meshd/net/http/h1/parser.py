@@ -5,8 +5,8 @@ about framing. ``None`` means "not ordinary", not "invalid": then ``net/http/val
 may accept less than h11 does, but never more, and never with another meaning. A property test with generated heads
 checks this. h11 is imported with the first head that is not ordinary, because most processes never receive one.
 
-The parser splits a head at each CR LF, and checks in one pass that it has no other control characters. So every value
-is valid. It then looks up the name of each line, which tells whether the line concerns the framing or the connection.
+The parser splits a head into lines, and checks that CR LF ends each one and that there are no other control characters.
+So every value is valid. It then looks up the name of each line, which tells whether the line concerns the framing or the connection.
 Clients use few different names, so each name is checked only once.
 """
 
@@ -40,7 +40,7 @@ Known = TypeVar("Known")
 MAX_HEADERS: Final = 100
 """Maximum number of header lines in an ordinary head."""
 
-_TEXT: Final = bytes([0x09, *range(0x20, 0x7F), *range(0x80, 0x100)])
+_TEXT: Final = alphabet(rb"[\t\r\n\x20-\x7e\x80-\xff]")
 _COLON: Final = 0x3A
 _ZERO: Final = 0x30
 _LONGEST_METHOD: Final = 32
@@ -196,9 +196,15 @@ class _Fields:
 
     def read(self, raw: bytes) -> bool:
         """Read a head that ends with its first blank line. Returns whether all header lines are ordinary."""
-        lines = raw.split(b"\r\n", MAX_HEADERS + 2)
-        count = len(lines) - 2
-        if count < 1 or lines[count] or lines[count + 1] or len(raw.translate(None, _TEXT)) != 2 * (count + 1):
+        lines = raw.splitlines()
+        count = len(lines) - 1
+        if not 0 < count <= MAX_HEADERS + 1 or not consists_of(raw, _TEXT):
+            return False
+        # ``splitlines`` also splits at a single CR or LF. Then the head is shorter than this sum.
+        size = 0
+        for line in lines:
+            size += len(line) + 2
+        if size != len(raw) or lines[count]:
             return False
         self.first, headers = lines[0], self.headers
         for at in range(1, count):
