@@ -297,6 +297,12 @@ def test_an_empty_match_is_for_everything(converter: Converter) -> None:
     assert [problem.text for problem in problems] == ["match[0]: an empty item matches everything"]
 
 
+def test_fields_that_istio_has_removed(converter: Converter) -> None:
+    service, problems = converter.structure({"http": [{"websocketUpgrade": True, "appendHeaders": {}}]}, VirtualService)
+    assert (len(service.http), [each.level for each in problems]) == (1, [Level.INFO] * 2)
+    assert converter.structure({"http": [{"removeRequestHeaders": ["x-user"]}]}, VirtualService)[0] is None
+
+
 def test_an_unknown_field_is_told_though_it_is_null(converter: Converter) -> None:
     assert problem_lines(converter, {"exportto": None}, VirtualService) == [
         'error exportto: unknown field; did you mean "exportTo"?'

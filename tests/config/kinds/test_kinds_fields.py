@@ -47,6 +47,13 @@ ELSEWHERE = {
     "meta/v1alpha1/status.proto",
 }
 NEWER = {
+    *(
+        (message, name)
+        for message in ("HTTPRoute", "HTTPRouteDestination")
+        for name in ("appendRequestHeaders", "appendResponseHeaders", "removeResponseHeaders")
+    ),
+    ("HTTPRoute", "appendHeaders"),
+    ("HTTPRoute", "websocketUpgrade"),
     ("JWTRule", "presence"),
     ("LoadBalancerSettings", "backendUtilization"),
     ("MeshConfig", "defaultInboundHttpRetryPolicy"),

@@ -30,7 +30,7 @@ WITHOUT_EFFECT: Final = {
         "ExtensionProvider": "datadog lightstep opencensus sds skywalking stackdriver",
         "MeshConfig": "disableEnvoyListenerLog discoverySelectors enableEnvoyAccessLogService inboundClusterStatName "
         "inboundTrafficPolicy outboundClusterStatName proxyInboundListenPort proxyListenPort serviceEntryVisibility "
-        "serviceScopeConfigs trustDomain",
+        "trustDomain",
         "OpenTelemetryTracingProvider": "dynatraceSampler",
         "ProxyConfig": "caCertificatesPem envoyAccessLogService envoyMetricsService "
         "extraStatTags interceptionMode privateKeyProvider proxyAdminPort "

@@ -347,14 +347,16 @@ class MeshConfig:
             "proxyInboundListenPort",
             "proxyListenPort",
             "serviceEntryVisibility",
-            "serviceScopeConfigs",
             "trustDomain",
         }
     )
-    IRRELEVANT: ClassVar[frozenset[str]] = frozenset(
-        # These fields concern Istio's control plane as a program, its ambient mode, or features that Istio no longer
-        # has.
-        {"ca", "certificates", "configSources", "hboneIdleTimeout", "verifyCertificateAtClient"}
+    IRRELEVANT: ClassVar[Map[str, str]] = Map(
+        {
+            **dict.fromkeys(("ca", "certificates", "configSources"), "it concerns only Istio's control plane"),
+            "hboneIdleTimeout": "it concerns only the tunnels of ambient mode",
+            "serviceScopeConfigs": "sidecars do not use it; with several clusters, serviceSettings keeps a service local",
+            "verifyCertificateAtClient": "Istio no longer uses it",
+        }
     )
 
 

@@ -75,6 +75,12 @@ class HTTPMatchRequest:
     statPrefix: str = ""
 
 
+_REMOVED_HEADER_FIELDS = dict.fromkeys(
+    ("appendRequestHeaders", "appendResponseHeaders", "removeResponseHeaders"), "Istio has removed it; use headers"
+)
+"""An API server drops these fields. ``removeRequestHeaders`` stays an error, because it could remove a forged header."""
+
+
 @attrs.frozen
 class HTTPRouteDestination:
     """One destination of a route. If there are several, a destination with weight 0 gets no requests."""
@@ -82,6 +88,8 @@ class HTTPRouteDestination:
     destination: Destination
     weight: Int32 = 0
     headers: Headers | None = None
+
+    IRRELEVANT: ClassVar[Map[str, str]] = Map(_REMOVED_HEADER_FIELDS)
 
 
 @attrs.frozen
@@ -259,6 +267,13 @@ class HTTPRoute:
     """Session persistence: all requests of a session go to the same endpoint. Only the Gateway API can set this for a
     route."""
 
+    IRRELEVANT: ClassVar[Map[str, str]] = Map(
+        {
+            **_REMOVED_HEADER_FIELDS,
+            "appendHeaders": "Istio has removed it; use headers",
+            "websocketUpgrade": "Istio has removed it, because WebSockets always work",
+        }
+    )
     OLD_NAMES: ClassVar[Map[str, str]] = Map({"mirror_percent": "mirrorPercent"})
     NULL_ITEMS: ClassVar[frozenset[str]] = frozenset({"match"})
 
