@@ -420,6 +420,10 @@ class Named:
     """Equal for two filters that do the same work, so that a request whose route changes passes only one of them."""
     reroutes: bool = False
     """Whether the filter can ask for another route."""
+    for_replies: HeadFilter | Filter | None = None
+    """The part of the filter that also changes the responses of earlier filters, as some filters of Envoy do."""
+    later: tuple[Named, ...] = ()
+    """These parts of the following filters. ``compile_chain`` sets them."""
 
 
 def waits(candidate: Any) -> bool:

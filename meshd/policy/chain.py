@@ -55,6 +55,7 @@ from meshd.protocol.snapshot.filters import (
 from meshd.protocol.snapshot.lua import LuaScript
 from meshd.protocol.snapshot.mixer_rules import MixerRules
 from meshd.protocol.snapshot.nginx import NginxLocation
+from meshd.protocol.snapshot.rbac import RbacRules
 from meshd.protocol.snapshot.tracing import Tracing
 from meshd.telemetry.metrics.prometheus import Registry
 
@@ -65,8 +66,8 @@ Factory = Callable[[Any, FilterContext], Any]
 def _from_factories(registration: FilterRegistration, specification: Any, context: FilterContext) -> Iterator[Named]:
     for make in registration.requests:
         if (item := make(specification, context)) is not None:
-            identity = getattr(item, "identity", specification)
-            yield Named(registration.name, item, identity, registration.reroutes(specification))
+            identity, reroutes = getattr(item, "identity", specification), registration.reroutes(specification)
+            yield Named(registration.name, item, identity, reroutes, getattr(item, "for_replies", None))
 
 
 @attrs.frozen
@@ -201,6 +202,7 @@ FILTERS: tuple[FilterRegistration, ...] = (
         (Lazy("jwt.requirements", "RequiredTokens"),),
         reroutes=lambda tokens: any(each.reroute for each in tokens.providers),
     ),
+    FilterRegistration("rbac", RbacRules, (_plain(Lazy("authz.rbac", "RbacFilter")),)),
     FilterRegistration("local-rate-limit", LocalRateLimit, (Lazy("limits.local", "LocalLimiter"),)),
     FilterRegistration("global-rate-limit", GlobalRateLimit, (Lazy("limits.remote", "GlobalLimiter"),)),
     FilterRegistration("header-mutation", HeaderMutations, (_plain(Lazy("headers.mutations", "HeaderMutator")),)),

@@ -6,8 +6,8 @@ from collections.abc import Callable, Iterable, Mapping
 from typing import Any, Final
 
 from meshd.exchange import Exchange
-from meshd.protocol.snapshot.filters import MetadataMatch
 from meshd.protocol.snapshot.matching import compile_string
+from meshd.protocol.snapshot.metadata import MetadataMatch
 
 TOKENS_NAME: Final = "envoy.filters.http.jwt_authn"
 CLAIMS_KEY: Final = "payload"
@@ -32,15 +32,17 @@ def compile_metadata_match(match: MetadataMatch) -> Callable[[Exchange], bool]:
     """
     holds = None if match.text is None else compile_string(match.text)
 
+    def matches(value: Any) -> bool:
+        if holds is not None:
+            return isinstance(value, str) and bool(holds(value.encode("utf-8", "surrogateescape")))
+        if match.flag is not None:
+            return value is match.flag
+        # Envoy's `present_match` is false for an object.
+        return value is not None and not isinstance(value, Mapping)
+
     def test(exchange: Exchange) -> bool:
         value = metadata_value(exchange, match.path)
-        if holds is not None:
-            found = isinstance(value, str) and bool(holds(value.encode("utf-8", "surrogateescape")))
-        elif match.flag is not None:
-            found = value is match.flag
-        else:
-            # Envoy's `present_match` is false for an object.
-            found = value is not None and not isinstance(value, Mapping)
+        found = isinstance(value, list | tuple) and any(map(matches, value)) if match.in_list else matches(value)
         return found != match.invert
 
     return test

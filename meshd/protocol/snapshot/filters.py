@@ -14,8 +14,10 @@ from meshd.protocol.snapshot.formats import FEATURES, Feature
 from meshd.protocol.snapshot.limits import Allowance
 from meshd.protocol.snapshot.lua import LuaScript
 from meshd.protocol.snapshot.matches import HeaderMatch, HeaderOperations, Percent, Redirect, RouteMatch, StringMatch
+from meshd.protocol.snapshot.metadata import MetadataMatch
 from meshd.protocol.snapshot.mixer_rules import MixerRules
 from meshd.protocol.snapshot.nginx import NginxLocation
+from meshd.protocol.snapshot.rbac import RbacRules
 from meshd.protocol.snapshot.tracing import Tracing
 
 
@@ -457,17 +459,6 @@ class Adapter:
 
 
 @attrs.frozen
-class MetadataMatch:
-    """A condition for a value that an earlier filter has stored. Without ``text`` and ``flag``, any value matches."""
-
-    path: tuple[str, ...]
-    """The name of the filter, then the keys."""
-    text: StringMatch | None = None
-    flag: bool | None = None
-    invert: bool = False
-
-
-@attrs.frozen
 class RouteCors:
     """Applies the ``Cors`` of the route at an earlier position, such as before an authorizer."""
 
@@ -800,6 +791,7 @@ FilterSpec = (
     | BodyLimit
     | NginxLocation
     | LuaScript
+    | RbacRules
     | InsertedFilter
 )
 
@@ -839,6 +831,7 @@ SNAPSHOT_FEATURES = (
         "TokenRule.refresh",
         protects=True,
     ),
+    Feature("rbac of an EnvoyFilter", 4, "RbacRules", protects=True),
     Feature("rate limits of an EnvoyFilter", 4, "LocalRateLimit", "GlobalRateLimit", protects=True),
     # A change may remove a header that a client has forged.
     Feature("header_mutation of an EnvoyFilter", 4, "HeaderMutations", protects=True),

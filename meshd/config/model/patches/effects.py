@@ -64,6 +64,10 @@ class HttpTranslator:
     """Returns ``DISABLED`` if the routes do not run the filter."""
     counts: bool = False
     """Whether each route or virtual host with settings has its own state, and therefore its own ``Site.key``."""
+    needs: Callable[[Any], Iterable[tuple[str, ...]]] = lambda _settings: ()
+    """The paths of metadata that Istio's own filters may store, but not their counterparts in meshd. A filter of the
+    same resource must store them."""
+    stores: Callable[[Any], Iterable[tuple[str, ...]]] = lambda _settings: ()
 
 
 DISABLED = "disabled"

@@ -19,12 +19,14 @@ from meshd.config.model.patches.filters import (
     local_reply,
     lua,
     rate_limits,
+    rbac,
 )
 
 HTTP_FILTERS: Final[tuple[HttpTranslator, ...]] = (
     lua.TRANSLATOR,
     ext_authz.EXT_AUTHZ,
     jwt.JWT_AUTHN,
+    rbac.RBAC,
     rate_limits.LOCAL_RATE_LIMIT,
     rate_limits.GLOBAL_RATE_LIMIT,
     compressor.COMPRESSOR,

@@ -27,6 +27,7 @@ from meshd.config.model.patches.statistics import is_unnecessary
 from meshd.config.model.patches.values import Message, Untranslatable
 from meshd.config.yaml.document import Document
 from meshd.errors import ConfigError
+from meshd.protocol.snapshot.rbac import RBAC_NAME
 from meshd.text import printable
 
 ROUTE_PARTS: Final = ("HTTP_ROUTE", "VIRTUAL_HOST", "ROUTE_CONFIGURATION")
@@ -36,6 +37,8 @@ _OWN_FILTERS: Final = frozenset(
     f"envoy.filters.http.{each}" for each in ("rbac", "jwt_authn", "ext_authz", "grpc_web", "fault", "cors", "router")
 )
 """The filters that Istio creates from other resources. Patches cannot remove or replace their counterparts in meshd."""
+_ALWAYS_ON: Final = frozenset(f"envoy.filters.http.{each}" for each in ("rbac", "fault", "router"))
+"""Those of them whose counterparts a route cannot disable."""
 _FILTER_CONFIG: Final = "envoy.config.route.v3.FilterConfig"
 
 
@@ -116,7 +119,18 @@ def translate(document: Document) -> Translation:
             translated.append(TranslatedPatch(patch, _translate(patch)))
         except Untranslatable as error:
             failures.append(error)
+    failures = failures or [*_missing_metadata(translated)]
     return _lost(document, failures) if failures else Translation(tuple(translated))
+
+
+def _missing_metadata(patches: Iterable[TranslatedPatch]) -> Iterator[Untranslatable]:
+    insertions = ((each.patch, one) for each in patches for one in each.effects if isinstance(one, Insertion))
+    filters = [(patch, each.translator, each.settings) for patch, each in insertions if each.translator is not None]
+    stored = {path for _, translator, settings in filters for path in translator.stores(settings)}
+    for patch, translator, settings in filters:
+        for path in set(translator.needs(settings)) - stored:
+            what = f"the metadata {printable(':'.join(path))}, which no filter of this resource stores"
+            yield Untranslatable((*patch.path, "patch", "value"), what)
 
 
 def _lost(document: Document, failures: Iterable[Untranslatable]) -> Translation:
@@ -217,22 +231,21 @@ def _route_settings(value: Message) -> Iterator[RouteSetting]:
         name, config = current_name(key), entry.unpacked()
         if config.type == _FILTER_CONFIG:
             config.ignore("is_optional")
-            if config.flag("disabled") and name not in _OWN_FILTERS - _translated_names():
+            if config.flag("disabled") and name not in _ALWAYS_ON:
                 config.ignore("config")
                 yield RouteSetting(name, None, DISABLED)
                 continue
             config = config.typed("config")
-            if not config.type and name not in _OWN_FILTERS - _translated_names():
+            if not config.type and name not in _ALWAYS_ON:
                 yield RouteSetting(name, None, None)
                 continue
         yield RouteSetting(name, *_read_route(name, config))
 
 
-def _translated_names() -> set[str]:
-    return {each.name for each in HTTP_FILTERS}
-
-
 def _read_route(name: str, config: Message) -> tuple[HttpTranslator, Hashable]:
+    if name == RBAC_NAME:
+        # In Istio, they would also replace the AuthorizationPolicies.
+        raise Untranslatable(config.path, f"the settings of a route for Istio's own filter {name}")
     for each in HTTP_FILTERS:
         if config.type in each.route_types and each.read_route is not None:
             return each, each.read_route(config)

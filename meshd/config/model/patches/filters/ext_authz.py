@@ -17,14 +17,14 @@ from meshd.config.model.patches.filters.fields import (
     FILTERS,
     header_value,
     http_status,
-    metadata_path,
+    metadata_match,
     name_matches,
     require_all_requests,
-    string_match,
 )
 from meshd.config.model.patches.values import Message
 from meshd.errors import ConfigError
-from meshd.protocol.snapshot.filters import ExternalAuthorization, MetadataMatch
+from meshd.protocol.snapshot.filters import ExternalAuthorization
+from meshd.protocol.snapshot.rbac import RBAC_NAME
 
 TIMEOUT: Final = 0.2
 """Envoy's default."""
@@ -71,7 +71,7 @@ def _read(config: Message) -> _Settings:
         request_headers=name_matches(config, "allowed_headers"),
         hidden_headers=name_matches(config, "disallowed_headers"),
         metadata_namespaces=config.texts("metadata_context_namespaces"),
-        only_if=_metadata_match(only_if) if only_if.present else None,
+        only_if=metadata_match(only_if, of_rbac=True) if only_if.present else None,
     )
     authorization = _with_body(authorization, _body(config.message("with_request_body")))
     if config.has("http_service"):
@@ -113,20 +113,6 @@ def _with_http_service(authorization: ExternalAuthorization, service: Message) -
         metadata_headers=name_matches(response, "dynamic_metadata_from_headers"),
     )
     return _Settings(authorization, server.text("cluster"))
-
-
-def _metadata_match(message: Message) -> MetadataMatch:
-    match, value = (
-        MetadataMatch(metadata_path(message, "filter"), invert=message.flag("invert")),
-        message.message("value"),
-    )
-    if value.has("string_match"):
-        return attrs.evolve(match, text=string_match(value.message("string_match")))
-    if value.has("bool_match"):
-        return attrs.evolve(match, flag=value.flag("bool_match"))
-    if not value.flag("present_match"):
-        message.refuse("value", "without string_match, bool_match or present_match")
-    return match
 
 
 def _body(message: Message) -> _Body:
@@ -171,6 +157,11 @@ def _build(settings: _Settings, site: Site) -> Iterator[ExternalAuthorization]:
     )
 
 
+def _metadata_of_rbac(settings: _Settings) -> Iterator[tuple[str, ...]]:
+    if (only_if := settings.authorization.only_if) is not None and only_if.path[0] == RBAC_NAME:
+        yield only_if.path
+
+
 EXT_AUTHZ: Final = HttpTranslator(
     "envoy.filters.http.ext_authz",
     (f"{FILTERS}.ext_authz.v3.ExtAuthz",),
@@ -179,4 +170,5 @@ EXT_AUTHZ: Final = HttpTranslator(
     "HTTP and gRPC services, lists of headers, request bodies, `filter_enabled_metadata`, `context_extensions`",
     (f"{FILTERS}.ext_authz.v3.ExtAuthzPerRoute",),
     _read_route,
+    needs=_metadata_of_rbac,
 )

@@ -7,12 +7,16 @@ from collections.abc import Iterable, Iterator
 from http import HTTPStatus
 from typing import Final
 
+import attrs
+
 from meshd.config.model.patches.values import Message
 from meshd.errors import ConfigError
 from meshd.policy.headers.edits import check_operations
 from meshd.protocol.snapshot.filters import HeaderAction, HeaderMutation
 from meshd.protocol.snapshot.matches import HeaderMatch, HeaderOperations, MatchKind, Percent, QueryMatch, StringMatch
 from meshd.protocol.snapshot.matching import compile_string
+from meshd.protocol.snapshot.metadata import MetadataMatch
+from meshd.protocol.snapshot.rbac import RBAC_NAME
 
 FILTERS: Final = "envoy.extensions.filters.http"
 MILLION: Final = 1_000_000
@@ -146,9 +150,29 @@ def require_all_requests(message: Message, name: str) -> None:
         message.refuse(name, "with less than 100 %")
 
 
-def metadata_path(message: Message, namespace: str) -> tuple[str, ...]:
-    """The name of a filter in the field ``namespace``, and the keys in the field ``path``."""
+def metadata_path(message: Message, namespace: str, *, of_rbac: bool = False) -> tuple[str, ...]:
+    """The name of a filter in the field ``namespace``, and the keys in the field ``path``.
+
+    ``of_rbac`` also accepts the filter ``rbac``. The caller must then name the path in ``HttpTranslator.needs``.
+    """
     name = message.text(namespace)
-    if name.startswith(("istio", "envoy.filters.http.rbac", "envoy.filters.network.", "envoy.filters.listener.")):
+    missing = name.startswith(("istio", RBAC_NAME, "envoy.filters.network.", "envoy.filters.listener."))
+    if missing and not (of_rbac and name == RBAC_NAME):
         message.refuse(namespace, "with a filter whose metadata meshd does not have")
     return (name, *(each.text("key") for each in message.messages("path")))
+
+
+def metadata_match(message: Message, *, of_rbac: bool = False) -> MetadataMatch:
+    """A ``MetadataMatcher``."""
+    value = message.message("value")
+    path, in_list = metadata_path(message, "filter", of_rbac=of_rbac), value.has("list_match")
+    match = MetadataMatch(path, invert=message.flag("invert"), in_list=in_list)
+    if in_list:
+        value = value.message("list_match").message("one_of")
+    if value.has("string_match"):
+        return attrs.evolve(match, text=string_match(value.message("string_match")))
+    if value.has("bool_match"):
+        return attrs.evolve(match, flag=value.flag("bool_match"))
+    if not value.flag("present_match"):
+        message.refuse("value", "without string_match, bool_match or present_match")
+    return match

@@ -27,7 +27,7 @@ from tests.interop.test_patched_filters import (
 )
 
 KEYS = {"local_jwks": {"inline_string": '{"keys": []}'}}
-RBAC_RESULT = {"filter": "envoy.filters.http.rbac", "path": [{"key": "a"}], "value": {"present_match": True}}
+RBAC_RESULT = {"filter": "envoy.filters.network.rbac", "path": [{"key": "a"}], "value": {"present_match": True}}
 EITHER = {"or_filter": {"filters": [status_is("EQ", 404), status_is("EQ", 503)]}}
 
 
