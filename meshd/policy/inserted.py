@@ -78,9 +78,13 @@ def by_route(name: str, variants: Mapping[str, Sequence[Named]]) -> Iterator[Nam
     """The steps for the filter with Envoy's name ``name``. The variant "" is for routes without settings."""
     choice = _Choice(name)
     for index in range(max(map(len, variants.values()))):
-        steps: dict[tuple[str, bool], dict[str, Any]] = {}
+        steps: dict[tuple[str, bool], dict[str, Named]] = {}
         for key, filters in variants.items():
             if index < len(filters):
-                steps.setdefault((filters[index].name, waits(filters[index].item)), {})[key] = filters[index].item
-        for (step, waiting), items in steps.items():
-            yield Named(step, _WaitingStep(choice, items) if waiting else _HeadStep(choice, items))
+                steps.setdefault((filters[index].name, waits(filters[index].item)), {})[key] = filters[index]
+        for (step, waiting), own in steps.items():
+            kind = _WaitingStep if waiting else _HeadStep
+            parts = {key: each.for_replies for key, each in own.items() if each.for_replies is not None}
+            item = kind(choice, {key: each.item for key, each in own.items()})
+            only_responses = all(each.for_replies is each.item for each in own.values())
+            yield Named(step, item, for_replies=item if only_responses else kind(choice, parts) if parts else None)

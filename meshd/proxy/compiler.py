@@ -265,9 +265,8 @@ def _chain(http: HttpManager, context: FilterContext) -> Next:
 
     first = (Named("server-header", ServerHeader(http)),) if http.sets_server else ()
     early = _filters([each for each in http.filters if each not in late], context)
-    return compile_chain(
-        (*first, *early), after_route_filters(_filters(late, context), enter_route) if late else enter_route
-    )
+    last = _filters(late, context)
+    return compile_chain((*first, *early), after_route_filters(last, enter_route) if late else enter_route, last)
 
 
 def _error_pages(specifications: Collection[FilterSpec]) -> EarlyErrorPages | None:

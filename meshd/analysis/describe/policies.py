@@ -4,11 +4,13 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from functools import partial
+from operator import itemgetter
 from typing import Any
 
 from meshd.analysis.describe.format import MutualLine, PolicyLine
 from meshd.analysis.describe.workloads import PolicySubject
 from meshd.analysis.explain.config import CLOSURE, Labels, MeshConfiguration
+from meshd.config.compiler.patches import inserted_positions
 from meshd.config.compiler.policies.authn import effective_mtls_mode, peer_authentications_for
 from meshd.config.compiler.policies.selection import policies_for_workload
 from meshd.config.kinds.security import Action, AuthorizationPolicy, MutualTLSMode, PeerAuthentication, Rule
@@ -19,6 +21,8 @@ from meshd.config.model.losses.loss import Chains, Workloads
 from meshd.config.model.mesh import Mesh
 from meshd.config.model.resource import NamedResource
 from meshd.config.yaml.document import parse_path
+from meshd.protocol.snapshot.filters import Authorization, ExternalAuthorization, TokenRules
+from meshd.protocol.snapshot.matches import Direction
 
 EVERYTHING = Rule()
 
@@ -52,18 +56,19 @@ def authentications(config: MeshConfiguration, workloads: Iterable[PolicySubject
             if selector is None or selects(selector.matchLabels.items(), known):
                 yield policy
 
-    return tuple(_lines(config, workloads, about))
+    return tuple(line for _, line in _lines(config, workloads, about))
 
 
 def policies_of(config: MeshConfiguration, workloads: Iterable[PolicySubject]) -> tuple[PolicyLine, ...]:
     """The other policies of some workloads."""
-    # All workloads have the same order: by kind, then by namespace and name.
-    order = {kind: place for place, kind in enumerate(_ORDER)}
     subjects = tuple(workloads)
-    lines = _lines(
-        config, subjects, partial(_in_order, config.mesh), lambda policy: order.get(_rank(policy), len(order))
-    )
-    return (*_closure_lines(config, subjects), *lines, *_patch_lines(config, subjects))
+    found = [(_rank(policy), line) for policy, line in _lines(config, subjects, partial(_in_order, config.mesh))]
+    # All workloads have the same order: by kind, then by namespace and name. A patch comes before its neighbour.
+    order = {kind: place for place, kind in enumerate(_ORDER)}
+    ranked: list[tuple[float, PolicyLine]] = [(order.get(kind, len(order)), line) for kind, line in found]
+    for before, line in _patch_lines(config, subjects, {kind for kind, _ in found}):
+        ranked.append((order.get(before, len(order) + 1) - 0.5, line))
+    return (*_closure_lines(config, subjects), *(line for _, line in sorted(ranked, key=itemgetter(0))))
 
 
 def _closure_lines(config: MeshConfiguration, workloads: tuple[PolicySubject, ...]) -> Iterator[PolicyLine]:
@@ -83,8 +88,14 @@ def _closure_lines(config: MeshConfiguration, workloads: tuple[PolicySubject, ..
         )
 
 
-def _patch_lines(config: MeshConfiguration, workloads: tuple[PolicySubject, ...]) -> Iterator[PolicyLine]:
-    """The EnvoyFilters that meshd carries out for these workloads."""
+def _patch_lines(
+    config: MeshConfiguration, workloads: tuple[PolicySubject, ...], kinds: set[str]
+) -> Iterator[tuple[str, PolicyLine]]:
+    """The EnvoyFilters that meshd carries out, in the order of their first filters for incoming requests.
+
+    Each has the kind of ``_ORDER`` before which this filter runs; "" if it follows all policies, or if there is none.
+    """
+    lines, patches = {}, []
     for each in config.mesh.envoy_filters:
         selected_by = dict.fromkeys(
             one.name for one in workloads if any(_is_one_of(one, some) for some in each.workloads)
@@ -92,7 +103,13 @@ def _patch_lines(config: MeshConfiguration, workloads: tuple[PolicySubject, ...]
         if each.translated and selected_by:
             only = () if len(selected_by) == len({one.name for one in workloads}) else tuple(selected_by)
             changes = ", ".join(dict.fromkeys(one.patch.summary for one in each.patches if one.effects))
-            yield PolicyLine(each.resource, changes or "meshd does not need it", config.places.of(each.resource), only)
+            does = changes or "meshd does not need it"
+            lines[each.resource] = PolicyLine(each.resource, does, config.places.of(each.resource), only)
+            patches += [one for one in each.patches if one.patch.directions != {Direction.OUTBOUND}]
+    for patch, position in inserted_positions((_FILTERS[each] for each in kinds & _FILTERS.keys()), patches):
+        if patch.resource in lines:
+            yield _POSITIONS.get(position, ""), lines.pop(patch.resource)
+    yield from (("", line) for line in lines.values())
 
 
 def _is_one_of(subject: PolicySubject, workloads: Workloads) -> bool:
@@ -105,8 +122,7 @@ def _lines(
     config: MeshConfiguration,
     workloads: Iterable[PolicySubject],
     policies_for: Callable[[PolicySubject], Iterable[NamedResource[Any]]],
-    rank: Callable[[NamedResource[Any]], int] = lambda _: 0,
-) -> Iterator[PolicyLine]:
+) -> Iterator[tuple[NamedResource[Any], PolicyLine]]:
     subjects = tuple(workloads)
     affected: dict[str, list[PolicySubject]] = {}
     found: dict[str, NamedResource[Any]] = {}
@@ -119,11 +135,11 @@ def _lines(
             found |= known[key]
         for name in known[key]:
             affected.setdefault(name, []).append(subject)
-    for name, policy in sorted(found.items(), key=lambda each: rank(each[1])):
+    for name, policy in found.items():
         selected = affected[name]
         only = () if len(selected) == len(subjects) else tuple(dict.fromkeys(each.name for each in selected))
         called = tuple(dict.fromkeys(each.endpoint_name for each in selected if each.endpoint_name))
-        yield PolicyLine(name, _effect(policy), config.places.of(name), only, called)
+        yield policy, PolicyLine(name, _effect(policy), config.places.of(name), only, called)
 
 
 _ORDER = (
@@ -139,6 +155,13 @@ _ORDER = (
     "Adapter",
 )
 """As in ``policy/chain.py``. For AuthorizationPolicies, it is their action. Other kinds come last."""
+_FILTERS = {
+    "CUSTOM": ExternalAuthorization,
+    "RequestAuthentication": TokenRules,
+    **dict.fromkeys(("DENY", "ALLOW", "AUDIT"), Authorization),
+}
+_POSITIONS = {"external-authorization": "CUSTOM", "tokens": "RequestAuthentication", "authorization": "DENY"}
+"""The kinds beside whose filters a patch can insert, by their positions in ``policy/chain.py``."""
 
 
 def _in_order(mesh: Mesh, subject: PolicySubject) -> Iterator[NamedResource[Any]]:

@@ -8,7 +8,9 @@ explicit proxy ports and ``--bind`` use the route tables but not the filter chai
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+import re
+from collections.abc import Collection, Iterable, Iterator
+from contextlib import suppress
 from typing import Any, Final, TypeVar
 
 import attrs
@@ -37,6 +39,7 @@ from meshd.config.model.patches.translation import ROUTE_PARTS, EnvoyFilter, Tra
 from meshd.config.model.providers import find_service
 from meshd.errors import ConfigError
 from meshd.protocol.snapshot.cluster import Cluster, EndpointGroup
+from meshd.protocol.snapshot.envoy import EnvoyPatch
 from meshd.protocol.snapshot.filters import (
     Authorization,
     AuthorizationPolicy,
@@ -59,6 +62,8 @@ _OWN: Final = "istio:"
 """Distinguishes these filters from inserted ones with the same name."""
 _CLASSES: Final = {"AUTHN": "istio_authn", "AUTHZ": "envoy.filters.http.grpc_web", "STATS": "istio.stats"}
 """The filter before which ADD inserts a filter of each ``filterClass``."""
+_OUTBOUND_CLUSTER: Final = re.compile(r"outbound\|[0-9]{1,5}\|[\w.-]{0,63}\|[\w.*-]{1,253}")
+_CLUSTER_HEADER: Final = re.compile(r'"cluster(?:_h|H)eader"')
 
 
 def envoy_filters_for(view: ProxyView) -> tuple[EnvoyFilter, ...]:
@@ -153,9 +158,18 @@ def _name(entry: _Inserted | _Own) -> str:
     return entry.insertion.name
 
 
+def inserted_positions(own: Iterable[type], patches: Iterable[TranslatedPatch]) -> list[tuple[Patch, str]]:
+    """The patches whose filters run in a chain with these types of filters, in their order and with their positions."""
+    return [(each.patch, position) for each, position in _placed(own, patches)]
+
+
 def _in_order(http: HttpManager, patches: Iterable[TranslatedPatch]) -> list[tuple[_Inserted, str]]:
     """The inserted filters of a chain, each with its position among the filters of meshd."""
-    kinds = {None, *map(type, http.filters)}
+    return _placed(map(type, http.filters), patches)
+
+
+def _placed(own: Iterable[type], patches: Iterable[TranslatedPatch]) -> list[tuple[_Inserted, str]]:
+    kinds = {None, *own}
     if ExternalAuthorization in kinds:
         # Istio also creates an rbac filter for a CUSTOM policy.
         kinds.add(Authorization)
@@ -260,18 +274,7 @@ class _Patcher:
         )
         listeners = tuple(map(self._listener, snapshot.listeners))
         snapshot = attrs.evolve(snapshot, route_tables=tables, listeners=listeners)
-        if not self._clusters:
-            return snapshot
-        clusters = [each for found, _ in self._clusters.values() for each in found]
-        secrets = secret_refs(secrets_of(clusters), self._view.scope.namespace, self._view.mesh.secrets)
-        return attrs.evolve(
-            snapshot,
-            clusters=by_name((*clusters, *snapshot.clusters)),
-            endpoints=by_cluster(
-                (*(each for _, found in self._clusters.values() for each in found), *snapshot.endpoints)
-            ),
-            secrets=tuple(sorted({*secrets, *snapshot.secrets}, key=lambda each: each.name)),
-        )
+        return _with_clusters(snapshot, self._clusters.values(), self._view) if self._clusters else snapshot
 
     def _for_any_chain(self, ports: set[int]) -> list[TranslatedPatch]:
         """The patches with no other condition than a port. Explicit proxy ports also use tables without a listener."""
@@ -424,6 +427,37 @@ class _Patcher:
             found = _service_cluster(self._view, wanted)
         self._clusters[found.cluster] = (found.clusters, found.endpoints)
         return found
+
+
+def _with_clusters(
+    snapshot: Snapshot, added: Collection[tuple[tuple[Cluster, ...], tuple[EndpointGroup, ...]]], view: ProxyView
+) -> Snapshot:
+    clusters = [each for found, _ in added for each in found]
+    secrets = secret_refs(secrets_of(clusters), view.scope.namespace, view.mesh.secrets)
+    return attrs.evolve(
+        snapshot,
+        clusters=by_name((*clusters, *snapshot.clusters)),
+        endpoints=by_cluster((*(each for _, found in added for each in found), *snapshot.endpoints)),
+        secrets=tuple(sorted({*secrets, *snapshot.secrets}, key=lambda each: each.name)),
+    )
+
+
+def with_named_clusters(snapshot: Snapshot, patches: Iterable[EnvoyPatch], view: ProxyView) -> Snapshot:
+    """A gateway with the clusters that the patches for its Envoy name, or with all if a request can name one.
+
+    Istio's gateways have the clusters of all services, and those of meshd only the ones that their routes use.
+    """
+    text = " ".join(each.value for each in patches)
+    if _CLUSTER_HEADER.search(text):
+        added = [(view.clusters(each), view.endpoints(each)) for each in view.services.values()]
+    else:
+        added = []
+        for name in sorted(set(_OUTBOUND_CLUSTER.findall(text))):
+            # Envoy treats a missing cluster as a failure of its service.
+            with suppress(ConfigError):
+                found = _service_cluster(view, name)
+                added.append((found.clusters, found.endpoints))
+    return _with_clusters(snapshot, added, view) if added else snapshot
 
 
 def _service_cluster(view: ProxyView, name: str) -> ServiceCluster:

@@ -53,14 +53,25 @@ def mutated_headers(exchange: Exchange, reply: Reply, edit: ResponseEdit) -> tup
     return tuple(head.headers.items())
 
 
+class _ResponseMutator:
+    """The head filter for the responses of earlier filters."""
+
+    def __init__(self, mutate: Callable[[Exchange, ResponseHead], None]) -> None:
+        self.response = mutate
+
+    def request(self, exchange: Exchange) -> None:
+        pass
+
+
 class HeaderMutator:
     """The head filter."""
 
-    __slots__ = ("_request", "_response")
+    __slots__ = ("_request", "_response", "for_replies")
 
     def __init__(self, specification: HeaderMutations) -> None:
         self._request = compile_mutations(specification.request, compile_request)
         self._response = compile_mutations(specification.response, compile_response)
+        self.for_replies = _ResponseMutator(self._response) if specification.response else None
 
     def request(self, exchange: Exchange) -> None:
         self._request(exchange, exchange.request)

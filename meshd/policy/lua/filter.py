@@ -133,6 +133,11 @@ class HeadScript:
         self.decides_only = not side
         self.identity = (script, side)
 
+    @property
+    def for_replies(self) -> HeadScript | None:
+        """``envoy_on_response`` also gets the responses of earlier filters."""
+        return None if self.decides_only else self
+
     def request(self, exchange: Exchange) -> Reply | None:
         return self._call(exchange, None) if self.decides_only else None
 
@@ -247,6 +252,11 @@ class WaitingScript:
         self._script = script
         self._side = side
         self.identity = (script, side)
+
+    @property
+    def for_replies(self) -> WaitingScript | None:
+        """As in ``HeadScript``."""
+        return self if self._side else None
 
     async def __call__(self, exchange: Exchange, next: Next) -> Response | Reply:
         if not self._side:

@@ -2,7 +2,7 @@
 
 Neighbouring ``HeadFilter``s share one loop; each ``Filter`` adds one ``await``. Requests pass the filters from first
 to last, and responses from last to first. A response that a filter makes itself passes this filter and those before
-it, like Envoy's local replies.
+it. First it passes ``Named.for_replies`` of the later filters, because Envoy's local replies pass all filters.
 
 A chain with filters that wait runs in a cancel scope, because such a wait may have to be ended. Other chains need
 none.
@@ -13,6 +13,7 @@ from __future__ import annotations
 from collections.abc import Awaitable, Sequence
 from typing import cast
 
+import attrs
 import trio
 
 from meshd.exchange import (
@@ -29,18 +30,30 @@ from meshd.proxy.http.replies import local_response
 from meshd.proxy.http.request import ProxyExchange
 
 
-def compile_chain(filters: Sequence[Named], last: Next) -> Next:
-    """One function that runs ``filters`` in order around ``last``."""
+def compile_chain(filters: Sequence[Named], last: Next, following: Sequence[Named] = ()) -> Next:
+    """One function that runs ``filters`` in order around ``last``. ``following`` are the filters in ``last``."""
     chain = last
     heads: list[Named] = []
-    for each in reversed(filters):
+    for each in _backwards(filters, following):
         if waits(each.item):
-            chain = _with_waiting_filter(each.name, cast("Filter", each.item), _with_head_filters(heads, chain))
+            chain = _with_waiting_filter(each, _with_head_filters(heads, chain))
             heads = []
         else:
             heads.insert(0, each)
     chain = _with_head_filters(heads, chain)
     return _with_cancel_scope(chain) if any(waits(each.item) for each in filters) else chain
+
+
+def _backwards(filters: Sequence[Named], following: Sequence[Named]) -> list[Named]:
+    """The filters from the last to the first, each with its ``later``."""
+    found: list[Named] = []
+    later: tuple[Named, ...] = ()
+    for each in reversed((*filters, *following)):
+        # A filter that only changes responses replaces one that has already passed the later filters.
+        found.append(attrs.evolve(each, later=later) if later and each.for_replies is not each.item else each)
+        if each.for_replies is not None:
+            later = (Named(each.name, each.for_replies), *later)
+    return found[len(following) :]
 
 
 def _with_head_filters(heads: Sequence[Named], after: Next) -> Next:
@@ -51,16 +64,16 @@ def _with_head_filters(heads: Sequence[Named], after: Next) -> Next:
         after = _with_request_check(rest.pop(), after)
     if not rest:
         return after
-    filters = tuple((each.name, cast("HeadFilter", each.item)) for each in rest)
+    filters = tuple((each, cast("HeadFilter", each.item)) for each in rest)
     if len(filters) == 1:
         return _with_head_filter(*filters[0], after)
     backwards = tuple(item for _, item in reversed(filters))
 
     async def decide(exchange: Exchange) -> Response:
-        for at, (name, item) in enumerate(filters):
+        for at, (named, item) in enumerate(filters):
             reply = item.request(exchange)
             if reply is not None:
-                response = _local_response(exchange, name, reply)
+                response = await _refuse(exchange, named, reply)
                 for _, passed in reversed(filters[: at + 1]):
                     passed.response(exchange, response.head)
                 return response
@@ -72,45 +85,50 @@ def _with_head_filters(heads: Sequence[Named], after: Next) -> Next:
     return decide
 
 
-def _local_response(exchange: Exchange, name: str, reply: Reply) -> Response:
+async def _refuse(exchange: Exchange, named: Named, reply: Reply) -> Response:
     """The response of a filter. It has the headers that the route adds to all its responses, as in Envoy."""
-    exchange.answered_by = name
+    exchange.answered_by = named.name
     response = local_response(exchange, reply)
     if isinstance(exchange, ProxyExchange) and exchange.entry is not None:
         exchange.entry.edit_refusal(exchange, response.head, exchange.config.rng)
-    return response
+    return await _pass_later_filters(exchange, named.later, response) if named.later else response
 
 
-def _with_head_filter(name: str, item: HeadFilter, after: Next) -> Next:
+def _pass_later_filters(exchange: Exchange, later: Sequence[Named], response: Response) -> Awaitable[Response]:
+    async def respond(_: Exchange) -> Response:
+        return response
+
+    return compile_chain(later, respond)(exchange)
+
+
+def _with_head_filter(named: Named, item: HeadFilter, after: Next) -> Next:
     on_request, on_response = item.request, item.response
 
     async def decide(exchange: Exchange) -> Response:
         reply = on_request(exchange)
-        response = await after(exchange) if reply is None else _local_response(exchange, name, reply)
+        response = await (after(exchange) if reply is None else _refuse(exchange, named, reply))
         on_response(exchange, response.head)
         return response
 
     return decide
 
 
-def _with_request_check(each: Named, after: Next) -> Next:
-    name, on_request = each.name, cast("HeadFilter", each.item).request
+def _with_request_check(named: Named, after: Next) -> Next:
+    on_request = cast("HeadFilter", named.item).request
 
     def decide(exchange: Exchange) -> Awaitable[Response]:
         reply = on_request(exchange)
-        return after(exchange) if reply is None else _refuse(exchange, name, reply)
+        return after(exchange) if reply is None else _refuse(exchange, named, reply)
 
     return decide
 
 
-async def _refuse(exchange: Exchange, name: str, reply: Reply) -> Response:
-    return _local_response(exchange, name, reply)
+def _with_waiting_filter(named: Named, after: Next) -> Next:
+    item = cast("Filter", named.item)
 
-
-def _with_waiting_filter(name: str, item: Filter, after: Next) -> Next:
     async def wait(exchange: Exchange) -> Response:
         found = await item(exchange, after)
-        return _local_response(exchange, name, found) if isinstance(found, Reply) else found
+        return await _refuse(exchange, named, found) if isinstance(found, Reply) else found
 
     return wait
 

@@ -38,8 +38,12 @@ def script(name: str, code: str) -> dict[str, Any]:
 
 
 def mark(name: str) -> dict[str, Any]:
-    """A filter that adds its name to responses. They pass the filters from the last to the first."""
-    return script(name, f'function envoy_on_response(h) h:headers():add("x-marks", "{name}") end')
+    """A filter that adds its name to the responses of the requests that it got, from the last filter to the first."""
+    code = f"""function envoy_on_request(h) h:streamInfo():dynamicMetadata():set("{name}", "passed", true) end
+    function envoy_on_response(h)
+      if h:streamInfo():dynamicMetadata():get("{name}") then h:headers():add("x-marks", "{name}") end
+    end"""
+    return script(name, code)
 
 
 def within(context: str, each: dict[str, Any]) -> dict[str, Any]:
@@ -213,7 +217,11 @@ def test_an_older_proxy_gets_the_closure() -> None:
 
 def test_settings_of_listeners_and_clusters() -> None:
     probes = [{"level": 1, "name": 9, "int_value": 1}, {"level": 6, "name": 4, "int_value": 45}]
-    own = {"connect_timeout": "2s", "upstream_connection_options": {"tcp_keepalive": {"keepalive_time": 30}}}
+    own = {
+        "connect_timeout": "2s",
+        "dns_refresh_rate": "7s",
+        "upstream_connection_options": {"tcp_keepalive": {"keepalive_time": 30}},
+    }
     snapshot = compiled(
         patch("LISTENER", "MERGE", {"socket_options": probes, "per_connection_buffer_limit_bytes": 99}, listener={"portNumber": 81}),
         patch("CLUSTER", "MERGE", own, cluster={"service": "web.default.svc.cluster.local"}),
@@ -221,7 +229,7 @@ def test_settings_of_listeners_and_clusters() -> None:
     listeners = {each.port: (each.keepalive, each.chains[0].http.buffer_limit) for each in snapshot.listeners}
     assert listeners == {80: (None, 0), 81: ((45, 0, 0), 99)}
     changed = [each for each in snapshot.clusters if each.limits.connect_timeout == 2]
-    assert [(each.service_name, each.keepalive) for each in changed] == [("web", (30, 0, 0))]
+    assert [(each.service_name, each.keepalive, each.dns_refresh) for each in changed] == [("web", (30, 0, 0), 7)]
 
 
 def test_explain_shows_the_filter_and_the_line_of_its_patch() -> None:
@@ -242,3 +250,16 @@ def test_describe_shows_the_resource() -> None:
         each for each in describe(configuration(text), "reviews", "default").policies if "guard" in each.resource
     )
     assert (line.does, line.file) == ("adds the HTTP filter a", place("EnvoyFilter", text))
+
+
+def test_describe_lists_the_resources_where_their_filters_run() -> None:
+    patches = {
+        "a": manager({"server_name": "a"}),
+        "b": http_filter(mark("b")),
+        "c": http_filter(mark("c"), beside=RBAC),
+        "d": http_filter(mark("d"), "INSERT_FIRST"),
+    }
+    text = "".join(envoy_filter(each, app="reviews", name=name) for name, each in patches.items())
+    lines = describe(configuration(text + NO_ADMIN), "reviews", "default").policies
+    names = [each.resource.removeprefix("EnvoyFilter default/").partition(" ")[0] for each in lines]
+    assert names == ["d", "c", "AuthorizationPolicy", "b", "a"]
