@@ -10,6 +10,9 @@ One pair of gateways serves all cases of a test module. Each case has its own po
     def test_hops(rig):
         assert rig.compare("hops", headers={"x-forwarded-for": "192.0.2.1"}).upstream["x-envoy-external-address"]
 
+A ``Case`` can have another protocol, other servers and further fields for its routes. Patches with different values
+of the key ``priority`` become different resources.
+
 The route ``admin`` has the prefix ``/admin``, and the route ``rest`` has all other paths. The service of a case is the
 backend, whose cluster is ``BACKEND`` for filters. A request sets its status and its delay with ``x-status`` and
 ``x-delay``.
@@ -20,6 +23,7 @@ from __future__ import annotations
 import http.client
 import json
 import socket
+import ssl
 import threading
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager, suppress
@@ -28,6 +32,7 @@ from pathlib import Path
 from typing import Any
 
 import attrs
+import trustme
 
 from tests.app.envoy.executable import envoy
 from tests.ports import free_port
@@ -40,6 +45,9 @@ TYPES = "type.googleapis.com/envoy.extensions"
 FIRST_PORT = 9000
 CLIENT = "127.0.0.2"
 """For 127.0.0.1, Envoy would write the address of the machine into x-forwarded-for."""
+CLIENT_NAMES = ("client.test",)
+BACKEND_PORT = "BACKEND_PORT"
+"""In a patch, the rig replaces this text by the port of the backend."""
 DIFFERENT = frozenset({"date", "server", "x-request-id", "content-length", "transfer-encoding", "connection"})
 """Headers that differ between the proxies without any patch, as those of ``OWN`` do."""
 OWN = ("x-meshd-", "x-envoy-peer-", "x-envoy-decorator-", "x-envoy-upstream-", "x-envoy-expected-")
@@ -71,6 +79,17 @@ def route(name: str, value: Any, operation: str = "MERGE") -> Patch:
 
 
 @attrs.frozen
+class Case:
+    patches: Sequence[Patch]
+    rule: Mapping[str, Any] = {}
+    """Further fields for its routes, such as ``corsPolicy``."""
+    protocol: str = "HTTP"
+    """Or ``TCP``, or ``HTTPS`` with the client certificate ``CLIENT_NAMES``."""
+    servers: Sequence[str] = ("first",)
+    """The endpoints of its service: the backends ``first`` and ``second``, or further servers of the test."""
+
+
+@attrs.frozen
 class Seen:
     """The response, and the last request that the backend got for it. The status is 0 if there is no response."""
 
@@ -83,10 +102,12 @@ class Seen:
     upstream_body: bytes = b""
     names: tuple[str, ...] = attrs.field(default=(), eq=False)
     """The names of the request's headers at the backend, in their own case."""
+    ports: tuple[int, int] = attrs.field(default=(0, 0), eq=False)
+    """The ports of the proxy and of the backend in their connection."""
 
 
 class _Backend(ThreadingHTTPServer):
-    requests: list[tuple[str, list[tuple[str, str]], bytes]]
+    requests: list[tuple[str, list[tuple[str, str]], bytes, tuple[int, int]]]
     stopped: threading.Event
 
     def handle_error(self, *_arguments: object) -> None:
@@ -107,7 +128,8 @@ class _Handler(BaseHTTPRequestHandler):
         return body
 
     def do_GET(self) -> None:
-        self.server.requests.append((self.path, self.headers.items(), self._body()))
+        ports = (self.client_address[1], self.server.server_port)
+        self.server.requests.append((self.path, self.headers.items(), self._body(), ports))
         self.server.stopped.wait(float(self.headers.get("x-delay", "0")))
         body = b"backend " * int(self.headers.get("x-repeat", "1"))
         self.send_response_only(int(self.headers.get("x-status", "200")))
@@ -133,6 +155,12 @@ class Rig:
 
     ports: Mapping[str, tuple[int, ...]]
     backend: _Backend
+    tls: Mapping[int, ssl.SSLContext]
+    """The settings of the client for the ports with TLS."""
+
+    def connect(self, port: int, patience: float = PATIENCE) -> socket.socket:
+        connection = socket.create_connection(("127.0.0.1", port), patience, (CLIENT, 0))
+        return self.tls[port].wrap_socket(connection, server_hostname=HOST) if port in self.tls else connection
 
     def both(
         self,
@@ -149,7 +177,7 @@ class Rig:
 
         Args:
             case: The name of the case.
-            request: The method and the target.
+            request: The method and the target, and the version if it is not HTTP/1.1.
             headers: The headers of the request.
             body: The body of the request.
             before: The first bytes of the connection.
@@ -158,7 +186,8 @@ class Rig:
         """
         fields = {"host": HOST, **({"content-length": str(len(body))} if body else {}), **(headers or {})}
         head = "".join(f"{name}: {value}\r\n" for name, value in fields.items())
-        data = before + f"{request} HTTP/1.1\r\n{head}\r\n".encode() + body
+        line = request if " HTTP/" in request else f"{request} HTTP/1.1"
+        data = before + f"{line}\r\n{head}\r\n".encode() + body
         return [self._send(port, data, DIFFERENT.difference(also).union(ignore)) for port in self.ports[case]]
 
     def compare(self, case: str, request: str = "GET /", **more: Any) -> Seen:
@@ -170,37 +199,36 @@ class Rig:
     def _send(self, port: int, data: bytes, ignored: frozenset[str]) -> Seen:
         self.backend.requests.clear()
         seen = Seen(0)
-        with (
-            socket.create_connection(("127.0.0.1", port), PATIENCE, (CLIENT, 0)) as connection,
-            suppress(ConnectionError),
-        ):
+        with self.connect(port) as connection, suppress(ConnectionError):
             connection.sendall(data)
             with http.client.HTTPResponse(connection) as response:
                 response.begin()
                 seen = Seen(response.status, _compared(response.getheaders(), ignored), response.read())
         if not self.backend.requests:
             return seen
-        target, lines, body = self.backend.requests[-1]
+        target, lines, body, ports = self.backend.requests[-1]
         upstream, names = _compared(lines, ignored), tuple(name for name, _ in lines)
         calls = len(self.backend.requests)
-        return attrs.evolve(seen, calls=calls, target=target, upstream=upstream, upstream_body=body, names=names)
+        return attrs.evolve(
+            seen, calls=calls, target=target, upstream=upstream, upstream_body=body, names=names, ports=ports
+        )
 
 
-def _resource(kind: str, name: str, spec: Any) -> str:
-    api = f"networking.istio.io/{'v1alpha3' if kind == 'EnvoyFilter' else 'v1'}"
+def resource(kind: str, name: str, spec: Any, group: str = "networking") -> str:
+    api = f"{group}.istio.io/{'v1alpha3' if kind == 'EnvoyFilter' else 'v1'}"
     metadata = {"name": name, "namespace": "istio-system"}
     return json.dumps({"apiVersion": api, "kind": kind, "metadata": metadata, "spec": spec}) + "\n---\n"
 
 
-def service(host: str, port: int, protocol: str = "HTTP") -> str:
-    """A server on loopback with the cluster ``outbound|80||HOST``."""
+def service(host: str, *ports: int, protocol: str = "HTTP") -> str:
+    """Servers on loopback with the cluster ``outbound|80||HOST``."""
     spec = {
         "hosts": [host],
         "ports": [{"number": 80, "name": "own", "protocol": protocol}],
         "resolution": "STATIC",
-        "endpoints": [{"address": "127.0.0.1", "ports": {"own": port}}],
+        "endpoints": [{"address": "127.0.0.1", "ports": {"own": each}} for each in ports],
     }
-    return _resource("ServiceEntry", host, spec)
+    return resource("ServiceEntry", host, spec)
 
 
 def _for_port(each: Patch, port: int) -> Patch:
@@ -209,20 +237,51 @@ def _for_port(each: Patch, port: int) -> Patch:
         match[name] = {"portNumber": port, **match.get(name, {})}
     elif each["applyTo"] == "CLUSTER" and each["patch"]["operation"] == "MERGE":
         match["cluster"] = {"service": f"case-{port}.test"}
-    return {**each, "match": match}
+    return {"applyTo": each["applyTo"], "match": match, "patch": each["patch"]}
 
 
-def _case(port: int, patches: Sequence[Patch], backend: int, settings: Mapping[str, Any]) -> str:
-    name = f"case-{port}"
-    server = {"port": {"number": port, "name": name, "protocol": "HTTP"}, "hosts": [HOST]}
-    rule = {"route": [{"destination": {"host": f"{name}.test", "port": {"number": 80}}}], **settings}
+def _case(port: int, case: Case, servers: Mapping[str, int], tls: Mapping[str, str]) -> str:
+    name, opaque = f"case-{port}", case.protocol == "TCP"
+    server = {"port": {"number": port, "name": name, "protocol": case.protocol}, "hosts": [HOST]}
+    server |= {"tls": tls} if case.protocol == "HTTPS" else {}
+    rule = {"route": [{"destination": {"host": f"{name}.test", "port": {"number": 80}}}], **case.rule}
     rules = [{"name": "admin", "match": [{"uri": {"prefix": "/admin"}}], **rule}, {"name": "rest", **rule}]
-    return (
-        service(f"{name}.test", backend)
-        + _resource("Gateway", name, {"selector": {"istio": "ingressgateway"}, "servers": [server]})
-        + _resource("VirtualService", name, {"hosts": [HOST], "gateways": [name], "http": rules})
-        + _resource("EnvoyFilter", name, {"configPatches": [_for_port(each, port) for each in patches]})
-    )
+    routes = {"tcp": [rule]} if opaque else {"http": rules}
+    text = service(f"{name}.test", *(servers[each] for each in case.servers), protocol="TCP" if opaque else "HTTP")
+    text += resource("Gateway", name, {"selector": {"istio": "ingressgateway"}, "servers": [server]})
+    text += resource("VirtualService", name, {"hosts": [HOST], "gateways": [name], **routes})
+    for at, priority in enumerate(dict.fromkeys(each.get("priority", 0) for each in case.patches)):
+        patches = [_for_port(each, port) for each in case.patches if each.get("priority", 0) == priority]
+        text += resource("EnvoyFilter", f"{name}-{at}", {"priority": priority, "configPatches": patches})
+    return text.replace(f'"{BACKEND_PORT}"', str(servers["first"]))
+
+
+def _certificates(home: Path) -> tuple[dict[str, str], ssl.SSLContext]:
+    """The settings of a server with mutual TLS, and those of its client."""
+    authority, client = trustme.CA(), ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    authority.configure_trust(client)
+    authority.issue_cert(*CLIENT_NAMES).configure_cert(client)
+    own = authority.issue_cert(HOST)
+    files = {
+        "serverCertificate": own.cert_chain_pems[0],
+        "privateKey": own.private_key_pem,
+        "caCertificates": authority.cert_pem,
+    }
+    for name, content in files.items():
+        content.write_to_path(home / name)
+    return {"mode": "MUTUAL", **{name: str(home / name) for name in files}}, client
+
+
+def _backends(stack: ExitStack) -> tuple[_Backend, _Backend]:
+    """Two servers with one list of requests."""
+    first, second = (stack.enter_context(_Backend(("127.0.0.1", 0), _Handler)) for _ in range(2))
+    first.requests = second.requests = []
+    first.stopped = second.stopped = threading.Event()
+    for each in (first, second):
+        threading.Thread(target=each.serve_forever, args=(0.05,), daemon=True).start()
+        stack.callback(each.shutdown)
+    stack.callback(first.stopped.set)
+    return first, second
 
 
 def _listens(port: int) -> bool:
@@ -233,9 +292,9 @@ def _listens(port: int) -> bool:
 @contextmanager
 def patch_rig(
     home: Path,
-    cases: Mapping[str, Sequence[Patch]],
+    cases: Mapping[str, Case | Sequence[Patch]],
     resources: str = "",
-    rules: Mapping[str, Mapping[str, Any]] | None = None,
+    servers: Mapping[str, int] | None = None,
 ) -> Iterator[Rig]:
     """Start the backend and both gateways.
 
@@ -243,17 +302,16 @@ def patch_rig(
         home: An empty directory.
         cases: The patches of each case. The rig limits them to the port of the case.
         resources: Further YAML, such as the result of ``service``.
-        rules: Further fields for the routes of some cases, such as ``corsPolicy``.
+        servers: The ports of further servers, by their names in the cases.
     """
     program = envoy()
     with ExitStack() as stack:
-        backend = stack.enter_context(_Backend(("127.0.0.1", 0), _Handler))
-        backend.requests, backend.stopped = [], threading.Event()
-        threading.Thread(target=backend.serve_forever, args=(0.05,), daemon=True).start()
-        stack.callback(backend.shutdown)
-        stack.callback(backend.stopped.set)
+        backend, second = _backends(stack)
+        servers = {"first": backend.server_port, "second": second.server_port, **(servers or {})}
+        tls, client = _certificates(home)
+        complete = {name: each if isinstance(each, Case) else Case(each) for name, each in cases.items()}
         numbers = dict(zip(cases, range(FIRST_PORT, FIRST_PORT + len(cases)), strict=True))
-        texts = (_case(numbers[each], cases[each], backend.server_port, (rules or {}).get(each, {})) for each in cases)
+        texts = (_case(numbers[name], each, servers, tls) for name, each in complete.items())
         (home / "mesh.yaml").write_text("".join(texts) + service("backend.test", backend.server_port) + resources)
         ports = {case: (free_port(), free_port()) for case in cases}
         ready = []
@@ -273,7 +331,8 @@ def patch_rig(
             until(lambda gateway=gateway, health=health: gateway.process.poll() is not None or _is_ready(health))
             assert gateway.process.poll() is None, gateway.text
         until(lambda: all(_listens(port) for pair in ports.values() for port in pair))
-        yield Rig(ports, backend)
+        secure = (port for name, each in complete.items() if each.protocol == "HTTPS" for port in ports[name])
+        yield Rig(ports, backend, dict.fromkeys(secure, client))
 
 
 def _is_ready(port: int) -> bool:

@@ -1,19 +1,60 @@
-"""The settings of listeners, connection managers, routes and clusters have the same effect in meshd and in Envoy."""
+"""Settings, positions and access rules of patches have the same effect in meshd and in Envoy.
+
+All cases share one Envoy. ``test_patched_filters.py`` and ``test_envoy_lua.py`` have the other HTTP filters.
+"""
 
 from __future__ import annotations
 
+import os
 import socket
 import struct
 import sys
+import threading
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, suppress
+from pathlib import Path
+from socketserver import BaseRequestHandler, ThreadingTCPServer
 from typing import Any
 
 import pytest
+from h2.config import H2Configuration
+from h2.connection import H2Connection
+from h2.events import PingReceived, RequestReceived
 
 from meshd.net.address import Address
 from meshd.net.proxy_protocol import render
-from tests.interop.patch_rig import TYPES, Rig, manager, patch, patch_rig, route
-from tests.programs import PATIENCE
+from meshd.policy.compression.filter import find_zstd
+from tests.interop.patch_rig import (
+    BACKEND,
+    BACKEND_PORT,
+    CLIENT,
+    FIRST_PORT,
+    HOST,
+    TYPES,
+    Case,
+    Patch,
+    Rig,
+    http_filter,
+    manager,
+    patch,
+    patch_rig,
+    resource,
+    route,
+)
+from tests.interop.test_patched_filters import (
+    AUTHZ_ROUTE,
+    CORS,
+    JWT_ROUTE,
+    MUTATION,
+    PREFLIGHT,
+    SHOP_POLICY,
+    SIGNER,
+    names,
+    per_filter,
+    typed,
+)
+from tests.programs import PATIENCE, until
 
 pytestmark = [
     pytest.mark.slow,
@@ -30,6 +71,14 @@ CASE = {
     }
 }
 MAX_CONCURRENT_STREAMS, INITIAL_WINDOW_SIZE = 3, 4
+WINDOW_UPDATE, FIRST_WINDOW = 8, 65_535
+PREFACE = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\4\0\0\0\0\0"
+REQUEST = b"GET / HTTP/1.1\r\nhost: site.test\r\n\r\n"
+SHORT = "0.2s"
+SOON = 9.0
+"""Seconds for a wait that ends after ``SHORT``. All default timeouts are longer."""
+PROBE_AFTER = 1000
+RBAC, TOKENS = "envoy.filters.http.rbac", "envoy.filters.http.jwt_authn"
 OPTIONS = "envoy.extensions.upstreams.http.v3.HttpProtocolOptions"
 
 
@@ -46,8 +95,132 @@ def proxy_protocol(**settings: Any) -> dict[str, Any]:
     return {"name": "proxy_protocol", "typed_config": {**PROXY, **settings}}
 
 
+def inspector(name: str, kind: str) -> dict[str, Any]:
+    return {"name": name, "typed_config": {"@type": f"{TYPES}.filters.listener.{name}.v3.{kind}"}}
+
+
+def http_options(**options: Any) -> Patch:
+    value = {OPTIONS: {"@type": f"type.googleapis.com/{OPTIONS}", **options}}
+    return patch("CLUSTER", "MERGE", {"typed_extension_protocol_options": value})
+
+
+def common_options(**options: Any) -> list[Patch]:
+    return [http_options(common_http_protocol_options=options, explicit_http_config={"http_protocol_options": {}})]
+
+
+def over_http2(**options: Any) -> Case:
+    return Case([http_options(explicit_http_config={"http2_protocol_options": options})], servers=["http2"])
+
+
+def named(name: str, config: dict[str, Any], **more: Any) -> dict[str, Any]:
+    return {"name": name, "typed_config": config, **more}
+
+
+def mark(name: str, **more: Any) -> dict[str, Any]:
+    """A filter that adds its name to ``x-marks`` of responses, and to ``x-passed`` if it got the request."""
+    copy = header("x-passed", "%REQ(x-passed)%", append_action="OVERWRITE_IF_EXISTS_OR_ADD")
+    mutations = {
+        "request_mutations": [{"append": header("x-passed", f"%REQ(x-passed)%{name}", append_action="OVERWRITE_IF_EXISTS_OR_ADD")}],
+        "response_mutations": [{"append": header("x-marks", name)}, {"append": copy}],
+    }  # fmt: skip
+    return named(name, typed(MUTATION, mutations=mutations), **more)
+
+
+def of_class(name: str, filter_class: str) -> Patch:
+    added = http_filter(mark(name), "ADD")
+    return {**added, "patch": {**added["patch"], "filterClass": filter_class}}
+
+
+def script(code: str) -> dict[str, str]:
+    return {"inline_string": f"function envoy_on_request(h) {code} end"}
+
+
+def lua(code: str, **more: Any) -> Patch:
+    return http_filter(named("lua", typed("lua.v3.Lua", default_source_code=script(code), **more)))
+
+
+def lua_with(name: str, code: str) -> Patch:
+    return http_filter(named(name, typed("lua.v3.Lua", inline_code=code)))
+
+
+def authorizer(**more: Any) -> dict[str, Any]:
+    """The backend responds with the status in ``x-say``."""
+    service = {
+        "server_uri": {"uri": "http://backend.test", "cluster": BACKEND, "timeout": "60s"},
+        "authorization_request": {"headers_to_add": [{"key": "x-status", "value": "%REQ(x-say)%"}]},
+        "authorization_response": {"allowed_upstream_headers": names("content-type")},
+    }
+    return named("login", typed("ext_authz.v3.ExtAuthz", http_service=service, **more))
+
+
+def policy(permission: Any = None, principal: Any = None) -> dict[str, Any]:
+    return {"permissions": [permission or {"any": True}], "principals": [principal or {"any": True}]}
+
+
+def access(action: str, **policies: Any) -> dict[str, Any]:
+    return {"action": action, "policies": policies}
+
+
+def rbac(name: str = "access", **settings: Any) -> Patch:
+    return http_filter(named(name, typed("rbac.v3.RBAC", **settings)))
+
+
+def path(**match: Any) -> dict[str, Any]:
+    return {"url_path": {"path": match}}
+
+
+def block(name: str, address: str, length: int = 32) -> dict[str, Any]:
+    return {name: {"address_prefix": address, "prefix_len": length}}
+
+
+def stored(name: str, *keys: str, **value: Any) -> dict[str, Any]:
+    return {"filter": name, "path": [{"key": each} for each in keys], "value": value}
+
+
+HAS_ROLE = {"metadata": stored(TOKENS, "claims", "roles", list_match={"one_of": {"string_match": {"exact": "admin"}}})}
+OWN_TOKENS = typed(
+    "jwt_authn.v3.JwtAuthentication",
+    providers={"own": {"issuer": "me", "local_jwks": {"inline_string": SIGNER.jwks}, "from_headers": [{"name": "x-token"}], "payload_in_metadata": "claims"}},
+    rules=[{"match": {"prefix": "/"}, "requires": {"allow_missing_or_failed": {}}}],
+)  # fmt: skip
+CALL = """local head = h:httpCall("added", {[":method"] = "GET", [":path"] = "/", [":authority"] = "a", ["x-status"] = "202"}, "", 60000)
+h:respond({[":status"] = head[":status"]}, "")"""
+LOCALHOST = {"endpoint": {"address": {"socket_address": {"address": "localhost", "port_value": BACKEND_PORT}}}}
+TCP_PROXY = named("envoy.filters.network.tcp_proxy", {"@type": f"{TYPES}.filters.network.tcp_proxy.v3.TcpProxy", "idle_timeout": "1s"})  # fmt: skip
+ZSTD = {"name": "zstd", "typed_config": {"@type": f"{TYPES}.compression.zstd.compressor.v3.Zstd"}}
+
+POSITIONS = {
+    "around": [
+        http_filter(mark("e")), http_filter(mark("d"), "INSERT_AFTER", RBAC), http_filter(mark("c"), beside=RBAC),
+        http_filter(mark("b"), beside=TOKENS), http_filter(mark("a"), "INSERT_FIRST"),
+    ],
+    "beside": [http_filter(mark("b"), beside=RBAC), http_filter(mark("c"), "INSERT_AFTER", "b"), http_filter(mark("a"), beside="b")],
+    "classes": [of_class("d", "UNSPECIFIED"), of_class("c", "STATS"), of_class("b", "AUTHZ"), of_class("a", "AUTHN")],
+    "no neighbour": [http_filter(mark("a"), beside="envoy.filters.http.ext_authz"), http_filter(mark("b"))],
+    "replaced": [http_filter(mark("a")), http_filter(mark("b")), http_filter({}, "REMOVE", "a"), http_filter(mark("c"), "REPLACE", "b")],
+    "priority": [{**http_filter(mark(name)), "priority": priority} for name, priority in (("c", 5), ("a", -1), ("b", 0))],
+}  # fmt: skip
 CASES = {
-    "proxy": [patch("LISTENER", "MERGE", {"listener_filters": [proxy_protocol()]})],
+    **POSITIONS,
+    "plain": [manager({"server_header_transformation": "APPEND_IF_ABSENT", "server_name": "shop"})],
+    "proxy": [patch("LISTENER", "MERGE", {"listener_filters": [proxy_protocol(), inspector("tls_inspector", "TlsInspector")]})],
+    "no header": [patch("LISTENER", "MERGE", {"listener_filters": [proxy_protocol()], "listener_filters_timeout": SHORT})],
+    "probes": [
+        patch("LISTENER", "MERGE", {"socket_options": [
+            {"level": 1, "name": 9, "int_value": 1}, {"level": 6, "name": 4, "int_value": PROBE_AFTER},
+        ]}),
+        patch("CLUSTER", "MERGE", {"upstream_connection_options": {"tcp_keepalive": {"keepalive_time": PROBE_AFTER}}}),
+        patch("LISTENER_FILTER", "INSERT_FIRST", inspector("http_inspector", "HttpInspector")),
+    ],
+    "buffers": [patch("LISTENER", "MERGE", {"per_connection_buffer_limit_bytes": 1024}), lua("h:body()")],
+    "tcp": Case([patch("NETWORK_FILTER", "MERGE", TCP_PROXY, listener={"filterChain": {"filter": {"name": TCP_PROXY["name"]}}})], protocol="TCP"),
+    "lenient": [manager({
+        "http_protocol_options": {"accept_http_10": True},
+        "forward_client_cert_details": "ALWAYS_FORWARD_ONLY", "normalize_path": True, "merge_slashes": True,
+        "path_with_escaped_slashes_action": "UNESCAPE_AND_FORWARD",
+    })],
+    **{mode: Case([manager({"forward_client_cert_details": mode})], protocol="HTTPS") for mode in ("FORWARD_ONLY", "APPEND_FORWARD")},
+    "slow head": [manager({"request_headers_timeout": SHORT})],
     "optional": [patch("LISTENER_FILTER", "INSERT_FIRST", proxy_protocol(allow_requests_without_proxy_protocol=True))],
     "manager": [
         manager({"xff_num_trusted_hops": 2, "use_remote_address": True, "preserve_external_request_id": True}),
@@ -63,10 +236,21 @@ CASES = {
             "headers_with_underscores_action": "REJECT_REQUEST", "max_requests_per_connection": 1,
         }}),
     ],
-    "http2": [manager({"http2_protocol_options": {"max_concurrent_streams": 7, "initial_stream_window_size": 70_000}})],
-    "cluster": [patch("CLUSTER", "MERGE", {"typed_extension_protocol_options": {
-        OPTIONS: {"@type": f"type.googleapis.com/{OPTIONS}", "explicit_http_config": {"http2_protocol_options": {}}},
+    "http2": [manager({"http2_protocol_options": {
+        "max_concurrent_streams": 7, "initial_stream_window_size": 70_000, "initial_connection_window_size": 90_000,
     }})],
+    "one stream": over_http2(max_concurrent_streams=1),
+    "pings": over_http2(connection_keepalive={"interval": SHORT, "timeout": "600s"}),
+    "as the client": Case([http_options(use_downstream_protocol_config={"http2_protocol_options": {}})], servers=["http2"]),
+    "unreachable": Case([patch("CLUSTER", "MERGE", {"connect_timeout": SHORT})], {"timeout": f"{SOON}s", "retries": {"attempts": 0}}, servers=["full"]),
+    "in turn": Case([patch("CLUSTER", "MERGE", {"lb_policy": "ROUND_ROBIN"})], servers=["first", "second"]),
+    "idle upstream": common_options(idle_timeout=SHORT),
+    "aged upstream": common_options(max_connection_duration=SHORT),
+    "one request": common_options(max_requests_per_connection=1),
+    "added": [lua(CALL), patch("CLUSTER", "ADD", {
+        "name": "added", "type": "LOGICAL_DNS", "dns_lookup_family": "V4_ONLY", "connect_timeout": "60s",
+        "load_assignment": {"cluster_name": "added", "endpoints": [{"lb_endpoints": [LOCALHOST]}]},
+    })],
     "aged": [manager({"common_http_protocol_options": {"max_connection_duration": "0.2s"}})],
     "idle": [manager({"common_http_protocol_options": {"idle_timeout": "0.2s"}})],
     "silent": [manager({"stream_idle_timeout": "0.2s"})],
@@ -81,15 +265,153 @@ CASES = {
         route("rest", {"match": {"path": "/closed"}, "direct_response": {"status": 403, "body": {"inline_string": "no"}}}, "INSERT_BEFORE"),
         route("rest", {"match": {"prefix": "/old"}, "redirect": {"path_redirect": "/new", "response_code": "FOUND"}}, "INSERT_FIRST"),
     ],
-    "timeout": [route("admin", {"route": {"timeout": "0.2s"}})],
+    "timeout": [route("admin", {"route": {"timeout": SHORT}})],
+    "shorter": Case([route("admin", {"route": {"timeout": SHORT}})], {"timeout": "600s"}),
+    "longer": Case(
+        [route("admin", {"route": {"timeout": "0s"}}), route("rest", {"route": {"max_stream_duration": {"max_stream_duration": "0s"}}})],
+        {"timeout": "0.05s"},
+    ),
+    "answers": [
+        route("admin", {"direct_response": {"status": 410}}),
+        route("rest", {"redirect": {"https_redirect": True, "host_redirect": "new.test", "prefix_rewrite": "/v2/"}}),
+    ],
+    "host": Case(
+        [
+            patch("VIRTUAL_HOST", "MERGE", {"retry_policy": {"retry_on": "retriable-status-codes", "retriable_status_codes": [409], "num_retries": 2}}),
+            route("admin", {"route": {"regex_rewrite": {"pattern": {"regex": "^/admin/(.)"}, "substitution": "/\\1/x"}}}),
+        ],
+        {"retries": {"attempts": 0}},
+    ),
+    "only tls": [patch("VIRTUAL_HOST", "MERGE", {"require_tls": "ALL"})],
+    "cors": [patch("ROUTE_CONFIGURATION", "MERGE", per_filter(CORS, "cors.v3.CorsPolicy", **SHOP_POLICY))],
+    "route cors": [route("admin", {"route": {"cors": SHOP_POLICY}})],
+    "one route": [
+        http_filter(mark("a", disabled=True)), http_filter(mark("b")),
+        route("admin", {"typed_per_filter_config": {
+            "a": {"@type": "type.googleapis.com/envoy.config.route.v3.FilterConfig", "config": {}},
+            "b": {"@type": "type.googleapis.com/envoy.config.route.v3.FilterConfig", "disabled": True},
+        }}),
+        route("admin", per_filter(TOKENS, JWT_ROUTE, disabled=True)),
+    ],
+    "scripts": [
+        lua('h:headers():add("x-script", "usual")', source_codes={"own": script('h:headers():add("x-script", h:metadata():get("plan"))')}),
+        route("admin", {**per_filter("lua", "lua.v3.LuaPerRoute", name="own"), "metadata": {"filter_metadata": {"lua": {"plan": "gold"}}}}),
+    ],
+    "new route": [
+        http_filter(authorizer(clear_route_cache=True)),
+        route("admin", per_filter("login", AUTHZ_ROUTE, disabled=True)),
+        route("rest", {"match": {"prefix": "/", "headers": [{"name": "content-type"}]}, "direct_response": {"status": 418}}, "INSERT_BEFORE"),
+    ],
+    "own page": [
+        rbac(rules=access("DENY", admin=policy(path(prefix="/admin")))),
+        lua_with("first", 'function envoy_on_request(h) if h:headers():get("x-stop") then h:respond({[":status"] = "403"}, "no") end end'),
+        lua_with("second", 'function envoy_on_response(h) if h:headers():get(":status") == "403" then h:body():setBytes("log in") end end'),
+        lua_with("third", 'function envoy_on_response(h) h:headers():add("x-was", h:headers():get(":status")) end'),
+    ],
+    "zstd": [http_filter(named("zstd", typed("compressor.v3.Compressor", compressor_library=ZSTD)))],
+    "allow": [
+        rbac(rules=access(
+            "ALLOW",
+            public=policy({"and_rules": {"rules": [path(prefix="/public"), {"not_rule": {"header": {"name": ":method", "exact_match": "POST"}}}]}}),
+            office=policy(path(exact="/office"), {"or_ids": {"ids": [block("remote_ip", "192.0.2.0", 24), {"header": {"name": "x-key", "string_match": {"suffix": "7"}}}]}}),
+            direct=policy(path(exact="/direct"), block("direct_remote_ip", CLIENT)),
+            source=policy(path(exact="/source"), block("source_ip", "198.51.100.0", 24)),
+            secure=policy(principal={"authenticated": {}}),
+        )),
+        manager({"xff_num_trusted_hops": 1}),
+        patch("LISTENER_FILTER", "INSERT_FIRST", proxy_protocol(allow_requests_without_proxy_protocol=True)),
+        route("admin", per_filter("access", "rbac.v3.RBACPerRoute", rbac={"rules": access("DENY", all=policy(path(suffix="/secret")))})),
+    ],
+    "nobody": [rbac(rules={}), route("admin", per_filter("access", "rbac.v3.RBACPerRoute"))],
+    "certificates": Case([rbac(rules=access(
+        "ALLOW",
+        known=policy(path(exact="/known"), {"authenticated": {"principal_name": {"exact": "client.test"}}}),
+        other=policy(path(exact="/other"), {"authenticated": {"principal_name": {"exact": "other.test"}}}),
+        every=policy(path(exact="/every"), {"authenticated": {}}),
+        named=policy({"and_rules": {"rules": [path(exact="/named"), {"requested_server_name": {"exact": HOST}}]}}),
+    ))], protocol="HTTPS"),
+    "login": [
+        rbac(RBAC, shadow_rules=access("DENY", b=policy(path(prefix="/in")), a=policy(path(contains="free"))), shadow_rules_stat_prefix="own_"),
+        http_filter(authorizer(filter_enabled_metadata=stored(RBAC, "own_shadow_effective_policy_id", string_match={"exact": "b"}))),
+        http_filter(named("tokens", OWN_TOKENS)),
+        rbac(rules=access("DENY", admins=policy(path(prefix="/admin"), {"not_id": HAS_ROLE}))),
+    ],
 }  # fmt: skip
+FORBIDDEN = {"paths": ["/forbidden"], "ports": [str(FIRST_PORT + at) for at in range(len(POSITIONS))]}
+POLICIES = resource(
+    "AuthorizationPolicy", "deny", {"action": "DENY", "rules": [{"to": [{"operation": FORBIDDEN}]}]}, "security"
+) + resource("RequestAuthentication", "tokens", {"jwtRules": [{"issuer": "me", "jwks": SIGNER.jwks}]}, "security")
+
+
+class Http2Server(ThreadingTCPServer):
+    """Responds with the proxy's port of the connection. Requests for ``/pair`` wait until there are two."""
+
+    daemon_threads = True
+
+    def __init__(self) -> None:
+        super().__init__(("127.0.0.1", 0), Http2Handler)
+        self.pair = threading.Barrier(2, timeout=SOON)
+        self.pinged: set[int] = set()
+
+
+class Http2Handler(BaseRequestHandler):
+    server: Http2Server
+
+    def handle(self) -> None:
+        connection, port = H2Connection(H2Configuration(client_side=False)), self.client_address[1]
+        connection.initiate_connection()
+        with suppress(ConnectionError):
+            while data := self.request.recv(65_536):
+                for event in connection.receive_data(data):
+                    if isinstance(event, PingReceived):
+                        self.server.pinged.add(port)
+                    elif isinstance(event, RequestReceived):
+                        if (b":path", b"/pair") in event.headers:
+                            self.server.pair.wait()
+                        connection.send_headers(event.stream_id, [(":status", "200"), ("content-length", "5")])
+                        connection.send_data(event.stream_id, b"%05d" % port, end_stream=True)
+                self.request.sendall(connection.data_to_send())
 
 
 @pytest.fixture(scope="module")
-def rig(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Rig]:
-    # Envoy ignores a patched timeout on a route that had none, because that route has a max_stream_duration.
-    with patch_rig(tmp_path_factory.mktemp("rig"), CASES, rules={"timeout": {"timeout": "600s"}}) as found:
-        yield found
+def http2_server() -> Iterator[Http2Server]:
+    with Http2Server() as server:
+        threading.Thread(target=server.serve_forever, args=(0.05,), daemon=True).start()
+        yield server
+        server.shutdown()
+
+
+@pytest.fixture(scope="module")
+def rig(tmp_path_factory: pytest.TempPathFactory, http2_server: Http2Server) -> Iterator[Rig]:
+    with ExitStack() as stack:
+        # Linux ignores new connections while the queue of a listener is full.
+        full = stack.enter_context(socket.create_server(("127.0.0.1", 0), backlog=0))
+        stack.enter_context(socket.create_connection(full.getsockname()))
+        servers = {"http2": http2_server.server_address[1], "full": full.getsockname()[1]}
+        yield stack.enter_context(patch_rig(tmp_path_factory.mktemp("rig"), CASES, POLICIES, servers))
+
+
+def until_closed(rig: Rig, port: int, data: bytes, patience: float = PATIENCE) -> bytes:
+    """All that a proxy sends before it closes the connection."""
+    received = b""
+    with rig.connect(port, patience) as connection, suppress(ConnectionError):
+        connection.sendall(data)
+        while part := connection.recv(4096):
+            received += part
+    return received
+
+
+def tcp_socket(local: int, remote: int) -> list[str] | None:
+    """Linux's line about the open socket with these ports."""
+    lines = (line.split() for line in Path("/proc/net/tcp").read_text().splitlines()[1:])
+    wanted = (f"{local:04X}", f"{remote:04X}", "01")
+    return next((each for each in lines if (each[1][-4:], each[2][-4:], each[3]) == wanted), None)
+
+
+def next_probe(local: int, remote: int) -> float:
+    """Seconds until the next keep-alive probe of a socket; 0 while it has no such timer."""
+    timer, ticks = (tcp_socket(local, remote) or ["0:0"] * 6)[5].split(":")
+    return int(ticks, 16) / os.sysconf("SC_CLK_TCK") if timer == "02" else 0.0
 
 
 @pytest.mark.parametrize("version", ["V1", "V2"])
@@ -146,30 +468,142 @@ def test_the_last_request_of_a_connection(rig: Rig) -> None:
 
 def test_the_settings_of_http2(rig: Rig) -> None:
     for port in rig.ports["http2"]:
-        with socket.create_connection(("127.0.0.1", port), PATIENCE) as connection, connection.makefile("rb") as stream:
-            connection.sendall(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\4\0\0\0\0\0")
-            size = int.from_bytes(stream.read(9)[:3], "big")
-            settings = dict(struct.iter_unpack("!HI", stream.read(size)))
+        frames: dict[int, bytes] = {}
+        with rig.connect(port) as connection, connection.makefile("rb") as stream:
+            connection.sendall(PREFACE)
+            while WINDOW_UPDATE not in frames:
+                head = stream.read(9)
+                frames.setdefault(head[3], stream.read(int.from_bytes(head[:3])))
+        settings = dict(struct.iter_unpack("!HI", next(iter(frames.values()))))
         assert (settings[MAX_CONCURRENT_STREAMS], settings[INITIAL_WINDOW_SIZE]) == (7, 70_000)
+        assert FIRST_WINDOW + int.from_bytes(frames[WINDOW_UPDATE]) == 90_000
 
 
-def test_a_cluster_with_http2_cannot_use_a_server_without_it(rig: Rig) -> None:
-    assert {each.status for each in rig.both("cluster")} <= {502, 503}
-
-
-@pytest.mark.parametrize("case", ["idle", "aged"])
-def test_a_connection_is_closed(rig: Rig, case: str) -> None:
+@pytest.mark.parametrize("case", ["idle", "aged", "tcp"])
+def test_a_connection_is_closed_after_its_response(rig: Rig, case: str) -> None:
     for port in rig.ports[case]:
-        with socket.create_connection(("127.0.0.1", port), PATIENCE) as connection:
-            connection.sendall(b"GET / HTTP/1.1\r\nhost: site.test\r\n\r\n")
-            while connection.recv(4096):
-                pass
+        # On a busy machine, the timeout can end before the proxy has read the request.
+        response = until(lambda port=port: until_closed(rig, port, REQUEST))
+        assert (response[:12], response[-8:]) == (b"HTTP/1.1 200", b"backend ")
 
 
-def test_timeouts(rig: Rig) -> None:
-    waiting = {"x-delay": str(PATIENCE)}
-    assert [each.status for each in rig.both("timeout", "GET /admin", headers=waiting)] == [504, 504]
-    assert {each.status for each in rig.both("silent", headers=waiting)} <= {408, 504}
+@pytest.mark.parametrize(
+    ("case", "data", "start"), [("no header", b"", b""), ("slow head", REQUEST[:-2], b"HTTP/1.1 408")]
+)
+def test_a_slow_client_is_disconnected(rig: Rig, case: str, data: bytes, start: bytes) -> None:
+    assert [until_closed(rig, port, data, SOON)[:12] for port in rig.ports[case]] == [start, start]
+
+
+def test_keep_alive_on_both_sides(rig: Rig) -> None:
+    for port in rig.ports["probes"]:
+        with rig.connect(port) as connection:
+            connection.sendall(REQUEST)
+            assert connection.recv(12) == b"HTTP/1.1 200"
+            for ports in ((port, connection.getsockname()[1]), rig.backend.requests[-1][-1]):
+                assert PROBE_AFTER / 2 < until(lambda ports=ports: next_probe(*ports)) <= PROBE_AFTER
+
+
+@pytest.mark.parametrize(("size", "status"), [(100, 200), (40_000, 413)])
+def test_the_buffer_limit(rig: Rig, size: int, status: int) -> None:
+    assert [each.status for each in rig.both("buffers", "POST /", body=b"a" * size)] == [status, status]
+
+
+def test_the_server_header_of_the_proxy_itself(rig: Rig) -> None:
+    assert rig.compare("plain", also=["server"]).headers["server"] == "app"
+    assert {each.headers["server"] for each in rig.both("plain", headers={"host": "a.test"}, also=["server"])} == {
+        "shop"
+    }
+
+
+@pytest.mark.parametrize(("case", "status"), [("plain", 426), ("lenient", 200)])
+def test_http_10(rig: Rig, case: str, status: int) -> None:
+    assert [each.status for each in rig.both(case, "GET / HTTP/1.0")] == [status, status]
+
+
+@pytest.mark.parametrize(("case", "target"), [("plain", "/b%2Fc//d"), ("lenient", "/b/c/d")])
+def test_normalized_paths(rig: Rig, case: str, target: str) -> None:
+    assert rig.compare(case, "GET /a/../b%2Fc//d").target == target
+
+
+@pytest.mark.parametrize(("case", "parts"), [("plain", 0), ("lenient", 1), ("FORWARD_ONLY", 1), ("APPEND_FORWARD", 2)])
+def test_the_header_with_client_certificates(rig: Rig, case: str, parts: int) -> None:
+    name = "x-forwarded-client-cert"
+    value = rig.compare(case, headers={name: "Hash=own"}).upstream.get(name, "")
+    assert (value.count("Hash="), value.startswith("Hash=own")) == (parts, bool(parts))
+
+
+def test_each_stream_gets_its_own_connection(rig: Rig) -> None:
+    last = b"GET /pair HTTP/1.1\r\nhost: site.test\r\nconnection: close\r\n\r\n"
+    with ThreadPoolExecutor(2) as pool:
+        for port in rig.ports["one stream"]:
+            responses = list(pool.map(until_closed, [rig] * 2, [port] * 2, [last] * 2))
+            assert [each[:12] for each in responses] == [b"HTTP/1.1 200"] * 2
+            assert len({each[-5:] for each in responses}) == 2
+
+
+def test_pings_to_a_server(rig: Rig, http2_server: Http2Server) -> None:
+    ports = {int(each.body) for each in rig.both("pings")}
+    assert until(lambda: ports <= http2_server.pinged and len(ports)) == 2
+
+
+def test_a_cluster_with_the_version_of_the_client(rig: Rig) -> None:
+    for port in rig.ports["as the client"]:
+        client, events = H2Connection(), []
+        client.initiate_connection()
+        head = [(":method", "GET"), (":scheme", "http"), (":authority", HOST), (":path", "/")]
+        client.send_headers(1, head, end_stream=True)
+        with rig.connect(port) as connection:
+            connection.sendall(client.data_to_send())
+            while not (heads := [each.headers for each in events if hasattr(each, "headers")]):
+                events += client.receive_data(connection.recv(4096) or pytest.fail("the connection has ended"))
+        assert heads[0][0] == (b":status", b"200")
+
+
+def test_the_connect_timeout_ends_before_that_of_the_route(rig: Rig) -> None:
+    assert [each.status for each in rig.both("unreachable")] == [503, 503]
+
+
+def test_round_robin(rig: Rig) -> None:
+    for seen in zip(*(rig.both("in turn") for _ in range(12)), strict=True):
+        servers = [each.ports[1] for each in seen]
+        assert (len(set(servers)), servers) == (2, servers[:2] * 6)
+
+
+@pytest.mark.parametrize(("case", "connections"), [("plain", 1), ("one request", 3)])
+def test_requests_for_each_connection_to_a_server(rig: Rig, case: str, connections: int) -> None:
+    rounds = [rig.both(case) for _ in range(3)]
+    assert [len({each.ports for each in seen}) for seen in zip(*rounds, strict=True)] == [connections, connections]
+
+
+@pytest.mark.parametrize("case", ["idle upstream", "aged upstream"])
+def test_a_connection_to_a_server_is_closed(rig: Rig, case: str) -> None:
+    first = rig.both(case)
+    assert [each.status for each in first] == [200, 200]
+    until(lambda: not any(tcp_socket(*each.ports) for each in first))
+    assert {each.ports for each in first}.isdisjoint(each.ports for each in rig.both(case))
+
+
+def test_an_added_cluster_with_a_name_in_dns(rig: Rig) -> None:
+    assert [(each.status, each.calls) for each in rig.both("added")] == [(202, 1), (202, 1)]
+
+
+GRPC = {"content-type": "application/grpc", "grpc-timeout": "100S"}
+
+
+@pytest.mark.parametrize(("case", "status"), [("timeout", 504), ("shorter", 504), ("silent", 504)])
+def test_timeouts(rig: Rig, case: str, status: int) -> None:
+    assert [each.status for each in rig.both(case, "GET /admin", headers={"x-delay": str(SOON)})] == [status, status]
+
+
+@pytest.mark.parametrize("case", ["timeout", "shorter"])
+def test_the_timeout_of_a_grpc_request(rig: Rig, case: str) -> None:
+    for seen in rig.both(case, "POST /admin", headers={"x-delay": str(SOON), **GRPC}):
+        assert seen.headers["grpc-status"] in ("4", "14")
+
+
+@pytest.mark.parametrize("request_line", ["GET /admin", "GET /"])
+def test_a_timeout_is_removed(rig: Rig, request_line: str) -> None:
+    assert rig.compare("longer", request_line, headers={"x-delay": "0.15"}).status == 200
 
 
 @pytest.mark.parametrize(("path", "added"), [("/", "host,table"), ("/admin", "route,host,table")])
@@ -193,3 +627,111 @@ def test_new_routes(rig: Rig) -> None:
     closed, moved = rig.compare("routes", "GET /closed"), rig.compare("routes", "GET /old/a")
     assert (closed.status, closed.body, closed.calls) == (403, b"no", 0)
     assert (moved.status, moved.headers["location"]) == (302, "http://site.test/new")
+
+
+def test_routes_that_now_respond_themselves(rig: Rig) -> None:
+    assert rig.compare("answers", "GET /admin").status == 410
+    assert rig.compare("answers", "GET /a?b").headers["location"] == "https://new.test/v2/a?b"
+    assert rig.compare("only tls", "GET /a").headers["location"] == "https://site.test/a"
+
+
+def test_retries_of_a_host_and_a_rewrite_with_an_expression(rig: Rig) -> None:
+    seen = rig.both("host", "GET /admin/ab?c", headers={"x-status": "409"})
+    assert [(each.calls, each.target) for each in seen] == [(3, "/a/xb?c")] * 2
+
+
+@pytest.mark.parametrize(("case", "target", "methods"), [("cors", "/", "PUT"), ("route cors", "/admin", "PUT"), ("route cors", "/", None)])  # fmt: skip
+def test_cors_of_a_table_and_of_a_route(rig: Rig, case: str, target: str, methods: str | None) -> None:
+    assert (
+        rig.compare(case, f"OPTIONS {target}", headers=PREFLIGHT, ignore=["vary"]).headers.get(
+            "access-control-allow-methods"
+        )
+        == methods
+    )
+
+
+def marks(rig: Rig, case: str, target: str, **headers: str) -> tuple[int, str]:
+    """The status, and the filters that the request has passed."""
+    own, of_envoy = (
+        (each.status, each.headers.get("x-passed", ""), each.headers.get("x-marks"))
+        for each in rig.both(case, f"GET {target}", headers=headers)
+    )
+    assert own == of_envoy
+    return own[:2]
+
+
+@pytest.mark.parametrize(
+    ("case", "passed"),
+    [
+        ("around", ["abcde", "abc", "ab"]),
+        ("beside", ["abc", "abc", ""]),
+        ("classes", ["abcd", "a", ""]),
+        ("no neighbour", ["b", "", ""]),
+        ("replaced", ["c", "", ""]),
+        ("priority", ["abc", "", ""]),
+    ],
+)
+def test_positions_and_priority(rig: Rig, case: str, passed: list[str]) -> None:
+    """A refused request passes only the filters before the policy, but its response passes all of them."""
+    found = [marks(rig, case, "/"), marks(rig, case, "/forbidden"), marks(rig, case, "/", authorization="Bearer bad")]
+    assert found == list(zip((200, 403, 401), passed, strict=True))
+
+
+def test_a_route_enables_and_disables_filters(rig: Rig) -> None:
+    assert [marks(rig, "one route", each) for each in ("/", "/admin")] == [(200, "b"), (200, "a")]
+    assert [marks(rig, "one route", each, authorization="Bearer bad")[0] for each in ("/", "/admin")] == [401, 200]
+
+
+@pytest.mark.parametrize(("target", "value"), [("/", "usual"), ("/admin", "gold")])
+def test_the_script_and_the_metadata_of_a_route(rig: Rig, target: str, value: str) -> None:
+    assert rig.compare("scripts", f"GET {target}").upstream["x-script"] == value
+
+
+@pytest.mark.parametrize(("target", "headers"), [("/admin", {}), ("/", {"x-stop": "1"})])
+def test_scripts_change_the_responses_of_earlier_filters(rig: Rig, target: str, headers: dict[str, str]) -> None:
+    for seen in rig.both("own page", f"GET {target}", headers=headers):
+        assert (seen.status, seen.body, seen.headers["x-was"]) == (403, b"log in", "403")
+
+
+def test_zstd(rig: Rig) -> None:
+    if find_zstd() is None:
+        pytest.skip("this Python has no library for zstd")
+    for seen in rig.both("zstd", headers={"accept-encoding": "zstd", "x-repeat": "100"}):
+        assert (seen.headers["content-encoding"], seen.body[:4]) == ("zstd", b"\x28\xb5\x2f\xfd")
+
+
+BEHIND = render("V2", Address("198.51.100.1", 4000), Address("192.0.2.8", 80))
+
+
+def with_roles(roles: object) -> dict[str, Any]:
+    return {"headers": {"x-token": SIGNER.token(roles=roles)}}
+
+
+@pytest.mark.parametrize(
+    ("case", "request_line", "more", "status"),
+    [
+        ("allow", "GET /", {}, 403),
+        ("allow", "GET /public/a", {}, 200),
+        ("allow", "POST /public/a", {}, 403),
+        ("allow", "GET /office?a", {"headers": {"x-forwarded-for": "192.0.2.9"}}, 200),
+        ("allow", "GET /office", {"headers": {"x-forwarded-for": "192.0.2.9,192.0.3.9"}}, 403),
+        ("allow", "GET /office", {"headers": {"x-key": "17"}}, 200),
+        ("allow", "GET /office", {"headers": {"x-key": "71"}}, 403),
+        ("allow", "GET /direct", {"before": BEHIND}, 200),
+        ("allow", "GET /source", {"before": BEHIND}, 200),
+        ("allow", "GET /source", {"headers": {"x-forwarded-for": "198.51.100.1"}}, 403),
+        ("allow", "GET /admin", {}, 200),
+        ("allow", "GET /admin/secret?a", {}, 403),
+        ("allow", "GET /", {"headers": {"host": "unknown.test"}}, 403),
+        ("nobody", "GET /", {}, 403),
+        ("nobody", "GET /admin", {}, 200),
+        *(("certificates", f"GET /{each}", {}, 200) for each in ("known", "every", "named")),
+        ("certificates", "GET /other", {}, 403),
+        ("login", "GET /admin", {}, 403),
+        ("login", "GET /admin", with_roles(["user", "admin"]), 200),
+        ("login", "GET /admin", with_roles(["user"]), 403),
+        ("login", "GET /admin", with_roles("admin"), 403),
+    ],
+)
+def test_rbac(rig: Rig, case: str, request_line: str, more: dict[str, Any], status: int) -> None:
+    assert rig.compare(case, request_line, **more).status == status

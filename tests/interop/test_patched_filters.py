@@ -154,7 +154,7 @@ def typed(kind: str, **fields: object) -> Json:
     return {"@type": f"{FILTERS}.http.{kind}", **fields}
 
 
-def per_filter(name: str, kind: str, **fields: object) -> Json:
+def per_filter(name: str, kind: str, /, **fields: object) -> Json:
     return {"typed_per_filter_config": {name: typed(kind, **fields)}}
 
 

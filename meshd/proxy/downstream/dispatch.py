@@ -178,8 +178,9 @@ async def read_proxy_protocol(context: DownstreamContext, accepted: NewConnectio
     limits = context.deps.limits
     listener = context.active_config.current.listeners.get(accepted.listener)
     optional = listener is not None and listener.listener.proxy_protocol_optional
-    header, why = None, f"no PROXY protocol header within {limits.sniff_timeout:g} s"
-    with trio.move_on_after(limits.sniff_timeout):
+    timeout = (listener is not None and listener.listener.detection_timeout) or limits.sniff_timeout
+    header, why = None, f"no PROXY protocol header within {timeout:g} s"
+    with trio.move_on_after(timeout):
         try:
             header = await read_header(connection, limits.max_proxy_header, optional=optional)
         except (ConnectionLost, ProtocolError) as error:

@@ -61,8 +61,11 @@ def _read(config: Message) -> Iterator[Effect]:
         yield Change(HttpManager, _with_limits, limits)
     if level := _normalization(config):
         yield Change(HttpManager, _with_normalization, (level,))
-    if upgrades := tuple(map(_upgrade, config.messages("upgrade_configs"))):
-        yield Change(HttpManager, _with_upgrades, upgrades)
+    for each in config.messages("upgrade_configs"):
+        # meshd always allows WebSockets, and removes the offer of any other protocol from a request.
+        each.only("enabled", True)  # noqa: FBT003 - a value of the field
+        if each.text("upgrade_type").lower() != "websocket":
+            each.refuse("upgrade_type", "with this value")
 
 
 def read_header_case(http1: Message) -> None:
@@ -114,23 +117,11 @@ def _with_normalization(http: HttpManager, level: int) -> HttpManager:
     return attrs.evolve(http, path_normalization=_NORMALIZATIONS[level])
 
 
-def _upgrade(config: Message) -> str:
-    config.only("enabled", True)  # noqa: FBT003 - a value of the field
-    name = config.text("upgrade_type").lower()
-    if name in ("", "connect"):
-        config.refuse("upgrade_type", "with this value")
-    return name
-
-
-def _with_upgrades(http: HttpManager, *upgrades: str) -> HttpManager:
-    return attrs.evolve(http, upgrades=tuple(dict.fromkeys((*http.upgrades, *upgrades))))
-
-
 MANAGER: Final = SettingsTranslator(
     _read,
     "`xff_num_trusted_hops`, `use_remote_address`, `forward_client_cert_details`, `preserve_external_request_id`, "
     "`server_name`, `server_header_transformation`, `max_request_headers_kb`, `stream_idle_timeout`, "
-    "`request_headers_timeout`, `normalize_path`, `merge_slashes`, `upgrade_configs` without CONNECT; "
+    "`request_headers_timeout`, `normalize_path`, `merge_slashes`; "
     "`idle_timeout`, `max_connection_duration`, `max_headers_count`, `max_requests_per_connection`, refusal of "
     "underscores; `accept_http_10`, `preserve_case`; the streams and windows of HTTP/2",
 )

@@ -76,8 +76,10 @@ def _read_route(value: Message) -> Iterator[Effect]:
     for message, name in ((limits, "max_stream_duration"), (limits, "grpc_timeout_header_max")):
         if message.duration(name):
             message.refuse(name, "with a value other than 0s")
-    if action.has("timeout"):
-        yield Change(Route, _with_forward, (("timeout", action.duration("timeout")),))
+    timeout = action.duration("timeout")
+    if action.has("timeout") or limits.present:
+        # With max_stream_duration, Envoy ignores the timeout of the route.
+        yield Change(Route, _with_forward, (("timeout", 0.0 if limits.present else timeout),))
     if action.has("retry_policy"):
         yield Change(Route, _with_retries, tuple(_retries(action.message("retry_policy"))))
     if rewrites := tuple(_rewrites(action)):

@@ -93,8 +93,10 @@ def add_http_anchors(filters: list[Json]) -> None:
 
 
 def remove_anchors(filters: list[Json]) -> None:
-    """Remove the placeholders. The filter for retries returns to the router, so that no other one sees its header."""
-    retry = [each for each in filters if each.get("name") == _RETRY]
-    filters[:] = [each for each in filters if not is_placeholder(each) and each.get("name") != _RETRY]
-    at = _first(filters, {ROUTER})
-    filters[at:at] = retry
+    """Remove the placeholders, and move the router to the end, because Envoy accepts no filter after it.
+
+    The filter for retries returns to the router, so that no other one sees its header.
+    """
+    last = {_RETRY: 1, ROUTER: 2}
+    kept = (each for each in filters if not is_placeholder(each))
+    filters[:] = sorted(kept, key=lambda each: last.get(str(each.get("name")), 0))

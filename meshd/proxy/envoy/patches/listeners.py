@@ -23,6 +23,9 @@ PlacedChain = tuple[Json, ChainPlace]
 
 def patch_listener(listener: Json, place: ListenerPlace, chains: Sequence[PlacedChain], attempt: Attempt) -> bool:
     """Change a listener. ``chains`` are all its filter chains. Returns False if a patch removes it."""
+    if place.direction is Direction.GATEWAY and _gets_proxy_protocol(place, attempt):
+        # As at Istio's gateways, a client must not avoid the header by waiting for the timeout.
+        listener["continue_on_listener_filters_timeout"] = False
     for patch in attempt.active("LISTENER", place.direction):
         if place.matches(patch.listener, whole=True):
             if patch.operation == "REMOVE":
@@ -55,6 +58,11 @@ def patch_listener(listener: Json, place: ListenerPlace, chains: Sequence[Placed
     added = (value_of(each) for each in selected("FILTER_CHAIN") if each.operation == "ADD")
     messages(listener, "filter_chains").extend(added)
     return True
+
+
+def _gets_proxy_protocol(place: ListenerPlace, attempt: Attempt) -> bool:
+    patches = (each for part in PARTS[:2] for each in attempt.active(part, place.direction))
+    return any("proxy_protocol" in each.value and place.matches(each.listener) for each in patches)
 
 
 def _refuse_old_http(chain: Json, direction: Direction, attempt: Attempt) -> None:

@@ -13,6 +13,7 @@ from meshd.proxy.envoy.patches.anchors import TCP_PROXY, current_name
 from meshd.proxy.envoy.patches.attempt import INSERTIONS, MERGES, UNENFORCED, Attempt, closure_name, edit, value_of
 from meshd.proxy.envoy.patches.merge import get, has_destination, merge, messages
 from meshd.proxy.envoy.patches.places import TablePlace, ports_in_name
+from meshd.proxy.envoy.routes.actions import GRPC_TIMEOUT, NO_TIMEOUT
 from meshd.proxy.envoy.routes.hosts import TO_TLS, route_match
 from meshd.proxy.envoy.values import Json, ReportOmission
 
@@ -138,6 +139,8 @@ def _patch_routes(routes: list[Json], patch: EnvoyPatch, attempt: Attempt) -> No
             if get(route, "route") is None and not has_destination(value.get("route")):
                 # A timeout, for example, must not turn a redirect into a route without a destination.
                 value.pop("route", None)
+            if (timeout := get(value, "route", "timeout")) is not None:
+                _allow_timeout(route, timeout)
             merge(route, value, replace_lists=patch.operation != "MERGE")
     elif patch.operation == "REMOVE":
         edit(routes, patch, is_anchor)
@@ -147,6 +150,15 @@ def _patch_routes(routes: list[Json], patch: EnvoyPatch, attempt: Attempt) -> No
         # Istio does not replace routes.
         found = patch.operation in INSERTIONS and any(map(is_anchor, routes)) and edit(routes, patch, is_anchor)
         attempt.record(patch, f"the route {condition.name or condition.action} for {patch.operation}", found=found)
+
+
+def _allow_timeout(route: Json, timeout: object) -> None:
+    """Envoy ignores ``timeout`` beside ``max_stream_duration``, which meshd's routes have and Istio's do not."""
+    action = route.get("route") or {}
+    if GRPC_TIMEOUT in (get(route, "match", "headers") or ()):
+        action["max_stream_duration"] = {"grpc_timeout_header_max": timeout}
+    elif timeout != "0s" and action.get("max_stream_duration") == NO_TIMEOUT:
+        del action["max_stream_duration"]
 
 
 def _refusal(patch: EnvoyPatch, match: Json | None = None) -> Json:

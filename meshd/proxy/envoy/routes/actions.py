@@ -38,6 +38,8 @@ from meshd.protocol.snapshot.route import (
 from meshd.proxy.envoy.formats import header_edits
 from meshd.proxy.envoy.values import Json, duration, extension, fraction
 
+NO_TIMEOUT: Final = {"grpc_timeout_header_max": "0s"}
+"""The ``max_stream_duration`` of a route on which only the header of a gRPC request sets a timeout."""
 GRPC_TIMEOUT: Final = {"name": "grpc-timeout", "string_match": {"safe_regex": {"regex": "0*[1-9][0-9]*[HMSmun]"}}}
 """A valid timeout of a gRPC request, which is not 0."""
 
@@ -234,7 +236,7 @@ def _time(timeout: float) -> Json:
     """The timeout of the response. ``own_timeouts`` has the route for gRPC requests with a shorter one."""
     if timeout:
         return {"timeout": duration(timeout)}
-    return {"timeout": "0s", "max_stream_duration": {"grpc_timeout_header_max": "0s"}}
+    return {"timeout": "0s", "max_stream_duration": dict(NO_TIMEOUT)}
 
 
 def own_timeouts(route: Json, forward: Forward) -> list[Json]:

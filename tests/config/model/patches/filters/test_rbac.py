@@ -1,0 +1,74 @@
+"""Access rules of EnvoyFilters at sidecars, and the cases in which they must not let a request pass."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+
+from meshd.analysis.explain.text import explanation_text
+from meshd.config.model.patches.translation import translate
+from meshd.testing import Mesh
+from tests.analysis.explain.documents import explained
+from tests.config.compiler.test_closures import envoy_filter
+from tests.config.model.documents import documents
+from tests.config.model.patches.filters.cases import authorizer, inserted
+from tests.interop.patch_rig import route
+from tests.interop.test_patch_settings import RBAC, access, block, path, policy, stored
+from tests.interop.test_patched_filters import per_filter, typed
+
+
+def rules(action: str, **policies: Any) -> dict[str, Any]:
+    return inserted(typed("rbac.v3.RBAC", rules=access(action, **policies)))
+
+
+SHADOW = inserted(typed("rbac.v3.RBAC", shadow_rules=access("DENY", a=policy())))
+RESULT = stored(RBAC, "istio_ext_authz_shadow_effective_policy_id", present_match=True)
+
+
+@pytest.mark.parametrize(
+    ("patches", "what"),
+    [
+        ([rules("LOG", a=policy())], "the field action"),
+        ([rules("DENY", a=policy({"destination_port": 8080}))], "the field destination_port"),
+        ([rules("DENY", a=policy(block("remote_ip", "10.0.0.1")))], "the field remote_ip"),
+        ([rules("DENY", a=policy(principal=block("remote_ip", "10.0.0")))], "not an address block"),
+        ([rules("DENY", a=policy({"or_rules": {"rules": []}}))], "the field rules, which must not be empty"),
+        ([rules("ALLOW", a={"permissions": [{"any": True}]})], "the field principals"),
+        ([rules("ALLOW", a=policy({"any": False}))], "the field any"),
+        ([rules("ALLOW", a={**policy(), "condition": {}})], "the field condition"),
+        ([rules("DENY", a=policy({"metadata": RESULT}))], "whose metadata meshd does not have"),
+        ([inserted(typed("rbac.v3.RBAC", matcher={}))], "the field matcher"),
+        ([route("a", per_filter(RBAC, "rbac.v3.RBACPerRoute", rbac={"rules": {}}))], "Istio's own filter"),
+        ([SHADOW, inserted(authorizer(filter_enabled_metadata=RESULT))], "which no filter of this resource stores"),
+    ],
+)
+def test_losses(patches: list[dict[str, Any]], what: str) -> None:
+    (loss,) = translate(*documents(envoy_filter(*patches))).losses
+    assert what in loss.what
+
+
+async def statuses(mesh: Mesh, text: str) -> list[int]:
+    mesh.put(text)
+    mesh.service("web"), mesh.service("client"), mesh.service("other")
+    return [(await mesh.call(each, "GET http://web:9080/")).status for each in ("client", "other")]
+
+
+@pytest.mark.slow
+async def test_the_identity_of_a_caller(mesh: Mesh) -> None:
+    client = {"authenticated": {"principal_name": {"exact": "spiffe://cluster.local/ns/default/sa/client"}}}
+    assert await statuses(mesh, envoy_filter(rules("ALLOW", a=policy(principal=client)), app="web")) == [200, 403]
+
+
+@pytest.mark.slow
+async def test_a_lost_filter_could_have_stored_the_metadata(mesh: Mesh) -> None:
+    lost = envoy_filter(inserted(typed("set_metadata.v3.Config"), "flags"), app="web", name="a")
+    flagged = rules("DENY", a=policy({"metadata": stored("flags", "bad", bool_match=True)}))
+    assert await statuses(mesh, lost + envoy_filter(flagged, app="web")) == [403, 403]
+
+
+@pytest.mark.slow
+def test_explain_names_the_policy() -> None:
+    found = explained(envoy_filter(rules("DENY", all=policy(path(prefix="/")))), from_="default/web")
+    assert not found.served
+    assert "the DENY policy all matches" in explanation_text(found)
