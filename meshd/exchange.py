@@ -10,7 +10,7 @@ neighbouring head filters share one loop, and only filters that wait add an ``aw
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable, Hashable, Mapping
 from ipaddress import IPv6Address, IPv6Network
 from typing import Any, Final, Protocol, TypeVar
 
@@ -416,7 +416,7 @@ class Named:
 
     name: str
     item: HeadFilter | Filter
-    identity: object = None
+    identity: Hashable = None
     """Equal for two filters that do the same work, so that a request whose route changes passes only one of them."""
     reroutes: bool = False
     """Whether the filter can ask for another route."""
