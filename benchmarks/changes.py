@@ -1,112 +1,339 @@
-"""``python -m benchmarks.changes [SERVICES]``: what a change of the store costs a control plane.
+"""``python -m benchmarks.changes [SERVICES...] [--source NAME]``: what a moved endpoint costs a control plane.
 
-A directory with six documents for each service, ten services a file, read as a
-control plane reads it. Then one file at a time is saved as it was, gets another
-comment, a line more, and another weight in one VirtualService. Milliseconds of
-processor time for each step, the least of some rounds: reading and analysing
-are done in threads, the rest holds up the loop. A step that is not needed is
-not taken and shown as ``-``.
+Each service has three endpoints, a route and a rule. The endpoints come from one of ``SOURCES``; one of them changes
+its address, is removed, and is added again. The steps are those of a control plane with a sidecar that gets all
+services and a gateway that has a route to each, without the network and the disk. The figures are the mean
+milliseconds of processor time for a move. ``python -m benchmarks.mesh_size`` measures the whole process.
 """
 
 from __future__ import annotations
 
-import os
-import sys
+import argparse
+import gc
+import math
 import tempfile
 import time
-from collections.abc import Callable
+from collections import Counter
+from collections.abc import Callable, Iterator
 from pathlib import Path
-from typing import TypeVar
+from typing import Any, TypeVar
 
-from benchmarks.analysis import write
-from meshd.analysis.analyzers.registry import analyze
+import yaml
+
 from meshd.config.compiler.cache import ResultCache
 from meshd.config.compiler.snapshot import compile_halves
 from meshd.config.documents.directory import DirectoryStore
-from meshd.config.documents.merge import MergeResult
-from meshd.config.documents.version import Change
+from meshd.config.documents.merge import IncrementalMerge
+from meshd.config.documents.source import SourceSet, read_entries
 from meshd.config.model.cache import IncrementalCache
 from meshd.config.model.mesh import Mesh
 from meshd.config.model.proxy import ProxyAttributes
 from meshd.config.yaml.loader import Loader
-from meshd.control.sources.merger import SourceMerger
-from meshd.control.sources.sidecars.workloads import drop_redeclared_services
+from meshd.control.registry.pods import PodIndex
+from meshd.control.sources.instances import CONSUL, Instance, service_documents
+from meshd.control.sources.kubernetes.cache import Objects
+from meshd.control.sources.kubernetes.kinds import Resource
+from meshd.control.sources.sidecars import workloads
+from meshd.control.sources.sidecars.merge import SidecarMergeCache
+from meshd.control.sources.tombstone_file import ServiceMemory
+from meshd.persistent import Chunks
+from meshd.protocol.messages.proxy import Registration
 from meshd.protocol.snapshot.encoder import join
 from meshd.protocol.snapshot.formats import FORMAT
 
 Result = TypeVar("Result")
 
-ROUNDS = 3
-STEPS = ("read", "merge", "index", "compile", "analyse")
-SCOPE = ProxyAttributes(namespace="ns1", labels=(("app", "svc1"),), app_ports=(8080,))
+MOVES = 30
+STEPS = ("read", "merge", "sidecars", "model", "compile", "encode")
+SCOPES = (
+    ProxyAttributes(namespace="default", labels=(("app", "client"),), address="10.250.0.1"),
+    ProxyAttributes("gateway", "default", labels=(("istio", "ingressgateway"),)),
+)
+ISTIO = "networking.istio.io/v1"
+MOVED = 1
+"""The service whose endpoint moves."""
+
+
+def resource(api: str, kind: str, name: str, labels: dict[str, str] | None = None, **body: Any) -> dict[str, Any]:
+    """An object."""
+    return {
+        "apiVersion": api,
+        "kind": kind,
+        "metadata": {"name": name, "namespace": "default", "labels": labels or {}},
+        **body,
+    }
+
+
+def addresses(service: int, move: int = -1) -> list[str]:
+    """The endpoints of a service after a move."""
+    found = [f"10.{at}.{service // 250}.{service % 250 + 1}" for at in range(3)]
+    return found if move < 0 else found[:2] if move % 3 == 1 else [*found[:2], f"10.200.0.{move % 250 + 1}"]
+
+
+def text_of(values: list[dict[str, Any]]) -> str:
+    """The objects as YAML."""
+    return "".join(f"---\n{yaml.dump(each, Dumper=yaml.CSafeDumper)}" for each in values)
+
+
+class Source:
+    """A source of endpoints."""
+
+    host = "s{}.default.svc.cluster.local"
+
+    def __init__(self, folder: Path, services: int) -> None:
+        self.folder, self.services = folder, services
+        folder.mkdir(parents=True)
+        self.prepare()
+        for service in range(services):
+            self.put(service, addresses(service))
+
+    def prepare(self) -> None:
+        """Create an empty source."""
+
+    def put(self, service: int, endpoints: list[str]) -> None:
+        """Set the endpoints of a service."""
+        raise NotImplementedError
+
+    def read(self) -> SourceSet:
+        """The work of the control plane to get the present set."""
+        raise NotImplementedError
+
+    def move(self, number: int) -> None:
+        """Move an endpoint."""
+        self.put(MOVED, addresses(MOVED, number))
+
+    def rules(self) -> Iterator[dict[str, Any]]:
+        """The gateway, and the route and the rule of each service."""
+        server = {"port": {"number": 80, "name": "http", "protocol": "HTTP"}, "hosts": ["*"]}
+        yield resource(ISTIO, "Gateway", "g", spec={"selector": {"istio": "ingressgateway"}, "servers": [server]})
+        for service in range(self.services):
+            host = self.host.format(service)
+            policy = {"outlierDetection": {"consecutive5xxErrors": 7}}
+            yield resource(ISTIO, "DestinationRule", f"s{service}", spec={"host": host, "trafficPolicy": policy})
+            routes = [{"timeout": "10s", "route": [{"destination": {"host": host}}]}]
+            yield resource(
+                ISTIO,
+                "VirtualService",
+                f"s{service}",
+                spec={"hosts": [host], "gateways": ["mesh", "g"], "http": routes},
+            )
+
+
+def kubernetes_service(service: int) -> dict[str, Any]:
+    """A Service that selects the workloads of its name."""
+    address = f"10.96.{service // 250}.{service % 250 + 1}"
+    spec = {"clusterIP": address, "selector": {"app": f"s{service}"}, "ports": [{"port": 8080, "name": "http"}]}
+    return resource("v1", "Service", f"s{service}", spec=spec)
+
+
+class WorkloadEntries(Source):
+    """A file for each service, with a Service and WorkloadEntries."""
+
+    def prepare(self) -> None:
+        self.store = DirectoryStore([self.folder], Loader(), wall_clock=lambda: math.inf)
+
+    def objects(self, service: int, endpoints: list[str]) -> list[dict[str, Any]]:
+        """The content of a file."""
+        common = {"labels": {"app": f"s{service}"}, "serviceAccount": f"s{service}"}
+        entries = (
+            resource(ISTIO, "WorkloadEntry", f"s{service}-{at}", spec={"address": each, **common})
+            for at, each in enumerate(endpoints)
+        )
+        return [kubernetes_service(service), *entries]
+
+    def put(self, service: int, endpoints: list[str]) -> None:
+        self.write(f"{service}.yaml", text_of(self.objects(service, endpoints)))
+
+    def write(self, name: str, text: str) -> None:
+        """Replace a file, and tell the store as a notification does."""
+        (self.folder / ".new").write_text(text, encoding="utf-8")
+        (self.folder / name).unlink(missing_ok=True)
+        (self.folder / ".new").rename(self.folder / name)
+        self.store.expect([str(self.folder / name)])
+
+    def read(self) -> SourceSet:
+        return self.store.read()
+
+
+class ServiceEntries(WorkloadEntries):
+    """A file for each service, with a ServiceEntry that lists the endpoints."""
+
+    def objects(self, service: int, endpoints: list[str]) -> list[dict[str, Any]]:
+        spec = {
+            "hosts": [self.host.format(service)],
+            "ports": [{"number": 8080, "name": "http", "protocol": "HTTP"}],
+            "resolution": "STATIC",
+            "endpoints": [{"address": each} for each in endpoints],
+        }
+        return [resource(ISTIO, "ServiceEntry", f"s{service}", spec=spec)]
+
+
+class OneFile(ServiceEntries):
+    """All ServiceEntries in one file."""
+
+    def prepare(self) -> None:
+        super().prepare()
+        self.texts: dict[int, str] = {}
+
+    def put(self, service: int, endpoints: list[str]) -> None:
+        self.texts[service] = text_of(self.objects(service, endpoints))
+        if len(self.texts) == self.services:
+            self.write("all.yaml", "".join(self.texts.values()))
+
+
+class Kubernetes(Source):
+    """Services with EndpointSlices and Pods."""
+
+    def prepare(self) -> None:
+        self.objects, self.version = Objects(), 0
+        self.events: list[tuple[bool, dict[str, Any]]] = []
+
+    def put(self, service: int, endpoints: list[str]) -> None:
+        name, ready = f"s{service}", [{"type": "Ready", "status": "True"}]
+        labels = {"app": name, "security.istio.io/tlsMode": "istio"}
+        pods = [
+            resource(
+                "v1",
+                "Pod",
+                f"{name}-{at}",
+                labels,
+                spec={"serviceAccountName": name},
+                status={"podIP": each, "conditions": ready},
+            )
+            for at, each in enumerate(endpoints)
+        ]
+        body = {
+            "addressType": "IPv4",
+            "ports": [{"port": 8080, "name": "http"}],
+            "endpoints": [
+                {"addresses": [each], "targetRef": {"kind": "Pod", "name": f"{name}-{at}"}}
+                for at, each in enumerate(endpoints)
+            ],
+        }
+        part = resource("discovery.k8s.io/v1", "EndpointSlice", name, {"kubernetes.io/service-name": name}, **body)
+        self.events += [
+            (True, each) for each in ((*pods[2:], part) if self.version else (kubernetes_service(service), *pods, part))
+        ]
+        if len(pods) < 3:
+            self.events.append((False, resource("v1", "Pod", f"{name}-2")))
+
+    def read(self) -> SourceSet:
+        for exists, value in self.events:
+            self.version += 1
+            value["metadata"]["resourceVersion"] = str(self.version)
+            group, _, version = value["apiVersion"].rpartition("/")
+            kind = Resource(group=group, version=version, kind=value["kind"], name="")
+            (self.objects.put if exists else self.objects.remove)(kind, value)
+        self.events = []
+        return self.objects.read()
+
+
+class Registrations(Source):
+    """Three sidecars for each service. The third one moves, becomes unhealthy, and returns."""
+
+    def prepare(self) -> None:
+        self.sidecars: dict[tuple[int, int], workloads.Workload] = {}
+        self.cache, self.last = IncrementalCache(), SourceSet("registrations")
+
+    def put(self, service: int, endpoints: list[str]) -> None:
+        for at, address in enumerate((*endpoints, "10.201.0.1")[:3]):
+            trouble = "" if at < len(endpoints) else "its probe fails"
+            registration = Registration(
+                service=f"s{service}",
+                address=address,
+                inbound_port=15006,
+                app_port=8080,
+                healthy=not trouble,
+                trouble=trouble,
+            )
+            self.sidecars[service, at] = workloads.Workload(
+                "default", f"s{service}", f"s{service}.h{at}.1", registration
+            )
+
+    def read(self) -> SourceSet:
+        self.last = SourceSet.of("registrations", workloads.documents(self.sidecars.values(), self.cache), self.last)
+        return self.last
+
+
+class Instances(Source):
+    """The instances of Consul or Nomad, without the requests for them."""
+
+    host = "s{}.service.consul"
+
+    def prepare(self) -> None:
+        self.documents: dict[int, tuple[Any, ...]] = {}
+        self.last = SourceSet("consul")
+
+    def put(self, service: int, endpoints: list[str]) -> None:
+        instances = [Instance(f"s{service}", f"s{service}-{at}", "n", each, 8080) for at, each in enumerate(endpoints)]
+        self.documents[service] = service_documents(CONSUL, "consul://here", instances)
+
+    def read(self) -> SourceSet:
+        self.last = SourceSet.of("consul", Chunks(self.documents.values()), self.last)
+        return self.last
+
+
+SOURCES: dict[str, type[Source]] = {
+    each.__name__: each for each in (WorkloadEntries, ServiceEntries, OneFile, Kubernetes, Registrations, Instances)
+}
 
 
 class Plane:
     """The steps of a control plane, one after the other, with a clock on each."""
 
-    def __init__(self, folder: Path) -> None:
-        self._store = DirectoryStore([folder], Loader(), wall_clock=time.time)
-        self._ingest = SourceMerger(self._on_merged)
-        self._kept, self._memo = IncrementalCache(), ResultCache()
-        self._took: dict[str, float] = {}
+    def __init__(self, source: Source) -> None:
+        self.source = source
+        self.took: Counter[str] = Counter()
+        self._merge, self._memory, self._pods = IncrementalMerge(), ServiceMemory(source.folder / "unused"), PodIndex()
+        self._sidecars = SidecarMergeCache(self._memory.sidecars)
+        self._model_cache, self._results = IncrementalCache(), ResultCache()
+        self._merge.accept(SourceSet("rules", read_entries(Loader(), text_of(list(source.rules())), "rules.yaml")))
+        self.versions: list[str] = []
+        self.update()
 
-    def _timed(self, step: str, work: Callable[[], Result]) -> Result:
+    def _timed(self, step: str, work: Callable[..., Result], *arguments: Any) -> Result:
         began = time.process_time()
-        result = work()
-        self._took[step] = (time.process_time() - began) * 1000
+        result = work(*arguments)
+        self.took[step] += (time.process_time() - began) * 1000  # type: ignore[assignment]
         return result
 
-    def event(self) -> dict[str, float]:
-        """Look at the store and do what has to be done; how long each step took."""
-        self._took = {}
-        found = self._timed("read", self._store.read)
-
-        def merge() -> None:
-            self._ingest.accept(found)
-            self._ingest.flush()
-
-        self._timed("merge", merge)
-        self._took["merge"] -= sum(self._took.get(step, 0.0) for step in STEPS[2:])
-        return self._took
-
-    def _on_merged(self, merged: MergeResult, change: Change) -> None:
-        documents = drop_redeclared_services(merged.documents)
-        if change is Change.CONTENT:
-            mesh = self._timed("index", lambda: Mesh.of(documents, self._kept))
-            self._timed("compile", lambda: join(*compile_halves(mesh, SCOPE, self._memo), self._memo.encoded, FORMAT))
-        if change:
-            self._timed("analyse", lambda: analyze(documents))
+    def update(self) -> None:
+        """Read the source, and compute the snapshots."""
+        self._timed("merge", self._merge.accept, self._timed("read", self.source.read))
+        documents = self._timed("merge", self._merge.result).documents
+        documents = self._timed("sidecars", self._sidecars.of, documents, ())
+        documents = self._timed("sidecars", self._memory.complete, documents)
+        self._pods = self._timed("sidecars", self._pods.updated, documents, "")
+        mesh = self._timed("model", Mesh.of, documents, self._model_cache)
+        self._timed("model", self._memory.learn, mesh)
+        for scope in SCOPES:
+            halves = self._timed("compile", compile_halves, mesh, scope, self._results)
+            self.versions.append(self._timed("encode", join, *halves, self._results.encoded, FORMAT).version)
 
 
 def main() -> None:
     """Measure and print a table."""
-    services = int(sys.argv[1]) if len(sys.argv) > 1 else 1000
-    with tempfile.TemporaryDirectory(prefix="meshd-changing-") as name:
-        folder = Path(name)
-        count = write(folder, services)
-        file = folder / "services-00000.yaml"
-        text = file.read_text(encoding="utf-8")
-        plane = Plane(folder)
-        print(f"{count} documents; ms of processor time{'':<10}" + "".join(f"{step:>9}" for step in STEPS))
-        _show("the first time", plane.event())
-        events: dict[str, Callable[[int], str]] = {
-            "a file saved as it was": lambda _: text,
-            "another comment": lambda number: f"# {number}\n{text}",
-            "a line more": lambda number: "#\n" * (number + 1) + text,
-            "one VirtualService changed": lambda number: text.replace("weight: 80", f"weight: {60 + number}", 1),
-        }
-        for label, written in events.items():
-            rounds = []
-            for number in range(ROUNDS + 1):
-                file.write_text(written(number), encoding="utf-8")
-                os.utime(file, (number, number))
-                rounds.append(plane.event())
-            # The first of them also undoes what the event before it did.
-            _show(label, {step: min(each[step] for each in rounds[1:]) for step in rounds[1]})
-
-
-def _show(label: str, took: dict[str, float]) -> None:
-    print(f"{label:<46}" + "".join(f"{took[step]:9.1f}" if step in took else f"{'-':>9}" for step in STEPS))
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("services", type=int, nargs="*", default=[10, 3000])
+    parser.add_argument("--source", choices=SOURCES, action="append")
+    arguments = parser.parse_args()
+    # A control plane decides itself when to collect, and leaves out the objects of its start.
+    gc.disable()
+    print(f"{'ms for one move':<17}{'services':>9}" + "".join(f"{step:>9}" for step in (*STEPS, "all")))
+    for name in arguments.source or SOURCES:
+        for services in arguments.services:
+            with tempfile.TemporaryDirectory(prefix="meshd-changes-") as folder:
+                plane = Plane(SOURCES[name](Path(folder) / "store", services))
+                plane.took.clear()
+                for number in range(MOVES):
+                    plane.source.move(number)
+                    plane.update()
+            if len(set(plane.versions)) < MOVES:
+                raise SystemExit("the moves have not changed the snapshots")
+            means = [plane.took[step] / MOVES for step in STEPS]
+            print(f"{name:<17}{services:>9}" + "".join(f"{each:9.2f}" for each in (*means, sum(means))), flush=True)
+            del plane
+            gc.collect()
 
 
 if __name__ == "__main__":

@@ -147,7 +147,7 @@ def _merge(entries: Sequence[Entry], findings: Iterable[Finding]) -> Loaded:
     refused = {entry.refused.key: entry.readable or entry.refused for entry in entries if entry.refused is not None}
     broken = {entry.key for entry in entries if entry.key is not None and entry.document is None}
     return Loaded(
-        merged.documents,
+        tuple(merged.documents),
         merged.findings,
         tuple(refused[key] for key in sorted(refused.keys() - good, key=str)),
         frozenset(broken - good - refused.keys()),

@@ -16,6 +16,7 @@ from meshd.config.validation.registry import validate
 from meshd.config.yaml.document import Origin
 from meshd.config.yaml.loader import Loader, LoadResult
 from meshd.errors import UNUSABLE, StartError
+from meshd.persistent import ChunkCache, concatenate
 from meshd.text import NotText, read_text
 
 if TYPE_CHECKING:
@@ -30,8 +31,14 @@ class MeshConfigOverrideStore:
     store: Store
     files: MeshFiles
     loader: Loader = attrs.field(factory=Loader)
-    # The whole mutable state: the last valid settings.
+    # The whole mutable state: the last valid settings, and the last entries of the store in two parts.
     _last_valid: Entry | None = attrs.field(default=None, init=False)
+    _maps: ChunkCache[Entry, Entry] = attrs.field(
+        factory=lambda: ChunkCache[Entry, Entry](lambda some: [each for each in some if _is_map(each)]), init=False
+    )
+    _others: ChunkCache[Entry, Entry] = attrs.field(
+        factory=lambda: ChunkCache[Entry, Entry](lambda some: [each for each in some if not _is_map(each)]), init=False
+    )
 
     @property
     def name(self) -> str:
@@ -40,16 +47,21 @@ class MeshConfigOverrideStore:
     def read(self) -> SourceSet:
         """Invalid settings never replace valid ones."""
         found = self.store.read()
-        entries = list(found.entries)
+        entries = list(maps := self._maps(found.entries))
         findings: list[Finding] = []
         for name, file in self.files.named:
             apply_settings(self.loader, entries, findings, name, str(file))
         if self._last_valid is not None and any(finding.level is Level.ERROR for finding in findings):
-            entries = [entry for entry in found.entries if entry.key != self._last_valid.key] + [self._last_valid]
+            entries = [entry for entry in maps if entry.key != self._last_valid.key] + [self._last_valid]
         elif entries and entries[-1].file in {str(file) for _, file in self.files.named}:
             # The same object as long as its content does not change: see ``FileSource``.
             self._last_valid = entries[-1] = self._last_valid if self._last_valid == entries[-1] else entries[-1]
-        return attrs.evolve(found, entries=tuple(entries), findings=(*found.findings, *findings))
+        every = concatenate(self._others(found.entries), entries)
+        return attrs.evolve(found, entries=every, findings=(*found.findings, *findings))
+
+
+def _is_map(entry: Entry) -> bool:
+    return entry.key is not None and entry.key.kind == "ConfigMap"
 
 
 def with_settings_of(store: Store, files: MeshFiles) -> Store:

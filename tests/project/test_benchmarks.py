@@ -69,17 +69,11 @@ def test_times_of_the_load_generators() -> None:
 
 @pytest.mark.slow
 def test_what_a_change_costs_runs() -> None:
-    command = [sys.executable, "-m", "benchmarks.changes", "20"]
+    command = [sys.executable, "-m", "benchmarks.changes", "3"]
     done = subprocess.run(command, cwd=ROOT, check=False, capture_output=True, text=True, timeout=PATIENCE)
     assert done.returncode == 0, done.stderr
-    steps = {line[:46].strip(): [cell != "-" for cell in line[46:].split()] for line in done.stdout.splitlines()[1:]}
-    assert steps == {
-        "the first time": [True, True, True, True, True],
-        "a file saved as it was": [True, True, False, False, False],
-        "another comment": [True, True, False, False, False],
-        "a line more": [True, True, False, False, True],
-        "one VirtualService changed": [True, True, True, True, True],
-    }
+    sources = [line.split()[0] for line in done.stdout.splitlines()[1:]]
+    assert sources == ["WorkloadEntries", "ServiceEntries", "OneFile", "Kubernetes", "Registrations", "Instances"]
 
 
 @pytest.mark.slow

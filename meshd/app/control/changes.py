@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable, Iterable
+import math
+from collections.abc import Callable, Iterable, Sequence
 from datetime import UTC, datetime
 from functools import partial
 
@@ -17,7 +18,13 @@ from meshd.app.findings import FindingLog
 from meshd.app.process import logs
 from meshd.app.process.runtime import Work
 from meshd.config.documents.merge import MergeResult
+from meshd.config.documents.version import pause_after_move
+from meshd.config.kinds.networking.entries import ServiceEntry, WorkloadEntry
+from meshd.config.model.discovery.endpoints import is_move
+from meshd.config.model.discovery.workloads import INBOUND_PORT
 from meshd.config.model.findings import Finding
+from meshd.config.model.hosts import is_ip
+from meshd.config.model.mesh import Mesh
 from meshd.config.yaml.document import Document
 from meshd.control.sources import tombstones
 from meshd.control.sources.sidecars import workloads
@@ -25,11 +32,14 @@ from meshd.control.store.apply import ValidatingStore
 from meshd.control.store.changes import Change
 from meshd.control.store.history import VersionHistory
 from meshd.control.store.plan import StoreContent, WritableStore
+from meshd.persistent import as_tuple
 
 logger = logging.getLogger(__name__)
 
 REPEAT_INTERVAL = 3600.0
 """Seconds between two analyses of an unchanged configuration, because certificates expire."""
+PAUSES_AFTER_MOVE = 2
+"""The analysis waits for this multiple of ``pause_after_move``. It then needs about 3 % of a processor."""
 MOST_NAMED = 5
 """Maximum number of resources in a log line."""
 
@@ -50,7 +60,7 @@ class Changes:
     def __attrs_post_init__(self) -> None:
         self.history.on_version = _log_version
 
-    def record(self, documents: tuple[Document, ...]) -> None:
+    def record(self, documents: Sequence[Document]) -> None:
         """Add the current resources to the history."""
         self.history.update(documents, self.held().digests)
 
@@ -93,6 +103,41 @@ def findings_of_change(
     )
 
 
+def only_new_addresses(removed: Sequence[Document], added: Sequence[Document], mesh: Mesh) -> bool:
+    """Whether a change only gives unused IP addresses to endpoints of WorkloadEntries and ServiceEntries.
+
+    Such a change causes no finding: the analyzers read the number and the labels of endpoints, but not their addresses.
+    """
+    before, addresses = {each.key: each for each in removed}, []
+    if len(before) != len(added):
+        return False
+    for new in added:
+        old = before.get(new.key)
+        if (
+            old is None
+            or old.stands_in
+            or (old.labels, old.annotations, old.status) != (new.labels, new.annotations, new.status)
+        ):
+            return False
+        if isinstance(old.resource, ServiceEntry) and is_move(
+            attrs.evolve(old, creation_timestamp=new.creation_timestamp), new
+        ):
+            entries = old.resource.endpoints, new.resource.endpoints
+        elif isinstance(old.resource, WorkloadEntry) and INBOUND_PORT not in old.annotations:
+            entries = (old.resource,), (new.resource,)
+        else:
+            return False
+        if len(entries[0]) != len(entries[1]):
+            return False
+        for one, other in zip(*entries, strict=True):
+            if attrs.evolve(one, address=other.address) != other or not (is_ip(one.address) and is_ip(other.address)):
+                return False
+            addresses += [] if one == other else [(new.namespace, other.address)]
+    # Endpoints of a service with the same address would count as one.
+    is_used = any(mesh.serving.candidates(namespace, (), address) for namespace, address in addresses)
+    return not is_used and len(set(addresses)) == len(addresses)
+
+
 def actionable_findings(documents: tuple[Document, ...], now: float | None = None) -> tuple[Finding, ...]:
     """The findings across resources, without those that cannot be fixed or that an annotation suppresses.
 
@@ -128,10 +173,11 @@ class BackgroundAnalysis:
     on_first: Callable[[], None]
     """Called after the first analysis."""
     # The whole mutable state: the current resources with the findings of each one; the findings across resources (None
-    # before the first analysis); and an event for new resources.
+    # before the first analysis); when the next analysis is due; and an event for new resources.
     merged: MergeResult = attrs.field(factory=MergeResult, init=False)
     across: tuple[Finding, ...] | None = attrs.field(default=None, init=False)
     _documents: tuple[Document, ...] | None = attrs.field(default=None, init=False)
+    _due: float = attrs.field(default=math.inf, init=False)
     _changed: trio.Event = attrs.field(factory=trio.Event, init=False)
 
     @property
@@ -139,10 +185,13 @@ class BackgroundAnalysis:
         """All current findings."""
         return (*self.merged.findings, *(self.across or ()))
 
-    def update(self, merged: MergeResult) -> None:
-        """Set the current resources."""
-        self.merged = merged
-        self._changed.set()
+    def update(self, merged: MergeResult, *, moved: bool = False) -> None:
+        """Set the current resources. ``moved``: only endpoints and line numbers have changed, so the analysis can wait."""
+        pause = PAUSES_AFTER_MOVE * pause_after_move(len(merged.documents)) if moved else 0.0
+        due = trio.current_time() + pause
+        if due < self._due or merged.findings != self.merged.findings:
+            self._changed.set()
+        self.merged, self._due = merged, min(self._due, due)
 
     def of(self, documents: tuple[Document, ...]) -> tuple[Finding, ...] | None:
         """The findings across these resources; None if they have not been analyzed yet."""
@@ -150,17 +199,20 @@ class BackgroundAnalysis:
 
     async def run(self, work: Work, is_relevant: Callable[[Finding], bool], wall_clock: Callable[[], float]) -> None:
         """Analyze after each change, until cancelled. Findings that do not concern this mesh are removed."""
-        log = FindingLog()
+        log, repeat_at = FindingLog(), math.inf
         while True:
-            with trio.move_on_after(REPEAT_INTERVAL):
+            with trio.move_on_at(min(self._due, repeat_at)):
                 await self._changed.wait()
-            changed = self._changed.is_set()
             self._changed = trio.Event()
-            if not changed or self.merged.documents is not self._documents:
+            changed = self._due <= trio.current_time()
+            if changed:
+                self._due = math.inf
+                changed = as_tuple(self.merged.documents) is not self._documents
+            if changed or repeat_at <= trio.current_time():
                 if changed and self._documents is not None:
                     # A thread that computes delays every response by its turn.
                     await trio.sleep(self.delay())
-                documents = self.merged.documents
+                documents, repeat_at = as_tuple(self.merged.documents), trio.current_time() + REPEAT_INTERVAL
                 found = await work(partial(actionable_findings, documents, wall_clock()))
                 self.across = tuple(filter(is_relevant, found))
                 first, self._documents = self._documents is None, documents

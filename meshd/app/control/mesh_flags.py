@@ -5,6 +5,7 @@ The Helm chart uses these flags, because the ConfigMap ``istio`` belongs to the 
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import Any
 
 import attrs
@@ -15,6 +16,7 @@ from meshd.config.kinds.kubernetes import ConfigMap
 from meshd.config.kinds.mesh.config import IngressNginx, MeshConfig
 from meshd.config.kinds.mesh.reader import NAME, NAMESPACE
 from meshd.config.yaml.document import Document
+from meshd.persistent import ChunkCache, concatenate
 
 _EMPTY = Document.of(ConfigMap(), NAME, namespace=NAMESPACE)
 
@@ -27,20 +29,29 @@ class FlagSettings:
     ingress_nginx_class: str = ""
     namespace: str = NAMESPACE
     """The namespace of the control plane, in which the chart also installs the gateway."""
-    # The whole mutable state: the last ConfigMap and its result. The model recognizes unchanged ones by their identity.
+    # The whole mutable state: the last ConfigMap and its result, and the last resources in two parts. The model
+    # recognizes unchanged ones by their identity.
     _last: tuple[Document, Document] | None = attrs.field(default=None, init=False)
+    _maps: ChunkCache[Document, Document] = attrs.field(
+        factory=lambda: ChunkCache[Document, Document](lambda some: [each for each in some if each.key == _EMPTY.key]),
+        init=False,
+    )
+    _others: ChunkCache[Document, Document] = attrs.field(
+        factory=lambda: ChunkCache[Document, Document](lambda some: [each for each in some if each.key != _EMPTY.key]),
+        init=False,
+    )
 
-    def __call__(self, documents: tuple[Document, ...]) -> tuple[Document, ...]:
+    def __call__(self, documents: Sequence[Document]) -> Sequence[Document]:
         """The same resources with the settings."""
         if not (self.ambient_on_sidecars or self.ingress_nginx_class):
             return documents
-        old = next((each for each in documents if each.key == _EMPTY.key), _EMPTY)
+        old = next(iter(self._maps(documents)), _EMPTY)
         if old.stands_in:
             # The ConfigMap is invalid. Without the settings, proxies refuse the traffic that needs them.
             return documents
         if self._last is None or self._last[0] is not old:
             self._last = (old, self._with_settings(old))
-        return (self._last[1], *(each for each in documents if each is not old))
+        return concatenate((self._last[1],), self._others(documents))
 
     def _with_settings(self, document: Document) -> Document:
         old: ConfigMap = document.resource

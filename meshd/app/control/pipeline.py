@@ -11,14 +11,20 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
 from typing import Any
 
 import attrs
 import trio
 
-from meshd.app.control.changes import BackgroundAnalysis, findings_of_change, without_suppressed_findings
+from meshd.analysis.analyzers.suppression import suppressions_from_annotations
+from meshd.app.control.changes import (
+    BackgroundAnalysis,
+    findings_of_change,
+    only_new_addresses,
+    without_suppressed_findings,
+)
 from meshd.app.control.components import Components
 from meshd.app.control.kubernetes.remotes import RemoteClusters, SourceMetrics
 from meshd.app.control.mesh_flags import FlagSettings
@@ -28,8 +34,9 @@ from meshd.app.findings import FindingLog
 from meshd.app.process.runtime import ProcessDependencies, Work
 from meshd.config.documents.merge import MergeResult
 from meshd.config.documents.source import Source
-from meshd.config.documents.version import Change
+from meshd.config.documents.version import Change, only_moves
 from meshd.config.model.cache import IncrementalCache
+from meshd.config.model.discovery.kubernetes import may_be_gateway_pod
 from meshd.config.model.findings import Finding
 from meshd.config.model.mesh import Mesh
 from meshd.config.yaml.document import Document
@@ -42,6 +49,7 @@ from meshd.control.sources.sidecars.merge import SidecarMergeCache
 from meshd.control.sources.supervisor import State, Supervisor
 from meshd.control.store.apply import ChangeDependencies, ConfigurationChanger
 from meshd.net.linux import own_addresses
+from meshd.persistent import as_tuple, difference
 
 KEY_CHECK_INTERVAL = 300.0
 """Maximum seconds between two checks for new signing keys of tokens."""
@@ -71,6 +79,9 @@ class ConfigPipeline:
     """The resources as the sources have published them."""
     _declared: MergeResult = attrs.field(factory=MergeResult, init=False)
     """The same, with the merged registrations of sidecars. ``_analysis`` also has the remembered services."""
+    _configuration: Sequence[Document] = attrs.field(default=(), init=False)
+    _suppressed: tuple[tuple[Finding, ...], tuple[Finding, ...]] = attrs.field(default=((), ()), init=False)
+    """The last findings of the sources, and the same without those that annotations suppress."""
     # ``attach`` sets the other fields.
     supervisor: Supervisor = attrs.field(init=False)
     _components: Components = attrs.field(init=False)
@@ -120,9 +131,9 @@ class ConfigPipeline:
     def _publish(self, change: Change) -> None:
         """Publish the declared resources and the remembered services. The analysis follows later."""
         components, remotes, services = self._components, self.remotes, self._components.services
-        documents = services.complete(self._declared.documents, remotes.listed()) if change else self.documents
+        documents = before = self._analysis.merged.documents
         if change:
-            documents = self.flags(documents)
+            documents = self.flags(services.complete(self._declared.documents, remotes.listed()))
         if change is Change.CONTENT:
             mesh = Mesh.of(documents, self.model_cache, jwks=components.node_agents.tokens.jwks, home=remotes.home)
             # Trusted roots come first, because the published configuration may need them.
@@ -132,8 +143,16 @@ class ConfigPipeline:
             self.published.set()
             services.learn(mesh)
             self.store.changes.record(self._declared.documents)
-        found = (*without_suppressed_findings(self._declared.findings, documents), *services.findings)
-        self._analysis.update(MergeResult(documents, found))
+        removed, added = difference(before, documents)
+        moved = self._analysis.across is not None and only_moves(removed, added)
+        if not moved or any(map(may_be_gateway_pod, (*removed, *added))):
+            self._configuration = documents
+        findings = self._declared.findings
+        if findings != self._suppressed[0] or suppressions_from_annotations(removed) != suppressions_from_annotations(
+            added
+        ):
+            self._suppressed = (findings, without_suppressed_findings(findings, documents))
+        self._analysis.update(MergeResult(documents, (*self._suppressed[1], *services.findings)), moved=moved)
 
     def _delivery_time(self) -> float:
         """Seconds until all proxies have got a change."""
@@ -164,7 +183,12 @@ class ConfigPipeline:
     @property
     def documents(self) -> tuple[Document, ...]:
         """The current resources, including registrations."""
-        return self._analysis.merged.documents
+        return as_tuple(self._analysis.merged.documents)
+
+    @property
+    def configuration(self) -> tuple[Document, ...]:
+        """The same for the statuses in a cluster. Moved endpoints do not change it, unless they are pods of gateways."""
+        return as_tuple(self._configuration)
 
     @property
     def settled(self) -> bool:
@@ -216,8 +240,8 @@ class ConfigPipeline:
             held=changes.held,
             name_of=changes.name_of,
             documents=lambda: self.documents,
-            analyze=lambda before, after: findings_of_change(before, after, self._analysis.of(before)),
-            refresh=self.refresh,
+            analyze=self._findings_of_change,
+            refresh=self.store.read_written or self.refresh,
             settled=lambda: self.settled,
             record=self._audit,
             work=work,
@@ -227,6 +251,14 @@ class ConfigPipeline:
             without_certificate=settings.without_certificate,
         )
         return ConfigurationChanger(deps, changes.history)
+
+    def _findings_of_change(self, before: tuple[Document, ...], after: tuple[Document, ...]) -> tuple[Finding, ...]:
+        removed, added = difference(before, after)
+        mesh, known = self._components.publisher.mesh, self._analysis.across
+        if mesh is not None and known is not None and only_new_addresses(removed, added, mesh):
+            changed = {str(each.key) for each in added}
+            return tuple(each for each in known if each.resource in changed)
+        return findings_of_change(before, after, self._analysis.of(before))
 
     def _audit(self, event: str, **fields: Any) -> None:
         self._components.audit.write(event, **fields)

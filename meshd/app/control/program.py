@@ -261,7 +261,7 @@ class ControlPlane:
         from meshd.app.control.kubernetes.gateways import serve_gateway_api
 
         await self.pipeline.published.wait()
-        await serve_gateway_api(self.settings, self.components, lambda: self.pipeline.documents, self._deps)
+        await serve_gateway_api(self.settings, self.components, lambda: self.pipeline.configuration, self._deps)
 
     def _connect_health(self, console: Listener | None) -> None:
         """Give the API the checks for `meshd check`."""

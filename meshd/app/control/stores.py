@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from pathlib import Path
 from typing import TYPE_CHECKING, Final, Protocol
 
@@ -161,6 +161,8 @@ class OpenStore:
     changes: Changes
     files: RefreshableSource | None = None
     """The source, if it can be read again on request."""
+    read_written: Callable[[], None] | None = None
+    """Reads only the files of an operator's last change, if the store can do that."""
 
 
 def open_store(given: Source | None, settings: ControlSettings, state: Path, deps: ProcessDependencies) -> OpenStore:
@@ -189,9 +191,11 @@ def open_store(given: Source | None, settings: ControlSettings, state: Path, dep
         lambda: make_watcher([str(settings.store)]),
         run_sync=deps.work,
         after=memory.save,
+        expect=store.expect,
     )
     versions = VersionHistory(history, deps.work, deps.wall_clock)
-    return OpenStore(files, Changes(versions, folder, lambda: memory.held, folder.name_of), files)
+    changes = Changes(versions, folder, lambda: memory.held, folder.name_of)
+    return OpenStore(files, changes, files, lambda: files.refresh(folder.written))
 
 
 def _open_cluster(settings: ControlSettings, state: Path, deps: ProcessDependencies) -> OpenStore:

@@ -18,7 +18,10 @@ from typing import Any, Final, Generic, TypeVar, cast
 
 import attrs
 
+from meshd.config.model.discovery.services import Service
+from meshd.config.model.discovery.workloads import Backends
 from meshd.config.model.mesh import Mesh
+from meshd.persistent import changed_keys
 from meshd.protocol.snapshot.encoder import EncodeMemo
 
 Result = TypeVar("Result")
@@ -41,7 +44,10 @@ Fields = Mapping[str, Any]
 
 @attrs.frozen(eq=False)
 class IncrementalFunction(Generic[Result]):
-    """A function of the mesh that can update its result if only one field changed."""
+    """A function of the mesh that can update its result if only one field changed.
+
+    In a view of the mesh, the other fields that it reads must not depend on that field.
+    """
 
     make: Callable[..., Result]
     field: str
@@ -70,9 +76,35 @@ class CachedLookup(Generic[Result]):
         return self.find(getattr(mesh, self.field), *arguments)
 
 
+@attrs.define(eq=False)
+class _ReadItems:
+    """The keys that a function has read from a mapping, and a version of the mapping in which they had their values."""
+
+    mapping: Mapping[Any, Any]
+    keys: set[Hashable] = attrs.field(factory=set)
+
+    def are_same_in(self, mapping: Mapping[Any, Any]) -> bool:
+        changed = self.keys.intersection(changed_keys(self.mapping, mapping))
+        if any(self.mapping.get(key) != mapping.get(key) for key in changed):
+            return False
+        self.mapping = mapping
+        return True
+
+
+_BACKENDS: Final[CachedLookup[Mapping[tuple[str, str], Backends]]] = CachedLookup("backends", lambda field: field)
+
+
+def backends_of(mesh: Mesh, service: Service) -> Backends:
+    """The endpoints of a service. A cached function that calls this does not depend on those of other services."""
+    key = (service.host, service.namespace)
+    found: Backends = mesh.memo.item(_BACKENDS, mesh, key) if isinstance(mesh, RecordedReads) else mesh.backends[key]
+    return found
+
+
 class RecordedReads(Mesh):
     """The mesh with a record of the fields that functions read. ``ResultCache`` creates one for each view of the mesh."""
 
+    memo: ResultCache
     others: dict[str, tuple[Any, ...]]
     """Fields that differ from the mesh as a whole, each with the key of the function that returns it."""
 
@@ -112,6 +144,8 @@ class _Entry:
     incremental: bool = False
     seen: Fields = attrs.field(factory=dict)
     """For an ``IncrementalFunction``: the values of all these fields."""
+    followed: Any = None
+    """For an ``IncrementalFunction``: the value of its field in its view of the mesh."""
 
     @classmethod
     def of(cls, result: Any, read: dict[ReadKey, Any], called: Called) -> _Entry:
@@ -156,8 +190,8 @@ class ResultCache:
         self._turn += 1
         changed = set()
         for field in attrs.fields(Mesh):
-            now = getattr(mesh, field.name)
-            if now != self._fields.get(field.name, _NOTHING):
+            now, before = getattr(mesh, field.name), self._fields.get(field.name, _NOTHING)
+            if now is not before and now != before:
                 self._fields[field.name] = now
                 changed.add(field.name)
         self._changed = frozenset(changed)
@@ -190,6 +224,15 @@ class ResultCache:
         if self._reading is not None:
             self._reading[name] = found
         return found
+
+    def item(self, lookup: CachedLookup[Mapping[Any, Any]], mesh: Mesh, key: Hashable) -> Any:
+        """One value of a mapping of the mesh, for the function that runs now."""
+        reading = self._reading if self._reading is not None else {}
+        read = reading.get((lookup, mesh))
+        if read is None:
+            read = reading[lookup, mesh] = _ReadItems(self._ask_lookup((lookup, mesh)))
+        read.keys.add(key)
+        return read.mapping[key]
 
     def call(self, function: Callable[..., Result], *arguments: Hashable) -> Result:
         """``function(*arguments)``, or its earlier result for equal arguments."""
@@ -258,7 +301,10 @@ class ResultCache:
         except BaseException:
             if outer is not None:
                 # The caller may continue without this result, because of the fields that were read here.
-                outer.update(self._reading)
+                for each, value in self._reading.items():
+                    if isinstance(value, _ReadItems) and each in outer:
+                        value.keys |= outer[each].keys
+                    outer[each] = value
             raise
         finally:
             read, self._reading = self._reading, outer
@@ -266,15 +312,17 @@ class ResultCache:
             self._called_before = called_before
         self._computed += 1
         # Callers that used the earlier result stay valid if the new one is equal.
-        entry = _Entry.of(before.result if before is not None and before.result == result else result, read, called)
-        entry.incremental = isinstance(function, IncrementalFunction)
+        is_same = before is not None and (before.result is result or before.result == result)
+        entry = _Entry.of(before.result if before is not None and is_same else result, read, called)
+        if isinstance(function, IncrementalFunction):
+            entry.incremental, entry.followed = True, self._followed(function, arguments[0])
         self._record_fields(entry)
         return entry
 
     def _update(self, key: tuple[Any, ...], before: _Entry | None) -> _Entry | None:
         """The last result, updated after the change of one field; None if it must be computed again."""
         function, mesh, *arguments = key
-        if before is None or not isinstance(function, IncrementalFunction) or function.field in mesh.others:
+        if before is None or not isinstance(function, IncrementalFunction):
             return None
         field, seen = function.field, before.seen
         if field not in seen or any(self._fields[each] is not value for each, value in seen.items() if each != field):
@@ -284,7 +332,7 @@ class ResultCache:
         # The update calls few functions. Searching them among all calls for the whole result would take longer.
         called_before, self._called_before = self._called_before, []
         try:
-            result = function.update(before.result, seen[field], mesh, *arguments)
+            result = function.update(before.result, before.followed, mesh, *arguments)
             read = _Entry.of(None, self._reading, [])
         finally:
             self._reading, self._calling, self._called_before = outer, calling, called_before
@@ -296,8 +344,16 @@ class ResultCache:
         entry = _Entry(
             result, tuple((name, self._fields[name]) for name in names), names, (), before.called, incremental=True
         )
+        entry.followed = self._followed(function, mesh)
         self._record_fields(entry)
         return entry
+
+    def _followed(self, function: IncrementalFunction[Any], mesh: Mesh) -> Any:
+        outer, self._reading = self._reading, None
+        try:
+            return getattr(mesh, function.field)
+        finally:
+            self._reading = outer
 
     def _record_fields(self, entry: _Entry) -> None:
         """Record the reads for a valid result, for the function that called it."""
@@ -328,7 +384,10 @@ class ResultCache:
         try:
             for key, value in entry.dependencies:
                 found = self.ask(key)
-                if found is not value and not (isinstance(key[0], CachedLookup) and found == value):
+                if isinstance(value, _ReadItems):
+                    if not value.are_same_in(found):
+                        return False
+                elif found is not value and not (isinstance(key[0], CachedLookup) and found == value):
                     return False
         finally:
             self._reading = outer

@@ -108,6 +108,13 @@ def close(snapshot: Snapshot, closures: Iterable[Closure], targets: tuple[Target
     return snapshot
 
 
+def closed_clusters(snapshot: Snapshot, closures: Iterable[Closure]) -> frozenset[str]:
+    """The names of the clusters that ``close`` leaves without endpoints."""
+    outbound = (each.selection.traffic for each in closures if Direction.INBOUND not in each.selection.directions)
+    selected = [each for each in outbound if isinstance(each, Clusters)]
+    return frozenset(cluster.name for each in selected for cluster in snapshot.clusters if _is_cluster(each, cluster))
+
+
 ChainTest = Callable[[Listener, FilterChain], bool]
 
 

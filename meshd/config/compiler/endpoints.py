@@ -8,16 +8,17 @@ server name, so only endpoints with mesh mTLS are reachable in this way. Source:
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
+from typing import Final
 
 import attrs
 
 from meshd.config.compiler import names
-from meshd.config.compiler.cache import Fields, ResultCache
+from meshd.config.compiler.cache import Fields, IncrementalFunction, ResultCache
 from meshd.config.compiler.locality import ProxyLocalitySettings, prioritize_endpoints
 from meshd.config.compiler.policies.authn import mode_at
 from meshd.config.kinds.fields import Map
 from meshd.config.kinds.security import MutualTLSMode, PeerAuthentication
-from meshd.config.model.discovery.clusters import view_of_cluster
+from meshd.config.model.discovery.clusters import Endpoints, backends_in_cluster, view_of_cluster
 from meshd.config.model.discovery.localities import CLUSTER, NETWORK, Parts, format_locality, parts_of
 from meshd.config.model.discovery.networks import NetworkGateway, Networks
 from meshd.config.model.discovery.services import Service, Source
@@ -26,6 +27,7 @@ from meshd.config.model.hosts import is_ip
 from meshd.config.model.mesh import Mesh
 from meshd.config.model.proxy import ProxyAttributes, peer_of, spiffe_id
 from meshd.config.model.resource import NamedResource
+from meshd.persistent import changed_keys
 from meshd.protocol.snapshot.cluster import Endpoint, EndpointGroup, Peer
 
 
@@ -53,11 +55,25 @@ def with_cluster_and_network(mesh: Mesh, scope: ProxyAttributes, memo: ResultCac
     return (memo.varied(mesh, _cluster_fields, cluster) if mesh.clusters else mesh), scope
 
 
-def _cluster_fields(mesh: Mesh, cluster: str) -> Fields:
+def _find_cluster_fields(mesh: Mesh, cluster: str) -> Fields:
     """The services that this cluster sees differently from the mesh as a whole."""
     services, backends = view_of_cluster(cluster, mesh.services, mesh.backends, mesh.config.serviceSettings)
     found = Mesh(services=services, backends=backends)
     return {name: getattr(found, name) for name in ("services", "backends", "serving", "by_host", "clusters")}
+
+
+def _update_cluster_fields(fields: Fields, before: Endpoints, mesh: Mesh, cluster: str) -> Fields:
+    moved = {}
+    for key in changed_keys(before, mesh.backends):
+        moved[key] = whole = mesh.backends[key]
+        for service in sorted(mesh.by_host[key[0]], key=lambda each: each.age_key):
+            if service.namespace == key[1]:
+                moved[key] = backends_in_cluster(cluster, service, whole, mesh.config.serviceSettings) or moved[key]
+    backends = fields["backends"].updated(moved)
+    return {**fields, "backends": backends, "serving": fields["serving"].moved(backends)}
+
+
+_cluster_fields: Final = IncrementalFunction(_find_cluster_fields, "backends", _update_cluster_fields)
 
 
 @attrs.define

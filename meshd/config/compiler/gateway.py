@@ -24,7 +24,7 @@ from meshd.config.compiler.routes.matches import catches_all
 from meshd.config.compiler.routes.tcp import tcp_route, tls_routes
 from meshd.config.compiler.servers import GatewayServerOnPort, merge_servers, servers_of
 from meshd.config.compiler.tls import downstream_tls, with_certificate, with_revocation_lists
-from meshd.config.compiler.view import ProxyView, targets_of
+from meshd.config.compiler.view import ProxyView
 from meshd.config.kinds.networking.proxies import ServerTLSmode
 from meshd.config.model.discovery.services import Service, protocol_of
 from meshd.config.model.gateway_api.annotations import BACKEND_CERTIFICATE
@@ -197,7 +197,7 @@ def compile_gateway(view: ProxyView, inbound_policies: InboundPolicies) -> Snaps
     """The complete configuration of a gateway."""
     mesh, scope = view.mesh, view.scope
     context = _Context(view, inbound_policies, ConnectionSettings.of(view.own_config))
-    by_address = merge_servers(servers_of(mesh.gateways, scope, targets_of(mesh, scope)))
+    by_address = merge_servers(servers_of(mesh.gateways, scope, view.targets))
     listeners: list[Listener] = []
     tables: dict[str, RouteTable] = {}
     for (anywhere, port), placed in by_address.items():
@@ -226,13 +226,13 @@ def compile_gateway(view: ProxyView, inbound_policies: InboundPolicies) -> Snaps
     clusters = [each for service in services for each in view.clusters(service) if each.name in used]
     if certificate:
         clusters = [with_certificate(each, certificate) for each in clusters]
-    endpoints = [each for service in services for each in view.endpoints(service) if each.cluster in used]
     nginx = compile_backends(view, tables.values(), used)
     return SnapshotPart(
         listeners=tuple(listeners),
         tables=tuple(tables.values()),
         clusters=(*clusters, *passthrough.clusters, *nginx.clusters),
-        endpoints=(*endpoints, *passthrough.endpoints, *nginx.endpoints),
+        endpoints=(*passthrough.endpoints, *nginx.endpoints),
+        routed=frozenset(used),
     )
 
 

@@ -350,6 +350,8 @@ class SnapshotPart:
     tables: tuple[RouteTable, ...]
     clusters: tuple[Cluster, ...]
     endpoints: tuple[EndpointGroup, ...]
+    routed: frozenset[str] = frozenset()
+    """The clusters that a gateway sends requests to. ``moves.py`` adds the endpoints of those of services."""
 
 
 def compile_inbound(

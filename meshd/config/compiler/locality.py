@@ -15,6 +15,7 @@ from typing import Final
 
 import attrs
 
+from meshd.config.compiler.cache import backends_of
 from meshd.config.kinds.mesh.config import MeshConfig
 from meshd.config.kinds.networking.destination_rule import (
     Failover,
@@ -87,18 +88,6 @@ class ProxyLocality:
     here: Parts
     labels: Mapping[str, str]
     """Its labels, including those of the locality."""
-
-
-def places(mesh: Mesh, namespace: str) -> Mapping[str, tuple[str, str]]:
-    """The localities and nodes of a namespace's workloads by address, as far as documents contain them."""
-    return {
-        backend.host: (backend.locality if parts_of(backend.locality)[0] else "", backend.node)
-        for (_, owner), ports in mesh.backends.items()
-        if owner == namespace
-        for _, backends in ports
-        for backend in backends
-        if backend.node or parts_of(backend.locality)[0]
-    }
 
 
 def mesh_uses_locality(config: MeshConfig) -> bool:
@@ -203,7 +192,7 @@ def kind_of(labels: Mapping[str, str], name: str, namespace: str, locality: Part
 def callers(mesh: Mesh, target: Target) -> Mapping[Kind, tuple[tuple[str, int], ...]]:
     """The number of workloads that serve a service's port, by locality. They send requests together with this proxy."""
     found: dict[Kind, dict[str, int]] = {}
-    backends = dict(mesh.backends[target.service.host, target.service.namespace])
+    backends = dict(backends_of(mesh, target.service))
     for backend in backends.get(target.port.number, ()):
         locality = parts_of(backend.locality)
         counts = found.setdefault(kind_of(backend.labels, backend.name, backend.namespace, locality), {})

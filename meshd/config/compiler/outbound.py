@@ -20,10 +20,10 @@ from typing import Final
 import attrs
 
 from meshd.config.compiler import names
-from meshd.config.compiler.cache import IncrementalFunction, ResultCache
+from meshd.config.compiler.cache import IncrementalFunction, ResultCache, backends_of
 from meshd.config.compiler.http import TlsDefaults, with_grpc_web
 from meshd.config.compiler.inbound import PLAIN, PLAIN_HTTP, TLS
-from meshd.config.compiler.names import by_cluster, by_name
+from meshd.config.compiler.names import by_name
 from meshd.config.compiler.ports import bindable
 from meshd.config.compiler.routes.hosts import (
     LEGACY_PORT,
@@ -36,10 +36,9 @@ from meshd.config.compiler.routes.tcp import BoundVirtualService, tcp_chains, tl
 from meshd.config.compiler.telemetry.tracing import with_tracing
 from meshd.config.compiler.tls import secret_refs, web_tls
 from meshd.config.compiler.view import ProxyView, SharedView
-from meshd.config.compiler.visibility import MOST, Rules, replaced_routes
+from meshd.config.compiler.visibility import Rules, replaced_routes
 from meshd.config.kinds.networking.destination_rule import ClientTLSmode
 from meshd.config.model.discovery.services import ANYWHERE, Port, Protocol, Service, Source, protocol_of
-from meshd.config.model.discovery.workloads import Backends
 from meshd.config.model.hosts import NameIndex, is_ip
 from meshd.config.model.mesh import Mesh
 from meshd.config.model.proxy import PROXY_PORTS
@@ -47,7 +46,7 @@ from meshd.config.model.routing.delegates import Rule
 from meshd.config.model.routing.rules import VisibleVirtualService
 from meshd.config.model.routing.scope import Egress, OutboundPolicy, SidecarScope
 from meshd.protocol.snapshot.chains import is_any
-from meshd.protocol.snapshot.cluster import Cluster, Discovery, EndpointGroup
+from meshd.protocol.snapshot.cluster import Cluster, Discovery
 from meshd.protocol.snapshot.diff import Replaced, replaced
 from meshd.protocol.snapshot.encoder import Half
 from meshd.protocol.snapshot.listener import FilterChain, FilterChainMatch, Listener, TcpProxy
@@ -166,7 +165,7 @@ class _Builder:
 
     def _workloads(self, service: Service, port: Port) -> tuple[str, ...]:
         """The addresses of a service's workloads, without that of the proxy itself, which belongs to the inbound side."""
-        backends = dict(self.view.mesh.backends[service.host, service.namespace]).get(port.number, ())
+        backends = dict(backends_of(self.view.mesh, service)).get(port.number, ())
         return tuple(dict.fromkeys(each.host for each in backends if is_ip(each.host)))
 
     def _http(self, egress: Egress, port: Port) -> None:
@@ -342,7 +341,7 @@ OWN_LISTENERS: Final = frozenset({names.VIRTUAL_INBOUND, names.VIRTUAL_OUTBOUND}
 
 
 def compile_outbound(mesh: Mesh, shared_view: SharedView, tracing: Tracing | None, memo: ResultCache) -> Half:
-    """The outbound side of all proxies that see the same services in the same way.
+    """The outbound side of all proxies that see the same services in the same way, without the parts of ``moves.py``.
 
     Args:
         mesh: All documents.
@@ -358,7 +357,6 @@ def compile_outbound(mesh: Mesh, shared_view: SharedView, tracing: Tracing | Non
         listeners=bindable(listeners, OWN_LISTENERS, PROXY_PORTS),
         route_tables=memo.call(_tables, mesh, shared_view, memo),
         clusters=memo.call(_clusters, mesh, shared_view, memo),
-        endpoints=memo.call(_endpoints, mesh, shared_view, memo),
         secrets=memo.call(_secrets, mesh, shared_view, memo),
     )
     return Half(snapshot, place=(shared_view, tracing))
@@ -404,35 +402,13 @@ def _tables(mesh: Mesh, shared_view: SharedView, memo: ResultCache) -> tuple[Rou
 
 def _clusters(mesh: Mesh, shared_view: SharedView, memo: ResultCache) -> tuple[Cluster, ...]:
     view = ProxyView(mesh, shared_view.scope, memo, shared_view)
-    clusters = by_name(cluster for service in _routed_services(view) for cluster in view.clusters(service))
-    return with_reasons(clusters, mesh.unwell)
+    routed = (service for service in view.services.values() if service.host not in view.aliases)
+    return by_name(cluster for service in routed for cluster in view.clusters(service))
 
 
 def _secrets(mesh: Mesh, shared_view: SharedView, memo: ResultCache) -> tuple[SecretRef, ...]:
     clusters = memo.call(_clusters, mesh, shared_view, memo)
     return secret_refs(secrets_of(clusters), shared_view.scope.namespace, mesh.secrets)
-
-
-def _find_endpoints(mesh: Mesh, shared_view: SharedView, memo: ResultCache) -> tuple[EndpointGroup, ...]:
-    view = ProxyView(mesh, shared_view.scope, memo, shared_view)
-    return by_cluster(group for service in _routed_services(view) for group in view.endpoints(service))
-
-
-def _update_endpoints(
-    groups: tuple[EndpointGroup, ...],
-    before: Mapping[tuple[str, str], Backends],
-    mesh: Mesh,
-    shared_view: SharedView,
-    memo: ResultCache,
-) -> tuple[EndpointGroup, ...] | None:
-    return with_endpoints(groups, before, ProxyView(mesh, shared_view.scope, memo, shared_view))
-
-
-_endpoints: Final = IncrementalFunction(_find_endpoints, "backends", _update_endpoints)
-
-
-def _routed_services(view: ProxyView) -> Iterator[Service]:
-    return (service for service in view.services.values() if service.host not in view.aliases)
 
 
 def secrets_of(clusters: Iterable[Cluster]) -> frozenset[str]:
@@ -511,20 +487,3 @@ def _routes_of(host: VirtualHost, rule: Rule, view: ProxyView) -> tuple[Route, .
     routes = view.routes(rule, int(host.name.rpartition(":")[2]))
     session = view.services[host.service].session if host.service else None
     return routes if session is None else view.memo.call(with_session_affinity, routes, session)
-
-
-def with_endpoints(
-    groups: tuple[EndpointGroup, ...], before: Mapping[tuple[str, str], Backends], view: ProxyView
-) -> tuple[EndpointGroup, ...] | None:
-    """The same groups with the new endpoints of the services that changed."""
-    after = view.mesh.backends
-    if before.keys() != after.keys():
-        return None
-    moved = [key for key, backends in after.items() if backends is not before[key] and backends != before[key]]
-    if len(moved) > MOST:
-        return None
-    seen = (view.services.get(host) for host, _ in moved)
-    called = (each for each in seen if each is not None and each.host not in view.aliases)
-    updated_groups = {group.cluster: group for service in called for group in view.endpoints(service)}
-    found = tuple([updated_groups.pop(group.cluster, group) for group in groups])
-    return None if updated_groups else found

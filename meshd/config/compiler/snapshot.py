@@ -13,9 +13,10 @@ from typing import TYPE_CHECKING
 import attrs
 
 from meshd.config.compiler.cache import ResultCache
-from meshd.config.compiler.closures import close, closures_for, selects_proxy
+from meshd.config.compiler.closures import close, closed_clusters, closures_for, selects_proxy
 from meshd.config.compiler.gateway import compile_gateway
 from meshd.config.compiler.inbound import InboundPolicies, compile_inbound, compile_served_ports
+from meshd.config.compiler.moves import Frame, complete
 from meshd.config.compiler.names import by_cluster, by_name
 from meshd.config.compiler.nginx import passwords_of
 from meshd.config.compiler.outbound import OWN_LISTENERS, compile_outbound, secrets_of, special_clusters, with_reasons
@@ -62,6 +63,10 @@ if TYPE_CHECKING:
     from meshd.config.model.patches.translation import TranslatedPatch
 
 
+_Changes = tuple[tuple["TranslatedPatch", ...], tuple[CallerCheck, ...], tuple[Closure, ...]]
+"""The changes of a sidecar's outbound side that depend on the proxy."""
+
+
 @attrs.frozen
 class _OwnPart:
     """The part of the snapshot that belongs to one proxy."""
@@ -71,6 +76,8 @@ class _OwnPart:
     """The mesh as the proxy's cluster sees it."""
     shared_view: SharedView | None
     """How the proxy sees other workloads; None for a gateway, which shares nothing with other proxies."""
+    frame: Frame | None
+    """The clusters of a gateway, which ``half`` does not have."""
     sending: Tracing | None
     """How the proxy traces the requests that it sends."""
     checks: tuple[CallerCheck, ...]
@@ -104,16 +111,17 @@ def compile_snapshot(mesh: Mesh, scope: ProxyAttributes, memo: ResultCache | Non
 
 
 def compile_halves(mesh: Mesh, scope: ProxyAttributes, memo: ResultCache) -> tuple[Half, Half | None]:
-    """The same in two parts, for the encoder: the proxy's own part, and the part that it shares with others."""
+    """The same in two parts, for the encoder: the proxy's own part, and the part that it shares with others.
+
+    The second part of a gateway has its clusters and endpoints.
+    """
     memo.turn_to(mesh)
     own = memo.call(_own, memo.seen, scope, memo)
     if own.shared_view is None:
-        return own.half, None
-    shared = memo.call(compile_outbound, own.mesh, own.shared_view, own.sending, memo)
-    if own.closures or own.patches or own.checks:
-        changes = (own.patches, own.checks, own.closures)
-        shared = memo.call(_changed_outbound, own.mesh, own.shared_view, own.sending, changes, memo)
-    if not _ports_conflict(own.half.snapshot.listeners, shared.snapshot.listeners):
+        return own.half, memo.call(_gateway_destinations, own.mesh, scope, memo)
+    changes = (own.patches, own.checks, own.closures)
+    shared = memo.call(_shared, own.mesh, own.shared_view, own.sending, changes, memo)
+    if own.half.bound_ports.isdisjoint(shared.bound_ports):
         return own.half, shared
     # The application's own ports and the outbound listeners may conflict, so this must check all sockets together.
     whole = merge_halves(own.half.snapshot, shared.snapshot)
@@ -121,14 +129,20 @@ def compile_halves(mesh: Mesh, scope: ProxyAttributes, memo: ResultCache) -> tup
     return Half(attrs.evolve(whole, listeners=_ordered(bindable(every, OWN_LISTENERS, PROXY_PORTS)))), None
 
 
-def _changed_outbound(
-    mesh: Mesh,
-    shared_view: SharedView,
-    tracing: Tracing | None,
-    changes: tuple[tuple[TranslatedPatch, ...], tuple[CallerCheck, ...], tuple[Closure, ...]],
-    memo: ResultCache,
-) -> Half:
+def _gateway_destinations(mesh: Mesh, scope: ProxyAttributes, memo: ResultCache) -> Half:
+    frame = memo.call(_own, memo.seen, scope, memo).frame
+    assert frame is not None
+    return complete(mesh, frame, memo)
+
+
+def _shared(mesh: Mesh, shared_view: SharedView, tracing: Tracing | None, changes: _Changes, memo: ResultCache) -> Half:
+    return complete(mesh, memo.call(_frame, mesh, shared_view, tracing, changes, memo), memo)
+
+
+def _frame(mesh: Mesh, shared_view: SharedView, tracing: Tracing | None, changes: _Changes, memo: ResultCache) -> Frame:
     shared = memo.call(compile_outbound, mesh, shared_view, tracing, memo)
+    if not any(changes):
+        return Frame(shared, shared_view)
     snapshot, (patches, checks, closures) = shared.snapshot, changes
     if patches:
         from meshd.config.compiler.patches import apply_patches, patch_clusters
@@ -137,7 +151,8 @@ def _changed_outbound(
         snapshot = apply_patches(snapshot, patches, view, Direction.OUTBOUND)
         snapshot = patch_clusters(snapshot, patches, "outbound")
     snapshot = with_checks(snapshot, checks) if checks else snapshot
-    return Half(close(snapshot, closures), place=(shared.place, changes))
+    half = Half(close(snapshot, closures), place=(shared.place, changes))
+    return Frame(half, shared_view, closed_clusters(snapshot, closures))
 
 
 def _patched(snapshot: Snapshot, view: ProxyView) -> tuple[Snapshot, tuple[TranslatedPatch, ...]]:
@@ -166,11 +181,6 @@ def _with_raw_patches(snapshot: Snapshot, view: ProxyView) -> Snapshot:
     return attrs.evolve(snapshot, envoy=EnvoyPatches(patches)) if patches else snapshot
 
 
-def _ports_conflict(own: tuple[Listener, ...], shared: tuple[Listener, ...]) -> bool:
-    ports = {each.port for each in own if each.bound}
-    return any(each.bound and each.port in ports for each in shared)
-
-
 def _ordered(listeners: Iterable[Listener]) -> tuple[Listener, ...]:
     return tuple(sorted(listeners, key=lambda listener: listener.name))
 
@@ -178,7 +188,7 @@ def _ordered(listeners: Iterable[Listener]) -> tuple[Listener, ...]:
 def _own(mesh: Mesh, scope: ProxyAttributes, memo: ResultCache) -> _OwnPart:
     view = ProxyView(mesh, with_workload_group_labels(scope, mesh.workload_groups), memo)
     sending, receiving = sides(view)
-    snapshot = _gateway(view) if view.is_gateway else _sidecar(view)
+    snapshot, routed = _gateway(view) if view.is_gateway else (_sidecar(view), None)
     patches: tuple[TranslatedPatch, ...] = ()
     if scope.envoy:
         snapshot = _with_raw_patches(snapshot, view)
@@ -188,16 +198,24 @@ def _own(mesh: Mesh, scope: ProxyAttributes, memo: ResultCache) -> _OwnPart:
     if checks and view.is_gateway:
         snapshot = with_checks(snapshot, checks)
     outbound: tuple[Closure, ...] = ()
+    closed: frozenset[str] = frozenset()
     if view.mesh.closures:
         received = closures_for(view, Direction.GATEWAY if view.is_gateway else Direction.INBOUND)
         outbound = () if view.is_gateway else closures_for(view, Direction.OUTBOUND)
         # The cluster for unknown hosts is in the proxy's own half.
         unknown = (each for each in outbound if each.selection.traffic == UNKNOWN_HOSTS)
+        closed = closed_clusters(snapshot, received)
         snapshot = close(snapshot, (*received, *unknown), view.targets)
+    snapshot, frame = add_tracing_to_snapshot(view, snapshot, sending, receiving), None
+    if view.is_gateway:
+        destinations = Half(Snapshot(clusters=snapshot.clusters, endpoints=snapshot.endpoints), place=scope)
+        frame = Frame(destinations, view.shared_view, closed, routed)
+        snapshot = attrs.evolve(snapshot, clusters=(), endpoints=())
     return _OwnPart(
-        Half(add_tracing_to_snapshot(view, snapshot, sending, receiving)),
+        Half(snapshot),
         view.mesh,
         None if view.is_gateway else view.shared_view,
+        frame,
         None if sending is None else sending.specification,
         checks,
         outbound,
@@ -220,16 +238,18 @@ def _sidecar(view: ProxyView) -> Snapshot:
     return snapshot if probe is None else attrs.evolve(snapshot, probe=probe)
 
 
-def _gateway(view: ProxyView) -> Snapshot:
+def _gateway(view: ProxyView) -> tuple[Snapshot, frozenset[str]]:
+    """The configuration without the parts of ``moves.py``, and the clusters that its routes use."""
     inbound_policies, authorizers = _guard(view)
     gateway = compile_gateway(view, inbound_policies)
-    return _assemble(
+    snapshot = _assemble(
         view,
         listeners=gateway.listeners,
         tables=gateway.tables,
         clusters=(*authorizers.clusters, *gateway.clusters, *special_clusters()),
         endpoints=(*authorizers.endpoints, *gateway.endpoints),
     )
+    return snapshot, gateway.routed
 
 
 def _guard_with_waypoints(view: ProxyView) -> tuple[InboundPolicies, CompiledAuthorizers]:
@@ -314,7 +334,8 @@ def _assemble(
     adapters = compile_adapter_clusters(view)
     telemetries = telemetries_of(view)
     logged = resolve_collectors(view, compile_access_logs(telemetries, view.config))
-    own = with_reasons(by_name((*clusters, *adapters.clusters, *logged.clusters)), view.mesh.unwell)
+    own = by_name((*clusters, *adapters.clusters, *logged.clusters))
+    own = own if view.is_gateway else with_reasons(own, view.mesh.unwell)
     node = peer_of(dict(scope.labels), workload=scope.name, namespace=scope.namespace, principal=scope.identity)
     if view.mesh.mixer.rules or mention_labels(view.mesh.telemetries):
         node = attrs.evolve(node, labels=scope.labels)

@@ -14,7 +14,7 @@ from typing import Final
 
 import attrs
 
-from meshd.config.compiler.cache import CachedLookup, ResultCache
+from meshd.config.compiler.cache import CachedLookup, ResultCache, backends_of
 from meshd.config.compiler.clusters import (
     Client,
     balancers,
@@ -33,7 +33,6 @@ from meshd.config.compiler.locality import (
     callers,
     kind_of,
     mesh_uses_locality,
-    places,
     view_of,
     with_zones,
 )
@@ -106,7 +105,7 @@ def selecting_fields(mesh: Mesh) -> SelectingFields:
         backend.host
         for service in mesh.services
         if (service.headless or service.source is Source.CLIENT) and (service.places or not service.addresses)
-        for _, backends in mesh.backends[service.host, service.namespace]
+        for _, backends in backends_of(mesh, service)
         for backend in backends
     )
     return SelectingFields(frozenset(_selecting(mesh)), _PLACES | frozenset(_preferring(mesh)), frozenset(addresses))
@@ -163,6 +162,7 @@ def _only(labels: Iterable[tuple[str, str]] | Mapping[str, str], names: frozense
 
 targets_of: Final = CachedLookup("serving", ProxyServiceIndex.targets)
 """The result for a mesh and a proxy's scope."""
+_place_of: Final = CachedLookup("serving", ProxyServiceIndex.place_of)
 
 
 # The data for one compilation: one mesh, as one proxy sees it.
@@ -438,7 +438,7 @@ class ProxyView:
         if self.shared is not None and self.shared.viewer is not None:
             return self.shared.viewer
         labels = dict(self.scope.labels)
-        known = self.memo.call(places, self.mesh, self.scope.namespace).get(self.scope.address, ("", ""))
+        known = self.memo.call(_place_of, self.mesh, self.scope.namespace, self.scope.address)
         here = parts_of(locality_of(labels) or known[0])
         return ProxyLocality(here, with_place(labels, here, labels.get(NODE, "") or known[1]))
 
@@ -461,7 +461,7 @@ class ProxyView:
         namespace = service.namespace
         policies = self.policies(namespace)
         if service.source is Source.CLIENT:
-            return self.memo.call(mtls_support_of, policies, namespace, self.mesh.backends[service.host, namespace])
+            return self.memo.call(mtls_support_of, policies, namespace, backends_of(self.mesh, service))
         found = self._peers.get(namespace)
         if found is None:
             found = self._peers[namespace] = self.memo.call(mtls_support_of, policies, namespace, None)
@@ -484,7 +484,7 @@ class ProxyView:
             (subset.name, tuple(sorted(subset.labels.items())))
             for subset in rules_of(self.destination_rules(service)).subsets
         )
-        backends = self.mesh.backends[service.host, service.namespace]
+        backends = backends_of(self.mesh, service)
         node = self.viewer.labels.get(NODE, "") if service.same_node else ""
         return self.memo.call(
             compile_endpoints,

@@ -19,7 +19,7 @@ from meshd.config.model.routing.scope import Egress, SidecarScope, scope_of
 from meshd.protocol.snapshot.diff import Replaced, replaced
 
 MOST: Final = 32
-"""The maximum number of changed rules or services; with more, everything is compiled again."""
+"""The maximum number of changed rules; with more, everything is compiled again."""
 
 Rules = tuple[Rule, ...]
 

@@ -1,7 +1,7 @@
 """Reads configuration from a directory of YAML files.
 
-Every ``read`` checks all files, but reads only those that changed (by time and size, then by content). The functions
-here block: call them in a thread if the storage may be slow.
+A ``read`` checks all files, or those that ``expect`` has named, and reads only those that changed (by time and size,
+then by content). The functions here block: call them in a thread if the storage may be slow.
 
 - The files are ``*.yaml``, ``*.yml`` and ``*.json`` in all subdirectories. Hidden
   files and directories, and temporary files of editors, are ignored. A file that
@@ -18,7 +18,7 @@ import hashlib
 import math
 import os
 import stat
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from itertools import chain
 from operator import attrgetter
 from pathlib import Path
@@ -26,13 +26,13 @@ from typing import Protocol
 
 import attrs
 
+from meshd.config.documents.edits import ParsedText, parse_edited
 from meshd.config.documents.files import LARGE, SUFFIXES, begins_with_an_object, why_unreadable
 from meshd.config.documents.merge import apply_source_set, combine
 from meshd.config.documents.source import (
     Entry,
     SourceSet,
     downgrade_foreign_file_findings,
-    read_entries,
     uncertain_files,
 )
 from meshd.config.kinds.problems import NO_OBJECT, SYNTAX_ERROR, Level
@@ -40,6 +40,7 @@ from meshd.config.model.findings import CANNOT_BE_READ, Finding
 from meshd.config.yaml.document import Document, Origin
 from meshd.config.yaml.loader import Loader
 from meshd.config.yaml.parser import too_large
+from meshd.persistent import CHUNK, ChunkCache, SortedMap
 
 FRESH = 2.0
 """Seconds. A file that changed more recently may change again within the same timestamp, so its content is compared."""
@@ -64,16 +65,11 @@ class _File:
 
     stamp: tuple[int, int, int]
     digest: bytes
-    entries: tuple[Entry, ...]
+    content: ParsedText = ParsedText()
     findings: tuple[Finding, ...] = ()
     unsure: bool = False
-    text: bytes | None = attrs.field(default=None, repr=False)
-    """The text, kept only until the next reading, for the storage of the last valid state."""
-
-    @property
-    def without_text(self) -> _File:
-        """The state without the text."""
-        return self if self.text is None else attrs.evolve(self, text=None)
+    is_emptied: bool = False
+    """Whether the file is empty now, and the content is the previous one."""
 
 
 @attrs.define
@@ -84,19 +80,26 @@ class _Scan:
     findings: list[Finding] = attrs.Factory(list)
     unsure: list[str] = attrs.Factory(list)
     seen: set[tuple[int, int]] = attrs.Factory(set)
+    directories: dict[str, tuple[int, int]] = attrs.Factory(dict)
+    """The device and inode of each directory."""
+    has_links: bool = False
+    """Whether a file may change through another path."""
+
+
+Texts = Mapping[str, tuple[str, bytes]]
 
 
 class LastGoodStore(Protocol):
     """Stores the configuration in force, so that it is available after a restart."""
 
-    def keep(self, found: SourceSet, texts: Mapping[str, tuple[str, bytes | None]], loader: Loader) -> SourceSet:
+    def keep(self, found: SourceSet, texts: Texts, loader: Loader) -> SourceSet:
         """Note the valid documents.
 
         The first time, add documents that were valid before the restart and are not any more.
 
         Args:
             found: The content of the store.
-            texts: For every file that was read: its digest, and its text if it is new.
+            texts: For every file that was read: its digest and its text.
             loader: Converts texts to documents.
         """
         ...
@@ -138,24 +141,84 @@ class DirectoryStore:
         self._limits = limits
         self._last_good = last_good
         self._skipped = skipped
-        # The only mutable state: the content of each file at the last reading.
-        self._files: dict[str, _File] = {}
+        # The only mutable state: the content of each file at the last reading, and the same in the form for
+        # ``last_good``; the last reading of all files; the paths for the next reading (None: all); and the parts of the
+        # last set.
+        self._files: SortedMap[str, _File] = SortedMap()
+        self._texts: SortedMap[str, tuple[str, bytes]] = SortedMap()
+        self._scan: _Scan | None = None
+        self._expected: Collection[str] | None = None
+        self._entries = ChunkCache[_File, Entry](
+            lambda some: chain.from_iterable(each.content.entries for each in some)
+        )
+        self._uncertain = ChunkCache[Entry, str](uncertain_files)
+        self._irregular: set[str] = set()
+        """The files that every reading checks, because their state may change without a notification."""
+
+    def expect(self, paths: Collection[str]) -> None:
+        """Let the next reading assume that only these absolute paths have changed."""
+        self._expected = paths
 
     def read(self) -> SourceSet:
         """All current documents."""
-        scan = _Scan()
-        for path in self.paths:
-            self._add_path(scan, path, Path(path).stat, level=0, named=True)
-        files = {path: self._read_file(path, status) for path, status in sorted(scan.files.items())}
-        self._files = {path: file.without_text for path, file in files.items() if not file.unsure}
-        entries = tuple(chain.from_iterable([file.entries for file in files.values()]))
-        findings = (*scan.findings, *chain.from_iterable([file.findings for file in files.values()]))
-        unsure = (*scan.unsure, *(path for path, file in files.items() if file.unsure), *uncertain_files(entries))
+        expected, self._expected = self._expected, None
+        scan, self._scan = self._scan, None
+        changed = None if scan is None or expected is None else self._check(scan, expected)
+        if scan is None or changed is None:
+            scan = _Scan()
+            for path in self.paths:
+                self._add_path(scan, path, Path(path).stat, level=0, named=True)
+            changed = dict.fromkeys(self._files)
+            for path, status in scan.files.items():
+                changed[path] = _with_present_lines(self._read_file(path, status))
+            scan.files = {}
+        self._update(changed)
+        self._scan = scan
+        entries = self._entries(self._files.values())
+        irregular = {path: self._files[path] for path in sorted(self._irregular)}
+        findings = (*scan.findings, *(each for file in irregular.values() for each in file.findings))
+        unsure = (*scan.unsure, *(path for path, file in irregular.items() if file.unsure), *self._uncertain(entries))
         found = SourceSet(self.name, entries, findings, tuple(sorted(set(unsure))))
-        if self._last_good is None:
-            return found
-        texts = {path: (file.digest.hex(), file.text) for path, file in files.items() if not file.unsure}
-        return self._last_good.keep(found, texts, self._loader)
+        return found if self._last_good is None else self._last_good.keep(found, self._texts, self._loader)
+
+    def _update(self, files: Mapping[str, _File | None]) -> None:
+        before = dict(self._files.items()) if len(files) > CHUNK else self._files
+        changed = {path: file for path, file in files.items() if file is not before.get(path)}
+        self._files = self._files.updated(changed)
+        texts = {
+            path: None if file is None or file.unsure else (file.digest.hex(), file.content.text)
+            for path, file in changed.items()
+        }
+        self._texts = self._texts.updated({path: text for path, text in texts.items() if text != self._texts.get(path)})
+        self._irregular.difference_update(changed)
+        self._irregular.update(path for path, file in changed.items() if file and (file.unsure or file.is_emptied))
+
+    def _check(self, scan: _Scan, changed: Collection[str]) -> dict[str, _File | None] | None:
+        """The present state of the files at these paths; None if other files may have changed, too."""
+        if len(self.paths) > 1 or self._skipped or scan.findings or (scan.has_links and changed):
+            return None
+        root = self.paths[0]
+        try:
+            status, real = Path(root).stat(), Path(root).resolve()
+            if scan.directories.get(root) != (status.st_dev, status.st_ino):
+                return None
+            bases = (real, Path(root).absolute())
+            inner = [
+                next(Path(each).relative_to(one) for one in bases if Path(each).is_relative_to(one)) for each in changed
+            ]
+            shown = (each for each in inner if not any(name.startswith(".") for name in each.parts))
+            paths = {*self._irregular, *(str(root / each) for each in shown)}
+            statuses = {path: _status_of(path) for path in paths}
+        except (OSError, StopIteration):
+            return None
+        found: dict[str, _File | None] = {}
+        for path, own in statuses.items():
+            is_plain = own is None or (stat.S_ISREG(own.st_mode) and own.st_nlink == 1)
+            if not is_plain or path in scan.directories or str(Path(path).parent) not in scan.directories:
+                return None
+            if path.endswith(SUFFIXES):
+                found[path] = None if own is None else self._read_file(path, own)
+        return found if len(self._files) + len(found) < self._limits.max_files else None
 
     def _add_path(
         self, scan: _Scan, path: str, stat_of: Callable[[], os.stat_result], *, level: int, named: bool = False
@@ -182,12 +245,14 @@ class DirectoryStore:
             scan.unsure.append(path)
         else:
             scan.files[path] = status
+            scan.has_links |= status.st_nlink > 1
 
     def _add_directory(self, scan: _Scan, path: str, status: os.stat_result, level: int) -> None:
         identity = (status.st_dev, status.st_ino)
         if identity in scan.seen:
             return
         scan.seen.add(identity)
+        scan.directories[path] = identity
         if level > self._limits.max_levels:
             scan.findings.append(_unreadable(path, f"this is more than {self._limits.max_levels} directories deep"))
             scan.unsure.append(f"{path}/")
@@ -200,6 +265,7 @@ class DirectoryStore:
             return
         for each in inner:
             if not each.name.startswith("."):
+                scan.has_links |= each.is_symlink()
                 self._add_path(scan, each.path.removeprefix("./"), each.stat, level=level + 1)
 
     def _add_unreadable(self, scan: _Scan, path: str, error: OSError, *, directory: bool) -> None:
@@ -210,29 +276,28 @@ class DirectoryStore:
 
     def _read_file(self, path: str, status: os.stat_result) -> _File:
         stamp = (status.st_mtime_ns, status.st_size, status.st_ino)
-        known = self._files.get(path)
+        known: _File | None = self._files.get(path)
+        known = None if known is None or known.unsure else known
         is_old = self._wall_clock() - status.st_mtime > FRESH
         if known is not None and known.stamp == stamp and is_old:
             return known
         limit = self._loader.limits.max_bytes
         if status.st_size > limit or (status.st_size > LARGE and not self._is_configuration(path)):
-            return _File(stamp, b"", (), (self._too_large(path, status.st_size),), unsure=True)
+            return _File(stamp, b"", ParsedText(), (self._too_large(path, status.st_size),), unsure=True)
         try:
             with Path(path).open("rb") as stream:
                 text = stream.read(limit + 1)
         except OSError as error:
-            return _File(stamp, b"", (), (_unreadable(path, why_unreadable(path, error)),), unsure=True)
+            return _File(stamp, b"", ParsedText(), (_unreadable(path, why_unreadable(path, error)),), unsure=True)
         if not text and not is_old:
             # A program may have just started to write the file: the previous content counts until the file has content
             # again, or stays empty.
-            return known or _File(stamp, b"", (), unsure=True)
-        digest = hashlib.sha256(text).digest()
-        if known is not None and known.digest == digest:
-            return attrs.evolve(known, stamp=stamp)
-        entries = read_entries(self._loader, text, path)
-        if path not in self._named:
-            entries = tuple(map(downgrade_foreign_file_findings, entries))
-        return _File(stamp, digest, entries, text=text if self._last_good is not None else None)
+            return _File(stamp, b"", unsure=True) if known is None else attrs.evolve(known, is_emptied=True)
+        if known is not None and known.content.text == text:
+            return known if known.stamp == stamp and not known.is_emptied else _File(stamp, known.digest, known.content)
+        adjust = (lambda entry: entry) if path in self._named else downgrade_foreign_file_findings
+        content = parse_edited(ParsedText() if known is None else known.content, text, self._loader, path, adjust)
+        return _File(stamp, hashlib.sha256(text).digest(), content)
 
     def _too_large(self, path: str, size: int) -> Finding:
         """Files of other tools in the directory are not errors, whatever their size."""
@@ -245,6 +310,17 @@ class DirectoryStore:
     def _is_configuration(self, path: str) -> bool:
         """Whether a large file is configuration."""
         return path in self._named or begins_with_an_object(path)
+
+
+def _status_of(path: str) -> os.stat_result | None:
+    try:
+        return os.lstat(path)
+    except FileNotFoundError:
+        return None
+
+
+def _with_present_lines(file: _File) -> _File:
+    return attrs.evolve(file, content=file.content.with_present_lines()) if file.content.has_old_lines else file
 
 
 def _unreadable(path: str, why: str) -> Finding:
@@ -261,4 +337,4 @@ def load_paths(
     """
     store = DirectoryStore(paths, loader if loader is not None else Loader(), wall_clock=lambda: math.inf)
     merged = combine([apply_source_set({}, store.read())])
-    return merged.documents, merged.findings
+    return tuple(merged.documents), merged.findings

@@ -6,29 +6,34 @@ everything and did not find it. ``combine`` merges the sources. If an object is 
 created last counts, then the last one by file name. Copying the same files or checking them out again does not change
 this result.
 
-``IncrementalMerge`` processes only changed entries. Its results are the same as those of the two functions, which
-process everything.
+Both functions treat each object by itself. So ``IncrementalMerge`` calls them only with the objects that have changed,
+and with the few that they report findings about. Its results are the same as those for all objects.
 """
 
 from __future__ import annotations
 
 from bisect import insort
-from collections.abc import Iterable, Iterator, Mapping
-from operator import attrgetter
+from collections import Counter
+from collections.abc import Container, Iterable, Mapping, Sequence
+from itertools import chain, compress
+from operator import attrgetter, is_
+from types import MappingProxyType
 from typing import Final, TypeAlias
 
 import attrs
 
 from meshd.config.documents.installation import SETTINGS_KEY, choose_settings
 from meshd.config.documents.source import MADE, SHARED, Entry, SourceSet
+from meshd.config.documents.version import Change, change_between
 from meshd.config.kinds.mesh.installation import INSTALLATION
 from meshd.config.kinds.problems import Level
-from meshd.config.model.cache import IncrementalCache, replace_objects
+from meshd.config.model.cache import IncrementalCache
 from meshd.config.model.findings import CLOSED, DEFINED_TWICE, LAST_GOOD_IN_FORCE, Finding
 from meshd.config.yaml.document import Document, Key
-from meshd.protocol.snapshot.diff import MOST_REPLACED, Replaced, replaced
+from meshd.persistent import ChunkCache, SortedMap, difference
 
-_BY_KEY = attrgetter("group", "kind", "namespace", "name")
+POSITION: Final = attrgetter("group", "kind", "namespace", "name")
+"""Returns the sort key of a ``Key``."""
 
 IN_EACH_CLUSTER: Final = frozenset({"Service", "Namespace"})
 """Kinds whose objects describe their own cluster: addresses, and the network."""
@@ -51,17 +56,20 @@ class EffectiveSourceSet:
 class MergeResult:
     """All documents in force, sorted by key, and all findings."""
 
-    documents: tuple[Document, ...] = ()
+    documents: Sequence[Document] = ()
     findings: tuple[Finding, ...] = ()
 
 
-def apply_source_set(previous: UsableEntries, incoming: SourceSet) -> EffectiveSourceSet:
+def apply_source_set(
+    previous: UsableEntries, incoming: SourceSet, read: Container[str] | None = None
+) -> EffectiveSourceSet:
     """The entries of a source that are in force.
 
     Args:
         previous: The entries in force before. At the start of a process, the entries that the source has stored
             replace them.
         incoming: The new set of the source.
+        read: The files that have entries, if ``incoming`` is only a part of the set.
     """
     good: dict[tuple[Key, str], Entry] = {}
     findings = list(incoming.findings)
@@ -80,7 +88,7 @@ def apply_source_set(previous: UsableEntries, incoming: SourceSet) -> EffectiveS
         good[place] = entry
     findings += [_defined_twice(entry, good[place], "comes later in the file") for place, entry in repeated]
     remembered = {(entry.key, entry.file): entry for entry in incoming.remembered if entry.key is not None}
-    read = {entry.file for entry in incoming.entries}
+    read = {entry.file for entry in incoming.entries} if read is None else read
     for place, last in (previous or remembered).items():
         if place in good:
             continue
@@ -104,7 +112,7 @@ def apply_source_set(previous: UsableEntries, incoming: SourceSet) -> EffectiveS
 def combine(sources: Iterable[EffectiveSourceSet], cache: IncrementalCache | None = None) -> MergeResult:
     """The good entries of all sources as one set, with each object once.
 
-    ``cache``: the results for objects of several clusters. Pass the same one every time.
+    ``cache``: the earlier results. Pass the same one every time.
     """
     cache = cache or IncrementalCache()
     cache.turn()
@@ -118,7 +126,7 @@ def combine(sources: Iterable[EffectiveSourceSet], cache: IncrementalCache | Non
             definitions.setdefault(key, []).append(entry)
     documents: list[Document] = []
     operators = [entry.document for entry in repeated if entry.key is not None and _is_operator(entry.key)]
-    for key in sorted(definitions, key=_BY_KEY):
+    for key in sorted(definitions, key=POSITION):
         entries = definitions[key]
         *losers, winner = entries if len(entries) == 1 else _ordered(entries)
         assert winner.document is not None
@@ -138,7 +146,7 @@ def combine(sources: Iterable[EffectiveSourceSet], cache: IncrementalCache | Non
         findings += found
         if made is not None:
             documents = [each for each in documents if each is not config_map]
-            insort(documents, made, key=lambda each: _BY_KEY(each.key))
+            insort(documents, made, key=lambda each: POSITION(each.key))
     return MergeResult(tuple(documents), tuple(sorted(set(findings), key=lambda finding: finding.sort_key)))
 
 
@@ -225,95 +233,138 @@ def _unreadable_part_finding(last: Entry) -> Finding:
     )
 
 
-@attrs.define(eq=False)
+class _Source:
+    """The entries of one source by object."""
+
+    # The only mutable state: the last set; its entries and those in force, by key; the number of entries of each file;
+    # the keys whose entries are not simply all in force; and the findings of the source.
+    def __init__(self, settled: EffectiveSourceSet) -> None:
+        self._entries: Sequence[Entry] = ()
+        self._by_key: dict[Key | None, tuple[Entry, ...]] = {}
+        self.good: dict[Key, tuple[Entry, ...]] = {}
+        self._files: Counter[str] = Counter()
+        self._irregular: set[Key | None] = set()
+        self._findings_of = ChunkCache[Entry, Finding](lambda some: [one for each in some for one in each.findings])
+        self.findings, self.repeated = settled.findings, settled.repeated
+        for (key, _), entry in settled.good.items():
+            self.good[key] = (*self.good.get(key, ()), entry)
+            self._irregular.add(key)
+
+    def accept(self, incoming: SourceSet) -> set[Key]:
+        """Take a new set. Return the keys whose entries in force may have changed."""
+        remembered = () if self.good else incoming.remembered
+        keys = self._index(incoming.entries) | self._irregular | {None, *(each.key for each in remembered)}
+        known = {key for key in keys if key is not None}
+        entries = [entry for key in keys for entry in self._by_key.get(key, ())]
+        if len({(each.key, each.file) for each in entries if each.key}) < len(entries) - len(
+            self._by_key.get(None, ())
+        ):
+            # A file defines an object twice, so the order counts.
+            wanted = set(map(id, entries))
+            entries = list(compress(incoming.entries, map(wanted.__contains__, map(id, incoming.entries))))
+        part = attrs.evolve(incoming, entries=entries, remembered=remembered)
+        settled = apply_source_set(self.part(known).good, part, self._files)
+        good: dict[Key, tuple[Entry, ...]] = {}
+        for (key, _), entry in settled.good.items():
+            good[key] = (*good.get(key, ()), entry)
+        self._irregular = set()
+        for key in known:
+            own, found = self._by_key.get(key, ()), good.get(key, ())
+            if len(own) == len(found) and all(map(is_, own, found)):
+                found = own
+            else:
+                self._irregular.add(key)
+            if found:
+                self.good[key] = found
+            else:
+                self.good.pop(key, None)
+        of_entries = {id(each) for entry in entries for each in entry.findings}
+        others = (each for each in settled.findings if id(each) not in of_entries)
+        self.findings, self.repeated = (*self._findings_of(incoming.entries), *others), settled.repeated
+        return known
+
+    def _index(self, entries: Sequence[Entry]) -> set[Key | None]:
+        removed, added = difference(self._entries, entries)
+        self._entries = entries
+        gone, new = set(map(id, removed)), dict[Key | None, list[Entry]]()
+        for entry in removed:
+            new.setdefault(entry.key, [])
+            self._files[entry.file] -= 1
+            if not self._files[entry.file]:
+                del self._files[entry.file]
+        for entry in added:
+            new.setdefault(entry.key, []).append(entry)
+            self._files[entry.file] += 1
+        for key, more in new.items():
+            if found := (*(each for each in self._by_key.pop(key, ()) if id(each) not in gone), *more):
+                self._by_key[key] = found
+        return set(new)
+
+    def part(self, keys: Iterable[Key]) -> EffectiveSourceSet:
+        """The entries in force of some objects."""
+        good = {(key, entry.file): entry for key in keys for entry in self.good.get(key, ())}
+        return EffectiveSourceSet(good, (), self.repeated)
+
+
 class IncrementalMerge:
-    """The state of a merge. The code that reads the sources creates it."""
+    """The state of a merge. ``settled``: the entries in force before the first set of a source, by its name."""
 
-    # The only mutable state: the last set of each source, the results for objects of several clusters, and the last
-    # merged set.
-    _sets: dict[str, SourceSet] = attrs.field(factory=dict, init=False)
-    _cache: IncrementalCache = attrs.field(factory=IncrementalCache, init=False)
-    _last: tuple[tuple[EffectiveSourceSet, ...], MergeResult] = attrs.field(default=((), MergeResult()), init=False)
+    # The only mutable state: the sources; the keys that have changed since the last result; those that are combined
+    # every time; the documents; and the findings before and after sorting.
+    def __init__(self, settled: Mapping[str, EffectiveSourceSet] = MappingProxyType({})) -> None:
+        self._sources = {name: _Source(each) for name, each in settled.items()}
+        self._changed = {key for each in self._sources.values() for key in each.good}
+        self._irregular = {SETTINGS_KEY}
+        self._cache = IncrementalCache()
+        self._documents: SortedMap[tuple[str, ...], Document] = SortedMap()
+        self._findings: tuple[tuple[Finding, ...], tuple[Finding, ...]] = ((), ())
 
-    def settle(self, previous: EffectiveSourceSet | None, incoming: SourceSet) -> EffectiveSourceSet:
-        """The entries of a source that are in force; ``previous`` are those before."""
-        last = self._sets.get(incoming.name)
-        self._sets[incoming.name] = incoming
-        before = previous or EffectiveSourceSet()
-        return _apply_incrementally(before, last, incoming) or apply_source_set(before.good, incoming)
+    def __contains__(self, name: str) -> bool:
+        return name in self._sources
+
+    def accept(self, incoming: SourceSet) -> None:
+        """Take the new set of a source."""
+        if incoming.name not in self._sources:
+            self._sources[incoming.name] = _Source(EffectiveSourceSet())
+        self._changed |= self._sources[incoming.name].accept(incoming)
 
     def leave(self, name: str) -> None:
         """Remove a source."""
-        self._sets.pop(name, None)
+        if (source := self._sources.pop(name, None)) is not None:
+            self._changed.update(source.good)
 
-    def combine(self, sources: Iterable[EffectiveSourceSet]) -> MergeResult:
-        """The good entries of all sources as one set."""
-        now = tuple(sources)
-        merged = _combine_incrementally(*self._last, now) or combine(now, self._cache)
-        self._last = (now, merged)
-        return merged
+    def in_force(self, name: str) -> tuple[Document, ...]:
+        """The valid documents of a source."""
+        good = self._sources[name].good.values() if name in self._sources else ()
+        return tuple([entry.document for entries in good for entry in entries if entry.document is not None])
 
-
-def _apply_incrementally(
-    before: EffectiveSourceSet, last: SourceSet | None, incoming: SourceSet
-) -> EffectiveSourceSet | None:
-    """The same result if all objects were and are valid and have the same files; else None."""
-    if last is None or replaced(last.entries, tuple(before.good.values())) != []:
-        return None
-    replacements = replaced(last.entries, incoming.entries)
-    if (
-        replacements is None
-        or len(replacements) > MOST_REPLACED
-        or not all(_same_place(*pair) for pair in replacements)
-    ):
-        return None
-    good = {**before.good}
-    for _, new in replacements:
-        assert new.key is not None
-        good[new.key, new.file] = new
-    return EffectiveSourceSet(
-        good, (*incoming.findings, *(each for entry in incoming.entries for each in entry.findings))
-    )
-
-
-def _same_place(old: Entry, new: Entry) -> bool:
-    return new.document is not None and (old.key, old.file) == (new.key, new.file)
-
-
-def _combine_incrementally(
-    before: tuple[EffectiveSourceSet, ...], merged: MergeResult, now: tuple[EffectiveSourceSet, ...]
-) -> MergeResult | None:
-    """The same result if only the content of some objects changed; else None."""
-    if len(before) != len(now) or any(one.findings != other.findings for one, other in zip(before, now, strict=True)):
-        return None
-    replacements: Replaced[Document] = []
-    for one, other in zip(before, now, strict=True):
-        if one is other:
-            continue
-        if one.repeated != other.repeated:
-            return None
-        pairs = replaced(tuple(one.good.values()), tuple(other.good.values()))
-        if pairs is None or len(pairs) > MOST_REPLACED or not all(_same_priority(*pair) for pair in pairs):
-            return None
-        replacements += _documents(pairs)
-    defined_twice = {finding.resource for finding in merged.findings if finding.code == DEFINED_TWICE}
-    if any(str(new.key) in defined_twice for _, new in replacements):
-        return None
-    if any(_is_operator(new.key) or new.key == SETTINGS_KEY for _, new in replacements):
-        # These objects decide together about the settings of the mesh.
-        return None
-    documents = replace_objects(merged.documents, replacements)
-    return None if documents is None else MergeResult(documents, merged.findings)
+    def result(self) -> MergeResult:
+        """The good entries of all sources as one set. An unchanged document stays the same object."""
+        keys, self._changed = self._changed | self._irregular, set()
+        # The choice between two equally new objects must not depend on the order in which the sources have responded.
+        sources = [self._sources[name] for name in sorted(self._sources)]
+        found = tuple(chain.from_iterable(each.findings for each in sources))
+        parts = [each.part(keys) for each in sources]
+        if any(map(_is_operator, keys)):
+            # The settings of an operator depend on the findings about the ConfigMap.
+            parts.append(EffectiveSourceSet(findings=found))
+        merged = combine(parts, self._cache)
+        twice = {each.resource for each in merged.findings if each.code == DEFINED_TWICE}
+        self._irregular = {SETTINGS_KEY} | {
+            key
+            for key in keys
+            if (_is_operator(key) and any(key in each.good for each in sources)) or (twice and str(key) in twice)
+        }
+        changes: dict[tuple[str, ...], Document | None] = dict.fromkeys(map(POSITION, keys))
+        changes.update((POSITION(each.key), each) for each in merged.documents)
+        self._documents = self._documents.updated(
+            {at: new for at, new in changes.items() if not _is_same(self._documents.get(at), new)}
+        )
+        found = (*found, *merged.findings)
+        if found != self._findings[0]:
+            self._findings = (found, tuple(sorted(set(found), key=lambda finding: finding.sort_key)))
+        return MergeResult(self._documents.values(), self._findings[1])
 
 
-def _same_priority(old: Entry, new: Entry) -> bool:
-    """Whether an entry has priority over the same others as before."""
-    return _same_place(old, new) and weight(old) == weight(new)
-
-
-def _documents(pairs: Replaced[Entry]) -> Iterator[tuple[Document, Document]]:
-    for old, new in pairs:
-        if old.document is not new.document:
-            assert old.document is not None
-            assert new.document is not None
-            yield old.document, new.document
+def _is_same(old: Document | None, new: Document | None) -> bool:
+    return old is new or (old is not None and new is not None and change_between(old, new) is Change.NOTHING)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Sequence
 from functools import cached_property
 from typing import Final, Protocol
 
@@ -60,7 +60,8 @@ class SourceSet:
     """
 
     name: str
-    entries: tuple[Entry, ...] = ()
+    entries: Sequence[Entry] = ()
+    """Unchanged entries should be the same objects as in the last set; a large set should be ``Chunks``."""
     findings: tuple[Finding, ...] = ()
     unsure: tuple[str, ...] = ()
     remembered: tuple[Entry, ...] = attrs.field(default=(), eq=False)
@@ -86,9 +87,12 @@ class SourceSet:
         return frozenset(self.unsure)
 
     @classmethod
-    def of(cls, name: str, documents: Iterable[Document]) -> SourceSet:
-        """A set of documents that meshd created itself."""
-        return cls(name, tuple(Entry(document.key, document, file=document.origin.file) for document in documents))
+    def of(cls, name: str, documents: Iterable[Document], last: SourceSet | None = None) -> SourceSet:
+        """A set of documents that meshd created itself. It shares the entries of unchanged ones with the ``last`` set."""
+        known = {} if last is None else {id(each.document): each for each in last.entries}
+        return cls(
+            name, tuple([known.get(id(each)) or Entry(each.key, each, file=each.origin.file) for each in documents])
+        )
 
 
 @attrs.frozen

@@ -12,7 +12,7 @@ from __future__ import annotations
 
 import hashlib
 import json
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
 from enum import IntEnum
 from typing import Final
 
@@ -21,11 +21,13 @@ import attrs
 from meshd.config.documents.text import plain
 from meshd.config.kinds.fields import Map
 from meshd.config.kinds.registry import CORE, DISCOVERY, GATEWAY_API
-from meshd.config.model.cache import IncrementalCache, replace_objects
+from meshd.config.model.cache import replace_objects
+from meshd.config.model.discovery.endpoints import is_move
 from meshd.config.model.gateway_api.annotations import OWN_PROXIES
 from meshd.config.model.gateway_api.status.conditions import decided_own_proxies
 from meshd.config.yaml.document import Document, Origin
-from meshd.protocol.snapshot.diff import Replaced, replaced
+from meshd.persistent import SortedMap, difference
+from meshd.protocol.snapshot.diff import Replaced
 
 SHORT: Final = 12
 """The number of digits of a version. With thousands of objects, the chance of two equal versions is one in a hundred
@@ -37,16 +39,37 @@ VOLATILE_KINDS: Final = frozenset({(DISCOVERY, "EndpointSlice"), (CORE, "Endpoin
 """Kinds that the controllers of a cluster update all the time: they describe the state, not the configuration."""
 
 
-def marks_of(documents: Iterable[Document], cache: IncrementalCache) -> dict[str, str]:
+SECONDS_PER_DOCUMENT: Final = 0.005
+FEW_DOCUMENTS: Final = 500
+
+
+def pause_after_move(documents: int) -> float:
+    """Seconds that work on all documents may wait after a moved endpoint, so that it needs a fixed share of a processor."""
+    return max(0, documents - FEW_DOCUMENTS) * SECONDS_PER_DOCUMENT
+
+
+def only_moves(removed: Iterable[Document | None], added: Iterable[Document | None]) -> bool:
+    """Whether a change affects only endpoints and line numbers. None stands for an invalid document."""
+    before, after = ({each and each.key: each for each in some} for some in (removed, added))
+    pairs = ((before.get(key), after.get(key)) for key in before.keys() | after.keys())
+    return (
+        None not in before
+        and None not in after
+        and all(
+            is_move(old, new) or (old is not None and new is not None and attrs.evolve(old, origin=new.origin) == new)
+            for old, new in pairs
+        )
+    )
+
+
+def marks_of(documents: Iterable[Document]) -> dict[str, str]:
     """All configured objects, each with a digest of its content.
 
     Args:
         documents: The documents in force, without the registrations of proxies.
-        cache: The results for the previous documents.
     """
-    cache.turn()
     return {
-        identify(document): cache.call(_mark, document)
+        identify(document): _mark(document)
         for document in documents
         if not document.derived
         and not (document.origin.file.startswith(CLUSTER) and (document.key.group, document.kind) in VOLATILE_KINDS)
@@ -55,7 +78,7 @@ def marks_of(documents: Iterable[Document], cache: IncrementalCache) -> dict[str
 
 def version_of(marks: Mapping[str, str]) -> str:
     """The version of a configuration, from the digests of its objects."""
-    lines = "\n".join(f"{name} {mark}" for name, mark in sorted(marks.items()))
+    lines = "\n".join(map(" ".join, SortedMap.of(marks).items()))
     return hashlib.sha256(lines.encode()).hexdigest()[:SHORT]
 
 
@@ -81,35 +104,30 @@ class Change(IntEnum):
     CONTENT = 2
 
 
-def compare(before: tuple[Document, ...], after: tuple[Document, ...]) -> tuple[tuple[Document, ...], Change]:
+def compare(before: Sequence[Document], after: Sequence[Document]) -> tuple[Sequence[Document], Change]:
     """The new documents, with the old objects for unchanged documents, and the size of the difference.
 
     Args:
         before: The documents in force until now, each object once.
         after: The documents from now on, each object once; a different order does not count.
     """
-    pairs = replaced(before, after)
-    olds, news = (before, after) if pairs is None else ([old for old, _ in pairs], [new for _, new in pairs])
-    old_ids = set(map(id, olds))
-    fresh = [document for document in news if id(document) not in old_ids]
-    if not fresh:
-        return (before, Change.NOTHING) if len(before) == len(after) else (after, Change.CONTENT)
-    new_ids = set(map(id, news))
-    removed = {document.key: document for document in olds if id(document) not in new_ids}
+    olds, fresh = difference(before, after)
+    removed = {document.key: document for document in olds}
     change = Change.NOTHING if len(before) == len(after) else Change.CONTENT
     same: Replaced[Document] = []
     for document in fresh:
         old = removed.get(document.key)
-        difference = Change.CONTENT if old is None else _compare(old, document)
-        if old is not None and difference is Change.NOTHING:
+        size = Change.CONTENT if old is None else change_between(old, document)
+        if old is not None and size is Change.NOTHING:
             same.append((document, old))
-        change = max(change, difference)
+        change = max(change, size)
     if change is Change.NOTHING:
         return before, change
     return (replace_objects(after, same) or after) if same else after, change
 
 
-def _compare(old: Document, new: Document) -> Change:
+def change_between(old: Document, new: Document) -> Change:
+    """The size of the difference between two versions of an object."""
     # The comparison of documents ignores marks.
     if old == new and old.marks == new.marks:
         return Change.NOTHING

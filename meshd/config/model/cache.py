@@ -10,7 +10,8 @@ computed, hashed and compared again.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Sequence
+from copy import copy
 from itertools import compress
 from operator import is_not
 from typing import Any, Generic, TypeVar
@@ -59,12 +60,11 @@ class IncrementalResults(Generic[Item, Result]):
         self,
         make: Callable[[tuple[Item, ...]], Result],
         update: Callable[[Result, Replaced[Item]], Result | None],
-        last: tuple[tuple[Item, ...], Result] | None = None,
     ) -> None:
         self._make = make
         self._update = update
         # The only mutable state.
-        self.last = last
+        self.last: tuple[tuple[Item, ...], Result] | None = None
         """The last objects and the last result."""
 
     def of(self, items: tuple[Item, ...]) -> Result:
@@ -87,15 +87,13 @@ class IncrementalCache:
     It drops results that the last computation did not use.
     """
 
-    # The only mutable state: the results with their arguments, of this computation and of the previous one; the same
-    # for parts that are not computed every time; lists by name, each with its results and their other arguments; and
-    # the last order of sorted lists.
+    # The only mutable state: the results with their arguments, of this computation and of the previous one; results
+    # that can be updated; lists by name, each with its results and their other arguments; and ``state``.
     def __init__(self) -> None:
-        self._parts: dict[str, IncrementalCache] = {}
+        self.state: Any = None
+        """Mutable data of the computation that uses this cache. A copy of the cache starts without it."""
         self._followed: dict[str, IncrementalResults[Any, Any]] = {}
-        self._copied: dict[str, tuple[tuple[Any, ...], Any] | None] = {}
         self._lists: dict[str, tuple[tuple[object, ...], Sequence[Any], tuple[Any, ...]]] = {}
-        self._order: dict[int, Any] = {}
         self._now: dict[tuple[object, ...], tuple[tuple[object, ...], Any]] = {}
         self._before: dict[tuple[object, ...], tuple[tuple[object, ...], Any]] = {}
 
@@ -123,10 +121,6 @@ class IncrementalCache:
         self._lists[name] = (arguments, items, found)
         return found
 
-    def part(self, name: str) -> IncrementalCache:
-        """A cache for a part that is not computed every time. The code that computes this part calls ``turn``."""
-        return self._parts.setdefault(name, IncrementalCache())
-
     def incremental(
         self,
         name: str,
@@ -136,26 +130,13 @@ class IncrementalCache:
         """A result from all objects that is updated if some of them change; always the same instance for one name."""
         found = self._followed.get(name)
         if found is None:
-            found = self._followed[name] = IncrementalResults(make, update, self._copied.pop(name, None))
+            found = self._followed[name] = IncrementalResults(make, update)
         return found
 
     def copy(self) -> IncrementalCache:
         """A cache with the same results, for another thread. Each of the two changes by itself."""
         other = IncrementalCache()
-        other._parts = {name: part.copy() for name, part in self._parts.items()}
-        # The functions of the results may refer to parts of this cache, so the copy gets its own.
-        other._copied = self._copied | {name: each.last for name, each in self._followed.items()}
-        other._lists, other._order = {**self._lists}, self._order
+        other._followed = {name: copy(each) for name, each in self._followed.items()}
+        other._lists = {**self._lists}
         other._now, other._before = {**self._now}, {**self._before}
         return other
-
-    def in_order(self, items: Iterable[Result], key: Callable[[Result], Any]) -> list[Result]:
-        """``sorted``, but fast if nearly all objects were in the last list. Keys must be unique."""
-        now = {id(each): each for each in items}
-        before = self._order
-        # Sorting a list that is already sorted compares each element only once.
-        found = [each for at, each in before.items() if at in now]
-        found += [each for at, each in now.items() if at not in before]
-        found.sort(key=key)
-        self._order = {id(each): each for each in found}
-        return found

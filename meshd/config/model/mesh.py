@@ -6,7 +6,8 @@ their order and position: the mesh does not contain files, lines or the order of
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections import Counter
+from collections.abc import Iterable, Mapping, Sequence
 from functools import partial
 from itertools import chain
 from typing import TYPE_CHECKING, Any
@@ -27,13 +28,7 @@ from meshd.config.kinds.telemetry import Telemetry
 from meshd.config.model.ambient import Waypoints
 from meshd.config.model.cache import IncrementalCache
 from meshd.config.model.discovery.accounts import RestrictedServiceIndex
-from meshd.config.model.discovery.endpoints import (
-    OF_SERVICES,
-    ServiceRegistry,
-    build_service_registry,
-    by_host_of,
-    update_workload_addresses,
-)
+from meshd.config.model.discovery.endpoints import ServiceDiscovery, by_host_of, is_move
 from meshd.config.model.discovery.membership import ProxyServiceIndex
 from meshd.config.model.discovery.networks import Networks
 from meshd.config.model.discovery.services import Service
@@ -52,11 +47,15 @@ from meshd.config.model.routing.delegates import merge_delegates
 from meshd.config.model.secrets import authorities_of
 from meshd.config.model.settings import config_of
 from meshd.config.yaml.document import Document, Key
-from meshd.protocol.snapshot.diff import Replaced
+from meshd.persistent import Chunks, SortedMap, difference
 
 if TYPE_CHECKING:
     from meshd.config.model.patches.raw import RawResource
     from meshd.config.model.patches.translation import EnvoyFilter
+
+
+_Table = tuple[str, str]
+"""A field of ``_DocumentIndex``, and a kind if that field is a mapping."""
 
 
 @attrs.define(eq=False)
@@ -69,30 +68,17 @@ class _DocumentIndex:
     ingresses: list[Document] = attrs.field(factory=list)
     untyped: list[Document] = attrs.field(factory=list)
     """The other documents that are plain data."""
-    cluster: dict[str, list[Document]] = attrs.field(factory=lambda: {"Pod": [], "Node": []})
-    clusters: set[str] = attrs.field(factory=set)
-    """The clusters that have documents."""
-    has_duplicates: bool = False
-    """Whether an object exists more than once."""
 
     @classmethod
-    def of(cls, documents: tuple[Document, ...], cache: IncrementalCache) -> _DocumentIndex:
-        """All documents, the oldest first."""
-        unique = _unique(documents, cache)
-        found = cls(has_duplicates=len(unique) < len(documents))
-        for document in unique:
-            found.add(document)
+    def of(cls, tables: Mapping[_Table, SortedMap[Any, Document]]) -> _DocumentIndex:
+        """The index of these tables."""
+        found = cls()
+        for (section, kind), table in tables.items():
+            if not kind:
+                setattr(found, section, list(table.values()))
+            elif table:
+                getattr(found, section)[kind] = list(table.values())
         return found
-
-    def add(self, document: Document) -> None:
-        """Add a document to its kind."""
-        self.clusters.add(document.cluster)
-        if document.key.group == INGRESS:
-            self.ingresses.append(document)
-        elif (table := self._table(document)) is not None:
-            table.setdefault(document.kind, []).append(document)
-        else:
-            self.untyped.append(document)
 
     def kind(self, name: str, group: str) -> list[Document]:
         """The documents of a kind that has its own class, or the EnvoyFilters."""
@@ -127,29 +113,14 @@ class _DocumentIndex:
         translated = {each.resource for each in envoy_filters if each.translated}
         return find_closures(chain(self.untyped, attached), Targets(self.kind, config), translated)
 
-    def _table(self, document: Document) -> dict[str, list[Document]] | None:
-        if document.key.group == CORE and document.kind in self.cluster:
-            return self.cluster
-        if isinstance(document.resource, UntypedResource):
-            return None
-        return self.others if document.key.group == GATEWAY_API else self.kinds
 
-    def updated(self, replacements: Replaced[Document]) -> _DocumentIndex | None:
-        """The same with new versions of some objects; None if more may have changed."""
-        if self.has_duplicates or any(_place(old) != _place(new) for old, new in replacements):
-            return None
-        found = attrs.evolve(self, kinds={**self.kinds}, others={**self.others}, cluster={**self.cluster})
-        for old, new in replacements:
-            table = found._table(old)
-            if old.key.group == INGRESS or table is None or found._table(new) is not table:
-                return None
-            listed = table[old.kind] = [*table[old.kind]]
-            listed[next(at for at, each in enumerate(listed) if each is old)] = new
-        return found
-
-
-def _place(document: Document) -> tuple[Any, ...]:
-    return (document.key, document.creation_timestamp, document.cluster)
+def _table_of(document: Document) -> _Table:
+    group = document.key.group
+    if group == INGRESS:
+        return "ingresses", ""
+    if isinstance(document.resource, UntypedResource) and (group, document.kind) != (CORE, "Node"):
+        return "untyped", ""
+    return "others" if group == GATEWAY_API else "kinds", document.kind
 
 
 @attrs.frozen(eq=False)
@@ -226,14 +197,19 @@ class Mesh:
             home: The name of the control plane's cluster.
         """
         cache = cache or IncrementalCache()
+        # A builder that has raised an exception must not be used again.
+        builder, cache.state = cache.state or _Builder(), None
+        mesh = builder.update(documents, cache, jwks, home)
+        cache.state = builder
+        return mesh
+
+    @classmethod
+    def of_rules(
+        cls, found: _DocumentIndex, config: MeshConfig, services: tuple[Service, ...], cache: IncrementalCache
+    ) -> Mesh:
+        """The fields that do not depend on endpoints."""
         cache.turn()
-        found = cache.incremental("documents", partial(_DocumentIndex.of, cache=cache), _DocumentIndex.updated).of(
-            tuple(documents)
-        )
         kinds, others, ingresses = found.kinds, found.others, found.ingresses
-        config = config_of(kinds.get("ConfigMap", ()))
-        registry = _find_services(found, config, home, cache)
-        services = registry.services
 
         def resources(kind: str, export_to: tuple[str, ...] = ()) -> tuple[NamedResource[Any], ...]:
             return cache.each(kind, _named_resource, kinds.get(kind, ()), export_to)
@@ -247,13 +223,7 @@ class Mesh:
         envoy_filters = found.envoy_filters(config, cache)
         return cls(
             config=config,
-            networks=registry.networks,
-            home=home,
-            clusters=frozenset(found.clusters - {""}),
-            jwks=jwks,
             services=services,
-            backends=registry.backends,
-            unwell=registry.unwell,
             virtual_services=_by_age((*rules, *translated.virtual_services, *ingress_routes, *nginx.virtual_services)),
             destination_rules=resources("DestinationRule", config.defaultDestinationRuleExportTo),
             backend_tls=translated.backend_tls,
@@ -275,10 +245,7 @@ class Mesh:
             nginx=nginx.additions,
             secrets=authorities_of(kinds.get("ConfigMap", ()))
             | {(each.namespace, each.name): each.resource for each in kinds.get("Secret", ())},
-            workload_groups=registry.groups,
-            restrictions=registry.restrictions,
-            serving=registry.serving,
-            by_host=registry.by_host,
+            by_host={},
         )
 
     @property
@@ -313,31 +280,78 @@ def _convert_nginx(found: _DocumentIndex, services: tuple[Service, ...], config:
     return convert(found.ingresses, services, config, DOMAIN, of_controller)
 
 
-def _find_services(found: _DocumentIndex, config: MeshConfig, home: str, cache: IncrementalCache) -> ServiceRegistry:
-    """The services; computed again only if a document changed from which services are created."""
-    tables = (found.kinds, found.cluster)
-    inputs = chain.from_iterable(table.get(kind, ()) for kind in OF_SERVICES for table in tables)
-    # These Gateways of the Gateway API may be entries into networks; no other documents have this kind.
-    gateways = found.others.get("Gateway", ())
-    services = cache.incremental(
-        "services", partial(_build_registry, cache.part("services")), update_workload_addresses
-    )
-    return services.of((config, home, *inputs, *gateways))
+class _Builder:
+    """Creates each mesh from the last one and the documents that have changed."""
 
+    # The only mutable state: the last documents; all definitions of each object, and the one that counts; the latter
+    # by kind, without endpoints; their number by cluster; their services; and the fields of the last mesh that ``Mesh.of_rules`` sets.
+    def __init__(self) -> None:
+        self._documents: Iterable[Document] = ()
+        self._definitions: dict[Key, tuple[Document, ...]] = {}
+        self._counted: dict[Key, Document] = {}
+        self._tables: dict[_Table, SortedMap[Any, Document]] = {}
+        self._clusters: Counter[str] = Counter()
+        self._discovery = ServiceDiscovery()
+        self._rules: Mesh | None = None
 
-def _build_registry(cache: IncrementalCache, inputs: tuple[Any, ...]) -> ServiceRegistry:
-    config, home, *documents = inputs
-    return build_service_registry(config, home, cache, *documents)
+    def update(self, documents: Iterable[Document], cache: IncrementalCache, jwks: str, home: str) -> Mesh:
+        """The mesh of these documents."""
+        changed = self._changed(documents if isinstance(documents, Chunks) else tuple(documents))
+        self._update_tables(changed.values())
+        rules = self._rules
+        if rules is not None and not all(is_move(*pair) for pair in changed.values()):
+            rules = None
+        maps = self._tables.get(("kinds", "ConfigMap"), SortedMap()).values()
+        config = config_of(maps) if rules is None else rules.config
+        registry = self._discovery.update(config, home, {key: new for key, (_, new) in changed.items()})
+        if rules is None or rules.services is not registry.services:
+            rules = self._rules = Mesh.of_rules(_DocumentIndex.of(self._tables), config, registry.services, cache)
+        return attrs.evolve(
+            rules,
+            home=home,
+            jwks=jwks,
+            clusters=frozenset(+self._clusters) - {""},
+            networks=registry.networks,
+            backends=registry.backends,
+            unwell=registry.unwell,
+            workload_groups=registry.groups,
+            restrictions=registry.restrictions,
+            serving=registry.serving,
+            by_host=registry.by_host,
+        )
 
+    def _changed(self, documents: Sequence[Document]) -> dict[Key, tuple[Document | None, Document | None]]:
+        """The old and the new version of each object whose content has changed."""
+        removed, added = difference(self._documents, documents)
+        self._documents, definitions = documents, self._definitions
+        for old in removed:
+            definitions[old.key] = tuple(each for each in definitions[old.key] if each is not old)
+        for each in added:
+            definitions[each.key] = (*definitions.get(each.key, ()), each)
+        changed = {}
+        for key in dict.fromkeys(each.key for each in (*removed, *added)):
+            found, before = definitions[key], self._counted.get(key)
+            new = min(found, key=_rank) if len(found) > 1 else next(iter(found), None)
+            if new is None:
+                del definitions[key], self._counted[key]
+            elif before is not None and attrs.evolve(before, origin=new.origin) == new:
+                continue
+            else:
+                self._counted[key] = new
+            changed[key] = (before, new)
+        return changed
 
-def _unique(documents: Iterable[Document], cache: IncrementalCache) -> list[Document]:
-    found: dict[Key, Document] = {}
-    for document in documents:
-        key = document.key
-        other = found.get(key)
-        if other is None or _rank(document) < _rank(other):
-            found[key] = document
-    return cache.in_order(found.values(), lambda each: (each.age_key, each.kind, each.key.group))
+    def _update_tables(self, changed: Iterable[tuple[Document | None, Document | None]]) -> None:
+        updates: dict[_Table, dict[Any, Document | None]] = {}
+        for old, new in changed:
+            for document, value in ((old, None), (new, new)):
+                if document is not None:
+                    self._clusters[document.cluster] += -1 if value is None else 1
+                    if not is_move(None, document):
+                        position = (*document.age_key, document.kind, document.key.group)
+                        updates.setdefault(_table_of(document), {})[position] = value
+        for table, changes in updates.items():
+            self._tables[table] = self._tables.get(table, SortedMap()).updated(changes)
 
 
 def _rank(document: Document) -> tuple[Any, ...]:

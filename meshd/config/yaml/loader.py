@@ -185,11 +185,12 @@ class _Text:
 
     file: str
     source: bytes | str = attrs.field(repr=False)
+    lines_before: int = 0
 
     @cached_property
     def lines(self) -> list[str]:
         """The lines of the file."""
-        return read_text(self.source).split("\n")
+        return [""] * self.lines_before + read_text(self.source).split("\n")
 
     @cached_property
     def may_have_lookalikes(self) -> bool:
@@ -222,16 +223,17 @@ class Loader:
         self._settings = SettingsReader(limits)
         self._kinds = {(kind.group, kind.name): kind for kind in (*KINDS, *FOREIGN_KINDS)}
 
-    def load(self, source: bytes | str, file: str) -> tuple[LoadResult, ...]:
+    def load(self, source: bytes | str, file: str, lines_before: int = 0) -> tuple[LoadResult, ...]:
         """All objects of a text, and all mistakes in it, in order.
 
         Args:
             source: The text; ``meshd.text`` describes how bytes are decoded.
             file: The name of the file in origins.
+            lines_before: The number of lines before the text, if it is a part of the file.
         """
-        parsed = parse(source, self.limits)
+        parsed = parse(source, self.limits, lines_before)
         self._settings.forget()
-        text = _Text(file, source)
+        text = _Text(file, source, lines_before)
         found = [loaded for tree in parsed.trees for loaded in self._objects(tree, text)]
         for mistake in parsed.mistakes:
             problem = Problem(SYNTAX_ERROR, Level.ERROR, (), str(mistake))
@@ -470,13 +472,15 @@ class _TooDeep(Exception):
 class ObjectLoader(Loader):
     """A ``Loader`` for texts that are JSON, with one object each."""
 
-    def load(self, source: bytes | str, file: str) -> tuple[LoadResult, ...]:
+    def load(self, source: bytes | str, file: str, lines_before: int = 0) -> tuple[LoadResult, ...]:
         """The object of a text, or the reason why it cannot be read.
 
         Args:
             source: JSON.
             file: The address of the object, for its origin.
+            lines_before: Not used, because objects have no line numbers.
         """
+        del lines_before
         if len(source) > self.limits.max_bytes:
             return _refused(file, f"the object has {len(source)} bytes, but the limit is {self.limits.max_bytes}")
         try:

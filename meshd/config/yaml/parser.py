@@ -257,8 +257,8 @@ class _Refused(Exception):
         self.mistake = Mistake(*place, message, hint)
 
 
-def parse(source: bytes | str, limits: Limits = DEFAULT_LIMITS) -> ParseResult:
-    """Read all documents of a text. Empty documents are skipped."""
+def parse(source: bytes | str, limits: Limits = DEFAULT_LIMITS, lines_before: int = 0) -> ParseResult:
+    """Read all documents of a text. Empty documents are skipped. ``lines_before``: in the file, if the text is a part."""
     size = len(source)
     if size > limits.max_bytes:
         return _only(too_large(size, limits.max_bytes))
@@ -268,7 +268,8 @@ def parse(source: bytes | str, limits: Limits = DEFAULT_LIMITS) -> ParseResult:
         return _only(Mistake(*error.place, error.message, error.hint))
     trees: list[Tree] = []
     mistakes: list[Mistake] = []
-    for first_line, part in parts(text):
+    for line, part in parts(text):
+        first_line = lines_before + line
         try:
             trees.extend(_read_list(part, first_line, limits) or _read_document(part, first_line, limits))
         except _Refused as refused:

@@ -38,6 +38,8 @@ class Positions:
     """The marks of one document."""
 
     root: Node
+    shift: int = 0
+    """The number of lines by which the document has moved down since it was read."""
 
     def locate(self, path: Sequence[str | int], *, value: bool = False) -> tuple[int, int]:
         """Line and column of the key at ``path`` (of its value with ``value``), or of its nearest ancestor."""
@@ -50,7 +52,8 @@ class Positions:
                 break
             node = child
         key_place, value_place = places(node if isinstance(node, int) else node[0])
-        return value_place if value and whole else key_place
+        line, column = value_place if value and whole else key_place
+        return line + self.shift if line else 0, column
 
     def has(self, path: Sequence[str | int]) -> bool:
         """Whether the document has a value at ``path``."""

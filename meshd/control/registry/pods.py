@@ -8,7 +8,7 @@ A proxy can only be in a pod of its own namespace and service account, which com
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from itertools import accumulate
 from typing import Final
 
@@ -21,6 +21,7 @@ from meshd.config.model.discovery.localities import CLUSTER, NETWORK, NODE
 from meshd.config.yaml.document import Document
 from meshd.control.kubernetes.injection.selection import STATUS
 from meshd.control.sources.sidecars.workloads import Workload
+from meshd.persistent import SortedMap, difference, regrouped
 from meshd.protocol.messages.proxy import WORKLOAD_NAME
 
 ADDED: Final = frozenset({NODE, WORKLOAD_NAME, CLUSTER, NETWORK})
@@ -59,25 +60,26 @@ class PodLabels:
 class PodIndex:
     """The running pods by address and by hostname."""
 
-    pods: tuple[Document, ...]
-    home: str
+    documents: Sequence[Document] = ()
+    """All resources."""
+    home: str = ""
     """The name of the control plane's cluster."""
-    by_address: Mapping[Key, Sequence[Document]]
-    by_hostname: Mapping[Key, Sequence[Document]]
+    by_address: SortedMap[Key, tuple[Document, ...]] = attrs.field(factory=SortedMap)
+    by_hostname: SortedMap[Key, tuple[Document, ...]] = attrs.field(factory=SortedMap)
 
-    @classmethod
-    def of(cls, pods: tuple[Document, ...], home: str = "") -> PodIndex:
-        by_address: dict[Key, list[Document]] = {}
-        by_hostname: dict[Key, list[Document]] = {}
-        for pod in pods:
-            if pod.status.get("phase") in ENDED:
-                continue
-            identity = (pod.namespace, service_account_of(pod.resource.get("spec")))
-            if address := pod.status.get("podIP"):
-                by_address.setdefault((*identity, str(address)), []).append(pod)
-            for hostname in _hostnames(pod):
-                by_hostname.setdefault((*identity, hostname), []).append(pod)
-        return cls(pods, home, by_address, by_hostname)
+    def updated(self, documents: Sequence[Document], home: str) -> PodIndex:
+        """The index of other resources. The mappings stay the same objects if no pod has changed."""
+        removed, added = (
+            [each for each in some if each.kind == "Pod" and each.status.get("phase") not in ENDED]
+            for some in difference(self.documents, documents)
+        )
+        by_address = regrouped(self.by_address, _keyed(removed, _addresses), _keyed(added, _addresses))
+        by_hostname = regrouped(self.by_hostname, _keyed(removed, _hostnames), _keyed(added, _hostnames))
+        return PodIndex(documents, home, by_address, by_hostname)
+
+    def has_same_pods(self, other: PodIndex) -> bool:
+        """Whether ``updated`` has found no change between the two."""
+        return self.home == other.home and self.by_address is other.by_address and self.by_hostname is other.by_hostname
 
     def labels_of(self, workload: Workload, before: PodLabels | None) -> PodLabels | None:
         """The labels of a proxy's pod; None if it has none. ``before``: the previous result for this proxy."""
@@ -142,6 +144,17 @@ def is_injected(workload: Workload) -> bool:
         and not registration.group
         and {NODE, WORKLOAD_NAME} <= dict(registration.labels).keys()
     )
+
+
+def _keyed(pods: Iterable[Document], places: Callable[[Document], Iterable[str]]) -> Iterator[tuple[Key, Document]]:
+    for pod in pods:
+        account = service_account_of(pod.resource.get("spec"))
+        yield from (((pod.namespace, account, place), pod) for place in places(pod))
+
+
+def _addresses(pod: Document) -> Iterator[str]:
+    if address := pod.status.get("podIP"):
+        yield str(address)
 
 
 def _hostnames(pod: Document) -> Iterator[str]:

@@ -14,7 +14,7 @@ from __future__ import annotations
 import logging
 import math
 from collections import Counter
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
 
 import attrs
@@ -98,7 +98,7 @@ class Nodes:
         self._deadline_moved = trio.Event()
         self._expired = 0
         self._home = ""
-        self._pods = PodIndex.of(())
+        self._pods = PodIndex()
         self._listed: Callable[[], ListedClusters] = ListedClusters
 
     @property
@@ -130,7 +130,7 @@ class Nodes:
         return (*self.workloads, *map(self._placed, self.silent.endpoints.values()))
 
     def follow_pods(
-        self, resources: Iterable[Document], cluster: str = "", listed: Callable[[], ListedClusters] = ListedClusters
+        self, resources: Sequence[Document], cluster: str = "", listed: Callable[[], ListedClusters] = ListedClusters
     ) -> None:
         """Give each proxy the present labels of its pod, and remove the injected proxies whose pods are gone.
 
@@ -139,10 +139,11 @@ class Nodes:
             cluster: The name of the control plane's cluster.
             listed: Returns the clusters whose present pods are among the resources.
         """
-        pods = tuple(each for each in resources if each.kind == "Pod")
         before, self._listed = self._pods, listed
-        if (pods, cluster) != (before.pods, before.home):
-            self._pods = PodIndex.of(pods, cluster)
+        self._pods = before.updated(resources, cluster)
+        if self._pods.has_same_pods(before):
+            before = self._pods
+        else:
             self._follow_labels()
         self._remove_without_pods(before)
 
@@ -471,9 +472,10 @@ class ProxySource:
 
     async def run(self, publish: Callable[[SourceSet], None]) -> None:
         """Publish the complete set now and after every change, until cancelled."""
-        cache = IncrementalCache()
+        cache, found = IncrementalCache(), SourceSet(self.name)
         while True:
             changed = self._nodes.changed
-            publish(SourceSet.of(self.name, documents(self._nodes.endpoints, cache)))
+            found = SourceSet.of(self.name, documents(self._nodes.endpoints, cache), found)
+            publish(found)
             await changed.wait()
             await trio.sleep(QUIET)

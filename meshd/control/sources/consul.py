@@ -265,6 +265,7 @@ class ConsulSource:
         self._unsure_until = -math.inf
         self._read: dict[str, tuple[Instance, ...]] = {}
         self._cache = IncrementalCache()
+        self._last: SourceSet | None = None
         self._own_seen = False
         self._hidden: set[str] = set()
         self._absent: dict[str, float] = {}
@@ -353,7 +354,7 @@ class ConsulSource:
         made: list[Document] = []
         for _, instances in sorted(self._read.items()):
             made += self._cache.call(documents_of, self.name, instances)
-        whole = SourceSet.of(self.name, made)
+        whole = self._last = SourceSet.of(self.name, made, self._last)
         findings = tuple(
             Finding(CANNOT_BE_READ, Level.WARNING, problem, origin=Origin(self.name)) for problem in self._problems()
         )

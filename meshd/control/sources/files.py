@@ -5,7 +5,7 @@ from __future__ import annotations
 import logging
 import math
 import threading
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Collection, Sequence
 from pathlib import Path
 from typing import Any, Protocol, TypeVar
 
@@ -13,6 +13,8 @@ import attrs
 import trio
 
 from meshd.config.documents.source import SourceSet
+from meshd.config.documents.version import only_moves, pause_after_move
+from meshd.persistent import difference
 
 log = logging.getLogger(__name__)
 
@@ -22,7 +24,7 @@ POLL = 0.5
 
 RESCAN = 2.0
 """Seconds between full checks, in case a notification is missing (network file systems, a directory that was created
-again)."""
+again). While notifications arrive, a large store is checked less often (``pause_after_move``)."""
 
 _STEP_MS = 10
 _DEBOUNCE_MS = 60
@@ -38,8 +40,11 @@ class Watcher(Protocol):
     gathers: bool
     """Whether it reports a change only after all related writes have ended."""
 
-    async def wait_change(self) -> None:
+    async def wait_change(self) -> Collection[str] | None:
         """Return after the next change, or immediately if there was one since the last call.
+
+        Returns:
+            The absolute paths that have changed; None if they are unknown.
 
         Cancellation: no change is lost.
         """
@@ -89,18 +94,20 @@ class NativeWatcher:
             ignore_permission_denied=True,
         )
         self._stop = threading.Event()
-        # All mutable state: the thread, and whether there is an unreported change.
+        # All mutable state: the thread, and the unreported changes with their event.
         self._thread: threading.Thread | None = None
+        self._paths: set[str] = set()
         self._event = trio.Event()
 
-    async def wait_change(self) -> None:
+    async def wait_change(self) -> Collection[str]:
         """Wait until the thread has detected a change."""
         if self._thread is None:
             token = trio.lowlevel.current_trio_token()
             self._thread = threading.Thread(target=self._watch, args=(token,), name="watch files", daemon=True)
             self._thread.start()
         await self._event.wait()
-        self._event = trio.Event()
+        paths, self._paths, self._event = self._paths, set(), trio.Event()
+        return paths
 
     def close(self) -> None:
         """Stop the thread, which checks for this every ``_STEP_MS``. Idempotent."""
@@ -114,7 +121,7 @@ class NativeWatcher:
             try:
                 changes = self._notify.watch(_DEBOUNCE_MS, _STEP_MS, _TIMEOUT_MS, self._stop)
                 if not isinstance(changes, str):  # "timeout", "stop" or "signal": nothing changed
-                    token.run_sync_soon(self._set_changed)
+                    token.run_sync_soon(self._set_changed, {path for _, path in changes})
             except trio.RunFinishedError:
                 break
             except (OSError, RuntimeError) as error:
@@ -125,7 +132,8 @@ class NativeWatcher:
                 break
         self._notify.close()
 
-    def _set_changed(self) -> None:
+    def _set_changed(self, paths: set[str]) -> None:
+        self._paths |= paths
         self._event.set()
 
 
@@ -220,6 +228,7 @@ class FileSource:
         rescan: Seconds after which to read without a reported change.
         after: The follow-up work some time after a set was published.
             It returns whether it succeeded, otherwise it is repeated.
+        expect: Tells the store that the next read must check only some paths (``DirectoryStore.expect``).
     """
 
     def __init__(
@@ -230,6 +239,7 @@ class FileSource:
         run_sync: RunSync = in_thread,
         rescan: float = RESCAN,
         after: Callable[[], bool] | None = None,
+        expect: Callable[[Collection[str]], None] = lambda _paths: None,
     ) -> None:
         self.name = store.name
         self._store = store
@@ -237,20 +247,26 @@ class FileSource:
         self._run_sync = run_sync
         self._rescan = rescan
         self._after = after
+        self._expect = expect
         # All mutable state: whether a new read was requested, the wait that this request ends, whether everything is
-        # published, and when the follow-up work is due (infinite: there is none).
+        # published, when the follow-up work is due (infinite: there is none) and whether it is only for moved endpoints,
+        # the paths that have changed (None: any), when everything was checked, and until when that can wait.
         self._requested = False
         self._waiting: trio.CancelScope | None = None
         self._idle = False
         self._due = math.inf
+        self._only_moves = True
+        self._paths: set[str] | None = None
+        self._checked_at = self._trusted_until = -math.inf
 
     @property
     def refreshing(self) -> bool:
         """Whether a change may not be read or published yet. After ``refresh``, this is reliable."""
         return self._requested or not self._idle
 
-    def refresh(self) -> None:
-        """Read again now, without a reported change (SIGHUP)."""
+    def refresh(self, paths: Collection[str] | None = None) -> None:
+        """Read again now, without a reported change (SIGHUP). ``paths``: the absolute paths of the changes, if known."""
+        self._note(paths)
         self._requested = True
         if self._waiting is not None:
             self._waiting.cancel()
@@ -258,27 +274,26 @@ class FileSource:
     async def run(self, publish: Callable[[SourceSet], None]) -> None:
         """Publish the complete set now and after every change, until cancelled."""
         last: SourceSet | None = None
-        notified = False
+        notified, self._paths = False, None
         watcher = self._watch()
         try:
             while True:
                 requested, self._requested, self._idle = self._requested, False, False
-                now = await self._run_sync(self._store.read)
+                now = await self._read(last)
                 if not (requested or notified or last is None):
                     now = await self._read_until_stable(last, now)
                 # A requested read also retries resources that could not be used before.
                 changed = requested or last is None or _differs(last, now)
                 if changed:
                     publish(attrs.evolve(now, debounced=notified))
-                    last = now
-                    if self._after is not None:
-                        self._due = min(self._due, trio.current_time() + LONGEST)
-                self._idle = True
-                if self._due < math.inf and (not changed or trio.current_time() >= self._due):
+                    self._schedule(last, now)
+                last, self._idle = now, True
+                if trio.current_time() >= self._due or not (changed or self._only_moves):
                     await self._finish()
-                notified = self._due < math.inf and await self._wait_change(watcher, IDLE_DELAY)
+                notified = not self._only_moves and await self._wait_change(watcher, IDLE_DELAY)
                 if not notified:
-                    await self._finish()
+                    if not self._only_moves:
+                        await self._finish()
                     notified = await self._wait_change(watcher, self._rescan)
                 notified = notified and watcher.gathers
         finally:
@@ -286,11 +301,35 @@ class FileSource:
             with trio.move_on_after(LONGEST, shield=True):
                 await self._finish()
 
+    async def _read(self, last: SourceSet | None) -> SourceSet:
+        """Read the paths that have changed, or everything."""
+        paths, self._paths, now = self._paths, set(), trio.current_time()
+        if paths and last is not None:
+            self._trusted_until = self._checked_at + pause_after_move(len(last.entries))
+        if paths is not None and now < self._trusted_until:
+            self._expect(paths)
+        else:
+            self._checked_at, self._trusted_until = now, -math.inf
+        return await self._run_sync(self._store.read)
+
+    def _note(self, paths: Collection[str] | None) -> None:
+        self._paths = None if paths is None or self._paths is None else self._paths.union(paths)
+
+    def _schedule(self, last: SourceSet | None, now: SourceSet) -> None:
+        """Set the time of the follow-up work. It needs time for every entry, so it waits longer after moved endpoints."""
+        if self._after is None:
+            return
+        pause = pause_after_move(len(now.entries))
+        changed = () if last is None or not pause else difference(last.entries, now.entries)
+        if not changed or not only_moves(*([each.document for each in some] for some in changed)):
+            pause, self._only_moves = LONGEST, False
+        self._due = min(self._due, trio.current_time() + pause)
+
     async def _wait_change(self, watcher: Watcher, seconds: float) -> bool:
         """Return whether there is a change within this number of seconds. A requested read ends the wait."""
         with trio.move_on_after(seconds) as self._waiting:
             if not self._requested:
-                await watcher.wait_change()
+                self._note(await watcher.wait_change())
                 return True
         return False
 
@@ -298,7 +337,7 @@ class FileSource:
         """Do the follow-up work, if there is any. This also happens when the process stops."""
         if self._after is not None and self._due < math.inf:
             done = await self._run_sync(self._after)
-            self._due = math.inf if done else trio.current_time() + LONGEST
+            self._due, self._only_moves = math.inf if done else trio.current_time() + LONGEST, done
 
     async def _read_until_stable(self, last: SourceSet, now: SourceSet) -> SourceSet:
         """Read until the files no longer change. A half-written file would remove the routes in its other half."""
@@ -317,4 +356,4 @@ def _differs(last: SourceSet, now: SourceSet) -> bool:
     The store returns the same entries for an unchanged file. After a change, equal entries may have other line
     numbers.
     """
-    return now != last or any(one is not other for one, other in zip(last.entries, now.entries, strict=True))
+    return any(difference(last.entries, now.entries)) or now != last

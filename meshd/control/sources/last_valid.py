@@ -19,10 +19,12 @@ from pathlib import Path
 import attrs
 
 from meshd.certs import files
+from meshd.config.documents.directory import Texts
 from meshd.config.documents.source import Entry, SourceSet, read_entries
 from meshd.config.yaml.document import Key
 from meshd.config.yaml.loader import Loader
 from meshd.errors import ConfigError
+from meshd.persistent import difference
 
 log = logging.getLogger(__name__)
 
@@ -53,24 +55,25 @@ class LastValidResourceStore:
         self._directory = directory
         # All mutable state: the last set that has not been processed yet, the valid versions (None: not read yet),
         # those that are written, whether writing works, and the texts that are not written yet.
-        self._pending: tuple[SourceSet, Mapping[str, tuple[str, bytes | None]]] | None = None
+        self._pending: tuple[SourceSet, Texts] | None = None
         self._index: dict[Place, Copy] | None = None
         self._written: dict[Place, Copy] | None = None
         self._works = True
         self._unwritten: dict[str, bytes] = {}
 
-    def keep(self, found: SourceSet, texts: Mapping[str, tuple[str, bytes | None]], loader: Loader) -> SourceSet:
+    def keep(self, found: SourceSet, texts: Texts, loader: Loader) -> SourceSet:
         """Record the valid versions.
 
         At the first call, add earlier valid versions of resources that are invalid now.
 
         Args:
             found: The content of the store.
-            texts: For every file its digest, and its text if it is new.
+            texts: For every file its digest and its text.
             loader: Parses texts.
         """
         # Versions that were valid in between also count, even if they were not written.
-        self._update_index()
+        if self._pending is not None and _may_lose_versions(self._pending[0], found):
+            self._update_index()
         self._pending = (found, texts)
         if self._index is not None:
             return found
@@ -97,7 +100,7 @@ class LastValidResourceStore:
             return before
         (found, texts), self._pending = self._pending, None
         self._index = _in_force(before, found, texts)
-        self._unwritten |= {digest: text for digest, text in texts.values() if text is not None}
+        self._unwritten.update(texts.values())
         return self._index
 
     def _restore(self, lost: Mapping[Place, Copy], loader: Loader) -> tuple[Entry, ...]:
@@ -154,12 +157,19 @@ class LastValidResourceStore:
             self._works = True
 
 
-def _in_force(
-    before: Mapping[Place, Copy], found: SourceSet, texts: Mapping[str, tuple[str, bytes | None]]
-) -> dict[Place, Copy]:
+def _may_lose_versions(before: SourceSet, after: SourceSet) -> bool:
+    """Whether a version that only the first set has may stay in force after the second one."""
+    removed, added = difference(before.entries, after.entries)
+    if before.unsure != after.unsure or any(each.document is None for each in (*removed, *added)):
+        return True
+    valid = {(each.key, each.file) for each in added}
+    return any((each.key, each.file) not in valid and after.is_unsure_of(each.file) for each in removed)
+
+
+def _in_force(before: Mapping[Place, Copy], found: SourceSet, texts: Texts) -> dict[Place, Copy]:
     """Return the valid versions: the present ones, or the previous ones of invalid or unreadable resources.
 
-    ``IncrementalMerge.settle`` follows the same rule.
+    ``apply_source_set`` follows the same rule.
     """
     now: dict[Place, Copy] = {}
     broken: set[Place] = set()

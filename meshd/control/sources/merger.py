@@ -82,8 +82,7 @@ class SourceMerger:
         # the time of the last update.
         self._required = set(required)
         self._expected = set(expected)
-        self._settled = dict(settled)
-        self._merging = IncrementalMerge()
+        self._merging = IncrementalMerge(settled)
         self._delivered = known
         self._flushed_at = -math.inf
         self._changed = trio.Event()
@@ -97,7 +96,7 @@ class SourceMerger:
 
     def accept(self, incoming: SourceSet) -> None:
         """Accept a new set of a source. Pass this function to ``Source.run`` as ``publish``."""
-        self._settled[incoming.name] = self._merging.settle(self._settled.get(incoming.name), incoming)
+        self._merging.accept(incoming)
         self._required.discard(incoming.name)
         self._expected.discard(incoming.name)
         self._gathered = incoming.debounced and (self._gathered or not self._pending)
@@ -106,18 +105,16 @@ class SourceMerger:
 
     def in_force(self, name: str) -> tuple[Document, ...]:
         """The valid resources of a source."""
-        settled = self._settled.get(name, EffectiveSourceSet())
-        return tuple([entry.document for entry in settled.good.values() if entry.document is not None])
+        return self._merging.in_force(name)
 
     def expect(self, name: str) -> None:
         """Add a source that a start also waits for."""
-        if self._delivered is None and name not in self._settled:
+        if self._delivered is None and name not in self._merging:
             self._expected.add(name)
 
     def leave(self, name: str) -> None:
         """Remove a source and its resources."""
         self._expected.discard(name)
-        self._settled.pop(name, None)
         self._merging.leave(name)
         self._gathered = False
         self._pending = True
@@ -147,9 +144,7 @@ class SourceMerger:
         if self._required or self._expected:
             return
         self._pending = False
-        # Merge in the order of the names. The choice between two equally new objects must not depend on the order of
-        # arrival.
-        merged = self._merging.combine(self._settled[name] for name in sorted(self._settled))
+        merged = self._merging.result()
         delivered = self._delivered
         change = Change.CONTENT
         if delivered is not None:

@@ -147,6 +147,7 @@ class NomadSource:
         self._hidden: frozenset[ServiceName] = frozenset()
         self._instances: dict[ServiceName, tuple[Instance, ...]] = {}
         self._cache = IncrementalCache()
+        self._last: SourceSet | None = None
 
     async def run(self, publish: Callable[[SourceSet], None]) -> None:
         api = self._make_api()
@@ -231,7 +232,8 @@ class NomadSource:
             # Keep the same object for unchanged services, so that their resources are not created again.
             self._instances[service] = before[service] if before.get(service) == instances else instances
             documents += self._cache.call(documents_of, self.name, self._instances[service])
-        return attrs.evolve(SourceSet.of(self.name, documents), findings=tuple(self._findings()))
+        self._last = SourceSet.of(self.name, documents, self._last)
+        return attrs.evolve(self._last, findings=tuple(self._findings()))
 
     def _findings(self) -> Iterator[Finding]:
         if self._hidden:

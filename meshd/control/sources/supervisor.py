@@ -16,12 +16,13 @@ from random import Random
 import attrs
 import trio
 
-from meshd.config.documents.source import Source, SourceSet
+from meshd.config.documents.source import Entry, Source, SourceSet
 from meshd.config.kinds.problems import Level
 from meshd.config.model.findings import CANNOT_BE_READ, Finding
 from meshd.config.yaml.document import Origin
 from meshd.errors import MeshdError
 from meshd.net.backoff import Backoff
+from meshd.persistent import ChunkCache
 
 log = logging.getLogger(__name__)
 
@@ -90,9 +91,10 @@ class Supervisor:
         self._wall_clock = wall_clock
         self._rng = rng
         self._pauses = pauses
-        # All mutable state: the sources, their status, the cancel scopes of their present runs, and the nursery.
+        # All mutable state: the sources, their status, their valid entries, the cancel scopes of their present runs, and the nursery.
         self._sources: dict[str, Source] = {}
         self._status: dict[str, SourceStatus] = {}
+        self._valid: dict[str, ChunkCache[Entry, Entry]] = {}
         self._runs: dict[str, trio.CancelScope] = {}
         self._nursery: trio.Nursery | None = None
         for source in sources:
@@ -117,13 +119,14 @@ class Supervisor:
         if source.name in self._sources:
             raise ValueError(f"two sources have the same name: {source.name}")
         self._sources[source.name] = source
+        self._valid[source.name] = ChunkCache(lambda some: [each for each in some if each.document is not None])
         self._status[source.name] = SourceStatus(source.name, State.WAITING, self._wall_clock())
         if self._nursery is not None:
             self._nursery.start_soon(self._supervise, source)
 
     def remove(self, name: str) -> None:
         """Remove a source. It publishes nothing more; the caller must remove its last set."""
-        del self._sources[name], self._status[name]
+        del self._sources[name], self._status[name], self._valid[name]
         self.restart(name)
         self._runs.pop(name, None)
 
@@ -186,7 +189,7 @@ class Supervisor:
             status,
             state=State.WORKING,
             since=status.since if status.state is State.WORKING else self._wall_clock(),
-            objects=len([entry for entry in incoming.entries if entry.document is not None]),
+            objects=len(self._valid[name](incoming.entries)),
             problem=str(incoming.findings[0]) if incoming.findings else "",
         )
 

@@ -6,7 +6,7 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Callable
+from collections.abc import Callable, Iterable, Sequence
 from pathlib import Path
 from typing import TypeVar
 
@@ -14,7 +14,6 @@ import trio
 
 from meshd.certs import files
 from meshd.config.documents.source import ListedClusters
-from meshd.config.model.cache import IncrementalResults
 from meshd.config.model.discovery.services import Service
 from meshd.config.model.findings import Finding
 from meshd.config.model.hosts import service_aliases
@@ -26,10 +25,10 @@ from meshd.control.sources.tombstones import (
     DeclaredHosts,
     KnownService,
     declared_hosts,
-    declared_hosts_after_update,
     is_protected,
     undeclared,
 )
+from meshd.persistent import changed_keys, concatenate, difference
 
 T = TypeVar("T")
 
@@ -54,16 +53,15 @@ class ServiceMemory:
     def __init__(self, path: Path, on_forgotten: Callable[[], None] = lambda: None) -> None:
         self._path = path
         self._on_forgotten = on_forgotten
-        # All mutable state: the known services by host, the service each was last made from, the services of the last
-        # mesh, the hosts that resources declare, the known services that nothing else declares, with their resources,
-        # the hosts with only silent sidecars, the clusters of the known Kubernetes Services and of the declared ones,
-        # and an event for the next change.
+        # All mutable state: the known services by host, the service each was last made from, the last mesh with its
+        # declared hosts, the last resources, the inputs of the last search for undeclared services, its result with
+        # their resources, the hosts with only silent sidecars, the clusters of the known Kubernetes Services, the hosts
+        # that resources declare, and an event for the next change.
         self._known: dict[str, KnownService] = {}
         self._made_of: dict[str, Service] = {}
-        self._learned: tuple[object, object] = (None, None)
-        self._declared: IncrementalResults[Document, DeclaredHosts] = IncrementalResults(
-            declared_hosts, declared_hosts_after_update
-        )
+        self._learned: tuple[DeclaredHosts, Mesh] | None = None
+        self._documents: Sequence[Document] = ()
+        self._checked: tuple[object, ...] = ()
         self._gone: dict[KnownService, Document] = {}
         self._silent: frozenset[str] = frozenset()
         self._clusters: dict[str, str] = {}
@@ -88,12 +86,21 @@ class ServiceMemory:
         self._clusters = dict(_read(self._path.with_name(CLUSTERS), tuple[tuple[str, str], ...]) or ())
         self.sidecars.restore(_read(self._path.with_name(SIDECARS), SavedHistory) or SavedHistory())
 
-    def complete(
-        self, documents: tuple[Document, ...], listed: ListedClusters = ListedClusters()
-    ) -> tuple[Document, ...]:
+    def complete(self, documents: Sequence[Document], listed: ListedClusters = ListedClusters()) -> Sequence[Document]:
         """Return the resources, and one for each known service that none of them declares."""
-        before, declared = self._gone, self._declared.of(documents)
-        self._hosts = declared
+        removed, added = difference(self._documents, documents)
+        self._documents = documents
+        if declared_hosts(removed) != declared_hosts(added):
+            self._hosts = declared_hosts(documents)
+        # Each change of the known services creates a new event.
+        if self._checked != (self._hosts, listed, self._changed):
+            self._find_gone(listed)
+            self._checked = (self._hosts, listed, self._changed)
+        added = [document for service, document in self._gone.items() if service.host not in self._silent]
+        return concatenate(documents, added) if added else documents
+
+    def _find_gone(self, listed: ListedClusters) -> None:
+        before, declared = self._gone, self._hosts
         if listed.complete:
             missing = self._clusters.keys() - declared.active
             for host in [host for host in missing if self._clusters[host] in listed.names]:
@@ -101,17 +108,15 @@ class ServiceMemory:
                 self._notify()
         self._gone = {each: before.get(each) or each.document for each in undeclared(self._known, declared.active)}
         self._silent = declared.silent
-        added = [document for service, document in self._gone.items() if service.host not in self._silent]
-        return (*documents, *added) if added else documents
 
     def learn(self, mesh: Mesh) -> None:
         """Remember the services of this mesh that callers reach with mutual TLS."""
-        services, backends = self._learned
-        if services is mesh.services and backends is mesh.backends:
-            return
-        self._learned = (mesh.services, mesh.backends)
+        before, self._learned = self._learned, (self._hosts, mesh)
+        hosts: Iterable[str] = mesh.by_host
+        if before is not None and before[0] is self._hosts and before[1].services is mesh.services:
+            hosts = [host for host, _ in changed_keys(before[1].backends, mesh.backends)]
         changed = False
-        for found in mesh.by_host.values():
+        for found in map(mesh.by_host.__getitem__, hosts):
             # If several services have the same host, always remember the same one.
             several = len(found) > 1
             service = next((each for each in found if is_protected(mesh, each)), found[0]) if several else found[0]
@@ -163,6 +168,7 @@ class ServiceMemory:
         self._known.pop(host, None)
         self._clusters.pop(host, None)
         self._made_of.pop(host, None)
+        self._learned, self._checked = None, ()
 
     def _notify(self) -> None:
         self._changed.set()

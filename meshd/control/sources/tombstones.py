@@ -10,7 +10,6 @@ A Service that was deleted from its Kubernetes cluster is not remembered: the cl
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Mapping
-from itertools import chain
 from typing import Final
 
 import attrs
@@ -28,10 +27,8 @@ from meshd.config.model.mesh import Mesh
 from meshd.config.model.proxy import SERVICE_LABEL
 from meshd.config.yaml.document import Document, Origin
 from meshd.control.sources.sidecars.workloads import is_silent_service
-from meshd.protocol.snapshot.diff import Replaced
 
 ORIGIN: Final = Origin("remembered")
-_DECLARE: Final = frozenset({"Service", "ServiceEntry"})
 SERVICE_GONE: Final = "MD0092"
 
 
@@ -147,11 +144,6 @@ def declared_hosts(documents: Iterable[Document]) -> DeclaredHosts:
         elif isinstance(document.resource, ServiceEntry):
             active.update(document.resource.hosts)
     return DeclaredHosts(frozenset(active), frozenset(silent), clusters)
-
-
-def declared_hosts_after_update(declared: DeclaredHosts, replaced: Replaced[Document]) -> DeclaredHosts | None:
-    """Return the declared hosts after some resources were replaced; None if the new ones may declare other hosts."""
-    return None if any(each.kind in _DECLARE for each in chain.from_iterable(replaced)) else declared
 
 
 def undeclared(known: Mapping[str, KnownService], declared: Collection[str]) -> tuple[KnownService, ...]:

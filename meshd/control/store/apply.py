@@ -269,7 +269,8 @@ class ConfigurationChanger:
         store = self.deps.writable
         if store is None:
             raise ChangeNotPossible("elsewhere", [self.deps.elsewhere])
-        registered = {each.key: each for each in self.deps.documents() if each.marks is None}
+        names = {key.name for key in keys}
+        registered = {each.key: each for each in self.deps.documents() if each.name in names and each.marks is None}
         changed = (each for change in self.history.past.changes for each in change.objects)
         deleted = {name for action, name in changed if action == Action.DELETED}
         return StoreView(
@@ -326,7 +327,7 @@ class ConfigurationChanger:
     async def _analyze(self, plan: Plan) -> tuple[Finding, ...]:
         """Return the errors that the plan would add, with all other resources taken into account."""
         before = self.deps.documents()
-        existing = {document.key for document in before}
+        existing = {document.key for document in before} if any(step.problem for step in plan.steps) else set()
         # References to resources of a store that meshd cannot write to are allowed. An operator may create them later.
         changed = [
             step
@@ -337,7 +338,9 @@ class ConfigurationChanger:
             return ()
         keys = {step.key for step in changed}
         fresh = [step.after.entry.document for step in changed if step.after and step.after.entry.document]
-        after = (*(document for document in before if document.key not in keys), *fresh)
+        # Names are much faster to compare than keys.
+        names = {key.name for key in keys}
+        after = (*[each for each in before if each.name not in names or each.key not in keys], *fresh)
         if len(fresh) < len(changed):
             # A deleted Service can have replaced the generated Service of a sidecar.
             after = restore_generated_services(after, self.deps.registered())

@@ -13,6 +13,7 @@ from meshd.config.documents.version import CLUSTER, version_of
 from meshd.config.model.findings import Finding
 from meshd.config.yaml.document import Document, Key
 from meshd.control.store.plan import Action, ChangeNotPossible, Step, StoreView
+from meshd.persistent import changed_keys
 from meshd.protocol.messages.operator import MIB, FindingRow, ObjectChange, ObjectRow, PastChange
 
 MOST_CHANGES: Final = 200
@@ -122,7 +123,7 @@ def follow(
         )
     texts = {
         name: (past.digests.get(name, ""), digests.get(name, ""))
-        for name in sorted({*past.digests, *digests})
+        for name in sorted(changed_keys(past.digests, digests))
         if past.digests.get(name) != digests.get(name)
     }
     theirs = {name for name, (_, after) in texts.items() if name in announced.texts and announced.texts[name] == after}
@@ -145,7 +146,7 @@ def follow(
 
 
 def _compare(before: Marks, after: Marks) -> Iterator[tuple[str, str]]:
-    for name in sorted({*before, *after}):
+    for name in sorted(changed_keys(before, after)):
         if name not in before:
             yield "created", _shown(name)
         elif name not in after:
@@ -179,8 +180,19 @@ def unneeded(past: ConfigurationHistory, present: Iterable[str], stored: Iterabl
     return {*stored} - {*present} - {*past.digests.values()} - {*past.named_digests()}
 
 
+def plain_of(past: ConfigurationHistory) -> dict[str, Any]:
+    """Return the history as data for JSON."""
+    changes = [attrs.asdict(each, recurse=False) for each in past.changes]
+    return {
+        "marks": dict(past.marks.items()),
+        "digests": dict(past.digests.items()),
+        "changes": changes,
+        "release": past.release,
+    }
+
+
 def past_of(plain: dict[str, Any]) -> ConfigurationHistory:
-    """Parse the result of ``attrs.asdict``.
+    """Parse the result of ``plain_of``.
 
     Raises:
         TypeError, KeyError, ValueError: it is not a history.

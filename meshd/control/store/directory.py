@@ -57,6 +57,8 @@ class Folder:
     state: Path
     work: RunSync
     """Runs blocking functions in a thread."""
+    written: tuple[str, ...] = attrs.field(default=(), init=False)
+    """The absolute paths of the files of the last change."""
     _lock: threading.Lock = attrs.field(factory=threading.Lock, init=False)
     _swept: bool = attrs.field(default=False, init=False)
 
@@ -92,6 +94,7 @@ class Folder:
         return files.read(self.root / name, limit=MOST_BYTES)
 
     async def replace(self, texts: Mapping[str, bytes | None], expected: Mapping[str, str]) -> None:
+        self.written = tuple(str(self.root.absolute() / name) for name in texts)
         await self.work(partial(self._replace, texts, expected))
 
     def _replace(self, texts: Mapping[str, bytes | None], expected: Mapping[str, str]) -> None:

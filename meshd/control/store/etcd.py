@@ -22,7 +22,6 @@ from meshd.certs import files
 from meshd.config.documents.source import Entry, SourceSet, read_entries
 from meshd.config.documents.version import identify, marks_of
 from meshd.config.kinds.problems import Level
-from meshd.config.model.cache import IncrementalCache
 from meshd.config.model.findings import CANNOT_BE_READ, Finding
 from meshd.config.yaml.document import Document, Key, Origin
 from meshd.config.yaml.loader import Loader
@@ -34,6 +33,7 @@ from meshd.control.store.changes import (
     Marks,
     follow,
     past_of,
+    plain_of,
     without_oldest,
 )
 from meshd.control.store.plan import ConcurrentChange, NotWritable, StoreContent, digest_of, place_of
@@ -246,7 +246,7 @@ class EtcdStore:
         for name, text in texts.items():
             for document in self._documents(name, self.read_text(name)):
                 marks.pop(identify(document), None)
-            marks |= marks_of(self._documents(name, text), IncrementalCache())
+            marks |= marks_of(self._documents(name, text))
         known = attrs.evolve(self.past, digests=self.shared.digests)
         past = follow(known, marks, digests, self._announced, now=self.wall_clock(), release=__version__)
         # Store the new digests also after a change without an effect, for example in a comment.
@@ -300,6 +300,9 @@ class EtcdStore:
         self.past = attrs.evolve(past, marks=marks, digests=digests)
         return self.past
 
+    def flush(self) -> None:
+        """Do nothing, because the etcd has the history."""
+
     def text(self, digest: str) -> bytes | None:
         """Return a text from the history; None if it is not stored."""
         return self._texts.get(digest)
@@ -307,7 +310,7 @@ class EtcdStore:
 
 def pack(past: ConfigurationHistory) -> bytes:
     """Return the value of the head. Equal histories have equal values."""
-    return zlib.compress(json.dumps(attrs.asdict(past), sort_keys=True, separators=(",", ":")).encode(), 9)
+    return zlib.compress(json.dumps(plain_of(past), sort_keys=True, separators=(",", ":")).encode(), 9)
 
 
 def unpack(value: bytes) -> ConfigurationHistory:

@@ -3,14 +3,19 @@
 The version and the history are computed after the configuration was published, so they never delay it. If the history
 cannot be written or read, this is logged, and only the history is affected. The functions that read and write it do
 not use trio, because they run in threads.
+
+The index of a large configuration is large. So it is written at intervals, unless an operator has made the change. After
+a crash, the changes that it lacks appear as one.
 """
 
 from __future__ import annotations
 
 import json
 import logging
+import math
+import os
 import threading
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from functools import partial
 from pathlib import Path
 from typing import Any, Final, Protocol
@@ -20,8 +25,7 @@ import trio
 
 from meshd import __version__
 from meshd.certs import files
-from meshd.config.documents.version import marks_of
-from meshd.config.model.cache import IncrementalCache
+from meshd.config.documents.version import marks_of, pause_after_move
 from meshd.config.yaml.document import Document
 from meshd.control.sources.files import RunSync
 from meshd.control.sources.sidecars.workloads import ORIGIN
@@ -33,10 +37,12 @@ from meshd.control.store.changes import (
     Marks,
     follow,
     past_of,
+    plain_of,
     unneeded,
     without_oldest,
 )
 from meshd.errors import ConfigError
+from meshd.persistent import SortedMap, difference
 
 log = logging.getLogger(__name__)
 
@@ -63,12 +69,15 @@ class History:
         self._lock = threading.Lock()
         self.authors: Callable[[Iterable[str]], str] = lambda _names: ""
         """Returns the last authors of texts by their names, if the store knows them."""
-        # All mutable state: the known history, the present texts of the store, the texts that are not written yet, and
-        # whether writing works.
+        # All mutable state: the known history, the present texts of the store, the texts that are not written yet,
+        # whether writing works, the history in the index, the time of its last write, and the size of the texts since then.
         self.past = self._read()
-        self._present: frozenset[str] = frozenset()
+        self._present: Digests = {}
         self._fresh: Mapping[str, bytes] = {}
         self._works = True
+        self._written = self.past
+        self._written_at = -math.inf
+        self._added = 0
 
     def keep_texts(self, digests: Digests, fresh: Mapping[str, bytes]) -> None:
         """Keep new texts that were read from the store, so that they can be restored later.
@@ -80,7 +89,7 @@ class History:
             fresh: The new texts by digest.
         """
         with self._lock:
-            self._present = frozenset(digests.values())
+            self._present = digests
             self._fresh = {**self._fresh, **fresh}
 
     def announce(self, announced: AnnouncedChange) -> None:
@@ -98,6 +107,8 @@ class History:
             if self._fresh:
                 self._try(lambda: self._add(self._fresh))
                 self._fresh = {}
+            if marks is self.past.marks and digests is self.past.digests:
+                return self.past
             announced = self._read_announced()
             past = follow(self.past, marks, digests, announced, now=now, release=__version__, elsewhere=self._elsewhere)
             if past is not self.past:
@@ -105,11 +116,20 @@ class History:
                 if newest.how == self._elsewhere and (who := self.authors(newest.texts)):
                     past = attrs.evolve(past, changes=(attrs.evolve(newest, how=who), *past.changes[1:]))
                 self.past = past
-                self._try(self._write)
+                is_recent = 0 <= now - self._written_at < pause_after_move(len(marks))
+                if past.changes[0].by or not is_recent or self._added > MOST_BYTES:
+                    self._written_at = now
+                    self._try(self._write)
                 if past.changes[0].by:
                     # Otherwise a later manual change with the same content would be attributed to this operator.
                     self._try(lambda: files.remove(self._directory / ANNOUNCED))
             return self.past
+
+    def flush(self) -> None:
+        """Write the changes that the index lacks."""
+        with self._lock:
+            if self.past is not self._written:
+                self._try(self._write)
 
     def text(self, digest: str) -> bytes | None:
         """Return a text from the history; None if it is not stored.
@@ -122,15 +142,17 @@ class History:
 
     def _add(self, fresh: Mapping[str, bytes]) -> None:
         texts = files.ensure_directory(files.ensure_directory(self._directory) / TEXTS)
-        stored = {path.name for path in texts.iterdir()}
-        files.write_all(texts, {digest: text for digest, text in fresh.items() if digest not in stored})
+        files.write_all(texts, {digest: text for digest, text in fresh.items() if not (texts / digest).exists()})
+        self._added += sum(map(len, fresh.values()))
 
     def _write(self) -> None:
         texts = files.ensure_directory(files.ensure_directory(self._directory) / TEXTS)
-        sizes = {path.name: path.stat().st_size for path in texts.iterdir()}
+        stored = os.listdir(texts)  # noqa: PTH208 - a path for each of thousands of files takes too long
+        sizes = {name: (texts / name).stat().st_size for name in set(self.past.named_digests()).intersection(stored)}
         self.past = without_oldest(self.past, sizes, MOST_BYTES)
-        files.write(self._directory / INDEX, json.dumps(attrs.asdict(self.past)).encode())
-        for digest in unneeded(self.past, self._present, sizes):
+        files.write(self._directory / INDEX, json.dumps(plain_of(self.past)).encode())
+        self._written, self._added = self.past, 0
+        for digest in unneeded(self.past, self._present.values(), stored):
             files.remove(texts / digest)
 
     def _try(self, write: Any) -> None:
@@ -185,6 +207,10 @@ class Memory(Protocol):
         """Add the present configuration if it has changed. Return the history."""
         ...
 
+    def flush(self) -> None:
+        """Store the changes whose storage ``record`` has postponed."""
+        ...
+
     def text(self, digest: str) -> bytes | None:
         """Read a text from the history. Return None if it is not stored.
 
@@ -207,12 +233,14 @@ class VersionHistory:
     pause: Callable[[], float] = lambda: 0.0
     """Returns a delay in seconds before the history is written. A busy thread would slow down the responses to
     proxies."""
-    # The other mutable state: the known history, and the latest published configuration that is not in it yet.
+    # The other mutable state: the known history, the latest published configuration that is not in it yet, and the
+    # last one that is, with its marks.
     past: ConfigurationHistory = attrs.field(factory=ConfigurationHistory, init=False)
-    _next: tuple[tuple[Document, ...], Digests] | None = attrs.field(default=None, init=False)
+    _next: tuple[Sequence[Document], Digests] | None = attrs.field(default=None, init=False)
     _fresh: trio.Event = attrs.field(factory=trio.Event, init=False)
     _busy: bool = attrs.field(default=False, init=False)
-    _cache: IncrementalCache = attrs.field(factory=IncrementalCache, init=False)
+    _documents: Sequence[Document] = attrs.field(default=(), init=False)
+    _marks: SortedMap[str, str] = attrs.field(factory=SortedMap, init=False)
 
     @property
     def version(self) -> str:
@@ -224,7 +252,7 @@ class VersionHistory:
         """Whether the history contains everything that was published."""
         return self._next is None and not self._busy
 
-    def update(self, documents: tuple[Document, ...], digests: Digests) -> None:
+    def update(self, documents: Sequence[Document], digests: Digests) -> None:
         """Record that these resources are in force from now on.
 
         Args:
@@ -236,22 +264,42 @@ class VersionHistory:
 
     async def run(self) -> None:
         """Write the history of published configurations, until cancelled."""
-        while True:
-            await self._fresh.wait()
-            await trio.sleep(self.pause())
-            self._fresh = trio.Event()
-            if self._next is None:
-                continue
-            (documents, digests), self._next = self._next, None
-            before = self.storage.past
-            self._busy = True
-            try:
-                self.past = await self.work(partial(self._record, documents, digests))
-            finally:
-                self._busy = False
-            is_new = before.changes and before.version != self.version
-            self.on_version(self.version, self.past.changes[0] if is_new else None)
+        flush_at = math.inf
+        try:
+            while True:
+                with trio.move_on_at(flush_at):
+                    await self._fresh.wait()
+                if self._fresh.is_set():
+                    await self._record_next()
+                    if pause := pause_after_move(len(self._marks)):
+                        flush_at = min(flush_at, trio.current_time() + pause)
+                else:
+                    flush_at = math.inf
+                    await self.work(self.storage.flush)
+        finally:
+            if flush_at < math.inf:
+                self.storage.flush()
 
-    def _record(self, documents: tuple[Document, ...], digests: Digests) -> ConfigurationHistory:
-        written = (each for each in documents if each.origin != ORIGIN)
-        return self.storage.record(marks_of(written, self._cache), digests, self.wall_clock())
+    async def _record_next(self) -> None:
+        await trio.sleep(self.pause())
+        self._fresh = trio.Event()
+        if self._next is None:
+            return
+        (documents, digests), self._next = self._next, None
+        before = self.storage.past
+        self._busy = True
+        try:
+            self.past = await self.work(partial(self._record, documents, digests))
+        finally:
+            self._busy = False
+        is_new = before.changes and before.version != self.version
+        self.on_version(self.version, self.past.changes[0] if is_new else None)
+
+    def _record(self, documents: Sequence[Document], digests: Digests) -> ConfigurationHistory:
+        old, new = (
+            marks_of(each for each in some if each.origin != ORIGIN) for some in difference(self._documents, documents)
+        )
+        self._documents = documents
+        if old != new:
+            self._marks = self._marks.updated({**dict.fromkeys(old), **new})
+        return self.storage.record(self._marks, digests, self.wall_clock())

@@ -14,14 +14,14 @@ from __future__ import annotations
 
 import hashlib
 from collections import Counter
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from enum import StrEnum
 from functools import cached_property
 from typing import Final, Protocol
 
 import attrs
 
-from meshd.config.documents.directory import LastGoodStore
+from meshd.config.documents.directory import LastGoodStore, Texts
 from meshd.config.documents.source import Entry, SourceSet
 from meshd.config.documents.text import STAMP, WrittenResource, is_hidden, is_same_secret, read_written
 from meshd.config.extensions.registry import KINDS
@@ -30,26 +30,28 @@ from meshd.config.kinds.registry import CORE, FOREIGN_KINDS
 from meshd.config.yaml.document import Key, Origin
 from meshd.config.yaml.loader import Loader
 from meshd.errors import MeshdError
+from meshd.persistent import SortedMap, changed_keys
 
 
 @attrs.frozen
 class StoreContent:
     """The result of one read."""
 
-    entries: tuple[Entry, ...] = ()
+    entries: Sequence[Entry] = ()
     digests: Mapping[str, str] = attrs.field(factory=dict)
     """The digest of every text by its name."""
 
     def places(self, key: Key) -> tuple[Entry, ...]:
         """Return where a resource is defined, valid or not."""
-        return tuple(self._places.get(key, ()))
+        return tuple(each for each in self._by_name.get((key.namespace, key.name), ()) if each.key == key)
 
     @cached_property
-    def _places(self) -> dict[Key, list[Entry]]:
-        found: dict[Key, list[Entry]] = {}
+    def _by_name(self) -> dict[tuple[str, str], list[Entry]]:
+        # Names are much faster to hash than keys.
+        found: dict[tuple[str, str], list[Entry]] = {}
         for entry in self.entries:
             if entry.key is not None:
-                found.setdefault(entry.key, []).append(entry)
+                found.setdefault((entry.key.namespace, entry.key.name), []).append(entry)
         return found
 
 
@@ -63,10 +65,15 @@ class RecordingMemory:
     keep_texts: Callable[[Mapping[str, str], Mapping[str, bytes]], None]
     """Called with the digests of all texts by name, and the new texts by digest."""
     held: StoreContent = attrs.field(factory=StoreContent, init=False)
+    _texts: Texts = attrs.field(factory=dict, init=False)
 
-    def keep(self, found: SourceSet, texts: Mapping[str, tuple[str, bytes | None]], loader: Loader) -> SourceSet:
-        digests = {self.name_of(file): digest for file, (digest, _) in texts.items()}
-        self.keep_texts(digests, {digest: text for digest, text in texts.values() if text is not None})
+    def keep(self, found: SourceSet, texts: Texts, loader: Loader) -> SourceSet:
+        changed = {file: texts.get(file) for file in changed_keys(self._texts, texts)}
+        self._texts = texts
+        digests = SortedMap.of(self.held.digests).updated(
+            {self.name_of(file): None if text is None else text[0] for file, text in changed.items()}
+        )
+        self.keep_texts(digests, dict(filter(None, changed.values())))
         self.held = StoreContent(found.entries, digests)
         return self.memory.keep(found, texts, loader)
 

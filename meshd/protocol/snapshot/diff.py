@@ -18,6 +18,8 @@ Replaced = list[tuple[T, T]]
 
 def replaced(before: Sequence[T], after: Sequence[T]) -> Replaced[T] | None:
     """The changed members with their replacements; None if the lists have different lengths."""
+    if before is after:
+        return []
     if len(before) != len(after):
         return None
     # There is no Python loop here, because the lists have thousands of members and are compared several times for each

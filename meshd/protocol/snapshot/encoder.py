@@ -12,6 +12,7 @@ to earlier versions. The result has exactly the same bytes as ``encode`` produce
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Hashable, Iterable, Iterator, Mapping
+from copy import copy
 from functools import lru_cache, partial
 from operator import attrgetter
 from typing import Any, Final, TypeVar
@@ -19,9 +20,11 @@ from typing import Any, Final, TypeVar
 import attrs
 
 from meshd.errors import ConfigError
+from meshd.persistent import SortedMap
+from meshd.protocol.snapshot.cluster import Cluster, EndpointGroup
 from meshd.protocol.snapshot.codec import Codecs, OmittedValue
 from meshd.protocol.snapshot.decoder import BRANCHES, MANIFEST, Encoded
-from meshd.protocol.snapshot.diff import replaced
+from meshd.protocol.snapshot.diff import MOST_REPLACED, replaced
 from meshd.protocol.snapshot.filters import SNAPSHOT_FEATURES, Quotas, RateLimits
 from meshd.protocol.snapshot.formats import FORMAT, Feature
 from meshd.protocol.snapshot.limits import Allowance
@@ -143,9 +146,9 @@ def _quoted(text: str) -> bytes:
 
 
 def write_leaves(
-    memo: EncodeMemo, reader: int, branch: str, collection: tuple[Any, ...], before: Written | None = None
+    memo: EncodeMemo, reader: int, branch: str, collection: tuple[Any, ...], before: Mapping[str, Leaf] | None = None
 ) -> Written:
-    """Write a collection. ``before``: its last written form, however old it is. Raises as ``encode``."""
+    """Write a collection. ``before``: its last leaves, however old they are. Raises as ``encode``."""
     codecs = memo.codecs(reader)
     beyond = codecs.beyond(f"Snapshot.{branch}")
     if beyond is not None:
@@ -156,7 +159,7 @@ def write_leaves(
     for name, key, value in _LEAVES[branch](collection):
         if name in found.names:
             raise ConfigError(f"a snapshot cannot contain two {branch} with the name {name!r}")
-        known = before.leaves.get(name) if before is not None else None
+        known = before.get(name) if before is not None else None
         if known is not None and known.key is key:
             leaf = known
         else:
@@ -244,6 +247,8 @@ OVERLAPPING: Final = frozenset({"clusters", "endpoints", "secrets"})
 """Both halves may contain the same names only in these collections; the shared value is used."""
 NEVER_SHARED: Final = frozenset({"concurrency", "envoy", "probe", "process", "telemetry"})
 """Collections that are never in the shared half."""
+_UPDATED: Final = frozenset({"clusters", "endpoints"})
+"""Collections in which a moved endpoint replaces a few values."""
 
 
 @attrs.frozen(eq=False)
@@ -251,10 +256,13 @@ class _Branch:
     """One kind of value in a half, in its written form."""
 
     of: tuple[Any, ...]
-    written: Written
-    """The written leaves; ``parts`` also has the nodes of their tree."""
+    name: str
+    """Its name in a manifest."""
+    leaves: Mapping[str, Leaf]
+    parts: Mapping[str, bytes]
+    """The leaves and the nodes of their tree."""
+    left_out: Collection[str]
     top: Node | None
-    names: Names
     _last_join: list[tuple[_Branch, Node | None, dict[str, bytes]]] = attrs.field(factory=list, init=False, repr=False)
     """The shared branch of the last join, the top of the joined tree, and its new parts."""
 
@@ -263,14 +271,26 @@ class _Branch:
         if base is None or base.top is None:
             return self.top, {}
         if not self._last_join or self._last_join[0][0] is not base:
-            self._last_join[:] = [(base, *base.top.joined(_own_leaves(base.written.names, self, kind)))]
+            self._last_join[:] = [(base, *base.top.joined(_own_leaves(base.leaves, self, kind)))]
         return self._last_join[0][1:]
 
     @classmethod
     def write(cls, collection: tuple[Any, ...], written: Written, before: _Branch | None) -> _Branch:
         was = before.top if before is not None else None
         top = Node(written.names, written.parts, before=was) if written.names else None
-        return cls(collection, written, top, tuple(written.names.items()))
+        return cls(collection, written.branch, written.leaves, written.parts, written.left_out, top)
+
+    def updated(self, collection: tuple[Any, ...], old: Iterable[str], new: Mapping[str, Leaf]) -> _Branch | None:
+        """The same with new leaves in place of those with the old names; None if the names or the omissions differ."""
+        if self.top is None or new.keys() != set(old):
+            return None
+        if any(self.leaves[name].left_out != leaf.left_out for name, leaf in new.items()):
+            return None
+        parts: dict[str, bytes | None] = {self.leaves[name].digest: None for name in new}
+        parts |= {leaf.digest: leaf.content for leaf in new.values()}
+        top = self.top.updated({name: leaf.digest for name, leaf in new.items()}, parts)
+        leaves, every = SortedMap.of(self.leaves).updated(new), SortedMap.of(self.parts).updated(parts)
+        return _Branch(collection, self.name, leaves, every, self.left_out, top)
 
 
 @attrs.frozen(eq=False)
@@ -279,8 +299,8 @@ class WrittenHalf:
 
     branches: Mapping[str, _Branch]
     """The branches by the name of their collection."""
-    parts: dict[str, bytes]
-    """The parts of all branches. Nobody changes this mapping."""
+    parts: tuple[Mapping[str, bytes], ...]
+    """The parts of the branches."""
     left_out: frozenset[str]
 
 
@@ -296,11 +316,20 @@ class Half:
     """The names of the secrets that the proxy may use, with their versions."""
     allowances: Mapping[str, Allowance] = attrs.field(init=False, eq=False, repr=False)
     """The limits that the proxy counts together with others, by name."""
+    bound_ports: frozenset[int] = attrs.field(init=False, eq=False, repr=False)
+    """The ports of the listeners that have a socket."""
     _written: dict[int, WrittenHalf] = attrs.field(factory=dict, init=False, eq=False, repr=False)
 
     def __attrs_post_init__(self) -> None:
         self.secrets = {secret.name: secret.version for secret in self.snapshot.secrets}
         self.allowances = allowances_of(self.snapshot)
+        self.bound_ports = frozenset(each.port for each in self.snapshot.listeners if each.bound)
+
+    def with_destinations(self, clusters: tuple[Cluster, ...], endpoints: tuple[EndpointGroup, ...]) -> Half:
+        """The same with other clusters and endpoints. The listeners are not read again."""
+        other = copy(self)
+        other.snapshot, other._written = attrs.evolve(self.snapshot, clusters=clusters, endpoints=endpoints), {}
+        return other
 
     def written(self, memo: EncodeMemo, reader: int) -> WrittenHalf:
         """The written form of this half. Raises as ``encode``."""
@@ -317,17 +346,25 @@ class Half:
         for kind, collection in collections_of(self.snapshot).items():
             if self.place is not None and kind in NEVER_SHARED:
                 continue
-            was = before.get(kind)
-            if was is None or replaced(was.of, collection) != []:
-                written = write_leaves(memo, reader, kind, collection, was.written if was is not None else None)
-                was = _Branch.write(collection, written, was)
-            branches[kind] = was
-        parts: dict[str, bytes] = {}
-        for each in branches.values():
-            parts.update(each.written.parts)
-        return WrittenHalf(
-            branches, parts, frozenset(name for each in branches.values() for name in each.written.left_out)
-        )
+            branches[kind] = _write_branch(memo, reader, kind, collection, before.get(kind))
+        parts = tuple(each.parts for each in branches.values() if each.parts)
+        return WrittenHalf(branches, parts, frozenset(name for each in branches.values() for name in each.left_out))
+
+
+def _write_branch(
+    memo: EncodeMemo, reader: int, kind: str, collection: tuple[Any, ...], before: _Branch | None
+) -> _Branch:
+    if before is None:
+        return _Branch.write(collection, write_leaves(memo, reader, kind, collection), None)
+    pairs = replaced(before.of, collection)
+    if pairs == []:
+        return before if before.of is collection else attrs.evolve(before, of=collection)
+    if pairs is not None and len(pairs) <= MOST_REPLACED and kind in _UPDATED:
+        old, new = zip(*pairs, strict=True)
+        leaves = write_leaves(memo, reader, kind, new, before.leaves).leaves
+        if (found := before.updated(collection, (name for name, _, _ in _LEAVES[kind](old)), leaves)) is not None:
+            return found
+    return _Branch.write(collection, write_leaves(memo, reader, kind, collection, before.leaves), before)
 
 
 class Parts(Mapping[str, bytes]):
@@ -335,7 +372,7 @@ class Parts(Mapping[str, bytes]):
 
     __slots__ = ("_maps",)
 
-    def __init__(self, *maps: dict[str, bytes]) -> None:
+    def __init__(self, *maps: Mapping[str, bytes]) -> None:
         self._maps = maps
 
     def get(self, name: str, default: Any = None) -> Any:
@@ -375,15 +412,15 @@ class Joined(Encoded):
 def join(own: Half, shared: Half | None, memo: EncodeMemo, reader: int) -> Joined:
     """Write a snapshot from two halves. Raises as ``encode``."""
     own_half = own.written(memo, reader)
-    shared_half = shared.written(memo, reader) if shared is not None else WrittenHalf({}, {}, frozenset())
-    maps = [shared_half.parts, own_half.parts]
+    shared_half = shared.written(memo, reader) if shared is not None else WrittenHalf({}, (), frozenset())
+    maps = [*shared_half.parts, *own_half.parts]
     tops: dict[str, Node] = {}
     for kind, branch in own_half.branches.items():
         top, new = branch.joined(shared_half.branches.get(kind), kind)
         if new:
             maps.append(new)
         if top is not None:
-            tops[branch.written.branch] = top
+            tops[branch.name] = top
     manifest = write_manifest({name: top.name for name, top in tops.items()}, own.snapshot.trust_domain)
     left_out = tuple(sorted(own_half.left_out | shared_half.left_out))
     return Joined(digest(manifest), manifest, Parts(*maps), left_out, tops=tops)
@@ -391,11 +428,10 @@ def join(own: Half, shared: Half | None, memo: EncodeMemo, reader: int) -> Joine
 
 def _own_leaves(names: Collection[str], own: _Branch, kind: str) -> Names:
     """The leaves of the proxy's own half that the shared half does not have."""
-    if not any(name in names for name in own.written.names):
-        return own.names
-    if kind not in OVERLAPPING:
+    found = tuple((name, leaf.digest) for name, leaf in own.leaves.items() if name not in names)
+    if len(found) < len(own.leaves) and kind not in OVERLAPPING:
         raise ConfigError(f"a snapshot cannot contain two {kind} with the same name")
-    return tuple(each for each in own.names if each[0] not in names)
+    return found
 
 
 def merge_halves(own: Snapshot, shared: Snapshot) -> Snapshot:

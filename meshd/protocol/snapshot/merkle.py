@@ -138,6 +138,17 @@ class Node:
         parts[node.name] = node.content
         return node, parts
 
+    def updated(self, leaves: dict[str, str], parts: dict[str, bytes | None]) -> Node:
+        """The node with other digests for some of its leaves. ``parts`` gets the new nodes, and None for the old ones."""
+        inside = dict(self.inside)
+        for shard, some in _sharded(leaves, self._depth).items() if inside else ():
+            inside[shard] = inside[shard].updated(some, parts)
+        node = Node.__new__(Node)
+        node._write({} if inside else self._leaves | leaves, inside, self._depth)
+        parts[self.name] = None
+        parts[node.name] = node.content
+        return node
+
     def since(self, before: Node | None) -> tuple[str, ...]:
         """The names of this part and all below it that an earlier node at the same place does not have."""
         earlier = before.name if before is not None else ""

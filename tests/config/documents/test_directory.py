@@ -28,9 +28,9 @@ class CountingLoader(Loader):
         super().__init__(limits if limits is not None else Limits())
         self.read: list[str] = []
 
-    def load(self, source: bytes | str, file: str) -> tuple[object, ...]:  # type: ignore[override]
+    def load(self, source: bytes | str, file: str, lines_before: int = 0) -> tuple[object, ...]:  # type: ignore[override]
         self.read.append(Path(file).name)
-        return super().load(source, file)
+        return super().load(source, file, lines_before)
 
 
 def later() -> float:

@@ -12,7 +12,6 @@ from meshd.config.documents.source import SourceSet, read_entries
 from meshd.config.documents.version import marks_of
 from meshd.config.kinds.kubernetes import ConfigMap
 from meshd.config.kinds.problems import Level
-from meshd.config.model.cache import IncrementalCache
 from meshd.config.model.settings import config_of, settings_of
 from meshd.config.yaml.loader import Loader
 
@@ -110,12 +109,12 @@ def test_separate_files_replace_their_part(tmp_path: Path) -> None:
 
 
 def test_a_store_follows_changes_and_keeps_the_last_valid_settings() -> None:
-    merge, loader, settled = IncrementalMerge(), Loader(), None
+    merge, loader = IncrementalMerge(), Loader()
     for spec, expected in ((FIVE, 5), (SIX, 6), ("  meshConfig: {typo: 1}\n", 6), ("  profile: demo\n", DEFAULT)):
-        settled = merge.settle(settled, SourceSet("store", read_entries(loader, operator(spec), "a.yaml")))
-        assert timeout(merge.combine([settled])) == expected
+        merge.accept(SourceSet("store", read_entries(loader, operator(spec), "a.yaml")))
+        assert timeout(merge.result()) == expected
 
 
 def test_the_version_depends_only_on_written_objects(tmp_path: Path) -> None:
-    marks = marks_of(read(tmp_path, operator(FIVE)).documents, IncrementalCache())
+    marks = marks_of(read(tmp_path, operator(FIVE)).documents)
     assert list(marks) == ["install.istio.io/IstioOperator/default/installed-state"]

@@ -5,7 +5,6 @@ from __future__ import annotations
 import attrs
 
 from meshd.config.documents.version import Change, compare, marks_of, version_of
-from meshd.config.model.cache import IncrementalCache
 from meshd.config.yaml.loader import Loader
 
 ROUTE = """\
@@ -22,7 +21,7 @@ SERVICE = "apiVersion: v1\nkind: Service\nmetadata: {name: web}\nspec: {ports: [
 def version(*texts: str, file: str = "x.yaml") -> str:
     documents = [each.document for text in texts for each in Loader().load(text, file) if each.document]
     assert len(documents) == len(texts)
-    return version_of(marks_of(documents, IncrementalCache()))
+    return version_of(marks_of(documents))
 
 
 def test_how_and_where_it_is_written_does_not_matter() -> None:
@@ -50,14 +49,8 @@ def test_what_a_clusters_controllers_write_makes_none() -> None:
     of_cluster = "kubernetes://default/Endpoints/web"
     documents = [each.document for each in Loader().load(endpoints, of_cluster) if each.document]
     assert len(documents) == 1
-    assert marks_of(documents, IncrementalCache()) == {}
+    assert marks_of(documents) == {}
     assert version(SERVICE, endpoints) != version(SERVICE)
-
-
-def test_only_what_is_new_is_looked_at_again() -> None:
-    documents = [each.document for each in Loader().load(ROUTE, "x") if each.document]
-    kept = IncrementalCache()
-    assert marks_of(documents, kept) == marks_of(documents, kept)
 
 
 TEXT = """\

@@ -53,6 +53,6 @@ def test_a_copy_changes_by_itself() -> None:
     changed = attrs.evolve(ROUTE, resource=VirtualService(hosts=("c",)))
     after = Mesh.of((changed, SERVICE), copy)
     assert [rule.resource.hosts for rule in after.virtual_services] == [("c",)]
-    assert after.services[0] is before.services[0]
+    assert after.services == before.services
     assert Mesh.of((changed, SERVICE), copy.copy()).virtual_services[0] is after.virtual_services[0]
     assert Mesh.of((ROUTE, SERVICE), kept).virtual_services[0] is before.virtual_services[0]

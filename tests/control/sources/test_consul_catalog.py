@@ -12,7 +12,6 @@ import pytest
 from meshd.analysis.analyzers.registry import analyze
 from meshd.config.kinds.networking.entries import Location, Resolution
 from meshd.config.kinds.problems import Level
-from meshd.config.model.cache import IncrementalCache
 from meshd.config.model.discovery.workloads import Backend
 from meshd.config.model.mesh import Mesh
 from meshd.config.yaml.document import Document
@@ -20,7 +19,7 @@ from meshd.config.yaml.loader import Loader
 from meshd.control.sources import consul_catalog
 from meshd.control.sources.consul_catalog import Index, Instance, documents_of, read_instances, read_names
 from meshd.control.sources.sidecars import workloads
-from meshd.control.sources.sidecars.merge import join_sidecars
+from meshd.control.sources.sidecars.merge import SidecarMergeCache
 from meshd.control.sources.sidecars.workloads import Workload
 from meshd.errors import ConfigError
 from meshd.protocol.messages.proxy import Registration
@@ -122,7 +121,7 @@ def registered(address: str, port: int, namespace: str = "default", **fields: An
 def joined(
     instances: tuple[Instance, ...], *others: Document, here: tuple[str, ...] = ()
 ) -> dict[tuple[str, int], Backend]:
-    documents = join_sidecars((*documents_of(PLACE, instances), *others), here, IncrementalCache())
+    documents = tuple(SidecarMergeCache().of((*documents_of(PLACE, instances), *others), here))
     return {(each.host, each.port): each for each in backends(documents)[80]}
 
 

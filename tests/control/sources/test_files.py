@@ -340,3 +340,47 @@ async def test_a_watcher_that_fails_says_so_and_ends(tmp_path: Path, caplog: pyt
     watcher._thread.join()
     watcher.close()
     assert "the notifications about file changes have stopped" in caplog.text
+
+
+def test_a_notified_reading_finds_what_a_full_one_finds(tmp_path: Path) -> None:
+    def write(name: str) -> None:
+        (tmp_path / name).parent.mkdir(exist_ok=True)
+        (tmp_path / name).write_text(namespace(Path(name).stem.strip(".")))
+
+    def names(*changed: str) -> list[str]:
+        store.expect([str(tmp_path / each) for each in changed])
+        return sorted(each.key.name for each in store.read().entries if each.key is not None)
+
+    store = DirectoryStore([tmp_path], Loader(), wall_clock=lambda: -math.inf)
+    write("a.yaml")
+    assert names() == ["a"]
+    for name in ("b.yaml", "unreported.yaml", ".hidden.yaml", "c.txt"):
+        write(name)
+    assert names("b.yaml", ".hidden.yaml", "c.txt", "gone.tmp") == ["a", "b"]
+    (tmp_path / "a.yaml").unlink()
+    assert names("a.yaml") == ["b"]
+    write("inner/d.yaml")
+    assert names("inner") == ["b", "d", "unreported"]
+    (tmp_path / "inner").rename(tmp_path / ".inner")
+    assert names("inner", ".inner") == ["b", "unreported"]
+    (tmp_path / "link.yaml").symlink_to(".hidden.yaml")
+    assert names("link.yaml") == ["b", "hidden", "unreported"]
+    (tmp_path / ".hidden.yaml").write_text(namespace("other"))
+    assert names(".hidden.yaml") == ["b", "other", "unreported"]
+
+
+async def test_a_large_store_is_read_completely_after_a_pause(
+    tmp_path: Path, nursery: trio.Nursery, autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(files, "pause_after_move", lambda _: 30.0)
+    store, sets = DirectoryStore([tmp_path], Loader(), wall_clock=lambda: math.inf), list[SourceSet]()
+    source = FileSource(store, ManualWatcher, run_sync=inline, expect=store.expect)
+    nursery.start_soon(source.run, sets.append)
+    await trio.sleep(1)
+    for name in ("a", "unreported"):
+        (tmp_path / f"{name}.yaml").write_text(namespace(name))
+    source.refresh([str(tmp_path / "a.yaml")])
+    await trio.sleep(25)
+    assert len(sets[-1].entries) == 1
+    await trio.sleep(10)
+    assert len(sets[-1].entries) == 2

@@ -16,7 +16,6 @@ from meshd.app.process.runtime import open_dependencies
 from meshd.certs.tls.clients import client_context
 from meshd.config.documents.source import SourceSet
 from meshd.config.documents.version import marks_of
-from meshd.config.model.cache import IncrementalCache
 from meshd.control.store.changes import AnnouncedChange, Change, ConfigurationHistory
 from meshd.control.store.etcd import EtcdStore, pack, unpack
 from meshd.control.store.plan import ABSENT, ConcurrentChange, NotWritable, digest_of
@@ -55,7 +54,7 @@ class ControlNode:
         self.failure = None
         self.sets.append(found)
         documents = [entry.document for entry in found.entries if entry.document is not None]
-        self.store.record(marks_of(documents, IncrementalCache()), self.store.held.digests, 0.0)
+        self.store.record(marks_of(documents), self.store.held.digests, 0.0)
 
     @property
     def names(self) -> list[str]:

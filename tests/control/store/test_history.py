@@ -157,3 +157,14 @@ def test_what_changes_without_a_text_has_a_reason() -> None:
             first, {SERVICE: "2"}, {"a": "x"}, AnnouncedChange(), now=2, release=release, elsewhere=elsewhere
         )
         assert (after.changes[0].how, after.changes[0].files) == (how, ())
+
+
+def test_a_large_index_is_written_at_intervals(life: Life, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(module, "pause_after_move", lambda _: 10.0)
+    for number in range(3):
+        past = life.put({SERVICE: str(number)}, a=b"%d" % number)
+    assert (len(past.changes), len(History(life.directory).past.changes)) == (3, 1)
+    life.history.flush()
+    assert History(life.directory).past == past
+    life.history.announce(AnnouncedChange("anna", "apply", {"a": digest_of(b"new")}))
+    assert life.put({SERVICE: "new"}, a=b"new") == History(life.directory).past

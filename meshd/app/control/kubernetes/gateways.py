@@ -18,7 +18,7 @@ from meshd.app.control.kubernetes.webhooks import proxy_settings
 from meshd.app.control.settings import ControlSettings
 from meshd.app.process.runtime import ProcessDependencies, Work
 from meshd.config.compiler.servers import gateways_served
-from meshd.config.model.discovery.kubernetes import from_pod
+from meshd.config.model.discovery.kubernetes import GATEWAY_PROXY, from_pod
 from meshd.config.model.gateway_api.own_proxies import (
     DeploymentFault,
     GatewayDeployments,
@@ -44,11 +44,6 @@ CHECK_INTERVAL: Final = 0.5 * SECONDS
 LEASE: Final = "meshd-status"
 NAMESPACE: Final = "meshd-system"
 """The namespace of the Lease when the control plane does not run in a pod."""
-PROXY: Final = ("meshd.dev/proxy", "gateway")
-"""The label of meshd's gateway pods.
-
-All control planes see them, although each gateway registers with only one.
-"""
 NO_FAULTS: Final[Mapping[GatewayName, DeploymentFault]] = {}
 
 
@@ -115,7 +110,7 @@ def _gateway_statuses(
     documents: tuple[Document, ...], mesh: Mesh, proxies: tuple[ProxyAttributes, ...], known: GatewayDeployments
 ) -> tuple[ResourceStatus, ...]:
     services = [each for each in documents if each.kind == "Service"]
-    pods = (from_pod(each) for each in documents if each.kind == "Pod" and each.labels.get(PROXY[0]) == PROXY[1])
+    pods = (from_pod(each) for each in documents if each.kind == "Pod" and GATEWAY_PROXY in each.labels.items())
     inside = (
         ProxyAttributes("gateway", pod.namespace, labels=tuple(pod.labels.items()), address=pod.address)
         for pod in pods

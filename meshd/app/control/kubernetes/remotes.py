@@ -22,7 +22,7 @@ from meshd.control.sources.gateway_dns import GatewayNames
 from meshd.control.sources.merger import SourceMerger
 from meshd.control.sources.supervisor import State, Supervisor
 from meshd.errors import ConfigError
-from meshd.protocol.snapshot.diff import replaced
+from meshd.persistent import difference
 from meshd.telemetry.metrics.prometheus import Counter, Family, Gauge, Registry
 
 if TYPE_CHECKING:
@@ -78,12 +78,16 @@ SOURCE_KINDS: Final = frozenset({"Secret", "Service", "Gateway", "ConfigMap"})
 """Kinds that may name a cluster, or a gateway whose name must be resolved."""
 
 
-def _may_change_sources(old: Document, new: Document) -> bool:
-    """Whether a changed resource may change the sources.
-
-    Most resources stay the same when a store is read again.
-    """
-    return not SOURCE_KINDS.isdisjoint((old.kind, new.kind)) and old != new
+def _may_change_sources(before: SourceSet | None, after: SourceSet) -> bool:
+    """Whether the new set of a source may change the other sources."""
+    if before is None or before.unsure != after.unsure:
+        return True
+    old, new = (
+        [each for each in some if each.key is not None and each.key.kind in SOURCE_KINDS]
+        for some in difference(before.entries, after.entries)
+    )
+    # Most resources stay the same when a store is read again.
+    return old != new
 
 
 def _listed_clusters(sources: Mapping[str, tuple[str | None, bool]]) -> set[str]:
@@ -120,8 +124,8 @@ class RemoteClusters:
     """The source whose Secrets are used."""
     # The whole mutable state: the joined clusters, and the supervisor of their sources.
     _joined: dict[str, RemoteCluster] = attrs.field(factory=dict, init=False)
-    _documents: dict[str, tuple[Document, ...]] = attrs.field(factory=dict, init=False)
-    """The last resources of each source."""
+    _sets: dict[str, SourceSet] = attrs.field(factory=dict, init=False)
+    """The last set of each source."""
     _listed: dict[str, tuple[str | None, bool]] = attrs.field(factory=dict, init=False)
     """``cluster`` and ``listed`` of the last set of each source."""
     _merged: dict[str, tuple[str | None, bool]] = attrs.field(factory=dict, init=False)
@@ -141,11 +145,10 @@ class RemoteClusters:
         self._listed[incoming.name] = incoming.cluster, incoming.listed
         if incoming.name == self.names.name:
             return
-        documents = merger.in_force(incoming.name)
-        changes = replaced(self._documents.get(incoming.name, ()), documents)
-        self._documents[incoming.name] = documents
-        if changes is not None and not any(_may_change_sources(*pair) for pair in changes):
+        before, self._sets[incoming.name] = self._sets.get(incoming.name), incoming
+        if not _may_change_sources(before, incoming):
             return
+        documents = merger.in_force(incoming.name)
         if incoming.name == self.store:
             self._update_clusters(documents)
         named = self.names.set_resources(incoming.name, documents)
@@ -186,7 +189,7 @@ class RemoteClusters:
         metrics.forget(name)
         merger.leave(name)
         self.names.set_resources(name, ())
-        self._documents.pop(name, None)
+        self._sets.pop(name, None)
         self._listed.pop(name, None)
 
     def _update_clusters(self, documents: Iterable[Document]) -> None:

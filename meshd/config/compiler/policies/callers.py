@@ -14,6 +14,7 @@ from typing import Any
 
 import attrs
 
+from meshd.config.compiler.cache import backends_of
 from meshd.config.compiler.policies.authz import NEVER, compile_authorization
 from meshd.config.compiler.policies.waypoints import WaypointPolicies
 from meshd.config.compiler.view import ProxyView
@@ -75,7 +76,7 @@ def unchecked_services(mesh: Mesh) -> tuple[UncheckedService, ...]:
         policies = None if binding is None else WaypointPolicies.of(mesh, binding)
         if policies is None or not (policies.authorization or policies.tokens or policies.extensions):
             continue
-        backends = [each for _, listed in mesh.backends[service.host, service.namespace] for each in listed]
+        backends = [each for _, listed in backends_of(mesh, service) for each in listed]
         lacks = not (service.selector or backends) or any(
             not each.mtls or each.namespace != service.namespace for each in backends
         )

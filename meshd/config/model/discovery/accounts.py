@@ -15,16 +15,17 @@ not count, because meshd starts no Pods from them.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Collection, Iterable, Iterator, Mapping
 from typing import Final
 
 import attrs
 
 from meshd.config.kinds.networking.entries import ServiceEntry
 from meshd.config.model.discovery.services import Service
-from meshd.config.model.discovery.workloads import Workload, WorkloadIndex, selects
+from meshd.config.model.discovery.workloads import Workload, selects
 from meshd.config.model.proxy import SERVICE_LABEL, Groups, labels_in
 from meshd.config.yaml.document import Document
+from meshd.persistent import SortedMap, regrouped
 
 ACCOUNTS: Final = "alpha.istio.io/kubernetes-serviceaccounts"
 """Annotation of a Service: service accounts of its own namespace, separated by commas."""
@@ -72,10 +73,9 @@ class _Group:
 
 
 class Servers:
-    """Selects the workloads of the services of one mesh. Used only while the mesh is created."""
+    """Decides which of the selected workloads may serve a service."""
 
-    def __init__(self, index: WorkloadIndex, groups: Groups) -> None:
-        self.index = index
+    def __init__(self, groups: Groups) -> None:
         self._groups: dict[tuple[str, str, str], list[_Group]] = {}
         for (namespace, name), group in groups.items():
             if account := group.template.serviceAccount:
@@ -85,18 +85,18 @@ class Servers:
                 for pair in {*labels.items(), *names}:
                     entry = _Group(name, account, {**labels, pair[0]: pair[1]})
                     self._groups.setdefault((namespace, *pair), []).append(entry)
-        # The only mutable state besides caches.
-        self.restrictions: list[RestrictedService] = []
 
-    def of(self, service: Service, document: Document) -> list[Workload]:
-        """The workloads that a service selects, without those that may not serve it."""
-        found = self.index.select(service.namespace, service.selector)
-        accounts = dict(self._allowed_accounts(service, document, found)) if service.selector else {}
+    def of(
+        self, service: Service, document: Document, selected: list[Workload]
+    ) -> tuple[list[Workload], RestrictedService | None]:
+        """The selected workloads without those that may not serve the service, and its restriction if it has one."""
+        accounts = dict(self._allowed_accounts(service, document, selected)) if service.selector else {}
         if not accounts:
-            return found
+            return selected, None
         restriction = RestrictedService(service.host, service.namespace, service.selector, accounts)
-        self.restrictions.append(restriction)
-        return [each for each in found if not each.registered or restriction.admits(each.service_account)]
+        return [
+            each for each in selected if not each.registered or restriction.admits(each.service_account)
+        ], restriction
 
     def _allowed_accounts(
         self, service: Service, document: Document, found: Iterable[Workload]
@@ -134,13 +134,16 @@ def _of_identities(texts: Iterable[str]) -> Iterator[str]:
                 yield f"{namespace}/{account}"
 
 
+@attrs.frozen(eq=False)
 class RestrictedServiceIndex:
-    """The restricted services of a mesh, indexed by the labels of workloads. Immutable."""
+    """The restricted services of a mesh, indexed by the labels of workloads."""
 
-    def __init__(self, restrictions: Iterable[RestrictedService] = ()) -> None:
-        self._by_label: dict[tuple[str, str, str], list[RestrictedService]] = {}
-        for restriction in restrictions:
-            self._by_label.setdefault((restriction.namespace, *restriction.selector[0]), []).append(restriction)
+    _by_label: SortedMap[tuple[str, str, str], tuple[RestrictedService, ...]] = attrs.field(factory=SortedMap)
+
+    def updated(self, old: Collection[RestrictedService], new: Collection[RestrictedService]) -> RestrictedServiceIndex:
+        """The same with other restrictions in place of the old ones."""
+        removed, added = ([((each.namespace, *each.selector[0]), each) for each in some] for some in (old, new))
+        return RestrictedServiceIndex(regrouped(self._by_label, removed, added)) if old or new else self
 
     def refusal(self, namespace: str, account: str, labels: Mapping[str, str]) -> str:
         """The services that select a registered workload but do not accept its account.

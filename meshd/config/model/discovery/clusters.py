@@ -11,8 +11,7 @@ The format of the Secrets with access to remote clusters is that of Istio's
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Mapping
-from sys import intern
+from collections.abc import Iterable, Mapping
 from typing import Final
 from zlib import crc32
 
@@ -20,7 +19,6 @@ import attrs
 
 from meshd.config.kinds.fields import Map
 from meshd.config.kinds.mesh.config import ServiceSettings
-from meshd.config.model.cache import IncrementalCache
 from meshd.config.model.discovery.localities import CLUSTER, NETWORK
 from meshd.config.model.discovery.networks import SYSTEM_NAMESPACES, Networks
 from meshd.config.model.discovery.services import Service
@@ -28,6 +26,7 @@ from meshd.config.model.discovery.workloads import Backend, Backends, Workload
 from meshd.config.model.hosts import DOMAIN, covers, is_wildcard
 from meshd.config.model.secrets import value_of
 from meshd.config.yaml.document import Document
+from meshd.persistent import SortedMap
 
 # Meshes of several clusters: the cluster of each workload, and the differences between their views.
 
@@ -41,31 +40,15 @@ Services = tuple[Service, ...]
 Endpoints = Mapping[tuple[str, str], Backends]
 
 
-def with_locations(
-    workloads: Iterable[Workload], networks: Networks, home: str, cache: IncrementalCache
-) -> Iterator[Workload]:
-    """Workloads with the labels of their cluster and network.
-
-    Args:
-        workloads: The workloads.
-        networks: The networks of the mesh.
-        home: The name of the control plane's cluster; "" if it is in none.
-        cache: The results for the previous mesh.
-    """
-    has_networks = bool(networks.clusters or networks.blocks)
-    for each in workloads:
-        # The cluster of a pod is known; a sidecar sends its cluster when it registers.
-        named = each.cluster or ("" if each.pod else each.labels.get(CLUSTER, "")) or home
-        network = networks.network_of(each.labels, each.address, "" if named == home else named) if has_networks else ""
-        if named or network:
-            yield cache.call(_with_location, each, intern(named), intern(network), home)
-        else:
-            yield each
-
-
-def _with_location(workload: Workload, cluster: str, network: str, home: str) -> Workload:
+def with_location(workload: Workload, networks: Networks, home: str) -> Workload:
+    """A workload with the labels of its cluster and network. ``home``: the control plane's cluster, "" if it is in none."""
+    # The cluster of a pod is known; a sidecar sends its cluster when it registers.
+    cluster = workload.cluster or ("" if workload.pod else workload.labels.get(CLUSTER, "")) or home
+    other = "" if cluster == home else cluster
+    has_networks = networks.clusters or networks.blocks
+    network = networks.network_of(workload.labels, workload.address, other) if has_networks else ""
     known = {name: value for name, value in ((CLUSTER, cluster), (NETWORK, network)) if value}
-    return attrs.evolve(workload, labels=Map({**workload.labels, **known}), cluster="" if cluster == home else cluster)
+    return attrs.evolve(workload, labels=Map({**workload.labels, **known}), cluster=other) if known else workload
 
 
 def is_local(host: str, settings: Iterable[ServiceSettings]) -> bool:
@@ -87,7 +70,7 @@ def is_local(host: str, settings: Iterable[ServiceSettings]) -> bool:
 
 def view_of_cluster(
     cluster: str, services: Services, backends: Endpoints, settings: tuple[ServiceSettings, ...]
-) -> tuple[Services, Endpoints]:
+) -> tuple[Services, SortedMap[tuple[str, str], Backends]]:
     """The services as one cluster sees them: with its own addresses, and without the cluster-local endpoints of others.
 
     A service that this cluster does not have keeps its address from another cluster. If that address belongs to
@@ -96,16 +79,20 @@ def view_of_cluster(
     """
     own = {address for each in services for address in each.addresses_in(cluster)}
     seen = tuple(_with_own_addresses(each, cluster, own) for each in services)
-    visible_backends = {**backends}
+    visible = {**backends}
     for service in services:
         key = (service.host, service.namespace)
-        if service.registry and is_local(service.host, settings):
-            visible_backends[key] = tuple(
-                (port, tuple(each for each in listed if each.cluster == cluster)) for port, listed in backends[key]
-            )
-        elif service.headless:
-            visible_backends[key] = tuple((port, _unique_hostnames(listed, cluster)) for port, listed in backends[key])
-    return seen, visible_backends
+        visible[key] = backends_in_cluster(cluster, service, backends[key], settings) or visible[key]
+    return seen, SortedMap(visible)
+
+
+def backends_in_cluster(
+    cluster: str, service: Service, backends: Backends, settings: tuple[ServiceSettings, ...]
+) -> Backends | None:
+    """The endpoints of a service as one cluster sees them; None if all clusters see the same."""
+    if service.registry and is_local(service.host, settings):
+        return tuple((port, tuple(each for each in listed if each.cluster == cluster)) for port, listed in backends)
+    return tuple((port, _unique_hostnames(listed, cluster)) for port, listed in backends) if service.headless else None
 
 
 def _unique_hostnames(listed: tuple[Backend, ...], cluster: str) -> tuple[Backend, ...]:

@@ -1,27 +1,34 @@
-"""All services with their endpoints, from all documents that declare them. Pure."""
+"""All services with their endpoints, from all documents that declare them. Pure.
+
+The steps of a ``Dataflow`` lead from a document to its workloads, and from there to each service. So a changed
+endpoint affects only the services that have it.
+"""
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
+from operator import attrgetter, itemgetter
 from typing import Any, Final
 
 import attrs
 
-from meshd.config.kinds.fields import Map, look_up
-from meshd.config.kinds.kubernetes import Endpoints, EndpointSlice
+from meshd.config.kinds.fields import Map, UntypedResource
 from meshd.config.kinds.mesh.config import MeshConfig
-from meshd.config.model.cache import IncrementalCache, replace_objects
-from meshd.config.model.discovery.accounts import RestrictedServiceIndex, Servers
-from meshd.config.model.discovery.clusters import with_locations
+from meshd.config.kinds.networking.entries import ServiceEntry
+from meshd.config.kinds.registry import CORE, GATEWAY_API
+from meshd.config.model.dataflow import Dataflow, Index, Step
+from meshd.config.model.discovery.accounts import RestrictedService, RestrictedServiceIndex, Servers
+from meshd.config.model.discovery.clusters import with_location
 from meshd.config.model.discovery.kubernetes import (
     Pods,
     backends_of_endpoints,
     backends_of_slices,
     from_pod,
     place_of_node,
-    unite,
+    runs_in,
+    with_sidecar,
 )
-from meshd.config.model.discovery.localities import CLUSTER, DISTRIBUTION
+from meshd.config.model.discovery.localities import DISTRIBUTION
 from meshd.config.model.discovery.membership import ProxyServiceIndex
 from meshd.config.model.discovery.networks import ADDRESSES, Networks, networks_of
 from meshd.config.model.discovery.services import (
@@ -37,7 +44,6 @@ from meshd.config.model.discovery.workloads import (
     SERVICE_NAME,
     Backends,
     Workload,
-    WorkloadIndex,
     backends_of_entry,
     backends_of_names,
     backends_of_workloads,
@@ -46,31 +52,48 @@ from meshd.config.model.discovery.workloads import (
     selects,
     without_closed,
 )
-from meshd.config.model.hosts import DOMAIN, service_host
+from meshd.config.model.hosts import DOMAIN
 from meshd.config.model.proxy import Groups
 from meshd.config.model.settings import settings_of
-from meshd.config.yaml.document import Document
-from meshd.protocol.snapshot.diff import Replaced
+from meshd.config.yaml.document import Document, Key
+from meshd.persistent import SortedMap
 
-OF_SERVICES: Final = (
-    "Service",
-    "ServiceEntry",
-    "WorkloadEntry",
-    "WorkloadGroup",
-    "ConfigMap",
-    "Endpoints",
-    "EndpointSlice",
-    "Namespace",
-    "Pod",
-    "Node",
-)
-"""The kinds of documents from which services and their workloads are created."""
+OF_ENDPOINTS: Final = frozenset({"WorkloadEntry", "Endpoints", "EndpointSlice", "Pod"})
+"""The kinds of documents that only describe endpoints."""
+_OF_SETTINGS: Final = frozenset({"Service", "WorkloadGroup", "ConfigMap", "Namespace", "Node", "Gateway"})
+"""The kinds of documents that may affect all services."""
+_OF_SERVICES: Final = OF_ENDPOINTS | _OF_SETTINGS | {"ServiceEntry"}
 
 MOST_REASONS: Final = 3
 """The maximum number of reasons why a service has no endpoints."""
 
 _NO_ANNOTATIONS: Final[Map[str, str]] = Map()
-"""The annotations of a namespace without any: always the same object, so that ``IncrementalCache`` recognizes it."""
+
+ServiceKey = tuple[str, str]
+"""The host and the namespace of a service."""
+_Ranked = tuple[tuple[Any, ...], Workload]
+"""A workload with its position among all: entries, then registrations, then pods, each the oldest first."""
+_WRITTEN, _REGISTERED, _POD = range(3)
+_RANK: Final = itemgetter(0)
+_AGE: Final = attrgetter("age_key")
+
+
+def is_move(old: Document | None, new: Document | None) -> bool:
+    """Whether two versions of an object differ at most in endpoints. None: the object does not exist."""
+    if old is not None and new is not None and isinstance(old.resource, ServiceEntry) and old.key == new.key:
+        resource = attrs.evolve(old.resource, endpoints=getattr(new.resource, "endpoints", ()))
+        return attrs.evolve(old, resource=resource, origin=new.origin, generation=new.generation) == new
+    return all(each is None or (each.kind in OF_ENDPOINTS and _is_of_services(each)) for each in (old, new))
+
+
+def _is_of_services(document: Document) -> bool:
+    if document.kind not in _OF_SERVICES:
+        return False
+    if document.kind in ("Pod", "Node"):
+        return document.key.group == CORE
+    # The Gateways of the Gateway API may be entries into networks.
+    is_typed = not isinstance(document.resource, UntypedResource)
+    return is_typed and (document.kind == "Gateway") == (document.key.group == GATEWAY_API)
 
 
 def _networks(kinds: Mapping[str, Sequence[Document]], home: str) -> Networks:
@@ -86,226 +109,252 @@ def _networks(kinds: Mapping[str, Sequence[Document]], home: str) -> Networks:
     )
 
 
-def _workloads(
-    entries: Iterable[Document],
-    cluster: Mapping[str, list[Document]],
-    cache: IncrementalCache,
-    networks: Networks,
-    home: str,
-) -> tuple[Workload, ...]:
-    """All workloads. ``cluster`` has the pods and nodes."""
-    running = with_locations(_pods(cluster["Pod"], cluster["Node"], cache), networks, home, cache)
-    known = unite((cache.call(from_document, each) for each in entries), running)
-    written = with_locations((each for each in known if not each.pod), networks, home, cache)
-    return (*written, *(each for each in known if each.pod))
-
-
-def _pods(pods: Iterable[Document], nodes: Iterable[Document], cache: IncrementalCache) -> list[Workload]:
-    places = {node.name: cache.call(place_of_node, node) for node in nodes}
-    return [
-        cache.call(from_pod, pod, places.get(str(look_up(pod.resource.content, "spec", "nodeName")), ""))
-        for pod in pods
-    ]
-
-
 @attrs.frozen(eq=False)
 class ServiceRegistry:
-    """All services and their workloads; created again only if one of their documents changed."""
+    """All services and their endpoints. Each field stays the same object until a change affects it."""
 
-    services: tuple[Service, ...]
-    backends: Mapping[tuple[str, str], Backends]
-    unwell: Mapping[tuple[str, str], str]
     networks: Networks
     groups: Groups
-    restrictions: RestrictedServiceIndex
-    serving: ProxyServiceIndex
-    by_host: Mapping[str, tuple[Service, ...]]
-    index: WorkloadIndex
-    config: MeshConfig
+    services: tuple[Service, ...] = ()
+    backends: SortedMap[ServiceKey, Backends] = attrs.field(factory=SortedMap)
+    unwell: SortedMap[ServiceKey, str] = attrs.field(factory=SortedMap)
+    restrictions: RestrictedServiceIndex = attrs.field(factory=RestrictedServiceIndex)
+    serving: ProxyServiceIndex = attrs.field(factory=lambda: ProxyServiceIndex((), {}))
+    by_host: Mapping[str, tuple[Service, ...]] = attrs.field(factory=dict)
+
+
+@attrs.frozen
+class _Settings:
+    """The data on which all services depend."""
+
     home: str
-    documents: tuple[Document, ...]
+    export_to: tuple[str, ...]
+    networks: Networks
+    groups: Groups
+    namespace_annotations: Mapping[str, Map[str, str]]
 
 
-def build_service_registry(
-    config: MeshConfig, home: str, cache: IncrementalCache, *documents: Document
-) -> ServiceRegistry:
-    """The services and workloads of ``documents`` of the kinds ``OF_SERVICES``."""
-    cache.turn()
-    kinds: dict[str, list[Document]] = {"Pod": [], "Node": []}
-    for each in documents:
-        kinds.setdefault(each.kind, []).append(each)
-    networks = _networks(kinds, home)
-    workloads = _workloads(kinds.get("WorkloadEntry", ()), kinds, cache, networks, home)
-    index = WorkloadIndex(workloads)
-    groups: Groups = {(each.namespace, each.name): each.resource for each in kinds.get("WorkloadGroup", ())}
-    servers = Servers(index, groups)
-    pods = Pods.of((each for each in workloads if each.pod), home)
-    services, backends = _services(kinds, config, cache, servers, pods)
-    return ServiceRegistry(
-        services,
-        backends,
-        _unhealthy_reasons(services, backends, index),
-        networks,
-        groups,
-        RestrictedServiceIndex(servers.restrictions),
-        ProxyServiceIndex(services, backends),
-        by_host_of(services),
-        index,
-        config,
-        home,
-        documents,
-    )
+@attrs.frozen
+class _Discovered:
+    """The result for one host in one namespace."""
+
+    services: tuple[Service, ...] = ()
+    backends: Backends | None = None
+    unwell: str | None = None
+    restrictions: tuple[RestrictedService, ...] = ()
 
 
-def update_workload_addresses(registry: ServiceRegistry, replacements: Replaced[Any]) -> ServiceRegistry | None:
-    """The same after changes in the addresses of written workloads; None if more may have changed.
+class ServiceDiscovery:
+    """Follows the documents of a mesh."""
 
-    Their labels and accounts are the same, so the selectors and permissions are too. Only the endpoints of the
-    affected services are computed again.
-    """
-    if registry.home or registry.unwell or registry.networks.clusters or registry.networks.blocks:
-        return None
-    pairs = []
-    for old, new in replacements:
-        if not (isinstance(old, Document) and old.kind == "WorkloadEntry" == new.kind):
-            return None
-        before, after = from_document(old), from_document(new)
-        same = attrs.evolve(before, address=after.address, ports=after.ports, weight=after.weight)
-        if same != after or before.cluster or CLUSTER in before.labels:
-            return None
-        pairs.append((before, after))
-    documents = replace_objects(registry.documents, replacements)
-    if documents is None:
-        return None
-    # There are thousands of entries, and the index already has their labels.
-    others = [each for each in documents if each.kind != "WorkloadEntry"]
-    if any(each.kind in ("Pod", "Node") for each in others):
-        return None
-    affected = {(each.host, each.namespace) for _, after in pairs for each in _selecting(registry.services, after)}
-    kinds: dict[str, list[Document]] = {}
-    for each in others:
-        if each.kind not in ("Service", "ServiceEntry") or not affected.isdisjoint(_declared_by(each)):
-            kinds.setdefault(each.kind, []).append(each)
-    index = registry.index.moved(pairs)
-    _, found = _services(kinds, registry.config, IncrementalCache(), Servers(index, registry.groups), Pods())
-    updated = {key: found[key] for key in affected}
-    if not all(any(listed for _, listed in each) for each in updated.values()):
-        # Another finding explains why a service has no endpoints.
-        return None
-    backends = {**registry.backends, **updated}
-    return attrs.evolve(
-        registry,
-        backends=backends,
-        serving=registry.serving.moved(backends, affected),
-        documents=documents,
-        index=index,
-    )
+    # The only mutable state: the documents by kind, and the steps with their results.
+    def __init__(self) -> None:
+        self._kinds: dict[str, dict[Key, Document]] = {kind: {} for kind in _OF_SERVICES}
+        self._steps: _Steps | None = None
 
+    def update(self, config: MeshConfig, home: str, changed: Mapping[Key, Document | None]) -> ServiceRegistry:
+        """The services after a change of these documents; None stands for a removed one."""
+        keys = [key for key in changed if key.kind in _OF_SERVICES]
+        for key in keys:
+            document = changed[key]
+            if document is not None and _is_of_services(document):
+                self._kinds[key.kind][key] = document
+            else:
+                self._kinds[key.kind].pop(key, None)
+        steps = self._steps
+        if (
+            steps is None
+            or (steps.settings.home, steps.settings.export_to) != (home, config.defaultServiceExportTo)
+            or any(key.kind in _OF_SETTINGS for key in keys)
+        ):
+            settings = self._settings(config, home)
+            if steps is None or steps.settings != settings:
+                steps = self._steps = _Steps(settings, self._kinds)
+                keys = [key for documents in self._kinds.values() for key in documents]
+        return steps.update(keys)
 
-def _selecting(services: Iterable[Service], workload: Workload) -> Iterator[Service]:
-    labels = frozenset(workload.labels.items())
-    # Nearly all services differ in the first label of their selector.
-    return (each for each in services if each.selector[:1] and each.selector[0] in labels and _selects(each, workload))
-
-
-def _selects(service: Service, workload: Workload) -> bool:
-    return (
-        service.namespace == workload.namespace
-        and bool(service.selector)
-        and selects(service.selector, workload.labels)
-    )
-
-
-def _declared_by(document: Document) -> set[tuple[str, str]]:
-    """Hosts and namespaces of the services that a document declares."""
-    if document.kind == "Service":
-        return {(service_host(document.name, document.namespace), document.namespace)}
-    return {(host, document.namespace) for host in document.resource.hosts}
-
-
-def _services(
-    kinds: dict[str, list[Document]], config: MeshConfig, cache: IncrementalCache, servers: Servers, pods: Pods
-) -> tuple[tuple[Service, ...], dict[tuple[str, str], Backends]]:
-    slices: dict[tuple[str, str], list[EndpointSlice]] = {}
-    for each in kinds.get("EndpointSlice", ()):
-        name = each.labels.get(SERVICE_NAME, "")
-        slices.setdefault((each.namespace, name), []).append(each.resource)
-    endpoints: dict[tuple[str, str], Endpoints] = {
-        (each.namespace, each.name): each.resource for each in kinds.get("Endpoints", ())
-    }
-    declared: dict[tuple[str, str], list[tuple[Service, Backends]]] = {}
-    namespace_annotations = {
-        each.name: each.annotations for each in kinds.get("Namespace", ()) if DISTRIBUTION in each.annotations
-    }
-    for document in kinds.get("Service", ()):
-        defaults = namespace_annotations.get(document.namespace, _NO_ANNOTATIONS)
-        service = cache.call(from_kubernetes, document, config.defaultServiceExportTo, DOMAIN, defaults)
-        own = (document.namespace, document.name)
-        backends = _kubernetes_backends(
-            document, service, slices.get(own) or endpoints.get(own), servers, pods, cache=cache
+    def _settings(self, config: MeshConfig, home: str) -> _Settings:
+        kinds = {kind: sorted(self._kinds[kind].values(), key=_AGE) for kind in _OF_SETTINGS}
+        return _Settings(
+            home,
+            config.defaultServiceExportTo,
+            _networks(kinds, home),
+            {(each.namespace, each.name): each.resource for each in kinds["WorkloadGroup"]},
+            {each.name: each.annotations for each in kinds["Namespace"] if DISTRIBUTION in each.annotations},
         )
-        declared.setdefault((service.host, service.namespace), []).append((service, backends))
-    for document in kinds.get("ServiceEntry", ()):
-        defaults = namespace_annotations.get(document.namespace, _NO_ANNOTATIONS)
-        found = cache.call(from_service_entry, document, config.defaultServiceExportTo, defaults)
-        for service in found:
-            backends = backends_of_entry(service, document.resource, document, servers.of(service, document))
-            declared.setdefault((service.host, service.namespace), []).append((service, join((backends,))))
-    services = [
-        service for found in declared.values() for service in merge_services_by_visibility(each for each, _ in found)
-    ]
-    backends_of = {
-        key: found[0][1] if len(found) == 1 else join(backends for _, backends in found)
-        for key, found in declared.items()
-    }
-    for host, namespace in declared:
-        if closed := servers.index.select(namespace, ((CLOSED_IN, host),)):
-            backends_of[host, namespace] = without_closed(backends_of[host, namespace], closed)
-    return tuple(sorted(services, key=lambda each: (each.age_key, each.host))), backends_of
 
 
-def _unhealthy_reasons(
-    services: Iterable[Service], backends: Mapping[tuple[str, str], Backends], index: WorkloadIndex
-) -> dict[tuple[str, str], str]:
-    found: dict[tuple[str, str], str] = {}
-    for service in services:
-        key = (service.host, service.namespace)
-        if service.selector and not any(listed for _, listed in backends[key]):
-            reasons = {each.unwell for each in index.select(service.namespace, service.selector)} - {""}
-            if reasons:
-                found[key] = "; ".join(sorted(reasons)[:MOST_REASONS])
-    return found
+def build_service_registry(config: MeshConfig, home: str, *documents: Document) -> ServiceRegistry:
+    """The services of some documents."""
+    return ServiceDiscovery().update(config, home, {each.key: each for each in documents})
+
+
+class _Steps:
+    """The services for one value of the settings."""
+
+    def __init__(self, settings: _Settings, kinds: Mapping[str, Mapping[Key, Document]]) -> None:
+        self.settings = settings
+        self._kinds = kinds
+        self._servers = Servers(settings.groups)
+        self._dataflow = flow = Dataflow()
+        self._nodes, self._documents = Step(flow, self._add_node), Step(flow, self._add_document)
+        unite, discover = Step(flow, self._unite), Step(flow, self._discover)
+        self._localities: Index[str, tuple[str]] = Index(flow)
+        self._at_address: Index[tuple[str, str, str], _Ranked] = Index(flow, unite)
+        """Pods and registrations by namespace, address and service account."""
+        self._by_label: Index[tuple[str, str, str], _Ranked] = Index(flow)
+        self._pods: Index[tuple[str, str], _Ranked] = Index(flow)
+        self._pod_names: Index[str, Key] = Index(flow)
+        """The pods by namespace."""
+        self._listed: Index[tuple[str, str], Document] = Index(flow)
+        """The EndpointSlices and Endpoints by the namespace and name of their Service."""
+        self._declared: Index[ServiceKey, tuple[Document, Service]] = Index(flow, discover)
+        # The other mutable state: the result for each service, the previous ones of those that were just computed, and
+        # all results together.
+        self._discovered: dict[ServiceKey, _Discovered] = {}
+        self._before: dict[ServiceKey, _Discovered] = {}
+        self._registry = ServiceRegistry(settings.networks, settings.groups)
+
+    def update(self, keys: Iterable[Key]) -> ServiceRegistry:
+        """The services after a change of the documents with these keys."""
+        for key in keys:
+            (self._nodes if key.kind == "Node" else self._documents).stale[key] = None
+        self._dataflow.run()
+        before, self._before = self._before, {}
+        if not before:
+            return self._registry
+        last, after = self._registry, {key: self._discovered.get(key, _NOTHING) for key in before}
+        backends = last.backends.updated({key: each.backends for key, each in after.items()})
+        unwell = last.unwell.updated(
+            {key: each.unwell for key, each in after.items() if each.unwell != before[key].unwell}
+        )
+        old, new = ([one for each in some.values() for one in each.restrictions] for some in (before, after))
+        found = attrs.evolve(last, backends=backends, unwell=unwell, restrictions=last.restrictions.updated(old, new))
+        if all(each.services is before[key].services for key, each in after.items()):
+            self._registry = attrs.evolve(found, serving=last.serving.moved(backends))
+        else:
+            every = (service for each in self._discovered.values() for service in each.services)
+            services = tuple(sorted(every, key=lambda each: (each.age_key, each.host)))
+            serving = ProxyServiceIndex(services, backends)
+            self._registry = attrs.evolve(found, services=services, serving=serving, by_host=by_host_of(services))
+        return self._registry
+
+    def _add_node(self, key: Key) -> None:
+        if (node := self._kinds["Node"].get(key)) is not None:
+            self._localities.put(node.name, (place_of_node(node),))
+
+    def _add_document(self, key: Key) -> None:
+        document, settings = self._kinds[key.kind].get(key), self.settings
+        if document is None:
+            return
+        defaults = settings.namespace_annotations.get(key.namespace, _NO_ANNOTATIONS)
+        match key.kind:
+            case "Service":
+                service = from_kubernetes(document, settings.export_to, DOMAIN, defaults)
+                self._declared.put((service.host, key.namespace), (document, service))
+            case "ServiceEntry":
+                for service in from_service_entry(document, settings.export_to, defaults):
+                    self._declared.put((service.host, key.namespace), (document, service))
+            case "EndpointSlice":
+                self._listed.put((key.namespace, document.labels.get(SERVICE_NAME, "")), document)
+            case "Endpoints":
+                self._listed.put((key.namespace, key.name), document)
+            case "Pod":
+                (locality,) = self._localities.one(str(document.resource.get("spec", "nodeName"))) or ("",)
+                self._pod_names.put(key.namespace, key)
+                self._add_at_address((_POD, document.age_key), self._located(from_pod(document, locality)))
+            case "WorkloadEntry":
+                workload = from_document(document)
+                if workload.registered:
+                    self._add_at_address((_REGISTERED, document.age_key), workload)
+                else:
+                    self._add_workload(((_WRITTEN, document.age_key), self._located(workload)))
+
+    def _located(self, workload: Workload) -> Workload:
+        return with_location(workload, self.settings.networks, self.settings.home)
+
+    def _add_at_address(self, rank: tuple[Any, ...], workload: Workload) -> None:
+        self._at_address.put((workload.namespace, workload.address, workload.service_account), (rank, workload))
+
+    def _unite(self, place: tuple[str, str, str]) -> None:
+        """Add each workload once: a pod and the registration of its sidecar are one workload."""
+        found = sorted(self._at_address.get(place), key=_RANK)
+        sidecars = [each for each in found if not each[1].pod]
+        for rank, pod in (each for each in found if each[1].pod):
+            own = [sidecar for _, sidecar in sidecars if runs_in(sidecar, pod)]
+            sidecars = [each for each in sidecars if not runs_in(each[1], pod)]
+            for number, workload in enumerate([with_sidecar(pod, each) for each in own] or [pod]):
+                ranked = ((*rank, number), workload)
+                self._add_workload(ranked)
+                self._pods.put((pod.namespace, pod.pod), ranked)
+        for rank, sidecar in sidecars:
+            self._add_workload((rank, self._located(sidecar)))
+
+    def _add_workload(self, ranked: _Ranked) -> None:
+        for pair in ranked[1].labels.items():
+            self._by_label.put((ranked[1].namespace, *pair), ranked)
+
+    def _select(self, namespace: str, selector: tuple[tuple[str, str], ...]) -> list[Workload]:
+        candidates = self._by_label.smallest([(namespace, *pair) for pair in selector])
+        return [each for _, each in sorted((one for one in candidates if selects(selector, one[1].labels)), key=_RANK)]
+
+    def _find_pod(self, key: tuple[str, str]) -> Workload | None:
+        found = self._pods.get(key)
+        return max(found, key=_RANK)[1] if found else None
+
+    def _discover(self, key: ServiceKey) -> None:
+        old = self._discovered.get(key, _NOTHING)
+        declared = sorted(self._declared.get(key), key=lambda each: (each[0].kind, each[0].age_key))
+        new = self._service_of(key, declared) if declared else _NOTHING
+        if new == old:
+            return
+        self._before[key] = old
+        if declared:
+            self._discovered[key] = attrs.evolve(new, services=old.services) if new.services == old.services else new
+        else:
+            del self._discovered[key]
+
+    def _service_of(self, key: ServiceKey, declared: Sequence[tuple[Document, Service]]) -> _Discovered:
+        host, namespace = key
+        parts, restrictions = [], []
+        for document, service in declared:
+            selected, restriction = self._servers.of(service, document, self._select(namespace, service.selector))
+            restrictions += [] if restriction is None else [restriction]
+            if document.kind == "Service":
+                pods = Pods(self._find_pod, self._pod_names.get, self.settings.home)
+                listed = sorted(self._listed.get((namespace, document.name)), key=_AGE)
+                parts.append(_kubernetes_backends(document, service, listed, selected, pods))
+            else:
+                parts.append(backends_of_entry(service, document.resource, document, selected))
+        backends = join(parts)
+        if closed := self._select(namespace, ((CLOSED_IN, host),)):
+            backends = without_closed(backends, closed)
+        services = merge_services_by_visibility(service for _, service in declared)
+        unwell = None
+        for service in () if any(listed for _, listed in backends) else sorted(services, key=_AGE):
+            reasons = {each.unwell for each in self._select(namespace, service.selector)} - {""}
+            unwell = "; ".join(sorted(reasons)[:MOST_REASONS]) or unwell
+        return _Discovered(services, backends, unwell, tuple(restrictions))
+
+
+_NOTHING: Final = _Discovered()
 
 
 def _kubernetes_backends(
-    document: Document,
-    service: Service,
-    listed: list[EndpointSlice] | Endpoints | None,
-    servers: Servers,
-    pods: Pods,
-    *,
-    cache: IncrementalCache,
+    document: Document, service: Service, listed: Sequence[Document], selected: Iterable[Workload], pods: Pods
 ) -> Backends:
-    """The endpoints of a service. ``listed``: its endpoints from the cluster, in one of their two forms."""
+    """The endpoints of a service. ``listed``: its endpoints from the cluster, in one or both of their two forms."""
     spec = document.resource
     if service.source is Source.DNS:
-        return join((backends_of_names(service, (spec.externalName,)),))
+        return backends_of_names(service, (spec.externalName,))
     # For pods, the cluster decides about endpoints and ports. Without a cluster, the sidecars do.
-    selected = [
-        each for each in servers.of(service, document) if not each.pod or (each.inbound_port and listed is None)
-    ]
-    if listed is None:
-        return cache.call(_selected_backends, service, *selected)
-    parts = [backends_of_workloads(service, selected)]
-    if isinstance(listed, Endpoints):
-        parts.append(backends_of_endpoints(service, listed, pods, not_ready=spec.publishNotReadyAddresses))
-    else:
-        parts.append(backends_of_slices(service, listed, pods))
+    own = (each for each in selected if not each.pod or (each.inbound_port and not listed))
+    parts = [backends_of_workloads(service, own)]
+    if slices := [each.resource for each in listed if each.kind == "EndpointSlice"]:
+        parts.append(backends_of_slices(service, slices, pods))
+    elif listed:
+        parts.append(backends_of_endpoints(service, listed[0].resource, pods, not_ready=spec.publishNotReadyAddresses))
     return join(parts)
-
-
-def _selected_backends(service: Service, *workloads: Workload) -> Backends:
-    return join((backends_of_workloads(service, workloads),))
 
 
 def by_host_of(services: Iterable[Service]) -> dict[str, tuple[Service, ...]]:

@@ -15,7 +15,7 @@ Source: ``EndpointConditions`` of ``discovery.k8s.io`` for the selection of endp
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from functools import cached_property
 from typing import Any, Final
 
@@ -35,6 +35,9 @@ GATEWAY_LABELS: Final = Map({"app": "istio-ingressgateway", "istio": "ingressgat
 GATEWAY_NAMESPACE: Final = "istio-system"
 GATEWAY_ACCOUNT: Final = "istio-ingressgateway-service-account"
 """The service account of the gateway in Istio's installation."""
+
+GATEWAY_PROXY: Final = ("meshd.dev/proxy", "gateway")
+"""The label of meshd's gateway pods. All control planes see them, although each gateway registers with only one."""
 
 PROXY: Final = "istio-proxy"
 """The name of the sidecar container."""
@@ -174,6 +177,13 @@ def is_istiod(document: Document) -> bool:
     return document.kind == "Pod" and document.labels.get("app") == "istiod" and not document.cluster
 
 
+def may_be_gateway_pod(document: Document) -> bool:
+    """Whether it is a pod on which the status of a Gateway or an Ingress may depend."""
+    labels = document.labels
+    is_nginx = labels.get("app.kubernetes.io/name") == "ingress-nginx"
+    return document.kind == "Pod" and ("istio" in labels or GATEWAY_PROXY in labels.items() or is_nginx)
+
+
 def service_account_of(spec: Any) -> str:
     """The service account in a pod's specification. Kubernetes gives pods without one the account "default"."""
     return str(look_up(spec, "serviceAccountName") or look_up(spec, "serviceAccount") or "default")
@@ -282,42 +292,20 @@ def _named_ports(spec: Any) -> Map[str, int]:
 class Pods:
     """The pods of a mesh by namespace and name."""
 
-    by_name: Mapping[tuple[str, str], Workload] = attrs.field(factory=dict)
-    namespaces: frozenset[str] = frozenset()
-    """The clusters whose pods are known. An endpoint there without a pod has a pod that is not known yet."""
+    find: Callable[[tuple[str, str]], Workload | None] = lambda _key: None
+    are_known: Callable[[str], object] = lambda _namespace: False
+    """Whether the pods of a namespace are known. An endpoint there without a pod has a pod that is not known yet."""
     home: str = ""
     """The name of the cluster of the control plane."""
 
-    @classmethod
-    def of(cls, pods: Iterable[Workload], home: str = "") -> Pods:
-        """Index them."""
-        by_name = {(each.namespace, each.pod): each for each in pods}
-        return cls(by_name, frozenset(namespace for namespace, _ in by_name), home)
+
+def runs_in(sidecar: Workload, pod: Workload) -> bool:
+    """Whether a registration with the address and service account of a pod is of the same cluster, and so its sidecar."""
+    return sidecar.labels.get(CLUSTER, "") in {"", pod.labels.get(CLUSTER, "")}
 
 
-def unite(entries: Iterable[Workload], pods: Iterable[Workload]) -> tuple[Workload, ...]:
-    """All workloads, each of them once: a pod and the registration of its sidecar are one workload.
-
-    The cluster decides whether the pod is ready, and the sidecar sets the inbound port. A registration with the
-    address of a pod but another service account or cluster is a different workload.
-    """
-    registered: dict[tuple[str, str, str], list[Workload]] = {}
-    others: list[Workload] = []
-    for each in entries:
-        if each.registered:
-            registered.setdefault((each.namespace, each.address, each.service_account), []).append(each)
-        else:
-            others.append(each)
-    for pod in pods:
-        candidates = registered.get((pod.namespace, pod.address, pod.service_account), [])
-        own = [each for each in candidates if each.labels.get(CLUSTER, "") in {"", pod.labels.get(CLUSTER, "")}]
-        others += [_with_sidecar(pod, each) for each in own] or [pod]
-        for each in own:
-            candidates.remove(each)
-    return (*others, *(each for candidates in registered.values() for each in candidates))
-
-
-def _with_sidecar(pod: Workload, sidecar: Workload) -> Workload:
+def with_sidecar(pod: Workload, sidecar: Workload) -> Workload:
+    """A pod and its sidecar as one workload. The cluster decides whether it is ready, and the sidecar sets the ports."""
     return attrs.evolve(
         pod,
         # If no document declares its service, only a label of the registration names it.
@@ -401,8 +389,8 @@ def _pod_of(service: Service, reference: ObjectReference | None, pods: Pods) -> 
     if reference is None or reference.kind != "Pod":
         return None, False
     namespace = reference.namespace or service.namespace
-    pod = pods.by_name.get((namespace, reference.name))
-    return pod, pod is None and namespace in pods.namespaces
+    pod = pods.find((namespace, reference.name))
+    return pod, pod is None and bool(pods.are_known(namespace))
 
 
 def _one_family(service: Service, rows: list[_Row]) -> Iterator[_Row]:

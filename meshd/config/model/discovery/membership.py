@@ -8,14 +8,16 @@ by the selector of a service of the proxy's own namespace, or by an endpoint wit
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Mapping
+from collections.abc import Iterable, Mapping
 from typing import Final
 
 import attrs
 
+from meshd.config.model.discovery.localities import parts_of
 from meshd.config.model.discovery.services import Port, Service
 from meshd.config.model.discovery.workloads import Backends, app_port, selects
 from meshd.config.model.proxy import ProxyAttributes
+from meshd.persistent import SortedMap, changed_keys, regrouped
 
 MOST_CACHED: Final = 20_000
 """The maximum number of proxies in the cache."""
@@ -37,9 +39,9 @@ class Target:
 class _Index:
     """The services by one label of each selector, and by the addresses of their endpoints."""
 
-    places: tuple[RankedService, ...]
+    by_key: Mapping[tuple[str, str], list[RankedService]]
     by_label: Mapping[tuple[str, str, str], list[RankedService]]
-    by_address: Mapping[tuple[str, str], tuple[RankedService, ...]]
+    by_address: SortedMap[tuple[str, str], tuple[RankedService, ...]]
 
 
 @attrs.define
@@ -97,46 +99,56 @@ class ProxyServiceIndex:
         found.update(index.by_address.get((namespace, address), ()) if address else ())
         return [service for _, service in sorted(found.items(), key=lambda each: each[0])]
 
-    def moved(
-        self, backends: Mapping[tuple[str, str], Backends], affected: Collection[tuple[str, str]]
-    ) -> ProxyServiceIndex:
-        """The same services after changes in the endpoints of these (by host and namespace)."""
-        after = ProxyServiceIndex(self._services, backends)
-        addresses = {(namespace, host) for name, namespace in affected for host in _hosts(backends[name, namespace])}
-        after._targets = {
-            scope: known
-            for scope, known in self._targets.items()
-            if known[0].isdisjoint(affected) and (scope.namespace, scope.address) not in addresses
-        }
+    def place_of(self, namespace: str, address: str) -> tuple[str, str]:
+        """The locality and the node of the workload with an address, as far as documents contain them."""
+        found = ("", "")
+        for service in self.candidates(namespace, (), address):
+            for _, listed in self._backends[service.host, namespace]:
+                for each in (each for each in listed if each.host == address):
+                    place = (each.locality if parts_of(each.locality)[0] else "", each.node)
+                    found = place if any(place) else found
+        return found
+
+    def moved(self, backends: Mapping[tuple[str, str], Backends]) -> ProxyServiceIndex:
+        """The same services with other endpoints."""
+        after, affected = ProxyServiceIndex(self._services, backends), changed_keys(self._backends, backends)
         if self._found is not None:
-            by_address = {**self._found.by_address}
-            for placed in self._found.places:
-                service = placed[1]
-                key = (service.host, service.namespace)
-                if key in affected:
-                    for host in _hosts(self._backends[key]):
-                        at = (service.namespace, host)
-                        by_address[at] = tuple(each for each in by_address[at] if each[0] != placed[0])
-                    for host in _hosts(backends[key]):
-                        at = (service.namespace, host)
-                        by_address[at] = (*by_address.get(at, ()), placed)
-            after._found = attrs.evolve(self._found, by_address=by_address)
+            by_key = self._found.by_key
+            removed, added = (_by_address(by_key, each, affected) for each in (self._backends, backends))
+            after._found = attrs.evolve(self._found, by_address=regrouped(self._found.by_address, removed, added))
+            addresses, keys = {at for at, _ in added}, frozenset(affected)
+            after._targets = {
+                scope: known
+                for scope, known in self._targets.items()
+                if known[0].isdisjoint(keys) and (scope.namespace, scope.address) not in addresses
+            }
         return after
 
     def _index(self) -> _Index:
         if self._found is None:
+            by_key: dict[tuple[str, str], list[RankedService]] = {}
             by_label: dict[tuple[str, str, str], list[RankedService]] = {}
-            by_address: dict[tuple[str, str], list[RankedService]] = {}
             own = (each for each in self._services if not each.alias)
-            places = tuple(enumerate(sorted(own, key=lambda each: (each.age_key[0], each.host))))
-            for placed in places:
+            for placed in enumerate(sorted(own, key=lambda each: (each.age_key[0], each.host))):
                 service = placed[1]
+                by_key.setdefault((service.host, service.namespace), []).append(placed)
                 if service.selector:
                     by_label.setdefault((service.namespace, *service.selector[0]), []).append(placed)
-                for host in _hosts(self._backends[service.host, service.namespace]):
-                    by_address.setdefault((service.namespace, host), []).append(placed)
-            self._found = _Index(places, by_label, {at: tuple(each) for at, each in by_address.items()})
+            self._found = _Index(
+                by_key, by_label, regrouped(SortedMap(), (), _by_address(by_key, self._backends, by_key))
+            )
         return self._found
+
+
+def _by_address(
+    services: Mapping[tuple[str, str], list[RankedService]],
+    backends: Mapping[tuple[str, str], Backends],
+    keys: Iterable[tuple[str, str]],
+) -> list[tuple[tuple[str, str], RankedService]]:
+    """The services with these keys, once for the namespace and address of each endpoint."""
+    return [
+        ((key[1], host), placed) for key in keys for placed in services.get(key, ()) for host in _hosts(backends[key])
+    ]
 
 
 def _hosts(backends: Backends) -> set[str]:

@@ -178,18 +178,6 @@ class WorkloadIndex:
             for key, value in workload.labels.items():
                 self._by_label.setdefault((workload.namespace, key, value), []).append(workload)
 
-    def moved(self, pairs: Iterable[tuple[Workload, Workload]]) -> WorkloadIndex:
-        """The same with new versions of some workloads whose labels did not change."""
-        found = WorkloadIndex(())
-        found._by_label = {**self._by_label}
-        for old, new in pairs:
-            for key, value in old.labels.items():
-                at = (old.namespace, key, value)
-                found._by_label[at] = [
-                    new if each.name == old.name and each == old else each for each in found._by_label[at]
-                ]
-        return found
-
     def select(self, namespace: str, selector: tuple[tuple[str, str], ...]) -> list[Workload]:
         """The workloads of ``namespace`` that a selector matches; an empty selector matches none."""
         if not selector:

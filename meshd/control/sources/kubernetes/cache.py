@@ -33,6 +33,7 @@ from meshd.control.sources.kubernetes.conversion import (
 )
 from meshd.control.sources.kubernetes.kinds import Family, Resource
 from meshd.control.store.plan import digest_of
+from meshd.persistent import ChunkCache, SortedMap, changed_keys
 
 NAME: Final = "kubernetes"
 MOST: Final = 100_000
@@ -63,6 +64,8 @@ class ObjectVersion:
     """The digest of the user-written content, if its history is stored."""
     author: str = ""
     """The program that last changed it."""
+    written: bytes = attrs.field(default=b"", repr=False)
+    """The content that ``digest`` is of."""
 
 
 def address(resource: Resource, metadata: Mapping[str, Any]) -> str:
@@ -137,34 +140,46 @@ class Objects:
         self._last_good = last_good
         self._loader = ObjectLoader()
         # All mutable state: the objects by type and address, and the types that cannot be read; the requests for each
-        # type; the frozen configuration during a change; the digests of the stored texts (None: none yet), and the
-        # texts that are not stored yet.
+        # type; the frozen configuration during a change; the places that have changed since the last reading; and
+        # the objects and texts of that reading, and whether the texts are stored.
         self._objects: dict[Family, dict[str, ObjectVersion]] = {}
         self._frozen: dict[Family, dict[str, ObjectVersion]] = {}
         self.resources: dict[Family, Resource] = {}
-        self._digests: dict[str, str] | None = None
-        self._fresh: dict[str, bytes] = {}
+        self._changed: set[tuple[Family, str]] = set()
+        self._published: SortedMap[tuple[Family, str], ObjectVersion] = SortedMap()
+        self._texts: SortedMap[str, tuple[str, bytes]] = SortedMap()
+        self._are_kept = False
+        self._entries = ChunkCache[ObjectVersion, Entry](lambda some: [one for each in some for one in each.entries])
+        self._written = ChunkCache[ObjectVersion, Entry](
+            lambda some: [one for each in some if each.digest for one in each.entries]
+        )
         self._problems: dict[Family, Finding] = {}
 
     def read(self) -> SourceSet:
         found = self._objects | self._frozen
-        entries = tuple(entry for objects in found.values() for each in objects.values() for entry in each.entries)
+        changed = {place: found.get(place[0], {}).get(place[1]) for place in self._changed}
+        self._changed = {place for place in self._changed if place[0] in self._frozen}
+        self._published = self._published.updated(changed)
         listed = all(each in self.resources and each not in self._problems for each in LISTED)
+        entries = self._entries(self._published.values())
         source_set = SourceSet(self.name, entries, tuple(self._problems.values()), cluster=self._cluster, listed=listed)
-        return source_set if self._last_good is None else self._keep(self._last_good, source_set, found)
+        return source_set if self._last_good is None else self._keep(self._last_good, source_set, changed)
 
     def _keep(
-        self, last_good: LastGoodStore, source_set: SourceSet, found: Mapping[Family, Mapping[str, ObjectVersion]]
+        self,
+        last_good: LastGoodStore,
+        source_set: SourceSet,
+        changed: Mapping[tuple[Family, str], ObjectVersion | None],
     ) -> SourceSet:
         """Store the user-written content if it has changed. Most changes affect only endpoints."""
-        ours = {where: each for objects in found.values() for where, each in objects.items() if each.digest}
-        digests = {where: each.digest for where, each in ours.items()}
-        if digests == self._digests:
+        texts = {
+            where: (each.digest, each.written) if each and each.digest else None for (_, where), each in changed.items()
+        }
+        texts = {where: text for where, text in texts.items() if text != self._texts.get(where)}
+        if self._are_kept and not texts:
             return source_set
-        texts = {where: (digest, self._fresh.get(digest)) for where, digest in digests.items()}
-        entries = tuple(entry for each in ours.values() for entry in each.entries)
-        kept = last_good.keep(SourceSet(self.name, entries), texts, self._loader)
-        self._digests, self._fresh = digests, {}
+        self._texts, self._are_kept = self._texts.updated(texts), True
+        kept = last_good.keep(SourceSet(self.name, self._written(self._published.values())), self._texts, self._loader)
         return attrs.evolve(source_set, remembered=kept.remembered)
 
     def make(self, resource: Resource, value: dict[str, Any]) -> tuple[str, ObjectVersion]:
@@ -191,16 +206,8 @@ class Objects:
             return where, attrs.evolve(known, version=version)
         entries = self._read_entries(resource.group, text, where)
         kept = text if self._cluster or resource.kind in TRIMMED else ""
-        return where, ObjectVersion(version, entries, kept, self._remember(resource, whole), author)
-
-    def _remember(self, resource: Resource, value: Mapping[str, Any]) -> str:
-        """Return the digest of the user-written content."""
-        if self._last_good is None or not is_of_mesh(resource.group):
-            return ""
-        text = text_of(value)
-        digest = digest_of(text)
-        self._fresh[digest] = text
-        return digest
+        written = text_of(whole) if self._last_good is not None and is_of_mesh(resource.group) else b""
+        return where, ObjectVersion(version, entries, kept, digest_of(written or None), author, written)
 
     def freeze(self) -> None:
         """Keep the present version of mesh resources for readers, despite further changes."""
@@ -252,6 +259,7 @@ class Objects:
                 )
                 restored.setdefault((group, kind), {})[where] = made
         self._objects |= restored
+        self._changed.update((family, where) for family, objects in restored.items() for where in objects)
 
     def _address(self, resource: Resource, metadata: Mapping[str, Any]) -> str:
         return f"{address(resource, metadata)}{f' of {self._cluster}' if self._cluster else ''}"
@@ -259,6 +267,9 @@ class Objects:
     def replace(self, resource: Resource, objects: dict[str, ObjectVersion]) -> None:
         """Replace all objects of a type after a list."""
         self.resources[resource.family] = resource
+        self._changed.update(
+            (resource.family, where) for where in changed_keys(self._objects.get(resource.family, {}), objects)
+        )
         self._objects[resource.family] = objects
 
     def put(self, resource: Resource, value: dict[str, Any]) -> bool:
@@ -266,10 +277,13 @@ class Objects:
         where, made = self.make(resource, value)
         objects = self._objects.setdefault(resource.family, {})
         objects[where] = made
+        self._changed.add((resource.family, where))
         return len(objects) <= MOST
 
     def remove(self, resource: Resource, value: Mapping[str, Any]) -> None:
-        self._objects.get(resource.family, {}).pop(self._address(resource, value["metadata"]), None)
+        where = self._address(resource, value["metadata"])
+        self._objects.get(resource.family, {}).pop(where, None)
+        self._changed.add((resource.family, where))
 
     @property
     def families(self) -> frozenset[Family]:
@@ -278,6 +292,7 @@ class Objects:
 
     def forget(self, family: Family) -> None:
         """Remove a type that the server no longer has in any version."""
+        self._changed.update((family, where) for where in self._objects.get(family, ()))
         for known in (self._objects, self._problems, self.resources):
             known.pop(family, None)
 

@@ -6,19 +6,28 @@ it got a sidecar. After the service has selected this sidecar, callers must not 
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator
+from collections.abc import Callable, Collection, Iterable
 
 from meshd.config.kinds.fields import Map
 from meshd.config.kinds.kubernetes import Endpoints, EndpointSlice, ObjectReference
 from meshd.config.kinds.mesh.config import MeshConfig
 from meshd.config.kinds.networking.entries import ServiceEntry, WorkloadEntry
-from meshd.config.model.cache import IncrementalCache
+from meshd.config.model.dataflow import Dataflow, Index, Step
 from meshd.config.model.discovery.endpoints import build_service_registry
-from meshd.config.model.discovery.workloads import APP_PORT, CLOSED_IN, from_document, is_plain
-from meshd.config.yaml.document import Document
+from meshd.config.model.discovery.workloads import (
+    APP_PORT,
+    CLOSED_IN,
+    INBOUND_PORT,
+    SERVICE_NAME,
+    Backend,
+    from_document,
+    is_plain,
+    selects,
+)
+from meshd.config.yaml.document import Document, Key
 from meshd.control.sources.instances import is_instance
 from meshd.control.sources.sidecars.history import SidecarHistory, WrittenEndpoint
-from meshd.control.sources.sidecars.workloads import ORIGIN
+from meshd.control.sources.sidecars.workloads import ORIGIN, hosts_of
 from meshd.net.address import Address, is_loopback
 
 
@@ -46,44 +55,114 @@ def _is_pod(reference: ObjectReference | None) -> bool:
     return reference is not None and reference.kind == "Pod"
 
 
-def closing_entries(
-    merged: tuple[Document, ...], sidecars: Collection[Document], here: Collection[str], history: SidecarHistory
-) -> Iterator[Document]:
-    """Yield an entry with ``CLOSED_IN`` for each such endpoint, also after its sidecar has stopped.
+_Labelled = tuple[Map[str, str], Document]
+"""A WorkloadEntry with the labels of its workload."""
 
-    ``history`` learns the endpoints, and which of them lack their sidecar now.
+
+class BypassSearch:
+    """A step that adds an entry with ``CLOSED_IN`` for each such endpoint, also after its sidecar has stopped.
+
+    Args:
+        dataflow: Runs the step, after those that call ``add``.
+        here: The addresses of the control plane's machine.
+        history: Learns the endpoints.
+        has_sidecar: Returns whether a sidecar runs for the application on a machine at a port.
+        on_found: Called by the step with a host, its entries, and the addresses that lack their sidecar now.
     """
-    candidates = [(each, found) for each in merged if (found := written_addresses(each))]
-    if not candidates or not (sidecars or history.written):
-        return
-    watched = {(each.namespace, machine_of(each.resource.address, here)) for each in sidecars}
-    watched.update((each.namespace, machine_of(each.address, here)) for each in history.written)
-    written = [
-        each for each, found in candidates if any((each.namespace, machine_of(one, here)) in watched for one in found)
-    ]
-    if not written:
-        return
-    addresses = {(each.namespace, address) for each in written for address in written_addresses(each)}
-    machines = {(namespace, machine_of(address, here)) for namespace, address in addresses}
-    near = [each for each in sidecars if (each.namespace, machine_of(each.resource.address, here)) in machines]
-    running = {(machine_of(each.address, here), each.app_port) for each in map(from_document, near)}
-    namespaces = {namespace for namespace, _ in addresses}
-    services = (each for each in merged if each.kind in ("Service", "ServiceEntry") and each.namespace in namespaces)
-    relevant = {id(each): each for each in (*services, *written, *near)}
-    registry = build_service_registry(MeshConfig(), "", IncrementalCache(), *relevant.values())
-    stopped: dict[str, set[str]] = {}
-    for (host, namespace), ports in registry.backends.items():
-        backends = [each for _, listed in ports for each in listed]
-        protected = {(machine_of(each.host, here), each.app_port) for each in backends if each.port != each.app_port}
+
+    def __init__(
+        self,
+        dataflow: Dataflow,
+        here: Collection[str],
+        history: SidecarHistory,
+        has_sidecar: Callable[[str, int], bool],
+        on_found: Callable[[str, list[Document], set[str]], None],
+    ) -> None:
+        self._here, self._history, self._has_sidecar, self._on_found = here, history, has_sidecar, on_found
+        step = Step(dataflow, self._search)
+        # All indexes have a namespace as the first part of their keys.
+        self._declared: Index[tuple[str, str], Document] = Index(dataflow, step)
+        self._listed: Index[tuple[str, str], Document] = Index(dataflow)
+        self._sidecars: Index[tuple[str, str, str], _Labelled] = Index(dataflow)
+        self._entries: Index[tuple[str, str, str], _Labelled] = Index(dataflow)
+        self._addresses: Index[tuple[str, str], Key] = Index(dataflow)
+        self._known: dict[tuple[str, str], dict[WrittenEndpoint, None]] = {}
+        for each in history.written:
+            self._known.setdefault((each.namespace, each.host), {})[each] = None
+            step.stale[each.namespace, each.host] = None
+
+    def add(self, document: Document) -> None:
+        """Add a resource as an output of the running step."""
+        namespace, addresses = document.namespace, written_addresses(document)
+        for address in set(addresses):
+            self._addresses.put((namespace, address), document.key)
+        for host in set(hosts_of(document)):
+            self._declared.put((namespace, host), document)
+        if isinstance(document.resource, WorkloadEntry) and not is_instance(document):
+            labels = from_document(document).labels
+            index = self._sidecars if INBOUND_PORT in document.annotations else self._entries
+            for pair in labels.items():
+                index.put((namespace, *pair), (labels, document))
+        elif addresses and isinstance(document.resource, Endpoints):
+            self._listed.put((namespace, document.name), document)
+        elif addresses and isinstance(document.resource, EndpointSlice):
+            self._listed.put((namespace, document.labels.get(SERVICE_NAME, "")), document)
+
+    def _search(self, key: tuple[str, str]) -> None:
+        namespace, host = key
+        declared = list(self._declared.get(key))
+        sidecars = _selected(self._sidecars, declared)
+        if not sidecars and key not in self._known:
+            return
+        known = self._known.get(key, {})
+        watched = (*(each.resource.address for each in sidecars), *(each.address for each in known))
+        machines = {machine_of(address, self._here) for address in watched}
+        listed = (
+            one for each in declared if each.kind == "Service" for one in self._listed.get((namespace, each.name))
+        )
+        written = [
+            each
+            for each in (*declared, *_selected(self._entries, declared), *sidecars)
+            if any(machine_of(address, self._here) in machines for address in written_addresses(each))
+        ]
+        written += listed
+        stopped = set()
+        if written:
+            registry = build_service_registry(MeshConfig(), "", *declared, *written, *sidecars)
+            stopped = self._learn(key, [each for _, some in registry.backends[host, namespace] for each in some])
+        closed = (each for each in self._known.get(key, ()) if self._addresses.get((namespace, each.address)))
+        self._on_found(host, [_closing_entry(each) for each in closed], stopped)
+
+    def _learn(self, key: tuple[str, str], backends: list[Backend]) -> set[str]:
+        """Record the endpoints that have a sidecar. Return the addresses of those whose sidecar has stopped."""
+        namespace, host = key
+        protected = {
+            (machine_of(each.host, self._here), each.app_port) for each in backends if each.port != each.app_port
+        }
+        stopped = set()
         for each in filter(is_plain, backends):
             endpoint = WrittenEndpoint(host, namespace, each.host, each.port)
-            place = (machine_of(each.host, here), each.port)
-            if place in protected and (namespace, each.host) in addresses:
-                history.learn_written(endpoint)
-            elif place not in running and endpoint in history.written:
-                stopped.setdefault(host, set()).add(str(Address(each.host, each.port)))
-    history.closed = {**history.closed, **stopped}
-    yield from (_closing_entry(each) for each in history.written if (each.namespace, each.address) in addresses)
+            place = (machine_of(each.host, self._here), each.port)
+            if place in protected and self._addresses.get((namespace, each.host)):
+                self._history.learn_written(endpoint)
+                self._known.setdefault(key, {})[endpoint] = None
+            elif endpoint in self._history.written and not self._has_sidecar(*place):
+                stopped.add(str(Address(each.host, each.port)))
+        return stopped
+
+
+def _selected(index: Index[tuple[str, str, str], _Labelled], declared: Iterable[Document]) -> list[Document]:
+    """Return the entries that the declarations of a service select."""
+    found = []
+    for document in declared:
+        spec = document.resource
+        if isinstance(spec, ServiceEntry):
+            selector = spec.workloadSelector.labels if spec.workloadSelector else Map()
+        else:
+            selector = spec.selector
+        candidates = index.smallest([(document.namespace, *pair) for pair in selector.items()])
+        found += [entry for labels, entry in candidates if selects(selector.items(), labels)]
+    return found
 
 
 def _closing_entry(endpoint: WrittenEndpoint) -> Document:

@@ -10,7 +10,7 @@ already ran without a sidecar at that time, so that a service can move into the 
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterator
 from typing import Final
 
 import attrs
@@ -70,9 +70,9 @@ class SidecarHistory:
         # written endpoints, the oldest first; the instances that lack their sidecar now; and the number of services
         # that operators have removed.
         self._services: dict[str, frozenset[str]] = {}
-        self.pods: Mapping[Pod, tuple[SidecarPorts, ...]] = {}
+        self.pods: dict[Pod, tuple[SidecarPorts, ...]] = {}
         self.written: dict[WrittenEndpoint, None] = {}
-        self.closed: Mapping[str, Collection[str]] = {}
+        self.closed: dict[str, Collection[str]] = {}
         self.forgotten = 0
 
     @property
@@ -97,10 +97,13 @@ class SidecarHistory:
             del self._services[next(iter(self._services))]
         self._on_change()
 
-    def learn_pods(self, pods: Mapping[Pod, tuple[SidecarPorts, ...]]) -> None:
-        """Replace the pods."""
-        if pods != self.pods:
-            self.pods = pods
+    def learn_pod(self, pod: Pod, ports: tuple[SidecarPorts, ...]) -> None:
+        """Record the sidecars of a pod. A pod without any is removed."""
+        if ports != self.pods.get(pod, ()):
+            if ports:
+                self.pods[pod] = ports
+            else:
+                del self.pods[pod]
             self._on_change()
 
     def learn_written(self, endpoint: WrittenEndpoint) -> None:

@@ -7,69 +7,41 @@ application directly, in plain text, but only as long as ``history.py`` allows t
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator
-from itertools import chain
+from collections.abc import Collection, Iterator, Sequence
 from typing import Final
 
 import attrs
 
+from meshd.config.documents.merge import POSITION
 from meshd.config.kinds.fields import Map
 from meshd.config.kinds.networking.entries import WorkloadEntry
-from meshd.config.model.cache import IncrementalCache, IncrementalResults, replace_objects
-from meshd.config.model.discovery.kubernetes import from_pod
+from meshd.config.model.dataflow import Dataflow, Index, Step
+from meshd.config.model.discovery.kubernetes import service_account_of
 from meshd.config.model.discovery.workloads import APP_PORT, HEALTH_CHECKED, INBOUND_PORT, LAST_CHOICE, TLS_MODE
-from meshd.config.yaml.document import Document
+from meshd.config.model.proxy import GROUP, entry_in_group
+from meshd.config.yaml.document import Document, Key
 from meshd.control.sources.instances import host_of, is_instance
-from meshd.control.sources.sidecars.bypass import closing_entries, machine_of, written_addresses
+from meshd.control.sources.sidecars.bypass import BypassSearch, machine_of
 from meshd.control.sources.sidecars.history import Pod, SidecarHistory, SidecarPorts
-from meshd.control.sources.sidecars.workloads import ORIGIN, drop_redeclared_services, join_groups, unhealthy_status
+from meshd.control.sources.sidecars.workloads import (
+    ORIGIN,
+    hosts_of,
+    unhealthy_status,
+)
 from meshd.net.address import Address
-from meshd.protocol.snapshot.diff import Replaced
+from meshd.persistent import SortedMap, difference
 
 _OF_SIDECAR: Final = (INBOUND_PORT, APP_PORT, LAST_CHOICE)
 NO_SIDECAR: Final = "its sidecar is not running, and callers do not use plain text for this service"
 
 
-def join_sidecars(
-    merged: tuple[Document, ...], here: Collection[str], cache: IncrementalCache, history: SidecarHistory | None = None
-) -> tuple[Document, ...]:
-    """Return the resources, with instances that are reached through their sidecars, or not at all.
+_COMBINED: Final = frozenset(
+    {"Service", "ServiceEntry", "WorkloadEntry", "WorkloadGroup", "Endpoints", "EndpointSlice", "Pod"}
+)
+"""The kinds that sidecars affect, or that affect sidecars."""
 
-    Args:
-        merged: All resources.
-        here: The addresses of the control plane's machine. Sidecars on this machine have registered from loopback,
-            and a development agent of a registry also reports only a loopback address.
-        cache: The cache of earlier results. Pass the same one every time.
-        history: The services that need sidecars. It learns the present ones.
-    """
-    history = history or SidecarHistory()
-    history.closed = {}
-    services: dict[str, list[Document]] = {}
-    for instance in filter(is_instance, merged):
-        services.setdefault(host_of(instance), []).append(instance)
-    if not services:
-        return merged
-    # A later entry replaces an earlier one: the application may have got a new sidecar after a crash.
-    registered = sorted(filter(_is_sidecar, merged), key=lambda each: LAST_CHOICE not in each.annotations)
-    sidecars = {_place(each, here, port): each for port in (INBOUND_PORT, APP_PORT) for each in registered}
-    cache.turn()
-    joined: dict[int, Document] = {}
-    closed: dict[str, list[str]] = {}
-    for host, instances in services.items():
-        found = {each.name: sidecars.get(_place(each, here, APP_PORT)) for each in instances}
-        without = {name for name, sidecar in found.items() if sidecar is None}
-        history.learn(host, found.keys() - without, without)
-        for instance in instances:
-            if (sidecar := found[instance.name]) is not None:
-                joined[id(instance)] = cache.call(_behind, instance, sidecar)
-            elif history.needs_sidecar(host, instance.name) and instance.resource.labels.get(TLS_MODE) != "disabled":
-                joined[id(instance)] = cache.call(_closed, instance)
-                if not instance.status:
-                    # An instance that is still starting fails its checks, and is no reason for a finding.
-                    address = Address(instance.resource.address, int(instance.annotations[APP_PORT]))
-                    closed.setdefault(host, []).append(str(address))
-    history.closed = closed
-    return tuple(joined.get(id(each), each) for each in merged)
+_Position = tuple[str, ...]
+"""The sort key of a resource. That of an added resource has one more member."""
 
 
 def _is_sidecar(document: Document) -> bool:
@@ -109,38 +81,6 @@ def _closed(instance: Document) -> Document:
     return attrs.evolve(instance, annotations=annotations, status=unhealthy_status(NO_SIDECAR))
 
 
-def keep_pod_sidecars(merged: tuple[Document, ...], history: SidecarHistory) -> tuple[Document, ...]:
-    """Return the resources, and the last registration of each pod whose sidecar has stopped.
-
-    The cluster decides whether such a pod gets requests. Callers then try the port of the sidecar, and another pod.
-    Injected pods need no such record, because their label requires mutual TLS.
-    """
-    pods = [each for each in merged if each.kind == "Pod"]
-    if not pods:
-        return merged
-    running: dict[tuple[str, str, str], set[SidecarPorts]] = {}
-    for each in filter(_is_sidecar, merged):
-        ports = SidecarPorts(int(each.annotations[INBOUND_PORT]), int(each.annotations[APP_PORT]))
-        running.setdefault((each.namespace, each.resource.address, each.resource.serviceAccount), set()).add(ports)
-    addresses = {address for _, address, _ in running} | {pod.address for pod in history.pods}
-    # A cluster without pods may not have responded yet.
-    clusters = {each.cluster for each in pods}
-    known = {pod: ports for pod, ports in history.pods.items() if pod.cluster not in clusters}
-    stopped: list[Document] = []
-    for document in pods:
-        if _is_plain_pod(document) and str(document.status.get("podIP")) in addresses:
-            workload = from_pod(document)
-            pod = Pod(document.cluster, document.namespace, document.name, workload.address)
-            present = running.get((pod.namespace, pod.address, workload.service_account), set())
-            served = {each.application for each in present}
-            missing = [each for each in history.pods.get(pod, ()) if each.application not in served]
-            if present or missing:
-                known[pod] = tuple(sorted((*present, *missing), key=attrs.astuple))
-                stopped += _stopped_sidecars(pod, workload.service_account, missing)
-    history.learn_pods(known)
-    return (*merged, *stopped) if stopped else merged
-
-
 def _is_plain_pod(document: Document) -> bool:
     return document.kind == "Pod" and document.labels.get(TLS_MODE) != "istio"
 
@@ -157,54 +97,172 @@ def _stopped_sidecars(pod: Pod, service_account: str, missing: Collection[Sideca
 
 
 class SidecarMergeCache:
-    """The cache for one control plane."""
+    """The cache for one control plane. ``history``: the services that need sidecars; it learns the present ones."""
 
     def __init__(self, history: SidecarHistory | None = None) -> None:
         self._history = history or SidecarHistory()
-        # All mutable state: the earlier results, the other inputs of the last one, and the addresses of its sidecars.
-        self._in_groups = IncrementalCache()
-        self._behind_sidecars = IncrementalCache()
-        self._here: Collection[str] = ()
-        self._forgotten = 0
-        self._addresses: Collection[str] = ()
-        self._machines: Collection[str] = ()
-        self._followed = IncrementalResults(self._join, self._update)
+        # All mutable state: the steps, and their inputs besides the resources.
+        self._steps: _Steps | None = None
+        self._inputs: tuple[Collection[str], int] | None = None
 
-    def of(self, merged: tuple[Document, ...], here: Collection[str]) -> tuple[Document, ...]:
-        """Return the resources of a mesh.
+    def of(self, merged: Sequence[Document], here: Collection[str]) -> Sequence[Document]:
+        """Return the resources of a mesh, sorted by key. Instances are reached through their sidecars, or not at all.
 
         Args:
             merged: The resources of all sources, without duplicates.
-            here: See ``join_sidecars``.
+            here: The addresses of the control plane's machine. Sidecars on this machine have registered from loopback,
+                and a development agent of a registry also reports only a loopback address.
         """
-        if (self._here, self._forgotten) != (here, self._history.forgotten):
-            self._here, self._forgotten = here, self._history.forgotten
-            self._followed = IncrementalResults(self._join, self._update)
-        return self._followed.of(merged)
-
-    def _join(self, merged: tuple[Document, ...]) -> tuple[Document, ...]:
-        known = join_groups(drop_redeclared_services(merged), self._in_groups)
-        joined = keep_pod_sidecars(
-            join_sidecars(known, self._here, self._behind_sidecars, self._history), self._history
-        )
-        self._addresses = {each.resource.address for each in filter(_is_sidecar, joined)}
-        closing = tuple(closing_entries(known, list(filter(_is_sidecar, known)), self._here, self._history))
-        watched = chain(self._addresses, (each.address for each in self._history.written))
-        self._machines = {machine_of(address, self._here) for address in watched}
-        return (*joined, *closing) if closing else joined
-
-    def _update(self, documents: tuple[Document, ...], replaced: Replaced[Document]) -> tuple[Document, ...] | None:
-        """Most resources do not affect others, and are simply replaced."""
-        written = (address for each in chain.from_iterable(replaced) for address in written_addresses(each))
-        if any(machine_of(address, self._here) in self._machines for address in written):
-            return None
-        alone = all(_is_independent(each, self._addresses) for each in chain.from_iterable(replaced))
-        return replace_objects(documents, replaced) if alone else None
+        if self._steps is None or self._inputs != (here, self._history.forgotten):
+            self._steps, self._inputs = _Steps(here, self._history), (here, self._history.forgotten)
+        return self._steps.update(merged)
 
 
-def _is_independent(document: Document, sidecar_addresses: Collection[str]) -> bool:
-    if _is_plain_pod(document):
-        return str(document.status.get("podIP")) not in sidecar_addresses
-    if document.kind == "WorkloadEntry":
-        return document.origin != ORIGIN and not is_instance(document)
-    return document.kind not in ("Service", "ServiceEntry", "WorkloadGroup")
+class _Steps:
+    """The steps of a ``Dataflow``, in the order in which they run."""
+
+    def __init__(self, here: Collection[str], history: SidecarHistory) -> None:
+        self._here, self._history = here, history
+        history.closed = {}
+        # The mutable state besides the dataflow: the last input, the same by position, the positions to update, and
+        # the last result.
+        self._merged: Sequence[Document] = ()
+        self._documents: dict[_Position, Document] = {}
+        self._changed: set[_Position] = set()
+        self._result: SortedMap[_Position, Document] = SortedMap()
+        self._dataflow = flow = Dataflow()
+        self._others, self._generated = Step(flow, self._add_other), Step(flow, self._add_generated)
+        instances, pods = Step(flow, self._join_instances), Step(flow, self._keep_sidecars)
+        pods.stale = dict.fromkeys(history.pods)
+        self._bypass = BypassSearch(flow, here, history, self._has_sidecar, self._close_written)
+        self._hosts: Index[str, Key] = Index(flow)
+        self._groups: Index[tuple[str, str], Document] = Index(flow)
+        self._instances: Index[str, Document] = Index(flow, instances)
+        self._plain_pods: Index[Pod, str] = Index(flow, pods)
+        """The service account of each pod that was not injected."""
+        self._pods_of_cluster: Index[str, Key] = Index(flow)
+        self._by_port: Index[tuple[str, str, str], Document] = Index(flow)
+        """The sidecars by the annotation of a port, their machine, and that port."""
+        self._by_address: Index[tuple[str, str, str], SidecarPorts] = Index(flow)
+        """The sidecars by namespace, address and service account."""
+        self._lacking: Index[str, tuple[str, ...]] = Index(flow, Step(flow, self._report))
+        """The addresses without their sidecar, by host."""
+        self._replaced: Index[_Position, Document | None] = Index(flow, Step(flow, self._changed.add))
+
+    def update(self, merged: Sequence[Document]) -> Sequence[Document]:
+        removed, added = difference(self._merged, merged)
+        self._merged = merged
+        for documents, exist in ((removed, False), (added, True)):
+            for document in documents:
+                at = POSITION(document.key)
+                self._changed.add(at)
+                if exist:
+                    self._documents[at] = document
+                else:
+                    del self._documents[at]
+                if document.kind in _COMBINED:
+                    (self._generated if document.origin == ORIGIN else self._others).stale[at] = None
+        self._dataflow.run()
+        changes = {at: next(iter(self._replaced.get(at)), self._documents.get(at)) for at in self._changed}
+        self._changed.clear()
+        self._result = self._result.updated(changes)
+        return self._result.values()
+
+    def _add_other(self, at: _Position) -> None:
+        document = self._documents.get(at)
+        if document is None or document.origin == ORIGIN:
+            return
+        self._bypass.add(document)
+        for host in set(hosts_of(document)):
+            self._hosts.put(host, document.key)
+        if document.kind == "WorkloadGroup":
+            self._groups.put((document.namespace, document.name), document)
+        elif is_instance(document):
+            self._instances.put(host_of(document), document)
+        elif document.kind == "Pod":
+            self._pods_of_cluster.put(document.cluster, document.key)
+            if _is_plain_pod(document) and (address := document.status.get("podIP")):
+                pod = Pod(document.cluster, document.namespace, document.name, str(address))
+                self._plain_pods.put(pod, service_account_of(document.resource.get("spec")))
+
+    def _add_generated(self, at: _Position) -> None:
+        document = self._documents.get(at)
+        if document is None or document.origin != ORIGIN:
+            return
+        if any(self._hosts.get(host) for host in hosts_of(document)):
+            self._replaced.put(at, None)
+            return
+        if _is_sidecar(document):
+            if (group := self._groups.one((document.namespace, document.annotations.get(GROUP, "")))) is not None:
+                document = entry_in_group(document, group.resource)
+                self._replaced.put(at, document)
+            for port in (INBOUND_PORT, APP_PORT):
+                self._by_port.put((port, *_place(document, self._here, port)), document)
+            ports = SidecarPorts(int(document.annotations[INBOUND_PORT]), int(document.annotations[APP_PORT]))
+            self._by_address.put(
+                (document.namespace, document.resource.address, document.resource.serviceAccount), ports
+            )
+        self._bypass.add(document)
+
+    def _sidecar_of(self, instance: Document) -> Document | None:
+        place = _place(instance, self._here, APP_PORT)
+        found = self._by_port.get((APP_PORT, *place)) or self._by_port.get((INBOUND_PORT, *place))
+        # The application may have got a new sidecar after a crash.
+        return max(found, key=lambda each: (LAST_CHOICE not in each.annotations, POSITION(each.key)), default=None)
+
+    def _join_instances(self, host: str) -> None:
+        found = [(each, self._sidecar_of(each)) for each in self._instances.get(host)]
+        without = {each.name for each, sidecar in found if sidecar is None}
+        self._history.learn(host, {each.name for each, _ in found} - without, without)
+        closed = []
+        for instance, sidecar in found:
+            if sidecar is not None:
+                self._replaced.put(POSITION(instance.key), _behind(instance, sidecar))
+            elif (
+                self._history.needs_sidecar(host, instance.name)
+                and instance.resource.labels.get(TLS_MODE) != "disabled"
+            ):
+                self._replaced.put(POSITION(instance.key), _closed(instance))
+                if not instance.status:
+                    # An instance that is still starting fails its checks, and is no reason for a finding.
+                    closed.append(str(Address(instance.resource.address, int(instance.annotations[APP_PORT]))))
+        if closed:
+            self._lacking.put(host, tuple(sorted(closed)))
+
+    def _keep_sidecars(self, pod: Pod) -> None:
+        """Add the last registration of a pod whose sidecar has stopped.
+
+        The cluster decides whether such a pod gets requests. Callers then try the port of the sidecar, and another pod.
+        Injected pods need no such record, because their label requires mutual TLS.
+        """
+        account = self._plain_pods.one(pod)
+        if account is None:
+            # A cluster without pods may not have responded yet.
+            if pod in self._history.pods and self._pods_of_cluster.get(pod.cluster):
+                self._history.learn_pod(pod, ())
+            return
+        present = set(self._by_address.get((pod.namespace, pod.address, account)))
+        served = {each.application for each in present}
+        missing = [each for each in self._history.pods.get(pod, ()) if each.application not in served]
+        self._history.learn_pod(pod, tuple(sorted((*present, *missing), key=attrs.astuple)))
+        for document in _stopped_sidecars(pod, account, missing):
+            self._add(document)
+
+    def _has_sidecar(self, machine: str, port: int) -> bool:
+        return bool(self._by_port.get((APP_PORT, machine, str(port))))
+
+    def _close_written(self, host: str, entries: list[Document], stopped: set[str]) -> None:
+        for document in entries:
+            self._add(document)
+        if stopped:
+            self._lacking.put(host, tuple(sorted(stopped)))
+
+    def _add(self, document: Document) -> None:
+        # Other resources may have the same name.
+        self._replaced.put((*POSITION(document.key), repr((document.labels, document.annotations))), document)
+
+    def _report(self, host: str) -> None:
+        if addresses := {address for some in self._lacking.get(host) for address in some}:
+            self._history.closed[host] = addresses
+        else:
+            self._history.closed.pop(host, None)

@@ -193,7 +193,7 @@ def drop_redeclared_services(merged: tuple[Document, ...]) -> tuple[Document, ..
 
     This is decided on the merged set, so that the order of the sources does not matter.
     """
-    declared = _declared_hosts(merged)
+    declared = {host for each in merged if each.origin != ORIGIN for host in hosts_of(each)}
 
     def needless(document: Document) -> bool:
         return (
@@ -217,39 +217,26 @@ def restore_generated_services(merged: tuple[Document, ...], registered: Iterabl
     return drop_redeclared_services((*merged, *missing))
 
 
-def join_groups(merged: tuple[Document, ...], cache: IncrementalCache | None = None) -> tuple[Document, ...]:
-    """Return the resources, with the settings of their WorkloadGroups in the registered workloads.
-
-    Args:
-        merged: All resources.
-        cache: The cache of earlier results. Pass the same one every time.
-    """
+def join_groups(merged: tuple[Document, ...]) -> tuple[Document, ...]:
+    """Return the resources, with the settings of their WorkloadGroups in the registered workloads."""
     groups = {(each.namespace, each.name): each for each in merged if each.kind == "WorkloadGroup"}
     if not groups:
         return merged
-    cache = cache or IncrementalCache()
-    cache.turn()
 
     def joined(document: Document) -> Document:
         if document.origin != ORIGIN or document.kind != "WorkloadEntry":
             return document
         group = groups.get((document.namespace, document.annotations.get(GROUP, "")))
-        return document if group is None else cache.call(entry_in_group, document, group.resource)
+        return document if group is None else entry_in_group(document, group.resource)
 
     return tuple(joined(document) for document in merged)
 
 
-def _declared_hosts(merged: Iterable[Document]) -> frozenset[str]:
-    """Return the hosts that resources of other sources declare."""
-    hosts: set[str] = set()
-    for document in merged:
-        if document.origin == ORIGIN:
-            continue
-        if document.kind == "Service":
-            hosts.add(service_host(document.name, document.namespace))
-        elif document.kind == "ServiceEntry":
-            hosts.update(document.resource.hosts)
-    return frozenset(hosts)
+def hosts_of(document: Document) -> tuple[str, ...]:
+    """Return the hosts that a resource declares."""
+    if document.kind == "Service":
+        return (service_host(document.name, document.namespace),)
+    return document.resource.hosts if document.kind == "ServiceEntry" else ()
 
 
 @attrs.frozen

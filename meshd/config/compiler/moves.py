@@ -1,0 +1,136 @@
+"""Adds the parts that change when endpoints move to a compiled outbound side. Pure.
+
+These parts are the endpoints of services, and the reasons why a service has none. Everything else is in a ``Frame``,
+which a move does not affect. So the work for a move does not depend on the number of services.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_left, insort
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from functools import cached_property
+from operator import attrgetter
+from typing import Final
+
+import attrs
+
+from meshd.config.compiler.cache import IncrementalFunction, ResultCache
+from meshd.config.compiler.names import by_cluster
+from meshd.config.compiler.view import ProxyView, SharedView
+from meshd.config.model.discovery.clusters import Endpoints
+from meshd.config.model.mesh import Mesh
+from meshd.persistent import changed_keys
+from meshd.protocol.snapshot.cluster import Cluster, EndpointGroup
+from meshd.protocol.snapshot.encoder import Half
+
+_CLUSTER: Final = attrgetter("cluster")
+_Callers = tuple[SharedView, frozenset[str] | None]
+"""The fields of a ``Frame`` that endpoints depend on."""
+
+
+@attrs.frozen
+class Frame:
+    """An outbound side without these parts."""
+
+    half: Half
+    """Its endpoints are only those that patches and providers have added."""
+    shared_view: SharedView
+    closed: frozenset[str] = frozenset()
+    """The clusters that must have no endpoints."""
+    routed: frozenset[str] | None = None
+    """The clusters that need endpoints; None for those of all visible services."""
+    _last: list[tuple[Mapping[tuple[str, str], str], tuple[Cluster, ...]]] = attrs.field(
+        factory=list, init=False, eq=False, repr=False
+    )
+    """The last reasons, and the clusters with them."""
+
+    @cached_property
+    def _positions(self) -> Mapping[tuple[str, str], list[int]]:
+        found: dict[tuple[str, str], list[int]] = {}
+        for at, cluster in enumerate(self.half.snapshot.clusters):
+            if cluster.name not in self.closed:
+                found.setdefault((cluster.service, cluster.service_namespace), []).append(at)
+        return found
+
+    def clusters(self, unwell: Mapping[tuple[str, str], str]) -> tuple[Cluster, ...]:
+        """The clusters with these reasons. Those whose reason is the same as the last time stay the same objects."""
+        plain = self.half.snapshot.clusters
+        before, clusters = self._last[0] if self._last else ({}, plain)
+        changed = [(at, key) for key in changed_keys(before, unwell) for at in self._positions.get(key, ())]
+        if changed:
+            found = list(clusters)
+            for at, key in changed:
+                found[at] = attrs.evolve(plain[at], unwell=unwell[key]) if key in unwell else plain[at]
+            clusters = tuple(found)
+        self._last[:] = [(unwell, clusters)]
+        return clusters
+
+    def endpoints(self, of_services: tuple[EndpointGroup, ...]) -> tuple[EndpointGroup, ...]:
+        """All endpoints, from those of the services."""
+        added = self.half.snapshot.endpoints
+        if not added and not self.closed:
+            return of_services
+        found = list(of_services)
+        for empty in self._empty:
+            if (at := _position(found, empty.cluster)) is not None:
+                found[at] = empty
+        for group in added:
+            if _position(found, group.cluster) is None:
+                insort(found, group, key=_CLUSTER)
+        return tuple(found)
+
+    @cached_property
+    def _empty(self) -> tuple[EndpointGroup, ...]:
+        return tuple(EndpointGroup(name, ()) for name in self.closed)
+
+
+def complete(mesh: Mesh, frame: Frame, memo: ResultCache) -> Half:
+    """The whole outbound side."""
+    groups = memo.call(_endpoints, mesh, (frame.shared_view, frame.routed), memo)
+    return frame.half.with_destinations(frame.clusters(mesh.unwell), frame.endpoints(groups))
+
+
+def _position(groups: Sequence[EndpointGroup], cluster: str) -> int | None:
+    at = bisect_left(groups, cluster, key=_CLUSTER)
+    return at if at < len(groups) and groups[at].cluster == cluster else None
+
+
+def _groups(view: ProxyView, hosts: Iterable[str], routed: frozenset[str] | None) -> Iterator[EndpointGroup]:
+    for host in hosts:
+        service = view.services.get(host)
+        # A sidecar has no cluster for an alias.
+        if service is not None and (routed is not None or host not in view.aliases):
+            yield from (each for each in view.endpoints(service) if routed is None or each.cluster in routed)
+
+
+def _find_endpoints(mesh: Mesh, callers: _Callers, memo: ResultCache) -> tuple[EndpointGroup, ...]:
+    shared_view, routed = callers
+    view = ProxyView(mesh, shared_view.scope, memo, shared_view)
+    hosts = view.services if routed is None else {name.rpartition("|")[2] for name in routed}
+    return by_cluster(_groups(view, hosts, routed))
+
+
+def _update_endpoints(
+    groups: tuple[EndpointGroup, ...], before: Endpoints, mesh: Mesh, callers: _Callers, memo: ResultCache
+) -> tuple[EndpointGroup, ...] | None:
+    """The same groups with the new endpoints of the services that changed; None if a cluster has got or lost its group."""
+    (shared_view, routed), after = callers, mesh.backends
+    moved = changed_keys(before, after)
+    if any([port for port, _ in before.get(key, ())] != [port for port, _ in after.get(key, ())] for key in moved):
+        return None
+    changed = {}
+    for group in _groups(ProxyView(mesh, shared_view.scope, memo, shared_view), {host for host, _ in moved}, routed):
+        at = _position(groups, group.cluster)
+        if at is None:
+            return None
+        if group != groups[at]:
+            changed[at] = group
+    if not changed:
+        return groups
+    found = list(groups)
+    for at, group in changed.items():
+        found[at] = group
+    return tuple(found)
+
+
+_endpoints: Final = IncrementalFunction(_find_endpoints, "backends", _update_endpoints)

@@ -1,0 +1,81 @@
+"""The analysis after moved endpoints."""
+
+from __future__ import annotations
+
+import attrs
+import pytest
+import trio
+from trio.testing import MockClock
+
+from meshd.app.control.changes import BackgroundAnalysis, findings_of_change, only_new_addresses
+from meshd.config.documents import version
+from meshd.config.documents.merge import MergeResult
+from meshd.config.kinds.fields import Map
+from meshd.config.kinds.kubernetes import Service, ServicePort
+from meshd.config.kinds.networking.entries import WorkloadEntry
+from meshd.config.model.findings import Finding
+from meshd.config.model.mesh import Mesh
+from meshd.config.yaml.document import Document
+from meshd.control.sources.files import inline
+from tests.app.control.random_mesh import FILES, LOADER, RandomMesh
+
+SERVICE = Document.of(Service(ports=(ServicePort(80),), selector=Map({"app": "a"})), "a")
+ONE, TWO = (Document.of(WorkloadEntry(address=f"10.0.0.{at}", labels=Map({"app": "a"})), f"a{at}") for at in (1, 2))
+
+
+def changed(document: Document, **fields: object) -> Document:
+    return attrs.evolve(document, resource=attrs.evolve(document.resource, **fields))
+
+
+def test_only_an_unused_address_needs_no_analysis() -> None:
+    mesh = Mesh.of((SERVICE, ONE, TWO))
+    assert only_new_addresses([ONE], [changed(ONE, address="10.0.0.9")], mesh)
+    for fields in ({"address": "10.0.0.2"}, {"address": "a.example"}, {"address": "10.0.0.9", "labels": Map()}):
+        assert not only_new_addresses([ONE], [changed(ONE, **fields)], mesh)
+    assert not only_new_addresses([ONE], [], mesh)
+    assert not only_new_addresses([], [ONE], mesh)
+    assert not only_new_addresses([SERVICE], [changed(SERVICE, clusterIP="10.0.0.9")], mesh)
+
+
+@pytest.mark.slow
+def test_no_analyzer_reads_the_address_of_an_endpoint() -> None:
+    checked = 0
+    for seed in range(4):
+        world = RandomMesh(seed)
+        for _ in range(40):
+            world.change()
+        loaded = (each.document for file in FILES for each in LOADER.load(world.text(file), file))
+        before = tuple({each.key: each for each in loaded if each is not None}.values())
+        for old in [each for each in before if each.kind == "WorkloadEntry"][:2]:
+            new = changed(old, address="127.0.0.9")
+            assert only_new_addresses([old], [new], Mesh.of(before))
+            found: tuple[Finding, ...] = findings_of_change(
+                before, tuple(new if each is old else each for each in before)
+            )
+            assert not [each for each in found if each.resource != str(new.key)]
+            checked += 1
+    assert checked
+
+
+async def test_moves_are_analyzed_after_a_pause_and_other_changes_at_once(
+    nursery: trio.Nursery, autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(version, "FEW_DOCUMENTS", 0)
+    monkeypatch.setattr(version, "SECONDS_PER_DOCUMENT", 10)
+    analysis = BackgroundAnalysis(lambda: 0.0, lambda: None)
+    nursery.start_soon(analysis.run, inline, lambda _: True, lambda: 0.0)
+
+    async def is_analyzed(*documents: Document, moved: bool) -> bool:
+        analysis.update(MergeResult(documents), moved=moved)
+        await trio.sleep(15)
+        return analysis.of(documents) is not None
+
+    assert await is_analyzed(SERVICE, ONE, moved=False)
+    # Further moves do not postpone the analysis that the first one has scheduled.
+    assert [await is_analyzed(SERVICE, each, moved=True) for each in (TWO, ONE, TWO, ONE)] == [
+        False,
+        False,
+        True,
+        False,
+    ]
+    assert await is_analyzed(ONE, moved=False)
