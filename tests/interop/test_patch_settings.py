@@ -687,6 +687,11 @@ def test_the_script_and_the_metadata_of_a_route(rig: Rig, target: str, value: st
     assert rig.compare("scripts", f"GET {target}").upstream["x-script"] == value
 
 
+@pytest.mark.parametrize(("target", "status"), [("/", 418), ("/admin", 200)])
+def test_an_authorizer_changes_the_route(rig: Rig, target: str, status: int) -> None:
+    assert [each.status for each in rig.both("new route", f"GET {target}", headers={"x-say": "200"})] == [status] * 2
+
+
 @pytest.mark.parametrize(("target", "headers"), [("/admin", {}), ("/", {"x-stop": "1"})])
 def test_scripts_change_the_responses_of_earlier_filters(rig: Rig, target: str, headers: dict[str, str]) -> None:
     for seen in rig.both("own page", f"GET {target}", headers=headers):
@@ -735,3 +740,8 @@ def with_roles(roles: object) -> dict[str, Any]:
 )
 def test_rbac(rig: Rig, case: str, request_line: str, more: dict[str, Any], status: int) -> None:
     assert rig.compare(case, request_line, **more).status == status
+
+
+@pytest.mark.parametrize(("target", "status"), [("/in", 401), ("/in/free", 200), ("/", 200)])
+def test_the_first_shadow_policy_by_name_selects_the_authorizer(rig: Rig, target: str, status: int) -> None:
+    assert [each.status for each in rig.both("login", f"GET {target}", headers={"x-say": "401"})] == [status, status]

@@ -178,6 +178,10 @@ def _with_raw_patches(snapshot: Snapshot, view: ProxyView) -> Snapshot:
         for patch in each.patches
         if (directions := tuple(one for one in patch.directions if one in own))
     )
+    if patches and view.is_gateway:
+        from meshd.config.compiler.patches import with_named_clusters
+
+        snapshot = with_named_clusters(snapshot, patches, view)
     return attrs.evolve(snapshot, envoy=EnvoyPatches(patches)) if patches else snapshot
 
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 from typing import Any
 
+import attrs
 import pytest
 
 from meshd.analysis.describe.subject import describe
@@ -263,3 +264,14 @@ def test_describe_lists_the_resources_where_their_filters_run() -> None:
     lines = describe(configuration(text + NO_ADMIN), "reviews", "default").policies
     names = [each.resource.removeprefix("EnvoyFilter default/").partition(" ")[0] for each in lines]
     assert names == ["d", "c", "AuthorizationPolicy", "b", "a"]
+
+
+@pytest.mark.parametrize(
+    ("action", "services"),
+    [({"cluster": "outbound|80||a.default.svc.cluster.local"}, "a"), ({"cluster": "outbound|1||none"}, ""), ({"cluster_header": "x-to"}, "ab")],
+)  # fmt: skip
+def test_envoy_gets_the_clusters_that_its_patches_need(action: dict[str, str], services: str) -> None:
+    text = "".join(resource("v1", "Service", {"ports": [{"name": "http", "port": 80}]}, name=each) for each in "ab")
+    text += SITES + at_gateway(route("admin", {"route": action}))
+    snapshot = compile_snapshot(MeshModel.of(documents(text)), attrs.evolve(GATEWAY, envoy=True), ResultCache())
+    assert "".join(each.service_name for each in snapshot.clusters if each.service_name in ("a", "b")) == services
