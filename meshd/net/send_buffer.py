@@ -53,6 +53,7 @@ class SendBuffer:
         "_ended",
         "_error",
         "_held",
+        "_held_size",
         "_poller",
         "_rest",
         "_send",
@@ -67,7 +68,8 @@ class SendBuffer:
         self._poller = poller
         self._delayed_sends = poller.delayed_sends
         self._connection: SendingConnection | None = connection
-        self._held = b""
+        self._held: list[bytes] = []
+        self._held_size = 0
         self._rest: memoryview | None = None
         self._writer: Task | None = None
         self._ended = False
@@ -84,20 +86,20 @@ class SendBuffer:
         """See ``Connection.send_nowait``. Accepted data may be held until the current round of tasks is over."""
         # When it is writable, no other task is sending, and there is no rest of held data.
         if self.writable:
-            delayed_sends, held = self._delayed_sends, self._held
-            if delayed_sends is not None and delayed_sends.open and len(held) + len(data) <= HELD:
-                if held:
-                    self._held = held + data
-                elif data:
-                    self._held = data
-                    delayed_sends.add(self._release)
+            delayed_sends, before = self._delayed_sends, self._held_size
+            if delayed_sends is not None and delayed_sends.open and before + len(data) <= HELD:
+                if data:
+                    self._held.append(data)
+                    self._held_size = before + len(data)
+                    if not before:
+                        delayed_sends.add(self._release)
                 return len(data)
         self._check_no_writer()
         return self._send_now(data)
 
     def holds(self, size: int) -> bool:
         delayed_sends = self._delayed_sends
-        return self.writable and delayed_sends is not None and delayed_sends.open and len(self._held) + size <= HELD
+        return self.writable and delayed_sends is not None and delayed_sends.open and self._held_size + size <= HELD
 
     async def send(self, data: bytes) -> None:
         self._check_no_writer()
@@ -132,7 +134,7 @@ class SendBuffer:
             raise trio.BusyResourceError("another task is sending on this connection")
 
     def _send_now(self, data: bytes) -> int:
-        if self._held:
+        if self._held_size:
             self._release()
         if self._rest is not None:
             return 0
@@ -145,7 +147,7 @@ class SendBuffer:
 
     async def _send_held(self) -> None:
         self._check_no_writer()
-        if self._held:
+        if self._held_size:
             self._release()
         if self._rest is not None:
             await self._send_rest(memoryview(b""))
@@ -181,9 +183,11 @@ class SendBuffer:
     def _release(self) -> None:
         """Send held data, or the rest of it, as far as there is room. No task waits for this data."""
         # There is never both, because nothing is held while there is a rest.
-        data = self._rest or self._held
+        held = self._held
+        data = self._rest or (held[0] if len(held) == 1 else b"".join(held))
         self._rest = None
-        self._held = b""
+        held.clear()
+        self._held_size = 0
         if not data:
             return
         try:
@@ -214,7 +218,7 @@ class SendBuffer:
 
     def flush(self) -> bool:
         """Send the held data. Returns whether the kernel accepted all of it."""
-        if self._held:
+        if self._held_size:
             self._release()
         return self._rest is None
 
@@ -223,7 +227,8 @@ class SendBuffer:
         self._error = error
         # No more data may be held. Without these references, the connection needs no garbage collection.
         self._delayed_sends = self._connection = self._rest = None
-        self._held = b""
+        self._held.clear()
+        self._held_size = 0
         self.writable = True
         self.wake()
 
