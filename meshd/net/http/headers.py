@@ -380,22 +380,42 @@ class ResponseHead:
 
 
 GRPC_TIMEOUT: Final = b"grpc-timeout"
-_FORM: Final = re.compile(rb"([0-9]{1,8})([HMSmun])")
-_SECONDS: Final = {b"H": 3600.0, b"M": 60.0, b"S": 1.0, b"m": 1e-3, b"u": 1e-6, b"n": 1e-9}
+_MOST_DIGITS: Final = 8
+_SECONDS: Final = {ord("H"): 3600.0, ord("M"): 60.0, ord("S"): 1.0, ord("m"): 1e-3, ord("u"): 1e-6, ord("n"): 1e-9}
 _MOST: Final = 99_999_999
+_ZERO: Final = 48
 
 
 def read_grpc_timeout(headers: Headers) -> float | None:
     """The timeout of a client in seconds. None when it is missing or invalid (as in Envoy)."""
     value = headers.get(GRPC_TIMEOUT)
-    found = _FORM.fullmatch(value) if value is not None else None
-    return int(found[1]) * _SECONDS[found[2]] if found is not None else None
+    if value is None or not 1 < len(value) <= _MOST_DIGITS + 1:
+        return None
+    number = 0
+    for at in range(len(value) - 1):
+        digit = value[at] - _ZERO
+        if not 0 <= digit <= 9:
+            return None
+        number = 10 * number + digit
+    unit = _SECONDS.get(value[-1])
+    return None if unit is None else number * unit
 
 
 def write_grpc_timeout(headers: Headers, milliseconds: int) -> None:
     """Set the timeout for the server."""
-    short = milliseconds <= _MOST
-    headers.set(GRPC_TIMEOUT, b"%dm" % milliseconds if short else b"%dS" % min(milliseconds // 1000, _MOST))
+    headers.remove(GRPC_TIMEOUT)
+    if milliseconds <= _MOST:
+        headers.put(GRPC_TIMEOUT, b"grpc-timeout: %dm" % milliseconds)
+    else:
+        headers.put(GRPC_TIMEOUT, b"grpc-timeout: %dS" % min(milliseconds // 1000, _MOST))
+
+
+def read_grpc_status(headers: Headers | None) -> int | None:
+    """The status of a call. None when it is missing or not a number."""
+    value = None if headers is None else headers.get(b"grpc-status")
+    if value is None:
+        return None
+    return 0 if value == b"0" else int(value) if value.isdigit() and len(value) <= _MOST_DIGITS else None
 
 
 def write_grpc_message(text: bytes) -> bytes:

@@ -36,7 +36,15 @@ from meshd.net.abc import Connection
 from meshd.net.address import Address, is_ip_literal
 from meshd.net.http.abc import Body, ServerStream
 from meshd.net.http.body import NO_BODY_HERE
-from meshd.net.http.headers import KEY_SIZE, WEBSOCKET, Headers, RequestHead, ResponseHead, add_websocket_key
+from meshd.net.http.headers import (
+    KEY_SIZE,
+    WEBSOCKET,
+    Headers,
+    RequestHead,
+    ResponseHead,
+    add_websocket_key,
+    read_grpc_status,
+)
 from meshd.net.http.relay import LONG, relay, splice_body
 from meshd.policy.headers.edits import ResponseEdits
 from meshd.protocol.snapshot.cluster import Peer
@@ -284,13 +292,22 @@ def _send(exchange: ProxyExchange, response: Response) -> Awaitable[None]:
         return _tunnel(exchange, response)
     body = response.body
     data = b"" if body.ended else body.receive_nowait()
-    if exchange.nursery is None and body.ended and body.trailers is None:
-        # The response is complete, so other requests can use the upstream connection while this one is written.
-        if exchange.grpc:
-            _record_grpc_status(exchange, response)
-        exchange.release()
+    if exchange.nursery is not None or not body.ended:
+        return _send_pieces(exchange, response, data)
+    # The response is complete, so other requests can use the upstream connection while this one is written.
+    trailers = body.trailers
+    if exchange.grpc:
+        _record_grpc_status(exchange, head, trailers)
+    exchange.release()
+    if trailers is None:
         return exchange.stream.respond(head, data, end=True)
-    return _send_pieces(exchange, response, data)
+    exchange.response_trailers = trailers
+    return _send_with_trailers(exchange.stream, head, data, trailers)
+
+
+async def _send_with_trailers(stream: ServerStream, head: ResponseHead, data: bytes, trailers: Headers) -> None:
+    await stream.respond(head, data, end=False)
+    await stream.send_trailers(trailers)
 
 
 async def _send_pieces(exchange: ProxyExchange, response: Response, data: bytes) -> None:
@@ -330,7 +347,7 @@ async def _send_pieces(exchange: ProxyExchange, response: Response, data: bytes)
 async def _finish(exchange: ProxyExchange, response: Response) -> None:
     """The response is complete: record its trailers, and release its stream."""
     if exchange.grpc:
-        _record_grpc_status(exchange, response)
+        _record_grpc_status(exchange, response.head, response.body.trailers)
     if exchange.nursery is not None:
         # The upload records its end in its own task, which may still have to run. After this checkpoint it has run, and
         # the connection can be reused.
@@ -375,14 +392,10 @@ async def _send_bug(exchange: ProxyExchange) -> None:
         stream.abort(failure)
 
 
-def _record_grpc_status(exchange: ProxyExchange, response: Response) -> None:
-    value = None
-    if response.body.trailers is not None:
-        value = response.body.trailers.get(b"grpc-status")
-    if value is None:
-        value = response.head.headers.get(b"grpc-status")
-    if value is not None and value.isdigit():
-        exchange.grpc_status = int(value)
+def _record_grpc_status(exchange: ProxyExchange, head: ResponseHead, trailers: Headers | None) -> None:
+    status = read_grpc_status(trailers if trailers is not None and trailers.has(b"grpc-status") else head.headers)
+    if status is not None:
+        exchange.grpc_status = status
     elif exchange.grpc_status < 0:
         # A filter for gRPC-Web has read the status from the end of the body.
         exchange.grpc_status = grpc_status_of(exchange.status)

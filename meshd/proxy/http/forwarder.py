@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, Final
 from meshd.errors import MeshdError, ResponseFlag, strip_traceback, upstream_protocol_error
 from meshd.exchange import REASON_HEADER, Exchange, Response
 from meshd.net.http.abc import Body, ClientStream
-from meshd.net.http.headers import WEBSOCKET, Headers, RequestHead, ResponseHead, is_websocket_accept
+from meshd.net.http.headers import WEBSOCKET, RequestHead, ResponseHead, is_websocket_accept, read_grpc_status
 from meshd.protocol.snapshot.matches import Direction
 from meshd.proxy.http.attempts import UpstreamAttempts, apply_header_overrides
 from meshd.proxy.http.headers import ATTEMPT_COUNT
@@ -189,7 +189,7 @@ def _end_try(exchange: ProxyExchange, host: Host, response: ResponseHead, began:
 
 def _record_grpc_head(exchange: ProxyExchange, host: Host, response: ResponseHead) -> None:
     """A gRPC status is in the response head when there is no body. Otherwise it is in the trailers."""
-    status, outcomes = _grpc_status(response.headers), host.outcomes
+    status, outcomes = read_grpc_status(response.headers), host.outcomes
     if status is not None or response.status >= 500:
         outcomes.answered(response.status, status or 0)
         return
@@ -201,9 +201,10 @@ def _record_grpc_head(exchange: ProxyExchange, host: Host, response: ResponseHea
 def _record_grpc_end(exchange: ProxyExchange, host: Host, stream: ClientStream) -> None:
     body, outcomes = stream.body, host.outcomes
     if body.ended:
-        if host.load is not None and body.trailers is not None:
-            host.load.update(body.trailers, exchange.config.now())
-        status = _grpc_status(body.trailers) if body.trailers is not None else None
+        trailers = body.trailers
+        if host.load is not None and trailers is not None:
+            host.load.update(trailers, exchange.config.now())
+        status = read_grpc_status(trailers)
         outcomes.ended(_GRPC_UNKNOWN if status is None else status)
         return
     failure = exchange.failure
@@ -212,11 +213,6 @@ def _record_grpc_end(exchange: ProxyExchange, host: Host, stream: ClientStream) 
     )
     if why is not None:
         outcomes.missed(why)
-
-
-def _grpc_status(headers: Headers) -> int | None:
-    value = headers.get(b"grpc-status")
-    return int(value) if value is not None and value.isdigit() else None
 
 
 async def _wait_for_stream(exchange: ProxyExchange, upstream: Upstream, host: Host) -> StreamHandle:
