@@ -236,6 +236,10 @@ class H2Engine:
         self.connection = connection
         self.codec = H2Codec(client=client, limits=limits, extended_connect=extended_connect)
         self.limits = limits
+        self._send_buffer = limits.h2_send_buffer
+        self._now = trio.lowlevel.current_clock().current_time
+        self.received_at = 0.0
+        """When the latest data arrived (trio's clock)."""
         # For a client, the code that sends the request sets the deadlines, because it knows the purpose.
         self.stream_idle = math.inf if client else limits.stream_idle_timeout or math.inf
         self.send_timeout = math.inf if client else limits.send_timeout or self.stream_idle
@@ -306,7 +310,7 @@ class H2Engine:
                 self._writing = True
                 data, self._rest = self._rest + self.codec.take_output(), b""
                 if data:
-                    self._send_due = trio.current_time() + self.send_timeout
+                    self._send_due = self._now() + self.send_timeout
                     await self.connection.send(data)
                     self._send_due = math.inf
                     self._drained.wake()
@@ -328,18 +332,19 @@ class H2Engine:
                     await trio.lowlevel.checkpoint()
                 # Streams stop long before this limit. Only responses to a peer that does not read can reach it. (With
                 # equal limits, two busy peers could wait for each other for ever.)
-                while codec.pending >= 4 * self.limits.h2_send_buffer and not self.closed:
+                while codec.pending >= 4 * self._send_buffer and not self.closed:
                     await self._drained.wait()
                 data = await self.connection.receive()
                 if not data:
                     # The connection keeps this error. If it were raised, its traceback would keep the connection.
                     self.fail(ConnectionLost("the peer closed the connection"))
                     return
+                self.received_at = self._now()
                 for event in codec.receive(data):
                     self._side.handle(event)
                 if codec.unfinished_head != self._head:
                     self._head = codec.unfinished_head
-                    self._head_since = trio.current_time() if self._head else math.inf
+                    self._head_since = self.received_at if self._head else math.inf
                 self.flush()
         except H2Error as refused:
             # The writer still sends the GOAWAY with the reason.
@@ -390,12 +395,12 @@ class H2Engine:
 
     def has_room_for(self, size: int) -> bool:
         """Whether the output has room for this number of bytes."""
-        return not self.closed and self.codec.pending + size <= self.limits.h2_send_buffer
+        return not self.closed and self.codec.pending + size <= self._send_buffer
 
     def room(self, stream_id: int) -> int:
         """Number of bytes that a stream may send now."""
         codec = self.codec
-        return 0 if self.closed else min(codec.room(stream_id), self.limits.h2_send_buffer - codec.pending)
+        return 0 if self.closed else min(codec.room(stream_id), self._send_buffer - codec.pending)
 
     async def wait_room(self, stream: Stream) -> None:
         """Wait until there may be room for this stream."""

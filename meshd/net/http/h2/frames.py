@@ -13,10 +13,9 @@ from meshd.errors import ConnectionLost, NoResponseError, ProtocolError, Respons
 from meshd.net.http.limits import HttpLimits
 
 PREFACE: Final = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
-HEADER: Final = struct.Struct(">IBI")
-"""The first nine bytes of a frame: the length and the kind in one number, the flags, and the stream."""
 HEADER_SIZE: Final = 9
-_write_header: Final[Callable[[int, int, int], bytes]] = HEADER.pack
+"""The first bytes of a frame: three for the length, the kind, the flags, and four for the stream."""
+_write_header: Final[Callable[[int, int, int], bytes]] = struct.Struct(">IBI").pack
 DATA: Final = 0
 HEADERS: Final = 1
 PRIORITY: Final = 2

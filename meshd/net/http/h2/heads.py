@@ -34,24 +34,31 @@ from meshd.net.http.validation import (
 OVERHEAD: Final = 32
 """Bytes that each field counts in a table or a list, in addition to its content (RFC 7541 section 4.1)."""
 
-# The kinds of fields.
-PLAIN: Final = 0
-PSEUDO: Final = 1
-"""A pseudo-header such as ``:path``."""
-COOKIE: Final = 2
+# The kinds of fields. The first ones are the pseudo-headers.
+METHOD: Final = 0
+SCHEME: Final = 1
+AUTHORITY: Final = 2
+PATH: Final = 3
+PROTOCOL: Final = 4
+STATUS: Final = 5
+# Heads store these headers in another form, like the pseudo-headers.
+HOST: Final = 6
+LENGTH: Final = 7
+EXPECT: Final = 8
+# These headers have a line in ``Headers``.
+PLAIN: Final = 9
+COOKIE: Final = 10
 """A part of the cookie."""
-SEPARATE: Final = 3
-"""A header that heads store in another form."""
-UNDERSCORED: Final = 4
+UNDERSCORED: Final = 11
 """A header that needs another check, because it has ``_`` in its name."""
-WRONG: Final = 5
-"""An invalid field."""
 
+WRONG: Final = 12
+"""An invalid field."""
 
 _NAME: Final = alphabet(rb"[-!#$%&'*+.^_`|~0-9a-z]")
 _USUAL_NAME: Final = alphabet(rb"[-0-9a-z]")
 _VISIBLE: Final = alphabet(rb"[!-~]")
-_PATH: Final = alphabet(rb"[!-~\x80-\xff]")
+_TARGET: Final = alphabet(rb"[!-~\x80-\xff]")
 _VALUE: Final = alphabet(rb"[\t -~\x80-\xff]")
 SECRETS: Final = frozenset((b"authorization", b"proxy-authorization"))
 """Headers whose values never enter compression tables."""
@@ -59,15 +66,15 @@ SHORT_COOKIE: Final = 20
 """Cookies with fewer bytes could be guessed, and do not enter the tables either (nghttp2 and Firefox use the same
 limit)."""
 _KINDS: Final = {
-    b":method": PSEUDO,
-    b":scheme": PSEUDO,
-    b":authority": PSEUDO,
-    b":path": PSEUDO,
-    b":status": PSEUDO,
-    b":protocol": PSEUDO,
-    b"host": SEPARATE,
-    b"content-length": SEPARATE,
-    b"expect": SEPARATE,
+    b":method": METHOD,
+    b":scheme": SCHEME,
+    b":authority": AUTHORITY,
+    b":path": PATH,
+    b":status": STATUS,
+    b":protocol": PROTOCOL,
+    b"host": HOST,
+    b"content-length": LENGTH,
+    b"expect": EXPECT,
     b"cookie": COOKIE,
     # These headers concern a connection. HTTP/2 uses frames instead.
     b"connection": WRONG,
@@ -94,7 +101,7 @@ class Field:
         self.name = name
         self.size = len(name) + len(value) + OVERHEAD
         kind = _KINDS.get(name, PLAIN)
-        if value and (value[0] <= 0x20 or value[-1] <= 0x20) and kind != PSEUDO:
+        if value and (value[0] <= 0x20 or value[-1] <= 0x20) and kind > STATUS:
             value = value.strip(b" \t")
         if value and not consists_of(value, _VALUE):
             kind = WRONG
@@ -103,7 +110,7 @@ class Field:
         self.value = value
         self.kind = kind
         self.secret = secret and name not in SECRETS and not (kind == COOKIE and len(value) < SHORT_COOKIE)
-        self.line = b"" if kind in (PSEUDO, SEPARATE, WRONG) else b"%b: %b" % (name, value)
+        self.line = b"%b: %b" % (name, value) if PLAIN <= kind < WRONG else b""
         """The line in ``Headers``; b"" for fields without one."""
         self.accepted = False
         """Whether the field has passed the further check of a method, an authority, a path or a trailer before."""
@@ -134,6 +141,10 @@ def explain(field: Field) -> ProtocolError:
 
 _STATUS_LINES: Final = {status: b":status: %d" % status for status in range(100, 600)}
 _STATUSES: Final = {b"%d" % status: status for status in range(100, 600) if status != 101}
+_REQUEST_NAMES: Final = [b":method", b":authority", b":scheme", b":path", b":protocol"]
+_RESPONSE_NAMES: Final = [b":status"]
+_OF_REQUESTS: Final = (1 << STATUS) - 1
+"""The bits of the pseudo-headers that only requests have."""
 
 
 class _Parts:
@@ -148,67 +159,64 @@ class _Parts:
         ProtocolError: with status 400 or 431.
     """
 
-    __slots__ = ("headers", "pseudo", "secrets", "separate")
+    __slots__ = ("headers", "kinds", "secrets", "separate")
 
     def __init__(self, fields: list[Field] | None, limits: HttpLimits, *, is_request: bool = False) -> None:
         if fields is None:
             raise head_too_large()
-        separate: dict[bytes, Field] = {}
+        self.separate: list[Field | None] = [None, None, None, None, None, None, None, None, None]
+        """The fields that a head stores in another form, by kind."""
+        self.kinds = 0
+        """A bit for each of their kinds."""
+        self.secrets: tuple[bytes, ...] = ()
         lines: list[bytes] = []
         names: list[bytes] = []
-        cookies: list[bytes] = []
-        secrets: list[bytes] = []
-        pseudo = others = cookie_at = 0
+        begun = has_secrets = False
+        cookies = cookie_at = 0
         for field in fields:
             kind = field.kind
-            if kind in (PSEUDO, SEPARATE):
-                if kind == SEPARATE:
-                    others += 1
-                elif lines or others:
-                    raise ProtocolError("a pseudo-header follows a normal header", detail="http2.invalid_header")
-                else:
-                    pseudo += 1
-                count = len(separate)
-                separate[field.name] = field
-                if len(separate) == count:
-                    raise ProtocolError(
-                        "a header that is allowed only once occurs twice", detail="http2.duplicate_header"
-                    )
+            if kind > STATUS:
+                begun = True
+            elif begun:
+                raise ProtocolError("a pseudo-header follows a normal header", detail="http2.invalid_header")
+            if kind < PLAIN:
+                self._set_apart(field)
                 continue
             if kind == WRONG:
                 raise explain(field)
             if kind == UNDERSCORED and is_request and not keeps_underscored(field.name, allowed=limits.underscores):
-                others += 1
                 continue
-            if field.secret:
-                secrets.append(field.name)
+            has_secrets |= field.secret
             if kind == COOKIE:
-                cookies.append(field.value)
-                if len(cookies) > 1:
+                cookies += 1
+                if cookies > 1:
                     continue
                 cookie_at = len(lines)
             lines.append(field.line)
             names.append(field.name)
         if len(lines) > limits.max_headers:
             raise head_too_large()
-        if len(cookies) > 1:
+        if cookies > 1:
             # Clients may split a cookie into several fields. Other protocols need a single header (RFC 9113 section 8.2.3).
-            lines[cookie_at] = b"cookie: %b" % b"; ".join(cookies)
+            lines[cookie_at] = b"cookie: " + b"; ".join([field.value for field in fields if field.kind == COOKIE])
+        if has_secrets:
+            self.secrets = tuple({field.name: None for field in fields if field.secret and field.name in names})
         self.headers = Headers(lines=lines, names=names)
-        self.separate = separate
-        """The fields that a head stores in another form, by name."""
-        self.pseudo = pseudo
-        """How many of them are pseudo-headers."""
-        self.secrets = tuple(dict.fromkeys(secrets)) if secrets else ()
 
-    def value(self, name: bytes) -> bytes:
+    def _set_apart(self, field: Field) -> None:
+        if self.separate[field.kind] is not None:
+            raise ProtocolError("a header that is allowed only once occurs twice", detail="http2.duplicate_header")
+        self.separate[field.kind] = field
+        self.kinds |= 1 << field.kind
+
+    def value(self, kind: int) -> bytes:
         """The value of a separate field; b"" without one."""
-        field = self.separate.get(name)
+        field = self.separate[kind]
         return b"" if field is None else field.value
 
     def length(self, *, ended: bool) -> int | None:
         """The length of the body, if it is known."""
-        field = self.separate.get(b"content-length")
+        field = self.separate[LENGTH]
         declared = None if field is None else read_length(field.value)
         if not ended:
             return declared
@@ -231,12 +239,12 @@ def read_request(fields: list[Field] | None, *, ended: bool, secure: bool, limit
     """
     parts = _Parts(fields, limits, is_request=True)
     separate = parts.separate
-    method = _read_method(separate.get(b":method"))
-    authority = _read_authority(separate.get(b":authority"), separate.get(b"host"), limits)
+    method = _read_method(separate[METHOD])
+    authority = _read_authority(separate[AUTHORITY], separate[HOST], limits)
     target = b""
-    if b":status" in separate:
+    if separate[STATUS] is not None:
         raise ProtocolError("the request has a :status", detail="http2.invalid_header")
-    upgrade = parts.value(b":protocol")
+    upgrade = parts.value(PROTOCOL)
     if upgrade:
         if method != b"CONNECT":
             raise ProtocolError(
@@ -245,14 +253,14 @@ def read_request(fields: list[Field] | None, *, ended: bool, secure: bool, limit
         # Stored in the form of HTTP/1.1, so that all other code knows only one form (RFC 8441 section 5).
         method, upgrade = b"GET", upgrade.lower()
     if method != b"CONNECT":
-        target = _read_target(method, separate.get(b":path"), limits)
-        if parts.value(b":scheme") not in (b"http", b"https"):
+        target = _read_target(method, separate[PATH], limits)
+        if parts.value(SCHEME) not in (b"http", b"https"):
             raise ProtocolError("the scheme of the request is not supported", detail="http2.invalid_url")
-    elif b":path" in separate or b":scheme" in separate:
+    elif separate[PATH] is not None or separate[SCHEME] is not None:
         raise ProtocolError("the CONNECT request has a path or a scheme", detail="http2.invalid_url")
     # The data after it belongs to the tunnel, not to a body.
     length = 0 if upgrade or method == b"CONNECT" else parts.length(ended=ended)
-    expect = parts.value(b"expect")
+    expect = parts.value(EXPECT)
     if expect and expect.lower() != b"100-continue":
         raise ProtocolError(
             "the request has an Expect header that is not supported", status=417, detail="http2.expectation_failed"
@@ -324,9 +332,9 @@ def _read_response(
     fields: list[Field] | None, request: RequestHead, *, ended: bool, limits: HttpLimits
 ) -> ResponseHead:
     parts = _Parts(fields, limits)
-    if parts.pseudo > (1 if b":status" in parts.separate else 0):
+    if parts.kinds & _OF_REQUESTS:
         raise ProtocolError("the response has pseudo-headers of a request", detail="http2.invalid_header")
-    status = _STATUSES.get(parts.value(b":status"), 0)
+    status = _STATUSES.get(parts.value(STATUS), 0)
     if not status:
         raise ProtocolError("the status of the response is out of range", detail="http2.invalid_status")
     if 200 <= status < 300 and (request.upgrade or request.method == b"CONNECT"):
@@ -360,7 +368,7 @@ def read_trailers(fields: list[Field] | None, limits: HttpLimits) -> Headers:
         size += len(line) + len(b"\r\n")
     if size > limits.max_trailers:
         raise head_too_large()
-    if parts.separate:
+    if parts.kinds:
         raise ProtocolError("a trailer is only allowed as a header", detail="http2.invalid_trailer")
     for field in fields or []:
         if not field.accepted:
@@ -377,21 +385,18 @@ def write_request(head: RequestHead) -> Headers:
     """
     headers, method, authority = head.headers, head.method, head.authority
     valid = consists_of(method, _VISIBLE) and (not authority or consists_of(authority, _VISIBLE))
-    listed = Headers()
-    listed.put(b":method", b":method: " + (b"CONNECT" if head.upgrade else method))
-    listed.put(b":authority", b":authority: " + authority)
+    lines = [b":method: " + (b"CONNECT" if head.upgrade else method), b":authority: " + authority]
     if method != b"CONNECT":
-        valid = valid and head.scheme in (b"http", b"https") and consists_of(head.target, _PATH)
-        listed.put(b":scheme", b":scheme: http" if head.scheme == b"http" else b":scheme: https")
-        listed.put(b":path", b":path: " + head.target)
+        valid = valid and head.scheme in (b"http", b"https") and consists_of(head.target, _TARGET)
+        lines += [b":scheme: http" if head.scheme == b"http" else b":scheme: https", b":path: " + head.target]
     if head.upgrade:
-        valid = valid and consists_of(head.upgrade, _NAME)
-        listed.put(b":protocol", b":protocol: " + head.upgrade)
+        valid = valid and method != b"CONNECT" and consists_of(head.upgrade, _NAME)
+        lines.append(b":protocol: " + head.upgrade)
         headers = headers.copy()
         headers.remove(KEY)
     if not valid:
         raise ProtocolError("the target or the host of the request cannot be sent", detail="http2.invalid_url")
-    listed.extend(_marked(headers, head.secrets) if head.secrets else headers)
+    listed = _join(lines, _REQUEST_NAMES[: len(lines)], headers, head.secrets)
     if head.length or (head.length == 0 and method in (b"POST", b"PUT", b"PATCH") and not _is_grpc(headers)):
         listed.put(b"content-length", b"content-length: %d" % head.length)
     return listed
@@ -400,9 +405,7 @@ def write_request(head: RequestHead) -> Headers:
 def write_response(head: ResponseHead, *, bodiless: bool = False) -> Headers:
     """Convert a response head to a header list; ``bodiless`` for HEAD, 204 and 304."""
     status, length = head.status, head.length
-    listed = Headers()
-    listed.put(b":status", _STATUS_LINES[200 if status == 101 else status])
-    listed.extend(_marked(head.headers, head.secrets) if head.secrets else head.headers)
+    listed = _join([_STATUS_LINES[200 if status == 101 else status]], _RESPONSE_NAMES, head.headers, head.secrets)
     if status == 101:
         listed.remove(ACCEPT)
     elif length is not None and status >= 200 and (length or not (bodiless or _is_grpc(head.headers))):
@@ -415,9 +418,9 @@ def _is_grpc(headers: Headers) -> bool:
     return headers.has(b"grpc-status") or (headers.get(b"content-type") or b"").startswith(b"application/grpc")
 
 
-def _marked(headers: Headers, secrets: tuple[bytes, ...]) -> Headers:
-    """The headers, with secrets marked for the encoder (``net/http/h2/hpack.py``)."""
-    marked, names = Headers(), set(secrets)
-    for name, value in headers.items():
-        marked.put(name, b"%b:%b%b" % (name, b"\t" if name in names else b" ", value))
-    return marked
+def _join(lines: list[bytes], names: list[bytes], headers: Headers, secrets: tuple[bytes, ...]) -> Headers:
+    """Pseudo-headers and then the headers, with secrets marked for the encoder (``net/http/h2/hpack.py``)."""
+    rest = headers.lines
+    if secrets:
+        rest = [b"%b:%b%b" % (name, b"\t" if name in secrets else b" ", value) for name, value in headers.items()]
+    return Headers(lines=lines + rest, names=names + headers.names)

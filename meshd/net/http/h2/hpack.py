@@ -274,12 +274,12 @@ class HpackEncoder:
             self._resized.clear()
         places = self._places
         for at, line in enumerate(headers.lines):
-            place = places.get(line, 0)
-            if place > 0:
-                # The newest line has the lowest number.
-                pieces.append(_NUMBERED[FIRST_DYNAMIC + self._added - place])
+            place = places.get(line)
+            if place is None:
+                pieces.append(self._literal(headers.names[at], line))
             else:
-                pieces.append(_NUMBERED[-place] if place else self._literal(headers.names[at], line))
+                # The newest line has the lowest number.
+                pieces.append(_NUMBERED[-place if place < 0 else FIRST_DYNAMIC + self._added - place])
         return b"".join(pieces)
 
     def _literal(self, name: bytes, line: bytes) -> bytes:

@@ -21,7 +21,6 @@ from meshd.net.http.h2.frames import (
     FLOW_CONTROL_ERROR,
     FRAME_SIZE_ERROR,
     GOAWAY,
-    HEADER,
     HEADER_SIZE,
     HEADERS,
     MAX_FRAME,
@@ -64,7 +63,6 @@ LARGEST_FRAME: Final = 64 * KIB
 """Maximum bytes of a body in one frame, if the peer accepts so many."""
 _HEADERS_KIND: Final = bytes((HEADERS,))
 _SETTINGS_TAKEN: Final = frame(SETTINGS, ACK, 0)
-_read_header: Final[Callable[[bytes, int], tuple[int, int, int]]] = HEADER.unpack_from
 
 
 class H2Reader:
@@ -116,10 +114,10 @@ class H2Reader:
         at = self._read_preface(data) if self._preface else 0
         last = len(data) - HEADER_SIZE
         while at <= last:
-            first, flags, stream_id = _read_header(data, at)
-            kind = first & 0xFF
+            # Compiled code reads single bytes several times as fast as it calls ``struct``.
+            kind, flags = data[at + 3], data[at + 4]
             start = at + HEADER_SIZE
-            end = start + (first >> 8)
+            end = start + (data[at] * 0x100 + data[at + 1]) * 0x100 + data[at + 2]
             if not self._begun:
                 if kind != SETTINGS or flags & ACK:
                     raise H2Error("the received data is not HTTP/2")
@@ -128,8 +126,8 @@ class H2Reader:
                 raise H2Error("a frame is too large", code=FRAME_SIZE_ERROR)
             if end > len(data):
                 break
+            stream_id = (((data[at + 5] & 0x7F) * 0x100 + data[at + 6]) * 0x100 + data[at + 7]) * 0x100 + data[at + 8]
             at = end
-            stream_id &= MAX_STREAM_ID
             if self.block_of and (kind != CONTINUATION or stream_id != self.block_of):
                 raise H2Error("another frame interrupts a header block")
             if kind == HEADERS:

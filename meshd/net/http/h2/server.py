@@ -77,7 +77,7 @@ class H2ServerStream(H2StreamBase):
         self._go_away = go_away
         self.connection = engine.connection
         self.request = request
-        self.began = trio.current_time()
+        self.began = engine.received_at
         self.head_size = len(request.target)
         for line in request.headers.lines:
             self.head_size += len(line) + len(b"\r\n")
