@@ -12,8 +12,9 @@ a socket once for all events, edge-triggered, in an epoll of its own (measured: 
 ``trio.socket``). All connections with events are woken directly after Trio has checked for I/O. So they run in the
 same round and not in the next one, which saves two rounds for a single request.
 
-This epoll must end Trio's own wait. So it is registered in Trio's epoll, once. That object is private: if Trio has
-changed it, a task calls ``wait_readable`` instead, which costs a system call and a step of a task in each round.
+This epoll must end Trio's own wait. So it is registered in Trio's epoll, once. That object is private
+(``net/loop.py``): if Trio has changed it, a task calls ``wait_readable`` instead, which costs a system call and a step
+of a task in each round.
 
 A socket is registered with a function ``wake(flags, error)``. The poller calls the function outside of any task, so
 it must be quick and must not raise. ``flags`` are those of epoll. ``error`` is set when the poller had to read the
@@ -28,12 +29,12 @@ from __future__ import annotations
 import contextlib
 import select
 import socket
-from collections import defaultdict
 from collections.abc import Callable
 from typing import Final, Protocol
 
 import trio
 
+from meshd.net.loop import speed_up_instruments, trio_epoll
 from meshd.net.timers import Timers
 
 MOST_HELD: Final = 16
@@ -145,14 +146,6 @@ class _AfterIoWait(trio.abc.Instrument):
             raise
 
 
-def _trio_epoll() -> select.epoll | None:
-    """The epoll in which Trio waits, if Trio ignores events of descriptors that it does not know."""
-    manager = getattr(getattr(trio.lowlevel.current_task(), "_runner", None), "io_manager", None)
-    epoll = getattr(manager, "_epoll", None)
-    is_known = isinstance(epoll, select.epoll) and isinstance(getattr(manager, "_registered", None), defaultdict)
-    return epoll if is_known else None
-
-
 class EdgePoller:
     """The shared edge-triggered epoll (``Poller``)."""
 
@@ -185,6 +178,7 @@ class EdgePoller:
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         task_status.started()
         assert self.delayed_sends is not None
+        speed_up_instruments()
         self.delayed_sends.start()
         instrument = _AfterIoWait(self._dispatch)
         trio.lowlevel.add_instrument(instrument)
@@ -200,14 +194,14 @@ class EdgePoller:
             self._epoll.close()
 
     async def _wake_trio_until(self, failed: trio.Event) -> None:
-        trio_epoll = _trio_epoll()
-        if trio_epoll is None:
+        outer = trio_epoll()
+        if outer is None:
             return
-        trio_epoll.register(self._epoll.fileno(), READABLE)
+        outer.register(self._epoll.fileno(), READABLE)
         try:
             await failed.wait()
         finally:
-            trio_epoll.unregister(self._epoll.fileno())
+            outer.unregister(self._epoll.fileno())
 
     async def _watch(self) -> None:
         while True:

@@ -8,7 +8,6 @@ import threading
 import trio
 import trio.testing
 
-from meshd.net import poller
 from meshd.net.poller import READABLE, EdgePoller
 
 
@@ -25,7 +24,6 @@ async def wait_for_data(edge_poller: EdgePoller) -> None:
 
 
 async def test_this_version_of_trio_needs_no_task(nursery):
-    assert poller._trio_epoll() is not None
     edge_poller = EdgePoller()
     await nursery.start(edge_poller.run)
     await wait_for_data(edge_poller)

@@ -18,9 +18,6 @@ SECONDS = 1.0
 MINUTES = 60 * SECONDS
 HOURS = 60 * MINUTES
 
-MOST_KEPT = 4 * KIB
-"""Maximum size of a head that a connection remembers for comparison, because idle connections must need little memory."""
-
 
 @attrs.frozen
 class HttpLimits:

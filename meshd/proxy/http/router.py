@@ -75,15 +75,11 @@ class RoutePlan:
     filters: tuple[Named, ...] = ()
     action: Next | None = None
     """The two parts of ``run``, for filters that a chain inserts between them."""
-    limited: bool = False
-    """Whether the route has any timeout. Not an argument."""
     reads_heads: bool = False
     """Whether the headers of a response, and not only its status, decide about a retry. Not an argument."""
 
     def __attrs_post_init__(self) -> None:
         retry = self.retry
-        limited = bool(self.timeout) or (retry is not None and bool(retry.per_try_timeout))
-        object.__setattr__(self, "limited", limited)
         object.__setattr__(self, "reads_heads", retry is not None and retry.reads_heads)
 
 
