@@ -105,6 +105,11 @@ class Keystore:
             os.close(self._lock)
             self._lock = None
 
+    @property
+    def directory(self) -> Path:
+        """The private directory."""
+        return self._directory
+
     def load_identity(self) -> Identity | None:
         """Return the last stored identity, even if it has expired."""
         return self._load(IDENTITY, MAX_IDENTITY, _read_identity)
@@ -143,13 +148,17 @@ class Keystore:
 
     def load_part(self, digest: str) -> bytes | None:
         """Return a part if its content matches its digest, otherwise None."""
+        data = self.load_unchecked(digest)
+        return data if data is not None and hashlib.sha256(data).hexdigest() == digest else None
+
+    def load_unchecked(self, digest: str) -> bytes | None:
+        """Return the data that ``save_part`` has stored, or None. The caller compares it with the digest."""
         if not _DIGEST.fullmatch(digest):
             return None
         try:
-            data = files.read(self._parts / digest, limit=MAX_PART)
+            return files.read(self._parts / digest, limit=MAX_PART)
         except OSError:
             return None
-        return data if data is not None and hashlib.sha256(data).hexdigest() == digest else None
 
     def save_part(self, digest: str, data: bytes) -> None:
         """Store a part without flushing it.

@@ -22,6 +22,7 @@ from meshd.control.registry.status import NO_DEVIATION, Deviation
 from meshd.errors import ConfigError
 from meshd.protocol.snapshot.encoder import Half, Joined
 from meshd.protocol.snapshot.limits import Allowance
+from meshd.protocol.snapshot.packer import Packed, PackedHalf
 
 MAX_SCOPES = 20_000
 """The number of scopes in memory. Beyond the limit, the least recently used scope is removed and compiled again when
@@ -51,6 +52,8 @@ class Published:
     """The shared limits that its proxy applies, by name."""
     servers: tuple[ServerCertificates, ...] = ()
     """The certificates that its proxy serves to clients outside the mesh."""
+    packed: Packed | None = None
+    """The packs that it lists."""
 
     @property
     def version(self) -> str:
@@ -77,7 +80,10 @@ class Published:
         )
         if shared is None:
             return cls(made, own.secrets, own.allowances, servers)
-        return cls(made, _merge(own.secrets, shared.secrets), _merge(own.allowances, shared.allowances), servers)
+        packed = shared.packed if isinstance(shared, PackedHalf) else None
+        return cls(
+            made, _merge(own.secrets, shared.secrets), _merge(own.allowances, shared.allowances), servers, packed
+        )
 
 
 def _merge(own: Mapping[str, T], shared: Mapping[str, T]) -> Mapping[str, T]:
@@ -188,10 +194,29 @@ class Publisher(Generic[M, S]):
 
         The result is () if they have more bytes than ``most``.
         """
-        entry = self._entries.get(scope)
-        before = next((each for each in reversed(entry.versions if entry else ()) if each.version in known), None)
+        before = self._known(scope, known)
         found = () if before is None else published.made.since(before.made)
         return found if sum(map(len, found)) <= most else ()
+
+    def new_packs(self, scope: S, published: Published, known: Collection[str], most: int) -> tuple[bytes, ...]:
+        """The same for packs, which are compressed."""
+        before = self._known(scope, known)
+        if published.packed is None or before is None or before.packed is None:
+            return ()
+        found = tuple(pack.compressed() for pack in published.packed.since(before.packed))
+        return found if sum(map(len, found)) <= most else ()
+
+    def _known(self, scope: S, known: Collection[str]) -> Published | None:
+        entry = self._entries.get(scope)
+        return next((each for each in reversed(entry.versions if entry else ()) if each.version in known), None)
+
+    def pack(self, scope: S, digest: str) -> bytes | None:
+        """Return a compressed pack of one of the last versions of a scope."""
+        entry = self._entries.get(scope)
+        for version in reversed(entry.versions if entry else ()):
+            if version.packed is not None and digest in version.packed.by_digest:
+                return version.packed.by_digest[digest].compressed()
+        return None
 
     def allowance(self, scope: S, name: str) -> Allowance | None:
         """Return a shared limit of a scope from its last versions, in its latest definition."""

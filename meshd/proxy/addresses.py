@@ -18,6 +18,7 @@ import trio
 from meshd.errors import ConfigError
 from meshd.net import abc as net
 from meshd.net.address import Address, is_everywhere
+from meshd.net.http.headers import RequestHead
 from meshd.protocol.snapshot.listener import Listener
 
 
@@ -155,3 +156,16 @@ class ReservedNetwork:
         """Listen at an address that the next configuration will use. Until then, clients wait."""
         if address not in self.reserved:
             self.reserved[address] = self.listen(address)
+
+
+def parse_authority_address(request: RequestHead) -> Address:
+    """The address in a request.
+
+    Raises:
+        ConfigError: the authority of the request is not an address.
+    """
+    authority = request.authority.decode("ascii", "replace")
+    default = 443 if request.scheme == b"https" else 80
+    if authority.startswith("[") and authority.endswith("]"):
+        return Address(authority[1:-1], default)
+    return Address.parse(authority) if ":" in authority else Address(authority, default)

@@ -6,6 +6,7 @@ All work that does not depend on a request is done here, when a snapshot is appl
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator
+from functools import partial
 from typing import TYPE_CHECKING
 
 import attrs
@@ -35,6 +36,8 @@ from meshd.proxy.config import (
     CompiledListener,
     CompiledSnapshot,
     DateLine,
+    RecordedVersion,
+    Services,
 )
 from meshd.proxy.dependencies import ProxyDependencies
 from meshd.proxy.downstream.http import enter_route
@@ -44,18 +47,28 @@ from meshd.proxy.http.headers import RequestIds
 from meshd.proxy.http.replies import local_response
 from meshd.proxy.http.request import ProxyExchange
 from meshd.proxy.http.retries import RetryPlan
-from meshd.proxy.http.router import UNPLANNED, RouteEntry, RoutePlan, Router, is_shared, reject_misdirected_requests
+from meshd.proxy.http.router import (
+    UNPLANNED,
+    RouteEntry,
+    RoutePlan,
+    Router,
+    Selector,
+    is_shared,
+    reject_misdirected_requests,
+)
 from meshd.proxy.http.upload import hold_body
 from meshd.proxy.metrics import ProxyCounters
 from meshd.telemetry import peers
 from meshd.telemetry.metrics.istio import MessageMetrics, TcpMetrics
-from meshd.telemetry.observers import Observer, ObserverContext, Observers, compile_observers
+from meshd.telemetry.metrics.labels import PackedPeers
+from meshd.telemetry.observers import Observer, ObserverContext, Observers, Reader, compile_observers
 from meshd.telemetry.registry import OBSERVERS
 
 if TYPE_CHECKING:
     from meshd.policy.error_pages import EarlyErrorPages
     from meshd.policy.local_replies import ReplyRewriter
     from meshd.protocol.snapshot.filters import FilterSpec
+    from meshd.telemetry.recorder.observer import Recorder
 
 
 _BLOCK_ALL = "block_all"
@@ -70,30 +83,28 @@ def compile_config(
     request_ids: RequestIds,
     store: FilterStateStore,
     previous: CompiledSnapshot | None = None,
+    *,
+    services: Services | None = None,
 ) -> CompiledSnapshot:
     """Compile a snapshot. Routes that are equal in the version ``previous`` are reused.
 
     ``store`` holds the state of filters. When the result is no longer used, its ``kept`` must be released.
+    ``services`` compiles the parts that are in packs.
 
     Raises:
         ConfigError: the proxy cannot run the snapshot; the error names the part.
     """
     claim = store.claim()
     try:
-        return _compile(snapshot, deps, request_ids, claim, previous)
+        return _compile(snapshot, deps, request_ids, claim, previous, services=services)
     except BaseException:
         claim.release()
         raise
 
 
-def _compile(
-    snapshot: Snapshot,
-    deps: ProxyDependencies,
-    request_ids: RequestIds,
-    claim: FilterStateClaim,
-    previous: CompiledSnapshot | None,
-) -> CompiledSnapshot:
-    context = FilterContext(
+def filter_context(deps: ProxyDependencies, claim: FilterStateClaim) -> FilterContext:
+    """The environment of filters whose state belongs to a claim."""
+    return FilterContext(
         deps.rng,
         claim,
         deps.registry,
@@ -106,18 +117,38 @@ def _compile(
         secret=deps.secret,
         in_thread=deps.in_thread,
     )
+
+
+def _compile(
+    snapshot: Snapshot,
+    deps: ProxyDependencies,
+    request_ids: RequestIds,
+    claim: FilterStateClaim,
+    previous: CompiledSnapshot | None,
+    *,
+    services: Services | None,
+) -> CompiledSnapshot:
+    context = filter_context(deps, claim)
     router = Router.compile(snapshot.route_tables, previous.router if previous is not None else None)
-    _plan_routes(router, context)
+    plan_routes(router.entries(), context)
+    own_tables = {table.name for table in snapshot.route_tables}
+
+    def selector(http: HttpManager) -> Selector:
+        packed = http.route_by_port or http.route_table not in own_tables
+        return services.selector(http) if services is not None and packed else router.selector(http)
+
     listeners: dict[str, CompiledListener] = {}
     for listener in snapshot.listeners:
         if listener.name in listeners:
             raise ConfigError("two listeners have the same name", origin=f"listener {listener.name}")
-        listeners[listener.name] = _compile_listener(listener, router, context, deps)
+        listeners[listener.name] = compile_listener(listener, selector, context, deps)
     telemetry = snapshot.telemetry
     counters = ProxyCounters(deps.registry)
+    recorded = RecordedVersion(snapshot.version)
+    packed = None if services is None else PackedPeers(services.cluster, services.caller)
     return CompiledSnapshot(
         snapshot=snapshot,
-        listeners=listeners,
+        listeners=listeners if services is None else services.with_listeners(listeners),
         outbound=_outbound_by_port(snapshot.listeners),
         router=router,
         rng=deps.rng,
@@ -127,25 +158,33 @@ def _compile(
         resolver=deps.resolver,
         request_ids=request_ids,
         node_metadata=peers.encode(telemetry.node),
-        observers=_compile_observers(snapshot, router, claim, deps, counters.bugs.inc),
-        tcp_metrics=TcpMetrics(deps.registry, telemetry, snapshot.clusters, snapshot.endpoints),
-        message_metrics=MessageMetrics(deps.registry, telemetry, snapshot.clusters),
+        observers=compile_snapshot_observers(snapshot, router, services, claim, deps, recorded=recorded),
+        tcp_metrics=TcpMetrics(deps.registry, telemetry, snapshot.clusters, snapshot.endpoints, packed),
+        message_metrics=MessageMetrics(deps.registry, telemetry, snapshot.clusters, packed),
         date=DateLine(deps.wall_clock),
         sends_proxy_protocol=any(cluster.proxy_protocol for cluster in snapshot.clusters),
         slow_bodies=lambda listener: counters.slow_bodies.labels(listener).inc(),
         kept=claim,
         hold_body=hold_body,
         ask=_send_callout,
+        services=services,
+        recorded=recorded,
     )
 
 
-def _compile_observers(
+def compile_snapshot_observers(
     snapshot: Snapshot,
     router: Router,
+    services: Services | None,
     claim: FilterStateClaim,
     deps: ProxyDependencies,
-    on_bug: Callable[[], None],
+    *,
+    recorded: RecordedVersion,
 ) -> Observers:
+    """The functions that process the finished exchanges of a configuration."""
+    record = deps.recorder.reader(snapshot.version)
+    if record is not None and services is not None:
+        record = Reader(partial(_record, deps.recorder, recorded))
     context = ObserverContext(
         snapshot.telemetry,
         snapshot.clusters,
@@ -153,11 +192,18 @@ def _compile_observers(
         deps.log_writer,
         deps.wall_clock,
         claim,
-        deps.recorder.reader(snapshot.version),
+        record,
         deps.backlog,
+        None if services is None else PackedPeers(services.cluster),
     )
-    observers = (*OBSERVERS, *_route_observers(router), *_mixer_observers(snapshot), *deps.observers)
-    return compile_observers(observers, context, on_bug)
+    observers = (*OBSERVERS, *_route_observers(router, services), *_mixer_observers(snapshot), *deps.observers)
+    return compile_observers(observers, context, ProxyCounters(deps.registry).bugs.inc)
+
+
+def _record(recorder: Recorder, recorded: RecordedVersion, exchanges: Iterator[Exchange], now: float) -> None:
+    reader = recorder.reader(recorded.version)
+    assert reader is not None
+    reader.read(exchanges, now)
 
 
 def _send_callout(config: CompiledSnapshot, connection: ConnectionInfo, question: Question) -> Awaitable[Answer]:
@@ -167,9 +213,9 @@ def _send_callout(config: CompiledSnapshot, connection: ConnectionInfo, question
     return send_callout_request(config, connection, question)
 
 
-def _route_observers(router: Router) -> Iterator[Observer]:
+def _route_observers(router: Router, services: Services | None) -> Iterator[Observer]:
     """Metrics of single routes, for routes that configure them."""
-    if any(entry.route.stat_prefix for entry in router.entries()):
+    if (services is not None and services.counts_routes) or any(entry.route.stat_prefix for entry in router.entries()):
         # Very few proxies need this module.
         from meshd.telemetry.metrics.routes import count_routes
 
@@ -202,9 +248,10 @@ def _outbound_by_port(listeners: Iterable[Listener]) -> dict[int, tuple[Listener
     return {port: (*each, *rest) for port, each in found.items()}
 
 
-def _compile_listener(
-    listener: Listener, router: Router, context: FilterContext, deps: ProxyDependencies
+def compile_listener(
+    listener: Listener, selector: Callable[[HttpManager], Selector], context: FilterContext, deps: ProxyDependencies
 ) -> CompiledListener:
+    """Compile a listener. ``selector`` is ``Router.selector``. Raises as ``compile_config``."""
     chains: dict[str, CompiledFilterChain] = {}
     chains_by_id: dict[int, CompiledFilterChain] = {}
     for chain in listener.every_chain:
@@ -214,7 +261,7 @@ def _compile_listener(
         manager = None
         if chain.http is not None:
             try:
-                manager = _compile_manager(listener, chain, chain.http, router, context)
+                manager = _compile_manager(listener, chain, chain.http, selector(chain.http), context)
                 if deps.limits.refuse_misdirected and is_shared(listener, chain):
                     refused = ProxyCounters(deps.registry).misdirected.labels(listener.name).inc
                     manager = attrs.evolve(
@@ -241,14 +288,14 @@ def _compile_manager(
     listener: Listener,
     chain: FilterChain,
     http: HttpManager,
-    router: Router,
+    select: Selector,
     context: FilterContext,
 ) -> CompiledConnectionManager:
     return CompiledConnectionManager(
         http=http,
         chain=chain,
         direction=listener.direction,
-        select=router.selector(http),
+        select=select,
         normalize=normalizer(http.path_normalization),
         run=_chain(http, context),
         error_pages=_error_pages(http.filters),
@@ -323,17 +370,19 @@ async def _direct_response(exchange: Exchange) -> Response:
     reply = entry.reply(exchange)
     if entry.virtual_host == _BLOCK_ALL:
         # Loaded here because most proxies refuse no host.
-        from meshd.proxy.reasons import blocked_host_reason
+        from meshd.proxy.reasons import blocked_host_reason, wanted_address
 
-        snapshot = exchange.config.snapshot
-        reply.reason = blocked_host_reason(snapshot.clusters, exchange.request, snapshot.telemetry.node.namespace)
+        config, request = exchange.config, exchange.request
+        clusters = config.clusters_like(wanted_address(request).host)
+        reply.reason = blocked_host_reason(clusters, request, config.snapshot.telemetry.node.namespace)
     response = local_response(exchange, reply)
     entry.edit_response(exchange, response.head)
     return response
 
 
-def _plan_routes(router: Router, context: FilterContext) -> None:
-    for entry in router.entries():
+def plan_routes(entries: Iterable[RouteEntry], context: FilterContext) -> None:
+    """Compile the filters and actions of routes. Raises as ``compile_config``."""
+    for entry in entries:
         if entry.plan is not UNPLANNED:
             context.kept.share(entry.plan.kept)
             continue

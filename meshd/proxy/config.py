@@ -9,7 +9,7 @@ from __future__ import annotations
 import random
 from collections.abc import Awaitable, Callable, Iterable, Mapping
 from datetime import UTC, datetime
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Protocol
 
 import attrs
 import trio
@@ -23,7 +23,7 @@ from meshd.net.tcp import Pipes
 from meshd.net.timers import Timers
 from meshd.protocol.snapshot.addresses import VIRTUAL
 from meshd.protocol.snapshot.chains import needs_inspection, select_listener, terminates_tls
-from meshd.protocol.snapshot.cluster import Cluster
+from meshd.protocol.snapshot.cluster import Cluster, Peer
 from meshd.protocol.snapshot.listener import FilterChain, HttpManager, Listener, TcpProxy
 from meshd.protocol.snapshot.matches import Direction
 from meshd.protocol.snapshot.root import Snapshot
@@ -38,7 +38,8 @@ from meshd.telemetry.observers import Observers
 if TYPE_CHECKING:
     from meshd.policy.error_pages import EarlyErrorPages
     from meshd.policy.local_replies import ReplyRewriter
-    from meshd.proxy.capture.records import NameTable
+    from meshd.protocol.snapshot.catalog import Catalog
+    from meshd.proxy.capture.records import Names
 
 
 _DAYS = ("Mon", "Tue", "Wed", "Thu", "Fri", "Sat", "Sun")
@@ -133,12 +134,39 @@ class CompiledListener:
         return needs_inspection(self.listener, port) or terminates_tls(self.listener, port)
 
 
+class Services(Protocol):
+    """The services in use from the packs of a snapshot. ``proxy/services.py`` describes the methods."""
+
+    listeners: dict[str, CompiledListener]
+
+    @property
+    def untracked(self) -> Catalog: ...
+    @property
+    def counts_routes(self) -> bool: ...
+    def selector(self, manager: HttpManager) -> Selector: ...
+    def with_listeners(self, own: Mapping[str, CompiledListener]) -> Mapping[str, CompiledListener]: ...
+    def listener_for(self, destination: Address, others: Iterable[Listener]) -> Listener | None: ...
+    def add_server_name(self, name: str, server_name: str) -> None: ...
+    def cluster(self, name: str) -> Cluster | None: ...
+    def cluster_problem(self, name: str) -> str: ...
+    def caller(self, principal: str, host: str) -> Peer | None: ...
+    def report(self, error: ConfigError) -> str: ...
+
+
+@attrs.define(eq=False)
+class RecordedVersion:
+    """The version in the records of requests. It follows ``CompiledSnapshot.change_packs``."""
+
+    version: str
+
+
 @attrs.define(eq=False)
 class CompiledSnapshot:
     """One compiled version of the configuration.
 
     ``upstreams``, ``beside`` and ``own`` are set when it is committed. After that nothing changes, except caches for
-    expensive results that few requests need.
+    expensive results that few requests need. With packs, ``listeners`` and ``upstreams`` also get those of each service
+    at its first call, and a change of unused services replaces only ``snapshot``.
     """
 
     snapshot: Snapshot
@@ -175,47 +203,78 @@ class CompiledSnapshot:
     """Implements ``Exchange.beside``. Set by the engine."""
     own: frozenset[Address] = frozenset()
     """The addresses on which this proxy listens."""
-    _names: NameTable | None = None
+    services: Services | None = None
+    """The services in use; None if the snapshot has no packs."""
+    load_upstream: Callable[[str], Upstream | None] = lambda _name: None
+    """Creates the upstream of a cluster in packs. Set by the engine."""
+    recorded: RecordedVersion = attrs.Factory(lambda: RecordedVersion(""))
+    _names: Names | None = None
     _wrong_port_reasons: dict[Address, str] = attrs.Factory(dict)
 
+    def change_packs(self, snapshot: Snapshot) -> None:
+        """Continue with a snapshot that differs only in services that are not in use."""
+        self.snapshot, self.recorded.version = snapshot, snapshot.version
+        self._names, self._wrong_port_reasons = None, {}
+
     def upstream(self, cluster: str) -> Upstream | None:
-        """The upstream of a cluster. None if it does not exist."""
-        return self.upstreams.get(cluster)
+        """The upstream of a cluster. None if it does not exist, or cannot be loaded."""
+        return self.upstreams.get(cluster) or self.load_upstream(cluster)
 
-    def with_server_name(self, listener: CompiledListener, _server_name: str) -> CompiledListener:
-        """A listener with its filter chains for a server name."""
-        return listener
+    def listener_for(self, destination: Address) -> CompiledListener | None:
+        """The listener for a captured outbound connection.
 
-    def clusters_like(self, _host: str) -> tuple[Cluster, ...]:
-        """The clusters for an explanation about a host."""
-        return self.snapshot.clusters
+        Raises:
+            Denied: it cannot be loaded.
+        """
+        candidates = self.outbound.get(destination.port, self.outbound[0])
+        if self.services is None:
+            found = select_listener(candidates, destination.host, destination.port)
+        else:
+            found = self.services.listener_for(destination, candidates)
+        return self.listeners[found.name] if found is not None else None
+
+    def with_server_name(self, listener: CompiledListener, server_name: str) -> CompiledListener:
+        """A ``partial`` listener with its filter chains for a server name. Raises as ``listener_for``."""
+        name = listener.listener.name
+        if self.services is None or name not in self.services.listeners:
+            return listener
+        self.services.add_server_name(name, server_name)
+        return self.listeners[name]
+
+    def names(self) -> Names:
+        """The names of the mesh, computed when they are first needed."""
+        if self._names is None:
+            # Loaded here because most sidecars never need it.
+            from meshd.proxy.capture.records import PackedNames, table_of
+
+            namespace = self.snapshot.telemetry.node.namespace
+            if self.services is None:
+                self._names = table_of(self.snapshot, namespace)
+            else:
+                self._names = PackedNames(self.services.untracked, namespace)
+        return self._names
+
+    def clusters_like(self, host: str) -> tuple[Cluster, ...]:
+        """The clusters for an explanation about a host: at least its own, and some with similar names."""
+        try:
+            return self._related(host)
+        except ConfigError:
+            return self.snapshot.clusters
+
+    def _related(self, host: str) -> tuple[Cluster, ...]:
+        snapshot = self.snapshot
+        if self.services is None:
+            return snapshot.clusters
+        return (*self.services.untracked.related(host, snapshot.telemetry.node.namespace), *snapshot.clusters)
 
     def missing_cluster_reason(self, cluster: str, missing: Iterable[tuple[str, str]] = ()) -> str:
         """Why ``upstream`` has no result. ``missing``: the reasons from the control plane."""
         # Loaded here because most proxies start without a failure.
         from meshd.proxy.reasons import missing_destination_reason
 
-        return missing_destination_reason(self.snapshot.clusters, cluster, missing)
-
-    def unreadable_reason(self, error: ConfigError) -> str:
-        """The reason for refusing a call whose configuration cannot be read."""
-        return str(error)
-
-    def listener_for(self, destination: Address) -> CompiledListener | None:
-        """The listener for a captured outbound connection."""
-        found = select_listener(
-            self.outbound.get(destination.port, self.outbound[0]), destination.host, destination.port
-        )
-        return self.listeners[found.name] if found is not None else None
-
-    def names(self) -> NameTable:
-        """The names of the mesh, computed when they are first needed."""
-        if self._names is None:
-            # Loaded here because most sidecars never need it.
-            from meshd.proxy.capture.records import table_of
-
-            self._names = table_of(self.snapshot, self.snapshot.telemetry.node.namespace)
-        return self._names
+        if self.services is not None and (problem := self.services.cluster_problem(cluster)):
+            return problem
+        return missing_destination_reason(self.clusters_like(cluster.rpartition("|")[2]), cluster, missing)
 
     def wrong_port_reason(self, wanted: Address) -> str:
         """Why a request must not be forwarded by DNS: its host is a service of the mesh without routes at this port."""
@@ -226,8 +285,11 @@ class CompiledSnapshot:
             # Loaded here because only requests to unknown hosts need it.
             from meshd.proxy.capture.records import unreachable_port_reason
 
-            namespace = self.snapshot.telemetry.node.namespace
-            why = unreachable_port_reason(self.snapshot.clusters, wanted.host, wanted.port, namespace)
+            try:
+                clusters = self._related(wanted.host)
+            except ConfigError as error:
+                return self.unreadable_reason(error)
+            why = unreachable_port_reason(clusters, wanted.host, wanted.port, self.snapshot.telemetry.node.namespace)
             self._wrong_port_reasons[wanted] = why
         return why
 
@@ -240,7 +302,16 @@ class CompiledSnapshot:
             return ""
         from meshd.proxy.capture.records import unreachable_address_reason
 
-        return unreachable_address_reason(self.snapshot.clusters, self.names().virtual, address, final=final)
+        try:
+            host = self.names().owner(address.host)
+            return host and unreachable_address_reason(self._related(host), {host: address.host}, address, final=final)
+        except ConfigError as error:
+            return self.unreadable_reason(error)
+
+    def unreadable_reason(self, error: ConfigError) -> str:
+        """Report that a pack cannot be read. Returns the reason for refusing the call."""
+        assert self.services is not None
+        return self.services.report(error)
 
     def is_own(self, address: Address) -> bool:
         """Whether a connection to this address would return to this proxy."""
@@ -252,7 +323,8 @@ class CompiledSnapshot:
 
 def with_shared_tcp_ports(snapshot: Snapshot) -> Snapshot:
     """The snapshot with virtual addresses for services that only a name can distinguish."""
-    if not has_shared_tcp_ports(snapshot):
+    # With packs, each virtual address gets its listener when it is used.
+    if snapshot.packs or not has_shared_tcp_ports(snapshot):
         return snapshot
     # Loaded here because few meshes need it.
     from meshd.proxy.capture.records import table_of, with_virtual_listeners

@@ -7,13 +7,17 @@ keeps its socket (``proxy/downstream/listeners.py``), a cluster keeps its connec
 
 A request takes the current configuration once, when it begins. Connections stay open; their next request uses the new
 configuration.
+
+In a large mesh, the services of a sidecar are in packs. Only those in use are compiled (``proxy/services.py``).
 """
 
 from __future__ import annotations
 
 import logging
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
+from contextlib import ExitStack
 from functools import partial
+from typing import TYPE_CHECKING
 
 import attrs
 import trio
@@ -21,9 +25,10 @@ import trio
 from meshd.errors import ConfigError
 from meshd.filter_state import FilterStateClaim, FilterStateStore
 from meshd.net.address import Address
-from meshd.protocol.snapshot.cluster import Endpoint
+from meshd.protocol.snapshot.cluster import Cluster, Endpoint, TlsMode
+from meshd.protocol.snapshot.listener import FilterChain, Listener
 from meshd.protocol.snapshot.root import Snapshot
-from meshd.proxy.compiler import compile_config
+from meshd.proxy.compiler import compile_config, compile_snapshot_observers
 from meshd.proxy.config import CompiledSnapshot, with_shared_tcp_ports
 from meshd.proxy.dependencies import ProxyDependencies
 from meshd.proxy.downstream.context import ActiveConfiguration, DownstreamContext
@@ -34,7 +39,12 @@ from meshd.proxy.metrics import ProxyCounters
 from meshd.proxy.overload import Overload
 from meshd.proxy.tls.provider import CertificateCheck
 from meshd.proxy.upstream.cluster import Upstream
-from meshd.proxy.upstream.clusters import Upstreams, endpoints_of
+from meshd.proxy.upstream.clusters import Members, Upstreams, endpoints_of
+
+if TYPE_CHECKING:
+    from meshd.net.timers import Timer
+    from meshd.protocol.snapshot.catalog import TrackedCatalog
+    from meshd.proxy.services import LoadedServices
 
 _log = logging.getLogger(__name__)
 
@@ -42,6 +52,8 @@ _log = logging.getLogger(__name__)
 FLUSH_TIMEOUT = 1.0
 """Seconds for sending the data of the last exchanges to collectors. The access log has the same time
 (``app/proxy/program.py``)."""
+SWEEP_INTERVAL = 300.0
+"""Seconds. A service from packs leaves the memory when it had no call and no connection for a whole interval."""
 
 
 @attrs.frozen(eq=False)
@@ -52,6 +64,13 @@ class PreparedSnapshot:
     sockets: Sockets
     endpoints: Mapping[str, tuple[Endpoint, ...]]
     """The endpoints by cluster name."""
+    services: LoadedServices | None = None
+    catalog: TrackedCatalog | None = None
+    """The services in use from packs, and their next catalog."""
+    loaded: tuple[Members, ...] | None = ()
+    """See ``Upstreams.adopt``."""
+    only_packs: Snapshot | None = None
+    """The snapshot, if only services that are not in use have changed. ``config`` is then the current one."""
 
 
 class Engine:
@@ -83,59 +102,177 @@ class Engine:
         """Runs in ``run``. With another data plane, that one must run it."""
         self._filter_state = FilterStateStore()
         """The state of filters."""
+        self._services: LoadedServices | None = None
+        self._sweep_timer: Timer | None = None
         self._draining = False
         self._ended = trio.Event()
 
     # Applying snapshots.
 
-    def prepare(self, snapshot: Snapshot) -> PreparedSnapshot:
+    def prepare(self, snapshot: Snapshot, *, sweep: bool = False) -> PreparedSnapshot:
         """Compile a snapshot and open the sockets that it needs. Nothing that runs changes.
+
+        With packs, no other task may run before ``commit``, because a call may load a service. ``sweep`` leaves out the
+        idle services.
 
         Raises:
             ConfigError: the proxy cannot run the snapshot; the message says what is wrong and where.
         """
         if self.deps.limits.connect:
             snapshot = with_shared_tcp_ports(snapshot)
-        endpoints = endpoints_of(snapshot)
-        config = compile_config(snapshot, self.deps, self._request_ids, self._filter_state, self.config)
-        try:
+        services, catalog = None, None
+        loaded: tuple[Members, ...] | None = ()
+        with ExitStack() as undo:
+            if snapshot.packs:
+                # Only sidecars in large meshes get packs.
+                from meshd.proxy.services import prepare_services, without_packed
+
+                snapshot, before = without_packed(snapshot), self._services
+                services, catalog = prepare_services(
+                    snapshot, before, self._open_chains(), self.deps, self._filter_state, sweep=sweep
+                )
+                if (config := self.config) is not None and services is before and _same_rest(snapshot, config.snapshot):
+                    return PreparedSnapshot(config, Sockets({}, {}), {}, services, catalog, only_packs=snapshot)
+                loaded = None
+                if services is not before:
+                    undo.callback(services.kept.release)
+                    loaded = tuple(filter(None, map(services.members, self._upstreams.in_use(sweep=sweep))))
+            endpoints = endpoints_of(snapshot)
+            config = compile_config(
+                snapshot, self.deps, self._request_ids, self._filter_state, self.config, services=services
+            )
+            undo.callback(config.kept.release)
             sockets = self._acceptors.prepare(snapshot.listeners)
-        except ConfigError:
-            config.kept.release()
-            raise
-        return PreparedSnapshot(config, sockets, endpoints)
+            undo.pop_all()
+        return PreparedSnapshot(config, sockets, endpoints, services, catalog, loaded)
 
     def discard(self, prepared: PreparedSnapshot) -> None:
         """Release a prepared snapshot that will not be committed."""
+        if prepared.only_packs is not None:
+            return
+        services = prepared.services
+        if services is not None and services is not self._services:
+            services.kept.release()
         prepared.config.kept.release()
         prepared.sockets.close()
 
     def commit(self, prepared: PreparedSnapshot) -> None:
         """Switch to the prepared snapshot immediately. Removed parts drain in the background."""
+        if prepared.only_packs is None:
+            self._switch(prepared)
+        else:
+            # Finished exchanges are recorded with the old version.
+            self.deps.backlog.catch_up()
+            self._use_services(prepared)
+            prepared.config.change_packs(prepared.only_packs)
+            self._active.current.change_packs(prepared.only_packs)
+        _log.info(
+            "configuration applied",
+            extra={
+                "version": prepared.config.snapshot.version,
+                "listeners": len(self._acceptors.present),
+                "clusters": len(self._upstreams.present),
+            },
+        )
+
+    def _switch(self, prepared: PreparedSnapshot) -> None:
         config = prepared.config
-        previous = self.config
+        previous, before = self.config, self._services
         # Finished exchanges that are not logged yet would keep the old configuration in memory.
         self.deps.backlog.catch_up()
-        self._upstreams.adopt(config.snapshot, prepared.endpoints)
+        self._upstreams.adopt(config.snapshot, prepared.endpoints, prepared.loaded)
         self._acceptors.adopt(prepared.sockets)
         config.now = trio.lowlevel.current_clock().current_time
         config.upstreams = self._upstreams.present
         config.beside = self._upstreams.beside
         config.own = frozenset(self._acceptors.addresses.values())
+        self._use_services(prepared)
+        if prepared.services is not None:
+            config.load_upstream = self.upstream
+            config.sends_proxy_protocol |= any(each.cluster.proxy_protocol for each in config.upstreams.values())
+            self._sweep_timer = self._sweep_timer or self.deps.timers.after(SWEEP_INTERVAL, self._sweep)
         self._active.adopt(config)
         self._acceptors.settle()
-        self.certificate_check.look_at(config.snapshot)
-        if previous is not None and not previous.kept.empty:
-            # Running requests of the old configuration may still use the state of its filters.
-            self.deps.timers.after(self.drain_timeout(stopping=False), partial(self._release_state, previous.kept))
-        _log.info(
-            "configuration applied",
-            extra={
-                "version": config.snapshot.version,
-                "listeners": len(self._acceptors.present),
-                "clusters": len(self._upstreams.present),
-            },
+        self._check_certificates(config)
+        ended = [] if previous is None else [previous.kept]
+        if before is not None and before is not prepared.services:
+            before.routes.end()
+            ended.append(before.kept)
+        for kept in ended:
+            if not kept.empty:
+                # Running requests of the old configuration may still use the state of its filters.
+                self.deps.timers.after(self.drain_timeout(stopping=False), partial(self._release_state, kept))
+
+    def _check_certificates(self, config: CompiledSnapshot) -> None:
+        snapshot = config.snapshot
+        if config.services is not None:
+            # The mesh's own certificate is the same for all clusters.
+            clusters = (each.cluster for each in config.upstreams.values())
+            snapshot = attrs.evolve(snapshot, clusters=tuple(filter(_has_own_certificates, clusters)))
+        self.certificate_check.look_at(snapshot)
+
+    # Services in packs.
+
+    def _use_services(self, prepared: PreparedSnapshot) -> None:
+        self._services = services = prepared.services
+        if services is not None and prepared.catalog is not None:
+            services.routes.catalog = prepared.catalog
+            services.routes.on_counted_route = self._count_routes
+
+    def upstream(self, cluster: str) -> Upstream | None:
+        """The current upstream of a cluster, which may be loaded now. None if it does not exist, or cannot be loaded."""
+        found, config = self._upstreams.present.get(cluster), self.config
+        if found is not None or config is None or self._services is None:
+            return found
+        try:
+            members = self._services.members(cluster)
+        except ConfigError as error:
+            self._services.report(error)
+            return None
+        if members is None:
+            return None
+        found = self._upstreams.add(*members)
+        if found.cluster.proxy_protocol:
+            config.sends_proxy_protocol = self._active.current.sends_proxy_protocol = True
+        if _has_own_certificates(found.cluster):
+            self._check_certificates(config)
+        return found
+
+    def _count_routes(self) -> None:
+        """A route with metrics of its own was loaded, and needs their observer."""
+        config = self.config
+        assert config is not None
+        config.observers = self._active.current.observers = compile_snapshot_observers(
+            config.snapshot, config.router, config.services, config.kept, self.deps, recorded=config.recorded
         )
+
+    def _open_chains(self) -> Iterator[tuple[Listener, FilterChain]]:
+        """The filter chains that have captured connections. They would drain if the next configuration lacked them."""
+        listeners = {} if self.config is None else self.config.listeners
+        for acceptor in self._acceptors.present.values():
+            for name, chain in acceptor.captured_chains():
+                if name in listeners:
+                    yield listeners[name].listener, chain
+
+    def _sweep(self) -> None:
+        """Apply the current snapshot again, without the idle services."""
+        config, self._sweep_timer = self.config, None
+        if config is None or config.services is None or self._draining or not self._acceptors.running:
+            return
+        try:
+            self._switch(self.prepare(config.snapshot, sweep=True))
+        except ConfigError as error:
+            # Everything stays loaded.
+            config.services.report(error)
+            self._sweep_timer = self.deps.timers.after(SWEEP_INTERVAL, self._sweep)
+
+    def every_upstream(self) -> Iterator[Upstream]:
+        """The current upstreams, and then those of the other clusters in packs, for display."""
+        present, services = dict(self._upstreams.present), self._services
+        yield from present.values()
+        if services is not None:
+            unused = (each for each in services.catalog.every_cluster() if each[0].name not in present)
+            yield from self._upstreams.unused(unused)
 
     def drain_timeout(self, *, stopping: bool) -> float:
         """Seconds for running exchanges, when the proxy stops or when a listener or the process is replaced."""
@@ -275,3 +412,12 @@ class Engine:
             requests_active=sum(upstream.usage.active for upstream in upstreams),
             draining=self._draining,
         )
+
+
+def _same_rest(snapshot: Snapshot, before: Snapshot) -> bool:
+    """Whether two snapshots differ only in their packs."""
+    return attrs.evolve(snapshot, version=before.version, packs=before.packs) == before
+
+
+def _has_own_certificates(cluster: Cluster) -> bool:
+    return cluster.tls is not None and cluster.tls.mode in {TlsMode.SIMPLE, TlsMode.MUTUAL}

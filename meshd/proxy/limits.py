@@ -21,6 +21,7 @@ from meshd.filter_state import OneProcess, Processes
 if TYPE_CHECKING:
     # The help of a command loads this module, but neither Trio nor an HTTP server.
     from meshd.net.http.handler import Drain
+    from meshd.protocol.snapshot.cluster import Cluster
     from meshd.proxy.downstream.eviction import ConnectionCapacity
 
 
@@ -165,12 +166,19 @@ class OtherWorkers(Processes, Protocol):
         """The number of open connections of other processes at a listener; with "", at all listeners."""
         ...
 
+    def share_limits(self, cluster: Cluster) -> Cluster:
+        """A cluster of packs with circuit breakers that include the requests of the other processes."""
+        ...
+
 
 class NoOtherWorkers(OneProcess):
     """``OtherWorkers`` for a proxy with a single process."""
 
     def connections(self, listener: str) -> int:  # noqa: ARG002
         return 0
+
+    def share_limits(self, cluster: Cluster) -> Cluster:
+        return cluster
 
 
 class ConnectionAcceptor(Protocol):

@@ -15,8 +15,8 @@ import trio
 from meshd.errors import ConfigError, ConnectionLost, ResponseFlag, UpstreamError
 from meshd.exchange import ConnectionInfo
 from meshd.net.address import Address, is_loopback
-from meshd.net.http.headers import RequestHead
 from meshd.protocol.snapshot.matches import Direction
+from meshd.proxy.addresses import parse_authority_address
 from meshd.proxy.config import CompiledSnapshot
 from meshd.proxy.http.request import ProxyExchange
 from meshd.proxy.upstream.cluster import PassthroughUpstream, Upstream
@@ -107,19 +107,6 @@ def requested_address(exchange: ProxyExchange) -> Address:
         return parse_authority_address(exchange.request)
     except ConfigError as error:
         raise _no_upstream(str(error)) from error
-
-
-def parse_authority_address(request: RequestHead) -> Address:
-    """The address in a request.
-
-    Raises:
-        ConfigError: the authority of the request is not an address.
-    """
-    authority = request.authority.decode("ascii", "replace")
-    default = 443 if request.scheme == b"https" else 80
-    if authority.startswith("[") and authority.endswith("]"):
-        return Address(authority[1:-1], default)
-    return Address.parse(authority) if ":" in authority else Address(authority, default)
 
 
 def dns_cluster_address(exchange: ProxyExchange, upstream: PassthroughUpstream) -> Address:

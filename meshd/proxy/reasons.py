@@ -16,8 +16,8 @@ from meshd.protocol.snapshot.addresses import OUTBOUND
 from meshd.protocol.snapshot.cluster import Cluster
 from meshd.protocol.snapshot.matches import Direction
 from meshd.protocol.snapshot.names import parse_cluster_name
+from meshd.proxy.addresses import parse_authority_address
 from meshd.proxy.capture.records import listed_ports, services_like, unreachable_port_reason
-from meshd.proxy.passthrough import parse_authority_address
 
 OWN_PORT: Final = "virtualOutbound-blackhole"
 """Istio's name of the filter chain for connections to the outbound port itself that are not HTTP."""

@@ -32,8 +32,8 @@ from meshd.protocol.snapshot.cluster import (
 from meshd.protocol.snapshot.matches import Direction, Recorder, Step
 from meshd.protocol.snapshot.names import BLACK_HOLE
 from meshd.protocol.snapshot.root import Snapshot
+from meshd.proxy.addresses import parse_authority_address
 from meshd.proxy.capture.records import unreachable_port_reason
-from meshd.proxy.passthrough import parse_authority_address
 from meshd.proxy.reasons import blocked_host_reason, closed_connection_reason, missing_destination_reason
 from meshd.proxy.upstream.discovery import unknown_endpoint_reason, workload_name
 from meshd.proxy.upstream.hosts import no_endpoints_reason

@@ -59,6 +59,8 @@ from meshd.protocol.messages.calls import MOST_VALUES, ComparedNames, RecordedCa
 from meshd.protocol.messages.proxy import CONTROL_PATH, SecretResponse
 from meshd.protocol.snapshot.encoder import Half, Joined, join
 from meshd.protocol.snapshot.filters import Quota
+from meshd.protocol.snapshot.formats import FORMAT
+from meshd.protocol.snapshot.packer import Packer
 from meshd.protocol.snapshot.root import ACME_CERTIFICATE
 from meshd.telemetry.metrics.prometheus import Registry
 from meshd.telemetry.recorder.json import is_secret
@@ -292,12 +294,16 @@ def _api_context(
 def _publisher(ordered: OrderedCertificates) -> Publisher[Any, ProxyAttributes]:
     """All proxies share one cache: common parts are compiled, encoded and stored only once."""
     cache = ResultCache()
+    packer = Packer(cache.encoded)
 
     def write(own: Half, shared: Half | None, scope: ProxyAttributes) -> Joined:
         return join(own, shared, cache.encoded, scope.reads)
 
     def compile_both(mesh: Mesh, scope: ProxyAttributes) -> tuple[Half, Half | None]:
         own, shared = compile_halves(mesh, scope, cache)
+        # Packs are written only in the present format.
+        if shared is not None and scope.packs and scope.reads == FORMAT:
+            shared = packer.pack(shared)
         return ordered.add(own, scope), shared
 
     return Publisher(compile_both, write)

@@ -10,7 +10,7 @@ from typing import Final
 
 import attrs
 
-from meshd.app.proxy.binds import names_of_service
+from meshd.app.proxy.binds import names_of_service, with_bound_services
 from meshd.app.settings import ServiceBind
 from meshd.protocol.snapshot.cluster import Cluster
 from meshd.protocol.snapshot.root import Snapshot
@@ -32,6 +32,8 @@ class BindMistake:
 
 def bind_mistakes(snapshot: Snapshot, binds: Iterable[ServiceBind]) -> Iterator[BindMistake]:
     """The mistake in each of these binds, which have no destination in the snapshot."""
+    binds = tuple(binds)
+    snapshot = with_bound_services(snapshot, binds, similar=True)
     own = snapshot.telemetry.node.namespace
     ports: dict[str, set[int]] = {}
     called: dict[str, set[int]] = {}

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
 
 import attrs
 
@@ -28,12 +28,51 @@ def with_binds(snapshot: Snapshot, binds: Iterable[ServiceBind]) -> Snapshot:
     Requests for an unknown service get status 404, and the connection is closed.
     """
     binds = tuple(binds)
-    alone = {made.name: (made, group) for bind in binds for made, group in _workload(snapshot, bind)}
+    known = with_bound_services(snapshot, binds)
+    alone = {made.name: (made, group) for bind in binds for made, group in _workload(known, bind)}
     if alone:
         clusters, groups = zip(*alone.values(), strict=True)
         snapshot = attrs.evolve(snapshot, clusters=snapshot.clusters + clusters, endpoints=snapshot.endpoints + groups)
-    added = tuple(_listener(snapshot, bind) for bind in binds)
+        known = attrs.evolve(known, clusters=known.clusters + clusters)
+    added = tuple(_listener(known, bind) for bind in binds)
     return attrs.evolve(snapshot, listeners=snapshot.listeners + added) if added else snapshot
+
+
+def with_bound_services(snapshot: Snapshot, binds: Sequence[ServiceBind], *, similar: bool = False) -> Snapshot:
+    """The snapshot with the values of its packs that can matter for these binds. It is only for searches.
+
+    ``similar``: also with some other services, for the explanation of a mistake.
+
+    Raises:
+        ConfigError: a pack cannot be read.
+    """
+    if not (snapshot.packs and binds):
+        return snapshot
+    # Only sidecars in large meshes get packs.
+    from meshd.protocol.snapshot import packs
+    from meshd.protocol.snapshot.catalog import catalog_of
+
+    catalog, namespace = catalog_of(snapshot), snapshot.telemetry.node.namespace
+    names: list[str] = []
+    tables: list[RouteTable | None] = []
+    for bind in binds:
+        host = bind.host.lower()
+        for name in filter(None, (host, host.partition(".")[2])):
+            names += (each.name for each in catalog.services((name,), namespace))
+            # Many namespaces may have a service with this name.
+            others = catalog.get(packs.SHORT, name)
+            names += [each for each in others if each.startswith(f"outbound|{bind.port}|")][:1] or others[:1]
+        names += (*catalog.get(packs.LIKE, ""), *catalog.get(packs.LIKE, host[: packs.PREFIX])) if similar else ()
+        tables.append(catalog.table(str(bind.port), catalog.hosts_for(host)))
+    clusters = catalog.clusters(names)
+    rules = (rule for each in clusters for rule in catalog.get(packs.RULE, each.name)[:1])
+    return attrs.evolve(
+        snapshot,
+        listeners=(*(Listener(name, 0, Direction.OUTBOUND, (chain,)) for name, chain in rules), *snapshot.listeners),
+        route_tables=(*filter(None, tables), *snapshot.route_tables),
+        clusters=(*clusters, *snapshot.clusters),
+        endpoints=tuple(EndpointGroup(each.name, catalog.endpoints(each.name)) for each in clusters if each.headless),
+    )
 
 
 def without_destination(snapshot: Snapshot, binds: Iterable[ServiceBind]) -> tuple[ServiceBind, ...]:

@@ -19,7 +19,7 @@ from meshd.net.dns.client import PORT, ResolvConf, read_resolv_conf
 from meshd.net.handover import BoundSocket
 from meshd.protocol.snapshot.root import Snapshot
 from meshd.proxy.capture.dns import DnsServer
-from meshd.proxy.capture.records import NameTable, table_of, with_virtual_listeners
+from meshd.proxy.capture.records import Names, NameTable, table_of, with_virtual_listeners
 from meshd.proxy.engine import Engine
 from meshd.proxy.limits import DnsLimits
 
@@ -37,13 +37,19 @@ class ServiceNames:
 
     def adapt(self, snapshot: Snapshot) -> Snapshot:
         """The snapshot with listeners for virtual addresses."""
+        if snapshot.packs:
+            # The engine finds the names and listeners in packs when they are used.
+            return snapshot
         table = table_of(snapshot, self.namespace)
         self._tried = (snapshot.version, table)
         return with_virtual_listeners(snapshot, table)
 
-    def current(self, engine: Engine) -> NameTable | None:
+    def current(self, engine: Engine) -> Names | None:
         """The current names; None before there is any configuration."""
         live = engine.config
+        if live is not None and live.services is not None:
+            self._tried = self._table = None
+            return live.names()
         if self._tried is not None and live is not None and live.snapshot.version == self._tried[0]:
             self._table = self._tried[1]
         return self._table

@@ -261,6 +261,9 @@ class Proxy:
         assert self._metrics is not None
         assert self._idle_ports is not None
         self._idle_ports.interrupt()
+        if snapshot.packs and self.settings.envoy:
+            # An earlier run without --envoy may have stored it.
+            raise ConfigError("the configuration has its services in packs, but this proxy runs with --envoy")
         adapted = self._adapt(snapshot)
         if snapshot.envoy is not None and not self.settings.envoy:
             # The stored configuration of an earlier run may depend on the patches for its protection.

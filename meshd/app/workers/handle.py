@@ -11,7 +11,8 @@ import socket
 import subprocess
 import sys
 from collections.abc import Mapping
-from typing import Protocol
+from contextlib import suppress
+from typing import TYPE_CHECKING, Protocol
 
 import attrs
 import trio
@@ -24,6 +25,9 @@ from meshd.app.workers.sockets import SharedListener
 from meshd.certs.x509.keygen import child_environment
 from meshd.errors import ConfigError, ConnectionLost
 from meshd.net.handover import Channel
+
+if TYPE_CHECKING:
+    from meshd.protocol.snapshot.catalog import Catalog
 
 SECONDS = 1.0
 KIB = 1024
@@ -56,6 +60,8 @@ class DesiredConfiguration:
     parts: Mapping[str, bytes] = attrs.field(factory=dict)
     slots: tuple[tuple[str, int], ...] = ()
     credentials: Credentials = Credentials(None, ())
+    catalog: Catalog | None = None
+    """The packs that the manifest lists."""
 
 
 class SupervisorServices(Protocol):
@@ -102,6 +108,7 @@ class _Sent:
     sockets: set[SharedListener] = attrs.field(factory=set)
     credentials: Credentials | None = None
     parts: frozenset[str] = frozenset()
+    packs: frozenset[str] = frozenset()
     serial: int = -1
 
 
@@ -234,6 +241,7 @@ class WorkerHandle:
             sent.credentials = wanted.credentials
         if wanted.manifest:
             await _send_parts(channel, [part for name, part in wanted.parts.items() if name not in sent.parts])
+            sent.packs = await _send_packs(channel, wanted.catalog, sent.packs)
             await channel.send(messages.encode(messages.Configuration(wanted.version, wanted.slots), wanted.manifest))
             sent.parts = frozenset(wanted.parts)
         await channel.send(messages.encode(messages.Confirm(wanted.serial)))
@@ -330,6 +338,20 @@ async def _send_parts(channel: Channel, parts: list[bytes]) -> None:
         size += len(part)
     if batch:
         await channel.send(messages.encode(messages.Parts(), b"\n".join(batch)))
+
+
+async def _send_packs(channel: Channel, catalog: Catalog | None, sent: frozenset[str]) -> frozenset[str]:
+    """Send the new packs of a configuration. Returns those that the worker then has."""
+    if catalog is None:
+        return frozenset()
+    found = set()
+    for pack in filter(None, catalog.places):
+        # The worker refuses the calls that need a pack which cannot be read, and reports them.
+        with suppress(ConfigError):
+            if pack.digest not in sent:
+                await channel.send(messages.encode(messages.Pack(catalog.directory), pack.compressed()))
+            found.add(pack.digest)
+    return frozenset(found)
 
 
 async def _end(process: trio.Process) -> None:

@@ -21,8 +21,11 @@ level of a limit, which the next request corrects.
 
 from __future__ import annotations
 
+import fcntl
+import hashlib
 import mmap
 import os
+import weakref
 from collections.abc import Iterable, Mapping, Sequence
 from struct import Struct
 from typing import Final
@@ -37,6 +40,7 @@ from meshd.protocol.snapshot.root import Snapshot
 from meshd.proxy.downstream.listeners import Acceptor
 from meshd.proxy.engine import Engine
 from meshd.proxy.upstream.breakers import Usage
+from meshd.proxy.upstream.cluster import Upstream
 
 LEAST_MEMORY: Final = 64 * 1024 * 1024
 """Minimum bytes for each worker. It needs about 40 MB at the start."""
@@ -132,14 +136,18 @@ class SharedNotes:
 
 # The open connections and requests of each worker, in shared memory, so that limits apply to the whole proxy.
 
-SLOTS: Final = 8192
-"""Numbers per worker: 64 KB. Counters without a slot have a separate limit in each worker."""
+SLOTS: Final = 16384
+"""Numbers per worker: 128 KB. Counters without a slot have a separate limit in each worker."""
+ASSIGNED: Final = SLOTS // 2
+"""The supervisor assigns the slots below this one. The workers take the others for the clusters that they load from packs."""
 TOTAL: Final = 0
 """The slot for all connections of clients."""
 NUMBER: Final = 8
 """Bytes of a number."""
 BREAKERS: Final = THRESHOLDS
 """The counters of a cluster, each with its own slot, in this order."""
+TAKEN: Final = (SLOTS - ASSIGNED) // len(BREAKERS)
+"""The clusters from packs that can have slots. The end of the memory has a hash of each one's name."""
 
 
 def limited(cluster: Cluster) -> bool:
@@ -162,7 +170,7 @@ class Slots:
         wanted += [f"cluster {each.name}" for each in snapshot.clusters if limited(each)]
         kept = {name: self._taken[name] for name in wanted if name in self._taken}
         used = set(kept.values())
-        free = (slot for slot in range(len(BREAKERS), SLOTS, len(BREAKERS)) if slot not in used)
+        free = (slot for slot in range(len(BREAKERS), ASSIGNED, len(BREAKERS)) if slot not in used)
         for name in wanted:
             if name not in kept:
                 slot = next(free, None)
@@ -183,7 +191,7 @@ def make_memory(count: int) -> int:
 
         with tempfile.TemporaryFile(prefix="meshd-ledger-") as file:
             descriptor = os.dup(file.fileno())
-    os.ftruncate(descriptor, count * (SLOTS * NUMBER + TABLE))
+    os.ftruncate(descriptor, count * (SLOTS * NUMBER + TABLE) + TAKEN * NUMBER)
     return descriptor
 
 
@@ -203,7 +211,11 @@ class SharedCounts(trio.abc.Instrument):
             place: The worker's position.
             ahead: See ``Notes``.
         """
-        memory = mmap.mmap(descriptor, place.count * (SLOTS * NUMBER + TABLE))
+        size = place.count * (SLOTS * NUMBER + TABLE)
+        memory = mmap.mmap(descriptor, size + TAKEN * NUMBER)
+        self._owners = memoryview(memory)[size:].cast("q")
+        self._lock = os.dup(descriptor)
+        weakref.finalize(self, os.close, self._lock)
         self.notes = SharedNotes(memory, place.count * SLOTS * NUMBER, place, ahead=ahead)
         numbers = memoryview(memory)[: place.count * SLOTS * NUMBER].cast("q")
         rows = [numbers[index * SLOTS : (index + 1) * SLOTS] for index in range(place.count)]
@@ -211,6 +223,9 @@ class SharedCounts(trio.abc.Instrument):
         self._others = rows
         # The rest of the mutable state: the slots by name, and the counters to write into them.
         self._slots: Mapping[str, int] = {}
+        self._taken: dict[str, int] = {}
+        self._watched: Mapping[str, Upstream] = {}
+        self._watched_count = 0
         self._engine: Engine | None = None
         self._acceptors: tuple[tuple[int, Acceptor], ...] = ()
         self._usages: tuple[tuple[int, Usage], ...] = ()
@@ -232,6 +247,26 @@ class SharedCounts(trio.abc.Instrument):
         slot = self._slots.get(f"cluster {cluster.name}")
         return cluster if slot is None else attrs.evolve(cluster, limits=CommonLimits(cluster.limits, self, slot))
 
+    def share_limits(self, cluster: Cluster) -> Cluster:
+        slot = (self._taken.get(cluster.name) or self._take(cluster.name)) if limited(cluster) else None
+        return cluster if slot is None else attrs.evolve(cluster, limits=CommonLimits(cluster.limits, self, slot))
+
+    def _take(self, cluster: str) -> int | None:
+        """The slot that the first worker with this cluster has taken. It is never freed, because others may use it."""
+        owner = int.from_bytes(hashlib.sha256(cluster.encode("utf-8", "surrogatepass")).digest()[:7]) + 1
+        # The system releases this lock if the worker ends.
+        fcntl.lockf(self._lock, fcntl.LOCK_EX)
+        try:
+            for step in range(TAKEN):
+                at = (owner + step) % TAKEN
+                if self._owners[at] in (0, owner):
+                    self._owners[at] = owner
+                    self._taken[cluster] = ASSIGNED + at * len(BREAKERS)
+                    return self._taken[cluster]
+        finally:
+            fcntl.lockf(self._lock, fcntl.LOCK_UN)
+        return None
+
     def watch(self, engine: Engine) -> None:
         """Write the counters of the engine's current listeners and clusters from now on."""
         slots = self._slots
@@ -239,12 +274,24 @@ class SharedCounts(trio.abc.Instrument):
         self._acceptors = tuple(
             (slots[name], each) for each in engine.acceptors if (name := f"listener {each.name}") in slots
         )
+        before = {slot for slot, _ in self._usages}
+        self._watched, self._watched_count = engine.upstreams, len(engine.upstreams)
         self._usages = tuple(
-            (slots[key], each.usage) for name, each in engine.upstreams.items() if (key := f"cluster {name}") in slots
+            (slot, each.usage)
+            for name, each in engine.upstreams.items()
+            if (slot := slots.get(f"cluster {name}") or self._taken.get(name))
         )
+        for slot in before.difference(slot for slot, _ in self._usages):
+            # Other workers may still have this cluster.
+            for at in range(slot, slot + len(BREAKERS)):
+                self._mine[at] = 0
 
     def before_io_wait(self, timeout: float) -> None:  # noqa: ARG002 - trio's form
         """The end of a cycle."""
+        engine = self._engine
+        if engine is not None and (engine.upstreams is not self._watched or len(self._watched) != self._watched_count):
+            # The engine has loaded or removed clusters of packs.
+            self.watch(engine)
         mine = self._mine
         if self._engine is not None:
             mine[TOTAL] = self._engine.open_connections()

@@ -74,6 +74,14 @@ class Parts:
 
 
 @attrs.frozen
+class Pack:
+    """To a worker: a compressed pack of services that it does not have yet (after the message)."""
+
+    directory: str = ""
+    """Where the worker stores it; "" for its memory."""
+
+
+@attrs.frozen
 class Configuration:
     """To a worker: run this configuration. The manifest follows the message, and its parts were sent before."""
 
@@ -229,7 +237,7 @@ class Drained:
 
 
 Order = (
-    Start | Sockets | Credentials | Parts | Configuration | Confirm | AdminRequest | Eject | Level | Open | Ending | DrainNow
+    Start | Sockets | Credentials | Parts | Pack | Configuration | Confirm | AdminRequest | Eject | Level | Open | Ending | DrainNow
     | LeaseResponse | CountCalls
 )  # fmt: skip
 Report = Done | Page | Counts | Lines | Ejected | EjectionEnded | ResourceProblem | Drained | LeaseRequest

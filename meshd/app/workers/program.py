@@ -17,7 +17,9 @@ import socket
 import sys
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
+from pathlib import Path
 from time import perf_counter
+from typing import TYPE_CHECKING
 
 import attrs
 import trio
@@ -45,6 +47,9 @@ from meshd.proxy.upstream.endpoint import Ejection
 from meshd.telemetry.logs.writer import LogWriter
 from meshd.telemetry.metrics.merge import WorkerMetrics
 from meshd.telemetry.metrics.prometheus import Registry
+
+if TYPE_CHECKING:
+    from meshd.proxy.agent.spool import Spool
 
 logger = logging.getLogger(__name__)
 
@@ -137,6 +142,7 @@ class Worker:
         self._identity = CurrentIdentity()
         self._secrets: dict[str, SecretMaterial] = {}
         self._parts: dict[str, bytes] = {}
+        self._spool: Spool | None = None
         self._memo = decoder.DecodeMemo()
         self._refused = ""
         self._ending = False
@@ -215,6 +221,10 @@ class Worker:
                 self._engine.deps.tls.close_revoked()
             case messages.Parts():
                 self._parts.update((merkle.digest(part), part) for part in payload.split(b"\n"))
+            case messages.Pack(directory):
+                # ``_configure`` accepts a missing pack, and the calls that need it are refused and reported.
+                with suppress(ConfigError):
+                    self._open_spool(directory).add(payload)
             case messages.Configuration():
                 self._configure(order, payload)
             case messages.Confirm(serial):
@@ -222,7 +232,7 @@ class Worker:
             case messages.AdminRequest(number, path, as_json):
                 await self._supervisor.send(messages.Page(number), await self._page(path, as_json=as_json))
             case messages.Eject(cluster, host, row):
-                upstream = self._engine.upstreams.get(cluster)
+                upstream = self._engine.upstream(cluster)
                 if upstream is not None and upstream.outliers is not None:
                     upstream.outliers.eject(host, row)
             case messages.LeaseResponse():
@@ -251,6 +261,14 @@ class Worker:
 
         self._call_counter.want(read(ComparedNames, names.encode()))
 
+    def _open_spool(self, directory: str = "") -> Spool:
+        if self._spool is None:
+            # Only sidecars in large meshes get packs.
+            from meshd.proxy.agent.spool import Spool
+
+            self._spool = Spool(Path(directory) if directory else None)
+        return self._spool
+
     def _configure(self, order: Configuration, manifest: bytes) -> None:
         used: dict[str, bytes] = {}
 
@@ -260,6 +278,7 @@ class Worker:
 
         try:
             snapshot = decoder.decode(manifest, get_part, self._memo)
+            snapshot = self._open_spool().attach(snapshot) if snapshot.packs else snapshot
             snapshot = self._counts.adapt(attrs.evolve(snapshot, version=order.version), order.slots)
             prepared = self._engine.prepare(snapshot)
             logs.set_config_version(order.version)
@@ -271,6 +290,8 @@ class Worker:
         self._refused = ""
         # Decoded values are kept. Only the tree above them is decoded again next time.
         self._parts = used
+        if self._spool is not None:
+            self._spool.keep(digest for _, listed in snapshot.packs for digest in listed)
         self._close_reserved_sockets()
 
     def _close_reserved_sockets(self) -> None:

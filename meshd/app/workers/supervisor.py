@@ -201,10 +201,15 @@ class WorkerSupervisor:
     def adopt(self, snapshot: Snapshot, encoded: decoder.Encoded) -> None:
         """Let all workers run a snapshot that the engine has accepted."""
         slots = self._slots.assign(snapshot)
-        wanted = self.wanted
+        wanted, catalog = self.wanted, None
+        if snapshot.packs:
+            # Only sidecars in large meshes get packs.
+            from meshd.protocol.snapshot.catalog import catalog_of
+
+            catalog = catalog_of(snapshot)
         self._publish(
             DesiredConfiguration(
-                wanted.serial, snapshot.version, encoded.manifest, encoded.parts, slots, wanted.credentials
+                wanted.serial, snapshot.version, encoded.manifest, encoded.parts, slots, wanted.credentials, catalog
             )
         )
 

@@ -80,6 +80,7 @@ class ControlApi:
             (b"DELETE", "/v1/registration"): polling.unregister,
             (b"GET", "/v1/config"): polling.config,
             (b"POST", "/v1/parts"): polling.parts,
+            (b"POST", "/v1/packs"): polling.packs,
             **QuotaLeaseApi(context.counters, polling, context.publisher).routes,
             **self.operator_handlers.handlers,
             **RecordedRequestSearch(context, polling).routes,

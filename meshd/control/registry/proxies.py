@@ -252,6 +252,11 @@ class Nodes:
             )
             self._notify()
 
+    def set_packs(self, node: Node, *, packs: bool) -> None:
+        """Record whether a proxy wants the services of a large mesh in packs."""
+        if node.scope.packs != packs:
+            self._replace(node, node.workload, attrs.evolve(node.scope, packs=packs))
+
     def report(self, node: Node, status: PollStatus, reads: int = FORMAT) -> None:
         """Record a poll: the proxy is running, and reports its version and the snapshot format that it reads."""
         if node.scope.reads != reads:
@@ -348,7 +353,8 @@ class Nodes:
     def _update_scope(self, node: Node, workload: Workload, trust_domain: str) -> None:
         """Compute the scope of a proxy from its registration and its pod."""
         node.pod = self._pods.labels_of(workload, node.pod)
-        self._replace(node, workload, attrs.evolve(scope_of(workload, trust_domain, node.pod), reads=node.scope.reads))
+        scope = scope_of(workload, trust_domain, node.pod)
+        self._replace(node, workload, attrs.evolve(scope, reads=node.scope.reads, packs=node.scope.packs))
 
     def _replace(self, node: Node, workload: Workload, scope: ProxyAttributes) -> None:
         # Count the new scope before removing the old one, because both may be the same.

@@ -64,6 +64,7 @@ BRANCHES: Final[dict[str, Any]] = {
     "endpoints": EndpointGroup,
     "envoy": EnvoyPatches,
     "listeners": Listener,
+    "packs": tuple[str, tuple[str, ...]],
     "probe": Probe,
     "process": ProcessSettings,
     "routes": RouteTable,
@@ -268,6 +269,7 @@ def _assemble(top: _Manifest, version: str, found: Mapping[str, Branch], memo: D
         probe=next(iter(every("probe")), None),
         process=next(iter(every("process")), None),
         concurrency=next(iter(every("concurrency")), 0),
+        packs=every("packs"),
     )
 
 
@@ -289,8 +291,24 @@ def _tables(routes: Branch, hosts: Branch) -> tuple[RouteTable, ...]:
 NEWS_HEADER: Final = b"meshd-news"
 """On a poll: the maximum size in bytes of new parts that the proxy accepts with a manifest. On its response: the number
 of parts."""
+PACKS_HEADER: Final = b"meshd-packs"
+"""On a registration and a poll: the proxy wants the services of a large mesh in packs (``packs.py``). On the response to a
+poll: the number of bytes at the end of the body that are new packs."""
 MOST_BYTES: Final = 256 * 1024
 """The proxy fetches larger parts separately, so that the response of a poll remains small."""
+
+
+def split_off_packs(body: bytes, size: bytes | None) -> tuple[bytes, bytes]:
+    """Split a response into the data for ``split_response`` and its packs. ``size``: the value of the header, if any.
+
+    Raises:
+        ConfigError: the header is not valid.
+    """
+    if not size:
+        return body, b""
+    if not (size.isdigit() and len(size) < 10 and int(size) <= len(body)):
+        raise ConfigError(f"the response has {len(body)} bytes, but the header says that packs have {size[:20]!r}")
+    return body[: len(body) - int(size)], body[len(body) - int(size) :]
 
 
 def split_response(body: bytes, count: bytes | None) -> tuple[bytes, dict[str, bytes]]:

@@ -122,6 +122,8 @@ FEATURES: Final[tuple[Feature, ...]] = (
     Feature("", 4, "Registration.envoy", protects=False),
     Feature("patches for Envoy", 4, "Snapshot.envoy", protects=True),
     Feature("drain times and connectionSettings of ProxyConfig", 4, "Snapshot.process", protects=False),
+    # Only a sidecar that asks for packs gets them.
+    Feature("", 4, "Snapshot.packs", protects=True),
     # A sidecar sets this itself, from its flags.
     Feature("", 4, "Cluster.source_address", protects=False),
     Feature("EnvoyFilters", 4, "InsertedFilter", "Route.variants", protects=True),

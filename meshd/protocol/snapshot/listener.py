@@ -6,7 +6,7 @@ The names follow Istio: ``virtualInbound`` (15006), ``virtualOutbound`` (15001),
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 import attrs
 
@@ -95,6 +95,10 @@ class HttpOverrides:
     h2_max_streams: int | None = None
     h2_stream_window: int | None = None
     h2_connection_window: int | None = None
+
+    def given(self) -> dict[str, Any]:
+        """The limits that have a value, by name."""
+        return {name: value for name, value in attrs.asdict(self).items() if value is not None}
 
 
 @attrs.frozen
@@ -225,3 +229,18 @@ class Listener:
     def every_chain(self) -> tuple[FilterChain, ...]:
         """All filter chains, the default one last."""
         return self.chains if self.default_chain is None else (*self.chains, self.default_chain)
+
+
+def with_limits(listener: Listener, limits: HttpOverrides) -> Listener:
+    """A listener with the limits of the mesh in its filter chains."""
+
+    def limited(chain: FilterChain) -> FilterChain:
+        if chain.http is None:
+            return chain
+        # An EnvoyFilter is more specific than the settings of the mesh.
+        overrides = attrs.evolve(limits, **(chain.http.limits or HttpOverrides()).given())
+        idle = chain.http.stream_idle_timeout or overrides.stream_idle_timeout or 0.0
+        return attrs.evolve(chain, http=attrs.evolve(chain.http, limits=overrides, stream_idle_timeout=idle))
+
+    default = listener.default_chain and limited(listener.default_chain)
+    return attrs.evolve(listener, chains=tuple(map(limited, listener.chains)), default_chain=default)

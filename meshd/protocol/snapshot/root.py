@@ -251,6 +251,9 @@ class Snapshot:
     concurrency: int = 0
     """The number of workers if the proxy takes it from the configuration; 0 for one worker per available processor."""
     process: ProcessSettings | None = None
+    packs: tuple[tuple[str, tuple[str, ...]], ...] = ()
+    """For a sidecar in a large mesh: numbered lists of the packs that contain the services (``packs.py``). The other
+    collections then have only the rest."""
 
     def drain_timeout(self, default: float, *, stopping: bool) -> float:
         """Seconds for running exchanges, when the proxy stops or when a listener or the process is replaced."""

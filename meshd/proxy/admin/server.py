@@ -276,6 +276,11 @@ class Admin:
         config = self.engine.config
         if config is None:
             return Page(b"no configuration yet\n", 503)
+        if config.services is not None:
+            # Only sidecars in large meshes get packs.
+            from meshd.proxy.admin.dump import dump_with_packs
+
+            return Page(dump_with_packs(config.snapshot), content_type=_JSON)
         from meshd.protocol.snapshot.codec import Codecs
 
         plain: Any = Codecs().of(Snapshot).write(config.snapshot)
@@ -283,10 +288,16 @@ class Admin:
 
     def clusters(self, query: Query) -> Page:
         """The hosts with health and load: text in Envoy's format, or JSON with ``?format=json``."""
-        upstreams = self.engine.upstreams
-        if query.get("format") == "json":
-            return _json({"clusters": [_cluster(upstream, self._ejection) for upstream in upstreams.values()]})
-        return Page(_cluster_text(upstreams, self._ejection))
+        upstreams = self.engine.every_upstream()
+        if query.get("format") != "json":
+            return Page(_cluster_text(upstreams, self._ejection))
+        rows = (_cluster(upstream, self._ejection) for upstream in upstreams)
+        config = self.engine.config
+        if config is None or config.services is None:
+            return _json({"clusters": list(rows)})
+        from meshd.proxy.admin.dump import dump_rows
+
+        return Page(dump_rows("clusters", rows), content_type=_JSON)
 
     def _ejection(self, host: Host) -> dict[str, str]:
         """Why a host is ejected, and until when. Empty for hosts that are not ejected."""
@@ -454,8 +465,9 @@ def _connections(upstream: Upstream) -> Counter[Host]:
     return found
 
 
-def _cluster_text(upstreams: Mapping[str, Upstream], ejection_of: Callable[[Host], dict[str, str]]) -> Iterator[bytes]:
-    for name, upstream in upstreams.items():
+def _cluster_text(upstreams: Iterable[Upstream], ejection_of: Callable[[Host], dict[str, str]]) -> Iterator[bytes]:
+    for upstream in upstreams:
+        name = upstream.cluster.name
         breakers = thresholds(upstream).items()
         yield "".join(f"{name}::default_priority::{key}::{value}\n" for key, value in breakers).encode()
         rows: list[str] = []

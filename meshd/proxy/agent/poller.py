@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Awaitable, Callable, Mapping
+from typing import TYPE_CHECKING
 
 import attrs
 import trio
@@ -31,11 +32,14 @@ from meshd.protocol.messages.proxy import (
 )
 from meshd.protocol.snapshot import decoder, merkle
 from meshd.protocol.snapshot.codec import UnknownPart
-from meshd.protocol.snapshot.decoder import MOST_BYTES, NEWS_HEADER, split_response
+from meshd.protocol.snapshot.decoder import MOST_BYTES, NEWS_HEADER, PACKS_HEADER, split_off_packs, split_response
 from meshd.protocol.snapshot.formats import FORMAT
 from meshd.protocol.snapshot.root import SecretRef, Snapshot
 from meshd.proxy.agent.client import Channel, ControlPlaneRequest, Reply, Unreachable
 from meshd.proxy.agent.settings import AgentConfig, AgentDependencies
+
+if TYPE_CHECKING:
+    from meshd.proxy.agent.packs import PackStore
 
 log = logging.getLogger(__name__)
 
@@ -113,6 +117,7 @@ class Poller:
         self.secrets: Mapping[str, SecretMaterial] = {}
         self.report_headers: ReportHeaders = tuple
         self._parts: dict[str, bytes] = {}
+        self._packs: PackStore | None = None
         self._most_parts = 0
         """With more parts, unused ones are searched for."""
         self._memo = decoder.DecodeMemo()
@@ -143,14 +148,26 @@ class Poller:
         self.secrets = self._keystore.load_secrets()
         try:
             snapshot = self._decode(manifest, get_part)
+            if snapshot.packs:
+                snapshot = self._pack_store().load(snapshot)
             self._apply(snapshot)
         except ConfigError as error:
             log.warning("the stored configuration cannot be used", extra={"error": str(error)})
             return False
         self._parts = found
+        if self._packs is not None:
+            self._packs.adopt(snapshot)
         self.applied = snapshot.version
         self.from_disk = True
         return True
+
+    def _pack_store(self) -> PackStore:
+        if self._packs is None:
+            # Only sidecars in large meshes get packs.
+            from meshd.proxy.agent.packs import PackStore
+
+            self._packs = PackStore(self._config, self._keystore)
+        return self._packs
 
     async def poll(self, channel: Channel) -> PollResult:
         """Send one poll, and apply the changes.
@@ -164,13 +181,16 @@ class Poller:
         began = trio.current_time()
         reply = await channel.request(self._poll_request(known))
         try:
-            manifest, given = split_response(reply.body, reply.headers.get(NEWS_HEADER))
+            body, packs = split_off_packs(reply.body, reply.headers.get(PACKS_HEADER))
+            manifest, given = split_response(body, reply.headers.get(NEWS_HEADER))
             reply = attrs.evolve(reply, body=manifest)
             version = self._version_of(reply)
             changed = self._is_changed(reply, version, known)
-            if changed:
-                with trio.fail_after(limits.fetch_timeout):
-                    await self._update(channel, manifest, version, given)
+            with trio.fail_after(limits.fetch_timeout):
+                if changed:
+                    await self._update(channel, manifest, version, given, packs)
+                elif self._packs is not None and version == self.applied:
+                    await self._packs.repair(channel)
         except trio.TooSlowError as error:
             raise Unreachable(f"the configuration did not arrive within {limits.fetch_timeout:.0f} s") from error
         except ConfigError:
@@ -230,7 +250,9 @@ class Poller:
         if epoch == self._generation[0] and count < self._generation[1]:
             raise ConfigError("the control plane sent an older configuration than before")
 
-    async def _update(self, channel: Channel, manifest: bytes, version: str, given: dict[str, bytes]) -> None:
+    async def _update(
+        self, channel: Channel, manifest: bytes, version: str, given: dict[str, bytes], packs: bytes
+    ) -> None:
         try:
             parts = await self._fetch(channel, manifest, given)
             snapshot = self._decode(manifest, parts.__getitem__)
@@ -238,6 +260,8 @@ class Poller:
             # Fetching it again would not help. Report the error to the control plane, and wait for the next version.
             self._refuse(version, f"the release of this proxy does not support a part of the configuration: {error}")
             return
+        if snapshot.packs:
+            snapshot = await self._pack_store().fetch(channel, snapshot, packs)
         secrets = await self._fetch_secrets(channel, snapshot.secrets)
         before, self.secrets = self.secrets, secrets
         try:
@@ -257,6 +281,8 @@ class Poller:
             return
         self.applied, self.refused, self.refused_reason = version, "", ""
         self._parts = parts
+        if self._packs is not None:
+            self._packs.adopt(snapshot)
         self._unsaved = manifest
         await self.save()
         await self._settled()
@@ -315,7 +341,8 @@ class Poller:
         if len(together) <= self._most_parts:
             return together
         used = _used(manifest, held)
-        self._most_parts = len(used) + len(used) // SPARE
+        stored = len(used) + (0 if self._packs is None else len(self._packs.applied))
+        self._most_parts = len(used) + stored // SPARE
         return used
 
     async def _fetch_secrets(self, channel: Channel, wanted: tuple[SecretRef, ...]) -> dict[str, SecretMaterial]:
@@ -338,8 +365,13 @@ class Poller:
         parts = self._parts
         failed = keystore.failures
         before = self._on_disk or set()
-        for count, digest in enumerate(parts.keys() - before):
-            keystore.save_part(digest, parts[digest])
+        names = parts.keys() | (() if self._packs is None else self._packs.applied)
+        for count, digest in enumerate(names - before):
+            data = parts.get(digest) or self._pack_store().compressed(digest)
+            if data is None:
+                # A newer configuration or the repair of this pack follows.
+                return
+            keystore.save_part(digest, data)
             if count % 64 == 63:
                 # The first configuration of a large mesh has thousands of files. Other tasks run in between.
                 await trio.lowlevel.checkpoint()
@@ -356,10 +388,10 @@ class Poller:
             return
         self._unsaved = None
         if self._on_disk is None:
-            keystore.prune_parts(parts)
+            keystore.prune_parts(names)
         else:
-            keystore.remove_parts(before - parts.keys())
-        self._on_disk = set(parts)
+            keystore.remove_parts(before - names)
+        self._on_disk = names
 
 
 def _used(manifest: bytes, held: Callable[[str], bytes | None]) -> dict[str, bytes]:

@@ -20,7 +20,7 @@ from meshd.net import abc as net
 from meshd.net.address import Address
 from meshd.net.dns.client import MOST_MESSAGE, PORT, Ask, ResolvConf, ask_by_udp, ask_in_order, order
 from meshd.net.dns.message import HEADER, Code, denies_name, is_response_to, refusal
-from meshd.proxy.capture.records import NameTable, Reply, reply_to
+from meshd.proxy.capture.records import Names, Reply, reply_to
 from meshd.proxy.limits import DnsLimits
 from meshd.telemetry.metrics.prometheus import Registry
 
@@ -45,7 +45,7 @@ class DnsServer:
         self,
         network: net.Network,
         resolv: ResolvConf,
-        names: Callable[[], NameTable | None],
+        names: Callable[[], Names | None],
         *,
         rng: random.Random,
         registry: Registry,

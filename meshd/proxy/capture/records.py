@@ -20,24 +20,39 @@ unclear error.
 
 from __future__ import annotations
 
-import hashlib
 from collections.abc import Iterable, Mapping, Sequence
+from typing import TYPE_CHECKING, Protocol
 
 import attrs
 
+from meshd.errors import ConfigError
 from meshd.net.address import Address, is_ip_literal
 from meshd.net.dns.message import IN, Code, Kind, Malformed, answer, read_question, refusal
-from meshd.protocol.snapshot.addresses import VIRTUAL
+from meshd.protocol.snapshot.addresses import OUTBOUND, first_clusters, virtual_addresses
 from meshd.protocol.snapshot.chains import chains_for_server_name
-from meshd.protocol.snapshot.cluster import Cluster, Discovery
+from meshd.protocol.snapshot.cluster import Cluster, EndpointGroup
 from meshd.protocol.snapshot.listener import FilterChain, Listener, TcpProxy
 from meshd.protocol.snapshot.matches import Direction
 from meshd.protocol.snapshot.root import Snapshot
 
-SLOTS = 256 * 254
-"""Addresses that end with 0 or 255 are not used (Istio)."""
+if TYPE_CHECKING:
+    from meshd.protocol.snapshot.catalog import Catalog
 
-OUTBOUND = "outbound|"
+
+class Names(Protocol):
+    """The names of the mesh."""
+
+    def find(self, name: str) -> tuple[str, ...] | None:
+        """The addresses of a name. None when it is not a name of the mesh.
+
+        Raises:
+            ConfigError: the pack with this name cannot be read.
+        """
+        ...
+
+    def owner(self, address: str) -> str:
+        """The service with a virtual address; "" if there is none. Raises as ``find``."""
+        ...
 
 
 @attrs.frozen
@@ -60,19 +75,44 @@ class NameTable:
                 return found
         return None
 
+    def owner(self, address: str) -> str:
+        """The service with a virtual address; "" if there is none."""
+        return next((host for host, virtual in self.virtual.items() if virtual == address), "")
 
-def table_of(snapshot: Snapshot, namespace: str) -> NameTable:
+
+@attrs.frozen
+class PackedNames:
+    """The names in the packs of a snapshot."""
+
+    catalog: Catalog
+    namespace: str
+
+    def find(self, name: str) -> tuple[str, ...] | None:
+        # Only sidecars with packs load this module.
+        from meshd.protocol.snapshot import packs
+
+        catalog = self.catalog
+        # The name of a workload ends with that of its headless service.
+        clusters = catalog.services((*packs.keys_for(name), *packs.suffixes(name)), self.namespace)
+        groups = tuple(EndpointGroup(each.name, catalog.endpoints(each.name)) for each in clusters if each.headless)
+        virtual = {each.service: address for each in clusters for address in catalog.get(packs.ADDRESS, each.service)}
+        return table_of(Snapshot(clusters=clusters, endpoints=groups), self.namespace, virtual).find(name)
+
+    def owner(self, address: str) -> str:
+        from meshd.protocol.snapshot import packs
+
+        return str(self.catalog.first(packs.OWNER, address) or "")
+
+
+def table_of(snapshot: Snapshot, namespace: str, virtual: Mapping[str, str] | None = None) -> NameTable:
     """The names for a proxy in this namespace.
 
     Short names of a Kubernetes service: ``reviews`` in its own namespace, ``reviews.default`` and
-    ``reviews.default.svc`` in all.
+    ``reviews.default.svc`` in all. ``virtual``: the virtual addresses, if the snapshot has only some of the services.
     """
-    services: dict[str, Cluster] = {}
-    for cluster in snapshot.clusters:
-        if cluster.name.startswith(OUTBOUND) and not cluster.subset and cluster.service:
-            services.setdefault(cluster.service, cluster)
+    services = first_clusters(snapshot.clusters)
     endpoints, workloads = _endpoints(snapshot, services)
-    virtual = allocate(host for host, cluster in services.items() if _needs_virtual(cluster))
+    virtual = virtual_addresses(services.values()) if virtual is None else virtual
     names: dict[str, tuple[str, ...]] = {}
     for host, cluster in sorted(services.items()):
         addresses = cluster.addresses or endpoints.get(host, ())
@@ -84,12 +124,6 @@ def table_of(snapshot: Snapshot, namespace: str) -> NameTable:
                 for workload, own in workloads.get(host, {}).items():
                     names.setdefault(f"{workload}.{name}", own)
     return NameTable(names, virtual)
-
-
-def _needs_virtual(cluster: Cluster) -> bool:
-    excluded = cluster.headless or cluster.service.startswith("*") or is_ip_literal(cluster.service)
-    # Without endpoints in the configuration, the address of the name comes from normal DNS.
-    return not (excluded or cluster.addresses or cluster.discovery is Discovery.ORIGINAL_DESTINATION)
 
 
 def _endpoints(
@@ -122,21 +156,6 @@ def names_of(cluster: Cluster, namespace: str) -> tuple[str, ...]:
     return (host, f"{short}.svc", short, *own)
 
 
-def allocate(hosts: Iterable[str]) -> dict[str, str]:
-    """A virtual address for each host, computed from its hash. When it is taken, the next free address."""
-    taken: set[int] = set()
-    found: dict[str, str] = {}
-    for host in sorted(set(hosts)):
-        if len(taken) >= SLOTS:
-            break
-        slot = int.from_bytes(hashlib.sha256(host.encode("utf-8", "surrogateescape")).digest()[:8], "big") % SLOTS
-        while slot in taken:
-            slot = (slot + 1) % SLOTS
-        taken.add(slot)
-        found[host] = f"{VIRTUAL}{slot // 254}.{slot % 254 + 1}"
-    return found
-
-
 def with_virtual_listeners(snapshot: Snapshot, table: NameTable) -> Snapshot:
     """The snapshot with additional listeners for virtual addresses of services that only the address can identify.
 
@@ -154,6 +173,24 @@ def with_virtual_listeners(snapshot: Snapshot, table: NameTable) -> Snapshot:
         if cluster.port not in http and shared is not None:
             added.append(_virtual(address, cluster, shared))
     return attrs.evolve(snapshot, listeners=snapshot.listeners + tuple(added)) if added else snapshot
+
+
+def packed_virtual_listeners(catalog: Catalog, address: Address, namespace: str) -> tuple[Listener, ...]:
+    """The listener that ``with_virtual_listeners`` would add at one address, if there is one.
+
+    Raises:
+        ConfigError: a pack cannot be read.
+    """
+    from meshd.protocol.snapshot import packs
+
+    host = catalog.first(packs.OWNER, address.host)
+    if host is None:
+        return ()
+    clusters = tuple(each for each in catalog.services((host.lower(),), namespace) if each.port == address.port)
+    keys = (*packs.keys_for(host.lower()), packs.destination_key(host))
+    shared = tuple(catalog.with_chains(each, keys) for each in catalog.listeners("", address.port))
+    excerpt = Snapshot(listeners=shared, clusters=clusters)
+    return with_virtual_listeners(excerpt, NameTable(virtual={host: address.host})).listeners[len(shared) :]
 
 
 def _all_http(listener: Listener) -> bool:
@@ -227,7 +264,7 @@ class Reply:
     """The message applies only if the name servers say that the name does not exist."""
 
 
-def _find(name: str, table: NameTable, search: tuple[str, ...], ndots: int) -> tuple[tuple[str, ...] | None, str]:
+def _find(name: str, table: Names, search: tuple[str, ...], ndots: int) -> tuple[tuple[str, ...] | None, str]:
     """The addresses of a name; and, when the query had a search domain, the name without it."""
     if not name.isascii() or "\\" in name:
         return None, ""
@@ -243,7 +280,7 @@ def _find(name: str, table: NameTable, search: tuple[str, ...], ndots: int) -> t
 
 def reply_to(
     message: bytes,
-    table: NameTable | None,
+    table: Names | None,
     search: tuple[str, ...] = (),
     *,
     ndots: int = 15,
@@ -270,7 +307,11 @@ def reply_to(
         return Reply("not_ready", refusal(message, Code.SERVER_FAILURE))
     if question.record_class != IN or question.kind not in (Kind.A, Kind.AAAA):
         return None
-    found, alias = _find(question.name, table, search, ndots)
+    try:
+        found, alias = _find(question.name, table, search, ndots)
+    except ConfigError:
+        # Another name server must not answer for a name that may belong to the mesh.
+        return Reply("not_ready", refusal(message, Code.SERVER_FAILURE))
     if found is None:
         return None
     fitting = tuple(each for each in found if (":" in each) == (question.kind == Kind.AAAA))

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import logging
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable, Iterator, Mapping
 
 import trio
 
@@ -17,6 +17,8 @@ from meshd.proxy.upstream.pool import Connector
 
 _log = logging.getLogger(__name__)
 
+Members = tuple[Cluster, tuple[Endpoint, ...]]
+
 
 class Upstreams:
     """Created by the engine. Equal clusters of two configurations share connections and the state of hosts."""
@@ -27,26 +29,73 @@ class Upstreams:
         # The whole mutable state, besides the connector's nursery.
         self.present: dict[str, Upstream] = {}
         """The upstreams by cluster name. A new dictionary for each configuration."""
+        self._loaded: dict[str, Upstream] | None = None
+        """Those of them whose clusters are in packs; None without packs."""
+        self._activity: dict[str, int] = {}
+        """Their numbers of attempts at the last sweep."""
 
-    def adopt(self, snapshot: Snapshot, endpoints: Mapping[str, tuple[Endpoint, ...]]) -> None:
-        """Switch to the upstreams of a configuration immediately; ``endpoints`` is the result of ``endpoints_of``."""
+    def adopt(
+        self,
+        snapshot: Snapshot,
+        endpoints: Mapping[str, tuple[Endpoint, ...]],
+        loaded: tuple[Members, ...] | None = (),
+    ) -> None:
+        """Switch to the upstreams of a configuration immediately.
+
+        Args:
+            snapshot: The configuration.
+            endpoints: The result of ``endpoints_of``.
+            loaded: The clusters in use from its packs; None if they have not changed.
+        """
         before = self.present
-        after: dict[str, Upstream] = {}
-        for cluster in snapshot.clusters:
-            upstream = before.get(cluster.name)
-            if upstream is None or not _same_kind(upstream.cluster, cluster):
-                upstream = self._make(cluster)
-            self._watch(upstream, cluster)
-            upstream.adopt(cluster, endpoints.get(cluster.name, ()))
-            after[cluster.name] = upstream
-        self.present = after
-        limited = (each for each in after.values() if each.cluster.limits.breakers())
+        own = {each.name: self._adopt(each, endpoints.get(each.name, ())) for each in snapshot.clusters}
+        changed = {cluster.name: self._adopt(cluster, members) for cluster, members in loaded or ()}
+        if loaded is not None:
+            self._loaded = changed if snapshot.packs else None
+        self.present = after = {**(self._loaded or {}), **own}
+        limited = (each for each in (*own.values(), *changed.values()) if each.cluster.limits.breakers())
         export_circuit_breaker_metrics(limited, self._deps.registry)
         for name, upstream in before.items():
             if after.get(name) is not upstream:
                 _retire(upstream)
 
-    def _make(self, cluster: Cluster) -> Upstream:
+    def _adopt(self, cluster: Cluster, endpoints: tuple[Endpoint, ...]) -> Upstream:
+        upstream = self.present.get(cluster.name)
+        if upstream is None or not _same_kind(upstream.cluster, cluster):
+            upstream = self._make(cluster, self._connector)
+        self._watch(upstream, cluster)
+        upstream.adopt(cluster, endpoints)
+        return upstream
+
+    def add(self, cluster: Cluster, endpoints: tuple[Endpoint, ...]) -> Upstream:
+        """Create the upstream of a cluster in packs, for its first call."""
+        assert self._loaded is not None
+        upstream = self.present[cluster.name] = self._loaded[cluster.name] = self._adopt(cluster, endpoints)
+        export_circuit_breaker_metrics((upstream,), self._deps.registry)
+        return upstream
+
+    def in_use(self, *, sweep: bool) -> list[str]:
+        """The clusters that a configuration with packs must load. ``sweep``: without those that are idle since the last."""
+        if self._loaded is None:
+            return [name for name, each in self.present.items() if _attempts(each) or _is_busy(each)]
+        if not sweep:
+            return list(self._loaded)
+        before, self._activity = self._activity, {name: _attempts(each) for name, each in self._loaded.items()}
+        return [
+            name for name, each in self._loaded.items() if before.get(name) != self._activity[name] or _is_busy(each)
+        ]
+
+    def unused(self, members: Iterator[Members]) -> Iterator[Upstream]:
+        """Upstreams only for display. They open no connection and resolve no name."""
+        deps = self._deps
+        connector = Connector(deps.network, deps.tls, deps.timers, deps.http_limits, deps.log_limit)
+        for cluster, endpoints in members:
+            upstream = self._make(cluster, connector)
+            upstream.adopt(cluster, endpoints)
+            yield upstream
+            upstream.retire()
+
+    def _make(self, cluster: Cluster, connector: Connector) -> Upstream:
         deps = self._deps
         uniform = deps.rng.random
         match cluster.discovery:
@@ -56,21 +105,21 @@ class Upstreams:
 
                 return DnsUpstream(
                     cluster,
-                    self._connector,
+                    connector,
                     uniform,
                     resolver=deps.resolver,
                     refresh=deps.limits.dns_refresh,
                     retry=deps.limits.dns_retry,
                 )
             case Discovery.ORIGINAL_DESTINATION:
-                return PassthroughUpstream(cluster, self._connector, uniform, capacity=deps.limits.destinations)
+                return PassthroughUpstream(cluster, connector, uniform, capacity=deps.limits.destinations)
             case Discovery.ENDPOINTS if cluster.headless:
                 # Loaded here because few meshes have such services.
                 from meshd.proxy.upstream.discovery import HeadlessUpstream
 
-                return HeadlessUpstream(cluster, self._connector, uniform)
+                return HeadlessUpstream(cluster, connector, uniform)
             case Discovery.ENDPOINTS:
-                return Upstream(cluster, self._connector, uniform)
+                return Upstream(cluster, connector, uniform)
 
     def _watch(self, upstream: Upstream, cluster: Cluster) -> None:
         """The outlier detection of a cluster. Changed settings create a new one."""
@@ -102,6 +151,18 @@ class Upstreams:
         for upstream in self.present.values():
             _retire(upstream)
         self._connector.nursery = None
+
+
+def _attempts(upstream: Upstream) -> int:
+    outcomes = (host.outcomes for host in upstream.hosts.values())
+    return upstream.usage.overflows + sum(each.requests + each.connections + each.connect_failures for each in outcomes)
+
+
+def _is_busy(upstream: Upstream) -> bool:
+    """Whether an upstream has connections, requests or ejected hosts, which a new one would not have."""
+    usage = upstream.usage
+    ejected = any(host.ejection is not None for host in upstream.hosts.values())
+    return ejected or bool(usage.connections or usage.active or usage.pending or usage.retries)
 
 
 def _retire(upstream: Upstream) -> None:

@@ -9,7 +9,18 @@ from collections.abc import Iterator
 import attrs
 import pytest
 
-from meshd.app.workers.limits import BREAKERS, SLOTS, TOTAL, UNLIMITED, Place, SharedCounts, Slots, clear, make_memory
+from meshd.app.workers.limits import (
+    ASSIGNED,
+    BREAKERS,
+    SLOTS,
+    TOTAL,
+    UNLIMITED,
+    Place,
+    SharedCounts,
+    Slots,
+    clear,
+    make_memory,
+)
 from meshd.protocol.snapshot.cluster import Cluster, ConnectionLimits
 from meshd.protocol.snapshot.listener import Listener
 from meshd.protocol.snapshot.matches import Direction
@@ -85,6 +96,20 @@ def test_limits_are_less_what_others_have_under_way(memory: int) -> None:
     assert limits.max_connections == 10 - 1
 
 
+def test_workers_agree_on_the_slots_of_clusters_from_packs(memory: int) -> None:
+    first, second = SharedCounts(memory, Place(0, 3)), SharedCounts(memory, Place(1, 3))
+    other = second.share_limits(attrs.evolve(LIMITED, name="b")).limits
+    limits = second.share_limits(LIMITED).limits
+    engine = Busy()
+    first.watch(engine)
+    engine.upstreams["a"] = Busy(usage=usage_of(first.share_limits(LIMITED), connections=4))
+    first.before_io_wait(0)
+    assert (limits.max_connections, other.max_connections) == (10 - 4, 10)
+    engine.upstreams = {}
+    first.before_io_wait(0)
+    assert limits.max_connections == 10
+
+
 def test_equal_limits_are_equal_whatever_is_under_way(memory: int) -> None:
     """Else each configuration would look like a change of the cluster."""
     snapshot = snapshot_of(LIMITED)
@@ -116,5 +141,5 @@ def test_slots_stay_as_long_as_their_names() -> None:
 def test_more_clusters_than_slots() -> None:
     clusters = (attrs.evolve(LIMITED, name=str(number)) for number in range(SLOTS))
     found = dict(Slots().assign(snapshot_of(*clusters)))
-    assert len(found) == SLOTS // len(BREAKERS) - 1
+    assert len(found) == ASSIGNED // len(BREAKERS) - 1
     assert max(found.values()) + len(BREAKERS) <= SLOTS

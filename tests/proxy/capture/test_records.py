@@ -7,6 +7,7 @@ import pytest
 
 from meshd.net.address import Address
 from meshd.net.dns.message import Code, Kind, is_response_to, make_query
+from meshd.protocol.snapshot.addresses import allocate
 from meshd.protocol.snapshot.chains import select_listener
 from meshd.protocol.snapshot.cluster import Cluster, Discovery, Endpoint, EndpointGroup
 from meshd.protocol.snapshot.listener import FilterChain, FilterChainMatch, HttpManager, Listener, TcpProxy
@@ -14,7 +15,6 @@ from meshd.protocol.snapshot.matches import Direction
 from meshd.protocol.snapshot.root import Snapshot
 from meshd.proxy.capture.records import (
     NameTable,
-    allocate,
     reply_to,
     services_like,
     table_of,

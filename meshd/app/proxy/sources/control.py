@@ -26,6 +26,7 @@ from meshd.certs.x509.keygen import ChildKeyMaker
 from meshd.errors import StartError
 from meshd.protocol.messages.graph import CALLS_HEADER
 from meshd.protocol.messages.proxy import Registration, read, write
+from meshd.protocol.snapshot.decoder import PACKS_HEADER
 from meshd.protocol.snapshot.limits import Allowance, Ask, Lease
 from meshd.protocol.snapshot.root import FILE_CERTIFICATE
 from meshd.proxy.agent.poller import Settled
@@ -75,8 +76,8 @@ class ControlFeed:
     _engine: Callable[[], Engine | None] = attrs.field(default=lambda: None, init=False)
     _hosts: UnknownHosts | None = attrs.field(default=None, init=False)
     _certificates: FileCertificateReport | None = attrs.field(default=None, init=False)
-    _counts: tuple[tuple[bytes, bytes], ...] = attrs.field(default=(), init=False)
-    """Tells the control plane that this proxy can report the kinds of its calls."""
+    _abilities: tuple[tuple[bytes, bytes], ...] = attrs.field(default=(), init=False)
+    """Tells the control plane that this proxy can report the kinds of its calls, and reads packs."""
     _call_sender: CallKindSender | None = attrs.field(default=None, init=False)
     """Sends the kinds of calls, if the control plane wants them."""
 
@@ -110,7 +111,7 @@ class ControlFeed:
         self.agent.call_reports.collect = partial(self._calls, ServiceGraphReporter(proxy.registry))
         if not proxy.settings.envoy:
             self.agent.call_reports.on_wanted = partial(self._count_kinds, proxy)
-            self._counts = ((CALLS_HEADER, b"1"),)
+            self._abilities = ((CALLS_HEADER, b"1"), (PACKS_HEADER, b"1"))
         self._engine = lambda: proxy.engine
         # A certificate in a file may expire at any time, so every request reports them.
         self.agent.set_report_headers(self._headers, soon=False)
@@ -136,7 +137,7 @@ class ControlFeed:
     def _headers(self) -> tuple[tuple[bytes, bytes], ...]:
         """Additional data for the control plane."""
         ejected = () if self._ejections is None else self._ejections.headers()
-        ejected = (*ejected, *self._counts, *self._file_certificates())
+        ejected = (*ejected, *self._abilities, *self._file_certificates())
         troubles = [*self._own_troubles(), *((resource, problem) for (resource, _), problem in self._troubles.items())]
         if not troubles:
             return ejected

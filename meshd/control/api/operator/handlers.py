@@ -67,7 +67,7 @@ def configuration(context: ApiContext, body: bytes) -> Answer:
         raise Refusal(
             400, "no_configuration", f"the control plane cannot make a configuration for {wanted}: {error}"
         ) from error
-    plain = Codecs().of(Snapshot).write(snapshot)
+    plain = Codecs().of(Snapshot).write(snapshot if published.packed is None else published.packed.unpack(snapshot))
     return uncached(write(ConfigurationResponse(json.dumps(plain))))
 
 

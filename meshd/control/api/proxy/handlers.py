@@ -45,8 +45,9 @@ from meshd.protocol.messages.proxy import (
     write,
 )
 from meshd.protocol.messages.reports import EJECTED_HEADER, NONE, TROUBLES_HEADER, Troubles
-from meshd.protocol.snapshot.decoder import MOST_BYTES, NEWS_HEADER
+from meshd.protocol.snapshot.decoder import MOST_BYTES, NEWS_HEADER, PACKS_HEADER
 from meshd.protocol.snapshot.formats import FORMAT
+from meshd.protocol.snapshot.packs import join_packs
 
 T = TypeVar("T")
 SECONDS = 1.0
@@ -55,6 +56,7 @@ _VERSION = re.compile(rb'(?:W/)?"([0-9a-f]{64})"')
 _WAIT = re.compile(rb"(?:^|[,;]\s*)wait=(\d{1,6})\b")
 
 LINES = (b"content-type", b"application/jsonl")
+BYTES = (b"content-type", b"application/octet-stream")
 
 SecretLookup = Callable[[ProxyAttributes, str], SecretResponse | None]
 """Returns a secret for a scope; None if there is none."""
@@ -243,13 +245,28 @@ class Polling:
         )
         if published.version in known:
             return Answer(304, headers=headers)
+        return self._news(request, node.scope, published, known, headers)
+
+    def _news(
+        self,
+        request: Request,
+        scope: ProxyAttributes,
+        published: Published,
+        known: frozenset[str],
+        headers: tuple[Header, ...],
+    ) -> Answer:
+        """The response with a manifest. It also has the new parts and packs, if the proxy accepts so many bytes."""
         accepted = request.headers.get(NEWS_HEADER) or b""
         most = min(int(accepted), MOST_BYTES) if accepted.isdigit() and len(accepted) < 10 else 0
-        parts = self._publisher.new_parts(node.scope, published, known, most) if most else ()
+        parts = self._publisher.new_parts(scope, published, known, most) if most else ()
         if not parts:
             return Answer(200, published.manifest, (JSON, *headers))
-        count_header = (NEWS_HEADER, str(len(parts)).encode())
-        return Answer(200, b"\n".join((published.manifest, *parts)), (LINES, count_header, *headers))
+        headers = ((NEWS_HEADER, str(len(parts)).encode()), *headers)
+        body = b"\n".join((published.manifest, *parts))
+        packs = join_packs(self._publisher.new_packs(scope, published, known, most - len(body)))
+        if not packs:
+            return Answer(200, body, (LINES, *headers))
+        return Answer(200, body + packs, (BYTES, (PACKS_HEADER, str(len(packs)).encode()), *headers))
 
     async def part(self, request: Request) -> Answer:
         """``GET /v1/parts/{digest}``."""
@@ -272,6 +289,17 @@ class Polling:
             lines.append(part)
         # The last line also needs a line end.
         return Answer(200, b"\n".join((*lines, b"")), (LINES, NO_STORE))
+
+    async def packs(self, request: Request) -> Answer:
+        """``POST /v1/packs``: several packs, each after its length, in the order of the request."""
+        node = self.node_of(request)
+        found = []
+        for digest in dict.fromkeys(read(PartsRequest, request.body).digests):
+            pack = self._publisher.pack(node.scope, digest)
+            if pack is None:
+                raise _no_part(digest)
+            found.append(pack)
+        return Answer(200, join_packs(found), (BYTES, NO_STORE))
 
     async def secret(self, request: Request) -> Answer:
         """``GET /v1/secrets/{name}``: only a secret that the proxy's configuration names."""
@@ -301,7 +329,7 @@ class Polling:
                 f"the proxy {node.key.name} already has several waiting polls",
                 retry_after=SECONDS,
             )
-        reads = node.scope.reads
+        reads, packs = node.scope.reads, node.scope.packs
         bundle = self._bundle_version(reads)
 
         def scope_of() -> ProxyAttributes | None:
@@ -310,7 +338,7 @@ class Polling:
             present = self._nodes.get(node.key)
             # During a hot restart of a proxy two processes poll. The old process must not get the configuration of the
             # new one.
-            return present.scope if present and present.scope.reads == reads else None
+            return present.scope if present and (present.scope.reads, present.scope.packs) == (reads, packs) else None
 
         self._waiting[node.key] = self._waiting.get(node.key, 0) + 1
         self._waits += 1
@@ -324,6 +352,7 @@ class Polling:
 
     def _store_reports(self, node: Node, headers: Headers) -> None:
         """Store the additional reports of a proxy."""
+        self._nodes.set_packs(node, packs=headers.get(PACKS_HEADER) is not None)
         node.counts_calls = headers.get(CALLS_HEADER) is not None
         certificates = _report(headers, CERTIFICATES_HEADER, FileCertificates())
         ejections, troubles = _report(headers, EJECTED_HEADER, NONE), _report(headers, TROUBLES_HEADER, Troubles())

@@ -1,0 +1,339 @@
+"""Moves the services of a large mesh from the shared half of a snapshot into packs (``packs.py``). Pure.
+
+The packer compares a half with the last one, and writes only the entries of changed values and the packs that contain
+them. The result is the same as without an earlier half. The first half for a group of proxies starts from that of another
+group, so the groups share all equal packs.
+"""
+
+from __future__ import annotations
+
+import zlib
+from collections import Counter, defaultdict
+from collections.abc import Callable, Hashable, Iterable, Iterator, Mapping, Sequence
+from functools import cached_property
+from operator import attrgetter
+from typing import Final, TypeVar
+
+import attrs
+
+from meshd.errors import ConfigError
+from meshd.protocol.snapshot import packs
+from meshd.protocol.snapshot.addresses import is_service, needs_virtual, virtual_addresses
+from meshd.protocol.snapshot.cluster import Cluster, EndpointGroup, Peer, common_peer
+from meshd.protocol.snapshot.diff import replaced
+from meshd.protocol.snapshot.encoder import EncodeMemo, Half, merge_halves
+from meshd.protocol.snapshot.formats import FORMAT
+from meshd.protocol.snapshot.listener import FilterChain, Listener, TcpProxy
+from meshd.protocol.snapshot.matches import Direction
+from meshd.protocol.snapshot.merkle import canonical, digest
+from meshd.protocol.snapshot.packs import LISTED, MAX_PACK, PLACES, Kind, Pack, key_of, place_of
+from meshd.protocol.snapshot.root import Snapshot
+from meshd.protocol.snapshot.route import RouteTable, VirtualHost
+
+LEAST_CLUSTERS: Final = 100
+"""A smaller half is not packed. A sidecar needs about 1 MB for it, and no more time than for packs."""
+COMPRESSION: Final = 4
+"""zlib's level. Higher levels need twice the time and save a tenth."""
+MOST_LIKE: Final = 3
+MOST_LISTED: Final = 11
+"""The services of one ``LIKE`` key, and of the key without letters. Explanations do not name more."""
+
+T = TypeVar("T")
+Entry = tuple[int, bytes]
+"""A line with its place."""
+Workloads = Mapping[str, Counter[Peer]]
+"""The number of endpoints of each workload, by identity."""
+
+_NAME: Final = attrgetter("name")
+
+
+@attrs.frozen(eq=False, slots=False)
+class Packed:
+    """A shared half in packs."""
+
+    whole: Snapshot = Snapshot()
+    """The half before it was packed."""
+    rest: Snapshot = Snapshot()
+    """The values that are not in packs, and the lists of the packs."""
+    places: tuple[Pack | None, ...] = (None,) * (2 * PLACES)
+    workloads: Workloads = attrs.field(factory=dict)
+    summaries: frozenset[Entry] = frozenset()
+    """The entries that depend on all services."""
+    filtered: int = 0
+    """The number of virtual hosts and listeners with filters."""
+
+    @cached_property
+    def by_digest(self) -> Mapping[str, Pack]:
+        """The packs by their names."""
+        return {pack.digest: pack for pack in self.places if pack is not None}
+
+    def since(self, before: Packed) -> list[Pack]:
+        """The packs that an earlier version does not have."""
+        changed = replaced(before.places, self.places) or ()
+        return [new for old, new in changed if new is not None and (old is None or old.digest != new.digest)]
+
+    def unpack(self, snapshot: Snapshot) -> Snapshot:
+        """The complete form of a snapshot that has these packs."""
+        return attrs.evolve(merge_halves(snapshot, self.whole), packs=())
+
+
+@attrs.define(eq=False)
+class PackedHalf(Half):
+    """The values of a shared half that are not in packs."""
+
+    packed: Packed = attrs.field(kw_only=True, repr=False)
+
+
+class Packer:
+    """Packs the shared halves of all sidecars. Its owner turns the memo."""
+
+    def __init__(self, memo: EncodeMemo, least: int = LEAST_CLUSTERS) -> None:
+        self._memo = memo
+        self._least = least
+        # The whole mutable state, besides the memo: the last result for any group of proxies.
+        self._latest = Packed()
+
+    def pack(self, shared: Half) -> Half:
+        """The half for a sidecar that reads packs of the present format.
+
+        Raises:
+            ConfigError: a pack would be too large.
+        """
+        if len(shared.snapshot.clusters) < self._least:
+            return shared
+        place = ("packs", shared.place)
+        half: PackedHalf | None = self._memo.last(place)
+        if half is None or half.packed.whole is not shared.snapshot:
+            self._latest = _Change(self._memo, self._latest if half is None else half.packed).to(shared.snapshot)
+            half = PackedHalf(self._latest.rest, place, packed=self._latest)
+            # The listeners in packs may have limits, too.
+            half.allowances = shared.allowances
+        self._memo.note(place, half)
+        return half
+
+
+def _differences(before: Sequence[T], after: Sequence[T], name: Callable[[T], Hashable]) -> tuple[list[T], list[T]]:
+    """The values that only the first collection has, and those that only the second one has."""
+    if before is after:
+        return [], []
+    pairs = replaced(before, after)
+    if pairs is not None:
+        before, after = [old for old, _ in pairs], [new for _, new in pairs]
+    gone, came = {name(each): each for each in before}, []
+    for each in after:
+        old = gone.get(name(each))
+        if old is each or old == each:
+            del gone[name(each)]
+        else:
+            came.append(each)
+    return list(gone.values()), came
+
+
+def _pairs(before: Sequence[T], after: Sequence[T]) -> Iterator[tuple[T | None, T | None]]:
+    """The old and the new version of each changed value with a name."""
+    gone, came = _differences(before, after, _NAME)
+    old = {_NAME(each): each for each in gone}
+    for each in came:
+        yield old.pop(_NAME(each), None), each
+    yield from ((each, None) for each in old.values())
+
+
+def _is_packed(listener: Listener) -> bool:
+    """Whether a sidecar needs a listener only after a connection to its address."""
+    plain = all(chain.tls is None for chain in listener.every_chain)
+    return plain and not listener.bound and listener.direction is Direction.OUTBOUND
+
+
+def _has_filters(value: VirtualHost | Listener | None) -> bool:
+    if isinstance(value, Listener):
+        return any(chain.filters or (chain.http is not None and chain.http.filters) for chain in value.every_chain)
+    return value is not None and any(route.filters for route in value.routes)
+
+
+def _signatures(clusters: Iterable[Cluster]) -> set[tuple[object, ...]]:
+    """The properties of clusters on which the summaries depend."""
+    return {
+        (each.name, each.service, each.service_name, each.service_namespace, each.external, needs_virtual(each))
+        for each in filter(is_service, clusters)
+    }
+
+
+class _Change:
+    """Writes the next version of a packed half. No two values of a half have a common entry."""
+
+    def __init__(self, memo: EncodeMemo, before: Packed) -> None:
+        self._memo = memo
+        self._codecs = memo.codecs(FORMAT)
+        self._before = before
+        # The whole mutable state: the lines to remove, and those to add after that, by place; and ``Packed.filtered``.
+        self._removed: dict[int, list[bytes]] = defaultdict(list)
+        self._added: dict[int, list[bytes]] = defaultdict(list)
+        self._filtered = before.filtered
+
+    def to(self, whole: Snapshot) -> Packed:
+        """The packed form of a half."""
+        before, old = self._before, self._before.whole
+        summaries = self._change_clusters(whole.clusters)
+        workloads = self._change_endpoints(whole.endpoints)
+        for was, table in _pairs(old.route_tables, whole.route_tables):
+            gone, came = _differences(was.virtual_hosts if was else (), table.virtual_hosts if table else (), _NAME)
+            self._replace(self._table(was, gone), self._table(table, came))
+            self._filtered += sum(map(_has_filters, came)) - sum(map(_has_filters, gone))
+        listeners = self._change_listeners(whole.listeners)
+        mark = self._entries(packs.FILTERS, value=True, names=("",))
+        self._replace(mark if before.filtered else (), mark if self._filtered else ())
+        places, lists = list(before.places), list(before.rest.packs)
+        touched = self._removed.keys() | self._added.keys()
+        for place in touched:
+            places[place] = self._rewrite(places[place], self._removed.pop(place, []), self._added.pop(place, []))
+        if not lists:
+            lists = [_list_of(places, number) for number in range(len(places) // LISTED)]
+        for number in {place // LISTED for place in touched}:
+            lists[number] = _list_of(places, number)
+        rest = attrs.evolve(whole, listeners=listeners, route_tables=(), clusters=(), endpoints=(), packs=tuple(lists))
+        return Packed(whole, rest, tuple(places), workloads, summaries, self._filtered)
+
+    def _replace(self, old: Iterable[Entry], new: Iterable[Entry]) -> None:
+        gone = set(old)
+        for entry in set(new):
+            if entry in gone:
+                gone.remove(entry)
+            else:
+                self._added[entry[0]].append(entry[1])
+        for place, line in gone:
+            self._removed[place].append(line)
+
+    def _rewrite(self, pack: Pack | None, removed: list[bytes], added: list[bytes]) -> Pack | None:
+        lines = set(pack.read().split(b"\n")[1:]) if pack is not None else set()
+        lines.difference_update(removed)
+        lines.update(added)
+        if not lines:
+            return None
+        content = b"\n".join([b"", *sorted(lines)])
+        if len(content) > MAX_PACK:
+            raise ConfigError(f"some services need more than {MAX_PACK} bytes together: hide them with a Sidecar")
+        name = digest(content)
+        # Most changes give the same pack for all groups of proxies.
+        found: Pack = self._memo.last(("pack", name)) or Pack(name, zlib.compress(content, COMPRESSION))
+        self._memo.note(("pack", name), found)
+        return found
+
+    def _entries(self, kind: Kind, value: object, names: Iterable[str], *scope: str) -> list[Entry]:
+        """The entries of one value, with each name as the last one of a key."""
+        text = canonical(self._codecs.of(kind.value).write(value))
+        return [(place_of(kind, name), key_of(kind, *scope, name) + text) for name in names]
+
+    # Clusters and endpoints.
+
+    def _change_clusters(self, clusters: tuple[Cluster, ...]) -> frozenset[Entry]:
+        gone, came = _differences(self._before.whole.clusters, clusters, _NAME)
+        self._replace(self._clusters(gone), self._clusters(came))
+        if _signatures(gone) == _signatures(came):
+            return self._before.summaries
+        summaries = frozenset(self._summaries(clusters))
+        self._replace(self._before.summaries, summaries)
+        return summaries
+
+    def _clusters(self, clusters: Iterable[Cluster]) -> Iterator[Entry]:
+        for each in clusters:
+            yield from self._entries(packs.CLUSTER, each, (each.name,))
+            if is_service(each):
+                short = f"{each.service_name}.{each.service_namespace}".lower()
+                yield from self._entries(packs.SERVICE, each.name, (each.service.lower(), short, f"{short}.svc"))
+                yield from self._entries(packs.SHORT, each.name, (each.service_name.lower(),))
+
+    def _summaries(self, clusters: tuple[Cluster, ...]) -> Iterator[Entry]:
+        for host, address in virtual_addresses(clusters).items():
+            yield from self._entries(packs.ADDRESS, address, (host,))
+            yield from self._entries(packs.OWNER, host, (address,))
+        like: dict[str, dict[tuple[str, str], str]] = defaultdict(dict)
+        for each in filter(is_service, clusters):
+            for length in range(1 if each.external else packs.PREFIX + 1):
+                found = like[each.service_name[:length]]
+                if len(found) < (MOST_LIKE if length else MOST_LISTED):
+                    found.setdefault((each.service_name, each.service_namespace), each.name)
+        for prefix, found in like.items():
+            for name in found.values():
+                yield from self._entries(packs.LIKE, name, (prefix,))
+
+    def _change_endpoints(self, groups: tuple[EndpointGroup, ...]) -> Workloads:
+        gone, came = _differences(self._before.whole.endpoints, groups, attrgetter("cluster"))
+        self._replace(self._groups(gone), self._groups(came))
+        counts = Counter(endpoint.peer for group in came for endpoint in group.endpoints)
+        counts.subtract(endpoint.peer for group in gone for endpoint in group.endpoints)
+        before, changed = self._before.workloads, dict[str, Counter[Peer]]()
+        for peer, count in counts.items():
+            if count and (identity := peer.principal.removeprefix("spiffe://")):
+                if identity not in changed:
+                    changed[identity] = Counter(before.get(identity))
+                changed[identity][peer] += count
+                if not changed[identity][peer]:
+                    del changed[identity][peer]
+        for identity, peers in changed.items():
+            was = before.get(identity, Counter())
+            if was.keys() != peers.keys():
+                self._replace(self._identity(identity, was), self._identity(identity, peers))
+        return {name: peers for name, peers in {**before, **changed}.items() if peers} if changed else before
+
+    def _groups(self, groups: Iterable[EndpointGroup]) -> Iterator[Entry]:
+        for group in groups:
+            yield from self._entries(packs.ENDPOINTS, group, (group.cluster,))
+            # The endpoints of a subset are also in the cluster without a subset.
+            for each in group.endpoints if "||" in group.cluster else ():
+                if each.peer.principal:
+                    yield from self._entries(packs.WORKLOAD, (group.cluster, each.peer), (each.host,))
+
+    def _identity(self, identity: str, peers: Iterable[Peer]) -> list[Entry]:
+        common = common_peer(tuple(peers))
+        return [] if common is None else self._entries(packs.IDENTITY, common, (identity,))
+
+    # Routes and listeners.
+
+    def _table(self, table: RouteTable | None, hosts: Iterable[VirtualHost]) -> Iterator[Entry]:
+        """The entries of a table and of some of its virtual hosts."""
+        if table is None:
+            return
+        rest = tuple([host for host in table.virtual_hosts if "*" in host.domains])
+        yield from self._entries(packs.TABLE, RouteTable(table.name, rest), (table.name,))
+        for host in hosts:
+            if "*" not in host.domains:
+                yield from self._entries(packs.HOST, host, (host.name,), table.name)
+                keys = (each.lower() if packs.has_own_key(each) else packs.OTHER_DOMAINS for each in host.domains)
+                yield from self._entries(packs.DOMAIN, (table.name, host.name), keys)
+
+    def _change_listeners(self, listeners: tuple[Listener, ...]) -> tuple[Listener, ...]:
+        """Returns the listeners that are not in packs."""
+        rest = self._before.rest.listeners
+        for old, new in _pairs(self._before.whole.listeners, listeners):
+            was, now = (each if each is not None and _is_packed(each) else None for each in (old, new))
+            gone, came = _differences(was.chains if was else (), now.chains if now else (), attrgetter("match"))
+            self._replace(self._listener(was, gone), self._listener(now, came))
+            self._filtered += _has_filters(now) - _has_filters(was)
+            if old is not None and was is None:
+                rest = tuple(each for each in rest if each.name != old.name)
+            if new is not None and now is None:
+                rest = (*rest, new)
+        return rest if rest is self._before.rest.listeners else tuple(sorted(rest, key=_NAME))
+
+    def _listener(self, listener: Listener | None, chains: Iterable[FilterChain]) -> Iterator[Entry]:
+        """The entries of a listener and of some of its filter chains."""
+        if listener is None:
+            return
+        # With one chain for a server name, the proxy knows that it must read the server name.
+        first = next(filter(packs.is_separate, listener.chains), None)
+        kept = tuple([chain for chain in listener.chains if chain is first or not packs.is_separate(chain)])
+        rest = attrs.evolve(listener, chains=kept)
+        yield from self._entries(packs.LISTENER, rest, (packs.listener_key(listener.host, listener.port),))
+        for chain in filter(packs.is_separate, chains):
+            assert chain.tcp is not None
+            destinations = (packs.destination_key(name) for name, _ in chain.tcp.clusters)
+            yield from self._entries(packs.CHAIN, chain, (*chain.match.server_names, *destinations), listener.name)
+        for chain in rest.every_chain:
+            if chain.name.startswith("outbound|") and chain.tcp not in (None, TcpProxy(((chain.name, 1),))):
+                yield from self._entries(packs.RULE, (listener.name, chain), (chain.name,))
+
+
+def _list_of(places: Sequence[Pack | None], number: int) -> tuple[str, tuple[str, ...]]:
+    """One list of ``Snapshot.packs``."""
+    listed = places[number * LISTED : (number + 1) * LISTED]
+    return f"{number:02}", tuple(["" if pack is None else pack.digest for pack in listed])

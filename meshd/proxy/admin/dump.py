@@ -1,0 +1,82 @@
+"""The JSON of admin pages that show all services in packs. Pure.
+
+The text is created in pieces while it is sent. So a sidecar needs little memory for it, and continues to serve requests.
+"""
+
+from __future__ import annotations
+
+import json
+from collections import defaultdict
+from collections.abc import Iterable, Iterator
+from itertools import chain
+from typing import Any
+
+import attrs
+
+from meshd.protocol.snapshot import packs
+from meshd.protocol.snapshot.catalog import Catalog, catalog_of, merge_chains
+from meshd.protocol.snapshot.root import Snapshot
+
+Pieces = Iterable[bytes]
+
+
+def dump_rows(name: str, rows: Iterable[object]) -> Iterator[bytes]:
+    """An object with one list."""
+    yield from _object({}, {name: ((json.dumps(row).encode(),) for row in rows)})
+    yield b"\n"
+
+
+def dump_with_packs(snapshot: Snapshot) -> Iterator[bytes]:
+    """The page ``/config_dump`` for a snapshot with packs. The values of the packs follow the others, in any order."""
+    catalog = catalog_of(snapshot)
+
+    def written(values: Iterable[object]) -> Iterator[Pieces]:
+        return (_text(catalog, each) for each in values)
+
+    rest = attrs.evolve(snapshot, listeners=(), route_tables=(), clusters=(), endpoints=(), packs=())
+    chains = _by_owner(catalog, packs.CHAIN)
+    listeners = (
+        merge_chains(each, (catalog.decode(packs.CHAIN, b"", text) for text in chains.get(each.name, ())))
+        for each in catalog.every(packs.LISTENER)
+    )
+    lists = {
+        "listeners": written(chain(snapshot.listeners, listeners)),
+        "route_tables": chain(written(snapshot.route_tables), _tables(catalog)),
+        "clusters": written(chain(snapshot.clusters, catalog.every(packs.CLUSTER))),
+        "endpoints": written(chain(snapshot.endpoints, catalog.every(packs.ENDPOINTS))),
+    }
+    yield b'{"version": %b, "snapshot": ' % json.dumps(snapshot.version).encode()
+    yield from _object(catalog.codecs.of(Snapshot).write(rest), lists)
+    yield b"}\n"
+
+
+def _tables(catalog: Catalog) -> Iterator[Pieces]:
+    hosts = _by_owner(catalog, packs.HOST)
+    for table in catalog.every(packs.TABLE):
+        more = (catalog.decode(packs.HOST, b"", text) for text in hosts.pop(table.name, ()))
+        every = (_text(catalog, host) for host in chain(table.virtual_hosts, more))
+        yield _object({"name": table.name}, {"virtual_hosts": every})
+
+
+def _by_owner(catalog: Catalog, kind: packs.Kind) -> dict[str, dict[bytes, None]]:
+    """The different texts of a kind by the first name of their keys: that of a listener or a table."""
+    found: dict[str, dict[bytes, None]] = defaultdict(dict)
+    for key, text in catalog.entries(kind):
+        found[key.decode("unicode_escape").split(" ")[1]][text] = None
+    return found
+
+
+def _text(catalog: Catalog, value: object) -> Pieces:
+    return (json.dumps(catalog.codecs.of(type(value)).write(value)).encode(),)
+
+
+def _object(members: Any, lists: dict[str, Iterator[Pieces]]) -> Iterator[bytes]:
+    """An object with some plain members, and then lists with one value on each line."""
+    start = json.dumps(members).encode()[:-1] + (b",\n" if members else b"")
+    for name, values in lists.items():
+        yield b'%b"%b": [' % (start, name.encode())
+        for number, pieces in enumerate(values):
+            yield b",\n" if number else b"\n"
+            yield from pieces
+        start = b"],\n"
+    yield b"]}"

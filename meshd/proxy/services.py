@@ -1,0 +1,395 @@
+"""Compiles the routes and listeners of a service when a sidecar first calls it. Only snapshots with packs need this.
+
+``LoadedServices`` has the parts that are in use. The next configuration keeps this object if none of its searches has
+another result, so a change of other services compiles nothing. Otherwise a new object compiles the same parts again before
+the configuration is accepted. So a call never gets an older rule than the confirmed version has, and an error in a service
+in use rejects the configuration, as it does without packs.
+
+If a service cannot be read or compiled at its first call, the call is refused, and the problem is reported.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from functools import partial
+from importlib import import_module
+from typing import Final
+
+import attrs
+
+from meshd.errors import ConfigError, Denied, ResponseFlag
+from meshd.exchange import Reply
+from meshd.filter_state import FilterStateClaim, FilterStateStore
+from meshd.net.address import Address
+from meshd.protocol.snapshot import packs
+from meshd.protocol.snapshot.addresses import VIRTUAL
+from meshd.protocol.snapshot.catalog import Catalog, TrackedCatalog, catalog_of
+from meshd.protocol.snapshot.chains import select_listener
+from meshd.protocol.snapshot.cluster import Cluster, Endpoint, Peer
+from meshd.protocol.snapshot.listener import FilterChain, HttpManager, Listener, with_limits
+from meshd.protocol.snapshot.matching import (
+    HTTP_PROXY_TABLE,
+    NoRoute,
+    host_of,
+    no_virtual_host_reason,
+    port_of,
+    select_table,
+    select_virtual_host,
+)
+from meshd.protocol.snapshot.root import Snapshot
+from meshd.protocol.snapshot.route import VirtualHost
+from meshd.proxy.compiler import compile_listener, filter_context, plan_routes
+from meshd.proxy.config import CompiledListener
+from meshd.proxy.dependencies import ProxyDependencies
+from meshd.proxy.http.router import CompiledVirtualHost, HostFinder, Selector, not_found
+
+_log = logging.getLogger(__name__)
+
+RESOURCE: Final = "the configuration of a service"
+"""The name under which a proxy reports these problems, in the place of a resource."""
+_REMEMBERED: Final = 1024
+"""The maximum number of remembered destinations of connections."""
+
+HostKey = tuple[str, str]
+"""The names of a route table and of one of its virtual hosts."""
+OpenChains = Iterable[tuple[Listener, FilterChain]]
+"""The filter chains that have connections."""
+
+
+@attrs.define(eq=False)
+class _Wanted:
+    """A listener in use: its address, and the keys of its filter chains for server names."""
+
+    host: str
+    port: int
+    keys: set[str] = attrs.Factory(set)
+
+
+class LoadedRoutes:
+    """The virtual hosts in use, and the state that they share with listeners.
+
+    Listeners refer to this object and not to ``LoadedServices``, so an old version needs no garbage collection.
+    """
+
+    def __init__(self, catalog: TrackedCatalog, deps: ProxyDependencies, kept: FilterStateClaim) -> None:
+        self._deps = deps
+        self.context = filter_context(deps, kept)
+        # The whole mutable state.
+        self.catalog = catalog
+        """Replaced by a newer one with the same results."""
+        self.hosts: dict[HostKey, CompiledVirtualHost] = {}
+        self.used: set[tuple[str, str]] = set()
+        """The virtual hosts, and the listeners with the keys of their chains, that had a call since the last sweep."""
+        self.counts_routes = False
+        """Whether a route has metrics of its own."""
+        self.on_counted_route: Callable[[], None] = lambda: None
+        """Called when this becomes true."""
+        self._problems: set[str] = set()
+
+    def find(self, manager: HttpManager, authority: bytes) -> CompiledVirtualHost | Reply:
+        """The virtual host for the authority of a request, or the response."""
+        try:
+            hosts = self.catalog.hosts_for(host_of(authority).decode("utf-8", "surrogateescape"))
+            found = (self.catalog.table(name, hosts) for name in _table_names(manager, authority, hosts))
+            table = select_table({each.name: each for each in found if each is not None}, manager, authority)
+            if isinstance(table, NoRoute):
+                return not_found(table.reason)
+            host = select_virtual_host(table, authority)
+            if host is None:
+                return not_found(no_virtual_host_reason(table, authority))
+            self.used.add((table.name, host.name))
+            return self._compile(table.name, host)
+        except ConfigError as error:
+            return Reply(503, flags=(ResponseFlag.NO_ROUTE,), detail="route_not_loaded", reason=self.report(error))
+
+    def load(self, key: HostKey, before: CompiledVirtualHost | None = None) -> CompiledVirtualHost | None:
+        """A virtual host by its name. ``before`` is used again if it is equal."""
+        table = self.catalog.table(key[0], (key,))
+        host = next((each for each in table.virtual_hosts if each.name == key[1]), None) if table is not None else None
+        return None if host is None else self._compile(key[0], host, before)
+
+    def _compile(self, table: str, host: VirtualHost, before: CompiledVirtualHost | None = None) -> CompiledVirtualHost:
+        found = self.hosts.get((table, host.name))
+        if found is None:
+            found = before if before is not None and before.virtual_host == host else CompiledVirtualHost(host)
+            plan_routes(found.entries(), self.context)
+            self.hosts[table, host.name] = found
+            if not self.counts_routes and any(route.stat_prefix for route in host.routes):
+                self.counts_routes = True
+                self.on_counted_route()
+        return found
+
+    def end(self) -> None:
+        """Another object has replaced this one: withdraw the reported problems."""
+        for problem in self._problems:
+            self._deps.on_trouble(RESOURCE, problem, "")
+
+    def report(self, error: ConfigError) -> str:
+        """Report that a call is refused. Returns the reason for the client."""
+        problem = f"the sidecar cannot load the configuration for this destination: {error}"
+        if problem not in self._problems:
+            self._problems.add(problem)
+            _log.error("calls to a service are refused, because it cannot be loaded", extra={"error": str(error)})
+            self._deps.on_trouble(RESOURCE, problem, problem)
+        return problem
+
+
+class LoadedServices:
+    """The compiled parts of a snapshot's packs. Created by the engine, which also releases ``kept``."""
+
+    def __init__(
+        self, snapshot: Snapshot, catalog: TrackedCatalog, deps: ProxyDependencies, kept: FilterStateClaim
+    ) -> None:
+        self.kept = kept
+        self.routes = LoadedRoutes(catalog, deps, kept)
+        self._deps = deps
+        self._limits = None if snapshot.process is None else snapshot.process.limits
+        self._namespace = snapshot.telemetry.node.namespace
+        # The rest of the mutable state: the listeners in use, and the results for known authorities and destinations.
+        self.listeners: dict[str, CompiledListener] = {}
+        self._wanted: dict[str, _Wanted] = {}
+        self._finders: dict[str, HostFinder] = {}
+        self._destinations: dict[Address, tuple[Listener, ...]] = {}
+
+    @property
+    def catalog(self) -> TrackedCatalog:
+        """The packs, for searches on which a compiled part depends."""
+        return self.routes.catalog
+
+    @property
+    def untracked(self) -> Catalog:
+        """The packs, for other searches. A change of their results compiles nothing."""
+        return Catalog(self.catalog.places, self.catalog.codecs)
+
+    @property
+    def counts_routes(self) -> bool:
+        """Whether a route in use has metrics of its own."""
+        return self.routes.counts_routes
+
+    def report(self, error: ConfigError) -> str:
+        """See ``LoadedRoutes.report``."""
+        return self.routes.report(error)
+
+    # The next configuration.
+
+    def follow(self, snapshot: Snapshot) -> tuple[TrackedCatalog, bool]:
+        """The catalog of the next snapshot, and whether this object is also valid for it."""
+        catalog, same = self.catalog.follow(catalog_of(snapshot))
+        return catalog, same and self._limits == (None if snapshot.process is None else snapshot.process.limits)
+
+    def inherit(self, before: LoadedServices | None, open_chains: OpenChains, *, sweep: bool) -> None:
+        """Compile the parts in use. With ``sweep``, those without a call since the last sweep are left out.
+
+        Raises:
+            ConfigError: a part cannot be read or compiled.
+        """
+        wanted: dict[str, _Wanted] = {}
+        if before is not None:
+            # Calls with the old configuration may still mark a part.
+            used = before.routes.used
+            self.routes.used = set() if sweep else used
+            for key, host in before.routes.hosts.items():
+                # The state of a filter, such as the count of a limit, must not start again.
+                if not sweep or key in used or any(entry.plan.kept for entry in host.entries()):
+                    self.routes.load(key, host)
+            for name, was in before._wanted.items():
+                if not sweep or (name, "") in used:
+                    keys = {key for key in was.keys if not sweep or (name, key) in used}
+                    wanted[name] = _Wanted(was.host, was.port, keys)
+        for listener, chain in open_chains:
+            wanted.setdefault(listener.name, _Wanted(listener.host, listener.port)).keys.update(
+                chain.match.server_names
+            )
+        for name, each in wanted.items():
+            for listener in self._listeners_at(each.host, each.port):
+                if listener.name == name:
+                    self._compile(listener, each.keys)
+
+    def with_listeners(self, own: Mapping[str, CompiledListener]) -> Mapping[str, CompiledListener]:
+        """The listeners of a configuration, and those that are loaded now or later."""
+        return _AllListeners(own, self.listeners)
+
+    # Routes.
+
+    def selector(self, manager: HttpManager) -> Selector:
+        """The same as ``Router.selector``."""
+        name = "" if manager.route_by_port else manager.route_table
+        if name and self.catalog.table(name) is None:
+            raise ConfigError(f"the route table {name!r} does not exist")
+        if name and manager.virtual_host:
+            host = self.routes.load((name, manager.virtual_host))
+            if host is None:
+                raise ConfigError(f"the route table {name} has no virtual host {manager.virtual_host!r}")
+            self.routes.used.add((name, host.name))
+            return host.select
+        if name not in self._finders:
+            self._finders[name] = HostFinder(partial(self.routes.find, manager))
+        return self._finders[name].select
+
+    # Listeners.
+
+    def listener_for(self, destination: Address, others: Iterable[Listener]) -> Listener | None:
+        """Select and compile the listener of a captured connection. ``others``: those that are not in packs.
+
+        Raises:
+            Denied: it cannot be read or compiled.
+        """
+        try:
+            return self._listener_for(destination, others)
+        except ConfigError as error:
+            raise Denied(self.report(error)) from error
+
+    def _listener_for(self, destination: Address, others: Iterable[Listener]) -> Listener | None:
+        host, port = destination.host, destination.port
+        packed = self._destinations.get(destination)
+        if packed is None:
+            packed = self._listeners_at(host, port) or self._listeners_at("", port)
+            if len(self._destinations) >= _REMEMBERED:
+                self._destinations.clear()
+            self._destinations[destination] = packed
+        found = select_listener((*packed, *others), host, port)
+        for listener in packed:
+            if listener is found:
+                self.routes.used.add((listener.name, ""))
+                if listener.name not in self.listeners:
+                    self._compile(listener, set())
+        return found
+
+    def add_server_name(self, name: str, server_name: str) -> None:
+        """Add the filter chains for a server name to a listener that is ``partial``. Raises as ``listener_for``."""
+        wanted, keys = self._wanted[name], packs.keys_for(server_name.lower())
+        try:
+            key = next((key for key in keys if self.catalog.get(packs.CHAIN, name, key)), "")
+            self.routes.used.add((name, key))
+            if key and key not in wanted.keys:
+                listener = next(each for each in self._listeners_at(wanted.host, wanted.port) if each.name == name)
+                self._compile(listener, wanted.keys | {key})
+        except ConfigError as error:
+            raise Denied(self.report(error)) from error
+
+    def _listeners_at(self, host: str, port: int) -> tuple[Listener, ...]:
+        found = self.catalog.listeners(host, port)
+        if found or not host.startswith(VIRTUAL):
+            return found
+        # Loaded here because only sidecars that resolve names of the mesh get such connections.
+        from meshd.proxy.capture.records import packed_virtual_listeners
+
+        return packed_virtual_listeners(self.catalog, Address(host, port), self._namespace)
+
+    def _compile(self, listener: Listener, keys: set[str]) -> None:
+        whole = self.catalog.with_chains(listener, sorted(keys))
+        whole = whole if self._limits is None else with_limits(whole, self._limits)
+        compiled = compile_listener(whole, self.selector, self.routes.context, self._deps)
+        self.listeners[listener.name] = attrs.evolve(compiled, partial=any(map(packs.is_separate, listener.chains)))
+        self._wanted[listener.name] = _Wanted(listener.host, listener.port, keys)
+
+    # Clusters.
+
+    def cluster(self, name: str) -> Cluster | None:
+        """A cluster for the labels of metrics. None if it cannot be read; its calls have reported this."""
+        try:
+            return self.catalog.cluster(name)
+        except ConfigError:
+            return None
+
+    def members(self, name: str) -> tuple[Cluster, tuple[Endpoint, ...]] | None:
+        """A cluster for this process with its endpoints; None if the packs do not have it.
+
+        Raises:
+            ConfigError: it cannot be read.
+        """
+        cluster = self.catalog.cluster(name)
+        return None if cluster is None else (self._deps.others.share_limits(cluster), self.catalog.endpoints(name))
+
+    def cluster_problem(self, name: str) -> str:
+        """Why a cluster cannot be loaded; "" if it can, or does not exist."""
+        try:
+            self.members(name)
+        except ConfigError as error:
+            return self.report(error)
+        return ""
+
+    def caller(self, principal: str, host: str) -> Peer | None:
+        """The workload of a client for the labels of metrics. None if it is unknown, or cannot be read."""
+        try:
+            return self.untracked.caller(principal, host)
+        except ConfigError as error:
+            self.report(error)
+            return None
+
+
+def prepare_services(
+    snapshot: Snapshot,
+    before: LoadedServices | None,
+    open_chains: OpenChains,
+    deps: ProxyDependencies,
+    store: FilterStateStore,
+    *,
+    sweep: bool,
+) -> tuple[LoadedServices, TrackedCatalog]:
+    """The services for a snapshot, which may be ``before``, and the catalog that they get when it is committed.
+
+    Raises:
+        ConfigError: a part in use cannot be read or compiled.
+    """
+    if before is None or sweep:
+        catalog = TrackedCatalog(catalog_of(snapshot))
+        catalog.forget()
+    else:
+        catalog, same = before.follow(snapshot)
+        if same:
+            return before, catalog
+    if catalog.get(packs.FILTERS, ""):
+        # These modules need 50 ms, which would delay the first call of a service.
+        import_module("meshd.policy.chain")
+    services = LoadedServices(snapshot, catalog, deps, store.claim())
+    try:
+        services.inherit(before, open_chains, sweep=sweep)
+    except BaseException:
+        services.kept.release()
+        raise
+    return services, catalog
+
+
+def without_packed(snapshot: Snapshot) -> Snapshot:
+    """The snapshot without its own copies of clusters in packs, such as that of an authorizer. The packs have priority.
+
+    Raises:
+        ConfigError: a pack cannot be read.
+    """
+    catalog = catalog_of(snapshot)
+    names = {each.name for each in snapshot.clusters if each.service and catalog.cluster(each.name) is not None}
+    if not names:
+        return snapshot
+    clusters = tuple(each for each in snapshot.clusters if each.name not in names)
+    endpoints = tuple(each for each in snapshot.endpoints if each.cluster not in names)
+    return attrs.evolve(snapshot, clusters=clusters, endpoints=endpoints)
+
+
+def _table_names(manager: HttpManager, authority: bytes, hosts: Iterable[HostKey]) -> set[str]:
+    """The route tables from which ``select_table`` may choose."""
+    if not manager.route_by_port:
+        return {manager.route_table}
+    if port := port_of(authority):
+        return {port.decode("ascii", "replace"), HTTP_PROXY_TABLE}
+    return {"80", HTTP_PROXY_TABLE, *(table for table, _ in hosts)}
+
+
+class _AllListeners(Mapping[str, CompiledListener]):
+    """The listeners of a configuration, and those that were loaded from its packs so far."""
+
+    __slots__ = ("_loaded", "_own")
+
+    def __init__(self, own: Mapping[str, CompiledListener], loaded: Mapping[str, CompiledListener]) -> None:
+        self._own = own
+        self._loaded = loaded
+
+    def __getitem__(self, name: str) -> CompiledListener:
+        return self._own.get(name) or self._loaded[name]
+
+    def __iter__(self) -> Iterator[str]:
+        return iter({**self._own, **self._loaded})
+
+    def __len__(self) -> int:
+        return sum(1 for _ in self)

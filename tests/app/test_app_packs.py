@@ -1,0 +1,112 @@
+"""Real programs in a mesh with packs: workers, a hot restart, and a restart without the control plane."""
+
+from __future__ import annotations
+
+import signal
+import socket
+import sys
+import threading
+from collections.abc import Iterator
+from contextlib import ExitStack
+from http.client import HTTPConnection
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from pathlib import Path
+
+import pytest
+
+from tests.packed import filler, resource, route, service
+from tests.ports import free_port
+from tests.programs import PATIENCE, finished, running, until
+
+pytestmark = [
+    pytest.mark.slow,
+    pytest.mark.long,
+    pytest.mark.skipif(sys.platform != "linux", reason="only Linux shares connections out among processes"),
+]
+
+
+class Application(BaseHTTPRequestHandler):
+    """Responds with the header ``x-rule``. A request to ``/wait`` gets its response when the server is released."""
+
+    protocol_version = "HTTP/1.1"
+
+    def do_GET(self) -> None:
+        if self.path == "/wait":
+            self.server.waiting.set()
+            self.server.released.wait(PATIENCE)
+        body = self.headers.get("x-rule", "").encode()
+        self.wfile.write(b"HTTP/1.1 200 OK\r\ncontent-length: %d\r\n\r\n%b" % (len(body), body))
+
+
+@pytest.fixture
+def application() -> Iterator[ThreadingHTTPServer]:
+    with ThreadingHTTPServer(("127.0.0.1", 0), Application) as server:
+        server.waiting, server.released = threading.Event(), threading.Event()
+        threading.Thread(target=server.serve_forever, daemon=True).start()
+        yield server
+        server.released.set()
+        server.shutdown()
+
+
+def call(port: int, host: str) -> tuple[int, str]:
+    """By a new connection, so by either worker."""
+    connection = HTTPConnection("127.0.0.1", port, timeout=PATIENCE)
+    try:
+        connection.request("GET", "/", headers={"Host": host})
+        response = connection.getresponse()
+        return response.status, response.read().decode()
+    finally:
+        connection.close()
+
+
+def apply_rules(home: Path, value: str) -> None:
+    headers = f", headers: {{request: {{set: {{x-rule: {value}}}}}}}"
+    (home / "rules.yaml").write_text("".join(route(name, f"host: {name}", headers) for name in "abc"))
+    code, text = finished(home, "apply", "-f", str(home / "rules.yaml"))
+    assert code == 0, text
+
+
+@pytest.mark.parametrize("workers", ["1", "2"])
+def test_a_sidecar_calls_services_from_its_packs(tmp_path: Path, application, workers: str) -> None:
+    store, port = tmp_path / "store", free_port()
+    store.mkdir()
+    ports = f"{{port: 80, targetPort: {application.server_port}, name: http}}"
+    services = "".join(service(name, f"10.96.0.{at}", ports, "127.0.0.1") for at, name in enumerate("abc", 1))
+    limit = resource("DestinationRule", "a", "host: a, trafficPolicy: {connectionPool: {http: {http2MaxRequests: 1}}}")
+    (store / "services.yaml").write_text(filler(11) + services + limit)
+    quiet = ("--admin", "off", "--health", "off", "--stats", "off", "--access-log", "off", "--drain-timeout", "1")
+    sidecar = ("sidecar", "--service", "client", "--outbound", f"127.0.0.1:{port}", "--workers", workers, *quiet)
+    with ExitStack() as stack:
+        where = ("--store", str(store), "--listen", "127.0.0.1:0", "--console", "off")
+        control = stack.enter_context(running(tmp_path, "control", *where))
+        control.wait_for("INFO serving")
+        apply_rules(tmp_path, "old")
+        first = stack.enter_context(running(tmp_path, *sidecar))
+        first.wait_for("INFO ready")
+        assert "clusters=3" in first.text, "it has compiled no service"
+        assert {call(port, "a") for _ in range(10)} == {(200, "old")}
+
+        with socket.create_connection(("127.0.0.1", port), PATIENCE) as held:
+            held.sendall(b"GET /wait HTTP/1.1\r\nHost: a\r\n\r\n")
+            assert application.waiting.wait(PATIENCE)
+            until(lambda: {call(port, "a")[0] for _ in range(20)} == {503}, "the limit applies to all workers together")
+            application.released.set()
+            assert b" 200 " in held.recv(100)
+
+        apply_rules(tmp_path, "new")
+        assert finished(tmp_path, "wait")[0] == 0
+        assert {call(port, name) for name in "ab" * 10} == {(200, "new")}
+        assert "filler10" in finished(tmp_path, "proxy-config", "clusters", "client")[1]
+
+        second = stack.enter_context(running(tmp_path, *sidecar, "--takeover"))
+        second.wait_for("INFO ready")
+        assert first.wait() == 0
+        assert call(port, "b") == (200, "new")
+
+        control.signal(signal.SIGKILL)
+        control.wait()
+        assert second.stop() == 0
+        third = stack.enter_context(running(tmp_path, *sidecar))
+        third.wait_for("INFO ready")
+        assert {call(port, "c") for _ in range(10)} == {(200, "new")}
+        assert "Traceback" not in first.text + second.text + third.text
