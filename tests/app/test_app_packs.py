@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import signal
 import socket
 import sys
@@ -11,6 +12,7 @@ from contextlib import ExitStack
 from http.client import HTTPConnection
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
+from urllib.request import ProxyHandler, build_opener
 
 import pytest
 
@@ -74,15 +76,28 @@ def test_a_sidecar_calls_services_from_its_packs(tmp_path: Path, application, wo
     services = "".join(service(name, f"10.96.0.{at}", ports, "127.0.0.1") for at, name in enumerate("abc", 1))
     limit = resource("DestinationRule", "a", "host: a, trafficPolicy: {connectionPool: {http: {http2MaxRequests: 1}}}")
     (store / "services.yaml").write_text(filler(11) + services + limit)
-    quiet = ("--admin", "off", "--health", "off", "--stats", "off", "--access-log", "off", "--drain-timeout", "1")
+    quiet = (
+        "--admin",
+        "127.0.0.1:0",
+        "--health",
+        "off",
+        "--stats",
+        "off",
+        "--access-log",
+        "off",
+        "--drain-timeout",
+        "1",
+    )
     sidecar = ("sidecar", "--service", "client", "--outbound", f"127.0.0.1:{port}", "--workers", workers, *quiet)
     with ExitStack() as stack:
         where = ("--store", str(store), "--listen", "127.0.0.1:0", "--console", "off")
         control = stack.enter_context(running(tmp_path, "control", *where))
         control.wait_for("INFO serving")
         apply_rules(tmp_path, "old")
-        first = stack.enter_context(running(tmp_path, *sidecar))
+        first = stack.enter_context(running(tmp_path, *sidecar, python=("-X", "importtime")))
         first.wait_for("INFO ready")
+        assert "meshd.proxy.services" in first.text
+        assert workers != "1" or "meshd.protocol.snapshot.filters" not in first.text, "no service has filters"
         assert "clusters=3" in first.text, "it has compiled no service"
         assert {call(port, "a") for _ in range(10)} == {(200, "old")}
 
@@ -97,6 +112,11 @@ def test_a_sidecar_calls_services_from_its_packs(tmp_path: Path, application, wo
         assert finished(tmp_path, "wait")[0] == 0
         assert {call(port, name) for name in "ab" * 10} == {(200, "new")}
         assert "filler10" in finished(tmp_path, "proxy-config", "clusters", "client")[1]
+
+        admin = first.wait_for(r"INFO ready .*admin=(\S+)")[1]
+        for page in ("config_dump", "clusters?format=json"):
+            with build_opener(ProxyHandler({})).open(f"http://{admin}/{page}", timeout=PATIENCE) as response:
+                assert "filler10" in str(json.load(response))
 
         second = stack.enter_context(running(tmp_path, *sidecar, "--takeover"))
         second.wait_for("INFO ready")

@@ -38,6 +38,9 @@ from meshd.protocol.snapshot.root import Snapshot
 if TYPE_CHECKING:
     from meshd.protocol.snapshot.catalog import Catalog
 
+MOST_KNOWN = 1024
+"""The maximum number of remembered names from packs."""
+
 
 class Names(Protocol):
     """The names of the mesh."""
@@ -86,8 +89,17 @@ class PackedNames:
 
     catalog: Catalog
     namespace: str
+    _known: dict[str, tuple[str, ...] | None] = attrs.field(factory=dict, init=False)
+    """The last results, because many clients resolve a name for each call."""
 
     def find(self, name: str) -> tuple[str, ...] | None:
+        if name not in self._known:
+            if len(self._known) >= MOST_KNOWN:
+                self._known.clear()
+            self._known[name] = self._search(name)
+        return self._known[name]
+
+    def _search(self, name: str) -> tuple[str, ...] | None:
         # Only sidecars with packs load this module.
         from meshd.protocol.snapshot import packs
 

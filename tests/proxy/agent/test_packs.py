@@ -5,9 +5,11 @@ from __future__ import annotations
 import json
 import os
 
+import attrs
 import pytest
 
 from meshd.protocol.snapshot.catalog import catalog_of
+from meshd.protocol.snapshot.decoder import decode
 from meshd.testing import Mesh
 from tests.packed import SUBSETS, filler, resource, route
 
@@ -44,6 +46,18 @@ async def test_the_first_call_needs_no_control_plane_also_after_a_restart(mesh: 
     assert all(node.scope.packs for node in mesh.control.components.nodes)
 
 
+async def test_a_proxy_that_does_not_ask_for_packs_gets_all_services(mesh: Mesh) -> None:
+    await mesh.apply(filler(11))
+    await mesh.service("client")
+    components = mesh.control.components
+    scope = next(iter(components.nodes)).scope
+    for older in (attrs.evolve(scope, packs=False), attrs.evolve(scope, reads=3)):
+        published = components.publisher.current(older)
+        snapshot = decode(published.manifest, published.parts.__getitem__)
+        assert not snapshot.packs
+        assert len(snapshot.clusters) > 110
+
+
 async def test_a_confirmed_rule_applies_and_old_packs_leave_the_disk(mesh: Mesh) -> None:
     sidecar = await start(mesh)
     for subset, text in (("v1", "one"), ("v2", "two")):
@@ -55,6 +69,7 @@ async def test_a_confirmed_rule_applies_and_old_packs_leave_the_disk(mesh: Mesh)
     assert stored == {*poller._parts, *(pack.digest for pack in places if pack is not None)}
 
 
+@pytest.mark.long
 async def test_damaged_packs_are_fetched_again(mesh: Mesh, caplog: pytest.LogCaptureFixture) -> None:
     sidecar = await start(mesh)
     catalog = catalog_of(sidecar.engine.config.snapshot)
