@@ -23,7 +23,7 @@ from http.client import HTTPConnection
 from http.server import ThreadingHTTPServer
 from pathlib import Path
 
-from benchmarks.lab import cpu_seconds, free_port, resident_kib
+from benchmarks.lab import free_port, resident_kib
 from benchmarks.startup import MESHD, Application
 from meshd.control import discovery
 
@@ -106,6 +106,12 @@ def documents(number: int, applications: list[int], moved: int = 0) -> str:
         ENDPOINT.format(name=name, at=at, address=host, port=port, tls=tls) for at, (host, port) in enumerate(places)
     )
     return SERVICE.format(name=name, address=f"10.96.{low}", port=port_of(number)) + "".join(endpoints)
+
+
+def cpu_seconds(pid: int) -> float:
+    """The processor time of a process, including its threads that have ended."""
+    # This is the number of the clock that clock_getcpuclockid(3) returns on Linux.
+    return time.clock_gettime(~pid << 3 | 2)
 
 
 def until(holds: Callable[[], object], process: subprocess.Popen[bytes], log: Path) -> None:
