@@ -168,6 +168,9 @@ class TaskPool(Generic[Work]):
 
 READS_PER_TURN: Final = 32
 """Number of reads without a pause before other tasks run."""
+FEW_STREAMS: Final = 2
+"""With TLS, every send creates a record. Above this number of streams, it is cheaper to wake the writer, which combines
+their output."""
 CHECK_INTERVAL: Final = 60.0
 """Seconds between two checks of the deadlines of a connection, unless a limit is shorter."""
 CLOSE_TIMEOUT: Final = 1.0
@@ -257,8 +260,8 @@ class H2Engine:
         # send.
         self._rest = b""
         self._broken: Exception | None = None
-        # With TLS, every send creates a record, so it is better to combine the output first.
-        self._writing = connection.tls is not None
+        self._writing = False
+        self._secure = connection.tls is not None
         self._drained = Waiter()
         self._reading = trio.CancelScope()
         self._queue: dict[int, Stream] = {}
@@ -302,7 +305,6 @@ class H2Engine:
             self._timer.cancel()
 
     async def _write(self) -> None:
-        secure = self.connection.tls is not None
         try:
             while not self.closed:
                 if self._broken is not None:
@@ -318,7 +320,7 @@ class H2Engine:
                 elif self._finishing:
                     return
                 else:
-                    self._writing = secure
+                    self._writing = False
                     await self._output.wait()
         except (MeshdError, trio.ClosedResourceError) as error:
             self.fail(error)
@@ -356,7 +358,7 @@ class H2Engine:
         """Send the output, if there is any. Never waits, and never raises an exception because of the peer."""
         if not self.codec.pending:
             return
-        if not (self._writing or self.closed):
+        if not (self._writing or self.closed or (self._secure and len(self.streams) > FEW_STREAMS)):
             data = self.codec.take_output()
             try:
                 sent = self.connection.send_nowait(data)
@@ -367,7 +369,7 @@ class H2Engine:
                 if sent == len(data):
                     return
                 self._rest = data[sent:]
-            self._writing = True
+        self._writing = True
         self._output.wake()
 
     def finish(self) -> None:
