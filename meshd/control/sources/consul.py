@@ -4,7 +4,8 @@ Source: Consul's HTTP API documentation (catalog, health, blocking queries), and
 (``pilot/pkg/serviceregistry/consul``).
 
 Two blocking queries wait for changes. One returns when an instance is added, removed or changed, the other when a
-check becomes critical. Then everything is read. So a catalog of any size needs only two waiting connections. With one
+check becomes critical. The first does not name the service, so everything is read then. After the second, only the
+services of the changed checks are read. So a catalog of any size needs only two waiting connections. With one
 connection for each service, a large catalog would exceed the agent's limit (``http_max_conns_per_client``).
 
 Consul leaves out what the token has no right to read, and responds with the status 200. Such an incomplete response
@@ -15,7 +16,7 @@ has the service ``consul``, so responses are incomplete if it was visible before
 from __future__ import annotations
 
 import math
-from collections.abc import Awaitable, Callable, Iterator, Mapping
+from collections.abc import Awaitable, Callable, Collection, Iterator, Mapping
 from functools import partial
 from typing import Final, TypeVar
 from urllib.parse import quote, urlencode
@@ -32,9 +33,11 @@ from meshd.control.sources.consul_catalog import (
     CONSISTENT,
     LONGEST,
     OWN,
+    Check,
     Index,
     add_hidden,
     documents_of,
+    read_checks,
     read_instances,
     read_names,
 )
@@ -97,22 +100,22 @@ class Agent:
         for client in self._clients:
             client.close()
 
-    async def wait(self, path: str, index: Index) -> Index:
-        """Wait until the content of this path may have changed since ``index``.
+    async def wait(self, path: str, index: Index) -> tuple[Index, bytes]:
+        """Wait until the content of this path may have changed since ``index``. Return the new index and content.
 
         Raises:
             ServiceError: the agent fails for longer than usual, or rejects the request.
         """
         current = index
 
-        async def ask(_: str) -> Index:
+        async def ask(_: str) -> tuple[Index, bytes]:
             nonlocal current
             try:
                 answer = await self._ask(path, current.query, waiting=True)
             except ServiceError:
                 current = current.reset()
                 raise
-            return current.after(_text(answer, INDEX))
+            return current.after(_text(answer, INDEX)), answer.body
 
         return await self._retry(ask)
 
@@ -218,7 +221,8 @@ def _is_filtered(answer: ClientResponse) -> bool:
 
 # The services of a Consul datacenter, published completely after every change.
 
-CHANGES: Final = (SERVICES, "health/state/critical")
+CRITICAL: Final = "health/state/critical"
+CHANGES: Final = (SERVICES, CRITICAL)
 QUIET: Final = 0.05 * SECONDS
 """Changes within this time are read together, because a deployment changes many instances at once."""
 SERVICES_PER_SECOND: Final = 200
@@ -285,20 +289,27 @@ class ConsulSource:
 
     async def _wait(self, agent: Agent, path: str, changes: _Changes) -> None:
         pace = Buckets(QUERY_RATE)
+        critical: frozenset[Check] | None = None
         while True:
             before = self._indexes[path]
-            now = await agent.wait(path, before)
+            now, body = await agent.wait(path, before)
+            last, critical = critical, _checks_of(body) if path == CRITICAL else None
             self._compare(before, now)
             self._indexes[path] = now
             if now != before:
-                changes.set()
+                changes.set(() if last is None or critical is None else {service for service, _, _ in last ^ critical})
             await trio.sleep(pace.wait_for(path, trio.current_time()))
             # A little longer, so that a rounding error does not cause an unnecessary request.
             pace.take(path, trio.current_time() + QUIET)
 
     async def _keep_reading(self, agent: Agent, changes: _Changes, publish: Callable[[SourceSet], None]) -> None:
+        due = trio.current_time() + min(RESYNC_INTERVAL, self._unsure_for())
         while True:
-            await changes.wait(min(HIDDEN_AGAIN if self._hidden else RESYNC_INTERVAL, self._unsure_for()))
+            named = await changes.wait(max(0.0, due - trio.current_time()))
+            if named and trio.current_time() < due and await self._read_health(agent, named):
+                publish(self._set())
+                await trio.sleep(len(named) / SERVICES_PER_SECOND)
+                continue
             before = self._indexes[SERVICES]
             catalog = await agent.catalog()
             self._compare(before, catalog.index)
@@ -319,6 +330,19 @@ class ConsulSource:
             self._absent = {name: since for name, since in self._absent.items() if name in read}
             publish(self._set())
             await trio.sleep(len(names) / SERVICES_PER_SECOND)
+            due = trio.current_time() + min(HIDDEN_AGAIN if self._hidden else RESYNC_INTERVAL, self._unsure_for())
+
+    async def _read_health(self, agent: Agent, names: Collection[str]) -> bool:
+        """Read services whose checks have changed. Return False if more has changed, so that everything must be read."""
+        if self._hidden or self._unsure_for() < math.inf or any(name not in self._read for name in names):
+            return False
+        for name in names:
+            found = await agent.instances(name)
+            now, known = ([(each.node, each.id) for each in some] for some in (found.instances, self._read[name]))
+            if found.filtered or now != known:
+                return False
+            self._read[name] = found.instances
+        return True
 
     async def _read_service(
         self, agent: Agent, name: str, read: dict[str, tuple[Instance, ...]], *, missing: bool, unmarked: bool
@@ -385,18 +409,34 @@ async def _wait_credential(agent: Agent, changes: _Changes) -> None:
             changes.set()
 
 
+def _checks_of(body: bytes) -> frozenset[Check] | None:
+    try:
+        return read_checks(body)
+    except ConfigError:
+        # Without the checks, everything is read, and that reports an agent that does not work.
+        return None
+
+
 class _Changes:
     """An event for changes, set by several tasks and awaited by one."""
 
     def __init__(self) -> None:
         self._event = trio.Event()
+        self._services: set[str] = set()
 
-    def set(self) -> None:
+    def set(self, services: Collection[str] = ()) -> None:
+        """Report a change of these services; without any, of all."""
+        self._services.update(services or ("",))
         self._event.set()
 
-    async def wait(self, most: float) -> None:
-        """Wait for a change, and a moment longer for related changes, but at most ``most`` seconds."""
+    async def wait(self, most: float) -> Collection[str]:
+        """Wait for a change, and a moment longer for related changes, but at most ``most`` seconds.
+
+        Returns:
+            The changed services; none if they are not all known.
+        """
         with trio.move_on_after(most):
             await self._event.wait()
             await trio.sleep(QUIET)
-        self._event = trio.Event()
+        services, self._services, self._event = self._services, set(), trio.Event()
+        return () if "" in services else services

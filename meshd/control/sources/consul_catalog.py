@@ -54,6 +54,22 @@ def read_instances(body: bytes) -> tuple[Instance, ...]:
     return tuple(sorted(made, key=lambda each: (each.node, each.id)))
 
 
+Check = tuple[str, str, str]
+"""The service of a check, "" for a check of a node; its node; and its ID."""
+
+
+def read_checks(body: bytes) -> frozenset[Check]:
+    """Return the checks of a list.
+
+    Raises:
+        ConfigError: the response is not a list of checks.
+    """
+    found = (expect(dict, each, "a check") for each in expect(list, parse_json(body), "a list of checks"))
+    return frozenset(
+        (member(each, "ServiceName", str), member(each, "Node", str), member(each, "CheckID", str)) for each in found
+    )
+
+
 def add_hidden(found: tuple[Instance, ...], known: tuple[Instance, ...]) -> tuple[Instance, ...]:
     """Return the instances of an incomplete response, and the known ones that it leaves out."""
     shown = {(each.node, each.id) for each in found}

@@ -36,6 +36,8 @@ class Consul:
 
     def __init__(self, network: MemoryNetwork, nursery: trio.Nursery) -> None:
         self.index = 100
+        self._checks_changed = 0
+        """The number of changes that have not affected the catalog."""
         self.services: dict[str, dict[int, str]] = {"consul": {}}
         self.refuse: dict[str, tuple[int, str]] = {}
         self.headers: list[tuple[bytes, bytes]] = []
@@ -55,6 +57,14 @@ class Consul:
     def put(self, service: str, number: int, status: str = "passing") -> None:
         self.services.setdefault(service, {})[number] = status
         self.tell()
+
+    def check(self, service: str, number: int, status: str) -> None:
+        """Change only the status of an instance."""
+        self._checks_changed += 1
+        self.put(service, number, status)
+
+    def _index_of(self, path: str) -> int:
+        return self.index - self._checks_changed if path == "catalog/services" else self.index
 
     def remove(self, service: str, numbers: Iterable[int] = ()) -> None:
         for number in numbers:
@@ -92,11 +102,11 @@ class Consul:
                 return
         if "index" in query:
             with trio.move_on_after(float(query["wait"].removesuffix("s")) * 17 / 16):
-                while self.index <= int(query["index"]):
+                while self._index_of(path) <= int(query["index"]):
                     await self._changed.wait()
         whole = self._answer(path)
         shown = self._filter(path, whole, (received.headers.get(b"x-consul-token") or b"").decode())
-        headers = [(b"x-consul-index", str(self.index).encode()), *self.headers]
+        headers = [(b"x-consul-index", str(self._index_of(path)).encode()), *self.headers]
         if self.marks and shown != whole:
             headers.append((b"x-consul-results-filtered-by-acls", b"true"))
         await answer(200, json.dumps(shown).encode(), headers)(stream, received)
@@ -121,7 +131,10 @@ class Consul:
             return {name: [] for name in self.services}
         if path == "health/state/critical":
             return [
-                number for each in self.services.values() for number, status in each.items() if status == "critical"
+                {"Node": "here", "CheckID": f"c{number}", "ServiceName": name}
+                for name, each in self.services.items()
+                for number, status in each.items()
+                if status == "critical"
             ]
         name = path.removeprefix("health/service/")
         return [entry(name, number, status) for number, status in self.services.get(name, {}).items()]

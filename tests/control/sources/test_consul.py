@@ -294,3 +294,15 @@ async def test_a_server_that_forgets_the_time_is_not_asked_without_end(
     asked = len(harness.consul.upstream.requests)
     await trio.sleep(40)
     assert len(harness.consul.upstream.requests) - asked < 120
+
+
+async def test_a_changed_check_reads_only_its_service(harness: Harness, autojump_clock: MockClock) -> None:
+    consul = harness.consul
+    consul.put("ratings", 1)
+    await trio.sleep(5)
+    before = len(consul.asked("health/service/"))
+    for status, called in (("critical", set()), ("passing", {"reviews-1"})):
+        consul.check("reviews", 1, status)
+        await trio.sleep(5)
+        assert harness.called == {"ratings-1", "reviews-2", *called}
+    assert [each.rpartition("/")[2] for each in consul.asked("health/service/")[before:]] == ["reviews", "reviews"]
