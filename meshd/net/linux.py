@@ -1,4 +1,4 @@
-"""Reads from the Linux kernel: the original destination of a redirected connection, unacknowledged data, listening ports, and the addresses of this machine.
+"""Reads from the Linux kernel: the original destination of a redirected connection, unacknowledged data, listening ports, the addresses of this machine, and its file systems.
 
 Original destination: connection tracking stores it for REDIRECT and DNAT. TPROXY changes nothing, so there it is the
 local address of the socket. Source: linux/netfilter_ipv4.h and linux/netfilter_ipv6/ip6_tables.h.
@@ -200,3 +200,32 @@ def own_addresses() -> tuple[str, ...]:
                 answer = fcntl.ioctl(sock, _ADDRESS_OF, struct.pack("256s", name.encode()[:15]))
                 found.append(socket.inet_ntoa(answer[20:24]))
     return tuple(address for address in found if not is_loopback(address))
+
+
+_SHARED_FILE_SYSTEMS: Final = (
+    "nfs",
+    "cifs",
+    "smb",
+    "ceph",
+    "fuse",
+    "gfs",
+    "ocfs",
+    "lustre",
+    "gpfs",
+    "beegfs",
+    "afs",
+    "9p",
+    "virtiofs",
+)
+
+
+def is_local_directory(path: Path, mounts: Path = Path("/proc/self/mounts")) -> bool:
+    """Whether it is known that only this machine changes a directory, so that inotify reports every change in it."""
+    try:
+        real, rows = path.resolve(), [line.split() for line in mounts.read_text(errors="surrogateescape").splitlines()]
+    except OSError:
+        return False
+    points = {Path(point.replace("\\040", " ")): kind for _, point, kind, *_ in rows}
+    own = max((each for each in points if real.is_relative_to(each)), key=lambda each: len(each.parts), default=None)
+    kinds = [kind for point, kind in points.items() if point == own or point.is_relative_to(real)]
+    return bool(kinds) and not any(kind.startswith(_SHARED_FILE_SYSTEMS) for kind in kinds)

@@ -7,11 +7,19 @@ import socket
 import struct
 import subprocess
 import sys
+from pathlib import Path
 
 import pytest
 
 from meshd.net.address import Address
-from meshd.net.linux import REPEATED, decode, default_route_interface, is_unacknowledged, original_destination
+from meshd.net.linux import (
+    REPEATED,
+    decode,
+    default_route_interface,
+    is_local_directory,
+    is_unacknowledged,
+    original_destination,
+)
 from tests.namespaces import PATH, reason_against
 from tests.programs import PATIENCE
 
@@ -131,3 +139,13 @@ def test_a_client_that_was_coming_here_was_not_captured() -> None:
 def test_where_nothing_tracks_connections_nobody_knows() -> None:
     with socket.socket() as sock:
         assert original_destination(sock, Address("127.0.0.1", 1)) is None
+
+
+def test_a_directory_is_local_unless_it_is_on_or_above_a_network_file_system(tmp_path: Path) -> None:
+    mounts = tmp_path / "mounts"
+    assert not is_local_directory(tmp_path, mounts)
+    mounts.write_text(
+        "/dev/a / ext4 rw 0 0\nhost:/ /no\\040such/shared nfs4 rw 0 0\ntmpfs /no\\040such/shared/own tmpfs rw 0 0\n"
+    )
+    names = ("/no such", "/no such/shared/config", "/no such/shared/own", "/no such/other")
+    assert [is_local_directory(Path(each), mounts) for each in names] == [False, False, True, True]

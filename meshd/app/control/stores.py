@@ -30,6 +30,7 @@ from meshd.control.store.plan import RecordingMemory
 from meshd.errors import ConfigError, ProtocolError, StartError
 from meshd.net.address import Address, is_loopback
 from meshd.net.clients.service import Limits, Service, Trust
+from meshd.net.linux import is_local_directory
 
 if TYPE_CHECKING:
     from meshd.control.store.etcd import EtcdStore
@@ -191,7 +192,8 @@ def open_store(given: Source | None, settings: ControlSettings, state: Path, dep
         lambda: make_watcher([str(settings.store)]),
         run_sync=deps.work,
         after=memory.save,
-        expect=store.expect,
+        # Other control planes may write to a network file system, and no notification reports that.
+        expect=store.expect if is_local_directory(settings.store) else lambda _paths: None,
     )
     versions = VersionHistory(history, deps.work, deps.wall_clock)
     changes = Changes(versions, folder, lambda: memory.held, folder.name_of)
