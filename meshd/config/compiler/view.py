@@ -83,8 +83,8 @@ class SelectingFields:
     """Names of labels that select proxies."""
     preferred: frozenset[str]
     """Names of labels that set the preference of endpoints."""
-    addresses: frozenset[str]
-    """Addresses of workloads on which proxies listen for others, but not for themselves."""
+    address: bool = False
+    """Whether proxies listen on the proxy's address for others, so that this one must not."""
 
 
 @attrs.frozen(cache_hash=True)
@@ -101,14 +101,25 @@ class SharedView:
 
 def selecting_fields(mesh: Mesh) -> SelectingFields:
     """The properties that all rules of a mesh use."""
-    addresses = (
-        backend.host
-        for service in mesh.services
-        if (service.headless or service.source is Source.CLIENT) and (service.places or not service.addresses)
-        for _, backends in backends_of(mesh, service)
-        for backend in backends
+    return SelectingFields(frozenset(_selecting(mesh)), _PLACES | frozenset(_preferring(mesh)))
+
+
+def _is_listened_on(mesh: Mesh, address: str, memo: ResultCache) -> bool:
+    return address in memo.call(_workload_addresses, mesh, memo)
+
+
+def _workload_addresses(mesh: Mesh, memo: ResultCache) -> frozenset[str]:
+    """The addresses of the workloads that clients connect to directly."""
+    services = memo.call(_services_without_address, mesh)
+    return frozenset(each.host for service in services for _, listed in backends_of(mesh, service) for each in listed)
+
+
+def _services_without_address(mesh: Mesh) -> tuple[Service, ...]:
+    return tuple(
+        each
+        for each in mesh.services
+        if (each.headless or each.source is Source.CLIENT) and (each.places or not each.addresses)
     )
-    return SelectingFields(frozenset(_selecting(mesh)), _PLACES | frozenset(_preferring(mesh)), frozenset(addresses))
 
 
 def _selecting(mesh: Mesh) -> Iterator[str]:
@@ -143,7 +154,7 @@ def without_unused_properties(scope: ProxyAttributes, used: SelectingFields) -> 
         kind=scope.kind,
         namespace=scope.namespace,
         labels=_only(scope.labels, used.labels),
-        address=scope.address if scope.address in used.addresses else "",
+        address=scope.address if used.address else "",
         trust_domain=scope.trust_domain,
     )
 
@@ -251,6 +262,8 @@ class ProxyView:
     def shared_view(self) -> SharedView:
         """The proxy without its specific properties, equal for all proxies that see the same services in the same way."""
         used = self.memo.call(selecting_fields, self.mesh)
+        if self.scope.address and self.memo.call(_is_listened_on, self.mesh, self.scope.address, self.memo):
+            used = attrs.evolve(used, address=True)
         zones = self._zones if self._uses_locality and self.memo.call(_mentions_zones, self.mesh) else None
         viewer = reduced_viewer(self.viewer, used) if self._uses_locality else None
         return SharedView(without_unused_properties(self.scope, used), viewer, zones, self._network_access)
