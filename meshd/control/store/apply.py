@@ -259,7 +259,7 @@ class ConfigurationChanger:
         return text
 
     async def _present(self, keys: Iterable[Key]) -> StoreView:
-        """Return the present content of the store, or of these resources.
+        """Return the present content of these resources.
 
         Raises:
             ChangeNotPossible: meshd cannot write to the store.
@@ -271,10 +271,12 @@ class ConfigurationChanger:
             raise ChangeNotPossible("elsewhere", [self.deps.elsewhere])
         names = {key.name for key in keys}
         registered = {each.key: each for each in self.deps.documents() if each.name in names and each.marks is None}
+        held = self.deps.held()
+        entries = [each for each in held.entries if each.key is not None and each.key.name in names]
         changed = (each for change in self.history.past.changes for each in change.objects)
         deleted = {name for action, name in changed if action == Action.DELETED}
         return StoreView(
-            self.deps.held(),
+            StoreContent(entries, held.digests),
             store.place_of,
             self.deps.name_of,
             store.read_text,

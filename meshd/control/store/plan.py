@@ -43,15 +43,14 @@ class StoreContent:
 
     def places(self, key: Key) -> tuple[Entry, ...]:
         """Return where a resource is defined, valid or not."""
-        return tuple(each for each in self._by_name.get((key.namespace, key.name), ()) if each.key == key)
+        return tuple(self._places.get(key, ()))
 
     @cached_property
-    def _by_name(self) -> dict[tuple[str, str], list[Entry]]:
-        # Names are much faster to hash than keys.
-        found: dict[tuple[str, str], list[Entry]] = {}
+    def _places(self) -> dict[Key, list[Entry]]:
+        found: dict[Key, list[Entry]] = {}
         for entry in self.entries:
             if entry.key is not None:
-                found.setdefault((entry.key.namespace, entry.key.name), []).append(entry)
+                found.setdefault(entry.key, []).append(entry)
         return found
 
 
