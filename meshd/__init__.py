@@ -1,3 +1,7 @@
 """meshd: a service mesh in one Python program."""
 
+from meshd.compiled import install_finder
+
 __version__ = "0.1.0"
+
+install_finder()

@@ -2,11 +2,8 @@
 
 It adds the commit to source archives and wheels, so that ``meshd version`` can print it.
 
-With ``MESHD_WHEEL_COMPILED=1``, it also compiles modules to C extensions (``make wheel-compiled``). ``pyproject.toml``
-has the list of the modules. Without this variable, wheels contain only Python.
-
-The environment variable ``MESHD_WHEEL_OPTIMIZATION`` is the level for the C compiler (``-O``), ``2`` by default. With
-``0`` the build needs half the time, and the modules are slower, which is enough for tests.
+With ``MESHD_WHEEL_COMPILED=1``, a wheel also gets the compiled modules of ``tools/compiler.py``. A release has compiled
+them already, and names their directory in ``MESHD_WHEEL_LIBRARY``. Without these variables, wheels contain only Python.
 """
 
 from __future__ import annotations
@@ -14,8 +11,9 @@ from __future__ import annotations
 import os
 import runpy
 import shutil
+import subprocess
+import sys
 import sysconfig
-from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Any
@@ -23,73 +21,7 @@ from typing import Any
 from hatchling.builders.hooks.plugin.interface import BuildHookInterface
 
 IS_COMPILED = os.environ.get("MESHD_WHEEL_COMPILED", "") not in {"", "0"}
-ERROR_FUNCTIONS = ("CPy_AddTraceback", "CPy_AttributeError", "CPy_TypeError", "CPy_TypeErrorTraceback")
-"""The functions of mypyc that its generated code calls after an error."""
-
-
-def cold_error_paths(made: Path) -> tuple[str, ...]:
-    """The compiler flags that move the code for errors out of each function.
-
-    This code is a quarter of all code. Without it, a request needs fewer lines of the processor's cache.
-    """
-    header = made / "cold.h"
-    declarations = (f"__typeof__({name}) {name} __attribute__((cold));" for name in ERROR_FUNCTIONS)
-    header.write_text("\n".join(["#include <Python.h>", "#include <CPy.h>", *declarations, ""]), encoding="ascii")
-    return "-include", str(header)
-
-
-def compile_modules(modules: list[str], made: Path) -> None:
-    """Write the extensions of these modules to the directory ``made/lib``."""
-    # Only builds with compiled modules have these packages.
-    from mypyc.build import mypycify
-    from setuptools import Distribution, Extension
-    from setuptools.command.build_ext import build_ext
-
-    # Otherwise the extensions contain the name of this temporary directory, which is different in each build.
-    same_paths = f"-ffile-prefix-map={made}=."
-    # Only Python's loader needs symbols of the extensions. Without the others, a process starts faster.
-    no_symbols = "-fvisibility=hidden"
-    # Nobody can act on warnings about generated code, and the search for them takes a quarter of the time.
-    no_warnings = "-w"
-    # The result is the same. gcc needs less time if it writes no temporary files and collects its garbage less often.
-    faster = ("-pipe", "--param=ggc-min-heapsize=262144")
-    flags = (same_paths, no_symbols, no_warnings, *faster)
-    cold = cold_error_paths(made)
-
-    class ParallelCompiler(build_ext):
-        """Compiles the files of an extension at the same time. The command of setuptools compiles one after the other."""
-
-        def build_extension(self, ext: Extension) -> None:
-            """Compile and link one extension."""
-            # The small extension for each module only loads the shared one, and does not have the headers of mypyc.
-            arguments = [*ext.extra_compile_args, *flags, *(cold if ext.include_dirs else ())]
-
-            def compile_file(source: str) -> list[str]:
-                return self.compiler.compile(
-                    [source],
-                    output_dir=self.build_temp,
-                    include_dirs=ext.include_dirs,
-                    extra_postargs=arguments,
-                )
-
-            # The largest files first, so that no long one remains at the end.
-            sources = sorted(ext.sources, key=os.path.getsize, reverse=True)
-            with ThreadPoolExecutor(os.cpu_count()) as pool:
-                objects = [each for found in pool.map(compile_file, sources) for each in found]
-            self.compiler.link_shared_object(objects, self.get_ext_fullpath(ext.name), build_temp=self.build_temp)
-
-    extensions = mypycify(
-        [f"{module.replace('.', '/')}.py" for module in modules],
-        opt_level=os.environ.get("MESHD_WHEEL_OPTIMIZATION", "2"),
-        debug_level="0",
-        multi_file=True,
-        target_dir=str(made / "c"),
-        group_name="meshd",
-    )
-    command = ParallelCompiler(Distribution({"name": "meshd", "ext_modules": extensions}))
-    command.build_lib, command.build_temp = str(made / "lib"), str(made / "objects")
-    command.ensure_finalized()
-    command.run()
+LIBRARY = os.environ.get("MESHD_WHEEL_LIBRARY")
 
 
 class BuildHook(BuildHookInterface):
@@ -113,17 +45,20 @@ class BuildHook(BuildHookInterface):
         self._folder = TemporaryDirectory(prefix="meshd-build-")
         made = Path(self._folder.name)
         self._add_commit(made / "commit.txt", build_data)
-        if not self.compiles:
-            return
-        compiler = (sysconfig.get_config_var("CC") or "cc").split()[0]
-        if shutil.which(compiler) is None:
-            self.app.display_warning(f"there is no C compiler ({compiler}): the wheel contains only Python")
-            return
-        compile_modules(self.config["modules"], made)
-        for file in (made / "lib").rglob("*.*"):
-            build_data["force_include"][str(file)] = str(file.relative_to(made / "lib"))
-        build_data["pure_python"] = False
-        build_data["infer_tag"] = True
+        library = self._compile(made / "library") if self.compiles else LIBRARY
+        if library and self.target_name == "wheel":
+            build_data["force_include"] |= {str(file): file.name for file in sorted(Path(library).iterdir())}
+            build_data["pure_python"] = False
+            build_data["infer_tag"] = True
+
+    def _compile(self, target: Path) -> Path | None:
+        compiler = os.environ.get("CC", "cc").split()[0]
+        if shutil.which(compiler) is None or not Path(sysconfig.get_path("include"), "Python.h").exists():
+            self.app.display_warning(f"{compiler} or Python's headers are missing: the wheel contains only Python")
+            return None
+        target.mkdir()
+        subprocess.run([sys.executable, "-m", "tools.compiler", target], cwd=self.root, check=True)
+        return target
 
     def _add_commit(self, file: Path, build_data: dict[str, Any]) -> None:
         root = Path(self.root)

@@ -3,8 +3,6 @@
 from __future__ import annotations
 
 import json
-import tomllib
-from pathlib import Path
 
 import yaml
 from typer.testing import CliRunner
@@ -12,7 +10,6 @@ from typer.testing import CliRunner
 import meshd.net.http.headers
 from meshd import __version__
 from meshd.cli.commands import application
-from meshd.cli.version import COMPILED_MODULE
 from meshd.protocol.snapshot.formats import FORMAT
 
 app = application()
@@ -39,9 +36,7 @@ def test_it_says_which_form_runs() -> None:
     text = "compiled to C" if compiled else "plain Python"
     lines = CliRunner().invoke(app, ["version"]).stdout.splitlines()
     assert f"request path: {text}" in lines
+    reason = json.loads(result.stdout)["not_compiled_because"]
+    assert (reason is None) is compiled
+    assert (f"not compiled because: {reason}" in lines) is not compiled
     assert f"configuration format: {FORMAT}" in lines
-
-
-def test_every_compiled_wheel_has_the_module_that_it_looks_for() -> None:
-    project = tomllib.loads((Path(__file__).parents[2] / "pyproject.toml").read_text("utf-8"))
-    assert COMPILED_MODULE in project["tool"]["hatch"]["build"]["hooks"]["custom"]["modules"]

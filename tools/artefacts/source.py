@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import platform
+import re
 import subprocess
 from pathlib import Path
 
@@ -51,6 +52,5 @@ def export(repository: Path, target: Path) -> Release:
     subprocess.run(["tar", "--extract", "--directory", target], input=archive, check=True)
     # The build hook takes the commit from this file, because there is no repository here.
     (target / "meshd" / "commit.txt").write_text(f"{commit}\n", encoding="ascii")
-    found: dict[str, str] = {}
-    exec((target / "meshd" / "__init__.py").read_text(encoding="utf-8"), found)  # noqa: S102 - two lines of our own
-    return Release(target, found["__version__"], commit, commit_time(repository, commit))
+    (version,) = re.findall(r'^__version__ = "(.+)"', (target / "meshd/__init__.py").read_text("utf-8"), re.MULTILINE)
+    return Release(target, version, commit, commit_time(repository, commit))

@@ -1,0 +1,136 @@
+"""Compiles the modules that ``pyproject.toml`` lists, for the Python that runs this program.
+
+``python -m tools.compiler DIRECTORY`` writes the files that ``meshd/compiled.py`` loads. They belong beside the package
+``meshd``. The variable ``CC`` selects the C compiler. The flags do not depend on how this Python was built.
+"""
+
+from __future__ import annotations
+
+import argparse
+import os
+import shlex
+import subprocess
+import sysconfig
+import tomllib
+from concurrent.futures import ThreadPoolExecutor
+from importlib.machinery import EXTENSION_SUFFIXES
+from importlib.metadata import distribution
+from pathlib import Path
+from tempfile import TemporaryDirectory
+from typing import Any
+
+from meshd.compiled import INDEX_SUFFIX, LIBRARY, checksum, entry_name
+
+ERROR_FUNCTIONS = ("CPy_AddTraceback", "CPy_AttributeError", "CPy_TypeError", "CPy_TypeErrorTraceback")
+"""The functions of mypyc that its generated code calls after an error."""
+FLAGS = (
+    # Those of Debian's Python.
+    "-fPIC",
+    "-DNDEBUG",
+    "-fwrapv",
+    "-fstack-protector-strong",
+    # Only Python's loader needs symbols of the library. Without the others, a process starts faster.
+    "-fvisibility=hidden",
+    # Nobody can act on warnings about generated code, and the search for them takes a quarter of the time.
+    "-w",
+    # The result is the same. gcc needs less time if it writes no temporary files and collects its garbage less often.
+    "-pipe",
+    "--param=ggc-min-heapsize=262144",
+)
+
+
+def settings(source: Path) -> dict[str, Any]:
+    """The lists ``modules`` and ``compiler`` of ``pyproject.toml``."""
+    return tomllib.loads((source / "pyproject.toml").read_text("utf-8"))["tool"]["hatch"]["build"]["hooks"]["custom"]
+
+
+def cold_error_paths(work: Path) -> tuple[str, ...]:
+    """The compiler flags that move the code for errors out of each function.
+
+    This code is a quarter of all code. Without it, a request needs fewer lines of the processor's cache.
+    """
+    declarations = (f"__typeof__({name}) {name} __attribute__((cold));" for name in ERROR_FUNCTIONS)
+    (work / "cold.h").write_text("\n".join(["#include <Python.h>", "#include <CPy.h>", *declarations, ""]), "ascii")
+    return "-include", "cold.h"
+
+
+def entries(work: Path, loaders: dict[str, str]) -> str:
+    """Write one C file with the functions that Python calls to import each module, and return its name.
+
+    mypyc plans a small library for each of them. One file is complete or absent, and a process loads it faster.
+
+    Args:
+        work: The directory for the file.
+        loaders: The C file that mypyc has written for each module.
+    """
+    lines = []
+    for module, file in loaders.items():
+        function, entry = f"PyInit_{module.rpartition('.')[2]}", entry_name(module)
+        lines += [f"#define {function} PyInit_{entry}", f"#define PyInit___init__ unused_{entry}"]
+        lines += [Path(file).read_text("utf-8"), f"#undef {function}", "#undef PyInit___init__", ""]
+    (work / "entries.c").write_text("\n".join(lines), "utf-8")
+    return "entries.c"
+
+
+def header_flags(directories: list[str]) -> list[str]:
+    """The compiler flags for these headers and those of Python. The library must not contain their paths."""
+    python = Path(sysconfig.get_path("include"))
+    flags = [flag for each in (*directories, python) for flag in (f"-I{each}", f"-ffile-prefix-map={each}=.")]
+    # Debian has a part of Python's headers in the parent directory. The headers of the C library must be the compiler's.
+    return [*flags, "-idirafter", str(python.parent)]
+
+
+def compile_modules(modules: list[str], target: Path, *, optimize: bool = True) -> None:
+    """Write the library and its index into a directory. The modules are below the current directory."""
+    # Only builds with compiled modules have this package.
+    from mypyc.build import mypycify
+
+    library = target.resolve() / f"{LIBRARY}{EXTENSION_SUFFIXES[0]}"
+    with TemporaryDirectory(prefix="meshd-compiler-") as folder:
+        work = Path(folder)
+        shared, *loaders = mypycify(
+            # Type errors of other modules, which differ between versions of Python, must not stop the build.
+            [
+                "--follow-imports=silent",
+                f"--cache-dir={os.devnull}",
+                *(f"{module.replace('.', '/')}.py" for module in modules),
+            ],
+            opt_level="2" if optimize else "0",
+            debug_level="0",
+            # Several files are faster only if the optimization needs more time than the headers.
+            multi_file=optimize,
+            target_dir=folder,
+            group_name="meshd",
+        )
+        headers = header_flags(["." if each == folder else each for each in shared.include_dirs])
+        flags = (*FLAGS, *shared.extra_compile_args, *headers, *cold_error_paths(work))
+        sources = [os.path.relpath(each, work) for each in shared.sources]
+        sources.append(entries(work, {each.name: each.sources[0] for each in loaders}))
+        # The largest files first, so that no long one remains at the end.
+        sources.sort(key=lambda source: (work / source).stat().st_size, reverse=True)
+
+        def run(*arguments: str | Path) -> None:
+            subprocess.run([*shlex.split(os.environ.get("CC", "cc")), *arguments], cwd=work, check=True)
+
+        with ThreadPoolExecutor(os.cpu_count()) as pool:
+            list(pool.map(lambda source: run(*flags, "-c", source, "-o", f"{source}.o"), sources))
+        run("-shared", "-Wl,-O1", *(f"{source}.o" for source in sources), "-o", library)
+    lines = (checksum(str(library), modules), *modules, "")
+    Path(f"{library}{INDEX_SUFFIX}").write_text("\n".join(lines), "ascii")
+    # The library contains mypyc's functions for the run time.
+    licence = distribution("mypy").read_text("licenses/LICENSE")
+    assert licence is not None
+    (target / f"{LIBRARY}.LICENSE").write_text(licence, "utf-8")
+
+
+def main() -> None:
+    """Compile the source in the current directory."""
+    parser = argparse.ArgumentParser(description=(__doc__ or "").partition("\n")[0])
+    parser.add_argument("directory", type=Path)
+    parser.add_argument("--quick", action="store_true", help="do not optimize, which is enough for tests")
+    given = parser.parse_args()
+    compile_modules(settings(Path.cwd())["modules"], given.directory, optimize=not given.quick)
+
+
+if __name__ == "__main__":
+    main()
