@@ -1,7 +1,7 @@
 # meshd in a container: docker build -t meshd .
 # The files come from the program that also builds the image of a release, so both images are the same.
 FROM debian:trixie-slim AS build
-RUN apt-get update && apt-get install --yes --no-install-recommends ca-certificates mmdebstrap python3-venv
+RUN apt-get update && apt-get install --yes --no-install-recommends ca-certificates gcc mmdebstrap python3-dev python3-venv
 WORKDIR /source
 COPY . .
 RUN python3 -m venv /venv \

@@ -2,6 +2,9 @@
 
 The same commit gives the same bytes, on a machine with the same versions of Python, the C compiler and Debian's packages.
 ``--only`` selects artefacts, for example ``--only wheel,deb``. ``--add`` keeps the other files of an earlier run.
+
+The image, the Debian package and the single file always contain compiled modules. The last two have them for the
+Pythons of Debian 12 and 13, for the Python that runs this program, and for each one that ``--python`` names.
 """
 
 from __future__ import annotations
@@ -13,8 +16,7 @@ import shlex
 import shutil
 import subprocess
 import sys
-import sysconfig
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from hashlib import sha256
 from pathlib import Path
 from tempfile import TemporaryDirectory
@@ -25,12 +27,15 @@ from packaging.version import Version
 from tools import manual
 from tools.artefacts import deb, image, sbom, tree
 from tools.artefacts.archives import files_below, gzipped, tar
+from tools.artefacts.libraries import OWN, SUITES, Libraries, installed_pythons
 from tools.artefacts.source import Release, commit_time, export, git
 
 ROOT = Path(__file__).parents[1]
 SUMS = "SHA256SUMS"
 SAME_AFTER_UPLOAD = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]*")
 """GitHub replaces other characters in the names of uploaded files."""
+ONLY_FOR_TESTS = "ONLY-FOR-TESTS.txt"
+"""The file that marks the result of ``--quick``."""
 
 
 @attrs.define
@@ -41,6 +46,8 @@ class Build:
     target: Path
     packages: Path
     """The directory with meshd and its libraries."""
+    libraries: Path
+    """Has a directory with the compiled modules for each version of Python."""
 
     def source(self) -> None:
         """The source archive."""
@@ -53,7 +60,7 @@ class Build:
     def compiled(self) -> None:
         """The wheel for this platform, with compiled modules."""
         with TemporaryDirectory() as folder:
-            self._hatchling("wheel", target=Path(folder), MESHD_WHEEL_COMPILED="1")
+            self._hatchling("wheel", target=Path(folder), MESHD_WHEEL_LIBRARY=str(self.libraries / OWN))
             # Names the oldest glibc with which the modules work, in the name of the file.
             self._run("auditwheel", "repair", "--patcher=none", "--wheel-dir", self.target, *Path(folder).iterdir())
 
@@ -113,6 +120,7 @@ class Build:
     def _run(self, module: str, *arguments: str | Path, **environment: str) -> None:
         # Python must write no bytecode into the exported source.
         fixed = {"SOURCE_DATE_EPOCH": str(self.release.time), "PYTHONHASHSEED": "0", "PYTHONDONTWRITEBYTECODE": "1"}
+        fixed |= {"MESHD_WHEEL_COMPILED": "", "MESHD_WHEEL_LIBRARY": ""}
         command = (sys.executable, "-m", module, *arguments)
         done = subprocess.run(
             command,
@@ -139,31 +147,42 @@ ARTEFACTS: dict[str, Callable[[Build], None]] = {
     # After the image, because it also lists the image's packages.
     "sbom": Build.sbom,
 }
-WITH_PACKAGES = {"file", "deb", "image", "sbom"}
+WITH_PACKAGES = {"compiled", "file", "deb", "image", "sbom"}
+FOR_SYSTEM_PYTHON = {"file", "deb"}
+
+
+def compiled_versions(names: list[str], further: Iterable[str] = ()) -> list[str]:
+    """The versions of Python for which these artefacts contain compiled modules."""
+    for_system = {OWN, *SUITES, *further}
+    needed = {"compiled": {OWN}, "image": {image.PYTHON}} | dict.fromkeys(FOR_SYSTEM_PYTHON, for_system)
+    return sorted({version for name in names for version in needed.get(name, ())})
 
 
 def missing_packages(names: list[str]) -> list[str]:
     """Debian's packages that these artefacts need, and that this machine does not have."""
-    found = {"gcc": shutil.which("cc"), "python3-dev": Path(sysconfig.get_path("include"), "Python.h").exists()}
-    if "compiled" not in names:
-        found = {}
-    if "image" in names:
+    found: dict[str, object] = {}
+    if compiled_versions(names):
+        found["gcc"] = shutil.which("cc")
+    if {"image", *FOR_SYSTEM_PYTHON} & set(names):
         found["mmdebstrap"] = shutil.which("mmdebstrap")
         # mmdebstrap needs it without root rights.
         found["uidmap"] = os.geteuid() == 0 or shutil.which("newuidmap")
     return [name for name, is_there in found.items() if not is_there]
 
 
-def build(repository: Path, target: Path, names: list[str]) -> Release:
-    """Build the artefacts with these names."""
+def build(repository: Path, target: Path, names: list[str], pythons: dict[str, str], *, quick: bool) -> Release:
+    """Build the artefacts with these names. ``pythons`` has the programs of this machine by their versions."""
     with TemporaryDirectory(prefix="meshd-release-") as folder:
         source, packages = Path(folder, "source"), Path(folder, "packages")
         source.mkdir()
         packages.mkdir()
-        run = Build(export(repository, source), target, packages)
+        run = Build(export(repository, source), target, packages, Path(folder, "libraries"))
         if WITH_PACKAGES & set(names):
             print("meshd and its libraries", flush=True)
             run.install_packages()
+        for version in compiled_versions(names, pythons):
+            print(f"The compiled modules for Python {version}", flush=True)
+            Libraries(source, packages, pythons, quick).build(version, run.libraries / version)
         for name, make in ARTEFACTS.items():
             if name in names:
                 print((make.__doc__ or name).rstrip("."), flush=True)
@@ -210,13 +229,23 @@ def check_commit(target: Path, time: int) -> None:
             raise SystemExit(f"{path} is from another commit: build all files again, without --add")
 
 
-def summary(release: Release, target: Path, sums: str) -> str:
+def plain_pythons(compiled: list[str]) -> str:
+    """The sentence about the Pythons without compiled modules; "" if there are none."""
+    plain = " and ".join(version for version in tree.PYTHONS if version not in compiled)
+    return plain and f"The Debian package and the single file have no compiled modules for Python {plain}."
+
+
+def summary(release: Release, target: Path, sums: str, plain: str = "") -> str:
     """What the owner of the project sees at the end."""
     lines = [f"\nmeshd {release.version}, commit {release.commit}\n"]
     for line in sums.splitlines():
         digest, name = line.split("  ")
         lines.append(f"{(target / name).stat().st_size / 1e6:8.1f} MB  {digest}  {name}")
+    if plain:
+        lines.append(f"\n{plain} To add them, name each Python with --python.")
     folder = os.path.relpath(target)
+    if (target / ONLY_FOR_TESTS).exists():
+        return "\n".join([*lines, f"\nThe files are in {folder}. They are not optimized: do not publish them."])
     command = f"gh release create v{release.version} --target {release.commit} --title 'meshd {release.version}'"
     if Version(release.version).is_prerelease:
         # Otherwise GitHub shows it as the latest release.
@@ -232,12 +261,15 @@ def main() -> None:
     parser.add_argument("--only", default=",".join(ARTEFACTS), help=f"some of {', '.join(ARTEFACTS)}")
     parser.add_argument("--add", action="store_true", help="keep the files of an earlier run")
     parser.add_argument("--output", type=Path, help="the directory for the files, instead of dist/VERSION")
+    parser.add_argument("--python", action="append", default=[], help="also compile for this Python; can be repeated")
+    parser.add_argument("--quick", action="store_true", help="do not optimize the compiled modules: only for tests")
     given = parser.parse_args()
     names = given.only.split(",")
     if unknown := set(names) - set(ARTEFACTS):
         parser.error(f"unknown artefact: {', '.join(sorted(unknown))}")
     if missing := missing_packages(names):
         raise SystemExit(f"programs are missing: sudo apt-get install {' '.join(missing)}")
+    pythons = installed_pythons([sys.executable, *given.python]) if compiled_versions(names) else {}
     if git(ROOT, "status", "--porcelain"):
         raise SystemExit("the checkout has changes that are not committed; a release contains only commits")
     from meshd import __version__
@@ -253,9 +285,12 @@ def main() -> None:
     else:
         clear(target)
     target.mkdir(parents=True, exist_ok=True)
-    release = build(ROOT, target.resolve(), names)
-    target.with_name(f"{target.name}.notes.md").write_text(text, encoding="utf-8")
-    print(summary(release, target, write_sums(target, release.time)))
+    if given.quick:
+        (target / ONLY_FOR_TESTS).write_text("The compiled modules of these files are not optimized.\n", "ascii")
+    release = build(ROOT, target.resolve(), names, pythons, quick=given.quick)
+    plain = plain_pythons(compiled_versions(names, pythons)) if FOR_SYSTEM_PYTHON & set(names) else ""
+    target.with_name(f"{target.name}.notes.md").write_text(f"{text}\n{plain}".strip() + "\n", encoding="utf-8")
+    print(summary(release, target, write_sums(target, release.time), plain))
 
 
 if __name__ == "__main__":

@@ -19,7 +19,7 @@ from packaging.version import Version
 
 from meshd import __version__
 from tools import chart, release, versions
-from tools.artefacts import deb, image, sbom
+from tools.artefacts import deb, image, libraries, sbom
 from tools.artefacts.archives import Member, directory, files_below, tar
 from tools.artefacts.source import Release
 
@@ -164,6 +164,8 @@ def test_the_bill_of_materials_has_versions_licences_and_dependencies(packages: 
     system = image.debian_packages(packages / "image.tar")
     value = json.loads(sbom.document(RELEASE, packages, system))
     assert value["metadata"]["component"]["licenses"] == [{"expression": "Apache-2.0"}]
+    linked = value["components"].pop(1)
+    assert f"mypy=={linked['version']}" in (ROOT / "constraints.txt").read_text().split()
     assert [(each["name"], each["version"]) for each in value["components"]] == [
         ("shop", "1.0"),
         ("libstdc++6", "1:5+b1"),
@@ -171,7 +173,7 @@ def test_the_bill_of_materials_has_versions_licences_and_dependencies(packages: 
     # Package URLs encode special characters, except the colon.
     assert value["components"][1]["purl"] == "pkg:deb/debian/libstdc%2B%2B6@1:5%2Bb1?distro=trixie"
     assert value["components"][0]["licenses"] == [{"license": {"name": "MIT"}}]
-    assert value["dependencies"][0]["dependsOn"] == ["pkg:pypi/shop@1.0"]
+    assert value["dependencies"][0]["dependsOn"] == [linked["bom-ref"], "pkg:pypi/shop@1.0"]
 
 
 def test_the_notes_are_the_section_of_the_changelog() -> None:
@@ -203,10 +205,54 @@ def test_a_build_names_the_missing_packages_of_debian(tmp_path: Path, monkeypatc
     monkeypatch.setenv("PATH", str(tmp_path))
     monkeypatch.setattr(os, "geteuid", lambda: 1000)
     assert release.missing_packages(["chart"]) == []
-    assert release.missing_packages(["image"]) == ["mmdebstrap", "uidmap"]
-    assert "gcc" in release.missing_packages(["compiled", "chart"])
+    assert release.missing_packages(["image"]) == release.missing_packages(["deb"]) == ["gcc", "mmdebstrap", "uidmap"]
+    assert release.missing_packages(["compiled", "chart"]) == ["gcc"]
     monkeypatch.setattr(os, "geteuid", lambda: 0)
-    assert release.missing_packages(["image"]) == ["mmdebstrap"]
+    assert release.missing_packages(["image"]) == ["gcc", "mmdebstrap"]
+
+
+def test_each_file_gets_the_modules_for_its_pythons(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(release, "OWN", "3.12")
+    assert release.compiled_versions(["wheel", "chart", "sbom"], ["3.14"]) == []
+    assert release.compiled_versions(["compiled"]) == ["3.12"]
+    assert release.compiled_versions(["image"], ["3.14"]) == ["3.13"]
+    assert release.compiled_versions(["deb", "image"]) == ["3.11", "3.12", "3.13"]
+    assert release.compiled_versions(["file"], ["3.14"]) == ["3.11", "3.12", "3.13", "3.14"]
+
+
+def test_a_release_names_the_pythons_without_compiled_modules(tmp_path: Path) -> None:
+    assert release.plain_pythons(["3.11", "3.12", "3.13", "3.14"]) == ""
+    plain = release.plain_pythons(["3.11", "3.13"])
+    assert "no compiled modules for Python 3.12 and 3.14." in release.summary(RELEASE, tmp_path, "", plain)
+
+
+def test_files_without_optimization_get_no_command_that_publishes_them(tmp_path: Path) -> None:
+    assert "gh release" in release.summary(RELEASE, tmp_path, "")
+    (tmp_path / release.ONLY_FOR_TESTS).touch()
+    assert "gh release" not in release.summary(RELEASE, tmp_path, "")
+
+
+@pytest.mark.parametrize(
+    ("answer", "message"),
+    [("3.10 True", "is not one of the Pythons"), ("3.14t True", "is not one of"), ("3.12 False", "python3.12-dev")],
+)
+def test_a_python_that_cannot_compile_stops_the_release(tmp_path: Path, answer: str, message: str) -> None:
+    program = tmp_path / "python"
+    with pytest.raises(SystemExit, match="no such program"):
+        libraries.installed_pythons([str(program)])
+    program.write_text(f"#!/bin/sh\necho {answer}\n")
+    program.chmod(0o755)
+    with pytest.raises(SystemExit, match=message):
+        libraries.installed_pythons([str(program)])
+
+
+def test_a_library_that_needs_a_newer_glibc_stops_the_release(tmp_path: Path) -> None:
+    library = tmp_path / "library.so"
+    library.write_bytes(b"\0GLIBC_2.2.5\0GLIBC_2.4\0GLIBC_2.34\0")
+    libraries.check_glibc(library)
+    library.write_bytes(b"\0GLIBC_2.4\0GLIBC_2.38\0")
+    with pytest.raises(SystemExit, match=r"needs glibc 2\.38"):
+        libraries.check_glibc(library)
 
 
 def test_a_release_contains_files_of_one_commit_only(tmp_path: Path) -> None:

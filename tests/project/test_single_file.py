@@ -8,6 +8,7 @@ import subprocess
 import sys
 import zipfile
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 
@@ -67,6 +68,13 @@ def test_directories_that_others_can_change_are_not_used(tmp_path: Path, monkeyp
     assert bootstrap.is_usable(tmp_path / "own")
     monkeypatch.setattr(os, "geteuid", lambda: 12345)
     assert not bootstrap.is_usable(tmp_path / "own")
+
+
+def test_a_directory_with_noexec_is_the_last_choice(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    home, other = tmp_path / "home", tmp_path / "other"
+    monkeypatch.setattr(os, "statvfs", lambda path: SimpleNamespace(f_flag=os.ST_NOEXEC if path == home else 0))
+    assert bootstrap.choose([home, other]) == other
+    assert bootstrap.choose([home]) == home
 
 
 def test_files_in_a_temporary_directory_stay_new(tmp_path: Path) -> None:

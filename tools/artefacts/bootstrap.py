@@ -15,7 +15,7 @@ import sys
 import tempfile
 import threading
 import time
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from pathlib import Path
 from typing import Any
 
@@ -35,6 +35,16 @@ def is_usable(directory: Path) -> bool:
         return False
     is_own = stat.S_ISDIR(found.st_mode) and found.st_uid == os.geteuid() and not found.st_mode & stat.S_IWOTH
     return is_own and os.access(directory, os.W_OK | os.X_OK)
+
+
+def choose(directories: Iterable[Path]) -> Path | None:
+    """The first usable directory. One that is mounted with noexec is the last choice: no C code loads from there."""
+    last_choice = None
+    for directory in filter(is_usable, directories):
+        if not os.statvfs(directory).f_flag & os.ST_NOEXEC:
+            return directory
+        last_choice = last_choice or directory
+    return last_choice
 
 
 def candidates() -> Iterator[Path]:
@@ -81,7 +91,7 @@ def main(loader: Any) -> None:
     if sys.version_info < OLDEST:
         sys.exit(f"meshd: needs Python 3.11 or newer, and {sys.executable} is {sys.version.split()[0]}")
     given = os.environ.get("SHIV_ROOT")
-    root = Path(given).expanduser() if given else next(filter(is_usable, candidates()), None)
+    root = Path(given).expanduser() if given else choose(candidates())
     if root is None:
         sys.exit("meshd: there is no directory to unpack this program: set SHIV_ROOT to one that you can write")
     os.environ["SHIV_ROOT"] = str(root)

@@ -28,15 +28,12 @@ import attrs
 
 from meshd import __version__
 from tools.artefacts.archives import Member, directory, gzipped, tar
+from tools.artefacts.libraries import SUITES, Libraries, apt_sources, installed_pythons
 from tools.artefacts.source import Release
 from tools.artefacts.tree import environment, install
 
-DEBIAN = "trixie"
-SOURCES = f"""\
-deb http://deb.debian.org/debian {DEBIAN} main
-deb http://deb.debian.org/debian {DEBIAN}-updates main
-deb http://deb.debian.org/debian-security {DEBIAN}-security main
-"""
+PYTHON = "3.13"
+DEBIAN = SUITES[PYTHON]
 # A shell and coreutils are for the commands of the chart and of compose.yaml, and iptables and iproute2 for
 # `meshd capture`. tar and gzip are for the backup in Kubernetes. RE2 and protobuf need libstdc++.
 PACKAGES = "base-files,dash,coreutils,tar,gzip,python3,ca-certificates,iptables,iproute2,libstdc++6"
@@ -54,6 +51,7 @@ UNUSED = re.compile(
     r"|usr/(bin/perl|lib/[^/]+/perl)"
 )
 """Files of Debian's packages that no program of the image uses."""
+FOR_OTHER_PYTHON = re.compile(rf"\.cpython-(?!{PYTHON.replace('.', '')}-)\d+-")
 
 
 @attrs.frozen
@@ -75,7 +73,8 @@ def layers(release: Release, packages: Path) -> tuple[bytes, bytes]:
     """The two layers of the image, as tar archives."""
     with TemporaryDirectory() as folder:
         program = Path(folder, "program.tar")
-        program.write_bytes(tar(environment(packages, PROGRAM, PROGRAM), release.time))
+        files = (each for each in environment(packages, PROGRAM, PROGRAM) if not FOR_OTHER_PYTHON.search(each.name))
+        program.write_bytes(tar(files, release.time))
         root = Path(folder, "root.tar")
         # Without root rights, mmdebstrap runs the hooks as another user, who cannot read our files. So it unpacks the
         # program itself, and gets the text of the script and not its path.
@@ -92,7 +91,7 @@ def layers(release: Release, packages: Path) -> tuple[bytes, bytes]:
                 root,
                 "-",
             ],
-            input=SOURCES.encode(),
+            input=apt_sources(DEBIAN),
             env=os.environ | {"SOURCE_DATE_EPOCH": str(release.time)},
             check=True,
         )
@@ -235,9 +234,11 @@ def main() -> None:
     root = Path(sys.argv[1])
     root.mkdir()
     release = Release(Path.cwd(), __version__, "", int(Path("pyproject.toml").stat().st_mtime))
-    with TemporaryDirectory() as packages:
-        install(release.source, release.source / "constraints.txt", Path(packages))
-        for layer in layers(release, Path(packages)):
+    with TemporaryDirectory() as folder:
+        packages = Path(folder, "packages")
+        install(release.source, release.source / "constraints.txt", packages)
+        Libraries(release.source, packages, installed_pythons([sys.executable])).build(PYTHON, Path(folder, "library"))
+        for layer in layers(release, packages):
             subprocess.run(["tar", "--extract", "--numeric-owner", "--directory", root], input=layer, check=True)
 
 

@@ -6,8 +6,9 @@ The format is CycloneDX 1.6 (JSON). The data comes from the metadata of the inst
 from __future__ import annotations
 
 import json
+import re
 import uuid
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 from datetime import UTC, datetime
 from importlib.metadata import Distribution, distributions
 from pathlib import Path
@@ -45,6 +46,9 @@ def document(release: Release, packages: Path, system: Iterable[Package] = ()) -
         }
         for each in system
     ]
+    linked = list(_linked(release))
+    needs = {each: [_address(found[name]) for name in _needs(each) & found.keys()] for each in (own, *others)}
+    needs[own] += [each["bom-ref"] for each in linked]
     value = {
         "$schema": "http://cyclonedx.org/schema/bom-1.6.schema.json",
         "bomFormat": "CycloneDX",
@@ -55,13 +59,24 @@ def document(release: Release, packages: Path, system: Iterable[Package] = ()) -
             "timestamp": datetime.fromtimestamp(release.time, UTC).strftime("%Y-%m-%dT%H:%M:%SZ"),
             "component": _component(own) | {"type": "application"},
         },
-        "components": [*map(_component, others), *image],
-        "dependencies": [
-            {"ref": _address(each), "dependsOn": sorted(_address(found[name]) for name in _needs(each) & found.keys())}
-            for each in (own, *others)
-        ],
+        "components": [*map(_component, others), *linked, *image],
+        "dependencies": [{"ref": _address(each), "dependsOn": sorted(needed)} for each, needed in needs.items()],
     }
     return json.dumps(value, indent=2) + "\n"
+
+
+def _linked(release: Release) -> Iterator[dict[str, Any]]:
+    """The code of others in the compiled modules."""
+    (version,) = re.findall(r"^mypy==(\S+)", (release.source / "constraints.txt").read_text("utf-8"), re.MULTILINE)
+    yield {
+        "type": "library",
+        "bom-ref": (address := f"pkg:pypi/mypy@{version}#mypyc/lib-rt"),
+        "name": "mypyc",
+        "version": version,
+        "description": "The run-time library of mypyc, which is linked into the compiled modules",
+        "licenses": [{"expression": "MIT AND PSF-2.0 AND 0BSD"}],
+        "purl": address,
+    }
 
 
 def _address(distribution: Distribution) -> str:

@@ -26,14 +26,14 @@ ABOUT_PIP = ("RECORD", "INSTALLER", "REQUESTED", "direct_url.json")
 
 def install(wheel: Path, constraints: Path, target: Path) -> None:
     """Install a wheel and its dependencies into an empty directory, for all versions of Python."""
-    _pip(target, "--constraint", str(constraints), str(wheel))
+    pip(target, "--constraint", str(constraints), str(wheel))
     own = f"{sys.version_info.major}.{sys.version_info.minor}"
     found = [each for each in distributions(path=[str(target)]) if _tags(each) and FOR_ONE_PYTHON.search(_tags(each))]
     names = [f"{each.name}=={each.version}" for each in found]
     for python in PYTHONS:
         if python != own:
             with TemporaryDirectory() as folder:
-                _pip(Path(folder), "--no-deps", "--only-binary=:all:", f"--python-version={python}", *names)
+                pip(Path(folder), "--no-deps", "--only-binary=:all:", f"--python-version={python}", *names)
                 _add_extensions(Path(folder), target)
     # lupa has seven versions of Lua, and meshd uses one. The others would add 16 MB.
     for path in target.glob("lupa/lua*.so"):
@@ -45,7 +45,8 @@ def install(wheel: Path, constraints: Path, target: Path) -> None:
             path.unlink()
 
 
-def _pip(target: Path, *arguments: str) -> None:
+def pip(target: Path, *arguments: str) -> None:
+    """Install packages into a directory."""
     command = (sys.executable, "-m", "pip", "install", "--quiet", "--no-compile", "--disable-pip-version-check")
     subprocess.run([*command, "--target", str(target), *arguments], check=True)
 
