@@ -13,6 +13,8 @@ SHIV_ROOT ?=
 RELEASE ?= dist/$(shell sed -n 's/^__version__ = "\(.*\)"/\1/p' meshd/__init__.py)
 # The wheel for `make test-compiled`.
 WHEEL ?= dist/*linux_*.whl
+# The tests of these folders send almost no requests, so `make test-compiled` omits them.
+WITHOUT_REQUESTS := tests/config tests/analysis/analyzers tests/cli tests/project
 
 .PHONY: help demo test fast test-slow test-long test-node test-compiled lint types format coverage bench binary wheel-compiled release version docs docs-serve docs-reference lock clean
 
@@ -46,12 +48,12 @@ test-node: $(VENV)/.dev ## the image and the chart of `make release` on a real K
 	MESHD_RELEASE=$(RELEASE) $(BIN)/pytest --exitfirst --verbose --durations=0 tests/kubernetes $(ARGS)
 
 # Python finds the modules of the wheel only outside of the checkout. `*.pyc.*` are temporary files of other test runs.
-test-compiled: $(VENV)/.dev ## the fast tests with the modules of `make wheel-compiled`
+test-compiled: $(VENV)/.dev ## the fast tests that send requests, with the modules of `make wheel-compiled`
 	@rm -rf build/compiled
 	$(BIN)/python -m zipfile -e $(WHEEL) build/compiled
 	@tar --create --exclude='*.pyc.*' $(filter-out meshd build dist,$(wildcard *)) .ci | tar --extract --directory build/compiled
 	cd build/compiled && export PYTHONPATH=$$PWD MESHD_CORPUS=$${MESHD_CORPUS:-$(abspath ../shared/corpus)} && $(abspath $(BIN))/python -m meshd version | grep "compiled to C" && \
-		$(abspath $(BIN))/python -m pytest -q -n $(JOBS) --dist worksteal -m "not slow" $(ARGS)
+		$(abspath $(BIN))/python -m pytest -q -n $(JOBS) --dist worksteal -m "not slow" $(WITHOUT_REQUESTS:%=--ignore=%) $(ARGS)
 
 lint: $(VENV)/.dev ## ruff, and flake8-async's rules
 	$(BIN)/ruff check .
@@ -78,9 +80,9 @@ $(VENV)/.binary: pyproject.toml constraints.txt tools/venv.sh
 	@tools/venv.sh binary
 	@touch $@ $(VENV)/.run
 
-binary: $(VENV)/.binary ## dist/meshd, one file that needs only Python
+binary: $(VENV)/.binary ## dist/meshd, one file that needs only Python; with compiled modules if there is a C compiler
 	@mkdir -p dist
-	$(BIN)/python -m tools.artefacts.single_file --quiet --compile-pyc --compressed --reproducible --extend-pythonpath -c meshd -p '/usr/bin/env python3' -o dist/meshd .
+	MESHD_WHEEL_COMPILED=1 $(BIN)/python -m tools.artefacts.single_file --quiet --compile-pyc --compressed --reproducible --extend-pythonpath -c meshd -p '/usr/bin/env python3' -o dist/meshd .
 	@ls -lh dist/meshd
 
 $(VENV)/.wheel: pyproject.toml constraints.txt tools/venv.sh
