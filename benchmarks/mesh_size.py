@@ -71,6 +71,7 @@ UNITS = {
     "control plane, 20 moves": "ms",
     "first call of all, extra": "ms",
     "first call of a service, extra": "ms",
+    "first call of all, extra processor time": "ms",
     "first call of a service, extra processor time": "ms",
 }
 """The figures of a round. The start and the moves are processor time."""
@@ -197,14 +198,11 @@ class Mesh:
     def round(self) -> dict[str, float]:
         """Start a sidecar, and measure each of ``UNITS``."""
         with self.sidecar() as (process, log, connection):
-            extra = [call(connection, 0)]
+            # A sidecar saves its configuration when it is already ready.
+            settle(process.pid)
             start = cpu_seconds(process.pid)
-            extra[0] -= call(connection, 0)
-            work = []
-            for number in range(1, CALLED):
-                began, first, between = cpu_seconds(process.pid), call(connection, number), cpu_seconds(process.pid)
-                extra.append(first - call(connection, number))
-                work.append(between - began - (cpu_seconds(process.pid) - between))
+            extra, work = zip(*(first_call(connection, number, process.pid) for number in range(CALLED)), strict=True)
+            start += work[0]
             settle(self._control)
             before = cpu_seconds(process.pid), cpu_seconds(self._control)
             for _ in range(MOVES):
@@ -214,7 +212,7 @@ class Mesh:
             time.sleep(0.2)
             sidecar = cpu_seconds(process.pid) - before[0]
             settle(self._control)
-            calls = (extra[0], statistics.median(extra[1:]), statistics.median(work))
+            calls = (extra[0], statistics.median(extra[1:]), work[0], statistics.median(work[1:]))
             times = (start, sidecar, cpu_seconds(self._control) - before[1], *calls)
             return dict(zip(UNITS, (resident_kib(process.pid) / 1024, *(each * 1000 for each in times)), strict=True))
 
@@ -234,6 +232,12 @@ def call(connection: HTTPConnection, number: int) -> float:
     if response.status != 200:
         sys.exit(f"{name_of(number)} answered {response.status}: {body!r}")
     return time.perf_counter() - began
+
+
+def first_call(connection: HTTPConnection, number: int, pid: int) -> tuple[float, float]:
+    """How much longer the first call of a service takes than the second: seconds, and processor time of the sidecar."""
+    began, first, between = cpu_seconds(pid), call(connection, number), cpu_seconds(pid)
+    return first - call(connection, number), between - began - (cpu_seconds(pid) - between)
 
 
 def report(rounds: dict[int, list[dict[str, float]]]) -> Iterator[str]:

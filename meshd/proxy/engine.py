@@ -25,7 +25,7 @@ import trio
 from meshd.errors import ConfigError
 from meshd.filter_state import FilterStateClaim, FilterStateStore
 from meshd.net.address import Address
-from meshd.protocol.snapshot.cluster import Cluster, Endpoint, TlsMode
+from meshd.protocol.snapshot.cluster import Cluster, Endpoint, TlsMode, UpstreamTls
 from meshd.protocol.snapshot.listener import FilterChain, Listener
 from meshd.protocol.snapshot.root import Snapshot
 from meshd.proxy.compiler import compile_config, compile_snapshot_observers
@@ -54,6 +54,8 @@ FLUSH_TIMEOUT = 1.0
 (``app/proxy/program.py``)."""
 SWEEP_INTERVAL = 300.0
 """Seconds. A service from packs leaves the memory when it had no call and no connection for a whole interval."""
+_MESH_CLUSTER = Cluster("the services of the mesh", tls=UpstreamTls(TlsMode.AUTO))
+"""Stands for all clusters in packs that use the mesh's certificate. Its check also prepares their first handshake."""
 
 
 @attrs.frozen(eq=False)
@@ -206,9 +208,8 @@ class Engine:
     def _check_certificates(self, config: CompiledSnapshot) -> None:
         snapshot = config.snapshot
         if config.services is not None:
-            # The mesh's own certificate is the same for all clusters.
             clusters = (each.cluster for each in config.upstreams.values())
-            snapshot = attrs.evolve(snapshot, clusters=tuple(filter(_has_own_certificates, clusters)))
+            snapshot = attrs.evolve(snapshot, clusters=(_MESH_CLUSTER, *filter(_has_own_certificates, clusters)))
         self.certificate_check.look_at(snapshot)
 
     # Services in packs.

@@ -340,9 +340,7 @@ def prepare_services(
         catalog, same = before.follow(snapshot)
         if same:
             return before, catalog
-    if catalog.get(packs.FILTERS, ""):
-        # These modules need 50 ms, which would delay the first call of a service.
-        import_module("meshd.policy.chain")
+    _prepare_first_call(catalog)
     services = LoadedServices(snapshot, catalog, deps, store.claim())
     try:
         services.inherit(before, open_chains, sweep=sweep)
@@ -350,6 +348,15 @@ def prepare_services(
         services.kept.release()
         raise
     return services, catalog
+
+
+def _prepare_first_call(catalog: Catalog) -> None:
+    """Do the work now that would delay the first call of all services."""
+    for kind in (packs.DOMAIN, packs.TABLE, packs.LISTENER, packs.CLUSTER, packs.ENDPOINTS):
+        catalog.codecs.of(kind.value)
+    if catalog.get(packs.FILTERS, ""):
+        # These modules need 50 ms.
+        import_module("meshd.policy.chain")
 
 
 def without_packed(snapshot: Snapshot) -> Snapshot:

@@ -372,8 +372,8 @@ class Poller:
                 # A newer configuration or the repair of this pack follows.
                 return
             keystore.save_part(digest, data)
-            if count % 64 == 63:
-                # The first configuration of a large mesh has thousands of files. Other tasks run in between.
+            if count % 8 == 7:
+                # The first configuration of a large mesh has many files. The first calls run in between.
                 await trio.lowlevel.checkpoint()
         if self.secrets != self._secrets_on_disk:
             # Each flush delays traffic, so avoid unnecessary ones.
