@@ -61,11 +61,11 @@ class DateLine:
         self._line = b""
 
     def now(self) -> bytes:
-        """A complete header line."""
+        """The header line, without its end."""
         second = int(self._wall_clock())
         if second != self._second:
             self._second = second
-            self._line = b"date: %b\r\n" % http_date(second)
+            self._line = b"date: %b" % http_date(second)
         return self._line
 
 

@@ -23,11 +23,11 @@ def test_it_is_rendered_once_a_second():
     clock = [784111777.2]
     line = DateLine(lambda: clock[0])
     first = line.now()
-    assert first == b"date: Sun, 06 Nov 1994 08:49:37 GMT\r\n"
+    assert first == b"date: Sun, 06 Nov 1994 08:49:37 GMT"
     clock[0] += 0.7
     assert line.now() is first
     clock[0] += 0.2
-    assert line.now() == b"date: Sun, 06 Nov 1994 08:49:38 GMT\r\n"
+    assert line.now() == b"date: Sun, 06 Nov 1994 08:49:38 GMT"
 
 
 SNAPSHOT = gateway(route(forward("c")), clusters=[cluster("c")], endpoints={"c": [A]})

@@ -105,7 +105,6 @@ class Headers:
     def __init__(
         self,
         block: bytes = b"",
-        _lower: bytes = b"",
         *,
         lines: list[bytes] | None = None,
         names: list[bytes] | None = None,

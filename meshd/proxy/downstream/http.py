@@ -285,7 +285,7 @@ def _send(exchange: ProxyExchange, response: Response) -> Awaitable[None]:
     """Send the response to the client. It returns an awaitable instead of adding an ``await``."""
     head = response.head
     if not head.headers.has(b"date"):
-        head.headers.append(exchange.config.date.now())
+        head.headers.put(b"date", exchange.config.date.now())
     exchange.status = head.status
     exchange.response_headers = head.headers
     if exchange.tunnel:

@@ -12,7 +12,15 @@ from meshd.net.http import headers
 from meshd.net.http.abc import ClientConnection, ServerStream
 from meshd.net.http.h1.client import H1ClientConnection
 from meshd.net.http.h2.client import connect_h2
-from meshd.net.http.headers import LONGEST_NAME, MOST_NAMES, Headers, NameGroups, RequestHead, ResponseHead
+from meshd.net.http.headers import (
+    LONGEST_NAME,
+    MOST_NAMES,
+    Headers,
+    NameGroups,
+    RequestHead,
+    ResponseHead,
+    read_grpc_status,
+)
 from meshd.net.timers import Timers
 from tests.net.http.conftest import Serve
 
@@ -210,3 +218,18 @@ async def test_what_was_not_offered_is_not_asked_for(serve: Serve, nursery: trio
     stream.finish()
     assert client.is_available()
     assert not served.bugs
+
+
+@pytest.mark.parametrize(
+    ("block", "status"),
+    [
+        (b"grpc-status: 0\r\n", 0),
+        (b"Grpc-Status: 14 \r\n", 14),
+        (b"grpc-status: -1\r\n", None),
+        (b"grpc-status: 0\r\ngrpc-status: 0\r\n", None),
+        pytest.param(b"grpc-status: %b\r\n" % (b"1" * 5000), None, id="too long for int"),
+        (b"", None),
+    ],
+)
+def test_the_status_of_a_grpc_call(block: bytes, status: int | None) -> None:
+    assert read_grpc_status(Headers(block)) == status
