@@ -18,13 +18,13 @@ from meshd.net.http.h1.client import H1ClientConnection
 from meshd.net.http.h2.client import connect_h2
 from meshd.net.http.headers import Headers, RequestHead
 from meshd.net.memory import StaticResolver
+from meshd.protocol.snapshot.addresses import allocate
 from meshd.protocol.snapshot.cluster import Cluster
 from meshd.protocol.snapshot.filters import Fault, FaultAbort
 from meshd.protocol.snapshot.listener import FilterChain, Listener, TcpProxy
 from meshd.protocol.snapshot.matches import Direction, Percent
 from meshd.protocol.snapshot.root import AccessLog, Snapshot, Telemetry
 from meshd.protocol.snapshot.route import DirectResponse
-from meshd.proxy.capture.records import allocate
 from meshd.proxy.limits import ProxyLimits
 from tests.fakes import RawUpstream, answer
 from tests.proxy.harness import Harness
