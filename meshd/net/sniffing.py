@@ -182,7 +182,8 @@ def _read_hello(data: bytes, end: int) -> ClientHello:
         elif kind == _ALPN:
             alpn = _read_alpn(data, start + 2, _skip(data, start, stop))
         elif kind == _SUPPORTED_GROUPS:
-            curves = data[start + 2 : stop]
+            # Two steps, because compiled code raises an error when a slice of bytes ends before its start.
+            curves = data[start:stop][2:]
         elif kind == _SUPPORTED_VERSIONS and (_skip_short(data, start, stop) - start - 1) % 2:
             raise _Malformed
         at = stop

@@ -103,6 +103,11 @@ def test_a_hello_without_extensions():
     assert look(records(hello(None))) == ClientHello("", ())
 
 
+@pytest.mark.parametrize(("body", "curves"), [(b"", b""), (b"\x00", b""), (vector(2, b"\x00\x17"), b"\x00\x17")])
+def test_curves_are_not_checked(body, curves):
+    assert look(records(hello(extension(10, body) + sni(b"a")))) == ClientHello("a", (), curves)
+
+
 def test_grease_is_left_out():
     body = extension(16, vector(2, vector(1, b"\x8a\x8a") + vector(1, b"h2")))
     body += extension(43, vector(1, b"\x7a\x7a\x03\x04"))

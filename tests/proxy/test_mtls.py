@@ -314,6 +314,7 @@ async def test_a_client_that_never_ends_its_handshake_is_let_go(nursery, autojum
         while await connection.receive():
             pass
     assert trio.current_time() - start == pytest.approx(10.0)
+    await trio.testing.wait_all_tasks_blocked()
     assert 'reason="tls_handshake"} 1' in mesh.server_side.metrics()
 
 
