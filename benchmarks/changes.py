@@ -15,6 +15,7 @@ import tempfile
 import time
 from collections import Counter
 from collections.abc import Callable, Iterator
+from functools import partial
 from pathlib import Path
 from typing import Any, TypeVar
 
@@ -24,7 +25,7 @@ from meshd.config.compiler.cache import ResultCache
 from meshd.config.compiler.snapshot import compile_halves
 from meshd.config.documents.directory import DirectoryStore
 from meshd.config.documents.merge import IncrementalMerge
-from meshd.config.documents.source import SourceSet, read_entries
+from meshd.config.documents.source import GeneratedEntries, SourceSet, read_entries
 from meshd.config.model.cache import IncrementalCache
 from meshd.config.model.mesh import Mesh
 from meshd.config.model.proxy import ProxyAttributes
@@ -36,7 +37,6 @@ from meshd.control.sources.kubernetes.kinds import Resource
 from meshd.control.sources.sidecars import workloads
 from meshd.control.sources.sidecars.merge import SidecarMergeCache
 from meshd.control.sources.tombstone_file import ServiceMemory
-from meshd.persistent import Chunks
 from meshd.protocol.messages.proxy import Registration
 from meshd.protocol.snapshot.encoder import join
 from meshd.protocol.snapshot.formats import FORMAT
@@ -233,7 +233,7 @@ class Registrations(Source):
 
     def prepare(self) -> None:
         self.sidecars: dict[tuple[int, int], workloads.Workload] = {}
-        self.cache, self.last = IncrementalCache(), SourceSet("registrations")
+        self.entries = workloads.RegisteredEntries()
 
     def put(self, service: int, endpoints: list[str]) -> None:
         for at, address in enumerate((*endpoints, "10.201.0.1")[:3]):
@@ -251,8 +251,7 @@ class Registrations(Source):
             )
 
     def read(self) -> SourceSet:
-        self.last = SourceSet.of("registrations", workloads.documents(self.sidecars.values(), self.cache), self.last)
-        return self.last
+        return SourceSet("registrations", self.entries.of(self.sidecars.values()))
 
 
 class Instances(Source):
@@ -261,16 +260,15 @@ class Instances(Source):
     host = "s{}.service.consul"
 
     def prepare(self) -> None:
-        self.documents: dict[int, tuple[Any, ...]] = {}
-        self.last = SourceSet("consul")
+        self.instances: dict[int, list[Instance]] = {}
+        self.entries = GeneratedEntries(partial(service_documents, CONSUL, "consul://here"))
 
     def put(self, service: int, endpoints: list[str]) -> None:
         instances = [Instance(f"s{service}", f"s{service}-{at}", "n", each, 8080) for at, each in enumerate(endpoints)]
-        self.documents[service] = service_documents(CONSUL, "consul://here", instances)
+        self.instances[service] = instances
 
     def read(self) -> SourceSet:
-        self.last = SourceSet.of("consul", Chunks(self.documents.values()), self.last)
-        return self.last
+        return SourceSet("consul", self.entries.of({**self.instances}))
 
 
 SOURCES: dict[str, type[Source]] = {

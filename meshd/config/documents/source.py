@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from functools import cached_property
-from typing import Final, Protocol
+from itertools import chain
+from typing import Any, Final, Generic, Protocol, TypeVar
 
 import attrs
 
@@ -15,6 +16,9 @@ from meshd.config.model.findings import Finding, of_loading, of_problem
 from meshd.config.validation.registry import validate
 from meshd.config.yaml.document import Document, Key
 from meshd.config.yaml.loader import Loader, LoadResult
+from meshd.persistent import ChunkCache, SortedMap, changed_keys
+
+T = TypeVar("T")
 
 _SLASH = re.compile("/")
 
@@ -87,12 +91,29 @@ class SourceSet:
         return frozenset(self.unsure)
 
     @classmethod
-    def of(cls, name: str, documents: Iterable[Document], last: SourceSet | None = None) -> SourceSet:
-        """A set of documents that meshd created itself. It shares the entries of unchanged ones with the ``last`` set."""
-        known = {} if last is None else {id(each.document): each for each in last.entries}
-        return cls(
-            name, tuple([known.get(id(each)) or Entry(each.key, each, file=each.origin.file) for each in documents])
-        )
+    def of(cls, name: str, documents: Iterable[Document]) -> SourceSet:
+        """A set of documents that meshd created itself."""
+        return cls(name, tuple(Entry(document.key, document, file=document.origin.file) for document in documents))
+
+
+class GeneratedEntries(Generic[T]):
+    """The entries of a source that creates the documents of each service with a function."""
+
+    def __init__(self, make: Callable[[T], Iterable[Document]]) -> None:
+        self._make = make
+        # The only mutable state: the last input, and the entries of each of its services.
+        self._services: Mapping[Any, T] = {}
+        self._entries: SortedMap[Any, Sequence[Entry]] = SortedMap()
+        self._flat = ChunkCache[Sequence[Entry], Entry](chain.from_iterable)
+
+    def of(self, services: Mapping[Any, T]) -> Sequence[Entry]:
+        """The entries in the order of the keys. The caller must not change the mapping later."""
+        changed = {
+            key: SourceSet.of("", self._make(services[key])).entries if key in services else None
+            for key in changed_keys(self._services, services)
+        }
+        self._services, self._entries = services, self._entries.updated(changed)
+        return self._flat(self._entries.values())
 
 
 @attrs.frozen

@@ -21,14 +21,13 @@ import attrs
 import trio
 
 from meshd.config.documents.source import ListedClusters, SourceSet
-from meshd.config.model.cache import IncrementalCache
 from meshd.config.model.proxy import ProxyAttributes
 from meshd.config.yaml.document import Document
 from meshd.control.autosave import keep_saved, load_json, save_json
 from meshd.control.registry.pods import PodIndex
 from meshd.control.registry.silent import SilentNodes
 from meshd.control.registry.status import Node, NodeKey, absence, has_failed, row, scope_of
-from meshd.control.sources.sidecars.workloads import Workload, documents
+from meshd.control.sources.sidecars.workloads import RegisteredEntries, Workload
 from meshd.errors import MeshdError
 from meshd.protocol.messages.certs import FileCertificates
 from meshd.protocol.messages.proxy import START_PERIOD, Absent, NodeStatus, PollStatus, Registration
@@ -478,10 +477,9 @@ class ProxySource:
 
     async def run(self, publish: Callable[[SourceSet], None]) -> None:
         """Publish the complete set now and after every change, until cancelled."""
-        cache, found = IncrementalCache(), SourceSet(self.name)
+        entries = RegisteredEntries()
         while True:
             changed = self._nodes.changed
-            found = SourceSet.of(self.name, documents(self._nodes.endpoints, cache), found)
-            publish(found)
+            publish(SourceSet(self.name, entries.of(self._nodes.endpoints)))
             await changed.wait()
             await trio.sleep(QUIET)

@@ -24,11 +24,10 @@ from urllib.parse import quote, urlencode
 import attrs
 import trio
 
-from meshd.config.documents.source import SourceSet
+from meshd.config.documents.source import GeneratedEntries, SourceSet
 from meshd.config.kinds.problems import Level
-from meshd.config.model.cache import IncrementalCache
 from meshd.config.model.findings import CANNOT_BE_READ, Finding
-from meshd.config.yaml.document import Document, Origin
+from meshd.config.yaml.document import Origin
 from meshd.control.sources.consul_catalog import (
     CONSISTENT,
     LONGEST,
@@ -268,8 +267,7 @@ class ConsulSource:
         self._indexes = dict.fromkeys(CHANGES, Index())
         self._unsure_until = -math.inf
         self._read: dict[str, tuple[Instance, ...]] = {}
-        self._cache = IncrementalCache()
-        self._last: SourceSet | None = None
+        self._entries = GeneratedEntries(partial(documents_of, name))
         self._own_seen = False
         self._hidden: set[str] = set()
         self._absent: dict[str, float] = {}
@@ -341,7 +339,7 @@ class ConsulSource:
             now, known = ([(each.node, each.id) for each in some] for some in (found.instances, self._read[name]))
             if found.filtered or now != known:
                 return False
-            self._read[name] = found.instances
+            self._read = {**self._read, name: found.instances}
         return True
 
     async def _read_service(
@@ -374,11 +372,7 @@ class ConsulSource:
         return left if left > 0 else math.inf
 
     def _set(self) -> SourceSet:
-        self._cache.turn()
-        made: list[Document] = []
-        for _, instances in sorted(self._read.items()):
-            made += self._cache.call(documents_of, self.name, instances)
-        whole = self._last = SourceSet.of(self.name, made, self._last)
+        whole = SourceSet(self.name, self._entries.of(self._read))
         findings = tuple(
             Finding(CANNOT_BE_READ, Level.WARNING, problem, origin=Origin(self.name)) for problem in self._problems()
         )

@@ -19,11 +19,10 @@ from urllib.parse import quote, urlencode
 import attrs
 import trio
 
-from meshd.config.documents.source import SourceSet
+from meshd.config.documents.source import GeneratedEntries, SourceSet
 from meshd.config.kinds.problems import Level
-from meshd.config.model.cache import IncrementalCache
 from meshd.config.model.findings import CANNOT_BE_READ, Finding
-from meshd.config.yaml.document import Document, Origin
+from meshd.config.yaml.document import Origin
 from meshd.control.sources.instances import Instance
 from meshd.control.sources.nomad_services import (
     DEFAULT_NAMESPACE,
@@ -146,8 +145,7 @@ class NomadSource:
         self._checks: dict[Allocation, Checks] = {}
         self._hidden: frozenset[ServiceName] = frozenset()
         self._instances: dict[ServiceName, tuple[Instance, ...]] = {}
-        self._cache = IncrementalCache()
-        self._last: SourceSet | None = None
+        self._entries = GeneratedEntries(partial(documents_of, name))
 
     async def run(self, publish: Callable[[SourceSet], None]) -> None:
         api = self._make_api()
@@ -224,16 +222,12 @@ class NomadSource:
                 checks_nursery.start_soon(work)
 
     def _set(self) -> SourceSet:
-        self._cache.turn()
         before, self._instances = self._instances, {}
-        documents: list[Document] = []
-        for service, registrations in sorted(self._services.items()):
+        for service, registrations in self._services.items():
             instances = tuple(with_health(each, self._checks.get(each.allocation)) for each in registrations)
             # Keep the same object for unchanged services, so that their resources are not created again.
             self._instances[service] = before[service] if before.get(service) == instances else instances
-            documents += self._cache.call(documents_of, self.name, self._instances[service])
-        self._last = SourceSet.of(self.name, documents, self._last)
-        return attrs.evolve(self._last, findings=tuple(self._findings()))
+        return SourceSet(self.name, self._entries.of(self._instances), tuple(self._findings()))
 
     def _findings(self) -> Iterator[Finding]:
         if self._hidden:

@@ -41,6 +41,7 @@ class RandomMesh:
         self._far: dict[tuple[str, str], Any] = {}
         self._sidecars: dict[int, workloads.Workload] = {}
         self._instances: dict[int, Instance] = {}
+        self._registered = workloads.RegisteredEntries()
         self._has_clusters = seed % 3 == 0
         for _ in range(12):
             self._edit(self._rule())
@@ -74,13 +75,14 @@ class RandomMesh:
         """The content of a file of the store."""
         return "---\n".join(self.files[file].values()) or "# nothing\n"
 
-    def other_sources(self) -> tuple[SourceSet, ...]:
-        """The sets of all sources but the store."""
+    def other_sources(self, *, anew: bool = False) -> tuple[SourceSet, ...]:
+        """The sets of all sources but the store. ``anew``: without the results of earlier calls."""
+        registered = (workloads.RegisteredEntries() if anew else self._registered).of(self._sidecars.values())
         instances = service_documents(CONSUL, "consul://here", [each for _, each in sorted(self._instances.items())])
         return (
             SourceSet("cluster far", tuple(self._far.values())),
             SourceSet.of("consul", instances),
-            SourceSet.of("registrations", workloads.documents(self._sidecars.values())),
+            SourceSet("registrations", registered),
         )
 
     def _set(self, known: dict[Any, Any], key: object, value: object) -> None:

@@ -75,7 +75,9 @@ def test_random_changes_give_the_results_of_full_computations(
             store.read()
         read, whole = store.read(), store_of(tmp_path).read()
         assert read == whole
-        for incoming, same in zip((read, *world.other_sources()), (whole, *world.other_sources()), strict=True):
+        for incoming, same in zip(
+            (read, *world.other_sources()), (whole, *world.other_sources(anew=True)), strict=True
+        ):
             merge.accept(incoming)
             settled[same.name] = apply_source_set(settled.get(same.name, EffectiveSourceSet()).good, same)
         merged, expected = merge.result(), combine(each for _, each in sorted(settled.items()))

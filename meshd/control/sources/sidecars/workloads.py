@@ -14,16 +14,16 @@ A silent sidecar is the last choice. It may have crashed, but it may also have l
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterable, Sequence
 from typing import Any
 
 import attrs
 
+from meshd.config.documents.source import Entry, GeneratedEntries
 from meshd.config.kinds.fields import Map
 from meshd.config.kinds.kubernetes import Service, ServicePort
 from meshd.config.kinds.networking.entries import WorkloadEntry
 from meshd.config.kinds.problems import Level
-from meshd.config.model.cache import IncrementalCache
 from meshd.config.model.discovery.services import ANY_HTTP
 from meshd.config.model.discovery.workloads import (
     APP_PORT,
@@ -40,6 +40,7 @@ from meshd.config.model.mesh import Mesh
 from meshd.config.model.proxy import GROUP, SERVICE_LABEL, entry_in_group, labels_in
 from meshd.config.yaml.document import Document, Origin
 from meshd.net.address import is_loopback
+from meshd.persistent import SortedMap, difference, regrouped
 from meshd.protocol.messages.proxy import WORKLOAD_NAME, Registration
 
 ORIGIN = Origin("registration")
@@ -107,41 +108,48 @@ class Workload:
         )
 
 
-def documents(workloads: Iterable[Workload], cache: IncrementalCache | None = None) -> tuple[Document, ...]:
-    """Return the resources of these workloads, ordered by name.
-
-    Args:
-        workloads: All registered and silent proxies, the longest silent first.
-        cache: The cache of earlier results. Pass the same one every time.
-    """
-    cache = cache or IncrementalCache()
-    cache.turn()
-    services: dict[tuple[str, str, str], list[Workload]] = {}
-    for workload in sorted(_reachable(workloads), key=lambda each: (each.namespace, each.node, each.service_account)):
-        if workload.serves:
-            # A workload with only a group belongs to the services that select the group.
-            registration = workload.registration
-            services.setdefault(
-                (workload.namespace, registration.service, "" if registration.service else registration.group), []
-            ).append(workload)
-    return tuple(made for _, members in sorted(services.items()) for made in cache.call(_of_service, *members))
+def documents(workloads: Iterable[Workload]) -> tuple[Document, ...]:
+    """Return the resources of these workloads, ordered by name. The argument is that of ``RegisteredEntries.of``."""
+    return tuple(each.document for each in RegisteredEntries().of(workloads) if each.document is not None)
 
 
-def _reachable(workloads: Iterable[Workload]) -> Iterator[Workload]:
+class RegisteredEntries:
+    """Creates the resources again only for the services whose workloads have changed."""
+
+    def __init__(self) -> None:
+        # All mutable state: the last workloads, the same by service, and their entries.
+        self._workloads: Sequence[Workload] = ()
+        self._services: SortedMap[tuple[str, str, str], tuple[Workload, ...]] = SortedMap()
+        self._entries = GeneratedEntries(_of_service)
+
+    def of(self, workloads: Iterable[Workload]) -> Sequence[Entry]:
+        """Return the entries for all registered and silent proxies, which are given with the longest silent first."""
+        before, self._workloads = self._workloads, _reachable(tuple(workloads))
+        removed, added = (
+            [(_service_of(each), each) for each in some if each.serves] for some in difference(before, self._workloads)
+        )
+        self._services = regrouped(self._services, removed, added)
+        return self._entries.of(self._services)
+
+
+def _service_of(workload: Workload) -> tuple[str, str, str]:
+    # A workload with only a group belongs to the services that select the group.
+    registration = workload.registration
+    return workload.namespace, registration.service, "" if registration.service else registration.group
+
+
+def _reachable(workloads: Sequence[Workload]) -> Sequence[Workload]:
     """Leave out the silent workloads whose address and port another sidecar has got since then."""
-    silent: dict[tuple[str, int], Workload] = {}
-    taken: set[tuple[str, int]] = set()
-    for workload in workloads:
-        place = (workload.address, workload.registration.inbound_port)
-        if workload.silent:
-            silent[place] = workload
-        else:
-            taken.add(place)
-            yield workload
-    yield from (workload for place, workload in silent.items() if place not in taken)
+    silent = {(each.address, each.registration.inbound_port): each for each in workloads if each.silent}
+    if not silent:
+        return workloads
+    connected = [each for each in workloads if not each.silent]
+    taken = {(each.address, each.registration.inbound_port) for each in connected}
+    return (*connected, *(each for place, each in silent.items() if place not in taken))
 
 
-def _of_service(*members: Workload) -> tuple[Document, ...]:
+def _of_service(workloads: tuple[Workload, ...]) -> tuple[Document, ...]:
+    members = sorted(workloads, key=lambda each: (each.node, each.service_account, each.silent))
     service = members[0].registration.service
     # Rejected workloads must not affect the service's ports or the choice of the others.
     serving = [member for member in members if not member.refused] or members

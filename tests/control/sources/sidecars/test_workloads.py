@@ -10,13 +10,13 @@ from meshd.config.compiler.snapshot import compile_snapshot
 from meshd.config.kinds.fields import Map
 from meshd.config.kinds.kubernetes import Service, ServicePort
 from meshd.config.kinds.networking.entries import ObjectMeta, ServiceEntry, WorkloadEntry, WorkloadGroup
-from meshd.config.model.cache import IncrementalCache
 from meshd.config.model.discovery.services import Protocol, from_kubernetes
 from meshd.config.model.mesh import Mesh
 from meshd.config.model.proxy import ProxyAttributes
 from meshd.config.yaml.document import Document
 from meshd.control.sources.sidecars.workloads import (
     ORIGIN,
+    RegisteredEntries,
     Workload,
     documents,
     drop_redeclared_services,
@@ -215,12 +215,14 @@ def test_the_order_of_arrival_makes_no_difference(order: list[int]) -> None:
 
 
 def test_only_the_service_that_changed_is_made_again() -> None:
-    kept = IncrementalCache()
+    kept = RegisteredEntries()
     reviews, ratings = workload(), workload("x", service="ratings")
-    before = documents([reviews, ratings], kept)
-    after = documents([reviews, workload("x", service="ratings", healthy=False)], kept)
-    assert [str(new) for new in after if all(new is not old for old in before)] == [
+    before = kept.of([reviews, ratings])
+    after = kept.of([reviews, workload("x", service="ratings", healthy=False)])
+    assert [str(new.key) for new in after if all(new is not old for old in before)] == [
         "WorkloadEntry default/x.reviews",
         "Service default/ratings",
     ]
-    assert after == documents([reviews, workload("x", service="ratings", healthy=False)])
+    assert tuple(each.document for each in after) == documents(
+        [reviews, workload("x", service="ratings", healthy=False)]
+    )
