@@ -1,1 +1,0 @@
-"""Unused. The list of compiled modules still names it. Pure."""
