@@ -38,6 +38,15 @@ FLAGS = (
     "--param=ggc-min-heapsize=262144",
 )
 
+QUICK_FLAGS = ("-DNDEBUG", "-Dalways_inline=noinline")
+"""Without optimization, the assertions and inline functions of Python's headers need a third of the time."""
+OPTIMIZING_FLAGS = (
+    # The library is optimized as a whole, so that small functions of mypyc and of other modules are inlined.
+    "-flto=auto",
+    # A request calls thousands of Python's functions. Each call then needs one jump less.
+    "-fno-plt",
+)
+
 
 def settings(source: Path) -> dict[str, Any]:
     """The lists ``modules`` and ``compiler`` of ``pyproject.toml``."""
@@ -103,7 +112,8 @@ def compile_modules(modules: list[str], target: Path, *, optimize: bool = True) 
             group_name="meshd",
         )
         headers = header_flags(["." if each == folder else each for each in shared.include_dirs])
-        flags = (*FLAGS, *shared.extra_compile_args, *headers, *cold_error_paths(work))
+        flags = (*FLAGS, *shared.extra_compile_args, *(OPTIMIZING_FLAGS if optimize else QUICK_FLAGS))
+        compiling = (*flags, *headers, *cold_error_paths(work))
         sources = [os.path.relpath(each, work) for each in shared.sources]
         sources.append(entries(work, {each.name: each.sources[0] for each in loaders}))
         # The largest files first, so that no long one remains at the end.
@@ -113,8 +123,8 @@ def compile_modules(modules: list[str], target: Path, *, optimize: bool = True) 
             subprocess.run([*shlex.split(os.environ.get("CC", "cc")), *arguments], cwd=work, check=True)
 
         with ThreadPoolExecutor(os.cpu_count()) as pool:
-            list(pool.map(lambda source: run(*flags, "-c", source, "-o", f"{source}.o"), sources))
-        run("-shared", "-Wl,-O1", *(f"{source}.o" for source in sources), "-o", library)
+            list(pool.map(lambda source: run(*compiling, "-c", source, "-o", f"{source}.o"), sources))
+        run(*flags, "-shared", "-Wl,-O1", *(f"{source}.o" for source in sources), "-o", library)
     lines = (checksum(str(library), modules), *modules, "")
     Path(f"{library}{INDEX_SUFFIX}").write_text("\n".join(lines), "ascii")
     # The library contains mypyc's functions for the run time.
