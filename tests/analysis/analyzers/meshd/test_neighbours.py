@@ -16,6 +16,7 @@ from tests.interop.patch_rig import http_filter
 JWT, EXT_AUTHZ = "envoy.filters.http.jwt_authn", "envoy.filters.http.ext_authz"
 LOGIN = script("login", 'function envoy_on_request(h) h:respond({[":status"] = "401"}, "") end')
 ADDS = http_filter(mark("other"))
+HARMLESS = 'function envoy_on_response(h) h:headers():add("x-a", "b") end'
 TOKENS = {"jwtRules": [{"issuer": "a", "jwksUri": "https://a.test/keys"}]}
 DENY = {"action": "DENY", "rules": [{}]}
 CUSTOM = {"action": "CUSTOM", "provider": {"name": "login"}, "rules": [{}]}
@@ -45,7 +46,7 @@ CASES = {
     "AuthorizationPolicy": (beside(RBAC) + security("AuthorizationPolicy", DENY), []),
     "no CUSTOM policy": (beside(EXT_AUTHZ) + security("AuthorizationPolicy", DENY), MISSING),
     "CUSTOM policy": (beside(EXT_AUTHZ) + security("AuthorizationPolicy", CUSTOM), []),
-    "unknown and harmless": (beside("other", mark("a")), MISSING),
+    "unknown and harmless": (beside("other", script("a", HARMLESS)), MISSING),
     "unknown": (beside("other"), CLOSED),
     "its own name": (beside("login"), CLOSED),
     "accepted": (beside("other", annotations={ACCEPT: "true"}), ["MD0161"]),
@@ -53,7 +54,7 @@ CASES = {
     "a later patch": (beside("other") + envoy_filter(ADDS, name="z"), MISSING),
     "a patch for another workload": (beside("other") + envoy_filter(ADDS, app="shop"), CLOSED),
     "a patch of a tenant": (beside("other", namespace="istio-system") + envoy_filter(ADDS), CLOSED),
-    "a patch without a position": (beside("other") + envoy_filter(http_filter(mark("other"), beside="x")), CLOSED + MISSING),
+    "a patch without a position": (beside("other") + envoy_filter(http_filter(script("other", HARMLESS), beside="x")), CLOSED + MISSING),
 }  # fmt: skip
 
 
