@@ -279,7 +279,7 @@ class SocketConnection:
         finally:
             limit.cancel()
             self.close()
-        await trio.lowlevel.checkpoint_if_cancelled()
+        await trio.lowlevel.checkpoint()
 
     async def _drain(self) -> None:
         left = DRAIN_BYTES
