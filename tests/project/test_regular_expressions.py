@@ -48,6 +48,6 @@ def test_each_group_with_a_possessive_quantifier_is_atomic():
             module = importlib.import_module(".".join(path.relative_to(ROOT).with_suffix("").parts))
             found = {name: each for name, each in vars(module).items() if isinstance(each, re.Pattern)}
             expressions |= {f"{module.__name__}.{name}": each for name, each in found.items()}
-    assert "meshd.net.http.h1.parser._USUAL_REQUEST" in expressions
+    assert "meshd.net.http.h1.parser._STATUS_LINE" in expressions
     parsed = {name: _parser.parse(each.pattern, each.flags) for name, each in expressions.items()}
     assert [name for name, each in parsed.items() if [*possessive_groups(each)]] == []
