@@ -139,25 +139,25 @@ def tree(pid: int) -> list[int]:
     return found
 
 
+def process_seconds(pid: int) -> float:
+    """The processor time of one process so far, including its threads that have ended."""
+    # This is the number of the clock that clock_getcpuclockid(3) returns on Linux.
+    return time.clock_gettime(~pid << 3 | 2)
+
+
 def cpu_seconds(*pids: int) -> float:
-    """Time on a processor of these processes and their descendants so far."""
-    return sum(_schedule(pid)[0] for pid in pids)
+    """The same for these processes and their descendants."""
+    return sum(process_seconds(member) for pid in pids for member in tree(pid))
 
 
 def _wanted_seconds(pid: int) -> float:
-    """The same, with the time that they waited for a processor: on a busy machine, a program that waits is not idle."""
-    return sum(_schedule(pid))
-
-
-def _schedule(pid: int) -> tuple[float, float]:
-    """Seconds on a processor, and seconds of waiting for one."""
-    running = waiting = 0
+    """Seconds in which threads ran or waited for a processor: on a busy machine, a program that waits is not idle."""
+    nanoseconds = 0
     for member in tree(pid):
         for stat in Path(f"/proc/{member}/task").glob("*/schedstat"):
             ran, waited, _ = map(int, stat.read_text().split())
-            running += ran
-            waiting += waited
-    return running / 1e9, waiting / 1e9
+            nanoseconds += ran + waited
+    return nanoseconds / 1e9
 
 
 def resident_kib(*pids: int) -> float:

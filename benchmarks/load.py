@@ -1,6 +1,6 @@
 """Other programs' load generators, and what they say.
 
-CPU is read from ``/proc/PID/task/*/schedstat`` (nanoseconds on a processor) of
+CPU is read from the kernel's clocks for the processor time of
 the proxies' whole process trees, before and after a run. Requests per second of
 that are the figure to compare: raw requests per second depend on who shares the
 machine.

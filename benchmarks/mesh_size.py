@@ -23,7 +23,7 @@ from http.client import HTTPConnection
 from http.server import ThreadingHTTPServer
 from pathlib import Path
 
-from benchmarks.lab import free_port, resident_kib
+from benchmarks.lab import free_port, process_seconds, resident_kib
 from benchmarks.startup import MESHD, Application
 from meshd.control import discovery
 
@@ -109,12 +109,6 @@ def documents(number: int, applications: list[int], moved: int = 0) -> str:
     return SERVICE.format(name=name, address=f"10.96.{low}", port=port_of(number)) + "".join(endpoints)
 
 
-def cpu_seconds(pid: int) -> float:
-    """The processor time of a process, including its threads that have ended."""
-    # This is the number of the clock that clock_getcpuclockid(3) returns on Linux.
-    return time.clock_gettime(~pid << 3 | 2)
-
-
 def until(holds: Callable[[], object], process: subprocess.Popen[bytes], log: Path) -> None:
     """Wait for a condition without a request to the process, which would cost it time."""
     deadline = time.monotonic() + PATIENCE
@@ -128,7 +122,7 @@ def settle(pid: int) -> None:
     """Wait until a process has no more work."""
     before, deadline = -1.0, time.monotonic() + PATIENCE
     while time.monotonic() < deadline:
-        now = cpu_seconds(pid)
+        now = process_seconds(pid)
         waits = Path(f"/proc/{pid}/stat").read_text(encoding="ascii").rpartition(")")[2].split()[0] == "S"
         if now - before < 0.005 and waits:
             return
@@ -170,13 +164,13 @@ class Mesh:
             self._control = process.pid
             until(lambda: discovery.find(self.home / "run"), process, log)
             settle(process.pid)
-            seconds, memory = cpu_seconds(process.pid), resident_kib(process.pid)
+            seconds, memory = process_seconds(process.pid), resident_kib(process.pid)
             with self.sidecar() as (_, _, connection):
                 call(connection, 0)
                 settle(process.pid)
             print(
                 f"{self.services} services: the control plane needs {seconds:.1f} s and {memory / 1024:.0f} MB to start,"
-                f" and {cpu_seconds(process.pid) - seconds:.1f} s and {(resident_kib(process.pid) - memory) / 1024:.0f} MB"
+                f" and {process_seconds(process.pid) - seconds:.1f} s and {(resident_kib(process.pid) - memory) / 1024:.0f} MB"
                 " more for its first sidecar",
                 flush=True,
             )
@@ -200,20 +194,20 @@ class Mesh:
         with self.sidecar() as (process, log, connection):
             # A sidecar saves its configuration when it is already ready.
             settle(process.pid)
-            start = cpu_seconds(process.pid)
+            start = process_seconds(process.pid)
             extra, work = zip(*(first_call(connection, number, process.pid) for number in range(CALLED)), strict=True)
             start += work[0]
             settle(self._control)
-            before = cpu_seconds(process.pid), cpu_seconds(self._control)
+            before = process_seconds(process.pid), process_seconds(self._control)
             for _ in range(MOVES):
                 applied = log.read_bytes().count(b"configuration applied")
                 self._move()
                 until(lambda n=applied: log.read_bytes().count(b"configuration applied") > n, process, log)
             time.sleep(0.2)
-            sidecar = cpu_seconds(process.pid) - before[0]
+            sidecar = process_seconds(process.pid) - before[0]
             settle(self._control)
             calls = (extra[0], statistics.median(extra[1:]), work[0], statistics.median(work[1:]))
-            times = (start, sidecar, cpu_seconds(self._control) - before[1], *calls)
+            times = (start, sidecar, process_seconds(self._control) - before[1], *calls)
             return dict(zip(UNITS, (resident_kib(process.pid) / 1024, *(each * 1000 for each in times)), strict=True))
 
     def _move(self) -> None:
@@ -236,8 +230,8 @@ def call(connection: HTTPConnection, number: int) -> float:
 
 def first_call(connection: HTTPConnection, number: int, pid: int) -> tuple[float, float]:
     """How much longer the first call of a service takes than the second: seconds, and processor time of the sidecar."""
-    began, first, between = cpu_seconds(pid), call(connection, number), cpu_seconds(pid)
-    return first - call(connection, number), between - began - (cpu_seconds(pid) - between)
+    began, first, between = process_seconds(pid), call(connection, number), process_seconds(pid)
+    return first - call(connection, number), between - began - (process_seconds(pid) - between)
 
 
 def report(rounds: dict[int, list[dict[str, float]]]) -> Iterator[str]:
