@@ -133,9 +133,10 @@ def extension(certificate: x509.Certificate, kind: type[T]) -> T | None:
         return None
 
 
-def alt_names(certificate: x509.Certificate) -> x509.SubjectAlternativeName:
+def alt_names(certificate: x509.Certificate) -> x509.GeneralNames:
     """Return the subject alternative names, which are empty if they are missing or unreadable."""
-    return extension(certificate, x509.SubjectAlternativeName) or x509.SubjectAlternativeName([])
+    # RFC 5280 forbids an empty extension, so the library refuses to create one.
+    return x509.GeneralNames(extension(certificate, x509.SubjectAlternativeName) or ())
 
 
 def load_private_key(
