@@ -20,7 +20,7 @@ import attrs
 
 from meshd.app.capture.kernel import LOCK_TIMEOUT, ipv6_scopes, run_program
 from meshd.app.capture.namespaces import enter_network
-from meshd.app.docker import rules
+from meshd.app.docker.capture import CAPTURED_MARK, container_rules
 from meshd.app.docker.containers import Container, ContainerWorkload
 from meshd.errors import StartError
 from meshd.proxy.capture.iptables import SavedRules, parse, render_rule_replacement
@@ -38,7 +38,7 @@ _FLUSH_CONNTRACK: Final = b"".join(
     (
         struct.pack("=IHHIIBBH", 36, 0x0102, 0x5, 0, 0, socket.AF_UNSPEC, 0, 0),
         struct.pack("=HH", 8, _CTA_MARK) + (0).to_bytes(4),
-        struct.pack("=HH", 8, _CTA_MARK_MASK) + rules.CAPTURED_MARK.to_bytes(4),
+        struct.pack("=HH", 8, _CTA_MARK_MASK) + CAPTURED_MARK.to_bytes(4),
     )
 )
 """Deletes the connections without the mark. Source: ``linux/netfilter/nfnetlink_conntrack.h``."""
@@ -161,9 +161,7 @@ def capture(container: Container, workload: ContainerWorkload, iptables: Iptable
     was_captured = iptables.read().captures
 
     def render(saved: SavedRules, ipv6: bool) -> str:  # noqa: FBT001
-        return render_rule_replacement(
-            saved, {}, rules.container_rules(workload, has_docker_dns=has_docker_dns, ipv6=ipv6)
-        )
+        return render_rule_replacement(saved, {}, container_rules(workload, has_docker_dns=has_docker_dns, ipv6=ipv6))
 
     if interface := next(iter(outer_interfaces()), ""):
         # An internal network has no default route, and the kernel needs a route before it redirects a connection.

@@ -1,4 +1,4 @@
-"""The kernel rules for Docker: those that hold new containers on the machine, and those inside a container. Pure.
+"""The kernel rules of a Docker machine, which hold new containers. Pure.
 
 Docker has no hook between the creation of a container's network and the start of its process. But each start creates a
 virtual interface with a new name. So the machine drops the packets of every interface on Docker's bridges, until the
@@ -17,20 +17,13 @@ from typing import Final
 
 import attrs
 
-from meshd.app.docker.containers import ContainerWorkload
-from meshd.app.docker.messages import DNS_PORT, PROXY_USER, STATS_PORT
-from meshd.proxy.capture.iptables import CaptureConfig, Rule, Rules, SavedRules, plan, render
+from meshd.app.docker.capture import NEIGHBOUR_DISCOVERY
+from meshd.proxy.capture.iptables import SavedRules, render
 
 PREFIX: Final = "MESHD_"
 DOCKER_CHAIN: Final = "DOCKER-USER"
 """Docker evaluates it before its own rules."""
 DEFAULT_BRIDGES: Final = frozenset({"docker0", "br-+"})
-DOCKER_DNS: Final = "127.0.0.11"
-"""The name server in all networks except the default bridge."""
-CAPTURED_MARK: Final = 1 << 24
-"""The bit of a connection that began after the rules were installed."""
-_NEIGHBOUR_DISCOVERY: Final = (133, 134, 135, 136)
-"""The types of ICMPv6 that replace ARP (RFC 4861)."""
 
 
 @attrs.frozen(kw_only=True)
@@ -91,7 +84,7 @@ def _render_chains(table: str, chains: dict[str, list[str]], callers: tuple[str,
 
 def _hold_chains(chain: str, hold: Hold, *, ipv6: bool) -> Iterator[tuple[str, list[str]]]:
     established = "-m conntrack --ctstate ESTABLISHED"
-    discovery = [f"-p ipv6-icmp --icmpv6-type {each} -j RETURN" for each in _NEIGHBOUR_DISCOVERY] if ipv6 else []
+    discovery = [f"-p ipv6-icmp --icmpv6-type {each} -j RETURN" for each in NEIGHBOUR_DISCOVERY] if ipv6 else []
     main = [
         # No connection begins without a SYN, so most packets need not pass the lists of interfaces.
         f"-p tcp ! --tcp-flags SYN SYN {established} -j RETURN",
@@ -109,53 +102,3 @@ def _hold_chains(chain: str, hold: Hold, *, ipv6: bool) -> Iterator[tuple[str, l
     until = datetime.fromtimestamp(hold.until, UTC).strftime("%Y-%m-%dT%H:%M:%S")
     temporary = [f"-i {each} -m time --datestop {until} -j DROP" for each in sorted(hold.temporary_bridges)]
     yield f"{chain}_DROP", [*(f"-i {each} -j DROP" for each in sorted(hold.bridges)), *temporary]
-
-
-def container_rules(workload: ContainerWorkload, *, has_docker_dns: bool, ipv6: bool) -> Rules:
-    """The rules inside a container, for one address family: those of a pod, DNS, and a filter for all but TCP."""
-    config = CaptureConfig(
-        uids=(str(PROXY_USER),),
-        gids=(),
-        all_inbound=True,
-        all_outbound=True,
-        excluded_inbound_ports=(STATS_PORT, *workload.excluded_inbound),
-        excluded_outbound_ports=workload.excluded_outbound,
-        ipv6=ipv6,
-    )
-    if ipv6:
-        return Rules((*plan(config).ipv6.rules, *_mark_rules(), *_filter_rules(workload, ipv6=True)))
-    dns = _dns_rules(has_docker_dns=has_docker_dns)
-    return Rules((*plan(config).ipv4.rules, *dns, *_mark_rules(), *_filter_rules(workload, ipv6=False)))
-
-
-def _mark_rules() -> Iterator[Rule]:
-    # Only the first packet of a connection passes this table. The jumps must precede all redirections.
-    for hook in ("OUTPUT", "PREROUTING"):
-        yield Rule("nat", hook, "-j ISTIO_MARK", 1)
-    yield Rule("nat", "ISTIO_MARK", f"-j CONNMARK --or-mark {CAPTURED_MARK:#x}")
-
-
-def _dns_rules(*, has_docker_dns: bool) -> Iterator[Rule]:
-    # Docker's name server forwards queries from inside the container. They must not come back to the sidecar.
-    query = f"-p udp --dport 53 -d {DOCKER_DNS}" if has_docker_dns else "-p udp --dport 53"
-    # Docker redirects the same queries, so this rule must precede its rules.
-    yield Rule("nat", "OUTPUT", "-j ISTIO_OUTPUT_DNS", 1)
-    yield Rule(
-        "nat", "ISTIO_OUTPUT_DNS", f"{query} -m owner ! --uid-owner {PROXY_USER} -j REDIRECT --to-port {DNS_PORT}"
-    )
-    # The sidecar may get the port of an earlier query of the application. The kernel must not confuse the two.
-    yield Rule("raw", "OUTPUT", "-j ISTIO_OUTPUT_DNS")
-    yield Rule("raw", "ISTIO_OUTPUT_DNS", f"{query} -m owner --uid-owner {PROXY_USER} -j CT --zone-orig 1")
-
-
-def _filter_rules(workload: ContainerWorkload, *, ipv6: bool) -> Iterator[Rule]:
-    common = ["-p tcp", "-m conntrack --ctstate ESTABLISHED,RELATED"]
-    common += [f"-p ipv6-icmp --icmpv6-type {each}" for each in _NEIGHBOUR_DISCOVERY] if ipv6 else []
-    incoming = ["-i lo", *(f"-p udp --dport {each}" for each in workload.excluded_inbound)]
-    outgoing = ["-o lo", "-m addrtype --dst-type LOCAL", f"-m owner --uid-owner {PROXY_USER}"]
-    outgoing += [f"-p udp --dport {each}" for each in (53, *workload.excluded_outbound)]
-    for hook, allowed in (("INPUT", incoming), ("OUTPUT", outgoing)):
-        chain = f"ISTIO_FILTER_{hook}"
-        yield Rule("filter", hook, f"-j {chain}", 1)
-        yield from (Rule("filter", chain, f"{each} -j RETURN") for each in (*common, *allowed))
-        yield Rule("filter", chain, "-j DROP")

@@ -6,8 +6,9 @@ import re
 
 import pytest
 
+from meshd.app.docker.capture import container_rules
 from meshd.app.docker.containers import ContainerWorkload
-from meshd.app.docker.rules import Hold, container_rules, render_hold
+from meshd.app.docker.rules import Hold, render_hold
 from meshd.proxy.capture.iptables import parse
 
 RULE = re.compile(r"^-[AI] (\S+)(?: 1)?(.*) -j (\S+)", re.MULTILINE)
