@@ -127,6 +127,7 @@ RELEASES = (
     ),
     Release("3e94db04", None, None, bans_and_quotas=True),
     Release("7f30aa0e", None, None, bans_and_quotas=True),
+    Release("93d002fe", None, None, bans_and_quotas=True),
 )
 
 
