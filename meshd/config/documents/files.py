@@ -8,7 +8,8 @@ from __future__ import annotations
 import re
 from pathlib import Path
 
-SUFFIXES = (".yaml", ".yml", ".json")
+YAML_SUFFIXES = (".yaml", ".yml")
+SUFFIXES = (*YAML_SUFFIXES, ".json")
 
 
 LARGE_FILE_SIZE = 4 * 1024 * 1024
@@ -23,11 +24,63 @@ _OBJECT_MARKER = b"apiVersion"
 _URL = re.compile("^([a-z][a-z0-9+]+):/+")
 
 
+_EDITOR_FILE = re.compile(
+    r"\.?#.*|4913|.*(?:~|\.(?:bak|bck|backup|orig|save(?:\.[0-9]+)?|sw[a-p]|kate-swp|tmp)|___jb_(?:old|tmp)___)",
+    re.IGNORECASE,
+)
+"""The backups and temporary files of Emacs, Vim, nano, Kate, JetBrains' editors, ``sed`` and ``patch``."""
+_DOCUMENTATION_SUFFIXES = (".md", ".markdown", ".rst", ".adoc")
+_FIRST_LINE = re.compile(rb"^[ \t]*+(?!#|---|%|\{\{|\{%)(\S.*)", re.MULTILINE)
+_MAPPING_START = re.compile(rb"""[\[{]|(?:- +)?["']?[a-z][A-Za-z]*["']? *:(?:\s|$)""")
+_RESOURCE_FIELDS = (re.compile(rb"""\bapiVersion["']? *:"""), re.compile(rb"""\bkind["']? *:"""))
+_BYTE_ORDER_MARKS = b"\xef\xbb\xbf\xff\xfe"
+
+
+def has_suffix(path: Path | str, suffixes: tuple[str, ...] = SUFFIXES) -> bool:
+    """Whether a name ends with one of the suffixes, in any letter case."""
+    return str(path).lower().endswith(suffixes)
+
+
+def is_config_name(name: str) -> bool:
+    """Whether meshd reads a file with this name when it finds the file in a directory."""
+    return has_suffix(name) and not name.startswith(".")
+
+
+def why_skipped(path: Path | str) -> str:
+    """The warning for a file of a directory that looks like configuration and is not read; "" for any other file."""
+    file = Path(path)
+    if is_config_name(file.name) or _EDITOR_FILE.fullmatch(file.name) or has_suffix(file, _DOCUMENTATION_SUFFIXES):
+        return ""
+    is_hidden = file.name.startswith(".")
+    # Programs such as rsync, and meshd itself, write to a hidden file with a random suffix, and then rename it.
+    if (is_hidden and not has_suffix(file)) or not _looks_like_resources(file):
+        return ""
+    reason = "begins with a dot" if is_hidden else "does not end in .yaml, .yml or .json"
+    return f"this file looks like configuration, but it is not read, because its name {reason}: rename or remove it"
+
+
+def _looks_like_resources(file: Path) -> bool:
+    """A script or a text that only quotes a resource does not begin like YAML or JSON."""
+    try:
+        if not file.is_file():
+            return False
+        start = _peek(file).lstrip(_BYTE_ORDER_MARKS)
+    except OSError:
+        return any(suffix in SUFFIXES for suffix in map(str.lower, file.suffixes))
+    first = _FIRST_LINE.search(start)
+    return bool(first and _MAPPING_START.match(first[1])) and all(field.search(start) for field in _RESOURCE_FIELDS)
+
+
+def _peek(file: Path) -> bytes:
+    """The beginning of a file, without the zeros of UTF-16."""
+    with file.open("rb") as stream:
+        return stream.read(PEEK_SIZE).replace(b"\0", b"")
+
+
 def begins_with_an_object(path: Path | str) -> bool:
     """Whether a large file is probably configuration."""
     try:
-        with Path(path).open("rb") as stream:
-            return _OBJECT_MARKER in stream.read(PEEK_SIZE).replace(b"\0", b"")
+        return _OBJECT_MARKER in _peek(Path(path))
     except OSError:
         return True
 
