@@ -79,14 +79,14 @@ def _row(document: Mapping[str, Any]) -> dict[str, Any]:
 def _read_texts(paths: Sequence[Path]) -> Iterator[Text]:
     """The texts of files and directories; ``-`` is standard input."""
     from meshd.app.input import STDIN, read_file, standard_input
-    from meshd.config.documents.files import SUFFIXES
+    from meshd.cli.files.upload import config_files
     from meshd.config.migration.converter import Text
 
     for path in paths:
         if str(path) == STDIN:
             yield Text("<stdin>", standard_input())
             continue
-        files = sorted(each for each in path.rglob("*") if each.suffix in SUFFIXES) if path.is_dir() else [path]
+        files = config_files(path) if path.is_dir() else [path]
         for file in files:
             try:
                 yield Text(str(file), read_file(file))

@@ -9,14 +9,13 @@ from typing import Any
 
 import trio
 
+from meshd.config.documents.files import YAML_SUFFIXES, has_suffix
 from meshd.config.documents.source import Entry, SourceSet, read_entries, uncertain_files
 from meshd.config.kinds.problems import Level
 from meshd.config.model.findings import Finding
 from meshd.config.yaml.document import Document
 from meshd.config.yaml.loader import Loader
 from meshd.errors import ConfigError
-
-SUFFIXES = (".yaml", ".yml")
 
 
 def read_yaml_files(paths: Iterable[str | Path], beside: Path | None) -> list[tuple[Path, bytes]]:
@@ -45,7 +44,7 @@ def yaml_files(path: Path) -> list[Path]:
     """A file, or the YAML files in a directory and its subdirectories, in order."""
     if not path.is_dir():
         return [path]
-    return sorted(each for each in path.rglob("*") if each.suffix in SUFFIXES and each.is_file())
+    return sorted(each for each in path.rglob("*") if has_suffix(each, YAML_SUFFIXES) and each.is_file())
 
 
 def raise_for_findings(findings: Sequence[Finding]) -> None:

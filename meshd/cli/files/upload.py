@@ -9,7 +9,15 @@ from collections.abc import Iterator, Sequence
 from pathlib import Path
 
 from meshd.app.input import MAX_INPUT_SIZE, STDIN, STDIN_NAME, read_file, standard_input
-from meshd.config.documents.files import LARGE_FILE_SIZE, SUFFIXES, as_typed, begins_with_an_object, why_unreadable
+from meshd.cli.output import print_message
+from meshd.config.documents.files import (
+    LARGE_FILE_SIZE,
+    as_typed,
+    begins_with_an_object,
+    is_config_name,
+    why_skipped,
+    why_unreadable,
+)
 from meshd.config.yaml.parser import too_large_error
 from meshd.errors import ConfigError
 from meshd.protocol.messages.operator import SentText
@@ -33,11 +41,19 @@ def _read_path(path: Path) -> Iterator[SentText]:
     if not path.is_dir():
         yield SentText(str(path), _decode_text(_read_file(path), str(path)))
         return
-    # Hidden files are ignored, as in a store.
-    for file in sorted(path.rglob("*")):
-        hidden = any(part.startswith(".") for part in file.relative_to(path).parts)
-        if file.suffix in SUFFIXES and not hidden and file.is_file() and not _is_other_file(file):
-            yield SentText(str(file), _decode_text(_read_file(file), str(file)), named=False)
+    for file in config_files(path):
+        yield SentText(str(file), _decode_text(_read_file(file), str(file)), named=False)
+
+
+def config_files(directory: Path) -> Iterator[Path]:
+    """The files that a store would read. Print a warning for each other file that looks like configuration."""
+    for file in sorted(directory.rglob("*")):
+        if any(part.startswith(".") for part in file.parent.relative_to(directory).parts):
+            continue
+        if is_config_name(file.name) and file.is_file() and not _is_other_file(file):
+            yield file
+        elif warning := why_skipped(file):
+            print_message(f"warning: {file}: {warning}")
 
 
 def _is_other_file(file: Path) -> bool:

@@ -3,9 +3,9 @@
 A ``read`` checks all files, or those that ``expect`` has named, and reads only those that changed (by time and size,
 then by content). The functions here block: call them in a thread if the storage may be slow.
 
-- The files are ``*.yaml``, ``*.yml`` and ``*.json`` in all subdirectories. Hidden
-  files and directories, and temporary files of editors, are ignored. A file that
-  was given by name is always read.
+- The files are ``*.yaml``, ``*.yml`` and ``*.json`` in any letter case, in all subdirectories that are not hidden.
+  A file that was given by name is always read.
+- Another file that looks like configuration causes a warning (``files.why_skipped``).
 - Symbolic links are followed, but each directory is read only once, so that loops
   end.
 - Anything that cannot be read causes a finding, and the previous content
@@ -14,6 +14,7 @@ then by content). The functions here block: call them in a thread if the storage
 
 from __future__ import annotations
 
+import contextlib
 import hashlib
 import os
 import stat
@@ -26,10 +27,17 @@ from typing import Protocol
 import attrs
 
 from meshd.config.documents.edits import ParsedText, parse_edited
-from meshd.config.documents.files import LARGE_FILE_SIZE, SUFFIXES, begins_with_an_object, why_unreadable
+from meshd.config.documents.files import (
+    LARGE_FILE_SIZE,
+    begins_with_an_object,
+    has_suffix,
+    is_config_name,
+    why_skipped,
+    why_unreadable,
+)
 from meshd.config.documents.source import Entry, SourceSet, downgrade_foreign_file_findings, uncertain_files
 from meshd.config.kinds.problems import NO_OBJECT, SYNTAX_ERROR, Level
-from meshd.config.model.findings import CANNOT_BE_READ, Finding
+from meshd.config.model.findings import CANNOT_BE_READ, FILE_SKIPPED, Finding
 from meshd.config.yaml.document import Origin
 from meshd.config.yaml.loader import Loader
 from meshd.config.yaml.parser import too_large_error
@@ -65,11 +73,20 @@ class _File:
     """Whether the file is empty now, and the content is the previous one."""
 
 
+@attrs.frozen
+class _OtherFile:
+    """A file whose name is not that of configuration."""
+
+    stamp: tuple[int, int, int]
+    warning: str
+
+
 @attrs.define
 class _Scan:
     """One reading of all files."""
 
     files: dict[str, os.stat_result] = attrs.Factory(dict)
+    other_files: dict[str, _OtherFile] = attrs.Factory(dict)
     findings: list[Finding] = attrs.Factory(list)
     unsure: list[str] = attrs.Factory(list)
     seen: set[tuple[int, int]] = attrs.Factory(set)
@@ -137,6 +154,7 @@ class DirectoryStore:
         # The paths for the next reading are None if all files must be read.
         self._files: SortedMap[str, _File] = SortedMap()
         self._texts: SortedMap[str, tuple[str, bytes]] = SortedMap()
+        self._other_files: Mapping[str, _OtherFile] = {}
         self._scan: _Scan | None = None
         self._expected: Collection[str] | None = None
         self._entries = ChunkCache[_File, Entry](
@@ -164,10 +182,15 @@ class DirectoryStore:
                 changed[path] = _with_present_lines(self._read_file(path, status))
             scan.files = {}
         self._update(changed)
-        self._scan = scan
+        self._scan, self._other_files = scan, scan.other_files
         entries = self._entries(self._files.values())
         irregular = {path: self._files[path] for path in sorted(self._irregular)}
         findings = (*scan.findings, *(each for file in irregular.values() for each in file.findings))
+        findings += tuple(
+            Finding(FILE_SKIPPED, Level.WARNING, scan.other_files[path].warning, origin=Origin(path))
+            for path in sorted(path for path, file in scan.other_files.items() if file.warning)
+            if path not in self._named
+        )
         unsure = (*scan.unsure, *(path for path, file in irregular.items() if file.unsure), *self._uncertain(entries))
         found = SourceSet(self.name, entries, findings, tuple(sorted(set(unsure))))
         return found if self._last_good is None else self._last_good.keep(found, self._texts, self._loader)
@@ -197,7 +220,7 @@ class DirectoryStore:
             inner = [
                 next(Path(each).relative_to(one) for one in bases if Path(each).is_relative_to(one)) for each in changed
             ]
-            shown = (each for each in inner if not any(name.startswith(".") for name in each.parts))
+            shown = (each for each in inner if not _is_ignored(each))
             paths = {*self._irregular, *(str(root / each) for each in shown)}
             statuses = {path: _status_of(path) for path in paths}
         except (OSError, StopIteration):
@@ -207,8 +230,12 @@ class DirectoryStore:
             is_plain = own is None or (stat.S_ISREG(own.st_mode) and own.st_nlink == 1)
             if not is_plain or path in scan.directories or str(Path(path).parent) not in scan.directories:
                 return None
-            if path.endswith(SUFFIXES):
+            if is_config_name(Path(path).name):
                 found[path] = None if own is None else self._read_file(path, own)
+            elif own is None:
+                scan.other_files.pop(path, None)
+            else:
+                self._add_other_file(scan, path, own)
         return found if len(self._files) + len(found) < self._limits.max_files else None
 
     def _add_path(
@@ -218,16 +245,16 @@ class DirectoryStore:
         try:
             status = stat_of()
         except OSError as error:
-            gone = isinstance(error, FileNotFoundError) and not path.endswith(SUFFIXES)
+            gone = isinstance(error, FileNotFoundError) and not has_suffix(path)
             if named or not gone:
-                self._add_unreadable(scan, path, error, directory=not path.endswith(SUFFIXES))
+                self._add_unreadable(scan, path, error, directory=not has_suffix(path))
             return
         if self._skipped and os.path.realpath(path) in self._skipped and (not named or stat.S_ISDIR(status.st_mode)):
             return
         if stat.S_ISDIR(status.st_mode):
             self._add_directory(scan, path, status, level)
-        elif not named and not path.endswith(SUFFIXES):
-            return
+        elif not named and not has_suffix(path):
+            self._add_other_file(scan, path, status)
         elif not stat.S_ISREG(status.st_mode):  # Opening a pipe may block for ever.
             scan.findings.append(_unreadable_finding(path, "this is not a regular file"))
         elif len(scan.files) >= self._limits.max_files:
@@ -260,6 +287,14 @@ class DirectoryStore:
             if not each.name.startswith("."):
                 scan.has_links |= each.is_symlink()
                 self._add_path(scan, each.path.removeprefix("./"), each.stat, level=level + 1)
+            elif has_suffix(each.name) and os.path.realpath(each.path) not in self._skipped:
+                with contextlib.suppress(OSError):
+                    self._add_other_file(scan, each.path.removeprefix("./"), each.stat())
+
+    def _add_other_file(self, scan: _Scan, path: str, status: os.stat_result) -> None:
+        stamp, known = _stamp_of(status), self._other_files.get(path)
+        if len(scan.other_files) < self._limits.max_files:
+            scan.other_files[path] = known if known and known.stamp == stamp else _OtherFile(stamp, why_skipped(path))
 
     def _add_unreadable(self, scan: _Scan, path: str, error: OSError, *, directory: bool) -> None:
         scan.findings.append(_unreadable_finding(path, why_unreadable(path, error)))
@@ -268,7 +303,7 @@ class DirectoryStore:
             scan.unsure.append(f"{path}/")
 
     def _read_file(self, path: str, status: os.stat_result) -> _File:
-        stamp = (status.st_mtime_ns, status.st_size, status.st_ino)
+        stamp = _stamp_of(status)
         known: _File | None = self._files.get(path)
         known = None if known is None or known.unsure else known
         is_old = self._wall_clock() - status.st_mtime > MTIME_RESOLUTION
@@ -303,6 +338,15 @@ class DirectoryStore:
     def _is_configuration(self, path: str) -> bool:
         """Whether a large file is configuration."""
         return path in self._named or begins_with_an_object(path)
+
+
+def _is_ignored(path: Path) -> bool:
+    """Whether a path in the store is neither read nor named in a warning."""
+    return any(name.startswith(".") for name in (path.parent if has_suffix(path) else path).parts)
+
+
+def _stamp_of(status: os.stat_result) -> tuple[int, int, int]:
+    return status.st_mtime_ns, status.st_size, status.st_ino
 
 
 def _status_of(path: str) -> os.stat_result | None:

@@ -160,6 +160,15 @@ CONFIG_CODES: Final = (
         "dot.",
     ),
     Code(
+        "MD0072",
+        "FileSkipped",
+        Level.WARNING,
+        "A file in a directory looks like configuration, but meshd does not read it because of its name, such as "
+        "`deny.yaml.txt` or `.deny.yaml`. Its resources have no effect. Backups of editors are not reported.",
+        "Give the file a name that ends in .yaml, .yml or .json and does not begin with a dot. To keep it without "
+        "effect, add .bak to its name.",
+    ),
+    Code(
         "MD0199",
         "NotAnalyzedYet",
         Level.INFO,

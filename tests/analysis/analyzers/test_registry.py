@@ -19,7 +19,7 @@ from tests.config.validation.cases import LOADER, text
 from tests.corpus import corpus_path
 
 FOLDER = Path(analyzers.__file__).parent
-OF_READING = {"IST0106", "IST0133", "MD0002", "MD0005", "MD0006", "MD0007", "MD0008", "MD0070"} | {
+OF_READING = {"IST0106", "IST0133", "MD0002", "MD0005", "MD0006", "MD0007", "MD0008", "MD0070", "MD0072"} | {
     KIND_NOT_SUPPORTED,
     IRRELEVANT_KIND,
     LARGE_TABLE,

@@ -66,12 +66,30 @@ def test_all_yaml_in_all_subdirectories(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize(
     "name",
-    [".hidden.yaml", ".#a.yaml", "#a.yaml#", "a.yaml~", "a.yaml.swp", "a.yaml.tmp", "README.md", "4913", ".git/a.yaml"],
+    [".#a.yaml", "#a.yaml#", "a.yaml~", "a.yaml.swp", "a.yaml.tmp", "README.md", "4913", ".git/a.yaml"],
 )
 def test_what_is_passed_over(tmp_path: Path, name: str) -> None:
     (tmp_path / name).parent.mkdir(exist_ok=True)
     (tmp_path / name).write_text(namespace("a"))
     assert store(tmp_path).read() == SourceSet("files")
+
+
+@pytest.mark.parametrize("is_notified", [False, True])
+@pytest.mark.parametrize("name", ["a.yaml.txt", ".a.yaml", "a"])
+def test_a_skipped_file_is_named_until_it_is_renamed(tmp_path: Path, name: str, is_notified: bool) -> None:
+    directory, skipped, renamed = store(tmp_path), tmp_path / name, tmp_path / "a.YAML"
+
+    def read() -> tuple[list[str], list[tuple[str, str]]]:
+        if is_notified:
+            directory.expect([str(skipped), str(renamed)])
+        found = directory.read()
+        return names(found), [(each.code, each.origin.file) for each in found.findings]
+
+    assert read() == ([], [])
+    skipped.write_text(namespace("a"))
+    assert read() == read() == ([], [("MD0072", str(skipped))])
+    skipped.rename(renamed)
+    assert read() == (["a"], [])
 
 
 def test_a_file_that_was_named_is_read_whatever_it_is_called(tmp_path: Path) -> None:

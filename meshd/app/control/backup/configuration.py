@@ -20,7 +20,7 @@ from meshd.app.control.kubernetes import store as kubernetes
 from meshd.app.control.stores import ETCD_MARK, etcd_client, etcd_of, is_etcd
 from meshd.app.process.runtime import ProcessDependencies
 from meshd.certs import files
-from meshd.config.documents.files import SUFFIXES
+from meshd.config.documents.files import has_suffix
 from meshd.config.yaml.loader import Loader
 from meshd.control.store.changes import AnnouncedChange
 from meshd.control.store.directory import JOURNAL, WritableDirectory
@@ -60,7 +60,7 @@ class DirectoryConfiguration:
         state = self.state.resolve()
 
         def is_wanted(path: Path) -> bool:
-            return path.resolve() != state if path.is_dir() else path.suffix in SUFFIXES
+            return path.resolve() != state if path.is_dir() else has_suffix(path)
 
         async def read_once() -> Files | None:
             contents = read_directory(self.root, is_wanted)
