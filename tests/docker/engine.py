@@ -1,11 +1,16 @@
-"""Real Docker engines (``engine.sh``) with the image and the Compose file of a release."""
+"""Real Docker engines (``engine.sh``) with the image and the Compose file of a release.
+
+``MESHD_TEST_DOCKER`` selects the engine: a release of Debian that ``install.sh`` has unpacked, or ``system`` for the one
+in PATH. ``MESHD_TEST_DOCKERD`` has JSON for ``daemon.json``.
+"""
 
 from __future__ import annotations
 
+import json
 import os
 import re
 import shutil
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from pathlib import Path
 from typing import ClassVar
@@ -16,6 +21,10 @@ from tests.kubernetes.node import Node
 PROGRAMS = {"dockerd": "docker.io", "docker-init": "docker.io", "busybox": "busybox-static", "curl": "curl"}
 PROGRAMS |= {"pgrep": "procps", "ip": "iproute2", "docker-compose": "docker-compose (conda-forge)"}
 """The programs that the engine needs, and their packages."""
+SUITE = os.environ.get("MESHD_TEST_DOCKER") or "forky"
+UNPACKED = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache", "meshd-ci", f"docker-{SUITE}")
+SETTINGS = json.loads(os.environ.get("MESHD_TEST_DOCKERD") or "{}")
+CONTAINERD_STORE = {"features": {"containerd-snapshotter": True}}
 
 
 def reason_against(release: Path | None) -> str:
@@ -24,6 +33,8 @@ def reason_against(release: Path | None) -> str:
         return "needs the image and compose.yaml of a release: make test-docker RELEASE=DIRECTORY"
     if os.geteuid() != 0 or not os.access("/sys/fs/cgroup/memory/cgroup.procs", os.W_OK):
         return "the engine of the tests needs root, and writable control groups of version 1"
+    if SUITE != "system" and not UNPACKED.is_dir():
+        return f"needs an engine: run tests/docker/install.sh {SUITE}, or set MESHD_TEST_DOCKER=system"
     path = f"{os.environ['PATH']}:/usr/sbin"
     missing = sorted({package for program, package in PROGRAMS.items() if not shutil.which(program, path=path)})
     return f"the engine needs the packages {', '.join(missing)}" if missing else ""
@@ -41,6 +52,17 @@ class Engine(Node):
 
     script: ClassVar[Path] = Path(__file__).with_name("engine.sh")
 
+    def configure(self, settings):
+        """Write ``daemon.json`` for the next start of dockerd."""
+        path = self.directory / f"node{self.number}/etc/daemon.json"
+        path.parent.mkdir(parents=True, exist_ok=True)
+        path.write_text(json.dumps(SETTINGS | dict(settings)))
+
+    def restart_dockerd(self, signal="TERM"):
+        """End dockerd, and wait until the next one responds."""
+        self.run(f"pid=$(cat /run/docker.pid); kill -{signal} $pid; while [ -e /proc/$pid ]; do sleep 0.1; done")
+        self.until("docker version")
+
     def state(self):
         commands = (
             "docker ps --all",
@@ -52,7 +74,9 @@ class Engine(Node):
 
 
 @contextmanager
-def started(directory: Path, release: Path, number: int = 1) -> Iterator[Engine]:
+def started(
+    directory: Path, release: Path, number: int = 1, settings: Mapping[str, object] | None = None
+) -> Iterator[Engine]:
     """An engine that has the image. ``directory`` gets ``deploy/compose.yaml``, and is the project ``store``."""
     if number == 1:
         for name in ("deploy", "mesh"):
@@ -61,6 +85,11 @@ def started(directory: Path, release: Path, number: int = 1) -> Iterator[Engine]
         shutil.copy(release / "compose.yaml", directory / "deploy")
         (directory / ".env").write_text("COMPOSE_FILE=compose.yaml:deploy/compose.yaml\nCOMPOSE_PROJECT_NAME=store\n")
     engine = Engine(directory, number)
+    engine.configure(settings or {})
+    programs = directory / f"node{number}/bin"
+    programs.mkdir()
+    for program in UNPACKED.glob("*"):
+        (programs / program.name).symlink_to(program)
     try:
         engine.control("up")
         engine.run(f"docker load --input {next(release.glob('*-image-*.tar')).resolve()}")

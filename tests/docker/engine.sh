@@ -3,13 +3,13 @@
 #   BASE=DIRECTORY [NODE=2] engine.sh up | run COMMAND... | reboot | down
 # Machine 1 has the address 10.200.0.1, and machine 2 has 10.200.0.2. When dockerd ends, it starts again.
 # It needs root, cgroup v1, and in PATH the programs that tests/docker/engine.py lists.
-#
+# Programs in BASE/nodeN/bin precede those in PATH, and each start of dockerd reads BASE/nodeN/etc/daemon.json.
 # shellcheck source=tests/kubernetes/node.sh
 source "$(dirname "$(readlink -f "$0")")/../kubernetes/node.sh"
+ENV+=("PATH=$D/bin:$PATH:/usr/sbin")
 
 run_dockerd() {
-    # Without this setting, Docker 20.10 writes to /etc/docker. Newer versions do not have it.
-    if dockerd --version | grep -q ' 20\.'; then echo "{\"deprecated-key-path\": \"$D/etc/key.json\"}"; else echo '{}'; fi >"$D/etc/daemon.json"
+    [ -e "$D/etc/daemon.json" ] || echo '{}' >"$D/etc/daemon.json"
     while :; do  # Pulls go to a closed local port, never to a real registry.
         HTTP_PROXY=http://127.0.0.1:9 HTTPS_PROXY=http://127.0.0.1:9 dockerd --config-file "$D/etc/daemon.json" \
             --containerd /run/containerd/containerd.sock --exec-opt native.cgroupdriver=cgroupfs || sleep 1
@@ -22,8 +22,9 @@ init() {
     mkdir -p "$D/bin" "$HOME/.docker/cli-plugins"
     printf '#!/bin/sh\nexit 1\n' >"$D/bin/modprobe"; chmod +x "$D/bin/modprobe"
     ln -sf "$(command -v docker-compose)" "$HOME/.docker/cli-plugins/"
-    PATH=$D/bin:$PATH
-    printf 'version = 2\ndisabled_plugins = ["io.containerd.grpc.v1.cri"]\n' >"$D/etc/containerd.toml"
+    # Docker 20.10 writes its key there.
+    mkdir -p "$D/etc/docker"; [ ! -d /etc/docker ] || mount --bind "$D/etc/docker" /etc/docker
+    printf 'version = 2\ndisabled_plugins = ["io.containerd.grpc.v1.cri", "io.containerd.cri.v1.runtime"]\n' >"$D/etc/containerd.toml"
     containerd --config "$D/etc/containerd.toml" >"$D/log/containerd.log" 2>&1 &
     retry ctr version
     run_dockerd >"$D/log/dockerd.log" 2>&1 &
