@@ -62,6 +62,10 @@ class Peer:
     """The identity of this start of the container. A later one may get the same addresses."""
     service: str
     """The full name of its service."""
+    account: str = ""
+    """The path of its SPIFFE ID: ``ns/NAMESPACE/sa/SERVICE_ACCOUNT``."""
+    names: tuple[str, ...] = ()
+    """The name of the container, its hostname and its short ID, in lower case."""
     addresses: tuple[str, ...] = ()
     """Its addresses in the networks that it shares with the proxy."""
     registered_host: str = ""
