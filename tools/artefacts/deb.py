@@ -26,7 +26,7 @@ Installed-Size: {size}
 Depends: python3 (>= {oldest}), python3 (<< {newest}), libc6 (>= 2.34), libgcc-s1, libstdc++6,
  systemd-standalone-sysusers | systemd
 Recommends: ca-certificates
-Suggests: iproute2, iptables
+Suggests: iproute2, iptables, nftables
 Section: net
 Priority: optional
 Description: service mesh in one Python program

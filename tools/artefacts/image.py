@@ -35,8 +35,9 @@ from tools.artefacts.tree import environment, install
 PYTHON = "3.13"
 DEBIAN = SUITES[PYTHON]
 # A shell and coreutils are for the commands of the chart and of compose.yaml, and iptables and iproute2 for
-# `meshd capture`. tar and gzip are for the backup in Kubernetes. RE2 and protobuf need libstdc++.
-PACKAGES = "base-files,dash,coreutils,tar,gzip,python3,ca-certificates,iptables,iproute2,libstdc++6"
+# `meshd capture`. nftables is for the agent of Docker. tar and gzip are for the backup in Kubernetes.
+# RE2 and protobuf need libstdc++.
+PACKAGES = "base-files,dash,coreutils,tar,gzip,python3,ca-certificates,iptables,nftables,iproute2,libstdc++6"
 PROGRAM = "opt/meshd"
 USER = 65532
 """The user exists by number alone, so that an orchestrator sees that it is not root."""
