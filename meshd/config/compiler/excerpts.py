@@ -21,7 +21,7 @@ from meshd.config.compiler.cache import Fields, IncrementalFunction, ResultCache
 from meshd.config.compiler.routes.http import destination_hosts
 from meshd.config.model.discovery.endpoints import index_by_host
 from meshd.config.model.discovery.services import Protocol, Service
-from meshd.config.model.hosts import DOMAIN, MESH, is_wildcard, overlaps, resolve
+from meshd.config.model.hosts import DOMAIN, MESH, covers, is_wildcard, overlaps, resolve
 from meshd.config.model.mesh import Mesh
 from meshd.config.model.routing.rules import full_hosts, gateways_of
 from meshd.persistent import changed_keys, difference
@@ -97,12 +97,14 @@ def _keys_of(field: str, member: Any) -> set[Hashable]:
     for side in (ROUTES, GATEWAY_ROUTES) if field == ROUTES else ():
         if hosts := _hosts_of(side, member):
             keys |= _host_keys(side, hosts) | {("destination", (side, each)) for each in destination_hosts(member)}
+    if field == ROUTES:
+        keys.update(("gateway", each) for each in gateways_of(member) if each != MESH)
     return keys
 
 
 @attrs.define(eq=False)
 class HostLinks:
-    """The services and rules of the present mesh, by their hosts, names, ports and destinations."""
+    """The services and rules of the present mesh, by their hosts, names, ports, destinations and Gateways."""
 
     members: dict[str, Sequence[Any]] = attrs.field(factory=lambda: dict.fromkeys(MEMBERS, ()))
     _groups: dict[Hashable, list[Any]] = attrs.field(factory=dict)
@@ -196,17 +198,29 @@ class MeshChange:
         found = self._connected_hosts(ROUTES, self._affected_routes(ROUTES, service_hosts), service_hosts)
         return found if found is not None and self._are_separate(found) else None
 
-    def gateway_hosts(self, service_hosts: Collection[str], gateways: frozenset[str]) -> set[str] | None:
-        """The same for some Gateways; None if a wildcard or an alias is among the affected hosts."""
+    def gateway_hosts(
+        self, service_hosts: Collection[str], gateways: frozenset[str], changed: Iterable[str]
+    ) -> set[str] | None:
+        """The same for some Gateways, of which some have ``changed``; None if a wildcard or an alias is affected."""
         namesakes = (each for host in service_hosts for each in self.links.get("name", _shortest_name(host)))
         if any(isinstance(each, Service) and each.alias for each in namesakes):
             return None
-        routes = self._affected_routes(GATEWAY_ROUTES, service_hosts)
+        bound = (each for name in changed for each in self.links.get("gateway", name))
+        routes = (*self._affected_routes(GATEWAY_ROUTES, service_hosts), *bound)
         return self._connected_hosts(GATEWAY_ROUTES, (each for each in routes if gateways & set(gateways_of(each))))
 
     def wildcards(self, field: str) -> list[str]:
         """The wildcards among the hosts of the present members."""
         return [one for each in self.links.get(field, _WILDCARD) for one in _hosts_of(field, each) if is_wildcard(one)]
+
+    def wildcard_gateways(self, hosts: Collection[str]) -> set[str]:
+        """The Gateways that have a VirtualService for a wildcard that covers one of these hosts."""
+        return {
+            name
+            for rule in self.links.get(GATEWAY_ROUTES, _WILDCARD)
+            if any(covers(each, host) for each in _hosts_of(GATEWAY_ROUTES, rule) for host in hosts)
+            for name in gateways_of(rule)
+        }
 
     def _affected_routes(self, side: str, service_hosts: Iterable[str]) -> Iterator[Any]:
         yield from self.changed[ROUTES]

@@ -11,8 +11,9 @@ Source: Istio's ``pilot/pkg/networking/core/gateway.go`` (for TLS passthrough an
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Collection, Iterable, Iterator, Mapping
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from functools import cached_property
+from operator import attrgetter
 
 import attrs
 
@@ -21,7 +22,7 @@ from meshd.config.compiler.cache import ResultCache
 from meshd.config.compiler.clusters import ExtraClusters
 from meshd.config.compiler.http import ConnectionSettings, with_grpc_web
 from meshd.config.compiler.inbound import MESH_ALPN, InboundPolicies, SnapshotPart
-from meshd.config.compiler.nginx import compile_backends, with_server_settings
+from meshd.config.compiler.nginx import compile_backends, password_secrets, subrequest_clusters, with_server_settings
 from meshd.config.compiler.routes.matches import catches_all
 from meshd.config.compiler.routes.tcp import tcp_route, tls_routes
 from meshd.config.compiler.servers import GatewayServerOnPort, merge_servers, servers_of
@@ -201,44 +202,116 @@ class BoundRules:
 
 
 @attrs.frozen
+class TableServers:
+    """The servers that share a route table."""
+
+    servers: Sequence[GatewayServerOnPort]
+    port: int = 0
+    """The port for which their routes are compiled; 0 for that of each server."""
+
+
+@attrs.frozen
+class GatewayListeners:
+    """The part of a gateway that does not depend on HTTP routes."""
+
+    listeners: tuple[Listener, ...] = ()
+    placed: Sequence[GatewayServerOnPort] = ()
+    """All servers of the proxy."""
+    served: Sequence[GatewayServerOnPort] = ()
+    """Those without a conflict."""
+    tables: Mapping[str, TableServers] = attrs.field(factory=dict)
+    chains: Mapping[int, tuple[FilterChain, ...]] = attrs.field(factory=dict, eq=False)
+    """By the id of their server. The servers for plain HTTP have none of their own."""
+
+    @cached_property
+    def gateways(self) -> frozenset[str]:
+        """The names of the Gateways that select the proxy."""
+        return frozenset([each.name for each in self.placed])
+
+
+@attrs.frozen
 class _Context:
-    """The data for all parts of one gateway."""
+    """The data for all listeners of one gateway."""
 
     view: ProxyView
     inbound_policies: InboundPolicies
     connection_settings: ConnectionSettings
-    placed: tuple[GatewayServerOnPort, ...]
-    """All servers of the proxy."""
+    placed: Sequence[GatewayServerOnPort]
     rules: BoundRules
-    table_servers: dict[str, list[GatewayServerOnPort]] = attrs.field(factory=dict)
+    earlier: GatewayListeners
+    tables: dict[str, TableServers] = attrs.field(factory=dict)
+    chains: dict[int, tuple[FilterChain, ...]] = attrs.field(factory=dict)
 
 
 @attrs.frozen
 class CompiledGateway:
-    """The configuration of a gateway, and the data that ``gateway_updates.py`` needs to change it."""
+    """The configuration of a gateway, in the form in which ``gateway_updates.py`` changes it."""
 
-    part: SnapshotPart
-    """Its clusters are sorted by name."""
+    listeners: GatewayListeners
+    tables: Mapping[str, RouteTable]
+    clusters: tuple[Cluster, ...]
+    """Those of services, sorted by name."""
+    backends: ExtraClusters
+    """The clusters of ingress-nginx, sorted by name."""
+    passthrough: ExtraClusters | None
+    """None without a server in AUTO_PASSTHROUGH mode."""
     uses: Counter[str]
     """The number of references to each cluster."""
+    passwords: Counter[str]
+    """The same for the secrets for basic authentication."""
     certificate: str
-    gateways: frozenset[str]
-    """The names of the Gateways that it serves."""
-    table_servers: Mapping[str, list[GatewayServerOnPort]] | None
-    """The servers of each route table; None if it has clusters that no VirtualService names."""
+
+    @property
+    def part(self) -> SnapshotPart:
+        """The result."""
+        passthrough = self.passthrough or ExtraClusters((), ())
+        return SnapshotPart(
+            listeners=self.listeners.listeners,
+            tables=tuple(self.tables.values()),
+            clusters=(*self.clusters, *passthrough.clusters, *self.backends.clusters),
+            endpoints=(*passthrough.endpoints, *self.backends.endpoints),
+            routed=frozenset(self.uses),
+        )
 
 
 def compile_gateway(view: ProxyView, targets: tuple[Target, ...], inbound_policies: InboundPolicies) -> CompiledGateway:
     """The complete configuration of a gateway whose workload has these services."""
-    every = tuple(servers_of(view.mesh.gateways, view.scope, targets))
-    context = _Context(view, inbound_policies, ConnectionSettings.of(view.own_config), every, BoundRules(view))
+    rules, every = BoundRules(view), tuple(servers_of(view.mesh.gateways, view.scope, targets))
+    listeners = compile_listeners(rules, every, inbound_policies, GatewayListeners())
+    tables = {name: route_table(rules, name, each) for name, each in listeners.tables.items()}
+    proxies = (chain.tcp for listener in listeners.listeners for chain in listener.chains if chain.tcp is not None)
+    uses = Counter(name for proxy in proxies for name, _ in proxy.clusters)
+    routed, served = [host for table in tables.values() for host in table.virtual_hosts], listeners.served
+    uses.update(used_clusters(routed))
+    hosts, certificate = {name.rpartition("|")[2] for name in uses}, _certificate(served)
+    clusters = routed_clusters(view, (each for host, each in view.services.items() if host in hosts), uses, certificate)
+    return CompiledGateway(
+        listeners,
+        tables,
+        names.by_name(clusters),
+        compile_backends(view, uses),
+        compile_auto_passthrough_clusters(view, served) if any(map(auto_passthrough, served)) else None,
+        uses=uses,
+        passwords=Counter(password_secrets(routed)),
+        certificate=certificate,
+    )
+
+
+def compile_listeners(
+    rules: BoundRules,
+    every: Sequence[GatewayServerOnPort],
+    inbound_policies: InboundPolicies,
+    earlier: GatewayListeners,
+) -> GatewayListeners:
+    """The listeners for all servers of a proxy. A server that is in ``earlier`` keeps its chains."""
+    view = rules.view
+    context = _Context(view, inbound_policies, ConnectionSettings.of(view.own_config), every, rules, earlier)
     by_address = merge_servers(every)
     listeners: list[Listener] = []
-    tables: dict[str, RouteTable] = {}
     for (anywhere, port), placed in by_address.items():
         binds = {each.server.bind for each in placed}
         bind = binds.pop() if len(binds) == 1 else anywhere
-        chains = _separate_by_transport(tuple(_chains(context, placed, tables)), placed)
+        chains = _separate_by_transport(_chains(context, placed), placed)
         if chains:
             numbers = tuple(sorted({each.server.port.number for each in placed} - {port}))
             name = names.listener(bind, port)
@@ -251,26 +324,11 @@ def compile_gateway(view: ProxyView, targets: tuple[Target, ...], inbound_polici
                     host=bind,
                     server_ports=numbers,
                     proxy_protocol=context.connection_settings.proxy_protocol
-                    or any(each.proxy_protocol for each in _server_additions(placed)),
+                    or any(map(attrgetter("proxy_protocol"), _server_additions(placed))),
                 )
             )
     served = [each for placed in by_address.values() for each in placed]
-    proxies = (chain.tcp for listener in listeners for chain in listener.chains if chain.tcp is not None)
-    uses = Counter(name for proxy in proxies for name, _ in proxy.clusters)
-    uses.update(used_clusters(host for table in tables.values() for host in table.virtual_hosts))
-    hosts, certificate = {name.rpartition("|")[2] for name in uses}, _certificate(served)
-    clusters = routed_clusters(view, (each for host, each in view.services.items() if host in hosts), uses, certificate)
-    passthrough, nginx = compile_auto_passthrough_clusters(view, served), compile_backends(view, tables.values(), uses)
-    part = SnapshotPart(
-        listeners=tuple(listeners),
-        tables=tuple(tables.values()),
-        clusters=names.by_name((*clusters, *passthrough.clusters, *nginx.clusters)),
-        endpoints=(*passthrough.endpoints, *nginx.endpoints),
-        routed=frozenset(uses),
-    )
-    is_plain = not (view.mesh.nginx.backends or any(_server_additions(served)) or any(map(auto_passthrough, served)))
-    gateways = frozenset(each.name for each in served)
-    return CompiledGateway(part, uses, certificate, gateways, context.table_servers if is_plain else None)
+    return GatewayListeners(tuple(listeners), every, served, context.tables, context.chains)
 
 
 def routed_clusters(
@@ -296,7 +354,7 @@ def _separate_by_transport(
 ) -> tuple[FilterChain, ...]:
     """One server for all hosts in plain text, and one with TLS: the proxy distinguishes them by the first bytes."""
     plain = {each.table for each in placed if each.kind in {servers.HTTP, servers.TCP}}
-    if not any(chain.name in plain for chain in chains):
+    if not plain or not any(chain.name in plain for chain in chains):
         return chains
     secure = FilterChainMatch(transport_protocol="tls")
     anything = FilterChainMatch()
@@ -306,70 +364,69 @@ def _separate_by_transport(
     )
 
 
-def _chains(
-    context: _Context, placed: list[GatewayServerOnPort], tables: dict[str, RouteTable]
-) -> Iterator[FilterChain]:
-    """The filter chains of one address; their route tables are added to ``tables``."""
-    view, tcp = context.view, context.inbound_policies.tcp
-    plain = [each for each in placed if each.kind == servers.HTTP]
-    if plain:
-        table = _route_table(context, plain)
-        tables[table.name] = table
-        chain, additions = _http_chain(context, plain[0], None), next(_server_additions(plain), None)
-        yield chain if additions is None else with_server_settings(chain, additions)
+def _chains(context: _Context, placed: list[GatewayServerOnPort]) -> tuple[FilterChain, ...]:
+    """The filter chains of one address. The context gets them, too, and the servers of their route tables."""
+    found: list[FilterChain] = []
+    if plain := [each for each in placed if each.kind == servers.HTTP]:
+        context.tables[plain[0].table] = TableServers(plain)
+        chain, additions = _http_chain(context, plain[0], None), _server_additions(plain)
+        found.append(with_server_settings(chain, additions[0]) if additions else chain)
+    # Only one server of a port can get the connections for unknown names.
+    default = next((each for each in placed if each.server.tls and not each.server_names), None)
     taken: set[str] = set()
     for each in placed:
-        if each.kind == servers.HTTP:
+        of_nginx = each.kind == servers.HTTPS and each.gateway.server_additions is not None
+        if each.kind == servers.HTTP or (of_nginx and not each.server_names and each is not default):
             continue
-        if each.kind == servers.SNI and auto_passthrough(each):
-            yield from auto_passthrough_chains(view, each, taken)
-        elif each.kind == servers.SNI:
-            yield from passthrough_chains(view, each, context.rules(each), tcp, taken)
-        elif each.kind == servers.HTTPS and each.gateway.server_additions is not None:
-            # Only one server of a port can get the connections for unknown names.
-            if each.server_names or next(one for one in placed if one.server.tls and not one.server_names) is each:
-                yield _nginx_chain(context, each, each.gateway.server_additions, tables)
-        elif each.kind == servers.HTTPS:
-            table = _route_table(context, [each])
-            tables[table.name] = table
-            yield _http_chain(context, each, _server_tls(context, each))
-        else:
-            tls = _server_tls(context, each) if each.kind == servers.TLS else None
-            common = FilterChain(each.table, tls=tls, filters=tcp)
-            yield from tcp_chains(view, each, context.rules(each), common, taken)
+        known = context.earlier.chains.get(id(each))
+        chains = context.chains[id(each)] = tuple(_server_chains(context, each, taken)) if known is None else known
+        found += chains
+        http = chains[0].http if chains else None
+        if http is not None and not http.shares_hosts:
+            context.tables[each.table] = context.earlier.tables[each.table] if known else TableServers([each])
+        elif http is not None and http.route_table not in context.tables:
+            context.tables[http.route_table] = _servers_of_controller(context, each)
+    return tuple(found)
 
 
-def _server_additions(placed: Iterable[GatewayServerOnPort]) -> Iterator[ServerAdditions]:
-    return (each.gateway.server_additions for each in placed if each.gateway.server_additions is not None)
+def _server_chains(context: _Context, placed: GatewayServerOnPort, taken: set[str]) -> Iterable[FilterChain]:
+    view, tcp = context.view, context.inbound_policies.tcp
+    if placed.kind == servers.SNI and auto_passthrough(placed):
+        return auto_passthrough_chains(view, placed, taken)
+    if placed.kind == servers.SNI:
+        return passthrough_chains(view, placed, context.rules(placed), tcp, taken)
+    tls, additions = _server_tls(context, placed), placed.gateway.server_additions
+    if placed.kind == servers.HTTPS:
+        chain = _http_chain(context, placed, tls)
+        return (chain if additions is None else _nginx_chain(chain, additions, placed.gateway.namespace),)
+    return tcp_chains(view, placed, context.rules(placed), FilterChain(placed.table, tls=tls, filters=tcp), taken)
 
 
-def _nginx_chain(
-    context: _Context, placed: GatewayServerOnPort, additions: ServerAdditions, tables: dict[str, RouteTable]
-) -> FilterChain:
+def _server_additions(placed: Iterable[GatewayServerOnPort]) -> list[ServerAdditions]:
+    return [each.gateway.server_additions for each in placed if each.gateway.server_additions is not None]
+
+
+def _nginx_chain(chain: FilterChain, additions: ServerAdditions, namespace: str) -> FilterChain:
     """The chain of a host of ingress-nginx. The Host header selects among all hosts of its controller.
 
     A server that requests client certificates has only its own host, because other hosts may trust other authorities.
     """
-    tls, name = (
-        _server_tls(context, placed),
-        f"https.443.https.ingress-nginx_{additions.class_name}.{placed.gateway.namespace}",
-    )
-    if tls is not None and tls.validation:
-        name = placed.table
-        tables[name] = _route_table(context, [placed])
-    elif name not in tables:
-        plain = (each for each in context.placed if each.kind == servers.HTTP)
-        own = (
-            each for each in plain if any(one.class_name == additions.class_name for one in _server_additions((each,)))
-        )
-        hosts = [attrs.evolve(each, server=attrs.evolve(each.server, port=placed.server.port)) for each in own]
-        tables[name] = attrs.evolve(_route_table(context, hosts), name=name)
-    chain = _http_chain(context, placed, tls)
     assert chain.http is not None
-    return with_server_settings(
-        attrs.evolve(chain, http=attrs.evolve(chain.http, route_table=name, shares_hosts=name != placed.table)),
-        additions,
-    )
+    if chain.tls is None or not chain.tls.validation:
+        name = f"https.443.https.ingress-nginx_{additions.class_name}.{namespace}"
+        chain = attrs.evolve(chain, http=attrs.evolve(chain.http, route_table=name, shares_hosts=True))
+    return with_server_settings(chain, additions)
+
+
+def _servers_of_controller(context: _Context, secure: GatewayServerOnPort) -> TableServers:
+    """All hosts of a controller have a server for plain HTTP, so these servers also give its routes for HTTPS."""
+    [own] = _server_additions((secure,))
+    plain = [
+        each
+        for each in context.placed
+        if each.kind == servers.HTTP and (other := each.gateway.server_additions) and other.class_name == own.class_name
+    ]
+    return TableServers(plain, secure.server.port.number)
 
 
 def _server_tls(context: _Context, placed: GatewayServerOnPort) -> DownstreamTls | None:
@@ -410,19 +467,19 @@ class _Host:
         return tuple(self.parts), self.secured
 
 
-def _route_table(context: _Context, placed: list[GatewayServerOnPort]) -> RouteTable:
+def route_table(rules: BoundRules, name: str, table: TableServers) -> RouteTable:
     """The table of some servers."""
-    context.table_servers[placed[0].table] = placed
-    black_hole = VirtualHost(names.virtual_host("blackhole", placed[0].server.port.number), ("*",), ())
-    return RouteTable(placed[0].table, virtual_hosts(context.rules, placed) or (black_hole,))
+    port = table.port or table.servers[0].server.port.number
+    black_hole = VirtualHost(names.virtual_host("blackhole", port), ("*",), ())
+    return RouteTable(name, virtual_hosts(rules, table) or (black_hole,))
 
 
-def virtual_hosts(rules: BoundRules, placed: Iterable[GatewayServerOnPort]) -> tuple[VirtualHost, ...]:
+def virtual_hosts(rules: BoundRules, table: TableServers) -> tuple[VirtualHost, ...]:
     """The virtual hosts of servers that share a table, sorted by name."""
     routes: dict[str, tuple[Route, ...]] = {}
     hosts: dict[str, _Host] = {}
-    for server in placed:
-        port = server.server.port.number
+    for server in table.servers:
+        port = table.port or server.server.port.number
         redirected = server.server.tls is not None and server.server.tls.httpsRedirect
         for bound in rules(server):
             names_here = tuple(dict.fromkeys(host.lower() for host in server.takes(bound)))
@@ -474,8 +531,9 @@ def _with_routes(host: VirtualHost, parts: tuple[tuple[Route, ...], ...]) -> Vir
     )
 
 
-def used_clusters(hosts: Iterable[VirtualHost]) -> Iterator[str]:
+def used_clusters(hosts: Collection[VirtualHost]) -> Iterator[str]:
     """The cluster of each reference in the routes of some virtual hosts."""
+    yield from subrequest_clusters(hosts)
     for action in (route.action for host in hosts for route in host.routes):
         if isinstance(action, Forward):
             yield from (each.cluster for each in action.clusters)

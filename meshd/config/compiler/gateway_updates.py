@@ -1,4 +1,4 @@
-"""Updates a compiled gateway with excerpts of the mesh (``excerpts.py``), after a change of HTTP routes or services. Pure.
+"""Updates a compiled gateway with excerpts of the mesh (``excerpts.py``), after a change of its HTTP hosts or services. Pure.
 
 Each function returns exactly the result of a new compilation, or None if that is not certain.
 """
@@ -6,41 +6,56 @@ Each function returns exactly the result of a new compilation, or None if that i
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from itertools import chain
 from operator import attrgetter
 from typing import Final
 
 import attrs
 
-from meshd.config.compiler.cache import Fields, IncrementalFunction, ResultCache
+from meshd.config.compiler.cache import Fields, IncrementalFunction, ResultCache, members_where
+from meshd.config.compiler.clusters import ExtraClusters
 from meshd.config.compiler.excerpts import (
     FOLLOWED,
     GATEWAY_ROUTES,
+    SERVICES,
     MeshChange,
     changed_items,
     depend_on_members,
+    excerpt_of,
+    find_by_name,
     splice,
 )
 from meshd.config.compiler.gateway import (
     BoundRules,
     CompiledGateway,
+    GatewayListeners,
+    TableServers,
     compile_gateway,
+    compile_listeners,
+    route_table,
     routed_clusters,
     used_clusters,
     virtual_hosts,
 )
-from meshd.config.compiler.inbound import InboundPolicies, SnapshotPart
-from meshd.config.compiler.servers import GatewayServerOnPort
+from meshd.config.compiler.inbound import InboundPolicies
+from meshd.config.compiler.nginx import compile_backends, password_secrets
+from meshd.config.compiler.servers import HTTP, HTTPS, GatewayServerOnPort, servers_of
+from meshd.config.compiler.tls import with_revocation_lists
 from meshd.config.compiler.view import ProxyView, SharedView
+from meshd.config.kinds.fields import grouped
 from meshd.config.model.discovery.membership import Target
 from meshd.config.model.discovery.services import Source
-from meshd.config.model.hosts import covers
+from meshd.config.model.gateway_api.annotations import BACKEND_CERTIFICATE
 from meshd.config.model.mesh import Mesh
 from meshd.config.model.proxy import ProxyAttributes
 from meshd.config.model.routing.rules import gateways_of
+from meshd.persistent import difference
 from meshd.protocol.snapshot.route import RouteTable, VirtualHost
 
 _NAME: Final = attrgetter("name")
+_CLUSTER: Final = attrgetter("cluster")
+_ALIAS: Final = attrgetter("alias")
 
 
 @attrs.frozen
@@ -53,10 +68,10 @@ class _Proxy:
     inbound_policies: InboundPolicies
 
 
-def gateway_part(view: ProxyView, inbound_policies: InboundPolicies) -> SnapshotPart:
+def compiled_gateway(view: ProxyView, inbound_policies: InboundPolicies) -> CompiledGateway:
     """The listeners, route tables and clusters of a gateway."""
     proxy = _Proxy(view.scope, view.shared_view, view.targets, inbound_policies)
-    return view.memo.call(_incremental_gateway, view.mesh, proxy, view.memo).part
+    return view.memo.call(_incremental_gateway, view.mesh, proxy, view.memo)
 
 
 def _compile(mesh: Mesh, proxy: _Proxy, memo: ResultCache) -> CompiledGateway:
@@ -67,22 +82,120 @@ def _compile(mesh: Mesh, proxy: _Proxy, memo: ResultCache) -> CompiledGateway:
 def _update(
     gateway: CompiledGateway, before: Fields, mesh: Mesh, proxy: _Proxy, memo: ResultCache
 ) -> CompiledGateway | None:
-    if gateway.table_servers is None:
+    if gateway.passthrough is not None or _revocations_differ(gateway.listeners, before, mesh, proxy.scope.namespace):
         return None
-    change = MeshChange(before, mesh, memo)
+    change, view = MeshChange(before, mesh, memo), ProxyView(mesh, proxy.scope, memo, proxy.shared_view)
     services = change.service_hosts(lambda each: each.source is Source.CLIENT)
-    hosts = None if services is None else change.gateway_hosts(services, gateway.gateways)
-    if not hosts:
-        return None if hosts is None else gateway
-    excerpts = change.excerpts(change.destinations(hosts, GATEWAY_ROUTES), hosts, GATEWAY_ROUTES)
-    servers = (each for placed in gateway.table_servers.values() for each in placed)
-    if not all(map(_is_complete, excerpts)) or _gets_wildcard_routes(hosts, change.wildcards(GATEWAY_ROUTES), servers):
+    listeners = _update_listeners(gateway.listeners, before, view, proxy)
+    if services is None or listeners is None:
         return None
-    old, new = (ProxyView(each, proxy.scope, memo, proxy.shared_view) for each in excerpts)
-    return _splice_gateway(gateway, gateway.table_servers, hosts, old, new)
+    updated = _update_routes(gateway, listeners, change, services, view)
+    old, new = before["nginx"].backends.keys(), mesh.nginx.backends.keys()
+    if updated is None or not (old or new):
+        return updated
+    stale, hosts = updated.uses.keys() ^ gateway.uses.keys(), services | change.moved
+    for subset in old ^ new:
+        stale.update([name for name in updated.uses if f"|{subset}|" in name])
+    return _update_backends(updated, stale, hosts, view)
 
 
-_incremental_gateway: Final = IncrementalFunction(_compile, FOLLOWED, _update)
+_incremental_gateway: Final = IncrementalFunction(_compile, (*FOLLOWED, "gateways", "nginx", "secrets"), _update)
+
+
+def _revocations_differ(listeners: GatewayListeners, before: Fields, mesh: Mesh, namespace: str) -> bool:
+    """A chain depends on a Secret only through the existence of a revocation list."""
+    if before["secrets"] is mesh.secrets:
+        return False
+    settings = (each.tls for each in chain.from_iterable(listeners.chains.values()) if each.tls and each.tls.validation)
+    return any(
+        with_revocation_lists(tls, before["secrets"], namespace) != with_revocation_lists(tls, mesh.secrets, namespace)
+        for tls in (attrs.evolve(each, revocations="") for each in settings)
+    )
+
+
+def _update_listeners(
+    listeners: GatewayListeners, before: Fields, view: ProxyView, proxy: _Proxy
+) -> GatewayListeners | None:
+    """The servers of unchanged Gateways stay the same objects, and so keep their chains."""
+    gateways = view.mesh.gateways
+    if before["gateways"] is gateways:
+        return listeners
+    removed, added = map(set, view.memo.difference(before["gateways"], gateways))
+    # The Gateway API selects proxies by all Gateways with the same name.
+    if any(each.gateway_api for each in removed ^ added):
+        return None
+    gone = removed - added
+    kept = [each for each in listeners.placed if each.gateway not in gone] if gone else listeners.placed
+    new = list(servers_of(list(added - removed), proxy.scope, proxy.targets))
+    # The order of Gateways with the same age is only known to the mesh.
+    ages = {each.gateway.age_key: each.gateway for each in new}
+    if any(ages[each.gateway.age_key] is not each.gateway for each in (*kept, *new) if each.gateway.age_key in ages):
+        return None
+    every = sorted((*kept, *new), key=attrgetter("gateway.age_key"))
+    return compile_listeners(BoundRules(view), every, proxy.inbound_policies, listeners)
+
+
+def _update_routes(
+    gateway: CompiledGateway, listeners: GatewayListeners, change: MeshChange, services: set[str], view: ProxyView
+) -> CompiledGateway | None:
+    earlier = gateway.listeners
+    servers = [*chain(*difference(earlier.placed, listeners.placed), *difference(earlier.served, listeners.served))]
+    if not all(map(_affects_only_own_routes, servers)):
+        return None
+    changed = set(map(_NAME, servers))
+    hosts = change.gateway_hosts(services, listeners.gateways | changed, changed)
+    if hosts is None:
+        return None
+    if not hosts and not changed:
+        return gateway
+    excerpts = change.excerpts(change.destinations(hosts, GATEWAY_ROUTES), hosts, GATEWAY_ROUTES)
+    # A VirtualService for a wildcard adds its routes to each covered host that one of its servers lists.
+    wide = change.wildcard_gateways(hosts)
+    if not all(map(_is_complete, excerpts)) or any(
+        _lists_any(each, hosts) for each in listeners.placed if each.name in wide
+    ):
+        return None
+    old, new = map(view.with_mesh, excerpts)
+    update = _TableUpdate(BoundRules(old), BoundRules(new), hosts, changed)
+    if (tables := update.tables(gateway, listeners)) is None:
+        return None
+    uses = update.count(gateway.uses, used_clusters)
+    old_clusters = routed_clusters(old, old.services.values(), gateway.uses, gateway.certificate)
+    new_clusters = routed_clusters(new, new.services.values(), uses, gateway.certificate)
+    if (clusters := splice(gateway.clusters, old_clusters, new_clusters, _NAME)) is None:
+        return None
+    passwords = update.count(gateway.passwords, password_secrets)
+    return attrs.evolve(gateway, listeners=listeners, tables=tables, clusters=clusters, uses=uses, passwords=passwords)
+
+
+def _affects_only_own_routes(placed: GatewayServerOnPort) -> bool:
+    tls = placed.server.tls
+    redirects = tls is not None and tls.httpsRedirect
+    return placed.kind in {HTTP, HTTPS} and not redirects and BACKEND_CERTIFICATE not in placed.gateway.annotations
+
+
+def _update_backends(
+    gateway: CompiledGateway, stale: set[str], hosts: set[str], view: ProxyView
+) -> CompiledGateway | None:
+    """Compile the clusters of ingress-nginx again that are ``stale``, or that lead to one of these hosts."""
+    aliases = {each.host: each.alias for each in members_where(view.mesh, SERVICES, _ALIAS, view.memo)}
+    if not hosts.isdisjoint(aliases.values()):
+        hosts = hosts | aliases.keys()
+    stale = stale.union([name for name in gateway.uses if name.rpartition("|")[2] in hosts])
+    if not stale:
+        return gateway
+    needed = {name.rpartition("|")[2] for name in stale}
+    if not needed.isdisjoint(aliases):
+        needed.update(aliases, aliases.values())
+    old = gateway.backends
+    new = compile_backends(view.with_mesh(excerpt_of(view.mesh, needed, view.memo)), stale & gateway.uses.keys())
+    old_clusters = filter(None, (find_by_name(old.clusters, name, _NAME) for name in stale))
+    old_groups = filter(None, (find_by_name(old.endpoints, name, _CLUSTER) for name in stale))
+    clusters = splice(old.clusters, old_clusters, new.clusters, _NAME)
+    groups = splice(old.endpoints, old_groups, new.endpoints, _CLUSTER)
+    if clusters is None or groups is None:
+        return None
+    return attrs.evolve(gateway, backends=ExtraClusters(clusters, groups))
 
 
 def _is_complete(excerpt: Mesh) -> bool:
@@ -94,51 +207,68 @@ def _is_complete(excerpt: Mesh) -> bool:
     )
 
 
-def _gets_wildcard_routes(
-    hosts: Iterable[str], wildcards: Sequence[str], servers: Iterable[GatewayServerOnPort]
-) -> bool:
-    """A VirtualService for a wildcard adds its routes to each covered host that a server lists."""
-    covered = {host for host in hosts if any(covers(each, host) for each in wildcards)}
-    return bool(covered) and any(_lists_any(each, covered) for each in servers)
-
-
 def _lists_any(placed: GatewayServerOnPort, hosts: Collection[str]) -> bool:
     return any(host.lower() in hosts for _, host in placed.hosts)
 
 
-def _splice_gateway(
-    gateway: CompiledGateway,
-    table_servers: Mapping[str, list[GatewayServerOnPort]],
-    hosts: Collection[str],
-    old: ProxyView,
-    new: ProxyView,
-) -> CompiledGateway | None:
-    names = {name for view in (old, new) for rule in view.mesh.virtual_services for name in gateways_of(rule)}
-    rules, uses, tables = (BoundRules(old), BoundRules(new)), gateway.uses.copy(), list(gateway.part.tables)
-    for at, table in enumerate(tables):
-        if placed := list(_servers_of_hosts(table_servers[table.name], names, hosts)):
-            before, after = (virtual_hosts(each, placed) for each in rules)
-            if (updated := _splice_table(table, before, after)) is None:
+@attrs.define
+class _TableUpdate:
+    """Applies the difference between two excerpts to the route tables."""
+
+    old: BoundRules
+    new: BoundRules
+    hosts: Collection[str]
+    changed: set[str]
+    """The Gateways with other servers than before. The excerpts have all their VirtualServices."""
+    _removed: list[VirtualHost] = attrs.field(factory=list, init=False)
+    _added: list[VirtualHost] = attrs.field(factory=list, init=False)
+
+    def tables(self, gateway: CompiledGateway, listeners: GatewayListeners) -> dict[str, RouteTable] | None:
+        """All tables of the new listeners."""
+        tables, before, after = dict(gateway.tables), gateway.listeners.tables, listeners.tables
+        old, new = self._affected_servers(before), self._affected_servers(after)
+        for name in (before.keys() ^ after.keys()) | old.keys() | new.keys():
+            versions = [each[name] for each in (before, after) if name in each]
+            if all(each.name in self.changed for version in versions for each in version.servers):
+                self._removed += tables.pop(name).virtual_hosts if name in before else ()
+                if name in after:
+                    tables[name] = route_table(self.new, name, after[name])
+                    self._added += tables[name].virtual_hosts
+                continue
+            # The name of an empty table's virtual host has the port of the first server.
+            ports = {each.port or each.servers[0].server.port.number for each in versions}
+            if len(versions) == 1 or len(ports) > 1:
                 return None
-            tables[at] = updated
-            _count_uses(uses, before, after)
-    old_clusters = routed_clusters(old, old.services.values(), gateway.uses, gateway.certificate)
-    new_clusters = routed_clusters(new, new.services.values(), uses, gateway.certificate)
-    clusters = splice(gateway.part.clusters, old_clusters, new_clusters, _NAME)
-    if clusters is None:
-        return None
-    part = attrs.evolve(gateway.part, tables=tuple(tables), clusters=clusters, routed=frozenset(uses))
-    return attrs.evolve(gateway, part=part, uses=uses)
+            removed = virtual_hosts(self.old, TableServers(old.get(name, ()), before[name].port))
+            added = virtual_hosts(self.new, TableServers(new.get(name, ()), after[name].port))
+            if (table := _splice_table(tables[name], removed, added)) is None:
+                return None
+            tables[name] = table
+            self._removed += removed
+            self._added += added
+        return tables
 
+    def _affected_servers(self, tables: Mapping[str, TableServers]) -> Mapping[str, Sequence[GatewayServerOnPort]]:
+        """By table: the servers of the excerpts' Gateways, and those that redirect one of the hosts to HTTPS."""
+        rules = (*self.old.view.mesh.virtual_services, *self.new.view.mesh.virtual_services)
+        gateways = self.changed.union(*map(gateways_of, rules))
+        return grouped(
+            (name, each)
+            for name, table in tables.items()
+            for each in table.servers
+            if each.name in gateways
+            or ((tls := each.server.tls) and tls.httpsRedirect and _lists_any(each, self.hosts))
+        )
 
-def _servers_of_hosts(
-    servers: Iterable[GatewayServerOnPort], gateways: Collection[str], hosts: Collection[str]
-) -> Iterator[GatewayServerOnPort]:
-    """The servers of some Gateways, and those that redirect one of the hosts to HTTPS."""
-    for each in servers:
-        tls = each.server.tls
-        if each.name in gateways or (tls is not None and tls.httpsRedirect and _lists_any(each, hosts)):
-            yield each
+    def count(self, before: Counter[str], references: Callable[[list[VirtualHost]], Iterable[str]]) -> Counter[str]:
+        """The numbers of some references in the new tables."""
+        found = before.copy()
+        found.update(references(self._added))
+        for name in references(self._removed):
+            found[name] -= 1
+            if not found[name]:
+                del found[name]
+        return found
 
 
 def _splice_table(table: RouteTable, before: Iterable[VirtualHost], after: Iterable[VirtualHost]) -> RouteTable | None:
@@ -150,11 +280,3 @@ def _splice_table(table: RouteTable, before: Iterable[VirtualHost], after: Itera
     if not hosts or not all(each.routes for each in changed) or not any(each.routes for each in table.virtual_hosts):
         return None
     return attrs.evolve(table, virtual_hosts=hosts)
-
-
-def _count_uses(uses: Counter[str], before: Iterable[VirtualHost], after: Iterable[VirtualHost]) -> None:
-    uses.update(used_clusters(after))
-    for name in used_clusters(before):
-        uses[name] -= 1
-        if not uses[name]:
-            del uses[name]

@@ -16,19 +16,20 @@ from meshd.config.model.resource import ServerAdditions
 from meshd.protocol.snapshot.cluster import Balancing, Cluster, Discovery, Endpoint, EndpointGroup, Hashing
 from meshd.protocol.snapshot.listener import FilterChain
 from meshd.protocol.snapshot.nginx import HASH_HEADER, NginxLocation
-from meshd.protocol.snapshot.route import RouteTable
+from meshd.protocol.snapshot.route import VirtualHost
 
 CONNECT_TIMEOUT: Final = 5.0
 """Seconds (ingress-nginx's ``proxy-connect-timeout``)."""
 
 
-def _locations(tables: Iterable[RouteTable]) -> Iterator[NginxLocation]:
-    routes = (route for table in tables for host in table.virtual_hosts for route in host.routes)
+def _locations(hosts: Iterable[VirtualHost]) -> Iterator[NginxLocation]:
+    routes = (route for host in hosts for route in host.routes)
     return (each for route in routes for each in route.filters if isinstance(each, NginxLocation))
 
 
-def _subrequest_clusters(tables: Iterable[RouteTable]) -> Iterator[str]:
-    return (part.cluster for each in _locations(tables) for part in (each.auth, each.errors) if part is not None)
+def subrequest_clusters(hosts: Iterable[VirtualHost]) -> Iterator[str]:
+    """The clusters to which the filters of Ingresses send requests."""
+    return (part.cluster for each in _locations(hosts) for part in (each.auth, each.errors) if part is not None)
 
 
 def with_server_settings(chain: FilterChain, additions: ServerAdditions) -> FilterChain:
@@ -57,18 +58,18 @@ def with_server_settings(chain: FilterChain, additions: ServerAdditions) -> Filt
     return attrs.evolve(chain, http=http, tls=tls)
 
 
-def password_secrets(view: ProxyView, tables: Iterable[RouteTable]) -> set[str]:
+def password_secrets(hosts: Iterable[VirtualHost]) -> Iterator[str]:
     """The names of the secrets for basic authentication."""
-    return {each.passwords for each in _locations(tables)} if view.is_gateway and view.mesh.nginx.backends else set()
+    return (each.passwords for each in _locations(hosts) if each.passwords)
 
 
-def compile_backends(view: ProxyView, tables: Iterable[RouteTable], used: Iterable[str]) -> ExtraClusters:
-    """The clusters among ``used`` that belong to Ingresses, and those to which their filters send requests."""
+def compile_backends(view: ProxyView, used: Iterable[str]) -> ExtraClusters:
+    """The clusters among ``used`` that belong to Ingresses, sorted by name."""
     if not view.mesh.nginx.backends:
         return ExtraClusters((), ())
     clusters: list[Cluster] = []
     groups: list[EndpointGroup] = []
-    for name in sorted({*used, *_subrequest_clusters(tables)}):
+    for name in sorted(used):
         port, subset, host = name.split("|", 3)[1:] if name.count("|") >= 3 else ("", "", "")
         backend = view.mesh.nginx.backends.get(subset)
         found = None if backend is None else _destination(view, view.aliases.get(host, host), int(port))

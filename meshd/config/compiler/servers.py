@@ -11,6 +11,7 @@ applies to a TLS server with a host of an earlier one.
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence
+from functools import cached_property
 from typing import Final
 
 import attrs
@@ -48,12 +49,17 @@ class GatewayServerOnPort:
     port: int
     """The port on which the proxy listens: the server's port, or the one to which the gateway's Service maps it."""
 
-    @property
+    @cached_property
     def name(self) -> str:
         """The name of its Gateway in VirtualServices."""
         return f"{self.gateway.namespace}/{self.gateway.name}"
 
-    @property
+    @cached_property
+    def address(self) -> tuple[str, int]:
+        """Different spellings of an address are the same address, so that each port has only one listener for it."""
+        return "" if is_any_address(self.server.bind) else self.server.bind, self.port
+
+    @cached_property
     def hosts(self) -> tuple[tuple[str, str], ...]:
         """For each host, the namespace of the accepted VirtualServices (``*`` for any) and the name."""
         found = []
@@ -65,7 +71,7 @@ class GatewayServerOnPort:
         # "*/*" accepts everything, whatever the other entries are (Istio).
         return (("*", "*"),) if "*/*" in self.server.hosts else tuple(found)
 
-    @property
+    @cached_property
     def kind(self) -> str:
         """``http`` (plain), ``https`` (terminated), ``tls`` (terminated, then TCP), ``sni`` (passthrough) or ``tcp``."""
         protocol = self.server.port.protocol.upper()
@@ -78,7 +84,7 @@ class GatewayServerOnPort:
             return SNI
         return HTTPS if protocol == "HTTPS" else TLS
 
-    @property
+    @cached_property
     def table(self) -> str:
         """The name of its route table.
 
@@ -90,7 +96,7 @@ class GatewayServerOnPort:
             return f"http.{self.port}{bind}"
         return f"{self.kind}.{port.number}.{port.name}.{self.gateway.name}.{self.gateway.namespace}{bind}"
 
-    @property
+    @cached_property
     def server_names(self) -> tuple[str, ...]:
         """The server names of its TLS connections, () for any."""
         names = sorted({host.lower() for _, host in self.hosts})
@@ -178,8 +184,7 @@ def merge_servers(placed: Iterable[GatewayServerOnPort]) -> dict[tuple[str, int]
     taken: dict[tuple[str, int], set[tuple[str, str]]] = {}
     tables: set[str] = set()
     for each in placed:
-        # Different spellings of an address are the same address, so that each port has only one listener for it.
-        at = ("" if is_any_address(each.server.bind) else each.server.bind, each.port)
+        at = each.address
         if each.server.tls is not None:
             hosts = taken.setdefault(at, set())
             if not hosts.isdisjoint(each.hosts):

@@ -15,10 +15,9 @@ import attrs
 from meshd.config.compiler.ambient import knows_pod_addresses, pod_addresses, with_pod_addresses
 from meshd.config.compiler.cache import ResultCache
 from meshd.config.compiler.endpoint_updates import StaticOutbound, complete_outbound
-from meshd.config.compiler.gateway_updates import gateway_part
+from meshd.config.compiler.gateway_updates import compiled_gateway
 from meshd.config.compiler.inbound import InboundPolicies, SnapshotPart, compile_inbound, compile_served_ports
 from meshd.config.compiler.names import by_cluster, by_name
-from meshd.config.compiler.nginx import password_secrets
 from meshd.config.compiler.outbound import compile_outbound, secrets_of, special_clusters, with_reasons
 from meshd.config.compiler.policies import authz
 from meshd.config.compiler.policies.authn import OwnIssuer, compile_tokens, rules_for
@@ -269,8 +268,9 @@ def _compile_sidecar(view: ProxyView) -> Snapshot:
 def _compile_gateway(view: ProxyView) -> tuple[Snapshot, frozenset[str]]:
     """The configuration without the parts of ``endpoint_updates.py``, and the clusters that its routes use."""
     inbound_policies, authorizers = _compile_policies(view)
-    gateway = gateway_part(view, inbound_policies)
-    return _assemble(view, gateway, authorizers, special_clusters()), gateway.routed
+    gateway = compiled_gateway(view, inbound_policies)
+    part = gateway.part
+    return _assemble(view, part, authorizers, special_clusters(), gateway.passwords), part.routed
 
 
 def _compile_port_policies(view: ProxyView) -> tuple[InboundPolicies, CompiledAuthorizers]:
@@ -348,7 +348,11 @@ def _filter_position(specification: FilterSpec) -> int:
 
 
 def _assemble(
-    view: ProxyView, part: SnapshotPart, authorizers: CompiledAuthorizers, special: Iterable[Cluster]
+    view: ProxyView,
+    part: SnapshotPart,
+    authorizers: CompiledAuthorizers,
+    special: Iterable[Cluster],
+    passwords: Iterable[str] = (),
 ) -> Snapshot:
     """Sort the proxy's own part into canonical order."""
     scope, tables = view.scope, part.tables
@@ -375,7 +379,7 @@ def _assemble(
             served=compile_served_ports(view),
         ),
         secrets=secret_refs(
-            secret_names_of_listeners(ordered) | secrets_of(own) | password_secrets(view, tables),
+            secret_names_of_listeners(ordered) | secrets_of(own) | set(passwords),
             scope.namespace,
             view.mesh.secrets,
         ),

@@ -114,3 +114,58 @@ def random_published(random, oddness):
     annotations = {"kubernetes.io/ingress.class": "istio"} if kind == "Ingress" else {}
     metadata = {"name": name, "namespace": namespace, "annotations": annotations}
     return json.dumps({"apiVersion": api, "kind": kind, "metadata": metadata, "spec": spec})
+
+
+def random_ingress(random, oddness, class_name):
+    """An Ingress, or a resource that it reads. ``oddness`` as in ``random_resource``."""
+    pick = random.choice
+
+    def usually(value, *others):
+        return pick(others) if random.random() < oddness else value
+
+    def host():
+        return usually(f"{pick('abcdefghijkl')}.example", "*.example", "", f"www.{pick('abc')}.example")
+
+    def rule(name):
+        service = {"name": pick("abcdef"), "port": pick(({"number": 80}, {"number": 8080}, {"name": "http-80"}))}
+        paths = [{"path": pick(("/", "/a")), "pathType": "Prefix", "backend": {"service": service}}]
+        return {**({"host": name} if name else {}), "http": {"paths": paths}}
+
+    hosts = [host() for _ in range(pick((1, 1, 1, 2)))]
+    tls = pick(({}, {"tls": [{"hosts": list(filter(None, hosts)), "secretName": pick("abc")}]}))
+    choices = (
+        {"auth-url": f"http://{pick('abc')}.{pick(('example', 'default.svc.cluster.local'))}/a"},
+        {"auth-type": "basic", "auth-secret": pick("abc")},
+        {"auth-tls-secret": f"default/{pick('abc')}"},
+        {"server-alias": host()},
+        {"from-to-www-redirect": "true"},
+        {"canary": "true", "canary-weight": "10"},
+        {"default-backend": pick("abcdef"), "custom-http-errors": "404"},
+        {"proxy-connect-timeout": pick("123")},
+        {"custom-headers": "headers"},
+        {"enable-modsecurity": "true"},
+        usually({}, {"ssl-passthrough": "true"}),
+    )
+    chosen = [each for some in random.sample(choices, pick((0, 1, 2))) for each in some.items()]
+    annotations = {f"nginx.ingress.kubernetes.io/{name}": value for name, value in chosen if class_name == "nginx"}
+    ingress = {
+        "apiVersion": "networking.k8s.io/v1",
+        "kind": "Ingress",
+        "metadata": {
+            "name": pick("abcdefghijklmnop"),
+            "annotations": annotations | {"kubernetes.io/ingress.class": usually(class_name, "istio", "nginx")},
+        },
+        "spec": {"rules": list(map(rule, hosts)), **tls},
+    }
+    keys = random.sample(("tls.crt", "ca.crt", "ca.crl", "auth"), 2)
+    secret = {"kind": "Secret", "metadata": {"name": pick("abc")}, "stringData": dict.fromkeys(keys, pick("xy"))}
+    settings = {"global-allowed-response-headers": "a", **pick(({}, {"hsts": "false"}, {"custom-http-errors": "503"}))}
+    namespace, name, data = pick(
+        (
+            ("ingress-nginx", "ingress-nginx-controller", settings),
+            ("ingress-nginx", "tcp-services", {pick(("22", "23")): f"default/{pick('abc')}:http-80::PROXY"}),
+            ("default", "headers", {"a": pick("xy")}),
+        )
+    )
+    config_map = {"kind": "ConfigMap", "metadata": {"name": name, "namespace": namespace}, "data": data}
+    return json.dumps({"apiVersion": "v1"} | pick((*(ingress,) * 8, secret, secret, config_map)))

@@ -19,7 +19,8 @@ from meshd.config.model.cache import IncrementalCache
 from meshd.config.model.mesh import Mesh
 from meshd.config.model.proxy import ProxyAttributes
 from meshd.config.yaml.loader import Loader
-from tests.config.compiler.random_resources import random_published, random_resource
+from tests.config.compiler.random_resources import random_ingress, random_published, random_resource
+from tests.config.model.nginx.harness import SETTING
 from tests.counting import calls
 
 SCOPES = (
@@ -63,6 +64,25 @@ def test_random_changes_give_the_result_of_a_new_compilation(seed, monkeypatch):
 
 
 @pytest.mark.slow
+@pytest.mark.parametrize("seed", [*range(3), *(pytest.param(seed, marks=pytest.mark.long) for seed in range(3, 150))])
+def test_random_ingresses_give_the_result_of_a_new_compilation(seed):
+    random, present, cache, memo = Random(seed), {}, IncrementalCache(), ResultCache()
+    ingress, setting = partial(random_ingress, class_name="nginx" if seed % 3 else "istio"), load(SETTING)
+    makers = (*(ingress, random_resource) * 4, *((random_published,) if seed % 4 == 3 else ()))
+    for changes in (30, *random.choices((1, 1, 2), k=40)):
+        for _ in range(changes):
+            present |= load(random.choice(makers)(random, (0.03, 0.15)[seed % 2]))
+        if random.random() < 0.3:
+            del present[random.choice(list(present))]
+        documents = (present | setting).values()
+        mesh, fresh = Mesh.of(documents, cache), Mesh.of(documents)
+        for field in ("virtual_services", "gateways", "nginx", "gateway_secrets"):
+            assert getattr(mesh, field) == getattr(fresh, field)
+        if random.random() < 0.9:
+            assert snapshots(mesh, SCOPES[2], memo) == snapshots(fresh, SCOPES[2], ResultCache())
+
+
+@pytest.mark.slow
 def test_the_work_for_a_change_does_not_grow_with_the_mesh(monkeypatch):
     monkeypatch.setattr(persistent, "CHUNK_SIZE", 4)
     edits = (
@@ -97,9 +117,7 @@ def test_other_kinds_of_routes_need_few_calls_for_each_service(name, monkeypatch
             return [compile_halves(mesh, scope, memo) for scope in SCOPES[::2]]
 
         first = "---".join((layout.common, *(layout.documents(number) for number in range(services))))
-        # A new Ingress is also a new Gateway, after which a gateway compiles everything.
-        edits = (changed_route,) if name == "ingress" else (changed_route, new_service)
-        for text in (first, *(edit(layout, services, 0)[1] for edit in edits)):
+        for text in (first, *(edit(layout, services, 0)[1] for edit in (changed_route, new_service))):
             present |= load(text)
             yield calls(compile_all, builtin=False)
 
