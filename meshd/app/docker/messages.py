@@ -80,6 +80,8 @@ class Peer:
     is_starting: bool = False
     """Whether it may soon have more ports."""
     is_stopping: bool = False
+    has_sidecar: bool = True
+    """Whether its sidecar has begun to serve."""
 
     def may_serve(self, port: int) -> bool:
         """Whether a port belongs to its service, or will as soon as the agent sees that a program listens at it."""
