@@ -1,8 +1,12 @@
-# Adds a service mesh to a Compose project. You do not need to change this file:
+# Adds a service mesh to a Compose project. You do not need to change this file. Write in your compose.yaml:
 #
-#     docker compose -f compose.yaml -f deploy/compose.yaml up
+#     include: [{path: deploy/compose.yaml, project_directory: .}]
+#     services:
+#       shop:
+#         labels: {sidecar.istio.io/inject: "true"}
+#         depends_on: [mesh-ready]
 #
-# Each service with the label sidecar.istio.io/inject: "true" gets a sidecar. Policies are the YAML files in ./mesh.
+# Each service with this label gets a sidecar. Policies are the YAML files in ./mesh.
 # The file .env can set these variables:
 #
 #     MESHD_ACME                       your email address: public hosts get HTTPS, and you accept Let's Encrypt's terms
@@ -27,7 +31,7 @@ services:
       # The proxies run in other containers.
       MESHD_TAP_MESH: "true"
       MESHD_WHY_MESH: "true"
-    labels: {meshd.dev/role: control}
+    labels: {meshd.dev/role: control, com.centurylinklabs.watchtower.enable: "false"}
     ports: ["${MESHD_ADDRESS:-127.0.0.1}:${MESHD_ADDRESS:+15012}:15012"]
     volumes: ["./mesh:/mesh:ro", "mesh-state:/var/lib/meshd"]
     init: true
@@ -42,8 +46,8 @@ services:
   mesh-agent:
     image: ${MESHD_IMAGE:-meshd:0.1.0}
     command: [agent, --docker, --control-state, /control/control]
-    # The socket exists once new containers are held.
-    healthcheck: {test: "test -S /run/meshd-agent/agent.sock", interval: 3s}
+    # The socket exists once new containers are held. The first test waits for it, so a slow start is no failure.
+    healthcheck: {test: "until test -S /run/meshd-agent/agent.sock; do sleep 0.1; done", interval: 3s}
     environment:
       MESHD_AGENT_CONTROL: ${MESHD_CONTROL:-https://mesh:15012}
       MESHD_AGENT_CA_HASH: ${MESHD_CA_HASH:-}
@@ -52,16 +56,27 @@ services:
       MESHD_AGENT_HTTP_PORT: ${MESHD_HTTP_PORT:-80}
       MESHD_AGENT_HTTPS_PORT: ${MESHD_HTTPS_PORT:-443}
       MESHD_AGENT_STATE: /agent/state
-    labels: {meshd.dev/role: agent}
+    labels: {meshd.dev/role: agent, com.centurylinklabs.watchtower.enable: "false"}
     volumes: ["/var/run/docker.sock:/var/run/docker.sock", "mesh-state:/control:ro", "mesh-agent:/agent"]
     tmpfs: [/run/meshd-agent, /var/lib/meshd]
     user: "0:0"
     network_mode: host
     pid: host
+    # With userns-remap, the engine would not create this container, and nothing would report the reason.
+    userns_mode: host
     cap_drop: [ALL]
     cap_add: [NET_ADMIN, NET_RAW, SYS_ADMIN, SYS_PTRACE, DAC_OVERRIDE]
-    security_opt: ["no-new-privileges:true", "apparmor:unconfined", "label:disable"]
+    security_opt: ["apparmor:unconfined", "label:disable"]
     restart: unless-stopped
+
+  # A service with `depends_on: [mesh-ready]` starts the mesh, also in `docker compose run`, and is closed from its start.
+  # This service has no container. With `deploy.replicas` instead of `scale`, Compose would not wait.
+  mesh-ready:
+    image: ${MESHD_IMAGE:-meshd:0.1.0}
+    scale: 0
+    depends_on:
+      mesh: {condition: service_started}
+      mesh-agent: {condition: service_healthy}
 
 networks:
   # Applications can start before the agent. Docker keeps them apart until the agent has captured them.

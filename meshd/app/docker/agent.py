@@ -16,7 +16,7 @@ from meshd import __version__
 from meshd.app.agent.program import AgentProgram
 from meshd.app.docker.containers import Container
 from meshd.app.docker.control import ComposeResolver, LocalControl
-from meshd.app.docker.engine import DockerEngine
+from meshd.app.docker.engine import REQUEST_TIMEOUT, DockerEngine, refusal_of
 from meshd.app.docker.kernel import machine_path
 from meshd.app.docker.messages import ProxyPlan
 from meshd.app.docker.proxies import ProxyContext
@@ -43,7 +43,10 @@ CONNECT_TIMEOUT: Final = 5 * SECONDS
 STOP_TIMEOUT: Final = 8 * SECONDS
 """Docker kills a container after 10 s."""
 POLL_INTERVAL: Final = 0.05 * SECONDS
-_OWN_ID: Final = re.compile(r"/containers/([0-9a-f]{64})/hostname /etc/hostname ")
+ENGINE_TIMEOUT: Final = 1 * SECONDS
+"""At boot, systemd accepts the connections to the engine, but starts it only after the agent."""
+_OWN_ID: Final = re.compile(r"containers/([0-9a-f]{64})/(?:userdata/)?hostname /etc/hostname ")
+"""The path with ``userdata`` is that of Podman."""
 
 
 @attrs.define(eq=False)
@@ -73,7 +76,9 @@ class DockerAgent:
                 self._authorize,
             )
             watcher = self._watcher = EngineWatcher(context, self.docker, project, deps.wall_clock)
-            await watcher.hold()
+            # The watcher reports a refusal. The agent continues, so that `meshd check` shows it, too.
+            if not await _is_refused(engine, ENGINE_TIMEOUT if own is None else REQUEST_TIMEOUT):
+                await watcher.hold()
             # systemd starts the engine after this. The control plane may need the engine, so it must not be awaited.
             deps.on_ready()
             async with trio.open_nursery() as nursery:
@@ -158,6 +163,13 @@ class DockerAgent:
             with trio.move_on_after(CONNECT_TIMEOUT), suppress(ConnectionLost):
                 return await deps.network.connect(attrs.evolve(address, host=host))
         raise ConnectionLost(f"the control plane at {address} does not respond")
+
+
+async def _is_refused(engine: DockerEngine, wait: float) -> bool:
+    """Whether the engine responds in time, and is one that meshd does not support."""
+    with trio.move_on_after(wait), suppress(MeshdError):
+        return bool(refusal_of(await engine.request("GET", "/version"), await engine.request("GET", "/info")))
+    return False
 
 
 def run(settings: AgentSettings, docker: DockerSettings) -> None:

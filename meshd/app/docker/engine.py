@@ -123,8 +123,14 @@ def refusal_of(version: Mapping[str, Any], info: Mapping[str, Any]) -> str:
     options = " ".join(info.get("SecurityOptions") or ())
     if any("podman" in each.get("Name", "").lower() for each in version.get("Components") or ()):
         return "Podman is not supported: use Docker Engine, or start the sidecars yourself"
-    if "name=rootless" in options or "name=userns" in options:
-        return "rootless Docker and userns-remap are not supported: use Docker Engine as root"
+    if "name=rootless" in options:
+        return "rootless Docker is not supported: use Docker Engine as root, or start the sidecars yourself"
+    if "name=userns" in options:
+        return "userns-remap is not supported: remove it from daemon.json, or start the sidecars yourself"
+    # Its AppArmor profile lets no container start with no-new-privileges (bug 1908448 of snapd).
+    is_snap = info.get("DockerRootDir", "").startswith("/var/snap/") or "Ubuntu Core" in info.get("OperatingSystem", "")
+    if is_snap and "name=apparmor" in options:
+        return "Docker's snap package is not supported: install the package docker.io or docker-ce instead"
     if tuple(map(int, version["ApiVersion"].split("."))) < MIN_API_VERSION:
         return f"Docker {version.get('Version')} is too old: use 20.10 or newer"
     return ""
