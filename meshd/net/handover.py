@@ -110,7 +110,7 @@ class Channel:
             raise ConnectionLost("the connection ended inside a message")
         if len(self._descriptors) < count:
             raise ConnectionLost(
-                "not all file descriptors arrived, because this process has too many open files (raise `ulimit -n`)"
+                "not all file descriptors arrived, because this process has too many open files (raise the hard limit of `ulimit -n`)"
             )
         descriptors, self._descriptors = self._descriptors[:count], self._descriptors[count:]
         return Message(data, tuple(descriptors))

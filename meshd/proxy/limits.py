@@ -32,7 +32,8 @@ class ProxyLimits:
 
     connections: int = 20_000
     """Connections from clients, for the whole proxy. At this number, the proxy closes idle connections. If there are
-    none, new clients wait (``connection_wait``)."""
+    none, new clients wait (``connection_wait``). The proxy lowers the number if the hard limit of open files is too low
+    for it."""
     connections_per_listener: int = 10_000
     """Connections from clients at one listener. At this number, the proxy does the same as for ``connections``."""
     connection_wait: float = 1 * SECONDS

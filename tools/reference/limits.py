@@ -31,7 +31,7 @@ Every limit of a sidecar or gateway has a default. This page shows how to change
 | status 408, because the client sends too slowly | `header-timeout` for the headers, `body-timeout` for the body |
 | status 503 with the flag `OM` | `memory`: see [Overload](#overload) |
 | status 504 after one hour without data | `stream-idle-timeout` |
-| with many connections, new clients must wait or are refused | `connections`, `connections-per-listener`; also allow [more open files](../operate/production-checklist.md) |
+| with many connections, new clients must wait or are refused | `connections`, `connections-per-listener`; also allow [more open files](../troubleshoot/does-not-start.md) |
 | a client with many connections is refused | `connections-per-source` |
 | status 413, because an upload is too large | not a limit of this page: see [Uploads](../gateway/publish.md) |
 | status 429 | not a limit of this page: see [Rate limits](../traffic/rate-limits.md) |

@@ -20,7 +20,7 @@ from meshd.app.settings import AgentSettings, ControlAccess, MachineCertificate
 from meshd.app.state import agent_socket, remember_control, state_home
 from meshd.certs.files import ensure_directory
 from meshd.certs.spiffe import x509pop
-from meshd.certs.workload_api.server import AcceptedConnection, WorkloadApiServer, open_socket
+from meshd.certs.workload_api.server import AcceptedConnection, ServerLimits, WorkloadApiServer, open_socket
 from meshd.certs.x509.crypto import LocalKeyMaker
 from meshd.control.discovery import runtime_directory
 from meshd.errors import ConfigError, IdentityError, StartError
@@ -63,7 +63,8 @@ class AgentProgram:
             # An error of the agent is fatal. Errors of single clients do not end the socket's server.
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(self._run_agent, agent)
-                server = WorkloadApiServer(agent, deps.timers, deps.wall_clock)
+                limits = ServerLimits().within(deps.max_open_files)
+                server = WorkloadApiServer(agent, deps.timers, deps.wall_clock, limits=limits)
                 nursery.start_soon(server.serve, listener)
                 if (admin := listen(deps, settings.admin, "admin")) is not None:
                     from meshd.app.agent.admin import admin_server

@@ -49,7 +49,7 @@ from meshd.app.state import state_home
 from meshd.certs.tls.contexts import TlsContexts
 from meshd.config.documents.files import as_typed
 from meshd.config.documents.source import Source
-from meshd.control.api.listener import ApiListener, make_tls_handshaker
+from meshd.control.api.listener import ApiListener, ServingLimits, make_tls_handshaker
 from meshd.control.api.operator.console import OperatorApi
 from meshd.control.api.operator.health import Health, check_console
 from meshd.control.api.requests import Refusal
@@ -247,14 +247,17 @@ class ControlPlane:
         settings, deps, components = self.settings, self._deps, self.components
         contexts = TlsContexts(components.identity, wall_clock=deps.wall_clock)
         secure = make_tls_handshaker(contexts, settings.trust_domain)
+        limits = ServingLimits().within(deps.max_open_files)
         self._api_listener = ApiListener(
-            components.api.handle, deps.timers, secure=secure, on_handshake_error=health.mismatches.note
+            components.api.handle, deps.timers, secure=secure, limits=limits, on_handshake_error=health.mismatches.note
         )
         components.rotation.on_root_removed = self._api_listener.end_connections
         yield partial(self._api_listener.serve, listeners.api)
         yield partial(serve_owner, deps, components.api.handle, components.state)
         if listeners.console is not None:
-            yield partial(ApiListener(self._create_console().handle, deps.timers).serve, listeners.console)
+            yield partial(
+                ApiListener(self._create_console().handle, deps.timers, limits=limits).serve, listeners.console
+            )
         if listeners.webhooks is not None:
             yield partial(self._serve_webhooks, listeners.webhooks)
         if is_kubernetes(settings.store):

@@ -35,7 +35,7 @@ from meshd.app.process.signals import (
 from meshd.app.settings import ListenAddress, Logging
 from meshd.attrs_bytecode_cache import BYTECODE
 from meshd.errors import MeshdError, StartError
-from meshd.net import linux
+from meshd.net import clock_jumps, linux, open_files
 from meshd.net.abc import Listener, Network, Resolver
 from meshd.net.address import Address
 from meshd.net.clock import PollingClock
@@ -106,6 +106,7 @@ class ProcessDependencies:
     """Whether a program certainly listens at an address of this machine."""
     reload_checks: list[ReloadCheck] = attrs.field(factory=list)
     """The program adds the functions that find the result of a reload."""
+    max_open_files: int = open_files.UNLIMITED
 
 
 class Program(Protocol):
@@ -140,6 +141,7 @@ def run(program: Program, logging_settings: Logging) -> None:
     """
     logs.set_up(logging_settings)
     handle_faults_and_timers()
+    open_files.raise_limit()
     freeze_loaded_objects()
     try:
         trio.run(_main, program, clock=PollingClock())
@@ -215,6 +217,7 @@ async def open_dependencies() -> AsyncIterator[ProcessDependencies]:
         timers_nursery.start_soon(timers.run)
         # This is the only place that reads the system time. All other parts get it as an argument.
         wall_clock = time.time  # noqa: TID251
+        timers_nursery.start_soon(clock_jumps.watch, wall_clock)
         try:
             rng = random.Random(os.urandom(16))
             yield ProcessDependencies(
@@ -226,6 +229,7 @@ async def open_dependencies() -> AsyncIterator[ProcessDependencies]:
                 on_ready=BYTECODE.keep,
                 on_loaded=_collect_loaded,
                 listens=linux.is_listening,
+                max_open_files=open_files.current_limit(),
             )
         finally:
             resources.close()

@@ -23,6 +23,7 @@ from meshd.app.proxy.idle_ports import IdlePorts
 from meshd.app.proxy.sources.abc import Feed
 from meshd.app.settings import DRAIN_TIMEOUT, ListenAddress, ProxySettings
 from meshd.errors import ConfigError, StartError
+from meshd.net import open_files
 from meshd.net.abc import Listener, Network
 from meshd.net.address import Address
 from meshd.protocol.snapshot.root import Snapshot
@@ -57,6 +58,8 @@ logger = logging.getLogger(__name__)
 OFF = "off"
 READY_POLL_INTERVAL = 0.1
 """Seconds between checks whether the proxy is ready. Only the log line depends on it."""
+FEW_CONNECTIONS = 4096
+"""If the limit of open files lowers the default limit of connections below this number, the log has a warning."""
 REGISTRATION_TIME = 5.0
 """Seconds in which a successor with a new name registers itself. Until then, callers need the old registration."""
 
@@ -412,7 +415,7 @@ class Proxy:
             network,
             feed.identity,
             feed.secrets,
-            self._limits(),
+            self._limits(deps.max_open_files),
             registry=registry,
             bindings=bindings,
             log_writer=self._log_writer,
@@ -427,14 +430,31 @@ class Proxy:
             lists=str(self.settings.lists.absolute()) if self.settings.lists is not None else "",
         )
 
-    def _limits(self) -> Limits:
+    def _limits(self, max_open_files: int) -> Limits:
         settings = self.settings
         limits = with_settings(self.role.limits, settings.limits)
         memory = limits.proxy.memory
         if not any(setting.name == "memory" for setting in settings.limits):
             memory = default_limit()
         drain_timeout = DRAIN_TIMEOUT if settings.drain_timeout is None else settings.drain_timeout
-        return attrs.evolve(limits, proxy=attrs.evolve(limits.proxy, drain_timeout=drain_timeout, memory=memory))
+        connections = self._max_connections(limits.proxy.connections, max_open_files)
+        proxy_limits = attrs.evolve(limits.proxy, drain_timeout=drain_timeout, memory=memory, connections=connections)
+        return attrs.evolve(limits, proxy=proxy_limits)
+
+    def _max_connections(self, wanted: int, max_open_files: int) -> int:
+        """A busy client also needs a socket to its server. An operator who sets the limit may expect idle clients."""
+        settings = self.settings
+        is_explicit = any(setting.name == "connections" for setting in settings.limits)
+        sockets = open_files.max_sockets(max_open_files) * (1 if settings.envoy else self._max_workers)
+        possible = sockets if is_explicit else sockets // 2
+        if possible < (wanted if is_explicit else FEW_CONNECTIONS):
+            logger.warning(
+                "the hard limit of %d open files allows only %d connections: %s",
+                max_open_files,
+                possible,
+                open_files.HINT,
+            )
+        return min(wanted, possible)
 
     def _open_access_log(self) -> LogWriter | None:
         target = self.settings.logging.access_log

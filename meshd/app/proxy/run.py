@@ -27,6 +27,7 @@ from meshd.app.process.runtime import ProcessDependencies
 from meshd.app.proxy.sidecar import Sidecar, create_sidecar
 from meshd.app.settings import DRAIN_TIMEOUT, SidecarSettings
 from meshd.errors import StartError
+from meshd.net import open_files
 from meshd.net.address import Address
 from meshd.units import SECONDS
 
@@ -121,14 +122,19 @@ class ApplicationRunner:
 
     def _start(self) -> subprocess.Popen[bytes]:
         logger.info("starting the application", extra={"command": self.command[0]})
-        outbound = self.sidecar.role.outbound
+        outbound, end_with_parent = self.sidecar.role.outbound, die_with_parent(signal.SIGTERM)
+
+        def prepare() -> None:
+            end_with_parent()
+            open_files.restore_limit()
+
         try:
             # trio's function does not work here: see ``die_with_parent``.
             return subprocess.Popen(  # noqa: S603 - the user's own command line
                 self.command,
                 env=environment(self.environ, outbound),
                 stdout=self.stdout,
-                preexec_fn=die_with_parent(signal.SIGTERM),  # noqa: PLW1509 - one system call
+                preexec_fn=prepare,  # noqa: PLW1509 - only system calls
             )
         except OSError as error:
             raise StartError(f"{self.command[0]} cannot be run: {error.strerror}", exit_code=NOT_FOUND - 1) from error

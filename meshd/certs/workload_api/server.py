@@ -37,6 +37,7 @@ from meshd.net.http.limits import HttpLimits
 from meshd.net.http.server import serve_connection
 from meshd.net.log_limit import LogLimit
 from meshd.net.network import SocketListener, SocketNetwork
+from meshd.net.open_files import max_sockets
 from meshd.net.timers import Timers
 from meshd.net.unix import listen_unix
 from meshd.units import KIB, SECONDS
@@ -69,6 +70,11 @@ class ServerLimits:
             h2_max_streams=32,
         )
     )
+
+    def within(self, max_open_files: int) -> ServerLimits:
+        """Lower the limits to what a limit of open files allows."""
+        connections = min(self.max_connections, max_sockets(max_open_files) // 2)
+        return attrs.evolve(self, max_connections=connections, max_of_user=min(self.max_of_user, connections // 2))
 
 
 @attrs.frozen(eq=False)

@@ -22,6 +22,7 @@ from meshd.net.http.handler import Drain, Handler
 from meshd.net.http.limits import HttpLimits
 from meshd.net.http.server import serve_connection
 from meshd.net.log_limit import LogLimit
+from meshd.net.open_files import max_sockets
 from meshd.net.timers import Timers
 from meshd.net.tls.connection import wrap_server
 from meshd.units import SECONDS
@@ -46,6 +47,13 @@ class ServingLimits:
     http: HttpLimits = attrs.field(
         factory=lambda: HttpLimits(header_timeout=10 * SECONDS, idle_timeout=120 * SECONDS, h2_max_streams=64)
     )
+
+    def within(self, max_open_files: int) -> ServingLimits:
+        """Lower the limits so that the API, and the anonymous clients of the console and the webhooks, fit together."""
+        sockets = max_sockets(max_open_files)
+        anonymous = min(self.max_anonymous, sockets // 8)
+        connections = min(self.max_connections, sockets - 2 * anonymous)
+        return attrs.evolve(self, max_connections=connections, max_anonymous=anonymous)
 
 
 TlsHandshaker = Callable[[Connection], Awaitable[Connection]]

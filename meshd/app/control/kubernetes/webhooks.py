@@ -17,7 +17,7 @@ from meshd.certs.tls.contexts import TlsContexts
 from meshd.config.kinds.mesh.config import MeshConfig
 from meshd.config.model.settings import concurrency_values
 from meshd.config.yaml.document import Document
-from meshd.control.api.listener import ApiListener, make_tls_handshaker
+from meshd.control.api.listener import ApiListener, ServingLimits, make_tls_handshaker
 from meshd.control.ca.issuer import ControlIdentity
 from meshd.control.kubernetes.admission.ca_bundle import CHECK_INTERVAL, UninjectedPods, WebhookCaBundleUpdater
 from meshd.control.kubernetes.admission.ownership import Controllers
@@ -70,7 +70,7 @@ async def serve_webhooks(
         # Without the configuration, a control plane that starts would replace the mesh's settings by the defaults.
         return None if components.publisher.mesh is None else proxy_settings(settings, components)
 
-    api = ApiListener(webhooks.handle, deps.timers, secure=secure)
+    api = ApiListener(webhooks.handle, deps.timers, secure=secure, limits=ServingLimits().within(deps.max_open_files))
     async with trio.open_nursery() as webhook_nursery:
         webhook_nursery.start_soon(identity.run)
         webhook_nursery.start_soon(api.serve, listener)
