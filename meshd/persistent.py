@@ -147,6 +147,7 @@ class SortedMap(Mapping[K, V]):
         if not changes or not self._keys:
             return SortedMap(changes) if changes else self
         by_chunk: dict[int, dict[K, V | None]] = {}
+        key: Any  # The keys have an order, which their type does not state.
         for key, value in changes.items():
             by_chunk.setdefault(min(bisect_left(self._lasts, key), len(self._lasts) - 1), {})[key] = value
         keys, lasts, values = self._keys.copy(), self._lasts.copy(), list(self._values.chunks)

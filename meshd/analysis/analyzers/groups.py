@@ -175,7 +175,8 @@ class _RecordedField(Mapping[Any, Any]):
         return self._resources.read(self._name, (self._name, key))[key]
 
     def __iter__(self) -> Iterator[Any]:
-        return iter(self._resources.read(self._name, self._name))
+        mapping: Mapping[Any, Any] = self._resources.read(self._name, self._name)
+        return iter(mapping)
 
     def __len__(self) -> int:
         return len(self._resources.read(self._name, self._name))

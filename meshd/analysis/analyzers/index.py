@@ -481,7 +481,9 @@ class WorkloadLookup:
         for rank, policy in enumerate(self._mesh.peer_authentications):
             selector = policy.resource.selector
             pairs = list(selector.matchLabels.items()) if selector is not None else []
-            pair = min(pairs, key=lambda each: len(found.get((policy.namespace, *each), ())), default=("", ""))
+            pair = min(
+                pairs, key=lambda each: len(found.get((policy.namespace, each[0], each[1]), ())), default=("", "")
+            )
             found.setdefault((policy.namespace, *pair), []).append((rank, policy))
         return found
 

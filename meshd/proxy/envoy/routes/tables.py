@@ -247,7 +247,7 @@ def _virtual_hosts(hosts: Mapping[str, VirtualHost], opened: Tunnels, context: R
             # It belongs to another port and differs.
             name += "'"
         port = next((int(end) for domain in each if (end := domain.rpartition(":")[2]).isdigit()), 0)
-        result = virtual_host(host, each, attrs.evolve(context, port=port)) | {"name": name}
+        result: Json = virtual_host(host, each, attrs.evolve(context, port=port)) | {"name": name}
         if tunnel is not None:
             result["routes"].insert(0, connect_route(tunnel))
         found[name] = result
