@@ -25,6 +25,7 @@ from meshd.net.abc import Listener
 from meshd.net.address import Address, is_ip_literal, is_loopback, is_wildcard_host
 from meshd.net.handover import BoundSocket, TransferableResources
 from meshd.net.poller import Poller, make_poller
+from meshd.net.sources import IPV4_SOURCES, ForeignSource
 from meshd.net.tcp import SocketConnection
 from meshd.units import SECONDS
 
@@ -232,6 +233,8 @@ def _bind(
 
 _BIND_ADDRESS_NO_PORT = 24
 """``IP_BIND_ADDRESS_NO_PORT`` (linux/in.h)."""
+_FREEBIND = 15
+"""``IP_FREEBIND`` (linux/in.h)."""
 _INHERITS_OPTIONS = sys.platform == "linux"
 """Whether accepted sockets inherit the options of their listener."""
 _KEEPALIVE_OPTIONS = tuple(
@@ -369,6 +372,20 @@ async def open_socket_network(resources: TransferableResources | None = None) ->
         nursery.cancel_scope.cancel()
 
 
+def allows_foreign_sources() -> bool:
+    """Whether ``meshd capture`` has prepared this machine for ``ForeignSource``.
+
+    Raises:
+        OSError: the process has no room for a socket.
+    """
+    with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as probe, contextlib.suppress(OSError):
+        probe.bind((f"{IPV4_SOURCES.first_byte}.0.0.1", 0))
+        # With `ip_nonlocal_bind`, only this step fails. It sends nothing.
+        probe.connect(probe.getsockname())
+        return True
+    return False
+
+
 def _bind_source(sock: socket.socket, source: str) -> None:
     """Connect from this address.
 
@@ -378,6 +395,15 @@ def _bind_source(sock: socket.socket, source: str) -> None:
     if _INHERITS_OPTIONS:
         with contextlib.suppress(OSError):  # Linux before 4.2
             sock.setsockopt(socket.IPPROTO_IP, _BIND_ADDRESS_NO_PORT, 1)
+    if isinstance(source, ForeignSource):
+        encoded = source.encoded()
+        if ":" in source:
+            # For IPv6, a local route is not enough to bind its addresses.
+            sock.setsockopt(socket.IPPROTO_IP, _FREEBIND, 1)
+            sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_UNICAST_HOPS, encoded.hop_limit)
+        else:
+            sock.setsockopt(socket.IPPROTO_IP, socket.IP_TTL, encoded.hop_limit)
+        source = socket.inet_ntop(sock.family, encoded.packed)
     sock.bind((source, 0))
 
 

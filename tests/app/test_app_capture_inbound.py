@@ -10,8 +10,9 @@ from pathlib import Path
 import pytest
 
 from tests.app.envoy.executable import envoy
-from tests.app.test_app_capture import SERVERS, Machines, machines
+from tests.app.test_app_capture import CLIENT, SERVERS, Machines, machines
 from tests.namespaces import PATH
+from tests.programs import until
 
 __all__ = ["machines"]
 pytestmark = pytest.mark.slow
@@ -116,6 +117,39 @@ def test_the_application_is_called_at_its_own_address(machines: Machines, data_p
         assert call(machines, host, 6001, 6003, 6004) == [f"{source} to {host}"] * 3
         # A declared and an undeclared port that listen only on loopback.
         assert call(machines, host, 6002, 6005) == ["unreachable"] * 2
+
+
+@pytest.mark.parametrize("workers", ["1", "2"])
+def test_with_tproxy_the_application_sees_its_callers(machines: Machines, workers: str) -> None:
+    if not Path("/proc/net/if_inet6").exists():
+        pytest.skip("this kernel has no IPv6")
+    machines.servers.run("ip", "addr", "add", f"{SERVERS_IPV6}/64", "dev", "mesh0", "nodad")
+    machines.start(machines.servers, sys.executable, "-c", APPLICATION, until="up")
+    machines.servers.meshd("capture", "install", "--ipv6", "-m", "TPROXY")
+    start_sidecar(machines, SERVICE, "--captured", "--workers", workers)
+
+    # The first two differ only in the byte that the rules restore.
+    for caller in ("198.51.100.7", "10.51.100.7", "10.0.0.6", "2001:db8::7", CLIENT_IPV6):
+        host = SERVERS_IPV6 if ":" in caller else SERVERS
+        machines.client.run("ip", "addr", "add", caller, "dev", "mesh0", "nodad")
+        machines.client.run("ip", "route", "replace", host, "dev", "mesh0", "src", caller)
+        machines.servers.run("ip", "route", "add", caller, "dev", "mesh0")
+        expected = [f"{caller} to {host}"] * 3 + ["unreachable"] * 2
+        assert call(machines, host, 6001, 6003, 6004, 6002, 6005) == expected
+
+
+def test_a_running_sidecar_follows_the_interception_mode(machines: Machines) -> None:
+    machines.start(machines.servers, sys.executable, "-c", APPLICATION, until="up")
+    start_sidecar(machines, f"{SERVICE}---{SIDECAR}", "--captured")
+
+    for mode, seen in (("TPROXY", CLIENT), ("REDIRECT", "127.0.0.6"), ("TPROXY", CLIENT)):
+        machines.servers.meshd("capture", "install", "--no-ipv6", "-m", mode)
+        until(lambda seen=seen: call(machines, SERVERS, 7100) == [f"{seen} to {SERVERS}"])
+        assert call(machines, SERVERS, 6002) == ["127.0.0.1 to 127.0.0.1"]
+
+    machines.servers.meshd("capture", "remove")
+    assert "254.0.0.0" not in machines.servers.run("ip", "route", "show", "table", "local")
+    assert "ISTIO" not in machines.servers.run("iptables-save")
 
 
 def test_a_default_endpoint_reaches_loopback(machines: Machines, data_plane: tuple[str, ...]) -> None:

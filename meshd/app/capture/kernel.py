@@ -19,7 +19,9 @@ from typing import Final, Protocol
 import attrs
 
 from meshd.errors import StartError
+from meshd.net.sources import IPV4_SOURCES, IPV6_SOURCES
 from meshd.proxy.capture.iptables import (
+    SOURCE,
     AddedRules,
     CaptureConfig,
     Mode,
@@ -45,6 +47,8 @@ NO_RULES: Final = Rules(())
 FAMILIES: Final = ("ipv4", "ipv6")
 _ADD_ADDRESS: Final = ("-6", "addr", "replace", "::6/128", "dev", "lo")
 _DELETE_ADDRESS: Final = ("-6", "addr", "del", "::6/128", "dev", "lo")
+_LAST_RULE: Final = "40000"
+"""The priority of a routing rule after those of the kernel."""
 _COMMANDS: Final = {"ipv4": "iptables", "ipv6": "ip6tables"}
 
 
@@ -132,7 +136,41 @@ def describe(config: CaptureConfig) -> str:
         parts += [
             f"# {' '.join(command)}\n" for command in _route_commands(config.mark, config.route_table, ipv6=config.ipv6)
         ]
+    if config.original_source:
+        parts += [f"# {' '.join(command)}\n" for command in source_routes("replace", ipv6=config.ipv6)]
     return "".join(parts)
+
+
+def source_routes(action: str, *, ipv6: bool) -> list[tuple[str, ...]]:
+    """The commands that ``replace`` or ``delete`` the ranges of ``net/sources.py`` on this machine.
+
+    A sidecar uses the addresses of its callers while the machine has the range for IPv4. So that command is the last.
+    """
+    ranges = (IPV6_SOURCES, IPV4_SOURCES) if ipv6 else (IPV4_SOURCES,)
+    return [("ip", "route", action, "local", each.cidr, "dev", "lo") for each in ranges]
+
+
+def add_container_routes(interface: str) -> None:
+    """Add the routes for ``CaptureConfig.original_source`` to a container that has its rules.
+
+    The kernel needs a route to the caller before it translates a response. An internal network has none to other
+    machines, so sockets that already have a local address get one at ``interface``.
+    """
+    table = str(CaptureConfig().route_table)
+    for family, unbound in (("-4", "0.0.0.0/32"), *([("-6", "::/128")] if has_ipv6() else [])):
+        if interface and not run_program(("ip", family, "route", "show", "default")):
+            run_program(("ip", family, "route", "replace", "default", "dev", interface, "table", table))
+            if not run_program(("ip", family, "rule", "show", "pref", _LAST_RULE)):
+                run_program(("ip", family, "rule", "add", "not", "from", unbound, "lookup", table, "pref", _LAST_RULE))
+    for command in source_routes("replace", ipv6=bool(ipv6_scopes())):
+        run_program(command)
+
+
+def _remove_source_routes(saved: SavedRules | None, machine: Machine) -> None:
+    if saved is not None and SOURCE in saved.chains.get("nat", ()):
+        for command in source_routes("delete", ipv6=True):
+            with contextlib.suppress(StartError):  # The route may not exist.
+                machine.run(command)
 
 
 def _restore_command(family: str) -> str:
@@ -147,12 +185,14 @@ def install_rules(config: CaptureConfig, machine: Machine) -> bool:
 
     Raises:
         ConfigError: the configuration is not valid.
-        StartError: the machine does not support it, TPROXY is requested, or a program failed. In this case the kernel
+        StartError: the machine does not support it, ``Mode.TPROXY`` is set, or a program failed. In this case the kernel
             has either the old or the new rules of each table, never a mixture.
     """
     wanted = plan(config)
     if config.mode is Mode.TPROXY:
-        raise StartError("sidecars support only the mode REDIRECT: --inbound-mode TPROXY needs --dry-run")
+        raise StartError(
+            "--tproxy-mark or --tproxy-route-table needs --dry-run: sidecars use neither, so remove the flag"
+        )
     machine.check()
     notes = _read_notes(machine)
     families = [("ipv4", wanted.ipv4)]
@@ -164,11 +204,15 @@ def install_rules(config: CaptureConfig, machine: Machine) -> bool:
         # Incoming connections continue from this address (proxy/upstream/inbound.py). IPv4 has all of
         # 127.0.0.0/8 for this purpose.
         machine.run(("ip", *_ADD_ADDRESS))
+    if not config.original_source:
+        _remove_source_routes(before["ipv4"], machine)
     for family, new_rules in families:
         was = before[family] or _read_rules(family, machine)
         note = notes.get(family, {})
         _restore_rules(family, render_rule_replacement(was, note, new_rules), machine)
         rules[family] = find_added_rules(was, note, _read_rules(family, machine))
+    for command in source_routes("replace", ipv6=config.ipv6) if config.original_source else ():
+        machine.run(command)
     _write_notes(rules, machine)
     return any(each is not None and each.captures for each in before.values())
 
@@ -208,8 +252,9 @@ def remove_rules(machine: Machine) -> bool:
         if text:
             found = True
             _restore_rules(family, text, machine)
-    with contextlib.suppress(StartError):  # The rule may not exist.
-        machine.run(("ip", *_DELETE_ADDRESS))
+    for command in (("ip", *_DELETE_ADDRESS), *source_routes("delete", ipv6=True)):
+        with contextlib.suppress(StartError):  # It may not exist.
+            machine.run(command)
     if note := machine.note:
         note.unlink(missing_ok=True)
     return found

@@ -17,11 +17,17 @@ NEIGHBOUR_DISCOVERY: Final = (133, 134, 135, 136)
 """The types of ICMPv6 that replace ARP (RFC 4861)."""
 
 
+def has_original_source(workload: ContainerWorkload) -> bool:
+    """Whether the application sees the addresses of its callers. A typing error in the label does not end this."""
+    return dict(workload.labels).get("sidecar.istio.io/interceptionMode") != "REDIRECT"
+
+
 def container_rules(workload: ContainerWorkload, *, has_docker_dns: bool, ipv6: bool) -> Rules:
     """The rules inside a container, for one address family: those of a pod, DNS, and a filter for all but TCP."""
     config = CaptureConfig(
         uids=(str(PROXY_USER),),
         gids=(),
+        original_source=has_original_source(workload),
         all_inbound=True,
         all_outbound=True,
         excluded_inbound_ports=(STATS_PORT, *workload.excluded_inbound),

@@ -5,11 +5,13 @@ from __future__ import annotations
 import logging
 import os
 from collections.abc import Awaitable, Callable, Mapping
+from contextlib import suppress
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, NamedTuple
 
 import attrs
+import trio
 
 from meshd import __version__
 from meshd.app.hot_restart.program import RestartableProgram, run_proxy
@@ -27,15 +29,23 @@ from meshd.app.proxy.sources.plain import INBOUND, OUTBOUND, VERSION, local_list
 from meshd.app.proxy.warnings import exposure_warning, loopback_warning, plain_proxy_warning, waiting_warning
 from meshd.app.settings import ControlAccess, ListenAddress, ServiceBind, SidecarSettings
 from meshd.app.state import node_name, state_home
-from meshd.errors import StartError
+from meshd.errors import ConfigError, StartError
 from meshd.net.abc import Listener
 from meshd.net.address import Address, is_ip_literal, is_loopback, is_wildcard_host
+from meshd.net.network import allows_foreign_sources
 from meshd.protocol.snapshot.chains import VIRTUAL_OUTBOUND_IPV6
 from meshd.protocol.snapshot.cluster import Peer
 from meshd.protocol.snapshot.root import Probe, Snapshot
 from meshd.proxy.addresses import Binding, Bindings
 from meshd.proxy.admin.server import Action, Page, Query
-from meshd.proxy.upstream.inbound import CALLED_HOST, capture_source, with_original_destinations, with_source_address
+from meshd.proxy.upstream.inbound import (
+    CALLED_HOST,
+    capture_source,
+    loopback_ports,
+    with_original_destinations,
+    with_original_sources,
+    with_source_address,
+)
 
 if TYPE_CHECKING:
     from meshd.app.proxy.dns import ServiceNames
@@ -43,6 +53,9 @@ if TYPE_CHECKING:
     from meshd.proxy.engine import Engine
 
 logger = logging.getLogger(__name__)
+
+MODE_CHECK_INTERVAL = 1.0
+"""Seconds until a running sidecar notices that ``meshd capture install`` has changed the interception mode."""
 DEFAULT_CONTROL_ADDRESS = Address("127.0.0.1", 15012)
 """The default address of a control plane, which may belong to another user."""
 
@@ -74,6 +87,12 @@ class SidecarRole:
     settings: SidecarSettings
     kind: str = "sidecar"
     limits: Limits = SIDECAR
+    is_tproxy: Callable[[], bool] = allows_foreign_sources
+    """Reads the interception mode from the kernel, so that the sidecar and the rules always agree."""
+    apply: Callable[[Snapshot], None] | None = None
+    """Applies the latest snapshot again for another mode. None where the mode never changes."""
+    _latest: Snapshot | None = attrs.field(default=None, init=False)
+    _original_source: bool = attrs.field(default=False, init=False)
     _inbound: Address | None = attrs.field(default=None, init=False)
     _outbound: Address | None = attrs.field(default=None, init=False)
     _taken_over: bool = attrs.field(default=False, init=False)
@@ -112,6 +131,7 @@ class SidecarRole:
     def reserve(self, deps: ProcessDependencies) -> tuple[Bindings, Mapping[Address, Listener]]:
         """Bind the ports, because their addresses must be known before the registration at the control plane."""
         settings = self.settings
+        self._original_source = settings.captured and self.is_tproxy()
         names: list[tuple[str, Binding]] = []
         reserved: dict[Address, Listener] = {}
 
@@ -315,7 +335,22 @@ class SidecarRole:
 
             limits = with_settings(self.limits, self.settings.limits).dns
             tasks += open_dns(self.settings, self._names, deps, engine, limits)
+        if self.apply is not None:
+            tasks += (partial(self._follow_mode, self.apply),)
         return tasks
+
+    async def _follow_mode(self, apply: Callable[[Snapshot], None]) -> None:
+        while True:
+            await trio.sleep(MODE_CHECK_INTERVAL)
+            before = self._original_source
+            with suppress(OSError):
+                self._original_source = self.is_tproxy()
+            if self._original_source != before and self._latest is not None:
+                try:
+                    apply(self._latest)
+                    logger.info("the interception mode is now %s", "REDIRECT" if before else "TPROXY")
+                except ConfigError as error:
+                    logger.warning("the new interception mode needs a valid configuration: %s", error)
 
     def pages(self) -> dict[str, Action]:
         """The admin interface's page about the application, see ``Proxy.pages``."""
@@ -327,6 +362,8 @@ class SidecarRole:
 
         Without ``--upstream`` or ``--captured`` it accepts no incoming requests.
         """
+        if self.apply is not None:
+            self._latest = snapshot
         if self._names is not None:
             snapshot = self._names.adapt(snapshot)
         if self.application is not None:
@@ -336,6 +373,9 @@ class SidecarRole:
             snapshot = self._with_source(snapshot, self.settings.upstream)
         elif self.settings.captured:
             snapshot = with_original_destinations(snapshot)
+            if self._original_source:
+                snapshot = with_original_sources(snapshot)
+                self._log_loopback_ports(snapshot)
         else:
             kept = tuple(each for each in snapshot.listeners if each.name != INBOUND)
             snapshot = attrs.evolve(snapshot, listeners=kept)
@@ -345,6 +385,16 @@ class SidecarRole:
         if self.settings.binds and snapshot.version != VERSION:
             self._log_bind_mistakes(snapshot)
         return snapshot
+
+    def _log_loopback_ports(self, snapshot: Snapshot) -> None:
+        ports = loopback_ports(snapshot)
+        if ports and not self._warned_of_loopback:
+            logger.warning(
+                "the application sees all callers as local at port %s, because a Sidecar resource leads them to loopback: "
+                "use `defaultEndpoint: 0.0.0.0:PORT` to keep their addresses",
+                ", ".join(map(str, sorted(ports))),
+            )
+        self._warned_of_loopback = bool(ports)
 
     def _with_source(self, snapshot: Snapshot, upstream: Address) -> Snapshot:
         """Apply ``--upstream-source``. Without it, log once if the application may trust all callers."""
@@ -417,6 +467,8 @@ def create_sidecar(settings: SidecarSettings) -> Sidecar:
         health_pages=of_application,
         istio_agent=settings.istio_agent,
     )
+    if settings.captured:
+        role.apply = proxy.apply
     if (application := role.application) is not None:
         proxy.application_not_ready = lambda: application.not_ready
     version = dict(settings.workload.labels).get("version", "")

@@ -218,13 +218,22 @@ class KernelFlags(NamedTuple):
             "-m",
             choices=("REDIRECT", "TPROXY"),
             convert=str.upper,
-            help="How the kernel redirects incoming connections.",
+            help="With TPROXY, applications see the addresses of their callers. With REDIRECT, they see 127.0.0.6.",
         ),
     ] = "REDIRECT"
-    tproxy_mark: Annotated[int, typer.Option("--tproxy-mark", "-t", help="The packet mark for TPROXY.", min=1)] = 1337
+    tproxy_mark: Annotated[
+        int | None,
+        typer.Option(
+            "--tproxy-mark",
+            "-t",
+            help="With --dry-run and TPROXY: print Istio's rules for a privileged proxy, with this packet mark.",
+            min=1,
+        ),
+    ] = None
     tproxy_route_table: Annotated[
-        int, typer.Option("--tproxy-route-table", "-r", help="The routing table for TPROXY.", min=1, max=252)
-    ] = 133
+        int | None,
+        typer.Option("--tproxy-route-table", "-r", help="The same, with this routing table.", min=1, max=252),
+    ] = None
     loopback: Annotated[
         str,
         typer.Option(
@@ -294,6 +303,7 @@ def config_of(
     if inbound is not None and ports.exclude_inbound_ports not in {"", OWN_PORTS}:
         raise typer.BadParameter("needs --inbound-ports '*'", param_hint="--exclude-inbound-ports")
     servers = servers_of(dns_flags)
+    mode = Mode(kernel.inbound_mode) if kernel.tproxy_mark or kernel.tproxy_route_table else Mode.REDIRECT
     return CaptureConfig(
         outbound_port=proxy.outbound_port,
         inbound_port=proxy.inbound_port,
@@ -301,9 +311,10 @@ def config_of(
         dns_port=dns_flags.dns_port,
         uids=names(proxy.proxy_uid),
         gids=names(proxy.proxy_gid) or names(proxy.proxy_uid),
-        mode=Mode(kernel.inbound_mode),
-        mark=kernel.tproxy_mark,
-        route_table=kernel.tproxy_route_table,
+        mode=mode,
+        original_source=kernel.inbound_mode == Mode.TPROXY and mode is Mode.REDIRECT,
+        mark=kernel.tproxy_mark or CaptureConfig().mark,
+        route_table=kernel.tproxy_route_table or CaptureConfig().route_table,
         all_inbound=inbound is None,
         inbound_ports=inbound or (),
         excluded_inbound_ports=port_list(ports.exclude_inbound_ports),
@@ -364,10 +375,12 @@ def pod_config(flags: list[str]) -> CaptureConfig:
     """
     words = [word for word in flags if word != "--dns"]
     values = dict(zip(words[::2], words[1::2], strict=False))
-    if unknown := values.keys() - {"-u", "-g", "-b", "-d", "-i", "-x", "-q", "-o", "-c", "-k"}:
+    if unknown := values.keys() - {"-u", "-g", "-b", "-d", "-i", "-x", "-q", "-o", "-c", "-k", "-m"}:
         raise ConfigError(f"the flag {min(unknown)[:40]!r} is unknown: upgrade the DaemonSet meshd-node")
     if len(words) % 2:
         raise ConfigError(f"the flag {words[-1][:40]!r} has no value")
+    if (mode := values.get("-m", "REDIRECT")) not in {"REDIRECT", "TPROXY"}:
+        raise ConfigError(f"{mode[:40]!r} is not an interception mode: use REDIRECT or TPROXY")
     selection = zip(("-b", "-d", "-i", "-x", "-q", "-o"), PortFlags(), strict=True)
     try:
         config = config_of(
@@ -376,7 +389,7 @@ def pod_config(flags: list[str]) -> CaptureConfig:
             # The name servers of the node are not those of the pod.
             DnsFlags(dns="--dns" in flags, dns_servers=WILDCARD),
             ExclusionFlags(exclude_interfaces=values.get("-c", ""), reroute_interfaces=values.get("-k", "")),
-            KernelFlags(),
+            KernelFlags(mode),
             ipv6=False,
         )
     except typer.BadParameter as error:

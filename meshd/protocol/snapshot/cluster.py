@@ -385,6 +385,8 @@ class Cluster:
     default/reviews``."""
     source_address: str = ""
     """The local IP address of connections to the endpoints; "" lets the kernel choose it."""
+    original_source: bool = False
+    """Connections to the application come from the address of each caller instead."""
 
     @property
     def inbound(self) -> bool:

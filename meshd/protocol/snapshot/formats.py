@@ -126,6 +126,7 @@ FEATURES: Final[tuple[Feature, ...]] = (
     Feature("", 4, "Snapshot.packs", protects=True),
     # A sidecar sets this itself, from its flags.
     Feature("", 4, "Cluster.source_address", protects=False),
+    Feature("", 6, "Cluster.original_source", protects=False),
     Feature("EnvoyFilters", 4, "InsertedFilter", "Route.variants", protects=True),
     Feature(
         "settings of listeners from EnvoyFilters",

@@ -28,6 +28,7 @@ from enum import StrEnum
 import attrs
 
 from meshd.errors import ConfigError
+from meshd.net.sources import IPV4_SOURCES, IPV6_SOURCES, SourceRange
 
 MAX_GROUPS = 64
 """Maximum number of ``groups``, because each is a match in one rule (Istio's limit)."""
@@ -44,7 +45,7 @@ class Mode(StrEnum):
     REDIRECT = "REDIRECT"
     """The kernel changes the destination address and remembers the original one."""
     TPROXY = "TPROXY"
-    """Connections keep both addresses, and the proxy uses a transparent socket."""
+    """Connections keep both addresses, and the proxy uses a transparent socket. meshd only prints these rules."""
 
 
 @attrs.frozen
@@ -66,6 +67,9 @@ class CaptureConfig:
     """The users of the proxy. Their connections must not be captured again."""
     gids: tuple[str, ...] = ("1337",)
     mode: Mode = Mode.REDIRECT
+    original_source: bool = False
+    """Lets the proxy connect to applications from the addresses of their callers. With REDIRECT, this has the effect
+    of Istio's TPROXY, and the proxy needs no privileges."""
     mark: int = 1337
     """TPROXY: the mark of packets that belong to the proxy."""
     route_table: int = 133
@@ -181,6 +185,7 @@ IN_REDIRECT = "ISTIO_IN_REDIRECT"
 TPROXY = "ISTIO_TPROXY"
 DIVERT = "ISTIO_DIVERT"
 DROP = "ISTIO_DROP"
+SOURCE = "ISTIO_SOURCE"
 
 TARGETS = frozenset(
     {"RETURN", "ACCEPT", "DROP", "REDIRECT", "TPROXY", "MARK", "CONNMARK", "CT"},
@@ -282,17 +287,18 @@ class _Family:
     passthrough: str
     """The source address that the proxy uses when it forwards a captured connection to the application."""
     host_bits: str
+    sources: SourceRange
     ranges: tuple[str, ...]
     excluded_ranges: tuple[str, ...]
     dns_servers: tuple[str, ...]
 
     @classmethod
     def ipv4(cls, config: CaptureConfig) -> _Family:
-        return cls(config.loopback, "127.0.0.6/32", "/32", *_ranges_for_version(config, 4))
+        return cls(config.loopback, "127.0.0.6/32", "/32", IPV4_SOURCES, *_ranges_for_version(config, 4))
 
     @classmethod
     def ipv6(cls, config: CaptureConfig) -> _Family:
-        return cls("::1/128", "::6/128", "/128", *_ranges_for_version(config, 6))
+        return cls("::1/128", "::6/128", "/128", IPV6_SOURCES, *_ranges_for_version(config, 6))
 
 
 def _ranges_for_version(
@@ -322,6 +328,8 @@ def _rules(config: CaptureConfig, family: _Family) -> Iterator[Rule]:
         yield Rule("nat", OUTPUT, f"-p tcp --dport {port} -j RETURN")
         yield Rule("nat", OUTPUT, f"-p udp --dport {port} -j RETURN")
     yield Rule("nat", OUTPUT, f"-o lo -s {family.passthrough} -j RETURN")
+    if config.original_source:
+        yield from _source_rules(config, family.sources)
     yield from _proxy_exclusion_rules(config, family, dns=dns)
     yield from _group_rules(config)
     if dns:
@@ -378,6 +386,25 @@ def _inbound_tproxy(config: CaptureConfig, family: _Family) -> Iterator[Rule]:
         yield Rule("mangle", INBOUND, f"-p tcp {which}-j {TPROXY}")
 
 
+def _source_rules(config: CaptureConfig, sources: SourceRange) -> Iterator[Rule]:
+    """Translate the source addresses of ``net/sources.py``. Only the first packet of a connection passes the lists."""
+    hop_limit = "-m hl --hl-eq" if sources.is_ipv6 else "-m ttl --ttl-eq"
+    yield Rule("nat", OUTPUT, f"-o lo -s {sources.cidr} -j RETURN")
+    for owner in _owner_options(config):
+        yield Rule("nat", "POSTROUTING", f"-o lo -s {sources.cidr} -m owner {owner} -j {SOURCE}", 1)
+    # For some seconds after a reset, the kernel applies the translation of a connection to a new one with the same
+    # addresses and ports. That one may belong to another caller, so the result is checked.
+    yield Rule("mangle", "INPUT", f"-i lo -p tcp --syn -m conntrack --ctorigsrc {sources.cidr} -j {SOURCE}", 1)
+    for byte in sources.caller_bytes:
+        yield Rule("nat", SOURCE, f"{hop_limit} {byte} -j NETMAP --to {sources.cidr_of(byte)}")
+        yield Rule("mangle", SOURCE, f"-s {sources.cidr_of(byte)} {hop_limit} {byte} -j RETURN")
+    yield Rule("mangle", SOURCE, "-j DROP")
+
+
+def _owner_options(config: CaptureConfig) -> list[str]:
+    return [f"--uid-owner {uid}" for uid in config.uids] + [f"--gid-owner {gid}" for gid in config.gids]
+
+
 def _proxy_exclusion_rules(config: CaptureConfig, family: _Family, *, dns: bool) -> Iterator[Rule]:
     """Exclude the proxy's own connections. Those to an address of this machine are inbound; all others leave unchanged.
 
@@ -422,8 +449,7 @@ def _dns_rules(config: CaptureConfig, family: _Family) -> Iterator[Rule]:
         for server in servers:
             to_proxy = f"-j REDIRECT {option} {config.dns_port}"
             yield Rule("nat", OUTPUT_DNS, f"-p {protocol} --dport 53 {server}{to_proxy}")
-    owners = [f"--uid-owner {uid}" for uid in config.uids] + [f"--gid-owner {gid}" for gid in config.gids]
-    for owner in owners:
+    for owner in _owner_options(config):
         yield Rule("raw", OUTPUT_DNS, f"-p udp --dport 53 -m owner {owner} -j CT --zone {QUESTION_ZONE}")
         yield Rule("raw", OUTPUT_DNS, f"-p udp --sport {config.dns_port} -m owner {owner} -j CT --zone {ANSWER_ZONE}")
     if servers:
@@ -452,8 +478,7 @@ def _mark_rules(config: CaptureConfig, family: _Family) -> Iterator[Rule]:
     mark = config.mark
     yield Rule("mangle", "PREROUTING", f"-p tcp -m mark --mark {mark} -j CONNMARK --save-mark")
     yield Rule("mangle", "OUTPUT", f"-p tcp -o lo -m mark --mark {mark} -j RETURN")
-    owners = [f"--uid-owner {uid}" for uid in config.uids] + [f"--gid-owner {gid}" for gid in config.gids]
-    for owner in owners:
+    for owner in _owner_options(config):
         own_address = f"! -d {family.loopback} -p tcp -o lo"
         yield Rule("mangle", "OUTPUT", f"{own_address} -m owner {owner} -j MARK --set-mark {OUTBOUND_MARK}")
     yield Rule("mangle", "OUTPUT", f"-p tcp -m connmark --mark {mark} -j CONNMARK --restore-mark")

@@ -134,6 +134,9 @@ def cluster(
         "upstream_connection_options": {"tcp_keepalive": _keepalive(cluster)},
         **_transport_sockets(cluster, group, sockets, peers),
     }
+    if cluster.original_source:
+        # The filter `original_src` needs the capability NET_ADMIN.
+        omit("the interception mode TPROXY: the application sees all callers as 127.0.0.6")
     if cluster.discovery is Discovery.ORIGINAL_DESTINATION:
         return result | {"lb_policy": "CLUSTER_PROVIDED"}
     if cluster.source_address:

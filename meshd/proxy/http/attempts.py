@@ -204,8 +204,10 @@ class UpstreamAttempts:
         if not self._is_simple or exchange.attempts > 1:
             return None
         if isinstance(upstream, PassthroughUpstream):
-            return application_host(upstream, exchange.connection, exchange.config)
-        return upstream.only or upstream.pick()
+            host = application_host(upstream, exchange.connection, exchange.config)
+        else:
+            host = upstream.only or upstream.pick()
+        return host if upstream.callers is None else upstream.callers.view(host, exchange.connection.peer.host)
 
     async def pick(self) -> Host:
         """The host of any attempt."""

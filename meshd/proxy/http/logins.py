@@ -61,6 +61,7 @@ class Login:
         self.timer: Timer | None = None
         base = host.base or host
         self.view = HostView(base, self.token, host.proxy_header, host.server_name, http2=host.http2)
+        self.view.source = host.source
         self._key = (base.endpoint.host, base.endpoint.port, base.endpoint.mtls, f"login {self.token}")
         upstream.hosts[self._key] = self.view
 

@@ -19,17 +19,23 @@ selects among the hosts of the cluster:
   requests with this name. Requests with the name of the service or an address share the connections of the host
   itself.
 - When the client's HTTP version is used (``Cluster.client_protocol``), HTTP/2 requests have separate connections.
+- When the application sees the addresses of its callers (``Cluster.original_source``), each address has separate
+  connections.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from itertools import islice
+
+import trio
 
 from meshd.errors import NoResponseError, ResponseFlag, UpstreamError
 from meshd.exchange import ConnectionInfo
 from meshd.net.abc import Connection
-from meshd.net.address import Address, is_ip_literal
+from meshd.net.address import Address, is_ip_literal, is_loopback
 from meshd.net.http.headers import RequestHead
+from meshd.net.sources import ForeignSource
 from meshd.protocol.snapshot.cluster import Cluster, Endpoint, TlsMode
 from meshd.protocol.snapshot.matching import host_of
 from meshd.proxy.upstream.breakers import Usage
@@ -50,6 +56,7 @@ class Upstream(Members):
         )
         self._endpoints: Sequence[Endpoint] | None = None
         """The latest endpoints from the configuration."""
+        self.callers: CallerViews | None = CallerViews(self, self._connections) if cluster.original_source else None
 
     def adopt(self, cluster: Cluster, endpoints: Sequence[Endpoint]) -> None:
         """Apply settings and endpoints. Hosts that stay keep their connections and state."""
@@ -330,7 +337,7 @@ class PassthroughUpstream(Upstream):
         key = (*Host.key(endpoint)[:3], source or endpoint.identity)
         host = self.hosts.get(key)
         if host is None:
-            if len(self.hosts) >= self._capacity:
+            if len(self.hosts) - (len(self.callers.views) if self.callers else 0) >= self._capacity:
                 self._forget_some()
             host = self.hosts[key] = Host(endpoint, source)
             # The cluster was removed after the request began, so its connections are not kept.
@@ -339,7 +346,7 @@ class PassthroughUpstream(Upstream):
 
     def _forget_some(self) -> None:
         for key, host in list(self.hosts.items()):
-            if not host.active:
+            if not (host.active or isinstance(host.source, ForeignSource)):
                 del self.hosts[key]
                 self.called.clear()
                 self.retire_host(host)
@@ -352,6 +359,11 @@ class PassthroughUpstream(Upstream):
 MAX_SERVER_NAMES: int = 1024
 """Maximum number of names in use at the same time in a cluster, because clients choose them (``max_hosts`` of Envoy's
 dynamic forward proxy)."""
+MAX_IDLE_CALLERS: int = 256
+"""Maximum number of caller addresses for which a cluster keeps free connections to the application."""
+CALLER_IDLE_TIMEOUT: float = 2.0
+"""Seconds after which these connections close, if there are several callers. Many servers need a thread or a process
+for each connection, so a caller that has left must not keep others waiting."""
 
 
 class HostView(Host):
@@ -370,13 +382,79 @@ class HostView(Host):
         self.pool = Pool()
         self.outcomes, self.load = base.outcomes, base.load
         self.retired = base.retired
+        self.ejection = None
         self.active = 0
+
+
+class CallerViews:
+    """The views of an upstream for the addresses of its callers."""
+
+    def __init__(self, upstream: Upstream, connections: Connections) -> None:
+        self._upstream = upstream
+        self._connections = connections
+        self.views: dict[tuple[Host, str], HostView] = {}
+        self._is_sweeping = False
+
+    def view(self, host: Host, caller: str) -> Host:
+        """The replacement of a host or view for the requests from one address."""
+        known = self.views.get((host, caller))
+        if known is not None and not known.retired:
+            return known
+        if is_loopback(host.address.host):
+            return host
+        if len(self.views) >= MAX_IDLE_CALLERS:
+            self._make_room()
+        created = self.views[host, caller] = _caller_view(host, caller)
+        self._upstream.hosts[_caller_key(host, caller)] = created
+        self._sweep_later()
+        return created
+
+    def _make_room(self) -> None:
+        # Two are removed for each new one, so the number falls again after many callers were active at once.
+        for key in list(islice(self.views, 2)):
+            if self.views[key].active:
+                self.views[key] = self.views.pop(key)
+            else:
+                self._remove(*key)
+
+    def _remove(self, host: Host, caller: str) -> None:
+        self._upstream.hosts.pop(_caller_key(host, caller), None)
+        self._upstream.retire_host(self.views.pop((host, caller)))
+
+    def _sweep_later(self) -> None:
+        if len(self.views) > 1 and not self._is_sweeping:
+            self._is_sweeping = True
+            self._upstream.connector.timers.after(CALLER_IDLE_TIMEOUT / 2, self._sweep)
+
+    def _sweep(self) -> None:
+        self._is_sweeping = False
+        now = trio.current_time()
+        for key, each in list(self.views.items()):
+            for pooled in list(each.pool.overdue(now, CALLER_IDLE_TIMEOUT, 0.0)):
+                self._connections.drop(each, pooled)
+            if not each.busy:
+                self._remove(*key)
+        self._sweep_later()
+
+
+def _caller_key(host: Host, caller: str) -> tuple[str, int, bool, str]:
+    return (host.endpoint.host, host.endpoint.port, host.endpoint.mtls, f"from {caller} {id(host)}")
+
+
+def _caller_view(host: Host, caller: str) -> HostView:
+    client = host.client if isinstance(host, HostView) else ""
+    created = HostView(host.base or host, client, host.proxy_header, host.server_name, http2=host.http2)
+    created.source = ForeignSource.of(caller, host.address.host)
+    return created
 
 
 def view(upstream: Upstream, host: Host, client: ConnectionInfo) -> Host:
     """The host for one TCP connection of this client, which names no server."""
-    version = upstream.cluster.proxy_protocol
-    return HostView(host, _client_key(client), _proxy_protocol_header(version, client), "") if version else host
+    if version := upstream.cluster.proxy_protocol:
+        host = HostView(host, _client_key(client), _proxy_protocol_header(version, client), "")
+    if upstream.callers is None or is_loopback(host.address.host):
+        return host
+    return _caller_view(host, client.peer.host)
 
 
 def _proxy_protocol_header(version: str, client: ConnectionInfo) -> bytes:
@@ -394,9 +472,9 @@ def pooled_view(upstream: Upstream, host: Host, client: ConnectionInfo, request:
     """
     name = _server_name(request.authority, upstream.cluster.service) if upstream.by_name else ""
     http2 = request.version == "HTTP/2" and upstream.cluster.follows_clients
-    if not (upstream.cluster.proxy_protocol or name or http2):
-        return host
-    return _view_of(upstream, host, client, name, http2=http2)
+    if upstream.cluster.proxy_protocol or name or http2:
+        host = _view_of(upstream, host, client, name, http2=http2)
+    return host if upstream.callers is None else upstream.callers.view(host, client.peer.host)
 
 
 def _view_of(upstream: Upstream, host: Host, client: ConnectionInfo, name: str, *, http2: bool) -> Host:

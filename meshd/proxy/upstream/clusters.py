@@ -198,4 +198,5 @@ def _connection_settings(cluster: Cluster) -> tuple[object, ...]:
         cluster.http2,
         cluster.proxy_protocol,
         cluster.source_address,
+        cluster.original_source,
     )

@@ -1,8 +1,8 @@
 """The addresses from which and to which a sidecar connects to its application. Pure.
 
 Applications trust callers from 127.0.0.1, and protect ports by listening only there. So a sidecar with captured
-traffic connects to the address that the caller used, from 127.0.0.6. Only ``defaultEndpoint`` of a Sidecar resource
-leads to loopback.
+traffic connects to the address that the caller used, from 127.0.0.6 or, in the mode TPROXY, from the caller's address.
+Only ``defaultEndpoint`` of a Sidecar resource leads to loopback.
 
 The sidecar changes its snapshot itself, so this also works with a control plane of an older release.
 
@@ -64,6 +64,18 @@ def with_original_destinations(snapshot: Snapshot) -> Snapshot:
             for group in snapshot.endpoints
         ),
     )
+
+
+def with_original_sources(snapshot: Snapshot) -> Snapshot:
+    """The snapshot in which the application sees the addresses of its callers."""
+    clusters = (attrs.evolve(each, original_source=True) if each.inbound else each for each in snapshot.clusters)
+    return attrs.evolve(snapshot, clusters=tuple(clusters))
+
+
+def loopback_ports(snapshot: Snapshot) -> frozenset[int]:
+    """The ports at which the application is called on loopback. The kernel accepts only local sources there."""
+    endpoints = (group.endpoints[0] for group in snapshot.endpoints if _is_inbound_cluster(group))
+    return frozenset(each.port for each in endpoints if is_loopback(each.host))
 
 
 def with_source_address(snapshot: Snapshot, source: str) -> Snapshot:

@@ -424,8 +424,8 @@ class Connections:
         The waiting requests were not sent yet, so open connections of this host or of others may serve them.
         """
         self._share(host)
-        others = self._members.hosts.values()
-        if any(other.pool.open and other.healthy and other is not host for other in others):
+        connected = [each.base or each for each in self._members.hosts.values() if each.pool.open]
+        if any(other.healthy and other is not (host.base or host) for other in connected):
             self._divert(host, "does not accept the connection in time")
 
     def _keep(self, host: Host, pooled: PooledConnection) -> None:

@@ -51,7 +51,7 @@ def test_the_flags_of_a_pod_become_its_rules():
 
 @pytest.mark.parametrize(
     "text",
-    ["{", '{"-u": "1"}', "[1]", '["--help"]', '["-m", "TPROXY"]', '["-u"]', '["-c", "a\\n-A OUTPUT"]', '["-o", "x"]'],
+    ["{", '{"-u": "1"}', "[1]", '["--help"]', '["-m", "NONE"]', '["-u"]', '["-c", "a\\n-A OUTPUT"]', '["-o", "x"]'],
 )
 def test_a_pod_can_ask_for_nothing_else(text):
     with pytest.raises(ConfigError):
