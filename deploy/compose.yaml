@@ -65,7 +65,7 @@ services:
     # With userns-remap, the engine would not create this container, and nothing would report the reason.
     userns_mode: host
     cap_drop: [ALL]
-    cap_add: [NET_ADMIN, NET_RAW, SYS_ADMIN, SYS_PTRACE, DAC_OVERRIDE]
+    cap_add: [NET_ADMIN, NET_BIND_SERVICE, NET_RAW, SYS_ADMIN, SYS_PTRACE, DAC_OVERRIDE]
     security_opt: ["apparmor:unconfined", "label:disable"]
     restart: unless-stopped
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 from collections.abc import Callable, Iterable
 from contextlib import suppress
 from typing import Final
@@ -17,13 +18,18 @@ from meshd.app.docker.messages import GATEWAY_PORTS, ContainerState, ProxyPlan
 from meshd.app.docker.proxies import OWNER, ProxyContext, ProxyLink
 from meshd.app.docker.settings import DockerSettings
 from meshd.app.docker.sidecar import MAX_RETRY_DELAY, STOP_TIMEOUT, CapturedContainer
+from meshd.app.docker.visitors import bind_ipv6
 from meshd.app.process.children import RestartBackoff
 from meshd.errors import MeshdError
+from meshd.net.address import is_wildcard_host
+from meshd.net.handover import BoundSocket
 
 NAME: Final = "istio-ingressgateway"
 NAMESPACE: Final = "istio-system"
 AGENT_LABEL: Final = "meshd.dev/agent"
 """The label that names the agent of a gateway."""
+BINDING_OPTION: Final = "com.docker.network.bridge.host_binding_ipv4"
+"""With this default for networks, an engine publishes ports at one address only."""
 
 
 def _own_network(name: str) -> str:
@@ -50,6 +56,8 @@ class DockerGateway:
     on_change: Callable[[], None]
     problem: str = ""
     _link: ProxyLink = attrs.field(init=False)
+    _ipv6_sockets: list[BoundSocket] = attrs.field(factory=list, init=False)
+    _ipv6_problem: str = attrs.field(default="", init=False)
     _container: Container | None = attrs.field(default=None, init=False)
     _networks: frozenset[str] | None = attrs.field(default=None, init=False)
     """The networks of the published containers that run. None: no container is published."""
@@ -69,6 +77,10 @@ class DockerGateway:
         if self._container is not None:
             self._link.publish(ContainerState(peers=tuple(each.as_peer(self._container) for each in captured)))
 
+    def refresh(self) -> None:
+        """Compare the gateway with the engine again."""
+        self._changed.set()
+
     async def run(self) -> None:
         """Keep the gateway running while it is needed. Cancellation: the gateway continues."""
         backoff = RestartBackoff()
@@ -83,19 +95,28 @@ class DockerGateway:
                 await self._serve(await self._start())
             except (MeshdError, OSError) as error:
                 self.problem = f"the gateway does not run: {error}"
+            finally:
+                while self._ipv6_sockets:
+                    self._ipv6_sockets.pop().sock.close()
             self._container = None
             self.on_change()
             await trio.sleep(min(backoff.record_exit(trio.current_time() - began), MAX_RETRY_DELAY))
 
     async def _start(self) -> Container:
         engine, settings = self.context.engine, self.settings
-        owner = f"{self.context.image} {settings.http_port} {settings.https_port}"
+        path = f"/networks/{quote(_own_network(self.name))}"
+        if await engine.attempt("GET", path) is None:
+            await engine.request("POST", "/networks/create", {"Name": _own_network(self.name)})
+        host = ((await engine.request("GET", path)).get("Options") or {}).get(BINDING_OPTION, "")
+        ports = dict(zip(GATEWAY_PORTS.values(), (settings.http_port, settings.https_port), strict=True))
+        ipv6_ports = ports if is_wildcard_host(host) else {}
+        host = "0.0.0.0" if ipv6_ports else host  # noqa: S104 - without a host, Docker would also publish IPv6
+        owner = f"{self.context.image} {host} {settings.http_port} {settings.https_port}"
         present = await engine.inspect_running(self.name)
         if present is not None and present.labels.get(OWNER) == owner:
+            # It usually has these ports already, but an earlier agent may have ended before it sent them.
+            self._bind_ipv6(ipv6_ports)
             return present
-        if await engine.attempt("GET", f"/networks/{quote(_own_network(self.name))}") is None:
-            await engine.request("POST", "/networks/create", {"Name": _own_network(self.name)})
-        ports = dict(zip(GATEWAY_PORTS.values(), (settings.http_port, settings.https_port), strict=True))
         plan = ProxyPlan(
             is_gateway=True,
             hostname=self.name,
@@ -104,7 +125,7 @@ class DockerGateway:
             service_account=NAME,
             labels=(("istio", "ingressgateway"),),
         )
-        bindings = {f"{own}/tcp": [{"HostPort": str(public)}] for own, public in ports.items()}
+        bindings = {f"{own}/tcp": [{"HostIp": host, "HostPort": str(public)}] for own, public in ports.items()}
         additions = {
             "Labels": {OWNER: owner, AGENT_LABEL: self.agent},
             "ExposedPorts": {each: {} for each in bindings},
@@ -112,7 +133,23 @@ class DockerGateway:
         }
         identifier = await proxies.create_proxy(self.context, self.name, plan, additions)
         await engine.request("POST", f"/containers/{identifier}/start")
+        self._ipv6_problem = self._bind_ipv6(ipv6_ports)
         return await self._inspect(identifier)
+
+    def _bind_ipv6(self, ports: dict[int, int]) -> str:
+        """Bind the public port for each port of the gateway. Returns the problem, or ""."""
+        problem = ""
+        for gateway_port, public_port in ports.items():
+            try:
+                self._ipv6_sockets.append(bind_ipv6(public_port, gateway_port))
+            except OSError as error:
+                if error.errno != errno.EAFNOSUPPORT:
+                    fix = "give the agent NET_BIND_SERVICE" if error.errno == errno.EACCES else "free the port"
+                    problem = (
+                        f"the gateway has no IPv6 at port {public_port} ({error.strerror}): "
+                        f"{fix}, and run `docker stop {self.name}`"
+                    )
+        return problem
 
     async def _inspect(self, identifier: str) -> Container:
         if (container := await self.context.engine.inspect_running(identifier)) is None:
@@ -129,7 +166,7 @@ class DockerGateway:
                     self.problem = f"the gateway has ended with the exit code {code}, and starts again"
             nursery.cancel_scope.cancel()
 
-        self._link = ProxyLink(self.context)
+        self._link = ProxyLink(self.context, sockets=self._ipv6_sockets)
         async with trio.open_nursery() as nursery:
             try:
                 await nursery.start(self._link.serve, container)
@@ -149,10 +186,10 @@ class DockerGateway:
     async def _connect(self, identifier: str, wanted: frozenset[str]) -> None:
         """The gateway is only in the networks that it needs. Docker cannot remove a network that it still uses."""
         present = set((await self._inspect(identifier)).networks) - {_own_network(self.name)}
+        # A network with IPv6 would otherwise take over the published ports. Docker before 28 ignores the priority.
+        body = {"Container": identifier, "EndpointConfig": {"GwPriority": -1}}
         for action, names in (("connect", wanted - present), ("disconnect", present - wanted)):
             for name in sorted(names):
-                await self.context.engine.attempt(
-                    "POST", f"/networks/{quote(name)}/{action}", {"Container": identifier}
-                )
-        self._container, self.problem = await self._inspect(identifier), ""
+                await self.context.engine.attempt("POST", f"/networks/{quote(name)}/{action}", body)
+        self._container, self.problem = await self._inspect(identifier), self._ipv6_problem
         self.on_change()
