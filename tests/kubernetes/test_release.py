@@ -128,6 +128,11 @@ def answer(node, url):
     return json.loads(node.until(call(url)).removeprefix("200 "))
 
 
+def assert_sees_client(node, pod):
+    address = node.get(f"pod {pod}")["status"]["podIP"]
+    assert answer(node, f"http://{address}:8080/")["peer"] == node.get("pod client -n shop")["status"]["podIP"]
+
+
 def pods(node, selector):
     found = node.get(f"pods -n shop -l {selector}")["items"]
     return [pod for pod in found if not pod["metadata"].get("deletionTimestamp")]
@@ -286,13 +291,15 @@ def test_unusual_pods_start(node):
     node.run(f"kubectl -n shop wait --for=condition=Ready pod/{name} --timeout=150s")
     assert "sa/default" in node.until(call("http://reviews/").replace("client", name, 1))
     node.run(f"kubectl -n shop delete pod {name} --wait=false")
-    with_init = template({"app": "init"}, server(), annotations={"meshd.dev/capture": "init"})
+    annotations = {"meshd.dev/capture": "init", "proxy.istio.io/config": "interceptionMode: TPROXY"}
+    with_init = template({"app": "init"}, server(), annotations=annotations)
     node.run(f"kubectl create configmap application --from-file={APPLICATION}")
     node.run("kubectl label namespace default pod-security.kubernetes.io/enforce=privileged")
     node.apply(workload("Pod", "init", with_init), "default")
     node.run("kubectl wait --for=condition=Ready pod/init --timeout=150s")
     assert node.get("pod init")["spec"]["initContainers"][0]["name"] == "istio-init"
     assert "ns/default" in node.until(f"kubectl exec init -- {' '.join(PROGRAM)} get http://reviews.shop/")
+    assert_sees_client(node, "init")
     assert_link_local_closed(node, "init")
     node.run("kubectl delete pod init --wait=false")
 
@@ -394,7 +401,9 @@ def test_configuration_for_ambient_mode_ingress_nginx_and_envoy_works(node):
     node.apply(workload("Deployment", "edge", edge), "foreign")
     node.until(f"kubectl -n foreign apply -f {APPLICATION.with_name('foreign.yaml')}")
 
-    assert "sa/client" in answer(node, "http://web.foreign/")["certificate"]
+    found = answer(node, "http://web.foreign/")
+    assert "sa/client" in found["certificate"]
+    assert found["peer"] == node.get("pod client -n shop")["status"]["podIP"]
     node.until(f"{call('http://web.foreign/admin')} || true", "^403")
     node.until(f"{call('http://web.foreign/script')} || true", "^418 from Lua")
 

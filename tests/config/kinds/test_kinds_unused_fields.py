@@ -33,7 +33,7 @@ WITHOUT_EFFECT: Final = {
         "trustDomain",
         "OpenTelemetryTracingProvider": "dynatraceSampler",
         "ProxyConfig": "caCertificatesPem envoyAccessLogService envoyMetricsService "
-        "extraStatTags interceptionMode privateKeyProvider proxyAdminPort "
+        "extraStatTags privateKeyProvider proxyAdminPort "
         "proxyStatsMatcher statsdUdpAddress statusPort",
         "ProxyHeaders": "attemptCount envoyDebugHeaders metadataExchangeHeaders preserveHttp1HeaderCase requestId server "
         "setCurrentClientCertDetails xForwardedHost xForwardedPort",

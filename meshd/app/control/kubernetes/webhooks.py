@@ -102,6 +102,7 @@ def proxy_settings(settings: ControlSettings, components: Components) -> Sidecar
         metadata=config.defaultConfig.proxyMetadata,
         merges_metrics=config.enablePrometheusMerge,
         holds_application=bool(config.defaultConfig.holdApplicationUntilProxyStarts),
+        is_tproxy=config.defaultConfig.interceptionMode == "TPROXY",
         drain_grace=config.defaultConfig.terminationDrainDuration,
         concurrency=concurrency_values(config, mesh.proxy_configs if mesh is not None else ()),
         capture=settings.capture,

@@ -390,7 +390,6 @@ class ProxyConfig:
             "envoyAccessLogService",
             "envoyMetricsService",
             "extraStatTags",
-            "interceptionMode",
             "privateKeyProvider",
             "proxyAdminPort",
             "proxyStatsMatcher",

@@ -32,8 +32,9 @@ def without_sidecar_settings(pod: Mapping[str, Any]) -> dict[str, Any]:
         for name, value in object_at(metadata, "annotations").items()
         if not name.startswith(_IGNORED_PREFIXES)
     }
-    # This annotation has priority over the mode in proxy.istio.io/config.
-    return {**pod, "metadata": {**metadata, "annotations": kept | {INTERCEPTION: "REDIRECT"}}}
+    # ztunnel keeps the addresses of callers. This annotation has priority over the mode in proxy.istio.io/config.
+    mode = "REDIRECT" if kept.get(INTERCEPTION) == "REDIRECT" else "TPROXY"
+    return {**pod, "metadata": {**metadata, "annotations": kept | {INTERCEPTION: mode}}}
 
 
 def dns_settings(pod: Mapping[str, Any]) -> dict[str, str]:

@@ -134,16 +134,18 @@ class ProxySettings:
         return parse_bool(self.metadata.get(DNS_CAPTURE), default=False)
 
 
-def proxy_settings(annotations: Annotations, mesh_metadata: Mapping[str, str], *, holds: bool = False) -> ProxySettings:
-    """Read the settings of a pod's proxy. ``holds``: the mesh's ``holdApplicationUntilProxyStarts``.
+def proxy_settings(
+    annotations: Annotations, mesh_metadata: Mapping[str, str], *, holds: bool = False, mode: str = "REDIRECT"
+) -> ProxySettings:
+    """Read the settings of a pod's proxy. ``holds`` and ``mode`` are the defaults of the mesh.
 
     Raises:
         ConfigError: a value is invalid.
     """
     config = _proxy_config(annotations)
-    mode = annotations.get(INTERCEPTION) or config.get("interceptionMode") or "REDIRECT"
+    mode = annotations.get(INTERCEPTION) or config.get("interceptionMode") or mode
     if mode not in INTERCEPTION_MODES:
-        raise annotation_error(INTERCEPTION, f"{mode!r} is not an interception mode: use REDIRECT or NONE")
+        raise annotation_error(INTERCEPTION, f"{mode!r} is not an interception mode: use REDIRECT, TPROXY or NONE")
     try:
         duration = config.get("terminationDrainDuration")
         drain_duration = None if duration is None else max(0.0, parse_duration(str(duration)))
@@ -301,9 +303,9 @@ def unused_settings(annotations: Annotations) -> Iterator[tuple[str, str]]:
             yield TEMPLATES, f"meshd has no template {template}, so the pod gets the usual proxy"
     if IMAGE in annotations and not proxy_image(annotations, ""):
         yield IMAGE, "it is not an image of meshd, so the proxy has the image of the mesh"
-    if proxy_settings(annotations, {}).mode == "TPROXY":
+    if proxy_settings(annotations, {}).mode == "TPROXY" and envoy_image(annotations, ENVOY_IMAGE):
         name = INTERCEPTION if INTERCEPTION in annotations else CONFIG
-        yield name, "meshd uses REDIRECT instead of TPROXY, so the application sees all callers as 127.0.0.6"
+        yield name, "a pod with Envoy uses REDIRECT instead of TPROXY, so the application sees all callers as 127.0.0.6"
     config = _proxy_config(annotations)
     for field in config:
         if field not in USED_FIELDS:

@@ -121,6 +121,8 @@ class Sidecar:
     """The names of the Secrets for the registry of ``image``."""
     holds_application: bool = False
     """The mesh's ``holdApplicationUntilProxyStarts``."""
+    is_tproxy: bool = False
+    """Whether the mesh's ``interceptionMode`` is TPROXY."""
     drain_grace: float | None = None
     """The mesh's ``terminationDrainDuration``."""
     concurrency: tuple[tuple[str, Mapping[str, str], int], ...] = ()
@@ -232,7 +234,8 @@ def _gateway_containers(spec: Mapping[str, Any], proxy: Mapping[str, Any]) -> di
 
 def _sidecar_containers(pod: Mapping[str, Any], proxy: dict[str, Any], sidecar: Sidecar) -> dict[str, list[Any]]:
     spec, annotations = object_at(pod, "spec"), object_at(pod, "metadata", "annotations")
-    settings = proxy_settings(annotations, sidecar.metadata, holds=sidecar.holds_application)
+    mode = "TPROXY" if sidecar.is_tproxy else "REDIRECT"
+    settings = proxy_settings(annotations, sidecar.metadata, holds=sidecar.holds_application, mode=mode)
     rewrites = parse_bool(annotations.get("sidecar.istio.io/rewriteAppHTTPProbers"), default=True)
     original_probes: dict[str, Any] = {}
     lists: dict[str, list[Any]] = {"initContainers": [], "containers": []}
@@ -253,6 +256,7 @@ def _sidecar_containers(pod: Mapping[str, Any], proxy: dict[str, Any], sidecar: 
     capture = []
     if settings.mode != "NONE":
         flags = [*_exempt_owner(proxy, sidecar.user), *capture_flags(annotations)]
+        flags += ["-m", "TPROXY"] if settings.mode == "TPROXY" else []
         flags += ["--dns"] if settings.captures_dns else []
         if _capture_mode(annotations, sidecar) == "init":
             capture = [merge_container(_init_container(proxy, flags), find_container(spec, INIT))]

@@ -409,7 +409,10 @@ def test_a_hook_of_the_pod_replaces_the_injected_hook():
     [
         (pod(**{"proxy.istio.io/config": "gatewayTopology: {numTrustedProxies: 1}"}), "gatewayTopology has no effect"),
         (pod(**{"proxy.istio.io/config": "proxyMetadata: {OUTPUT_CERTS: /certs}"}), "OUTPUT_CERTS in proxyMetadata"),
-        (pod(**{"sidecar.istio.io/interceptionMode": "TPROXY"}), "REDIRECT instead of TPROXY"),
+        (
+            pod(**{"sidecar.istio.io/interceptionMode": "TPROXY", "meshd.dev/envoy": "true"}),
+            "REDIRECT instead of TPROXY",
+        ),
         (pod(**{"sidecar.istio.io/statsInclusionPrefixes": "cluster"}), "no effect in meshd"),
         (pod(**{"sidecar.istio.io/proxyImage": "docker.io/istio/proxyv2:1.28.0"}), "not an image of meshd"),
         (pod(**{"inject.istio.io/templates": "sidecar, spire"}), "no template spire"),
