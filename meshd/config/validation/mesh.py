@@ -82,6 +82,9 @@ def check_mesh_config(mesh: MeshConfig, path: Path, namespace: str) -> Iterator[
         yield error((*path, "connectTimeout"), "a connect timeout of more than an hour has no use")
     yield from fields.check_duration(mesh.protocolDetectionTimeout, (*path, "protocolDetectionTimeout"), minimum=0.0)
     yield from check_proxy_config(mesh.defaultConfig, (*path, "defaultConfig"), namespace)
+    if mesh.defaultConfig.interceptionMode == "NONE":
+        message = "meshd uses REDIRECT instead of NONE here: set sidecar.istio.io/interceptionMode on single pods"
+        yield not_supported((*path, "defaultConfig", "interceptionMode"), message, at_value=True)
     yield from check_locality(mesh.localityLbSetting, (*path, "localityLbSetting"), ejects=True)
     if mesh.zoneAwareLbSetting is not None:
         yield from check_zone_aware(mesh.zoneAwareLbSetting, (*path, "zoneAwareLbSetting"), ejects=True)

@@ -399,6 +399,10 @@ def _source_rules(config: CaptureConfig, sources: SourceRange) -> Iterator[Rule]
         yield Rule("nat", SOURCE, f"{hop_limit} {byte} -j NETMAP --to {sources.cidr_of(byte)}")
         yield Rule("mangle", SOURCE, f"-s {sources.cidr_of(byte)} {hop_limit} {byte} -j RETURN")
     yield Rule("mangle", SOURCE, "-j DROP")
+    # The kernel does not translate an invalid packet of the application, so it would reach the caller without TLS.
+    yield Rule("mangle", "OUTPUT", f"! -o lo -p tcp --tcp-flags RST NONE -m conntrack --ctstate INVALID -j {DROP}")
+    if not config.drop_invalid:
+        yield Rule("mangle", DROP, "-j DROP")
 
 
 def _owner_options(config: CaptureConfig) -> list[str]:
