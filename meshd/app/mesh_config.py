@@ -1,27 +1,18 @@
-"""Reads MeshConfig and MeshNetworks from their own files (``--mesh-config``, ``--mesh-networks``)."""
+"""A store whose settings come from separate files (``--mesh-config``, ``--mesh-networks``)."""
 
 from __future__ import annotations
 
-import math
-from typing import TYPE_CHECKING
-
 import attrs
 
-from meshd.app.input import read_file
 from meshd.app.settings import MeshFiles
+from meshd.config.documents.settings import apply_settings
 from meshd.config.documents.source import Entry, SourceSet
-from meshd.config.kinds.problems import SYNTAX_ERROR, Level
-from meshd.config.model.findings import CANNOT_BE_READ, Finding, load_findings, problem_finding
-from meshd.config.validation.registry import validate
-from meshd.config.yaml.document import Origin
-from meshd.config.yaml.loader import Loader, LoadResult
+from meshd.config.kinds.problems import Level
+from meshd.config.model.findings import Finding
+from meshd.config.yaml.loader import Loader
+from meshd.control.sources.files import Store
 from meshd.errors import UNUSABLE, StartError
 from meshd.persistent import ChunkCache, concatenate
-from meshd.text import NotText, read_text
-
-if TYPE_CHECKING:
-    # This module watches files. Commands that read them only once do not need to load it.
-    from meshd.control.sources.files import Store
 
 
 @attrs.define(eq=False)
@@ -78,40 +69,3 @@ def with_settings_of(store: Store, files: MeshFiles) -> Store:
     if invalid is not None:
         raise StartError(str(invalid), exit_code=UNUSABLE)
     return MeshConfigOverrideStore(store, files)
-
-
-def apply_settings(loader: Loader, entries: list[Entry], findings: list[Finding], name: str, file: str) -> None:
-    """Replace one key of the ConfigMap ``istio`` by the content of a file."""
-    try:
-        text = read_text(read_file(file))
-    except OSError as error:
-        why = f"cannot be read: {error.strerror}"
-        findings.append(Finding(CANNOT_BE_READ, Level.ERROR, why, origin=Origin(file)))
-        return
-    except NotText as error:
-        findings.append(Finding(SYNTAX_ERROR, Level.ERROR, str(error), origin=Origin(file, *error.place)))
-        return
-    loaded = _settings(loader, text, file, name)
-    findings += load_findings(loaded)
-    document = loaded.document
-    if document is None:
-        return
-    previous = [entry.document for entry in entries if entry.key == document.key and entry.document is not None]
-    if previous and name == "meshNetworks":
-        # The other key keeps its value.
-        networks = document.resource.meshNetworks
-        document = attrs.evolve(previous[-1], resource=attrs.evolve(previous[-1].resource, meshNetworks=networks))
-    elif previous and document.resource.meshNetworks is None:
-        networks = previous[-1].resource.meshNetworks
-        document = attrs.evolve(document, resource=attrs.evolve(document.resource, meshNetworks=networks))
-    findings += [problem_finding(problem, document) for problem in validate(document)]
-    entries[:] = [entry for entry in entries if entry.key != document.key]
-    entries.append(Entry(document.key, document, (), math.inf, document.origin.file))
-
-
-def _settings(loader: Loader, text: str, file: str, name: str) -> LoadResult:
-    """Settings from a plain file, or from the ConfigMap in which Istio keeps them."""
-    for loaded in loader.load(text, file):
-        if loaded.key is not None and loaded.key.kind == "ConfigMap":
-            return loaded
-    return loader.load_settings(text, file, name)

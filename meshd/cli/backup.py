@@ -21,7 +21,6 @@ from meshd.app.control.backup.settings import read_settings, store_variables
 from meshd.app.control.kubernetes.store import is_kubernetes
 from meshd.app.control.replication import run_command
 from meshd.app.control.stores import is_etcd
-from meshd.app.input import STDIN
 from meshd.certs import files
 from meshd.cli.clients.control import ENABLED_UNIT, belongs_to_systemd, default_state
 from meshd.cli.clock import format_time, wall_clock
@@ -30,6 +29,7 @@ from meshd.cli.options.state import StateOption
 from meshd.cli.output import print_message
 from meshd.cli.state import SECRET, KeyOption
 from meshd.cli.sudo import acting_as, create_home, find_systemd_user
+from meshd.config.documents.input import STDIN
 from meshd.control import discovery
 from meshd.control.ca.authority import SIGNING_ROOT
 from meshd.control.kubernetes.admission.service_name import ServiceAddress

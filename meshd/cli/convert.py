@@ -78,8 +78,8 @@ def _row(document: Mapping[str, Any]) -> dict[str, Any]:
 
 def _read_texts(paths: Sequence[Path]) -> Iterator[Text]:
     """The texts of files and directories; ``-`` is standard input."""
-    from meshd.app.input import STDIN, read_file, standard_input
     from meshd.cli.files.upload import config_files
+    from meshd.config.documents.input import STDIN, read_file, standard_input
     from meshd.config.migration.converter import Text
 
     for path in paths:

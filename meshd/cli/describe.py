@@ -107,7 +107,8 @@ def describe_from_files(name: str, namespace: str, paths: Sequence[Path]) -> Des
     # A request to a control plane does not need these modules. Without them it takes a third of the time.
     from meshd.analysis.describe.subject import describe
     from meshd.analysis.explain.config import MeshConfiguration
-    from meshd.cli.analyze.runner import Request, analyse, fetch_registered_services
+    from meshd.analysis.repository.runner import Request, analyse
+    from meshd.cli.analyze.remote import fetch_registered_services
     from meshd.cli.explain.local import load_mesh_configuration
     from meshd.control.sources.sidecars.workloads import drop_redeclared_services, join_groups
 

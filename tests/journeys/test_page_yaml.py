@@ -20,7 +20,7 @@ import attrs
 import pytest
 import yaml
 
-from meshd.cli.analyze.runner import Request, analyse
+from meshd.analysis.repository.runner import Request, analyse
 from meshd.config.kinds.problems import Level
 
 ROOT = Path(__file__).parents[2]

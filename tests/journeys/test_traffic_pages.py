@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from meshd.cli.analyze.runner import Request, analyse
+from meshd.analysis.repository.runner import Request, analyse
 from meshd.config.kinds.problems import Level
 from tests.journeys.example_mesh import (
     EXAMPLES,

@@ -16,7 +16,7 @@ from meshd.errors import UNUSABLE
 
 if TYPE_CHECKING:
     from meshd.analysis.analyzers.suppression import Suppression
-    from meshd.cli.analyze.runner import Report, Request
+    from meshd.analysis.repository.runner import Report, Request
     from meshd.config.model.findings import Finding
 
 PROBLEMS_FOUND = 1
@@ -33,7 +33,7 @@ def suppression_of(text: str) -> Suppression:
 
 def analyzer_of(text: str) -> str:
     """Check the name of an analyzer."""
-    from meshd.cli.analyze.runner import resolve_analyzer_name
+    from meshd.analysis.repository.runner import resolve_analyzer_name
 
     name = resolve_analyzer_name(text)
     if name is None:
@@ -130,7 +130,7 @@ class AnalysisFlags(NamedTuple):
 
     def request(self, paths: list[Path] | None) -> Request:
         """What to analyze, from these flags."""
-        from meshd.cli.analyze.runner import Request
+        from meshd.analysis.repository.runner import Request
 
         return Request(
             paths=tuple(paths or ()),
@@ -198,7 +198,8 @@ def _analyze_files(request: Request) -> tuple[Report, str]:
     """The findings for files, and a description of what was analyzed."""
     from datetime import UTC, datetime
 
-    from meshd.cli.analyze.runner import analyse, documents_text, fetch_registered_services
+    from meshd.analysis.repository.runner import analyse, documents_text
+    from meshd.cli.analyze.remote import fetch_registered_services
 
     registered = fetch_registered_services(request.paths)
     report = analyse(request, datetime.now(UTC), registered)
@@ -233,7 +234,7 @@ def _fetch_report(control: str, request: Request) -> tuple[Report, str]:
             raise typer.BadParameter(
                 "needs PATH: a control plane has analyzed its configuration already", param_hint=flag
             )
-    from meshd.cli.analyze.runner import FALLBACK_HINT, fetch_findings
+    from meshd.cli.analyze.remote import FALLBACK_HINT, fetch_findings
 
     service = resolve_control_plane(parsers.control_or_console_url(control), fallback_hint=FALLBACK_HINT)
     return fetch_findings(service, request), f"the configuration of {service.name}"
@@ -244,7 +245,7 @@ def _reaches_threshold(finding: Finding, threshold: str) -> bool:
 
 
 def _list_analyzers(output: str) -> None:
-    from meshd.cli.analyze.runner import catalog
+    from meshd.analysis.repository.runner import catalog
 
     rows = [
         {"name": analysis.name, "codes": [each.code for each in analysis.codes], "checks_that": analysis.about}

@@ -6,15 +6,12 @@ from collections import Counter
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from typing import Final, TypeGuard
 
-from meshd.analysis.analyzers.context import AnalyzerContext, finding_of
 from meshd.analysis.analyzers.meshd.ingress import NO_CLASS
+from meshd.analysis.repository.skipped import SkippedInput
 from meshd.cli.analyze.report import BOLD, Style, printable_names, wrap_text
-from meshd.cli.analyze.skipped import SkippedInput
 from meshd.config.kinds.problems import FIELD_NOT_SUPPORTED, KIND_NOT_SUPPORTED, Level
-from meshd.config.kinds.registry import INGRESS
-from meshd.config.model.codes import NOT_ANALYZED, Code
+from meshd.config.model.codes import Code
 from meshd.config.model.findings import DEFINED_TWICE, SUBSTITUTE_IN_FORCE, Finding
-from meshd.config.model.routing.ingress import CLASS, controllers, serves_ingress
 from meshd.text import format_count, printable
 
 MAX_REASONS: Final = 4
@@ -34,22 +31,6 @@ _WORKLOADS: Final = ("Deployment ", "StatefulSet ", "DaemonSet ", "Pod ")
 def has_verdict(findings: Iterable[Finding]) -> bool:
     """Whether there is more to say than the number of mistakes."""
     return any(each.code in REFUSAL_CODES | DIFFERENCE_CODES or is_skipped(each) for each in findings)
-
-
-def unserved_ingresses(context: AnalyzerContext) -> Iterator[Finding]:
-    """The Ingresses of other controllers. They are no mistake, so only the verdict shows them."""
-    classes = controllers(context.kind("IngressClass", INGRESS))
-    for document in context.kind("Ingress", INGRESS):
-        if not serves_ingress(document, classes, context.mesh.config):
-            name = document.annotations.get(CLASS) or document.resource.get("spec", "ingressClassName")
-            what = f"the class {name}" if name else "Ingresses without a class"
-            instead = f"keep their controller, or use the class {context.mesh.config.ingressClass}"
-            is_nginx = "nginx" in f"{name} {classes.controllers.get(str(name))}"
-            if is_nginx and context.mesh.config.ingressNginx is not None:
-                instead = f"add {{className: {name}}} to ingressNginx.otherControllers in MeshConfig"
-            elif is_nginx:
-                instead = f"set ingressNginx: {{className: {name}}} in MeshConfig"
-            yield finding_of(document, NO_CLASS.problem((), f"meshd does not serve {what}: {instead}"))
 
 
 def is_skipped(finding: Finding) -> TypeGuard[SkippedInput]:
@@ -87,7 +68,7 @@ def verdict_lines(
         text = f"Defined twice: {format_count(len(twice), 'resource')}; only one definition of each is analyzed"
         yield from wrap_text("  ", text, style)
     if skipped := [each for each in findings if is_skipped(each)]:
-        yield f"  Not analyzed ({NOT_ANALYZED.code}): {skipped_text(skipped)}"
+        yield f"  Not analyzed ({', '.join(sorted({each.code for each in skipped}))}): {skipped_text(skipped)}"
         yield from _reason_lines(skipped, known_codes, style)
 
 

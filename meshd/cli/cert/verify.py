@@ -198,7 +198,7 @@ def _expected_certificate(requirements: CertificateRequirements, trust: TrustedR
 
 def _load_certificates(target: str, server_name: str) -> CertificateFileContents:
     if target == STDIN:
-        from meshd.app.input import standard_input
+        from meshd.config.documents.input import standard_input
 
         try:
             return read_certificate_file(standard_input())

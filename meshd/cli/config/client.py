@@ -222,7 +222,7 @@ def findings_of(rows: Sequence[FindingRow]) -> tuple[Finding, ...]:
     if not rows:
         return ()
     # Most changes have no findings.
-    from meshd.cli.analyze.runner import finding_of
+    from meshd.cli.analyze.remote import finding_of
 
     return tuple(map(finding_of, rows))
 

@@ -9,9 +9,9 @@ from meshd.analysis.analyzers.context import findings_of
 from meshd.analysis.analyzers.meshd.policies import selector_of
 from meshd.analysis.explain.config import MeshConfiguration
 from meshd.analysis.explain.hops import Explanation
-from meshd.app.config_files import load
-from meshd.app.input import STDIN, standard_input
-from meshd.cli.files.lists import with_lists
+from meshd.analysis.repository.lists import with_lists
+from meshd.config.documents.input import STDIN, standard_input
+from meshd.config.documents.offline import load
 from meshd.config.kinds.problems import FIELD_NOT_SUPPORTED, FIELD_WITHOUT_EFFECT, KIND_NOT_SUPPORTED
 from meshd.config.model.discovery.workloads import selects
 from meshd.config.model.findings import Finding

@@ -13,17 +13,17 @@ from typing import BinaryIO
 import attrs
 
 from meshd.analysis.explain.config import MeshConfiguration
+from meshd.analysis.repository.lists import with_lists
 from meshd.analysis.traffic.changes import ChangedResources
 from meshd.analysis.traffic.comparison import Comparison, compare
 from meshd.analysis.traffic.fields import ComparedParts
 from meshd.analysis.traffic.logs import AccessLogReader
 from meshd.analysis.traffic.names import short_service
 from meshd.analysis.traffic.proposals.registry import Gaps
-from meshd.app.config_files import load
-from meshd.app.input import STDIN, standard_input
-from meshd.cli.files.lists import with_lists
 from meshd.cli.files.logs import MAX_LINE_LENGTH, read_lines
 from meshd.cli.progress import ProgressLine
+from meshd.config.documents.input import STDIN, standard_input
+from meshd.config.documents.offline import load
 from meshd.config.yaml.document import Document
 from meshd.errors import UNUSABLE, ConfigError, StartError
 from meshd.protocol.messages.calls import CallKind, RecordedCalls

@@ -8,7 +8,6 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from pathlib import Path
 
-from meshd.app.input import MAX_INPUT_SIZE, STDIN, STDIN_NAME, read_file, standard_input
 from meshd.cli.output import print_message
 from meshd.config.documents.files import (
     LARGE_FILE_SIZE,
@@ -18,6 +17,7 @@ from meshd.config.documents.files import (
     why_skipped,
     why_unreadable,
 )
+from meshd.config.documents.input import MAX_INPUT_SIZE, STDIN, STDIN_NAME, read_file, standard_input
 from meshd.config.yaml.parser import too_large_error
 from meshd.errors import ConfigError
 from meshd.protocol.messages.operator import SentText

@@ -129,7 +129,6 @@ class DirectoryStore:
         limits: The limits of the store.
         name: The name of the source.
         last_good: Stores the configuration in force on ``save``; None for no storage.
-        skipped: The real paths of files and directories that are not read, unless a file is one of ``paths``.
     """
 
     def __init__(
@@ -141,7 +140,6 @@ class DirectoryStore:
         limits: DirectoryLimits = DEFAULT_DIRECTORY_LIMITS,
         name: str = "files",
         last_good: LastGoodStore | None = None,
-        skipped: frozenset[str] = frozenset(),
     ) -> None:
         self.name = name
         self.paths = tuple(str(Path(path)) for path in paths)
@@ -150,7 +148,6 @@ class DirectoryStore:
         self._wall_clock = wall_clock
         self._limits = limits
         self._last_good = last_good
-        self._skipped = skipped
         # The paths for the next reading are None if all files must be read.
         self._files: SortedMap[str, _File] = SortedMap()
         self._texts: SortedMap[str, tuple[str, bytes]] = SortedMap()
@@ -209,7 +206,7 @@ class DirectoryStore:
 
     def _check(self, scan: _Scan, changed: Collection[str]) -> dict[str, _File | None] | None:
         """The present state of the files at these paths; None if other files may have changed, too."""
-        if len(self.paths) > 1 or self._skipped or scan.findings or (scan.has_links and changed):
+        if len(self.paths) > 1 or scan.findings or (scan.has_links and changed):
             return None
         root = self.paths[0]
         try:
@@ -249,17 +246,15 @@ class DirectoryStore:
             if named or not gone:
                 self._add_unreadable(scan, path, error, directory=not has_suffix(path))
             return
-        if self._skipped and os.path.realpath(path) in self._skipped and (not named or stat.S_ISDIR(status.st_mode)):
-            return
         if stat.S_ISDIR(status.st_mode):
             self._add_directory(scan, path, status, level)
         elif not named and not has_suffix(path):
             self._add_other_file(scan, path, status)
         elif not stat.S_ISREG(status.st_mode):  # Opening a pipe may block for ever.
-            scan.findings.append(_unreadable_finding(path, "this is not a regular file"))
+            scan.findings.append(unreadable_finding(path, "this is not a regular file"))
         elif len(scan.files) >= self._limits.max_files:
             if not any(finding.origin.file == "" for finding in scan.findings):
-                scan.findings.append(_unreadable_finding("", f"there are more than {self._limits.max_files} files"))
+                scan.findings.append(unreadable_finding("", f"there are more than {self._limits.max_files} files"))
             scan.unsure.append(path)
         else:
             scan.files[path] = status
@@ -273,7 +268,7 @@ class DirectoryStore:
         scan.directories[path] = identity
         if level > self._limits.max_levels:
             scan.findings.append(
-                _unreadable_finding(path, f"this is more than {self._limits.max_levels} directories deep")
+                unreadable_finding(path, f"this is more than {self._limits.max_levels} directories deep")
             )
             scan.unsure.append(f"{path}/")
             return
@@ -287,7 +282,7 @@ class DirectoryStore:
             if not each.name.startswith("."):
                 scan.has_links |= each.is_symlink()
                 self._add_path(scan, each.path.removeprefix("./"), each.stat, level=level + 1)
-            elif has_suffix(each.name) and os.path.realpath(each.path) not in self._skipped:
+            elif has_suffix(each.name):
                 with contextlib.suppress(OSError):
                     self._add_other_file(scan, each.path.removeprefix("./"), each.stat())
 
@@ -297,7 +292,7 @@ class DirectoryStore:
             scan.other_files[path] = known if known and known.stamp == stamp else _OtherFile(stamp, why_skipped(path))
 
     def _add_unreadable(self, scan: _Scan, path: str, error: OSError, *, directory: bool) -> None:
-        scan.findings.append(_unreadable_finding(path, why_unreadable(path, error)))
+        scan.findings.append(unreadable_finding(path, why_unreadable(path, error)))
         scan.unsure.append(path)
         if directory:
             scan.unsure.append(f"{path}/")
@@ -316,7 +311,7 @@ class DirectoryStore:
             with Path(path).open("rb") as stream:
                 text = stream.read(limit + 1)
         except OSError as error:
-            return _File(stamp, b"", findings=(_unreadable_finding(path, why_unreadable(path, error)),), unsure=True)
+            return _File(stamp, b"", findings=(unreadable_finding(path, why_unreadable(path, error)),), unsure=True)
         if not text and not is_old:
             # A program may have just started to write the file: the previous content counts until the file has content
             # again, or stays empty.
@@ -332,8 +327,7 @@ class DirectoryStore:
         if self._is_configuration(path):
             why = str(too_large_error(size, self._loader.limits.max_bytes))
             return Finding(SYNTAX_ERROR, Level.ERROR, why, origin=Origin(path, 1, 1))
-        why = f"the file has {size} bytes and does not begin with a resource, so it is not read"
-        return Finding(NO_OBJECT, Level.INFO, why, origin=Origin(path, 1, 1))
+        return large_foreign_finding(path, size)
 
     def _is_configuration(self, path: str) -> bool:
         """Whether a large file is configuration."""
@@ -360,5 +354,12 @@ def _with_present_lines(file: _File) -> _File:
     return attrs.evolve(file, content=file.content.with_present_lines()) if file.content.has_old_lines else file
 
 
-def _unreadable_finding(path: str, why: str) -> Finding:
+def unreadable_finding(path: str, why: str) -> Finding:
+    """The error for a file or a directory that cannot be read."""
     return Finding(CANNOT_BE_READ, Level.ERROR, f"cannot be read: {why}", origin=Origin(path))
+
+
+def large_foreign_finding(path: str, size: int) -> Finding:
+    """The info for a large file of another program."""
+    why = f"the file has {size} bytes and does not begin with a resource, so it is not read"
+    return Finding(NO_OBJECT, Level.INFO, why, origin=Origin(path, 1, 1))

@@ -16,7 +16,7 @@ from meshd.analysis.explain.first_hop import DecidingProxy, infer_call_addresses
 from meshd.analysis.explain.hops import Explanation, trace_hops
 from meshd.analysis.explain.request import ExplainRequest, RequestOptions
 from meshd.analysis.explain.text import explanation_text
-from meshd.app.config_files import load as load_config
+from meshd.config.documents.offline import load as load_config
 from meshd.config.kinds.conversion import suggestion
 from meshd.config.kinds.fields import grouped
 from meshd.config.yaml.document import Document

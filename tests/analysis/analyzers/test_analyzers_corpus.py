@@ -12,7 +12,7 @@ import pytest
 
 from meshd.analysis.analyzers.context import AnalyzerContext
 from meshd.analysis.analyzers.registry import ALL_ANALYZERS, run
-from meshd.app.config_files import load
+from meshd.config.documents.offline import load
 from meshd.config.kinds.fields import DEFAULT_NAMESPACE
 from tests.corpus import ROOT, corpus_path
 

@@ -9,11 +9,11 @@ from pathlib import Path
 
 import pytest
 
-from meshd.app.config_files import load
 from meshd.config.compiler.cache import ResultCache
 from meshd.config.compiler.snapshot import compile_snapshot
 from meshd.config.documents.directory import DirectoryStore
 from meshd.config.documents.merge import EffectiveSourceSet, MergeResult, apply_source_set, combine_sources
+from meshd.config.documents.offline import load
 from meshd.config.documents.version import compare_documents
 from meshd.config.model.cache import IncrementalCache
 from meshd.config.model.mesh import Mesh

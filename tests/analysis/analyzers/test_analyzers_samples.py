@@ -8,7 +8,7 @@ import pytest
 
 from meshd.analysis.analyzers.context import AnalyzerContext
 from meshd.analysis.analyzers.registry import analyze, run
-from meshd.app.config_files import load
+from meshd.config.documents.offline import load
 from meshd.config.documents.source import read_entries
 from meshd.config.kinds.problems import Level
 from meshd.config.yaml.loader import Loader

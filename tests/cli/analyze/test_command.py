@@ -9,7 +9,7 @@ import pytest
 import yaml
 from typer.testing import CliRunner
 
-from meshd.cli.analyze.runner import ISTIOCTL_NAMES
+from meshd.analysis.repository.runner import ISTIOCTL_NAMES
 from meshd.cli.commands import build_application
 
 app = build_application()

@@ -7,13 +7,13 @@ from pathlib import Path
 import pytest
 
 from meshd.analysis.analyzers.registry import CODES
+from meshd.analysis.repository.skipped import SkipReason
 from meshd.cli.analyze.report import Style
-from meshd.cli.analyze.skipped import SkipReason
 from meshd.cli.analyze.verdict import DIFFERENCE_CODES, REFUSAL_CODES, verdict_lines
 from meshd.config.kinds.problems import Level
 from meshd.config.model.findings import Finding
 from meshd.config.yaml.document import Origin
-from tests.cli.analyze.projects import ROUTE, SERVICE, write
+from tests.analysis.repository.projects import ROUTE, SERVICE, write
 from tests.cli.analyze.test_command import run
 
 PLUGIN = """\

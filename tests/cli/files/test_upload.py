@@ -8,8 +8,8 @@ from pathlib import Path
 
 import pytest
 
-from meshd.app.input import MAX_INPUT_SIZE
 from meshd.cli.files.upload import read_texts
+from meshd.config.documents.input import MAX_INPUT_SIZE
 from meshd.errors import ConfigError
 
 

@@ -6,8 +6,8 @@ from pathlib import Path
 
 import pytest
 
-from meshd.app.config_files import LoadedConfig, load
 from meshd.config.documents.merge import IncrementalMerge, MergeResult
+from meshd.config.documents.offline import LoadedConfig, load
 from meshd.config.documents.source import SourceSet, read_entries
 from meshd.config.documents.version import object_digests
 from meshd.config.kinds.kubernetes import ConfigMap

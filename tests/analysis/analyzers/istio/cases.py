@@ -6,7 +6,7 @@ from collections.abc import Callable, Iterable
 from datetime import datetime
 
 from meshd.analysis.analyzers.context import AnalyzerContext
-from meshd.app.config_files import load
+from meshd.config.documents.offline import load
 from meshd.config.model.findings import Finding
 
 

@@ -6,8 +6,8 @@ from pathlib import Path
 
 import pytest
 
-from meshd.cli.analyze.repository import find_packages
-from tests.cli.analyze.projects import CHART, GIT, OVERLAYS, ROUTE, SERVICE, found, write
+from meshd.analysis.repository.packages import find_packages
+from tests.analysis.repository.projects import CHART, GIT, OVERLAYS, ROUTE, SERVICE, found, write
 from tests.cli.analyze.test_command import run
 
 

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from meshd.app.config_files import load, offline_loader, read_paths
+from meshd.config.documents.offline import load
 from tests.config.validation.cases import text
 
 GATEWAY = text("Gateway", "{servers: [{port: {number: 80, name: http, protocol: HTTP}, hosts: [a.example]}]}", name="g")
@@ -58,15 +58,6 @@ def test_what_cannot_be_understood_is_known_by_name() -> None:
 def test_documents_that_name_no_namespace() -> None:
     found = load(["-"], stdin=GATEWAY, namespace="shop")
     assert [str(document) for document in found.documents] == ["Gateway shop/g"]
-
-
-def test_a_directory_without_its_directories(tmp_path: Path) -> None:
-    (tmp_path / "deep").mkdir()
-    (tmp_path / "deep" / "g.yaml").write_text(GATEWAY)
-    (tmp_path / "h.yaml").write_text(GATEWAY.replace("name: g", "name: h"))
-    (tmp_path / "notes.txt").write_text("no configuration")
-    found = read_paths([tmp_path], offline_loader("default"), None, recursive=False)
-    assert [entry.file for entry in found.entries] == [str(tmp_path / "h.yaml")]
 
 
 CONFIG_MAP = """
@@ -129,7 +120,9 @@ def test_a_path_that_is_not_there() -> None:
 
 @pytest.mark.slow
 def test_it_needs_no_event_loop() -> None:
-    program = "import sys, meshd.app.config_files; sys.exit('trio' in sys.modules or 'cryptography' in sys.modules)"
+    program = (
+        "import sys, meshd.config.documents.offline; sys.exit('trio' in sys.modules or 'cryptography' in sys.modules)"
+    )
     assert subprocess.run([sys.executable, "-c", program], check=False).returncode == 0
 
 

@@ -10,18 +10,17 @@ import signal
 import subprocess
 import tempfile
 import threading
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Final
 
 import attrs
 
-from meshd.cli.analyze.repository import MESH_RESOURCE, Package, Tool, read_bytes
-from meshd.cli.analyze.skipped import DISABLED, UNUSED
+from meshd.analysis.repository.packages import Package, Tool
+from meshd.analysis.repository.skipped import UNUSED, SkippedInput
 from meshd.config.extensions.registry import KINDS
 from meshd.config.kinds.problems import Level
 from meshd.config.kinds.registry import FOREIGN_KINDS, GATEWAY_API, MESHD
-from meshd.config.model.findings import Finding
 from meshd.config.yaml.parser import DEFAULT_LIMITS, parse
 
 RENDER_TIMEOUT: Final = 120.0
@@ -55,10 +54,12 @@ _MISSING_DEPENDENCY: Final = re.compile(r"missing in charts/ directory: (.+)")
 
 @attrs.frozen
 class RenderResult:
-    """The output for one package, by the name under which findings show it, and what is missing in it."""
+    """The output for one package, by the name under which findings show it, or why there is none."""
 
     texts: Mapping[str, bytes] = attrs.field(factory=dict, repr=False)
-    findings: tuple[Finding, ...] = ()
+    findings: tuple[SkippedInput, ...] = ()
+    sources: frozenset[str] = frozenset()
+    """The real paths of the templates that have output."""
 
 
 class _RenderError(Exception):
@@ -87,7 +88,7 @@ def render(package: Package, namespace: str, timeout: float = RENDER_TIMEOUT) ->
         unused = len(document) > MAX_CRD_SIZE and _DEFINITION.search(document)
         documents.setdefault(file, []).append(b"\n" * document.count(b"\n") if unused else document)
     texts = {f"{file} (rendered)": b"".join(parts) for file, parts in documents.items()}
-    return RenderResult(texts, tuple(_disabled_templates(package, documents)) if package.tool is Tool.HELM else ())
+    return RenderResult(texts, sources=frozenset(map(os.path.realpath, documents)))
 
 
 def _without_repeated_keys(document: bytes) -> bytes:
@@ -104,13 +105,6 @@ def _without_repeated_keys(document: bytes) -> bytes:
         lines[first] = b""
         document = b"\n".join(lines)
     return document
-
-
-def _disabled_templates(package: Package, documents: Mapping[str, object]) -> Iterator[Finding]:
-    """The templates with configuration of a mesh that give no output. The user's values may enable them."""
-    for file in sorted(Path(package.directory).rglob("templates/**/*.y*ml")):
-        if str(file) not in documents and not file.name.startswith("_") and MESH_RESOURCE.search(read_bytes(file)):
-            yield DISABLED.finding(str(file))
 
 
 def api_versions() -> list[str]:

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from tests.cli.analyze.projects import GIT, ROUTE, SERVICE, found, write
+from tests.analysis.repository.projects import GIT, ROUTE, SERVICE, found, write
+from tests.analysis.repository.test_documents import CERTIFICATE
 from tests.cli.analyze.test_command import run
-from tests.cli.analyze.test_documents import CERTIFICATE
 
 FILES = {
     **GIT,

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.cli.analyze.projects import GIT, ROUTE, SERVICE, found, write
+from tests.analysis.repository.projects import GIT, ROUTE, SERVICE, found, write
 from tests.cli.analyze.test_command import run
 
 SOPS = "sops: {mac: 'ENC[AES256_GCM,data:a]', version: 3.9.0}\n"

@@ -6,17 +6,15 @@ This module uses no clock, no file watching and no trio, so that it loads quickl
 from __future__ import annotations
 
 import math
-import os
 from collections.abc import Iterable, Iterator, Sequence
 from pathlib import Path
 
 import attrs
 
-from meshd.app.input import STDIN, STDIN_NAME
-from meshd.app.mesh_config import apply_settings
 from meshd.config.documents.directory import DirectoryStore
-from meshd.config.documents.files import SUFFIXES
+from meshd.config.documents.input import STDIN, STDIN_NAME
 from meshd.config.documents.merge import apply_source_set, combine_sources
+from meshd.config.documents.settings import apply_settings
 from meshd.config.documents.source import Entry, SourceSet, downgrade_foreign_file_findings, read_entries
 from meshd.config.kinds.fields import DEFAULT_NAMESPACE
 from meshd.config.kinds.problems import Level
@@ -67,7 +65,7 @@ def load(
         namespace: The namespace of resources that do not name one.
     """
     loader = offline_loader(namespace)
-    found = read_paths(paths, loader, stdin, recursive=True)
+    found = read_paths(paths, loader, stdin)
     findings = (*found.findings, *empty_paths(paths, found.entries, found.findings))
     return merge_entries(loader, found.entries, findings, mesh_config, mesh_networks)
 
@@ -78,19 +76,9 @@ def offline_loader(namespace: str) -> Loader:
     return Loader(namespace=namespace, without_certificate=Level.WARNING)
 
 
-def read_paths(
-    paths: Sequence[Path | str],
-    loader: Loader,
-    stdin: bytes | str | None,
-    *,
-    recursive: bool,
-    skipped: frozenset[str] = frozenset(),
-) -> SourceSet:
-    """The first step of ``load``: all objects, not yet merged. ``DirectoryStore`` describes ``skipped``."""
-    files = [path for path in paths if str(path) != STDIN]
-    if not recursive:
-        files = [each for path in files for each in _without_directories(Path(path), skipped)]
-    read = DirectoryStore(files, loader, wall_clock=lambda: math.inf, skipped=skipped).read()
+def read_paths(paths: Sequence[Path | str], loader: Loader, stdin: bytes | str | None) -> SourceSet:
+    """The first step of ``load``: all objects, not yet merged."""
+    read = DirectoryStore([path for path in paths if str(path) != STDIN], loader, wall_clock=lambda: math.inf).read()
     entries = list(read.entries)
     if stdin is not None and STDIN in [str(path) for path in paths]:
         # Standard input comes last. The newest version of a resource wins.
@@ -125,17 +113,6 @@ def empty_paths(
         name = STDIN_NAME if path == STDIN else path
         if name not in covered:
             yield Finding(NOTHING_FOUND, Level.WARNING, "there is no configuration of a mesh here", origin=Origin(name))
-
-
-def _without_directories(path: Path, skipped: frozenset[str]) -> list[Path]:
-    """The file itself, or the files of a directory without its subdirectories."""
-    try:
-        inner = sorted(path.iterdir()) if path.is_dir() else [path]
-    except OSError:
-        return [path]
-    if path.is_dir():
-        inner = [each for each in inner if skipped.isdisjoint(map(os.path.realpath, (path, each)))]
-    return [each for each in inner if each == path or (each.suffix in SUFFIXES and each.is_file())]
 
 
 def _merge(entries: Sequence[Entry], findings: Iterable[Finding]) -> LoadedConfig:

@@ -8,9 +8,9 @@ from pathlib import Path
 import pytest
 import yaml
 
-from meshd.cli.analyze.render import api_versions, render
-from meshd.cli.analyze.repository import Package, Tool
-from tests.cli.analyze.projects import CHART, OVERLAYS, ROUTE, SERVICE, found, write
+from meshd.analysis.repository.packages import Package, Tool
+from meshd.analysis.repository.render import api_versions, render
+from tests.analysis.repository.projects import CHART, OVERLAYS, ROUTE, SERVICE, found, write
 from tests.cli.analyze.test_command import run
 
 pytestmark = pytest.mark.slow

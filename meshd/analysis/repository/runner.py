@@ -1,47 +1,38 @@
-"""``meshd analyze``: finds mistakes in configuration files, or gets the findings of a running control plane."""
+"""Finds the mistakes in configuration files."""
 
 from __future__ import annotations
 
-import json
-import logging
-import re
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from datetime import datetime
 from pathlib import Path
 from types import MappingProxyType
-from typing import Any, Final
+from typing import Final
 
 import attrs
 
 from meshd.analysis.analyzers.cert_files import read_certificates_and_keys
-from meshd.analysis.analyzers.context import Analyzer, AnalyzerContext
+from meshd.analysis.analyzers.context import Analyzer, AnalyzerContext, finding_of
 from meshd.analysis.analyzers.meshd.ingress import NO_CLASS
 from meshd.analysis.analyzers.registry import ALL_ANALYZERS, ANALYZERS, CODES, run
 from meshd.analysis.analyzers.suppression import Suppression, is_suppressed_by_annotation, suppressions_from_annotations
-from meshd.app.config_files import LoadedConfig, merge_entries, offline_loader
-from meshd.cli.analyze.content import read_content
-from meshd.cli.analyze.references import downgrade_external_references
-from meshd.cli.analyze.variants import configures_mesh
-from meshd.cli.analyze.verdict import unserved_ingresses
-from meshd.cli.clients.control import CONTROL_LIMITS, api_service, find_local_control_plane, query_control_plane
-from meshd.cli.files.lists import findings_of_lists
+from meshd.analysis.repository.content import read_content, read_store
+from meshd.analysis.repository.lists import findings_of_lists
+from meshd.analysis.repository.references import downgrade_external_references
+from meshd.analysis.repository.skipped import SkippedInput
+from meshd.analysis.repository.variants import configures_mesh
+from meshd.config.documents.offline import LoadedConfig, merge_entries, offline_loader
 from meshd.config.extensions.registry import KINDS
 from meshd.config.kinds.fields import DEFAULT_NAMESPACE
 from meshd.config.kinds.problems import SCHEMA_ERROR, SCHEMA_WARNING, SYNTAX_ERROR, Level
-from meshd.config.model.codes import NOT_ANALYZED
+from meshd.config.kinds.registry import INGRESS
 from meshd.config.model.findings import CANNOT_BE_READ, DEFINED_TWICE, Finding
-from meshd.config.yaml.document import Document, Key, Origin
+from meshd.config.model.routing.ingress import CLASS, controllers, serves_ingress
+from meshd.config.yaml.document import Document, Key
 from meshd.control.sources.sidecars.workloads import (
-    Workload,
-    documents,
     drop_redeclared_services,
     is_user_actionable,
     join_groups,
 )
-from meshd.errors import UNREACHABLE, MeshdError, StartError
-from meshd.net.clients.service import Service
-from meshd.protocol.messages.operator import FindingRow
-from meshd.protocol.messages.proxy import RegistrationsResponse, read
 from meshd.text import format_count
 
 VALIDATION_PREFIX: Final = "schema.ValidationAnalyzer."
@@ -114,9 +105,10 @@ def analyse(request: Request, now: datetime | None = None, registered: tuple[Doc
         registered: The services that proxies have registered at the control plane of these files.
     """
     loader = offline_loader(request.namespace or DEFAULT_NAMESPACE)
-    content = read_content(
-        request.paths, loader, recursive=request.recursive, packages=request.packages, rendered=request.render
-    )
+    if request.packages:
+        content = read_content(request.paths, loader, recursive=request.recursive, rendered=request.render)
+    else:
+        content = read_store(request.paths, loader)
     of_repository = content.repository.recognized
     found: list[Finding] = []
     unserved: list[Finding] = []
@@ -132,7 +124,7 @@ def analyse(request: Request, now: datetime | None = None, registered: tuple[Doc
             *findings_of_lists(loaded.documents),
             *(downgrade_external_references(across, context, content.skipped_words) if of_repository else across),
         )
-        unserved += (each for each in unserved_ingresses(context) if each.origin.file not in variant.borrowed)
+        unserved += (each for each in _unserved_ingresses(context) if each.origin.file not in variant.borrowed)
         known = set(found)
         found += (each for each in own if each.origin.file not in variant.borrowed and each not in known)
         by_annotation |= suppressions_from_annotations((*loaded.documents, *loaded.refused))
@@ -140,8 +132,8 @@ def analyse(request: Request, now: datetime | None = None, registered: tuple[Doc
         keys |= analyzed | loaded.unusable
     # Each document of a template has the same finding.
     found = [
-        *(each for each in found if each.code != NOT_ANALYZED.code),
-        *{each for each in found if each.code == NOT_ANALYZED.code},
+        *(each for each in found if not isinstance(each, SkippedInput)),
+        *{each for each in found if isinstance(each, SkippedInput)},
     ]
     resources = {str(key) for key in analyzed if configures_mesh(key) and _is_shown(key.namespace, request)}
     if of_repository:
@@ -166,6 +158,22 @@ def analyse(request: Request, now: datetime | None = None, registered: tuple[Doc
         content.checked,
         content.unchecked,
     )
+
+
+def _unserved_ingresses(context: AnalyzerContext) -> Iterator[Finding]:
+    """The Ingresses of other controllers. They are no mistake, so only the verdict shows them."""
+    classes = controllers(context.kind("IngressClass", INGRESS))
+    for document in context.kind("Ingress", INGRESS):
+        if not serves_ingress(document, classes, context.mesh.config):
+            name = document.annotations.get(CLASS) or document.resource.get("spec", "ingressClassName")
+            what = f"the class {name}" if name else "Ingresses without a class"
+            instead = f"keep their controller, or use the class {context.mesh.config.ingressClass}"
+            is_nginx = "nginx" in f"{name} {classes.controllers.get(str(name))}"
+            if is_nginx and context.mesh.config.ingressNginx is not None:
+                instead = f"add {{className: {name}}} to ingressNginx.otherControllers in MeshConfig"
+            elif is_nginx:
+                instead = f"set ingressNginx: {{className: {name}}} in MeshConfig"
+            yield finding_of(document, NO_CLASS.problem((), f"meshd does not serve {what}: {instead}"))
 
 
 def _build_context(loaded: LoadedConfig, now: datetime | None, registered: tuple[Document, ...]) -> AnalyzerContext:
@@ -202,7 +210,7 @@ def _validation_findings(loaded: LoadedConfig, request: Request) -> tuple[Findin
     findings: Iterable[Finding] = loaded.findings
     if request.ignore_unknown:
         findings = (
-            each for each in findings if each.code == NOT_ANALYZED.code or (each.code != SYNTAX_ERROR and each.resource)
+            each for each in findings if isinstance(each, SkippedInput) or (each.code != SYNTAX_ERROR and each.resource)
         )
     if request.analyzers:
         kinds = {
@@ -211,7 +219,7 @@ def _validation_findings(loaded: LoadedConfig, request: Request) -> tuple[Findin
         findings = (
             each
             for each in findings
-            if is_unreadable(each) or each.code == NOT_ANALYZED.code or each.resource.partition(" ")[0] in kinds
+            if is_unreadable(each) or isinstance(each, SkippedInput) or each.resource.partition(" ")[0] in kinds
         )
     return tuple(findings)
 
@@ -263,82 +271,3 @@ def _no_findings(_: AnalyzerContext) -> tuple[Finding, ...]:
 def documents_text(report: Report) -> str:
     """``14 documents of 3 files``."""
     return f"{format_count(report.documents, 'document')} of {format_count(report.files, 'file')}"
-
-
-logger = logging.getLogger(__name__)
-
-FALLBACK_HINT = "analyze its files with `meshd analyze PATH`"
-"""The advice if no control plane can give the findings."""
-
-SHORT_LIMITS = attrs.evolve(CONTROL_LIMITS, answer=5.0, total=5.0)
-"""Seconds to wait. Files can be analyzed without this response."""
-
-_PLACE = re.compile(r"(.*?)(?::([1-9]\d{0,8}))?(?::([1-9]\d{0,8}))?", re.DOTALL)
-
-
-@attrs.frozen
-class RemoteFinding(Finding):
-    """A finding of another program. It may have codes that this release does not know."""
-
-    documentation_url: str = ""
-
-    def to_json(self) -> dict[str, str]:
-        return {**super().to_json(), "documentationUrl": self.documentation_url}
-
-
-def fetch_registered_services(paths: Iterable[Path]) -> tuple[Document, ...]:
-    """The services that proxies have registered, if these paths are the store of this user's running control plane.
-
-    Without them, the analysis would report each registered service without a resource as unknown. If the control
-    plane does not respond, or is too old for this request, the result is empty.
-    """
-    found = find_local_control_plane()
-    if found is None:
-        return ()
-    try:
-        plain = query_control_plane(api_service(found, SHORT_LIMITS), dict[str, Any], "registrations")
-        response = read(RegistrationsResponse, json.dumps(plain).encode(), limit=SHORT_LIMITS.body * 2, lenient=True)
-        if response.store and any(Path(response.store).resolve().is_relative_to(path.resolve()) for path in paths):
-            return documents(
-                Workload(each.namespace, each.service_account, each.node, each.registration, each.home)
-                for each in response.workloads
-            )
-    except MeshdError as error:
-        logger.debug("the control plane does not return the registered services", extra={"error": str(error)})
-    return ()
-
-
-def fetch_findings(service: Service, request: Request) -> Report:
-    """The findings of a control plane about its own configuration.
-
-    Args:
-        service: The control plane.
-        request: Which findings to return. Settings for reading files are ignored.
-
-    Raises:
-        StartError: the control plane does not return them (exit code 69).
-    """
-    rows = query_control_plane(service, tuple[FindingRow, ...], "findings?wait=1", fallback_hint=FALLBACK_HINT)
-    try:
-        found = [finding_of(row) for row in rows]
-    except ValueError as error:
-        raise StartError(f"{service.name} sent a finding that is not valid: {error}", exit_code=UNREACHABLE) from error
-    selected, suppressed = select_findings(found, request)
-    return Report(
-        selected, documents=0, files=0, suppressed=suppressed, unreadable=any(is_unreadable(each) for each in found)
-    )
-
-
-def finding_of(row: FindingRow) -> RemoteFinding:
-    """Convert a finding to this program's type."""
-    return RemoteFinding(
-        row.code, Level(row.level), row.message, row.origin, _parse_origin(row.reference), "", row.documentationUrl
-    )
-
-
-def _parse_origin(reference: str) -> Origin:
-    """Parse ``file.yaml:9:7``, as ``Origin`` writes it."""
-    place = _PLACE.fullmatch(reference)
-    assert place is not None
-    file, line, column = place.groups()
-    return Origin(file, int(line or 0), int(column or 0))

@@ -19,11 +19,12 @@ class SkipReason:
     what: str
     why: str
     summary: str = ""
+    code: str = NOT_ANALYZED.code
 
     def finding(self, file: str, level: Level = Level.WARNING) -> SkippedInput:
         """The finding for a file or a directory."""
         message = f"skipped {self.what}: {self.why}"
-        return SkippedInput(NOT_ANALYZED.code, level, message, origin=Origin(file), reason=self)
+        return SkippedInput(self.code, level, message, origin=Origin(file), reason=self)
 
 
 @attrs.frozen
@@ -37,6 +38,7 @@ ENCRYPTED: Final = SkipReason("encrypted file", "use `sops decrypt FILE | meshd 
 HIDDEN: Final = SkipReason("hidden file", "name the file or its directory to check it")
 UNLISTED: Final = SkipReason("file", "no kustomization lists it, so it may be a patch; give its name to check it")
 TEMPLATE: Final = SkipReason("template", "fill in its values, and pass the result to `meshd analyze -`")
+LIBRARY: Final = SkipReason("template", "it belongs to a library chart: analyze a chart that uses it")
 UNUSED: Final = SkipReason("kustomization", "no kustomization includes this component: add it to an overlay")
 DISABLED: Final = SkipReason(
     "template", "the chart's default values disable it; use `helm template -f VALUES | meshd analyze -`"

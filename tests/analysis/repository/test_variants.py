@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from meshd.cli.analyze.variants import group_packages, variant_of
+from meshd.analysis.repository.variants import group_packages, variant_of
 from meshd.config.documents.source import read_entries
 from meshd.config.yaml.loader import Loader
-from tests.cli.analyze.projects import ROUTE, SERVICE
+from tests.analysis.repository.projects import ROUTE, SERVICE
 
 
 def test_variants() -> None:

@@ -1,0 +1,87 @@
+"""Lists all files of the named directories. It selects none: ``files.py`` decides what each one is."""
+
+from __future__ import annotations
+
+import os
+from collections import deque
+from collections.abc import Collection, Sequence
+from operator import attrgetter
+from pathlib import Path
+from typing import Final
+
+import attrs
+
+from meshd.config.documents.directory import DEFAULT_DIRECTORY_LIMITS, unreadable_finding
+from meshd.config.documents.files import why_unreadable
+from meshd.config.model.findings import Finding
+
+MAX_LISTED_FILES: Final = 1_000_000
+_TOOL_DIRECTORIES: Final = frozenset({".git", ".hg", ".svn", ".venv", ".tox", ".cache", ".terraform"})
+
+
+@attrs.frozen
+class ListedPath:
+    """A file or a directory, and how it was found."""
+
+    path: str
+    level: int = 0
+    """The number of steps from the named path."""
+    is_hidden: bool = False
+    in_project: bool = False
+
+
+@attrs.frozen
+class Listing:
+    """The files, sorted by path, and the errors for directories that cannot be read."""
+
+    files: Sequence[ListedPath]
+    findings: Sequence[Finding]
+
+
+def list_files(paths: Sequence[Path], projects: Collection[Path], *, recursive: bool) -> Listing:
+    """Follow links, but read each directory once. Hidden directories count only in ``projects``."""
+    files: dict[str, ListedPath] = {}
+    findings: list[Finding] = []
+    seen: set[str] = set()
+    pending = deque(ListedPath(str(path), in_project=path in projects) for path in paths)
+    while pending:
+        listed = pending.popleft()
+        if not os.path.isdir(listed.path):  # noqa: PTH112 - It does not raise PermissionError.
+            files[listed.path] = files.get(listed.path, listed) if listed.level else listed
+            continue
+        real = os.path.realpath(listed.path)
+        if real in seen or (listed.level and not (recursive and _is_entered(listed))):
+            continue
+        seen.add(real)
+        if len(files) + len(pending) > MAX_LISTED_FILES:
+            findings.append(unreadable_finding("", f"there are more than {MAX_LISTED_FILES} files"))
+            break
+        inner = _read_directory(listed, findings)
+        # Hidden paths come last, because a link or the command line may give them a visible name.
+        pending.extendleft(each for each in reversed(inner) if not each.is_hidden)
+        pending.extend(each for each in inner if each.is_hidden)
+    return Listing(sorted(files.values(), key=attrgetter("path")), findings)
+
+
+def _is_entered(directory: ListedPath) -> bool:
+    path = Path(directory.path)
+    # The names of a mounted ConfigMap's own directories begin with two dots.
+    of_tool = path.name in _TOOL_DIRECTORIES or path.name.startswith("..")
+    return not directory.is_hidden or (directory.in_project and not of_tool and not path.is_symlink())
+
+
+def _read_directory(directory: ListedPath, findings: list[Finding]) -> list[ListedPath]:
+    why = f"this is more than {DEFAULT_DIRECTORY_LIMITS.max_levels} directories deep"
+    try:
+        if directory.level <= DEFAULT_DIRECTORY_LIMITS.max_levels:
+            return [
+                ListedPath(
+                    str(each), directory.level + 1, directory.is_hidden or each.name[0] == ".", directory.in_project
+                )
+                for each in sorted(Path(directory.path).iterdir())
+            ]
+    except OSError as error:
+        why = why_unreadable(directory.path, error)
+    if not directory.is_hidden:
+        findings.append(unreadable_finding(directory.path, why))
+    return []

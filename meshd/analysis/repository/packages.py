@@ -1,0 +1,355 @@
+"""Finds the Helm charts and kustomizations that the files of some directories belong to."""
+
+from __future__ import annotations
+
+import os
+import re
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from enum import StrEnum
+from functools import cache, cached_property
+from itertools import islice
+from pathlib import Path
+from typing import Any, Final, NamedTuple
+
+import attrs
+
+from meshd.analysis.repository.documents import MESH_RESOURCE
+from meshd.analysis.repository.skipped import UNUSED, SkippedInput, SkipReason
+from meshd.config.documents.directory import DEFAULT_DIRECTORY_LIMITS
+from meshd.config.kinds.fields import grouped
+from meshd.config.kinds.problems import Level
+from meshd.config.yaml.parser import DEFAULT_LIMITS, parse
+
+CHART: Final = "Chart.yaml"
+KUSTOMIZATIONS: Final = ("kustomization.yaml", "kustomization.yml", "Kustomization")
+MAX_PROJECT_DIRECTORIES: Final = 20_000
+"""The number of directories that are searched around the named ones. A home directory can be a repository, too."""
+_HELM_HINT: Final = "pass the output of `helm template` to `meshd analyze -`"
+_KUSTOMIZE_HINT: Final = "pass the output of `kustomize build` to `meshd analyze -`"
+
+_REMOTE_SCHEMA: Final = re.compile(rb'"\$ref"\s*:\s*"(https?://[^"#]*)')
+_URL: Final = re.compile(r"(?:git::)?(?:[a-z][a-z0-9+]*://|[\w.-]+@[\w.-]+[:/]|github\.com[:/])", re.IGNORECASE)
+
+_REMOTE_PATH: Final = re.compile(rb"""(?:path:|^ *-) +["']?(?:[\w.-]+=)?(https?://[^\s"']+)""", re.MULTILINE)
+
+_PLUGIN_FIELDS: Final = frozenset({"generators", "transformers", "validators"})
+"""The files of these fields can name more files."""
+_INCLUDE_FIELDS: Final = _PLUGIN_FIELDS | {"resources", "bases", "components"}
+_PATH_FIELDS: Final = _INCLUDE_FIELDS | {
+    "crds",
+    "configurations",
+    "patchesStrategicMerge",
+    "path",
+    "files",
+    "envs",
+    "env",
+}
+"""The fields of a kustomization that name files or directories."""
+_NEUTRAL_FIELDS: Final = frozenset({"apiVersion", "kind", "metadata", "resources", "bases", "images", "replicas"})
+
+
+class Tool(StrEnum):
+    """A program that renders a directory."""
+
+    HELM = "helm"
+    KUSTOMIZE = "kustomize"
+
+
+@attrs.frozen
+class Package:
+    """A chart or a kustomization that no other one includes. ``obstacle``: why meshd does not render it.
+
+    ``files``: the real paths of the files that its tool renders.
+    """
+
+    tool: Tool
+    directory: str
+    name: str = ""
+    obstacle: SkipReason | None = None
+    files: tuple[str, ...] = attrs.field(default=(), repr=False)
+
+    def skipped(self, why: str, level: Level = Level.WARNING, summary: str = "") -> SkippedInput:
+        """The finding that says why it is not analyzed."""
+        what = "Helm chart" if self.tool is Tool.HELM else "kustomization"
+        return SkipReason(what, why, summary).finding(self.directory, level)
+
+
+@attrs.frozen
+class Repository:
+    """The facts about the surroundings of a file that decide how it is read. All paths are real paths."""
+
+    packages: tuple[Package, ...] = ()
+    charts: frozenset[str] = frozenset()
+    """The directories of charts."""
+    library_templates: frozenset[str] = frozenset()
+    kustomizations: frozenset[str] = frozenset()
+    """The directories with a kustomization."""
+    listed: frozenset[str] = frozenset()
+    """The files that kustomizations name."""
+    unused: frozenset[str] = frozenset()
+    """The files of components that no overlay includes, and that have no configuration of a mesh."""
+    recognized: bool = False
+    """Whether a named directory is the root of a repository, or contains a chart or a kustomization."""
+    projects: frozenset[Path] = frozenset()
+    """The named directories that are a project's source or a part of it, and so have files of other programs."""
+
+    @cached_property
+    def _by_file(self) -> Mapping[str, Sequence[Package]]:
+        return grouped((file, each) for each in self.packages for file in set(each.files))
+
+    def packages_of(self, file: str) -> Sequence[Package]:
+        """The packages that render a file."""
+        return self._by_file.get(file, ())
+
+    def patched_packages(self, file: str) -> list[Package]:
+        """The packages that an unlisted file could be a patch for."""
+        return [one for each in self._patch_owners(file) for one in self.packages_of(_kustomization_file(each))]
+
+    def is_in_chart(self, file: str) -> bool:
+        """Whether a file is anywhere below the directory of a chart."""
+        return bool(self.charts) and not self.charts.isdisjoint(map(str, Path(file).parents))
+
+    def may_be_patch(self, file: str) -> bool:
+        """Whether a file that no kustomization lists is where one has its patches."""
+        return bool(self._patch_owners(file))
+
+    def _patch_owners(self, file: str) -> frozenset[str]:
+        directory = Path(file).parent
+        owners = (directory, *(each.parent for each in (directory, *directory.parents) if each.name == "patches"))
+        return frozenset() if file in self.listed else self.kustomizations.intersection(map(str, owners))
+
+
+@attrs.frozen
+class _Kustomization:
+    """One kustomization. All paths are real paths."""
+
+    files: tuple[str, ...]
+    directories: tuple[str, ...]
+    changes: bool
+    component: bool
+    obstacle: SkipReason | None
+
+
+class _Directory(NamedTuple):
+    path: str
+    names: frozenset[str]
+    """Those of its files."""
+
+
+def read_bytes(path: str | Path) -> bytes:
+    """The content of a regular file, up to the limit for a file; nothing if it cannot be read."""
+    try:
+        if not Path(path).is_file():
+            return b""
+        with Path(path).open("rb") as stream:
+            return stream.read(DEFAULT_LIMITS.max_bytes)
+    except OSError:
+        return b""
+
+
+def searchable_text(path: str | Path) -> bytes:
+    """The same without a byte order mark and the zeros of UTF-16, so that patterns find their words."""
+    return read_bytes(path).replace(b"\0", b"").lstrip(b"\xef\xbb\xbf\xff\xfe")
+
+
+def _read_fields(path: Path) -> Mapping[str, Any]:
+    return next((tree.value for tree in parse(read_bytes(path)).trees if isinstance(tree.value, dict)), {})
+
+
+def find_packages(paths: Iterable[Path], *, recursive: bool = True) -> Repository:
+    """The charts and kustomizations in these directories, and those of their projects that use their files.
+
+    A base or a subchart in the directories counts by itself, unless they also have the package that includes it.
+    """
+    roots = [path for path in paths if os.path.isdir(path)]  # noqa: PTH112 - It does not raise PermissionError.
+    inner = _read_repository(_walk_directories(roots, recursive=recursive))
+    recognized = bool(inner.charts or inner.kustomizations) or any(os.path.lexists(root / ".git") for root in roots)
+    projects = {root: project for root in roots if (project := _enclosing_project(root))}
+    outer = _read_repository(islice(_walk_directories(projects.values(), recursive=True), MAX_PROJECT_DIRECTORIES))
+    real_roots = {os.path.realpath(each) for each in roots}
+    # A component is no package by itself, but a part of the overlays that include it.
+    components = [each for each in inner.packages if each.obstacle == UNUSED and outer.packages_of(each.files[0])]
+    own = [each for each in inner.packages if each not in components]
+    settled = inner.listed.difference(inner.unused, *(each.files for each in components))
+    settled = settled.union(inner.library_templates, *(each.files for each in own))
+
+    def is_named(file: str) -> bool:
+        return not real_roots.isdisjoint(map(str, Path(file).parents[: None if recursive else 1]))
+
+    # Only the output of a kustomization shows whether a valid file among its patches is a resource of its own.
+    patches = (each for root in map(Path, real_roots) for each in (root, *root.parents) if each.name == "patches")
+    patched = {_kustomization_file(str(each.parent)) for each in patches}
+    around = [
+        each for each in outer.packages if any(file in patched or is_named(file) for file in set(each.files) - settled)
+    ]
+    return Repository(
+        (*own, *around),
+        charts=inner.charts | outer.charts,
+        library_templates=inner.library_templates | outer.library_templates,
+        kustomizations=inner.kustomizations | outer.kustomizations,
+        listed=inner.listed | outer.listed,
+        unused=inner.unused | outer.unused,
+        recognized=recognized,
+        projects=frozenset(roots if recognized else projects),
+    )
+
+
+def _enclosing_project(directory: Path) -> Path | None:
+    """The root of the repository above a directory, else the outermost chart or kustomization above it."""
+    if os.path.lexists(directory / ".git"):
+        return None
+    parents = Path(os.path.realpath(directory)).parents
+    found = [each for each in parents if os.path.lexists(each / ".git")] or [
+        each for each in reversed(parents) if any(os.path.lexists(each / name) for name in (CHART, *KUSTOMIZATIONS))
+    ]
+    return next((each if directory.is_absolute() else Path(os.path.relpath(each)) for each in found), None)
+
+
+def _read_repository(directories: Iterable[_Directory]) -> Repository:
+    packages: list[Package] = []
+    charts: set[str] = set()
+    library_templates: set[str] = set()
+    kustomizations: dict[str, str] = {}
+    for directory, names in directories:
+        if CHART in names:
+            chart, files = _read_fields(Path(directory, CHART)), tuple(_chart_files(directory, charts=set()))
+            charts.add(os.path.realpath(directory))
+            if chart.get("type") == "library":
+                library_templates.update(files)
+            else:
+                name = str(chart.get("name", ""))
+                packages.append(Package(Tool.HELM, directory, name, _chart_obstacle(directory), files))
+        elif not names.isdisjoint(KUSTOMIZATIONS):
+            kustomizations[os.path.realpath(directory)] = directory
+    found = _kustomize_packages(kustomizations)
+    return attrs.evolve(
+        found,
+        packages=(*packages, *found.packages),
+        charts=frozenset(charts),
+        library_templates=frozenset(library_templates),
+    )
+
+
+def _chart_files(directory: str, charts: set[str]) -> Iterator[str]:
+    """The templates of a chart and of its subcharts. ``charts`` are those that were seen, because links can loop."""
+    charts.add(os.path.realpath(directory))
+    for each in _walk_directories((Path(directory, "templates"),), recursive=True):
+        yield from (os.path.realpath(Path(each.path, name)) for name in sorted(each.names))
+    for inner in map(os.path.realpath, sorted(Path(directory).glob("charts/*"))):
+        if inner.endswith(".tgz"):
+            yield inner
+        elif inner not in charts and os.path.lexists(Path(inner, CHART)):
+            yield from _chart_files(inner, charts)
+
+
+def _chart_obstacle(directory: str) -> SkipReason | None:
+    for schema in Path(directory).rglob("values.schema.json"):
+        if remote := _REMOTE_SCHEMA.search(read_bytes(schema)):
+            return _download("Helm chart", "a schema", remote[1].decode(errors="replace"), _HELM_HINT)
+    return None
+
+
+def _download(what: str, needed: str, url: str, hint: str) -> SkipReason:
+    problem = f"it needs the network for {needed}"
+    return SkipReason(what, f"{problem} ({url}): {hint}", f"{problem}: {hint}")
+
+
+def _kustomize_packages(listed: Mapping[str, str]) -> Repository:
+    """The packages among the directories with a kustomization (by their real paths).
+
+    A kustomization that only lists local files is no package, because its files can be read as they are.
+    """
+    read = cache(_read_kustomization)
+    included = {each for real in listed for each in read(real).directories}
+    packages: list[Package] = []
+    unused: set[str] = set()
+    covered: set[str] = set()
+    # Overlays come before their bases. A base only counts if its overlay is refused, or if the two include each other.
+    members_of = {real: _included_directories(real, read) for real in listed}
+    for real in sorted(listed, key=lambda each: (each in included, -len(members_of[each]))):
+        if real in covered:
+            continue
+        members = members_of[real]
+        files = [file for each in members for file in read(each).files]
+        obstacle = next(filter(None, (read(each).obstacle for each in members)), None)
+        covered.update([real] if obstacle else members)
+        if real not in included and not obstacle and all(each in listed and not read(each).changes for each in members):
+            continue
+        if not read(real).component:
+            packages.append(Package(Tool.KUSTOMIZE, listed[real], obstacle=obstacle, files=tuple(files)))
+        elif real not in included and any(MESH_RESOURCE.search(searchable_text(file)) for file in files):
+            packages.append(Package(Tool.KUSTOMIZE, listed[real], obstacle=UNUSED, files=tuple(files)))
+        else:
+            unused.update(files)
+    return Repository(
+        tuple(sorted(packages, key=lambda each: each.directory)),
+        kustomizations=frozenset(listed),
+        listed=frozenset(file for real in listed for file in read(real).files),
+        unused=frozenset(unused),
+    )
+
+
+def _included_directories(directory: str, read: Callable[[str], _Kustomization]) -> list[str]:
+    """A kustomization, and all that it includes directly or indirectly."""
+    members, seen = [directory], {directory}
+    for member in members:
+        members += (each for each in dict.fromkeys(read(member).directories) if each not in seen)
+        seen.update(read(member).directories)
+    return members
+
+
+def _walk_directories(roots: Iterable[Path], *, recursive: bool) -> Iterator[_Directory]:
+    """The directories that a store would read, without the templates and the subcharts of charts."""
+    seen: set[str] = set()
+    for root in roots:
+        for directory, inner, names in os.walk(root, followlinks=True):
+            real = os.path.realpath(directory)
+            too_deep = len(Path(directory).parts) - len(root.parts) > DEFAULT_DIRECTORY_LIMITS.max_levels
+            enter = recursive and real not in seen and not too_deep
+            parts = ("templates", "charts") if CHART in names else ()
+            inner[:] = sorted(each for each in inner if enter and not each.startswith(".") and each not in parts)
+            if real not in seen:
+                yield _Directory(str(Path(directory)), frozenset(names))
+            seen.add(real)
+
+
+def _read_kustomization(directory: str) -> _Kustomization:
+    own = _kustomization_file(directory)
+    fields = _read_fields(Path(own))
+    files, directories, obstacles = [own], [], []
+    if fields.get("helmCharts") or fields.get("helmChartInflationGenerator"):
+        obstacles.append(
+            SkipReason("kustomization", f"it has helmCharts, which kustomize may download: {_KUSTOMIZE_HINT}")
+        )
+    for field, name in _references(fields):
+        path = os.path.realpath(Path(directory, name))
+        if field in _PLUGIN_FIELDS and (remote := _REMOTE_PATH.search(read_bytes(path))):
+            name = remote[1].decode(errors="replace")  # noqa: PLW2901
+        if _URL.match(name) or (
+            field in _INCLUDE_FIELDS and not os.path.lexists(path) and re.search(r"\w//|\?ref=", name)
+        ):
+            obstacles.append(_download("kustomization", "a remote base", name, _KUSTOMIZE_HINT))
+        elif field in _INCLUDE_FIELDS and _kustomization_file(path):
+            directories.append(path)
+        elif os.path.isfile(path):  # noqa: PTH113 - It does not raise for a name that is too long.
+            files.append(path)
+    changes = not fields or not fields.keys() <= _NEUTRAL_FIELDS
+    obstacle = obstacles[0] if obstacles else None
+    return _Kustomization(tuple(files), tuple(directories), changes, fields.get("kind") == "Component", obstacle)
+
+
+def _kustomization_file(directory: str) -> str:
+    files = (os.path.realpath(Path(directory, name)) for name in KUSTOMIZATIONS)
+    return next(filter(os.path.isfile, files), "")
+
+
+def _references(value: Any, field: str = "") -> Iterator[tuple[str, str]]:
+    """The names of files and directories in a kustomization, each with its field."""
+    if isinstance(value, dict):
+        for key, each in value.items():
+            yield from _references(each, key)
+    elif isinstance(value, list):
+        for each in value:
+            yield from _references(each, field)
+    elif isinstance(value, str) and field in _PATH_FIELDS and "\n" not in value and "\0" not in value:
+        yield field, value.split("=", 1)[-1] if field == "files" else value

@@ -1,0 +1,104 @@
+"""Gets findings and registered services from a running control plane."""
+
+from __future__ import annotations
+
+import json
+import logging
+import re
+from collections.abc import Iterable
+from pathlib import Path
+from typing import Any
+
+import attrs
+
+from meshd.analysis.repository.runner import Report, Request, is_unreadable, select_findings
+from meshd.cli.clients.control import CONTROL_LIMITS, api_service, find_local_control_plane, query_control_plane
+from meshd.config.kinds.problems import Level
+from meshd.config.model.findings import Finding
+from meshd.config.yaml.document import Document, Origin
+from meshd.control.sources.sidecars.workloads import (
+    Workload,
+    documents,
+)
+from meshd.errors import UNREACHABLE, MeshdError, StartError
+from meshd.net.clients.service import Service
+from meshd.protocol.messages.operator import FindingRow
+from meshd.protocol.messages.proxy import RegistrationsResponse, read
+
+logger = logging.getLogger(__name__)
+
+FALLBACK_HINT = "analyze its files with `meshd analyze PATH`"
+"""The advice if no control plane can give the findings."""
+
+SHORT_LIMITS = attrs.evolve(CONTROL_LIMITS, answer=5.0, total=5.0)
+"""Seconds to wait. Files can be analyzed without this response."""
+
+_PLACE = re.compile(r"(.*?)(?::([1-9]\d{0,8}))?(?::([1-9]\d{0,8}))?", re.DOTALL)
+
+
+@attrs.frozen
+class RemoteFinding(Finding):
+    """A finding of another program. It may have codes that this release does not know."""
+
+    documentation_url: str = ""
+
+    def to_json(self) -> dict[str, str]:
+        return {**super().to_json(), "documentationUrl": self.documentation_url}
+
+
+def fetch_registered_services(paths: Iterable[Path]) -> tuple[Document, ...]:
+    """The services that proxies have registered, if these paths are the store of this user's running control plane.
+
+    Without them, the analysis would report each registered service without a resource as unknown. If the control
+    plane does not respond, or is too old for this request, the result is empty.
+    """
+    found = find_local_control_plane()
+    if found is None:
+        return ()
+    try:
+        plain = query_control_plane(api_service(found, SHORT_LIMITS), dict[str, Any], "registrations")
+        response = read(RegistrationsResponse, json.dumps(plain).encode(), limit=SHORT_LIMITS.body * 2, lenient=True)
+        if response.store and any(Path(response.store).resolve().is_relative_to(path.resolve()) for path in paths):
+            return documents(
+                Workload(each.namespace, each.service_account, each.node, each.registration, each.home)
+                for each in response.workloads
+            )
+    except MeshdError as error:
+        logger.debug("the control plane does not return the registered services", extra={"error": str(error)})
+    return ()
+
+
+def fetch_findings(service: Service, request: Request) -> Report:
+    """The findings of a control plane about its own configuration.
+
+    Args:
+        service: The control plane.
+        request: Which findings to return. Settings for reading files are ignored.
+
+    Raises:
+        StartError: the control plane does not return them (exit code 69).
+    """
+    rows = query_control_plane(service, tuple[FindingRow, ...], "findings?wait=1", fallback_hint=FALLBACK_HINT)
+    try:
+        found = [finding_of(row) for row in rows]
+    except ValueError as error:
+        raise StartError(f"{service.name} sent a finding that is not valid: {error}", exit_code=UNREACHABLE) from error
+    selected, suppressed = select_findings(found, request)
+    return Report(
+        selected, documents=0, files=0, suppressed=suppressed, unreadable=any(is_unreadable(each) for each in found)
+    )
+
+
+def finding_of(row: FindingRow) -> RemoteFinding:
+    """Convert a finding to this program's type."""
+    return RemoteFinding(
+        row.code, Level(row.level), row.message, row.origin, _parse_origin(row.reference), "", row.documentationUrl
+    )
+
+
+def _parse_origin(reference: str) -> Origin:
+    """Parse ``file.yaml:9:7``, as ``Origin`` writes it."""
+    place = _PLACE.fullmatch(reference)
+    assert place is not None
+    file, line, column = place.groups()
+    return Origin(file, int(line or 0), int(column or 0))
