@@ -46,8 +46,12 @@ services:
   mesh-agent:
     image: ${MESHD_IMAGE:-meshd:0.1.0}
     command: [agent, --docker, --control-state, /control/control]
-    # The socket exists once new containers are held. The first test waits for it, so a slow start is no failure.
-    healthcheck: {test: "until test -S /run/meshd-agent/agent.sock; do sleep 0.1; done", interval: 3s}
+    # The agent renews the time in this file while no labelled container is open. A slow start is no failure.
+    healthcheck:
+      test: 'cd /run/meshd-agent; until [ -e health ]; do sleep 0.1; done; read end why <health; echo "$$why"; [ $$end -gt $$(date +%s) ]'
+      interval: 3s
+    # At `down`, it waits for the applications that are still stopping.
+    stop_grace_period: 2m
     environment:
       MESHD_AGENT_CONTROL: ${MESHD_CONTROL:-https://mesh:15012}
       MESHD_AGENT_CA_HASH: ${MESHD_CA_HASH:-}

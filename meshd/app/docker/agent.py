@@ -14,7 +14,7 @@ import trio
 
 from meshd import __version__
 from meshd.app.agent.program import AgentProgram
-from meshd.app.docker.containers import Container
+from meshd.app.docker.containers import DEFAULT_STOP_TIMEOUT, Container
 from meshd.app.docker.control import ComposeResolver, LocalControl
 from meshd.app.docker.engine import REQUEST_TIMEOUT, DockerEngine, refusal_of
 from meshd.app.docker.kernel import machine_path
@@ -57,6 +57,8 @@ class DockerAgent:
     docker: DockerSettings
     _program: AgentProgram | None = attrs.field(default=None, init=False)
     _watcher: EngineWatcher | None = attrs.field(default=None, init=False)
+    _stop_timeout: float = attrs.field(default=0.0, init=False)
+    """That of the agent's container."""
     _watching: trio.CancelScope = attrs.field(factory=trio.CancelScope, init=False)
     _stopped: trio.Event = attrs.field(factory=trio.Event, init=False)
 
@@ -66,6 +68,10 @@ class DockerAgent:
         with closing(DockerEngine(self.docker.socket, network, deps.timers)) as engine:
             own = await self._find_own_container(engine)
             project = None if own is None else own.project
+            if own is not None:
+                self._stop_timeout = own.stop_timeout
+                if source := own.mounts.get(str(self.docker.socket)):
+                    engine.second_path = machine_path(source)
             deps = attrs.evolve(deps, resolver=ComposeResolver(deps.resolver, engine, project))
             context = ProxyContext(
                 engine,
@@ -74,6 +80,7 @@ class DockerAgent:
                 len(self.settings.control.addresses),
                 lambda index: self._connect_control(index, deps),
                 self._authorize,
+                image_name="" if own is None or self.docker.image else own.image_name,
             )
             watcher = self._watcher = EngineWatcher(context, self.docker, project, deps.wall_clock)
             # The watcher reports a refusal. The agent continues, so that `meshd check` shows it, too.
@@ -104,6 +111,9 @@ class DockerAgent:
         await self._program.run(deps)
 
     async def drain(self) -> None:
+        if self._watcher is not None:
+            with trio.move_on_after(max(0.0, self._stop_timeout - DEFAULT_STOP_TIMEOUT)):
+                await self._watcher.wait_applications()
         self._watching.cancel()
         with trio.move_on_after(STOP_TIMEOUT):
             if self._watcher is not None:

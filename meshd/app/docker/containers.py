@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
+import math
 import re
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from ipaddress import ip_network
 from typing import Any, Final
 
@@ -23,11 +24,35 @@ SERVICE_ACCOUNT: Final = "meshd.dev/service-account"
 PORTS: Final = "meshd.dev/ports"
 EXCLUDED_INBOUND: Final = "traffic.sidecar.istio.io/excludeInboundPorts"
 EXCLUDED_OUTBOUND: Final = "traffic.sidecar.istio.io/excludeOutboundPorts"
+INTERCEPTION_MODE: Final = "sidecar.istio.io/interceptionMode"
+KNOWN_LABELS: Final = frozenset(
+    {INTERCEPTION_MODE, INJECT, HOST, SERVICE, NAMESPACE, SERVICE_ACCOUNT, PORTS, EXCLUDED_INBOUND, EXCLUDED_OUTBOUND}
+)
+"""The labels that users set. ``meshd check`` warns about similar ones."""
 ROLE: Final = "meshd.dev/role"
 """On the containers of meshd: ``agent``, ``control``, ``sidecar`` or ``gateway``."""
+OWNER: Final = "meshd.dev/owner"
+"""The label of a proxy's container that tells for what it was created."""
+AGENT_LABEL: Final = "meshd.dev/agent"
+"""The label that names the agent of a gateway."""
+OPENED_BY_AGENT: Final = "meshd.dev/opened-by-agent"
+"""The label of a network whose containers cannot reach each other before the agent runs."""
+ICC_OPTION: Final = "com.docker.network.bridge.enable_icc"
 COMPOSE_PROJECT: Final = "com.docker.compose.project"
 COMPOSE_SERVICE: Final = "com.docker.compose.service"
 COMPOSE_ONE_OFF: Final = "com.docker.compose.oneoff"
+COMPOSE_HOOK: Final = "com.docker.compose.hook"
+COMPOSE_NUMBER: Final = "com.docker.compose.container-number"
+COMPOSE_DEPENDENCIES: Final = "com.docker.compose.depends_on"
+
+DEFAULT_STOP_TIMEOUT: Final = 10
+"""Source: ``docker stop``."""
+HTTP_PORT: Final = 80
+NON_HTTP_PORTS: Final = frozenset(
+    {21, 22, 23, 25, 53, 110, 143, 389, 443, 445, 465, 587, 636, 993, 995, 1025, 1433, 1521, 1883, 1935, 2222, 3306}
+    | {4222, 4369, 5432, 5671, 5672, 5900, 6379, 6881, 8883, 9042, 11211, 26257, 27017}
+)
+"""The usual ports of SSH, mail, TLS, databases and brokers."""
 
 PROTOCOLS: Final = ("http", "http2", "grpc", "grpc-web", "https", "tls", "tcp")
 FALSE: Final = frozenset({"false", "no", "n", "off", "0", "disabled"})
@@ -46,7 +71,9 @@ class Container:
 
     id: str
     name: str
+    hostname: str = ""
     image: str = ""
+    image_name: str = ""
     labels: Mapping[str, str] = attrs.field(factory=dict)
     pid: int = 0
     """0 if it does not run."""
@@ -59,23 +86,44 @@ class Container:
     """The addresses in each network, by its name, with IPv4 first."""
     exposed: tuple[str, ...] = ()
     """As in ``8080/tcp``."""
+    published: tuple[int, ...] = ()
+    """Its ports that Docker publishes to other machines."""
+    endpoints: frozenset[str] = frozenset()
+    """Each connection to a network has a new ID, also if it gets the same address."""
+    mounts: Mapping[str, str] = attrs.field(factory=dict)
+    """The paths of the machine, by those in the container."""
+    volumes_from: tuple[str, ...] = ()
+    starts_at_boot: bool = False
+    stop_signal: str = "SIGTERM"
+    stop_timeout: float = DEFAULT_STOP_TIMEOUT
 
     @classmethod
     def of(cls, plain: Mapping[str, Any]) -> Container:
         """Read the engine's response."""
-        state, config = plain["State"], plain["Config"]
+        state, config, host = plain["State"], plain["Config"], plain["HostConfig"]
+        network = plain.get("NetworkSettings") or {}
+        stop_timeout = config.get("StopTimeout", DEFAULT_STOP_TIMEOUT)
         return cls(
             id=plain["Id"],
             name=plain["Name"].removeprefix("/"),
+            hostname=config.get("Hostname") or "",
             image=plain["Image"],
+            image_name=config.get("Image") or "",
             labels=config.get("Labels") or {},
             pid=state["Pid"] if state["Running"] and not state.get("Restarting") else 0,
             started_at=state["StartedAt"],
             health="paused" if state.get("Paused") else (state.get("Health") or {}).get("Status", ""),
             user=config.get("User") or "",
-            network_mode=plain["HostConfig"].get("NetworkMode") or "",
+            network_mode=host.get("NetworkMode") or "",
             networks=networks_of(plain),
             exposed=tuple(sorted(config.get("ExposedPorts") or ())),
+            published=tuple(_published_ports(network.get("Ports") or {})),
+            endpoints=frozenset(each.get("EndpointID", "") for each in (network.get("Networks") or {}).values()),
+            mounts={each["Destination"]: each.get("Source", "") for each in plain.get("Mounts") or ()},
+            volumes_from=tuple(host.get("VolumesFrom") or ()),
+            starts_at_boot=((host.get("RestartPolicy") or {}).get("Name") or "no") != "no",
+            stop_signal=config.get("StopSignal") or "SIGTERM",
+            stop_timeout=math.inf if stop_timeout < 0 else stop_timeout,
         )
 
     @property
@@ -87,6 +135,21 @@ class Container:
     def project(self) -> str:
         """Its Compose project, or ""."""
         return self.labels.get(COMPOSE_PROJECT, "")
+
+    @property
+    def sidecar_name(self) -> str:
+        """The name of its sidecar's container."""
+        return f"{self.name}-sidecar"
+
+    @property
+    def is_one_off(self) -> bool:
+        """Whether it runs another command than its service, for ``docker compose run`` or a hook."""
+        return self.labels.get(COMPOSE_ONE_OFF, "").lower() == "true" or COMPOSE_HOOK in self.labels
+
+    @property
+    def has_ipv6(self) -> bool:
+        """Whether one of its networks has IPv6."""
+        return any(":" in each for each in self.addresses)
 
     @property
     def has_own_network(self) -> bool:
@@ -113,6 +176,9 @@ class Bridge:
     subnets: tuple[str, ...]
     outsiders: tuple[str, ...]
     """The addresses of the machine, and of the containers that get no sidecar from this agent."""
+    id: str = ""
+    is_closed: bool = False
+    """Whether Docker keeps its containers apart."""
 
     @classmethod
     def of(cls, network: Summary, outsiders: Iterable[Summary]) -> Bridge:
@@ -123,9 +189,11 @@ class Bridge:
             each.get("Gateway") or str(next(iter(ip_network(each["Subnet"], strict=False).hosts()))) for each in ranges
         )
         others = (address for each in outsiders for address in networks_of(each).get(network["Name"], ()))
+        options = network.get("Options") or {}
         return cls(
-            interface=(network.get("Options") or {}).get("com.docker.network.bridge.name")
-            or f"br-{network['Id'][:12]}",
+            id=network["Id"],
+            is_closed=options.get(ICC_OPTION, "").lower() in {"false", "f", "0"},
+            interface=options.get("com.docker.network.bridge.name") or f"br-{network['Id'][:12]}",
             labels=network.get("Labels") or {},
             subnets=tuple(each["Subnet"] for each in ranges),
             outsiders=(*(each.partition("/")[0] for each in own), *sorted(others)),
@@ -141,7 +209,7 @@ class ContainerWorkload:
     service_account: str
     labels: tuple[tuple[str, str], ...] = ()
     ports: tuple[tuple[int, str], ...] = ()
-    """The ports with their protocols. The first one gets the requests of ``sites``."""
+    """The ports with their protocols."""
     finds_ports: bool = True
     """Whether the ports at which the application listens count, too."""
     sites: tuple[str, ...] = ()
@@ -154,11 +222,35 @@ class ContainerWorkload:
         return service_host(self.service, self.namespace)
 
     def with_listening(self, listening: Iterable[int]) -> tuple[tuple[int, str], ...]:
-        """All ports of the service. Many images expose no port, or another one than their settings use."""
+        """All ports of the service. The first one gets the requests of ``sites``.
+
+        Many images expose no port, or another one than their settings use. But an exposed port stays first while no
+        program listens at it, or the gateway could publish a private port during a start.
+        """
         known = {number for number, _ in self.ports} | {*self.excluded_inbound}
         found = set(filter(is_findable, listening)) - known
         more = ((each, "") for each in sorted(found)) if self.finds_ports else ()
-        return (*self.ports, *more)[:MAX_CONTAINER_PORTS]
+        ports = [*self.ports, *more]
+        if self.sites and self.finds_ports:
+            ports.sort(key=lambda each: each[0] in NON_HTTP_PORTS)
+        return tuple(ports[:MAX_CONTAINER_PORTS])
+
+
+def may_be_http(number: int, protocol: str) -> bool:
+    """Whether the gateway may send requests to a port."""
+    return protocol in {"http", "http2", "grpc", "grpc-web"} if protocol else number not in NON_HTTP_PORTS
+
+
+def _published_ports(bindings: Mapping[str, Iterable[Summary] | None]) -> Iterator[int]:
+    for port, addresses in sorted(bindings.items()):
+        if any(not each.get("HostIp", "").startswith(("127.", "::1")) for each in addresses or ()):
+            yield int(port.partition("/")[0])
+
+
+def name_of(container: Summary) -> str:
+    """The name of a listed container. Its links add longer names, and it has none during its removal."""
+    names: list[str] = container.get("Names") or [container["Id"]]
+    return min(names, key=lambda each: each.count("/")).removeprefix("/")
 
 
 def networks_of(container: Summary) -> dict[str, tuple[str, ...]]:
@@ -188,9 +280,8 @@ def workload_of(container: Container) -> ContainerWorkload:
         raise ConfigError(f"it runs as user {PROXY_USER}, like its sidecar: use another user")
     service = _name(labels, SERVICE, labels.get(COMPOSE_SERVICE) or container.name)
     excluded = _port_list(labels, EXCLUDED_INBOUND)
-    # `docker compose run` starts another command, and gives it neither the ports nor the name of the service.
-    serves = labels.get(COMPOSE_ONE_OFF, "").lower() != "true"
-    ports = _labelled_ports(labels[PORTS]) if PORTS in labels else _exposed_ports(container.exposed)
+    serves = not container.is_one_off
+    ports = labelled_ports(labels[PORTS]) if PORTS in labels else _exposed_ports(container.exposed)
     if taken := [number for number, _ in ports if number in PROXY_PORTS]:
         raise ConfigError(f"its port {taken[0]} is reserved for the sidecar: use a port outside of 15000 to 15090")
     workload = ContainerWorkload(
@@ -247,7 +338,8 @@ def _port_list(labels: Mapping[str, str], label: str) -> tuple[int, ...]:
     return tuple(sorted({_port(each, label) for each in _items(labels.get(label, ""))}))
 
 
-def _labelled_ports(text: str) -> tuple[tuple[int, str], ...]:
+def labelled_ports(text: str) -> tuple[tuple[int, str], ...]:
+    """The ports and protocols in the label for ports."""
     ports: dict[int, str] = {}
     for item in _items(text):
         number, _, protocol = item.lower().partition("/")

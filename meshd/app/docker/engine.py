@@ -14,7 +14,8 @@ from typing import Any, Final
 from urllib.parse import quote, urlencode
 
 from meshd.app.docker.containers import Container, Summary
-from meshd.errors import MeshdError
+from meshd.errors import ConnectionLost, MeshdError
+from meshd.net.abc import Connection
 from meshd.net.http.client import HttpClient
 from meshd.net.network import SocketNetwork
 from meshd.net.timers import Timers
@@ -43,7 +44,18 @@ class DockerEngine:
     """The creator closes it. All requests raise ``MeshdError``."""
 
     def __init__(self, path: Path, network: SocketNetwork, timers: Timers) -> None:
-        self._http = HttpClient(lambda _origin: connect_unix(network, str(path)), timers)
+        self._path, self._network = path, network
+        self._http = HttpClient(lambda _origin: self._connect(), timers)
+        self.second_path: Path | None = None
+        """For a socket that is mounted as a file. The mount keeps the old socket when the engine restarts."""
+
+    async def _connect(self) -> Connection:
+        try:
+            return await connect_unix(self._network, str(self._path))
+        except ConnectionLost:
+            if self.second_path is None:
+                raise
+        return await connect_unix(self._network, str(self.second_path))
 
     def close(self) -> None:
         """Close the idle connections."""
@@ -73,10 +85,11 @@ class DockerEngine:
                 raise
             return None
 
-    async def list_containers(self, label: str) -> list[Summary]:
-        """The summaries of the containers with a label, also of stopped ones, the oldest first."""
-        query = urlencode({"all": 1, "filters": json.dumps({"label": [label]})})
-        found = await self.request("GET", f"/containers/json?{query}")
+    async def list_containers(self, label: str = "") -> list[Summary]:
+        """The summaries of all containers or those with a label, also of stopped ones, the oldest first."""
+        query = urlencode({"all": 1, "filters": json.dumps({"label": [label]} if label else {})})
+        listed = await self.request("GET", f"/containers/json?{query}")
+        found = ({**each, "Labels": each.get("Labels") or {}} for each in listed)
         return sorted(found, key=lambda each: (each["Created"], each["Id"]))
 
     async def inspect_running(self, name: str) -> Container | None:

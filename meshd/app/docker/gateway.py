@@ -12,10 +12,10 @@ import attrs
 import trio
 
 from meshd.app.docker import proxies
-from meshd.app.docker.containers import Container
+from meshd.app.docker.containers import AGENT_LABEL, OWNER, Container
 from meshd.app.docker.engine import DockerEngine
 from meshd.app.docker.messages import GATEWAY_PORTS, ContainerState, ProxyPlan
-from meshd.app.docker.proxies import OWNER, ProxyContext, ProxyLink
+from meshd.app.docker.proxies import ProxyContext, ProxyLink
 from meshd.app.docker.settings import DockerSettings
 from meshd.app.docker.sidecar import MAX_RETRY_DELAY, STOP_TIMEOUT, CapturedContainer
 from meshd.app.docker.visitors import bind_ipv6
@@ -26,8 +26,6 @@ from meshd.net.handover import BoundSocket
 
 NAME: Final = "istio-ingressgateway"
 NAMESPACE: Final = "istio-system"
-AGENT_LABEL: Final = "meshd.dev/agent"
-"""The label that names the agent of a gateway."""
 BINDING_OPTION: Final = "com.docker.network.bridge.host_binding_ipv4"
 """With this default for networks, an engine publishes ports at one address only."""
 

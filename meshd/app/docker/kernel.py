@@ -8,6 +8,7 @@ from __future__ import annotations
 import errno
 import json
 import os
+import re
 import socket
 import struct
 from collections.abc import Callable, Iterator, Sequence
@@ -18,15 +19,19 @@ from typing import Final
 
 import attrs
 
-from meshd.app.capture.kernel import LOCK_TIMEOUT, ipv6_scopes, run_program
+from meshd.app.capture.kernel import LOCK_TIMEOUT, add_container_routes, ipv6_scopes, run_program
 from meshd.app.capture.namespaces import enter_network
-from meshd.app.docker.capture import CAPTURED_MARK, container_rules
+from meshd.app.docker.capture import CAPTURED_MARK, container_rules, has_original_source
 from meshd.app.docker.containers import Container, ContainerWorkload
+from meshd.app.docker.plan import Interface
+from meshd.app.docker.rules import is_plain_name
 from meshd.errors import StartError
-from meshd.proxy.capture.iptables import SavedRules, parse, render_rule_replacement
+from meshd.proxy.capture.iptables import PREFIX, SavedRules, parse, render_rule_replacement
 
 PROCESSES: Final = Path("/proc")
 BRIDGE_SETTINGS: Final = Path("/proc/sys/net/bridge")
+MAX_LINKS: Final = 40
+"""In one path. Source: path_resolution(7)."""
 VIRTUAL_RANGE: Final = "240.0.0.0/4"
 """It has the virtual addresses of all services."""
 # Source: linux/netlink.h, linux/rtnetlink.h and linux/netfilter/nfnetlink_conntrack.h.
@@ -53,13 +58,17 @@ class Iptables:
     is_legacy: bool = False
 
     @classmethod
-    def of_engine(cls) -> Iptables:
-        """Find the variant with Docker's chains."""
+    def of_engine(cls, before: Iptables | None = None) -> Iptables:
+        """Find the variant with Docker's chains. If a reload has removed them, it is the one from ``before``."""
         # Reading a legacy table would create it.
         with suppress(OSError, StartError):
             if "filter" in (PROCESSES / "net/ip_tables_names").read_text(encoding="ascii").split():
-                return cls("DOCKER" in cls(is_legacy=True).read().chains.get("filter", ()))
+                return next((each for each in (cls(is_legacy=True), cls()) if each.has_docker()), before or cls())
         return cls()
+
+    def has_docker(self, *, ipv6: bool = False) -> bool:
+        """Whether Docker has its chains in this variant."""
+        return "DOCKER" in self.read(ipv6=ipv6).chains.get("filter", ())
 
     def read(self, *, ipv6: bool = False) -> SavedRules:
         """The rules of this thread's network namespace."""
@@ -88,9 +97,24 @@ class Iptables:
         return ("xtables-legacy-multi", name) if self.is_legacy else (name,)
 
 
-def virtual_interfaces() -> dict[int, str]:
-    """The names of this machine's interfaces to containers, by index."""
-    return {index: name for index, name in socket.if_nameindex() if name.startswith("veth")}
+def list_interfaces() -> list[Interface]:
+    """The interfaces of this thread's network."""
+    return [
+        Interface(
+            name=each["ifname"],
+            index=each["ifindex"],
+            bridge=each.get("master", ""),
+            hardware_address=each.get("address", ""),
+        )
+        for each in json.loads(run_program(("ip", "-json", "link", "show")))
+        if is_plain_name(each.get("ifname", ""))
+    ]
+
+
+def foreign_interfaces() -> frozenset[str]:
+    """The interfaces to the containers of other programs, such as LXC or Kubernetes. Their names have another form."""
+    names = (name for _, name in socket.if_nameindex() if name.startswith("veth") and is_plain_name(name))
+    return frozenset(each for each in names if not re.fullmatch(r"veth[0-9a-f]{7}", each))
 
 
 def open_interface_monitor() -> socket.socket:
@@ -121,7 +145,17 @@ def is_running(container: Container) -> bool:
 
 def machine_path(path: str) -> Path:
     """The path at which the agent finds a file of the machine, also from a container."""
-    return PROCESSES / "1/root" / path.lstrip("/")
+    root = PROCESSES / "1/root"
+    # The kernel would follow an absolute link, such as /var/run, in the agent's own files.
+    found, rest, links = root, path.split("/"), 0
+    while rest:
+        found /= rest.pop(0)
+        with suppress(OSError):
+            if found != root and links < MAX_LINKS:
+                target = str(found.readlink())
+                found = root if target.startswith("/") else found.parent
+                rest, links = [*target.split("/"), *rest], links + 1
+    return found
 
 
 @contextmanager
@@ -158,7 +192,8 @@ def capture(container: Container, workload: ContainerWorkload, iptables: Iptable
         OSError: the kernel refuses.
     """
     has_docker_dns = set(container.networks) != {"bridge"}
-    was_captured = iptables.read().captures
+    # A flush leaves the empty chains.
+    was_captured = any(" -j ISTIO_MARK" in each for each in iptables.read().rules.get("nat", ()))
 
     def render(saved: SavedRules, ipv6: bool) -> str:  # noqa: FBT001
         return render_rule_replacement(saved, {}, container_rules(workload, has_docker_dns=has_docker_dns, ipv6=ipv6))
@@ -169,8 +204,17 @@ def capture(container: Container, workload: ContainerWorkload, iptables: Iptable
     if ipv6_scopes():
         run_program(("ip", "-6", "addr", "replace", "::6/128", "dev", "lo"))
     iptables.change_both(render)
+    if has_original_source(workload):
+        add_container_routes(interface)
     if not was_captured:
         _forget_connections()
+
+
+def hash_capture(container: Container, iptables: Iptables) -> int:
+    """A hash of the rules of meshd that a container has now. This thread must be in its network."""
+    families = (iptables.read(ipv6=ipv6) for ipv6 in sorted({False, container.has_ipv6}))
+    tables = (rules for saved in families for _, rules in sorted(saved.rules.items()))
+    return hash(tuple(rule for rules in tables for rule in rules if PREFIX in rule))
 
 
 def _forget_connections() -> None:

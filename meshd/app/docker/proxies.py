@@ -19,7 +19,7 @@ import attrs
 import trio
 
 from meshd.app.docker import kernel, messages
-from meshd.app.docker.containers import ROLE, Container
+from meshd.app.docker.containers import OWNER, ROLE, Container
 from meshd.app.docker.engine import DockerEngine, EngineError
 from meshd.app.docker.messages import ContainerState, ProxyPlan
 from meshd.errors import ConnectionLost, MeshdError
@@ -31,8 +31,8 @@ from meshd.net.tcp import Pipes, relay_until_end
 from meshd.protocol.messages.proxy import write
 from meshd.units import SECONDS
 
-OWNER: Final = "meshd.dev/owner"
-"""The label of a proxy's container that tells for what it was created."""
+NO_UPDATES: Final = {"com.centurylinklabs.watchtower.enable": "false"}
+"""Watchtower would create a proxy again with its used token."""
 TUNNEL_LABEL: Final = "meshd.dev/tunnel-port"
 TUNNEL_PORTS: Final = range(15100, 16000)
 """The ports of the machine at which other machines reach its containers."""
@@ -56,6 +56,8 @@ class ProxyContext:
     """Connects to the control plane with this index."""
     authorize: Callable[[ProxyPlan], Awaitable[ProxyPlan]]
     """Adds a join token, the roots, and the name of the machine. It waits until the machine has joined the mesh."""
+    image_name: str = ""
+    """It replaces the ID in ``image``. The containerd store before Docker 28.2 drops an image whose tag has moved."""
 
 
 async def create_proxy(context: ProxyContext, name: str, plan: ProxyPlan, settings: dict[str, Any]) -> str:
@@ -76,7 +78,7 @@ async def create_proxy(context: ProxyContext, name: str, plan: ProxyPlan, settin
         "Env": [f"{messages.PLAN_VARIABLE}={write(plan).decode()}"],
         "User": f"{user}:{user}",
         "Healthcheck": {"Test": ["NONE"]},
-        "Labels": {ROLE: "gateway" if plan.is_gateway else "sidecar", **settings["Labels"]},
+        "Labels": {ROLE: "gateway" if plan.is_gateway else "sidecar", **NO_UPDATES, **settings["Labels"]},
         "HostConfig": {
             **settings["HostConfig"],
             "AutoRemove": True,
@@ -92,9 +94,12 @@ async def create_proxy(context: ProxyContext, name: str, plan: ProxyPlan, settin
         try:
             return str((await context.engine.request("POST", f"/containers/create?name={quote(name)}", body))["Id"])
         except EngineError as error:
+            if error.status == 404 and context.image_name not in {"", body["Image"]}:
+                body["Image"] = context.image_name
+                continue
             if error.status == 404:
                 hint = "load it with `docker load`, or name another one with --proxy-image"
-                raise MeshdError(f"the engine does not have the image {context.image}: {hint}") from error
+                raise MeshdError(f"the engine does not have the image {body['Image']}: {hint}") from error
             if error.status != 409 or trio.current_time() > deadline:
                 raise
         await _free_name(context.engine, name)

@@ -2,17 +2,20 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Mapping
+import math
+import signal
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import suppress
 from typing import Final
 
 import attrs
 import trio
 
-from meshd.app.docker import kernel, proxies
-from meshd.app.docker.containers import Bridge, Container, ContainerWorkload
+from meshd.app.docker import kernel, problems, proxies
+from meshd.app.docker.capture import has_original_source
+from meshd.app.docker.containers import OWNER, Bridge, Container, ContainerWorkload
 from meshd.app.docker.messages import ContainerState, Peer, ProxyPlan
-from meshd.app.docker.proxies import OWNER, TUNNEL_LABEL, ProxyContext, ProxyLink
+from meshd.app.docker.proxies import TUNNEL_LABEL, ProxyContext, ProxyLink
 from meshd.app.process.children import RestartBackoff
 from meshd.errors import MeshdError
 from meshd.protocol.messages.proxy import MAX_CONTAINER_PORTS, ContainerPort
@@ -24,7 +27,10 @@ START_SCAN_INTERVAL: Final = 0.1 * SECONDS
 SCAN_INTERVAL: Final = 1 * SECONDS
 STOP_TIMEOUT: Final = 3 * SECONDS
 """How long a sidecar may need to unregister."""
+MAX_STOP_DURATION: Final = 300 * SECONDS
+"""How long callers avoid a container after its stop signal, at most."""
 MAX_RETRY_DELAY: Final = 5 * SECONDS
+ORIGINAL_SOURCE_LABEL: Final = "meshd.dev/original-source"
 TROUBLES: Final = {
     "starting": "its health check has not succeeded yet",
     "unhealthy": "its health check fails",
@@ -41,7 +47,6 @@ class CapturedContainer:
     context: ProxyContext
     advertise: str
     on_change: Callable[[], None]
-    is_stopping: bool = False
     is_ready: bool = False
     """Whether its sidecar has begun to serve."""
     problem: str = ""
@@ -53,6 +58,10 @@ class CapturedContainer:
     _listening: frozenset[int] = attrs.field(factory=frozenset, init=False)
     _known_ports: frozenset[int] = attrs.field(factory=frozenset, init=False)
     """A port stays in the service while the application restarts inside of its container."""
+    _rules_hash: int = attrs.field(default=0, init=False)
+    _is_outdated: bool = attrs.field(default=False, init=False)
+    """Whether its sidecar is too old to use the address of a caller."""
+    _stop_deadline: float | None = attrs.field(default=None, init=False)
     _is_new: bool = attrs.field(default=True, init=False)
     _ended: trio.Event = attrs.field(factory=trio.Event, init=False)
 
@@ -62,6 +71,28 @@ class CapturedContainer:
     def _note_ready(self) -> None:
         self.is_ready = True
         self.on_change()
+
+    @property
+    def is_stopping(self) -> bool:
+        """Whether callers should prefer other instances."""
+        return self._stop_deadline is not None
+
+    def note_signal(self, number: str) -> None:
+        """The engine has no state for a container that stops. One that outlives its time to stop was only signalled."""
+        name = self.container.stop_signal.upper()
+        stop_signal = signal.Signals.__members__.get(f"SIG{name.removeprefix('SIG')}", name)
+        if number in {str(stop_signal), str(signal.SIGKILL)}:
+            self._stop_deadline = trio.current_time() + min(self.container.stop_timeout, MAX_STOP_DURATION)
+            self.on_change()
+
+    def find_warnings(self) -> Iterator[str]:
+        """The problems of its sidecar and its ports."""
+        if self._is_outdated and has_original_source(self.workload):
+            yield "its sidecar is of an earlier release, so it sees all callers as 127.0.0.6: restart the container"
+        yield from problems.find_port_problems(self.container, self.workload)
+        site_problem = problems.find_site_problem(self.workload, self._known_ports, self._listening)
+        if site_problem and not self._is_new and not self.is_stopping:
+            yield site_problem
 
     @property
     def _owner(self) -> str:
@@ -76,20 +107,30 @@ class CapturedContainer:
         if not self._sidecar and not self._link.sockets:
             await self._adopt_or_bind()
 
-        def install() -> None:
+        def install() -> int:
             with kernel.inside(container):
                 kernel.capture(container, self.workload, iptables)
+                return kernel.hash_capture(container, iptables)
 
-        await trio.to_thread.run_sync(install)
+        self._rules_hash = await trio.to_thread.run_sync(install)
         self.container = container
         await self._read_ports()
+
+    async def has_rules(self, iptables: kernel.Iptables) -> bool:
+        """Whether the rules in the container are unchanged. A program with NET_ADMIN can remove them."""
+
+        def read() -> int:
+            with kernel.inside(self.container):
+                return kernel.hash_capture(self.container, iptables)
+
+        return await trio.to_thread.run_sync(read) == self._rules_hash
 
     async def _adopt_or_bind(self) -> None:
         for summary in await self.context.engine.list_containers(OWNER):
             labels = summary["Labels"]
-            if labels[OWNER] == self._owner and summary["State"] == "running":
+            if labels[OWNER] == self._owner and summary["State"] in {"running", "paused"}:
                 self._sidecar, self._tunnel_port = summary["Id"], int(labels[TUNNEL_LABEL])
-                self.is_ready = True
+                self.is_ready, self._is_outdated = True, ORIGINAL_SOURCE_LABEL not in labels
                 return
             if labels[OWNER].startswith(self.container.run):
                 await self.context.engine.remove(summary["Id"])
@@ -114,11 +155,7 @@ class CapturedContainer:
         """Keep a sidecar running until ``end``. Cancellation: the sidecar continues."""
         try:
             async with trio.open_nursery() as nursery:
-                try:
-                    await nursery.start(self._link.serve, self.container)
-                except OSError as error:
-                    self.problem = f"the agent cannot listen in its network: {error.strerror}"
-                    await self._ended.wait()
+                if not await self._start_link(nursery):
                     return
                 keeping = trio.CancelScope()
                 nursery.start_soon(self._keep_sidecar, keeping)
@@ -129,6 +166,19 @@ class CapturedContainer:
                 nursery.cancel_scope.cancel()
         finally:
             self.close()
+
+    async def _start_link(self, nursery: trio.Nursery) -> bool:
+        """Try until the container has ended. Another agent may still have the ports."""
+        while not self._ended.is_set():
+            try:
+                await nursery.start(self._link.serve, self.container)
+            except OSError as error:
+                self.problem = f"the agent cannot listen in its network: {error.strerror}"
+            else:
+                return True
+            with trio.move_on_after(SCAN_INTERVAL):
+                await self._ended.wait()
+        return False
 
     async def _remove_sidecar(self) -> None:
         if self._sidecar:
@@ -165,7 +215,7 @@ class CapturedContainer:
         self.problem = f"its sidecar has ended with the exit code {code}, and starts again"
 
     async def _start_sidecar(self) -> None:
-        workload = self.workload
+        workload, self._is_outdated = self.workload, False
         plan = ProxyPlan(
             hostname=self.container.name,
             namespace=workload.namespace,
@@ -174,21 +224,26 @@ class CapturedContainer:
             labels=workload.labels,
             sites=workload.sites,
         )
+        # An engine that stops sends its signal to all containers at once. The sidecar ends after its application.
+        stop_timeout = self.container.stop_timeout + STOP_TIMEOUT
         settings = {
-            "Labels": {OWNER: self._owner, TUNNEL_LABEL: str(self._tunnel_port)},
+            "StopTimeout": -1 if math.isinf(stop_timeout) else int(stop_timeout),
+            "Labels": {OWNER: self._owner, TUNNEL_LABEL: str(self._tunnel_port), ORIGINAL_SOURCE_LABEL: "true"},
             "HostConfig": {"NetworkMode": f"container:{self.container.id}"},
         }
-        self._sidecar = await proxies.create_proxy(self.context, f"{self.container.name}-sidecar", plan, settings)
+        self._sidecar = await proxies.create_proxy(self.context, self.container.sidecar_name, plan, settings)
         await self.context.engine.request("POST", f"/containers/{self._sidecar}/start")
 
     async def _watch_ports(self) -> None:
         end_of_start = trio.current_time() + START_PERIOD
         while True:
             await trio.sleep(START_SCAN_INTERVAL if self._is_new else SCAN_INTERVAL)
-            before = self._listening, self._is_new
+            before = self._listening, self._is_new, self.is_stopping
             await self._read_ports()
             self._is_new = trio.current_time() < end_of_start
-            if (self._listening, self._is_new) != before:
+            if self._stop_deadline is not None and trio.current_time() > self._stop_deadline + SCAN_INTERVAL:
+                self._stop_deadline = None
+            if (self._listening, self._is_new, self.is_stopping) != before:
                 self.on_change()
 
     async def _read_ports(self) -> None:
@@ -234,6 +289,8 @@ class CapturedContainer:
         return Peer(
             run=self.container.run,
             service=self.workload.host,
+            account=f"ns/{self.workload.namespace}/sa/{self.workload.service_account}",
+            names=(self.container.name.lower(), self.container.hostname.lower(), self.container.id[:12]),
             addresses=tuple(address for addresses in shared for address in addresses),
             registered_host=self._registered_host,
             tunnel_port=self._tunnel_port,
@@ -243,4 +300,5 @@ class CapturedContainer:
             excluded_ports=self.workload.excluded_inbound,
             is_starting=self._is_new and self.workload.finds_ports and not self._known_ports,
             is_stopping=self.is_stopping,
+            has_sidecar=self.is_ready,
         )

@@ -39,6 +39,7 @@ def test_the_outsiders_of_a_bridge_are_the_machine_and_the_containers_without_a_
     plain = {"NetworkSettings": {"Networks": {"back": {"IPAddress": "172.18.0.5"}, "web": {"IPAddress": "172.19.0.5"}}}}
     bridge = Bridge.of({"Name": "back", "Id": "0123456789abcdef", "IPAM": {"Config": ranges}}, [plain])
     assert bridge == Bridge(
+        id="0123456789abcdef",
         interface="br-0123456789ab",
         labels={},
         subnets=("172.18.0.0/16", "fd00::/64"),

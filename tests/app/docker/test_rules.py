@@ -8,7 +8,7 @@ import pytest
 
 from meshd.app.docker.capture import container_rules
 from meshd.app.docker.containers import ContainerWorkload
-from meshd.app.docker.rules import Hold, render_hold
+from meshd.app.docker.rules import Hold, find_released, render_chains, wanted_chains
 from meshd.proxy.capture.iptables import parse
 
 RULE = re.compile(r"^-[AI] (\S+)(?: 1)?(.*) -j (\S+)", re.MULTILINE)
@@ -70,5 +70,24 @@ FROM, TO = "--physdev-in veth+ --physdev-in", "--physdev-is-bridged --physdev-ou
     ],
 )
 def test_a_new_container_is_held(chain: str, packet: str, expected: str) -> None:
-    hold = Hold(released=frozenset({"veth-old"}), bridges=frozenset({"br-mesh"}), until=60.0)
-    assert verdict(render_hold("MESHD_HOST", hold, parse(""), ipv6=False), "mangle", chain, packet) == expected
+    hold = Hold(released=frozenset({"veth-old"}), bridges=frozenset({"br-mesh"}))
+    wanted = wanted_chains("MESHD_HOST", hold, ipv6=False, lease_end=60.0)
+    assert verdict(render_chains("MESHD_HOST", wanted, parse("")), "mangle", chain, packet) == expected
+
+
+@pytest.mark.parametrize(("receiver", "expected"), [("veth-old", "ACCEPT"), ("veth-new", "DROP")])
+def test_a_closed_network_opens_only_for_released_containers(receiver, expected):
+    bridges = frozenset({"br-mesh"})
+    hold = Hold(released=frozenset({"veth-old"}), bridges=bridges, opened=bridges)
+    text = render_chains("MESHD_HOST", wanted_chains("MESHD_HOST", hold, ipv6=False), parse(""))
+    assert verdict(text, "filter", "FORWARD", f"-i br-mesh -o br-mesh {FROM} veth-old {TO} {receiver}") == expected
+
+
+def test_the_chains_of_an_earlier_release_are_read_and_replaced():
+    saved = parse(
+        "*mangle\n:MESHD_HOST -\n:MESHD_HOST_FROM -\n:MESHD_HOST_DROP -\n:MESHD_12345678 -\n-A FORWARD -j MESHD_HOST\n"
+        "-A MESHD_HOST_FROM -m physdev --physdev-in veth-old -j RETURN\n-A MESHD_HOST_FROM -j MESHD_HOST_DROP\n"
+    )
+    assert find_released("MESHD_HOST", saved, "") == {"veth-old"}
+    text = render_chains("MESHD_HOST", wanted_chains("MESHD_HOST", Hold(), ipv6=False), saved)
+    assert re.findall(r"^-[XID] .*", text, re.MULTILINE) == ["-I INPUT 1 -j MESHD_HOST", "-X MESHD_HOST_DROP"]

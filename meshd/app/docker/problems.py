@@ -1,0 +1,206 @@
+"""What ``meshd check`` says about a Docker machine: containers that are or can be open, and unused labels. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable, Iterator, Mapping
+from typing import Final
+
+import attrs
+
+from meshd.app.docker import containers
+from meshd.app.docker.containers import (
+    COMPOSE_DEPENDENCIES,
+    COMPOSE_PROJECT,
+    COMPOSE_SERVICE,
+    EXCLUDED_INBOUND,
+    HOST,
+    INJECT,
+    INTERCEPTION_MODE,
+    KNOWN_LABELS,
+    OPENED_BY_AGENT,
+    PORTS,
+    ROLE,
+    Container,
+    ContainerWorkload,
+    name_of,
+)
+from meshd.app.docker.plan import EngineState, Failure, Plan
+from meshd.app.docker.rules import NftFeatures
+from meshd.text import similar_names
+
+MESH_PREFIXES: Final = ("meshd.dev/", "sidecar.istio.io/", "traffic.sidecar.istio.io/", "proxy.istio.io/")
+KUBERNETES_LABELS: Final = frozenset({"istio-injection", "istio.io/dataplane-mode"})
+"""They add a workload to the mesh only in Kubernetes."""
+READY_SERVICE: Final = "mesh-ready"
+"""The service of ``deploy/compose.yaml`` that waits for the agent."""
+MAX_LISTED_NAMES: Final = 3
+
+
+@attrs.frozen(kw_only=True)
+class MachineState:
+    """What decides whether the rules of the agent and of Docker work."""
+
+    features: NftFeatures | None = None
+    """None without nftables for bridges."""
+    filters_ipv4: bool = True
+    """Whether iptables sees the packets inside of a bridge."""
+    filters_ipv6: bool = True
+    docker_filters_ipv6: bool = True
+    """Docker before 27 has no rules for IPv6 by default."""
+    docker_uses_nftables: bool = False
+
+
+def is_open(failure: Failure, plan: Plan) -> bool:
+    """Whether a container that is not captured can send and receive."""
+    mode, _, other = failure.container.network_mode.partition(":")
+    if failure.container.has_own_network:
+        return not failure.container.networks.keys() <= plan.bridges.keys()
+    return mode != "none" and not _is_member(other, plan)
+
+
+def _is_member(name: str, plan: Plan) -> bool:
+    return name in plan.members or any(each.name == name for each in plan.members.values())
+
+
+def shares_sidecar(container: Container, plan: Plan) -> bool:
+    """Whether a container uses the network of a member."""
+    return _is_member(container.network_mode.partition("container:")[2], plan)
+
+
+def describe_failure(failure: Failure, plan: Plan) -> str:
+    """The error for a container that is not captured."""
+    effect = "it runs without the mesh" if is_open(failure, plan) else "it has no network"
+    others = ", and new containers in its networks wait" if failure.interfaces is None else ""
+    return f"{failure.container.name}: {effect}{others}: {failure.reason}"
+
+
+def _bridge_remedy(plan: Plan, machine: MachineState) -> str:
+    """How iptables gets to see the packets between members; "" if it sees them."""
+    if machine.filters_ipv4 and (machine.filters_ipv6 or not any(each.has_ipv6 for each in plan.members.values())):
+        return ""
+    program = "ip6tables" if machine.filters_ipv4 else "iptables"
+    return f"run `modprobe br_netfilter`, and set net.bridge.bridge-nf-call-{program}=1"
+
+
+def find_machine_errors(plan: Plan, machine: MachineState) -> Iterator[str]:
+    """Why the rules do not work although the agent runs."""
+    if machine.features is None and (remedy := _bridge_remedy(plan, machine)):
+        yield f"new containers are open for a moment: install nftables, or {remedy}"
+    if machine.features is None and machine.docker_uses_nftables and plan.opened:
+        yield "networks stay closed, because the agent cannot use nftables: install it, or set MESHD_OPEN_NETWORK=true"
+
+
+def find_gaps(state: EngineState, plan: Plan, machine: MachineState) -> Iterator[str]:
+    """The times at which callers can reach a member past its sidecar, each with its remedy."""
+    if machine.features is None:
+        yield "a container that starts during a reload of the firewall is open: install nftables, with its bridge family"
+    elif not machine.features.has_owners:
+        yield "a container that starts right after `nft flush ruleset` is open: use Linux 5.12 and nftables 0.9.9, or newer"
+    members = [plan.members[each] for each in plan.sidecars]
+    for container in members:
+        for network in sorted(container.networks.keys() - plan.bridges.keys()):
+            yield f"{container.name}: it is open for a moment at each start in the network {network}: use a bridge"
+    if state.project is not None:
+        yield from _find_early_gaps([each for each in members if _may_start_first(each, state)], plan, machine)
+
+
+def _may_start_first(container: Container, state: EngineState) -> bool:
+    """Whether Docker or Compose can start a container before the agent."""
+    if container.starts_at_boot:
+        return True
+    if container.is_one_off or not container.project:
+        return False
+    labels = (each["Labels"] for each in state.summaries if each["Labels"].get(ROLE) == "agent")
+    agents = (each.get(COMPOSE_SERVICE) for each in labels if each.get(COMPOSE_PROJECT) == container.project)
+    dependencies = f",{container.labels.get(COMPOSE_DEPENDENCIES, '')}"
+    waits = f",{READY_SERVICE}:" in dependencies or any(f",{each}:service_healthy" in dependencies for each in agents)
+    return not waits
+
+
+def _find_early_gaps(early: list[Container], plan: Plan, machine: MachineState) -> Iterator[str]:
+    when = "until the agent runs, as after a reboot"
+    for name, bridge in sorted(plan.bridges.items()):
+        inside = [each for each in early if name in each.networks]
+        if not inside:
+            continue
+        if name == "bridge":
+            remedy = "use the network of the project, or the agent of the Debian package"
+        elif not bridge.is_closed:
+            remedy = (
+                f'declare it with the option {containers.ICC_OPTION}: "false" and the label {OPENED_BY_AGENT}, '
+                "as meshd's file does for `default`; then run `docker compose down` and `up`"
+            )
+        elif not machine.docker_filters_ipv6 and any(":" in each for each in bridge.subnets):
+            remedy = 'set "ip6tables": true in daemon.json'
+        else:
+            remedy = _bridge_remedy(plan, machine)
+        if remedy:
+            yield f"{_list_names(inside)}: the network {name} is open {when}: {remedy}"
+    if restarting := [each for each in early if each.starts_at_boot]:
+        remedy = "use the agent of the Debian package, which starts before Docker"
+        yield f"{_list_names(restarting)}: calls to the outside and from the machine bypass the mesh {when}: {remedy}"
+    for container in early:
+        if ports := sorted(set(container.published) - set(plan.sidecars[container.id].excluded_inbound)):
+            remedy = f"use {HOST} instead, or the agent of the Debian package"
+            yield f"{container.name}: its published port {ports[0]} is open {when}: {remedy}"
+
+
+def _list_names(members: Iterable[Container]) -> str:
+    names = sorted(each.name for each in members)
+    return ", ".join(names[:MAX_LISTED_NAMES]) + (" and others" if len(names) > MAX_LISTED_NAMES else "")
+
+
+def find_unused_labels(state: EngineState, plan: Plan) -> Iterator[str]:
+    """The labels for the mesh that have no effect on a running container."""
+    for summary in state.summaries:
+        labels, member = summary["Labels"], plan.members.get(summary["Id"])
+        if summary["State"] == "running" and ROLE not in labels and state.is_responsible(labels):
+            is_shared = member is not None and shares_sidecar(member, plan)
+            for label in sorted(labels):
+                if reason := _why_unused(label, labels, is_shared=is_shared):
+                    yield f"{name_of(summary)}: the label {label[:80]} has no effect: {reason}"
+
+
+def _why_unused(label: str, labels: Mapping[str, str], *, is_shared: bool) -> str:
+    if label == INJECT:
+        return ""
+    if label in KNOWN_LABELS or label in KUBERNETES_LABELS:
+        if not containers.is_labelled(labels):
+            return f'set {INJECT} to "true", or remove the label'
+        if label == INTERCEPTION_MODE and labels[label] not in {"TPROXY", "REDIRECT"}:
+            return "write TPROXY or REDIRECT"
+        return "move it to the container whose network and sidecar this one uses" if is_shared else ""
+    if label.lower().startswith((*MESH_PREFIXES, "meshd.", "sidecar.istio.")):
+        similar = similar_names(label, sorted(KNOWN_LABELS), cutoff=0.8)
+        return f"did you mean {similar[0]}?" if similar else "meshd does not support it in Docker, so remove it"
+    return ""
+
+
+def find_port_problems(container: Container, workload: ContainerWorkload) -> Iterator[str]:
+    """The ports that do not work as the image or the labels say."""
+    if closed := containers.closed_ports(container, workload):
+        yield f"{', '.join(closed)} is closed, because it is not TCP: add it to {EXCLUDED_INBOUND}"
+    for number, _ in containers.labelled_ports(container.labels.get(PORTS, "")):
+        if number in workload.excluded_inbound:
+            yield f"port {number} bypasses the mesh: remove it from {PORTS} or from {EXCLUDED_INBOUND}"
+
+
+def find_site_problem(workload: ContainerWorkload, known: Collection[int], listening: Collection[int]) -> str:
+    """Why the published hosts of a container that has started may lead to the wrong port, or ""."""
+    if not workload.sites:
+        return ""
+    remedy = f"name the port for HTTP first in the label {PORTS}, as in 3000/http"
+    ports = workload.with_listening(known)
+    if not ports:
+        return f"{HOST} finds no port that other containers can reach: {remedy}"
+    chosen = ports[0][0]
+    others = [
+        number for number, protocol in ports[1:] if number in listening and containers.may_be_http(number, protocol)
+    ]
+    if not containers.may_be_http(*ports[0]):
+        return f"{HOST} leads to port {chosen}, which is not for HTTP: {remedy}"
+    if chosen not in listening:
+        return f"{HOST} leads to port {chosen}, at which no program listens: {remedy}"
+    if others and workload.finds_ports and chosen != containers.HTTP_PORT:
+        return f"{HOST} leads to port {chosen}, but the container also listens at {others[0]}: {remedy}"
+    return ""
