@@ -55,12 +55,9 @@ _FRAMING_TRAILER: Final = re.compile(
     rb"|expect|:[^:]*):"
 )
 """Headers that meshd never sends as trailers, because they control framing, routing or the connection."""
-_REFUSED_REQUEST_TRAILER: Final = re.compile(
-    rb"host|content-(?:length|encoding|type|range)|transfer-encoding|forwarded|x-forwarded-.*|x-envoy-.*"
-)
-"""Trailers that would change the body, the destination or the origin of a request (RFC 9110 section 6.5.1)."""
 _REMOVED_REQUEST_TRAILER: Final = re.compile(
-    rb"(?:proxy-)?authorization|cookie|content-length|transfer-encoding|x-(?:forwarded|envoy|meshd)-.*"
+    rb"(?:proxy-)?authorization|cookie|content-(?:length|encoding|type|range)|transfer-encoding|forwarded|x-real-ip"
+    rb"|x-(?:forwarded|envoy|meshd)-.*"
 )
 """Trailers that no policy has checked. Some servers merge trailers into the headers, and read ``_`` as ``-``."""
 
@@ -267,13 +264,12 @@ def keeps_trailer(name: bytes, *, is_request: bool) -> bool:
         is_request: Whether the trailer ends a request.
 
     Raises:
-        ProtocolError: with status 400: a request must not have this trailer.
+        ProtocolError: with status 400: the trailer would change the end or the destination of a request.
     """
-    if is_request:
-        if _REFUSED_REQUEST_TRAILER.fullmatch(name):
-            raise misplaced_trailer()
-        if _REMOVED_REQUEST_TRAILER.fullmatch(name.replace(b"_", b"-")):
-            return False
+    if is_request and name in _FRAMING:
+        raise misplaced_trailer()
+    if is_request and _REMOVED_REQUEST_TRAILER.fullmatch(name.replace(b"_", b"-")):
+        return False
     return _FRAMING_TRAILER.match(name + b":") is None
 
 

@@ -90,7 +90,6 @@ BROKEN = [
     b"0\r\nContent-Length: 5\r\n\r\n",
     b"0\r\nhost: x\r\n\r\n",
     b"0\r\nA: b\r\nTransfer-Encoding: chunked\r\n\r\n",
-    b"0\r\nX-Forwarded-For: 1\r\n\r\n",
     b"0\r\nA: b\n\r\n\r\n",
     b"0\r\nA : b\r\n\r\n",
     b"0\r\n folded\r\n\r\n",

@@ -77,6 +77,17 @@ async def test_trailers_pass_both_ways(nursery, autojump_clock, down):
     assert (seen.body, seen.trailers and seen.trailers.get(b"x-check")) == (b"onetwo", b"1")
 
 
+@pytest.mark.parametrize("down", [False, True], ids=["from-h1", "from-h2"])
+async def test_an_upload_loses_trailers_that_belong_into_the_head(nursery, autojump_clock, down):
+    harness = await Harness.start(nursery, gateway(route(forward("c")), clusters=[cluster("c")], endpoints={"c": [A]}))
+    backend = await harness.upstream(A, behaviour=answer(200, b"data"))
+    names = (b"content-type", b"content-encoding", b"content-range", b"forwarded", b"x-forwarded-for", b"x-envoy-a")
+    trailers = [(name, b"1") for name in (*names, b"content_type", b"x-real-ip", b"x-sum")]
+    got = await harness.client.request(harness.address(), "POST", "/", parts=[b"one"], trailers=trailers, http2=down)
+    [seen] = backend.requests
+    assert (got.status, seen.body, list(seen.trailers.items())) == (200, b"one", [(b"x-sum", b"1")])
+
+
 async def test_a_response_streams_as_it_is_made(nursery, autojump_clock):
     harness = await Harness.start(nursery, simple())
     await harness.upstream(A, behaviour=pieces([b"a", b"b", b"c"], gap=1.0))

@@ -195,7 +195,7 @@ def test_bad_responses(fields: list[Pair], ended: bool) -> None:
 
 def test_trailers() -> None:
     assert list(read_trailers(looked_at([(b"grpc-status", b"0")]), LIMITS).items()) == [(b"grpc-status", b"0")]
-    for fields in ([(b":path", b"/")], [(b"content-length", b"1")], [(b"host", b"h")], [(b"x-envoy-x", b"1")]):
+    for fields in ([(b":path", b"/")], [(b"content-length", b"1")], [(b"host", b"h")]):
         with pytest.raises(ProtocolError):
             read_trailers(looked_at(fields), LIMITS)
 
@@ -221,8 +221,7 @@ def test_a_field_that_was_accepted_in_one_place_is_still_checked_in_another() ->
     for _ in range(2):
         with pytest.raises(ProtocolError, match="target"):
             read_request([*looked_at(pseudo(path=b"")), star], ended=True, secure=False, limits=LIMITS)
-        with pytest.raises(ProtocolError, match="trailer"):
-            read_trailers([Field(b"a", b"b"), kind], LIMITS)
+        assert list(read_trailers([Field(b"a", b"b"), kind], LIMITS).items()) == [(b"a", b"b")]
 
 
 def test_heads_become_header_lists() -> None:

@@ -381,7 +381,7 @@ async def test_what_http2_has_not_is_a_bug(connect) -> None:
 async def test_bad_trailers_end_the_stream_only(connect) -> None:
     peer, served = await connect(echo, lenient=True)
     stream_id = await peer.request(POST, b"x", end=False)
-    peer.h2.send_headers(stream_id, [(b"x-forwarded-for", b"1")], end_stream=True)
+    peer.h2.send_headers(stream_id, [(b"host", b"1")], end_stream=True)
     await peer.flush()
     reset = await peer.wait_for(h2.events.StreamReset, stream_id)
     assert reset.error_code == 1
