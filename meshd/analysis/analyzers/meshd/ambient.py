@@ -14,8 +14,9 @@ from meshd.config.compiler.policies.authz import compile_authorization
 from meshd.config.compiler.policies.callers import responds_or_mirrors, unchecked_services
 from meshd.config.compiler.policies.cross_service import (
     cross_service_routes,
-    edits_checked_parts,
+    edited_checked_headers,
     header_changes,
+    rewrites,
     rules_by_service,
 )
 from meshd.config.compiler.policies.selection import applies_to
@@ -302,7 +303,12 @@ def _route_differences(
     policies: WaypointPolicies,
     recognized: set[tuple[str, str]],
 ) -> Iterator[str]:
-    if policies.authorization and edits_checked_parts(mesh, rule, policies.binding):
+    if headers := ", ".join(edited_checked_headers(mesh, rule, policies.binding)):
+        yield (
+            f"this route changes {headers}, and the policies for {service.host} must allow a request before and after "
+            "that, so they may refuse callers that Istio allows: remove this change from the route"
+        )
+    if policies.authorization and rewrites(rule):
         yield f"the policies for {service.host} must allow a request before and after this route changes it; Istio checks only before"
     needs_receiver = policies.tokens or any(each.resource.action is Action.CUSTOM for each in policies.authorization)
     if needs_receiver and (responds_or_mirrors(rule) or header_changes(rule)):

@@ -52,8 +52,16 @@ def header_changes(rule: Rule) -> list[HeaderOperations]:
 
 def edits_checked_parts(mesh: Mesh, rule: Rule, binding: Binding) -> bool:
     """Whether a route changes the path, the host, or a header that a policy of the waypoint reads."""
-    if any(each.rewrite is not None for each in rule.resource.http):
-        return True
+    return rewrites(rule) or bool(edited_checked_headers(mesh, rule, binding))
+
+
+def rewrites(rule: Rule) -> bool:
+    """Whether a route rewrites the path or the host."""
+    return any(each.rewrite is not None for each in rule.resource.http)
+
+
+def edited_checked_headers(mesh: Mesh, rule: Rule, binding: Binding) -> list[str]:
+    """The headers that a route changes and that a policy of the waypoint reads."""
     edited = {name.lower() for each in header_changes(rule) for name in (*each.set, *each.add, *each.remove)}
     policies: Iterable[Any] = binding.policies(mesh.authorization_policies, mesh.root_namespace) if edited else ()
     checked: set[str] = set()
@@ -61,7 +69,7 @@ def edits_checked_parts(mesh: Mesh, rule: Rule, binding: Binding) -> bool:
         checked.update(one.key.lower().removeprefix("request.headers[").removesuffix("]") for one in each.when)
         if any(one.operation is not None and (one.operation.hosts or one.operation.notHosts) for one in each.to):
             checked.update(("host", ":authority"))
-    return not edited.isdisjoint(checked)
+    return sorted(edited & checked)
 
 
 def cross_service_routes(mesh: Mesh) -> Mapping[tuple[str, str], tuple[CrossServiceRoute, ...]]:

@@ -94,6 +94,12 @@ POOL = {"connectionPool": {"tcp": {"maxConnections": 1}}}
 REDIRECT = {"type": "RequestRedirect", "requestRedirect": {"hostname": "a"}}
 SECURITY = "security.istio.io/v1"
 MESSAGES = {
+    "this route changes x-key": policy(
+        "Service/reviews", {"when": [{"key": "request.headers[x-key]", "values": ["a"]}]}
+    )
+    + cases.route(
+        "reviews", "reviews", {"type": "RequestHeaderModifier", "requestHeaderModifier": {"remove": ["X-Key"]}}
+    ),
     "only in the namespaces of exportTo": networking("VirtualService", {**ROUTE, "exportTo": ["."]}),
     "applies this resource to all callers": networking("DestinationRule", {"host": HOST, "exportTo": ["."]}),
     f"the waypoint of {HOST} ignores": networking("VirtualService", ROUTE, namespace="other"),

@@ -66,3 +66,14 @@ async def test_policies_come_before_header_changes_and_redirects(mesh: Mesh) -> 
         mesh.put(route("reviews", backend, {"type": name, name[0].lower() + name[1:]: settings}), "route")
         assert await statuses(mesh, "reviews/", headers={"x-role": "guest"}) == [403]
         assert await statuses(mesh, "reviews/", headers={"x-role": "other"}) == [status]
+
+
+async def test_the_called_sidecar_does_not_trust_that_a_route_has_removed_the_key(mesh: Mesh) -> None:
+    owner = {"when": [{"key": "request.headers[x-key]", "values": ["a"]}]}
+    mesh.apply(SETTING, waypoint(), service("reviews", USES), policy("Service/reviews", owner))
+    mesh.service("reviews")
+    mesh.service("web")
+    for removed, status in (("x-other", 200), ("x-key", 403)):
+        removal = {"type": "RequestHeaderModifier", "requestHeaderModifier": {"remove": [removed]}}
+        mesh.put(route("reviews", "reviews", removal), "route")
+        assert await statuses(mesh, "reviews/", headers={"x-key": "a"}) == [status]
