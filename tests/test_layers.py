@@ -21,11 +21,11 @@ PACKAGE = Path(__file__).parents[1] / "meshd"
 
 # A package imports only those before it.
 ORDER = [
-    "compiled", "errors", "text", "units", "durations", "caches", "persistent", "attrs_bytecode_cache", "net", "protocol", "filter_state", "exchange",
+    "compiled", "errors", "text", "units", "durations", "caches", "persistent", "internals", "net", "protocol", "filter_state", "exchange",
     "certs", "telemetry", "policy", "config", "proxy", "control", "analysis", "app", "testing", "cli",
 ]  # fmt: skip
 # What a part may import besides itself and the modules of EVERYWHERE. A module belongs to the longest name that fits.
-EVERYWHERE = "compiled errors text units durations caches persistent attrs_bytecode_cache"
+EVERYWHERE = "compiled errors text units durations caches persistent internals"
 PROTOCOL = "protocol.snapshot protocol.messages"
 EXCHANGE = f"exchange filter_state net net.http {PROTOCOL}"
 KINDS = "config.kinds config.yaml config.extensions"
@@ -67,6 +67,7 @@ PARTS = {
     "control.kubernetes.injection": "protocol.messages",
     "control": f"{MODEL} control.kubernetes.injection telemetry.calls certs net net.http net.clients",
     "analysis.analyzers": f"{MODEL} config.compiler control.kubernetes.injection certs",
+    "analysis.repository": f"{MODEL} analysis.analyzers control policy",
     "analysis.explain": f"{MODEL} {EXCHANGE} config.compiler analysis.analyzers proxy policy certs",
     "analysis.describe": f"{MODEL} config.compiler analysis.explain",
     "analysis.traffic": f"{MODEL} {EXCHANGE} analysis.explain telemetry.calls policy certs",

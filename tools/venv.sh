@@ -66,4 +66,4 @@ install
 # An editable install leaves our own modules uncompiled; a sidecar that compiles first starts twice as slowly.
 "$venv/bin/python" -m compileall -q -j 0 meshd
 # What attrs writes for them is kept as well.
-"$venv/bin/python" -m meshd.attrs_bytecode_cache
+"$venv/bin/python" -m meshd.internals.bytecode

@@ -26,9 +26,8 @@ from pathlib import Path
 from typing import NoReturn
 
 from meshd.app.process import journal
-from meshd.attrs_bytecode_cache import BYTECODE
-from meshd.cli.commands import ALIASES, COMMANDS, OPERATOR_COMMANDS, build_application
 from meshd.errors import ConfigError, MeshdError, StartError
+from meshd.internals.bytecode import BYTECODE
 
 INTERRUPTED = 130
 GLOBAL_FLAGS = frozenset({"--version", "--help", "-h"})
@@ -45,6 +44,22 @@ def main() -> NoReturn:
     """Run the command line and exit with the right code."""
     prepare_output()
     remove_service_links()
+    try:
+        run_command()
+    except (Exception, BaseExceptionGroup) as error:  # noqa: BLE001 - the report has the traceback
+        from meshd.app.process.crash import exit_with_report
+        from meshd.cli.commit import find_commit
+
+        # Later arguments may be secrets.
+        name = [word for word in sys.argv[1:2] if not word.startswith("-")]
+        exit_with_report(" ".join(["the command", *name]), error, find_commit(Path(__file__).parents[2]))
+
+
+def run_command() -> NoReturn:
+    """Run the command and exit. Only a bug raises another exception."""
+    # No library is imported before this line, so that a broken one gets a report, too.
+    from meshd.cli.commands import COMMANDS, OPERATOR_COMMANDS, build_application
+
     try:
         try:
             sys.argv[1:] = normalize_arguments(sys.argv[1:])
@@ -91,6 +106,8 @@ def normalize_arguments(words: list[str]) -> list[str]:
 
     ``help COMMAND`` is the same as ``COMMAND --help``.
     """
+    from meshd.cli.commands import ALIASES, COMMANDS
+
     first = words[0] if words else ""
     if first == "help":
         words = [*words[1:], "--help"]
@@ -122,11 +139,6 @@ def exit_for_exception(error: BaseException) -> NoReturn:
         sys.exit(1)
     if isinstance(cause, OSError) and cause.errno in FILE_ERRNOS and isinstance(cause.filename, str):
         fail(StartError(file_problem(cause.filename, cause)))
-    if journal.is_journal(sys.stderr):
-        from traceback import format_exception
-
-        journal.report("".join(format_exception(error)).rstrip(), journal.ERROR)
-        sys.exit(1)
     raise error
 
 

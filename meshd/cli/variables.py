@@ -6,12 +6,14 @@ import re
 from collections.abc import Callable, Collection, Iterable, Iterator
 from typing import Final
 
+from meshd.internals import switch
 from meshd.text import printable, similar_names
 
 PREFIX: Final = "MESHD_"
 OTHER_NAMES: Final = frozenset(
     {
         "MESHD_RUNTIME_DIR",
+        switch.VARIABLE,
         # Images and scripts set these.
         *("MESHD_VERSION", "MESHD_CREDENTIAL"),
         # The tests and the build read these, and start meshd.
@@ -59,5 +61,9 @@ def _nearest_name(name: str, own: Collection[str], others: Collection[str]) -> s
     # People often omit the command, as in MESHD_LOG_LEVEL.
     with_command = sorted((each for each in own if each.endswith(name.removeprefix("MESHD"))), key=len)
     return next(
-        iter(with_command or similar_names(name, sorted({*own, *others, "MESHD_RUNTIME_DIR"}), cutoff=0.75)), ""
+        iter(
+            with_command
+            or similar_names(name, sorted({*own, *others, "MESHD_RUNTIME_DIR", switch.VARIABLE}), cutoff=0.75)
+        ),
+        "",
     )

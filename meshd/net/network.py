@@ -16,11 +16,12 @@ import sys
 from collections.abc import AsyncIterator, Callable, Iterable
 from contextlib import asynccontextmanager
 from functools import lru_cache
-from typing import Any, Generic, TypeVar
+from typing import Generic, TypeVar
 
 import trio
 
 from meshd.errors import ConnectionLost, ConnectionRefused, describe_os_error
+from meshd.internals.accept import accept_socket
 from meshd.net.abc import Listener
 from meshd.net.address import Address, is_ip_literal, is_loopback, is_wildcard_host
 from meshd.net.handover import BoundSocket, TransferableResources
@@ -51,16 +52,6 @@ logger = logging.getLogger(__name__)
 
 C = TypeVar("C")
 Adopt = Callable[[socket.socket, tuple[str, int]], C]
-
-
-def accept_socket(listener: Any) -> tuple[socket.socket, tuple[str, int]]:
-    """The same as ``listener.accept()``, but the new socket has the base class in C.
-
-    The methods in Python that create and close a socket take longer than their system calls.
-    """
-    fd, peer = listener._accept()
-    family = socket.SocketType.family.__get__(listener)
-    return socket.SocketType(family, socket.SOCK_STREAM, 0, fd), peer  # type: ignore[return-value]
 
 
 class SocketListener(Generic[C]):

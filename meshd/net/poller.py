@@ -30,7 +30,7 @@ from typing import Final, Protocol
 
 import trio
 
-from meshd.net.clock import PollingClock
+from meshd.internals.clock import PollingClock
 from meshd.net.timers import Timers
 from meshd.units import SECONDS
 

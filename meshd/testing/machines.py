@@ -10,10 +10,9 @@ sets the same ones.
 from __future__ import annotations
 
 import random
-import sys
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
-from typing import Any, Generic, TypeVar
+from typing import Generic, TypeVar
 
 import attrs
 import trio
@@ -198,27 +197,6 @@ class Process(Generic[P]):
             run.network.die()
             self._current = None
             run.ended.set()
-
-
-# One seed for all random decisions, including the order of tasks.
-
-
-@contextmanager
-def seeded_scheduler(seed: object) -> Iterator[None]:
-    """Within the block, Trio orders tasks with a seed. A Trio without these private variables keeps its own order."""
-    # Any, because Trio declares one of the variables as final.
-    scheduler: Any = sys.modules.get("trio._core._run")
-    if not (hasattr(scheduler, "_ALLOW_DETERMINISTIC_SCHEDULING") and hasattr(scheduler, "_r")):
-        yield
-        return
-    ordered, state = scheduler._ALLOW_DETERMINISTIC_SCHEDULING, scheduler._r.getstate()
-    scheduler._ALLOW_DETERMINISTIC_SCHEDULING = True
-    scheduler._r.seed(f"{seed}/scheduler")
-    try:
-        yield
-    finally:
-        scheduler._r.setstate(state)
-        scheduler._ALLOW_DETERMINISTIC_SCHEDULING = ordered
 
 
 def make_seeded_random(seed: object, *names: object) -> random.Random:

@@ -82,7 +82,8 @@ def pytest_runtest_call(item: pytest.Item) -> Generator[None, None, None]:
     if not isinstance(item.funcargs.get("mesh"), UnopenedMesh):
         return (yield)
     # The original function is called, not the wrapper of another plugin (item.obj).
-    arguments = {name: item.funcargs[name] for name in item._fixtureinfo.argnames}
+    required = [name for name, each in inspect.signature(test).parameters.items() if each.default is each.empty]
+    arguments = {name: item.funcargs[name] for name in required if name in item.funcargs}
     runner = _wrap_test(test)
 
     def runtest() -> None:

@@ -13,7 +13,7 @@ from typing import Any, TypeVar
 import trio
 from trio.testing import MockClock
 
-from meshd.testing.machines import seeded_scheduler
+from meshd.internals.scheduler import seeded_scheduler
 from meshd.testing.mesh import Mesh, Settings
 from meshd.units import HOURS, MINUTES
 

@@ -10,8 +10,8 @@ import threading
 import pytest
 import trio
 
-from meshd.net import clock
-from meshd.net.clock import PollingClock
+from meshd.internals import clock
+from meshd.internals.clock import PollingClock
 from meshd.net.poller import READABLE, EdgePoller
 
 

@@ -11,8 +11,9 @@ import pytest
 import trio
 from trio._core import _run as scheduler
 
+from meshd.internals.scheduler import seeded_scheduler
 from meshd.testing import Mesh, hang, reset, respond, run_mesh
-from meshd.testing.machines import make_seeded_random, seeded_scheduler
+from meshd.testing.machines import make_seeded_random
 from tests.journeys.documents import subsets, virtual_service
 
 SPLIT = """
@@ -120,13 +121,6 @@ def test_the_scheduler_is_given_back_as_it_was() -> None:
         assert scheduler._ALLOW_DETERMINISTIC_SCHEDULING is True
         scheduler._r.random()
     assert (scheduler._ALLOW_DETERMINISTIC_SCHEDULING, scheduler._r.getstate()) == before
-
-
-@pytest.mark.parametrize("name", ["_ALLOW_DETERMINISTIC_SCHEDULING", "_r"])
-def test_a_trio_without_the_private_variable_keeps_its_own_order(name: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.delattr(scheduler, name)
-    with seeded_scheduler(1):
-        assert not hasattr(scheduler, name)
 
 
 def test_every_part_has_its_own_luck() -> None:

@@ -9,6 +9,7 @@ from pathlib import Path
 import attrs
 
 from meshd.app.settings import ListenAddress
+from meshd.internals.switch import without_settings
 from meshd.net.address import Address
 
 Command = tuple[str, ...]
@@ -187,8 +188,7 @@ def make_plan(directory: Path, gateway: Address, ports: Iterable[int], *, certif
 
 def environment(plan: Plan, inherited: Mapping[str, str]) -> dict[str, str]:
     """The processes' environment, without the user's own settings for meshd."""
-    kept = {key: value for key, value in inherited.items() if not key.startswith("MESHD_")}
-    return kept | {"MESHD_RUNTIME_DIR": str(plan.runtime), "PYTHONUNBUFFERED": "1"}
+    return without_settings(inherited) | {"MESHD_RUNTIME_DIR": str(plan.runtime), "PYTHONUNBUFFERED": "1"}
 
 
 def prometheus_targets_json(plan: Plan) -> str:

@@ -130,7 +130,12 @@ class Children:
 
     def _log_tail(self, member: Member) -> str:
         lines = self._log(member).read_text(encoding="utf-8", errors="replace").splitlines()
-        return " | ".join(lines[-LOG_LINES:]) or f"its log is empty; see {self._log(member)}"
+        # The report of a crash names the cause in its first line, and the log is removed with the demo.
+        messages = [line for line in lines if line.startswith("meshd: ")]
+        return (
+            " | ".join(dict.fromkeys([*messages[-1:], *lines[-LOG_LINES:]]))
+            or f"its log is empty; see {self._log(member)}"
+        )
 
 
 @attrs.define(eq=False)

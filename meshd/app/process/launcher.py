@@ -10,16 +10,22 @@ import gc
 import importlib
 import sys
 
-from meshd.attrs_bytecode_cache import BYTECODE
+from meshd.internals.bytecode import BYTECODE
 
 
 def main() -> None:
     """The first argument is the module. It gets the other arguments."""
     gc.disable()
-    BYTECODE.recall()
-    module = importlib.import_module(sys.argv.pop(1))
-    BYTECODE.keep()
-    module.main()
+    name = sys.argv.pop(1)
+    try:
+        BYTECODE.recall()
+        module = importlib.import_module(name)
+        BYTECODE.keep()
+        module.main()
+    except Exception as error:  # noqa: BLE001 - the report has the traceback
+        from meshd.app.process.crash import exit_with_report
+
+        exit_with_report(f"the process {name}", error)
 
 
 if __name__ == "__main__":

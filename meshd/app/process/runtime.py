@@ -33,12 +33,12 @@ from meshd.app.process.signals import (
     name_of,
 )
 from meshd.app.settings import ListenAddress, Logging
-from meshd.attrs_bytecode_cache import BYTECODE
 from meshd.errors import MeshdError, StartError
+from meshd.internals.bytecode import BYTECODE
+from meshd.internals.clock import make_clock
 from meshd.net import clock_jumps, linux, open_files
 from meshd.net.abc import Listener, Network, Resolver
 from meshd.net.address import Address
-from meshd.net.clock import PollingClock
 from meshd.net.dns.resolver import SystemResolver
 from meshd.net.handover import TransferableResources
 from meshd.net.network import open_socket_network
@@ -144,7 +144,7 @@ def run(program: Program, logging_settings: Logging) -> None:
     open_files.raise_limit()
     freeze_loaded_objects()
     try:
-        trio.run(_main, program, clock=PollingClock())
+        trio.run(_main, program, clock=make_clock())
     except BaseExceptionGroup as group:
         if group.split(KeyboardInterrupt)[1] is None:
             # Ctrl-C before the signal handlers exist.

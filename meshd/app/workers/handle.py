@@ -24,6 +24,7 @@ from meshd.app.workers.messages import Credentials, Order, Report, Start
 from meshd.app.workers.sockets import SharedListener
 from meshd.certs.x509.keygen import child_environment
 from meshd.errors import ConfigError, ConnectionLost
+from meshd.internals.switch import without_settings
 from meshd.net.handover import Channel
 from meshd.units import MIB, SECONDS
 
@@ -182,7 +183,7 @@ class WorkerHandle:
                     stdin=subprocess.DEVNULL,
                     pass_fds=(descriptor,),
                     # Workers do not need the supervisor's flags, which may contain a token.
-                    env={name: value for name, value in child_environment().items() if not name.startswith("MESHD_")},
+                    env=without_settings(child_environment()),
                 )
         except BaseException:
             ours.close()

@@ -39,9 +39,9 @@ from meshd.app.workers.messages import Configuration, Order, Report, Start
 from meshd.app.workers.relay import SupervisorPool
 from meshd.certs.spiffe.svid import SecretMaterial
 from meshd.errors import ConfigError, ConnectionLost
+from meshd.internals.clock import make_clock
 from meshd.net.abc import Connection, Listener, Network
 from meshd.net.address import Address, is_wildcard_host
-from meshd.net.clock import PollingClock
 from meshd.net.handover import BoundSocket, Channel
 from meshd.protocol.messages.proxy import read
 from meshd.protocol.snapshot import decoder, merkle
@@ -368,7 +368,7 @@ async def _main(sock: socket.socket) -> None:
 def main() -> None:
     """Run a worker. The only argument is the descriptor of the socket to the supervisor."""
     leave_signals_to_parent()
-    trio.run(_main, socket.socket(fileno=int(sys.argv[1])), clock=PollingClock())
+    trio.run(_main, socket.socket(fileno=int(sys.argv[1])), clock=make_clock())
 
 
 # A supervisor of an older release starts this module directly when it replaces a worker after an upgrade in place.

@@ -23,6 +23,7 @@ from __future__ import annotations
 import contextlib
 import os
 import ssl
+import time
 from collections.abc import Callable, Iterator
 from datetime import UTC, datetime
 from pathlib import Path
@@ -42,7 +43,8 @@ from meshd.certs.x509.parser import (
     read_certificate,
 )
 from meshd.errors import ConfigError, IdentityError
-from meshd.net.tls.context import VerifyingSslContext
+from meshd.internals.tls_chain import has_chains
+from meshd.net.tls.context import NO_CHECK_TIME, VerifyingSslContext
 
 CIPHERS = "ECDHE+AESGCM:ECDHE+CHACHA20"
 """TLS 1.2: only forward secrecy and AEAD, which are Istio's suites without RSA key exchange. TLS 1.3 has no others."""
@@ -51,9 +53,6 @@ SECURITY_LEVEL = "@SECLEVEL=2"
 MAX_CACHED_CONTEXTS = 256
 """The number of cached contexts for credentials and host names. Beyond it, the oldest is removed and built again when
 necessary."""
-
-NO_CHECK_TIME = 0x200000
-"""X509_V_FLAG_NO_CHECK_TIME. The module ``ssl`` has no name for it."""
 
 _VERSIONS = {
     "": ssl.TLSVersion.TLSv1_2,
@@ -328,13 +327,18 @@ def load_roots(context: VerifyingSslContext, pem: str, wall_clock: Callable[[], 
     if "-----BEGIN CERTIFICATE-----" not in pem:
         raise ConfigError("there is no certificate among the trusted roots")
     try:
-        context.load_verify_locations(cadata=pem if wall_clock is None else _drop_expired_roots(pem, wall_clock()))
+        pem = pem if wall_clock is None else _drop_expired_roots(pem, wall_clock())
+        context.load_verify_locations(cadata=pem)
     except (ssl.SSLError, ValueError) as error:
         raise ConfigError(f"the trusted roots are not PEM certificates: {_reason(error)}") from error
     # Trust every given authority itself, even if another one has signed it: as in Envoy, Go and Python's own contexts.
     context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
+    if not has_chains():
+        context.roots_pem = pem
     if wall_clock is not None:
-        context.verify_flags |= NO_CHECK_TIME
+        # If Python does not report the peer's intermediates, only OpenSSL can check their times.
+        if has_chains() or wall_clock is not time.time:  # noqa: TID251 - the clock is only compared
+            context.verify_flags |= NO_CHECK_TIME
         context.check_peer = verify_times(wall_clock)
 
 
@@ -369,6 +373,8 @@ def load_credential(context: ssl.SSLContext, credential: Credential) -> None:
         chain = leaf_first(credential.chain_pem)
     except (IdentityError, ValueError) as error:
         raise ConfigError("the certificate chain cannot be read: expected PEM certificates") from error
+    if isinstance(context, VerifyingSslContext):
+        context.chain_pem = chain
     with secret_file(f"{chain}\n{credential.key_pem}") as path:
         try:
             # Without a password, OpenSSL would ask for one on the terminal.

@@ -383,8 +383,8 @@ class Attempt:
     version: str = ""
     alpn: str = ""
     chain: tuple[bytes, ...] = ()
-    certificate_requested: bool = False
-    """Whether the server requested a client certificate."""
+    certificate_requested: bool | None = False
+    """Whether the server requested a client certificate; None if that is unknown."""
     alert: int | None = None
     """The alert with which the server ended TLS (RFC 8446, section 6)."""
     local_error: str = ""
@@ -536,6 +536,8 @@ def _client_fault(
 
 
 def _client_status(attempt: Attempt, ours: tuple[x509.Certificate, ...]) -> str:
+    if attempt.certificate_requested is None:
+        return "accepted, or not requested" if ours else "not required"
     if not attempt.certificate_requested:
         return "not requested"
     return f"{summarize(ours[0]).spiffe_id} is accepted" if ours else "requested, but optional"

@@ -14,14 +14,13 @@ from typing import TYPE_CHECKING
 from meshd.certs.spiffe.id import SpiffeId, peer_spiffe_id
 from meshd.certs.x509.parser import CERT_SIGN, CRL_SIGN, DIGITAL_SIGNATURE, read_certificate
 from meshd.errors import IdentityError, TlsFault
+from meshd.internals.tls_chain import has_chains, verified_certificates
 from meshd.net.tls.connection import Verify
+from meshd.net.tls.context import NO_CHECK_TIME, VerifyingSslContext
 
 if TYPE_CHECKING:
     # Only few proxies have revocation lists.
     from meshd.certs.x509.crl import Revocations
-
-_DER = 2
-"""``_ssl.ENCODING_DER``, which is OpenSSL's ``X509_FILETYPE_ASN1``."""
 
 
 def verify_spiffe(
@@ -116,7 +115,8 @@ def verify_times(
             return
         now = wall_clock()
         # A resumed session has only the leaf. Its chain was checked some minutes before.
-        chain = [leaf] if tls.session_reused else verified_chain(tls)
+        is_checked = tls.session_reused or (revocations is None and _has_openssl_checked_times(tls))
+        chain = [leaf] if is_checked else verified_chain(tls)
         for at, der in enumerate(chain):
             fields = read_certificate(der)
             if 0 < at < len(chain) - 1 and not fields.may_sign:
@@ -134,18 +134,21 @@ def verify_times(
     return check
 
 
+def _has_openssl_checked_times(tls: ssl.SSLObject) -> bool:
+    return not has_chains() and not tls.context.verify_flags & NO_CHECK_TIME
+
+
 def verified_chain(tls: ssl.SSLObject) -> list[bytes]:
     """Return the peer's chain as OpenSSL has verified it, leaf first, root last, in DER.
 
     Raises:
-        IdentityError: there is none.
+        IdentityError: there is none, or it is unknown.
     """
-    chain: list[bytes] = []
-    if hasattr(tls, "get_verified_chain"):  # Python 3.13
-        chain = tls.get_verified_chain()
-    else:
-        inner = tls._sslobj  # type: ignore[attr-defined]
-        chain = [link.public_bytes(_DER) for link in inner.get_verified_chain() or ()]
+    chain = verified_certificates(tls)
+    if chain is None and isinstance(context := tls.context, VerifyingSslContext):
+        from meshd.certs.tls.chains import rebuild_chain
+
+        chain = [*rebuild_chain(tls.getpeercert(binary_form=True) or b"", context.roots_pem, context.chain_pem)]
     if not chain:
         raise IdentityError("the peer's certificate chain was not verified")
     return chain

@@ -6,8 +6,9 @@ recorded certificates.
 
 from __future__ import annotations
 
+import re
 import ssl
-from typing import Any, Final
+from typing import Final
 
 import attrs
 import trio
@@ -15,6 +16,8 @@ import trio
 from meshd.certs.tls.contexts import Credential, load_credential
 from meshd.certs.tls.diagnosis import Attempt
 from meshd.errors import ConnectionLost, MeshdError
+from meshd.internals.tls_chain import received_certificates
+from meshd.internals.tls_messages import HANDSHAKE, TlsMessage, watch_messages
 from meshd.net.abc import Connection
 from meshd.units import SECONDS
 
@@ -25,26 +28,33 @@ accepted it."""
 MAX_HANDSHAKE_SIZE: Final = 256 * 1024
 """The highest number of bytes from the server during a handshake."""
 
-_HANDSHAKE, _ALERT = 22, 21
-_CERTIFICATE, _CERTIFICATE_REQUEST = 11, 13
-_RECORDS = frozenset({_HANDSHAKE, _ALERT})
+_ALERT = 21
+_CERTIFICATE_REQUEST = 13
+_RECORDS = frozenset({HANDSHAKE, _ALERT})
+_ALERT_NUMBERS: Final = {
+    **{each.name.removeprefix("ALERT_DESCRIPTION_"): each.value for each in ssl.AlertDescription},
+    "CERTIFICATE_REQUIRED": 116,
+    "NO_APPLICATION_PROTOCOL": 120,
+}
 
 
 @attrs.define
 class _Recorder:
-    """OpenSSL calls it for every message (``SSL_CTX_set_msg_callback``)."""
+    """What the server has sent besides its certificates."""
 
-    certificate_requested: bool = False
+    certificate_requested: bool | None = False
     alert: int | None = None
 
-    def __call__(self, _tls: object, direction: str, *record: Any) -> None:
-        _version, content, message, data = record
-        if direction != "read":
-            return
-        if content == _ALERT and len(data) == 2 and data[1] != 0:
-            self.alert = data[1]
-        elif (content, message) == (_HANDSHAKE, _CERTIFICATE_REQUEST):
+    def on_message(self, message: TlsMessage) -> None:
+        if message.content_type == _ALERT and len(message.data) == 2 and message.data[1] != 0:
+            self.alert = message.data[1]
+        elif (message.content_type, message.message_type) == (HANDSHAKE, _CERTIFICATE_REQUEST):
             self.certificate_requested = True
+
+    def on_error(self, error: ssl.SSLError) -> None:
+        """Without the messages, only OpenSSL's text names the alert: "tlsv1 alert unknown ca"."""
+        if self.alert is None and (found := re.search(r"(?:alert|tlsv1) (?!alert)([a-z ]+[a-z])", str(error))):
+            self.alert = _ALERT_NUMBERS.get(found[1].upper().replace(" ", "_"))
 
 
 async def probe_handshake(
@@ -65,10 +75,10 @@ async def probe_handshake(
         tls, incoming, outgoing = _client(recorder, server_name, alpn, credential)
         found = Attempt()
         with trio.move_on_after(TIMEOUT):
-            found = await _handshake(connection, tls, incoming, outgoing)
+            found = await _handshake(connection, tls, incoming, outgoing, recorder)
         if found.finished:
             with trio.move_on_after(patience):
-                found = attrs.evolve(found, closed=await _is_refused(connection, tls, incoming))
+                found = attrs.evolve(found, closed=await _is_refused(connection, tls, incoming, recorder))
         return attrs.evolve(
             found, certificate_requested=recorder.certificate_requested, alert=recorder.alert, chain=_peer_chain(tls)
         )
@@ -88,14 +98,14 @@ def _client(
         context.set_alpn_protocols(list(alpn))
     if credential is not None:
         load_credential(context, credential)
-    inner: Any = context
-    inner._msg_callback = recorder
+    if not watch_messages(context, recorder.on_message):
+        recorder.certificate_requested = None
     incoming, outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
     return context.wrap_bio(incoming, outgoing, server_hostname=server_name or None), incoming, outgoing
 
 
 async def _handshake(
-    connection: Connection, tls: ssl.SSLObject, incoming: ssl.MemoryBIO, outgoing: ssl.MemoryBIO
+    connection: Connection, tls: ssl.SSLObject, incoming: ssl.MemoryBIO, outgoing: ssl.MemoryBIO, recorder: _Recorder
 ) -> Attempt:
     received = 0
     while True:
@@ -106,6 +116,7 @@ async def _handshake(
         except ssl.SSLWantReadError:
             pass
         except ssl.SSLError as error:
+            recorder.on_error(error)
             local_error = (error.reason or "protocol error").replace("_", " ").lower()
         try:
             if outgoing.pending:
@@ -127,14 +138,15 @@ async def _handshake(
         incoming.write(data)
 
 
-async def _is_refused(connection: Connection, tls: ssl.SSLObject, incoming: ssl.MemoryBIO) -> bool:
+async def _is_refused(connection: Connection, tls: ssl.SSLObject, incoming: ssl.MemoryBIO, recorder: _Recorder) -> bool:
     """Return whether the server ends the connection before the first request. If it sends data, it has accepted us."""
     while True:
         try:
             return not tls.read(1)
         except ssl.SSLWantReadError:
             pass
-        except ssl.SSLError:
+        except ssl.SSLError as error:
+            recorder.on_error(error)
             return True
         try:
             data = await connection.receive()
@@ -146,8 +158,12 @@ async def _is_refused(connection: Connection, tls: ssl.SSLObject, incoming: ssl.
 
 
 def _peer_chain(tls: ssl.SSLObject) -> tuple[bytes, ...]:
-    """Return the server's certificates as it sent them."""
-    if hasattr(tls, "get_unverified_chain"):  # Python 3.13
-        return tuple(tls.get_unverified_chain())
-    inner = tls._sslobj  # type: ignore[attr-defined]
-    return tuple(ssl.PEM_cert_to_DER_cert(each.public_bytes()) for each in inner.get_unverified_chain() or ())
+    """Return the server's certificates as it sent them, or at least its own one."""
+    if (chain := received_certificates(tls)) is not None:
+        return tuple(chain)
+    try:
+        leaf = tls.getpeercert(binary_form=True)
+    except ValueError:
+        # The handshake has not finished.
+        return ()
+    return (leaf,) if leaf else ()

@@ -6,8 +6,8 @@ it. A certificate that the roots have signed has a longer chain and can be recog
 that it has the certificate's private key.
 
 A context with an added certificate may only be used for one handshake. Otherwise the certificate of one client could
-sign certificates for others. ``_msg_callback`` (Python 3.8 and later) passes on the client's certificate. If the
-callback were not called, unknown clients would be rejected.
+sign certificates for others. ``internals/tls_messages.py`` passes on the client's certificate. If it is off, OpenSSL
+rejects the certificates of unknown issuers.
 
 Certificates that the roots have signed, but not for clients, are rejected nevertheless.
 """
@@ -15,15 +15,21 @@ Certificates that the roots have signed, but not for clients, are rejected never
 from __future__ import annotations
 
 import base64
+import functools
+import logging
 import ssl
-from typing import Any, Final
+from typing import Final
 
-from meshd.certs.tls.contexts import NO_CHECK_TIME, secret_file
+from meshd.certs.tls.contexts import secret_file
 from meshd.certs.tls.peers import verified_chain
+from meshd.errors import IdentityError
+from meshd.internals.tls_messages import HANDSHAKE, INTERNAL, TlsMessage, watch_messages
+from meshd.net.tls.context import NO_CHECK_TIME
 
-_HANDSHAKE: Final = 22
+logger = logging.getLogger(__name__)
+
 _CERTIFICATE: Final = 11
-"""The content type of a record, and the message with the certificates (RFC 8446, section 4.4.2)."""
+"""The message with the certificates (RFC 8446, section 4.4.2)."""
 _NO_COMPRESSED_CERTIFICATES: Final = 1 << 33
 """SSL_OP_NO_RX_CERTIFICATE_COMPRESSION of OpenSSL 3.2. A compressed certificate (RFC 8879) could not be read here."""
 _AS_CLIENT: Final = bytes.fromhex("300c300a06082b06010505070302")
@@ -33,17 +39,25 @@ _AS_CLIENT: Final = bytes.fromhex("300c300a06082b06010505070302")
 def trust_anyone(context: ssl.SSLContext) -> None:
     """Accept any certificate of the next client. ``context`` must verify clients, and is used for one handshake."""
 
-    def on_message(_tls: object, direction: str, *record: Any) -> None:
-        version, content, message, data = record
-        if direction == "read" and (content, message) == (_HANDSHAKE, _CERTIFICATE):
-            certificate = _leaf_certificate(data, skip_context=version == ssl.TLSVersion.TLSv1_3)
+    def on_message(message: TlsMessage) -> None:
+        if (message.content_type, message.message_type) == (HANDSHAKE, _CERTIFICATE):
+            certificate = _leaf_certificate(message.data, skip_context=message.version == ssl.TLSVersion.TLSv1_3)
             if certificate:
                 _add(context, certificate)
 
     context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN | NO_CHECK_TIME
     context.options |= _NO_COMPRESSED_CERTIFICATES
-    inner: Any = context
-    inner._msg_callback = on_message
+    if not watch_messages(context, on_message):
+        _warn_once()
+
+
+@functools.cache
+def _warn_once() -> None:
+    logger.warning(
+        "client certificates of unknown issuers are refused although the configuration allows them, "
+        "because the internal tls_messages is off",
+        extra={"reason": INTERNAL.problem},
+    )
 
 
 def _leaf_certificate(message: bytes, *, skip_context: bool) -> bytes:
@@ -68,4 +82,7 @@ def _add(context: ssl.SSLContext, der: bytes) -> None:
 
 def is_client_chain_verified(tls: ssl.SSLObject) -> bool:
     """Whether the roots have signed the client's certificate, after a finished handshake."""
-    return tls.getpeercert(binary_form=True) is not None and len(verified_chain(tls)) > 1
+    try:
+        return tls.getpeercert(binary_form=True) is not None and len(verified_chain(tls)) > 1
+    except IdentityError:
+        return False

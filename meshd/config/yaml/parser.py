@@ -177,11 +177,8 @@ class PythonParser(Reader, Scanner, Parser):
         Parser.__init__(self)
 
 
-_EventParser: Callable[[str], Any]
-try:
-    from yaml._yaml import CParser as _EventParser
-except ImportError:  # PyYAML without libyaml: the events are the same, but it is ten times slower.
-    _EventParser = PythonParser
+# PyYAML without libyaml lacks this class. The events are then the same, but it is ten times slower.
+_EventParser: Callable[[str], Any] = getattr(yaml, "CBaseLoader", PythonParser)
 
 Place = tuple[int, int]
 
@@ -209,6 +206,7 @@ class Limits:
 
 
 DEFAULT_LIMITS = Limits()
+_TOO_DEEP: Final = "this is nested more than {} levels deep"
 
 
 @attrs.frozen
@@ -388,7 +386,11 @@ def _read_document(text: str, first_line: int, limits: Limits, scalars: _Scalars
                 if tree.value is not None:
                     yield tree
     except yaml.YAMLError as error:
-        raise _InvalidDocument(*_explain_error(error, text, first_line)) from error
+        place, message, hint = _explain_error(error, text, first_line)
+        # Newer versions of libyaml reach their own limit while they read ahead. Only the text shows this cause.
+        if "maximum nesting depth" in message:
+            message, hint = _TOO_DEEP.format(limits.max_depth), ""
+        raise _InvalidDocument(place, message, hint) from error
     except UnicodeEncodeError as error:
         raise _InvalidDocument((first_line + 1, 1), "the text has a character that UTF-8 cannot encode") from error
 
@@ -515,7 +517,7 @@ class _Builder:
 
     def _open(self, event: Any, place: Place) -> None:
         if len(self._stack) >= self._limits.max_depth:
-            raise _InvalidDocument(place, f"this is nested more than {self._limits.max_depth} levels deep")
+            raise _InvalidDocument(place, _TOO_DEEP.format(self._limits.max_depth))
         mapping = type(event) is MappingStartEvent
         self._refuse_as_key(place)
         value: dict[str, Any] | list[Any] = {} if mapping else []
@@ -533,7 +535,7 @@ class _Builder:
         self._refuse_as_key(place)
         self._count(anchor.nodes, place)
         if len(self._stack) + anchor.height > self._limits.max_depth:
-            raise _InvalidDocument(place, f"this is nested more than {self._limits.max_depth} levels deep")
+            raise _InvalidDocument(place, _TOO_DEEP.format(self._limits.max_depth))
         return self._add(anchor.value, anchor.node, place, anchor.height)
 
     def _refuse_as_key(self, place: Place) -> None:

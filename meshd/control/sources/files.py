@@ -8,7 +8,7 @@ import threading
 from collections.abc import Awaitable, Callable, Collection, Sequence
 from functools import partial
 from pathlib import Path
-from typing import Any, NoReturn, Protocol, TypeVar
+from typing import NoReturn, Protocol, TypeVar
 
 import attrs
 import trio
@@ -18,6 +18,7 @@ from meshd.config.documents.version import changes_only_endpoints, pause_after_m
 from meshd.config.kinds.problems import Level
 from meshd.config.model.findings import CANNOT_BE_READ, Finding
 from meshd.config.yaml.document import Origin
+from meshd.internals.watcher import INTERNAL, Notifications
 from meshd.net.clients.liveness import MAX_SILENCE, run_first
 from meshd.persistent import difference
 
@@ -82,22 +83,12 @@ class NativeWatcher:
 
     Raises:
         OSError: the system cannot watch them.
-        ImportError: watchfiles is not installed.
     """
 
     gathers = True
 
     def __init__(self, directories: Sequence[str]) -> None:
-        from watchfiles._rust_notify import RustNotify  # only the control plane needs it, and only with a directory
-
-        self._notify: Any = RustNotify(
-            list(directories),
-            debug=False,
-            force_polling=False,
-            poll_delay_ms=0,
-            recursive=True,
-            ignore_permission_denied=True,
-        )
+        self._notifications = Notifications(directories)
         self._stop = threading.Event()
         self._thread: threading.Thread | None = None
         self._paths: set[str] = set()
@@ -123,9 +114,11 @@ class NativeWatcher:
         """The thread: report every change to the event loop."""
         while not self._stop.is_set():
             try:
-                changes = self._notify.watch(_DEBOUNCE_MS, _STEP_MS, _TIMEOUT_MS, self._stop)
-                if not isinstance(changes, str):  # "timeout", "stop" or "signal": nothing changed
-                    token.run_sync_soon(self._set_changed, {path for _, path in changes})
+                paths = self._notifications.wait(
+                    self._stop, debounce_ms=_DEBOUNCE_MS, step_ms=_STEP_MS, timeout_ms=_TIMEOUT_MS
+                )
+                if paths:
+                    token.run_sync_soon(self._set_changed, paths)
             except trio.RunFinishedError:
                 break
             except (OSError, RuntimeError) as error:
@@ -134,7 +127,7 @@ class NativeWatcher:
                     extra={"reason": str(error)},
                 )
                 break
-        self._notify.close()
+        self._notifications.close()
 
     def _set_changed(self, paths: set[str]) -> None:
         self._paths |= paths
@@ -149,12 +142,12 @@ def make_watcher(paths: Sequence[str]) -> Watcher:
     try:
         if not all(Path(path).is_dir() for path in paths):
             return PollingWatcher()
-        return NativeWatcher(paths)
-    except (ImportError, OSError, RuntimeError) as error:
-        log.warning(
-            "the system cannot watch the files for changes; they are polled instead", extra={"reason": str(error)}
-        )
-        return PollingWatcher()
+        if not (reason := INTERNAL.problem):
+            return NativeWatcher(paths)
+    except (OSError, RuntimeError) as error:
+        reason = str(error)
+    log.warning("the system cannot watch the files for changes; they are polled instead", extra={"reason": reason})
+    return PollingWatcher()
 
 
 class ManualWatcher:

@@ -31,6 +31,7 @@ from typing import Any, Final
 import trio
 
 from meshd.errors import ConnectionLost, IdentityError, MeshdError, ProtocolError, TlsAlert, TlsFault, UnknownIssuer
+from meshd.internals.tls_records import records_of
 from meshd.net.abc import AcknowledgedConnection, Connection, TlsInfo
 from meshd.net.address import Address
 from meshd.net.linger import undelivered, wait_delivered
@@ -68,7 +69,6 @@ class TlsConnection:
         "_eof_sent",
         "_error",
         "_incoming",
-        "_inner",
         "_outgoing",
         "_pushed",
         "_server_side",
@@ -95,11 +95,9 @@ class TlsConnection:
         self._incoming = ssl.MemoryBIO()
         self._outgoing = ssl.MemoryBIO()
         self.ssl_object = context.wrap_bio(self._incoming, self._outgoing, server_side, server_hostname)
-        # The functions behind the methods of SSLObject, called directly to save time.
-        inner = self.ssl_object._sslobj  # type: ignore[attr-defined]
-        self._inner: Any = inner
-        self._decrypt: Callable[[int], bytes] = inner.read
-        self._encrypt: Callable[[bytes | memoryview], int] = inner.write
+        records = records_of(self.ssl_object)
+        self._decrypt: Callable[[int], bytes] = records.read
+        self._encrypt: Callable[[bytes | memoryview], int] = records.write
         self._pushed = b""
         self._unread = 0
         """Bytes in the incoming BIO after the handshake. Its own attribute is slower."""
@@ -265,7 +263,7 @@ class TlsConnection:
         # OpenSSL waits for the peer's close_notify, which ``receive`` will read; or TLS has already failed, and nothing
         # can be sent.
         try:  # noqa: SIM105 - ``suppress`` needs three calls for each connection
-            self._inner.shutdown()
+            self.ssl_object.unwrap()
         except ssl.SSLError:
             pass
         self._unread = self._incoming.pending
@@ -358,14 +356,14 @@ class TlsConnection:
         unsent: int = self._outgoing.pending
         # With TLS 1.3, the last output of a server contains only tickets. A client that has sent nothing more gets them
         # at once: with Nagle's algorithm, it would wait for the delayed acknowledgement of its last packet.
-        holds = server_side and self._unread and unsent <= MAX_HELD_TICKETS and self._inner.version() == "TLSv1.3"
+        holds = server_side and self._unread and unsent <= MAX_HELD_TICKETS and self.ssl_object.version() == "TLSv1.3"
         if unsent and not holds:
             await self._send_output()
 
     def _continue_handshake(self) -> bool:
         """Let OpenSSL process the received messages. Returns whether the handshake is finished."""
         try:
-            self._inner.do_handshake()
+            self.ssl_object.do_handshake()
         except ssl.SSLWantReadError:
             return False
         except ssl.SSLError as error:
@@ -377,14 +375,14 @@ class TlsConnection:
 
     def describe(self, identity: str, server_name: str, local_uri: str) -> None:
         """Set ``tls`` after a finished handshake."""
-        inner = self._inner
-        cipher = inner.cipher()
-        agreed = (inner.version() or "", cipher[0] if cipher else "", inner.selected_alpn_protocol() or "")
-        der: bytes = inner.getpeercert(True) or b""  # noqa: FBT003 - it has no keywords
-        if not der or inner.context.verify_mode == ssl.CERT_NONE:
+        ssl_object = self.ssl_object
+        cipher = ssl_object.cipher()
+        agreed = (ssl_object.version() or "", cipher[0] if cipher else "", ssl_object.selected_alpn_protocol() or "")
+        der: bytes = ssl_object.getpeercert(binary_form=True) or b""
+        if not der or ssl_object.context.verify_mode == ssl.CERT_NONE:
             self.tls = _anonymous_tls_info(agreed, server_name, identity, local_uri)
             return
-        certificate: dict[str, Any] = inner.getpeercert(False) or {}  # noqa: FBT003 - as above
+        certificate: dict[str, Any] = ssl_object.getpeercert() or {}
         names = certificate.get("subjectAltName", ())
         self.tls = TlsInfo(
             *agreed,

@@ -8,6 +8,9 @@ from __future__ import annotations
 import ssl
 from collections.abc import Callable
 
+NO_CHECK_TIME = 0x200000
+"""X509_V_FLAG_NO_CHECK_TIME. The module ``ssl`` has no name for it."""
+
 
 class VerifyingSslContext(ssl.SSLContext):
     """A context with an additional check for all its handshakes.
@@ -20,3 +23,6 @@ class VerifyingSslContext(ssl.SSLContext):
     """Checks a finished handshake. Raises IdentityError."""
     identify_peer: Callable[[ssl.SSLObject], None] | None = None
     """The same for listeners that accept all clients. A client that fails this check has no identity."""
+    roots_pem = ""
+    chain_pem = ""
+    """The trusted roots and the context's own certificates, for ``certs/tls/chains.py``."""

@@ -326,14 +326,14 @@ async def test_native_is_cancelled_at_once_and_loses_nothing(tmp_path: Path) -> 
 
 async def test_a_watcher_that_fails_says_so_and_ends(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
     class Broken:
-        def watch(self, *times: object) -> None:
+        def wait(self, stop: object, **times: int) -> None:
             raise RuntimeError("the system gave up")
 
         def close(self) -> None:
             pass
 
     watcher = NativeWatcher([str(tmp_path)])
-    watcher._notify = Broken()
+    watcher._notifications = Broken()
     with trio.move_on_after(0.05):
         await watcher.wait_change()
     assert watcher._thread is not None

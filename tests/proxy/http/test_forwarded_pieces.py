@@ -12,8 +12,8 @@ import h2.events
 import pytest
 import trio
 
+from meshd.internals.clock import PollingClock
 from meshd.net.address import Address
-from meshd.net.clock import PollingClock
 from meshd.proxy.addresses import Binding, Bindings
 from tests.net.pairs import open_network
 from tests.proxy.harness import Harness

@@ -16,12 +16,13 @@ from meshd.app.control.program import ControlPlane
 from meshd.app.control.settings import ControlSettings
 from meshd.app.settings import ControlAccess, ListenAddress, Workload
 from meshd.certs.x509.crypto import LocalKeyMaker
+from meshd.internals.scheduler import seeded_scheduler
 from meshd.net.address import Address
 from meshd.protocol.messages.health import Line
 from meshd.proxy.agent.node import NodeAgent
 from meshd.proxy.agent.settings import AgentConfig, AgentDependencies
 from meshd.testing.config import MemoryStore
-from meshd.testing.machines import START_TIME, Clocks, Process, seeded_scheduler, unplugged, wires_of
+from meshd.testing.machines import START_TIME, Clocks, Process, unplugged, wires_of
 from meshd.testing.processes import ControlProcess
 from meshd.testing.workloads import Machines, WorkloadSpec
 from tests.certs.pki import DAY, make_ca

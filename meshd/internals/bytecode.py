@@ -3,11 +3,11 @@
 attrs generates the source of a class's methods and compiles it when the class is created, at every start. For a
 sidecar this takes a quarter of the start, also with compiled modules. With this module, the methods are compiled only
 once. The module stores the bytecode in one file in ``__pycache__``, and finds it again by the source text. If the file
-cannot be written or found, attrs compiles as usual. ``python -m meshd.attrs_bytecode_cache`` creates the file before
+cannot be written or found, attrs compiles as usual. ``python -m meshd.internals.bytecode`` creates the file before
 the first start. The module also frees what attrs leaves behind while it creates classes, which saves 4 MB.
 
 This module depends on two internals of attrs: ``attr._make`` calls ``compile`` by this name, and uses ``_SALT``. If
-either changes or the module is missing, attrs compiles as usual.
+the probe fails, attrs compiles as usual.
 """
 
 from __future__ import annotations
@@ -26,6 +26,8 @@ import sys
 from pathlib import Path
 from types import CodeType
 from typing import BinaryIO, Final, cast
+
+from meshd.internals.switch import Internal
 
 _SALT: Final = re.compile(r"hash\(\(\n +-?[0-9]+,")
 """A number in each class's ``__hash__`` that is different in every process.
@@ -102,23 +104,18 @@ class Bytecode:
 
     def recall(self) -> None:
         """Give attrs the bytecode of earlier starts. Call this before any module with attrs classes is loaded."""
-        try:
-            from attr import _make
-
-            cache_path = importlib.util.cache_from_source(__file__)
-        except (ImportError, NotImplementedError):
-            return
-        self._path = Path(cache_path).with_suffix(".classes")
-        self._stored = _CacheFile(self._path)
-        vars(_make)["compile"] = self._compile
-        # The collections of ``_compile`` need not look at the modules that are already loaded.
-        gc.freeze()
+        if sys.implementation.cache_tag and INTERNAL.is_active:
+            self._path = Path(importlib.util.cache_from_source(__file__)).with_suffix(".classes")
+            self._stored = _CacheFile(self._path)
+            _attrs_globals()["compile"] = self._compile
+            # The collections of ``_compile`` need not look at the modules that are already loaded.
+            gc.freeze()
 
     def _compile(self, source: str, filename: str, mode: str) -> CodeType:
         # attrs stores the source for debuggers, and replaces each class by one with slots. A process does not get
         # smaller when both are freed after the start, but the next classes can use memory that is freed now.
         linecache.cache.pop(filename, None)
-        if len(self._used) % _CLASSES_PER_GC == 0:
+        if self._used and len(self._used) % _CLASSES_PER_GC == 0:
             gc.collect(0)
         source = _SALT.sub("hash((0,", source)
         digest = hashlib.sha256(f"{filename}\n{source}".encode()).digest()
@@ -139,9 +136,7 @@ class Bytecode:
         path, stored, used, missed = self._path, self._stored, self._used, self._missed
         if path is None or stored is None:
             return
-        from attr import _make
-
-        vars(_make).pop("compile", None)
+        _attrs_globals().pop("compile", None)
         stored.close()
         self._path, self._stored, self._used, self._missed = None, None, [], {}
         if missed and not sys.dont_write_bytecode:
@@ -165,6 +160,25 @@ def _add_to_file(path: Path, classes: dict[bytes, bytes], used: list[bytes]) -> 
         new.unlink(missing_ok=True)
 
 
+def _attrs_globals() -> dict[str, object]:
+    return vars(importlib.import_module("attr._make"))
+
+
+def _probe() -> bool:
+    import attrs
+
+    bytecode, names = Bytecode(), _attrs_globals()
+    if "compile" in names:
+        return False
+    names["compile"] = bytecode._compile
+    try:
+        point = attrs.make_class("Point", ["x"], frozen=True, slots=True, repr=False)
+    finally:
+        del names["compile"]
+    return bool(bytecode._used) and len({point(1), point(1), point(2)}) == 2
+
+
+INTERNAL: Final = Internal("bytecode", _probe)
 BYTECODE: Final = Bytecode()
 """The cache of this process."""
 
@@ -175,7 +189,7 @@ def prepare() -> None:
 
     sys.dont_write_bytecode = False
     BYTECODE.recall()
-    for module in pkgutil.walk_packages([str(Path(__file__).parent)], "meshd."):
+    for module in pkgutil.walk_packages([str(Path(__file__).parents[1])], "meshd."):
         # Some modules need a package that is optional, such as pytest.
         with contextlib.suppress(ImportError):
             importlib.import_module(module.name)

@@ -8,15 +8,13 @@ import subprocess
 import sys
 from pathlib import Path
 
-import attrs
 import pytest
 
 import meshd
-from meshd.attrs_bytecode_cache import Bytecode
 
 CODE = """
 import sys
-from meshd.attrs_bytecode_cache import BYTECODE
+from meshd.internals.bytecode import BYTECODE
 
 BYTECODE.recall()
 import attrs
@@ -57,7 +55,7 @@ def start(cache: Path) -> list[str]:
 
 
 def kept(cache: Path) -> Path:
-    [file] = cache.rglob("attrs_bytecode_cache.*.classes")
+    [file] = cache.rglob("bytecode.*.classes")
     return file
 
 
@@ -85,10 +83,10 @@ def test_it_can_be_made_before_the_first_start(tmp_path: Path) -> None:
         Path(meshd.__file__).parent, tmp_path / "meshd", ignore=shutil.ignore_patterns("*.classes*", "*.so")
     )
     environment = {**os.environ, "PYTHONPATH": str(tmp_path), "PYTHONSAFEPATH": "1", "PYTHONDONTWRITEBYTECODE": "1"}
-    subprocess.run([sys.executable, "-m", "meshd.attrs_bytecode_cache"], env=environment, check=True, timeout=120)
+    subprocess.run([sys.executable, "-m", "meshd.internals.bytecode"], env=environment, check=True, timeout=120)
     assert kept(tmp_path).is_file()
     code = (
-        "from meshd.attrs_bytecode_cache import BYTECODE; BYTECODE.recall()\n"
+        "from meshd.internals.bytecode import BYTECODE; BYTECODE.recall()\n"
         "import meshd.app.proxy.sidecar, meshd.app.proxy.sources.control, meshd.app.control.program\n"
         "print(len(BYTECODE._used) > 300, len(BYTECODE._missed))"
     )
@@ -99,13 +97,3 @@ def test_it_can_be_made_before_the_first_start(tmp_path: Path) -> None:
 def test_where_nothing_can_be_written_nothing_is_missing(tmp_path: Path) -> None:
     tmp_path.joinpath("file").write_text("")
     assert start(tmp_path / "file") == ["True True Point(x=1, y='') Later(z=0.5)", "Last(x=1)"]
-
-
-def test_attrs_compiles_itself_if_its_private_module_is_missing(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.delattr("attr._make")
-    monkeypatch.setitem(sys.modules, "attr._make", None)
-    bytecode = Bytecode()
-    bytecode.recall()
-    point = attrs.make_class("Point", ["x"], frozen=True)
-    bytecode.keep()
-    assert point(1) == point(1)

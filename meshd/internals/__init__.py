@@ -1,0 +1,5 @@
+"""All uses of private parts of Python and of libraries, one in each module.
+
+Each module has an ``Internal`` with a probe, and meshd uses public interfaces if that probe fails.
+``docs/reference/internals.md`` lists them, and ``tests/project/test_private_names.py`` refuses such uses elsewhere.
+"""
