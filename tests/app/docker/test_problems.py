@@ -1,0 +1,107 @@
+"""What ``meshd check`` says about a Docker machine."""
+
+from __future__ import annotations
+
+import attrs
+import pytest
+
+from meshd.app.docker import problems
+from meshd.app.docker.containers import (
+    COMPOSE_DEPENDENCIES,
+    HOST,
+    INJECT,
+    INTERCEPTION_MODE,
+    KNOWN_LABELS,
+    PORTS,
+    workload_of,
+)
+from meshd.app.docker.plan import Failure, Plan, make_plan
+from meshd.app.docker.problems import MachineState
+from meshd.app.docker.rules import NftFeatures
+from tests.app.docker.states import LABELLED, container, state_of
+
+MACHINE = MachineState(features=NftFeatures(has_owners=True))
+WAITING = {**LABELLED, COMPOSE_DEPENDENCIES: "db:service_started:false,mesh-ready:service_started:false"}
+
+
+def says(found, expected):
+    text = "".join(found)
+    return expected in text if expected else not text
+
+
+@pytest.mark.parametrize(
+    ("fields", "machine", "expected"),
+    [
+        ({}, {}, ""),
+        ({"network": "back"}, {}, "docker compose down"),
+        ({"network": "back", "labels": WAITING}, {}, ""),
+        ({"network": "back", "labels": WAITING, "starts_at_boot": True}, {}, "the network back is open"),
+        ({"starts_at_boot": True}, {}, "calls to the outside"),
+        ({"published": (80,)}, {}, "published port 80"),
+        ({"network": "lan"}, {}, "use a bridge"),
+        ({}, {"filters_ipv4": False}, "bridge-nf-call-iptables=1"),
+        ({}, {"features": None}, "install nftables"),
+        ({}, {"features": NftFeatures()}, "nft flush ruleset"),
+    ],
+)
+def test_each_gap_has_a_warning(fields, machine, expected):
+    state = state_of(container("db", **fields))
+    assert says(problems.find_gaps(state, make_plan(state), attrs.evolve(MACHINE, **machine)), expected)
+
+
+def test_the_agent_of_the_package_has_no_gap_at_boot():
+    state = state_of(container("db", network="back", starts_at_boot=True, published=(80,)), project=None)
+    assert not list(problems.find_gaps(state, make_plan(state), MACHINE))
+
+
+def test_rules_without_effect_are_an_error():
+    assert says(problems.find_machine_errors(Plan(), MachineState(filters_ipv4=False)), "are open")
+    assert says(problems.find_machine_errors(Plan(), attrs.evolve(MACHINE, filters_ipv4=False)), "")
+
+
+@pytest.mark.parametrize(
+    ("mode", "expected"),
+    [("back", False), ("none", False), ("container:db", False), ("lan", True), ("host", True), ("container:vpn", True)],
+)
+def test_a_container_that_is_neither_captured_nor_held_is_open(mode, expected):
+    failed = container("failed", network=mode, network_mode=mode)
+    wanted = make_plan(state_of(failed, container("db"), container("vpn", {})))
+    assert problems.is_open(Failure(failed, ""), wanted) == expected
+
+
+@pytest.mark.parametrize(
+    ("labels", "mode", "expected"),
+    [
+        *(({each: "1"}, "", INJECT) for each in sorted(KNOWN_LABELS - {INJECT})),
+        ({"sidecar.istio.io/injcet": "true"}, "", f"did you mean {INJECT}?"),
+        ({"istio-injection": "enabled"}, "", INJECT),
+        ({**LABELLED, "meshd.dev/hosts": "a.test"}, "", f"did you mean {HOST}?"),
+        ({**LABELLED, "proxy.istio.io/config": "{}"}, "", "does not support"),
+        ({**LABELLED, INTERCEPTION_MODE: "NONE"}, "", "TPROXY"),
+        ({**LABELLED, HOST: "a.test"}, "container:db", "move it"),
+        ({**LABELLED, HOST: "a.test", "version": "v1"}, "", ""),
+        ({INJECT: "false"}, "", ""),
+    ],
+)
+def test_a_label_without_effect_has_a_warning(labels, mode, expected):
+    state = state_of(container("db"), container("web", labels, network_mode=mode))
+    assert says(problems.find_unused_labels(state, make_plan(state)), expected)
+
+
+@pytest.mark.parametrize(
+    ("exposed", "labels", "listening", "port", "expected"),
+    [
+        ((22, 3000), {}, {22, 3000}, 3000, ""),
+        ((22,), {}, {2222, 3000}, 3000, ""),
+        ((80, 9000), {}, {80, 9000}, 80, ""),
+        ((3000,), {}, {9090}, 3000, "no program listens"),
+        ((), {}, {7000, 8080}, 7000, "also listens at 8080"),
+        ((), {PORTS: "8080,7000"}, {7000, 8080}, 8080, ""),
+        ((), {PORTS: "22,3000"}, {22, 3000}, 22, "not for HTTP"),
+        ((), {}, set(), None, "no port"),
+    ],
+)
+def test_a_published_host_gets_the_port_for_http_or_a_warning(exposed, labels, listening, port, expected):
+    workload = workload_of(container("git", {HOST: "git.test", **labels}, exposed=[f"{each}/tcp" for each in exposed]))
+    assert next((number for number, _ in workload.with_listening(listening)), None) == port
+    assert says(problems.find_site_problem(workload, listening, listening), expected)
