@@ -42,6 +42,7 @@ from meshd.proxy.admin.server import (
 from meshd.proxy.dependencies import ignore_ejection, ignore_problem
 from meshd.proxy.engine import Engine
 from meshd.telemetry.logs.writer import FLUSH_INTERVAL, LogWriter, open_sink
+from meshd.telemetry.metrics.expiry import SWEEP_INTERVAL, SeriesExpiry
 from meshd.telemetry.metrics.process import ProcessMetrics
 from meshd.telemetry.metrics.prometheus import Registry
 from meshd.telemetry.observers import Observer
@@ -221,9 +222,17 @@ class Proxy:
             assert self._idle_ports is not None
             proxy_nursery.start_soon(self._idle_ports.run)
             proxy_nursery.start_soon(self._report_ready, engine, feed)
+            proxy_nursery.start_soon(self._expire_series)
             await self._quit.wait()
             await self.drain()
             proxy_nursery.cancel_scope.cancel()
+
+    async def _expire_series(self) -> None:
+        expiry = SeriesExpiry(self.registry())
+        while True:
+            await trio.sleep(SWEEP_INTERVAL)
+            for _ in expiry.sweep():
+                await trio.lowlevel.checkpoint()
 
     def _make_idle_ports(
         self, deps: ProcessDependencies, reserved: Mapping[Address, Listener], feed: Feed

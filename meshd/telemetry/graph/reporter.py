@@ -10,6 +10,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from functools import partial
 from operator import sub
 from typing import Any, Final
+from weakref import WeakKeyDictionary
 
 import attrs
 
@@ -96,18 +97,18 @@ class ServiceGraphReporter:
     def __init__(self, registry: Callable[[], Registry]) -> None:
         """``registry``: returns the registry with all metrics."""
         self._registry = registry
-        self._marks: Marks = {}
+        # A strong reference would keep a series from expiring.
+        self._marks: WeakKeyDictionary[Counter | Histogram, tuple[int, ...]] = WeakKeyDictionary()
 
     def collect(self) -> Iterator[tuple[PendingReport, ...]]:
         """The new data: empty steps, between which other tasks can run, and then the whole report."""
         sums: dict[CallKey, _Sum] = {}
-        present: Marks = {}
         families = {family.name: family for family in self._registry().families}
         for name, names, what in _METRICS:
             children: Mapping[Labels, Any] = families[name].children if name in families else {}
             for number, (labels, child) in enumerate(tuple(children.items())):
                 now = child.counts if what == "times" else (int(_total(child)),)
-                before = present[child] = self._marks.get(child, (0,) * len(now))
+                before = self._marks.get(child, (0,) * len(now))
                 if now != before:
                     key, outcome = _classify(_known_labels(labels, names))
                     found = sums.setdefault(key, _Sum())
@@ -115,9 +116,7 @@ class ServiceGraphReporter:
                     found.marks[child] = now
                 if number % SERIES_PER_STEP == SERIES_PER_STEP - 1:
                     yield ()
-        # Removed series are forgotten.
-        self._marks = present
-        yield tuple((found.seen(key), partial(present.update, found.marks)) for key, found in sums.items())
+        yield tuple((found.seen(key), partial(self._marks.update, found.marks)) for key, found in sums.items())
 
 
 def _total(child: Counter | Histogram) -> float:

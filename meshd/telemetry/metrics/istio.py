@@ -39,7 +39,7 @@ from meshd.telemetry.metrics.labels import (
     PeerLabels,
     intended_cluster,
 )
-from meshd.telemetry.metrics.prometheus import Counter, Family, Histogram, NamedLabels, Registry
+from meshd.telemetry.metrics.prometheus import Counter, Family, Histogram, NamedLabels, Registry, SeriesCaches
 from meshd.telemetry.observers import ObserverContext, Reader
 
 if TYPE_CHECKING:
@@ -167,7 +167,7 @@ def _count_with_overrides(context: ObserverContext, measures: BothMeasures, requ
         for shape in (*side.shapes, *Side(each, connections, node).shapes):
             if shape is not None:
                 keep_series(context.kept, shape.family, reporter if shape.has_reporter else "", shape.names)
-        chosen = requests.read if side.usual else OverriddenRequests(side, requests.labels, context.wall_clock).read
+        chosen = requests.read if side.usual else OverriddenRequests(side, requests.labels, context).read
         sides.append(None if each.disabled else chosen)
     return dispatch_by_side(*sides)
 
@@ -194,6 +194,7 @@ class RequestMetrics:
         self._response_bytes = registry.histogram("istio_response_bytes", "Bytes of response bodies.", REQUEST_LABELS)
         self._series: dict[tuple[object, ...], RequestSeries] = {}
         self._labels: dict[tuple[object, ...], tuple[str, ...]] = {}
+        self._caches = SeriesCaches(registry, self._series, self._labels)
 
     @property
     def families(self) -> tuple[Family[Counter] | Family[Histogram], ...]:
@@ -382,7 +383,8 @@ class MessageMetrics:
         self._usual = telemetry.measures is None
         self._series: dict[tuple[object, ...], tuple[Counter, ...]] = {}
         self._last_key: tuple[object, ...] = ()
-        self._last: tuple[Counter, ...] = ()
+        self._last: list[tuple[Counter, ...]] = []
+        self._caches = SeriesCaches(registry, self._series, self._last)
 
     def series(self, exchange: Exchange) -> tuple[Counter, ...]:
         """The metrics for a call whose server is known: for request and response messages."""
@@ -395,9 +397,11 @@ class MessageMetrics:
             exchange.upstream_peer,
         )  # fmt: skip
         # As in ``RequestMetrics.read``, comparing identical objects is faster than hashing.
-        if key != self._last_key:
+        if key != self._last_key or not self._last:
             found = self._series.get(key)
             if found is None:
                 found = put_or_reset(self._series, key, self._counters.children(exchange, "grpc"), MAX_CACHED_SERIES)
-            self._last_key, self._last = key, found
-        return self._last
+            self._last_key = key
+            self._last.clear()
+            self._last.append(found)
+        return self._last[0]

@@ -5,19 +5,21 @@ A process without a metrics page regularly reports what its counters have gained
 even when a process ends. Gauges are current values: those of a process that has ended are removed.
 
 A report is JSON. It contains the names of families and series only once. Later reports use their numbers, in the
-order of the names.
+order of the names. The process with the page keeps a series until all others have released it; then it can expire.
 """
 
 from __future__ import annotations
 
 import json
 from collections.abc import Iterator, Mapping
+from itertools import count
 from typing import Any, Final
 
 import attrs
 
 from meshd.errors import ConfigError
-from meshd.telemetry.metrics.prometheus import Counter, Gauge, Histogram, NamedLabels, Registry
+from meshd.telemetry.metrics.expiry import total_of
+from meshd.telemetry.metrics.prometheus import Counter, Family, Gauge, Histogram, NamedLabels, Registry
 
 SLICE_SERIES: Final = 100
 """Number of series that are checked in one step: this takes a millisecond when all of them are new, and a thirtieth of
@@ -47,11 +49,15 @@ class _Rows:
     """The number of the series; the increase of a counter, or the value of a gauge."""
     buckets: list[tuple[int, list[int], float]] = attrs.field(factory=list)
     """The number of the series; the increase of a histogram."""
+    released: list[int] = attrs.field(factory=list)
+    """The numbers of the series that this process no longer has."""
 
     def encode(self) -> bytes:
         """The report in JSON; b"" when there is nothing to report."""
         parts = (self.families, self.series, self.numbers, self.buckets)
-        return json.dumps(parts, separators=(",", ":")).encode() if any(parts) else b""
+        return (
+            json.dumps((*parts, *self.released), separators=(",", ":")).encode() if any(parts) or self.released else b""
+        )
 
 
 class WorkerMetrics:
@@ -61,7 +67,34 @@ class WorkerMetrics:
         self._registry = registry
         self._families: dict[object, int] = {}
         self._series: dict[Counter | Histogram, int] = {}
+        self._numbers = count()
         self._gauges: dict[Counter, float] = {}
+
+    def sweep(self) -> Iterator[bytes]:
+        """Release the series that have nothing to report and no user, in steps as ``reports``."""
+        families: list[Family[Any]] = [family for family in self._registry.families if family.kind != "gauge"]
+        self._registry.clear_caches()
+        yield _Rows(released=self._release_removed(families)).encode()
+        for family in families:
+            keys = list(family.children)
+            for start in range(0, len(keys), SLICE_SERIES):
+                numbers = [self._release(family, labels) for labels in keys[start : start + SLICE_SERIES]]
+                yield _Rows(released=[number for number in numbers if number is not None]).encode()
+
+    def _release_removed(self, families: list[Family[Any]]) -> list[int]:
+        """A new configuration may have removed series or whole families."""
+        removed = set(self._series).difference(self._gauges, *(family.children.values() for family in families))
+        return [self._series.pop(child) for child in removed]
+
+    def _release(self, family: Family[Any], labels: tuple[str, ...] | NamedLabels) -> int | None:
+        children = family.children
+        if children.get(labels) not in self._series or total_of(children[labels]):
+            return None
+        number = self._series.pop(children[labels])
+        if family.release(labels):
+            return number
+        self._series[children[labels]] = number
+        return None
 
     def reports(self) -> Iterator[bytes]:
         """The changes, in steps between which other tasks can run. A step may be empty."""
@@ -78,7 +111,7 @@ class WorkerMetrics:
                         bounds, finer = (child.bounds, child.finer) if isinstance(child, Histogram) else ((), ())
                         what = (family.kind, family.name, family.help, family.label_names)
                         rows.families.append((*what, bounds, finer, family.configured is not None))
-                    number = self._series[child] = len(self._series)
+                    number = self._series[child] = next(self._numbers)
                     rows.series.append((self._families[family], values))
                 self._add_changes(number, child, rows)
                 checked += 1
@@ -106,7 +139,8 @@ class _Names:
     """The families and series that one process has named so far."""
 
     families: list[Any] = attrs.field(factory=list)
-    series: list[Counter | Histogram] = attrs.field(factory=list)
+    series: dict[int, Counter | Histogram] = attrs.field(factory=dict)
+    numbers: Iterator[int] = attrs.field(factory=count)
 
 
 class Totals:
@@ -131,7 +165,7 @@ class Totals:
         """
         names = self._names.setdefault(process, _Names())
         try:
-            families, series, numbers, buckets = json.loads(report)
+            families, series, numbers, buckets, *released = json.loads(report)
             names.families.extend(self._family(*each) for each in families)
             for family, values in series:
                 self._name(names, family, values)
@@ -139,7 +173,9 @@ class Totals:
                 self._count(process, names.series[number], value)
             for number, counts, total in buckets:
                 _histogram(names.series[number]).add(counts, total)
-        except (ValueError, TypeError, IndexError, RecursionError) as error:
+            for number in released:
+                del names.series[number]
+        except (ValueError, TypeError, LookupError, RecursionError) as error:
             raise ConfigError(f"the report of metrics is invalid: {error!s:.200}") from error
 
     def forget(self, process: int) -> None:
@@ -167,7 +203,7 @@ class Totals:
         found = names.families[family]
         own = len(values) != len(found.label_names) or isinstance(next(iter(values), ""), list)
         child = found.named(tuple((str(name), str(value)) for name, value in values)) if own else found.labels(*values)
-        names.series.append(child)
+        names.series[next(names.numbers)] = child
         if found.name in MAXIMUM_GAUGES:
             self._highest.add(child)
 

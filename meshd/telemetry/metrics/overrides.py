@@ -20,8 +20,8 @@ from meshd.telemetry.attributes import FinishedExchange, vocabulary
 from meshd.telemetry.cel.compiler import NoValue, Run, Vocabulary, as_text, compile_cel
 from meshd.telemetry.cel.parser import CelError
 from meshd.telemetry.metrics.labels import UNKNOWN
-from meshd.telemetry.metrics.prometheus import Counter, Family, Histogram
-from meshd.telemetry.observers import Read, Reader, is_server_side
+from meshd.telemetry.metrics.prometheus import Counter, Family, Histogram, SeriesCaches
+from meshd.telemetry.observers import ObserverContext, Read, Reader, is_server_side
 
 MAX_CACHED_SERIES: Final = 4096
 """Maximum number of remembered combinations of labels for each side and snapshot."""
@@ -144,14 +144,13 @@ def _value(text: str, known: Vocabulary) -> Callable[[FinishedExchange], str]:
 class OverriddenRequests:
     """The metrics of requests on one side, when some have changes."""
 
-    def __init__(
-        self, side: Side, labels: Callable[[Exchange], tuple[str, ...]], wall_clock: Callable[[], float]
-    ) -> None:
+    def __init__(self, side: Side, labels: Callable[[Exchange], tuple[str, ...]], context: ObserverContext) -> None:
         """``labels`` returns the usual labels."""
         self._side = side
         self._labels = labels
-        self._wall_clock = wall_clock
+        self._wall_clock = context.wall_clock
         self._series: dict[tuple[tuple[str, ...], tuple[str, ...]], tuple[Any, ...]] = {}
+        self._caches = SeriesCaches(context.registry, self._series)
 
     def read(self, exchanges: Iterator[Exchange], now: float) -> None:
         """Count finished requests."""

@@ -7,7 +7,7 @@ an increment is a single addition. All changes are synchronous, so no locks are 
 The number of series in a family is limited, because label values may come from peers. Beyond the limit, values are
 added to a series whose labels are ``overflow``, except labels with few possible values: the side, the protocol and
 the class of responses. Dashboards add up values by these labels, so the sums for them stay correct. Values beyond the
-limit are also counted.
+limit are also counted. ``expiry.py`` removes unused series.
 
 ``render`` returns the page in slices. The caller lets other tasks run between two slices, because a page with ten
 thousand series must not delay requests.
@@ -18,9 +18,10 @@ Source: Prometheus text exposition format 0.0.4.
 from __future__ import annotations
 
 import math
+import weakref
 from bisect import bisect_left, bisect_right
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from typing import Final, Generic, TypeVar, cast
+from typing import Any, Final, Generic, TypeVar, cast
 
 from meshd.errors import ConfigError
 
@@ -111,7 +112,7 @@ MILLISECOND_BUCKETS: Final = (
 class Counter:
     """A number that only grows. Created by ``Family.labels``."""
 
-    __slots__ = ("_source", "value")
+    __slots__ = ("__weakref__", "_source", "value")
 
     def __init__(self) -> None:
         self.value: float = 0
@@ -156,7 +157,7 @@ class Gauge(Counter):
 class Histogram:
     """Counts observations by bucket, with their sum and number."""
 
-    __slots__ = ("_bound_texts", "_bounds", "_counts", "total")
+    __slots__ = ("__weakref__", "_bound_texts", "_bounds", "_counts", "total")
 
     def __init__(self, bounds: Sequence[float], bound_texts: Sequence[str]) -> None:
         """All ``bounds`` must be floats, because comparing a float with an int takes five times as long.
@@ -306,8 +307,30 @@ class Family(Generic[Child]):
             del self._children[labels]
             self._texts.pop(labels, None)
 
+    @property
+    def is_full(self) -> bool:
+        """Whether a new series would count as overflow."""
+        return len(self._children) >= self._limit
+
+    def release(self, labels: tuple[str, ...] | NamedLabels) -> bool:
+        """Remove a series unless other code can still count in it, such as an open connection. Return whether it is gone.
+
+        Python's count of references decides this, so the users of a series do not have to register.
+        """
+        reference = weakref.ref(self._children[labels])
+        if getattr(reference(), "_source", None) is not None:
+            return False
+        # The placeholder keeps the position on the page.
+        self._children[labels] = self._make()
+        if (child := reference()) is not None:
+            self._children[labels] = child
+            return False
+        del self._children[labels]
+        self._texts.pop(labels, None)
+        return True
+
     def _make_child(self, values: tuple[str, ...] | NamedLabels) -> Child:
-        if len(self._children) >= self._limit:
+        if self.is_full:
             if self._on_overflow is not None:
                 self._on_overflow()
             values = overflow_label_values(self.label_names, values)
@@ -346,6 +369,14 @@ class Family(Generic[Child]):
         return f"{self.name}{suffix} {number(value)}\n"
 
 
+class SeriesCaches:
+    """The caches of series that one object has. They are registered as long as that object keeps this one."""
+
+    def __init__(self, registry: Registry, *caches: dict[Any, Any] | list[Any]) -> None:
+        self.caches = caches
+        registry._caches.add(self)
+
+
 class Registry:
     """All metrics of one process. Created when the process starts, and passed to all its parts.
 
@@ -358,11 +389,18 @@ class Registry:
         self.catch_up: Callable[[], None] = lambda: None
         """Called before the metrics are read."""
         self._families: dict[str, Family[Counter] | Family[Gauge] | Family[Histogram]] = {}
+        self._caches: weakref.WeakSet[SeriesCaches] = weakref.WeakSet()
         self._overflow = self.counter(
             "meshd_metrics_series_overflow_total",
             "Observations that were added to the overflow series because a metric had too many series.",
             ("metric",),
         )
+
+    def clear_caches(self) -> None:
+        """Let all users find their series again. A cache would keep an unused series, or stay with an overflow series."""
+        for each in self._caches:
+            for cache in each.caches:
+                cache.clear()
 
     def counter(self, name: str, text: str, labels: tuple[str, ...] = ()) -> Family[Counter]:
         """A family of counters. If the name exists, the same family is returned.
