@@ -41,7 +41,7 @@ class Rotation:
     """The longest pause after the expiry. Until there is a new certificate, no request succeeds (as
     ``Backoff.most``)."""
     max_sleep: float = 5 * MINUTES
-    """The clock may be set during a sleep. Check it at least this often."""
+    """The longest time between two readings of the clock. A jump of the clock ends a sleep earlier."""
     min_interval: float = 1 * SECONDS
     """The shortest time between two successful renewals. Certificates become shorter and shorter when the CA's own one
     is about to expire."""
@@ -76,9 +76,12 @@ class Rotation:
             return Freshness.ALARM
         return Freshness.DUE if now >= not_before + life * self.fraction else Freshness.FRESH
 
-    def sleep(self, due: float, now: float) -> float:
-        """Return the seconds to sleep before the next check of the clock; 0 if the time has come."""
-        return max(0.0, min(due - now, self.max_sleep))
+    def sleep(self, due: float, now: float, not_before: float = 0.0) -> float:
+        """Return the seconds to sleep before the next check of the clock; 0 if the time has come.
+
+        It has also come if the clock was set back to before ``not_before``, the start of the present certificate.
+        """
+        return 0.0 if now < not_before else max(0.0, min(due - now, self.max_sleep))
 
     def retry_after(self, failures: int, remaining: float, draw: float) -> float:
         """Return the seconds to wait after a failed renewal.

@@ -29,6 +29,7 @@ import trio
 
 from meshd.app.settings import Workload as Account
 from meshd.config.model.findings import Finding
+from meshd.net import clock_jumps
 from meshd.net.memory import Wire
 from meshd.testing import topology
 from meshd.testing.apps import DEFAULT_RESPONSE, Script
@@ -95,7 +96,9 @@ class Mesh:
         self.directory = directory
         self._settings = settings
         self._opened = trio.current_time()
-        self.clocks = Clocks()
+        self.clocks = clocks = Clocks()
+        # This sum jumps with the clock of each machine.
+        nursery.start_soon(clock_jumps.watch, lambda: clocks() + sum(clocks.off.values()))
         self._machines = Machines(nursery, directory, settings.seed, self.clocks, self._wait)
         self._machines.adapters = settings.beside
         self.network = self._machines.network

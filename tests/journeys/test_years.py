@@ -18,9 +18,9 @@ YEAR = 365 * DAY
 
 
 async def pass_by(mesh: Mesh, seconds: float) -> None:
-    """Let time go by; everybody looks at the clock within five minutes."""
-    mesh.clocks.leap(seconds - 310)
-    await mesh.sleep(310)
+    """Let time go by; everybody looks at the clock within seconds."""
+    mesh.clocks.leap(seconds - 10)
+    await mesh.sleep(10)
     cut_between_sidecars(mesh)
 
 
@@ -52,7 +52,7 @@ async def test_a_clock_that_is_an_hour_off(mesh: Mesh) -> None:
     for off in (HOUR, -HOUR):
         mesh.clocks.off[page.ip] = off
         for _ in range(2):
-            await pass_by(mesh, 12 * HOUR)
+            await pass_by(mesh, 8 * HOUR)
             await call(mesh)
     mesh.clocks.off[page.ip] = -DAY
     await pass_by(mesh, 400)

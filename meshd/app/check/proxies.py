@@ -80,6 +80,10 @@ def check_proxies(
         away = [f"{row['name']}: {row['absent']}" for row in rows if row["status"] == status]
         if away:
             yield Line(PROXIES, ERROR, f"{len(away)} of {len(rows)} {what}", first_details(away), hint)
+    if expired := [f"{row['name']}: {when}" for row in rows if row["absent"] and (when := _expiry(row, now))]:
+        text = f"{len(expired)} of {len(rows)} are not connected, and their mesh certificate has expired"
+        hint = "a proxy that has joined with a token must join again; `meshd check` on its machine shows how"
+        yield Line(PROXIES, ERROR, text, first_details(expired), hint)
     # The last known values of the other proxies may be wrong now.
     connected = [row for row in rows if not row["absent"]]
     all_connected = len(connected) == len(rows)
@@ -158,14 +162,16 @@ def _health_problem(row: Row) -> str:
     return row["trouble"] or "the service does not respond" if row["health"] == "UNHEALTHY" else ""
 
 
-def _certificate_check(now: float) -> _ProxyCheck:
-    def ended(row: Row) -> str:
-        until = row["certificate"]
-        return f"at {until}" if until and datetime.fromisoformat(until).timestamp() <= now else ""
+def _expiry(row: Row, now: float) -> str:
+    """When the last known certificate of a proxy has expired; "" if it is valid."""
+    until = row["certificate"]
+    return f"at {until}" if until and datetime.fromisoformat(until).timestamp() <= now else ""
 
+
+def _certificate_check(now: float) -> _ProxyCheck:
     hint = "`meshd check` on their machines shows the reason and the solution"
     good = ("all have a valid mesh certificate", "the others have a valid mesh certificate")
-    return _ProxyCheck(ended, good, "have an expired mesh certificate", hint)
+    return _ProxyCheck(lambda row: _expiry(row, now), good, "have an expired mesh certificate", hint)
 
 
 _PROXY_CHECKS: Final = (

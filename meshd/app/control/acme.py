@@ -60,7 +60,7 @@ class StoredTurn:
     _until: float = attrs.field(default=0.0, init=False)
 
     async def take(self) -> bool:
-        if self.wall_clock() < self._until - LEASE_TTL / 2:
+        if self._until - LEASE_TTL <= self.wall_clock() < self._until - LEASE_TTL / 2:
             return True
         try:
             self._until = await self.agreement.settle(self._take)
@@ -100,7 +100,7 @@ class SharedHosts:
         """Write the own hosts if necessary. Returns the hosts of all control planes."""
         found, now, directory = set(own), self.wall_clock(), self.state / ACME
         hosts, again = self._written
-        if own != hosts or (own and now >= again):
+        if own != hosts or (own and not again - LEASE_TTL <= now < again):
             try:
                 text = json.dumps({"hosts": own, "until": now + LEASE_TTL}).encode()
                 files.write(files.ensure_directory(directory) / f"{HOSTS_FILE_PREFIX}{self._digest}.json", text)

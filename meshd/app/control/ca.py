@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable
+from contextlib import suppress
 from pathlib import Path
 
 import attrs
@@ -24,7 +25,7 @@ from meshd.control.ca.signing.rotation import Reports, RotationSteps
 from meshd.control.ca.signing.source import Source
 from meshd.control.ca.signing.upstream import PROBE_LIMITS, Renewal, UpstreamCa, Vault
 from meshd.control.ca.signing.vault import VaultSettings
-from meshd.errors import ConfigError
+from meshd.errors import ConfigError, IdentityError
 from meshd.telemetry.metrics.prometheus import Registry
 
 logger = logging.getLogger(__name__)
@@ -92,6 +93,10 @@ def open_signing_authority(settings: ControlSettings, state: Path, wall_clock: C
     plugin: Source | None = FileSource(files) if files is not None else None
     if settings.vault is not None:
         plugin = UpstreamCa(state, "vault", settings.vault.origin)
+    if plugin is None and settings.state_key is None and settings.state_secret is None:
+        # If the repair fails, the next step reports the root with the remedy.
+        with suppress(IdentityError, OSError):
+            OwnCa(state, settings.trust_domain, wall_clock).repair_start()
     return open_authority(
         state,
         settings.trust_domain,

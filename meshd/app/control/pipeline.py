@@ -48,6 +48,7 @@ from meshd.control.sources.sidecars import workloads
 from meshd.control.sources.sidecars.merge import SidecarMergeCache
 from meshd.control.sources.supervisor import State, Supervisor
 from meshd.control.store.apply import ChangeDependencies, ConfigurationChanger
+from meshd.net import clock_jumps
 from meshd.net.linux import own_addresses
 from meshd.persistent import as_tuple, difference
 
@@ -166,8 +167,7 @@ class ConfigPipeline:
         """Sign with a new key only after all proxies that verify tokens know it."""
         tokens = self._components.node_agents.tokens
         while True:
-            # The system time may change during this pause.
-            await trio.sleep(min(tokens.time_to_rotation, KEY_CHECK_INTERVAL))
+            await clock_jumps.sleep(min(tokens.time_to_rotation, KEY_CHECK_INTERVAL))
             mesh = self._components.publisher.mesh
             if mesh is not None and mesh.jwks != tokens.jwks:
                 self._publish(Change.CONTENT)

@@ -14,7 +14,7 @@ from typing import Any, Final, TypeVar
 import attrs
 
 from meshd.certs.acme.problems import BAD_NONCE, RATE_LIMITED, AcmeError
-from meshd.certs.acme.schedule import RESTART_RETRY_DELAY, Lifetime, retry_delay
+from meshd.certs.acme.schedule import MAX_QUERY_INTERVAL, RESTART_RETRY_DELAY, Lifetime, retry_delay
 from meshd.errors import ConfigError
 
 T = TypeVar("T")
@@ -113,6 +113,16 @@ def next_task(record: CertificateRecord) -> tuple[float, Task]:
     if certificate is not None and 0 < certificate.ask_at < renew_at:
         return certificate.ask_at, Task.ASK
     return renew_at, Task.ORDER
+
+
+def without_future_times(record: CertificateRecord, now: float) -> CertificateRecord:
+    """Return a record whose pauses keep their length after the clock was set back."""
+    certificate, failure = record.certificate, record.failure
+    if failure is not None and failure.at > now:
+        record = attrs.evolve(record, failure=attrs.evolve(failure, at=now, next_at=now + failure.next_at - failure.at))
+    if certificate is not None and certificate.ask_at > now + MAX_QUERY_INTERVAL:
+        record = attrs.evolve(record, certificate=attrs.evolve(certificate, ask_at=now))
+    return record
 
 
 def reset_backoff(record: CertificateRecord) -> CertificateRecord:

@@ -35,6 +35,7 @@ from meshd.certs.acme.records import (
     next_task,
     reset_backoff,
     with_failure,
+    without_future_times,
 )
 from meshd.certs.acme.schedule import next_query_delay, recommended_time, retry_delay
 from meshd.certs.acme.snapshot import SnapshotAdditions, problem_of_host
@@ -42,6 +43,7 @@ from meshd.certs.acme.storage import StateFiles
 from meshd.certs.spiffe.svid import SecretMaterial, utc_text
 from meshd.certs.tls.contexts import Credential
 from meshd.errors import ConfigError
+from meshd.net import clock_jumps
 from meshd.net.clients.http import ClientContext
 from meshd.protocol.snapshot.root import ACME_CERTIFICATE, ACME_CHALLENGE
 from meshd.units import SECONDS
@@ -49,7 +51,7 @@ from meshd.units import SECONDS
 logger = logging.getLogger(__name__)
 
 MAX_SLEEP: Final = 3600 * SECONDS
-"""The clock may be set during a sleep. Look at it at least this often."""
+"""The longest time between two readings of the clock. A jump of the clock ends a sleep earlier."""
 SAVE_RETRY_DELAY: Final = 300 * SECONDS
 """The pause before a record is stored again after a failure."""
 FOLLOW_INTERVAL: Final = 1 * SECONDS
@@ -249,13 +251,14 @@ class AutomaticCertificates:
                     if self.turn is not None:
                         wait = min(wait, self.turn.interval)
                     for host in self._records.keys() - self._busy:
+                        self._records[host] = without_future_times(self._records[host], now)
                         at, task = next_task(self._records[host])
                         if at > now:
                             wait = min(wait, at - now)
                             continue
                         self._busy.add(host)
                         step_nursery.start_soon(self._step, host, task)
-                    with trio.move_on_after(wait):
+                    with clock_jumps.move_on_after(wait):
                         await self._woken.wait()
         finally:
             self._authority.close()

@@ -176,6 +176,17 @@ def make_root(trust_domain: str, now: float, *, lifetime: float = ROOT_LIFETIME)
     return CaMaterial(to_pem(certificate), key_to_pem(key))
 
 
+def backdate_root(material: CaMaterial, now: float) -> str:
+    """Issue a root again, so that it is valid now. Its key, name and end stay the same."""
+    key = load_key(material.key_pem)
+    root, _ = load_certificate(material, spki(key))
+    end = root.not_valid_after_utc.timestamp()
+    builder = start_certificate(root.subject, root.subject, root.public_key(), now - MAX_BACKDATE, end)
+    for each in root.extensions:
+        builder = builder.add_extension(each.value, each.critical)
+    return to_pem(builder.sign(key, hash_for(key)))
+
+
 def cross_sign_root(signer: x509.Certificate, key: CertificateIssuerPrivateKeyTypes, root: x509.Certificate) -> str:
     """Cross-sign another root. Peers that trust this root then accept the other one (RFC 4210, section 4.4).
 

@@ -1,6 +1,6 @@
-"""Remembers the machines whose TLS handshakes fail because they and the control plane trust different roots. Pure.
+"""Remembers the proxies that cannot connect: they trust another root, or have no valid certificate. Pure.
 
-Such a proxy cannot send any request, so only its address is known. It tries again every few seconds. This
+Such a proxy cannot register, so little more than its address is known. It tries again every few seconds. This
 distinguishes it from a person who has used ``curl`` without the root certificate.
 """
 
@@ -31,10 +31,38 @@ class _Series:
 
 
 @attrs.define(eq=False)
-class RootMismatches:
-    """The failed handshakes by host. Times are seconds on a steady clock."""
+class RepeatedFailures:
+    """The failed attempts by host. Times are seconds on a steady clock."""
 
     _series: dict[str, _Series] = attrs.field(factory=dict, init=False)
+
+    def count(self, host: str, problem: str, now: float) -> None:
+        """Count a failed attempt."""
+        before = self._series.pop(host, None)
+        if before is None or now - before.last > MAX_PAUSE:
+            before = _Series(now, now, 0, problem)
+        put_newest(self._series, host, _Series(before.first, now, before.attempts + 1, problem), MAX_HOSTS)
+
+    def repeat(self, host: str, now: float) -> None:
+        """Count an attempt that a rate limit has ended, if the last one has failed."""
+        if host in self._series:
+            self.count(host, self._series[host].problem, now)
+
+    def forget(self, host: str) -> None:
+        """An attempt has succeeded."""
+        self._series.pop(host, None)
+
+    def problems(self, now: float) -> dict[str, str]:
+        """Return the hosts that still fail again and again, each with its problem."""
+        return {
+            host: each.problem
+            for host, each in sorted(self._series.items())
+            if now - each.last <= MAX_PAUSE and each.last - each.first >= MIN_DURATION and each.attempts >= MIN_ATTEMPTS
+        }
+
+
+class RootMismatches(RepeatedFailures):
+    """The handshakes that fail because the two sides trust different roots."""
 
     def note(self, host: str, error: MeshdError, now: float) -> None:
         """Count a failed handshake, if a root is its reason."""
@@ -44,15 +72,4 @@ class RootMismatches:
             problem = "it does not trust the root of the control plane"
         else:
             return
-        before = self._series.pop(host, None)
-        if before is None or now - before.last > MAX_PAUSE:
-            before = _Series(now, now, 0, problem)
-        put_newest(self._series, host, _Series(before.first, now, before.attempts + 1, problem), MAX_HOSTS)
-
-    def problems(self, now: float) -> dict[str, str]:
-        """Return the hosts that still fail again and again, each with its problem."""
-        return {
-            host: each.problem
-            for host, each in sorted(self._series.items())
-            if now - each.last <= MAX_PAUSE and each.last - each.first >= MIN_DURATION and each.attempts >= MIN_ATTEMPTS
-        }
+        self.count(host, problem, now)

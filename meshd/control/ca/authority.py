@@ -130,6 +130,7 @@ SIGNING_ROOT: Final = "signing-root.pem"
 directory as a state directory."""
 AUDIT_LOG: Final = "audit.log"
 ROTATE_COMMANDS: Final = "`meshd ca rotate prepare` and `meshd ca rotate activate --force`"
+FUTURE_ROOT_HINT: Final = f"if the clock is right, {ROTATE_COMMANDS} make a new root; then restart all proxies, and let other machines join again"
 
 
 class Authority:
@@ -399,6 +400,8 @@ def open_authority(
             _cross_sign_from_own(own, authority, roots)
     except IdentityError as error:
         hint = "" if source is not own or not own.has_ended() else f"; {ROTATE_COMMANDS} make another"
+        if source is own and own.is_from_future():
+            hint = f"; {FUTURE_ROOT_HINT}"
         raise ConfigError(f"{error}{hint}", origin=source.origin) from error
     except OSError as error:
         raise ConfigError(

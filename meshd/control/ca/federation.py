@@ -30,6 +30,7 @@ from meshd.config.kinds.mesh.config import CertificateData
 from meshd.config.kinds.problems import Level
 from meshd.config.model.findings import Finding
 from meshd.errors import IdentityError, MeshdError
+from meshd.net import clock_jumps
 from meshd.protocol.messages.proxy import MAX_PEM
 
 log = logging.getLogger(__name__)
@@ -111,13 +112,16 @@ class FederatedDomains:
         """Fetch published bundles regularly, until cancelled. Errors are logged, and the fetch is repeated."""
         while True:
             self._wake = trio.Event()
-            now = trio.current_time()
+            now, jumps = trio.current_time(), clock_jumps.count()
             # A hung endpoint must not delay the others. ``_refresh`` handles the expected errors.
             async with trio.open_nursery() as fetch_nursery:
                 for url in [url for url, due in self._due.items() if due <= now]:
                     fetch_nursery.start_soon(self._refresh, url)
-            with trio.move_on_at(min(self._due.values(), default=math.inf)):
+            with clock_jumps.move_on_after(max(0.0, min(self._due.values(), default=math.inf) - trio.current_time())):
                 await self._wake.wait()
+            if clock_jumps.count() != jumps:
+                # The other domains may have replaced their roots while this machine slept.
+                self._due = dict.fromkeys(self._due, -math.inf)
 
     async def _refresh(self, url: str) -> None:
         if url not in self._due:

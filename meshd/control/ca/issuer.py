@@ -15,21 +15,23 @@ from collections.abc import Awaitable, Callable
 from random import Random
 
 import attrs
-import trio
 
 from meshd.certs.authority import Subject
 from meshd.certs.renewal import Rotation
 from meshd.certs.spiffe.id import SpiffeId
 from meshd.certs.spiffe.svid import Identity
 from meshd.certs.x509.ca_keys import check_request, request_pin
+from meshd.control.api.handshakes import RepeatedFailures
 from meshd.control.api.requests import Caller, Refusal, ServiceAccount, is_loopback
 from meshd.control.audit import AuditLog
 from meshd.control.ca.authority import Authority
+from meshd.control.ca.bans import NODE
 from meshd.control.ca.serials import machine_prefix, prefix_of
 from meshd.control.ca.tokens import TokenStore
 from meshd.errors import IdentityError
+from meshd.net import clock_jumps
 from meshd.net.token_bucket import Buckets, Rate
-from meshd.protocol.messages.proxy import CONTROL_PATH, CertificateRequest, CertificateResponse
+from meshd.protocol.messages.proxy import CONTROL_PATH, CertificateRequest, CertificateResponse, is_name
 
 log = logging.getLogger(__name__)
 
@@ -76,6 +78,8 @@ class Issuer:
         self._failures = Buckets(rates.failures)
         self.issued = 0
         self.refused = 0
+        self.locked_out = RepeatedFailures()
+        """The proxies without a valid certificate that cannot get one. They can send no other request."""
 
     def is_local(self, caller: Caller) -> bool:
         """Whether the caller is the control plane's own user.
@@ -122,6 +126,7 @@ class Issuer:
         except IdentityError as error:
             raise self._refuse(caller, by, error, now) from error
         self.issued += 1
+        self.locked_out.forget(_name_of(caller))
         bundle = self._authority.bundle
         return CertificateResponse(
             issued.chain_pem,
@@ -149,6 +154,7 @@ class Issuer:
     def _limit(self, caller: Caller, now: float) -> None:
         wait = self._requests.take(caller.key, now) or self._failures.wait_for(caller.peer.host, now)
         if wait:
+            self.locked_out.repeat(_name_of(caller), now)
             raise Refusal(429, "too_many_requests", "too many certificate requests", retry_after=wait)
 
     def _authenticate(self, caller: Caller, request: CertificateRequest) -> tuple[SpiffeId, str, str]:
@@ -195,12 +201,17 @@ class Issuer:
         self.refused += 1
         self._failures.take(caller.peer.host, now)
         self._record_refusal(caller, by, str(error))
+        if caller.spiffe is None and not self._is_banned(caller.node):
+            self.locked_out.count(_name_of(caller), str(error), now)
         if caller.spiffe is None and not caller.bearer:
             hint = (
                 "create a join token with `meshd token create`, and pass it to the proxy with --token or --token-file"
             )
             return Refusal(401, "no_credential", str(error), hint=hint)
         return Refusal(403, "identity_refused", str(error))
+
+    def _is_banned(self, node: str) -> bool:
+        return any(ban.key == (NODE, node) for ban in self._authority.bans.all)
 
     def _record_refusal(self, caller: Caller, by: str, why: str) -> None:
         self._audit.write(
@@ -211,6 +222,10 @@ class Issuer:
             peer=str(caller.peer),
             why=why,
         )
+
+
+def _name_of(caller: Caller) -> str:
+    return f"{caller.node} at {caller.peer.host}" if is_name(caller.node) else caller.peer.host
 
 
 def _check_identity(request: CertificateRequest, namespace: str, service_account: str, proof: str) -> None:
@@ -266,9 +281,9 @@ class ControlIdentity:
             self.renew()
         due = self._due()
         while True:
-            wait = self._rotation.sleep(due, self._wall_clock())
+            wait = self._rotation.sleep(due, self._wall_clock(), self.current.not_before if self.current else 0.0)
             if wait:
-                await trio.sleep(wait)
+                await clock_jumps.sleep(wait)
                 continue
             try:
                 self.renew()
@@ -277,7 +292,7 @@ class ControlIdentity:
                 failures += 1
                 log.error("the control plane cannot renew its own certificate", extra={"error": str(error)})  # noqa: TRY400 - no bug of ours
                 remaining = self._end() - self._wall_clock()
-                await trio.sleep(self._rotation.retry_after(failures, remaining, self._rng.uniform(0, 1)))
+                await clock_jumps.sleep(self._rotation.retry_after(failures, remaining, self._rng.uniform(0, 1)))
 
     def _due(self) -> float:
         if self.current is None:

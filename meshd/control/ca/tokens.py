@@ -35,6 +35,8 @@ DEFAULT_TTL = 10 * MINUTES
 MAX_TTL = 30 * DAYS
 USED_TOKEN_RETENTION = 1 * DAYS
 """How long a used or expired token stays in the list, so that the error message can give the reason."""
+MAX_CLOCK_SKEW = 120 * MINUTES
+"""A token from further in the future is refused. After a correction of the clock, it would be valid for too long."""
 MAX_TOKEN_LENGTH = 256
 """The longest accepted token, in characters."""
 
@@ -77,7 +79,7 @@ class Token:
         """``used``, ``expired`` or ``valid``."""
         if self.used:
             return "used"
-        return "expired" if now >= self.expires else "valid"
+        return "valid" if self.created - MAX_CLOCK_SKEW <= now < self.expires else "expired"
 
 
 class TokenStore:
@@ -169,6 +171,11 @@ class TokenStore:
         # An agent may not know its machine's name in the mesh yet. The token contains it.
         if token.node and token.node != node and (node or not token.for_machine):
             raise IdentityError(f"the join token is only for the node {token.node!r}")
+        if self._wall_clock() < token.created - MAX_CLOCK_SKEW:
+            raise IdentityError(
+                "the join token has a date in the future: check the clock of the control plane, and create a new "
+                "token with `meshd token create`"
+            )
         if self._wall_clock() >= token.expires:
             what = "been used already" if token.used else "expired"
             raise IdentityError(f"the join token has {what}: create a new one with `meshd token create`")

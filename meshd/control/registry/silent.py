@@ -39,6 +39,12 @@ class _SilentProxy:
     """Its last registration, if callers could reach it."""
     injected: tuple[Workload, ...] = ()
     """Its last registration, if it was injected into a pod."""
+    noticed: float = 0.0
+    """When the control plane began to miss it. After a sleep of the machine, this is long after ``since``."""
+
+    @property
+    def listed_since(self) -> float:
+        return self.noticed or self.since
 
 
 class SilentNodes:
@@ -71,13 +77,13 @@ class SilentNodes:
     def rows(self) -> tuple[SilentNode, ...]:
         """The silent proxies of the last day, for ``proxy-status``."""
         oldest = self._wall_clock() - RETENTION_PERIOD
-        return tuple(SilentNode(each.node, each.since) for each in self._silent.values() if each.since > oldest)
+        return tuple(SilentNode(each.node, each.since) for each in self._silent.values() if each.listed_since > oldest)
 
     @property
     def workloads(self) -> tuple[GraphNode, ...]:
         """The workloads of the silent proxies, for the service graph."""
         oldest = self._wall_clock() - RETENTION_PERIOD
-        found = (each.workload for each in self._silent.values() if each.since > oldest)
+        found = (each.workload for each in self._silent.values() if each.listed_since > oldest)
         return tuple(each for each in found if each != NO_WORKLOAD)
 
     def load(self) -> None:
@@ -101,6 +107,7 @@ class SilentNodes:
             workload_of(node),
             (attrs.evolve(node.workload, silent=True),) if node.workload.serves else (),
             (node.workload,) if is_injected(node.workload) else (),
+            self._wall_clock(),
         )
         self._prune()
         self._notify()
@@ -114,7 +121,7 @@ class SilentNodes:
         before = len(self._silent)
         oldest = self._wall_clock() - RETENTION_PERIOD
         for key, each in tuple(self._silent.items()):
-            if each.since <= oldest or len(self._silent) > MAX_SILENT_PROXIES:
+            if each.listed_since <= oldest or len(self._silent) > MAX_SILENT_PROXIES:
                 del self._silent[key]
         return len(self._silent) != before
 

@@ -244,7 +244,7 @@ AGENT_TIMEOUT = 15.0
 def absent_agents(rows: Iterable[NodeStatus], now: float) -> Iterator[AbsentNode]:
     """Yield the node agents that are not connected. ``now``: seconds since the epoch."""
     for each in rows:
-        if now - each.last_seen > AGENT_TIMEOUT:
+        if abs(now - each.last_seen) > AGENT_TIMEOUT:
             reason = f"it has not sent a request since {utc_text(each.last_seen)}"
             yield AbsentNode(each.name, each.namespace, each.service_account, reason)
 

@@ -79,7 +79,7 @@ def _without_reports(contents: Mapping[str, bytes | None]) -> dict[str, bytes]:
 
 
 def _root_files(contents: Files) -> set[str]:
-    return {name for name in contents if name.startswith("roots/") and name.endswith(".pem")}
+    return {name for name in contents if name.startswith("roots/") and name.lower().endswith(".pem")}
 
 
 @attrs.define(eq=False)

@@ -379,9 +379,8 @@ class AsyncTokenCheck:
 
     async def load_keys(self, exchange: Exchange) -> None:
         """Refresh old keys, and wait for those that the tokens of a request need."""
-        now = trio.current_time()
         for source, timeout in self.sources.items():
-            if now >= source.next_fetch:
+            if source.is_due(trio.current_time()):
                 await source.refresh_if_due(exchange, timeout)
         head = exchange.request
         if all((value := location.read(head)) is None or value in location.cache for location in self._check.locations):

@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import json
 import logging
+import math
 from typing import TYPE_CHECKING, Any, Final
 from urllib.parse import urlsplit
 
@@ -22,6 +23,7 @@ from meshd.errors import ConfigError, MeshdError
 from meshd.exchange import Exchange, Subrequest
 from meshd.net.clients.http import ServiceClient
 from meshd.net.clients.service import Limits, Service
+from meshd.net.clock_jumps import MIN_JUMP
 from meshd.net.http.headers import Headers, RequestHead
 from meshd.units import MINUTES
 
@@ -74,8 +76,20 @@ class KeySource:
         self.next_fetch = 0.0
         self._last_fetch = -MIN_FETCH_INTERVAL
         self._confirmed_at = 0.0
+        self._clock_offset = math.inf
+        """The wall clock minus Trio's clock at the last request."""
         self._failures = 0
         self._loaded: trio.Event | None = None
+
+    def is_due(self, now: float) -> bool:
+        """Whether the keys must be loaded again. They also age while the machine sleeps and Trio's clock stands still."""
+        offset = self._deps.wall_clock() - now
+        slept, self._clock_offset = offset - self._clock_offset, offset
+        if slept >= MIN_JUMP:
+            self.next_fetch -= slept
+            self._last_fetch -= slept
+            self._confirmed_at -= slept
+        return now >= self.next_fetch
 
     def refresh(self, exchange: Exchange, seconds: float) -> trio.Event:
         """Load the keys in the background, unless this is already in progress.

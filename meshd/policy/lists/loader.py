@@ -20,6 +20,7 @@ import trio
 
 from meshd.certs.tls.clients import client_context
 from meshd.errors import ConfigError, MeshdError
+from meshd.net import clock_jumps
 from meshd.net.backoff import Backoff
 from meshd.net.clients.http import ServiceClient
 from meshd.net.clients.service import Limits, Service, ServiceError
@@ -176,7 +177,7 @@ class ListRefresher:
                 self._fail(str(error))
             content.attempted.set()
             pause = self.refresh * (1 + REFRESH_JITTER * (2 * self.rng.random() - 1))
-            await trio.sleep(min(pause, RETRY_BACKOFF.after(failures, self.rng.random())) if failures else pause)
+            await clock_jumps.sleep(min(pause, RETRY_BACKOFF.after(failures, self.rng.random())) if failures else pause)
 
     async def _load(self) -> None:
         data = await self.origin.read()

@@ -31,6 +31,7 @@ from meshd.errors import (
     StartError,
     TlsAlert,
 )
+from meshd.net import clock_jumps
 from meshd.net.address import Address
 from meshd.protocol.messages.proxy import BundleResponse, CertificateRequest, CertificateResponse, read, write
 from meshd.proxy.agent.client import (
@@ -121,7 +122,7 @@ class Enrolment:
         identity = self._holder.current
         if identity is None or identity.serial == self._rootless:
             return False
-        return identity.not_after > self._deps.wall_clock()
+        return identity.not_before <= self._deps.wall_clock() < identity.not_after
 
     async def _establish_trust(self, keys: Keys) -> BootstrapTrust:
         """Find out how to authenticate the control plane without a valid identity.
@@ -130,11 +131,18 @@ class Enrolment:
             IdentityError: neither roots nor a pin are configured, or the control plane does not match them.
             Unreachable, ControlError: as ``Channel.request``.
         """
-        expired = self._holder.current
-        if expired is not None:
-            # An expired certificate proves nothing, but its roots are still valid.
-            return BootstrapTrust(expired.bundle_pem, SpiffeId.parse(expired.spiffe_id).trust_domain)
-        return await self._configured_trust(keys)
+        identity, now = self._holder.current, self._deps.wall_clock()
+        if identity is None:
+            return await self._configured_trust(keys)
+        # An invalid certificate proves nothing, but its roots are still trusted.
+        roots = identity.bundle_pem
+        if now < identity.not_before:
+            summaries = await keys.describe(roots)
+            if all(now < each.not_before for each in summaries):
+                # The control plane gives a root from the future an earlier start, and keeps its key.
+                bundle = await self._fetch_unverified()
+                roots = pinned_roots(bundle, await keys.describe(bundle.pem), summaries[0].pin).pem
+        return BootstrapTrust(roots, SpiffeId.parse(identity.spiffe_id).trust_domain)
 
     async def _configured_trust(self, keys: Keys) -> BootstrapTrust:
         config = self._config
@@ -396,9 +404,12 @@ class Enrolment:
         rotation, rng = self._config.rotation, self._deps.rng
         due, failures = self._due(), 0
         while True:
-            wait = rotation.sleep(due, self._deps.wall_clock())
+            identity = self._holder.current
+            wait = rotation.sleep(due, self._deps.wall_clock(), identity.not_before if identity else 0.0)
             if wait > 0 and not self._renew_now.is_set():
-                with trio.move_on_after(wait):
+                # A correction of the clock may have ended the need for a renewal.
+                failures, self._logged = 0, None
+                with clock_jumps.move_on_after(wait):
                     await self._renew_now.wait()
                 continue
             try:
@@ -408,7 +419,7 @@ class Enrolment:
                 failures += 1
                 remaining = self._log_failure(error, failures)
                 least = error.retry_after if isinstance(error, ControlError) else 0.0
-                await trio.sleep(max(rotation.retry_after(failures, remaining, rng.random()), least))
+                await clock_jumps.sleep(max(rotation.retry_after(failures, remaining, rng.random()), least))
 
     async def _renew(self, channel: Channel) -> None:
         # After its expiry, the certificate proves nothing. A reusable token may still be valid.
@@ -436,7 +447,7 @@ class Enrolment:
         freshness = self._config.rotation.freshness(identity.not_before, identity.not_after, now)
         # Log each new problem and each higher urgency once, not each attempt.
         if (freshness, str(error)) != self._logged or failures == 1:
-            urgent = freshness in (Freshness.ALARM, Freshness.EXPIRED)
+            urgent = freshness in (Freshness.ALARM, Freshness.EXPIRED, Freshness.NOT_YET)
             log.log(
                 logging.ERROR if urgent else logging.WARNING,
                 "the certificate has expired and cannot be renewed"
@@ -449,7 +460,7 @@ class Enrolment:
                 },
             )
         self._logged = freshness, str(error)
-        return identity.not_after - now
+        return 0.0 if freshness is Freshness.NOT_YET else identity.not_after - now
 
 
 def trust_of(identity: Identity) -> tuple[str, ...]:

@@ -28,6 +28,7 @@ from meshd.certs.x509.keygen import Keys
 from meshd.certs.x509.parser import KeyAndRequest
 from meshd.certs.x509.roots import TrustBundle, split_pem
 from meshd.errors import ConfigError, IdentityError
+from meshd.net import clock_jumps
 from meshd.net.token_bucket import Buckets, Rate
 from meshd.protocol.messages.node import (
     MAX_CERTIFICATE_BATCH,
@@ -66,7 +67,13 @@ class _RenewalPlan:
     """When to request an entry's certificate (wall clock), and the number of consecutive failures."""
 
     due: float = 0.0
+    not_before: float = 0.0
+    """The start of the certificate, or the time of the last failure. If the clock is set back further, the request is
+    due at once."""
     failures: int = 0
+
+    def is_due(self, now: float) -> bool:
+        return not self.not_before <= now < self.due
 
 
 class NodeKeys:
@@ -91,6 +98,11 @@ class NodeKeys:
         """Use the roots and revocation lists of the machine's own certificate."""
         before, self._node_identity = self._node_identity, identity
         if before is not None and trust_of(before) == trust_of(identity):
+            if failed := [plan for plan in self._plans.values() if plan.failures]:
+                # After a sleep of the machine, these requests have failed because its own certificate had expired.
+                for plan in failed:
+                    plan.due = 0.0
+                self._replace(attrs.evolve(self.snapshot))
             return
         domain = SpiffeId.parse(identity.spiffe_id).trust_domain
         own = attrs.evolve(TrustBundle.of(domain, identity.bundle_pem), revocations=identity.crl_pem)
@@ -164,7 +176,7 @@ class NodeKeys:
         }
         for name, each in alive.items():
             self._plans[name] = _RenewalPlan(
-                rotation.renew_at(each.not_before, each.not_after, self._deps.rng.uniform(-1, 1))
+                rotation.renew_at(each.not_before, each.not_after, self._deps.rng.uniform(-1, 1)), each.not_before
             )
         self._replace(attrs.evolve(self.snapshot, identities=alive))
 
@@ -181,7 +193,7 @@ class NodeKeys:
                     await self._wait_until([plan.due for plan in self._plans.values()], now)
 
     def _due(self, now: float) -> list[Entry]:
-        return [entry for entry in self.snapshot.entries if self._plans[entry.name].due <= now]
+        return [entry for entry in self.snapshot.entries if self._plans[entry.name].is_due(now)]
 
     async def _expire(self) -> NoReturn:
         """Remove expired certificates."""
@@ -196,9 +208,9 @@ class NodeKeys:
             await self._wait_until([each.not_after for each in alive.values()], now)
 
     async def _wait_until(self, moments: list[float], now: float) -> None:
-        """Wait until the first of these times, or until the data changes. The wall clock may be set in the meantime."""
+        """Wait until the first of these times, or until the data changes, or until the wall clock jumps."""
         seen = self.snapshot
-        with trio.move_on_after(self._config.rotation.sleep(min(moments, default=math.inf), now)):
+        with clock_jumps.move_on_after(self._config.rotation.sleep(min(moments, default=math.inf), now)):
             await self.wait_change(seen)
 
     async def _get(self, channel: Channel, entries: list[Entry]) -> None:
@@ -275,7 +287,7 @@ class NodeKeys:
         for name, each in accepted.items():
             draw = self._deps.rng.uniform(-1, 1)
             self._plans[name] = _RenewalPlan(
-                self._config.rotation.next_after(each.not_before, each.not_after, now, draw)
+                self._config.rotation.next_after(each.not_before, each.not_after, now, draw), each.not_before
             )
             log.info(
                 "a workload has received a certificate",
@@ -291,8 +303,9 @@ class NodeKeys:
         plan.failures += 1
         rotation, now = self._config.rotation, self._deps.wall_clock()
         identity = self.snapshot.identities.get(entry.name)
-        remaining = identity.not_after - now if identity is not None else 0.0
+        remaining = identity.not_after - now if identity is not None and identity.not_before <= now else 0.0
         pause = rotation.retry_after(plan.failures, remaining, self._deps.rng.random())
+        plan.not_before = now
         plan.due = now + max(pause, error.retry_after if isinstance(error, ControlError) else 0.0)
         return plan.failures
 
@@ -358,7 +371,7 @@ class NodeTokens:
 
     def _cached(self, key: _Key) -> JwtIdentity | None:
         found = self._tokens.get(key)
-        if found is None or self._wall_clock() >= (found.issued_at + found.expires_at) / 2:
+        if found is None or abs(self._wall_clock() - found.issued_at) >= (found.expires_at - found.issued_at) / 2:
             return None
         return put_newest(self._tokens, key, found, MAX_CACHED_TOKENS)
 

@@ -19,6 +19,7 @@ from meshd.certs.spiffe.svid import Identity, utc_text
 from meshd.certs.tls.pinning import read_leaf
 from meshd.certs.x509.roots import der, split_pem
 from meshd.errors import ConnectionLost, IdentityError, MeshdError
+from meshd.net import clock_jumps
 from meshd.net.grpc.calls import ClientCall, run_h2_client
 from meshd.net.grpc.wire import CallFailed, Code
 from meshd.net.http.abc import ClientStream
@@ -181,7 +182,7 @@ class WorkloadApiClient:
                 self._failures += 1
                 remaining = self._log_failure(str(error))
                 draw = self._deps.rng.random()
-                await trio.sleep(self._config.rotation.retry_after(self._failures, remaining, draw))
+                await clock_jumps.sleep(self._config.rotation.retry_after(self._failures, remaining, draw))
 
     def _take(self, found: Sequence[Identity]) -> bool:
         """Use the renewal of the present identity, and wait for the next one."""

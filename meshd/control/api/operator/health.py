@@ -17,12 +17,14 @@ from typing import Final
 import attrs
 import trio
 
+from meshd.certs.spiffe.svid import utc_text
 from meshd.certs.x509.crypto import describe
 from meshd.config.model.mesh import Mesh
 from meshd.control.api.context import ApiContext
 from meshd.control.api.handshakes import RootMismatches
 from meshd.control.api.operator.capture import CaptureCheck
 from meshd.control.audit import AuditLog
+from meshd.control.ca.authority import FUTURE_ROOT_HINT
 from meshd.control.ca.federation import FederatedDomains
 from meshd.control.ca.signing.expiry import SigningChain, check_chain
 from meshd.control.ca.signing.rotation import RootRotation
@@ -255,6 +257,10 @@ class Health:
         times = (signer.summary.not_before, signer.summary.not_after, signer.not_after, root.not_after)
         chain = SigningChain(authority.source.kind, *times, is_root=signer.summary.self_signed)
         yield from check_chain(chain, self.context.wall_clock())
+        if (begins := max(signer.summary.not_before, root.not_before)) > self.context.wall_clock():
+            text = f"the CA is not valid before {utc_text(begins)}, so proxies refuse all certificates"
+            remedy = FUTURE_ROOT_HINT if authority.source.kind == "own" else "if the clock is right, replace the CA"
+            yield Line(CONTROL, ERROR, text, hint=f"check the clock of the control plane; {remedy}")
         text = "the files of the CA cannot be used; the previous CA signs until the control plane stops"
         hint = "correct or restore the files before the next start of the control plane"
         yield from report(CONTROL, ERROR, text, (authority.problem,), hint)
@@ -339,6 +345,12 @@ class Health:
         yield from report(PROXIES, ERROR, text, (str(self.rotation.outdated),), hint)
 
     def _check_proxies(self) -> Iterator[Line]:
+        locked_out = self.context.issuer.locked_out.problems(trio.current_time())
+        text = (
+            "some proxies cannot connect, because their mesh certificate has expired, is not valid yet, or is missing"
+        )
+        hint = "check the clocks of these machines; then let them join again and restart the proxies, or stop them"
+        yield from report(PROXIES, ERROR, text, (f"{name}: {why}" for name, why in locked_out.items()), hint)
         for resource, text, hint in (
             (OWN_CERTIFICATE, "cannot renew their certificates", "run `meshd check` on their machines"),
             (OWN_STATE, "cannot write their state directories, which they need after a restart", DISK_HINT),

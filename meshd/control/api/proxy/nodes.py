@@ -187,7 +187,7 @@ class NodeAgentApi:
 
     def _is_connected(self, node: str) -> bool:
         agent = self._agents.get(node)
-        return agent is not None and (node in self._waiting or self._wall_clock() - agent.at <= AGENT_TIMEOUT)
+        return agent is not None and (node in self._waiting or abs(self._wall_clock() - agent.at) <= AGENT_TIMEOUT)
 
     def _row(self, node: str, agent: KnownNodeAgent) -> NodeStatus:
         encoded = self._current(node)

@@ -32,7 +32,7 @@ from pathlib import Path
 import attrs
 
 from meshd.certs import files
-from meshd.certs.x509.ca_keys import CaMaterial, make_root
+from meshd.certs.x509.ca_keys import CaMaterial, backdate_root, make_root
 from meshd.certs.x509.crypto import describe, load_certificates
 from meshd.certs.x509.roots import split_pem
 from meshd.errors import ConfigError, IdentityError
@@ -102,7 +102,9 @@ class Roots:
     def usable(self) -> Iterator[str]:
         """Yield all valid roots. Invalid ones are logged."""
         try:
-            texts = [(str(path), read_text(path.read_bytes())) for path in sorted(self.directory.glob("*.pem"))]
+            texts = [
+                (str(path), read_text(path.read_bytes())) for path in sorted(self.directory.glob("*.[pP][eE][mM]"))
+            ]
         except (OSError, NotText) as error:
             log.warning(
                 "the trusted roots cannot be read", extra={"directory": str(self.directory), "error": str(error)}
@@ -221,6 +223,8 @@ def valid_roots(origin: str, text: str, now: float) -> Iterator[str]:
 # The control plane's own root, and its successor: ``ca/`` and ``next-ca/`` of the state directory.
 
 CERTIFICATE, KEY, PLAN = "root.pem", "key.pem", "plan.json"
+EARLIEST_PLAUSIBLE_TIME = 1_735_689_600
+"""1 January 2025. A clock with an earlier time has not been set yet."""
 MAX_READ_ATTEMPTS = 5
 """Attempts to read a pair while another process replaces it."""
 
@@ -296,6 +300,32 @@ class OwnCa:
             return describe(_read_material(self.directory).certificate_pem)[0].not_after <= self.wall_clock()
         except (IdentityError, OSError):
             return False
+
+    def is_from_future(self) -> bool:
+        """Whether the root is not valid yet. Either the clock was ahead at its creation, or it is behind now."""
+        try:
+            return describe(_read_material(self.directory).certificate_pem)[0].not_before > self.wall_clock()
+        except (IdentityError, OSError):
+            return False
+
+    def repair_start(self) -> None:
+        """Let a root from the future begin now, if only this machine uses it. The state must not be shared.
+
+        The key stays, so nothing is lost if the present time is the wrong one. With tokens or operators, other
+        machines may have a copy of the root, and a wrong time would make expired credentials valid again.
+
+        Raises:
+            IdentityError, OSError: the root cannot be read or written.
+        """
+        if not self.is_from_future() or self.wall_clock() < EARLIEST_PLAUSIBLE_TIME:
+            return
+        if any(any((self.state / name).glob("*.json")) for name in ("tokens", "operators")):
+            return
+        with lock_roots(self.state):
+            root = backdate_root(self.read(), self.wall_clock())
+            files.write(files.ensure_directory(self.state / "roots") / f"{root_id(root)}.pem", root.encode("ascii"))
+            files.write(self.directory / CERTIFICATE, root.encode("ascii"))
+        log.warning("the root certificate began in the future, so it was issued again with the same key")
 
     def successor(self) -> Successor | None:
         """Return the prepared next root, if there is one.

@@ -20,23 +20,25 @@ import logging
 import math
 import os
 from collections.abc import Callable, Iterable
+from functools import partial
 from pathlib import Path
 
 import attrs
-import trio
 from cryptography import x509
 
 from meshd.certs import files
 from meshd.certs.authority import CertificateAuthority
 from meshd.certs.spiffe.svid import utc_text
+from meshd.certs.x509.ca_keys import MAX_BACKDATE
 from meshd.certs.x509.crl import list_blocks
 from meshd.certs.x509.crypto import load_certificates
 from meshd.control.ca.authority import SIGNING_ROOT, Authority, cross_sign_root
 from meshd.control.ca.signing.roots import OwnCa, Roots, Successor, lock_roots, root_id
 from meshd.control.ca.signing.schedule import RotationState, Step, due_step, external_root_step
 from meshd.control.registry.status import Node
-from meshd.control.replicas.agreement import SharedStateUnavailable
+from meshd.control.replicas.agreement import SharedStateUnavailable, SingleControlPlane
 from meshd.errors import MeshdError
+from meshd.net import clock_jumps
 from meshd.units import SECONDS
 
 log = logging.getLogger(__name__)
@@ -141,7 +143,7 @@ class Reports:
 
     def _is_alive(self, path: Path) -> bool:
         with contextlib.suppress(OSError):
-            return self._wall_clock() - path.stat().st_mtime < REPORT_TTL
+            return -MAX_BACKDATE < self._wall_clock() - path.stat().st_mtime < REPORT_TTL
         return False
 
 
@@ -225,7 +227,7 @@ class RotationSteps:
                     f"some proxies do not trust the new root yet: {proxies}. Wait for them, {FORCE_HINT}"
                 )
             present = self.own.read()
-            if not self.own.has_ended():
+            if not (self.own.has_ended() or self.own.is_from_future()):
                 before = CertificateAuthority(present, self.own.trust_domain, self.own.wall_clock)
                 cross_sign_root(self.roots, before, successor.material.certificate_pem)
             if successor.by_itself:
@@ -361,14 +363,18 @@ class RootRotation:
 
     async def run(self) -> None:
         """Check regularly, until cancelled."""
+        jumps = clock_jumps.count()
         try:
             while True:
+                # The time decides which roots and which banned certificates the proxies get.
+                refresh = partial(self.refresh, force_reload=jumps != clock_jumps.count())
+                jumps = clock_jumps.count()
                 try:
-                    await self._authority.agreement.settle(self.refresh)
+                    await self._authority.agreement.settle(refresh)
                 except SharedStateUnavailable:
                     # Other control planes may take another step at the same time.
-                    self.refresh(steps=False)
-                await trio.sleep(CHECK_INTERVAL)
+                    refresh(steps=False)
+                await clock_jumps.sleep(CHECK_INTERVAL)
         finally:
             self._steps.reports.end()
 
@@ -381,6 +387,8 @@ class RootRotation:
         """
         problem = ""
         try:
+            if force_reload and self._is_own and isinstance(self._authority.agreement, SingleControlPlane):
+                self._steps.own.repair_start()
             if force_reload or self._authority.changed():
                 self._reload()
             successor = self._steps.own.successor() if self._is_own else None
@@ -404,9 +412,11 @@ class RootRotation:
 
     def _follow_roots(self, before: Report) -> None:
         now, version = self._authority.wall_clock(), self._authority.bundle.version
-        if version != self._bundle[0]:
+        # The clock may have been set back.
+        self._waits_since = min(self._waits_since, now)
+        if version != self._bundle[0] or now < self._bundle[1]:
             self._bundle = version, now
-        if not set(before.roots) <= set(self.report.roots):
+        if not set(before.roots) <= set(self.report.roots) or now + PROPAGATION_TIME < self._removal_due < math.inf:
             self._removal_due = now + PROPAGATION_TIME
         elif now >= self._removal_due:
             self._removal_due = math.inf

@@ -33,6 +33,7 @@ from meshd.certs.x509.crypto import describe, make_key_and_request
 from meshd.certs.x509.parser import KeyAndRequest
 from meshd.control.ca.signing.vault import VaultSettings
 from meshd.errors import ConfigError, IdentityError, MeshdError
+from meshd.net import clock_jumps
 from meshd.net.backoff import Backoff
 from meshd.net.clients.http import ClientContext, ServiceClient
 from meshd.net.clients.service import TEMPORARY_STATUSES, Limits, Service, ServiceError, Trust, UntrustedServerError
@@ -186,7 +187,7 @@ class Renewal:
                     wait = self._rotation.sleep(self._rotation.renew_at(begins, ends, draw), self._wall_clock())
                 if wait and not self._source.renewal_requested:
                     self.error = None
-                    await trio.sleep(min(wait, CHECK_INTERVAL))
+                    await clock_jumps.sleep(min(wait, CHECK_INTERVAL))
                     continue
                 await self._obtain()
                 failures, draw = 0, self._rng.uniform(-1, 1)
@@ -196,7 +197,7 @@ class Renewal:
                 now = self._wall_clock()
                 late = self._rotation.freshness(begins, ends, now) in (Freshness.ALARM, Freshness.EXPIRED)
                 self._log_failure(error, logging.ERROR if late else logging.WARNING)
-                await trio.sleep(self._rotation.retry_after(failures, ends - now, self._rng.random()))
+                await clock_jumps.sleep(self._rotation.retry_after(failures, ends - now, self._rng.random()))
 
     async def retry(self) -> None:
         """Repeat a failed renewal now, so that ``problem`` is up to date."""
@@ -407,7 +408,7 @@ class Vault:
                     # The token may expire soon, so a server that does not respond is asked again early.
                     temporary = isinstance(error, ServiceError) and error.temporary
                     pause, problem = MIN_TOKEN_RENEWAL_INTERVAL if temporary else 10 * MINUTES, str(error)
-            await trio.sleep(min(max(pause, MIN_TOKEN_RENEWAL_INTERVAL), MAX_TOKEN_RENEWAL_INTERVAL))
+            await clock_jumps.sleep(min(max(pause, MIN_TOKEN_RENEWAL_INTERVAL), MAX_TOKEN_RENEWAL_INTERVAL))
 
     def _client(self, limits: Limits = LIMITS) -> ServiceClient:
         settings, login = self._settings, self._settings.login
