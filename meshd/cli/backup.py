@@ -13,7 +13,7 @@ from typing import Annotated, NamedTuple
 import attrs
 import typer
 
-from meshd.app.control.backup.archive import Backup, check_ca, pack, root_ids, unpack
+from meshd.app.control.backup.archive import Backup, check_ca, lost_root, pack, root_ids, unpack
 from meshd.app.control.backup.create import Installation, create_backup
 from meshd.app.control.backup.location import Location, read_location
 from meshd.app.control.backup.restore import REPLACEABLE_PARTS, Restore, RestoreOptions
@@ -96,6 +96,15 @@ def backup(
     verify: Annotated[
         bool, typer.Option("--verify", help="Only check that an existing backup is complete and has a usable CA.")
     ] = False,
+    abandon_root: Annotated[
+        str,
+        typer.Option(
+            "--abandon-root",
+            metavar="ID",
+            show_default=False,
+            help="Replace FILE although it is the backup of another CA, whose root has this ID.",
+        ),
+    ] = "",
 ) -> None:
     """Save the CA, tokens, bans, operators and the configuration in one file. The control plane can keep running.
 
@@ -108,7 +117,7 @@ def backup(
     if verify:
         print_message(f"{file} is intact: {describe(read_backup(file))}")
         return
-    _check_output(file)
+    previous = _check_output(file)
     installation = place.find_installation()
     # If an enabled control plane has lost its state, a backup with only the settings would hide this.
     has_only_proxies = installation.root and not (
@@ -122,6 +131,11 @@ def backup(
     if installation.root is not None:
         os.environ.update(store_variables(read_settings(installation.root)) | dict(os.environ))
     created = run_command(partial(create_backup, installation))
+    if previous is not None and (root := lost_root(previous.state, created.state)) not in ("", abandon_root):
+        raise StartError(
+            f"{file} stays, because it is the backup of another CA (root {root}), and may be its only copy. If the mesh "
+            f"has lost that CA, run `meshd restore {file}`. Otherwise use another name, or add --abandon-root {root}"
+        )
     data = pack(created)
     unpack(data)
     if file == STDIN:
@@ -131,7 +145,8 @@ def backup(
     print_message(f"saved {describe(created)}; keep the file secret, and copy it to another machine")
 
 
-def _check_output(file: str) -> None:
+def _check_output(file: str) -> Backup | None:
+    """Return the backup that a new one would replace."""
     if file == STDIN:
         if sys.stdout.isatty():
             raise typer.BadParameter("the output is a terminal: redirect it to a file", param_hint="FILE")
@@ -142,9 +157,10 @@ def _check_output(file: str) -> None:
                     f"{file} is not a file: give a name such as meshd-backup.tar.gz", param_hint="FILE"
                 )
             if data := Path(file).read_bytes():
-                unpack(data)
+                return unpack(data)
         except ConfigError as error:
             raise StartError(f"{file} exists and is not an intact backup, so it stays: use another name") from error
+    return None
 
 
 def _write(path: Path, data: bytes) -> None:
@@ -206,6 +222,12 @@ def restore(
     no_proxies: Annotated[
         bool, typer.Option("--no-proxies", help="Leave out the settings of sidecars, gateways and the node agent.")
     ] = False,
+    keep_tokens: Annotated[
+        bool,
+        typer.Option(
+            "--keep-tokens", help="Keep unused join tokens valid. Use it if no control plane has run since the backup."
+        ),
+    ] = False,
     dry_run: Annotated[bool, typer.Option("--dry-run", help="Make all checks, but change nothing.")] = False,
 ) -> None:
     """Restore a file of `meshd backup`. It checks first, and replaces nothing without --replace.
@@ -228,7 +250,7 @@ def restore(
         print_message(f"saved the present data in {path}")
 
     print_message(f"the backup has {describe(found)}")
-    options = RestoreOptions(print_message, keep, suffix, replace or (), not no_proxies, dry_run)
+    options = RestoreOptions(print_message, keep, suffix, replace or (), not no_proxies, dry_run, keep_tokens)
     postponed = run_command(lambda deps: Restore(found, installation, options, deps).run())
     if postponed:
         raise StartError(

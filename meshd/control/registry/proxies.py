@@ -42,6 +42,8 @@ log = logging.getLogger(__name__)
 
 
 MAX_FILE_SIZE = 256 * MIB
+RESTORED_MARK = "nodes.restored"
+"""This file beside the stored registrations says that they come from a backup."""
 MAX_UNREGISTERED_PROXIES = 1000
 """The number of unregistered proxies that are remembered."""
 DEBOUNCE_DELAY = 0.02 * SECONDS
@@ -98,6 +100,8 @@ class Nodes:
         """Set at the next change of the registrations. To wait again, read this attribute again."""
         self._deadline_moved = trio.Event()
         self._expired = 0
+        self.is_from_backup = False
+        """Whether the restored proxies may have left long ago. Those that do not return are then not missed."""
         self.home = ""
         """This machine's address as seen by other machines; "" before a proxy of another machine has registered."""
         self.remote: Mapping[NodeKey, Node] = {}
@@ -430,7 +434,7 @@ class Nodes:
         silent = [node for node in self._nodes.values() if node.deadline <= now]
         for node in silent:
             self._drop(node.key)
-            if node.key in self.remote_connected:
+            if node.key in self.remote_connected or (self.is_from_backup and not node.last_seen):
                 self._notify()
                 continue
             self._expired += 1
@@ -480,6 +484,7 @@ class NodeFile:
         """
         warning = "the stored registrations cannot be used and are ignored"
         saved = load_json(self._path, tuple[_SavedNode, ...], MAX_FILE_SIZE, warning) or ()
+        self._nodes.is_from_backup = self._path.with_name(RESTORED_MARK).exists()
         for each in saved:
             workload = Workload(each.namespace, each.service_account, each.name, each.registration, each.home)
             self._nodes.restore(NodeKey(each.spiffe_id, each.name), workload, each.trust_domain)
@@ -494,6 +499,8 @@ class NodeFile:
 
     def _save(self) -> None:
         save_json(self._path, tuple[_SavedNode, ...], tuple(_to_saved_node(node) for node in self._nodes))
+        if self._nodes.is_from_backup and all(node.last_seen for node in self._nodes):
+            self._path.with_name(RESTORED_MARK).unlink(missing_ok=True)
 
 
 def _to_saved_node(node: Node) -> _SavedNode:

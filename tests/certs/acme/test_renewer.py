@@ -20,6 +20,7 @@ from meshd.certs.acme.orders import Authority
 from meshd.certs.acme.renewer import AccountSettings, AutomaticCertificates
 from meshd.certs.acme.storage import StateFiles
 from meshd.certs.tls.clients import client_tls
+from meshd.net import clock_jumps
 from meshd.net.address import Address
 from meshd.net.clients.http import ClientContext
 from meshd.net.clients.service import Trust
@@ -486,3 +487,19 @@ async def test_certificates_of_another_authority_are_not_used(setup: Setup, auto
     files = StateFiles(setup.state, f"{URL}/directory")
     assert files.read(HOST) is not None
     assert StateFiles(setup.state, f"{URL}/other").read(HOST) is None
+
+
+async def test_a_renewal_follows_jumps_of_the_clock(setup, autojump_clock, nursery, monkeypatch) -> None:
+    made, begin = setup.certificates(), BEGIN
+    nursery.start_soon(made.run)
+    nursery.start_soon(clock_jumps.watch, setup.now)
+    await until(lambda: made.secret(NAME))
+    await trio.sleep(60)
+    first = made.secret(NAME)
+    setup.authority.failures += [Refused("serverInternal", "oh", 500)] * 100
+    monkeypatch.setattr(f"{__name__}.BEGIN", begin + 80 * DAY)
+    await until(lambda: "error" in row(made), most=10)
+    # The pause after this failure must not last for ten days.
+    setup.authority.failures.clear()
+    monkeypatch.setattr(f"{__name__}.BEGIN", begin + 70 * DAY)
+    await until(lambda: made.secret(NAME) != first, most=20)

@@ -25,6 +25,7 @@ from meshd.config.model.resource import NamedResource
 from meshd.control.audit import unexpired_certificates
 from meshd.control.ca.bans import IDENTITY, NODE, Ban
 from meshd.errors import IdentityError, StartError
+from meshd.net import clock_jumps
 from meshd.net.address import Address
 from meshd.net.memory import MemoryNetwork, StaticResolver
 from meshd.net.token_bucket import Rate
@@ -340,3 +341,26 @@ async def test_workloads_get_new_certificates_when_their_root_is_removed(
     found = agent.snapshot.identities["shop/payments"]
     assert before.bundle_pem not in found.bundle_pem
     assert accept(found.key_pem, found.chain_pem, found.bundle_pem).serial != before.serial
+
+
+@pytest.mark.slow
+async def test_programs_get_valid_keys_soon_after_a_jump_of_the_clock(
+    network, clock, tmp_path, nursery, autojump_clock
+) -> None:
+    control = ControlHarness(network, tmp_path / "jumps", clock)
+    await control.start(nursery)
+    control.publish_identities(identity("payments"))
+
+    async def prove(_channel):
+        return control.tokens.create("", "", node="web-1")[1]
+
+    config = AgentConfig(control=CONTROL, node="web-1", trust_bundle=control.authority.bundle.pem)
+    agent = NodeAgent(config, AgentDependencies(network, StaticResolver({}), Random(3), LocalKeyMaker(), clock), prove)
+    nursery.start_soon(agent.run)
+    nursery.start_soon(clock_jumps.watch, clock)
+    await until(agent, has("shop/payments"))
+    for days in (9, 2):
+        clock.skew = days * 86400
+        await trio.sleep(9)
+        found = agent.snapshot.identities["shop/payments"]
+        assert found.not_before < clock() < found.not_after

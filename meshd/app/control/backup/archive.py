@@ -17,6 +17,7 @@ import json
 import tarfile
 import zlib
 from collections.abc import Mapping
+from contextlib import suppress
 from typing import Any, Final
 
 import attrs
@@ -169,3 +170,29 @@ def root_ids(state: Files) -> frozenset[str]:
         except (KeyError, IdentityError):
             continue
     return frozenset(found)
+
+
+def lost_root(old: Files, new: Files) -> str:
+    """The ID of the root of an old state, unless a new state has this CA or a successor from a rotation."""
+    old_root, new_root = _own_root(old), _own_root(new)
+    if not old_root:
+        return min(root_ids(old), default="") if root_ids(old).isdisjoint(root_ids(new)) else ""
+    # A common trusted root proves nothing: after --abandon-root, the state still has the root, but not its key.
+    if new_root:
+        cross_signed = new.get(f"roots/{root_id(new_root)}.vouched", b"").decode("ascii", "replace")
+        with suppress(IdentityError):
+            if root_id(new_root) == root_id(old_root):
+                return ""
+            if load_certificates(old_root)[0].subject in {each.issuer for each in load_certificates(cross_signed)}:
+                return ""
+    return root_id(old_root)
+
+
+def _own_root(state: Files) -> str:
+    """The root whose key is in a state; "" if there is none."""
+    root = state.get("ca/root.pem", b"").decode("ascii", "replace")
+    try:
+        root_id(root)
+    except IdentityError:
+        return ""
+    return root

@@ -10,6 +10,7 @@ from typing import Final
 import attrs
 
 from meshd import __version__
+from meshd.app.control.backup import rollback
 from meshd.app.control.backup.archive import Backup, Files, root_ids
 from meshd.app.control.backup.configuration import Changes, Configuration, open_configuration
 from meshd.app.control.backup.create import Installation
@@ -44,6 +45,7 @@ class RestoreOptions:
     replace: Collection[str] = ()
     proxies: bool = True
     dry_run: bool = False
+    keep_tokens: bool = False
 
 
 @attrs.define(eq=False)
@@ -178,8 +180,11 @@ class Restore:
             self._report(f"the configuration in {store.place}: {format_count(len(changes), 'changed file')}")
 
     async def _write_state(self, state: DirectoryState | RemoteState) -> None:
-        old = "" if self.options.dry_run else await state.write(self.backup, self.options.suffix)
-        self._report(f"the state in {state.place}" + (f"; the old directory is now {old}" if old else ""))
-        self.options.report(
-            "repeat each `meshd cert ban`, `meshd operator remove` and `meshd token revoke` since the backup"
+        now, keep_tokens = self.deps.wall_clock(), self.options.keep_tokens
+        backup = attrs.evolve(
+            self.backup, state=rollback.prepare_state(self.backup.state, now, keep_tokens=keep_tokens)
         )
+        old = "" if self.options.dry_run else await state.write(backup, self.options.suffix)
+        self._report(f"the state in {state.place}" + (f"; the old directory is now {old}" if old else ""))
+        for warning in rollback.warnings(self.backup.state, self._present.state, now, keep_tokens=keep_tokens):
+            self.options.report(warning)
