@@ -132,7 +132,7 @@ class SocketListener(Generic[C]):
         now = trio.current_time()
         if now - self._last_overload >= OVERLOAD_LOG_INTERVAL:
             logger.warning(
-                "cannot accept connections at the moment: %s; new clients must wait (raise `ulimit -n`, or lower the connection limits)",
+                "cannot accept connections at the moment: %s; new clients must wait (raise the hard limit of `ulimit -n`, or lower the connection limits)",
                 error.strerror,
                 extra={"listener": str(self.address), "errno": errno.errorcode.get(error.errno, "")},
             )

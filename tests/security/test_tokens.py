@@ -13,6 +13,7 @@ from tests.config.model.patches.filters.cases import inserted
 from tests.fakes import answer, hang, reset
 from tests.interop.test_patched_filters import typed
 from tests.policy.signing import Signer
+from tests.proxy import harness
 from tests.proxy.harness import EPOCH
 from tests.security.proxies import LOGIN_CLUSTER, Proxy, start_proxy
 
@@ -70,6 +71,14 @@ async def test_after_a_long_pause_the_first_request_waits_for_current_keys(proxy
     publish(proxy, NEW)
     await skip(2 * REFRESH_INTERVAL + 1)
     assert await proxy.status("/", old) == 401
+
+
+async def test_keys_also_age_while_the_machine_sleeps(proxy: Proxy, autojump_clock, monkeypatch) -> None:
+    old = bearer(OLD)
+    assert await proxy.status("/", old) == 200
+    publish(proxy, NEW)
+    monkeypatch.setattr(harness, "EPOCH", harness.EPOCH + 2 * REFRESH_INTERVAL + 1)
+    assert (await proxy.status("/", old), len(proxy.login.requests)) == (401, 2)
 
 
 async def test_unknown_keys_cause_few_loads(proxy: Proxy, autojump_clock) -> None:

@@ -15,7 +15,7 @@ import logging
 import os
 import socket
 import sys
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import suppress
 from pathlib import Path
 from time import perf_counter
@@ -48,6 +48,7 @@ from meshd.protocol.snapshot import decoder, merkle
 from meshd.proxy.admin.server import Admin
 from meshd.proxy.upstream.endpoint import Ejection
 from meshd.telemetry.logs.writer import LogWriter
+from meshd.telemetry.metrics.expiry import SWEEP_INTERVAL
 from meshd.telemetry.metrics.merge import WorkerMetrics
 from meshd.telemetry.metrics.prometheus import Registry
 
@@ -322,14 +323,21 @@ class Worker:
 
     async def _report_regularly(self) -> None:
         """Report the counts. The supervisor also uses the reports to find workers that hang."""
+        swept_at = trio.current_time()
         with suppress(ConnectionLost):
             while True:
                 await trio.sleep(REPORT_INTERVAL)
                 await self._report()
+                if trio.current_time() >= swept_at + SWEEP_INTERVAL:
+                    swept_at = trio.current_time()
+                    await self._send_counts(self._metrics.sweep())
 
     async def _report(self) -> None:
+        await self._send_counts(self._metrics.reports())
+
+    async def _send_counts(self, reports: Iterator[bytes]) -> None:
         sent = False
-        for report in self._metrics.reports():
+        for report in reports:
             if report:
                 await self._send(messages.Counts(), report)
                 sent = True
