@@ -58,7 +58,7 @@ def test_the_first_call_waits_for_the_whole_mesh(engine):
 
 
 def test_the_database_keeps_its_address_and_sees_no_local_caller(engine):
-    engine.until(f"echo 'select inet_client_addr()' | {PSQL}", r"^127\.0\.0\.6$")
+    engine.until(f"echo 'select inet_client_addr()' | {PSQL}", r"^(172|192)\.")
     # The service ratings has no network in common with it.
     log = "docker logs store-ratings-1-sidecar 2>&1"
     engine.until(f"echo x | docker compose exec -T ratings nc db 5432 || true; {log}", "no Docker network in common")

@@ -128,11 +128,6 @@ def answer(node, url):
     return json.loads(node.until(call(url)).removeprefix("200 "))
 
 
-def assert_sees_client(node, pod):
-    address = node.get(f"pod {pod}")["status"]["podIP"]
-    assert answer(node, f"http://{address}:8080/")["peer"] == node.get("pod client -n shop")["status"]["podIP"]
-
-
 def pods(node, selector):
     found = node.get(f"pods -n shop -l {selector}")["items"]
     return [pod for pod in found if not pod["metadata"].get("deletionTimestamp")]
@@ -299,9 +294,10 @@ def test_unusual_pods_start(node):
     node.run("kubectl wait --for=condition=Ready pod/init --timeout=150s")
     assert node.get("pod init")["spec"]["initContainers"][0]["name"] == "istio-init"
     assert "ns/default" in node.until(f"kubectl exec init -- {' '.join(PROGRAM)} get http://reviews.shop/")
-    assert_sees_client(node, "init")
+    node.run("kubectl create service clusterip init --tcp=80:8080")
+    assert answer(node, "http://init.default/")["peer"] == node.get("pod client -n shop")["status"]["podIP"]
     assert_link_local_closed(node, "init")
-    node.run("kubectl delete pod init --wait=false")
+    node.run("kubectl delete pod,service init --wait=false")
 
 
 def test_a_pod_with_invalid_rules_gets_an_event_and_does_not_stop_the_node(node):
