@@ -1,9 +1,9 @@
 """The network of a proxy in a container. It translates between the addresses of Docker and those of the mesh.
 
-* An application may use the address of a container, from Docker's name server. The proxy treats it as the address of
-  that container's service.
+* A connection to the address of a container uses the listener of its service, and reaches that container
+  (``proxy/upstream/instances.py``).
 * Docker's name server knows a new container before the agent does. A connection to an unknown address of a Docker
-  network therefore waits, and one to the service of a container is never passed through in plain text.
+  network therefore waits, and one to a labelled container is never passed through in plain text.
 * A container has an address in each of its networks, but registers only one. The proxy uses the address in a network
   that both have. Without such a network the connection fails, as it does without the mesh.
 * Other machines connect to one port of the machine for each container. It accepts only mutual TLS, because Docker would
@@ -12,7 +12,6 @@
 
 from __future__ import annotations
 
-import logging
 import re
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
@@ -22,20 +21,26 @@ from typing import Final
 import attrs
 import trio
 
-from meshd.app.docker.messages import INBOUND_PORT, OUTBOUND_PORT, TUNNEL_PORT, ContainerState, Peer
-from meshd.errors import ConnectionLost
+from meshd.app.docker.messages import INBOUND_PORT, OUTBOUND_PORT, PROXY_PORTS, TUNNEL_PORT, ContainerState, Peer
+from meshd.app.docker.names import ContainerNames, container_addresses, registered_address
+from meshd.caches import put_or_reset
+from meshd.errors import ConnectionLost, Denied
 from meshd.net.abc import Connection, Listener
-from meshd.net.address import Address
+from meshd.net.address import Address, is_ip_literal
 from meshd.net.network import SocketListener, SocketNetwork
 from meshd.net.sniffing import inspect
 from meshd.net.tcp import SocketConnection
 from meshd.protocol.messages.docker import service_address
+from meshd.proxy.capture.records import Names
+from meshd.proxy.config import CompiledSnapshot
+from meshd.proxy.upstream.instances import DirectAddress, Instance, InstanceDestination
 from meshd.units import SECONDS
-
-logger = logging.getLogger(__name__)
 
 PEER_TIMEOUT: Final = 15 * SECONDS
 """How long a connection waits for the sidecar of a new container."""
+NEW_PORT_TIMEOUT: Final = 2 * SECONDS
+"""How long a connection waits until the agent has found a new port. Only ports of the service have protocol detection."""
+MAX_CACHED_PORTS: Final = 1024
 POLL_INTERVAL: Final = 0.02 * SECONDS
 HELLO_TIMEOUT: Final = 5 * SECONDS
 MAX_WAITING_CONNECTIONS: Final = 1024
@@ -53,8 +58,9 @@ Prepare = Callable[[SocketConnection], Awaitable[bool]]
 class PeerIndex:
     """The peers of a ``ContainerState``, by address."""
 
-    by_destination: dict[str, list[Peer]] = attrs.field(factory=dict)
-    """All containers of a service, by their addresses and that of the service."""
+    by_service: dict[str, list[Peer]] = attrs.field(factory=dict)
+    """All containers of a service, by its virtual address."""
+    by_address: dict[str, Peer] = attrs.field(factory=dict)
     by_registration: dict[tuple[str, int], Peer] = attrs.field(factory=dict)
 
     @classmethod
@@ -62,9 +68,8 @@ class PeerIndex:
         """Index the peers."""
         index = cls()
         for peer in peers:
-            same_service = index.by_destination.setdefault(service_address(peer.service), [])
-            same_service.append(peer)
-            index.by_destination.update(dict.fromkeys(peer.addresses, same_service))
+            index.by_service.setdefault(service_address(peer.service), []).append(peer)
+            index.by_address.update(dict.fromkeys(peer.addresses, peer))
             index.by_registration[peer.registered_host, peer.tunnel_port] = peer
         return index
 
@@ -80,7 +85,7 @@ class PeerIndex:
         """
         if not peer.addresses:
             raise ConnectionLost("this container has no Docker network in common with that one")
-        others = self.by_destination[service_address(peer.service)]
+        others = self.by_service[service_address(peer.service)]
         if peer.is_stopping and any(each.ports and each.addresses and not each.is_stopping for each in others):
             raise ConnectionLost("its container is stopping")
         return Address(peer.addresses[0], TUNNEL_PORT if peer.tunnel_port else port)
@@ -169,8 +174,7 @@ class ContainerNetwork:
 
     network: SocketNetwork
     nursery: trio.Nursery
-    find_service: Callable[[str, int], str]
-    """Returns the virtual address of a service; "" while the port has no endpoint."""
+    current_config: Callable[[], CompiledSnapshot | None]
     tunnels: tuple[Address, ...] = ()
     _state: ContainerState = attrs.field(factory=ContainerState, init=False)
     _peers: PeerIndex = attrs.field(factory=PeerIndex, init=False)
@@ -180,19 +184,54 @@ class ContainerNetwork:
     _outsiders: set[str] = attrs.field(factory=set, init=False)
     _passed_through: dict[str, PeerConnections] = attrs.field(factory=dict, init=False)
     """The connections for other addresses of the subnets, by address."""
+    _instances: dict[Address, Instance] = attrs.field(factory=dict, init=False)
+    _named: dict[str, tuple[str, ...]] = attrs.field(factory=dict, init=False)
+    """The results of ``_find_containers`` for one version of the snapshot. Many clients resolve a name for each call."""
+    _named_version: str = attrs.field(default="", init=False)
+    _unlisted: dict[Address, str] = attrs.field(factory=dict, init=False)
+    """The ports for which a connection has waited without result, with ``Peer.run``."""
 
     def adopt(self, state: ContainerState) -> None:
         """Use another state from now on."""
         self._state, self._peers = state, PeerIndex.of(state.peers)
+        self._instances.clear()
+        self._named.clear()
         for run in self._connections.keys() - {each.run for each in state.peers}:
             self._connections.pop(run).abort()
         self._subnets = tuple(ip_network(each, strict=False) for each in state.subnets)
         self._outsiders = set(state.outsiders)
         # A labelled container has got the address of an outsider. The agent releases it only after this state.
-        for host in self._passed_through.keys() & self._peers.by_destination.keys():
+        for host in self._passed_through.keys() & self._peers.by_address.keys():
             self._passed_through.pop(host).abort()
 
+    def with_local_names(self, names: Names) -> Names:
+        """See ``NamingNetwork``."""
+        return ContainerNames(names, self._find_containers)
+
+    def _find_containers(self, virtual_address: str) -> tuple[str, ...]:
+        config, peers = self.current_config(), self._peers.by_service.get(virtual_address)
+        if config is None or peers is None:
+            return ()
+        if config.snapshot.version != self._named_version:
+            self._named, self._named_version = {}, config.snapshot.version
+        if virtual_address not in self._named:
+            # A listener that cannot be loaded refuses the connections to the virtual address, with the reason.
+            with suppress(Denied):
+                self._named[virtual_address] = container_addresses(config, peers, self._state.address, self._is_local)
+        return self._named.get(virtual_address, ())
+
+    def _is_local(self, endpoint: Address) -> bool:
+        if self._peers.find_endpoint(endpoint) is not None:
+            return True
+        # The control plane may still list a container that has ended.
+        is_tunnel = endpoint.host == self._state.registered_host and endpoint.port not in PROXY_PORTS
+        return is_tunnel or (is_ip_literal(endpoint.host) and self._is_in_subnet(endpoint.host))
+
     async def connect(self, address: Address, *, source: str = "") -> Connection:
+        if isinstance(address, DirectAddress):
+            if (peer := self._peers.by_address.get(address.host)) is None:
+                raise ConnectionLost(ENDED)
+            return await self._connections.setdefault(peer.run, PeerConnections()).connect(self.network, address)
         # Only the connections to the application have a source.
         if not source and (peer := self._peers.find_endpoint(address)) is not None:
             route = self._peers.route(peer, address.port)
@@ -214,31 +253,64 @@ class ContainerNetwork:
         wanted = connection.original_destination()
         if wanted is None:
             return True
-        deadline = trio.current_time() + PEER_TIMEOUT
-        while self._must_wait(wanted) and trio.current_time() < deadline:  # noqa: ASYNC110 - two sources
+        began = trio.current_time()
+        while (limit := self._wait_limit(wanted)) > trio.current_time() - began:  # noqa: ASYNC110 - two sources
             await trio.sleep(POLL_INTERVAL)
-        peers = self._peers.by_destination.get(wanted.host)
-        if not peers:
-            if self._is_in_subnet(wanted.host):
-                # Not every address belongs to a container. Further connections to it need not wait.
-                self._outsiders.add(wanted.host)
-                self._passed_through.setdefault(wanted.host, PeerConnections()).add(connection)
-        elif found := self.find_service(peers[0].service, wanted.port):
-            connection.destination = Address(found, wanted.port)
-        elif wanted.host != service_address(peers[0].service) and any(each.may_serve(wanted.port) for each in peers):
-            details = {"service": peers[0].service, "port": wanted.port}
-            logger.info("connection refused: no container of the service is ready at this port", extra=details)
-            return False
+        if (peer := self._peers.by_address.get(wanted.host)) is not None:
+            if limit:
+                put_or_reset(self._unlisted, wanted, peer.run, MAX_CACHED_PORTS)
+            if wanted.port not in peer.excluded_ports and wanted.port not in PROXY_PORTS:
+                host = self._find_service(peer.service, wanted.port) or wanted.host
+                connection.destination = InstanceDestination(host, wanted.port, self._instance(peer, wanted))
+        elif peers := self._peers.by_service.get(wanted.host):
+            if found := self._find_service(peers[0].service, wanted.port):
+                connection.destination = Address(found, wanted.port)
+        elif self._is_in_subnet(wanted.host):
+            # Not every address belongs to a container. Further connections to it need not wait.
+            self._outsiders.add(wanted.host)
+            self._passed_through.setdefault(wanted.host, PeerConnections()).add(connection)
         return True
 
-    def _must_wait(self, wanted: Address) -> bool:
-        """Whether the agent or the control plane will soon tell more about a destination."""
-        peers = self._peers.by_destination.get(wanted.host)
-        if not peers:
-            return wanted.host not in self._outsiders and self._is_in_subnet(wanted.host)
-        if self.find_service(peers[0].service, wanted.port):
-            return False
-        return any((each.is_starting or wanted.port in each.ports) and not each.is_stopping for each in peers)
+    def _instance(self, peer: Peer, wanted: Address) -> Instance:
+        if wanted not in self._instances:
+            config = self.current_config()
+            assert config is not None, "only a configuration has listeners"
+            instance = Instance(
+                service=peer.service,
+                identity=f"{config.snapshot.telemetry.node.principal.partition('/ns/')[0]}/{peer.account}",
+                names=frozenset((*peer.names, *peer.addresses)),
+                # Clients prefer IPv6, but many applications listen only at IPv4.
+                address=Address(peer.addresses[0], wanted.port) if ":" in wanted.host else wanted,
+                registered=registered_address(peer, wanted.port),
+                is_stopping=peer.is_stopping,
+            )
+            put_or_reset(self._instances, wanted, instance, MAX_CACHED_PORTS)
+        return self._instances[wanted]
+
+    def _find_service(self, host: str, port: int) -> str:
+        """The virtual address of a service; "" while the port has no endpoint."""
+        config = self.current_config()
+        upstream = config.upstream(f"outbound|{port}||{host}") if config is not None else None
+        if config is None or upstream is None or not upstream.hosts:
+            return ""
+        return next(iter(upstream.cluster.addresses or config.names().find(host) or ()), "")
+
+    def _wait_limit(self, wanted: Address) -> float:
+        """How long a connection may wait until the agent or the control plane tells more about its destination."""
+        peer = self._peers.by_address.get(wanted.host)
+        peers = self._peers.by_service.get(wanted.host) if peer is None else [peer]
+        if peers is None:
+            return PEER_TIMEOUT if wanted.host not in self._outsiders and self._is_in_subnet(wanted.host) else 0
+        if peer is not None and not peer.has_sidecar and wanted.port not in peer.excluded_ports:
+            return PEER_TIMEOUT
+        if peer is not None and (not peer.may_serve(wanted.port) or self._unlisted.get(wanted) == peer.run):
+            return 0
+        running = [each for each in peers if not each.is_stopping]
+        if not running or self._find_service(peers[0].service, wanted.port):
+            return 0
+        if any(each.is_starting or wanted.port in each.ports for each in running):
+            return PEER_TIMEOUT
+        return 0 if peer is None else NEW_PORT_TIMEOUT
 
     def _is_in_subnet(self, host: str) -> bool:
         address = ip_address(host)

@@ -30,6 +30,7 @@ from meshd.net.address import Address
 from meshd.net.handover import BoundSocket, Channel, receive_sockets
 from meshd.net.network import SocketNetwork
 from meshd.protocol.messages.proxy import read
+from meshd.proxy.config import CompiledSnapshot
 from meshd.units import MIB, SECONDS
 
 STATE: Final = Path("/var/lib/meshd/proxy")
@@ -57,7 +58,7 @@ class ContainerProxy:
         deps.resources.opening = proxy.accepts_traffic
         async with trio.open_nursery() as nursery:
             tunnels = tuple(each.address for each in sockets if _is_tunnel(each.address))
-            network = ContainerNetwork(deps.network, nursery, self._find_service, tunnels)
+            network = ContainerNetwork(deps.network, nursery, self._current_config, tunnels)
 
             async def serve() -> None:
                 await proxy.run(attrs.evolve(deps, network=network, hostname=self.plan.hostname))
@@ -74,6 +75,9 @@ class ContainerProxy:
             nursery.cancel_scope.cancel()
 
     async def drain(self) -> None:
+        if not self.plan.is_gateway:
+            # An engine that stops signals all containers at once. A sidecar ends only after its application.
+            await trio.sleep_forever()
         if self._proxy is not None:
             await self._proxy.drain()
 
@@ -105,13 +109,9 @@ class ContainerProxy:
             if (status := proxy.agent_status()) is not None and status.certificate == Freshness.EXPIRED:
                 raise StartError("the certificate of this proxy has expired")
 
-    def _find_service(self, host: str, port: int) -> str:
+    def _current_config(self) -> CompiledSnapshot | None:
         engine = self._proxy.engine if self._proxy is not None else None
-        config = engine.config if engine is not None else None
-        upstream = config.upstream(f"outbound|{port}||{host}") if config is not None else None
-        if config is None or upstream is None or not upstream.hosts:
-            return ""
-        return next(iter(upstream.cluster.addresses or config.names().find(host) or ()), "")
+        return engine.config if engine is not None else None
 
 
 async def _report_ready(proxy: Proxy, channel: Channel) -> None:

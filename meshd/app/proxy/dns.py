@@ -7,6 +7,7 @@ import logging
 import socket
 from collections.abc import Awaitable, Callable
 from functools import partial
+from typing import Protocol, runtime_checkable
 
 import attrs
 import trio
@@ -71,6 +72,13 @@ class Ipv6Names:
         return self.names.owner(address)
 
 
+@runtime_checkable
+class NamingNetwork(Protocol):
+    """A ``Network`` in which some names of the mesh have other addresses."""
+
+    def with_local_names(self, names: Names) -> Names: ...
+
+
 def open_dns(
     settings: SidecarSettings, names: ServiceNames, deps: ProcessDependencies, engine: Engine, limits: DnsLimits
 ) -> tuple[Callable[[], Awaitable[None]], ...]:
@@ -91,9 +99,12 @@ def open_dns(
     if not read_resolv().servers:
         logger.warning("/etc/resolv.conf has no other name server: only names of the mesh are answered")
     prefers_ipv6 = settings.captured and settings.advertise is not None and ":" in settings.advertise.host
+    network = deps.network if isinstance(deps.network, NamingNetwork) else None
 
     def current_names() -> Names | None:
         current = names.current(engine)
+        if network is not None and current is not None:
+            current = network.with_local_names(current)
         return Ipv6Names(current) if prefers_ipv6 and current is not None else current
 
     server = DnsServer(

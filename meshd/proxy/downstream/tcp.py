@@ -16,11 +16,13 @@ from meshd.net.linger import wait_delivered
 from meshd.net.tcp import CHUNK, relay_until_end
 from meshd.net.timers import Timer
 from meshd.protocol.snapshot.listener import TcpProxy
+from meshd.protocol.snapshot.names import BLACK_HOLE
 from meshd.proxy.config import CompiledFilterChain, CompiledSnapshot
 from meshd.proxy.passthrough import application_host, connection_destination, host_at, host_for_server_name
 from meshd.proxy.upstream.balancer import RequestSource
 from meshd.proxy.upstream.cluster import PassthroughUpstream, Upstream, view
 from meshd.proxy.upstream.endpoint import Host
+from meshd.proxy.upstream.instances import InstanceDestination
 from meshd.telemetry.metrics.istio import TcpSeries
 
 MAX_HOST_SELECTIONS: Final = 5
@@ -94,9 +96,13 @@ class TcpConnection:
         tcp = self._chain.tcp
         assert tcp is not None
         upstream = self._choose(tcp)
+        called = exchange.connection.local
+        instance: Host | None = None
+        if isinstance(called, InstanceDestination) and upstream.cluster.name != BLACK_HOLE:
+            upstream, instance = called.instance.find_host(config.upstream, upstream)
         exchange.cluster = upstream.cluster.name
         await upstream.wait_ready()
-        host, other = await self._connect(upstream)
+        host, other = await self._connect(upstream, instance)
         exchange.upstream_local = str(other.local)
         exchange.upstream_link = ("", other.tls)
         exchange.upstream_mtls = other.tls is not None and bool(other.tls.peer_uri)
@@ -113,12 +119,12 @@ class TcpConnection:
             upstream.closed_tcp(host)
             series.closed.inc()
 
-    async def _connect(self, upstream: Upstream) -> tuple[Host, Connection]:
-        """A connection to one of the hosts."""
+    async def _connect(self, upstream: Upstream, instance: Host | None) -> tuple[Host, Connection]:
+        """A connection to the instance that the client has called, or else to one of the hosts."""
         exchange, tried = self._exchange, list[Host]()
 
         async def pick() -> Host:
-            picked = await self._host(upstream, tried)
+            picked = instance or await self._host(upstream, tried)
             tried.append(picked)
             exchange.attempts += 1
             host = view(upstream, picked, exchange.connection)
@@ -126,7 +132,7 @@ class TcpConnection:
             return host
 
         requested = upstream.cluster.headless and upstream.requested_host(exchange.connection) is not None
-        if requested or upstream.only is not None or isinstance(upstream, PassthroughUpstream):
+        if instance or requested or upstream.only is not None or isinstance(upstream, PassthroughUpstream):
             host = await pick()
             return host, await upstream.open_tcp(host)
         # Many clusters have a single host, so this module is often not needed.
@@ -159,7 +165,6 @@ class TcpConnection:
         exchange, snapshot = self._exchange, self._config.snapshot
         if error.flag is not ResponseFlag.NO_HEALTHY_UPSTREAM:
             return str(error)
-        from meshd.protocol.snapshot.names import BLACK_HOLE
         from meshd.proxy.reasons import bound_host, closed_connection_reason
 
         if exchange.cluster != BLACK_HOLE:

@@ -44,6 +44,7 @@ from meshd.proxy.upstream.endpoint import (
     Waiter,
     no_response_reason,
 )
+from meshd.proxy.upstream.instances import InstanceDestination
 from meshd.telemetry import peers
 
 AttemptsFactory = Callable[[ProxyExchange, Upstream, RoutePlan], UpstreamAttempts]
@@ -67,11 +68,17 @@ def forward(
     target = entry.only or target or _pick_target(exchange, entry)
     exchange.cluster = target.cluster
     requests = count_requests(exchange) if exchange.grpc else None
+    authority = exchange.request.authority
     if target.edits_requests:
         target.edit_request(exchange, exchange.request)
     upstream = config.upstreams.get(target.cluster) or config.upstream(target.cluster)
+    called = exchange.connection.local
     if upstream is None:
         response = _respond_missing_cluster(exchange, target, plan)
+    elif isinstance(called, InstanceDestination) and called.instance.is_meant(authority, upstream.cluster):
+        found = called.instance.find_host(config.upstream, upstream)
+        exchange.cluster = found.upstream.cluster.name
+        response = run_upstream_attempts(_InstanceAttempts(exchange, found.upstream, plan, found.host))
     elif attempts is None:
         response = run_upstream_attempts(UpstreamAttempts(exchange, upstream, plan))
     else:
@@ -79,6 +86,22 @@ def forward(
     if requests is not None:
         response = count_responses(exchange, requests, response)
     return _apply_response_edits(exchange, target, response) if target.edits_responses else response
+
+
+class _InstanceAttempts(UpstreamAttempts):
+    """The attempts of a request to one instance."""
+
+    __slots__ = ("_instance",)
+
+    def __init__(self, exchange: ProxyExchange, upstream: Upstream, plan: RoutePlan, instance: Host) -> None:
+        super().__init__(exchange, upstream, plan)
+        self._instance = instance
+
+    def pick_nowait(self) -> Host | None:
+        return self._instance if self._is_simple else None
+
+    async def _choose(self) -> Host:
+        return self._instance
 
 
 def _pick_target(exchange: ProxyExchange, entry: RouteEntry) -> Target:

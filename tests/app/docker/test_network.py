@@ -2,16 +2,29 @@
 
 from __future__ import annotations
 
+import re
+from contextlib import suppress
+
 import attrs
 import pytest
 import trio
 
 from meshd.app.docker.messages import OUTBOUND_PORT, TUNNEL_PORT, ContainerState, Peer
-from meshd.app.docker.network import PEER_TIMEOUT, ContainerNetwork, PeerIndex, tunnel_destination
-from meshd.errors import ConnectionLost
+from meshd.app.docker.network import NEW_PORT_TIMEOUT, PEER_TIMEOUT, ContainerNetwork, PeerIndex, tunnel_destination
+from meshd.certs.tls.contexts import TlsContexts
+from meshd.config.compiler.snapshot import compile_snapshot
+from meshd.config.model.mesh import Mesh
+from meshd.config.model.proxy import ProxyAttributes
+from meshd.control.sources.sidecars import workloads
+from meshd.errors import ConnectionLost, MeshdError
 from meshd.net.address import Address
 from meshd.net.network import open_socket_network
-from meshd.protocol.messages.proxy import ContainerPort
+from meshd.net.tls.connection import wrap_server
+from meshd.protocol.messages.docker import service_address
+from meshd.protocol.messages.proxy import ContainerPort, Registration
+from tests.config.model.documents import documents
+from tests.proxy.harness import EPOCH, Harness
+from tests.security.proxies import Holder, issue, mesh_config, tls_side
 
 DB = Peer(run="1", service="db", addresses=("127.0.0.1",), registered_host="172.18.0.2", ports=(5432,))
 
@@ -36,7 +49,7 @@ def test_a_stopping_container_is_used_only_if_it_is_the_last_one():
 async def test_connections_end_with_their_container_also_if_the_next_one_has_its_address(nursery):
     async with open_socket_network() as sockets:
         server = sockets.listen(Address("127.0.0.1", 0))
-        network = ContainerNetwork(sockets, nursery, lambda _host, _port: "")
+        network = ContainerNetwork(sockets, nursery, lambda: None)
         network.adopt(ContainerState(peers=(DB,)))
         connection = await network.connect(Address("172.18.0.2", server.address.port))
         network.adopt(ContainerState(peers=(attrs.evolve(DB, is_stopping=True),)))
@@ -78,48 +91,176 @@ class Call:
     abort = close
 
 
+WEB = "web.default.svc.cluster.local"
+VIRTUAL, FIRST, SECOND = service_address(WEB), "172.18.0.11", "172.18.0.12"
+WEB_IDENTITY = issue("spiffe://cluster.local/ns/default/sa/web")
+ROUTES = """
+apiVersion: networking.istio.io/v1
+kind: DestinationRule
+metadata: {name: web}
+spec: {host: web, subsets: [{name: first, labels: {version: v11}}]}
+---
+apiVersion: networking.istio.io/v1
+kind: VirtualService
+metadata: {name: web}
+spec: {hosts: [web], KIND: [{route: [{destination: {host: web, subset: first}}]}]}
+"""
+
+
+def web_peer(host, **changes):
+    peer = attrs.evolve(NEW, run=host, service=WEB, addresses=(host,), registered_host=host)
+    return attrs.evolve(peer, account="ns/default/sa/web", names=(f"web-{host[-1]}",), **changes)
+
+
+@attrs.define
+class Caller:
+    """The sidecar of a container that calls two instances of web. They accept only mutual TLS."""
+
+    harness: Harness
+    network: ContainerNetwork
+
+    def register(self, hosts=(FIRST, SECOND), unhealthy=(), text="", protocol=""):
+        def workload(host):
+            labels, ports = (("version", f"v{host[-2:]}"),), (ContainerPort(80, protocol),)
+            healthy = host not in unhealthy
+            registration = Registration(service="web", labels=labels, address=host, ports=ports, healthy=healthy)
+            return workloads.Workload("default", "web", host, registration)
+
+        mesh = Mesh.of((*workloads.documents(map(workload, hosts)), *documents(text)))
+        self.harness.apply(compile_snapshot(mesh, ProxyAttributes()))
+
+    def see(self, *peers):
+        self.network.adopt(attrs.evolve(KNOWN, peers=peers))
+
+    async def serve(self, host, port, identity=WEB_IDENTITY):
+        contexts = TlsContexts(Holder(identity), wall_clock=lambda: EPOCH)
+        listener = self.harness.network.listen(Address(host, port))
+
+        async def respond():
+            while True:
+                with suppress(MeshdError):
+                    context = contexts.mesh_server(alpn=("http/1.1",))
+                    connection = await wrap_server(await listener.accept(), context, verify=None)
+                    await connection.receive()
+                    await connection.send(b"HTTP/1.1 200 OK\r\nconnection: close\r\nx: <%b>\r\n\r\n" % host.encode())
+                    await connection.aclose()
+
+        self.harness.nursery.start_soon(respond)
+
+    async def destination(self, host, port=80):
+        call = self.network.network = Call(Address(host, port))
+        return (await self.network.listen(call.address).accept()).destination
+
+    async def reached(self, host, port=80, authority=None, calls=4):
+        """The instances that answer some calls. Without an authority, the calls are not HTTP."""
+        destination, found = await self.destination(host, port), set()
+        for _ in range(calls):
+            connection = await self.harness.network.connect(self.harness.address("virtualOutbound"))
+            connection.wire.captured_from = destination
+            with suppress(ConnectionLost):
+                await connection.send(f"GET / HTTP/1.1\r\nhost: {authority}\r\n\r\n".encode() if authority else b"\0")
+                found.update(re.findall("<(.*)>", (await connection.receive()).decode()))
+            connection.close()
+        return found
+
+    def resolve(self, name):
+        return self.network.with_local_names(self.harness.engine.config.names()).find(name)
+
+
 @pytest.fixture
-def few_polls(monkeypatch):
-    monkeypatch.setattr("meshd.app.docker.network.POLL_INTERVAL", 0.3)
+async def caller(nursery, monkeypatch):
+    monkeypatch.setattr("meshd.app.docker.network.POLL_INTERVAL", 0.25)
+    harness = await Harness.start(nursery, tls=tls_side(Holder(WEB_IDENTITY)))
+    found = Caller(harness, ContainerNetwork(None, nursery, lambda: harness.engine.config))
+    found.register()
+    found.see(web_peer(FIRST), web_peer(SECOND))
+    for host in (FIRST, SECOND):
+        await found.serve(host, 80)
+    return found
 
 
-async def outcome(nursery, destination, state, later=None, services=(("new", 80),)):
-    """Where a call goes or None, and after how many seconds. The agent sends ``later`` after 5 s."""
-    call, began = Call(Address(*destination)), trio.current_time()
-    network = ContainerNetwork(call, nursery, lambda *wanted: "241.0.0.1" if wanted in services else "")
-    network.adopt(state)
-    listener = network.listen(call.address)
-    for second in range(60):
-        if second == 5 and later is not None:
-            network.adopt(later)
-        with trio.move_on_after(1):
-            await listener.accept()
-            return call.destination.host, round(trio.current_time() - began)
-        if call.is_closed:
-            return None, second
-    raise AssertionError("the call still waits")
+@pytest.mark.parametrize("authority", [None, "web-2:80", SECOND, "shop.example.com"])
+@pytest.mark.parametrize(
+    "mesh", [{}, {"unhealthy": (SECOND,)}, {"hosts": (FIRST,)}, {"hosts": ()}, {"protocol": "http"}]
+)
+async def test_a_call_to_one_instance_reaches_it_with_mutual_tls(caller, autojump_clock, authority, mesh):
+    caller.register(**mesh)
+    assert await caller.reached(SECOND, authority=authority) == {SECOND}
 
 
-@pytest.mark.usefixtures("few_polls")
-async def test_a_call_to_an_unknown_container_waits_for_a_slow_agent(nursery, autojump_clock):
-    labelled, plain = attrs.evolve(KNOWN, peers=(NEW,)), attrs.evolve(KNOWN, outsiders=NEW.addresses)
-    assert await outcome(nursery, ("172.18.0.9", 80), KNOWN, labelled) == ("241.0.0.1", 5)
-    assert await outcome(nursery, ("172.18.0.9", 80), KNOWN, plain) == ("172.18.0.9", 5)
-    assert await outcome(nursery, ("172.18.0.9", 80), KNOWN) == ("172.18.0.9", PEER_TIMEOUT)
-    for host in ("172.18.0.1", "10.0.0.1", "fd00::1"):
-        assert await outcome(nursery, (host, 80), KNOWN) == (host, 0)
+@pytest.mark.parametrize("port", [81, 40000])
+async def test_other_ports_of_an_instance_need_its_identity(caller, autojump_clock, port):
+    await caller.serve(FIRST, port)
+    await caller.serve(SECOND, port, issue("spiffe://cluster.local/ns/default/sa/other"))
+    assert await caller.reached(FIRST, port, calls=1) == {FIRST}
+    assert await caller.reached(SECOND, port, calls=1) == set()
 
 
-@pytest.mark.usefixtures("few_polls")
-async def test_a_call_to_the_service_of_a_container_is_never_passed_through(nursery, autojump_clock):
-    async def goes_to(port, **changes):
-        state = attrs.evolve(KNOWN, peers=(attrs.evolve(NEW, **changes),))
-        return (await outcome(nursery, ("172.18.0.9", port), state, services=()))[0]
+async def test_a_call_to_an_instance_does_not_get_past_registry_only(caller, autojump_clock):
+    await caller.serve(FIRST, 40000)
+    caller.register(text=mesh_config("outboundTrafficPolicy: {mode: REGISTRY_ONLY}"))
+    assert await caller.reached(FIRST, 40000) == set()
 
-    # Its sidecar is too late, it is unhealthy, or the agent has not seen the port yet.
-    assert await goes_to(80) is await goes_to(80, ports=(), finds_ports=False) is await goes_to(81) is None
-    assert await goes_to(81, excluded_ports=(81,)) == await goes_to(81, finds_ports=False) == "172.18.0.9"
-    assert await goes_to(15090) == "172.18.0.9"
+
+async def test_health_decides_only_about_requests_for_the_service(caller, autojump_clock):
+    caller.register(unhealthy=(SECOND,))
+    assert await caller.reached(SECOND, calls=1) == {SECOND}
+    assert await caller.reached(SECOND, authority="web") == await caller.reached(VIRTUAL) == {FIRST}
+    caller.register(hosts=(SECOND,), unhealthy=(SECOND,))
+    assert await caller.reached(VIRTUAL, authority="web", calls=1) == {SECOND}
+
+
+@pytest.mark.parametrize(("authority", "host"), [("web", FIRST), ("shop.example.com", FIRST), ("web-2", SECOND)])
+async def test_a_virtual_service_routes_the_requests_that_name_no_instance(caller, autojump_clock, authority, host):
+    caller.register(text=ROUTES.replace("KIND", "http"))
+    assert await caller.reached(SECOND, authority=authority) == {host}
+
+
+@pytest.mark.parametrize(
+    ("mesh", "addresses"),
+    [
+        ({}, (FIRST, SECOND)),
+        ({"unhealthy": (FIRST,)}, (SECOND,)),
+        ({"unhealthy": (FIRST, SECOND)}, (FIRST, SECOND)),
+        ({"hosts": (FIRST, "172.18.0.13")}, (FIRST,)),
+        ({"text": ROUTES.replace("KIND", "http")}, (FIRST, SECOND)),
+        ({"text": ROUTES.replace("KIND", "tcp")}, (VIRTUAL,)),
+        ({"hosts": (FIRST, "10.0.0.13")}, (VIRTUAL,)),
+    ],
+)
+async def test_the_short_name_has_real_addresses_unless_the_sidecar_must_choose(
+    caller, autojump_clock, mesh, addresses
+):
+    assert caller.resolve("web") == (FIRST, SECOND)
+    caller.register(**mesh)
+    assert (caller.resolve("web"), caller.resolve("web.default")) == (addresses, (VIRTUAL,))
+
+
+@pytest.mark.parametrize(
+    ("before", "later", "host", "seconds"),
+    [
+        ((), {"peers": (web_peer(FIRST),)}, VIRTUAL, 5),
+        ((web_peer(FIRST, has_sidecar=False),), {"peers": (web_peer(FIRST),)}, VIRTUAL, 5),
+        ((), {"outsiders": (FIRST,)}, FIRST, 5),
+        ((), {}, FIRST, PEER_TIMEOUT),
+    ],
+)
+async def test_a_call_to_a_new_container_waits_for_a_slow_agent(caller, autojump_clock, before, later, host, seconds):
+    caller.see(*before)
+    caller.harness.timers.after(4.9, lambda: caller.network.adopt(attrs.evolve(KNOWN, **later)))
+    assert ((await caller.destination(FIRST)).host, round(trio.current_time())) == (host, seconds)
+
+
+async def test_only_the_first_call_waits_for_a_port_that_the_service_does_not_get(caller, autojump_clock):
+    for _ in range(2):
+        await caller.destination(FIRST, 81)
+        assert trio.current_time() == NEW_PORT_TIMEOUT
+
+
+async def test_outsiders_and_excluded_ports_are_passed_through_at_once(caller, autojump_clock):
+    caller.see(web_peer(FIRST, excluded_ports=(81,)))
+    for wanted in (("172.18.0.1", 80), ("10.0.0.1", 80), ("fd00::1", 80), (FIRST, 81), (FIRST, 15090)):
+        assert (await caller.destination(*wanted), trio.current_time()) == (Address(*wanted), 0)
 
 
 async def test_a_call_ends_if_a_labelled_container_gets_the_address_of_its_destination(nursery, autojump_clock):
@@ -136,7 +277,7 @@ async def test_a_call_ends_if_a_labelled_container_gets_the_address_of_its_desti
         await connecting.wait()
         network.adopt(attrs.evolve(KNOWN, peers=(NEW,)))
 
-    network = ContainerNetwork(HeldNetwork(), nursery, lambda _host, _port: "")
+    network = ContainerNetwork(HeldNetwork(), nursery, lambda: None)
     network.adopt(attrs.evolve(KNOWN, outsiders=NEW.addresses))
     await network.listen(call.address).accept()
     nursery.start_soon(adopt)

@@ -7,7 +7,8 @@ written Services, ServiceEntries and selectors can use registered sidecars like 
 
 The condition ``Healthy`` of an entry shows whether it may receive requests, as in Istio. A sidecar with a failing
 probe may not. A sidecar whose application does not accept connections is used only if there is no other one. In that
-case callers lose nothing, and reach the application as soon as it accepts connections.
+case callers lose nothing, and reach the application as soon as it accepts connections. The same holds for an
+unhealthy container, because Docker does not make it unreachable either.
 
 A silent sidecar is the last choice. It may have crashed, but it may also have lost only the control plane.
 """
@@ -204,7 +205,9 @@ def _has_container(members: Sequence[Workload]) -> bool:
 
 def _preferred_members(members: Sequence[Workload]) -> Sequence[Workload]:
     healthy = [member for member in members if member.registration.healthy]
-    return [member for member in healthy if not member.registration.trouble] or healthy
+    # The health check of a container may call its own service, or a service that depends on it.
+    containers = [member for member in members if member.registration.ports]
+    return [member for member in healthy if not member.registration.trouble] or healthy or containers
 
 
 def is_silent_service(document: Document) -> bool:
