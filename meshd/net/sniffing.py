@@ -48,6 +48,7 @@ _REQUEST_LINE: Final = re.compile(
 )
 _HTTP10_ENDINGS: Final = (b" HTTP/1.0\r\n", b" HTTP/1.0\n")
 _PARTIAL_REQUEST_LINE: Final = re.compile(rb"(?:\r?\n)*\r?(?:" + _TOKEN + rb"(?: [^\x00-\x1f\x7f]*\r?)?)?")
+_REQUEST_START: Final = re.compile(rb"[\r\n]*+(?:[A-Z-]*+(?: |\Z)|[^ ]++ /)")
 
 
 class ClientHello(NamedTuple):
@@ -120,6 +121,11 @@ def _classify_http(data: bytes) -> SniffResult | None:
     if len(data) < MAX_LINE:
         return None
     return HTTP11 if _REQUEST_LINE.match(data.rstrip(b"\r") + b"\n") else OPAQUE
+
+
+def may_become_request(data: bytes) -> bool:
+    """Whether an incomplete first line looks like HTTP. Other protocols have commands without a line end, such as ``ruok``."""
+    return classify(data, tls=False, http=True) is None and _REQUEST_START.match(data) is not None
 
 
 def _classify_tls(data: bytes) -> SniffResult | None:

@@ -53,11 +53,11 @@ class ProxyLimits:
     first. 0: the process uses 90 % of the limit of its cgroup."""
     sniff_timeout: float = 15 * SECONDS
     """Maximum time to wait for the first bytes of a client, if they select the filter chain (Envoy's
-    listener_filters_timeout)."""
-    server_first_timeout: float = 1 * SECONDS
-    """Maximum time to wait for a TLS handshake at an inbound port that is declared as TCP and also accepts plain text.
-    If the server sends first, clients without a sidecar wait this long. A handshake that begins later fails, so the
-    default allows for two lost packets."""
+    listener_filters_timeout). A sidecar waits longer while the server keeps a silent connection open."""
+    server_first_timeout: float = 0.75 * SECONDS
+    """Maximum time to wait for a TLS handshake at an inbound port that also accepts plain TCP. If the server sends
+    first, a client without a sidecar waits this long on its first connection. A handshake that begins later fails there,
+    so the default allows for two lost packets."""
     max_proxy_header: int = 4 * KIB
     """Bytes of a PROXY protocol header. Its addresses need 52 at most, and clouds add a few dozen. The header must
     arrive within ``sniff_timeout``."""

@@ -18,6 +18,7 @@ import trio
 from meshd.app.docker import messages
 from meshd.app.docker.messages import ContainerState, ProxyPlan
 from meshd.app.docker.network import ContainerNetwork
+from meshd.app.docker.visitors import GatewayNetwork
 from meshd.app.process import runtime
 from meshd.app.process.runtime import ProcessDependencies
 from meshd.app.proxy.program import Proxy
@@ -53,7 +54,7 @@ class ContainerProxy:
         if state is None or state.has_ended:
             return
         proxy = self._proxy = _gateway(self.plan) if self.plan.is_gateway else _sidecar(self.plan, state)
-        deps.resources.receive(sockets)
+        deps.resources.receive(() if self.plan.is_gateway else sockets)
         # The first connections and DNS queries wait in the kernel.
         deps.resources.opening = proxy.accepts_traffic
         async with trio.open_nursery() as nursery:
@@ -61,7 +62,8 @@ class ContainerProxy:
             network = ContainerNetwork(deps.network, nursery, self._current_config, tunnels)
 
             async def serve() -> None:
-                await proxy.run(attrs.evolve(deps, network=network, hostname=self.plan.hostname))
+                used = GatewayNetwork(network, deps.resources, sockets) if self.plan.is_gateway else network
+                await proxy.run(attrs.evolve(deps, network=used, hostname=self.plan.hostname))
                 nursery.cancel_scope.cancel()
 
             network.adopt(state)
@@ -89,6 +91,8 @@ class ContainerProxy:
         assert isinstance(proxy.feed, ControlFeed)
         while not state.has_ended:
             network.adopt(state)
+            if proxy.engine is not None:
+                proxy.engine.deps.speakers.forget({address for each in state.peers for address in each.addresses})
             if not self.plan.is_gateway:
                 proxy.feed.agent.set_container(state.registered_host, state.ports, state.sites)
                 proxy.feed.agent.set_health(state.healthy, state.trouble)

@@ -51,9 +51,15 @@ class ConnectAttempts:
                 if more:
                     await self._start_attempt()
                 elif not self._pending:
-                    raise self._failure or upstream_connection_error("this proxy is stopping")
+                    raise self._failure or upstream_connection_error("this proxy is stopping")  # noqa: TRY301
                 with trio.move_on_after(NEXT_HOST_DELAY if more and self._started < MAX_HOSTS else math.inf):
                     await self._changed.wait()
+        except BaseException:
+            if self._first is not None:
+                self._first[1].close()
+                self._upstream.closed_tcp(self._first[0])
+            raise
+        else:
             return self._first
         finally:
             self._done = True

@@ -6,7 +6,8 @@ connection is a port of this machine. A connection that a client opened to the p
 that accepted it.
 
 Steps: read the first bytes if they matter (with a time limit) -> filter chain -> TLS with the current certificates ->
-connection filters. Connections that fail one of these steps are refused here.
+connection filters. Connections that fail one of these steps are refused here. If a client is silent, its server may
+speak first: see ``greetings.py``.
 
 A chain is identified by its name and its kind (its TLS settings, and TCP or HTTP), because several chains of a port
 share a name. For example, when mutual TLS becomes mandatory, the plaintext chain disappears, and its connections must
@@ -30,7 +31,6 @@ import trio
 
 from meshd.errors import ConfigError, ConnectionLost, IdentityError, ProtocolError, TlsFault
 from meshd.exchange import (
-    AnyConnectionFilter,
     ConnectionFilter,
     ConnectionInfo,
     Denial,
@@ -44,7 +44,7 @@ from meshd.net.http.handler import Drain
 from meshd.net.http.headers import ResponseHead
 from meshd.net.http.limits import HttpLimits
 from meshd.net.http.server import serve_connection
-from meshd.net.sniffing import OPAQUE, SniffResult, inspect, inspect_nowait
+from meshd.net.sniffing import HTTP11, OPAQUE, SniffResult, inspect, inspect_nowait, may_become_request
 from meshd.net.tcp import SocketConnection
 from meshd.net.timers import Timers
 from meshd.net.tls.connection import refuse_protocols
@@ -56,6 +56,7 @@ from meshd.proxy.addresses import OwnConnections
 from meshd.proxy.config import CompiledFilterChain, CompiledListener, CompiledSnapshot
 from meshd.proxy.downstream.context import DownstreamContext
 from meshd.proxy.downstream.http import HttpConnection
+from meshd.proxy.downstream.speakers import CallPath, Speaker, silence_limit
 from meshd.proxy.downstream.tcp import TcpConnection
 from meshd.proxy.http.replies import from_error, render
 from meshd.proxy.tls.provider import has_no_common_alpn
@@ -78,13 +79,14 @@ MAX_REMEMBERED_PROTOCOLS: Final = 4
 class ListenerConnection:
     """A connection with its listener. Filter chains and policies use ``port``."""
 
-    __slots__ = ("captured", "inspects", "listener", "port")
+    __slots__ = ("captured", "inspects", "listener", "port", "sniff_deadline")
 
     def __init__(self, listener: CompiledListener, port: int, *, inspects: bool, captured: bool = False) -> None:
         self.listener: Final = listener
         self.port: Final = port
         self.inspects: Final = inspects
         self.captured: Final = captured
+        self.sniff_deadline = 0.0
 
 
 def match_listener(
@@ -162,12 +164,17 @@ class NewConnection:
 class FilterChainConnection:
     """A connection after its TLS handshake, with its filter chain."""
 
-    __slots__ = ("chain", "connection", "info")
+    __slots__ = ("chain", "config", "connection", "info", "tcp")
 
-    def __init__(self, connection: Connection, info: ConnectionInfo, chain: CompiledFilterChain) -> None:
+    def __init__(
+        self, connection: Connection, info: ConnectionInfo, chain: CompiledFilterChain, config: CompiledSnapshot
+    ) -> None:
         self.connection: Final = connection
         self.info: Final = info
         self.chain: Final = chain
+        self.config: Final = config
+        self.tcp: TcpConnection | None = None
+        """Set if the proxy has already connected to the server."""
 
 
 async def read_proxy_protocol(context: DownstreamContext, accepted: NewConnection) -> str | None:
@@ -219,6 +226,23 @@ async def choose_chain(
         context.refuse(connection, name, "loop", LOOP_REASON)
         return None
     sniffed = await _sniff(context, connection, matched) if matched.inspects else OPAQUE
+    if sniffed is None:
+        return await _choose_for_silent_client(context, accepted, config, matched)
+    return await _enter_chain(context, accepted, config, matched, sniffed)
+
+
+async def _enter_chain(
+    context: DownstreamContext,
+    accepted: NewConnection,
+    config: CompiledSnapshot,
+    matched: ListenerConnection,
+    sniffed: SniffResult,
+) -> FilterChainConnection | None:
+    connection, name = accepted.connection, accepted.listener
+    if context.deps.speakers.paths and sniffed.hello is not None:
+        path = _call_path(connection, matched)
+        if path.caller and path in context.deps.speakers.paths:
+            context.deps.speakers.note(path, Speaker.TLS_CLIENT, config.now())
     if matched.listener.partial and sniffed.server_name:
         matched = _with_server_name(context, config, matched, sniffed.server_name)
     found = _select_chain(matched, connection.local.host, sniffed)
@@ -237,12 +261,76 @@ async def choose_chain(
             return None
         connection = secured
     info = _connection_info(matched, chain, connection, sniffed.server_name, accepted.direct)
-    for item in chain.filters:
-        denial = await _run_filter(item, info, config)
-        if denial is not None:
-            context.refuse(connection, name, "denied", denial, info)
+    denial = await _find_denial(chain, info, config) if chain.filters else None
+    if denial is not None:
+        context.refuse(connection, name, "denied", denial, info)
+        return None
+    return FilterChainConnection(connection, info, chain, config)
+
+
+async def _choose_for_silent_client(
+    context: DownstreamContext, accepted: NewConnection, config: CompiledSnapshot, matched: ListenerConnection
+) -> FilterChainConnection | None:
+    connection = accepted.connection
+    found = _select_chain(matched, connection.local.host, OPAQUE)
+    if matched.port in matched.listener.server_first:
+        context.deps.speakers.note(_call_path(connection, matched), Speaker.SERVER, config.now())
+        return await _enter_chain(context, accepted, config, matched, OPAQUE)
+    if found is not None and found.tcp is not None and found.tls is None:
+        chain = matched.listener.chains_by_id[id(found)]
+        info = _connection_info(matched, chain, connection, "", accepted.direct)
+        denial = await _find_denial(chain, info, config)
+        if denial is None:
+            return await _probe(context, accepted, matched, FilterChainConnection(connection, info, chain, config))
+        if not await _sends_within(connection, matched.sniff_deadline - config.now()):
+            context.refuse(connection, accepted.listener, "denied", denial, info)
             return None
-    return FilterChainConnection(connection, info, chain)
+    sniffed = await _inspect_until(connection, matched, matched.sniff_deadline)
+    return await _enter_chain(context, accepted, config, matched, sniffed)
+
+
+async def _probe(
+    context: DownstreamContext, accepted: NewConnection, matched: ListenerConnection, opaque: FilterChainConnection
+) -> FilterChainConnection | None:
+    """Connect to the server of the TCP chain. The side that sends first decides whether the connection stays there."""
+    # Loaded here because most clients send at once.
+    from meshd.proxy.downstream.greetings import GreetingProbe, ServerState
+
+    connection, config, speakers = accepted.connection, opaque.config, context.deps.speakers
+    tcp = TcpConnection(opaque.info, connection, config, opaque.chain)
+    probe, path = GreetingProbe(connection, tcp), _call_path(connection, matched)
+    sniffed = HTTP11
+    try:
+        await probe.run(-math.inf if speakers.find(path, config.now()) is Speaker.SERVER else matched.sniff_deadline)
+        if probe.has_client_sent:
+            sniffed = await _inspect_until(connection, matched, config.now() + _sniff_timeout(context, matched))
+            is_usable = probe.server is not ServerState.UNREACHABLE and context.active_config.current is config
+            stays = is_usable and sniffed is OPAQUE
+        else:
+            stays = probe.server is not ServerState.SENT_HTTP
+    except BaseException:
+        tcp.discard()
+        raise
+    if stays:
+        if probe.server is ServerState.GREETED:
+            speakers.note(path, Speaker.SERVER, config.now())
+        opaque.tcp = tcp
+        return opaque
+    tcp.discard()
+    if sniffed.hello is None and sniffed.application_protocols:
+        speakers.note(path, Speaker.HTTP_CLIENT, config.now())
+    # The client may have waited for days, and must get the present policies.
+    config = context.active_config.current
+    listener = config.listeners.get(accepted.listener)
+    if listener is None:
+        return None
+    matched = match_listener(connection, accepted.bound, config, listener)
+    return await _enter_chain(context, accepted, config, matched, sniffed)
+
+
+def _call_path(connection: Connection, matched: ListenerConnection) -> CallPath:
+    is_inbound = matched.listener.listener.direction is Direction.INBOUND
+    return CallPath(connection.peer.host if is_inbound else "", connection.local.host, matched.port)
 
 
 def _connection_properties(matched: ListenerConnection, host: str, sniffed: SniffResult) -> ConnectionProperties:
@@ -297,10 +385,15 @@ def _closed_without_data(connection: Connection) -> bool:
     return data == b""
 
 
-async def _run_filter(item: AnyConnectionFilter, info: ConnectionInfo, config: CompiledSnapshot) -> Denial | None:
-    if is_async_filter(item):
-        return await cast("WaitingConnectionFilter", item)(info, partial(config.send_subrequest, config, info))
-    return cast("ConnectionFilter", item).accept(info)
+async def _find_denial(chain: CompiledFilterChain, info: ConnectionInfo, config: CompiledSnapshot) -> Denial | None:
+    for item in chain.filters:
+        if is_async_filter(item):
+            denial = await cast("WaitingConnectionFilter", item)(info, partial(config.send_subrequest, config, info))
+        else:
+            denial = cast("ConnectionFilter", item).accept(info)
+        if denial is not None:
+            return denial
+    return None
 
 
 def _chain_for_http10(listener: Listener, properties: ConnectionProperties, found: FilterChain) -> FilterChain:
@@ -320,26 +413,52 @@ def _chain_for_http10(listener: Listener, properties: ConnectionProperties, foun
     return other if other is not None and other.tcp is not None and other.tcp.leads_to_services else found
 
 
-async def _sniff(context: DownstreamContext, connection: Connection, matched: ListenerConnection) -> SniffResult:
-    listener = matched.listener
-    server_first = matched.port in listener.server_first
-    http = listener.inspects_http and not server_first
+async def _sniff(context: DownstreamContext, connection: Connection, matched: ListenerConnection) -> SniffResult | None:
+    """The protocol of the first bytes. None if the client of a sidecar seems to wait for the server."""
+    http = _detects_http(matched)
     # Usually the first message has already arrived, and needs no cancel scope.
     sniffed = inspect_nowait(connection, tls=True, http=http)
     if sniffed is not None:
         return sniffed
-    limits, configured = context.deps.limits, listener.listener.detection_timeout
-    with trio.move_on_after(configured or limits.sniff_timeout):
-        if configured or not server_first or await _sends_within(connection, limits.server_first_timeout):
-            return await inspect(connection, tls=True, http=http)
-    # The client sent nothing: this is a TCP connection, perhaps of a protocol in which the server sends first.
-    return OPAQUE
+    listener, now, timeout = matched.listener.listener, trio.current_time(), _sniff_timeout(context, matched)
+    matched.sniff_deadline = now + timeout
+    if listener.direction is not Direction.GATEWAY:
+        speaker = (
+            context.deps.speakers.find(_call_path(connection, matched), now) if context.deps.speakers.paths else None
+        )
+        inbound = listener.direction is Direction.INBOUND
+        if not (inbound and listener.detection_timeout) or speaker is Speaker.SERVER:
+            timeout = min(timeout, silence_limit(speaker, context.deps.limits, inbound=inbound))
+        if not await _sends_within(connection, timeout):
+            return None
+        sniffed = inspect_nowait(connection, tls=True, http=http)
+    return sniffed or await _inspect_until(connection, matched, matched.sniff_deadline)
+
+
+def _detects_http(matched: ListenerConnection) -> bool:
+    return matched.listener.inspects_http and matched.port not in matched.listener.server_first
+
+
+def _sniff_timeout(context: DownstreamContext, matched: ListenerConnection) -> float:
+    return matched.listener.listener.detection_timeout or context.deps.limits.sniff_timeout
+
+
+async def _inspect_until(connection: Connection, matched: ListenerConnection, deadline: float) -> SniffResult:
+    http = _detects_http(matched)
+    with trio.move_on_at(deadline):
+        return await inspect(connection, tls=True, http=http)
+    data = connection.receive_nowait()
+    if not data:
+        return OPAQUE
+    connection.unread(data)
+    # A pause inside of the request line must not lead past the filters for HTTP.
+    return HTTP11 if http and may_become_request(data) else inspect_nowait(connection, tls=True, http=http) or OPAQUE
 
 
 async def _sends_within(connection: Connection, seconds: float) -> bool:
     """Whether the client sends something, or closes the connection, in this time. The data stays unread."""
     data: bytes | None = None
-    with trio.move_on_after(seconds):
+    with trio.move_on_after(max(0.0, seconds)):
         data = await connection.receive()
     if data is None:
         # If this process was busy, the data and the deadline arrive together.

@@ -196,12 +196,13 @@ class Acceptor:
     async def _enter_chain(self, accepted: NewConnection) -> Callable[[], Awaitable[None]] | None:
         """Find the filter chain for a connection. Returns the function that serves it, or None."""
         context = self._context
-        config = context.active_config.current
-        chosen = await choose_chain(context, accepted, config)
+        chosen = await choose_chain(context, accepted, context.active_config.current)
         if chosen is None:
             return None
-        info, manager = chosen.info, chosen.chain.manager
+        info, manager, config = chosen.info, chosen.chain.manager, chosen.config
         if manager is None and context.active_config.refusing:
+            if chosen.tcp is not None:
+                chosen.tcp.discard()
             context.refuse(chosen.connection, accepted.listener, "overload", "the proxy has not enough memory")
             return None
         chain_connections = self._chains.of(info.listener, chosen.chain.chain, captured=info.captured)
@@ -209,9 +210,8 @@ class Acceptor:
             # The configuration may have changed during the TLS handshake.
             self.adopt()
         if manager is None:
-            return partial(
-                serve_opaque, TcpConnection(info, chosen.connection, config, chosen.chain), chain_connections
-            )
+            tcp = chosen.tcp or TcpConnection(info, chosen.connection, config, chosen.chain)
+            return partial(serve_opaque, tcp, chain_connections)
         http = HttpConnection(
             info, chosen.connection, manager, context.active_config, config=config, enter=self.enter, on_bug=context.bug
         )

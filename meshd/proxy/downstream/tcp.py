@@ -42,6 +42,21 @@ class TcpExchange(Exchange):
         self.config.start_task(work)
 
 
+class _ServerConnection:
+    """An open connection to a host."""
+
+    __slots__ = ("connection", "host", "upstream")
+
+    def __init__(self, upstream: Upstream, host: Host, connection: Connection) -> None:
+        self.upstream: Final = upstream
+        self.host: Final = host
+        self.connection: Final = connection
+
+    def close(self) -> None:
+        self.connection.close()
+        self.upstream.closed_tcp(self.host)
+
+
 class TcpConnection:
     """One TCP connection of a client. Created by the acceptor when the filter chain is known."""
 
@@ -53,6 +68,26 @@ class TcpConnection:
         self._chain = chain
         # The record of a TCP connection is an exchange without a method.
         self._exchange = TcpExchange(info, RequestHead(b"", b""), config.now(), config=config)
+        self._early: _ServerConnection | MeshdError | None = None
+        self.idle_timeout = 0.0
+        """Known when the cluster is chosen; 0: no limit."""
+
+    async def connect_early(self) -> Connection | None:
+        """Connect to the server before ``run``, which uses this connection or reports the failure."""
+        try:
+            server = await self._open()
+        except MeshdError as error:
+            self._early = error
+            return None
+        self._early = server
+        return server.connection
+
+    def discard(self) -> None:
+        """Close the connection of ``connect_early``. ``run`` opens no other one."""
+        early = self._early
+        if isinstance(early, _ServerConnection):
+            early.close()
+            self._early = ConnectionLost("the connection ended before either side sent data")
 
     async def run(self) -> None:
         """Forward bytes until both directions have ended; then report the record to the observers."""
@@ -91,7 +126,7 @@ class TcpConnection:
                     note(exchange)
             self._config.observers.connection(exchange, self._config.now())
 
-    async def _relay(self) -> None:
+    async def _open(self) -> _ServerConnection:
         exchange, config = self._exchange, self._config
         tcp = self._chain.tcp
         assert tcp is not None
@@ -101,22 +136,28 @@ class TcpConnection:
         if isinstance(called, InstanceDestination) and upstream.cluster.name != BLACK_HOLE:
             upstream, instance = called.instance.find_host(config.upstream, upstream)
         exchange.cluster = upstream.cluster.name
+        self.idle_timeout = tcp.idle_timeout or upstream.cluster.limits.tcp_idle_timeout
         await upstream.wait_ready()
         host, other = await self._connect(upstream, instance)
+        return _ServerConnection(upstream, host, other)
+
+    async def _relay(self) -> None:
+        exchange, config, early = self._exchange, self._config, self._early
+        self._early = None
+        if isinstance(early, MeshdError):
+            raise early
+        server = early or await self._open()
+        other = server.connection
         exchange.upstream_local = str(other.local)
         exchange.upstream_link = ("", other.tls)
         exchange.upstream_mtls = other.tls is not None and bool(other.tls.peer_uri)
         series = config.tcp_metrics.series(exchange)
         series.opened.inc()
         try:
-            limits = upstream.cluster.limits
-            relay = _Relay(
-                (self._connection, other), exchange, config, series, tcp.idle_timeout or limits.tcp_idle_timeout
-            )
-            await relay.run(limits.max_connection_duration)
+            relay = _Relay((self._connection, other), exchange, config, series, self.idle_timeout)
+            await relay.run(server.upstream.cluster.limits.max_connection_duration)
         finally:
-            other.close()
-            upstream.closed_tcp(host)
+            server.close()
             series.closed.inc()
 
     async def _connect(self, upstream: Upstream, instance: Host | None) -> tuple[Host, Connection]:

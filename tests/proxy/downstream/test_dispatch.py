@@ -622,7 +622,7 @@ async def seconds_until_connected(nursery: trio.Nursery, snapshot: Snapshot, sen
 
 @pytest.mark.parametrize(
     ("port_name", "sent", "seconds"),
-    [("tcp", b"", 1), ("tcp", b"PING", 0), ("tcp", b"\x16\x03", 15), ("other", b"", 15)],
+    [("tcp", b"", 0.75), ("tcp", b"PING", 0), ("tcp", b"\x16\x03", 15), ("other", b"", 0.75)],
     ids=["silent", "like the beginning of HTTP", "the beginning of TLS", "not declared"],
 )
 async def test_the_wait_for_the_first_bytes(nursery, autojump_clock, port_name, sent, seconds) -> None:

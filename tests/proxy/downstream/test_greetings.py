@@ -1,0 +1,164 @@
+"""A server that speaks first needs no declaration, and silence leads no client past the filters for HTTP."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+
+import attrs
+import pytest
+import trio
+
+from meshd.errors import ConnectionLost
+from meshd.net.address import Address
+from meshd.proxy.downstream.speakers import CLIENT_TTL, CallPath, FirstSpeakers, Speaker
+from tests.security.proxies import CLIENT, HOST, UNDECLARED, Proxy, start_proxy
+
+GREETING = b"220 mail\r\n"
+SETTINGS = b"\0\0\0\x04\0\0\0\0\0"
+REQUEST = b"GET / HTTP/1.1\r\nhost: mail.test\r\n\r\n"
+SERVICE = """
+apiVersion: networking.istio.io/v1
+kind: ServiceEntry
+metadata: {name: mail}
+spec:
+  hosts: [mail.test]
+  addresses: [10.1.0.1]
+  ports: [{name: app, number: 1025}]
+  resolution: STATIC
+  endpoints: [{address: 10.0.0.2}]
+---
+"""
+POLICY = "{apiVersion: security.istio.io/v1, kind: %s, metadata: {name: a, namespace: other}, spec: %s}"
+ONLY_GET = POLICY % ("AuthorizationPolicy", "{rules: [{to: [{operation: {methods: [GET]}}]}]}")
+STRICT = POLICY % ("PeerAuthentication", "{mtls: {mode: STRICT}}")
+both_sides = pytest.mark.parametrize("side", ["virtualInbound", "virtualOutbound"])
+
+
+@attrs.define
+class Server:
+    """A server behind a sidecar, at a port without a protocol."""
+
+    proxy: Proxy
+    greeting: bytes = b""
+    delay: float = 0
+    closes: bool = False
+    received: list[bytes] = attrs.field(factory=list)
+    connections: int = 0
+
+    async def run(self, listener, nursery):
+        while True:
+            nursery.start_soon(self.serve, await listener.accept())
+
+    async def serve(self, connection):
+        self.connections += 1
+        with suppress(ConnectionLost):
+            await trio.sleep(self.delay)
+            if self.greeting:
+                await connection.send(self.greeting)
+            while not self.closes and (data := await connection.receive()):
+                self.received.append(data)
+        connection.close()
+
+    async def connect(self, side="virtualInbound"):
+        harness, inbound = self.proxy.harness, side == "virtualInbound"
+        address = self.proxy.address(0) if inbound else harness.address(side)
+        connection = await harness.network.network.machine(CLIENT if inbound else HOST).connect(address)
+        connection.wire.captured_from = Address(HOST if inbound else "10.1.0.1", 1025)
+        return connection
+
+    async def greeting_time(self, side="virtualInbound"):
+        began, connection = trio.current_time(), await self.connect(side)
+        assert await connection.receive() == GREETING
+        connection.close()
+        return trio.current_time() - began
+
+
+@pytest.fixture
+async def server(nursery):
+    found = Server(await start_proxy(nursery, SERVICE, UNDECLARED))
+    nursery.start_soon(found.run, found.proxy.harness.network.listen(Address(HOST, 1025)), nursery)
+    return found
+
+
+@both_sides
+@pytest.mark.parametrize("delay", [0, 30])
+async def test_only_the_first_greeting_waits(server, autojump_clock, side, delay):
+    server.greeting, server.delay = GREETING, delay
+    assert await server.greeting_time(side) < delay + 0.8
+    assert await server.greeting_time(side) < delay + 0.06
+    assert server.connections == 2
+    await trio.sleep(1)
+    assert not any(each.usage.connections for each in server.proxy.harness.engine.upstreams.values())
+
+
+@both_sides
+@pytest.mark.parametrize(
+    ("greeting", "sent", "pause"),
+    [(b"", 0, 2), (b"", 0, 100), (b"", 1, 17), (b"", 9, 17), (SETTINGS, 0, 2), (SETTINGS, 0, 17)],
+)
+async def test_a_slow_client_is_still_http(server, autojump_clock, side, greeting, sent, pause):
+    server.greeting = greeting
+    connection = await server.connect(side)
+    await connection.send(REQUEST[:sent])
+    await trio.sleep(pause)
+    server.greeting = b""
+    await connection.send(REQUEST[sent:])
+    await trio.sleep(1)
+    assert b"x-request-id" in server.received[0]
+
+
+async def test_an_earlier_greeting_does_not_make_a_connection_tcp(server, autojump_clock):
+    server.greeting = GREETING
+    await server.greeting_time()
+    server.greeting = b""
+    connection = await server.connect()
+    await trio.sleep(20)
+    await connection.send(REQUEST)
+    await trio.sleep(1)
+    assert b"x-request-id" in server.received[0]
+
+
+@both_sides
+async def test_a_slow_client_of_another_protocol_causes_one_connection(server, autojump_clock, side):
+    connection = await server.connect(side)
+    await trio.sleep(2)
+    await connection.send(b"\0query")
+    await trio.sleep(1)
+    assert (server.received, server.connections) == ([b"\0query"], 1)
+
+
+async def test_idle_connections_of_an_http_client_are_probed_once(server, autojump_clock):
+    connection = await server.connect()
+    await trio.sleep(2)
+    await connection.send(REQUEST)
+    await trio.sleep(1)
+    before = server.connections
+    await server.connect()
+    await trio.sleep(10)
+    assert server.connections == before
+
+
+@pytest.mark.parametrize(("policy", "connections"), [(ONLY_GET, 0), (STRICT, 0), ("", 1)])
+async def test_a_silent_client_gets_no_connection_that_was_refused(server, autojump_clock, policy, connections):
+    server.closes = True
+    server.proxy.load(policy)
+    with pytest.raises(ConnectionLost):
+        await (await server.connect()).receive()
+    assert server.connections == connections
+
+
+@pytest.mark.parametrize("data", [REQUEST, b"\0query"])
+async def test_a_silent_client_gets_the_policies_of_its_first_byte(server, autojump_clock, data):
+    connection = await server.connect()
+    await trio.sleep(2)
+    server.proxy.load(STRICT)
+    await connection.send(data)
+    await trio.sleep(1)
+    assert server.received == []
+
+
+def test_an_address_with_tls_clients_keeps_its_time_for_a_handshake():
+    speakers, path = FirstSpeakers(), CallPath(CLIENT, HOST, 25)
+    for speaker in (Speaker.SERVER, Speaker.TLS_CLIENT, Speaker.SERVER):
+        speakers.note(path, speaker, 0)
+    assert (speakers.find(path, 1), speakers.find(path, CLIENT_TTL + 1)) == (Speaker.TLS_CLIENT, None)
