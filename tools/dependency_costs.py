@@ -26,6 +26,7 @@ MODULES = {
     "lupa": "lupa.luajit21",
     "outcome": "outcome",
     "passlib": "passlib.handlers.sha2_crypt",
+    "pcre2": "pcre2",
     "protobuf": "google.protobuf.json_format",
     "pyyaml": "yaml",
     "trio": "trio",

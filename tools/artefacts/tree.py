@@ -6,11 +6,14 @@ works with all of these versions.
 
 from __future__ import annotations
 
+import csv
+import os
 import re
 import shutil
 import subprocess
 import sys
 from collections.abc import Iterator
+from contextlib import suppress
 from importlib.metadata import Distribution, distributions
 from pathlib import Path
 from tempfile import TemporaryDirectory
@@ -49,6 +52,17 @@ def pip(target: Path, *arguments: str) -> None:
     """Install packages into a directory."""
     command = (sys.executable, "-m", "pip", "install", "--quiet", "--no-compile", "--disable-pip-version-check")
     subprocess.run([*command, "--target", str(target), *arguments], check=True)
+    _remove_data_files(target, "pcre2")
+
+
+def _remove_data_files(target: Path, name: str) -> None:
+    """Remove what a wheel installs outside of its package. That of pcre2 has 28 MB of sources and manuals there."""
+    for distribution in distributions(name=name, path=[str(target)]):
+        for path, *_ in csv.reader((distribution.read_text("RECORD") or "").splitlines()):
+            if path.startswith("../") and (file := target / path.rpartition("../")[2]).is_file():
+                file.unlink()
+                with suppress(OSError):
+                    os.removedirs(file.parent)
 
 
 def _tags(distribution: Distribution) -> str:
