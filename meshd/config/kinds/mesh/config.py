@@ -271,6 +271,12 @@ class IngressNginxController:
     annotationsPrefix: str = "nginx.ingress.kubernetes.io"
     watchIngressWithoutClass: bool = False
     enableSslPassthrough: bool = True
+    version: str = ""
+    """The controller's version, such as ``1.11.3``. By default, it is the label of its ConfigMap."""
+    watchNamespace: str = ""
+    """Only the Ingresses of this namespace are served."""
+    disableCatchAll: bool = False
+    """Ingresses with a ``defaultBackend`` are not served."""
 
 
 @attrs.frozen
@@ -291,6 +297,12 @@ class IngressNginx:
     annotationsPrefix: str = "nginx.ingress.kubernetes.io"
     watchIngressWithoutClass: bool = False
     enableSslPassthrough: bool = True
+    version: str = ""
+    """The controller's version, such as ``1.11.3``. By default, it is the label of its ConfigMap."""
+    watchNamespace: str = ""
+    """Only the Ingresses of this namespace are served."""
+    disableCatchAll: bool = False
+    """Ingresses with a ``defaultBackend`` are not served."""
     otherControllers: tuple[IngressNginxController, ...] = ()
 
     def controllers(self) -> tuple[IngressNginxController, ...]:

@@ -5,6 +5,7 @@ Like the controller, meshd ignores an annotation that it does not know. An inval
 
 from __future__ import annotations
 
+import copy
 import re
 from collections.abc import Iterator, Mapping
 from functools import lru_cache
@@ -72,6 +73,7 @@ class Annotations:
         self.variables: tuple[str, ...] = ()
         """The variables that snippets set."""
         self.uses_global_auth = False
+        self.allows_other_namespaces = False
         self._prefix = prefix
         self._settings = settings
         self._unsupported: dict[UnsupportedPart, RefusalScope] = {}
@@ -83,6 +85,12 @@ class Annotations:
     def of_controller(cls, document: Document) -> Annotations:
         """The settings in a ConfigMap."""
         return cls(document, document.resource.data, "", {})
+
+    def copy(self) -> Annotations:
+        """The same values, with a separate record of unsupported parts."""
+        other = copy.copy(self)
+        other._unsupported = dict(self._unsupported)
+        return other
 
     def _setting_for(self, name: str) -> str:
         """The key of the ConfigMap that has the value of an annotation; "" if the Ingress decides."""
@@ -156,12 +164,18 @@ class Annotations:
         return value
 
     def secret(self, name: str, reach: RefusalScope) -> str:
-        """A Secret as ``NAMESPACE/NAME``. Like the controller, meshd refuses those of other namespaces."""
+        """A Secret as ``NAMESPACE/NAME``."""
         namespace, _, plain = self.text(name, rf"(?:{NAME_FORM}/)?{NAME_FORM}", reach=reach).rpartition("/")
-        if namespace not in ("", self.document.namespace):
-            self.report_unsupported(name, "with a Secret of another namespace", reach)
-            return ""
-        return f"{self.document.namespace}/{plain}" if plain else ""
+        namespace = namespace or self.document.namespace
+        return f"{namespace}/{plain}" if plain and self.may_read(name, namespace, reach) else ""
+
+    def may_read(self, name: str, namespace: str, reach: RefusalScope) -> bool:
+        """Whether an annotation may name a resource of this namespace. Otherwise it is unsupported."""
+        if self.allows_other_namespaces or namespace == self.document.namespace:
+            return True
+        needs = "the setting allow-cross-namespace-resources, or an ingressNginx.version below 1.12"
+        self.report_unsupported(name, f"with a resource of another namespace (this needs {needs})", reach)
+        return False
 
     def report_unsupported(self, name: str, detail: str = "", reach: RefusalScope = RefusalScope.NOTHING) -> None:
         """Record that an annotation or a setting is not carried out."""

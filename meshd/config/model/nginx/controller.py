@@ -57,6 +57,8 @@ _UNSUPPORTED: Final = {
     ),
 }
 _CURVES: Final = {"prime256v1": "P-256", "secp384r1": "P-384", "secp521r1": "P-521", "x25519": "X25519"}
+_STRICT_DEFAULTS: Final = (1, 12)
+"""From this version on, the controller by default refuses snippets and the Secrets of other namespaces."""
 _RISKS: Final = ("medium", "high", "critical")
 _SNIPPETS: Final = ("http-snippet", "server-snippet", "location-snippet", "global-auth-snippet")
 
@@ -82,6 +84,7 @@ class Controller:
     without_redirect: tuple[str, ...]
     rejects_handshakes: bool
     allows_snippets: bool
+    allows_other_namespaces: bool
     risk_level: str
     """The highest risk of accepted annotations."""
     problem: str = ""
@@ -126,6 +129,7 @@ def read_controller(spec: IngressNginxController, maps: ControllerMaps) -> Contr
     settings = Annotations.of_controller(document)
     settings.variables = declared_variables(map(settings.peek, _SNIPPETS))
     settings.report_if_enabled(_UNSUPPORTED)
+    version = _version(spec, document)
     return Controller(
         spec,
         settings,
@@ -147,8 +151,11 @@ def read_controller(spec: IngressNginxController, maps: ControllerMaps) -> Contr
         without_redirect=_paths(settings, "no-tls-redirect-locations"),
         rejects_handshakes=settings.flag("ssl-reject-handshake"),
         # Without the ConfigMap, the Ingresses are all that is known, and their authors expect the snippets to work.
-        allows_snippets=settings.flag("allow-snippet-annotations", default=not is_known),
-        risk_level=_risk_level(settings),
+        allows_snippets=settings.flag("allow-snippet-annotations", default=not is_known or () < version < (1, 9)),
+        risk_level=_risk_level(settings, version),
+        allows_other_namespaces=settings.flag(
+            "allow-cross-namespace-resources", default=() < version < _STRICT_DEFAULTS
+        ),
         problem=problem,
     )
 
@@ -157,10 +164,15 @@ def _paths(settings: Annotations, name: str) -> tuple[str, ...]:
     return settings.items(name, r"[!-~]+") if name in settings.document.resource.data else (ACME_CHALLENGE_PATH,)
 
 
-def _risk_level(settings: Annotations) -> str:
-    """Version 1.12 of the controller lowered the default."""
-    version = re.match(r"v?1\.([0-9]{1,3})\.", settings.document.labels.get("app.kubernetes.io/version", ""))
-    default = "high" if version and int(version[1]) >= 12 else "critical"
+def _version(spec: IngressNginxController, document: Document) -> tuple[int, ...]:
+    """Empty if it is unknown."""
+    text = spec.version or document.labels.get("app.kubernetes.io/version", "")
+    found = re.match(r"v?([01])\.([0-9]{1,3})(?:\.([0-9]{1,3}))?", text)
+    return tuple(map(int, found.groups("0"))) if found else ()
+
+
+def _risk_level(settings: Annotations, version: tuple[int, ...]) -> str:
+    default = "high" if version >= _STRICT_DEFAULTS else "critical"
     return settings.text("annotations-risk-level", f"(?i){'|'.join(_RISKS)}", default, RefusalScope.PATHS).lower()
 
 
@@ -263,8 +275,7 @@ def headers_of_map(annotations: Annotations, name: str, maps: Mapping[str, Docum
         annotations.document.namespace,
     )
     reference = reference if "/" in reference else f"{namespace}/{reference}"
-    if annotations.document.kind == "Ingress" and not reference.startswith(f"{namespace}/"):
-        annotations.report_unsupported(name, "with a ConfigMap of another namespace", reach)
+    if name == "auth-proxy-set-headers" and not annotations.may_read(name, reference.partition("/")[0], reach):
         return Snippet()
     if reference not in maps:
         detail = "without its ConfigMap, whose name must end with headers or which needs the label app.kubernetes.io/name: ingress-nginx"

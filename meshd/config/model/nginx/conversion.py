@@ -123,7 +123,11 @@ class _Converter:
             document = settings.annotations.document
             if refusing_part is not None:
                 settings.annotations.add(refusing_part, RefusalScope.PATHS)
-            protecting = [(reach, part.what) for part, reach in settings.annotations.unsupported() if part.protects]
+            protecting = [
+                (reach, part.what)
+                for part, reach in settings.annotations.unsupported()
+                if part.protects and reach is not RefusalScope.BLOCK
+            ]
             if document.stands_in:
                 protecting.append((RefusalScope.PATHS, ""))
             if protecting and not accepts_unenforced(document):

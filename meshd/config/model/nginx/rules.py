@@ -7,7 +7,7 @@ only if it has none of its own, and ``more_set_headers`` always.
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import Final, TypeVar
 
 import attrs
@@ -73,6 +73,8 @@ class HostRules:
                 self.aliases.setdefault(alias, host)
         self.refusals: dict[str, tuple[RefusalScope, HTTPRoute]] = {}
         """By the Ingress whose traffic is closed."""
+        self.rules_of: Callable[[str], HostRules] = lambda _: self
+        """The rules of the group that serves a host name."""
         self.secrets: set[str] = set()
         self.backends: dict[str, Backend] = {}
 
@@ -332,8 +334,9 @@ class HostRules:
         auth, url = settings.location.auth, settings.auth_url
         if auth is None or url is None:
             return None
-        served = self._hosts.get(url.host or host.name) or self.aliases.get(url.host)
-        location = self._plain_location(served, auth.target) if served and url.port in (80, 443) else None
+        other = self.rules_of(url.host or host.name)
+        served = other._hosts.get(url.host or host.name) or other.aliases.get(url.host)
+        location = other._plain_location(served, auth.target) if served and url.port in (80, 443) else None
         if location is not None and location.destination is not None and location.destination.port is not None:
             name, port, backend = location.destination.host, location.destination.port.number, location.settings.backend
         elif url.host:

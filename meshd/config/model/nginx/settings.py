@@ -123,6 +123,7 @@ def read_settings(document: Document, controller: Controller) -> Settings:
     """The settings of an Ingress. Their ``annotations`` have its unsupported parts."""
     prefix, data = f"{controller.spec.annotationsPrefix}/", controller.settings.document.resource.data
     annotations = Annotations(document, document.annotations, prefix, data)
+    annotations.allows_other_namespaces = controller.allows_other_namespaces
     _check_admission(annotations, controller)
     if annotations.flag("canary"):
         # A canary has the other settings of its main Ingress.

@@ -106,6 +106,8 @@ def nginx_controller(document: Document, classes: IngressClasses, config: MeshCo
         each
         for each in config.ingressNginx.controllers()
         if (name == each.className if name else each.watchIngressWithoutClass)
+        and each.watchNamespace in ("", document.namespace)
+        and not (each.disableCatchAll and document.resource.get("spec", "defaultBackend") is not None)
     )
     return next(found, None)
 

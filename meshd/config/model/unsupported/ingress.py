@@ -73,6 +73,8 @@ class RefusalScope(Enum):
     """The requests that an annotation could refuse, from the fewest to the most."""
 
     NOTHING = "nothing"
+    BLOCK = "block"
+    """Those that enter one ``if`` or ``location`` of a snippet. The translation of that block refuses them."""
     PLAINTEXT = "plaintext"
     PATHS = "paths"
     HOSTS = "hosts"

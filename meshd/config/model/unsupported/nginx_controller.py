@@ -10,6 +10,8 @@ from collections.abc import Mapping
 from typing import Final
 
 REPLACEMENT: Final = "a policy for the gateway"
+PORT_MAP_NAME: Final = re.compile(r"(?:.*-)?(tcp|udp)(?:-services|-microk8s-conf)?")
+"""The usual names of the ConfigMaps with TCP and UDP ports."""
 
 _NAMES: Final = re.compile(
     r"(?:.+-)?(?:ingress-nginx|nginx-ingress)(?:-.+)?-controller|ingress-nginx|nginx-configuration"
@@ -27,8 +29,8 @@ def belongs_to_controller(name: str, labels: Mapping[str, str]) -> bool:
 
 
 def is_read_by_controller(name: str, labels: Mapping[str, str]) -> bool:
-    """Whether a ConfigMap may have the settings of a controller, or the headers that a setting or an Ingress names."""
-    return belongs_to_controller(name, labels) or name.endswith("headers")
+    """Whether a ConfigMap may have the settings or the ports of a controller, or headers."""
+    return belongs_to_controller(name, labels) or name.endswith("headers") or bool(PORT_MAP_NAME.fullmatch(name))
 
 
 def protecting_keys(data: Mapping[str, str]) -> list[str]:
