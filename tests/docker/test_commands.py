@@ -1,0 +1,77 @@
+"""Each command of Compose that starts one service also starts the mesh, with the file of docs/install/compose.md."""
+
+from __future__ import annotations
+
+import pytest
+import yaml
+
+from tests.docker.engine import reason_against, started
+from tests.journeys.pages import example
+from tests.kubernetes.node import RELEASE
+
+REASON = reason_against(RELEASE)
+pytestmark = [pytest.mark.slow, pytest.mark.skipif(bool(REASON), reason=REASON)]
+
+# Docker does not close the network `back`. The server responds with the identity of the caller.
+OVERRIDE = r"""
+services:
+  shop:
+    image: busybox:local
+    init: true
+    command: [sh, -c, "wget -qO /work/response http://db:8080/cgi-bin/caller"]
+    labels: {meshd.dev/host: ""}
+    profiles: [front]
+    depends_on: [db]
+    networks: [back]
+    volumes: ["./work:/work"]
+    develop: {watch: [{path: ./deploy, target: /tmp, action: sync}]}
+  db:
+    image: busybox:local
+    init: true
+    command: [httpd, -f, -p, "8080", -h, /work]
+    expose: ["8080"]
+    networks: [back]
+    volumes: ["./work:/work"]
+networks: {back: {}}
+"""
+CALLER = '#!/bin/sh\nprintf "Content-Type: text/plain\\r\\n\\r\\ncaller %s" "$HTTP_X_FORWARDED_CLIENT_CERT"\n'
+FURTHER_COMMANDS = (
+    "$compose up --detach shop",
+    "$compose --profile front up --detach",
+    "$compose create shop; $compose --profile front start shop",
+    "$compose scale shop=1",
+    "$compose watch shop &",
+)
+
+
+@pytest.fixture(scope="module")
+def engine(tmp_path_factory):
+    with started(tmp_path_factory.mktemp("commands"), RELEASE) as running:
+        running.run("sed -i /COMPOSE_FILE/d .env; cat >compose.yaml", example("install/compose.md", "include"))
+        running.run("cat >compose.override.yaml", OVERRIDE)
+        running.run("umask 022; cat >mesh/strict.yaml", example("install/compose.md", "PeerAuthentication"))
+        running.run("install -D /dev/stdin work/cgi-bin/caller", CALLER)
+        yield running
+
+
+@pytest.fixture(params=["docker-compose", pytest.param("debian-compose", marks=pytest.mark.long)])
+def compose(engine, request):
+    if engine.attempt(f"command -v {request.param}").returncode:
+        pytest.skip("needs the Compose of tests/docker/install.sh")
+    return request.param
+
+
+def test_the_included_file_reads_the_policies_and_variables_of_the_project(engine, compose):
+    engine.run("echo MESHD_HTTP_PORT=8000 >>.env")
+    services = yaml.safe_load(engine.run(f"{compose} config"))["services"]
+    assert services["mesh"]["volumes"][0]["source"] == str(engine.directory / "mesh")
+    assert services["mesh-agent"]["environment"]["MESHD_AGENT_HTTP_PORT"] == "8000"
+
+
+@pytest.mark.parametrize(
+    "command", ["$compose run --rm -T shop", *(pytest.param(each, marks=pytest.mark.long) for each in FURTHER_COMMANDS)]
+)
+def test_the_first_call_uses_the_mesh(engine, compose, command):
+    engine.run(f"{compose} --profile front down; rm -f work/response")
+    engine.run(f"compose={compose}; {command}\nuntil [ -s work/response ]; do sleep 0.2; done")
+    assert "URI=spiffe://cluster.local/ns/store/sa/shop" in engine.run("cat work/response")
