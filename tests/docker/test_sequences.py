@@ -1,0 +1,282 @@
+"""Seeded random sequences of what people do with their engine. Three properties must hold after each of them.
+
+1. A labelled container is captured or closed: an unlabelled one calls all addresses all the time, and never gets in.
+2. Containers in other networks keep their network, and new ones get it.
+3. The agent's health and ``meshd check`` are green if the mesh works, and not while a container is open.
+
+A sequence has rounds of actions that do not wait for the mesh. After each round, the mesh must work without help.
+``MESHD_TEST_SEEDS="4 11"`` selects the long sequences.
+"""
+
+from __future__ import annotations
+
+import os
+import random
+import shutil
+import time
+from pathlib import Path
+
+import attrs
+import pytest
+
+from meshd import __version__
+from tests.docker.engine import Engine, reason_against, started
+from tests.journeys.pages import example
+from tests.kubernetes.node import RELEASE
+
+REASON = reason_against(RELEASE)
+pytestmark = [pytest.mark.slow, pytest.mark.skipif(bool(REASON), reason=REASON)]
+
+SEEDS = [int(each) for each in os.environ.get("MESHD_TEST_SEEDS", "").split()] or range(1, 11)
+ROUND_SIZE = 6
+TIMED_OUT = 124
+AGENT = "store-mesh-agent-1"
+LABEL = "sidecar.istio.io/inject=true"
+CHECK = "docker exec store-mesh-1 meshd check"
+HEALTH = f"docker inspect --format '{{{{.State.Health.Status}}}}' {AGENT}"
+SERVER = "--init busybox:local sh -c 'echo secret $HOSTNAME >/tmp/index.html; exec httpd -f -p 8080 -h /tmp'"
+EXTRA = f"--name extra --label {LABEL} --expose 8080 --network $network"
+REMOVE_EXTRA = "docker rm --force extra"
+
+# The commands of `docker --help` and `docker compose --help` that change a container, a network or an image.
+COMMANDS = (
+    f"{REMOVE_EXTRA}; docker run --detach {EXTRA} {SERVER}",
+    f"{REMOVE_EXTRA}; docker run --detach --restart always {EXTRA} {SERVER}; docker exec extra kill 1 || true",
+    f"{REMOVE_EXTRA}; docker create {EXTRA} {SERVER}; docker start extra",
+    f"docker run --rm --label {LABEL} --network $network busybox:local true",
+    "docker run --rm --network $network busybox:local true",
+    "docker stop $container",
+    "docker stop $container; docker start $container",
+    "docker kill $container; docker start $container",
+    "docker kill --signal WINCH $container",
+    "docker restart $container",
+    "docker rm --force $container",
+    "docker pause $container; sleep 1; docker unpause $container",
+    "docker rename $container renamed; docker restart renamed; docker rename renamed $container",
+    "docker update --cpu-shares 900 $container",
+    "docker exec $container kill 1 || true",
+    "docker commit $container copy:local",
+    "docker network connect store_back $(docker compose ps --quiet db | sed -n 1p)",
+    "docker network disconnect $network $web; docker network connect --alias web $network $web",
+    "docker network create new; docker network connect new $web; docker network disconnect new $web; docker network rm new",
+    "docker system prune --force",
+    "docker commit $(docker create busybox:local true) busybox:local; docker compose up --detach",
+    f"docker commit $(docker create meshd:{__version__}) meshd:{__version__}; docker restart $container",
+    "docker compose up --detach",
+    "docker compose up --detach $service",
+    "docker compose up --detach --force-recreate --no-deps $service",
+    "docker compose up --detach --force-recreate --remove-orphans",
+    "docker compose --profile tools up --detach",
+    "docker compose create --force-recreate $service; docker compose start $service",
+    "docker compose run --rm -T $service timeout 2 sh -c 'echo secret >/tmp/index.html; httpd -p 8080 -h /tmp; sleep 1'",
+    "docker compose scale db=2",
+    "docker compose restart $service",
+    "docker compose restart",
+    "docker compose stop $service",
+    "docker compose stop; docker compose start",
+    "docker compose kill $service",
+    "docker compose kill; docker compose up --detach",
+    "docker compose pause; sleep 1; docker compose unpause",
+    "docker compose rm --stop --force $service",
+    "docker compose down $service",
+    f"{REMOVE_EXTRA}; docker compose --profile tools down; docker compose up --detach",
+    # The parts of the mesh.
+    f"docker restart {AGENT}",
+    f"docker stop {AGENT}",
+    f"docker kill {AGENT}",
+    f"docker pause {AGENT}; docker restart $container || true; docker unpause {AGENT}",
+    "docker compose up --detach --force-recreate mesh mesh-agent",
+    "docker compose restart --no-deps mesh",
+    "docker kill store-mesh-1",
+    "docker rm --force $(docker ps --quiet --filter label=meshd.dev/role=sidecar | sed -n 1p)",
+    "docker kill store-mesh-gateway",
+    # The reloads of firewalls.
+    "iptables -t mangle --flush; iptables --flush DOCKER-USER || true; docker restart $container",
+    "for each in iptables ip6tables; do $each-save | sed /MESHD_/d | $each-restore; done; docker restart $container",
+)
+
+NEIGHBOURS = f"""
+    docker network create other
+    docker run --detach --restart always --name neighbour --network other {SERVER}
+    docker run --detach --restart always --name visitor --network other --volume $PWD/work:/work --init busybox:local \\
+        sh -c 'while sleep 0.5; do timeout 10 wget -qO /dev/null http://neighbour:8080/ && >/work/reached || date >>/work/lost; done'
+"""
+VARIABLES = """
+    web=$(docker ps --all --quiet --filter label=com.docker.compose.service=web | sed -n 1p)
+"""
+# Under STRICT, a response shows that both containers have a working sidecar.
+MESH_WORKS = f"""
+    {VARIABLES}
+    labelled=$(docker ps --quiet --filter label={LABEL})
+    for each in $labelled; do
+        docker exec $each timeout 10 wget -qO- http://web:8080/
+        address=$(docker inspect --format '{{{{range .NetworkSettings.Networks}}}}{{{{.IPAddress}}}} {{{{end}}}}' $each)
+        docker exec $web timeout 10 wget -qO- http://${{address%% *}}:8080/
+    done
+    curl --silent --show-error --fail --max-time 10 --header 'Host: web.localhost' http://127.0.0.1/
+    test $(docker ps --quiet --filter label=meshd.dev/role=sidecar | wc -l) = $(wc -w <<<$labelled)
+"""
+
+
+@attrs.define
+class Sequence:
+    """One engine with its project. The output of a failed test lists the actions."""
+
+    engine: Engine
+    chance: random.Random
+    refused: int = 0
+    """The number of commands that have failed, for example because an earlier one has removed their container."""
+    _read_responses: int = 0
+
+    def act(self, action):
+        if callable(action):
+            log(action.__name__)
+            action(self)
+        else:
+            self.run_command(action)
+        assert self.new_leaks() == [], self.engine.state()
+        assert self.engine.run("cat work/lost") == "", "an unrelated container has lost its network"
+
+    def run_command(self, command):
+        names = sorted(self.engine.run(f"docker ps --format '{{{{.Names}}}}' --filter label={LABEL}").split()) or [
+            "none"
+        ]
+        container = names[int(self.chance.random() * len(names))]
+        service, network = self.chance.choice(["web", "db"]), self.chance.choice(["store_default", "store_back"])
+        command = f"container={container} service={service} network={network}; {command}"
+        log(command)
+        done = self.engine.attempt(VARIABLES + command)
+        assert done.returncode != TIMED_OUT, done.stderr + self.engine.state()
+        if done.returncode:
+            self.refused += 1
+            log(f"    failed: {done.stderr.splitlines()[-1:]}")
+
+    def new_leaks(self):
+        lines = (self.engine.directory / "work/responses").read_text().splitlines()[self._read_responses :]
+        self._read_responses += len(lines)
+        return [each for each in lines if "secret" in each]
+
+    def start_stopped(self):
+        """Start what the actions have stopped. Running containers stay, so this repairs nothing for the agent."""
+        self.engine.run("docker compose up --detach --no-recreate mesh intruder")
+        self.engine.until(HEALTH, "^healthy")
+        self.engine.run("docker compose up --detach --no-recreate web db")
+
+    def verify(self):
+        log("verify")
+        self.engine.run(
+            "docker run --rm --init --network other busybox:local timeout 30 wget -qO- http://neighbour:8080/"
+        )
+        self.start_stopped()
+        self.engine.until(MESH_WORKS)
+        self.engine.until(CHECK)
+        self.engine.until(f"tail -n +{self._read_responses + 1} work/responses", "public")
+        assert self.new_leaks() == [], self.engine.state()
+
+    def wait_neighbours(self):
+        """Without dockerd, they have no name server, or do not run."""
+        self.engine.run("rm -f work/reached; until [ -e work/reached ]; do sleep 0.2; done; >work/lost")
+
+    def restart_engine(self, *, live_restore=False, signal="TERM"):
+        self.engine.configure({"live-restore": live_restore})
+        self.engine.run("kill -HUP $(cat /run/docker.pid)")
+        self.engine.until("docker info --format '{{.LiveRestoreEnabled}}'", str(live_restore).lower())
+        self.engine.restart_dockerd(signal)
+        self.wait_neighbours()
+
+    def restart_engine_with_live_restore(self):
+        self.restart_engine(live_restore=True)
+
+    def kill_engine(self):
+        self.restart_engine(live_restore=self.chance.random() < 0.5, signal="KILL")
+
+    def flush_all_rules(self):
+        """As a restart of nftables.service. Without an agent, this is a gap that the manual names."""
+        self.start_stopped()
+        self.engine.run("nft flush ruleset; docker compose restart --no-deps web db")
+        # Docker needs a restart for its own rules.
+        self.restart_engine(live_restore=True)
+
+    def reboot(self):
+        """Only the default network is closed until the agent runs, and ``meshd check`` must say so."""
+        self.engine.control("reboot")
+        self.wait_neighbours()
+        self.start_stopped()
+        self.engine.until(CHECK, "store_back")
+        assert [each for each in self.new_leaks() if " 10.78." not in each] == []
+
+    def start_open_container(self):
+        self.start_stopped()
+        self.engine.run(f"docker run --detach --name uncaptured --label {LABEL} --network host busybox:local sleep 999")
+        self.engine.until(HEALTH, "^unhealthy")
+        self.engine.until(f"! {CHECK}", "uncaptured")
+        self.engine.run("docker rm --force uncaptured")
+        self.engine.until(HEALTH, "^healthy")
+
+    def freeze_agent(self):
+        self.start_stopped()
+        process = f"$(docker inspect --format '{{{{.State.Pid}}}}' {AGENT})"
+        self.engine.run(f"kill -STOP {process}; docker compose restart --no-deps db")
+        self.engine.run(
+            "docker run --rm --init --network other busybox:local timeout 30 wget -qO- http://neighbour:8080/"
+        )
+        self.engine.until(HEALTH, "^unhealthy")
+        self.engine.until(f"sleep 5; ! {CHECK}")
+        self.engine.run(f"kill -CONT {process}")
+        self.engine.until(HEALTH, "^healthy")
+
+
+RESTARTS = (Sequence.restart_engine, Sequence.restart_engine_with_live_restore, Sequence.flush_all_rules)
+ACTIONS = (
+    *COMMANDS,
+    *RESTARTS,
+    Sequence.kill_engine,
+    Sequence.reboot,
+    Sequence.start_open_container,
+    Sequence.freeze_agent,
+)
+
+
+def log(text):
+    print(time.strftime("%T", time.gmtime()), text, flush=True)  # noqa: T201
+
+
+@pytest.fixture
+def engine(tmp_path):
+    with started(tmp_path, RELEASE) as running:
+        running.run("mkdir work; touch work/responses; sed -i /COMPOSE_FILE/d .env")
+        shutil.copy(Path(__file__).with_name("sequence.yaml"), tmp_path / "compose.yaml")
+        shutil.copy(Path(__file__).with_name("intruder.py"), tmp_path / "work")
+        running.run("cat >compose.override.yaml", "networks: {default: {ipam: {config: [{subnet: 10.77.0.0/28}]}}}")
+        running.run("umask 022; cat >mesh/strict.yaml", example("install/compose.md", "PeerAuthentication"))
+        running.run(NEIGHBOURS)
+        yield running
+        # The kernel cannot end a paused container.
+        running.attempt("docker ps --quiet --filter status=paused | xargs -r docker unpause")
+
+
+def run_sequence(engine, chance, actions):
+    sequence = Sequence(engine, chance)
+    sequence.wait_neighbours()
+    sequence.act("docker compose up --detach")
+    for number, action in enumerate(chance.sample(actions, len(actions)), 1):
+        sequence.act(action)
+        if number % ROUND_SIZE == 0 or number == len(actions):
+            sequence.verify()
+    assert sequence.refused <= len(actions) / 4
+    sequence.act(f"{REMOVE_EXTRA}; docker compose --profile tools down")
+    engine.until("docker ps --quiet --filter label=meshd.dev/role", r"\A\Z")
+    assert "meshd_" not in engine.run("iptables-save; ip6tables-save; nft list tables").lower()
+
+
+def test_a_short_sequence(engine):
+    chance = random.Random(0)
+    faults = (Sequence.flush_all_rules, Sequence.start_open_container, f"docker kill {AGENT}")
+    run_sequence(engine, chance, [*faults, *chance.sample(COMMANDS, 9)])
+
+
+@pytest.mark.long
+@pytest.mark.timeout(3600)
+@pytest.mark.parametrize("seed", SEEDS)
+def test_a_long_sequence(engine, seed):
+    run_sequence(engine, random.Random(seed), ACTIONS)
