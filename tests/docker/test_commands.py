@@ -75,3 +75,17 @@ def test_the_first_call_uses_the_mesh(engine, compose, command):
     engine.run(f"{compose} --profile front down; rm -f work/response")
     engine.run(f"compose={compose}; {command}\nuntil [ -s work/response ]; do sleep 0.2; done")
     assert "URI=spiffe://cluster.local/ns/store/sa/shop" in engine.run("cat work/response")
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(
+    ("change", "remedy"),
+    [
+        ("s/^include.*/include: [deploy\\/compose.yaml]/", "project_directory: ."),
+        ("s/.mesh-ready./{mesh-agent: {condition: service_healthy}}/", "depends_on: [mesh-ready]"),
+    ],
+)
+def test_a_file_that_gives_no_working_mesh_fails_with_the_remedy(engine, change, remedy):
+    engine.run(f"docker compose --profile front down; sed '{change}' compose.yaml >wrong.yaml")
+    assert "unhealthy" in engine.run("! docker compose -f wrong.yaml -f compose.override.yaml run --rm -T shop 2>&1")
+    assert remedy in engine.run("docker compose logs mesh-agent")

@@ -34,6 +34,7 @@ from meshd.app.docker.gateway import DockerGateway, remove_gateway
 from meshd.app.docker.lookups import LookupGate
 from meshd.app.docker.plan import EngineState, Failure, Interface, Plan, Repair
 from meshd.app.docker.problems import MachineState
+from meshd.app.docker.project import find_control_errors, find_missing_dependencies
 from meshd.app.docker.proxies import ProxyContext, wait_exit
 from meshd.app.docker.rules import Hold
 from meshd.app.docker.settings import DockerSettings
@@ -244,6 +245,7 @@ class EngineWatcher:
         self._plan_warnings = (
             *problems.find_gaps(state, wanted, self._machine),
             *problems.find_unused_labels(state, wanted),
+            *find_missing_dependencies(state),
         )
         if is_full:
             # A difference that lasts for only one pass may be a start or a stop in progress.
@@ -398,6 +400,8 @@ class EngineWatcher:
         """The errors that make the agent unhealthy: a labelled container may be open, or other containers wait."""
         yield from filter(None, (self._refusal, self._engine_problem, self._rules_problem))
         yield from problems.find_machine_errors(self._plan, self._machine)
+        if self.settings.local_control is not None:
+            yield from find_control_errors(self._state, lambda path: kernel.machine_path(path).is_dir())
         for each in self._failures.values():
             if problems.is_open(each, self._plan) or each.interfaces is None:
                 yield problems.describe_failure(each, self._plan)
