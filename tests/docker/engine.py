@@ -19,7 +19,7 @@ from tests.journeys.pages import DOCS
 from tests.kubernetes.node import Node
 
 PROGRAMS = {"dockerd": "docker.io", "docker-init": "docker.io", "busybox": "busybox-static", "curl": "curl"}
-PROGRAMS |= {"pgrep": "procps", "ip": "iproute2", "docker-compose": "docker-compose (conda-forge)"}
+PROGRAMS |= {"pgrep": "procps", "ip": "iproute2", "nft": "nftables", "docker-compose": "docker-compose (conda-forge)"}
 """The programs that the engine needs, and their packages."""
 SUITE = os.environ.get("MESHD_TEST_DOCKER") or "forky"
 UNPACKED = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache", "meshd-ci", f"docker-{SUITE}")

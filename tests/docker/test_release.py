@@ -137,7 +137,7 @@ def test_a_container_that_cannot_be_captured_is_closed_and_reported(engine):
     report = engine.until(
         f"! {MESHD} check", r"(?s)typo: it has no network.*shared: it runs without|shared: it.*typo: it"
     )
-    assert "after a reboot, containers are open until the agent runs" in report
+    assert "until the agent runs, as after a reboot" in report
     assert not engine.attempt("docker compose exec -T intruder timeout 2 wget -qO- http://typo:8888/").stdout
     engine.run("docker rm --force typo shared")
 
@@ -161,7 +161,7 @@ def test_the_unlabelled_container_never_got_in(engine):
 def test_down_leaves_nothing(engine):
     engine.run("docker compose kill ratings; docker compose down")
     engine.until("docker ps --all --quiet; docker network ls --quiet --filter type=custom", r"\A\Z")
-    assert "MESHD" not in engine.run("iptables-save; ip6tables-save")
+    assert "meshd" not in engine.run("iptables-save; ip6tables-save; nft list tables").lower()
 
 
 @pytest.mark.long

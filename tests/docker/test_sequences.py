@@ -101,12 +101,12 @@ NEIGHBOURS = f"""
     docker run --detach --restart always --name visitor --network other --volume $PWD/work:/work --init busybox:local \\
         sh -c 'while sleep 0.5; do timeout 10 wget -qO /dev/null http://neighbour:8080/ && >/work/reached || date >>/work/lost; done'
 """
-VARIABLES = """
+FIND_WEB = """
     web=$(docker ps --all --quiet --filter label=com.docker.compose.service=web | sed -n 1p)
 """
 # Under STRICT, a response shows that both containers have a working sidecar.
 MESH_WORKS = f"""
-    {VARIABLES}
+    {FIND_WEB}
     labelled=$(docker ps --quiet --filter label={LABEL})
     for each in $labelled; do
         docker exec $each timeout 10 wget -qO- http://web:8080/
@@ -135,7 +135,7 @@ class Sequence:
         else:
             self.run_command(action)
         assert self.new_leaks() == [], self.engine.state()
-        assert self.engine.run("cat work/lost") == "", "an unrelated container has lost its network"
+        assert (self.engine.directory / "work/lost").read_text() == "", "an unrelated container has lost its network"
 
     def run_command(self, command):
         names = sorted(self.engine.run(f"docker ps --format '{{{{.Names}}}}' --filter label={LABEL}").split()) or [
@@ -145,7 +145,7 @@ class Sequence:
         service, network = self.chance.choice(["web", "db"]), self.chance.choice(["store_default", "store_back"])
         command = f"container={container} service={service} network={network}; {command}"
         log(command)
-        done = self.engine.attempt(VARIABLES + command)
+        done = self.engine.attempt(FIND_WEB + command if "$web" in command else command)
         assert done.returncode != TIMED_OUT, done.stderr + self.engine.state()
         if done.returncode:
             self.refused += 1
@@ -156,10 +156,13 @@ class Sequence:
         self._read_responses += len(lines)
         return [each for each in lines if "secret" in each]
 
+    def wait_health(self, status):
+        self.engine.run(f"until [ $({HEALTH}) = {status} ]; do sleep 1; done")
+
     def start_stopped(self):
         """Start what the actions have stopped. Running containers stay, so this repairs nothing for the agent."""
         self.engine.run("docker compose up --detach --no-recreate mesh intruder")
-        self.engine.until(HEALTH, "^healthy")
+        self.wait_health("healthy")
         self.engine.run("docker compose up --detach --no-recreate web db")
 
     def verify(self):
@@ -208,10 +211,10 @@ class Sequence:
     def start_open_container(self):
         self.start_stopped()
         self.engine.run(f"docker run --detach --name uncaptured --label {LABEL} --network host busybox:local sleep 999")
-        self.engine.until(HEALTH, "^unhealthy")
+        self.wait_health("unhealthy")
         self.engine.until(f"! {CHECK}", "uncaptured")
         self.engine.run("docker rm --force uncaptured")
-        self.engine.until(HEALTH, "^healthy")
+        self.wait_health("healthy")
 
     def freeze_agent(self):
         self.start_stopped()
@@ -220,10 +223,10 @@ class Sequence:
         self.engine.run(
             "docker run --rm --init --network other busybox:local timeout 30 wget -qO- http://neighbour:8080/"
         )
-        self.engine.until(HEALTH, "^unhealthy")
+        self.wait_health("unhealthy")
         self.engine.until(f"sleep 5; ! {CHECK}")
         self.engine.run(f"kill -CONT {process}")
-        self.engine.until(HEALTH, "^healthy")
+        self.wait_health("healthy")
 
 
 RESTARTS = (Sequence.restart_engine, Sequence.restart_engine_with_live_restore, Sequence.flush_all_rules)
