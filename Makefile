@@ -16,7 +16,7 @@ WHEEL ?= dist/*linux_*.whl
 # The tests of these folders send almost no requests, so `make test-compiled` omits them.
 WITHOUT_REQUESTS := tests/config tests/analysis/analyzers tests/cli tests/project
 
-.PHONY: help demo test fast test-slow test-long test-schedules test-node test-nodes test-docker test-compiled lint types format coverage mutants bench binary wheel-compiled release version docs docs-serve docs-reference lock clean
+.PHONY: help demo test fast test-slow test-long test-schedules test-node test-nodes test-docker test-compiled test-libraries test-no-internals lint types format coverage mutants bench binary wheel-compiled release version docs docs-serve docs-reference lock clean
 
 help: ## what can be made
 	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | sed 's/:.*## /\t/' | expand -t 18
@@ -50,6 +50,13 @@ test-schedules: $(VENV)/.dev ## the fast tests of the proxy, with another random
 		echo "--trio-seed $$seed"; \
 		$(BIN)/pytest -q -n $(JOBS) --dist worksteal -m "not slow" --trio-seed $$seed tests/proxy tests/net $(ARGS) || exit; \
 	done
+
+test-libraries: $(VENV)/.dev ## the fast tests with the newest libraries and Python, and with the oldest: before `make lock`
+	$(BIN)/python -m tools.libraries tests newest -n $(JOBS) --dist worksteal $(ARGS)
+	$(BIN)/python -m tools.libraries tests oldest -n $(JOBS) --dist worksteal $(ARGS)
+
+test-no-internals: $(VENV)/.dev ## the fast tests of the proxy, without private parts of Python and of libraries
+	MESHD_NO_INTERNALS=1 $(BIN)/pytest -q -n $(JOBS) --dist worksteal -m "not slow" tests/proxy tests/net tests/certs tests/security $(ARGS)
 
 test-node: $(VENV)/.dev ## the image and the chart of `make release` on a real Kubernetes node (needs root)
 	MESHD_RELEASE=$(RELEASE) $(BIN)/pytest --exitfirst --verbose --durations=0 tests/kubernetes --ignore tests/kubernetes/test_failures.py $(ARGS)
@@ -135,8 +142,8 @@ docs-reference: $(VENV)/.dev ## write the generated pages of docs/reference, and
 	$(BIN)/python -m tools.crds
 	$(BIN)/python -m tools.reference
 
-lock: ## bring uv.lock and constraints.txt up to date (needs uv)
-	uv lock
+lock: ## bring uv.lock and constraints.txt up to date (needs uv); ARGS=--upgrade takes the newest versions
+	uv lock $(ARGS)
 	uv export --frozen --no-hashes --no-emit-project --no-annotate --no-header --all-groups --quiet > constraints.txt
 
 clean: ## remove what was made

@@ -17,7 +17,7 @@ its own machine.
 from __future__ import annotations
 
 import inspect
-import sys
+import traceback
 from collections.abc import Coroutine, Mapping, Sequence
 from contextlib import AbstractContextManager
 from itertools import count
@@ -370,8 +370,8 @@ class Mesh:
         line = Call.of(request, url, protocol=protocol).line
         more = {"headers": headers, "body": body, "timeout": timeout, "protocol": protocol}
         calling = self._call(self._caller(caller), line, more)
-        frame = sys._getframe(1)
-        self._calls.note(calling, f"{frame.f_code.co_filename}:{frame.f_lineno}: mesh.call(..., {line!r})")
+        frame = traceback.extract_stack(limit=2)[0]
+        self._calls.note(calling, f"{frame.filename}:{frame.lineno}: mesh.call(..., {line!r})")
         return calling
 
     async def _call(self, caller: Workload | Gateway, line: str, more: Mapping[str, Any]) -> Answer:
