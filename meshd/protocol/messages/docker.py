@@ -35,7 +35,7 @@ class EngineReport:
     """Containers that are not in the mesh, and problems of the whole engine."""
     warnings: tuple[str, ...] = attrs.field(default=(), validator=at_most(MAX_REPORTED_PROBLEMS))
     limits: tuple[str, ...] = attrs.field(default=(), validator=at_most(MAX_REPORTED_PROBLEMS))
-    """The times at which this set-up cannot hold a container."""
+    """Further warnings, which only the agents of earlier releases send."""
 
 
 def service_address(host: str) -> str:

@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 import re
+from fnmatch import fnmatch
 
 import pytest
 
 from meshd.app.docker.capture import container_rules
 from meshd.app.docker.containers import ContainerWorkload
-from meshd.app.docker.rules import Hold, find_released, render_chains, wanted_chains
+from meshd.app.docker.rules import Hold, NftFeatures, find_released, render_chains, render_table, wanted_chains
 from meshd.proxy.capture.iptables import parse
 
 RULE = re.compile(r"^-[AI] (\S+)(?: 1)?(.*) -j (\S+)", re.MULTILINE)
@@ -81,6 +82,55 @@ def test_a_closed_network_opens_only_for_released_containers(receiver, expected)
     hold = Hold(released=frozenset({"veth-old"}), bridges=bridges, opened=bridges)
     text = render_chains("MESHD_HOST", wanted_chains("MESHD_HOST", hold, ipv6=False), parse(""))
     assert verdict(text, "filter", "FORWARD", f"-i br-mesh -o br-mesh {FROM} veth-old {TO} {receiver}") == expected
+
+
+def table_drops(text, chain, packet):
+    """Whether a table of nftables drops a packet, which has a value for each key that it matches."""
+    sets = dict(re.findall(r"^add element bridge \S+ (\S+) (.*)", text, re.MULTILINE))
+
+    def matches(key, negation, wanted):
+        value = packet.get(key.split()[-1], "missing")
+        found = value in sets.get(wanted[1:], "") if wanted[0] == "@" else fnmatch(value, wanted.strip('"'))
+        return found != bool(negation)
+
+    for conditions, action in re.findall(
+        rf"^add rule bridge \S+ {chain} (.*) (drop|return|jump \w+)$", text, re.MULTILINE
+    ):
+        if all(matches(*each) for each in re.findall(r"(.ifname|\w+ \w+) (!= )?(\S+)", conditions)):
+            if action in {"drop", "return"}:
+                return action == "drop"
+            if table_drops(text, action.removeprefix("jump "), packet):
+                return True
+    return False
+
+
+@pytest.mark.parametrize(
+    ("chain", "packet", "live", "lasting"),
+    [
+        ("prerouting", {"iifname": "veth-new"}, True, False),
+        ("output", {"oifname": "veth-new"}, True, False),
+        ("prerouting", {"iifname": "veth-exempt"}, False, False),
+        ("prerouting", {"iifname": "tap0"}, False, False),
+        ("prerouting", {"iifname": "veth-old", "daddr": "02:01"}, False, False),
+        ("prerouting", {"iifname": "veth-exempt", "daddr": "02:01"}, True, True),
+        ("output", {"oifname": "veth-exempt", "saddr": "02:01"}, True, True),
+        ("forward", {"iifname": "veth-old", "oifname": "veth-closed"}, True, True),
+        ("forward", {"iifname": "veth-closed", "oifname": "veth-old"}, True, True),
+        ("forward", {"oifname": "veth-exempt", "obrname": "br-mesh"}, True, True),
+    ],
+)
+def test_only_the_live_table_holds_other_bridges(chain, packet, live, lasting):
+    hold = Hold(
+        released={"veth-old"},
+        exempt={"veth-exempt"},
+        bridges={"br-mesh"},
+        ports={"veth-old", "veth-closed"},
+        hardware_addresses={"02:01"},
+    )
+    for is_live, expected in ((True, live), (False, lasting)):
+        text = render_table("MESHD_HOST", hold, NftFeatures(has_owners=True, has_bridge_names=True), is_live=is_live)
+        assert table_drops(text, chain, {"pkttype": "host", **packet}) == expected
+        assert ("flags owner" in text) == is_live
 
 
 def test_the_chains_of_an_earlier_release_are_read_and_replaced():

@@ -102,9 +102,11 @@ class DockerApi:
         self._reports = {node: each for node, each in self._reports.items() if now < each[0] + REPORT_TTL}
         for node, (_, each) in sorted(self._reports.items()):
             text = f"Docker on {node}: {format_count(each.captured, 'container')} captured"
-            yield Line(PROXIES, OK, text, each.limits)
+            if not each.errors:
+                yield Line(PROXIES, OK, text)
             hint = "correct the cause; the agent tries again by itself"
             yield from report(
                 PROXIES, ERROR, f"Docker on {node}: some containers are not in the mesh", each.errors, hint
             )
-            yield from report(PROXIES, WARNING, f"Docker on {node}: the capture has limits", each.warnings, "")
+            warnings = (*each.warnings, *each.limits)
+            yield from report(PROXIES, WARNING, f"Docker on {node}: the capture has limits", warnings, "")

@@ -92,8 +92,8 @@ async def test_check_shows_a_report_while_it_is_recent(control, autojump_clock):
     report = {"captured": 2, "errors": ["store-db-1: it has no network"], "limits": ["after a reboot"]}
     await client(control, "meshd/node/docker-1").ask("PUT", "/v1/node/containers", report)
     assert [(line.state, line.details) for line in control.docker.check()] == [
-        ("ok", ("after a reboot",)),
         ("error", ("store-db-1: it has no network",)),
+        ("warning", ("after a reboot",)),
     ]
     await trio.sleep(REPORT_TTL)
     assert not list(control.docker.check())
