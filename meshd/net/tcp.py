@@ -46,6 +46,7 @@ from trio.lowlevel import Abort, Task, current_task, reschedule, wait_task_resch
 from meshd.errors import ConnectionLost, describe_os_error
 from meshd.net.abc import Connection, TlsInfo
 from meshd.net.address import Address
+from meshd.net.keepalive import has_timed_out, shorten_keepalive, time_until_probe
 from meshd.net.linger import call_when_delivered, wait_delivered
 from meshd.net.linux import is_unacknowledged, original_destination, unacknowledged_size
 from meshd.net.poller import FAILED, HUNG_UP, PEER_ENDED, READABLE, URGENT, WRITABLE, Poller
@@ -281,6 +282,24 @@ class SocketConnection:
         ):
             if value and hasattr(socket, name):
                 self._sock.setsockopt(socket.IPPROTO_TCP, getattr(socket, name), min(value, max_size))
+
+    def copy_keepalive(self, client: SocketConnection, age: float) -> None:
+        """Probe the peer as often as the program of this machine wants that has opened ``client`` ``age`` seconds ago."""
+        with contextlib.suppress(OSError):
+            # ``local`` may be the address of a service by now.
+            name = client._sock.getsockname()
+            bound = Address(name[0].removeprefix("::ffff:"), name[1])
+            remaining = time_until_probe(client.peer, original_destination(client._sock, bound) or bound)
+            if remaining is not None:
+                shorten_keepalive(self._sock, max(1, round(remaining + age)))
+
+    def has_timed_out(self) -> bool:
+        """Whether sent data has had no answer for the time of the keep-alive settings."""
+        return has_timed_out(self._sock)
+
+    def has_unacknowledged_data(self) -> bool:
+        """Always False on other systems than Linux."""
+        return self._error is None and unacknowledged_size(self._sock) > 0
 
     def unresponsive(self) -> bool:
         return self._error is None and is_unacknowledged(self._sock)

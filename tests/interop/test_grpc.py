@@ -328,3 +328,14 @@ async def test_a_status_that_calls_for_another_try(street: Street, port: int, ta
 
     await door.call(use)
     assert talk.calls == ["Busy"] * 3
+
+
+@pytest.mark.parametrize("door", ["sidecars"], indirect=True)
+async def test_the_server_answers_keepalive_pings_and_does_not_count_them(door: Door) -> None:
+    options = {"keepalive_time_ms": 600, "http2.ping_timeout_ms": 2500, "http2.max_pings_without_data": 0}
+
+    def call() -> grpc.StatusCode:
+        with grpc.insecure_channel(door.target, [(f"grpc.{key}", value) for key, value in options.items()]) as channel:
+            return channel.unary_unary("/talk.Talk/Hang").future(b"", timeout=5).code()
+
+    assert await trio.to_thread.run_sync(call) is grpc.StatusCode.DEADLINE_EXCEEDED

@@ -77,6 +77,7 @@ def connection_limits(
             "connect_timeout": pool.tcp.connectTimeout or connect_timeout,
             "max_connection_duration": pool.tcp.maxConnectionDuration,
             "tcp_idle_timeout": pool.tcp.idleTimeout,
+            "names_default_idle_timeout": pool.tcp.idleTimeout == _DEFAULT_LIMITS.tcp_idle_timeout,
             "idle_timeout": pool.tcp.idleTimeout,
         }
     if pool is not None and pool.http is not None:

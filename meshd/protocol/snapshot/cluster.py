@@ -139,6 +139,7 @@ class Tunnel:
 
 UNLIMITED: Final = 2**32 - 1
 """Istio's value for a limit that is not configured."""
+DEFAULT_TCP_IDLE_TIMEOUT: Final = 3600.0
 
 
 @attrs.frozen
@@ -153,7 +154,7 @@ class ConnectionLimits:
     connect_timeout: float = 10.0
     idle_timeout: float = 3600.0
     max_connection_duration: float = 0.0
-    tcp_idle_timeout: float = 3600.0
+    tcp_idle_timeout: float = DEFAULT_TCP_IDLE_TIMEOUT
     max_concurrent_streams: int = 0
     """The maximum number of streams on one HTTP/2 connection; 0 for the server's own limit."""
     retry_percent: float | None = None
@@ -162,6 +163,13 @@ class ConnectionLimits:
     """The number of retries that is always allowed."""
     retry_interval: float = 0.0
     """Compute the share from all requests that were active within this number of seconds."""
+    names_default_idle_timeout: bool = False
+    """A DestinationRule sets ``tcp_idle_timeout`` to its default value."""
+
+    @property
+    def has_tcp_idle_timeout(self) -> bool:
+        """Whether ``tcp_idle_timeout`` is configured. A sidecar does not apply the default."""
+        return self.names_default_idle_timeout or self.tcp_idle_timeout != DEFAULT_TCP_IDLE_TIMEOUT
 
     @property
     def whole(self) -> ConnectionLimits:

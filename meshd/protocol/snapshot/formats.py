@@ -56,6 +56,7 @@ FEATURES: Final[tuple[Feature, ...]] = (
     Feature("proxies that listen on all addresses of their machine", 2, "Registration.anywhere", protects=False),
     Feature("outlier detection", 2, "Cluster.outlier_detection", protects=False),
     Feature("keep-alive of connections", 2, "Cluster.keepalive", "Cluster.pings", protects=False),
+    Feature("an idleTimeout of one hour", 6, "ConnectionLimits.names_default_idle_timeout", protects=False),
     Feature("maxConcurrentStreams", 2, "ConnectionLimits.max_concurrent_streams", protects=True),
     Feature(
         "retry budgets",

@@ -13,9 +13,10 @@ from meshd.exchange import ConnectionInfo, Exchange, Subrequest, SubrequestResul
 from meshd.net.abc import Connection
 from meshd.net.http.headers import RequestHead
 from meshd.net.linger import wait_delivered
-from meshd.net.tcp import CHUNK, relay_until_end
+from meshd.net.tcp import CHUNK, relay_until_end, socket_of
 from meshd.net.timers import Timer
 from meshd.protocol.snapshot.listener import TcpProxy
+from meshd.protocol.snapshot.matches import Direction
 from meshd.protocol.snapshot.names import BLACK_HOLE
 from meshd.proxy.config import CompiledFilterChain, CompiledSnapshot
 from meshd.proxy.passthrough import application_host, connection_destination, host_at, host_for_server_name
@@ -27,6 +28,12 @@ from meshd.telemetry.metrics.istio import TcpSeries
 
 MAX_HOST_SELECTIONS: Final = 5
 """Number of picks to find a host that has not failed yet for this connection (Istio's value for HTTP)."""
+FIRST_PEER_CHECK: Final = 0.5
+"""Seconds. By then, a client has set its keep-alive options, and has not sent its first probe."""
+PEER_CHECK_INTERVAL: Final = 2.0
+"""Seconds between two checks whether data arrives (``net/keepalive.py``). An idle connection needs none."""
+MAX_KEEPALIVE_READS: Final = 3
+"""The kernel does not show the keep-alive timer of a client at a moment when its data is on the way."""
 
 
 class TcpExchange(Exchange):
@@ -70,7 +77,7 @@ class TcpConnection:
         self._exchange = TcpExchange(info, RequestHead(b"", b""), config.now(), config=config)
         self._early: _ServerConnection | MeshdError | None = None
         self.idle_timeout = 0.0
-        """Known when the cluster is chosen; 0: no limit."""
+        """Known when the cluster is chosen. With 0, a half-closed connection has no limit either."""
 
     async def connect_early(self) -> Connection | None:
         """Connect to the server before ``run``, which uses this connection or reports the failure."""
@@ -136,7 +143,10 @@ class TcpConnection:
         if isinstance(called, InstanceDestination) and upstream.cluster.name != BLACK_HOLE:
             upstream, instance = called.instance.find_host(config.upstream, upstream)
         exchange.cluster = upstream.cluster.name
-        self.idle_timeout = tcp.idle_timeout or upstream.cluster.limits.tcp_idle_timeout
+        limits = upstream.cluster.limits
+        # Keep-alive probes find dead peers, so only a gateway needs a default against clients that never leave.
+        applies = limits.has_tcp_idle_timeout or exchange.connection.direction is Direction.GATEWAY
+        self.idle_timeout = tcp.idle_timeout or (limits.tcp_idle_timeout if applies else math.inf)
         await upstream.wait_ready()
         host, other = await self._connect(upstream, instance)
         return _ServerConnection(upstream, host, other)
@@ -245,6 +255,8 @@ class _Relay:
         self._config = config
         self._timeout = timeout
         self._timer: Timer | None = None
+        self._check: Timer | None = None
+        self._keepalive_reads = MAX_KEEPALIVE_READS if exchange.connection.direction is Direction.OUTBOUND else 0
         self._complete: tuple[Connection, ...] = ()
         """The sides to which all data of the other side was sent."""
         self._failure: Exception | None = None
@@ -255,13 +267,14 @@ class _Relay:
         end = self._config.timers.after(duration, self._duration_exceeded) if duration else None
         if timeout and timeout < math.inf:
             self._timer = self._config.timers.after(timeout, self._idle)
+        self._check = self._config.timers.after(FIRST_PEER_CHECK, self._check_peers)
         try:
             # A failure in either direction ends both, because it aborts the two connections.
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(self._pump, self._client, self._server, self._count_up)
                 nursery.start_soon(self._pump, self._server, self._client, self._count_down)
         finally:
-            for timer in (self._timer, end):
+            for timer in (self._timer, self._check, end):
                 if timer is not None:
                     timer.cancel()
             if len(self._complete) == 2:
@@ -284,6 +297,22 @@ class _Relay:
     def _touch(self) -> None:
         if self._timer is not None:
             self._timer.deadline = self._config.now() + self._timeout
+        if self._check is None:
+            self._check = self._config.timers.after(PEER_CHECK_INTERVAL, self._check_peers)
+
+    def _check_peers(self) -> None:
+        self._check = None
+        client, server = socket_of(self._client), socket_of(self._server)
+        if self._keepalive_reads and client is not None and server is not None:
+            self._keepalive_reads -= 1
+            server.copy_keepalive(client, self._config.now() - self._exchange.started)
+        waiting = [each for each in (client, server) if each is not None and each.has_unacknowledged_data()]
+        for each in waiting:
+            if each.has_timed_out():
+                self._fail(ConnectionLost(f"{each.peer} no longer acknowledges data"))
+                return
+        if waiting:
+            self._check = self._config.timers.after(PEER_CHECK_INTERVAL, self._check_peers)
 
     def _duration_exceeded(self) -> None:
         self._exchange.flags.append(ResponseFlag.DURATION_TIMEOUT)
@@ -309,11 +338,12 @@ class _Relay:
             if self._exchange.bytes_sent + self._exchange.bytes_received > CHUNK:
                 # Neither the timeout below nor a proxy that stops may cut off a slow receiver.
                 await wait_delivered(sink)
-            if self._timer is not None:
+            if self._timeout:
                 # The other direction may continue, but not without data for ever.
                 limit = min(self._timeout, self._config.limits.tcp_half_close_timeout)
                 self._timeout = limit
-                self._timer.cancel()
+                if self._timer is not None:
+                    self._timer.cancel()
                 self._timer = self._config.timers.after(limit, self._idle)
         except (ConnectionLost, DeadlineExceeded, OSError, trio.ClosedResourceError, trio.BrokenResourceError) as error:
             if source in self._complete:

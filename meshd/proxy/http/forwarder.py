@@ -206,6 +206,9 @@ def _begin_try(exchange: ProxyExchange, host: Host, pooled: PooledConnection) ->
     exchange.upstream_local = pooled.local
     exchange.upstream_mtls = pooled.mtls
     exchange.upstream_link = pooled.link
+    # Only a stream of HTTP/2 has this attribute, and many sidecars do not load its class.
+    if exchange.grpc and pooled.multiplexed and hasattr(exchange.stream, "forwarded_to"):
+        setattr(exchange.stream, "forwarded_to", pooled.h2.engine)  # noqa: B010
     head = exchange.request
     if exchange.attempts > 1:
         # ``ForwardingHeaders`` removed this header before the first attempt.

@@ -9,11 +9,15 @@ import pytest
 import trio
 import trio.testing
 
+from meshd.config.compiler.clusters import connection_limits
 from meshd.errors import ConnectionLost
 from meshd.net.address import Address
 from meshd.net.memory import MemoryNetwork
+from meshd.protocol.snapshot.cluster import Cluster
 from meshd.protocol.snapshot.filters import Authorization, AuthorizationPolicy, AuthorizationRule, WatchedPolicy
+from meshd.protocol.snapshot.matches import Direction
 from meshd.protocol.snapshot.root import AccessLog
+from tests.config.model.documents import documents
 from tests.fakes import RawUpstream
 from tests.proxy.harness import Harness
 from tests.proxy.snapshots import cluster, tcp
@@ -245,3 +249,27 @@ async def test_too_many_connections_overflow(nursery, autojump_clock):
         await second.receive()
     await trio.testing.wait_all_tasks_blocked()
     assert (await harness.logs())[0]["response_flags"] == "UO"
+
+
+@pytest.mark.parametrize(
+    ("direction", "setting", "seconds"),
+    [
+        (Direction.OUTBOUND, "", 9000),
+        (Direction.OUTBOUND, "idleTimeout: 1h", 3600),
+        (Direction.OUTBOUND, "idleTimeout: 1m", 60),
+        (Direction.GATEWAY, "", 3600),
+    ],
+)
+async def test_a_sidecar_has_no_default_idle_timeout(nursery, autojump_clock, direction, setting, seconds):
+    (rule,) = documents(
+        "{apiVersion: networking.istio.io/v1, kind: DestinationRule, metadata: {name: c}, "
+        "spec: {host: c, trafficPolicy: {connectionPool: {tcp: {" + setting + "}}}}}"
+    )
+    limits = connection_limits(rule.resource.trafficPolicy.connectionPool)
+    snapshot = tcp(("c", 1), endpoints={"c": [A]}, idle_timeout=0, more=[Cluster("c", limits=limits)])
+    listener = attrs.evolve(snapshot.listeners[0], direction=direction)
+    harness = await Harness.start(nursery, attrs.evolve(snapshot, listeners=(listener,)))
+    await nursery.start(RawUpstream(shout).run, harness.network, Address.parse(A))
+    with trio.move_on_after(9000):
+        await read_all(await harness.network.connect(harness.address()))
+    assert trio.current_time() == seconds

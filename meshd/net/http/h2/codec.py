@@ -243,6 +243,22 @@ class H2Codec:
         self._state.put(frame(PING, 0, 0, OUR_PING))
         self._state.expect_idle(1)
 
+    def probe(self) -> None:
+        """Make the server send something: see ``pings.py``."""
+        if self._state.peer_independent_streams:
+            self.ping()
+        else:
+            self._state.put(frame(SETTINGS, 0, 0, b""))
+            self._state.expect_idle(1)
+
+    def report_pings(self) -> None:
+        """From now on, a PING of the peer is an event, and needs ``answer_ping``."""
+        self._reader.reports_pings = True
+
+    def answer_ping(self, payload: bytes) -> None:
+        """Acknowledge a PING."""
+        self._state.put(frame(PING, frames.ACK, 0, payload))
+
     def limit_streams(self, streams: int) -> None:
         """Announce another number of concurrent streams."""
         self._state.put(frames.max_streams_frame(streams))

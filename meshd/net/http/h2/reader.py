@@ -50,6 +50,7 @@ from meshd.net.http.h2.state import (
     HeadReceived,
     InformationalReceived,
     PingAcknowledged,
+    PingReceived,
     ResetReceived,
     SettingsReceived,
     Stream,
@@ -87,12 +88,14 @@ class H2Reader:
         "_preface",
         "_state",
         "block_of",
+        "reports_pings",
     )
 
     def __init__(self, state: H2State, encoder: HpackEncoder, limits: HttpLimits) -> None:
         self._state = state
         self._encoder = encoder
         self._limits = limits
+        self.reports_pings = False
         self._decoder = HpackDecoder(frames.max_header_list(limits, client=state.client))
         # Incomplete received data: the preface, a frame, or a header block.
         self._preface = b"" if state.client else PREFACE
@@ -314,7 +317,9 @@ class H2Reader:
         _check_size(payload, 8)
         if stream_id:
             raise H2Error("a PING frame names a stream")
-        if not flags & ACK:
+        if not flags & ACK and self.reports_pings:
+            events.append(PingReceived(payload))
+        elif not flags & ACK:
             self._state.put(frame(PING, ACK, 0, payload))
         elif payload == OUR_PING:
             events.append(PingAcknowledged())

@@ -33,11 +33,13 @@ from meshd.net.http.h2.frames import (
     H2Error,
 )
 from meshd.net.http.h2.heads import read_request, read_trailers, write_response
+from meshd.net.http.h2.pings import PingRelay
 from meshd.net.http.h2.state import (
     DataReceived,
     Event,
     HeadReceived,
     PingAcknowledged,
+    PingReceived,
     ResetReceived,
     SettingsReceived,
     TrailersReceived,
@@ -69,6 +71,7 @@ class H2ServerStream(H2StreamBase):
         "connection",
         "ended",
         "expectation_forwarded",
+        "forwarded_to",
         "head_size",
         "request",
         "response_started",
@@ -94,6 +97,7 @@ class H2ServerStream(H2StreamBase):
                 self.body.hold()
         self.response_started = False
         self.expectation_forwarded = False
+        self.forwarded_to: H2Engine | None = None
         self.ended = False
         self._on_abort: Callable[[Exception], None] | None = None
 
@@ -304,6 +308,7 @@ class H2ServerConnection(Side):
         self._idle_since = 0.0
         self._pings = 0
         """The number of PINGs that the client has not answered."""
+        self._ping_relay: PingRelay | None = None
         self._is_lingering = False
         """Whether the connection only waits for the answer to its last PING."""
 
@@ -311,6 +316,7 @@ class H2ServerConnection(Side):
         """Serve until the connection ends. Then all its handlers have ended."""
         engine, service = self.engine, self._service
         engine.codec.start()
+        engine.codec.report_pings()
         engine.flush()
         self._set_idle()
         service.drain.watch(self, self._drain)
@@ -328,6 +334,7 @@ class H2ServerConnection(Side):
                     self._pool = None
         finally:
             service.drain.forget(self)
+            self._ping_relay = None
 
     # Side
 
@@ -346,6 +353,14 @@ class H2ServerConnection(Side):
             self.engine.settings_changed()
         elif isinstance(event, PingAcknowledged):
             self._ping_acknowledged()
+        elif isinstance(event, PingReceived):
+            if self._ping_relay is None:
+                self._ping_relay = PingRelay(self.engine, self._service.timers, self._find_servers)
+            self._ping_relay.receive(event.payload)
+
+    def _find_servers(self) -> set[H2Engine]:
+        servers = [each.forwarded_to for each in self.engine.streams.values() if isinstance(each, H2ServerStream)]
+        return {each for each in servers if each is not None and not each.closed}
 
     def _ping_acknowledged(self) -> None:
         self._pings -= 1

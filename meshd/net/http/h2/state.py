@@ -304,6 +304,12 @@ class SettingsReceived(NamedTuple):
     """The settings of the peer have arrived (and were acknowledged)."""
 
 
+class PingReceived(NamedTuple):
+    """A PING that the codec has not answered: see ``H2Codec.report_pings``."""
+
+    payload: bytes
+
+
 class PingAcknowledged(NamedTuple):
     """The peer has read everything that was sent before the PING."""
 
@@ -323,6 +329,7 @@ Event = (
     | ResetReceived
     | WindowOpened
     | SettingsReceived
+    | PingReceived
     | PingAcknowledged
     | GoAway
 )

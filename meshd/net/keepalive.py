@@ -1,0 +1,68 @@
+"""Lets a relayed TCP connection notice a dead peer as early as a direct one would. Linux only.
+
+The client's keep-alive probes reach only its own machine. So the proxy asks the kernel for the timer of the client's
+socket, and probes the server equally often. The kernel does not tell the interval and the number of the probes.
+
+No probes are sent while data is unacknowledged. ``TCP_USER_TIMEOUT`` would cover this, but it also ends a connection whose
+peer is alive and does not read, such as a paused download. ``has_timed_out`` distinguishes the two.
+
+Source: ``man 7 sock_diag``, and ``struct tcp_info`` in linux/tcp.h.
+"""
+
+from __future__ import annotations
+
+import socket
+import struct
+import sys
+from contextlib import suppress
+from typing import Final
+
+from meshd.net.address import Address
+from meshd.net.linux import BY_FAMILY, HEADER, SOCK_DIAG
+
+_NLM_F_REQUEST: Final = 1
+_KEEPALIVE_TIMER: Final = 2
+_DIAG_TIMER: Final = struct.Struct("=2xB49xI")
+"""``idiag_timer`` and ``idiag_expires``."""
+_TCP_INFO: Final = struct.Struct("=2xBB52xI")
+"""``tcpi_retransmits``, ``tcpi_probes`` and ``tcpi_last_ack_recv``."""
+MIN_UNANSWERED: Final = 2
+
+
+def time_until_probe(source: Address, destination: Address) -> float | None:
+    """Seconds until a connected socket of this machine may send a keep-alive probe; None if that is not known."""
+    if sys.platform != "linux":
+        return None
+    family = socket.AF_INET6 if ":" in source.host else socket.AF_INET
+    kind = socket.SOCK_RAW | socket.SOCK_NONBLOCK
+    with suppress(OSError, struct.error), socket.socket(socket.AF_NETLINK, kind, SOCK_DIAG) as kernel:
+        hosts = (socket.inet_pton(family, each.host) for each in (source, destination))
+        request = struct.pack(
+            "!BB2xiHH16s16s4xq", family, socket.IPPROTO_TCP, -1, source.port, destination.port, *hosts, -1
+        )
+        kernel.send(HEADER.pack(HEADER.size + len(request), BY_FAMILY, _NLM_F_REQUEST, 1, 0) + request)
+        response = kernel.recv(4096)
+        timer, expires_ms = _DIAG_TIMER.unpack_from(response, HEADER.size)
+        if HEADER.unpack_from(response)[1] == BY_FAMILY and timer == _KEEPALIVE_TIMER:
+            return float(expires_ms / 1000)
+    return None
+
+
+def shorten_keepalive(sock: socket.socket, seconds: int) -> None:
+    """Send the first probe, and each further one, after this time at the latest."""
+    with suppress(OSError):
+        for option in (socket.TCP_KEEPINTVL, socket.TCP_KEEPIDLE):
+            if seconds < sock.getsockopt(socket.IPPROTO_TCP, option):
+                sock.setsockopt(socket.IPPROTO_TCP, option, seconds)
+
+
+def has_timed_out(sock: socket.socket) -> bool:
+    """Whether the peer has answered nothing for as long as the keep-alive settings of the socket allow."""
+    with suppress(OSError):
+        info = sock.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, _TCP_INFO.size)
+        retransmissions, probes, silence_ms = _TCP_INFO.unpack(info)
+        if max(retransmissions, probes) >= MIN_UNANSWERED:
+            options = (socket.TCP_KEEPIDLE, socket.TCP_KEEPINTVL, socket.TCP_KEEPCNT)
+            idle, interval, count = (sock.getsockopt(socket.IPPROTO_TCP, each) for each in options)
+            return bool(silence_ms / 1000 >= idle + interval * count)
+    return False
