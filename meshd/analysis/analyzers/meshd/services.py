@@ -63,9 +63,9 @@ SHARED_ADDRESS: Final = Code(
 SERVER_FIRST: Final = Code(
     "MD0058",
     "ServerFirstPortSniffed",
-    Level.WARNING,
-    "Connections to a port hang: its server sends first, but the proxy waits for data of the client to detect the "
-    "protocol.",
+    Level.INFO,
+    "The server of a port sends first. Envoy waits for data of the client to detect the protocol, so each connection "
+    "is delayed. The proxy of meshd notices such a server.",
     "Declare the port as tcp, by its name or by appProtocol.",
 )
 PORT_MISMATCH: Final = Code(
@@ -305,7 +305,7 @@ def server_first_ports(_context: AnalyzerContext, document: Document) -> Iterato
         if protocol:
             yield SERVER_FIRST.problem(
                 ("spec", "ports", index),
-                f"connections to port {number} hang: in {protocol} the server sends first, but the proxy waits for data of the client to detect the protocol; "
+                f"with Envoy, connections to port {number} are delayed: in {protocol} the server sends first, but Envoy waits for data of the client to detect the protocol; "
                 f'name the port "tcp-{name or protocol.lower()}" or set '
                 f"{'appProtocol: tcp' if document.kind == 'Service' else 'protocol: TCP'}",
             )
