@@ -150,6 +150,21 @@ def is_listening(address: Address) -> bool:
         return False
 
 
+def is_port_open(kernel: socket.socket, port: int) -> bool:
+    """Whether a program listens at a port, and not only at loopback, in the network of a ``SOCK_DIAG`` socket.
+
+    Raises:
+        OSError: the kernel does not tell it.
+    """
+    for family, size in ((socket.AF_INET, 4), (socket.AF_INET6, 16)):
+        kernel.send(_diag_request(family, port))
+        # The whole response must be read before the next request.
+        hosts = [socket.inet_ntop(family, bound[:size]) for bound, _ in _bound_addresses(kernel)]
+        if any(host != "::1" and not host.startswith(("127.", "::ffff:127.")) for host in hosts):
+            return True
+    return False
+
+
 def _diag_request(family: int, port: int) -> bytes:
     """``struct inet_diag_req_v2`` for all addresses of this port."""
     wanted = struct.pack("=BBBBI", family, socket.IPPROTO_TCP, 0, 0, LISTENING)
@@ -164,21 +179,24 @@ def _bound_addresses(kernel: socket.socket) -> Iterator[tuple[bytes, bool]]:
         at = 0
         while at < len(data):
             length, kind, *_ = HEADER.unpack_from(data, at)
+            if kind in END and (error := -struct.unpack_from("=i", data, at + HEADER.size)[0]) > 0:
+                raise OSError(error, "the kernel does not list its sockets")
             if kind in END or length < HEADER.size:
                 return
             (bound,) = SOCKET.unpack_from(data, at + HEADER.size)
-            yield bound, _only_ipv6(data[at + HEADER.size + SOCKET.size : at + length])
+            attributes = netlink_attributes(data[at + HEADER.size + SOCKET.size : at + length])
+            yield bound, any(attributes.get(ONLY_IPV6, b""))
             at += _aligned_length(length)
 
 
-def _only_ipv6(attributes: bytes) -> bool:
-    at = 0
-    while at + ATTRIBUTE.size < len(attributes):
-        length, kind = ATTRIBUTE.unpack_from(attributes, at)
-        if kind == ONLY_IPV6:
-            return attributes[at + ATTRIBUTE.size] != 0
+def netlink_attributes(data: bytes) -> dict[int, bytes]:
+    """The attributes at the end of a netlink message, by their type."""
+    found, at = {}, 0
+    while at + ATTRIBUTE.size <= len(data):
+        length, kind = ATTRIBUTE.unpack_from(data, at)
+        found[kind] = data[at + ATTRIBUTE.size : at + length]
         at += _aligned_length(max(length, ATTRIBUTE.size))
-    return False
+    return found
 
 
 def _aligned_length(length: int) -> int:

@@ -2,7 +2,8 @@
 
 The proxy gets its ``ProxyPlan`` in a variable. It then connects to the agent at an abstract Unix socket in the network
 namespace of the container. It receives its listening sockets, and then a ``ContainerState`` after each change. It
-sends one empty message when it is ready. A proxy may be older than its agent, so it ignores unknown members.
+sends one empty message when it is ready, or ``FORWARDS_PORTS``, and another one when this changes.
+A proxy may be older than its agent, so it ignores unknown members.
 """
 
 from __future__ import annotations
@@ -15,6 +16,8 @@ from meshd.protocol.messages.proxy import ContainerPort
 
 PLAN_VARIABLE: Final = "MESHD_PROXY_PLAN"
 AGENT_SOCKET: Final = "\0meshd-agent"
+FORWARDS_PORTS: Final = b"f"
+"""A Sidecar resource leads a port to another address, so callers may use a port at which no program listens."""
 PROXY_USER: Final = 1337
 """The connections of this user are not captured. Source: Istio."""
 OUTBOUND_PORT: Final = 15001

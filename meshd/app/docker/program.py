@@ -27,16 +27,19 @@ from meshd.app.proxy.sources.control import ControlFeed
 from meshd.app.settings import ControlAccess, GatewaySettings, ListenAddress, PortMap, SidecarSettings, Workload
 from meshd.certs.renewal import Freshness
 from meshd.errors import ConnectionLost, MeshdError, StartError
+from meshd.net import clock_jumps
 from meshd.net.address import Address
 from meshd.net.handover import BoundSocket, Channel, receive_sockets
 from meshd.net.network import SocketNetwork
 from meshd.protocol.messages.proxy import read
+from meshd.protocol.snapshot.root import Snapshot
 from meshd.proxy.config import CompiledSnapshot
 from meshd.units import MIB, SECONDS
 
 STATE: Final = Path("/var/lib/meshd/proxy")
 RECONNECT_INTERVAL: Final = 0.2 * SECONDS
 EXPIRY_CHECK_INTERVAL: Final = 5 * SECONDS
+REPORT_INTERVAL: Final = 5 * SECONDS
 MAX_STATE_SIZE: Final = 16 * MIB
 
 
@@ -46,6 +49,7 @@ class ContainerProxy:
 
     plan: ProxyPlan
     _proxy: Proxy | None = attrs.field(default=None, init=False)
+    _channel: Channel | None = attrs.field(default=None, init=False)
 
     async def run(self, deps: ProcessDependencies) -> None:
         assert isinstance(deps.network, SocketNetwork)
@@ -69,7 +73,6 @@ class ContainerProxy:
             network.adopt(state)
             nursery.start_soon(serve)
             nursery.start_soon(self._check_certificate, proxy)
-            nursery.start_soon(_report_ready, proxy, channel)
             while proxy.feed is None:
                 await trio.lowlevel.checkpoint()
             await self._follow(channel, state, network, proxy)
@@ -89,6 +92,7 @@ class ContainerProxy:
     async def _follow(self, channel: Channel, state: ContainerState, network: ContainerNetwork, proxy: Proxy) -> None:
         """Apply each state of the container, until it has ended."""
         assert isinstance(proxy.feed, ControlFeed)
+        network.nursery.start_soon(self._report, proxy, channel)
         while not state.has_ended:
             network.adopt(state)
             if proxy.engine is not None:
@@ -104,25 +108,38 @@ class ContainerProxy:
                     return
                 for each in sockets:
                     each.sock.close()
+                network.nursery.start_soon(self._report, proxy, channel)
             state = received
 
     async def _check_certificate(self, proxy: Proxy) -> None:
         """End after a long outage. The agent then starts a proxy with a new join token."""
         while True:
-            await trio.sleep(EXPIRY_CHECK_INTERVAL)
-            if (status := proxy.agent_status()) is not None and status.certificate == Freshness.EXPIRED:
+            await clock_jumps.sleep(EXPIRY_CHECK_INTERVAL)
+            status = proxy.agent_status()
+            if status is not None and status.certificate in (Freshness.EXPIRED, Freshness.NOT_YET):
                 raise StartError("the certificate of this proxy has expired")
 
     def _current_config(self) -> CompiledSnapshot | None:
         engine = self._proxy.engine if self._proxy is not None else None
         return engine.config if engine is not None else None
 
+    async def _report(self, proxy: Proxy, channel: Channel) -> None:
+        """Send the messages to one agent, until the next one has connected."""
+        self._channel, sent = channel, None
+        await proxy.accepts_traffic.wait()
+        with suppress(ConnectionLost, trio.ClosedResourceError):
+            while self._channel is channel:
+                config = self._current_config()
+                message = messages.FORWARDS_PORTS if config and forwards_ports(config.snapshot) else b""
+                if message != sent:
+                    await channel.send(sent := message)
+                await trio.sleep(REPORT_INTERVAL)
 
-async def _report_ready(proxy: Proxy, channel: Channel) -> None:
-    await proxy.accepts_traffic.wait()
-    # A later agent does not wait for this.
-    with suppress(ConnectionLost, trio.ClosedResourceError):
-        await channel.send(b"")
+
+def forwards_ports(snapshot: Snapshot) -> bool:
+    """Whether an inbound port leads to another address than the one that the caller used."""
+    inbound = (each for each in snapshot.clusters if each.name.startswith("inbound|"))
+    return not all(each.captured_port and each.name == f"inbound|{each.port}||" for each in inbound)
 
 
 def _is_tunnel(address: Address) -> bool:

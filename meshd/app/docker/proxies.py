@@ -169,6 +169,7 @@ class ProxyLink:
     on_ready: Callable[[], None] = lambda: None
     sockets: Sequence[BoundSocket] = ()
     """The sockets for a new sidecar."""
+    forwards_ports: bool = attrs.field(default=False, init=False)
     _state: ContainerState | None = attrs.field(default=None, init=False)
     _changed: trio.Event = attrs.field(factory=trio.Event, init=False)
 
@@ -205,11 +206,12 @@ class ProxyLink:
     async def _send_states(self, sock: socket.socket) -> None:
         async def wait_closed() -> None:
             with suppress(ConnectionLost):
-                while await channel.receive() is not None:
+                while (message := await channel.receive()) is not None:
+                    self.forwards_ports = message.data == messages.FORWARDS_PORTS
                     self.on_ready()
             nursery.cancel_scope.cancel()
 
-        with closing(Channel(sock, max_size=0)) as channel:
+        with closing(Channel(sock, max_size=len(messages.FORWARDS_PORTS))) as channel:
             if channel.peer_user != messages.PROXY_USER:
                 return
             async with trio.open_nursery() as nursery:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import math
 import signal
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from typing import Final
 
@@ -13,11 +13,14 @@ import trio
 
 from meshd.app.docker import kernel, problems, proxies
 from meshd.app.docker.capture import has_original_source
+from meshd.app.docker.closed_ports import ClosedPorts
 from meshd.app.docker.containers import OWNER, Bridge, Container, ContainerWorkload
-from meshd.app.docker.messages import ContainerState, Peer, ProxyPlan
+from meshd.app.docker.messages import PROXY_PORTS, ContainerState, Peer, ProxyPlan
 from meshd.app.docker.proxies import TUNNEL_LABEL, ProxyContext, ProxyLink
+from meshd.app.docker.syn_queue import Verdict
 from meshd.app.process.children import RestartBackoff
 from meshd.errors import MeshdError
+from meshd.net.address import Address
 from meshd.protocol.messages.proxy import MAX_CONTAINER_PORTS, ContainerPort
 from meshd.units import SECONDS
 
@@ -52,6 +55,7 @@ class CapturedContainer:
     problem: str = ""
     """Why it has no sidecar."""
     _link: ProxyLink = attrs.field(init=False)
+    _closed_ports: ClosedPorts = attrs.field(factory=ClosedPorts, init=False)
     _sidecar: str = attrs.field(default="", init=False)
     """The ID of the sidecar's container."""
     _tunnel_port: int = attrs.field(default=0, init=False)
@@ -89,6 +93,8 @@ class CapturedContainer:
         """The problems of its sidecar and its ports."""
         if self._is_outdated and has_original_source(self.workload):
             yield "its sidecar is of an earlier release, so it sees all callers as 127.0.0.6: restart the container"
+        if self._closed_ports.problem:
+            yield self._closed_ports.problem
         yield from problems.find_port_problems(self.container, self.workload)
         site_problem = problems.find_site_problem(self.workload, self._known_ports, self._listening)
         if site_problem and not self._is_new and not self.is_stopping:
@@ -110,6 +116,7 @@ class CapturedContainer:
         def install() -> int:
             with kernel.inside(container):
                 kernel.capture(container, self.workload, iptables)
+                self._closed_ports.install(iptables)
                 return kernel.hash_capture(container, iptables)
 
         self._rules_hash = await trio.to_thread.run_sync(install)
@@ -155,7 +162,9 @@ class CapturedContainer:
         """Keep a sidecar running until ``end``. Cancellation: the sidecar continues."""
         try:
             async with trio.open_nursery() as nursery:
+                nursery.start_soon(self._closed_ports.run, self.container)
                 if not await self._start_link(nursery):
+                    nursery.cancel_scope.cancel()
                     return
                 keeping = trio.CancelScope()
                 nursery.start_soon(self._keep_sidecar, keeping)
@@ -260,7 +269,7 @@ class CapturedContainer:
     def _is_healthy(self) -> bool:
         return self.container.health not in {"unhealthy", "paused"}
 
-    def publish(self, others: Iterable[CapturedContainer], bridges: Mapping[str, Bridge]) -> None:
+    def publish(self, others: Sequence[CapturedContainer], bridges: Mapping[str, Bridge]) -> None:
         """Send the present state to the sidecar."""
         ports = self.workload.with_listening(self._known_ports)
         trouble = TROUBLES.get(self.container.health, "")
@@ -281,6 +290,25 @@ class CapturedContainer:
             outsiders=tuple(address for each in own for address in each.outsiders),
         )
         self._link.publish(state)
+        peers = {host: each for each, peer in zip(others, state.peers, strict=True) for host in peer.addresses}
+        self._closed_ports.neighbours.update({host: each.check_port for host, each in peers.items()}, state.outsiders)
+        listening = (Address(host, port) for host, each in peers.items() for port in each.open_ports())
+        self._closed_ports.set_open(frozenset((*listening, *(Address(each, 0) for each in state.outsiders))))
+
+    def open_ports(self) -> list[int]:
+        """The ports that need no ``check_port``; 0 stands for all."""
+        if self._link.forwards_ports:
+            return [0]
+        listening = [] if self.is_stopping else sorted(each for each in self._listening if each not in PROXY_PORTS)
+        return [*listening[:MAX_CONTAINER_PORTS], *self.workload.excluded_inbound]
+
+    def check_port(self, port: int) -> Verdict:
+        """The verdict for a new connection to this container."""
+        if not self._closed_ports.is_closed(port):
+            return Verdict.ACCEPT
+        # The application may be waiting for its own sidecar.
+        is_starting = not self.is_ready or (self._is_new and self._listening.isdisjoint(self._known_ports))
+        return Verdict.WAIT if is_starting and not self.is_stopping else Verdict.REFUSE
 
     def as_peer(self, caller: Container) -> Peer:
         """This container, as the proxy of another one sees it."""

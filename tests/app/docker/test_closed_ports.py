@@ -1,0 +1,114 @@
+"""``connect`` fails where nothing listens, and no traffic depends on the agent."""
+
+from __future__ import annotations
+
+import os
+import subprocess
+import sys
+
+import pytest
+
+from meshd.app.docker.closed_ports import Neighbours
+from meshd.app.docker.program import forwards_ports
+from meshd.app.docker.syn_queue import Verdict
+from meshd.config.compiler.snapshot import compile_snapshot
+from meshd.config.model.mesh import Mesh
+from meshd.config.model.proxy import ProxyAttributes
+from meshd.net.address import Address
+from meshd.proxy.upstream.inbound import CALLED_HOST, with_original_destinations
+from tests.config.model.documents import documents
+from tests.namespaces import PATH, reason_against
+
+REASON = reason_against()
+
+
+def test_an_address_without_a_container_waits_for_a_new_one():
+    def verdicts(host):
+        return [neighbours.decide(Address(host, 80), now) for now in (0, 3, 100)]
+
+    neighbours, own = Neighbours(), {"own": lambda _port: Verdict.REFUSE}
+    assert verdicts("ended") == 3 * [Verdict.ACCEPT]
+    neighbours.update(own | dict.fromkeys(("ended", "reused"), own["own"]), ())
+    neighbours.update(own, ("reused",))
+    assert verdicts("own") == 3 * [Verdict.REFUSE]
+    assert verdicts("ended") == [Verdict.WAIT, Verdict.REFUSE, Verdict.WAIT]
+    assert verdicts("reused") == 3 * [Verdict.ACCEPT]
+    assert verdicts("unknown") == [Verdict.WAIT, Verdict.ACCEPT, Verdict.ACCEPT]
+
+
+@pytest.mark.parametrize(("endpoint", "expected"), [("", False), ("127.0.0.1:80", True), (":8080", True)])
+def test_a_sidecar_resource_can_lead_a_closed_port_to_the_application(endpoint, expected):
+    ingress = f"[{{port: {{number: 80, name: a, protocol: TCP}}, defaultEndpoint: '{endpoint}'}}]"
+    text = f"{{apiVersion: networking.istio.io/v1, kind: Sidecar, metadata: {{name: a}}, spec: {{ingress: {ingress}}}}}"
+    snapshot = compile_snapshot(Mesh.of(documents(text)), ProxyAttributes(app_host=CALLED_HOST))
+    assert forwards_ports(with_original_destinations(snapshot)) is expected
+
+
+SCRIPT = """
+import contextlib, socket, subprocess, sys, trio
+from meshd.app.docker import kernel
+from meshd.app.docker.closed_ports import ClosedPorts
+from meshd.app.docker.containers import Container, ContainerWorkload
+from meshd.app.docker.syn_queue import Verdict
+from meshd.net.address import Address
+
+subprocess.run('''ip link set lo up; ip link add eth0 type veth peer name other; ip addr add 10.9.0.2/24 dev eth0
+    ip addr add fd00::2/64 dev eth0 nodad; ip link set eth0 up; ip link set other up''', shell=True, check=True)
+sidecar = socket.create_server(("::", 15001), family=socket.AF_INET6, dualstack_ipv6=True, backlog=1000)
+servers = [socket.create_server(("", 80)), socket.create_server(("127.0.0.1", 81))]
+container, ports = Container(id="id", name="name", networks={"a": ("10.9.0.2",)}), ClosedPorts()
+iptables, questions = kernel.Iptables(sys.argv[1] == "legacy"), []
+for _ in range(2):
+    kernel.capture(container, ContainerWorkload(namespace="a", service="b", service_account="b"), iptables)
+    ports.install(iptables)
+    assert not ports.problem, ports.problem
+kernel.inside = contextlib.nullcontext
+
+def check(port):
+    questions.append(port)
+    if port == 83:
+        return Verdict.WAIT if questions.count(83) == 1 else Verdict.ACCEPT
+    return Verdict.REFUSE if ports.is_closed(port) else Verdict.ACCEPT
+
+def connects(host, port):
+    with contextlib.suppress(ConnectionRefusedError), socket.create_connection((host, port), 20):
+        return True
+    return False
+
+def calls():
+    for host in ("10.9.0.3", "fd00::3"):
+        assert [connects(host, port) for port in (80, 81, 82)] == [True, False, False]
+    assert not any(connects("10.9.0.3", 82) for _ in range(100))
+    with socket.create_server(("", 82)):
+        assert connects("10.9.0.3", 82)
+    assert connects("10.9.0.3", 83) and questions.count(83) == 2
+
+async def main():
+    ports.neighbours.update(dict.fromkeys(("10.9.0.3", "fd00::3"), check), ())
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(ports.run, container)
+        while await trio.to_thread.run_sync(connects, "fd00::3", 1):
+            assert not ports.problem, ports.problem
+            await trio.sleep(0.1)
+        await trio.to_thread.run_sync(calls)
+        for host in ("10.9.0.3", "fd00::3"):
+            for port in (82, 0):
+                ports.set_open(frozenset({Address(host, port)}))
+                assert connects(host, 82), "the agent is frozen during this call"
+            ports.set_open(frozenset())
+            assert not await trio.to_thread.run_sync(connects, host, 82)
+        nursery.cancel_scope.cancel()
+    assert connects("10.9.0.3", 82), "no agent runs"
+
+trio.run(main)
+"""
+
+
+@pytest.mark.slow
+@pytest.mark.skipif(bool(REASON), reason=REASON)
+@pytest.mark.parametrize("variant", ["nft", "legacy"])
+def test_the_kernel_applies_the_verdicts(variant):
+    command = ["unshare", "--net", sys.executable, "-c", SCRIPT, variant]
+    environment = os.environ | {"PATH": PATH}
+    done = subprocess.run(command, env=environment, capture_output=True, text=True, check=False, timeout=180)
+    assert done.returncode == 0, done.stderr
