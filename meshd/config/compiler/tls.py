@@ -14,6 +14,7 @@ from __future__ import annotations
 import base64
 import binascii
 from collections.abc import Iterable, Mapping
+from functools import lru_cache
 from typing import Final
 
 import attrs
@@ -57,14 +58,22 @@ def secret_refs(
 
     For a file, and for a missing Secret, the version is "".
     """
-    found = []
-    for name in sorted({single for each in secret_names for single in single_secrets(each)}):
-        secret = secret_at(secrets, name, namespace)
-        if name.startswith(
-            (KUBERNETES_PREFIX, CREDENTIAL, CONFIG_MAP, FILE_CERTIFICATE, FILE_ROOT, FILE_LISTS, *PASSWORD_PREFIXES)
-        ):
-            found.append(SecretRef(name, "" if secret is None else version(secret)))
-    return tuple(found)
+    wanted = sorted({single for each in secret_names for single in single_secrets(each)})
+    found = ((name, secret_at(secrets, name, namespace)) for name in wanted if name.startswith(_SECRET_PREFIXES))
+    return tuple([_secret_ref(name, "" if secret is None else version(secret)) for name, secret in found])
+
+
+_SECRET_PREFIXES = (
+    KUBERNETES_PREFIX,
+    CREDENTIAL,
+    CONFIG_MAP,
+    FILE_CERTIFICATE,
+    FILE_ROOT,
+    FILE_LISTS,
+    *PASSWORD_PREFIXES,
+)
+_secret_ref = lru_cache(maxsize=1 << 14)(SecretRef)
+"""An unchanged reference stays the same object, so it is not encoded again."""
 
 
 def secret_names_of_listeners(listeners: Iterable[Listener]) -> set[str]:

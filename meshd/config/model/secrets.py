@@ -12,6 +12,7 @@ import hashlib
 import json
 from collections.abc import Collection, Iterable, Iterator, Mapping
 from typing import Final
+from weakref import WeakKeyDictionary
 
 import attrs
 
@@ -149,7 +150,15 @@ def split_secret_name(name: str, namespace: str) -> tuple[str, str] | None:
     return None
 
 
+_VERSIONS: WeakKeyDictionary[Secret, str] = WeakKeyDictionary()
+"""An ordinary cache would keep the keys of deleted Secrets in memory."""
+
+
 def version(secret: Secret) -> str:
     """A digest that changes with the content and does not reveal it."""
-    content = json.dumps([sorted(secret.data.items()), sorted(secret.stringData.items())])
-    return hashlib.sha256(b"meshd secret version\0" + content.encode()).hexdigest()[:VERSION_LENGTH]
+    found = _VERSIONS.get(secret)
+    if found is None:
+        content = json.dumps([sorted(secret.data.items()), sorted(secret.stringData.items())])
+        digest = hashlib.sha256(b"meshd secret version\0" + content.encode())
+        found = _VERSIONS[secret] = digest.hexdigest()[:VERSION_LENGTH]
+    return found

@@ -28,8 +28,12 @@ from meshd.protocol.snapshot.diff import MAX_REPLACEMENTS, find_replacements
 from meshd.protocol.snapshot.filters import SNAPSHOT_FEATURES, Quotas, RateLimits
 from meshd.protocol.snapshot.formats import FORMAT, Feature
 from meshd.protocol.snapshot.limits import Allowance
+from meshd.protocol.snapshot.listener import FilterChain, Listener
 from meshd.protocol.snapshot.merkle import Names, Node, canonical, digest, write_digests
 from meshd.protocol.snapshot.root import Snapshot
+
+MIN_REUSED_CHAINS: Final = 64
+"""A listener with fewer filter chains is written anew after each change."""
 
 
 @attrs.frozen
@@ -40,6 +44,8 @@ class Leaf:
     digest: str
     content: bytes
     left_out: tuple[str, ...]
+    chains: Mapping[int, bytes] | None = None
+    """For a large listener: its written filter chains by their ids."""
 
 
 _CURRENT_CODECS: Final = Codecs(FORMAT, features=SNAPSHOT_FEATURES)
@@ -135,7 +141,10 @@ def _write_leaves(
             raise ConfigError(f"a snapshot cannot contain two {branch} with the name {name!r}")
         leaf = before.get(name)
         if leaf is None or leaf.key is not key:
-            leaf = memo.leaf((reader, branch, name), key, partial(_write_leaf, codecs, branch, key, value))
+            write = partial(_write_leaf, codecs, branch, key, value)
+            if isinstance(value, Listener) and len(value.chains) >= MIN_REUSED_CHAINS and codecs is _CURRENT_CODECS:
+                write = partial(_write_large_listener, value, (leaf and leaf.chains) or {})
+            leaf = memo.leaf((reader, branch, name), key, write)
         leaves[name] = leaf
     return leaves
 
@@ -150,6 +159,16 @@ def _write_leaf(codecs: Codecs, branch: str, key: object, value: object) -> Leaf
         )
         raise ConfigError(f"{message}; upgrade the proxy") from error
     return Leaf(key, digest(content), content, codecs.take_omitted())
+
+
+def _write_large_listener(listener: Listener, known: Mapping[int, bytes]) -> Leaf:
+    """The same as ``_write_leaf``. A gateway has a chain for each certificate, and a change affects few of them."""
+    write_chain, write_listener = _CURRENT_CODECS.of(FilterChain).write, _CURRENT_CODECS.of(Listener).write
+    chains = [known.get(id(each)) or canonical(write_chain(each)) for each in listener.chains]
+    fields = {name: canonical(value) for name, value in write_listener(attrs.evolve(listener, chains=())).items()}
+    fields["chains"] = b"[%b]" % b",".join(chains)
+    content = b"{%b}" % b",".join(b"%b:%b" % (canonical(name), fields[name]) for name in sorted(fields))
+    return Leaf(listener, digest(content), content, (), dict(zip(map(id, listener.chains), chains, strict=True)))
 
 
 def collections_of(snapshot: Snapshot) -> dict[str, tuple[Any, ...]]:

@@ -6,8 +6,7 @@ the library for certificates only if there is one.
 
 from __future__ import annotations
 
-from collections.abc import Hashable, Iterable, Iterator
-from functools import cached_property
+from collections.abc import Hashable, Iterable, Iterator, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Final
 
 import attrs
@@ -18,7 +17,7 @@ from meshd.analysis.analyzers.index import tls_blocks
 from meshd.analysis.analyzers.istio.gateways import BAD_CREDENTIAL, credential_names, unusable_credential, why_unusable
 from meshd.analysis.analyzers.istio.virtual_services import gateway_key
 from meshd.certs.x509.parser import certificates_of, fault_of_roots
-from meshd.config.kinds.fields import UntypedResource, look_up, look_up_list
+from meshd.config.kinds.fields import UntypedResource, grouped, look_up, look_up_list
 from meshd.config.kinds.gateway_api.gateway import Gateway as KubernetesGateway
 from meshd.config.kinds.gateway_api.gateway import GatewayTLSConfig, ListenerSet
 from meshd.config.kinds.gateway_api.references import ReferenceGrant
@@ -27,7 +26,7 @@ from meshd.config.kinds.networking.destination_rule import ClientTLSmode, Client
 from meshd.config.kinds.networking.proxies import Gateway, Server, ServerTLSmode, ServerTLSSettings
 from meshd.config.kinds.networking.virtual_service import VirtualService
 from meshd.config.kinds.problems import Level, Problem
-from meshd.config.kinds.registry import INGRESS
+from meshd.config.kinds.registry import CORE, INGRESS
 from meshd.config.model.codes import Code
 from meshd.config.model.findings import Finding
 from meshd.config.model.gateway_api.backends import Grants
@@ -36,7 +35,7 @@ from meshd.config.model.hosts import NameIndex
 from meshd.config.model.routing.ingress import controllers, serves_ingress
 from meshd.config.model.secrets import CA_SUFFIX, value_of
 from meshd.config.model.settings import CONFIG_MAP, ROOT_NAMESPACE
-from meshd.config.yaml.document import Document, Path
+from meshd.config.yaml.document import Document, Key, Path
 from meshd.errors import IdentityError
 
 if TYPE_CHECKING:
@@ -108,6 +107,25 @@ def _parse_certificates(pem: str) -> list[tuple[str, CertificateFields]]:
         return []
 
 
+def _by_name(document: Document) -> Iterable[Hashable]:
+    return (document.name,)
+
+
+def _authorities_of(document: Document) -> Mapping[bytes, Sequence[str]]:
+    """The CA certificates of a Secret by their names: the intermediates of its chain, and trusted ones."""
+    chain = _parse_certificates(value_of(document.resource, "tls.crt", "cert"))
+    trusted = _parse_certificates(value_of(document.resource, "ca.crt", "cacert"))
+    return grouped((fields.subject, text) for text, fields in (*chain[1:], *trusted))
+
+
+def _authorities(context: AnalyzerContext, subject: bytes) -> tuple[str, ...]:
+    """The CA certificates of all Secrets with this name."""
+    secrets = context.by(_authorities_of, Secret).get(subject)
+    return tuple(
+        {text: None for each in secrets for text in context.resources.converted(_authorities_of, each)[subject]}
+    )
+
+
 @attrs.frozen
 class KeyPair:
     """A certificate of a Secret or of files. ``name`` describes its place."""
@@ -124,28 +142,12 @@ class CertificateLookup:
 
     context: AnalyzerContext
 
-    @cached_property
-    def secrets(self) -> dict[str, dict[str, Document]]:
-        """The Secrets by name and namespace."""
-        found: dict[str, dict[str, Document]] = {}
-        for document in self.context.all(Secret):
-            found.setdefault(document.name, {})[document.namespace] = document
-        return found
-
-    @cached_property
-    def authorities(self) -> dict[bytes, dict[str, None]]:
-        """The CA certificates of all Secrets by their names: intermediates of chains, and trusted ones."""
-        found: dict[bytes, dict[str, None]] = {}
-        for document in self.context.all(Secret):
-            chain = _parse_certificates(value_of(document.resource, "tls.crt", "cert"))
-            for text, fields in (*chain[1:], *_parse_certificates(value_of(document.resource, "ca.crt", "cacert"))):
-                found.setdefault(fields.subject, {})[text] = None
-        return found
-
     def issuers_of(self, chain: str) -> tuple[str, ...]:
         """The known CA certificates that may have signed a certificate of a chain."""
         return tuple(
-            text for _, fields in _parse_certificates(chain) for text in self.authorities.get(fields.issuer, ())
+            text
+            for _, fields in _parse_certificates(chain)
+            for text in self.context.derived(_authorities, fields.issuer)
         )
 
     def secret(self, name: str, *namespaces: str) -> Document | None:
@@ -155,11 +157,12 @@ class CertificateLookup:
         Secret, it counts if only one namespace has it.
         """
         space, slash, short = name.partition("/")
-        found = self.secrets.get(short if slash else name, {})
-        if slash:
-            return found.get(space)
-        candidates = [found[each] for each in namespaces if each in found]
-        return candidates[0] if candidates else next(iter(found.values())) if len(found) == 1 else None
+        for namespace in (space,) if slash else namespaces:
+            document = self.context.by_key.get(Key(CORE, "Secret", namespace, short if slash else name))
+            if document is not None and isinstance(document.resource, Secret):
+                return document
+        found = () if slash else self.context.by(_by_name, Secret).get(name)
+        return found[0] if len(found) == 1 else None
 
     def of_secret(self, document: Document) -> KeyPair:
         """The certificate of a Secret."""
@@ -236,23 +239,19 @@ def check_gateway_certificates(context: AnalyzerContext) -> Iterable[Finding]:
 
 
 @analyzer("meshd.IngressCertificates", "the same for Ingresses", UNUSABLE, EXPIRES_SOON, OTHER_HOST, INCOMPLETE_CHAIN)
-def check_ingress_certificates(context: AnalyzerContext) -> Iterable[Finding]:
+@for_each("Ingress")
+def check_ingress_certificates(context: AnalyzerContext, document: Document) -> Iterator[Problem]:
     """Finds certificates of Ingresses that clients refuse, if the gateways of this mesh serve them."""
-    if context.now is None:
+    entries = look_up_list(document.resource.get("spec", "tls")) if document.key.group == INGRESS else ()
+    if context.now is None or not entries:
         return
-    lookup = CertificateLookup(context)
-    ingresses = [each for each in context.kind("Ingress", INGRESS) if each.resource.get("spec", "tls")]
-    classes = controllers(context.kind("IngressClass", INGRESS))
-    for document in ingresses:
-        if not serves_ingress(document, classes, context.mesh.config):
-            continue
-        for index, each in enumerate(document.resource.get("spec", "tls")):
-            name, hosts = look_up(each, "secretName"), look_up(each, "hosts")
-            secret = lookup.secret(str(name), ROOT_NAMESPACE, document.namespace) if name else None
-            if secret is not None:
-                served = tuple(map(str, hosts)) if isinstance(hosts, tuple) else ()
-                problems = lookup.problems(("spec", "tls", index, "secretName"), lookup.of_secret(secret), served)
-                yield from findings_of(document, problems)
+    lookup, classes = CertificateLookup(context), controllers(context.kind("IngressClass", INGRESS))
+    for index, each in enumerate(entries if serves_ingress(document, classes, context.mesh.config) else ()):
+        name, hosts = look_up(each, "secretName"), look_up(each, "hosts")
+        secret = lookup.secret(str(name), ROOT_NAMESPACE, document.namespace) if name else None
+        if secret is not None:
+            served = tuple(map(str, hosts)) if isinstance(hosts, tuple) else ()
+            yield from lookup.problems(("spec", "tls", index, "secretName"), lookup.of_secret(secret), served)
 
 
 def _hosts_of_virtual_services(context: AnalyzerContext) -> dict[tuple[str, str], tuple[str, ...]]:
@@ -368,7 +367,7 @@ def check_listener_certificates(context: AnalyzerContext) -> Iterable[Finding]:
         for index, listener in enumerate(document.resource.listeners):
             found: list[tuple[Path, KeyPair]] = []
             for at, each in enumerate(listener.tls.certificateRefs if listener.tls is not None else ()):
-                secret = lookup.secrets.get(each.name, {}).get(each.namespace or document.namespace)
+                secret = lookup.secret(f"{each.namespace or document.namespace}/{each.name}")
                 # ``check_certificate_refs`` reports those that cannot be used.
                 if secret is not None and each.kind == "Secret" and not why_unusable(secret.resource, context.now):
                     place = ("spec", "listeners", index, "tls", "certificateRefs", at)

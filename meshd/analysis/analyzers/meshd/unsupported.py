@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Hashable, Iterable, Iterator
+from collections.abc import Hashable, Iterable, Iterator, Mapping
+from itertools import compress
 from typing import Final
 
 from meshd.analysis.analyzers.context import AnalyzerContext, analyzer, findings_of, for_each
@@ -31,7 +32,7 @@ from meshd.config.model.unsupported.parts import ACCEPT_UNENFORCED, UnsupportedP
 from meshd.config.model.unsupported.policies import can_refuse, unsupported_pseudo_headers
 from meshd.config.model.unsupported.search import unsupported_parts
 from meshd.config.model.unsupported.targets import Targets, references_of
-from meshd.config.yaml.document import Document, Path
+from meshd.config.yaml.document import Document, Key, Path
 from meshd.protocol.messages.ambient import AMBIENT, DATAPLANE_MODE
 
 NOT_ENFORCED: Final = Code(
@@ -65,7 +66,7 @@ _ACCEPT_HINT: Final = f'add the annotation {ACCEPT_UNENFORCED}: "true"'
 
 _SUPPORTED_KINDS: Final = frozenset(
     {
-        *((CORE, kind) for kind in ("Service", "Pod", "Endpoints")),
+        *((CORE, kind) for kind in ("Service", "Pod", "Endpoints", "Secret")),
         *((NETWORKING, kind) for kind in ("DestinationRule", "ServiceEntry", "WorkloadEntry")),
         (DISCOVERY, "EndpointSlice"),
     }
@@ -82,38 +83,47 @@ _SUPPORTED_KINDS: Final = frozenset(
 )
 def unenforced(context: AnalyzerContext) -> Iterable[Finding]:
     """Finds the unsupported parts of all resources."""
+    yield from context.derived(_findings_of_other_kinds)
+    converted, classes = context.mesh.nginx.unsupported, controllers(context.kind("IngressClass", INGRESS))
+    for key in compress(converted, converted.values()):
+        document = context.by_key[Key(INGRESS, "Ingress", *key)]
+        yield from findings_of(document, (unsupported_problem(document, each) for each in converted[key]))
     config = context.mesh.config
-    targets = Targets(context.kind, config)
-    classes = controllers(context.kind("IngressClass", INGRESS))
-    candidates = context.by(_may_be_unsupported)
-    for document in (*candidates.get(), *(() if config.ingressNginx is None else candidates.get(INGRESS))):
+    for document in context.by(_may_be_unsupported).get(INGRESS):
+        if (document.namespace, document.name) in converted or nginx_controller(document, classes, config):
+            continue
+        parts = unsupported_ingress_parts(document) if serves_ingress(document, classes, config) else ()
+        yield from findings_of(document, (unsupported_problem(document, each) for each in parts))
+
+
+def _parts_of_config_maps(context: AnalyzerContext) -> Mapping[tuple[str, str], tuple[UnsupportedPart, ...]]:
+    return context.mesh.nginx.controller_unsupported
+
+
+def _findings_of_other_kinds(context: AnalyzerContext) -> list[Finding]:
+    """These are derived separately, so that a new Ingress does not check them again."""
+    targets, found = Targets(context.kind, context.mesh.config), list[Finding]()
+    for document in context.by(_may_be_unsupported).get():
         unsupported = unsupported_parts(document, targets)
-        if (document.key.group, document.kind) == (INGRESS, "Ingress") and serves_ingress(document, classes, config):
-            converted = context.mesh.nginx.unsupported.get((document.namespace, document.name), ())
-            unsupported = (
-                converted if nginx_controller(document, classes, config) else unsupported_ingress_parts(document)
-            )
-        elif isinstance(document.resource, ConfigMap):
-            unsupported = context.mesh.nginx.controller_unsupported.get((document.namespace, document.name), ())
+        if isinstance(document.resource, ConfigMap):
+            unsupported = context.derived(_parts_of_config_maps).get((document.namespace, document.name), ())
         elif isinstance(document.resource, VirtualService):
             unsupported = unsupported_pseudo_headers(document)
         elif document.kind in ("HTTPRoute", "GRPCRoute"):
             served = (document.kind, document.namespace, document.name) in targets.served_routes
             unsupported = unsupported_route_filters(document) if served else ()
         unsupported, others = with_envoy(document, unsupported, context, targets)
-        yield from findings_of(document, (*(unsupported_problem(document, each) for each in unsupported), *others))
+        found += findings_of(document, (*(unsupported_problem(document, each) for each in unsupported), *others))
         if isinstance(document.resource, AuthorizationPolicy) and can_refuse(document):
-            yield from findings_of(document, _experimental_conditions(document))
+            found += findings_of(document, _experimental_conditions(document))
+    return found
 
 
 def _may_be_unsupported(document: Document) -> Iterable[Hashable]:
-    """Leaves out the frequent documents that have nothing to report.
-
-    Ingresses that only the conversion for ingress-nginx can object to have a key of their own.
-    """
+    """Leaves out the frequent documents that have nothing to report. Ingresses have a key of their own."""
     resource = document.resource
     if (document.key.group, document.kind) == (INGRESS, "Ingress"):
-        return (None if any(unsupported_ingress_parts(document)) else INGRESS,)
+        return (INGRESS,) if any(unsupported_ingress_parts(document)) else ()
     if isinstance(resource, VirtualService):
         is_possible = any(unsupported_pseudo_headers(document))
     elif isinstance(resource, HTTPRoute | GRPCRoute):
