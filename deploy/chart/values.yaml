@@ -138,6 +138,8 @@ gateway:
   envoy: false
   # LoadBalancer, NodePort or ClusterIP.
   serviceType: LoadBalancer
+  # Ports of the Service besides 80 and 443, for TCP servers or tcp-services, as in [{port: 22, nodePort: 30022}].
+  extraPorts: []
   # What a cloud is told about its load balancer.
   serviceAnnotations: {}
   serviceLabels: {}

@@ -125,6 +125,12 @@ def test_the_gateway_gets_the_labels_that_gateways_select(given: dict[str, Any],
     assert pod["metadata"]["labels"].items() >= {"app": "meshd-gateway", **expected}.items()
 
 
+def test_the_service_of_the_gateway_can_have_more_ports() -> None:
+    ports = [{"port": 22}, {"name": "db", "port": 5432, "nodePort": 30432}]
+    found = rendered(gateway={"extraPorts": ports})["Service", "meshd-gateway"]["spec"]["ports"]
+    assert found[2:] == [{"name": "tcp-22", "port": 22}, ports[1]]
+
+
 def test_a_gateway_can_be_left_out() -> None:
     assert ("Deployment", "meshd-gateway") not in rendered(gateway={"enabled": False})
 

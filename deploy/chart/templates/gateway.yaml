@@ -30,5 +30,8 @@ spec:
     port: 80
   - name: https
     port: 443
+  {{- range .extraPorts }}
+  - {{ merge (deepCopy .) (dict "name" (printf "tcp-%d" (int .port))) | toJson }}
+  {{- end }}
 {{- include "meshd.gateway" (list $ $name $values .podLabels) }}
 {{- end }}
