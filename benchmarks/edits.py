@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import argparse
 import contextlib
+import json
 import re
 import subprocess
 import tempfile
@@ -18,6 +19,7 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 
 import attrs
+import trustme
 
 from benchmarks.lab import free_port, process_seconds
 from benchmarks.mesh_size import CALLED, Mesh, documents, name_of, port_of, settle, until
@@ -72,6 +74,13 @@ spec:
   - host: {name}.example.com
     http: {{paths: [{{path: /10s, pathType: Prefix, backend: {{service: {{name: {name}, port: {{name: http}}}}}}}}]}}
 """
+WITH_CERTIFICATE = "  tls: [{{hosts: [{name}.example.com], secretName: wildcard}}]\n"
+NGINX = """
+apiVersion: v1
+kind: ConfigMap
+metadata: {name: istio, namespace: istio-system}
+data: {mesh: "ingressNginx: {className: istio, gatewayNamespaces: [default]}"}
+"""
 SIDECAR = """
 apiVersion: networking.istio.io/v1
 kind: Sidecar
@@ -106,7 +115,16 @@ LAYOUTS = {
     "gateway": Layout(GATEWAY, GATEWAY_ROUTE),
     "gateway-api": Layout(API_GATEWAY, API_ROUTE),
     "ingress": Layout(INGRESS_CLASS, INGRESS),
+    "ingress-nginx": Layout(NGINX, INGRESS),
 }
+
+
+def with_tls(layout: Layout) -> Layout:
+    """A layout of Ingresses, with HTTPS for each host. All have the same certificate."""
+    issued = trustme.CA().issue_cert("*.example.com")
+    data = {"tls.crt": issued.cert_chain_pems[0].bytes().decode(), "tls.key": issued.private_key_pem.bytes().decode()}
+    secret = {"apiVersion": "v1", "kind": "Secret", "metadata": {"name": "wildcard"}, "stringData": data}
+    return Layout(f"{layout.common}---\n{json.dumps(secret)}\n", layout.published + WITH_CERTIFICATE)
 
 
 def changed_route(layout: Layout, _services: int, number: int) -> tuple[int, str]:
@@ -134,7 +152,8 @@ def run_proxy(mesh: Mesh, layout: Layout) -> Iterator[tuple[subprocess.Popen[byt
             yield process, log
         return
     servers = ("--admin", "off", "--health", "off", "--stats", "off", "--access-log", "off")
-    with mesh.run("gateway", "--port", f"80=127.0.0.1:{free_port()}", *servers) as (process, log):
+    ports = (f"--port={each}=127.0.0.1:{free_port()}" for each in (80, 443))
+    with mesh.run("gateway", *ports, *servers) as (process, log):
         until(lambda: b" ready pid=" in log.read_bytes(), process, log)
         yield process, log
 
@@ -172,11 +191,15 @@ def main() -> None:
     parser.add_argument("--layout", choices=LAYOUTS, default="sidecars")
     parser.add_argument("--changes", type=int, default=30, help="the number of changes of each kind")
     parser.add_argument("--interval", type=float, default=3.0, help="seconds between two changes")
+    parser.add_argument("--tls", action="store_true", help="give each Ingress a certificate")
     options = parser.parse_args()
+    layout = LAYOUTS[options.layout]
+    if options.tls and layout.published != INGRESS:
+        parser.error("--tls needs a layout with Ingresses")
     for services in options.services:
         with tempfile.TemporaryDirectory() as folder:
             mesh = Mesh(Path(folder), services, UNUSED_PORTS)
-            measure(mesh, LAYOUTS[options.layout], options.changes, options.interval)
+            measure(mesh, with_tls(layout) if options.tls else layout, options.changes, options.interval)
 
 
 if __name__ == "__main__":

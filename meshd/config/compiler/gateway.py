@@ -399,7 +399,8 @@ def _server_chains(context: _Context, placed: GatewayServerOnPort, taken: set[st
     if placed.kind == servers.HTTPS:
         chain = _http_chain(context, placed, tls)
         return (chain if additions is None else _nginx_chain(chain, additions, placed.gateway.namespace),)
-    return tcp_chains(view, placed, context.rules(placed), FilterChain(placed.table, tls=tls, filters=tcp), taken)
+    chains = tcp_chains(view, placed, context.rules(placed), FilterChain(placed.table, tls=tls, filters=tcp), taken)
+    return chains if additions is None else [with_server_settings(each, additions) for each in chains]
 
 
 def _server_additions(placed: Iterable[GatewayServerOnPort]) -> list[ServerAdditions]:

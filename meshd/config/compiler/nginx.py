@@ -33,7 +33,14 @@ def subrequest_clusters(hosts: Iterable[VirtualHost]) -> Iterator[str]:
 
 
 def with_server_settings(chain: FilterChain, additions: ServerAdditions) -> FilterChain:
-    """An HTTP chain with the settings of a controller."""
+    """A chain with the settings of a controller."""
+    if chain.tcp is not None:
+        clusters = tuple(
+            (name.replace("||", f"|{additions.tcp_subset}|"), weight) for name, weight in chain.tcp.clusters
+        )
+        return attrs.evolve(
+            chain, tcp=attrs.evolve(chain.tcp, clusters=clusters, idle_timeout=additions.tcp_idle_timeout)
+        )
     assert chain.http is not None
     http = attrs.evolve(
         chain.http,
@@ -82,6 +89,9 @@ def compile_backends(view: ProxyView, used: Iterable[str]) -> ExtraClusters:
 def _destination(view: ProxyView, host: str, port: int) -> tuple[Cluster, list[EndpointGroup]] | None:
     """The ordinary cluster of a service with its endpoints. Other hosts are found by DNS."""
     name, service = names.outbound_cluster(port, "", host), view.services.get(host)
+    if service is not None and service.same_node:
+        # The controller connects to all pods, whatever the internalTrafficPolicy is.
+        service = attrs.evolve(service, same_node=False)
     cluster = next((each for each in view.clusters(service) if each.name == name), None) if service else None
     if service is not None and cluster is not None:
         endpoints = [each for each in view.endpoints(service) if each.cluster == name]
@@ -90,7 +100,8 @@ def _destination(view: ProxyView, host: str, port: int) -> tuple[Cluster, list[E
         if service.headless:
             # A gateway has no original destination, so it balances among the pods.
             return attrs.evolve(cluster, discovery=Discovery.ENDPOINTS), endpoints
-    if not host or host.endswith(f".svc.{DOMAIN}"):
+    # An ExternalName can also name one pod of a headless Service.
+    if not host or (host.endswith(f".svc.{DOMAIN}") and host.removesuffix(f".svc.{DOMAIN}").count(".") == 1):
         return None
     cluster = Cluster(name, Discovery.DNS, service=host, service_name=host, port=port, external=True)
     return cluster, [EndpointGroup(name, (Endpoint(host, port),))]
@@ -107,6 +118,8 @@ def _with_settings(cluster: Cluster, backend: Backend) -> Cluster:
         hashing=Hashing(header=HASH_HEADER) if backend.hashed else cluster.hashing,
         http2=backend.http2 or (cluster.http2 and backend.tls is None),
         client_protocol=cluster.client_protocol and not backend.http2,
+        proxy_protocol="V1" if backend.sends_proxy_header else cluster.proxy_protocol,
+        proxy_header_in_mtls=backend.sends_proxy_header,
         tls=backend.tls or cluster.tls,
         tls_reason="the annotations of the Ingress require TLS" if backend.tls else cluster.tls_reason,
     )

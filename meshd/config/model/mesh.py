@@ -50,6 +50,7 @@ from meshd.config.yaml.document import Document, Key
 from meshd.persistent import Chunks, SortedMap, difference
 
 if TYPE_CHECKING:
+    from meshd.config.model.nginx.groups import NginxConverter
     from meshd.config.model.patches.raw import RawResource
     from meshd.config.model.patches.translation import EnvoyFilter
 
@@ -206,7 +207,12 @@ class Mesh:
 
     @classmethod
     def of_rules(
-        cls, found: _DocumentIndex, config: MeshConfig, services: tuple[Service, ...], cache: IncrementalCache
+        cls,
+        found: _DocumentIndex,
+        config: MeshConfig,
+        services: tuple[Service, ...],
+        cache: IncrementalCache,
+        nginx: Conversion,
     ) -> Mesh:
         """The fields that do not depend on endpoints."""
         cache.turn()
@@ -220,7 +226,6 @@ class Mesh:
         )
         translated = translate(others, kinds, config, cache)
         ingress_routes, ingress_gateways = ingress.translate(ingresses, services, config, cache)
-        nginx = _convert_nginx(found, services, config)
         envoy_filters = found.envoy_filters(config, cache)
         return cls(
             config=config,
@@ -270,15 +275,6 @@ class Mesh:
         return tuple(service for service in found if service is not None)
 
 
-def _convert_nginx(found: _DocumentIndex, services: tuple[Service, ...], config: MeshConfig) -> Conversion:
-    if config.ingressNginx is None:
-        return Conversion()
-    # Most meshes do not need this module.
-    from meshd.config.model.nginx.conversion import convert
-
-    return convert(tuple(found.ingresses), found.kinds, services, config)
-
-
 class _Builder:
     """Creates each mesh from the last one and the documents that have changed."""
 
@@ -290,6 +286,7 @@ class _Builder:
         self._clusters: Counter[str] = Counter()
         self._discovery = ServiceDiscovery()
         self._rules: Mesh | None = None
+        self._nginx: NginxConverter | None = None
         self._pods: SortedMap[tuple[str, str, str], Document] | None = None
 
     def update(self, documents: Iterable[Document], cache: IncrementalCache, jwks: str, home: str) -> Mesh:
@@ -303,7 +300,9 @@ class _Builder:
         config = config_of(maps) if rules is None else rules.config
         registry = self._discovery.update(config, home, {key: new for key, (_, new) in changed.items()})
         if rules is None or rules.services is not registry.services:
-            rules = self._rules = Mesh.of_rules(_DocumentIndex.of(self._tables), config, registry.services, cache)
+            found = _DocumentIndex.of(self._tables)
+            nginx = self._convert_nginx(found, registry.services, config, cache)
+            rules = self._rules = Mesh.of_rules(found, config, registry.services, cache, nginx)
         if rules.waypoints is None:
             self._pods = None
         else:
@@ -322,6 +321,18 @@ class _Builder:
             serving=registry.serving,
             by_host=registry.by_host,
         )
+
+    def _convert_nginx(
+        self, found: _DocumentIndex, services: tuple[Service, ...], config: MeshConfig, cache: IncrementalCache
+    ) -> Conversion:
+        if config.ingressNginx is None:
+            self._nginx = None
+            return Conversion()
+        # Most meshes do not need this module.
+        from meshd.config.model.nginx.groups import NginxConverter
+
+        self._nginx = self._nginx or NginxConverter()
+        return self._nginx.convert(found.ingresses, found.kinds, services, config, cache)
 
     def _update_pods(self, changed: Mapping[Key, tuple[Document | None, Document | None]]) -> None:
         pairs = [(None, each) for each in self._counted.values()] if self._pods is None else changed.values()

@@ -43,6 +43,9 @@ class ServerAdditions:
     ciphers: str = ""
     """A list in the syntax of OpenSSL."""
     ecdh_curves: tuple[str, ...] = ()
+    tcp_subset: str = ""
+    """For a port of ``tcp-services``: the settings of its cluster (``NginxIngresses.backends``)."""
+    tcp_idle_timeout: float = 0.0
 
 
 @attrs.frozen(cache_hash=True)

@@ -374,6 +374,8 @@ class Cluster:
     proxy_protocol: str = ""
     """``V1`` or ``V2``: connections start with a PROXY protocol header of the client, so other clients cannot share
     them."""
+    proxy_header_in_mtls: bool = False
+    """Whether this header is sent inside the mutual TLS of the mesh, so that a sidecar passes it to its application."""
     tunnel: Tunnel | None = None
     outlier_detection: OutlierDetection | None = None
     warmup: Warmup | None = None

@@ -197,12 +197,20 @@ class Connector:
     async def _start_transport(
         self, cluster: Cluster, host: Host, connection: Connection, alpn: tuple[str, ...]
     ) -> Connection:
-        """Send the PROXY protocol header with the client's address before any TLS, as load balancers do. Then start TLS."""
+        """Start TLS. The PROXY protocol header comes before it, as with load balancers, unless a sidecar must pass it on."""
+        is_inside = cluster.proxy_header_in_mtls and cluster.uses_mesh_mtls(host.endpoint)
+        if is_inside:
+            connection = await self._start_tls(cluster, host, connection, alpn)
         if host.proxy_header:
             try:
                 await connection.send(host.proxy_header)
             except ConnectionLost as error:
                 raise upstream_connection_error(str(error)) from error
+        return connection if is_inside else await self._start_tls(cluster, host, connection, alpn)
+
+    async def _start_tls(
+        self, cluster: Cluster, host: Host, connection: Connection, alpn: tuple[str, ...]
+    ) -> Connection:
         if not endpoint_uses_tls(cluster, host.endpoint):
             return connection
         assert cluster.tls is not None

@@ -12,13 +12,14 @@ from benchmarks.mesh_size import documents as service_text
 from meshd import persistent
 from meshd.config.compiler import endpoint_updates
 from meshd.config.compiler.cache import ResultCache
-from meshd.config.compiler.snapshot import compile_halves
+from meshd.config.compiler.snapshot import compile_halves, compile_snapshot
 from meshd.config.compiler.view import ProxyView
 from meshd.config.documents.source import read_entries
 from meshd.config.model.cache import IncrementalCache
 from meshd.config.model.mesh import Mesh
 from meshd.config.model.proxy import ProxyAttributes
 from meshd.config.yaml.loader import Loader
+from meshd.protocol.snapshot import encoder
 from tests.config.compiler.random_resources import random_ingress, random_published, random_resource
 from tests.config.model.nginx.harness import SETTING
 from tests.counting import calls
@@ -65,7 +66,7 @@ def test_random_changes_give_the_result_of_a_new_compilation(seed, monkeypatch):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", [*range(3), *(pytest.param(seed, marks=pytest.mark.long) for seed in range(3, 150))])
-def test_random_ingresses_give_the_result_of_a_new_compilation(seed):
+def test_random_ingresses_give_the_result_of_a_new_compilation(seed, monkeypatch):
     random, present, cache, memo = Random(seed), {}, IncrementalCache(), ResultCache()
     ingress, setting = partial(random_ingress, class_name="nginx" if seed % 3 else "istio"), load(SETTING)
     makers = (*(ingress, random_resource) * 4, *((random_published,) if seed % 4 == 3 else ()))
@@ -79,7 +80,11 @@ def test_random_ingresses_give_the_result_of_a_new_compilation(seed):
         for field in ("virtual_services", "gateways", "nginx", "gateway_secrets"):
             assert getattr(mesh, field) == getattr(fresh, field)
         if random.random() < 0.9:
-            assert snapshots(mesh, SCOPES[2], memo) == snapshots(fresh, SCOPES[2], ResultCache())
+            with monkeypatch.context() as large:
+                large.setattr(encoder, "MIN_REUSED_CHAINS", 2)
+                found = compile_snapshot(mesh, SCOPES[2], memo)
+            expected = compile_snapshot(fresh, SCOPES[2])
+            assert (found, found.version) == (expected, expected.version)
 
 
 @pytest.mark.slow

@@ -271,6 +271,9 @@ class IngressNginxController:
     annotationsPrefix: str = "nginx.ingress.kubernetes.io"
     watchIngressWithoutClass: bool = False
     enableSslPassthrough: bool = True
+    tcpServices: str = ""
+    """The ConfigMap with TCP ports as ``NAMESPACE/NAME``. By default, its name identifies it."""
+    disableSvcExternalName: bool = False
     version: str = ""
     """The controller's version, such as ``1.11.3``. By default, it is the label of its ConfigMap."""
     watchNamespace: str = ""
@@ -297,6 +300,9 @@ class IngressNginx:
     annotationsPrefix: str = "nginx.ingress.kubernetes.io"
     watchIngressWithoutClass: bool = False
     enableSslPassthrough: bool = True
+    tcpServices: str = ""
+    """The ConfigMap with TCP ports as ``NAMESPACE/NAME``. By default, its name identifies it."""
+    disableSvcExternalName: bool = False
     version: str = ""
     """The controller's version, such as ``1.11.3``. By default, it is the label of its ConfigMap."""
     watchNamespace: str = ""

@@ -28,6 +28,7 @@ from meshd.config.model.discovery.kubernetes import (
     node_locality,
     runs_in,
     with_sidecar,
+    with_target_ports,
 )
 from meshd.config.model.discovery.localities import DISTRIBUTION, NETWORK
 from meshd.config.model.discovery.membership import ProxyServiceIndex
@@ -133,6 +134,7 @@ class _Settings:
     networks: Networks
     groups: Groups
     namespace_annotations: Mapping[str, Map[str, str]]
+    has_nginx: bool
 
 
 @attrs.frozen
@@ -168,6 +170,7 @@ class ServiceDiscovery:
         if (
             steps is None
             or (steps.settings.home, steps.settings.export_to) != (home, config.defaultServiceExportTo)
+            or steps.settings.has_nginx != (config.ingressNginx is not None)
             or affects_settings
         ):
             settings = self._settings(config, home)
@@ -191,6 +194,7 @@ class ServiceDiscovery:
             _networks(kinds, home),
             {(each.namespace, each.name): each.resource for each in kinds["WorkloadGroup"]},
             {each.name: each.annotations for each in kinds["Namespace"] if DISTRIBUTION in each.annotations},
+            has_nginx=config.ingressNginx is not None,
         )
 
 
@@ -331,6 +335,8 @@ class _Steps:
             if document.kind == "Service":
                 pods = Pods(self._find_pod, self._pod_names.get, self.settings.home)
                 listed = sorted(self._listed.get((namespace, document.name)), key=_AGE)
+                if self.settings.has_nginx and not service.selector:
+                    listed = [with_target_ports(service, each) for each in listed]
                 parts.append(_kubernetes_backends(document, service, listed, selected, pods))
             else:
                 parts.append(backends_of_entry(service, document.resource, document, selected))

@@ -22,7 +22,7 @@ from typing import Any, Final
 import attrs
 
 from meshd.config.kinds.fields import Labels, Map, UntypedResource, grouped, look_up, look_up_list, look_up_map
-from meshd.config.kinds.kubernetes import EndpointConditions, Endpoints, EndpointSlice, ObjectReference
+from meshd.config.kinds.kubernetes import EndpointConditions, EndpointPort, Endpoints, EndpointSlice, ObjectReference
 from meshd.config.kinds.kubernetes import EndpointPort as KubernetesPort
 from meshd.config.kinds.networking.entries import WorkloadEntry
 from meshd.config.model.discovery.localities import CLUSTER, REGION, SUBZONE, ZONE, format_locality, locality_of
@@ -354,6 +354,28 @@ def backends_of_endpoints(
             if not pod_unknown:
                 rows.append(_EndpointRow(address.ip, subset.ports, address.hostname, pod=pod))
     return _backends_of_rows(service, rows)
+
+
+def with_target_ports(service: Service, document: Document) -> Document:
+    """Endpoints or an EndpointSlice as ingress-nginx reads them: if no name of a port fits, the targetPorts count.
+
+    Source: ``endpointslices.go`` of ingress-nginx.
+    """
+
+    def completed(part: Any) -> Any:
+        if any(one.name == each.name for one in part.ports for each in service.ports):
+            return part
+        if part.ports and service.only_port and not (service.ports[0].name and part.ports[0].name):
+            return attrs.evolve(part, ports=(attrs.evolve(part.ports[0], name=service.ports[0].name),))
+        ports = (
+            EndpointPort(name=each.name, port=each.target) for each in service.ports if isinstance(each.target, int)
+        )
+        return attrs.evolve(part, ports=tuple(ports))
+
+    listed = document.resource
+    if isinstance(listed, Endpoints):
+        return attrs.evolve(document, resource=attrs.evolve(listed, subsets=tuple(map(completed, listed.subsets))))
+    return attrs.evolve(document, resource=completed(listed))
 
 
 def _rows_of(service: Service, part: EndpointSlice, pods: Pods) -> Iterator[_EndpointRow]:

@@ -13,7 +13,7 @@ from typing import Final
 from meshd.config.kinds.kubernetes import ConfigMap
 from meshd.config.kinds.mesh.config import IngressNginxController, MeshConfig
 from meshd.config.model.discovery.workloads import selects
-from meshd.config.model.unsupported.nginx_controller import belongs_to_controller
+from meshd.config.model.unsupported.nginx_controller import PORT_MAP_NAME, belongs_to_controller
 from meshd.config.model.unsupported.parts import UnsupportedPart
 from meshd.config.yaml.document import Document
 
@@ -24,7 +24,6 @@ _INTERNAL: Final = re.compile(
     re.IGNORECASE,
 )
 """``NAME=VALUE`` of the annotations with which clouds keep a load balancer inside their network."""
-_PORTS: Final = re.compile(r"(?:.*-)?(?:tcp|udp)(?:-services)?")
 
 
 class ControllerMaps:
@@ -38,11 +37,12 @@ class ControllerMaps:
         self.by_name = {f"{each.namespace}/{each.name}": each for each in maps if isinstance(each.resource, ConfigMap)}
         """All ConfigMaps, by ``NAMESPACE/NAME``."""
         own = [each for each in self.by_name.values() if belongs_to_controller(each.name, each.labels)]
-        self._ports = [each for each in own if _PORTS.fullmatch(each.name)]
-        named = {each.configMap for each in self._nginx.controllers()}
+        named = {name for each in self._nginx.controllers() for name in (each.configMap, each.tcpServices)}
         own = [each for each in own if f"{each.namespace}/{each.name}" not in named]
         # The ConfigMaps for add-headers and proxy-set-headers have the labels of the controller, too.
-        self._settings = [each for each in own if not _PORTS.fullmatch(each.name) and not each.name.endswith("headers")]
+        self._settings = [
+            each for each in own if not PORT_MAP_NAME.fullmatch(each.name) and not each.name.endswith("headers")
+        ]
 
     def candidates(self, controller: IngressNginxController) -> Sequence[Document]:
         """The ConfigMaps that could belong to a controller."""
@@ -55,6 +55,47 @@ class ControllerMaps:
             word = f"-{controller.className.removeprefix('nginx-').removesuffix('-nginx')}-"
             found = [each for each in found if word in f"-{each.name}-"] or found
         return found
+
+    def tcp_services(self, controller: IngressNginxController) -> Document | None:
+        """The ConfigMap with the TCP ports. A gateway must not publish those of another, perhaps internal, controller."""
+        if controller.tcpServices:
+            return self.by_name.get(controller.tcpServices)
+        maps = [each for each in self._port_maps("tcp") if self._may_have_ports_of(controller, each)]
+        others = (each for each in self._nginx.controllers() if each != controller)
+        is_certain = len(maps) == 1 and not any(self._may_have_ports_of(each, maps[0]) for each in others)
+        return maps[0] if is_certain else None
+
+    def _port_maps(self, protocol: str) -> Iterator[Document]:
+        for each in self.by_name.values():
+            if (found := PORT_MAP_NAME.fullmatch(each.name)) and found[1] == protocol and each.resource.data:
+                has_usual_name = "nginx" in each.name or each.name.endswith("-services")
+                if has_usual_name or belongs_to_controller(each.name, each.labels):
+                    yield each
+
+    def _may_have_ports_of(self, controller: IngressNginxController, ports: Document) -> bool:
+        if controller.tcpServices:
+            return self.by_name.get(controller.tcpServices) is ports
+        if not self._of_class(controller, (ports,)):
+            return False
+        own = self.candidates(controller)
+        neighbours = [each for each in self._settings if each.namespace == ports.namespace and each not in own[:1]]
+        if not own:
+            return ports.namespace in self._trusted(controller) and not neighbours
+        if own[0].namespace != ports.namespace:
+            return False
+        # The chart gives both ConfigMaps the name of its release.
+        if ports.name.endswith("-tcp") and own[0].name.endswith("-controller"):
+            return own[0].name == f"{ports.name.removesuffix('-tcp')}-controller"
+        return not neighbours
+
+    def gateway_services(
+        self, controller: IngressNginxController, services: Iterable[Document], gateway: Mapping[str, str]
+    ) -> list[Document]:
+        """The Services that select the gateway with these labels."""
+        trusted = self._trusted(controller)
+        return [
+            each for each in services if each.namespace in trusted and selects(gateway.items(), each.resource.selector)
+        ]
 
     def _of_class(self, controller: IngressNginxController, documents: Iterable[Document]) -> list[Document]:
         """Helm gives the same label to the IngressClass and the other resources of a release."""
@@ -81,7 +122,7 @@ class ControllerMaps:
         trusted = self._trusted(controller)
         known = [each for each in balancers if each.namespace in trusted]
         own = self._of_class(controller, (each for each in known if belongs_to_controller(each.name, each.labels)))
-        of_gateway = [each for each in known if selects(gateway.items(), each.resource.selector)]
+        of_gateway = self.gateway_services(controller, known, gateway)
         is_public = not all(map(_is_internal, of_gateway))
         if (
             not own
@@ -104,10 +145,15 @@ class ControllerMaps:
                         "this ConfigMap of ingress-nginx, because ingressNginx.controllerNamespaces lacks its namespace"
                     )
                     yield each, UnsupportedPart(("data",), what, protects=False)
-        for each in self._ports:
-            if each.resource.data:
-                what = "the TCP and UDP ports of ingress-nginx"
-                yield each, UnsupportedPart(("data",), what, protects=False, instead="a Gateway with a TCP server")
+        served = [self.tcp_services(each) for each in self._nginx.controllers()]
+        for each in self._port_maps("tcp"):
+            if each not in served:
+                what = "these TCP ports without knowing their controller"
+                instead = f"ingressNginx.tcpServices: {each.namespace}/{each.name}"
+                yield each, UnsupportedPart(("data",), what, protects=False, instead=instead)
+        for each in self._port_maps("udp"):
+            what, instead = "the UDP ports of ingress-nginx (udp-services)", "a Service of the type LoadBalancer"
+            yield each, UnsupportedPart(("data",), what, protects=False, instead=instead)
 
 
 def _is_internal(service: Document) -> bool:

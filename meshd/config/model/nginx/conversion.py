@@ -1,4 +1,4 @@
-"""Converts the Ingresses of ingress-nginx to a Gateway and a VirtualService for each host. Pure.
+"""Converts Ingresses of ingress-nginx to a Gateway and a VirtualService for each host. Pure.
 
 All unsupported parts are found before the first rule is created: each can refuse all paths of its Ingress or its hosts.
 """
@@ -6,14 +6,13 @@ All unsupported parts are found before the first rule is created: each can refus
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from itertools import product
 from typing import Final
 
 import attrs
 
-from meshd.config.kinds.fields import Map, StringMatch
-from meshd.config.kinds.kubernetes import Secret
-from meshd.config.kinds.mesh.config import MeshConfig
+from meshd.config.kinds.fields import Map, StringMatch, look_up, look_up_list
 from meshd.config.kinds.networking.proxies import Gateway, Port, Server, ServerTLSmode, ServerTLSSettings
 from meshd.config.kinds.networking.virtual_service import (
     Destination,
@@ -23,16 +22,16 @@ from meshd.config.kinds.networking.virtual_service import (
     TLSRoute,
     VirtualService,
 )
-from meshd.config.model.discovery.services import Service
 from meshd.config.model.gateway_api.annotations import CREDENTIAL, OWN_CERTIFICATE
-from meshd.config.model.nginx.classes import ControllerMaps
-from meshd.config.model.nginx.controller import Controller, read_controller
-from meshd.config.model.nginx.hosts import ANY_HOST, Host, Services, collect_hosts
-from meshd.config.model.nginx.result import Backend, Conversion, NginxIngresses
+from meshd.config.model.nginx.annotations import Annotations
+from meshd.config.model.nginx.backends import Services
+from meshd.config.model.nginx.controller import Controller
+from meshd.config.model.nginx.hosts import ANY_HOST, Host, collect_hosts
+from meshd.config.model.nginx.result import Conversion, NginxIngresses
 from meshd.config.model.nginx.rules import HostRules, Rule, Secrets, passthrough_destination, tls_entries
 from meshd.config.model.nginx.settings import Settings, read_settings
 from meshd.config.model.resource import NamedResource
-from meshd.config.model.routing.ingress import NAMESPACE, controllers, gateway_selector, nginx_controller
+from meshd.config.model.routing.ingress import NAMESPACE
 from meshd.config.model.secrets import CA_SUFFIX
 from meshd.config.model.unsupported.ingress import RefusalScope, refusing_rule
 from meshd.config.model.unsupported.parts import UnsupportedPart, accepts_unenforced
@@ -44,68 +43,100 @@ _LAST_AGE_KEY: Final = ("~~", "", "")
 Resources = tuple[NamedResource[VirtualService], NamedResource[Gateway]]
 
 
-def convert(
-    documents: Sequence[Document],
-    kinds: Mapping[str, Iterable[Document]],
-    services: Iterable[Service],
-    config: MeshConfig,
-) -> Conversion:
-    """Convert the Ingresses of all controllers.
+@attrs.frozen
+class ClassContext:
+    """Everything that the Ingresses of one controller read, except each other."""
+
+    controller: Controller
+    services: Services
+    secrets: Secrets
+    selector: Map[str, str]
+    """The labels of the gateway."""
+    gateway_namespaces: tuple[str, ...]
+    exposure: UnsupportedPart | None
+
+
+def served_names(settings: Settings) -> set[str]:
+    """The host names for which an Ingress could give rules."""
+    rules = look_up_list(settings.annotations.document.resource.get("spec", "rules"))
+    hosts = {str(look_up(each, "host") or ANY_HOST).lower() for each in rules or (None,)}
+    return hosts.union(settings.aliases, map(_other_www_form, hosts if settings.www_redirect else ()))
+
+
+def consulted_names(settings: Settings) -> set[str]:
+    """The host names of other Ingresses whose paths or certificates an Ingress could use."""
+    served = served_names(settings)
+    found = {ANY_HOST if name.startswith("*.") else _wildcard_of(name) for name in served}
+    return found | ({settings.auth_url.host} - served if settings.auth_url is not None else set())
+
+
+def _other_www_form(name: str) -> str:
+    return name.removeprefix("www.") if name.startswith("www.") else f"www.{name}"
+
+
+def _wildcard_of(name: str) -> str:
+    return f"*.{name.partition('.')[2]}"
+
+
+class HostGroup:
+    """Ingresses that have no ``served_names`` in common with others.
 
     Args:
-        documents: Ingresses and IngressClasses, the oldest first.
-        kinds: The ConfigMaps, Secrets and Services, by their kind.
-        services: The services of the mesh.
-        config: The mesh's settings.
+        documents: The Ingresses, the oldest first.
+        context: The other resources.
+        group_of: Finds the group for one of their ``consulted_names``.
     """
-    assert config.ingressNginx is not None
-    class_documents = [each for each in documents if each.kind == "IngressClass"]
-    maps, classes = ControllerMaps(kinds.get("ConfigMap", ()), class_documents, config), controllers(class_documents)
-    owners = [(each, nginx_controller(each, classes, config)) for each in documents if each.kind == "Ingress"]
-    by_host = {each.host: each for each in reversed(tuple(services))}
-    existing = {f"{each.namespace}/{each.name}": _has_certificate(each.resource) for each in kinds.get("Secret", ())}
-    results: list[Resources] = []
-    secrets: set[str] = set()
-    backends: dict[str, Backend] = {}
-    unsupported: dict[tuple[str, str], tuple[UnsupportedPart, ...]] = {}
-    of_maps: dict[tuple[str, str], tuple[UnsupportedPart, ...]] = {}
-    for spec in config.ingressNginx.controllers():
-        controller = read_controller(spec, maps)
-        ingresses = [read_settings(each, controller) for each, owner in owners if owner == spec]
-        selector = Map({"istio": spec.gatewaySelector}) if spec.gatewaySelector else gateway_selector(config)
-        if exposure := maps.exposure(spec, kinds.get("Service", ()), selector):
-            for settings in ingresses:
+
+    def __init__(
+        self, documents: Iterable[Document], context: ClassContext, group_of: Callable[[str], HostGroup | None]
+    ) -> None:
+        self._context = context
+        self._group_of = group_of
+        self._controller = attrs.evolve(context.controller, settings=context.controller.settings.copy())
+        self._default_certificate = self._controller.spec.defaultCertificate
+        self._ingresses = [read_settings(each, self._controller) for each in documents]
+        if exposure := context.exposure:
+            for settings in self._ingresses:
                 settings.annotations.add(exposure, RefusalScope.PATHS if exposure.protects else RefusalScope.NOTHING)
-        converter = _Converter(collect_hosts(ingresses, by_host), controller, by_host, existing)
-        converter.find_unsupported(ingresses)
-        results += converter.resources(selector)
-        secrets |= converter.rules.secrets
-        backends |= converter.rules.backends
-        for each in (*(settings.annotations for settings in ingresses), controller.settings):
-            table = unsupported if each.document.kind == "Ingress" else of_maps
-            table[each.document.namespace, each.document.name] = tuple(part for part, _ in each.unsupported())
-    of_maps |= {(each.namespace, each.name): (part,) for each, part in maps.unused()}
-    return Conversion(
-        tuple(rule for rule, _ in results),
-        tuple(gateway for _, gateway in results),
-        frozenset((namespace, name) for namespace in config.ingressNginx.gatewayNamespaces for name in secrets),
-        NginxIngresses(backends, unsupported, of_maps),
-    )
+        self.hosts = collect_hosts(self._ingresses, context.services)
+        self.rules = HostRules(self.hosts, self._controller, context.services, context.secrets)
+        self.rules.rules_of = lambda name: self._owner(name).rules
 
+    def _owner(self, name: str) -> HostGroup:
+        return self if name in self.hosts else self._group_of(name) or self
 
-class _Converter:
-    """The conversion of the hosts of one controller."""
+    @property
+    def oldest(self) -> Document | None:
+        """The oldest Ingress that has a host."""
+        return next((host.ingresses[0].annotations.document for host in self.hosts.values()), None)
 
-    def __init__(self, hosts: dict[str, Host], controller: Controller, services: Services, secrets: Secrets) -> None:
-        self._hosts = hosts
-        self._controller = controller
-        self._existing = secrets
-        self._default_certificate = controller.spec.defaultCertificate
-        self.rules = HostRules(hosts, controller, services, secrets)
+    def rules_for_all_hosts(self) -> list[Rule]:
+        """The rules of Ingresses without a host."""
+        self._find_unsupported()
+        return list(self.rules.of_host(self.hosts[ANY_HOST])) if ANY_HOST in self.hosts else []
 
-    def find_unsupported(self, ingresses: Iterable[Settings]) -> None:
+    def convert(self, for_all_hosts: Callable[[], list[Rule]]) -> Conversion:
+        """The result for these Ingresses. Only a wildcard needs the ``rules_for_all_hosts`` of another group."""
+        self._find_unsupported()
+        return self._result(list(self._resources(for_all_hosts)), (each.annotations for each in self._ingresses))
+
+    def _result(self, resources: Sequence[Resources], ingresses: Iterable[Annotations]) -> Conversion:
+        settings, known = self._controller.settings, dict(self._context.controller.settings.unsupported())
+        of_controller = tuple(part for part, _ in settings.unsupported() if part not in known)
+        return Conversion(
+            tuple(rule for rule, _ in resources),
+            tuple(gateway for _, gateway in resources),
+            frozenset(product(self._context.gateway_namespaces, self.rules.secrets)),
+            NginxIngresses(
+                self.rules.backends,
+                {(each.document.namespace, each.document.name): tuple(dict(each.unsupported())) for each in ingresses},
+                {(settings.document.namespace, settings.document.name): of_controller} if of_controller else {},
+            ),
+        )
+
+    def _find_unsupported(self) -> None:
         """Record the unsupported parts that depend on other resources, and then the refusal of each Ingress."""
-        for host in self._hosts.values():
+        for host in self.hosts.values():
             for settings in host.ingresses:
                 self.rules.find_unsupported(host, settings)
                 passes = passthrough_destination(host) is not None
@@ -119,7 +150,7 @@ class _Converter:
                         UnsupportedPart(("spec", "tls"), "HTTPS without a secretName", protects=False, instead=instead)
                     )
         refusing_part = self._controller.refusing_part()
-        for settings in ingresses:
+        for settings in self._ingresses:
             document = settings.annotations.document
             if refusing_part is not None:
                 settings.annotations.add(refusing_part, RefusalScope.PATHS)
@@ -134,62 +165,58 @@ class _Converter:
                 reach, what = max(protecting, key=lambda each: each[0] is RefusalScope.HOSTS)
                 self.rules.refusals[settings.annotations.resource] = (reach, refusing_rule(document, what))
 
-    def resources(self, selector: Map[str, str]) -> Iterator[Resources]:
-        """The resources of all hosts, aliases and redirects from or to ``www``, and those for unknown hosts."""
-        rules = {name: list(self.rules.of_host(host)) for name, host in self._hosts.items()}
-        served = {name: (host, rules[host.name]) for name, host in (self._hosts | self.rules.aliases).items()}
-        for host in self._hosts.values():
+    def _resources(self, for_all_hosts: Callable[[], list[Rule]]) -> Iterator[Resources]:
+        """The resources of all hosts, aliases and redirects from or to ``www``."""
+        rules = {name: list(self.rules.of_host(host)) for name, host in self.hosts.items()}
+        served = {name: (host, rules[host.name]) for name, host in (self.hosts | self.rules.aliases).items()}
+        for host in self.hosts.values():
             settings = next((each for each in host.ingresses if each.www_redirect), None)
             if settings is not None and "*" not in host.name:
-                name = host.name.removeprefix("www.") if host.name.startswith("www.") else f"www.{host.name}"
+                name = _other_www_form(host.name)
                 other = Host(name, [attrs.evolve(settings, authorities="", server_snippet=None)])
                 redirect = (self._controller.location.https_status, f"$pass_access_scheme://{host.name}$request_uri")
                 served.setdefault(name, (other, [self.rules.redirect(other, settings, None, redirect)]))
-        has_tls = False
         for name, (host, own) in served.items():
             passed = None if self.rules.host_refusal(host) else passthrough_destination(host)
             tls = ServerTLSSettings(mode=ServerTLSmode.PASSTHROUGH) if passed else self._tls(name, host)
-            has_tls = has_tls or tls is not None
             servers = (_http_server(name), *((_https_server(name, tls),) if tls is not None else ()))
             # The rules come before all others for the host, so that no other rule bypasses their protection.
-            gateway = self._gateway(name.replace("*", "_"), host, Gateway(servers, selector), ("", "", name))
-            yield (
-                _virtual_service(name, host, gateway, _wildcard_rules(name, own, rules.get(ANY_HOST, [])), passed),
-                gateway,
-            )
-        if served:
-            yield self._for_unknown_hosts(next(iter(self._hosts.values())), selector, has_tls=has_tls)
+            gateway = self._gateway(name.replace("*", "_"), host, servers, ("", "", name))
+            limited = _wildcard_rules(name, own, for_all_hosts()) if name.startswith("*.") else own
+            yield _virtual_service(name, host, gateway, limited, passed), gateway
 
-    def _for_unknown_hosts(self, first: Host, selector: Map[str, str], *, has_tls: bool) -> Resources:
+    def convert_unknown_hosts(self, *, has_tls: bool) -> Conversion:
         """The default certificate also serves clients that send no server name, and hosts without a certificate."""
-        host = Host(ANY_HOST, [attrs.evolve(first.ingresses[0], ciphers="")])
+        host = Host(ANY_HOST, [attrs.evolve(self._ingresses[0], ciphers="")])
         servers = [_http_server(ANY_HOST)]
         if (has_tls or self._default_certificate) and not self._controller.rejects_handshakes:
             # Without a default certificate, the controller also uses one that no client trusts.
             name = self._credential(self._default_certificate) if self._default_certificate else OWN_CERTIFICATE
             servers.append(_https_server(ANY_HOST, ServerTLSSettings(mode=ServerTLSmode.SIMPLE, credentialName=name)))
-        gateway = self._gateway("_default", host, Gateway(tuple(servers), selector), _LAST_AGE_KEY)
+        gateway = self._gateway("_default", host, tuple(servers), _LAST_AGE_KEY)
         rules = list(self.rules.of_unknown_hosts(host.ingresses[0].annotations.resource))
-        return _virtual_service(ANY_HOST, host, gateway, rules, None), gateway
+        return self._result([(_virtual_service(ANY_HOST, host, gateway, rules, None), gateway)], ())
 
-    def _gateway(self, name: str, host: Host, gateway: Gateway, age: tuple[str, str, str]) -> NamedResource[Gateway]:
+    def _gateway(
+        self, name: str, host: Host, servers: tuple[Server, ...], age: tuple[str, str, str]
+    ) -> NamedResource[Gateway]:
         spec, additions = self._controller.spec, self._controller.server
         ciphers = next((each.ciphers for each in host.ingresses if each.ciphers), additions.ciphers)
         return NamedResource(
             "Gateway",
             NAMESPACE,
             f"ingress-nginx_{spec.className}-{name}" if spec.gatewaySelector else f"ingress-nginx-{name}",
-            gateway,
+            Gateway(servers, self._context.selector),
             age,
-            http_origins=((host.ingresses[0].annotations.resource, 0),) * len(gateway.servers),
+            http_origins=((host.ingresses[0].annotations.resource, 0),) * len(servers),
             server_additions=attrs.evolve(additions, ciphers=ciphers),
         )
 
     def _certificate(self, name: str, host: Host) -> str:
         """The Secret as ``NAMESPACE/NAME``; "" if there is none."""
-        wildcard = f"*.{name.partition('.')[2]}"
+        wildcard = _wildcard_of(name)
         own = [entry for each in host.ingresses for entry in tls_entries(each) if entry[1]]
-        parent = self._hosts.get(wildcard, Host(wildcard))
+        parent = self._owner(wildcard).hosts.get(wildcard, Host(wildcard))
         candidates = (
             *(secret for names, secret in own if name in names),
             *(secret for names, secret in own if wildcard in names or not names),
@@ -199,7 +226,9 @@ class _Converter:
             *(secret for _, secret in own),
         )
         # cert-manager creates a Secret only after its Ingress.
-        return next((each for each in candidates if self._existing.get(each)), next(filter(None, candidates), ""))
+        return next(
+            (each for each in candidates if self._context.secrets.get(each)), next(filter(None, candidates), "")
+        )
 
     def _credential(self, secret: str) -> str:
         self.rules.secrets.add(CREDENTIAL + secret)
@@ -220,10 +249,6 @@ class _Converter:
             caCertCredentialName=self._credential(clients.authorities + CA_SUFFIX),
             insecureSkipVerify=clients.trust_anyone,
         )
-
-
-def _has_certificate(secret: Secret) -> bool:
-    return any(key in secret.data or key in secret.stringData for key in ("tls.crt", "cert"))
 
 
 def _http_server(host: str) -> Server:
@@ -263,8 +288,6 @@ def _protects(settings: Settings) -> bool:
 
 def _wildcard_rules(name: str, rules: list[Rule], others: list[Rule]) -> list[Rule]:
     """A wildcard stands for one label. Hosts with more labels get the rules for all hosts."""
-    if not name.startswith("*."):
-        return rules
     domain = re.escape(name.removeprefix("*")) + r"(:[0-9]*)?"
 
     def limited(rule: Rule, labels: str) -> Rule:

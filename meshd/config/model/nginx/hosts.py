@@ -11,16 +11,16 @@ ingress-nginx.
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator
 from typing import Any, Final
 
 import attrs
 
-from meshd.config.kinds.fields import PortSelector, StringMatch, grouped, look_up, look_up_list
+from meshd.config.kinds.fields import StringMatch, grouped, look_up, look_up_list
 from meshd.config.kinds.networking.virtual_service import Destination
-from meshd.config.model.discovery.services import Service
 from meshd.config.model.hosts import service_host
 from meshd.config.model.nginx.annotations import is_pattern
+from meshd.config.model.nginx.backends import Services
 from meshd.config.model.nginx.settings import Settings
 from meshd.config.model.nginx.snippets import OwnLocation, ordered_locations, whole_path_regex
 from meshd.config.model.nginx.syntax import to_re2
@@ -31,9 +31,6 @@ from meshd.config.yaml.document import Path
 ANY_HOST: Final = "*"
 MAX_ENDING_SIZE: Final = 256
 """The bytes of a longer prefix that the expression for ``^~`` compares."""
-
-Services = Mapping[str, Service]
-"""By their host."""
 
 
 @attrs.frozen
@@ -108,10 +105,10 @@ def _locations(settings: Settings, services: Services) -> Iterator[tuple[str, Lo
     def destination(backend: Any, where: Path) -> Destination | None:
         name, port = look_up(backend, "service", "name"), look_up(backend, "service", "port")
         host = service_host(str(name), document.namespace)
-        number = _service_port(services.get(host), look_up(port, "number") or look_up(port, "name"))
         if name is None:
             settings.annotations.add(UnsupportedPart(where, "a path without backend.service", protects=False))
-        return Destination(host, port=PortSelector(number)) if name is not None and isinstance(number, int) else None
+            return None
+        return services.destination(host, look_up(port, "number") or look_up(port, "name"))
 
     default, rules = (
         document.resource.get("spec", "defaultBackend"),
@@ -128,12 +125,6 @@ def _locations(settings: Settings, services: Services) -> Iterator[tuple[str, Lo
         if default is not None:
             where = ("spec", "defaultBackend")
             yield name, Location(settings, index, where, "/", "Prefix", destination(default, where))
-
-
-def _service_port(service: Service | None, wanted: object) -> object:
-    """The number of the first port of a Service with this number, name or targetPort."""
-    ports = () if service is None else service.ports
-    return next((each.number for each in ports if wanted in (each.number, each.name, each.target)), wanted)
 
 
 def _add_canary(host: Host | None, canary: Location | None) -> None:

@@ -3,14 +3,16 @@
 from __future__ import annotations
 
 import hashlib
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 
 import attrs
 
+from meshd.config.kinds.fields import grouped
 from meshd.config.kinds.networking.proxies import Gateway
 from meshd.config.kinds.networking.virtual_service import VirtualService
 from meshd.config.model.resource import NamedResource
 from meshd.config.model.unsupported.parts import UnsupportedPart
+from meshd.config.yaml.document import Document
 from meshd.protocol.snapshot.cluster import Balancing, UpstreamTls
 from meshd.units import KIB
 
@@ -27,10 +29,13 @@ class Backend:
     hashed: bool = False
     max_response_head: int = 4 * KIB
     """Bytes (``proxy-buffer-size``)."""
+    sends_proxy_header: bool = attrs.field(default=False, repr=False)
 
     @property
     def subset(self) -> str:
         """The subset in the name of the cluster."""
+        if self.sends_proxy_header:
+            return f"{attrs.evolve(self, sends_proxy_header=False).subset}-proxy"
         return "nginx" if self == Backend() else f"nginx-{hashlib.sha256(repr(self).encode()).hexdigest()[:16]}"
 
 
@@ -48,9 +53,32 @@ class NginxIngresses:
 
 @attrs.frozen
 class Conversion:
-    """The result for all Ingresses. ``secrets`` has the form of ``Mesh.gateway_secrets``."""
+    """The result for some or all Ingresses. ``secrets`` has the form of ``Mesh.gateway_secrets``."""
 
     virtual_services: tuple[NamedResource[VirtualService], ...] = ()
     gateways: tuple[NamedResource[Gateway], ...] = ()
     secrets: frozenset[tuple[str, str]] = frozenset()
     additions: NginxIngresses = NginxIngresses()
+
+    @staticmethod
+    def of_unsupported(document: Document, *parts: UnsupportedPart) -> Conversion:
+        """The result that has only the unsupported parts of a ConfigMap."""
+        return Conversion(additions=NginxIngresses(controller_unsupported={(document.namespace, document.name): parts}))
+
+    @staticmethod
+    def join(parts: Sequence[Conversion]) -> Conversion:
+        """The sum of the results for different Ingresses."""
+        additions = [each.additions for each in parts]
+        of_maps = grouped(
+            (key, part) for each in additions for key, found in each.controller_unsupported.items() for part in found
+        )
+        return Conversion(
+            tuple([one for each in parts for one in each.virtual_services]),
+            tuple([one for each in parts for one in each.gateways]),
+            frozenset[tuple[str, str]]().union(*[each.secrets for each in parts]),
+            NginxIngresses(
+                {name: backend for each in additions for name, backend in each.backends.items()},
+                {key: found for each in additions for key, found in each.unsupported.items()},
+                {key: tuple(dict.fromkeys(found)) for key, found in of_maps.items()},
+            ),
+        )

@@ -12,7 +12,7 @@ from typing import Final, TypeVar
 
 import attrs
 
-from meshd.config.kinds.fields import Map, PortSelector, StringMatch, look_up, look_up_list
+from meshd.config.kinds.fields import Map, StringMatch, look_up, look_up_list
 from meshd.config.kinds.gateway_api.references import SessionPersistence
 from meshd.config.kinds.networking.virtual_service import (
     Destination,
@@ -24,8 +24,9 @@ from meshd.config.kinds.networking.virtual_service import (
 from meshd.config.model.gateway_api.annotations import CREDENTIAL
 from meshd.config.model.hosts import DOMAIN, service_host
 from meshd.config.model.nginx.annotations import SERVICE_VARIABLE, is_pattern
+from meshd.config.model.nginx.backends import Services
 from meshd.config.model.nginx.controller import ACME_CHALLENGE_PATH, Controller, compression_of
-from meshd.config.model.nginx.hosts import Host, Location, Services, ordered_matches
+from meshd.config.model.nginx.hosts import Host, Location, ordered_matches
 from meshd.config.model.nginx.result import Backend
 from meshd.config.model.nginx.settings import Canary, Settings
 from meshd.config.model.nginx.snippets import CONSTANTS, OwnLocation, Snippet, join_snippets
@@ -303,10 +304,7 @@ class HostRules:
     def _destination(self, reference: str) -> Destination | None:
         """The first port of the Service ``NAMESPACE/NAME``."""
         namespace, _, name = reference.rpartition("/")
-        service = self._services.get(service_host(name, namespace)) if namespace else None
-        return (
-            Destination(service.host, port=PortSelector(service.ports[0].number)) if service and service.ports else None
-        )
+        return self._services.first_port(service_host(name, namespace)) if namespace else None
 
     def _errors(self, settings: Settings) -> ErrorBackend | None:
         backend = self._destination(settings.default_backend) or self._destination(self._controller.default_backend)

@@ -9,10 +9,13 @@ from typing import Any
 
 import trustme
 
+from meshd.config.model.discovery.localities import NODE
+from meshd.config.model.proxy import ProxyAttributes
 from meshd.errors import MeshdError
 from meshd.net.address import Address
 from meshd.testing import Action, Answer, Gateway, Mesh, Received, respond
 
+GATEWAY = ProxyAttributes("gateway", "istio-system", labels=(("istio", "ingressgateway"), (NODE, "near")))
 SETTING = """
 apiVersion: v1
 kind: ConfigMap

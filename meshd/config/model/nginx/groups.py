@@ -1,0 +1,257 @@
+"""Converts all Ingresses of ingress-nginx, and after a change only the groups of hosts that it affects. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from operator import attrgetter
+from typing import TypeVar
+
+import attrs
+
+from meshd.config.kinds.fields import Map
+from meshd.config.kinds.mesh.config import IngressNginxController, MeshConfig
+from meshd.config.model.cache import IncrementalCache
+from meshd.config.model.dataflow import Dataflow, Index, Step
+from meshd.config.model.discovery.services import Service
+from meshd.config.model.nginx.annotations import Annotations
+from meshd.config.model.nginx.backends import Services
+from meshd.config.model.nginx.classes import ControllerMaps
+from meshd.config.model.nginx.controller import Controller, read_controller
+from meshd.config.model.nginx.conversion import ClassContext, HostGroup, consulted_names, served_names
+from meshd.config.model.nginx.hosts import ANY_HOST
+from meshd.config.model.nginx.result import Conversion
+from meshd.config.model.nginx.rules import Rule
+from meshd.config.model.nginx.settings import read_settings
+from meshd.config.model.nginx.tcp_services import convert_tcp_services
+from meshd.config.model.routing.ingress import IngressClasses, controllers, gateway_selector, nginx_controller
+from meshd.config.model.unsupported.parts import UnsupportedPart
+from meshd.config.yaml.document import Document
+from meshd.persistent import changed_keys, difference
+
+V = TypeVar("V")
+
+
+class NginxConverter:
+    """Follows the documents of a mesh. It must not be used after an exception."""
+
+    def __init__(self) -> None:
+        self._classes: dict[str, _ClassSteps] = {}
+
+    def convert(
+        self,
+        documents: Sequence[Document],
+        kinds: Mapping[str, Sequence[Document]],
+        services: Sequence[Service],
+        config: MeshConfig,
+        cache: IncrementalCache,
+    ) -> Conversion:
+        """Convert the Ingresses of all controllers.
+
+        Args:
+            documents: Ingresses and IngressClasses, the oldest first.
+            kinds: The ConfigMaps, Secrets and Services, by their kind.
+            services: The services of the mesh.
+            config: The mesh's settings.
+            cache: The cache of the mesh.
+        """
+        assert config.ingressNginx is not None
+        class_documents = [each for each in documents if each.kind == "IngressClass"]
+        maps, classes = (
+            ControllerMaps(kinds.get("ConfigMap", ()), class_documents, config),
+            controllers(class_documents),
+        )
+        by_host = {each.host: each for each in reversed(services)}
+        secrets = dict(cache.each("certificates", _has_certificate, kinds.get("Secret", ())))
+        earlier, self._classes = self._classes, {}
+        parts: list[Conversion] = []
+        for spec in config.ingressNginx.controllers():
+            controller, selector = read_controller(spec, maps), _selector(spec, config)
+            common = _Common(controller, config, classes, maps.exposure(spec, kinds.get("Service", ()), selector))
+            steps = earlier.get(spec.className)
+            steps = self._classes[spec.className] = steps if steps and steps.common == common else _ClassSteps(common)
+            parts.append(
+                Conversion.of_unsupported(controller.settings.document, *dict(controller.settings.unsupported()))
+            )
+            parts += steps.update(documents, by_host, secrets, maps.by_name)
+            if (ports := maps.tcp_services(spec)) is not None:
+                own = maps.gateway_services(spec, kinds.get("Service", ()), selector)
+                parts.append(convert_tcp_services(ports, steps.context, own, steps.stream_snippets.get(None)))
+        parts += (Conversion.of_unsupported(document, part) for document, part in maps.unused())
+        return Conversion.join(parts)
+
+
+def _has_certificate(document: Document) -> tuple[str, bool]:
+    """An item of ``Secrets``."""
+    secret = document.resource
+    found = any(key in secret.data or key in secret.stringData for key in ("tls.crt", "cert"))
+    return f"{document.namespace}/{document.name}", found
+
+
+def _selector(spec: IngressNginxController, config: MeshConfig) -> Map[str, str]:
+    return Map({"istio": spec.gatewaySelector}) if spec.gatewaySelector else gateway_selector(config)
+
+
+def _comparable(controller: Controller) -> object:
+    fields = attrs.asdict(controller, recurse=False) | {"maps": None, "settings": controller.settings.document}
+    return fields, list(controller.settings.unsupported())
+
+
+@attrs.frozen
+class _Common:
+    """The data on which all Ingresses of a class depend."""
+
+    controller: Controller = attrs.field(eq=_comparable)
+    config: MeshConfig
+    classes: IngressClasses
+    exposure: UnsupportedPart | None
+
+
+class _RecordedMapping(Mapping[str, V]):
+    """Data outside of a dataflow. A step depends on the keys that it reads."""
+
+    def __init__(self, dataflow: Dataflow) -> None:
+        self._reads: Index[str | None, None] = Index(dataflow)
+        self._values: Mapping[str, V] = {}
+
+    def follow(self, values: Mapping[str, V]) -> None:
+        """Use a new version of the data."""
+        for key in changed_keys(self._values, values):
+            self._reads.invalidate(key)
+            self._reads.invalidate(None)
+        self._values = values
+
+    def __getitem__(self, key: str) -> V:
+        self._reads.get(key)
+        return self._values[key]
+
+    def __iter__(self) -> Iterator[str]:
+        self._reads.get(None)
+        return iter(self._values)
+
+    def __len__(self) -> int:
+        self._reads.get(None)
+        return len(self._values)
+
+
+@attrs.frozen(eq=False)
+class _Ingress:
+    document: Document
+    names: Sequence[str]
+    """Its ``served_names``, sorted."""
+
+
+@attrs.frozen
+class _GroupResult:
+    name: str
+    conversion: Conversion
+    oldest: Document | None
+    age_key: tuple[str, ...]
+    has_tls: bool
+
+
+class _ClassSteps:
+    """The conversion for one controller. A group has the key of its first host name in alphabetical order."""
+
+    def __init__(self, common: _Common) -> None:
+        assert common.config.ingressNginx is not None
+        self.common, spec = common, common.controller.spec
+        self._dataflow = flow = Dataflow()
+        self._services, self._secrets = _RecordedMapping[Service](flow), _RecordedMapping[bool](flow)
+        self._maps = _RecordedMapping[Document](flow)
+        self.context = ClassContext(
+            attrs.evolve(common.controller, maps=self._maps),
+            Services(self._services.get, allows_external_names=not spec.disableSvcExternalName),
+            self._secrets,
+            _selector(spec, common.config),
+            common.config.ingressNginx.gatewayNamespaces,
+            common.exposure,
+        )
+        self._read = Step(flow, self._read_ingress)
+        self._consulted: Index[str, Document] = Index(flow, Step(flow, self._select_shared))
+        self._shared: Index[str, str] = Index(flow, Step(flow, self._share_group))
+        Step(flow, self._share_rules).stale[ANY_HOST] = None
+        self._by_name: Index[str, _Ingress] = Index(flow, Step(flow, self._convert_group))
+        self._groups: Index[str, HostGroup] = Index(flow)
+        self._rules: Index[str, list[Rule]] = Index(flow)
+        self._results: Index[None, _GroupResult] = Index(flow)
+        self.stream_snippets: Index[None, Annotations] = Index(flow)
+        """The Ingresses that have one."""
+        self._documents: Sequence[Document] = ()
+        self._by_id: dict[int, Document] = {}
+
+    def update(
+        self,
+        documents: Sequence[Document],
+        services: Mapping[str, Service],
+        secrets: Mapping[str, bool],
+        maps: Mapping[str, Document],
+    ) -> list[Conversion]:
+        """The results for all groups, and that for unknown hosts."""
+        removed, added = difference(self._documents, documents)
+        self._documents = documents
+        for each in removed:
+            del self._by_id[id(each)]
+        self._by_id.update((id(each), each) for each in added)
+        self._read.stale.update(dict.fromkeys(map(id, (*removed, *added))))
+        self._services.follow(services)
+        self._secrets.follow(secrets)
+        self._maps.follow(maps)
+        self._dataflow.run()
+        results = sorted(self._results.get(None), key=attrgetter("name"))
+        found = [each.conversion for each in results]
+        first = min(filter(attrgetter("age_key"), results), key=attrgetter("age_key"), default=None)
+        if first is not None and first.oldest is not None:
+            has_tls = any(map(attrgetter("has_tls"), results))
+            found.append(self._group_of((first.oldest,)).convert_unknown_hosts(has_tls=has_tls))
+        return found
+
+    def _read_ingress(self, identity: int) -> None:
+        document, common, controller = self._by_id.get(identity), self.common, self.context.controller
+        if document is None or document.kind != "Ingress":
+            return
+        if nginx_controller(document, common.classes, common.config) != controller.spec:
+            return
+        settings = read_settings(document, attrs.evolve(controller, settings=controller.settings.copy()))
+        ingress = _Ingress(document, sorted(served_names(settings)))
+        for name in ingress.names:
+            self._by_name.put(name, ingress)
+        for name in consulted_names(settings):
+            self._consulted.put(name, document)
+        if controller.allows_snippets and settings.annotations.peek("stream-snippet"):
+            self.stream_snippets.put(None, settings.annotations)
+
+    def _members(self, name: str, first_name: str = "") -> list[Document]:
+        """The Ingresses of a name's group, the oldest first; none if the group has a name before ``first_name``."""
+        pending, names, found = [name], {name}, set[_Ingress]()
+        while pending:
+            for each in self._by_name.get(pending.pop()):
+                if each.names[0] < first_name:
+                    return []
+                if each not in found:
+                    found.add(each)
+                    pending += [one for one in each.names if one not in names]
+                    names.update(each.names)
+        return sorted((each.document for each in found), key=attrgetter("age_key"))
+
+    def _group_of(self, documents: Iterable[Document]) -> HostGroup:
+        return HostGroup(documents, self.context, self._groups.one)
+
+    def _select_shared(self, name: str) -> None:
+        """A step of its own, so that a further reader of a group does not replace the group for all its readers."""
+        if self._consulted.get(name):
+            self._shared.put(name, name)
+
+    def _share_group(self, name: str) -> None:
+        if self._shared.get(name) and (documents := self._members(name)):
+            self._groups.put(name, self._group_of(documents))
+
+    def _share_rules(self, name: str) -> None:
+        if self._shared.get(name):
+            self._rules.put(name, self._group_of(self._members(name)).rules_for_all_hosts())
+
+    def _convert_group(self, name: str) -> None:
+        if documents := self._members(name, first_name=name):
+            group = self._group_of(documents)
+            conversion, oldest = group.convert(lambda: self._rules.one(ANY_HOST) or []), group.oldest
+            has_tls = any(server.tls for each in conversion.gateways for server in each.resource.servers)
+            self._results.put(None, _GroupResult(name, conversion, oldest, oldest.age_key if oldest else (), has_tls))
