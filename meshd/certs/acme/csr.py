@@ -35,7 +35,8 @@ def create_key() -> str:
 def create_request(host: str, key_pem: str) -> str:
     """Create the certificate request for a host, in the form of an ACME message."""
     builder = x509.CertificateSigningRequestBuilder().subject_name(x509.Name([]))
-    builder = builder.add_extension(x509.SubjectAlternativeName([x509.DNSName(host)]), critical=False)
+    # RFC 5280, section 4.2.1.6: without a subject, the names are critical.
+    builder = builder.add_extension(x509.SubjectAlternativeName([x509.DNSName(host)]), critical=True)
     request = builder.sign(_read_key(key_pem), hashes.SHA256())
     return to_base64url(request.public_bytes(serialization.Encoding.DER))
 
@@ -101,6 +102,7 @@ def create_challenge_certificate(host: str, key_authorization: str, now: float) 
     certificate = (
         start_certificate(name, name, key.public_key(), now - VALIDITY, now + VALIDITY)
         .add_extension(x509.SubjectAlternativeName([x509.DNSName(host)]), critical=False)
+        .add_extension(x509.SubjectKeyIdentifier.from_public_key(key.public_key()), critical=False)
         .add_extension(x509.UnrecognizedExtension(PROOF, proof), critical=True)
         .sign(key, hashes.SHA256())
     )

@@ -199,7 +199,11 @@ def cross_sign_root(signer: x509.Certificate, key: CertificateIssuerPrivateKeyTy
     replaced = (x509.AuthorityKeyIdentifier, x509.SubjectKeyIdentifier)
     for each in root.extensions:
         if not isinstance(each.value, replaced):
-            builder = builder.add_extension(each.value, each.critical)
+            # A root of another program may break RFC 5280, sections 4.2.1.3 and 4.2.1.9. This certificate must not.
+            critical = each.critical or isinstance(each.value, x509.BasicConstraints | x509.KeyUsage)
+            builder = builder.add_extension(each.value, critical)
+    if extension(root, x509.KeyUsage) is None:
+        builder = builder.add_extension(usage(signs=True), critical=True)
     issuer_id = x509.AuthorityKeyIdentifier.from_issuer_subject_key_identifier(key_id(signer))
     builder = builder.add_extension(key_id(root), critical=False).add_extension(issuer_id, critical=False)
     return to_pem(builder.sign(key, hash_for(key)))
