@@ -31,6 +31,7 @@ from hypothesis.internal.conjecture import providers
 from hypothesis.internal.intervalsets import IntervalSet
 
 from tests.consoles import Console
+from tests.wakeups import BROKEN_PROMISES
 
 THOROUGH = "thorough"
 PART = 8
@@ -182,6 +183,13 @@ def pytest_runtest_setup(item: pytest.Item) -> None:
     if (seed := item.config.getoption("--trio-seed")) is not None:
         trio._core._run._ALLOW_DETERMINISTIC_SCHEDULING = True
         trio._core._run._r.seed(f"{seed} {item.nodeid}")
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_runtest_call() -> Iterator[None]:
+    BROKEN_PROMISES.clear()
+    yield
+    assert not BROKEN_PROMISES
 
 
 def pytest_collection_finish() -> None:

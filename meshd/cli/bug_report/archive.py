@@ -16,7 +16,6 @@ import subprocess
 import tarfile
 from collections.abc import Iterator
 from contextlib import closing
-from importlib import metadata
 from pathlib import Path
 from typing import Any
 
@@ -26,6 +25,7 @@ import trio
 from meshd import __version__
 from meshd.app.process.resources import processors
 from meshd.app.process.runtime import ProcessDependencies, open_dependencies
+from meshd.app.process.versions import library_versions
 from meshd.certs.tls.clients import client_context
 from meshd.cli.bug_report.scrub import scrub, scrub_document, scrub_json
 from meshd.cli.clients.control import find_local_control_plane, hot_restart_directory, resolve_control_plane
@@ -55,7 +55,6 @@ PROXY_PAGES = {
 }
 CONTROL_PAGES = ("nodes", "findings")
 CONSOLE_PAGES = {"metrics": "metrics.txt", "debug/sources": "sources.json", "debug/statistics": "statistics.json"}
-PACKAGES = ("trio", "attrs", "cryptography", "typer", "PyYAML")
 
 
 @attrs.define
@@ -196,12 +195,9 @@ def read_log(pid: int) -> str:
 
 def _platform_info() -> dict[str, Any]:
     """Facts about this machine. Of the environment, only variables of meshd are included."""
-    versions = {}
-    for package in PACKAGES:
-        try:
-            versions[package] = metadata.version(package)
-        except metadata.PackageNotFoundError:
-            versions[package] = ""
+    versions = library_versions()
+    # Programs that read reports know this spelling.
+    versions["PyYAML"] = versions.pop("pyyaml", "")
     environment = {
         name: value for name, value in sorted(os.environ.items()) if name.startswith(("MESHD_", "ISTIO_META_"))
     }
