@@ -129,7 +129,9 @@ class DnsServer:
         if trio.current_time() - self._read_at >= RESOLV_CONF_TTL:
             self._resolv, self._read_at = self._read_resolv(), trio.current_time()
         resolv = self._resolv
-        return reply_to(message, self._names(), resolv.search, ndots=resolv.ndots, turn=next(self._turn), udp=udp)
+        # With a counter, a client that sends two queries for each lookup would always get the same one of two addresses.
+        turn = self._rng.getrandbits(16)
+        return reply_to(message, self._names(), resolv.search, ndots=resolv.ndots, turn=turn, udp=udp)
 
     async def _send(self, sock: trio.socket.SocketType, reply: Reply, client: Peer) -> None:
         self._results.labels(reply.result).inc()
