@@ -192,10 +192,10 @@ def capture(container: Container, workload: ContainerWorkload, iptables: Iptable
         OSError: the kernel refuses.
     """
     has_docker_dns = set(container.networks) != {"bridge"}
-    # A flush leaves the empty chains.
-    was_captured = any(" -j ISTIO_MARK" in each for each in iptables.read().rules.get("nat", ()))
+    before: list[SavedRules] = []
 
     def render(saved: SavedRules, ipv6: bool) -> str:  # noqa: FBT001
+        before.append(saved)
         return render_rule_replacement(saved, {}, container_rules(workload, has_docker_dns=has_docker_dns, ipv6=ipv6))
 
     if interface := next(iter(outer_interfaces()), ""):
@@ -206,7 +206,8 @@ def capture(container: Container, workload: ContainerWorkload, iptables: Iptable
     iptables.change_both(render)
     if has_original_source(workload):
         add_container_routes(interface)
-    if not was_captured:
+    # A flush leaves the empty chains, so only a rule shows an earlier capture.
+    if not any(" -j ISTIO_MARK" in each for each in before[0].rules.get("nat", ())):
         _forget_connections()
 
 

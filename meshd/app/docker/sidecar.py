@@ -19,7 +19,7 @@ from meshd.app.docker.messages import PROXY_PORTS, ContainerState, Peer, ProxyPl
 from meshd.app.docker.proxies import TUNNEL_LABEL, ProxyContext, ProxyLink
 from meshd.app.docker.syn_queue import Verdict
 from meshd.app.process.children import RestartBackoff
-from meshd.errors import MeshdError
+from meshd.errors import ConnectionLost, MeshdError
 from meshd.net.address import Address
 from meshd.protocol.messages.proxy import MAX_CONTAINER_PORTS, ContainerPort
 from meshd.units import SECONDS
@@ -65,7 +65,7 @@ class CapturedContainer:
     _rules_hash: int = attrs.field(default=0, init=False)
     _is_outdated: bool = attrs.field(default=False, init=False)
     """Whether its sidecar is too old to use the address of a caller."""
-    _stop_deadline: float | None = attrs.field(default=None, init=False)
+    _stop_deadline: float = attrs.field(default=-math.inf, init=False)
     _is_new: bool = attrs.field(default=True, init=False)
     _ended: trio.Event = attrs.field(factory=trio.Event, init=False)
 
@@ -79,7 +79,7 @@ class CapturedContainer:
     @property
     def is_stopping(self) -> bool:
         """Whether callers should prefer other instances."""
-        return self._stop_deadline is not None
+        return trio.current_time() < self._stop_deadline + SCAN_INTERVAL
 
     def note_signal(self, number: str) -> None:
         """The engine has no state for a container that stops. One that outlives its time to stop was only signalled."""
@@ -204,7 +204,9 @@ class CapturedContainer:
                 try:
                     await self._run_sidecar()
                 except (MeshdError, OSError) as error:
-                    self.problem = f"it has no sidecar, so its connections wait: {error}"
+                    # A sidecar may outlive the engine's process, and the watcher reports an engine that does not respond.
+                    if not (self._sidecar and isinstance(error, ConnectionLost)):
+                        self.problem = f"it has no sidecar, so its connections wait: {error}"
                 self.on_change()
                 await trio.sleep(min(backoff.record_exit(trio.current_time() - began), MAX_RETRY_DELAY))
 
@@ -246,12 +248,10 @@ class CapturedContainer:
     async def _watch_ports(self) -> None:
         end_of_start = trio.current_time() + START_PERIOD
         while True:
-            await trio.sleep(START_SCAN_INTERVAL if self._is_new else SCAN_INTERVAL)
             before = self._listening, self._is_new, self.is_stopping
+            await trio.sleep(START_SCAN_INTERVAL if self._is_new else SCAN_INTERVAL)
             await self._read_ports()
             self._is_new = trio.current_time() < end_of_start
-            if self._stop_deadline is not None and trio.current_time() > self._stop_deadline + SCAN_INTERVAL:
-                self._stop_deadline = None
             if (self._listening, self._is_new, self.is_stopping) != before:
                 self.on_change()
 
