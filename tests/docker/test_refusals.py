@@ -19,6 +19,8 @@ services:
 def test_userns_remap(tmp_path):
     with started(tmp_path, RELEASE) as engine:
         engine.run("echo daemon:100000:65536 >ids; mount --bind ids /etc/subuid; mount --bind ids /etc/subgid")
+        # A user namespace can mount /proc only if one without covered files exists.
+        engine.run("mkdir /run/proc; mount -t proc proc /run/proc")
         engine.configure({"userns-remap": "daemon", "features": {"containerd-snapshotter": False}})
         engine.run("docker save --output images.tar busybox meshd")
         engine.restart_dockerd()

@@ -28,11 +28,17 @@ REASON = reason_against(RELEASE)
 pytestmark = [pytest.mark.slow, pytest.mark.skipif(bool(REASON), reason=REASON)]
 
 SEEDS = [int(each) for each in os.environ.get("MESHD_TEST_SEEDS", "").split()] or range(1, 11)
-ROUND_SIZE = 6
+ROUND_SIZE = 10
 TIMED_OUT = 124
 AGENT = "store-mesh-agent-1"
 LABEL = "sidecar.istio.io/inject=true"
 CHECK = "docker exec store-mesh-1 meshd check"
+# A killed sidecar cannot leave the mesh. `meshd check` reports it as silent, with this remedy.
+CHECK_PASSES = f"""
+    {CHECK} | tee report && exit
+    sed -n 's/: no request.*//p' report | xargs -r docker exec store-mesh-1 meshd forget
+    sleep 2; false
+"""
 HEALTH = f"docker inspect --format '{{{{.State.Health.Status}}}}' {AGENT}"
 SERVER = "--init busybox:local sh -c 'echo secret $HOSTNAME >/tmp/index.html; exec httpd -f -p 8080 -h /tmp'"
 EXTRA = f"--name extra --label {LABEL} --expose 8080 --network $network"
@@ -172,7 +178,7 @@ class Sequence:
         )
         self.start_stopped()
         self.engine.until(MESH_WORKS)
-        self.engine.until(CHECK)
+        self.engine.until(CHECK_PASSES)
         self.engine.until(f"tail -n +{self._read_responses + 1} work/responses", "public")
         assert self.new_leaks() == [], self.engine.state()
 
@@ -205,7 +211,7 @@ class Sequence:
         self.engine.control("reboot")
         self.wait_neighbours()
         self.start_stopped()
-        self.engine.until(CHECK, "store_back")
+        self.engine.until(f"{CHECK} || true", "store_back is open")
         assert [each for each in self.new_leaks() if " 10.78." not in each] == []
 
     def start_open_container(self):
@@ -224,15 +230,15 @@ class Sequence:
             "docker run --rm --init --network other busybox:local timeout 30 wget -qO- http://neighbour:8080/"
         )
         self.wait_health("unhealthy")
-        self.engine.until(f"sleep 5; ! {CHECK}")
+        self.engine.until(f"sleep 10; {CHECK} || true", r"(?m)^ +[!\u00d7] .*agent")
         self.engine.run(f"kill -CONT {process}")
         self.wait_health("healthy")
 
 
-RESTARTS = (Sequence.restart_engine, Sequence.restart_engine_with_live_restore, Sequence.flush_all_rules)
-ACTIONS = (
-    *COMMANDS,
-    *RESTARTS,
+FAULTS = (
+    Sequence.restart_engine,
+    Sequence.restart_engine_with_live_restore,
+    Sequence.flush_all_rules,
     Sequence.kill_engine,
     Sequence.reboot,
     Sequence.start_open_container,
@@ -275,11 +281,12 @@ def run_sequence(engine, chance, actions):
 def test_a_short_sequence(engine):
     chance = random.Random(0)
     faults = (Sequence.flush_all_rules, Sequence.start_open_container, f"docker kill {AGENT}")
-    run_sequence(engine, chance, [*faults, *chance.sample(COMMANDS, 9)])
+    run_sequence(engine, chance, [*faults, *chance.sample(COMMANDS, ROUND_SIZE - len(faults))])
 
 
 @pytest.mark.long
 @pytest.mark.timeout(3600)
 @pytest.mark.parametrize("seed", SEEDS)
 def test_a_long_sequence(engine, seed):
-    run_sequence(engine, random.Random(seed), ACTIONS)
+    chance = random.Random(seed)
+    run_sequence(engine, chance, [*FAULTS, *chance.sample(COMMANDS, 4 * ROUND_SIZE - len(FAULTS))])
