@@ -230,7 +230,7 @@ class Sequence:
             "docker run --rm --init --network other busybox:local timeout 30 wget -qO- http://neighbour:8080/"
         )
         self.wait_health("unhealthy")
-        self.engine.until(f"sleep 10; {CHECK} || true", r"(?m)^ +[!\u00d7] .*agent")
+        self.engine.until(f"sleep 10; ! {CHECK}", "node1.*it has not sent a request")
         self.engine.run(f"kill -CONT {process}")
         self.wait_health("healthy")
 
