@@ -85,7 +85,6 @@ def test_the_gateway_sees_its_visitors(engine, event):
     engine.run(event)
     for host, visitor in (("198.51.100.1", "198.51.100.7"), ("[2001:db8::1]", "2001:db8::7")):
         assert engine.until(f"{VISIT} 'http://{host}/'", "^from").split()[3] == visitor
-    assert engine.attempt(f"{VISIT} 'http://[2001:db8::1]:443/'").returncode == 7, "a port without a server refuses"
 
 
 def test_a_container_in_an_internal_network_sees_another_machine(engine):

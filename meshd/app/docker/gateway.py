@@ -12,7 +12,7 @@ import attrs
 import trio
 
 from meshd.app.docker import proxies
-from meshd.app.docker.containers import AGENT_LABEL, OWNER, Container
+from meshd.app.docker.containers import AGENT_LABEL, OWNER, Container, Summary
 from meshd.app.docker.engine import DockerEngine
 from meshd.app.docker.messages import GATEWAY_PORTS, ContainerState, ProxyPlan
 from meshd.app.docker.proxies import ProxyContext, ProxyLink
@@ -33,6 +33,12 @@ BINDING_OPTION: Final = "com.docker.network.bridge.host_binding_ipv4"
 def _own_network(name: str) -> str:
     """Docker publishes ports in the network with the first name. It must be the same while others come and go."""
     return f"0-{name}"
+
+
+def published_host(network: Summary) -> str:
+    """The address at which Docker publishes the ports of a gateway in this network."""
+    host = str((network.get("Options") or {}).get(BINDING_OPTION, ""))
+    return "0.0.0.0" if is_wildcard_host(host) else host  # noqa: S104 - without a host, Docker would also publish IPv6
 
 
 async def remove_gateway(engine: DockerEngine, name: str) -> None:
@@ -105,10 +111,9 @@ class DockerGateway:
         path = f"/networks/{quote(_own_network(self.name))}"
         if await engine.attempt("GET", path) is None:
             await engine.request("POST", "/networks/create", {"Name": _own_network(self.name)})
-        host = ((await engine.request("GET", path)).get("Options") or {}).get(BINDING_OPTION, "")
+        host = published_host(await engine.request("GET", path))
         ports = dict(zip(GATEWAY_PORTS.values(), (settings.http_port, settings.https_port), strict=True))
         ipv6_ports = ports if is_wildcard_host(host) else {}
-        host = "0.0.0.0" if ipv6_ports else host  # noqa: S104 - without a host, Docker would also publish IPv6
         owner = f"{self.context.image} {host} {settings.http_port} {settings.https_port}"
         present = await engine.inspect_running(self.name)
         if present is not None and present.labels.get(OWNER) == owner:

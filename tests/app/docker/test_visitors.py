@@ -8,11 +8,17 @@ from types import SimpleNamespace
 
 import pytest
 
+from meshd.app.docker.gateway import BINDING_OPTION, published_host
 from meshd.app.docker.visitors import GatewayNetwork, bind_ipv6
 from meshd.errors import ConnectionRefused
 from meshd.net.address import Address
 from meshd.net.handover import TransferableResources
 from meshd.net.network import open_socket_network
+
+
+@pytest.mark.parametrize(("default", "host"), [("", "0.0.0.0"), ("::", "0.0.0.0"), ("127.0.0.1", "127.0.0.1")])
+def test_docker_publishes_only_ipv4(default, host):
+    assert published_host({"Options": {BINDING_OPTION: default}}) == host
 
 
 async def test_visitors_keep_their_address_and_are_refused_without_a_listener(nursery):
