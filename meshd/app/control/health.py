@@ -58,6 +58,7 @@ def connect_health(
     context.health.answer = health.answer
     context.health.update_metrics = CheckMetrics(health, components).update
     context.health.containers = components.node_agents.docker.check
+    components.node_agents.docker.on_containers = components.nodes.silent.keep_containers
     context.health.forget_agent = components.node_agents.workloads.forget
 
     async def follow_peers() -> None:

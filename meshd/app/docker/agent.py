@@ -118,7 +118,9 @@ class DockerAgent:
         with trio.move_on_after(STOP_TIMEOUT):
             if self._watcher is not None:
                 await self._stopped.wait()
-                await self._watcher.stop()
+                if not await self._watcher.stop():
+                    # The agent stays registered, so that `meshd check` reports it as missing.
+                    return
             if self._program is not None:
                 await self._program.drain()
 

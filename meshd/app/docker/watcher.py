@@ -16,6 +16,7 @@ Another task repairs the rules of the machine, so that a slow engine does not de
 from __future__ import annotations
 
 import logging
+import os
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 from functools import partial
@@ -40,7 +41,7 @@ from meshd.app.docker.rules import Hold
 from meshd.app.docker.settings import DockerSettings
 from meshd.app.docker.sidecar import CapturedContainer
 from meshd.errors import DeadlineExceeded, MeshdError
-from meshd.protocol.messages.docker import MAX_REPORTED_PROBLEMS, EngineReport
+from meshd.protocol.messages.docker import MAX_REPORTED_CONTAINERS, MAX_REPORTED_PROBLEMS, EngineReport
 from meshd.units import SECONDS
 
 logger = logging.getLogger(__name__)
@@ -138,16 +139,22 @@ class EngineWatcher:
                     if any(each.is_stopping for each in self._captured.values()):
                         deadline = trio.current_time() + 2 * EXIT_TIMEOUT
 
-    async def stop(self) -> None:
-        """Remove the rules and the gateway if the mesh is being removed. Otherwise hold only its bridges."""
+    async def stop(self) -> bool:
+        """Remove the rules and the gateway if the mesh is being removed. Otherwise hold only its bridges.
+
+        Returns:
+            Whether the machine needs no agent any more.
+        """
         if self._refusal:
-            return
+            return True
         with suppress(MeshdError):
             await trio.to_thread.run_sync(self._firewall.leave, self._hold if self._knows_all else None)
         with suppress(MeshdError):
             if await self._is_removed():
                 await trio.to_thread.run_sync(self._firewall.remove, self._firewall.chain)
                 await remove_gateway(self.context.engine, self._gateway.name)
+                return True
+        return False
 
     async def _is_removed(self) -> bool:
         """``docker compose down`` removes the service ``mesh`` before it stops the agent."""
@@ -389,6 +396,10 @@ class EngineWatcher:
     def _update_report(self) -> None:
         errors, warnings = _limited(self._find_errors()), _limited(self._find_warnings())
         report = EngineReport(len(self._captured), errors, warnings)
+        names = sorted(each.name for each in self._plan.members.values() if each.pid)
+        names += [self._gateway.name] if self._plan.needs_gateway else []
+        if self._knows_all and len(names) <= MAX_REPORTED_CONTAINERS:
+            report = attrs.evolve(report, containers=tuple(names), is_complete=True)
         if report != self.report:
             for problem in sorted({*errors, *warnings} - {*self.report.errors, *self.report.warnings}):
                 logger.warning("%s", problem)
@@ -401,7 +412,7 @@ class EngineWatcher:
         yield from filter(None, (self._refusal, self._engine_problem, self._rules_problem))
         yield from problems.find_machine_errors(self._plan, self._machine)
         if self.settings.local_control is not None:
-            yield from find_control_errors(self._state, lambda path: kernel.machine_path(path).is_dir())
+            yield from find_control_errors(self._state, lambda path: os.path.isdir(kernel.machine_path(path)))  # noqa: PTH112
         for each in self._failures.values():
             if problems.is_open(each, self._plan) or each.interfaces is None:
                 yield problems.describe_failure(each, self._plan)

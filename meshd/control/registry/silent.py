@@ -6,7 +6,7 @@ passed, also after a restart of the control plane. An injected proxy stays only 
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from pathlib import Path
 
 import attrs
@@ -130,6 +130,19 @@ class SilentNodes:
         if self._silent.pop(key, None) is not None:
             self._notify()
 
+    def keep_containers(self, machine: str, containers: Iterable[str]) -> None:
+        """Remove the proxies of a Docker machine's other containers. They cannot unregister while its agent is stopped."""
+        # The name of such a proxy is SERVICE.CONTAINER.MACHINE.PORT, without underscores.
+        suffix = f".{machine}".replace("_", "-")
+        present = tuple(f".{each}{suffix}".replace("_", "-") for each in containers)
+        for key in tuple(self._silent):
+            name = key.name.rpartition(".")[0]
+            is_container = name.endswith(suffix) and "." in name.removesuffix(suffix).removeprefix(
+                _workload_name(self._silent[key])
+            )
+            if is_container and not name.endswith(present):
+                self.drop(key)
+
     def forget(self, name: str, namespace: str) -> tuple[str, ...]:
         """Remove the proxies that match a name.
 
@@ -159,6 +172,11 @@ class SilentNodes:
     def _save(self) -> None:
         if self._path is not None:
             save_json(self._path, tuple[_SilentProxy, ...], tuple(self._silent.values()))
+
+
+def _workload_name(proxy: _SilentProxy) -> str:
+    """The beginning of a proxy's name. A version may contain dots."""
+    return f"{proxy.node.service}-{proxy.workload.version}"
 
 
 def _matches_name(node: NodeStatus, name: str, namespace: str) -> bool:

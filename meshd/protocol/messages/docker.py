@@ -10,6 +10,8 @@ from meshd.protocol.messages.proxy import MAX_SITES
 from meshd.protocol.messages.validators import at_most
 
 MAX_REPORTED_PROBLEMS = 32
+MAX_REPORTED_CONTAINERS = 256
+"""The names in one report of an agent. With more containers, only `meshd forget` removes their silent proxies."""
 REPORT_INTERVAL = 10.0
 """Seconds between two reports of an agent."""
 
@@ -36,6 +38,9 @@ class EngineReport:
     warnings: tuple[str, ...] = attrs.field(default=(), validator=at_most(MAX_REPORTED_PROBLEMS))
     limits: tuple[str, ...] = attrs.field(default=(), validator=at_most(MAX_REPORTED_PROBLEMS))
     """Further warnings, which only the agents of earlier releases send."""
+    containers: tuple[str, ...] = attrs.field(default=(), validator=at_most(MAX_REPORTED_CONTAINERS))
+    """The names of the containers that should have a proxy now, if ``is_complete``."""
+    is_complete: bool = False
 
 
 def service_address(host: str) -> str:

@@ -141,3 +141,12 @@ async def test_its_workload_stays_on_the_map_after_a_restart(
     assert [(each.id, each.kind) for each in again.workloads] == [("default/reviews-v1", "sidecar")]
     again.drop(key("a"))
     assert again.workloads == ()
+
+
+async def test_a_docker_machine_removes_only_the_proxies_of_its_ended_containers(nodes):
+    kept = ["reviews.my-db.web-1.15006", "reviews.gone.web-2.15006", "reviews.web-1.9080"]
+    for name in (*kept, "reviews.gone.web-1.15006"):
+        enter(nodes, name)
+    await trio.sleep(31)
+    nodes.silent.keep_containers("web-1", ["my_db"])
+    assert names(nodes.silent) == kept

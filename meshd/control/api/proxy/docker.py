@@ -47,6 +47,8 @@ class DockerApi:
     """Returns the machine that sent a request, or raises ``Refusal``."""
     allowed: tuple[str, ...]
     """The patterns of ``--docker-nodes``."""
+    on_containers: Callable[[str, tuple[str, ...]], None] = lambda _machine, _containers: None
+    """Gets all containers of a machine that should have a proxy."""
     _reports: dict[str, tuple[float, EngineReport]] = attrs.field(factory=dict, init=False)
     _rates: Buckets = attrs.field(factory=lambda: Buckets(TOKEN_RATE), init=False)
     _pruned_at: float = attrs.field(default=-math.inf, init=False)
@@ -55,11 +57,14 @@ class DockerApi:
     def routes(self) -> Routes:
         return {(b"POST", "/v1/node/proxy-tokens"): self.create_token, (b"PUT", "/v1/node/containers"): self.put_report}
 
+    def _is_allowed(self, node: str) -> bool:
+        return any(matches_node(pattern, node) for pattern in self.allowed)
+
     async def create_token(self, request: Request) -> Response:
         """``POST /v1/node/proxy-tokens``."""
         node, now = self.machine_of(request), trio.current_time()
         message = read(ProxyTokenRequest, request.body)
-        if not any(matches_node(pattern, node) for pattern in self.allowed):
+        if not self._is_allowed(node):
             hint = f"start the control plane with --docker-nodes {node}"
             raise Refusal(403, "no_docker_node", f"the containers of {node} may not join this mesh", hint=hint)
         if wait := self._rates.take(node, now):
@@ -93,7 +98,10 @@ class DockerApi:
     async def put_report(self, request: Request) -> Response:
         """``PUT /v1/node/containers``."""
         node = self.machine_of(request)
-        self._reports[node] = trio.current_time(), read(EngineReport, request.body, lenient=True)
+        message = read(EngineReport, request.body, lenient=True)
+        self._reports[node] = trio.current_time(), message
+        if message.is_complete and self._is_allowed(node):
+            self.on_containers(node, message.containers)
         return Response(204, headers=())
 
     def check(self) -> Iterator[Line]:

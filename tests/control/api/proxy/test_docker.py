@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import math
 
 import attrs
@@ -16,6 +17,8 @@ from meshd.control.api.proxy.docker import REPORT_TTL
 from meshd.control.ca.bans import IDENTITY, NODE, Ban
 from meshd.control.ca.site_permits import SITES_DIRECTORY, SitePermits
 from meshd.control.sources.sidecars.sites import PublishedSites
+from meshd.protocol.messages.docker import EngineReport
+from meshd.protocol.messages.proxy import write
 from tests.control.client import Client, request
 from tests.control.sources.sidecars.test_sites import container, servers
 
@@ -86,6 +89,15 @@ async def test_only_the_identity_of_a_labelled_container_publishes_its_host(cont
     await client(control, "meshd/node/docker-1").ask("POST", TOKENS, wanted)
     assert servers(sites, shop, attrs.evolve(thief, service_account="thief")) == {"http": ("shop.test",)}
     assert not list(sites.check())
+
+
+async def test_only_a_complete_report_of_an_allowed_machine_removes_silent_proxies(control):
+    seen = []
+    control.docker.on_containers = lambda *arguments: seen.append(arguments)
+    for machine, is_complete in (("docker-1", True), ("docker-2", False), ("other", True)):
+        report = json.loads(write(EngineReport(containers=("db",), is_complete=is_complete)))
+        await client(control, f"meshd/node/{machine}").ask("PUT", "/v1/node/containers", report)
+    assert seen == [("docker-1", ("db",))]
 
 
 async def test_check_shows_a_report_while_it_is_recent(control, autojump_clock):
