@@ -267,7 +267,8 @@ class _Relay:
         end = self._config.timers.after(duration, self._duration_exceeded) if duration else None
         if timeout and timeout < math.inf:
             self._timer = self._config.timers.after(timeout, self._idle)
-        self._check = self._config.timers.after(FIRST_PEER_CHECK, self._check_peers)
+        if self._keepalive_reads:
+            self._check = self._config.timers.after(FIRST_PEER_CHECK, self._check_peers)
         try:
             # A failure in either direction ends both, because it aborts the two connections.
             async with trio.open_nursery() as nursery:
