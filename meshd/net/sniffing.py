@@ -4,8 +4,9 @@ Rules of this file: no input raises an exception; every input has a result; None
 bytes could change the result; ambiguous data is ``OPAQUE``.
 
 The results are those of Envoy 1.40 (``tls_inspector``, ``http_inspector``): server names are converted to lower case.
-Any valid request line is HTTP/1, with any method, and with or without a version, so that the HTTP side can respond.
-First messages of other protocols are not HTTP.
+But Envoy takes some commands of other protocols for HTTP, such as ``CONNECT {}`` of NATS. Here a line without a version
+is HTTP only with a usual method and a path. A malformed line that a lenient server would accept is HTTP, too, so that it
+does not get past the filters.
 
 The detection reads the ClientHello itself, because the filter chain and the TLS context must be known before the
 handshake. OpenSSL's own callback for server names can change the certificate, but not whether a client certificate is
@@ -41,14 +42,27 @@ _ALPN: Final = 16
 _SUPPORTED_VERSIONS: Final = 43
 _HOST_NAME: Final = re.compile(rb"[A-Za-z0-9._*-]{1,255}")
 _TOKEN: Final = rb"[!#$%&'*+.^_`|~0-9A-Za-z-]+"
+_SPACE: Final = rb"[ \t\v\f\r]"
+"""RFC 9112, section 3: a server may accept each of these between the words of a request line, and around it."""
+_METHOD: Final = rb"(?:GET|HEAD|POST|PUT|DELETE|PATCH|OPTIONS|TRACE)" + _SPACE + rb"++"
+_PATH: Final = rb"(?:/|(?i:https?)://)"
+_VERSION: Final = rb"(?i:HTTP)/[0-9]"
 _REQUEST_LINE: Final = re.compile(
-    rb"(?:\r?\n)*"
-    + _TOKEN
-    + rb" (?:[/*]|[A-Za-z][A-Za-z0-9+.-]*://|(?<=CONNECT )[^ ])[^ \x00-\x1f\x7f]*(?: HTTP/[0-9]\.[0-9])?\r?\n"
+    rb"\s*+(?:%b)\n"
+    % b"|".join(
+        (
+            _TOKEN + _SPACE + rb"++\S++" + _SPACE + rb"++" + _VERSION + rb"[^\n]*+",
+            _METHOD + rb"(?>[^\n]*?" + _SPACE + _VERSION + rb")[^\n]*+",
+            _METHOD + _PATH + rb"\S*+" + _SPACE + rb"*+",
+        )
+    )
 )
 _HTTP10_ENDINGS: Final = (b" HTTP/1.0\r\n", b" HTTP/1.0\n")
-_PARTIAL_REQUEST_LINE: Final = re.compile(rb"(?:\r?\n)*\r?(?:" + _TOKEN + rb"(?: [^\x00-\x1f\x7f]*\r?)?)?")
-_REQUEST_START: Final = re.compile(rb"[\r\n]*+(?:[A-Z-]*+(?: |\Z)|[^ ]++ /)")
+_PARTIAL_REQUEST_LINE: Final = re.compile(
+    rb"\s*+(?:" + _METHOD + rb"[^\n]*+|" + _TOKEN + rb"(?:" + _SPACE + rb"[^\x00-\x08\n\x0e-\x1f\x7f]*+)?)?"
+)
+_LONG_REQUEST_LINE: Final = re.compile(rb"\s*+(?:\Z|" + _TOKEN + _SPACE + rb"++" + _PATH + rb")")
+_REQUEST_START: Final = re.compile(rb"\s*+(?:[A-Z-]*+(?:\s|\Z)|\S++\s++/)")
 
 
 class ClientHello(NamedTuple):
@@ -120,7 +134,7 @@ def _classify_http(data: bytes) -> SniffResult | None:
         return OPAQUE
     if len(data) < MAX_LINE:
         return None
-    return HTTP11 if _REQUEST_LINE.match(data.rstrip(b"\r") + b"\n") else OPAQUE
+    return HTTP11 if _LONG_REQUEST_LINE.match(data) else OPAQUE
 
 
 def may_become_request(data: bytes) -> bool:

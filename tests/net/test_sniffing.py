@@ -189,11 +189,7 @@ def test_request_lines_are_http(line):
         b"SSH-2.0-OpenSSH_9.2p1 Debian-2\r\n",
         b"EHLO mail.example.com\r\n",
         b"\x00\x00\x00\x08\x04\xd2\x16\x2f",
-        b"GET / HTTP/1.1 more\r\n",
-        b"GET  / HTTP/1.1\r\n",
         b"GET /a b\r\n",
-        b"GET /\x00 HTTP/1.1\r\n",
-        b" GET / HTTP/1.1\r\n",
         b"PRI * HTTP/2.0\r\n\r\nXX",
         b"{}\n",
     ],
@@ -342,3 +338,43 @@ async def test_the_end_of_the_stream_is_left_to_inspect():
     await client.send_eof()
     assert inspect_nowait(server, tls=True, http=True) is None
     assert await inspect(server, tls=True, http=True) is OPAQUE
+
+
+@pytest.mark.parametrize(
+    "line",
+    [
+        b'CONNECT {"echo":true,"verbose":false}',
+        b"CONNECT",
+        b"POST",
+        b"GET key",
+        b"KEYS *",
+        b"get /page",
+        b"OPTIONS * RTSP/1.0",
+        b"OPTIONS sip:a@example.com SIP/2.0",
+        b"OPTIONS icap://example.com/scan ICAP/1.0",
+        b"SCAN /var/mail",
+        b"INFO served GET / HTTP/1.1",
+    ],
+)
+def test_commands_of_other_protocols_are_not_http(line: bytes) -> None:
+    assert classify(line + b"\r\n", tls=True, http=True) is OPAQUE
+
+
+@pytest.mark.parametrize(
+    "line",
+    [
+        b"GET /admin",
+        b" GET / HTTP/1.1",
+        b"GET /\x00 HTTP/1.1",
+        b"GET  / HTTP/1.1",
+        b"GET / HTTP/1.1 more",
+        b"POST  /admin ",
+        b" GET  /admin  HTTP/1.1 ",
+        b"PURGE\t/admin\tHTTP/1.1",
+        b"GET admin http/1.1",
+        b"GET /admin?a b\x01 HTTP/01.1",
+    ],
+)
+def test_a_line_that_a_lenient_server_accepts_is_http_in_any_pieces(line: bytes) -> None:
+    assert {classify(line[:size], tls=True, http=True) for size in range(len(line) + 1)} == {None}
+    assert classify(line + b"\r\n", tls=True, http=True) is HTTP11
