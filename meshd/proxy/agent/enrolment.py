@@ -20,8 +20,8 @@ from meshd.certs.renewal import Freshness
 from meshd.certs.spiffe.id import SpiffeId
 from meshd.certs.spiffe.svid import Identity, utc_text
 from meshd.certs.x509.keygen import Keys
-from meshd.certs.x509.parser import CertificateSummary, KeyAndRequest
-from meshd.certs.x509.roots import TrustBundle, check_pin_format, pinned_roots, split_pem
+from meshd.certs.x509.parser import CertificateSummary, KeyAndRequest, read_certificate
+from meshd.certs.x509.roots import TrustBundle, check_pin_format, der, pinned_roots, split_pem
 from meshd.errors import (
     ConfigError,
     ConnectionLost,
@@ -136,12 +136,11 @@ class Enrolment:
             return await self._configured_trust(keys)
         # An invalid certificate proves nothing, but its roots are still trusted.
         roots = identity.bundle_pem
-        if now < identity.not_before:
-            summaries = await keys.describe(roots)
-            if all(now < each.not_before for each in summaries):
-                # The control plane gives a root from the future an earlier start, and keeps its key.
-                bundle = await self._fetch_unverified()
-                roots = pinned_roots(bundle, await keys.describe(bundle.pem), summaries[0].pin).pem
+        if all(now < read_certificate(der(root)).not_before for root in split_pem(roots)):
+            # The control plane gives a root from the future an earlier start, and keeps its key.
+            pin = (await keys.describe(roots))[0].pin
+            bundle = await self._fetch_unverified()
+            roots = pinned_roots(bundle, await keys.describe(bundle.pem), pin).pem
         return BootstrapTrust(roots, SpiffeId.parse(identity.spiffe_id).trust_domain)
 
     async def _configured_trust(self, keys: Keys) -> BootstrapTrust:
