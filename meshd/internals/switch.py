@@ -22,6 +22,11 @@ def without_settings(environ: Mapping[str, str]) -> dict[str, str]:
     return {name: value for name, value in environ.items() if name == VARIABLE or not name.startswith("MESHD_")}
 
 
+def as_assignments() -> list[str]:
+    """The switch of this process as ``NAME=VALUE``, for a container; empty if it is not set."""
+    return [f"{VARIABLE}={os.environ[VARIABLE]}"] if VARIABLE in os.environ else []
+
+
 class Internal:
     """One private interface.
 

@@ -14,7 +14,7 @@ import pytest
 import trio
 
 from meshd.internals import bytecode, clock, scheduler, tls_chain
-from meshd.internals.switch import NAMES, VARIABLE, Internal, is_switched_off, without_settings
+from meshd.internals.switch import NAMES, VARIABLE, Internal, as_assignments, is_switched_off, without_settings
 
 
 @pytest.fixture
@@ -90,7 +90,9 @@ def test_the_switch_also_prevents_the_probe(monkeypatch):
     assert Internal("clock", pytest.fail).problem == f"{VARIABLE} is set"
 
 
-def test_children_inherit_only_the_switch():
+def test_children_inherit_only_the_switch(monkeypatch):
+    monkeypatch.setenv(VARIABLE, "clock")
+    assert as_assignments() == [f"{VARIABLE}=clock"]
     assert without_settings({VARIABLE: "1", "MESHD_SIDECAR_TOKEN": "x", "HOME": "/"}) == {VARIABLE: "1", "HOME": "/"}
 
 

@@ -9,6 +9,7 @@ import trio
 
 from tests.config.model.nginx.harness import TLS, certificate, config_map, ingress, secret
 from tests.fakes import answer, reset
+from tests.internals.marks import needs_messages
 from tests.proxy.test_mtls import CA, OTHER_CA, issue
 from tests.proxy.tls.test_handshakes import client
 from tests.proxy.tls.test_handshakes import secret as tls_secret
@@ -135,7 +136,9 @@ class Secrets(dict):
         ({}, ["SUCCESS", "SUCCESS", CLOSED, 400]),
         ({"auth-tls-match-cn": "CN=ann"}, ["SUCCESS", 403, CLOSED, 400]),
         ({"auth-tls-match-cn": "CN=ann", "auth-tls-verify-client": "optional"}, ["SUCCESS", 403, CLOSED, 400]),
-        ({"auth-tls-verify-client": "optional_no_ca"}, ["SUCCESS", "SUCCESS", "FAILED", "NONE"]),
+        pytest.param(
+            {"auth-tls-verify-client": "optional_no_ca"}, ["SUCCESS", "SUCCESS", "FAILED", "NONE"], marks=needs_messages
+        ),
     ],
     ids=["required", "name", "optional name", "optional"],
 )

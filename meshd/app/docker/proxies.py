@@ -23,6 +23,7 @@ from meshd.app.docker.containers import OWNER, ROLE, Container
 from meshd.app.docker.engine import DockerEngine, EngineError
 from meshd.app.docker.messages import ContainerState, ProxyPlan
 from meshd.errors import ConnectionLost, MeshdError
+from meshd.internals import switch
 from meshd.net.abc import Connection
 from meshd.net.address import Address
 from meshd.net.handover import BoundSocket, Channel, send_sockets
@@ -75,7 +76,7 @@ async def create_proxy(context: ProxyContext, name: str, plan: ProxyPlan, settin
         **settings,
         "Image": context.image,
         "Entrypoint": ["python3", "-m", "meshd.app.process.launcher", "meshd.app.docker.program"],
-        "Env": [f"{messages.PLAN_VARIABLE}={write(plan).decode()}"],
+        "Env": [f"{messages.PLAN_VARIABLE}={write(plan).decode()}", *switch.as_assignments()],
         "User": f"{user}:{user}",
         "Healthcheck": {"Test": ["NONE"]},
         "Labels": {ROLE: "gateway" if plan.is_gateway else "sidecar", **NO_UPDATES, **settings["Labels"]},

@@ -76,11 +76,13 @@ async def probe_handshake(
         found = Attempt()
         with trio.move_on_after(TIMEOUT):
             found = await _handshake(connection, tls, incoming, outgoing, recorder)
+        # After a rejection, Python no longer reports the server's own certificate.
+        chain = _peer_chain(tls)
         if found.finished:
             with trio.move_on_after(patience):
                 found = attrs.evolve(found, closed=await _is_refused(connection, tls, incoming, recorder))
         return attrs.evolve(
-            found, certificate_requested=recorder.certificate_requested, alert=recorder.alert, chain=_peer_chain(tls)
+            found, certificate_requested=recorder.certificate_requested, alert=recorder.alert, chain=chain
         )
     finally:
         connection.close()

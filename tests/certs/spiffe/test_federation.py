@@ -15,6 +15,7 @@ from meshd.errors import IdentityError
 from meshd.net.tls.connection import TlsConnection
 from tests.certs.pki import RATINGS, REVIEWS, make_ca
 from tests.certs.tls.test_contexts import meet
+from tests.internals.marks import needs_chains
 
 OURS, THEIRS, THIRD = make_ca("ours"), make_ca("theirs"), make_ca("third").intermediate()
 STRANGER = "spiffe://other.example/ns/web/sa/shop"
@@ -33,7 +34,7 @@ def known(identity: Identity) -> Identity:
     [
         (OURS.issue(RATINGS), True),
         (THEIRS.issue(STRANGER), True),
-        (THIRD.issue("spiffe://third.example/x"), True),
+        pytest.param(THIRD.issue("spiffe://third.example/x"), True, marks=needs_chains),
         (THEIRS.issue(RATINGS), False),
         (OURS.issue(STRANGER), False),
         (THEIRS.issue("spiffe://third.example/x"), False),

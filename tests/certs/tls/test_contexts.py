@@ -24,6 +24,7 @@ from meshd.errors import ConfigError, IdentityError, MeshdError
 from meshd.net.memory import memory_pair
 from meshd.net.tls.connection import TlsConnection, wrap_client, wrap_server
 from tests.certs.pki import DAY, HOUR, RATINGS, REVIEWS, _builder, _key_usage, key_to_pem, make_ca, make_crl, to_pem
+from tests.internals.marks import needs_chains
 from tests.net.tls.test_connection import both
 
 
@@ -155,6 +156,7 @@ async def test_a_root_renewed_with_its_key_may_be_there_twice(clock):
         assert isinstance(client, TlsConnection), (client, server)
 
 
+@needs_chains
 async def test_an_intermediate_is_followed_to_the_root(ca, clock):
     source = Source(ca.intermediate().issue(REVIEWS))
     contexts = TlsContexts(source, wall_clock=clock)

@@ -24,6 +24,7 @@ from meshd.errors import IdentityError
 from meshd.net.tls.connection import TlsConnection
 from tests.certs.pki import DAY, HOUR, RATINGS, REVIEWS, TestCa, make_ca, make_crl, to_pem
 from tests.certs.tls.test_contexts import meet
+from tests.internals.marks import with_chains
 
 CA = make_ca()
 MIDDLE = CA.intermediate()
@@ -96,7 +97,7 @@ def expected(**more: object) -> ExpectedCertificate:
     return ExpectedCertificate(**{**settings, "revocations": LISTS, "purpose": "client", **more})  # type: ignore[arg-type]
 
 
-@pytest.mark.parametrize("name", CASES)
+@pytest.mark.parametrize("name", with_chains(CASES, "good, under an intermediate"))
 async def test_a_fault_has_its_name_and_ends_the_handshake(name: str) -> None:
     make, code = CASES[name]
     identity = make()

@@ -20,6 +20,7 @@ from meshd.net.abc import Connection
 from meshd.net.memory import memory_pair
 from meshd.net.tls.connection import NO_APPLICATION_PROTOCOL, wrap_server
 from tests.certs.pki import HOUR, RATINGS, REVIEWS, make_ca
+from tests.internals.marks import with_chains
 
 CA, OTHER = make_ca(), make_ca("other")
 SERVER_SIDE = CA.issue(REVIEWS)
@@ -75,7 +76,7 @@ CASES: dict[str, tuple[Serve, Identity | None, str, str]] = {
 }
 
 
-@pytest.mark.parametrize("name", CASES)
+@pytest.mark.parametrize("name", with_chains(CASES, "strict, TLS 1.2"))
 async def test_the_step_and_the_cause(name: str, nursery: trio.Nursery, autojump_clock: object) -> None:
     serve, identity, step, message = CASES[name]
     ours, theirs = memory_pair()

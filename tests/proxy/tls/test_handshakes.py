@@ -27,6 +27,7 @@ from meshd.protocol.snapshot.matches import MESH_ROOTS, WORKLOAD
 from meshd.protocol.snapshot.root import ACME_CERTIFICATE
 from meshd.proxy.tls.handshakes import TlsKeys, accept, check_server_settings
 from tests.certs.pki import RATINGS, REVIEWS, make_crl
+from tests.internals.marks import needs_messages
 from tests.net.tls.test_connection import both
 from tests.proxy.harness import EPOCH
 from tests.proxy.test_mtls import CA, OTHER_CA, FakeSecret, Holder, issue
@@ -235,6 +236,7 @@ async def test_without_its_roots_a_server_accepts_no_client() -> None:
 
 
 @pytest.mark.parametrize("version", [ssl.TLSVersion.TLSv1_2, ssl.TLSVersion.TLSv1_3])
+@needs_messages
 async def test_anyone_may_be_let_in_and_is_not_taken_for_somebody(version: ssl.TLSVersion) -> None:
     """Twice, as who came before must not vouch for those after."""
     tls = DownstreamTls("web", "web", require_client_certificate=False, trust_anyone=True, subject_alt_names=("a",))
@@ -259,6 +261,7 @@ async def test_anyone_may_be_let_in_and_is_not_taken_for_somebody(version: ssl.T
     assert "no certificate" in str((await server.meet(client()))[1])
 
 
+@needs_messages
 async def test_the_meshs_own_clients_can_be_revoked_by_a_file_and_anyone_is_nobody() -> None:
     gone, good = issue(RATINGS), issue(RATINGS)
     crl = FakeSecret("", "", crl_pem=make_crl(CA, gone, next_update=EPOCH + 60))

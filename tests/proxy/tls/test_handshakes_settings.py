@@ -18,6 +18,7 @@ from meshd.protocol.snapshot.matches import MESH_ROOTS, WORKLOAD
 from meshd.protocol.snapshot.root import ACME_CERTIFICATE, root_file
 from meshd.proxy.tls.handshakes import check_client_settings, check_server_settings, connect
 from tests.certs.pki import RATINGS, REVIEWS, make_crl
+from tests.internals.marks import needs_messages
 from tests.net.tls.test_connection import both
 from tests.proxy.harness import EPOCH
 from tests.proxy.snapshots import endpoint
@@ -128,7 +129,7 @@ def test_faults_of_server_settings(tls: DownstreamTls, is_reported: bool) -> Non
     [
         (DownstreamTls("gone", "", require_client_certificate=False, certificates=("lost",)), "gone is missing"),
         (DownstreamTls("own", MESH_ROOTS), "nor the root certificates of the mesh"),
-        (DownstreamTls("own", "gone", trust_anyone=True, revocations="gone"), ""),
+        pytest.param(DownstreamTls("own", "gone", trust_anyone=True, revocations="gone"), "", marks=needs_messages),
     ],
 )
 async def test_a_server_without_its_secrets(tls: DownstreamTls, reason: str) -> None:
