@@ -48,6 +48,8 @@ class TlsInfo:
     trusted: bool = True
     peer_uris: tuple[str, ...] = ()
     """All URIs in the certificate, also those of a web certificate, which identify nobody in the mesh."""
+    peer_intermediates: int = 0
+    """The number of certificates between a client's web certificate and its root."""
 
     def peer_pem(self) -> str:
         """The certificate of the peer in PEM form."""

@@ -21,6 +21,7 @@ events {{}}
 http {{
   access_log off; client_body_temp_path {home}; proxy_temp_path {home}; fastcgi_temp_path {home};
   uwsgi_temp_path {home}; scgi_temp_path {home};
+  {http}
   server {{ {server} }}
 }}
 """
@@ -62,11 +63,11 @@ def listening(command: list[str], port: int) -> Iterator[int]:
 
 
 @contextmanager
-def nginx(home: Path, server: str, *, listen: str = "") -> Iterator[int]:
-    """nginx with the directives of one server; ``listen``: what its ``listen`` says beside the address."""
+def nginx(home: Path, server: str, *, listen: str = "", http: str = "") -> Iterator[int]:
+    """nginx with the directives of one server and of ``http``; ``listen``: what its ``listen`` says beside the address."""
     port = free_port()
     config = home / "nginx.conf"
-    config.write_text(NGINX.format(home=home, server=f"listen {LOOPBACK}:{port} {listen}; {server}"))
+    config.write_text(NGINX.format(home=home, http=http, server=f"listen {LOOPBACK}:{port} {listen}; {server}"))
     with listening([find("nginx"), "-p", str(home), "-c", str(config)], port):
         yield port
 

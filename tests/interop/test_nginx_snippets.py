@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import http.client
 import json
+import re
 import threading
 from collections.abc import Iterator
 from contextlib import closing, contextmanager
@@ -20,8 +21,15 @@ from tests.interop.servers import LOOPBACK, nginx
 
 pytestmark = pytest.mark.slow
 
+HTTP = r"""
+map $zone:$kind $blocked { outside:bot 1; }
+geo $zone { default outside; 131.0.0.0/8 wide; 131.1.0.0/16 narrow; }
+geo $http_x_b $named { default none; 0.0.0.0/0 any; 10.0.0.0/8 private; }
+map $http_x_b $kind { default $host; ~*bot|exact bot; exact text; "" empty; ~^v(\d+) version$1; }
+"""
 SETTINGS = {
     "allow-snippet-annotations": "true",
+    "http-snippet": HTTP,
     "enable-real-ip": "true",
     "proxy-real-ip-cidr": "0.0.0.0/1,192.0.0.0/2",
 }
@@ -125,10 +133,69 @@ CASES = {
         |/accel/files/a?b x-a=1|/accel/closed|/accel/hidden|/accel/accel/files|POST /accel/files/a
         """,
     ),
+    "error pages": (
+        """
+        error_page 403 = @refused; error_page 404 /page?from=$uri; error_page 410 =200 @text; error_page 418 @text;
+        error_page 409 =301 https://b.test/$arg_a; error_page 402 = @again; error_page 406 = /own; error_page 411 @empty;
+        error_page 412 /closed/page; error_page 415 @refused; error_page 416 = /status/416; add_header X-C server always;
+        if ($http_x_a = stop) { return 404; } if ($http_x_a = deny) { return 403; } proxy_intercept_errors on;
+        location @refused { return 302 https://help.test$request_uri; }
+        location @text { internal; add_header X-D named always; return 200 "text $uri"; }
+        location @again { rewrite ^ /again last; } location @empty { }
+        location = /own { internal; return 200 own; } location /text { return 403 "text"; } location /pay { return 402; }
+        """,
+        {
+            "/": "",
+            "/closed": "deny all;",
+            "/inner": "error_page 403 = /page; deny all;",
+            "/plain": "proxy_intercept_errors off;",
+        },
+        None,
+        """
+        /|/closed/a|/inner/a|POST /inner/a|/inner/a x-a=deny|/ x-a=stop|/own|/text|POST /pay?a|/plain/status/404|/status/403
+        |/status/404?a|POST /status/404|/status/410|/status/418|/status/409?a=b|/status/402|/status/406|/status/411
+        |/status/412|/status/415|/status/416|/status/500
+        """,
+    ),
+    "look-around": (
+        r"location ~ /\.(?!well-known) { deny all; } rewrite ^/(?!api)(\w+)/\1$ /twice/$1 last;",
+        {"/": r'if ($uri ~* "(?<!\.min)\.js$") { return 410; }'},
+        None,
+        "/.git|/a/.env|/.well-known/a|/b/b|/api/api|/b/c|/a.JS|/a.min.js|/a.js%0A|/a.js%0A%0A",
+    ),
+    "responses": (
+        "expires 1h; sub_filter PATH $arg_a; sub_filter x- y-; proxy_cookie_flags ~ secure samesite=lax;",
+        {
+            "/": "",
+            "/all": "sub_filter x- ''; sub_filter_once off; expires -1;",
+            "/off": "expires off; proxy_cookie_flags t httponly;",
+        },
+        None,
+        "/?a=b|/all/|/off/|/status/404",
+    ),
+    "inner blocks": (
+        "",
+        {
+            "/": "limit_except GET { allow 131.0.0.0/8; deny all; }",
+            "/a": "break; limit_except POST { deny all; }",
+        },
+        None,
+        "/|POST /|POST / x-forwarded-for=131.0.0.1|/a/|POST /a/",
+    ),
+    "lookups": (
+        "if ($blocked) { return 403; }",
+        {"/": 'proxy_set_header X-A "$zone $kind $named";'},
+        None,
+        """
+        /|/ x-b=EXACT|/ x-b=v12|/ x-b=V12|/ x-b=aBot|/ x-b=bot x-forwarded-for=131.1.0.1|/ x-forwarded-for=131.2.0.1
+        |/ x-b=10.0.0.1|/ x-b=::1
+        """,
+    ),
     "login": (
         "add_header X-C server;",
         {
             "/": """auth_request_set $user $upstream_http_x_user; auth_request_set $part $upstream_cookie_part;
+            auth_request_set $result $upstream_status; add_header X-E "$result $upstream_status" always;
             proxy_set_header X-A $user; proxy_set_header Authorization "Bearer $part"; add_header X-D $user;""",
         },
         'proxy_set_header X-Key $http_x_b; if ($http_user_agent ~ "Friend") { return 200; }',
@@ -144,10 +211,16 @@ def application(path: str, headers) -> tuple[int, str, dict[str, str]]:
         return (200, "", {"x-user": "ann", "set-cookie": "part=p; Path=/"}) if allowed else (401, "", {})
     if path.startswith("/accel/"):
         return 200, "", {"x-accel-redirect": path[6:], "x-a": "first", "set-cookie": "first=1"}
+    if found := re.match(r"(?:/plain)?/status/([0-9]+)", path):
+        return int(found[1]), "", {"x-a": "error"}
     if path.startswith("/large/"):
         return 200, "", {"large": "a" * int(path[7:])}
     names = (name for name in headers if name in COMPARED or (name[0] == "x" and len(name) <= 5))
-    return 200, json.dumps({"path": path, **{name: headers[name] for name in names}}, sort_keys=True), RESPONSE
+    return (
+        200,
+        json.dumps({"path": path, **{name: headers[name] for name in names}}, sort_keys=True),
+        RESPONSE | {"content-type": "text/html"},
+    )
 
 
 def by_name(pairs) -> dict[str, list[str]]:
@@ -159,7 +232,11 @@ def by_name(pairs) -> dict[str, list[str]]:
 
 def result(status: int, pairs, body: str):
     """Only successful responses have comparable bodies."""
-    headers = {name: values for name, values in by_name(pairs).items() if name in RESPONSE or len(name) == 3}
+    headers = {
+        name: values
+        for name, values in by_name(pairs).items()
+        if name in (*RESPONSE, "cache-control") or len(name) == 3
+    }
     return status, headers, body if status in (200, 418) else ""
 
 
@@ -221,7 +298,7 @@ def from_nginx(home, server: str, paths: dict[str, str], auth: str | None, text:
             for location in (path,) if path == "/" else (f"{path}/", f"= {path}"):
                 config += f"location {location} {{ {'' if auth is None else AUTH} {LOCATION} {own}\n {to}; }}"
         found = {}
-        with nginx(home, config) as front:
+        with nginx(home, config, http=HTTP) as front:
             for method, target, headers in requests(text):
                 with closing(http.client.HTTPConnection(LOOPBACK, front)) as connection:
                     connection.request(method, target, headers=headers)

@@ -31,6 +31,7 @@ from typing import Any, Final
 import trio
 
 from meshd.errors import ConnectionLost, IdentityError, MeshdError, ProtocolError, TlsAlert, TlsFault, UnknownIssuer
+from meshd.internals.tls_chain import verified_certificates
 from meshd.internals.tls_records import records_of
 from meshd.net.abc import AcknowledgedConnection, Connection, TlsInfo
 from meshd.net.address import Address
@@ -384,6 +385,8 @@ class TlsConnection:
             return
         certificate: dict[str, Any] = ssl_object.getpeercert() or {}
         names = certificate.get("subjectAltName", ())
+        # If Python reports no chain, the handshake has accepted only issuers that this process has itself.
+        chain = verified_certificates(self.ssl_object) if self.ssl_object.server_side and not identity else None
         self.tls = TlsInfo(
             *agreed,
             server_name=server_name,
@@ -393,6 +396,7 @@ class TlsConnection:
             peer_subject=render(certificate.get("subject", ())),
             peer_dns=tuple([name for kind, name in names if kind == "DNS"]),
             peer_uris=tuple([name for kind, name in names if kind == "URI"]),
+            peer_intermediates=len(chain[1:-1]) if chain else 0,
         )
 
     def __repr__(self) -> str:

@@ -74,6 +74,8 @@ class AuthService:
         if reply is not None:
             return ResponseHead(reply.status, Headers()), ""
         result = await request.exchange.send_subrequest(self._make_request(request))
+        if result.head is not None:
+            request.variables["upstream_status"] = b"%d" % result.head.status
         return result.head, result.failure
 
     async def __call__(self, request: NginxRequest) -> Reply | None:
@@ -84,6 +86,7 @@ class AuthService:
         request.auth_cookies, request.upstream_headers = head.headers.get_all(b"set-cookie"), head.headers
         for variable, template in self._variables:
             request.variables[variable] = template(request)
+        request.variables.pop("upstream_status", None)
         request.upstream_headers = Headers()
         if head.status < 300:
             for name in (each.encode() for each in self._auth.response_headers):

@@ -9,7 +9,7 @@ from meshd.exchange import Reply
 from meshd.policy.nginx.request import NginxRequest
 from meshd.policy.nginx.variables import Names, compile_url
 from meshd.protocol.snapshot.nginx import ClientCertificate
-from meshd.protocol.snapshot.regex import search
+from meshd.protocol.snapshot.pcre import find_groups
 
 
 class CertificateCheck:
@@ -22,7 +22,7 @@ class CertificateCheck:
     def __init__(self, rules: ClientCertificate, resource: str, names: Names) -> None:
         self._rules = rules
         self._resource = resource
-        self._accepts = search(rules.subject)
+        self._find = find_groups(rules.subject)
         self._error_page = compile_url(rules.error_page, names)
 
     def __call__(self, request: NginxRequest) -> Reply | None:
@@ -30,20 +30,32 @@ class CertificateCheck:
         if tls is None or not tls.peer_certificate:
             headers.set(b"ssl-client-verify", b"NONE")
             return self._missing(request) if rules.required or rules.subject else None
+        if rules.max_intermediates is not None and tls.peer_intermediates > rules.max_intermediates:
+            reason = f"the chain of the client certificate is too long: raise auth-tls-verify-depth of {self._resource}"
+            return self._refusal(
+                request, Reply(400, b"The SSL certificate error", detail="client_certificate_denied", reason=reason)
+            )
         subject, issuer = subject_and_issuer(tls.peer_certificate)
-        if not self._accepts(subject):
+        if self._find(subject) is None:
             reason = f"the subject of the client certificate does not match auth-tls-match-cn of {self._resource}"
             return Reply(403, b"client certificate unauthorized", detail="client_certificate_denied", reason=reason)
-        headers.set(b"ssl-client-verify", b"SUCCESS" if tls.trusted else b"FAILED:unable to verify the certificate")
+        result = b"SUCCESS" if tls.trusted else b"FAILED:unable to verify the certificate"
+        escaped = quote(tls.peer_pem(), safe="").encode()
+        request.variables.update(
+            ssl_client_verify=result, ssl_client_s_dn=subject, ssl_client_i_dn=issuer, ssl_client_escaped_cert=escaped
+        )
+        headers.set(b"ssl-client-verify", result)
         headers.set(b"ssl-client-subject-dn", subject)
         headers.set(b"ssl-client-issuer-dn", issuer)
         if rules.forwarded:
-            headers.set(b"ssl-client-cert", quote(tls.peer_pem(), safe="").encode())
+            headers.set(b"ssl-client-cert", escaped)
         return None
 
     def _missing(self, request: NginxRequest) -> Reply:
-        reply = Reply(400, b"No required SSL certificate was sent")
+        body, reason = b"No required SSL certificate was sent", f"{self._resource} requires a client certificate"
+        return self._refusal(request, Reply(400, body, detail="client_certificate_missing", reason=reason))
+
+    def _refusal(self, request: NginxRequest, reply: Reply) -> Reply:
         if self._rules.error_page:
-            reply = Reply(302, headers=((b"location", self._error_page(request)),))
-        reply.detail, reply.reason = "client_certificate_missing", f"{self._resource} requires a client certificate"
+            reply.status, reply.body, reply.headers = 302, b"", ((b"location", self._error_page(request)),)
         return reply

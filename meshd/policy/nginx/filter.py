@@ -14,19 +14,25 @@ from collections.abc import Awaitable, Callable, Iterator
 from typing import Final
 from urllib.parse import quote_from_bytes, unquote_to_bytes
 
+import attrs
+
 from meshd.exchange import Exchange, Next, Reply, Response, SpoolSpace
 from meshd.net.http.headers import Headers, NameGroups
 from meshd.policy.cidr import compile_blocks
 from meshd.policy.context import FilterContext
 from meshd.policy.nginx.auth_request import AuthService
 from meshd.policy.nginx.limits import ClientLimits
+from meshd.policy.nginx.redirects import ErrorHandler, enter_location, error_handlers, redirect_to_path
 from meshd.policy.nginx.request import NginxRequest, leaves_root
 from meshd.policy.nginx.responses import ErrorPages, ResponseHeaders
-from meshd.policy.nginx.script import Outcome, Script, find_groups
+from meshd.policy.nginx.script import Outcome, Script, compile_lookup
+from meshd.policy.nginx.substitutions import BodyEditor
 from meshd.policy.nginx.variables import compile_header, compile_text, compile_url
 from meshd.protocol.snapshot.matches import Recorder, Step
 from meshd.protocol.snapshot.matching import decoded_path, host_of
 from meshd.protocol.snapshot.nginx import ALLOW, DENY, HASH_HEADER, Branch, NginxLocation, Statement
+from meshd.protocol.snapshot.pcre import find_groups
+from meshd.protocol.snapshot.regex import MatchLimitError
 
 MAX_REWRITES: Final = 10
 """How often a request can get another route (nginx's ``NGX_HTTP_MAX_URI_CHANGES``)."""
@@ -61,7 +67,10 @@ class LocationFilter:
     def __init__(self, location: NginxLocation, context: FilterContext) -> None:
         self._location = location
         resource, relative = location.resource, location.relative_redirects
-        self._variables = names = {name: value.encode() for name, value in location.variables}
+        self._variables = {name: value.encode() for name, value in location.variables}
+        names = {*self._variables, *(each.name for each in location.lookups)}
+        self._lookups = {each.name: compile_lookup(each, names) for each in location.lookups}
+        self._wall_clock = context.wall_clock
         self._trusted = compile_blocks(location.forwarding.trusted)
         self._untrusted = _UNTRUSTED[
             location.keeps_underscores, location.keeps_invalid_names, location.client_certificate is not None
@@ -77,6 +86,9 @@ class LocationFilter:
         self._headers = tuple((name.encode(), compile_header(text, names)) for name, text in _headers(location))
         self._responses = ResponseHeaders(location, names)
         self._error_pages = ErrorPages(location.errors.cluster, resource, names) if location.errors else None
+        self._error_handlers = error_handlers(location.error_redirects, location, names)
+        self._server_error_handlers = error_handlers(location.server_error_redirects, location, names)
+        self._edit_body = BodyEditor(location.substitutions, names) if location.substitutions else None
         self._hash_key = compile_text(location.hash_key, names)
         self._limits = ClientLimits(location, context) if location.rates or location.most_running else None
         self._spool_space: SpoolSpace = context.kept.find(("spool space",), SpoolSpace)
@@ -94,35 +106,56 @@ class LocationFilter:
             self._passwords = BasicAuthentication(location, context)
 
     async def __call__(self, exchange: Exchange, next: Next) -> Response | Reply:
-        request = exchange.get_state(NginxRequest) or self._begin(exchange)
-        origin = request.header(b"origin")
+        try:
+            return await self._handle(exchange.get_state(NginxRequest) or self._begin(exchange), next)
+        except MatchLimitError as error:
+            return _limit_reply(error)
+
+    async def _handle(self, request: NginxRequest, next: Next) -> Response | Reply:
+        exchange, origin = request.exchange, request.header(b"origin")
         outcome = self._rewrite(request, origin, self._certificate)
         if outcome.reply is None and outcome.reroutes:
-            request.rewrites += 1
-            exchange.set_state(request)
-            return await exchange.enter_new_route()
+            return await enter_location(request)
         reply = outcome.reply or (self._limits(exchange) if self._limits else None) or await self._access(request)
         headers = exchange.request.headers.copy()
         result = reply or await self._forward(request, next)
         if isinstance(result, Response) and _ACCEL_REDIRECT in result.head.headers:
-            return await self._redirect_internally(request, result.head.headers, headers)
+            exchange.request.authority, exchange.request.headers = request.http_host, headers
+            return await self._redirect_internally(request, result.head.headers)
+        handler = self._error_handler(result, outcome)
+        if handler and request.error_status is None:
+            exchange.request.authority, exchange.request.headers = request.http_host, headers
+            return await _replace_error(handler, request, result)
+        if handler and isinstance(result, Response):
+            result = Reply(result.head.status, detail="error_page", reason="the error_page itself has failed")
+        elif request.error_status:
+            _set_status(result, request.error_status, outcome)
         return await self._respond(request, result, origin, outcome.branch)
+
+    def _error_handler(self, result: Response | Reply, outcome: Outcome) -> ErrorHandler | None:
+        handlers = self._server_error_handlers if outcome.of_server else self._error_handlers
+        if isinstance(result, Reply):
+            # The redirect of auth-signin is already an error page.
+            is_signin = result.status == 302 and outcome.reply is None
+            return None if outcome.is_final or is_signin else handlers.get(result.status)
+        return handlers.get(result.head.status) if result.local or self._location.intercepts_errors else None
 
     def _begin(self, exchange: Exchange) -> NginxRequest:
         exchange.request.headers.cut(self._untrusted)
-        return NginxRequest(exchange, self._location, self._trusted)
+        return NginxRequest(exchange, self._location, self._trusted, self._wall_clock)
 
     def _rewrite(self, request: NginxRequest, origin: bytes, certificate: Check | None) -> Outcome:
         """Everything before the limits."""
         location, exchange = self._location, request.exchange
         head, is_tls = exchange.request, exchange.connection.tls
-        request.variables = self._variables | request.variables
+        request.variables, request.lookups = self._variables | request.variables, self._lookups
         if reply := self._check_head(request) or (certificate(request) if certificate and is_tls else None):
-            return Outcome(reply)
-        if location.server_script and not request.rewrites:
+            return Outcome(reply, is_final=True)
+        if location.server_script and request.needs_server_script:
+            request.needs_server_script = False
             target, outcome = head.target, self._server_script.run(request)
             if outcome.reply is not None or head.target != target:
-                return Outcome(outcome.reply, reroutes=True)
+                return attrs.evolve(outcome, reroutes=True, branch=-1, of_server=True)
         if head.method == b"OPTIONS" and self._responses.allows(origin):
             reason = f"{location.resource} answers OPTIONS (enable-cors)"
             return Outcome(Reply(204, detail="cors_response", reason=reason))
@@ -135,6 +168,7 @@ class LocationFilter:
             outcome.reply = self._script.redirect(request, location.https_status, url)
         if outcome.reply is None and certificate is not None and not is_tls:
             outcome.reply = certificate(request)
+            outcome.is_final = outcome.reply is not None
         for name, value in self._input_headers:
             request.replace_header(name, value(request))
         return outcome
@@ -203,22 +237,16 @@ class LocationFilter:
             self._responses.edit_upstream(request, response)
         return response
 
-    async def _redirect_internally(self, request: NginxRequest, received: Headers, sent: Headers) -> Response | Reply:
-        """The application names the path whose response the client gets. ``sent`` are the client's headers."""
-        exchange, head = request.exchange, request.exchange.request
+    async def _redirect_internally(self, request: NginxRequest, received: Headers) -> Response | Reply:
+        """The application names the path whose response the client gets."""
+        exchange = request.exchange
         target = quote_from_bytes(received.get(_ACCEL_REDIRECT) or b"", safe=_URL_CHARACTERS).encode()
         if not exchange.discard_response():
             reason = "the application sent x-accel-redirect before the end of the request body"
             return Reply(502, b"Bad Gateway", detail="internal_redirect", reason=reason)
         if not target.startswith(b"/") or b".." in unquote_to_bytes(target.partition(b"?")[0]).split(b"/"):
             return Reply(404, b"Not Found", detail="internal_redirect", reason="x-accel-redirect has no valid path")
-        exchange.original_path = exchange.original_path or head.target
-        head.method = head.method if head.method == b"HEAD" else b"GET"
-        head.target, head.authority, head.headers = target, request.http_host, sent
-        head.upgrade, head.expect_continue = b"", False
-        request.rewrites += 1
-        exchange.set_state(request)
-        response = await exchange.enter_new_route()
+        response = await redirect_to_path(request, target)
         headers = response.head.headers
         for name in (b"set-cookie",) if response.local else _KEPT_HEADERS:
             values = (*received.get_all(name), *headers.get_all(name))
@@ -247,22 +275,28 @@ class LocationFilter:
     ) -> Response | Reply:
         errors, status = self._location.errors, result.status if isinstance(result, Reply) else result.head.status
         is_own = isinstance(result, Reply) or result.local
-        if errors and self._error_pages and status in errors.statuses and (is_own or errors.of_application):
+        is_replaced = errors and status in errors.statuses and (is_own or errors.of_application)
+        if is_replaced and self._error_pages and request.error_status is None:
             page = await self._error_pages.fetch(request, status)
             if page is not None and isinstance(result, Reply):
                 # Browsers need this header to ask for a password.
                 page.headers += tuple(each for each in result.headers if each[0] == b"www-authenticate")
             result = page or result
-        if isinstance(result, Response):
-            self._responses.edit(request, result.head.status, result.head.headers, origin, branch)
-            return result
-        headers = Headers.of(result.headers)
-        self._responses.edit(request, result.status, headers, origin, branch)
-        result.headers = tuple(headers.items())
+        if isinstance(result, Reply):
+            return self._responses.edit_reply(request, result, origin, branch)
+        self._responses.edit(request, result.head.status, result.head.headers, origin, branch)
+        if self._edit_body is not None:
+            self._edit_body(request, result)
         return result
 
     def explain(self, exchange: Exchange, record: Recorder) -> Reply | None:
         """Report the checks to a recorder. The results of logins and limits are unknown."""
+        try:
+            return self._explain(exchange, record)
+        except MatchLimitError as error:
+            return _limit_reply(error)
+
+    def _explain(self, exchange: Exchange, record: Recorder) -> Reply | None:
         location, request = self._location, self._begin(exchange)
         # An explanation has no certificate to check.
         outcome = self._rewrite(request, request.header(b"origin"), None)
@@ -278,11 +312,43 @@ class LocationFilter:
             f"the path becomes {target.decode(errors='replace')}": target != request.request_uri,
             "the gateway selects the route again: explain the new path to see its result": outcome.reroutes,
         }
+        if reply is not None and self._error_handler(reply, outcome):
+            reply.reason += "; an error_page then replaces this response"
         for because in [reply.reason] if reply else [text for text, check in checks.items() if check]:
             record(Step("filter", -1, matched=True, because=because, resource=location.resource, name="ingress-nginx"))
         if reply is None:
             self._edit_request(request)
         return reply
+
+
+def _limit_reply(error: MatchLimitError) -> Reply:
+    return Reply(500, b"Internal Server Error", detail="match_limit", reason=str(error))
+
+
+def _set_status(page: Response | Reply, status: int, outcome: Outcome) -> None:
+    """An error page gets the status of its directive, unless the gateway has failed to get it."""
+    if isinstance(page, Response) and not page.local:
+        page.head.status, page.head.reason = status, b""
+    elif isinstance(page, Reply) and outcome.has_content:
+        page.status = status
+
+
+async def _replace_error(handler: ErrorHandler, request: NginxRequest, error: Response | Reply) -> Response | Reply:
+    """The error page keeps the header with which browsers ask for a password."""
+    if isinstance(error, Response):
+        headers, original = (
+            error.head.headers,
+            Reply(error.head.status, detail="error_page", reason="the backend sent it or failed"),
+        )
+    else:
+        headers, original = Headers.of(error.headers), attrs.evolve(error, headers=())
+    page = await handler(request, original, was_forwarded=isinstance(error, Response))
+    for value in headers.get_all(b"www-authenticate"):
+        if isinstance(page, Reply):
+            page.headers += ((b"www-authenticate", value),)
+        else:
+            page.head.headers.add(b"www-authenticate", value)
+    return page
 
 
 def _annotation_branches(location: NginxLocation) -> Iterator[Branch]:

@@ -9,7 +9,7 @@ Source: nginx's ``ngx_http_realip_module``, and ``lua/lua_ingress.lua`` of ingre
 from __future__ import annotations
 
 import re
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from typing import Final
 from urllib.parse import unquote_to_bytes
 
@@ -19,7 +19,7 @@ from meshd.net.http.headers import Headers, NameGroups
 from meshd.policy.authz.attributes import remote_ip
 from meshd.protocol.snapshot.filters import Authorization
 from meshd.protocol.snapshot.matching import decoded_path
-from meshd.protocol.snapshot.nginx import NginxLocation
+from meshd.protocol.snapshot.nginx import Forwarding, NginxLocation
 
 MAX_ADDRESSES: Final = 64
 """The number of entries that are read from the end of ``x-forwarded-for``."""
@@ -37,10 +37,13 @@ class NginxRequest:
     __slots__ = (
         "_removed",
         "auth_cookies",
+        "error_status",
         "exchange",
         "groups",
         "host",
         "http_host",
+        "lookups",
+        "needs_server_script",
         "peer",
         "port",
         "request_uri",
@@ -48,9 +51,12 @@ class NginxRequest:
         "scheme",
         "upstream_headers",
         "variables",
+        "wall_clock",
     )
 
-    def __init__(self, exchange: Exchange, location: NginxLocation, trusted: Blocks) -> None:
+    def __init__(
+        self, exchange: Exchange, location: NginxLocation, trusted: Blocks, wall_clock: Callable[[], float]
+    ) -> None:
         head, connection, forwarding = exchange.request, exchange.connection, location.forwarding
         removed = exchange.get_state(RemovedHeaders)
         self.exchange = exchange
@@ -64,6 +70,11 @@ class NginxRequest:
         self.groups: tuple[bytes, ...] = ()
         """The groups of the last regular expression."""
         self.variables: dict[str, bytes] = {}
+        self.lookups: Mapping[str, Callable[[NginxRequest], bytes]] = {}
+        self.wall_clock = wall_clock
+        self.needs_server_script = True
+        self.error_status: int | None = None
+        """After ``error_page``: the status for the client, or 0 for that of the page."""
         self.rewrites = 0
         """How often the route was selected again."""
         self.upstream_headers = Headers()
@@ -80,7 +91,7 @@ class NginxRequest:
             self.scheme, self.port = b"https", b"443"
         # The setting numTrustedProxies of the mesh has priority.
         if forwarding.trusted and not exchange.remote_host:
-            exchange.remote_host = self._client_address(forwarding.address_headers, trusted)
+            exchange.remote_host = self._client_address(forwarding, trusted)
         own_id = self.header(b"x-request-id")
         if own_id or location.creates_request_id:
             exchange.request_id = own_id or exchange.request_id.replace(b"-", b"")
@@ -92,14 +103,14 @@ class NginxRequest:
         if _HOST.fullmatch(host):
             self.host = host
 
-    def _client_address(self, names: tuple[str, ...], trusted: Blocks) -> str:
+    def _client_address(self, forwarding: Forwarding, trusted: Blocks) -> str:
         """The last address of the chain that is not trusted, or else the first one."""
         direct, address = self.exchange.connection.direct, self.peer
         if direct is not None and not trusted(direct.host):
             return direct.host
-        for name in names:
+        for name in forwarding.address_headers:
             entries = self.header(name.encode()).decode("latin-1").replace(",", " ").split()
-            for entry in reversed(entries[-MAX_ADDRESSES:]):
+            for entry in reversed(entries[-MAX_ADDRESSES if forwarding.recursive else -1 :]):
                 found = _WITH_PORT.fullmatch(entry)
                 host = found[1] or found[2] if found else entry
                 if not trusted(address) or "%" in host or not is_ip_literal(host):
@@ -113,6 +124,13 @@ class NginxRequest:
     def address(self) -> str:
         """The address of the client."""
         return remote_ip(self.exchange)
+
+    def variable(self, name: str) -> bytes:
+        """The value of a variable of the snippets. As in nginx, a lookup runs at its first use."""
+        if name not in self.variables and name in self.lookups:
+            self.variables[name] = b""
+            self.variables[name] = self.lookups[name](self)
+        return self.variables.get(name, b"")
 
     def header(self, name: bytes) -> bytes:
         """The value of a header of the client; b"" if it is missing."""

@@ -6,15 +6,16 @@ The order is that of nginx: hidden headers and replacements, HSTS, ``more_set_he
 from __future__ import annotations
 
 from collections.abc import Iterable
+from email.utils import formatdate
 from typing import Final
 
 from meshd.errors import ResponseFlag
 from meshd.exchange import Reply, Response, Subrequest
 from meshd.net.http.headers import Headers, NameGroups, RequestHead
 from meshd.policy.nginx.request import NginxRequest
-from meshd.policy.nginx.script import find_groups
 from meshd.policy.nginx.variables import Names, Template, compile_header
 from meshd.protocol.snapshot.nginx import HeaderChange, NginxLocation
+from meshd.protocol.snapshot.pcre import find_groups
 from meshd.protocol.snapshot.regex import full_match
 
 ERROR_PAGE_TIMEOUT: Final = 60.0
@@ -68,7 +69,8 @@ class ResponseHeaders:
         head, headers = response.head, response.head.headers
         if response.local and head.status == 503 and not _BAD_GATEWAY.isdisjoint(request.exchange.flags):
             head.status = 502
-        if self._changes or self._of_branches:
+        if self._changes or self._of_branches or self._location.error_redirects:
+            request.variables["upstream_status"] = b"%d" % head.status
             request.upstream_headers = headers.copy()
         headers.cut(_HIDDEN)
         for name in self._hidden:
@@ -82,6 +84,13 @@ class ResponseHeaders:
                 headers.add(name, value if groups is None else template(request))
         if self._location.cookie is not None:
             _set_attributes(headers, *self._location.cookie, secure=request.exchange.request.scheme == b"https")
+
+    def edit_reply(self, request: NginxRequest, reply: Reply, origin: bytes, branch: int) -> Reply:
+        """The same as ``edit``, for a response of the gateway."""
+        headers = Headers.of(reply.headers)
+        self.edit(request, reply.status, headers, origin, branch)
+        reply.headers = tuple(headers.items())
+        return reply
 
     def edit(self, request: NginxRequest, status: int, headers: Headers, origin: bytes, branch: int) -> None:
         """The changes for every response. ``branch`` is that of the script's ``Outcome``."""
@@ -108,6 +117,8 @@ def _apply(changes: _Changes, action: str, request: NginxRequest, status: int, h
         if change.action != action or (change.statuses and status not in change.statuses):
             continue
         name, value = change.name.encode(), template(request)
+        if change.date_offset is not None:
+            value = formatdate(request.wall_clock() + change.date_offset, usegmt=True).encode()
         if name.endswith(b"*"):
             for each in {each for each in headers.names if each.startswith(name[:-1])}:
                 headers.remove(each)

@@ -6,24 +6,30 @@ Source: https://nginx.org/en/docs/http/ngx_http_rewrite_module.html
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
-from functools import lru_cache
+from itertools import groupby
+from operator import itemgetter
 from typing import Final
 
 import attrs
 
 from meshd.errors import ConfigError
 from meshd.exchange import Reply
+from meshd.net.address import is_ip_literal
+from meshd.policy.cidr import compile_blocks
 from meshd.policy.nginx.request import NginxRequest
-from meshd.policy.nginx.variables import ABSOLUTE, Names, compile_target, compile_text, compile_url
+from meshd.policy.nginx.variables import ABSOLUTE, Names, Template, compile_target, compile_text, compile_url
 from meshd.protocol.snapshot.matching import decoded_path, host_of
-from meshd.protocol.snapshot.nginx import Branch, Statement
-from meshd.protocol.snapshot.regex import captures
+from meshd.protocol.snapshot.nginx import Branch, Lookup, Statement
+from meshd.protocol.snapshot.pcre import find_groups
+from meshd.protocol.snapshot.regex import MatchLimitError
 
 REDIRECTS: Final = frozenset((301, 302, 303, 307, 308))
 CLOSE: Final = 444
 """With this status, nginx closes the connection without a response."""
 MAX_VALUE_SIZE: Final = 64 * 1024
 """Bytes of a variable or a new path. Each statement could double them."""
+_NO_ADDRESS: Final = "255.255.255.255"
+"""``geo`` looks this up for a text that is no address."""
 _CANCEL: Final = 8
 """The error code of HTTP/2."""
 _TYPES: Final = {
@@ -35,9 +41,6 @@ _TYPES: Final = {
     b"xml": b"text/xml",
 }
 """The extensions in nginx's ``mime.types`` for which snippets return a text."""
-
-find_groups = lru_cache(maxsize=1024)(captures)
-"""All locations of a controller have the same expressions for blocked clients."""
 
 
 @attrs.define
@@ -51,6 +54,12 @@ class Outcome:
     """The later directives of the location do not run."""
     branch: int = -1
     """The index of the last branch with a fulfilled condition."""
+    is_final: bool = False
+    """No ``error_page`` replaces the reply."""
+    has_content: bool = False
+    """The reply has the content that ``return`` names, and is no error or redirect of nginx itself."""
+    of_server: bool = False
+    """The reply comes before the location."""
 
 
 Action = Callable[[NginxRequest, Outcome], None]
@@ -112,9 +121,12 @@ class Script:
         redirects = status in REDIRECTS or statement.action == "redirect"
         template = (compile_url if redirects else compile_text)(statement.value, self._names)
         default_type = statement.flag.encode() or b"text/html"
-        reason = f"a snippet of {self._resource} sends this response (return)"
+        reason = statement.refusal or f"a snippet of {self._resource} sends this response (return)"
+        is_exempt = compile_blocks(statement.exempt)
 
         def respond(request: NginxRequest, outcome: Outcome) -> None:
+            if (statement.exempt and is_exempt(request.address)) or (statement.external_only and request.rewrites):
+                return
             if redirects:
                 outcome.reply = self.redirect(request, status, template(request))
                 return
@@ -122,6 +134,8 @@ class Script:
             reset = _CANCEL if status == CLOSE and not statement.value else -1
             headers = ((b"content-type", _content_type(request) or default_type),) if body else ()
             outcome.reply = Reply(status, body, headers, detail="direct_response", reason=reason, reset=reset)
+            outcome.is_final = bool(statement.value) or status == CLOSE
+            outcome.has_content = (bool(statement.value) or status < 400) and not statement.refusal
 
         return respond
 
@@ -183,3 +197,30 @@ def _condition(branch: Branch, names: Names) -> Callable[[NginxRequest], bool]:
         return (groups is not None) != negated
 
     return matches
+
+
+def compile_lookup(lookup: Lookup, names: Names) -> Template:
+    """The function that computes the variable of a ``map`` or a ``geo``."""
+    source, default = compile_text(lookup.source, names), compile_text(lookup.default, names)
+    texts = {text.encode(): compile_text(value, names) for text, value in lookup.texts}
+    patterns = [(find_groups(pattern), compile_text(value, names)) for pattern, value in lookup.patterns]
+    blocks = [
+        (compile_blocks(block for block, _ in group), compile_text(value, names))
+        for value, group in groupby(lookup.blocks, itemgetter(1))
+    ]
+
+    def look_up(request: NginxRequest) -> bytes:
+        key = source(request)
+        if len(key) > MAX_VALUE_SIZE:
+            raise MatchLimitError(f"the key for ${lookup.name} has more than {MAX_VALUE_SIZE} bytes")
+        if template := texts.get(key.lower()):
+            return template(request)
+        for find, template in patterns if key else ():
+            if (groups := find(key)) is not None:
+                request.groups = groups
+                return template(request)
+        address = key.decode("latin-1")
+        address = address if is_ip_literal(address) else _NO_ADDRESS
+        return next((template for contains, template in blocks if contains(address)), default)(request)
+
+    return look_up

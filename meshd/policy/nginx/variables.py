@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Container, Iterable, Mapping
+from datetime import UTC, datetime
 from typing import Final
 from urllib.parse import quote_from_bytes
 
@@ -42,7 +43,31 @@ def _uri(request: NginxRequest) -> bytes:
     return decoded_path(request.exchange.request.path)
 
 
+def _tls_field(name: str) -> Template:
+    return lambda request: getattr(request.exchange.tls_info(), name, "").encode()
+
+
+EXTENDED_VARIABLES: Final[Mapping[str, Template]] = {
+    "msec": lambda request: b"%.3f" % request.wall_clock(),
+    "time_iso8601": lambda request: datetime.fromtimestamp(int(request.wall_clock()), UTC).isoformat().encode(),
+    "remote_port": lambda request: (
+        b"%d" % request.exchange.connection.peer.port if request.address == request.peer else b""
+    ),
+    "upstream_status": lambda request: request.variable("upstream_status"),
+    "connection_upgrade": lambda request: b"upgrade" if request.exchange.request.upgrade else b"",
+    "ssl_protocol": _tls_field("version"),
+    "ssl_cipher": _tls_field("cipher"),
+    # The check of the client certificate sets these.
+    "ssl_client_verify": lambda request: (
+        request.variable("ssl_client_verify") or (b"NONE" if request.exchange.connection.tls else b"")
+    ),
+    "ssl_client_s_dn": lambda request: request.variable("ssl_client_s_dn"),
+    "ssl_client_i_dn": lambda request: request.variable("ssl_client_i_dn"),
+    "ssl_client_escaped_cert": lambda request: request.variable("ssl_client_escaped_cert"),
+}
+"""These need ``NginxLocation.extended_syntax``."""
 _VARIABLES: Final[Mapping[str, Template]] = {
+    **EXTENDED_VARIABLES,
     "host": lambda request: host_of(request.http_host),
     "http_host": lambda request: request.http_host,
     "best_http_host": lambda request: request.host,
@@ -104,7 +129,7 @@ def _variable(name: str, names: Names) -> Template:
     if name in _VARIABLES:
         return _VARIABLES[name]
     if name in names:
-        return lambda request: request.variables.get(name, b"")
+        return lambda request: request.variable(name)
     for prefix, read in _FAMILIES.items():
         if name.startswith(prefix) and (key := name.removeprefix(prefix).encode()):
             return lambda request: read(request, key)

@@ -151,6 +151,23 @@ FEATURES: Final[tuple[Feature, ...]] = (
     ),
     Feature("policies of waypoints for external hosts without an address", 5, "Cluster.tcp_refusal", protects=True),
     Feature("", 5, "Registration.ports", "Registration.sites", protects=False),
+    Feature(
+        "look-ahead, map, geo, real_ip_recursive and further variables of ingress-nginx",
+        6,
+        *("NginxLocation.extended_syntax", "NginxLocation.lookups", "Forwarding.recursive"),
+        protects=True,
+    ),
+    # Without the two conditions of a statement, a proxy refuses more requests.
+    Feature(
+        "error_page, sub_filter, expires, internal, allow in inner blocks and auth-tls-verify-depth of ingress-nginx",
+        6,
+        *("NginxLocation.error_redirects", "NginxLocation.server_error_redirects", "NginxLocation.intercepts_errors"),
+        *("NginxLocation.substitutions", "HeaderChange.date_offset", "Statement.exempt", "Statement.external_only"),
+        # Every host with client certificates has this limit, and older proxies have served such hosts without it.
+        "ClientCertificate.max_intermediates",
+        protects=False,
+    ),
+    Feature("", 6, "Statement.refusal", protects=False),
 )
 
 

@@ -40,7 +40,7 @@ class StringMatch:
     value: str = ""
     ignore_case: bool = False
     decoded: bool = False
-    """For paths: compare the form that nginx compares (``matching.decoded_path``)."""
+    """For paths: compare the form that nginx compares (``matching.decoded_path``), with its expressions (``pcre.py``)."""
 
 
 @attrs.frozen

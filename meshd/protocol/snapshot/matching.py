@@ -24,7 +24,7 @@ import attrs
 
 from meshd.protocol.snapshot.listener import HttpManager
 from meshd.protocol.snapshot.matches import HeaderMatch, MatchKind, Recorder, Step, StringMatch
-from meshd.protocol.snapshot.regex import full_match
+from meshd.protocol.snapshot.regex import MatchLimitError, full_match
 from meshd.protocol.snapshot.route import Route, RouteMatch, RouteTable, VirtualHost
 
 HTTP_PROXY_TABLE: Final = "http_proxy"
@@ -212,7 +212,10 @@ def select_route_in(
 ) -> tuple[VirtualHost, Route] | NoRoute:
     """The first route of a virtual host that matches."""
     for index, route in enumerate(virtual_host.routes):
-        failed = mismatch_reason(route.match, request)
+        try:
+            failed = mismatch_reason(route.match, request)
+        except MatchLimitError as error:
+            return NoRoute(str(error), has_hint=True)
         if record is not None:
             why = failed or describe_route_match(route.match)
             record(Step("route", index, not failed, why, route.origin.resource, route.name))
@@ -374,7 +377,11 @@ def compile_string(match: StringMatch) -> Predicate:
         ConfigError: the regular expression is not valid RE2.
     """
     if match.decoded:
-        plain = compile_string(StringMatch(match.kind, match.value, match.ignore_case))
+        # Only gateways for ingress-nginx need this module.
+        from meshd.protocol.snapshot.pcre import match_path
+
+        is_regex = match.kind is MatchKind.REGEX
+        plain = match_path(match.value) if is_regex else compile_string(attrs.evolve(match, decoded=False))
         return lambda value: plain(decoded_path(value))
     wanted = match.value.encode()
     if match.kind is MatchKind.REGEX:

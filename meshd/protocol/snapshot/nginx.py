@@ -1,6 +1,7 @@
 """The settings of one path of an Ingress for ingress-nginx. nginx calls this a location. Pure values.
 
 A *template* is a text with nginx's variables, such as ``$host`` (``policy/nginx/variables.py``).
+A *pattern* is a regular expression for ``pcre.py``.
 """
 
 from __future__ import annotations
@@ -30,6 +31,8 @@ class Forwarding:
     """The application gets the received ``x-forwarded-for`` with the address of the peer."""
     original: str = "x-forwarded-for"
     """The header whose value the application gets as ``x-original-forwarded-for``."""
+    recursive: bool = True
+    """Otherwise only the last address of a header counts."""
 
 
 @attrs.frozen
@@ -43,11 +46,13 @@ class HeaderChange:
     value: str = ""
     statuses: tuple[int, ...] = ()
     """Empty for all statuses."""
+    date_offset: int | None = None
+    """The value is the date this many seconds after the response."""
 
 
 @attrs.frozen
 class Replacement:
-    """Replaces the first match of an RE2 pattern in a header of the application's response by a template."""
+    """Replaces the first match of a pattern in a header of the application's response by a template."""
 
     header: str
     pattern: str
@@ -61,11 +66,17 @@ class Statement:
     action: str
     """``set``, ``return``, ``rewrite``, ``break``, or ``redirect`` for a ``return`` whose value is always a URL."""
     subject: str = ""
-    """The variable, the status or the RE2 pattern."""
+    """The variable, the status or the pattern."""
     value: str = ""
     """A template."""
     flag: str = ""
     """For ``rewrite``: ``last``, ``break``, ``redirect`` or ``permanent``. For ``return``: the default content type."""
+    refusal: str = ""
+    """For a ``return`` in place of an unsupported protection: the reason. No error page replaces its response."""
+    exempt: tuple[str, ...] = ()
+    """For ``return``: the address blocks whose requests continue."""
+    external_only: bool = False
+    """For ``return``: a request continues if a rewrite or an error page has led it here (``internal``)."""
 
 
 @attrs.frozen
@@ -76,11 +87,50 @@ class Branch:
     value: str = ""
     """Empty for statements that always run."""
     operator: str = ""
-    """``=`` for a template and ``~`` for an RE2 pattern in ``operand``; "" for any value except "" and ``0``."""
+    """``=`` for a template and ``~`` for a pattern in ``operand``; "" for any value except "" and ``0``."""
     operand: str = ""
     negated: bool = False
     response_headers: tuple[HeaderChange, ...] = ()
     """Only those of the last branch with a fulfilled condition apply."""
+
+
+@attrs.frozen
+class Lookup:
+    """A variable whose value depends on the template ``source`` (``map`` and ``geo``). The values are templates."""
+
+    name: str
+    source: str
+    default: str = ""
+    texts: tuple[tuple[str, str], ...] = ()
+    """Texts in lower case with their values. They have priority."""
+    patterns: tuple[tuple[str, str], ...] = ()
+    blocks: tuple[tuple[str, str], ...] = ()
+    """Address blocks with their values. The first match decides."""
+
+
+@attrs.frozen
+class Substitutions:
+    """Replaces texts in the bodies of responses, ignoring case (``sub_filter``)."""
+
+    pairs: tuple[tuple[str, str], ...]
+    """The templates of each text and of its replacement."""
+    content_types: tuple[str, ...] = ("text/html",)
+    once: bool = True
+    keeps_last_modified: bool = False
+
+
+@attrs.frozen
+class ErrorRedirect:
+    """Replaces the responses with these statuses (``error_page``)."""
+
+    statuses: tuple[int, ...]
+    target: str = ""
+    """The template of a path or a URL, or ``@NAME``. With "", the response only loses its content."""
+    status: int | None = None
+    """The new status: 0 for that of the target, and None for the original one."""
+    script: tuple[Branch, ...] = ()
+    response_headers: tuple[HeaderChange, ...] = ()
+    """The two parts of the location ``@NAME``."""
 
 
 @attrs.frozen
@@ -123,11 +173,12 @@ class ClientCertificate:
 
     required: bool = True
     subject: str = ""
-    """An RE2 pattern that must occur in the subject; "" for any subject."""
+    """A pattern that must occur in the subject; "" for any subject."""
     error_page: str = ""
     """A template for the redirect of clients without a certificate."""
     forwarded: bool = False
     """The application also gets the certificate itself."""
+    max_intermediates: int | None = None
 
 
 @attrs.frozen
@@ -137,7 +188,7 @@ class NginxLocation:
     resource: str
     """The resource, such as ``Ingress default/web``."""
     pattern: str = ""
-    """An RE2 pattern. Its groups in the path are ``$1`` to ``$9`` in templates."""
+    """A pattern. Its groups in the path are ``$1`` to ``$9`` in templates."""
     client_certificate: ClientCertificate | None = None
     cors_origins: str = ""
     """``*``, or an RE2 pattern for the whole origin; "" disables CORS."""
@@ -201,3 +252,13 @@ class NginxLocation:
     creates_request_id: bool = True
     buffers_body: bool = True
     """A body of unknown length is read first, so that the application gets its length."""
+    lookups: tuple[Lookup, ...] = ()
+    substitutions: Substitutions | None = None
+    error_redirects: tuple[ErrorRedirect, ...] = ()
+    """They have priority over ``errors``."""
+    server_error_redirects: tuple[ErrorRedirect, ...] = ()
+    """For the responses of ``server_script``."""
+    intercepts_errors: bool = False
+    """Whether ``error_redirects`` also replace the responses of the application."""
+    extended_syntax: bool = False
+    """The location or its route has a pattern for PCRE2, or a variable that format 5 lacks. Older proxies must not get it."""

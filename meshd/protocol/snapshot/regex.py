@@ -10,11 +10,15 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any
 
-from meshd.errors import ConfigError
+from meshd.errors import ConfigError, MeshdError
 
 _LARGE_PROGRAM = 2_000
 """The number of instructions of a large pattern. RE2's set matcher reports "no match" if its automaton does not fit into
 its memory; smaller programs stay far below this limit (8 MiB)."""
+
+
+class MatchLimitError(MeshdError):
+    """A match has reached a limit (``pcre.py``). Its result is unknown, so the request must be refused."""
 
 
 def full_match(pattern: str) -> Callable[[bytes], object]:

@@ -48,6 +48,7 @@ from meshd.protocol.snapshot.matching import (
     select_table,
     text,
 )
+from meshd.protocol.snapshot.regex import MatchLimitError
 from meshd.protocol.snapshot.route import (
     DirectResponse,
     Forward,
@@ -310,9 +311,13 @@ class CompiledVirtualHost:
         if self.require_tls and request.scheme != b"https":
             return _https_reply(request)
         path = request.target.partition(b"?")[0]
-        for path_holds, rest_holds, entry in self._entries:
-            if (path_holds is None or path_holds(path)) and (rest_holds is None or rest_holds(request)):
-                return entry
+        try:
+            for path_holds, rest_holds, entry in self._entries:
+                if (path_holds is None or path_holds(path)) and (rest_holds is None or rest_holds(request)):
+                    return entry
+        except MatchLimitError as error:
+            # A later route may lack the protection of this one.
+            return Reply(500, b"Internal Server Error", detail="match_limit", reason=str(error))
         return not_found(f"{no_route_reason(len(self._entries), self.name)} {describe_request(request)}")
 
     def entries(self) -> Iterator[RouteEntry]:

@@ -12,7 +12,6 @@ from meshd.errors import MeshdError
 from meshd.testing import Answer, Gateway
 from tests.config.model.nginx.harness import CA, TLS, certificate, ingress, seen, serve
 
-pytestmark = pytest.mark.slow
 ANN, BOB = (CA.issue_cert(f"{name}.test", common_name=name) for name in ("ann", "bob"))
 STRANGER = trustme.CA().issue_cert("ann.test", common_name="ann")
 
@@ -32,6 +31,7 @@ async def started(mesh, **annotations: str) -> Gateway:
     return await serve(mesh, certificate("site", "a.test"), main, ingress({"ssl-redirect": "false"}, "/b", name="b"))
 
 
+@pytest.mark.slow
 async def test_all_paths_of_the_host_need_a_certificate(mesh) -> None:
     gateway = await started(mesh, pass_certificate_to_upstream="true", match_cn="CN=ann")
     got = seen(await call(gateway, ANN))
@@ -45,14 +45,23 @@ async def test_all_paths_of_the_host_need_a_certificate(mesh) -> None:
         await call(gateway, STRANGER)
 
 
+@pytest.mark.slow
 async def test_the_error_page(mesh) -> None:
     answer = await call(await started(mesh, error_page="https://help.test/"), None)
     assert (answer.status, answer.headers["location"]) == (302, "https://help.test/")
 
 
+@pytest.mark.slow
 async def test_optional_certificates(mesh) -> None:
     gateway = await started(mesh, verify_client="optional_no_ca")
     got = seen(await call(gateway, None))
     assert (got["ssl-client-verify"], got.get("ssl-client-subject-dn")) == ("NONE", None)
     assert seen(await call(gateway, ANN))["ssl-client-verify"] == "SUCCESS"
     assert seen(await call(gateway, STRANGER))["ssl-client-verify"].startswith("FAILED:")
+
+
+@pytest.mark.parametrize(("depth", "status"), [("", 400), ("2", 200)])
+async def test_the_length_of_the_chain(mesh, depth: str, status: int) -> None:
+    gateway, first = await started(mesh, verify_depth=depth), CA.create_child_ca()
+    assert (await call(gateway, first.issue_cert("a.test"))).status == 200
+    assert (await call(gateway, first.create_child_ca().issue_cert("a.test"))).status == status

@@ -8,14 +8,13 @@ from __future__ import annotations
 import copy
 import re
 from collections.abc import Iterator, Mapping
-from functools import lru_cache
 from typing import Final
 
 from meshd.config.kinds.fields import FALSE, TRUE
+from meshd.config.model.nginx.support import ANNOTATIONS, Entry, Support
 from meshd.config.model.unsupported.ingress import REPLACEMENT, RefusalScope
 from meshd.config.model.unsupported.nginx_controller import REPLACEMENT as INSTEAD_OF_SETTING
 from meshd.config.model.unsupported.parts import UnsupportedPart
-from meshd.config.validation.fields import check_regex
 from meshd.config.yaml.document import Document, Path
 from meshd.errors import ConfigError
 from meshd.policy.cidr import read_block
@@ -41,15 +40,15 @@ _GLOBAL_AUTH_NAME: Final = re.compile(
 
 SERVICE_VARIABLE: Final = re.compile(r"\$(?:\{(service_name|service_port)\}|(service_name|service_port)\b)")
 
+FIREWALL: Final = "enable-modsecurity"
+"""An Ingress can turn this setting off, so it does not close the whole class."""
+
+_FIREWALL_MODE: Final = re.compile(
+    r"^[ \t]*+(?:SecRuleEngine[ \t]*+(\w*)|Include|SecRemoteRules)", re.IGNORECASE | re.MULTILINE
+)
 _FLAG: Final = "|".join(TRUE | FALSE)
 _UNITS: Final = {"": 1, "b": 1, "k": 1024, "m": 1024**2, "g": 1024**3}
 _INGRESS_VARIABLE: Final = re.compile(r"\$(?:\{(namespace|ingress_name)\}|(namespace|ingress_name)\b)")
-
-
-@lru_cache(maxsize=4096)
-def is_pattern(pattern: str) -> bool:
-    """Whether proxies accept a regular expression. RE2 lacks some constructs of nginx's PCRE."""
-    return not any(check_regex(pattern, ())) and not any(check_regex(pattern, (), replacement=""))
 
 
 def parse_size(text: str) -> int:
@@ -189,11 +188,27 @@ class Annotations:
             reach,
         )
 
-    def report_if_enabled(self, unsupported: Mapping[str, RefusalScope]) -> None:
-        """Record as unsupported those of these names whose value has an effect."""
-        for name, reach in unsupported.items():
-            if self.peek(name).lower() not in ("", "0", "false", "off", "$binary_remote_addr"):
-                self.report_unsupported(name, reach=reach)
+    def report_if_enabled(self, table: Mapping[str, Entry]) -> None:
+        """Record the names that are not carried out, if their value has an effect."""
+        for name, value in self.own.items():
+            entry = table.get(name)
+            if (
+                entry
+                and entry.support in (Support.IGNORED, Support.PROTECTING)
+                and entry.is_enabled(value)
+                and name != FIREWALL
+            ):
+                self.report_unsupported(name, reach=RefusalScope.PATHS if entry.protects else RefusalScope.NOTHING)
+
+    def report_firewall(self, reach: RefusalScope) -> None:
+        """Record ModSecurity. It only writes logs if a snippet says so, because a volume can replace its default rules."""
+        # An invalid value, such as "off", leaves the setting of the controller in force.
+        if ANNOTATIONS[FIREWALL].is_enabled(self.peek(FIREWALL)) or self.flag(FIREWALL):
+            inherited = self._settings if ANNOTATIONS[FIREWALL].is_enabled(self._settings.get(FIREWALL, "")) else {}
+            rules = f"{inherited.get('modsecurity-snippet', '')}\n{self.peek('modsecurity-snippet')}"
+            modes = [each.lower() for each in _FIREWALL_MODE.findall(rules)]
+            only_logs = modes[-1:] in (["detectiononly"], ["off"]) and "ctl:ruleengine" not in rules.lower()
+            self.report_unsupported(FIREWALL, reach=RefusalScope.NOTHING if only_logs else reach)
 
     def add(self, part: UnsupportedPart, reach: RefusalScope = RefusalScope.NOTHING) -> None:
         """Record any unsupported part of the resource."""

@@ -1,6 +1,6 @@
 """Reads the ConfigMap of one controller of ingress-nginx. Pure.
 
-Like the controller, meshd ignores unknown keys. Keys that only tune nginx or its logs need no translation.
+Like the controller, meshd ignores unknown keys. ``support.py`` lists all others.
 
 Source: ``docs/user-guide/nginx-configuration/configmap.md`` and ``internal/ingress/controller/config`` of ingress-nginx.
 """
@@ -15,19 +15,31 @@ import attrs
 
 from meshd.config.kinds.kubernetes import ConfigMap
 from meshd.config.kinds.mesh.config import IngressNginxController
-from meshd.config.model.nginx.annotations import NAME_FORM, SIZE, Annotations, is_pattern, parse_size
+from meshd.config.model.nginx.annotations import NAME_FORM, SIZE, Annotations, parse_size
 from meshd.config.model.nginx.classes import ControllerMaps
-from meshd.config.model.nginx.snippets import Level, Snippet, declared_variables, join_snippets, read_snippet, translate
-from meshd.config.model.nginx.syntax import Directive, to_re2
+from meshd.config.model.nginx.lookups import Lookups, known_variables, read_lookups
+from meshd.config.model.nginx.snippets import (
+    CONSTANTS,
+    Level,
+    Snippet,
+    declared_variables,
+    join_snippets,
+    read_snippet,
+    translate,
+)
+from meshd.config.model.nginx.support import KEYS
+from meshd.config.model.nginx.syntax import Directive, is_pattern, to_re2
 from meshd.config.model.resource import ServerAdditions
 from meshd.config.model.unsupported.ingress import RefusalScope
 from meshd.config.model.unsupported.nginx_controller import REPLACEMENT
 from meshd.config.model.unsupported.parts import UnsupportedPart, accepts_unenforced
+from meshd.config.validation.fields import MAX_REGEX_SIZE
 from meshd.config.yaml.document import Document
 from meshd.net.http.limits import HttpLimits
 from meshd.protocol.snapshot.filters import Compression
 from meshd.protocol.snapshot.listener import HttpOverrides
 from meshd.protocol.snapshot.nginx import DENY, Branch, Forwarding, NginxLocation, Statement
+from meshd.protocol.snapshot.pcre import needs_pcre
 
 ACME_CHALLENGE_PATH: Final = "/.well-known/acme-challenge"
 """By default, paths that begin with this have no redirect to HTTPS and no login, so that certificates can be issued."""
@@ -40,22 +52,6 @@ COMPRESSED_TYPES: Final = (
     "application/xml font/opentype image/svg+xml image/x-icon text/css text/javascript text/plain text/x-component"
 )
 
-_UNSUPPORTED: Final = {
-    **dict.fromkeys(("plugins", "bind-address"), RefusalScope.PATHS),
-    **dict.fromkeys(
-        (
-            "enable-opentelemetry",
-            "enable-opentracing",
-            "limit-rate",
-            "limit-conn-zone-variable",
-            "main-snippet",
-            "retry-non-idempotent",
-            "stream-snippet",
-            "use-port-in-redirects",
-        ),
-        RefusalScope.NOTHING,
-    ),
-}
 _CURVES: Final = {"prime256v1": "P-256", "secp384r1": "P-384", "secp521r1": "P-521", "x25519": "X25519"}
 _STRICT_DEFAULTS: Final = (1, 12)
 """From this version on, the controller by default refuses snippets and the Secrets of other namespaces."""
@@ -76,6 +72,7 @@ class Controller:
     """The values that all locations begin with."""
     server: ServerAdditions
     http_snippet: Snippet
+    lookups: Lookups
     blocked_clients: tuple[Branch, ...]
     server_snippet: Snippet
     location_snippet: Snippet
@@ -104,7 +101,11 @@ class Controller:
             return UnsupportedPart(
                 ("spec",), self.problem, instead="the name of an existing ConfigMap in ingressNginx.configMap"
             )
-        keys = dict.fromkeys(str(part.path[-1]) for part, _ in self.settings.unsupported() if part.protects)
+        keys = dict.fromkeys(
+            str(part.path[-1])
+            for part, reach in self.settings.unsupported()
+            if part.protects and reach is not RefusalScope.BLOCK
+        )
         if document.stands_in:
             return UnsupportedPart(("spec",), f"the invalid {document.key}", instead="a valid one")
         return (
@@ -127,8 +128,11 @@ def read_controller(spec: IngressNginxController, maps: ControllerMaps) -> Contr
         candidates[0] if is_known else Document.of(ConfigMap(), "ingress-nginx-controller", namespace="ingress-nginx")
     )
     settings = Annotations.of_controller(document)
-    settings.variables = declared_variables(map(settings.peek, _SNIPPETS))
-    settings.report_if_enabled(_UNSUPPORTED)
+    declared = declared_variables(map(settings.peek, _SNIPPETS))
+    lookups = read_lookups(settings.peek("http-snippet"), (*CONSTANTS, *declared))
+    settings.variables = known_variables(declared, lookups)
+    settings.report_if_enabled(KEYS)
+    settings.report_firewall(RefusalScope.BLOCK)
     version = _version(spec, document)
     return Controller(
         spec,
@@ -137,6 +141,7 @@ def read_controller(spec: IngressNginxController, maps: ControllerMaps) -> Contr
         _location(settings),
         _server(settings, spec.className),
         http_snippet=_http_snippet(settings, maps.by_name),
+        lookups=lookups,
         blocked_clients=(
             *_blocked_clients(settings, "block-user-agents", "$http_user_agent"),
             *_blocked_clients(settings, "block-referers", "$http_referer"),
@@ -302,9 +307,9 @@ def _blocked_clients(settings: Annotations, name: str, variable: str) -> Iterato
         else:
             pattern = f"(?i:{to_re2(entry[2:])})" if entry.startswith("~*") else f"(?:{to_re2(entry[1:])})"
         if not is_pattern(pattern):
-            settings.report_unsupported(name, "with an expression that RE2 does not support", RefusalScope.PATHS)
-        elif patterns and is_pattern(f"{patterns[-1]}|{pattern}"):
-            patterns[-1] += f"|{pattern}"
+            settings.report_unsupported(name, "with an unsupported regular expression", RefusalScope.PATHS)
+        elif patterns and len(joined := f"{patterns[-1]}|{pattern}") <= MAX_REGEX_SIZE and not needs_pcre(joined):
+            patterns[-1] = joined
         else:
             patterns.append(pattern)
     return (Branch((Statement("return", "403"),), variable, "~", each) for each in patterns)

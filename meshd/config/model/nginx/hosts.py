@@ -19,11 +19,10 @@ import attrs
 from meshd.config.kinds.fields import StringMatch, grouped, look_up, look_up_list
 from meshd.config.kinds.networking.virtual_service import Destination
 from meshd.config.model.hosts import service_host
-from meshd.config.model.nginx.annotations import is_pattern
 from meshd.config.model.nginx.backends import Services
 from meshd.config.model.nginx.settings import Settings
 from meshd.config.model.nginx.snippets import OwnLocation, ordered_locations, whole_path_regex
-from meshd.config.model.nginx.syntax import to_re2
+from meshd.config.model.nginx.syntax import is_pattern, to_re2
 from meshd.config.model.unsupported.ingress import RefusalScope, protected_path
 from meshd.config.model.unsupported.parts import UnsupportedPart, accepts_unenforced
 from meshd.config.yaml.document import Path
@@ -228,9 +227,9 @@ def _regex(path: str, location: Location) -> StringMatch | None:
     if is_pattern(path) and is_pattern(pattern):
         return StringMatch(regex=pattern)
     annotations = location.settings.annotations
-    what = "a path that is not a regular expression of RE2"
+    what = "a path that is not a supported regular expression"
     annotations.add(
-        UnsupportedPart((*location.where, "path"), what, instead="an expression without look-around"),
+        UnsupportedPart((*location.where, "path"), what, instead="a valid expression of PCRE"),
         RefusalScope.PATHS,
     )
     # Otherwise a shorter path, perhaps without protection, would get the requests.

@@ -1,14 +1,10 @@
-"""Converts the locations of one controller's hosts to the rules of VirtualServices. Pure.
-
-A location inherits from the blocks ``http`` and ``server`` as in nginx: address rules, hidden headers and ``add_header``
-only if it has none of its own, and ``more_set_headers`` always.
-"""
+"""Converts the locations of one controller's hosts to the rules of VirtualServices. Pure."""
 
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Iterator, Mapping, Sequence
-from typing import Final, TypeVar
+from collections.abc import Callable, Iterator, Mapping
+from typing import Final
 
 import attrs
 
@@ -23,23 +19,27 @@ from meshd.config.kinds.networking.virtual_service import (
 )
 from meshd.config.model.gateway_api.annotations import CREDENTIAL
 from meshd.config.model.hosts import DOMAIN, service_host
-from meshd.config.model.nginx.annotations import SERVICE_VARIABLE, is_pattern
+from meshd.config.model.nginx.annotations import SERVICE_VARIABLE
 from meshd.config.model.nginx.backends import Services
 from meshd.config.model.nginx.controller import ACME_CHALLENGE_PATH, Controller, compression_of
-from meshd.config.model.nginx.hosts import Host, Location, ordered_matches
+from meshd.config.model.nginx.hosts import Host, Location, Match, ordered_matches
+from meshd.config.model.nginx.inheritance import Blocks, inherit
 from meshd.config.model.nginx.result import Backend
-from meshd.config.model.nginx.settings import Canary, Settings
-from meshd.config.model.nginx.snippets import CONSTANTS, OwnLocation, Snippet, join_snippets
+from meshd.config.model.nginx.settings import Canary, Settings, with_directives
+from meshd.config.model.nginx.snippets import OwnLocation, Snippet, join_snippets
+from meshd.config.model.nginx.syntax import is_pattern
 from meshd.config.model.resource import LAST_ROUTE, RuleAdditions
 from meshd.config.model.unsupported.ingress import RefusalScope
+from meshd.config.model.unsupported.parts import UnsupportedPart, accepts_unenforced
 from meshd.protocol.snapshot.cluster import TlsMode, UpstreamTls
 from meshd.protocol.snapshot.filters import FilterSpec, ResponseCompression
 from meshd.protocol.snapshot.matches import HeaderOperations
-from meshd.protocol.snapshot.nginx import AuthRequest, ErrorBackend, Forwarding, NginxLocation
-from meshd.protocol.snapshot.regex import full_match
+from meshd.protocol.snapshot.nginx import AuthRequest, ErrorBackend, NginxLocation
+from meshd.protocol.snapshot.pcre import match_path, needs_pcre
+from meshd.protocol.snapshot.regex import MatchLimitError
 from meshd.protocol.snapshot.route import WeightedCluster
+from meshd.text import printable
 
-Item = TypeVar("Item")
 Secrets = Mapping[str, bool]
 """Whether a Secret has a certificate, by ``NAMESPACE/NAME``."""
 
@@ -87,6 +87,15 @@ class HostRules:
     def find_unsupported(self, host: Host, settings: Settings) -> None:
         """Record the unsupported parts of an Ingress that depend on other resources."""
         self._auth(host, settings)
+        server = self._servers[host.name]
+        for each in (
+            *settings.snippet.error_redirects,
+            *server.error_redirects,
+            *self._controller.http_snippet.error_redirects,
+        ):
+            if each.target.startswith("@") and all(one.path != each.target for one in server.named_locations):
+                what = f"an error_page with the missing or unsupported location {printable(each.target)}"
+                settings.annotations.add(UnsupportedPart(("spec",), what, protects=False))
         if settings.error_statuses and self._errors(settings) is None:
             annotations = settings.annotations
             source = annotations if annotations.own.get("custom-http-errors") else self._controller.settings
@@ -107,23 +116,25 @@ class HostRules:
         if root := next((each for each in host.ingresses if each.app_root), None):
             yield self.redirect(host, root, StringMatch(exact="/"), (302, f"$scheme://$http_host{root.app_root}"))
         for match in self._matches[host.name]:
-            uri, location = match.uri, match.location
-            if isinstance(location, OwnLocation):
-                yield self._of_snippet(host, uri, location)
-                continue
-            resource = location.settings.annotations.resource
-            if match.adds_slash:
-                redirect = (301, "$scheme://$http_host$uri/$is_args$args")
-                yield attrs.evolve(
-                    self.redirect(host, location.settings, uri, redirect), origin=(resource, location.rule)
-                )
-            elif resource in self.refusals:
-                http = attrs.evolve(self.refusals[resource][1], match=(HTTPMatchRequest(uri=uri),))
-                yield Rule(http, RuleAdditions((NginxLocation(resource),)), (resource, location.rule))
-            elif not (location.is_regex and not is_pattern(location.path)):
-                yield from self._forwarding(host, uri, location)
+            rules = self._of_match(host, match)
+            yield from map(_with_extended_syntax, rules) if match.uri.regex and needs_pcre(match.uri.regex) else rules
         if ("/", False) not in host.locations:
             yield self._other_paths(host)
+
+    def _of_match(self, host: Host, match: Match) -> Iterator[Rule]:
+        uri, location = match.uri, match.location
+        if isinstance(location, OwnLocation):
+            yield self._of_snippet(host, uri, location)
+            return
+        resource = location.settings.annotations.resource
+        if match.adds_slash:
+            redirect = (301, "$scheme://$http_host$uri/$is_args$args")
+            yield attrs.evolve(self.redirect(host, location.settings, uri, redirect), origin=(resource, location.rule))
+        elif resource in self.refusals:
+            http = attrs.evolve(self.refusals[resource][1], match=(HTTPMatchRequest(uri=uri),))
+            yield Rule(http, RuleAdditions((NginxLocation(resource),)), (resource, location.rule))
+        elif not (location.is_regex and not is_pattern(location.path)):
+            yield from self._forwarding(host, uri, location)
 
     def _other_paths(self, host: Host) -> Rule:
         """The controller gives them the annotations of the oldest Ingress, and its default backend."""
@@ -145,7 +156,12 @@ class HostRules:
         http = HTTPRoute(name=LAST_ROUTE, match=health, directResponse=HTTPDirectResponse(200))
         yield Rule(http, RuleAdditions((location,)), (resource, 0))
         backend = self._destination(self._controller.default_backend)
-        if backend is not None and self._controller.refusing_part() is None:
+        settings = self._controller.settings
+        # These rules lack the blocks that refuse requests for other hosts.
+        is_protected = any(part.protects for part, _ in settings.unsupported()) and not accepts_unenforced(
+            settings.document
+        )
+        if backend is not None and self._controller.refusing_part() is None and not is_protected:
             http = HTTPRoute(name=LAST_ROUTE, route=(HTTPRouteDestination(backend),))
             location = self._inherit(location, Host("_"), Snippet())
             yield Rule(http, RuleAdditions((location,), self._subset(Backend())), (resource, 0))
@@ -173,9 +189,11 @@ class HostRules:
         return Rule(http, RuleAdditions((self._inherit(location, host, own.snippet),)), (resource, 0))
 
     def _forwarding(self, host: Host, uri: StringMatch, location: Location) -> Iterator[Rule]:
+        outer = join_snippets(self._controller.http_snippet, self._servers[host.name])
+        location = attrs.evolve(location, settings=with_directives(location.settings, outer))
         settings, canary = location.settings, location.canary
         specification = self._specification(host, location)
-        snippets = join_snippets(self._controller.http_snippet, self._servers[host.name], settings.snippet)
+        snippets = join_snippets(outer, settings.snippet)
         compression = compression_of(self._controller.compression, snippets)
         filters: tuple[FilterSpec | None, ...] = (
             settings.body_limit,
@@ -214,8 +232,9 @@ class HostRules:
             # The proxy-ssl-secret has only the authorities for the backend.
             tls = attrs.evolve(tls, mode=TlsMode.SIMPLE, credential="")
         options = join_snippets(self._servers[host.name], settings.snippet)
-        if tls is not None and not tls.sni and options.option("proxy_ssl_server_name") == "on":
-            tls = attrs.evolve(tls, sni=options.option("proxy_ssl_name"))
+        for module in ("grpc", "proxy") if backend.http2 else ("proxy",):
+            if tls is not None and not tls.sni and options.option(f"{module}_ssl_server_name") == "on":
+                tls = attrs.evolve(tls, sni=options.option(f"{module}_ssl_name"))
         return attrs.evolve(backend, tls=tls)
 
     def _specification(self, host: Host, location: Location) -> NginxLocation:
@@ -248,52 +267,18 @@ class HostRules:
             found = attrs.evolve(found, client_certificate=None)
         self.secrets.update(filter(None, (found.passwords,)))
         snippet = attrs.evolve(settings.snippet, variables=settings.annotations.variables)
-        return self._inherit(found, host, snippet, _constants(location))
+        return self._inherit(found, host, snippet, location)
 
     def _inherit(
-        self, location: NginxLocation, host: Host, own: Snippet, constants: Mapping[str, str] = Map()
+        self, location: NginxLocation, host: Host, own: Snippet, path: Location | None = None
     ) -> NginxLocation:
         """A location with the directives of its own block, of its server and of the controller."""
         server = self._servers.get(host.name) or self._server_snippet(host)
-        levels = (own, server, self._controller.http_snippet)
-        every, outer = join_snippets(*reversed(levels)), join_snippets(*reversed(levels[1:]))
-        added = [[change for change in each.response_headers if change.action == "add"] for each in levels]
-        headers = dict(own.request_headers)
-        found = attrs.evolve(
-            location,
-            forwarding=_with_address_headers(location, outer, own),
-            server_script=server.script,
-            script=own.script,
-            address_rules=own.address_rules
-            if location.allowed or location.denied
-            else _first_nonempty([each.address_rules for each in levels]),
-            satisfy_any=location.satisfy_any or (every.option("satisfy") == "any" and not _has_satisfy(host)),
-            input_headers=every.input_headers,
-            request_headers=(*location.request_headers, *((("host", headers["host"]),) if "host" in headers else ())),
-            added_headers=(*location.added_headers, *(each for each in own.request_headers if each[0] != "host")),
-            hidden_headers=tuple(
-                dict.fromkeys((*location.hidden_headers, *_first_nonempty([each.hidden_headers for each in levels])))
-            ),
-            # The location of an auth-url has an add_header for the cookies of the service.
-            response_headers=(
-                *(each for each in every.response_headers if each.action == "set"),
-                *(added[0] if location.auth else _first_nonempty(added)),
-            ),
-            replacements=own.replacements,
-            auth=location.auth and attrs.evolve(location.auth, variables=own.auth_variables),
-            errors=location.errors and attrs.evolve(location.errors, of_application=False)
-            if every.option("proxy_intercept_errors") == "off"
-            else location.errors,
-            relative_redirects=location.relative_redirects or every.option("absolute_redirect") == "off",
-            max_line=int(outer.option("large_client_header_buffers") or location.max_line),
-            keeps_underscores=outer.option("underscores_in_headers", "on" if location.keeps_underscores else "")
-            == "on",
-            keeps_invalid_names=outer.option("ignore_invalid_headers", "off" if location.keeps_invalid_names else "")
-            == "off",
+        blocks = Blocks(own, server, self._controller, path.settings if path else None)
+        found = inherit(location, blocks, {"server_name": host.name, **(_constants(path) if path else {})})
+        return (
+            attrs.evolve(found, satisfy_any=location.satisfy_any) if found.satisfy_any and _has_satisfy(host) else found
         )
-        values = {**dict.fromkeys((*every.variables, *CONSTANTS), ""), "server_name": host.name, **constants}
-        used = set(re.findall(r"\$\{?(\w+)", repr(found))) | set(CONSTANTS if found.errors else ())
-        return attrs.evolve(found, variables=tuple(each for each in values.items() if each[0] in used))
 
     def _subset(self, backend: Backend) -> str:
         if backend.tls is not None:
@@ -357,11 +342,11 @@ class HostRules:
         path = target.partition("?")[0]
         for match in self._matches[host.name] if "$" not in path else ():
             uri, location = match.uri, match.location
-            if (
-                path == uri.exact
-                or (uri.prefix is not None and path.startswith(uri.prefix))
-                or (uri.regex is not None and full_match(uri.regex)(path.encode()))
-            ):
+            try:
+                is_match = uri.regex is not None and match_path(uri.regex)(path.encode())
+            except MatchLimitError:
+                return None
+            if is_match or path == uri.exact or (uri.prefix is not None and path.startswith(uri.prefix)):
                 if isinstance(location, OwnLocation):
                     return None
                 own, snippet = location.settings.location, location.settings.snippet
@@ -393,22 +378,17 @@ def tls_entries(settings: Settings) -> list[tuple[tuple[str, ...], str]]:
     ]
 
 
-def _first_nonempty(levels: Sequence[Sequence[Item]]) -> tuple[Item, ...]:
-    return tuple(next(filter(None, levels), ()))
+def _with_extended_syntax(rule: Rule) -> Rule:
+    filters = (
+        attrs.evolve(each, extended_syntax=True) if isinstance(each, NginxLocation) else each
+        for each in rule.additions.filters
+    )
+    return attrs.evolve(rule, additions=attrs.evolve(rule.additions, filters=tuple(filters)))
 
 
 def _has_satisfy(host: Host) -> bool:
     """An annotation has priority over the directive of a server, so that all its checks apply."""
     return any(each.annotations.peek("satisfy") == "all" for each in host.ingresses)
-
-
-def _with_address_headers(location: NginxLocation, server: Snippet, own: Snippet) -> Forwarding:
-    """Nginx reads the header of the server first, and that of the location only if it has found no address."""
-    forwarding = location.forwarding
-    of_server, of_location = (each.option("real_ip_header").lower() for each in (server, own))
-    names = (*((of_server,) if of_server else forwarding.address_headers), of_location)
-    headers = tuple(dict.fromkeys(each for each in names if each not in ("", "proxy_protocol")))
-    return attrs.evolve(forwarding, address_headers=headers) if forwarding.trusted else forwarding
 
 
 def _cluster(destination: Destination, subset: str) -> str:

@@ -13,14 +13,17 @@ import attrs
 from meshd.config.kinds.fields import Duration
 from meshd.config.kinds.networking.virtual_service import HTTPRetry
 from meshd.config.model.gateway_api.annotations import CREDENTIAL
-from meshd.config.model.nginx.annotations import NAME_FORM, URL, Annotations, is_pattern
+from meshd.config.model.nginx.annotations import FIREWALL, NAME_FORM, URL, Annotations
 from meshd.config.model.nginx.controller import CIPHERS, MAX_HEAD_SIZE, Controller, headers_of_map
+from meshd.config.model.nginx.lookups import known_variables
 from meshd.config.model.nginx.result import Backend
 from meshd.config.model.nginx.snippets import Level, Snippet, declared_variables, join_snippets, read_snippet, translate
-from meshd.config.model.nginx.syntax import Directive, parse_directives
+from meshd.config.model.nginx.support import ANNOTATIONS
+from meshd.config.model.nginx.syntax import Directive, is_pattern, parse_directives
 from meshd.config.model.secrets import CA_SUFFIX, PASSWORD_FILE, PASSWORD_MAP
 from meshd.config.model.unsupported.ingress import RefusalScope
-from meshd.config.model.unsupported.parts import UnsupportedPart
+from meshd.config.model.unsupported.parts import accepts_unenforced
+from meshd.config.validation.fields import check_regex
 from meshd.config.yaml.document import Document
 from meshd.errors import ConfigError
 from meshd.protocol.snapshot.cluster import Balancing, TlsMode, UpstreamTls
@@ -35,7 +38,6 @@ MAX_BUFFERED_BODY_SIZE: Final = 8 * 1024 * 1024
 """Bytes. With ``proxy-request-buffering: "on"``, bodies up to this limit are complete before the request continues."""
 MAX_ORIGINS_LENGTH: Final = 32 * 1024
 """Characters of the expression for all origins. A proxy could not compile a much longer one."""
-DEFAULT_DEPTH: Final = "the limit of one intermediate certificate for clients (the default of auth-tls-verify-depth)"
 DEFAULT_CORS_METHODS: Final = "GET, PUT, POST, DELETE, PATCH, OPTIONS"
 DEFAULT_CORS_HEADERS: Final = (
     "DNT,Keep-Alive,User-Agent,X-Requested-With,If-Modified-Since,Cache-Control,Content-Type,Range,Authorization"
@@ -52,18 +54,14 @@ _HIGH_RISK: Final = (
 )
 _REFUSED_BY_RISK_LEVEL: Final = {"critical": (), "high": _SNIPPETS, "medium": (*_SNIPPETS, *_HIGH_RISK)}
 """The annotations that the controller refuses, by its ``annotations-risk-level``."""
-_UNSUPPORTED: Final = {
-    **dict.fromkeys(("enable-modsecurity", "lua-resty-waf"), RefusalScope.PATHS),
-    **dict.fromkeys(
-        (
-            *("auth-tls-verify-depth", "enable-opentelemetry", "enable-opentracing", "global-rate-limit", "limit-rate"),
-            *("mirror-target", "proxy-ssl-ciphers", "proxy-ssl-protocols", "session-cookie-conditional-samesite-none"),
-            *("stream-snippet", "upstream-hash-by-subset", "use-port-in-redirects"),
-        ),
-        RefusalScope.NOTHING,
-    ),
-}
-"""All other annotations of the controller have a translation, or only tune nginx."""
+_DIRECTIVE_ANNOTATIONS: Final = (
+    "connect-timeout",
+    "read-timeout",
+    "send-timeout",
+    "next-upstream",
+    "next-upstream-tries",
+)
+"""The annotation ``proxy-NAME`` stands for the directives ``proxy_NAME`` and ``grpc_NAME``."""
 _BALANCING: Final = {"round_robin": Balancing.ROUND_ROBIN, "ewma": Balancing.LEAST_REQUEST}
 
 
@@ -131,8 +129,12 @@ def read_settings(document: Document, controller: Controller) -> Settings:
     annotations.uses_global_auth = not annotations.peek("auth-url") and annotations.flag(
         "enable-global-auth", default=True
     )
-    annotations.variables = (*controller.settings.variables, *declared_variables(map(annotations.peek, _SNIPPETS)))
-    annotations.report_if_enabled(_UNSUPPORTED)
+    declared = (*controller.settings.variables, *declared_variables(map(annotations.peek, _SNIPPETS)))
+    annotations.variables = known_variables(declared, controller.lookups)
+    annotations.report_if_enabled(ANNOTATIONS)
+    is_inherited = not (annotations.own.get(FIREWALL) or annotations.own.get("modsecurity-snippet"))
+    if not (is_inherited and accepts_unenforced(controller.settings.document)):
+        annotations.report_firewall(RefusalScope.PATHS)
     annotations.text("proxy-http-version", r"1\.1")
     annotations.text("connection-proxy-header", "(?i)keep-alive|upgrade")
     backend = _backend(annotations)
@@ -166,6 +168,32 @@ def read_settings(document: Document, controller: Controller) -> Settings:
             each.lower() for each in annotations.items("server-alias", r"(?:\*\.)?[A-Za-z0-9][A-Za-z0-9.-]*")
         ),
         www_redirect=annotations.flag("from-to-www-redirect"),
+    )
+
+
+def with_directives(settings: Settings, outer: Snippet) -> Settings:
+    """The settings after the directives for the protocol of the backend. ``outer`` has those of the host."""
+    own, is_grpc = settings.snippet, settings.backend.http2
+    if is_grpc and own.grpc_headers:
+        others = (each for each in own.request_headers if each[0] not in dict(own.grpc_headers))
+        settings = attrs.evolve(settings, snippet=attrs.evolve(own, request_headers=(*others, *own.grpc_headers)))
+    values = {"proxy-body-size": own.option("client_max_body_size")}
+    for name in _DIRECTIVE_ANNOTATIONS:
+        directive = f"{'grpc' if is_grpc else 'proxy'}_{name.replace('-', '_')}"
+        inherited = "" if settings.annotations.own.get(f"proxy-{name}") else outer.option(directive)
+        values[f"proxy-{name}"] = own.option(directive, inherited)
+    if not any(values.values()):
+        return settings
+    annotations, location = settings.annotations.copy(), settings.location
+    annotations.own = annotations.own | {name: value for name, value in values.items() if value}
+    read_timeout = float(values["proxy-read-timeout"] or 0) or location.read_timeout
+    send_timeout = float(values["proxy-send-timeout"] or 0) or location.send_timeout
+    return attrs.evolve(
+        settings,
+        location=attrs.evolve(location, read_timeout=read_timeout, send_timeout=send_timeout),
+        backend=attrs.evolve(settings.backend, connect_timeout=float(annotations.number("proxy-connect-timeout"))),
+        body_limit=_body_limit(annotations, grpc=is_grpc),
+        retries=_retries(annotations, read_timeout),
     )
 
 
@@ -343,7 +371,7 @@ def _client_certificate(annotations: Annotations) -> tuple[str, bool, ClientCert
     subject = annotations.text("auth-tls-match-cn", reach=RefusalScope.HOSTS)
     if subject and not (secret and mode in ("on", "optional") and is_pattern(subject)):
         annotations.report_unsupported(
-            "auth-tls-match-cn", "without a verified certificate and an RE2 expression", RefusalScope.HOSTS
+            "auth-tls-match-cn", "without a verified certificate and a valid expression", RefusalScope.HOSTS
         )
         subject = ""
     certificate = ClientCertificate(
@@ -351,9 +379,9 @@ def _client_certificate(annotations: Annotations) -> tuple[str, bool, ClientCert
         subject=subject,
         error_page=annotations.template("auth-tls-error-page"),
         forwarded=annotations.flag("auth-tls-pass-certificate-to-upstream"),
+        # The controller also uses 1 in place of 0.
+        max_intermediates=None if mode == "optional_no_ca" else annotations.number("auth-tls-verify-depth") or 1,
     )
-    if secret and mode in ("on", "optional") and not annotations.peek("auth-tls-verify-depth"):
-        annotations.add(UnsupportedPart(("metadata", "annotations"), DEFAULT_DEPTH, protects=False))
     return (secret, mode == "optional_no_ca", certificate) if secret and mode != "off" else ("", False, None)
 
 
@@ -425,7 +453,7 @@ def _cookie(annotations: Annotations) -> tuple[str, str] | None:
 def _canary(annotations: Annotations) -> Canary:
     header, pattern = annotations.text("canary-by-header", NAME_FORM), annotations.text("canary-by-header-pattern")
     value = annotations.text("canary-by-header-value")
-    if pattern and not value and not (is_pattern(pattern) and is_pattern(f".*(?:{pattern}).*")):
+    if pattern and not value and any((*check_regex(pattern, ()), *check_regex(f".*(?:{pattern}).*", ()))):
         annotations.report_unsupported("canary-by-header-pattern", "with an expression that RE2 does not support")
         header = ""
     total = max(100, min(annotations.number("canary-weight-total"), 2**31 - 1))

@@ -1,6 +1,7 @@
 """Translates the directives of snippets to the settings of locations. Pure.
 
-A directive without a translation is unsupported. Then the traffic is refused, unless the directive is known not to refuse requests.
+A directive without a translation is unsupported. If it protects (``support.py``), the innermost block around it refuses its
+requests.
 
 Source: https://nginx.org/en/docs/dirindex.html, and the README of the module headers-more.
 """
@@ -8,47 +9,50 @@ Source: https://nginx.org/en/docs/dirindex.html, and the README of the module he
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from enum import Enum
 from typing import Any, Final
 
 import attrs
 
-from meshd.config.model.nginx.annotations import Annotations, is_pattern, parse_size
-from meshd.config.model.nginx.syntax import Directive, parse_directives, to_re2, walk
-from meshd.config.model.unsupported.ingress import HARMLESS_DIRECTIVE, RefusalScope
+from meshd.config.model.nginx.annotations import Annotations, parse_size
+from meshd.config.model.nginx.lookups import DEFINITIONS, defined_variable
+from meshd.config.model.nginx.support import DIRECTIVES, UNKNOWN, Support
+from meshd.config.model.nginx.syntax import Directive, parse_directives, parse_time, read_pattern, walk
+from meshd.config.model.unsupported.ingress import RefusalScope
+from meshd.config.model.unsupported.parts import REFUSAL_BODY, REFUSAL_STATUS, accepts_unenforced, refusal_reason
 from meshd.errors import ConfigError
 from meshd.policy.cidr import read_block
 from meshd.policy.headers.edits import FRAMING
 from meshd.policy.nginx.variables import ABSOLUTE, compile_text, is_builtin
-from meshd.protocol.snapshot.nginx import Branch, HeaderChange, Replacement, Statement
+from meshd.protocol.snapshot.nginx import Branch, ErrorRedirect, HeaderChange, Replacement, Statement
 from meshd.text import printable
 
 CONSTANTS: Final = ("namespace", "ingress_name", "service_name", "service_port", "location_path", "server_name")
 """The variables that the controller sets for each location."""
 ADDED_STATUSES: Final = (200, 201, 204, 206, 301, 302, 303, 304, 307, 308)
 """The statuses for ``add_header`` without ``always``."""
+MAX_SUBSTITUTED_SIZE: Final = 4096
+"""Characters of the text that ``sub_filter`` searches (nginx's limit for a parameter)."""
 
-_TUNING_DIRECTIVE: Final = re.compile(
-    r"(?:access|error|rewrite)_log|log_(?:format|not_found|subrequest)|server_tokens|sendfile|tcp_no(?:push|delay)"
-    r"|(?:proxy|grpc|client_body|client_header)_(?:request_|busy_)?buffer(?:ing|s|_size|s_size)|chunked_transfer_encoding"
-    r"|proxy_(?:max_temp_file_size|temp_file_write_size|socket_keepalive|ssl_session_reuse)|\w+_hash_\w+_size"
-    r"|(?:keepalive|send|client_body|client_header|resolver)_timeout|keepalive_requests|resolver|http2_\w+"
-    r"|ssl_(?:session_\w+|stapling\w*|buffer_size)|proxy_(?:no_cache|cache_\w+)|uninitialized_variable_warn"
-    r"|gzip_(?:buffers|comp_level|disable|http_version|proxied|static|vary)"
-)
-"""These change neither requests nor responses. A cache also needs ``proxy_cache``."""
-_DEFINITIONS: Final = frozenset(("map", "geo", "split_clients", "upstream", "limit_req_zone", "limit_conn_zone"))
-"""These have an effect only through a directive or a variable that is unsupported."""
 _OVERRIDDEN_DIRECTIVE: Final = re.compile(
-    r"(?:proxy|grpc)_(?:set_header|(?:connect|send|read)_timeout)|client_max_body_size|proxy_http_version"
+    r"(?:proxy|grpc)_set_header|proxy_(?:connect|send|read)_timeout|client_max_body_size|proxy_http_version"
     r"|proxy_next_upstream\w*|proxy_cookie_(?:path|domain)|port_in_redirect"
 )
-"""Each location of the controller has these, so it inherits none from its server."""
+"""Each location of the controller has these, so it inherits none from its server. Other locations have no backend."""
 _TEMPLATE_VARIABLE: Final = re.compile(
     r"proxy_(?:host|\w*upstream_name)|\w*ssl_redirect|preserve_trailing_slash|limit_rate|target|auth_cookie"
 )
 """The controller reads these variables."""
+_DESCRIPTIVE_VARIABLE: Final = re.compile(
+    r"\$\{?(?:geoip2?_\w+|opentelemetry_\w+|opentracing_\w+|hostname|nginx_version|pid|time_local|request_(?:time|length)"
+    r"|connection(?:_requests)?|proxy_upstream_name|server_addr)\b\}?"
+)
+"""The gateway lacks these. They prove no identity, so a request header with one of them is only removed."""
+_EARLY_STATUSES: Final = frozenset((413, 494, 495, 496, 497))
+"""The gateway sends these errors before any ``error_page`` applies."""
+_LISTEN_PORT: Final = re.compile(r"(?:.*:)?(?!(?:80|442|443|8080|8443)$)[0-9]+")
+"""An address at which the controller does not serve Ingresses."""
 _SUBREQUEST_VARIABLE: Final = re.compile(r"\$\{?(?:(?:document_)?uri\b|args\b|arg_|query_string\b)")
 _USUAL_HEADERS: Final = {
     "upgrade": ("$http_upgrade", "websocket"),
@@ -64,10 +68,15 @@ _COOKIE_COPY: Final = re.compile(
 _NAME: Final = re.compile(r"[A-Za-z0-9_.-]{1,253}")
 _SWITCHES: Final = (
     "absolute_redirect",
+    "grpc_intercept_errors",
+    "grpc_ssl_server_name",
     "gzip",
     "ignore_invalid_headers",
     "proxy_intercept_errors",
     "proxy_ssl_server_name",
+    "real_ip_recursive",
+    "sub_filter_last_modified",
+    "sub_filter_once",
     "underscores_in_headers",
 )
 
@@ -90,17 +99,25 @@ class Snippet:
     """The effects of the directives in one block."""
 
     variables: tuple[str, ...] = ()
+    guards: tuple[Branch, ...] = ()
+    """They run before the scripts of all snippets of a location, so that no ``break`` skips them."""
     script: tuple[Branch, ...] = ()
     address_rules: tuple[tuple[str, str], ...] = ()
     input_headers: tuple[tuple[str, str], ...] = ()
     request_headers: tuple[tuple[str, str], ...] = ()
+    grpc_headers: tuple[tuple[str, str], ...] = ()
     hidden_headers: tuple[str, ...] = ()
     response_headers: tuple[HeaderChange, ...] = ()
     replacements: tuple[Replacement, ...] = ()
+    cookie_flags: tuple[Replacement, ...] = ()
+    substitutions: tuple[tuple[str, str], ...] = ()
+    error_redirects: tuple[ErrorRedirect, ...] = ()
+    trusted_addresses: tuple[str, ...] = ()
     auth_variables: tuple[tuple[str, str], ...] = ()
     options: tuple[tuple[str, str], ...] = ()
     """Directives with one value."""
     locations: tuple[OwnLocation, ...] = ()
+    named_locations: tuple[OwnLocation, ...] = ()
 
     def option(self, name: str, default: str = "") -> str:
         """The value of a directive in ``options``."""
@@ -112,7 +129,7 @@ class OwnLocation:
     """A location of a snippet. It has no ``proxy_pass``, so it ends with 404 unless it responds or rewrites."""
 
     modifier: str
-    """``=``, ``^~``, "" for a prefix, or ``~`` for an RE2 pattern."""
+    """``=``, ``^~``, "" for a prefix, or ``~`` for a pattern."""
     path: str
     snippet: Snippet
 
@@ -156,23 +173,20 @@ def translate(
     """The same as ``read_snippet``, for directives that the controller writes for the annotation ``name``."""
     if not directives:
         return Snippet()
-
-    def report_unsupported(detail: str, scope: RefusalScope) -> None:
-        annotations.report_unsupported(name, f"({printable(detail)})", scope)
-
-    snippet = _Translator((*CONSTANTS, *annotations.variables), report_unsupported, reach).block(directives, level)
+    snippet = _Translator(annotations, name, reach).block(directives, level)
     return attrs.evolve(snippet, variables=annotations.variables)
 
 
 class _Translator:
     """Its methods raise ``ConfigError`` for a directive without a translation."""
 
-    def __init__(
-        self, names: tuple[str, ...], report_unsupported: Callable[[str, RefusalScope], None], reach: RefusalScope
-    ) -> None:
-        self._names = frozenset(names)
-        self._lose = report_unsupported
+    def __init__(self, annotations: Annotations, name: str, reach: RefusalScope) -> None:
+        """``reach`` has the requests that an unsupported protection closes."""
+        self._annotations = annotations
+        self._name = name
+        self._names = frozenset((*CONSTANTS, *annotations.variables))
         self._reach = reach
+        self._has_cookie_flags = False
 
     def block(self, directives: Sequence[Directive], level: Level) -> Snippet:
         parts: list[Snippet] = []
@@ -180,21 +194,38 @@ class _Translator:
             try:
                 parts.append(self._directive(each, level))
             except ConfigError as error:
-                # A header for the application may replace one that a client has forged.
-                is_harmless = HARMLESS_DIRECTIVE.fullmatch(each.name) and not each.name.endswith("_set_header")
-                self._lose(f"{each.name}: {error.message}", RefusalScope.NOTHING if is_harmless else self._reach)
+                detail = f"{each.name}: {error.message}"
+                if not _protects(each):
+                    self._warn(detail)
+                elif refusal := self._refuse(detail):
+                    parts.append(Snippet(guards=(Branch(refusal),)))
         snippet = join_snippets(*parts)
         if level in (Level.LOCATION, Level.OWN):
-            nested = tuple(map(_nested_branch, ordered_locations(snippet.locations)))
-            snippet = attrs.evolve(snippet, script=(*nested, *snippet.script), locations=())
+            nested = map(self._inner()._nested_branch, ordered_locations(snippet.locations))
+            snippet = attrs.evolve(snippet, guards=(*snippet.guards, *nested), locations=())
         return _with_content_type(snippet)
+
+    def _inner(self) -> _Translator:
+        """The translator for a block that refuses only its own requests."""
+        reach = self._reach if self._reach is RefusalScope.NOTHING else RefusalScope.BLOCK
+        return _Translator(self._annotations, self._name, reach)
+
+    def _warn(self, detail: str) -> None:
+        self._annotations.report_unsupported(self._name, f"({printable(detail)})")
+
+    def _refuse(self, detail: str) -> tuple[Statement, ...]:
+        """Report an unsupported protection. Returns the statement with which an inner block refuses its requests."""
+        document, is_inner = self._annotations.document, self._reach is RefusalScope.BLOCK
+        where = "in one block " if is_inner else ""
+        self._annotations.report_unsupported(self._name, f"{where}({printable(detail)})", self._reach)
+        if self._reach is not RefusalScope.NOTHING and (not is_inner or accepts_unenforced(document)):
+            return ()
+        reason = refusal_reason(document, f"a block in the {self._name}")
+        return (Statement("return", str(REFUSAL_STATUS), REFUSAL_BODY, refusal=reason),)
 
     def _directive(self, directive: Directive, level: Level) -> Snippet:
         name, arguments = directive.name, directive.arguments
-        is_outer = level in (Level.HTTP, Level.SERVER)
-        if _TUNING_DIRECTIVE.fullmatch(name) or (is_outer and _OVERRIDDEN_DIRECTIVE.fullmatch(name)):
-            return Snippet()
-        if level is Level.HTTP and name in _DEFINITIONS and not is_builtin("".join(arguments[-1:]).removeprefix("$")):
+        if _needs_no_translation(directive, level):
             return Snippet()
         if level is Level.AUTH and name in ("if", "set") and any(map(_SUBREQUEST_VARIABLE.search, arguments)):
             raise ConfigError("$uri and $args are those of nginx's own request here: use $request_uri")
@@ -203,12 +234,14 @@ class _Translator:
                 return self._if(arguments, directive.block)
             if name == "location" and level in (Level.SERVER, Level.LOCATION, Level.OWN):
                 return self._location(arguments, directive.block, nested=level is not Level.SERVER)
+            if name == "limit_except" and level in (Level.LOCATION, Level.OWN) and arguments:
+                return self._inner()._limit_except(arguments, directive.block)
         elif name in ("set", "return", "rewrite", "break"):
             if level is not Level.HTTP and not (level is Level.AUTH and name == "rewrite"):
                 return Snippet(script=(Branch((self._statement(name, arguments),)),))
         elif name in ("add_header", "more_set_headers", "more_clear_headers"):
             return Snippet(response_headers=self._response_headers(name, arguments))
-        elif level is not Level.IF or name == "default_type":
+        elif level is not Level.IF or name in ("default_type", "expires"):
             return self._setting(name, arguments, level)
         raise ConfigError("this directive is not supported here")
 
@@ -216,8 +249,12 @@ class _Translator:
         match name, *arguments:
             case ("allow" | "deny", block) if level is not Level.AUTH:
                 return Snippet(address_rules=((name, block if block == "all" else str(read_block(block))),))
-            case "proxy_set_header" | "grpc_set_header", header, value:
+            case ("set_real_ip_from", block) if level in (Level.HTTP, Level.SERVER):
+                return Snippet(trusted_addresses=(str(read_block(block)),))
+            case "proxy_set_header", header, value:
                 return self._request_header(_header_name(header), value)
+            case "grpc_set_header", header, value:
+                return Snippet(grpc_headers=self._request_header(_header_name(header), value).request_headers)
             case ("more_set_input_headers" | "more_clear_input_headers", *items) if level is not Level.AUTH:
                 pairs = (each.partition(":") for each in items)
                 return Snippet(input_headers=tuple((_own_header(key), self._value(text)) for key, _, text in pairs))
@@ -227,28 +264,54 @@ class _Translator:
                 return Snippet(auth_variables=((_variable_name(variable), self._text(value)),))
             case "proxy_redirect" | "proxy_cookie_path" | "proxy_cookie_domain", old, new:
                 return Snippet(replacements=(self._replacement(name, old, new),))
-            case ("proxy_redirect", "off" | "default") | ("proxy_http_version", "1.1") | ("proxy_cache", "off"):
+            case ("proxy_redirect", "off" | "default") | ("proxy_cookie_flags", "off"):
                 return Snippet()
             case ("access_by_lua_block", code) if _COOKIE_COPY.fullmatch(code):
                 return Snippet()
             case ("internal",) if level is Level.OWN:
-                return Snippet(script=(Branch((Statement("return", "404"),)),))
-            case "gzip_types", *types:
-                return Snippet(options=((name, " ".join(types)),))
-            case ("large_client_header_buffers", _, size) | ("gzip_min_length", size):
-                return Snippet(options=((name, str(parse_size(size))),))
-            case (_, value) if _is_option(name, value):
-                return Snippet(options=((name, value),))
-        raise ConfigError("this directive is not supported")
+                return Snippet(guards=(Branch((Statement("return", "404", external_only=True),)),))
+            case ("proxy_cookie_flags", cookie, *flags) if not self._has_cookie_flags:
+                self._has_cookie_flags = True
+                return Snippet(cookie_flags=tuple(each for flag in flags for each in _cookie_flag(cookie, flag)))
+            case ("sub_filter", old, new) if len(old) <= MAX_SUBSTITUTED_SIZE:
+                return Snippet(substitutions=((self._text(old), self._text(new)),))
+            case ("error_page", *codes, target) if level is not Level.AUTH:
+                return Snippet(error_redirects=(self._error_redirect(codes, target),))
+        return Snippet(options=((name, _option(name, arguments)),))
+
+    def _error_redirect(self, codes: Sequence[str], target: str) -> ErrorRedirect:
+        found = re.fullmatch(r"((?:[3-5][0-9][0-9] )+)(?:=([2-5][0-9][0-9]|) )?", "".join(f"{each} " for each in codes))
+        if found is None:
+            raise ConfigError("the arguments are invalid")
+        statuses = tuple(map(int, found[1].split()))
+        if early := _EARLY_STATUSES.intersection(statuses):
+            self._warn(f"error_page: the gateway's own status {min(early)} keeps its response")
+        return ErrorRedirect(statuses, self._text(target), None if found[2] is None else int(found[2] or 0))
+
+    def _limit_except(self, methods: Sequence[str], block: Sequence[Directive]) -> Snippet:
+        """Unlike in nginx, the address rules of the location also apply to the other methods."""
+        try:
+            if other := next((each for each in block if each.name not in ("allow", "deny")), None):
+                statements = self._refuse(f"limit_except: {other.name} is not supported here")
+            else:
+                rules = join_snippets(*(self._setting(each.name, each.arguments, Level.OWN) for each in block))
+                statements = _denial(rules.address_rules)
+        except ConfigError as error:
+            statements = self._refuse(f"limit_except: {error.message}")
+        names = "|".join("GET|HEAD" if each.upper() == "GET" else re.escape(each.upper()) for each in methods)
+        return Snippet(
+            guards=(Branch(statements, "$request_method", "~", read_pattern(f"^(?:{names})$"), negated=True),)
+        )
 
     def _request_header(self, name: str, value: str) -> Snippet:
         if value.lower() in _USUAL_HEADERS.get(name, ()):
             return Snippet()
         if name == "host":
-            self._lose(
-                "nginx sends a second Host header, but the gateway only this one: use upstream-vhost",
-                RefusalScope.NOTHING,
-            )
+            self._warn("nginx sends a second Host header, but the gateway only this one: use upstream-vhost")
+        elif (found := _DESCRIPTIVE_VARIABLE.search(value)) and found[0].strip("${}") not in self._names:
+            self._value(_DESCRIPTIVE_VARIABLE.sub("", value))
+            self._warn(f"the variable {found[0]} is not supported, so the gateway removes the header {name}")
+            value = ""
         return Snippet(request_headers=((name if name == "host" else _own_header(name), self._value(value)),))
 
     def _response_headers(self, name: str, arguments: tuple[str, ...]) -> tuple[HeaderChange, ...]:
@@ -275,7 +338,7 @@ class _Translator:
     def _replacement(self, directive: str, old: str, new: str) -> Replacement:
         value = self._value(new)
         if directive == "proxy_redirect" and old.startswith("~"):
-            return Replacement("location", _pattern(old.lstrip("~*"), ignores_case=old.startswith("~*")), value)
+            return Replacement("location", read_pattern(old.lstrip("~*"), ignores_case=old.startswith("~*")), value)
         if "$" in old or old.startswith("~"):
             raise ConfigError("the first argument must be a plain text")
         if directive == "proxy_redirect":
@@ -296,7 +359,7 @@ class _Translator:
             case ("return", status, *value) if re.fullmatch(r"[2-5][0-9][0-9]", status) and len(value) < 2:
                 return Statement(name, status, self._text("".join(value)))
             case ("rewrite", pattern, target, *flag) if flag in ([], ["last"], ["break"], ["redirect"], ["permanent"]):
-                return Statement(name, _pattern(pattern), self._text(target), "".join(flag))
+                return Statement(name, read_pattern(pattern), self._text(target), "".join(flag))
         raise ConfigError("the arguments are invalid")
 
     def _if(self, arguments: tuple[str, ...], block: tuple[Directive, ...]) -> Snippet:
@@ -311,26 +374,52 @@ class _Translator:
             case [value, "=" | "!=" as operator, operand] if value.startswith("$"):
                 branch = Branch((), self._text(value), "=", self._text(operand), negated=operator == "!=")
             case [value, "~" | "~*" | "!~" | "!~*" as operator, operand] if value.startswith("$"):
-                pattern = _pattern(operand, ignores_case=operator.endswith("*"))
+                pattern = read_pattern(operand, ignores_case=operator.endswith("*"))
                 branch = Branch((), self._text(value), "~", pattern, negated=operator.startswith("!"))
             case _:
                 raise ConfigError("this condition is not supported")
-        inner = self.block(block, Level.IF)
-        statements = tuple(statement for each in inner.script for statement in each.statements)
-        return Snippet(script=(attrs.evolve(branch, statements=statements, response_headers=inner.response_headers),))
+        inner = self._inner().block(block, Level.IF)
+        statements = tuple(statement for each in (*inner.guards, *inner.script) for statement in each.statements)
+        headers = (*expiry_headers(inner.option("expires")), *inner.response_headers)
+        return Snippet(script=(attrs.evolve(branch, statements=statements, response_headers=headers),))
+
+    def _named_location(self, name: str, block: tuple[Directive, ...]) -> Snippet:
+        """Only errors lead here. Without the location, they remain errors, so no other request is closed."""
+        translator = _Translator(self._annotations, self._name, RefusalScope.NOTHING)
+        snippet = translator.block([each for each in block if each.name != "internal"], Level.OWN)
+        if any(statement.refusal for each in snippet.guards for statement in each.statements):
+            return Snippet()
+        return Snippet(named_locations=(OwnLocation("", name, snippet),))
 
     def _location(self, arguments: tuple[str, ...], block: tuple[Directive, ...], *, nested: bool) -> Snippet:
+        if len(arguments) == 1 and arguments[0].startswith("@") and not nested:
+            return self._named_location(arguments[0], block)
         found = re.fullmatch(r"(=|\^~|~\*|~|) ?([^@].*)", " ".join(arguments), re.DOTALL)
         if found is None or len(arguments) > 2:
             raise ConfigError("this form is not supported")
         modifier, path = found[1], found[2]
         if modifier.startswith("~"):
-            modifier, path = "~", _pattern(path, ignores_case=modifier == "~*")
-            _pattern(whole_path_regex(path))
-        location = OwnLocation(modifier, path, self.block(block, Level.OWN))
-        if nested:
-            _nested_branch(location)
-        return Snippet(locations=(location,))
+            modifier, path = "~", read_pattern(path, ignores_case=modifier == "~*")
+            read_pattern(whole_path_regex(path))
+        return Snippet(locations=(OwnLocation(modifier, path, self._inner().block(block, Level.OWN)),))
+
+    def _nested_branch(self, location: OwnLocation) -> Branch:
+        """A location inside another one. It inherits no backend, so it responds to all its requests."""
+        snippet = location.snippet
+        branches = (*snippet.guards, *snippet.script)
+        statements = tuple(statement for each in branches for statement in each.statements)
+        try:
+            if any(each.value for each in branches) or any(each.action != "return" for each in statements):
+                statements = self._refuse(
+                    "location: inside another location, only return, allow and deny are supported"
+                )
+            else:
+                statements += (*_denial(snippet.address_rules), Statement("return", "404"))
+        except ConfigError as error:
+            statements = self._refuse(f"location: {error.message}")
+        end = r"\z" if location.modifier == "=" else ""
+        pattern = location.path if location.modifier == "~" else f"^{re.escape(location.path)}{end}"
+        return Branch(statements, "$uri", "~", pattern, response_headers=snippet.response_headers)
 
     def _text(self, text: str) -> str:
         compile_text(text, self._names)
@@ -354,19 +443,73 @@ def ordered_locations(locations: Iterable[OwnLocation]) -> list[OwnLocation]:
     )
 
 
-def _nested_branch(location: OwnLocation) -> Branch:
-    """A location inside another one. Only one that responds to all its requests is supported."""
-    snippet = location.snippet
-    statements = [statement for each in snippet.script for statement in each.statements]
-    is_denied = snippet.address_rules[:1] == (("deny", "all"),)
-    if any(each.value for each in snippet.script) or any(each.action != "return" for each in statements):
-        raise ConfigError("inside another location, only return and deny all are supported")
-    if not statements and not is_denied and any(action == "deny" for action, _ in snippet.address_rules):
-        raise ConfigError("inside another location, only return and deny all are supported")
-    end = r"\z" if location.modifier == "=" else ""
-    pattern = location.path if location.modifier == "~" else f"^{re.escape(location.path)}{end}"
-    statement = statements[0] if statements else Statement("return", "403" if is_denied else "404")
-    return Branch((statement,), "$uri", "~", pattern, response_headers=snippet.response_headers)
+def expiry_headers(value: str) -> tuple[HeaderChange, ...]:
+    """The changes for the value of ``expires``.
+
+    Raises:
+        ConfigError: the value is not supported.
+    """
+    offset = None
+    match value:
+        case "" | "off":
+            return ()
+        case "epoch":
+            date, control = "Thu, 01 Jan 1970 00:00:01 GMT", "no-cache"
+        case "max":
+            date, control = "Thu, 31 Dec 2037 23:55:55 GMT", "max-age=315360000"
+        case _:
+            offset = -parse_time(value[1:]) if value.startswith("-") else parse_time(value.removeprefix("+"))
+            date, control = "", "no-cache" if offset < 0 else f"max-age={offset}"
+    return HeaderChange("set", "expires", date, ADDED_STATUSES, offset), HeaderChange(
+        "set", "cache-control", control, ADDED_STATUSES
+    )
+
+
+def _needs_no_translation(directive: Directive, level: Level) -> bool:
+    if directive.name in DEFINITIONS:
+        # ``lookups.py`` reads these. Many snippets repeat the controller's map for WebSockets.
+        variable = defined_variable(directive)
+        return level is Level.HTTP and (variable == "connection_upgrade" or not is_builtin(variable))
+    if level in (Level.HTTP, Level.SERVER, Level.OWN) and _OVERRIDDEN_DIRECTIVE.fullmatch(directive.name):
+        return True
+    entry = DIRECTIVES.get(directive.name, UNKNOWN)
+    return entry.support is Support.TUNING or (bool(entry.neutral) and set(directive.arguments) == set(entry.neutral))
+
+
+def _protects(directive: Directive) -> bool:
+    """Whether requests that nginx refuses could pass without a directive."""
+    block = directive.block or ()
+    if directive.name == "if":
+        return any(map(_protects, block))
+    if directive.name == "server":
+        addresses = ["".join(each.arguments[:1]) for each in block if each.name == "listen"]
+        return not (addresses and all(map(_LISTEN_PORT.fullmatch, addresses)))
+    # The definition may replace a variable that a check reads.
+    return directive.name in DEFINITIONS or DIRECTIVES.get(directive.name, UNKNOWN).protects
+
+
+def _denial(address_rules: Sequence[tuple[str, str]]) -> tuple[Statement, ...]:
+    """The statement for the address rules of an inner block."""
+    allowed: list[str] = []
+    for action, block in address_rules:
+        if block == "all":
+            return (Statement("return", "403", exempt=tuple(allowed)),) if action == "deny" else ()
+        if action == "deny":
+            raise ConfigError("deny is supported here only as deny all")
+        allowed.append(block)
+    return ()
+
+
+def _cookie_flag(cookie: str, flag: str) -> Iterator[Replacement]:
+    """Removes the attribute, and then appends its new form."""
+    found = re.fullmatch(r"(no)?(secure|httponly|samesite)(?:=(strict|lax|none))?", flag.lower())
+    if found is None or not (cookie in ("~", "~.*") or _NAME.fullmatch(cookie)):
+        raise ConfigError("only fixed flags for one name or for ~ are supported")
+    start = "" if cookie.startswith("~") else f"{re.escape(cookie)}="
+    yield Replacement("set-cookie", f"(?i)^({start}.*?); *{found[2]}(?:=[^;]*)?(;.*|$)", "${1}${2}")
+    if not found[1]:
+        attribute = {"secure": "Secure", "httponly": "HttpOnly"}.get(found[2]) or f"SameSite={(found[3] or '').title()}"
+        yield Replacement("set-cookie", f"(?i)^({start}.*)", f"${{1}}; {attribute}")
 
 
 def _with_content_type(snippet: Snippet) -> Snippet:
@@ -377,8 +520,38 @@ def _with_content_type(snippet: Snippet) -> Snippet:
             attrs.evolve(statement, flag=statement.flag or content_type) if statement.action == "return" else statement
         )
 
-    script = (attrs.evolve(each, statements=tuple(map(typed, each.statements))) for each in snippet.script)
-    return attrs.evolve(snippet, script=tuple(script)) if content_type else snippet
+    def all_typed(branches: Iterable[Branch]) -> tuple[Branch, ...]:
+        return tuple(attrs.evolve(each, statements=tuple(map(typed, each.statements))) for each in branches)
+
+    return (
+        attrs.evolve(snippet, guards=all_typed(snippet.guards), script=all_typed(snippet.script))
+        if content_type
+        else snippet
+    )
+
+
+def _option(name: str, arguments: tuple[str, ...]) -> str:
+    """The value of a directive for ``Snippet.options``."""
+    match re.sub(r"^grpc_", "proxy_", name), *arguments:
+        case "gzip_types" | "sub_filter_types", *types:
+            return " ".join(types)
+        case ("large_client_header_buffers", _, size) | ("gzip_min_length" | "client_max_body_size", size):
+            return str(parse_size(size))
+        case "proxy_connect_timeout" | "proxy_read_timeout" | "proxy_send_timeout", time:
+            return str(parse_time(time))
+        case ("proxy_next_upstream", "off" | "error") | ("proxy_next_upstream", "error", "timeout"):
+            return " ".join(arguments)
+        case ("proxy_next_upstream_tries", tries) if re.fullmatch(r"[0-9]{1,9}", tries):
+            return tries
+        case "expires", value:
+            expiry_headers(value)
+            return value
+        case (_, value) if _is_option(name, value):
+            return value
+    if name not in DIRECTIVES:
+        raise ConfigError("this directive is unknown")
+    is_known = DIRECTIVES[name].support in (Support.ENFORCED, Support.CARRIED_OUT)
+    raise ConfigError(f"this {'form' if is_known else 'directive'} is not supported")
 
 
 def _is_option(name: str, value: str) -> bool:
@@ -388,14 +561,7 @@ def _is_option(name: str, value: str) -> bool:
         return value in ("any", "all")
     if name == "default_type":
         return re.fullmatch(r"[ -~]+", value) is not None
-    return name in ("real_ip_header", "proxy_ssl_name") and _NAME.fullmatch(value) is not None
-
-
-def _pattern(pattern: str, *, ignores_case: bool = False) -> str:
-    converted = ("(?i)" if ignores_case else "") + to_re2(pattern)
-    if not is_pattern(converted):
-        raise ConfigError(f"{pattern[:100]} is not a regular expression of RE2")
-    return converted
+    return name in ("real_ip_header", "proxy_ssl_name", "grpc_ssl_name") and _NAME.fullmatch(value) is not None
 
 
 def _header_name(name: str) -> str:

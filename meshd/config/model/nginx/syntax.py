@@ -5,6 +5,7 @@ Source: ``ngx_conf_read_token`` in nginx's ``src/core/ngx_conf_file.c``.
 
 from __future__ import annotations
 
+import math
 import re
 from collections.abc import Iterable, Iterator
 from functools import lru_cache
@@ -13,10 +14,13 @@ from typing import Final
 import attrs
 
 from meshd.errors import ConfigError
+from meshd.protocol.snapshot.pcre import find_groups, needs_pcre
 
 MAX_DEPTH: Final = 8
 MAX_DIRECTIVES: Final = 1000
 """Each request of a host may run all of them."""
+MAX_PATTERN_SIZE: Final = 16 * 1024
+"""Characters. Lists of crawlers are much longer than the expressions that Istio accepts."""
 
 _SPACE: Final = re.compile(r"(?>\s++|#[^\n]*+)*+")
 _TOKEN: Final = re.compile(
@@ -25,6 +29,8 @@ _TOKEN: Final = re.compile(
 )
 _ESCAPE: Final = re.compile(r"""\\(["'\\trn])""")
 _ESCAPED: Final = {"t": "\t", "r": "\r", "n": "\n"}
+_SECONDS: Final = {"ms": 0.001, "s": 1, "m": 60, "h": 3600, "d": 86400, "w": 604800, "M": 2592000, "y": 31536000}
+_TIME: Final = re.compile(r"([0-9]{1,10})(ms|[smhdwMy]|$) *")
 _BRACE: Final = re.compile(r"[{}]")
 _END_ANCHOR: Final = re.compile(r"\\.|\[\^?\]?(?>\\.|[^\]\\])*+\]?|\$", re.DOTALL)
 
@@ -100,4 +106,37 @@ def walk(directives: Iterable[Directive]) -> Iterator[Directive]:
 
 def to_re2(pattern: str) -> str:
     """In PCRE, ``$`` also matches before a line break at the end. Otherwise ``%0A`` would bypass a rule."""
+    if needs_pcre(pattern):
+        return pattern
     return _END_ANCHOR.sub(lambda found: r"(?:\n?$)" if found[0] == "$" else found[0], pattern)
+
+
+def is_pattern(pattern: str) -> bool:
+    """Whether gateways can match a regular expression of nginx."""
+    try:
+        return len(pattern) <= MAX_PATTERN_SIZE and find_groups(pattern) is not None
+    except ConfigError:
+        return False
+
+
+def read_pattern(pattern: str, *, ignores_case: bool = False) -> str:
+    """A regular expression of a directive, in the form for gateways.
+
+    Raises:
+        ConfigError: it is invalid or too long.
+    """
+    if is_pattern(pattern) and is_pattern(converted := ("(?i)" if ignores_case else "") + to_re2(pattern)):
+        return converted
+    raise ConfigError(f"{pattern[:100]} is not a supported regular expression")
+
+
+def parse_time(text: str) -> int:
+    """The seconds of a time such as ``1h30m``, rounded up.
+
+    Raises:
+        ConfigError: the text has another form.
+    """
+    seconds: int = math.ceil(sum(int(number) * _SECONDS[unit or "s"] for number, unit in _TIME.findall(text)))
+    if not text or _TIME.sub("", text) or seconds >= 2**31:
+        raise ConfigError("the time is invalid")
+    return seconds

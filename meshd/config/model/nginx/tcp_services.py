@@ -15,11 +15,13 @@ from meshd.config.model.hosts import service_host
 from meshd.config.model.nginx.annotations import Annotations
 from meshd.config.model.nginx.conversion import ClassContext
 from meshd.config.model.nginx.result import Backend, Conversion, NginxIngresses
+from meshd.config.model.nginx.syntax import parse_time
 from meshd.config.model.resource import NamedResource, ServerAdditions
 from meshd.config.model.routing.ingress import NAMESPACE
 from meshd.config.model.unsupported.nginx_controller import REPLACEMENT
 from meshd.config.model.unsupported.parts import UnsupportedPart, accepts_unenforced
 from meshd.config.yaml.document import Document
+from meshd.errors import ConfigError
 
 RESERVED_PORTS: Final = frozenset({80, 443, 15000, 15021, 15090})
 """The ports for Ingresses, and those of the gateway's admin interface, health check and metrics."""
@@ -29,8 +31,6 @@ DEFAULT_IDLE_TIMEOUT: Final = 600.0
 _ENTRY: Final = re.compile(
     r"(?P<namespace>[a-z0-9-]+)/(?P<service>[a-z0-9-]+):(?P<port>[A-Za-z0-9-]{1,63})(?::(?P<reads>\w*))?(?::(?P<sends>\w*))?"
 )
-_SECONDS: Final = {"ms": 0.001, "s": 1, "": 1, "m": 60, "h": 3600, "d": 86400, "w": 604800}
-_TIME: Final = re.compile(r"([0-9]{1,10})(ms|[smhdw]?)")
 _PROTECTING_DIRECTIVE: Final = re.compile(r"\b(?:deny|limit_conn|include|js_access|js_preread|preread_by_lua\w*)\b")
 
 
@@ -112,5 +112,8 @@ def _convert_port(document: Document, key: str, context: ClassContext) -> Conver
 
 
 def _seconds(time: str) -> float:
-    """A time of nginx, such as ``1h 30m``."""
-    return float(sum(int(number) * _SECONDS[unit] for number, unit in _TIME.findall(time)))
+    """0.0 for a missing or invalid time."""
+    try:
+        return float(parse_time(time))
+    except ConfigError:
+        return 0.0

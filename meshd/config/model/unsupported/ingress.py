@@ -15,6 +15,7 @@ from typing import Final
 
 from meshd.config.kinds.fields import StringMatch, look_up, look_up_list
 from meshd.config.kinds.networking.virtual_service import HTTPBody, HTTPDirectResponse, HTTPRoute
+from meshd.config.model.nginx.support import DIRECTIVES, UNKNOWN
 from meshd.config.model.unsupported.parts import (
     REFUSAL_BODY,
     REFUSAL_STATUS,
@@ -61,12 +62,8 @@ MAX_PREFIX_LENGTH: Final = 256
 _OFF_VALUES: Final = frozenset({"", "false", "off", "none"})
 _ANY_ADDRESS: Final = re.compile(r"(?:^|,)\s*+0\.0\.0\.0/0\s*+(?:,|$)")
 _ALLOW_LIST: Final = re.compile(r"(?:white|allow)-?list.*|inbound-cidrs")
+_HEADER_DIRECTIVES: Final = ("proxy_set_header", "grpc_set_header")
 _SNIPPET_WORD: Final = re.compile(r"""#[^\n]*+|"(?>[^"\\]|\\.)*+"|'(?>[^'\\]|\\.)*+'|[;{}]|[^\s;{}]++""", re.DOTALL)
-HARMLESS_DIRECTIVE: Final = re.compile(
-    r"add_header|more_(?:set|clear)_headers|proxy_(?:set|hide|pass)_header|grpc_set_header|expires|etag|charset"
-    r"|gzip\w*|brotli\w*|\w+_timeout|\w*buffer\w*|client_max_body_size|limit_(?:req|conn|rate)\w*|proxy_cache\w*"
-    r"|proxy_cookie_\w+|proxy_http_version|proxy_redirect|sub_filter\w*|access_log|error_log|server_tokens"
-)
 
 
 class RefusalScope(Enum):
@@ -74,7 +71,7 @@ class RefusalScope(Enum):
 
     NOTHING = "nothing"
     BLOCK = "block"
-    """Those that enter one ``if`` or ``location`` of a snippet. The translation of that block refuses them."""
+    """Those that enter some blocks of nginx, such as an ``if`` or a ``location``. The translation of each refuses them."""
     PLAINTEXT = "plaintext"
     PATHS = "paths"
     HOSTS = "hosts"
@@ -172,7 +169,9 @@ def _snippet_protects(snippet: str) -> bool:
     for word in _SNIPPET_WORD.findall(snippet):
         if word.startswith("#"):
             continue
-        if word == "{" or (first and word != ";" and not HARMLESS_DIRECTIVE.fullmatch(word)):
+        if word == "{" or (
+            first and word != ";" and DIRECTIVES.get(word, UNKNOWN).protects and word not in _HEADER_DIRECTIVES
+        ):
             return True
         first = word == ";"
     return False

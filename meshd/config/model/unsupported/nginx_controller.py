@@ -9,6 +9,8 @@ import re
 from collections.abc import Mapping
 from typing import Final
 
+from meshd.config.model.nginx.support import KEYS
+
 REPLACEMENT: Final = "a policy for the gateway"
 PORT_MAP_NAME: Final = re.compile(r"(?:.*-)?(tcp|udp)(?:-services|-microk8s-conf)?")
 """The usual names of the ConfigMaps with TCP and UDP ports."""
@@ -16,10 +18,6 @@ PORT_MAP_NAME: Final = re.compile(r"(?:.*-)?(tcp|udp)(?:-services|-microk8s-conf
 _NAMES: Final = re.compile(
     r"(?:.+-)?(?:ingress-nginx|nginx-ingress)(?:-.+)?-controller|ingress-nginx|nginx-configuration"
     r"|nginx-load-balancer-(?:microk8s-)?conf"
-)
-_PROTECTING_KEY: Final = re.compile(
-    r"global-auth-url|\w+-source-range|block-[\w-]+|enable-(?:modsecurity|real-ip)|\w+-snippet|plugins|bind-address"
-    r"|use-(?:forwarded-headers|proxy-protocol)|proxy-set-headers"
 )
 
 
@@ -36,7 +34,5 @@ def is_read_by_controller(name: str, labels: Mapping[str, str]) -> bool:
 def protecting_keys(data: Mapping[str, str]) -> list[str]:
     """The settings without which more requests could pass."""
     return sorted(
-        key
-        for key, value in data.items()
-        if _PROTECTING_KEY.fullmatch(key) and value.strip().lower() not in ("", "false")
+        key for key, value in data.items() if key in KEYS and KEYS[key].protects and KEYS[key].is_enabled(value)
     )

@@ -7,12 +7,9 @@ import gzip
 import brotlicffi
 import pytest
 
-from meshd.analysis.analyzers.context import AnalyzerContext
-from meshd.analysis.analyzers.meshd.unsupported import unenforced
 from meshd.protocol.snapshot.listener import HttpOverrides
 from meshd.testing import respond
 from tests.config.compiler.rendering import compiled
-from tests.config.model.documents import documents
 from tests.config.model.gateway_api.test_routes import INGRESS
 from tests.config.model.nginx.harness import SETTING, TLS, TRUST, certificate, config_map, ingress, mirror, seen, serve
 
@@ -126,13 +123,6 @@ async def test_the_default_backend(mesh) -> None:
         assert (answer.status, answer.text) == expected
     got = seen(await gateway.call("GET http://a.test/gone/x"))
     assert (got["path"], got["x-code"], got["x-service-name"]) == ("/gone/x", "503", "gone")
-
-
-def test_the_length_of_client_chains_has_a_finding() -> None:
-    locked = ingress({"auth-tls-secret": "default/site"}, tls=TLS) + certificate("site", "a.test")
-    found = unenforced(AnalyzerContext.of(documents(SETTING + locked)))
-    messages = {each.resource: each.message for each in found}
-    assert "one intermediate certificate" in messages["Ingress default/web"]
 
 
 def test_the_settings_of_connections() -> None:

@@ -230,7 +230,8 @@ async def test_backends_with_tls(mesh, mode, annotations, url, protocol) -> None
         ({"configuration-snippet": "deny all"}, 403, 200),
         ({"configuration-snippet": "sub_filter a b;"}, 200, 200),
         ({"configuration-snippet": "more_set_headers 'a: b';"}, 200, 200),
-        ({"server-snippet": "location /x { proxy_pass http://b.test; }"}, 403, 403),
+        ({"server-snippet": "location /a/x { proxy_pass http://b.test; }"}, 403, 200),
+        ({"server-snippet": "auth_jwt on;"}, 403, 403),
         ({"auth-type": "digest", "auth-secret": "users"}, 403, 200),
         ({"auth-type": "basic", "auth-secret": "other/users"}, 403, 200),
         ({"auth-url": "http://$http_x_server/auth"}, 403, 200),
@@ -256,8 +257,8 @@ async def test_an_accepted_loss_leaves_the_other_annotations(mesh) -> None:
     assert seen(await gateway.call("GET http://a.test/a"))["path"] == "/x"
 
 
-async def test_an_expression_that_re2_lacks_closes_its_paths(mesh) -> None:
-    gateway = await serve(mesh, ingress({"use-regex": "true"}, "~/admin/(?!open)"), ingress(name="open"))
+async def test_an_unsupported_expression_closes_its_paths(mesh) -> None:
+    gateway = await serve(mesh, ingress({"use-regex": "true"}, "~/admin/(*COMMIT)x"), ingress(name="open"))
     assert (await gateway.call("GET http://a.test/admin/x")).status == 403
     assert (await gateway.call("GET http://a.test/other")).status == 200
 

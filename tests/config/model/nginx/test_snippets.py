@@ -6,6 +6,7 @@ import pytest
 
 from meshd.config.model.mesh import Mesh
 from meshd.errors import MeshdError
+from meshd.protocol.snapshot.nginx import NginxLocation
 from meshd.testing import respond
 from tests.config.compiler.rendering import documents
 from tests.config.model.nginx.harness import SETTING, config_map, ingress, seen, serve
@@ -30,17 +31,17 @@ def protects(*texts: str) -> list[bool]:
     [
         ("configuration", COOKIE_PARTS, []),
         ("configuration", "access_by_lua_block { ngx.exit(403) }", [True]),
-        ("configuration", "limit_except GET { deny all; }", [True]),
+        ("configuration", "limit_except GET { deny 10.0.0.1; }", [True]),
         ("configuration", "set $proxy_upstream_name other;", [True]),
         ("configuration", "if (-f $uri) { return 403; }", [True]),
         ("configuration", "if () { return 403; }", [True]),
         ("configuration", "if ( { return 403; }", [True]),
-        ("configuration", "if ($uri ~ (?!a)) { return 403; }", [True]),
-        ("configuration", "location /a { allow 10.0.0.1; deny all; }", [True]),
+        ("configuration", "if ($uri ~ (?!a)**) { return 403; }", [True]),
+        ("configuration", "location /a { deny 10.0.0.1; }", [True]),
         ("configuration", "proxy_set_header Transfer-Encoding chunked;", [True]),
         ("configuration", "proxy_set_header X-Forwarded-Client-Cert a;", [True]),
         ("configuration", "deny 10.0.0.0/33;", [True]),
-        ("configuration", "expires 1d;", [False]),
+        ("configuration", "expires modified 1d;", [False]),
         ("server", "client_max_body_size 0; proxy_read_timeout 1h;", []),
         ("server", "gzip on; gzip_vary on; gzip_types text/css; gzip_min_length 1k;", []),
         ("server", "location / { return 403; }", [True]),
@@ -93,6 +94,49 @@ async def test_headers_more_and_the_limits_of_scripts(mesh) -> None:
     assert (await gateway.call("GET http://a.test/long")).status == 500
     with pytest.raises(MeshdError):
         await gateway.call("GET http://a.test/close")
+
+
+@pytest.mark.slow
+async def test_a_header_with_a_missing_variable_cannot_be_forged(mesh) -> None:
+    snippet = "proxy_set_header X-A $geoip2_city; proxy_set_header X-B t=${msec}; grpc_set_header X-B other;"
+    gateway = await serve(mesh, ingress({"configuration-snippet": snippet}))
+    got = seen(await gateway.call("GET http://a.test/", headers={"x-a": "forged"}))
+    assert "x-a" not in got
+    assert float(got["x-b"].removeprefix("t=")) > 0
+
+
+def locations(*texts: str) -> list[NginxLocation]:
+    rules = Mesh.of(documents(SETTING + "".join(texts))).virtual_services
+    filters = (one for each in rules for additions in each.http_additions for one in additions.filters)
+    return [each for each in filters if isinstance(each, NginxLocation)]
+
+
+@pytest.mark.parametrize(("protocol", "expected"), [("GRPC", (3600, 90, "grpc")), ("HTTP", (60, 60, "proxy"))])
+def test_grpc_directives_apply_to_grpc_backends(protocol: str, expected) -> None:
+    own = "grpc_send_timeout 1m30s; proxy_set_header A proxy; grpc_set_header A grpc;"
+    annotations = {
+        "backend-protocol": protocol,
+        "server-snippet": "grpc_read_timeout 1h;",
+        "configuration-snippet": own,
+    }
+    found = locations(ingress(annotations))[0]
+    assert (found.read_timeout, found.send_timeout, *(value for _, value in found.added_headers)) == expected
+
+
+@pytest.mark.parametrize(
+    ("snippet", "path", "expected"),
+    [
+        ("rewrite a b;", "/a", False),
+        ("", "/(?!a)", True),
+        ("rewrite (?!a) b;", "/a", True),
+        ("set $a $msec;", "/a", True),
+    ],
+)
+def test_only_new_syntax_needs_a_new_proxy(snippet: str, path: str, expected) -> None:
+    found = locations(
+        ingress({"use-regex": "true", "configuration-snippet": snippet}), ingress({}, f"~{path}", name="b")
+    )
+    assert any(each.extended_syntax for each in found) is expected
 
 
 LAST_FILTER = """
