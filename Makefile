@@ -16,7 +16,7 @@ WHEEL ?= dist/*linux_*.whl
 # The tests of these folders send almost no requests, so `make test-compiled` omits them.
 WITHOUT_REQUESTS := tests/config tests/analysis/analyzers tests/cli tests/project
 
-.PHONY: help demo test fast test-slow test-long test-schedules test-node test-nodes test-docker test-compiled test-libraries test-no-internals lint types format coverage mutants bench binary wheel-compiled release version docs docs-serve docs-reference lock clean
+.PHONY: help demo test fast test-slow test-long test-schedules test-node test-nodes test-docker test-applications test-compiled test-libraries test-no-internals lint types format coverage mutants bench binary wheel-compiled release version docs docs-serve docs-reference lock clean
 
 help: ## what can be made
 	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | sed 's/:.*## /\t/' | expand -t 18
@@ -39,7 +39,7 @@ fast: $(VENV)/.dev ## the fast tests
 	$(BIN)/pytest -q -n $(JOBS) --dist worksteal -m "not slow" $(ARGS)
 
 test-slow: $(VENV)/.dev ## the tests that take longer or need other programs
-	$(BIN)/pytest -n $(SLOW_JOBS) --dist loadgroup -m "slow and not long" --ignore tests/kubernetes --ignore tests/docker $(ARGS)
+	$(BIN)/pytest -n $(SLOW_JOBS) --dist loadgroup -m "slow and not long" --ignore tests/kubernetes --ignore tests/docker --ignore tests/applications $(ARGS)
 
 test-long: $(VENV)/.dev ## many more random cases, for minutes: before a release
 	$(BIN)/pytest -n $(JOBS) --dist worksteal -m "long or hypothesis" --hypothesis-profile=thorough $(ARGS)
@@ -63,6 +63,9 @@ test-node: $(VENV)/.dev ## the image and the chart of `make release` on a real K
 
 test-docker: $(VENV)/.dev ## the image and compose.yaml of `make release` on a real Docker engine (needs root)
 	MESHD_RELEASE=$(RELEASE) $(BIN)/pytest --exitfirst --verbose --durations=0 -m "not long" tests/docker $(ARGS)
+
+test-applications: $(VENV)/.dev ## real applications on a real Docker engine, without and with the mesh (needs root)
+	MESHD_RELEASE=$(RELEASE) $(BIN)/pytest --verbose --durations=0 tests/applications $(ARGS)
 
 test-nodes: $(VENV)/.dev ## upgrade, drain and failures on two nodes, if the chart or the code for Kubernetes has changed
 	MESHD_RELEASE=$(RELEASE) $(BIN)/python -m tests.kubernetes.changes $(ARGS)

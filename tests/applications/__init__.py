@@ -1,0 +1,1 @@
+"""Real applications on a real Docker engine, without and with the mesh."""

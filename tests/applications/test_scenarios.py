@@ -1,0 +1,49 @@
+"""An application reports the same without and with the label: ``make test-applications``."""
+
+from __future__ import annotations
+
+import shutil
+
+import pytest
+
+from tests.applications.image import PATH, root_archive
+from tests.applications.project import ADD_VISITOR, IMAGE, started_project
+from tests.applications.scenarios import SCENARIOS
+from tests.docker.engine import reason_against, started
+from tests.journeys.pages import DOCS
+from tests.kubernetes.node import RELEASE
+
+REASON = reason_against(RELEASE) or ("" if shutil.which("mmdebstrap") else "needs mmdebstrap")
+
+
+@pytest.fixture(scope="module")
+def engine(request, tmp_path_factory):
+    needs_all = any(item.get_closest_marker("long") for item in request.session.items)
+    archive = root_archive(name for each in SCENARIOS if each.in_ci or needs_all for name in each.packages)
+    with started(tmp_path_factory.mktemp("applications"), RELEASE) as running:
+        running.run(f"docker import --change 'ENV PATH={PATH}' {archive} {IMAGE}")
+        running.run(ADD_VISITOR)
+        yield running
+
+
+def reports_of(scenario, engine, *, with_mesh):
+    with started_project(engine, scenario.name, with_mesh=with_mesh) as project:
+        scenario.play(project)
+        assert bool(engine.run("docker ps --quiet --filter name=-sidecar")) == with_mesh
+        return project.reports
+
+
+@pytest.mark.slow
+@pytest.mark.skipif(bool(REASON), reason=REASON)
+@pytest.mark.timeout(1200)
+@pytest.mark.parametrize(
+    "scenario", [pytest.param(each, id=each.name, marks=() if each.in_ci else pytest.mark.long) for each in SCENARIOS]
+)
+def test_the_label_changes_no_report(engine, scenario):
+    expected = reports_of(scenario, engine, with_mesh=False)
+    assert reports_of(scenario, engine, with_mesh=True) == expected
+
+
+def test_the_manual_lists_each_scenario():
+    page = (DOCS / "traffic/applications.md").read_text(encoding="utf-8")
+    assert [each.title for each in SCENARIOS if f"\n| {each.title} " not in page] == []
