@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterator
 from typing import Final
 
+import attrs
+
 from meshd.app.docker.containers import ContainerWorkload
 from meshd.app.docker.messages import DNS_PORT, PROXY_USER, STATS_PORT
-from meshd.proxy.capture.iptables import CaptureConfig, Rule, Rules, plan
+from meshd.proxy.capture.iptables import PREFIX, CaptureConfig, Rule, Rules, plan
 
 DOCKER_DNS: Final = "127.0.0.11"
 """The name server in all networks except the default bridge."""
@@ -70,4 +73,22 @@ def _filter_rules(workload: ContainerWorkload, *, ipv6: bool) -> Iterator[Rule]:
         chain = f"ISTIO_FILTER_{hook}"
         yield Rule("filter", hook, f"-j {chain}", 1)
         yield from (Rule("filter", chain, f"{each} -j RETURN") for each in (*common, *allowed))
+        # This rule only counts. Broadcasts of others and late responses of a name server are no loss.
+        counted = "-p udp ! --sport 53 -m addrtype --dst-type LOCAL" if hook == "INPUT" else "-p udp"
+        yield Rule("filter", chain, f"{counted} -j DROP")
         yield Rule("filter", chain, "-j DROP")
+
+
+@attrs.frozen
+class CaptureStatus:
+    """What the kernel reports about the rules in a container."""
+
+    rules_hash: int = 0
+    has_dropped_udp: bool = False
+
+    @classmethod
+    def of(cls, saved: str) -> CaptureStatus:
+        """Read the output of ``iptables-save --counters``."""
+        rules = re.findall(rf"^\[\d+:\d+\] (.*{PREFIX}.*)", saved, re.MULTILINE)
+        dropped = re.search(r"^\[[1-9]\S* -A ISTIO_FILTER_\w+ -p udp .*-j DROP$", saved, re.MULTILINE)
+        return cls(hash(tuple(rules)), dropped is not None)

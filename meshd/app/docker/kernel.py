@@ -21,12 +21,12 @@ import attrs
 
 from meshd.app.capture.kernel import LOCK_TIMEOUT, add_container_routes, ipv6_scopes, run_program
 from meshd.app.capture.namespaces import enter_network
-from meshd.app.docker.capture import CAPTURED_MARK, container_rules, has_original_source
+from meshd.app.docker.capture import CAPTURED_MARK, CaptureStatus, container_rules, has_original_source
 from meshd.app.docker.containers import Container, ContainerWorkload
 from meshd.app.docker.plan import Interface
 from meshd.app.docker.rules import is_plain_name
 from meshd.errors import StartError
-from meshd.proxy.capture.iptables import PREFIX, SavedRules, parse, render_rule_replacement
+from meshd.proxy.capture.iptables import SavedRules, parse, render_rule_replacement
 
 PROCESSES: Final = Path("/proc")
 BRIDGE_SETTINGS: Final = Path("/proc/sys/net/bridge")
@@ -73,6 +73,10 @@ class Iptables:
     def read(self, *, ipv6: bool = False) -> SavedRules:
         """The rules of this thread's network namespace."""
         return parse(run_program(self._command("save", ipv6=ipv6)))
+
+    def read_counters(self, *, ipv6: bool) -> str:
+        """These rules as text, each with the number of its packets."""
+        return run_program((*self._command("save", ipv6=ipv6), "--counters"))
 
     def change(self, text: str, *, ipv6: bool = False) -> None:
         """Apply changes to these rules."""
@@ -211,11 +215,9 @@ def capture(container: Container, workload: ContainerWorkload, iptables: Iptable
         _forget_connections()
 
 
-def hash_capture(container: Container, iptables: Iptables) -> int:
-    """A hash of the rules of meshd that a container has now. This thread must be in its network."""
-    families = (iptables.read(ipv6=ipv6) for ipv6 in sorted({False, container.has_ipv6}))
-    tables = (rules for saved in families for _, rules in sorted(saved.rules.items()))
-    return hash(tuple(rule for rules in tables for rule in rules if PREFIX in rule))
+def read_capture(container: Container, iptables: Iptables) -> CaptureStatus:
+    """The present state of a container's rules. This thread must be in its network."""
+    return CaptureStatus.of("".join(iptables.read_counters(ipv6=ipv6) for ipv6 in sorted({False, container.has_ipv6})))
 
 
 def _forget_connections() -> None:

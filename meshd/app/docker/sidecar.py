@@ -12,9 +12,9 @@ import attrs
 import trio
 
 from meshd.app.docker import kernel, problems, proxies
-from meshd.app.docker.capture import has_original_source
+from meshd.app.docker.capture import CaptureStatus, has_original_source
 from meshd.app.docker.closed_ports import ClosedPorts
-from meshd.app.docker.containers import OWNER, Bridge, Container, ContainerWorkload
+from meshd.app.docker.containers import EXCLUDED_INBOUND, EXCLUDED_OUTBOUND, OWNER, Bridge, Container, ContainerWorkload
 from meshd.app.docker.messages import PROXY_PORTS, ContainerState, Peer, ProxyPlan
 from meshd.app.docker.proxies import TUNNEL_LABEL, ProxyContext, ProxyLink
 from meshd.app.docker.syn_queue import Verdict
@@ -43,7 +43,7 @@ TROUBLES: Final = {
 
 @attrs.define(eq=False)
 class CapturedContainer:
-    """The watcher calls ``capture``, starts ``run``, and calls ``end`` when the container has stopped."""
+    """The watcher calls ``adopt_or_bind``, then ``capture`` and ``run``, and ``end`` when the container has stopped."""
 
     container: Container
     workload: ContainerWorkload
@@ -63,6 +63,8 @@ class CapturedContainer:
     _known_ports: frozenset[int] = attrs.field(factory=frozenset, init=False)
     """A port stays in the service while the application restarts inside of its container."""
     _rules_hash: int = attrs.field(default=0, init=False)
+    _has_dropped_udp: bool = attrs.field(default=False, init=False)
+    _installed: trio.Event = attrs.field(factory=trio.Event, init=False)
     _is_outdated: bool = attrs.field(default=False, init=False)
     """Whether its sidecar is too old to use the address of a caller."""
     _stop_deadline: float = attrs.field(default=-math.inf, init=False)
@@ -93,6 +95,9 @@ class CapturedContainer:
         """The problems of its sidecar and its ports."""
         if self._is_outdated and has_original_source(self.workload):
             yield "its sidecar is of an earlier release, so it sees all callers as 127.0.0.6: restart the container"
+        if self._has_dropped_udp:
+            remedy = f"add their port to {EXCLUDED_OUTBOUND} of the sender, and to {EXCLUDED_INBOUND} of the receiver"
+            yield f"UDP packets were dropped, because a sidecar handles only TCP: {remedy}"
         if self._closed_ports.problem:
             yield self._closed_ports.problem
         yield from problems.find_port_problems(self.container, self.workload)
@@ -110,29 +115,31 @@ class CapturedContainer:
         Raises:
             MeshdError, OSError: the container is not captured.
         """
-        if not self._sidecar and not self._link.sockets:
-            await self._adopt_or_bind()
 
-        def install() -> int:
+        def install() -> CaptureStatus:
             with kernel.inside(container):
                 kernel.capture(container, self.workload, iptables)
                 self._closed_ports.install(iptables)
-                return kernel.hash_capture(container, iptables)
+                return kernel.read_capture(container, iptables)
 
-        self._rules_hash = await trio.to_thread.run_sync(install)
+        self._rules_hash = (await trio.to_thread.run_sync(install)).rules_hash
+        self._installed.set()
         self.container = container
         await self._read_ports()
 
     async def has_rules(self, iptables: kernel.Iptables) -> bool:
         """Whether the rules in the container are unchanged. A program with NET_ADMIN can remove them."""
 
-        def read() -> int:
+        def read() -> CaptureStatus:
             with kernel.inside(self.container):
-                return kernel.hash_capture(self.container, iptables)
+                return kernel.read_capture(self.container, iptables)
 
-        return await trio.to_thread.run_sync(read) == self._rules_hash
+        status = await trio.to_thread.run_sync(read)
+        self._has_dropped_udp = status.has_dropped_udp
+        return status.rules_hash == self._rules_hash
 
-    async def _adopt_or_bind(self) -> None:
+    async def adopt_or_bind(self) -> None:
+        """Find its running sidecar, or bind the ports for a new one."""
         for summary in await self.context.engine.list_containers(OWNER):
             labels = summary["Labels"]
             if labels[OWNER] == self._owner and summary["State"] in {"running", "paused"}:
@@ -162,7 +169,7 @@ class CapturedContainer:
         """Keep a sidecar running until ``end``. Cancellation: the sidecar continues."""
         try:
             async with trio.open_nursery() as nursery:
-                nursery.start_soon(self._closed_ports.run, self.container)
+                nursery.start_soon(self._serve_closed_ports)
                 if not await self._start_link(nursery):
                     nursery.cancel_scope.cancel()
                     return
@@ -175,6 +182,10 @@ class CapturedContainer:
                 nursery.cancel_scope.cancel()
         finally:
             self.close()
+
+    async def _serve_closed_ports(self) -> None:
+        await self._installed.wait()
+        await self._closed_ports.run(self.container)
 
     async def _start_link(self, nursery: trio.Nursery) -> bool:
         """Try until the container has ended. Another agent may still have the ports."""
@@ -216,7 +227,7 @@ class CapturedContainer:
         if self._sidecar and await engine.inspect_running(self._sidecar) is None:
             self._sidecar = ""
         if not self._sidecar and not self._link.sockets:
-            await self._adopt_or_bind()
+            await self.adopt_or_bind()
             self.on_change()
         if not self._sidecar:
             await self._start_sidecar()

@@ -18,7 +18,7 @@ from __future__ import annotations
 import logging
 import os
 from collections.abc import Callable, Iterator
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 from functools import partial
 from pathlib import Path
 from typing import Final
@@ -331,14 +331,23 @@ class EngineWatcher:
             return
         workload = self._plan.sidecars[container.id]
         captured = CapturedContainer(container, workload, self.context, self.settings.advertise, self._publish)
-        try:
-            await captured.capture(container, iptables)
-        except BaseException:
-            captured.close()
-            raise
+        is_first_attempt = container.id not in self._failures
+        with ExitStack() as failure:
+            failure.callback(captured.close)
+            await captured.adopt_or_bind()
+            if not is_first_attempt:
+                await captured.capture(container, iptables)
+            failure.pop_all()
+        nursery.start_soon(captured.run)
+        if is_first_attempt:
+            # The sidecar starts meanwhile. It serves nothing before its first state, which follows the capture.
+            try:
+                await captured.capture(container, iptables)
+            except (MeshdError, OSError):
+                captured.end()
+                raise
         logger.info("the connections of a container are captured", extra={"container": container.name})
         self._captured[container.id] = captured
-        nursery.start_soon(captured.run)
 
     async def _examine_failure(self, container: Container, reason: str) -> Failure | None:
         """Find the interfaces that must stay closed. Returns None if the container needs no capture after all."""

@@ -7,7 +7,7 @@ from fnmatch import fnmatch
 
 import pytest
 
-from meshd.app.docker.capture import container_rules
+from meshd.app.docker.capture import CaptureStatus, container_rules
 from meshd.app.docker.containers import ContainerWorkload
 from meshd.app.docker.rules import Hold, NftFeatures, find_released, render_chains, render_table, wanted_chains
 from meshd.proxy.capture.iptables import parse
@@ -53,6 +53,13 @@ def test_only_excluded_ports_bypass_the_sidecar(table: str, chain: str, packet: 
             verdict(container_rules(workload, has_docker_dns=True, ipv6=ipv6).restore(), table, chain, packet)
             == expected
         )
+
+
+def test_counters_show_dropped_udp_and_are_no_change_of_the_rules():
+    saved = "[{}:0] -A ISTIO_FILTER_OUTPUT -p udp -j DROP\n[7:0] -A ISTIO_FILTER_OUTPUT -j DROP\n"
+    before, after = CaptureStatus.of(saved.format(0)), CaptureStatus.of(saved.format(10))
+    assert (before.has_dropped_udp, after.has_dropped_udp) == (False, True)
+    assert before.rules_hash == after.rules_hash != CaptureStatus.of("").rules_hash
 
 
 FROM, TO = "--physdev-in veth+ --physdev-in", "--physdev-is-bridged --physdev-out veth+ --physdev-out"
