@@ -9,6 +9,7 @@ The ranges are not those of loopback, so no application trusts a connection that
 
 from __future__ import annotations
 
+from functools import lru_cache
 from ipaddress import ip_address
 from typing import Final, NamedTuple
 
@@ -57,12 +58,12 @@ class ForeignSource(str):
         """The address that the program at ``destination`` should see for a caller."""
         sources = _range_for(destination)
         is_usable = _range_for(caller) is sources and not caller.startswith("::")
-        is_usable = is_usable and ip_address(caller).packed[0] in sources.caller_bytes
+        is_usable = is_usable and _packed(caller)[0] in sources.caller_bytes
         return cls(caller if is_usable else sources.unknown_caller)
 
     def encoded(self) -> EncodedSource:
         """The settings of its socket."""
-        packed = ip_address(self).packed
+        packed = _packed(str(self))
         return EncodedSource(bytes((_range_for(self).first_byte,)) + packed[1:], packed[0])
 
 
@@ -71,6 +72,11 @@ class EncodedSource(NamedTuple):
 
     packed: bytes
     hop_limit: int
+
+
+@lru_cache(maxsize=64)
+def _packed(host: str) -> bytes:
+    return ip_address(host).packed
 
 
 def _range_for(host: str) -> SourceRange:
