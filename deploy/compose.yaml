@@ -42,7 +42,7 @@ services:
     # So the agent stops last, and can tell `down` from `restart`.
     depends_on: [mesh-agent]
 
-  # The node agent. Only this container has privileges and the socket of the engine. It listens at no port of the machine.
+  # The node agent. Only this container has privileges and the socket of the engine. It serves no port of the machine.
   mesh-agent:
     image: ${MESHD_IMAGE:-meshd:0.1.0}
     command: [agent, --docker, --control-state, /control/control]
