@@ -36,6 +36,10 @@ CASES = {
         {"PUT /": 403, "/": 200},
     ),
     "no page for a closed block": (server(f"error_page 403 = /b; location /a {{ {LUA} }}"), {"/a": 403}),
+    "no custom error for a closed block": (
+        ingress({"custom-http-errors": "403", "configuration-snippet": f"location /a {{ {LUA} }}"}),
+        {"/a": 403},
+    ),
     "page behind the server's check": (server("error_page 403 = /b; if ($http_key != a) { return 403; }"), {"/a": 403}),
     "page behind the location's check": (location("error_page 403 = /b; deny all;"), {"/a": 403}),
     "unsupported page": (

@@ -130,7 +130,7 @@ class LocationFilter:
             result = Reply(result.head.status, detail="error_page", reason="the error_page itself has failed")
         elif request.error_status:
             _set_status(result, request.error_status, outcome)
-        return await self._respond(request, result, origin, outcome.branch)
+        return await self._respond(request, result, origin, outcome)
 
     def _error_handler(self, result: Response | Reply, outcome: Outcome) -> ErrorHandler | None:
         handlers = self._server_error_handlers if outcome.of_server else self._error_handlers
@@ -149,7 +149,9 @@ class LocationFilter:
         location, exchange = self._location, request.exchange
         head, is_tls = exchange.request, exchange.connection.tls
         request.variables, request.lookups = self._variables | request.variables, self._lookups
-        if reply := self._check_head(request) or (certificate(request) if certificate and is_tls else None):
+        if reply := self._check_head(request):
+            return Outcome(reply, of_server=True)
+        if certificate and is_tls and (reply := certificate(request)):
             return Outcome(reply, is_final=True)
         if location.server_script and request.needs_server_script:
             request.needs_server_script = False
@@ -271,20 +273,20 @@ class LocationFilter:
         exchange.counts_attempts = False
 
     async def _respond(
-        self, request: NginxRequest, result: Response | Reply, origin: bytes, branch: int
+        self, request: NginxRequest, result: Response | Reply, origin: bytes, outcome: Outcome
     ) -> Response | Reply:
         errors, status = self._location.errors, result.status if isinstance(result, Reply) else result.head.status
         is_own = isinstance(result, Reply) or result.local
         is_replaced = errors and status in errors.statuses and (is_own or errors.of_application)
-        if is_replaced and self._error_pages and request.error_status is None:
+        if is_replaced and self._error_pages and request.error_status is None and not outcome.is_final:
             page = await self._error_pages.fetch(request, status)
             if page is not None and isinstance(result, Reply):
                 # Browsers need this header to ask for a password.
                 page.headers += tuple(each for each in result.headers if each[0] == b"www-authenticate")
             result = page or result
         if isinstance(result, Reply):
-            return self._responses.edit_reply(request, result, origin, branch)
-        self._responses.edit(request, result.head.status, result.head.headers, origin, branch)
+            return self._responses.edit_reply(request, result, origin, outcome.branch)
+        self._responses.edit(request, result.head.status, result.head.headers, origin, outcome.branch)
         if self._edit_body is not None:
             self._edit_body(request, result)
         return result

@@ -55,7 +55,7 @@ class Outcome:
     branch: int = -1
     """The index of the last branch with a fulfilled condition."""
     is_final: bool = False
-    """No ``error_page`` replaces the reply."""
+    """No error page replaces the reply."""
     has_content: bool = False
     """The reply has the content that ``return`` names, and is no error or redirect of nginx itself."""
     of_server: bool = False

@@ -257,7 +257,7 @@ class NginxLocation:
     error_redirects: tuple[ErrorRedirect, ...] = ()
     """They have priority over ``errors``."""
     server_error_redirects: tuple[ErrorRedirect, ...] = ()
-    """For the responses of ``server_script``."""
+    """For invalid requests, and for the responses of ``server_script``."""
     intercepts_errors: bool = False
     """Whether ``error_redirects`` also replace the responses of the application."""
     extended_syntax: bool = False

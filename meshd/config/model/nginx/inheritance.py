@@ -141,9 +141,7 @@ def _with_error_pages(location: NginxLocation, blocks: Blocks) -> NginxLocation:
         location,
         errors=errors,
         error_redirects=tuple(_with_named_location(each, blocks) for each in redirects),
-        server_error_redirects=tuple(
-            _with_named_location(each, blocks) for each in server or http if blocks.server.script
-        ),
+        server_error_redirects=tuple(_with_named_location(each, blocks) for each in server or http),
         intercepts_errors=bool(redirects) and switch == "on",
     )
 
