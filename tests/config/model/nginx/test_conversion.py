@@ -282,7 +282,7 @@ def test_findings_name_the_annotation() -> None:
 
 
 def test_envoy_refuses_them() -> None:
-    [table] = compiled(SETTING + ingress(), INGRESS).route_tables
+    [table] = compiled(SETTING + ingress({"use-regex": "true"}, "~/(?!a)"), INGRESS).route_tables
     with pytest.raises(ConfigError, match="start this gateway without --envoy, or remove Ingress default/web"):
         route_filters(table.virtual_hosts[0].routes[0].filters, print)
 

@@ -2,10 +2,15 @@
 
 from __future__ import annotations
 
+from contextlib import nullcontext
+
 import pytest
 
 from meshd.config.model.mesh import Mesh
-from meshd.errors import MeshdError
+from meshd.errors import ConfigError, MeshdError
+from meshd.protocol.snapshot.codec import Codecs
+from meshd.protocol.snapshot.filters import SNAPSHOT_FEATURES
+from meshd.protocol.snapshot.formats import FEATURES
 from meshd.protocol.snapshot.nginx import NginxLocation
 from meshd.testing import respond
 from tests.config.compiler.rendering import documents
@@ -126,7 +131,7 @@ def test_grpc_directives_apply_to_grpc_backends(protocol: str, expected) -> None
 @pytest.mark.parametrize(
     ("snippet", "path", "expected"),
     [
-        ("rewrite a b;", "/a", False),
+        ("rewrite a b; error_page 404 /a; location /b { auth_jwt on; }", "/a", False),
         ("", "/(?!a)", True),
         ("rewrite (?!a) b;", "/a", True),
         ("set $a $msec;", "/a", True),
@@ -136,7 +141,9 @@ def test_only_new_syntax_needs_a_new_proxy(snippet: str, path: str, expected) ->
     found = locations(
         ingress({"use-regex": "true", "configuration-snippet": snippet}), ingress({}, f"~{path}", name="b")
     )
-    assert any(each.extended_syntax for each in found) is expected
+    with pytest.raises(ConfigError, match="look-ahead") if expected else nullcontext():
+        for each in found:
+            Codecs(5, features=(*FEATURES, *SNAPSHOT_FEATURES)).of(NginxLocation).write(each)
 
 
 LAST_FILTER = """
