@@ -40,6 +40,8 @@ _COUNTING_KINDS = (
     "from meshd.app.proxy.program import Proxy; apply = Proxy.apply; "
     "Proxy.apply = lambda self, snapshot: (self.count_calls(ComparedNames()), apply(self, snapshot))[1]; "
 )
+# Periodic work grows with the duration of a run, and so with the load of the machine.
+_STOPPED_CLOCK = "import time; time.monotonic = (1000.0).__float__; "
 _MESHD = "import runpy; runpy.run_module('meshd', run_name='__main__', alter_sys=True)"
 _ROUTE = "    - destination: {host: backend.example, port: {number: 80}}\n"
 _MIRROR = "    mirrors: [{destination: {host: backend.example, port: {number: 80}}, percentage: {value: 0.0001}}]\n"
@@ -171,7 +173,7 @@ def gateway(
         command += UNRECORDED if "bare" in settings else ()
         start = command.index("meshd")
         counting = _COUNTING_KINDS if "kinds" in settings else ""
-        command[start - 1 : start + 1] = ["-c", counting + _MESHD]
+        command[start - 1 : start + 1] = ["-c", (_STOPPED_CLOCK if "no-timers" in settings else "") + counting + _MESHD]
         if profiled:
             command = [*_PROFILER, f"--callgrind-out-file={folder}/counts", *command]
         else:
@@ -228,8 +230,8 @@ def main() -> None:
         dest="settings",
         action="append",
         default=[],
-        choices=(*POLICIES, *SEEING, "mirror", "kinds"),
-        help="a setting of the backend, or of what is seen (`kinds`: the record of calls); may be repeated",
+        choices=(*POLICIES, *SEEING, "mirror", "kinds", "no-timers"),
+        help="a setting of the backend, or of what is seen (`kinds`: the record of calls; `no-timers`: no periodic work); may be repeated",
     )
     parser.add_argument(
         "--keep", type=Path, help="a folder for callgrind's files, to look into with callgrind_annotate"

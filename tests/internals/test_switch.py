@@ -46,7 +46,6 @@ def test_each_probe_passes(name, fresh):
         ("tls_chain", "_ssl.ENCODING_DER", 3),
         ("tls_chain", "ssl.SSLContext.wrap_bio", lambda *_: object()),
         ("tls_messages", "ssl.SSLContext._msg_callback", None),
-        ("tls_records", "ssl.SSLContext.wrap_bio", lambda *_: object()),
         ("watcher", "watchfiles._rust_notify.RustNotify", lambda paths, options: None),
     ],
 )

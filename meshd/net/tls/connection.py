@@ -32,7 +32,6 @@ import trio
 
 from meshd.errors import ConnectionLost, IdentityError, MeshdError, ProtocolError, TlsAlert, TlsFault, UnknownIssuer
 from meshd.internals.tls_chain import verified_certificates
-from meshd.internals.tls_records import records_of
 from meshd.net.abc import AcknowledgedConnection, Connection, TlsInfo
 from meshd.net.address import Address
 from meshd.net.linger import undelivered, wait_delivered
@@ -96,9 +95,8 @@ class TlsConnection:
         self._incoming = ssl.MemoryBIO()
         self._outgoing = ssl.MemoryBIO()
         self.ssl_object = context.wrap_bio(self._incoming, self._outgoing, server_side, server_hostname)
-        records = records_of(self.ssl_object)
-        self._decrypt: Callable[[int], bytes] = records.read
-        self._encrypt: Callable[[bytes | memoryview], int] = records.write
+        self._decrypt: Callable[[int], bytes] = self.ssl_object.read
+        self._encrypt: Callable[[bytes | memoryview], int] = self.ssl_object.write
         self._pushed = b""
         self._unread = 0
         """Bytes in the incoming BIO after the handshake. Its own attribute is slower."""
