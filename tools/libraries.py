@@ -84,7 +84,11 @@ def install_meshd(venv: Path, age: str, *arguments: str) -> None:
     """Install meshd with its libraries, and print their versions."""
     newest = ["--upgrade", "--upgrade-strategy=eager"]
     install(venv, *arguments, *(newest if age == "newest" else oldest_versions(PROJECT["dependencies"])))
-    subprocess.run([venv / "bin" / "meshd", "version"], check=True)
+    versions = subprocess.check_output([venv / "bin" / "meshd", "version"], text=True)
+    print(versions, flush=True)
+    # The demo would pass nevertheless, and nobody would notice the loss.
+    if re.search(r"because its (probe|import)", versions):
+        sys.exit(f"with the {age} libraries, a module of meshd/internals does not work: adapt it, or remove it")
 
 
 def run_demo(age: str, source: Path) -> None:

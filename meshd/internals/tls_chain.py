@@ -39,7 +39,7 @@ def _encode(certificates: Any) -> list[bytes]:
 
 
 def _probe() -> bool:
-    tls: Any = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT).wrap_bio(ssl.MemoryBIO(), ssl.MemoryBIO())
+    tls: Any = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER).wrap_bio(ssl.MemoryBIO(), ssl.MemoryBIO(), server_side=True)
     module = vars(ssl)["_ssl"]
     is_empty = not tls._sslobj.get_verified_chain() and not tls._sslobj.get_unverified_chain()
     return is_empty and module.ENCODING_DER == _DER and callable(module.Certificate.public_bytes)

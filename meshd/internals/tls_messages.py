@@ -43,7 +43,7 @@ def _probe() -> bool:
     server, hello = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER), ssl.MemoryBIO()
     _watch(server, messages.append)
     with contextlib.suppress(ssl.SSLWantReadError):
-        ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT).wrap_bio(ssl.MemoryBIO(), hello).do_handshake()
+        ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT).wrap_bio(ssl.MemoryBIO(), hello, server_hostname="probe").do_handshake()
     # The server reads the first message, and then fails because it has no certificate.
     with contextlib.suppress(ssl.SSLError):
         server.wrap_bio(hello, ssl.MemoryBIO(), server_side=True).do_handshake()

@@ -44,7 +44,7 @@ def test_each_probe_passes(name, fresh):
         ("clock", "meshd.internals.clock._DESCRIPTORS", "/missing"),
         ("scheduler", "trio._core._run._r", None),
         ("tls_chain", "_ssl.ENCODING_DER", 3),
-        ("tls_chain", "ssl.SSLContext.wrap_bio", lambda *_: object()),
+        ("tls_chain", "ssl.SSLContext.wrap_bio", lambda *_, **__: object()),
         ("tls_messages", "ssl.SSLContext._msg_callback", None),
         ("watcher", "watchfiles._rust_notify.RustNotify", lambda paths, options: None),
     ],
