@@ -16,7 +16,7 @@ from typing import Final
 
 import bcrypt
 import trio
-from passlib.handlers import des_crypt, ldap_digests, md5_crypt, sha2_crypt
+import passlib.hash
 
 from meshd.caches import put_or_reset
 from meshd.exchange import Exchange, Reply
@@ -35,13 +35,13 @@ _BCRYPT: Final = re.compile(r"\$2[aby]\$(?:0[4-9]|1[0-4])\$.{53}")
 _BCRYPT_BYTES: Final = 72
 _MANY_ROUNDS: Final = re.compile(r"\$[56]\$rounds=[0-9]{7}")
 _HANDLERS: Final = (
-    md5_crypt.apr_md5_crypt,
-    md5_crypt.md5_crypt,
-    sha2_crypt.sha256_crypt,
-    sha2_crypt.sha512_crypt,
-    ldap_digests.ldap_sha1,
-    ldap_digests.ldap_salted_sha1,
-    des_crypt.des_crypt,
+    passlib.hash.apr_md5_crypt,
+    passlib.hash.md5_crypt,
+    passlib.hash.sha256_crypt,
+    passlib.hash.sha512_crypt,
+    passlib.hash.ldap_sha1,
+    passlib.hash.ldap_salted_sha1,
+    passlib.hash.des_crypt,
 )
 
 
