@@ -15,8 +15,8 @@ from functools import partial
 from typing import Final
 
 import bcrypt
-import trio
 import passlib.hash
+import trio
 
 from meshd.caches import put_or_reset
 from meshd.exchange import Exchange, Reply
