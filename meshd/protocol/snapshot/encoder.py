@@ -165,7 +165,9 @@ def _write_large_listener(listener: Listener, known: Mapping[int, bytes]) -> Lea
     """The same as ``_write_leaf``. A gateway has a chain for each certificate, and a change affects few of them."""
     write_chain, write_listener = _CURRENT_CODECS.of(FilterChain).write, _CURRENT_CODECS.of(Listener).write
     chains = [known.get(id(each)) or canonical(write_chain(each)) for each in listener.chains]
-    fields = {name: canonical(value) for name, value in write_listener(attrs.evolve(listener, chains=())).items()}
+    without_chains = write_listener(attrs.evolve(listener, chains=()))
+    assert isinstance(without_chains, dict)
+    fields = {name: canonical(value) for name, value in without_chains.items()}
     fields["chains"] = b"[%b]" % b",".join(chains)
     content = b"{%b}" % b",".join(b"%b:%b" % (canonical(name), fields[name]) for name in sorted(fields))
     return Leaf(listener, digest(content), content, (), dict(zip(map(id, listener.chains), chains, strict=True)))
