@@ -64,13 +64,13 @@ TIME_UNITS: Final = {"": 1.0, "ms": 0.001, "s": 1.0, "m": 60.0, "h": 3600.0, "d"
 class Limits:
     """All limits of a proxy."""
 
-    http: HttpLimits = HttpLimits(stream_idle_timeout=0.0)
+    http: HttpLimits = HttpLimits(stream_idle_timeout=1 * HOURS)
     proxy: ProxyLimits = ProxyLimits()
     dns: DnsLimits = DnsLimits()
 
 
 SIDECAR: Final = Limits()
-"""The defaults of a sidecar. Its clients belong to the mesh, and may keep silent streams without a limit, as in Istio."""
+"""The defaults of a sidecar. Its clients belong to the mesh, and may keep silent streams for a long time."""
 GATEWAY: Final = Limits(
     HttpLimits(stream_idle_timeout=1 * HOURS, send_timeout=5 * MINUTES, h2_max_streams=256),
     ProxyLimits(body_timeout=60 * SECONDS),

@@ -69,7 +69,7 @@ def test_mistakes_are_told(text: str, message: str):
 
 def test_roles_differ_where_strangers_do():
     assert GATEWAY.proxy.body_timeout > 0 == SIDECAR.proxy.body_timeout
-    assert GATEWAY.http.send_timeout > SIDECAR.http.stream_idle_timeout == 0
+    assert GATEWAY.http.send_timeout < SIDECAR.http.stream_idle_timeout
     assert GATEWAY.http.h2_max_streams < SIDECAR.http.h2_max_streams
 
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import time
 from collections.abc import Callable
 
 import attrs
@@ -23,6 +24,8 @@ class Scenario:
 
 
 SCENARIOS: list[Scenario] = []
+CLOSED_PORT_DELAY = 1.5
+"""The manual allows ``connect`` to succeed for a second after a port was closed. The agent then changes the rules."""
 
 
 def scenario(title, *packages, in_ci=False):
@@ -52,6 +55,7 @@ def postgresql(project):
     project.report("after a restart", "client", who, r"^db1\|")
     project.run("db1", "pg_ctl stop --mode fast")
     project.run("db2", "pg_ctl promote")
+    time.sleep(CLOSED_PORT_DELAY)
     project.report("stopped server", "client", psql("select 1", "host=db1"), "Connection refused")
     project.report("second host", "client", who, r"^db2\|")
     project.docker("kill", "db1")
@@ -180,6 +184,7 @@ def postfix(project):
     project.report("clients", "mail", "grep -o ' connect from .*' /var/log/mail | sort -u", "198.51.100.7")
     project.run("mail", "postfix abort")
     project.wait("mail", f"! {listens(25)}")
+    time.sleep(CLOSED_PORT_DELAY)
     project.report("stopped server", "client", send("mail", "root@mail.test"), "Connection refused")
 
 

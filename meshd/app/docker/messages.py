@@ -83,6 +83,8 @@ class Peer:
     is_starting: bool = False
     """Whether it may soon have more ports."""
     is_stopping: bool = False
+    has_closed_ports: bool = False
+    """Whether its program has listened, and has then closed all ports of the service, as after a crash."""
     has_sidecar: bool = True
     """Whether its sidecar has begun to serve."""
 

@@ -27,10 +27,14 @@ class ContainerNames:
     names: Names
     find_containers: Callable[[str], tuple[str, ...]]
     """Returns the addresses that replace a virtual one, if any."""
+    is_absent: Callable[[str, str], bool]
+    """Takes a short name and its virtual address. Docker's name server answers for an absent service."""
 
     def find(self, name: str) -> tuple[str, ...] | None:
         found = self.names.find(name)
-        return (self.find_containers(found[0]) or found) if found and "." not in name else found
+        if not found or "." in name:
+            return found
+        return None if self.is_absent(name, found[0]) else self.find_containers(found[0]) or found
 
     def owner(self, address: str) -> str:
         return self.names.owner(address)
@@ -56,7 +60,41 @@ def container_addresses(
     running = [each for each in named if not each.is_stopping] or named
     ready = [each for each in running if any(registered_address(each, port) in endpoints for port in each.ports)]
     own = [each for each in named if own_address in each.addresses]
-    return tuple(dict.fromkeys(each.addresses[0] for each in (*(ready or running), *own)))
+    # Monitoring must still find these containers. Other clients get a refusal, and try the next address.
+    closed = [each for each in running if each.has_closed_ports]
+    return tuple(dict.fromkeys(each.addresses[0] for each in (*(ready or running), *closed, *own)))
+
+
+def has_destination(
+    config: CompiledSnapshot, name: str, virtual_address: str, has_ended: Callable[[Address], bool]
+) -> bool:
+    """Whether a service without a container on this engine has other instances, or the user has configured it.
+
+    Raises:
+        Denied: its listener cannot be loaded.
+        ConfigError: its routes cannot be read.
+    """
+    clusters = [each for each in config.clusters_like(name) if virtual_address in each.addresses and not each.subset]
+    if not clusters or service_address(clusters[0].service) != virtual_address:
+        return True
+    for cluster in clusters:
+        upstream = config.upstream(cluster.name)
+        if upstream is None or _has_tcp_route(config, cluster):
+            return True
+        if not all(
+            isinstance(each.address, DirectAddress) or has_ended(each.address) for each in upstream.hosts.values()
+        ):
+            return True
+    return _has_http_route(config, clusters[0].service)
+
+
+def _has_http_route(config: CompiledSnapshot, service: str) -> bool:
+    tables = list(config.snapshot.route_tables)
+    if config.services is not None:
+        catalog = config.services.untracked
+        tables.extend(filter(None, (catalog.table(key[0], (key,)) for key in catalog.hosts_for(service))))
+    hosts = (each for table in tables for each in table.virtual_hosts if service in each.domains)
+    return any(route.origin.resource for each in hosts for route in each.routes)
 
 
 def registered_address(peer: Peer, port: int) -> Address:

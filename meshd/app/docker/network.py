@@ -22,9 +22,9 @@ import attrs
 import trio
 
 from meshd.app.docker.messages import INBOUND_PORT, OUTBOUND_PORT, PROXY_PORTS, TUNNEL_PORT, ContainerState, Peer
-from meshd.app.docker.names import ContainerNames, container_addresses, registered_address
+from meshd.app.docker.names import ContainerNames, container_addresses, has_destination, registered_address
 from meshd.caches import put_or_reset
-from meshd.errors import ConnectionLost, Denied
+from meshd.errors import ConfigError, ConnectionLost, Denied
 from meshd.net.abc import Connection, Listener
 from meshd.net.address import Address, is_ip_literal
 from meshd.net.network import SocketListener, SocketNetwork
@@ -206,7 +206,18 @@ class ContainerNetwork:
 
     def with_local_names(self, names: Names) -> Names:
         """See ``NamingNetwork``."""
-        return ContainerNames(names, self._find_containers)
+        return ContainerNames(names, self._find_containers, self._is_absent)
+
+    def _is_absent(self, name: str, virtual_address: str) -> bool:
+        def has_ended(endpoint: Address) -> bool:
+            is_running = self._peers.find_endpoint(endpoint) is not None or endpoint.host in self._state.outsiders
+            return not is_running and self._is_local(endpoint)
+
+        config = self.current_config()
+        if config is not None and virtual_address not in self._peers.by_service:
+            with suppress(Denied, ConfigError):
+                return not has_destination(config, name, virtual_address, has_ended)
+        return False
 
     def _find_containers(self, virtual_address: str) -> tuple[str, ...]:
         config, peers = self.current_config(), self._peers.by_service.get(virtual_address)

@@ -69,6 +69,7 @@ class CapturedContainer:
     """Whether its sidecar is too old to use the address of a caller."""
     _stop_deadline: float = attrs.field(default=-math.inf, init=False)
     _is_new: bool = attrs.field(default=True, init=False)
+    _has_listened: bool = attrs.field(default=False, init=False)
     _ended: trio.Event = attrs.field(factory=trio.Event, init=False)
 
     def __attrs_post_init__(self) -> None:
@@ -267,6 +268,7 @@ class CapturedContainer:
                 self.on_change()
 
     async def _read_ports(self) -> None:
+        self._has_listened |= not self._listening.isdisjoint(self._known_ports)
         self._listening = await trio.to_thread.run_sync(kernel.listening_ports, self.container)
         self._known_ports = frozenset(
             port for port, _ in self.workload.with_listening(self._known_ports | self._listening)
@@ -339,5 +341,6 @@ class CapturedContainer:
             excluded_ports=self.workload.excluded_inbound,
             is_starting=self._is_new and self.workload.finds_ports and not self._known_ports,
             is_stopping=self.is_stopping,
+            has_closed_ports=self._has_listened and self._listening.isdisjoint(ports),
             has_sidecar=self.is_ready,
         )

@@ -251,6 +251,28 @@ async def test_a_call_to_a_new_container_waits_for_a_slow_agent(caller, autojump
     assert ((await caller.destination(FIRST)).host, round(trio.current_time())) == (host, seconds)
 
 
+@pytest.mark.parametrize(
+    ("mesh", "addresses"),
+    [
+        ({}, None),
+        ({"hosts": ("10.0.0.13",)}, (VIRTUAL,)),
+        ({"text": ROUTES.replace("KIND", "http")}, (VIRTUAL,)),
+        ({"text": ROUTES.replace("KIND", "tcp")}, (VIRTUAL,)),
+    ],
+)
+async def test_docker_answers_for_a_service_without_instances_and_routes(caller, autojump_clock, mesh, addresses):
+    caller.register(**mesh)
+    caller.see()
+    assert (caller.resolve("web"), caller.resolve("web.default")) == (addresses, (VIRTUAL,))
+
+
+@pytest.mark.parametrize(("is_stopping", "addresses"), [(False, (FIRST, SECOND)), (True, (FIRST,))])
+async def test_the_short_name_keeps_a_container_after_a_crash(caller, autojump_clock, is_stopping, addresses):
+    caller.register(unhealthy=(SECOND,))
+    caller.see(web_peer(FIRST), web_peer(SECOND, has_closed_ports=True, is_stopping=is_stopping))
+    assert caller.resolve("web") == addresses
+
+
 async def test_only_the_first_call_waits_for_a_port_that_the_service_does_not_get(caller, autojump_clock):
     for _ in range(2):
         await caller.destination(FIRST, 81)
