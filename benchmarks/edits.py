@@ -79,7 +79,7 @@ NGINX = """
 apiVersion: v1
 kind: ConfigMap
 metadata: {name: istio, namespace: istio-system}
-data: {mesh: "ingressNginx: {className: istio, gatewayNamespaces: [default]}"}
+data: {mesh: "ingressNginx: {className: istio}"}
 """
 SIDECAR = """
 apiVersion: networking.istio.io/v1
@@ -123,7 +123,9 @@ def with_tls(layout: Layout) -> Layout:
     """A layout of Ingresses, with HTTPS for each host. All have the same certificate."""
     issued = trustme.CA().issue_cert("*.example.com")
     data = {"tls.crt": issued.cert_chain_pems[0].bytes().decode(), "tls.key": issued.private_key_pem.bytes().decode()}
-    secret = {"apiVersion": "v1", "kind": "Secret", "metadata": {"name": "wildcard"}, "stringData": data}
+    # Only with ingress-nginx does a gateway read the Secrets beside the Ingresses.
+    metadata = {"name": "wildcard", "namespace": "default" if layout.common == NGINX else "istio-system"}
+    secret = {"apiVersion": "v1", "kind": "Secret", "metadata": metadata, "stringData": data}
     return Layout(f"{layout.common}---\n{json.dumps(secret)}\n", layout.published + WITH_CERTIFICATE)
 
 

@@ -1,0 +1,27 @@
+"""The division into groups does not change the result. ``compiler/test_excerpts.py`` tries random changes."""
+
+from random import Random
+
+import pytest
+
+from meshd.config.documents.source import read_entries
+from meshd.config.model.mesh import Mesh
+from meshd.config.model.nginx import groups
+from meshd.config.model.nginx.conversion import served_names
+from meshd.config.yaml.loader import Loader
+from tests.config.compiler.random_resources import random_ingress
+from tests.config.model.nginx.harness import SETTING
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("seed", [*range(5), *(pytest.param(seed, marks=pytest.mark.long) for seed in range(5, 60))])
+def test_groups_give_the_result_of_one_conversion(seed, monkeypatch):
+    random = Random(seed)
+    text = "\n---\n".join((SETTING, *(random_ingress(random, 0.25, "nginx") for _ in range(20))))
+    documents = [each.document for each in read_entries(Loader(), text, "a.yaml") if each.document]
+    divided = Mesh.of(documents)
+    monkeypatch.setattr(groups, "served_names", lambda settings: {"common", *served_names(settings)})
+    whole = Mesh.of(documents)
+    assert divided.nginx.unsupported
+    for field in ("virtual_services", "gateways", "nginx", "gateway_secrets"):
+        assert getattr(divided, field) == getattr(whole, field)
