@@ -19,7 +19,7 @@ def call(address):
         with socket.socket(type=socket.SOCK_STREAM | socket.SOCK_NONBLOCK) as sock, suppress(OSError):
             sock.connect_ex((address, 8080))
             yield
-            sock.send(b"GET / HTTP/1.0\r\nHost: web\r\n\r\n")
+            sock.send(b"GET / HTTP/1.1\r\nHost: web\r\n\r\n")
             yield from range(RESPONSE_INTERVALS)
             if body := sock.recv(4096).partition(b"\r\n\r\n")[2].decode().strip():
                 sys.stdout.write(f"{time.strftime('%T')} {address} {body}\n")

@@ -90,7 +90,7 @@ COMMANDS = (
     f"docker restart {AGENT}",
     f"docker stop {AGENT}",
     f"docker kill {AGENT}",
-    f"docker pause {AGENT}; docker restart $container || true; docker unpause {AGENT}",
+    f"docker pause {AGENT}; timeout 10 docker restart $container || true; docker unpause {AGENT}",
     "docker compose up --detach --force-recreate mesh mesh-agent",
     "docker compose restart --no-deps mesh",
     "docker kill store-mesh-1",
@@ -223,9 +223,10 @@ class Sequence:
         self.wait_health("healthy")
 
     def freeze_agent(self):
+        """The start of a labelled container may wait for the agent, but that of others must not."""
         self.start_stopped()
         process = f"$(docker inspect --format '{{{{.State.Pid}}}}' {AGENT})"
-        self.engine.run(f"kill -STOP {process}; docker compose restart --no-deps db")
+        self.engine.run(f"kill -STOP {process}; timeout 10 docker compose restart --no-deps db || true")
         self.engine.run(
             "docker run --rm --init --network other busybox:local timeout 30 wget -qO- http://neighbour:8080/"
         )
@@ -261,7 +262,7 @@ def engine(tmp_path):
         running.run(NEIGHBOURS)
         yield running
         # The kernel cannot end a paused container.
-        running.attempt("docker ps --quiet --filter status=paused | xargs -r docker unpause")
+        running.attempt("echo THAWED | tee /sys/fs/cgroup/freezer/docker/*/freezer.state")
 
 
 def run_sequence(engine, chance, actions):

@@ -62,17 +62,27 @@ class LookupGate:
         if identifier not in self._held and self._mark(_MARK_ADD, identifier):
             self._held[identifier] = trio.Event()
 
+    def narrow(self, identifier: str) -> None:
+        """Watch only ``resolv.conf`` of a container that has started.
+
+        The engine saves the container's state in the same directory. `docker compose pause` would wait for the agent
+        that it has just paused.
+        """
+        if identifier in self._held and self._mark(_MARK_ADD, f"{identifier}/resolv.conf"):
+            self._mark(_MARK_REMOVE, identifier)
+
     def release(self, identifier: str) -> None:
         """Let the lookups of a container continue."""
         if (released := self._held.pop(identifier, None)) is not None:
             self._mark(_MARK_REMOVE, identifier)
+            self._mark(_MARK_REMOVE, f"{identifier}/resolv.conf")
             released.set()
 
-    def _mark(self, action: int, identifier: str) -> bool:
+    def _mark(self, action: int, path: str) -> bool:
         if self._group < 0 or self.directory is None:
             return False
         events = ctypes.c_uint64(_OPEN_PERM | _EVENT_ON_CHILD)
-        return not ctypes.CDLL(None).fanotify_mark(self._group, action, events, -1, bytes(self.directory / identifier))
+        return not ctypes.CDLL(None).fanotify_mark(self._group, action, events, -1, bytes(self.directory / path))
 
     async def run(self, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         """Respond to the kernel until cancelled. The engine waits for a response, too, when it opens such a file."""

@@ -181,6 +181,8 @@ class EngineWatcher:
         # A pass may come too late for the next start.
         if action in {"create", "die"} and not self._refusal and self._state.is_candidate(attributes):
             self._lookups.hold(identifier)
+        elif action == "start":
+            self._lookups.narrow(identifier)
         elif action == "destroy":
             self._lookups.release(identifier)
         if action == "kill" and identifier in self._captured:
@@ -305,6 +307,8 @@ class EngineWatcher:
 
     async def _capture_members(self, nursery: trio.Nursery, *, is_full: bool) -> None:
         async def capture(container: Container) -> None:
+            if kernel.is_running(container):
+                self._lookups.narrow(container.id)
             if not (reason := self._plan.refused.get(container.id)):
                 try:
                     await self._capture(container, nursery, is_full=is_full or container.id in self._failures)

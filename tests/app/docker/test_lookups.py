@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import subprocess
 
 import pytest
 import trio
@@ -45,6 +46,15 @@ async def test_only_the_lookup_waits_until_the_release(gate):
 
 
 async def test_the_container_continues_after_the_timeout(gate):
+    gate.timeout = 0
+    assert await read(gate, "resolv.conf") == "resolv.conf"
+    assert not gate.holds(":/")
+
+
+async def test_after_the_start_only_the_lookup_needs_the_agent(gate):
+    gate.narrow(":/")
+    # This call blocks the gate, as a pause of the agent does.
+    subprocess.run(["cat", gate.directory / ":/hosts"], check=True, timeout=30)  # noqa: ASYNC221
     gate.timeout = 0
     assert await read(gate, "resolv.conf") == "resolv.conf"
     assert not gate.holds(":/")
