@@ -112,6 +112,7 @@ def test_keys_that_are_taken(ca: CertificateAuthority) -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.filterwarnings("ignore:DSA is deprecated")
 def test_keys_that_are_refused(ca: CertificateAuthority) -> None:
     for key in (
         ec.generate_private_key(ec.SECP521R1()),

@@ -59,7 +59,9 @@ class ErrorHandler:
             outcome = self._script.run(request)
             branch = outcome.branch
             if outcome.reply is not None or not outcome.reroutes:
-                reply = outcome.reply or Reply(404, b"Not Found", detail="error_page")
+                reply = outcome.reply or Reply(
+                    404, b"Not Found", detail="error_page", reason="the named location of error_page sends no response"
+                )
                 reply.status = (request.error_status if outcome.has_content else 0) or reply.status
             elif not was_forwarded:
                 return await enter_location(request)
