@@ -78,7 +78,7 @@ def forward(
     elif isinstance(called, InstanceDestination) and called.instance.is_meant(authority, upstream.cluster):
         found = called.instance.find_host(config.upstream, upstream)
         exchange.cluster = found.upstream.cluster.name
-        response = run_upstream_attempts(_InstanceAttempts(exchange, found.upstream, plan, found.host))
+        response = _call_instance(_InstanceAttempts(exchange, found.upstream, plan, found.host))
     elif attempts is None:
         response = run_upstream_attempts(UpstreamAttempts(exchange, upstream, plan))
     else:
@@ -102,6 +102,14 @@ class _InstanceAttempts(UpstreamAttempts):
 
     async def _choose(self) -> Host:
         return self._instance
+
+
+async def _call_instance(attempts: _InstanceAttempts) -> Response:
+    """Without the mesh, the client's connection would end with the server, and its next ``connect`` would fail."""
+    response = await run_upstream_attempts(attempts)
+    if response.head.status == 503 and b"UF" in (response.head.headers.get(REASON_HEADER) or b"").partition(b";")[0]:
+        attempts.exchange.stream.close_after()
+    return response
 
 
 def _pick_target(exchange: ProxyExchange, entry: RouteEntry) -> Target:

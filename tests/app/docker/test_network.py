@@ -321,3 +321,14 @@ async def test_a_call_ends_if_a_labelled_container_gets_the_address_of_its_desti
 def test_the_port_of_the_machine_is_only_for_proxies(server_name, protocols, port):
     state = ContainerState(ports=(ContainerPort(8080), ContainerPort(9090)))
     assert tunnel_destination(server_name, protocols, state) == port
+
+
+@pytest.mark.parametrize(("host", "status", "closes"), [(FIRST, b"200", False), ("172.18.0.13", b"503", True)])
+async def test_an_http_connection_ends_with_the_server_of_its_instance(caller, autojump_clock, host, status, closes):
+    caller.see(web_peer(host))
+    destination = await caller.destination(host)
+    connection = await caller.harness.network.connect(caller.harness.address("virtualOutbound"))
+    connection.wire.captured_from = destination
+    await connection.send(f"GET / HTTP/1.1\r\nhost: {host}\r\n\r\n".encode())
+    response = await connection.receive()
+    assert (response.split()[1], b"connection: close" in response) == (status, closes)
