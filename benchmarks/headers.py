@@ -7,10 +7,10 @@ from collections.abc import Callable
 from benchmarks.figures import Figure, Goal
 from benchmarks.lab import Lab
 from benchmarks.limits import quickest
-from meshd.exchange import Exchange, Reply
 from meshd.policy.headers.filter import HeaderRules
 from meshd.protocol.snapshot.filters import HeaderPolicies, HeaderRule
 from meshd.protocol.snapshot.matches import HeaderMatch, HeaderOperations, MatchKind, RouteMatch, StringMatch
+from meshd.request.exchange import Exchange, Reply
 
 GOAL = Goal(10, 5, least=True)
 

@@ -23,7 +23,6 @@ from benchmarks.policies import HERE
 from benchmarks.targets import backend, program, variant
 from meshd.app.workers.limits import NOTE_TABLE_SIZE, SharedNotes, WorkerPosition
 from meshd.certs.tls.clients import client_tls
-from meshd.exchange import ConnectionInfo, Exchange, Reply
 from meshd.net.clients.http import ClientContext
 from meshd.net.http.headers import Headers, RequestHead
 from meshd.net.memory import MemoryNetwork
@@ -33,6 +32,7 @@ from meshd.policy.context import FilterContext
 from meshd.policy.limits.filter import RateLimiter
 from meshd.protocol.snapshot.filters import Adapter, AuthorizationRule, Condition, RateLimit, RateLimits
 from meshd.protocol.snapshot.matches import Direction, MatchKind, StringMatch
+from meshd.request.exchange import ConnectionInfo, Exchange, Reply
 
 REQUESTS = 200
 """Of a turn: as many as a processor's nearest memory holds."""

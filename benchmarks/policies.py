@@ -13,7 +13,6 @@ from types import SimpleNamespace
 
 from benchmarks.figures import Figure, Goal
 from benchmarks.lab import Lab
-from meshd.exchange import ConnectionInfo, Exchange, HeadFilter
 from meshd.net.address import Address
 from meshd.net.http.headers import Headers, RequestHead
 from meshd.policy.authz.attributes import account_pattern
@@ -32,6 +31,7 @@ from meshd.protocol.snapshot.filters import (
 )
 from meshd.protocol.snapshot.lua import LuaScript
 from meshd.protocol.snapshot.matches import Direction, MatchKind, StringMatch
+from meshd.request.exchange import ConnectionInfo, Exchange, HeadFilter
 from meshd.testing.cases.jwt import JWKS, sign_token
 
 REQUESTS = 200

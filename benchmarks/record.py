@@ -7,11 +7,11 @@ import time
 from benchmarks.figures import Figure, Goal
 from benchmarks.lab import Lab
 from benchmarks.policies import HERE
-from meshd.exchange import ConnectionInfo, Exchange
 from meshd.net.http.headers import RequestHead
 from meshd.protocol.messages.calls import ComparedNames
 from meshd.protocol.snapshot.matches import Direction
 from meshd.protocol.snapshot.root import Telemetry
+from meshd.request.exchange import ConnectionInfo, Exchange
 from meshd.telemetry.calls.counter import CallCounter
 from meshd.telemetry.metrics.prometheus import Registry
 from meshd.telemetry.observers import BATCH, ObserverContext

@@ -22,9 +22,9 @@ from benchmarks.lab import Lab
 from benchmarks.load import wrk
 from benchmarks.targets import variant
 from meshd.cli.main import main as meshd
-from meshd.exchange import Exchange
 from meshd.proxy.config import CompiledSnapshot
 from meshd.proxy.engine import Engine, PreparedSnapshot
+from meshd.request.exchange import Exchange
 from meshd.telemetry.observers import Reader
 from meshd.telemetry.recorder.observer import Recorder
 

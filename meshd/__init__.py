@@ -1,6 +1,6 @@
 """meshd: a service mesh in one Python program."""
 
-from meshd.compiled import install_finder
+from meshd.internals.compiled import install_finder
 
 __version__ = "0.1.0"
 

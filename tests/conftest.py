@@ -30,8 +30,8 @@ from hypothesis.internal import charmap
 from hypothesis.internal.conjecture import providers
 from hypothesis.internal.intervalsets import IntervalSet
 
-from tests.consoles import Console
-from tests.wakeups import BROKEN_PROMISES
+from tests.support.fakes.console import Console
+from tests.support.wakeups import BROKEN_PROMISES
 
 THOROUGH = "thorough"
 PART = 8

@@ -21,13 +21,13 @@ PACKAGE = Path(__file__).parents[1] / "meshd"
 
 # A package imports only those before it.
 ORDER = [
-    "compiled", "errors", "text", "units", "durations", "caches", "persistent", "internals", "net", "protocol", "filter_state", "exchange",
+    "errors", "text", "units", "durations", "caches", "incremental", "internals", "net", "protocol", "request",
     "certs", "telemetry", "policy", "config", "proxy", "control", "analysis", "app", "testing", "cli",
 ]  # fmt: skip
 # What a part may import besides itself and the modules of EVERYWHERE. A module belongs to the longest name that fits.
-EVERYWHERE = "compiled errors text units durations caches persistent internals"
+EVERYWHERE = "errors text units durations caches incremental internals"
 PROTOCOL = "protocol.snapshot protocol.messages"
-EXCHANGE = f"exchange filter_state net net.http {PROTOCOL}"
+EXCHANGE = f"request net net.http {PROTOCOL}"
 KINDS = "config.kinds config.yaml config.extensions"
 MODEL = f"{KINDS} config.model config.validation config.documents {PROTOCOL}"
 LANGUAGES = "policy policy.mixer.language telemetry.cel"
@@ -40,8 +40,7 @@ PARTS = {
     "net.clients": "net net.http",
     "protocol.snapshot": "",
     "protocol.messages": "protocol.snapshot",
-    "filter_state": "",
-    "exchange": "net net.http protocol.snapshot",
+    "request": "net net.http protocol.snapshot",
     "certs": "net net.http net.clients",
     "certs.acme": "certs net net.http net.clients protocol.snapshot",
     "certs.workload_api": "certs net net.http net.grpc protocol.messages",
@@ -94,7 +93,7 @@ TOO_HEAVY = frozenset(
     }
 )
 SIDECAR_PARTS = frozenset(
-    {"proxy", "proxy.agent", "net", "net.http", "protocol.snapshot", "exchange", "policy", "telemetry"}
+    {"proxy", "proxy.agent", "net", "net.http", "protocol.snapshot", "request", "policy", "telemetry"}
 )
 
 # Neither a sidecar nor the list of commands loads these packages, so only a large saving justifies a late import.
@@ -200,7 +199,7 @@ def test_pure_modules_import_nothing_with_side_effects(trees: dict[Path, ast.Mod
 
 def test_the_parts_that_decide_have_pure_modules(trees: dict[Path, ast.Module]) -> None:
     parts = {part_of(name_of(path)) for path, tree in trees.items() if pure(tree)}
-    assert {"protocol.snapshot", "net.http", "exchange", "policy", "certs", "config.model", "config.compiler"} <= parts
+    assert {"protocol.snapshot", "net.http", "request", "policy", "certs", "config.model", "config.compiler"} <= parts
 
 
 def test_the_sidecar_path_loads_nothing_heavy(trees: dict[Path, ast.Module]) -> None:

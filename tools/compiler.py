@@ -1,6 +1,6 @@
 """Compiles the modules that ``pyproject.toml`` lists, for the Python that runs this program.
 
-``python -m tools.compiler DIRECTORY`` writes the files that ``meshd/compiled.py`` loads. They belong beside the package
+``python -m tools.compiler DIRECTORY`` writes the files that ``meshd/internals/compiled.py`` loads. They belong beside the package
 ``meshd``. The variable ``CC`` selects the C compiler. The flags do not depend on how this Python was built.
 """
 
@@ -19,7 +19,7 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Any
 
-from meshd.compiled import INDEX_SUFFIX, LIBRARY, checksum, entry_name
+from meshd.internals.compiled import INDEX_SUFFIX, LIBRARY, checksum, entry_name
 
 ERROR_FUNCTIONS = ("CPy_AddTraceback", "CPy_AttributeError", "CPy_TypeError", "CPy_TypeErrorTraceback")
 """The functions of mypyc that its generated code calls after an error."""

@@ -12,7 +12,7 @@ from meshd.config.model.findings import Finding
 from meshd.config.yaml.loader import Loader
 from meshd.control.sources.files import Store
 from meshd.errors import UNUSABLE, StartError
-from meshd.persistent import ChunkCache, concatenate
+from meshd.incremental.persistent import ChunkCache, concatenate
 
 
 @attrs.define(eq=False)

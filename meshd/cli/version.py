@@ -11,7 +11,7 @@ import typer
 from meshd import __version__
 from meshd.cli.commit import find_commit
 from meshd.cli.output import OutputOption, emit_data
-from meshd.compiled import FINDER
+from meshd.internals.compiled import FINDER
 from meshd.internals.status import probe_all
 
 

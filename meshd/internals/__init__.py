@@ -1,5 +1,5 @@
-"""All uses of private parts of Python and of libraries, one in each module.
+"""All uses of private parts of Python and of libraries, one in each module, and the loader of the compiled modules.
 
-Each module has an ``Internal`` with a probe, and meshd uses public interfaces if that probe fails.
+Each use has an ``Internal`` with a probe, and meshd uses public interfaces if that probe fails.
 ``docs/reference/internals.md`` lists them, and ``tests/project/test_private_names.py`` refuses such uses elsewhere.
 """

@@ -19,10 +19,10 @@ from urllib.parse import parse_qsl
 
 import attrs
 
-from meshd.exchange import Exchange
-from meshd.exchange import Response as ProxyResponse
 from meshd.net.http.abc import Body
 from meshd.net.http.headers import Headers
+from meshd.request.exchange import Exchange
+from meshd.request.exchange import Response as ProxyResponse
 
 DEFAULT_MAX_BODY_SIZE = 64 * 1024
 """The default maximum size in bytes of a body that an adapter reads."""

@@ -11,9 +11,9 @@ from collections.abc import Callable
 import attrs
 
 from meshd.errors import ProtocolError
-from meshd.exchange import TOO_LARGE, Exchange, Next, Reply, Response
 from meshd.protocol.snapshot.filters import BodyLimit
 from meshd.protocol.snapshot.matches import Recorder, Step
+from meshd.request.exchange import TOO_LARGE, Exchange, Next, Reply, Response
 
 
 class BodyLimiter:

@@ -16,7 +16,6 @@ from typing import Any
 import attrs
 
 from meshd.errors import ConfigError
-from meshd.exchange import AnyConnectionFilter, NamedFilter
 from meshd.policy.authz.filter import ConnectionAuthorization, RequestAuthorization
 from meshd.policy.context import FilterContext, Lazy
 from meshd.policy.cors import CrossOrigin, EarlyCrossOrigin
@@ -57,6 +56,7 @@ from meshd.protocol.snapshot.mixer_rules import MixerRules
 from meshd.protocol.snapshot.nginx import NginxLocation
 from meshd.protocol.snapshot.rbac import ConnectionRbac, RbacRules
 from meshd.protocol.snapshot.tracing import Tracing
+from meshd.request.exchange import AnyConnectionFilter, NamedFilter
 from meshd.telemetry.metrics.prometheus import Registry
 
 Factory = Callable[[Any, FilterContext], Any]

@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from meshd.exchange import Exchange, Reply
 from meshd.net.http.headers import ResponseHead
 from meshd.protocol.snapshot.filters import ChallengeResponses
+from meshd.request.exchange import Exchange, Reply
 
 
 class ChallengeResponder:

@@ -8,17 +8,17 @@ from typing import TYPE_CHECKING, Any, Protocol
 
 import attrs
 
-from meshd.filter_state import FilterStateClaim, FilterStateStore, OneProcess, Processes
 from meshd.protocol.snapshot.matches import Recorder, Step
+from meshd.request.filter_state import FilterStateClaim, FilterStateStore, OneProcess, Processes
 from meshd.telemetry.metrics.prometheus import Registry
 
 if TYPE_CHECKING:
-    from meshd.exchange import Exchange, Reply
     from meshd.net.abc import Network, Resolver
     from meshd.net.http.headers import ResponseHead
     from meshd.net.timers import Timers
     from meshd.policy.limits.leases.ledger import LeaseStore
     from meshd.policy.outages import Outages
+    from meshd.request.exchange import Exchange, Reply
 
 
 class Randomness(Protocol):

@@ -19,11 +19,11 @@ configured.
 
 from __future__ import annotations
 
-from meshd.exchange import Exchange, Reply
 from meshd.net.http.headers import Headers, ResponseHead
 from meshd.protocol.snapshot.filters import Cors
 from meshd.protocol.snapshot.matches import MatchKind, StringMatch
 from meshd.protocol.snapshot.matching import Predicate, compile_any
+from meshd.request.exchange import Exchange, Reply
 
 ORIGIN = b"origin"
 VARY = b"vary"

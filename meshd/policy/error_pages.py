@@ -10,7 +10,6 @@ import re
 from collections.abc import Iterable
 from typing import Final
 
-from meshd.exchange import REASON_HEADER, Exchange, Next, Response
 from meshd.net.http.body import whole_body
 from meshd.net.http.headers import Headers, RequestHead, ResponseHead
 from meshd.policy.headers.edits import ResponseEdits, SelectedPages
@@ -18,6 +17,7 @@ from meshd.policy.matchers import compile_conditions
 from meshd.protocol.snapshot.filters import HeaderRule
 from meshd.protocol.snapshot.matching import compile_string
 from meshd.protocol.snapshot.route import RouteMatch
+from meshd.request.exchange import REASON_HEADER, Exchange, Next, Response
 
 _TEXT = b"text/plain"
 _HTML = b"text/html"

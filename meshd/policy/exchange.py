@@ -1,6 +1,7 @@
-"""The names for writing a filter. Public; ``meshd/exchange.py`` defines most of them."""
+"""The names for writing a filter. Public; ``meshd/request/exchange.py`` defines most of them."""
 
-from meshd.exchange import (
+from meshd.policy.context import FilterContext
+from meshd.request.exchange import (
     TOO_LARGE,
     ConnectionFilter,
     ConnectionInfo,
@@ -14,7 +15,6 @@ from meshd.exchange import (
     Subrequest,
     SubrequestResult,
 )
-from meshd.policy.context import FilterContext
 
 # The names of earlier releases.
 Question = Subrequest

@@ -11,11 +11,11 @@ import math
 from collections.abc import Callable
 
 from meshd.errors import ResponseFlag
-from meshd.exchange import Exchange, Next, Reply, Response
 from meshd.net.http.headers import ResponseHead
 from meshd.policy.context import FilterContext, Randomness
 from meshd.protocol.snapshot.filters import Fault, FaultAbort, FaultDelay
 from meshd.protocol.snapshot.matches import Percent
+from meshd.request.exchange import Exchange, Next, Reply, Response
 
 _MILLION = 1_000_000
 

@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from meshd.exchange import Subrequest, SubrequestResult
 from meshd.net.grpc.wire import CallFailed, Code, frame, only_message, raise_for_grpc_status
 from meshd.net.http.headers import Headers, RequestHead
+from meshd.request.exchange import Subrequest, SubrequestResult
 
 
 def grpc_request(cluster: str, host: str, method: str, message: bytes, timeout: float) -> Subrequest:

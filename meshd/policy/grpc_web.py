@@ -14,10 +14,10 @@ import re
 import attrs
 
 from meshd.errors import ProtocolError
-from meshd.exchange import TOO_LARGE, Exchange, Next, Reply, Response
 from meshd.net.http.abc import Body
 from meshd.net.http.headers import Headers
 from meshd.protocol.snapshot.filters import GrpcWeb
+from meshd.request.exchange import TOO_LARGE, Exchange, Next, Reply, Response
 
 _CONTENT_TYPE = b"content-type"
 _WEB = re.compile(rb"application/grpc-web(-text)?(\+[-!#$&^_.+0-9A-Za-z]+)?[ \t]*(?:;.*)?", re.IGNORECASE)

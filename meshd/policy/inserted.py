@@ -9,9 +9,9 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any
 
-from meshd.exchange import Exchange, NamedFilter, Next, Reply, Response, is_async_filter
 from meshd.net.http.headers import ResponseHead
 from meshd.protocol.snapshot.matches import Recorder
+from meshd.request.exchange import Exchange, NamedFilter, Next, Reply, Response, is_async_filter
 
 
 class _ChosenVariants(dict["_Choice", str]):

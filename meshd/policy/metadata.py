@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Mapping
 from typing import Any, Final
 
-from meshd.exchange import Exchange
 from meshd.protocol.snapshot.matching import compile_string
 from meshd.protocol.snapshot.metadata import MetadataMatch
+from meshd.request.exchange import Exchange
 
 TOKENS_NAME: Final = "envoy.filters.http.jwt_authn"
 CLAIMS_KEY: Final = "payload"

@@ -17,13 +17,13 @@ import re
 from collections.abc import Callable
 
 from meshd.errors import ConfigError
-from meshd.exchange import Exchange, Reply
 from meshd.net.http.headers import RequestHead
 from meshd.policy.headers.edits import check_host
 from meshd.protocol.snapshot.matches import MatchKind
 from meshd.protocol.snapshot.matching import host_of, port_of
 from meshd.protocol.snapshot.regex import substitute
 from meshd.protocol.snapshot.route import Redirect, Rewrite, RouteMatch
+from meshd.request.exchange import Exchange, Reply
 
 TargetRewrite = Callable[[bytes], bytes]
 

@@ -12,18 +12,6 @@ from typing import TYPE_CHECKING
 import attrs
 
 from meshd.errors import ConfigError
-from meshd.exchange import (
-    AnyConnectionFilter,
-    ConnectionInfo,
-    Exchange,
-    NamedFilter,
-    Next,
-    Response,
-    SpoolSpace,
-    Subrequest,
-    SubrequestResult,
-)
-from meshd.filter_state import FilterStateClaim
 from meshd.net.http.paths import normalizer
 from meshd.policy.context import FilterContext
 from meshd.policy.outages import Outages
@@ -61,6 +49,18 @@ from meshd.proxy.http.router import (
 )
 from meshd.proxy.http.upload import hold_body
 from meshd.proxy.metrics import ProxyCounters
+from meshd.request.exchange import (
+    AnyConnectionFilter,
+    ConnectionInfo,
+    Exchange,
+    NamedFilter,
+    Next,
+    Response,
+    SpoolSpace,
+    Subrequest,
+    SubrequestResult,
+)
+from meshd.request.filter_state import FilterStateClaim
 from meshd.telemetry import peers
 from meshd.telemetry.metrics.istio import MessageMetrics, TcpMetrics
 from meshd.telemetry.metrics.labels import PackedPeers

@@ -17,8 +17,6 @@ import trio
 
 from meshd.caches import put_or_reset
 from meshd.errors import ConfigError
-from meshd.exchange import AnyConnectionFilter, ConnectionInfo, Exchange, Next, SpoolSpace, Subrequest, SubrequestResult
-from meshd.filter_state import FilterStateClaim
 from meshd.net.abc import Resolver
 from meshd.net.address import Address
 from meshd.net.tcp import Pipes
@@ -34,6 +32,16 @@ from meshd.proxy.http.logins import Logins
 from meshd.proxy.http.router import Router, Selector
 from meshd.proxy.limits import ProxyLimits
 from meshd.proxy.upstream.cluster import Upstream
+from meshd.request.exchange import (
+    AnyConnectionFilter,
+    ConnectionInfo,
+    Exchange,
+    Next,
+    SpoolSpace,
+    Subrequest,
+    SubrequestResult,
+)
+from meshd.request.filter_state import FilterStateClaim
 from meshd.telemetry.metrics.istio import MessageMetrics, TcpMetrics
 from meshd.telemetry.observers import Observers
 

@@ -23,7 +23,6 @@ import attrs
 import trio
 
 from meshd.errors import ConfigError
-from meshd.filter_state import FilterStateClaim, FilterStateStore
 from meshd.net.address import Address
 from meshd.protocol.snapshot.cluster import Cluster, Endpoint, TlsMode, UpstreamTls
 from meshd.protocol.snapshot.listener import FilterChain, Listener
@@ -40,6 +39,7 @@ from meshd.proxy.overload import Overload, PausedExchanges
 from meshd.proxy.tls.provider import CertificateCheck
 from meshd.proxy.upstream.cluster import Upstream
 from meshd.proxy.upstream.clusters import ClusterEndpoints, Upstreams, endpoints_of
+from meshd.request.filter_state import FilterStateClaim, FilterStateStore
 
 if TYPE_CHECKING:
     from meshd.net.timers import Timer

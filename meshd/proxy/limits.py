@@ -15,8 +15,8 @@ from typing import TYPE_CHECKING, Protocol
 
 import attrs
 
-from meshd.exchange import client_address_key
-from meshd.filter_state import OneProcess, Processes
+from meshd.request.exchange import client_address_key
+from meshd.request.filter_state import OneProcess, Processes
 from meshd.units import KIB, MIB, SECONDS
 
 if TYPE_CHECKING:

@@ -15,7 +15,6 @@ from contextlib import contextmanager
 import trio
 
 from meshd.errors import ConfigError, ConnectionLost, ResponseFlag, UpstreamError, no_healthy_upstream_error
-from meshd.exchange import ConnectionInfo
 from meshd.net.address import Address, is_loopback
 from meshd.protocol.snapshot.cluster import Cluster
 from meshd.protocol.snapshot.matches import Direction
@@ -25,6 +24,7 @@ from meshd.proxy.http.request import ProxyExchange
 from meshd.proxy.upstream.cluster import PassthroughUpstream, Upstream
 from meshd.proxy.upstream.endpoint import Host
 from meshd.proxy.upstream.inbound import capture_source
+from meshd.request.exchange import ConnectionInfo
 
 
 def connection_destination(connection: ConnectionInfo) -> Address:

@@ -9,7 +9,6 @@ from collections.abc import Iterable
 from typing import Final
 
 from meshd.errors import ConfigError
-from meshd.exchange import ConnectionInfo
 from meshd.net.address import Address
 from meshd.net.http.headers import RequestHead
 from meshd.protocol.snapshot.addresses import OUTBOUND
@@ -18,6 +17,7 @@ from meshd.protocol.snapshot.matches import Direction
 from meshd.protocol.snapshot.names import parse_cluster_name
 from meshd.proxy.addresses import parse_authority_address
 from meshd.proxy.capture.records import format_ports, similar_services_hint, unreachable_port_reason
+from meshd.request.exchange import ConnectionInfo
 
 BLACKHOLE_CHAIN: Final = "virtualOutbound-blackhole"
 """Istio's name of the filter chain for connections to the outbound port itself that are not HTTP."""

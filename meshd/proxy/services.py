@@ -21,8 +21,6 @@ import attrs
 
 from meshd.caches import put_or_reset
 from meshd.errors import ConfigError, Denied, ResponseFlag
-from meshd.exchange import Reply
-from meshd.filter_state import FilterStateClaim, FilterStateStore
 from meshd.net.address import Address
 from meshd.protocol.snapshot import packs
 from meshd.protocol.snapshot.addresses import VIRTUAL_PREFIX
@@ -46,6 +44,8 @@ from meshd.proxy.config import CompiledListener
 from meshd.proxy.dependencies import UNLOADED, ProxyDependencies
 from meshd.proxy.http.router import CompiledVirtualHost, HostFinder, Selector, not_found
 from meshd.proxy.upstream.clusters import ClusterEndpoints
+from meshd.request.exchange import Reply
+from meshd.request.filter_state import FilterStateClaim, FilterStateStore
 
 _log = logging.getLogger(__name__)
 

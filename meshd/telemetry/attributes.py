@@ -11,10 +11,10 @@ from datetime import UTC, datetime, timedelta
 from typing import Any, Final, NamedTuple
 
 from meshd.errors import ConfigError
-from meshd.exchange import Exchange, client_address, split_address
 from meshd.net.http.headers import Headers
 from meshd.protocol.snapshot.cluster import Peer
 from meshd.protocol.snapshot.matches import Direction
+from meshd.request.exchange import Exchange, client_address, split_address
 from meshd.telemetry.cel.compiler import NoValue, Vocabulary, as_text, compile_cel
 from meshd.telemetry.cel.parser import CelError
 

@@ -19,11 +19,11 @@ from typing import TYPE_CHECKING, Final
 import attrs
 import trio
 
-from meshd.exchange import Exchange
-from meshd.filter_state import FilterStateClaim, FilterStateStore
 from meshd.protocol.snapshot.cluster import Cluster
 from meshd.protocol.snapshot.matches import Direction
 from meshd.protocol.snapshot.root import Telemetry
+from meshd.request.exchange import Exchange
+from meshd.request.filter_state import FilterStateClaim, FilterStateStore
 from meshd.telemetry.metrics.labels import PackedPeers
 from meshd.telemetry.metrics.prometheus import Registry
 

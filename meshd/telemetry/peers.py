@@ -11,8 +11,8 @@ from functools import lru_cache
 
 import attrs
 
-from meshd.exchange import namespace_of
 from meshd.protocol.snapshot.cluster import Peer
+from meshd.request.exchange import namespace_of
 from meshd.text import mask_unprintable
 
 HEADER = b"x-meshd-peer-metadata"

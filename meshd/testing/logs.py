@@ -9,8 +9,8 @@ import attrs
 import trio
 
 from meshd.caches import put_newest
-from meshd.exchange import Exchange
 from meshd.net.address import Address
+from meshd.request.exchange import Exchange
 from meshd.telemetry.observers import Observer
 
 MAX_RECORDS = 10_000

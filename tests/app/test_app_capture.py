@@ -20,7 +20,7 @@ import attrs
 import pytest
 
 from tests.app.envoy.executable import envoy
-from tests.namespaces import PATH, Namespace, connect, make, reason_against, unmake
+from tests.support.system.namespaces import PATH, Namespace, connect, make, reason_against, unmake
 
 pytestmark = pytest.mark.slow
 

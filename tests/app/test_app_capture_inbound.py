@@ -11,8 +11,8 @@ import pytest
 
 from tests.app.envoy.executable import envoy
 from tests.app.test_app_capture import CLIENT, SERVERS, Machines, machines
-from tests.namespaces import PATH
-from tests.programs import until
+from tests.support.system.namespaces import PATH
+from tests.support.system.programs import until
 
 __all__ = ["machines"]
 pytestmark = pytest.mark.slow

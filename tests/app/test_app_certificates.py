@@ -11,10 +11,10 @@ from urllib.request import urlopen
 import pytest
 
 from meshd.units import DAYS
-from tests.certs.pki import make_ca
-from tests.ports import free_port
-from tests.programs import PATIENCE, Waiting, finished
-from tests.programs import running_forked as running
+from tests.support.builders.pki import make_ca
+from tests.support.system.ports import free_port
+from tests.support.system.programs import PATIENCE, Waiting, finished
+from tests.support.system.programs import running_forked as running
 
 pytestmark = pytest.mark.slow
 

@@ -21,9 +21,9 @@ from typing import Any
 import attrs
 import pytest
 
-from tests.certs.pki import DAY, key_to_pem, make_ca
-from tests.ports import free_port
-from tests.programs import Program, Waiting, answering, finished, running, running_forked
+from tests.support.builders.pki import DAY, key_to_pem, make_ca
+from tests.support.system.ports import free_port
+from tests.support.system.programs import Program, Waiting, answering, finished, running, running_forked
 
 pytestmark = pytest.mark.slow
 

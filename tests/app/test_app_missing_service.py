@@ -9,8 +9,8 @@ from typing import Any
 
 import pytest
 
-from tests.ports import free_port
-from tests.programs import Waiting, finished, running
+from tests.support.system.ports import free_port
+from tests.support.system.programs import Waiting, finished, running
 
 pytestmark = pytest.mark.slow
 

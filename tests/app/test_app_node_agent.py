@@ -21,9 +21,9 @@ from meshd.net.address import Address
 from meshd.net.network import open_socket_network
 from meshd.net.timers import Timers
 from tests.app.test_app_processes import MOST_MEMORY, memory
-from tests.programs import finished, running
 from tests.proxy.agent.harness import ControlHarness, snapshot
 from tests.proxy.agent.machine import RATINGS, REVIEWS, Machine
+from tests.support.system.programs import finished, running
 
 pytestmark = pytest.mark.slow
 

@@ -16,9 +16,9 @@ from urllib.request import ProxyHandler, build_opener
 
 import pytest
 
-from tests.packed import filler, resource, route, service
-from tests.ports import free_port
-from tests.programs import PATIENCE, finished, running, until
+from tests.support.builders.packed import filler, resource, route, service
+from tests.support.system.ports import free_port
+from tests.support.system.programs import PATIENCE, finished, running, until
 
 pytestmark = [
     pytest.mark.slow,

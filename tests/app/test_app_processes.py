@@ -14,7 +14,7 @@ from urllib.error import HTTPError
 
 import pytest
 
-from tests.programs import answering, finished_forked, running, running_forked
+from tests.support.system.programs import answering, finished_forked, running, running_forked
 
 QUIET = ("--admin", "off", "--health", "off", "--stats", "off")
 PLAIN = ("sidecar", "--upstream", ":1", "--inbound", "127.0.0.1:0", "--outbound", "127.0.0.1:0")

@@ -15,7 +15,7 @@ from meshd.config.model.mesh import Mesh
 from meshd.config.yaml.loader import Loader
 from meshd.control.sources.files import Store
 from meshd.errors import StartError
-from tests.programs import finished, running
+from tests.support.system.programs import finished, running
 
 IN_STORE = """
 apiVersion: v1

@@ -19,10 +19,10 @@ from meshd.config.kinds.problems import Level
 from meshd.config.model.cache import IncrementalCache
 from meshd.config.model.mesh import Mesh
 from meshd.errors import ConfigError
-from meshd.filter_state import FilterStateStore
 from meshd.net.memory import MemoryNetwork
 from meshd.proxy.compiler import compile_config
 from meshd.proxy.http.headers import RequestIds
+from meshd.request.filter_state import FilterStateStore
 from tests.config.compiler.test_snapshot_golden import FOLDER, RULE, scope_of
 from tests.config.model.documents import LOADER
 from tests.proxy.harness import Harness

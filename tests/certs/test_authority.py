@@ -17,7 +17,7 @@ from meshd.certs.tls.contexts import TlsSettings, mesh_context
 from meshd.certs.x509.ca_keys import MAX_CSR, MIN_BACKDATE, CaMaterial, make_root, request_pin
 from meshd.certs.x509.crypto import LocalKeyMaker, accept, describe, key_to_pem, load_certificates, make_key_and_request
 from meshd.errors import IdentityError
-from tests.certs.pki import REVIEWS, make_ca, to_pem
+from tests.support.builders.pki import REVIEWS, make_ca, to_pem
 
 NOW = 1_800_000_000.0
 DAY = 86400.0

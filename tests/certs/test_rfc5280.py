@@ -25,7 +25,7 @@ from meshd.certs.authority import CertificateAuthority, Subject
 from meshd.certs.x509.ca_keys import CaMaterial, backdate_root, make_root
 from meshd.certs.x509.crypto import extension, load_certificates, make_key_and_request, start_certificate
 from meshd.control.ca.serials import machine_prefix
-from tests.certs.pki import DAY, REVIEWS, key_to_pem, make_ca, to_pem
+from tests.support.builders.pki import DAY, REVIEWS, key_to_pem, make_ca, to_pem
 
 pytestmark = [pytest.mark.slow, pytest.mark.skipif(not shutil.which("openssl"), reason="openssl is not installed")]
 

@@ -16,7 +16,7 @@ from meshd.certs.spiffe.svid import SecretMaterial
 from meshd.certs.storage import Keystore
 from meshd.errors import ConfigError
 from meshd.net.handover import TransferableResources
-from tests.certs.pki import REVIEWS, make_ca
+from tests.support.builders.pki import REVIEWS, make_ca
 
 IDENTITY = make_ca().issue(REVIEWS)
 

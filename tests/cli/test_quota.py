@@ -12,8 +12,8 @@ from meshd.cli.commands import build_application
 from meshd.errors import ConfigError, StartError
 from meshd.protocol.messages.proxy import read, write
 from meshd.protocol.messages.quota import Consumption, QuotaRequest, QuotaRow, QuotasResponse
-from tests.consoles import Console
-from tests.programs import environment
+from tests.support.fakes.console import Console
+from tests.support.system.programs import environment
 
 
 @pytest.mark.parametrize(

@@ -35,8 +35,8 @@ import attrs
 import trustme
 
 from tests.app.envoy.executable import envoy
-from tests.ports import free_port
-from tests.programs import PATIENCE, running, until
+from tests.support.system.ports import free_port
+from tests.support.system.programs import PATIENCE, running, until
 
 HOST = "site.test"
 BACKEND = "outbound|80||backend.test"

@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 
 from tests.interop.street import LOOPBACK
-from tests.ports import free_port
+from tests.support.system.ports import free_port
 
 NGINX = """
 daemon off; master_process off; pid {home}/pid; error_log {home}/errors;

@@ -25,9 +25,9 @@ from meshd.protocol.snapshot.root import Snapshot
 from meshd.proxy.addresses import Binding, Bindings
 from meshd.proxy.tls.handshakes import TlsKeys
 from meshd.proxy.tls.provider import MeshTls
-from tests.certs.pki import RATINGS, REVIEWS, TestCa, make_ca
 from tests.proxy.harness import Harness
-from tests.proxy.snapshots import MUTUAL, assemble, cluster, endpoint, forward, inbound, outbound, route
+from tests.support.builders.pki import RATINGS, REVIEWS, TestCa, make_ca
+from tests.support.builders.snapshots import MUTUAL, assemble, cluster, endpoint, forward, inbound, outbound, route
 
 LOOPBACK = "127.0.0.1"
 WEB = "kubernetes://web"

@@ -16,9 +16,9 @@ from typing import Any
 import grpc
 import pytest
 
-from tests import programs
 from tests.interop.envoy import http_listener, listener
 from tests.interop.envoy import running as envoy
+from tests.support.system import programs
 from tests.telemetry.collectors.messages import read_entries, read_records
 
 pytestmark = pytest.mark.slow

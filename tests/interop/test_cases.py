@@ -13,7 +13,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.programs import environment
+from tests.support.system.programs import environment
 
 ROOT = Path(os.environ.get("MESHD_CASES") or Path(__file__).parents[3] / "shared" / "cases")
 CASES = sorted(ROOT.glob("*/run.sh"))

@@ -8,9 +8,9 @@ from collections.abc import Iterator, Mapping
 import attrs
 import pytest
 
-from meshd.exchange import Exchange
 from meshd.net.http.headers import Headers, RequestHead
 from meshd.policy.authz.filter import RequestAuthorization
+from meshd.request.exchange import Exchange
 from tests.interop.envoy import FILTERS, http_listener, running
 from tests.interop.test_envoy_routing import MODES as NORMALIZING
 from tests.interop.test_envoy_routing import ask

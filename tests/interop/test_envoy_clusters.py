@@ -26,16 +26,26 @@ from meshd.protocol.snapshot.listener import (
 from meshd.protocol.snapshot.matches import Direction
 from meshd.protocol.snapshot.root import Snapshot
 from meshd.protocol.snapshot.route import DirectResponse
-from tests.certs.pki import RATINGS, REVIEWS, make_ca, make_crl
 from tests.config.compiler.rendering import compiled
 from tests.config.compiler.test_snapshot_golden import FOLDER, RULE, scope_of
-from tests.fakes import FakeClient, FakeUpstream
 from tests.interop.agreement.playing import Calling
 from tests.interop.envoy import running
 from tests.interop.street import LOOPBACK, MESH_TLS, Holder, Secret, Street
 from tests.interop.translated import calling, clusters_of, serving
 from tests.proxy.harness import Harness
-from tests.proxy.snapshots import MUTUAL, assemble, cluster, endpoint, forward, gateway, outbound, route, table
+from tests.support.builders.pki import RATINGS, REVIEWS, make_ca, make_crl
+from tests.support.builders.snapshots import (
+    MUTUAL,
+    assemble,
+    cluster,
+    endpoint,
+    forward,
+    gateway,
+    outbound,
+    route,
+    table,
+)
+from tests.support.fakes.backends import FakeClient, FakeUpstream
 
 pytestmark = pytest.mark.slow
 

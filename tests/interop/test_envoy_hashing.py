@@ -11,7 +11,6 @@ from contextlib import ExitStack
 import attrs
 import pytest
 
-from meshd.exchange import ConnectionInfo, Exchange
 from meshd.net.address import Address
 from meshd.net.http.headers import Headers, RequestHead
 from meshd.protocol.snapshot.cluster import Cluster, Endpoint, HashCookie, Hashing, HashTable
@@ -20,6 +19,7 @@ from meshd.proxy.upstream.affinity import new_cookies
 from meshd.proxy.upstream.balancer import RequestSource
 from meshd.proxy.upstream.hashing import ConsistentHashBalancer
 from meshd.proxy.upstream.hosts import Members
+from meshd.request.exchange import ConnectionInfo, Exchange
 from tests.interop.envoy import FILTERS, http_listener, listener, running
 
 pytestmark = pytest.mark.slow

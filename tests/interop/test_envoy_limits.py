@@ -15,7 +15,6 @@ from pathlib import Path
 import grpc
 import pytest
 
-from meshd.exchange import Exchange
 from meshd.net.http.headers import Headers, RequestHead
 from meshd.policy.context import FilterContext
 from meshd.policy.limits.filter import RateLimiter
@@ -36,6 +35,7 @@ from meshd.protocol.snapshot.matches import MatchKind, StringMatch
 from meshd.proxy.envoy.filters.chain import http_filters, table_filters
 from meshd.proxy.envoy.grpc import CLUSTER_SUFFIX
 from meshd.proxy.envoy.values import Json, typed
+from meshd.request.exchange import Exchange
 from tests.interop.envoy import FILTERS, http_listener, running
 from tests.interop.test_envoy_rate_limits import cluster
 from tests.policy.subjects import connection

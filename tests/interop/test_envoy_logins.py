@@ -10,11 +10,11 @@ import pytest
 from meshd.net.address import Address
 from meshd.net.network import SocketNetwork
 from meshd.net.poller import EdgePoller
-from tests.fakes import FakeUpstream
 from tests.interop.envoy import running
 from tests.interop.local_replies.sides import static_resources
-from tests.intranet import Intranet, User
-from tests.proxy.snapshots import forward, gateway, route
+from tests.support.builders.snapshots import forward, gateway, route
+from tests.support.fakes.backends import FakeUpstream
+from tests.support.fakes.intranet import Intranet, User
 
 pytestmark = pytest.mark.slow
 

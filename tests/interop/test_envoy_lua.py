@@ -15,9 +15,9 @@ from pathlib import Path
 import pytest
 import trustme
 
-from tests import programs
 from tests.interop import envoy
-from tests.ports import free_port
+from tests.support.system import programs
+from tests.support.system.ports import free_port
 
 pytestmark = pytest.mark.slow
 

@@ -14,7 +14,6 @@ import pytest
 
 from meshd.config.compiler.policies.authz import compile_authorization, policies_for
 from meshd.config.model.mesh import Mesh
-from meshd.exchange import ConnectionInfo, Exchange, namespace_of
 from meshd.net.address import Address
 from meshd.net.http.headers import Headers, RequestHead
 from meshd.policy.authz.filter import ConnectionAuthorization, RequestAuthorization
@@ -22,10 +21,11 @@ from meshd.protocol.snapshot.filters import Authorization
 from meshd.proxy.envoy.filters.chain import http_filters, network_filters, upstream_connect_options
 from meshd.proxy.envoy.filters.rbac import ConnectionOrigin
 from meshd.proxy.envoy.values import Json
-from tests.certs.pki import TestCa, make_ca
+from meshd.request.exchange import ConnectionInfo, Exchange, namespace_of
 from tests.config.model.documents import documents
 from tests.interop.envoy import FILTERS, http_listener, listener, running
 from tests.policy.subjects import connection
+from tests.support.builders.pki import TestCa, make_ca
 
 pytestmark = pytest.mark.slow
 

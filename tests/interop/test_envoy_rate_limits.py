@@ -18,9 +18,9 @@ import pytest
 
 from meshd.policy.limits.service import MESSAGES as M
 from meshd.policy.limits.service import METHOD
-from tests import programs
 from tests.interop.envoy import FILTERS, http_listener
 from tests.interop.envoy import running as envoy
+from tests.support.system import programs
 
 pytestmark = pytest.mark.slow
 

@@ -9,13 +9,13 @@ from collections.abc import Iterator
 import pytest
 
 from meshd.errors import ProtocolError
-from meshd.exchange import Reply
 from meshd.net.http.headers import Headers, RequestHead
 from meshd.net.http.paths import normalizer
 from meshd.protocol.snapshot.listener import HttpManager
 from meshd.protocol.snapshot.matches import HeaderMatch, MatchKind, StringMatch
 from meshd.protocol.snapshot.route import DirectResponse, Redirect, RouteMatch
 from meshd.proxy.http.router import RouteEntry, Router
+from meshd.request.exchange import Reply
 from tests.interop.envoy import http_listener, running
 from tests.proxy.routing import exact, exchange, route, table
 

@@ -11,7 +11,6 @@ import attrs
 import pytest
 
 from meshd.config.compiler.policies.authz import principal_match
-from meshd.exchange import Exchange, HeadFilter
 from meshd.net.http.headers import Headers, RequestHead
 from meshd.policy.authz.filter import RequestAuthorization
 from meshd.policy.context import FilterContext
@@ -28,6 +27,7 @@ from meshd.protocol.snapshot.filters import (
 )
 from meshd.protocol.snapshot.matches import MatchKind, StringMatch
 from meshd.proxy.envoy.filters.chain import http_filters
+from meshd.request.exchange import Exchange, HeadFilter
 from tests.interop.envoy import FILTERS, http_listener, running
 from tests.policy.signing import Signer
 from tests.policy.subjects import connection

@@ -14,7 +14,7 @@ import pytest
 from meshd.protocol.snapshot.cluster import BackendUtilization, Cluster, Endpoint, EndpointGroup
 from meshd.protocol.snapshot.root import Snapshot
 from tests.interop.translated import calling
-from tests.programs import PATIENCE
+from tests.support.system.programs import PATIENCE
 
 pytestmark = pytest.mark.slow
 

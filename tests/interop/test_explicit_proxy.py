@@ -19,8 +19,8 @@ from meshd.errors import ConnectionLost
 from meshd.protocol.snapshot.cluster import Tunnel
 from tests.interop.servers import find, listening
 from tests.interop.street import LOOPBACK, Street
-from tests.ports import free_port
-from tests.proxy.snapshots import NODE, cluster, tcp
+from tests.support.builders.snapshots import NODE, cluster, tcp
+from tests.support.system.ports import free_port
 
 PATIENCE = 120.0
 

@@ -18,7 +18,7 @@ from meshd.protocol.snapshot.listener import DownstreamTls
 from meshd.protocol.snapshot.route import DirectResponse, RetryPolicy
 from tests.interop.street import LOOPBACK, WEB_TLS, Street
 from tests.proxy.harness import Harness
-from tests.proxy.snapshots import cluster, forward, gateway, route
+from tests.support.builders.snapshots import cluster, forward, gateway, route
 
 pytestmark = pytest.mark.slow
 

@@ -13,9 +13,9 @@ import trio
 from meshd.protocol.snapshot.listener import DownstreamTls
 from tests.interop.servers import find, listening, nginx
 from tests.interop.street import LOOPBACK, WEB_TLS, Street
-from tests.ports import free_port
 from tests.proxy.harness import Harness
-from tests.proxy.snapshots import forward, gateway, route
+from tests.support.builders.snapshots import forward, gateway, route
+from tests.support.system.ports import free_port
 
 pytestmark = pytest.mark.slow
 

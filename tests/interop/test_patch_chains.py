@@ -31,7 +31,7 @@ from tests.interop.patch_rig import (
 )
 from tests.interop.test_patch_settings import RBAC, REQUEST, access, block, header, named, policy, script, until_closed
 from tests.interop.test_patched_filters import typed
-from tests.programs import until
+from tests.support.system.programs import until
 
 pytestmark = [
     pytest.mark.slow,

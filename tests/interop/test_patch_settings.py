@@ -54,7 +54,7 @@ from tests.interop.test_patched_filters import (
     per_filter,
     typed,
 )
-from tests.programs import PATIENCE, until
+from tests.support.system.programs import PATIENCE, until
 
 pytestmark = [
     pytest.mark.slow,

@@ -27,9 +27,9 @@ import yaml
 
 from meshd.policy.ext_authz import grpc as authorization
 from meshd.policy.limits import service as limits
-from tests import programs
 from tests.interop.envoy import FILTERS, http_listener, running
 from tests.policy.signing import Signer
+from tests.support.system import programs
 
 pytestmark = pytest.mark.slow
 

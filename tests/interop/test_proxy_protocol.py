@@ -10,9 +10,9 @@ import pytest
 
 from tests.interop.servers import find, listening, nginx
 from tests.interop.street import LOOPBACK, Street
-from tests.ports import free_port
 from tests.proxy.harness import Harness
-from tests.proxy.snapshots import cluster, forward, gateway, route, tcp
+from tests.support.builders.snapshots import cluster, forward, gateway, route, tcp
+from tests.support.system.ports import free_port
 
 pytestmark = pytest.mark.slow
 

@@ -13,7 +13,7 @@ from tests.app.envoy.executable import envoy
 from tests.app.envoy.test_envoy_mesh import QUIET, WHERE, app, call, outbound, put  # noqa: F401 - a fixture
 from tests.config.compiler.test_refusals import ACCEPTED, RBAC, envoy_filter, login, patch
 from tests.interop.releases import released
-from tests.programs import PATIENCE, finished, running, until
+from tests.support.system.programs import PATIENCE, finished, running, until
 
 pytestmark = [
     pytest.mark.slow,

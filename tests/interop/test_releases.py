@@ -25,7 +25,7 @@ import pytest
 from tests.interop.releases import released
 from tests.journeys.test_backup_and_uninstall import Machine, blocks, server
 from tests.journeys.test_quickstart import place  # noqa: F401 - a fixture
-from tests.programs import PATIENCE, until
+from tests.support.system.programs import PATIENCE, until
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]
 

@@ -17,11 +17,11 @@ from meshd.protocol.snapshot.cluster import TlsMode, UpstreamTls
 from meshd.protocol.snapshot.listener import DownstreamTls, FilterChain, FilterChainMatch, Listener, TcpProxy
 from meshd.protocol.snapshot.matches import Direction
 from meshd.protocol.snapshot.route import DirectResponse
-from tests.certs.pki import make_ca, make_crl
 from tests.interop.servers import find, nginx
 from tests.interop.street import LOOPBACK, WEB, WEB_TLS, Secret, Street
 from tests.proxy.harness import Harness
-from tests.proxy.snapshots import assemble, cluster, forward, gateway, route
+from tests.support.builders.pki import make_ca, make_crl
+from tests.support.builders.snapshots import assemble, cluster, forward, gateway, route
 
 PATIENCE = 120.0
 SECURE = """

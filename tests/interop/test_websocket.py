@@ -33,7 +33,7 @@ from meshd.protocol.snapshot.listener import DownstreamTls
 from tests.interop.street import LOOPBACK, WEB_TLS, Street
 from tests.net.http.h2.peers import Peer
 from tests.proxy.harness import Harness, active_requests
-from tests.proxy.snapshots import cluster, forward, gateway, route
+from tests.support.builders.snapshots import cluster, forward, gateway, route
 
 PATIENCE = 60.0
 """Seconds for anything on a busy machine."""

@@ -26,10 +26,10 @@ from meshd.certs.workload_api.server import WorkloadApiServer, open_socket
 from meshd.certs.x509.roots import der
 from meshd.net.timers import Timers
 from meshd.protocol.messages.node import Selectors
-from tests import programs
 from tests.certs.workload_api.fakes import BATCH, OURS, PARTNER, WEB, Ring
 from tests.interop.envoy import running
 from tests.interop.street import Street
+from tests.support.system import programs
 
 pytestmark = pytest.mark.slow
 

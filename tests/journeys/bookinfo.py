@@ -10,7 +10,7 @@ import trio
 
 from meshd.errors import MeshdError
 from meshd.testing import Action, Answer, Gateway, Mesh, Received, Service, respond
-from tests.corpus import corpus_path
+from tests.support.builders.corpus import corpus_path
 
 NETWORKING = "istio/samples/bookinfo/networking"
 PATIENCE = 10.0

@@ -9,8 +9,8 @@ import subprocess
 from collections.abc import Collection
 from pathlib import Path
 
-from tests.ports import free_port
-from tests.programs import PATIENCE, Waiting
+from tests.support.system.ports import free_port
+from tests.support.system.programs import PATIENCE, Waiting
 
 DOCS = Path(__file__).parents[2] / "docs"
 STEP = re.compile(

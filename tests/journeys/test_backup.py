@@ -9,9 +9,9 @@ import pytest
 
 from meshd.app.control.backup.archive import unpack
 from meshd.control.kubernetes.definitions.resources import DEFINED_KINDS, definition
-from tests.clusters import kubernetes, needs_kubernetes
-from tests.etcd_server import etcd, needs_etcd
-from tests.programs import finished_forked, running_forked, until
+from tests.support.servers.etcd import etcd, needs_etcd
+from tests.support.servers.kubernetes import kubernetes, needs_kubernetes
+from tests.support.system.programs import finished_forked, running_forked, until
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]
 

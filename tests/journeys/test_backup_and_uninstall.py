@@ -27,8 +27,8 @@ import pytest
 
 from tests.journeys.pages import DOCS, run, start
 from tests.journeys.test_quickstart import place  # noqa: F401 - a fixture
-from tests.ports import free_port
-from tests.programs import PATIENCE
+from tests.support.system.ports import free_port
+from tests.support.system.programs import PATIENCE
 
 pytestmark = [
     pytest.mark.slow,

@@ -12,8 +12,8 @@ from tests.interop.servers import haproxy, nginx
 from tests.journeys.example_mesh import command, page, play_in_example_mesh, rules, save
 from tests.journeys.pages import example
 from tests.journeys.test_quickstart import place  # noqa: F401 - a fixture
-from tests.ports import free_port
-from tests.programs import PATIENCE
+from tests.support.system.ports import free_port
+from tests.support.system.programs import PATIENCE
 
 pytestmark = pytest.mark.slow
 

@@ -8,8 +8,8 @@ from collections import Counter
 import pytest
 
 from meshd.testing import AccessRecord, Mesh, ProxyProcess
-from tests.corpus import corpus_path
 from tests.journeys.bookinfo import NETWORKING, Bookinfo, open_bookinfo
+from tests.support.builders.corpus import corpus_path
 
 pytestmark = pytest.mark.slow
 

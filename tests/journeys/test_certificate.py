@@ -19,7 +19,7 @@ from meshd.control.ca.bans import IDENTITY, Ban, Bans
 from meshd.errors import MeshdError, StartError
 from meshd.net.tls.connection import wrap_client
 from meshd.testing import Mesh, Workload, open_mesh, respond
-from tests.certs.pki import load_ca, make_ca, make_crl
+from tests.support.builders.pki import load_ca, make_ca, make_crl
 
 pytestmark = pytest.mark.slow
 

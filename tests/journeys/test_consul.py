@@ -9,11 +9,11 @@ from pathlib import Path
 
 import pytest
 
-from tests.consul_agent import PROGRAM, consul, needs_consul
 from tests.journeys.pages import DOCS, play, steps
 from tests.journeys.test_quickstart import place  # noqa: F401 - a fixture
-from tests.ports import free_port
-from tests.programs import PATIENCE, finished, running, until
+from tests.support.servers.consul import PROGRAM, consul, needs_consul
+from tests.support.system.ports import free_port
+from tests.support.system.programs import PATIENCE, finished, running, until
 
 pytestmark = pytest.mark.slow
 

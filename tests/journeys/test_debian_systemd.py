@@ -16,9 +16,9 @@ import attrs
 import pytest
 from packaging.requirements import Requirement
 
-from tests.containers import container
 from tests.journeys.test_debian_package import reason_against
 from tests.project.test_release import RELEASE, ROOT
+from tests.support.system.containers import container
 from tools.artefacts import deb
 
 SYSTEMD = Path("/lib/systemd/systemd")

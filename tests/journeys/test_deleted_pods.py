@@ -8,10 +8,10 @@ from pathlib import Path
 
 import pytest
 
-from tests.clusters import kubernetes, needs_kubernetes
 from tests.journeys.test_kubernetes_store import SERVICES, control_account, get
-from tests.ports import free_port
-from tests.programs import running, until
+from tests.support.servers.kubernetes import kubernetes, needs_kubernetes
+from tests.support.system.ports import free_port
+from tests.support.system.programs import running, until
 
 pytestmark = [pytest.mark.slow, pytest.mark.long, pytest.mark.timeout(300), needs_kubernetes]
 

@@ -6,10 +6,10 @@ from pathlib import Path
 
 import pytest
 
-from tests.etcd_server import etcd, needs_etcd
 from tests.journeys.test_kubernetes_store import get, until
-from tests.ports import free_port
-from tests.programs import answering, finished, running
+from tests.support.servers.etcd import etcd, needs_etcd
+from tests.support.system.ports import free_port
+from tests.support.system.programs import answering, finished, running
 
 pytestmark = pytest.mark.slow
 

@@ -24,7 +24,7 @@ from tests.journeys.example_mesh import (
 )
 from tests.journeys.pages import example
 from tests.journeys.test_quickstart import place  # noqa: F401 - a fixture
-from tests.programs import finished, running_forked, until
+from tests.support.system.programs import finished, running_forked, until
 
 pytestmark = [
     pytest.mark.slow,

@@ -11,10 +11,10 @@ from pathlib import Path
 
 import pytest
 
-from tests.etcd_server import etcd, needs_etcd
 from tests.journeys.pages import DOCS, run, start, stop
 from tests.journeys.test_quickstart import place  # noqa: F401 - a fixture
-from tests.programs import answering
+from tests.support.servers.etcd import etcd, needs_etcd
+from tests.support.system.programs import answering
 
 TEXT = "".join((DOCS / "operate" / page).read_text(encoding="utf-8") for page in ("high-availability.md", "etcd.md"))
 QUIET = " --listen 127.0.0.1:0 --console 127.0.0.1:0"

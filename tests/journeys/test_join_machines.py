@@ -23,8 +23,8 @@ import pytest
 from meshd.cli.join.units import plan_sidecar
 from meshd.net.address import Address
 from tests.journeys.pages import DOCS, run, start
-from tests.namespaces import PATH, Namespace, connect, make, reason_against, unmake
-from tests.programs import PATIENCE, environment, until
+from tests.support.system.namespaces import PATH, Namespace, connect, make, reason_against, unmake
+from tests.support.system.programs import PATIENCE, environment, until
 
 BLOCK = re.compile(
     r"^(?:Save this as \*\*(?P<file>[^*]+)\*\* on the (?P<place>first|second) machine[^\n]*\n\n)?"

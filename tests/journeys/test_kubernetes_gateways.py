@@ -16,11 +16,11 @@ from urllib.error import HTTPError
 import pytest
 import yaml
 
-from tests.clusters import Cluster, kubernetes, needs_kubernetes
 from tests.journeys.test_kubernetes_status import conditions, written
 from tests.journeys.test_kubernetes_store import _created, until
-from tests.ports import free_port
-from tests.programs import Program, running
+from tests.support.servers.kubernetes import Cluster, kubernetes, needs_kubernetes
+from tests.support.system.ports import free_port
+from tests.support.system.programs import Program, running
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(400), needs_kubernetes]
 

@@ -8,9 +8,9 @@ from typing import Any
 
 import pytest
 
-from tests.clusters import Cluster, kubernetes, needs_kubernetes
-from tests.ports import free_port
-from tests.programs import finished, running
+from tests.support.servers.kubernetes import Cluster, kubernetes, needs_kubernetes
+from tests.support.system.ports import free_port
+from tests.support.system.programs import finished, running
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(300), needs_kubernetes]
 

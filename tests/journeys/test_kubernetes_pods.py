@@ -10,11 +10,11 @@ from pathlib import Path
 
 import pytest
 
-from tests.clusters import Cluster, kubernetes, needs_kubernetes
 from tests.journeys.test_kubernetes_store import control_account, get, killed, sources, until
-from tests.namespaces import alone_with
-from tests.ports import free_port
-from tests.programs import finished, running
+from tests.support.servers.kubernetes import Cluster, kubernetes, needs_kubernetes
+from tests.support.system.namespaces import alone_with
+from tests.support.system.ports import free_port
+from tests.support.system.programs import finished, running
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(300), needs_kubernetes]
 

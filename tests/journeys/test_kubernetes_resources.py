@@ -11,11 +11,11 @@ from urllib.error import HTTPError
 
 import pytest
 
-from tests.clusters import PODS, Cluster, kubernetes, needs_kubernetes
 from tests.journeys.test_kubernetes_status import API, HERE, QUIET, status, written
 from tests.journeys.test_kubernetes_store import control_account, get, route
-from tests.ports import free_port
-from tests.programs import running, until
+from tests.support.servers.kubernetes import PODS, Cluster, kubernetes, needs_kubernetes
+from tests.support.system.ports import free_port
+from tests.support.system.programs import running, until
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(400), needs_kubernetes]
 

@@ -7,10 +7,10 @@ from typing import Any
 
 import pytest
 
-from tests.clusters import Cluster, kubernetes, needs_kubernetes
-from tests.corpus import corpus_path
 from tests.journeys.test_kubernetes_store import _created, apply, control_account, until
-from tests.programs import running
+from tests.support.builders.corpus import corpus_path
+from tests.support.servers.kubernetes import Cluster, kubernetes, needs_kubernetes
+from tests.support.system.programs import running
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(300), needs_kubernetes]
 

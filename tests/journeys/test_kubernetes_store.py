@@ -17,9 +17,9 @@ from urllib.request import ProxyHandler, build_opener
 import pytest
 import yaml
 
-from tests.clusters import Cluster, kubernetes, needs_kubernetes
-from tests.ports import free_port
-from tests.programs import finished, running, until
+from tests.support.servers.kubernetes import Cluster, kubernetes, needs_kubernetes
+from tests.support.system.ports import free_port
+from tests.support.system.programs import finished, running, until
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(300), needs_kubernetes]
 

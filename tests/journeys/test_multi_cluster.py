@@ -22,12 +22,12 @@ import attrs
 import pytest
 import yaml
 
-from tests.clusters import Cluster, kubernetes, needs_kubernetes
 from tests.journeys.test_kubernetes_pods import application
 from tests.journeys.test_kubernetes_store import get, killed, sources, until
-from tests.namespaces import alone_with
-from tests.ports import free_port
-from tests.programs import environment, finished, running
+from tests.support.servers.kubernetes import Cluster, kubernetes, needs_kubernetes
+from tests.support.system.namespaces import alone_with
+from tests.support.system.ports import free_port
+from tests.support.system.programs import environment, finished, running
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(900), needs_kubernetes]
 
@@ -112,7 +112,7 @@ class Shell:
         (home / "bin").mkdir()
         # Without this directory in its PATH, our `helm` finds the real one.
         path = os.environ["PATH"]
-        for program, command in {"meshd": "-m meshd", "helm": f"{ROOT}/tests/helm.py"}.items():
+        for program, command in {"meshd": "-m meshd", "helm": f"{ROOT}/tests/support/system/helm.py"}.items():
             (home / "bin" / program).write_text(f'#!/bin/sh\nPATH="{path}" exec {sys.executable} {command} "$@"\n')
             (home / "bin" / program).chmod(0o755)
         (home / "examples").symlink_to(ROOT / "examples")

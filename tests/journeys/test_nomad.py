@@ -15,11 +15,11 @@ from pathlib import Path
 
 import pytest
 
-from tests.containers import container
 from tests.journeys.pages import DOCS, STEP, start, stop
 from tests.journeys.test_join_machines import ROOT, Machine
-from tests.namespaces import make, reason_against, unmake
-from tests.programs import until
+from tests.support.system.containers import container
+from tests.support.system.namespaces import make, reason_against, unmake
+from tests.support.system.programs import until
 
 NOMAD = os.environ.get("MESHD_NOMAD") or shutil.which("nomad") or ""
 REASON = reason_against(rules=False) or ("" if NOMAD else "needs nomad")

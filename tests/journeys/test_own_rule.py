@@ -8,8 +8,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.ports import free_port
-from tests.programs import answering, running_forked, until
+from tests.support.system.ports import free_port
+from tests.support.system.programs import answering, running_forked, until
 
 pytestmark = pytest.mark.slow
 

@@ -9,8 +9,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.forked_commands import script
 from tests.journeys.pages import DOCS, play, steps
+from tests.support.system.forked_commands import script
 
 ROOT = DOCS.parent
 PORTS = ("8081", "8082", "15101")

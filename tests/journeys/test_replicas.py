@@ -19,10 +19,10 @@ from urllib.request import HTTPSHandler, ProxyHandler, Request, build_opener
 import pytest
 
 from meshd.certs.x509.crypto import make_key_and_request
-from tests.etcd_server import Etcd, etcd, needs_etcd
 from tests.journeys.test_kubernetes_store import until
-from tests.ports import free_port
-from tests.programs import Program, finished, running
+from tests.support.servers.etcd import Etcd, etcd, needs_etcd
+from tests.support.system.ports import free_port
+from tests.support.system.programs import Program, finished, running
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(300), needs_etcd]
 

@@ -23,9 +23,9 @@ from meshd.testing import Mesh
 from tests.config.model.documents import documents
 from tests.config.validation.cases import problem_lines
 from tests.journeys.pages import example
-from tests.programs import answering, running
 from tests.proxy.harness import Harness
-from tests.proxy.snapshots import gateway, route
+from tests.support.builders.snapshots import gateway, route
+from tests.support.system.programs import answering, running
 
 pytestmark = pytest.mark.slow
 

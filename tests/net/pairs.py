@@ -16,7 +16,7 @@ from meshd.net.memory import MemoryNetwork
 from meshd.net.network import SocketNetwork
 from meshd.net.poller import EdgePoller, LevelPoller
 from meshd.net.tls.connection import wrap_client, wrap_server
-from tests.certs.pki import RATINGS, REVIEWS, make_ca
+from tests.support.builders.pki import RATINGS, REVIEWS, make_ca
 
 NETWORKS = ("memory", "sockets-epoll", "sockets-fallback")
 KINDS = (*NETWORKS, "tls")

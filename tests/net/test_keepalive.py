@@ -8,7 +8,7 @@ import sys
 
 import pytest
 
-from tests.namespaces import PATH, reason_against
+from tests.support.system.namespaces import PATH, reason_against
 
 REASON = reason_against()
 pytestmark = [pytest.mark.slow, pytest.mark.skipif(bool(REASON), reason=REASON)]
@@ -18,7 +18,7 @@ import contextlib, socket, subprocess, attrs, trio
 from meshd.net.network import open_socket_network
 from meshd.protocol.snapshot.matches import Direction
 from tests.proxy.harness import Harness
-from tests.proxy.snapshots import tcp
+from tests.support.builders.snapshots import tcp
 
 subprocess.run("ip link set lo up", shell=True, check=True)
 server = socket.create_server(("127.0.0.1", 5432))

@@ -20,8 +20,8 @@ from meshd.net.linux import (
     original_destination,
     parse_sockaddr,
 )
-from tests.namespaces import PATH, reason_against
-from tests.programs import PATIENCE
+from tests.support.system.namespaces import PATH, reason_against
+from tests.support.system.programs import PATIENCE
 
 WHY_NOT = reason_against()
 

@@ -9,7 +9,7 @@ import pytest
 
 from meshd.net.address import Address
 from meshd.net.linux import is_listening
-from tests.ports import free_port
+from tests.support.system.ports import free_port
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="asks Linux")
 

@@ -11,7 +11,7 @@ import pytest
 
 from meshd.certs.workload_api.server import ServerLimits
 from meshd.control.api.listener import ServingLimits
-from tests.programs import answering, running, until
+from tests.support.system.programs import answering, running, until
 
 QUIET = ("--admin", "off", "--health", "off", "--stats", "off")
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="reads the limits of other processes")

@@ -10,7 +10,7 @@ import pytest
 from meshd.cli.capture.command import pod_config
 from meshd.net.sources import IPV4_SOURCES, IPV6_SOURCES, ForeignSource
 from meshd.proxy.capture.iptables import SOURCE, plan
-from tests.namespaces import namespace
+from tests.support.system.namespaces import namespace
 
 __all__ = ["namespace"]
 

@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from meshd.exchange import ConnectionInfo, Exchange
 from meshd.net.address import Address
 from meshd.net.http.headers import Headers, RequestHead
 from meshd.protocol.snapshot.matches import Direction
+from meshd.request.exchange import ConnectionInfo, Exchange
 
 
 def connection(**changes: object) -> ConnectionInfo:

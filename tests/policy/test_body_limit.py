@@ -6,9 +6,9 @@ import pytest
 import trio
 
 from meshd.protocol.snapshot.filters import BodyLimit
-from tests.fakes import answer
 from tests.proxy.harness import Harness
-from tests.proxy.snapshots import cluster, forward, gateway, route
+from tests.support.builders.snapshots import cluster, forward, gateway, route
+from tests.support.fakes.backends import answer
 
 A = "10.0.0.1:9080"
 

@@ -10,7 +10,6 @@ import typing
 import pytest
 
 from meshd.errors import ConfigError
-from meshd.exchange import is_async_filter
 from meshd.policy import chain
 from meshd.policy.authz.filter import ConnectionAuthorization, RequestAuthorization
 from meshd.policy.chain import FILTERS, Lazy, build_connection_filters, build_filters
@@ -19,6 +18,7 @@ from meshd.policy.faults import Abort, Delay
 from meshd.policy.headers.edits import HeaderEdits
 from meshd.protocol.snapshot.filters import Authorization, Fault, FaultAbort, FaultDelay, FilterSpec, HeaderEdit
 from meshd.protocol.snapshot.matches import Percent
+from meshd.request.exchange import is_async_filter
 
 CONTEXT = FilterContext(random.Random(1))
 FAULT = Fault(FaultDelay(1.0, Percent(1)), FaultAbort(Percent(1), http_status=500))

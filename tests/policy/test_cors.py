@@ -6,13 +6,13 @@ import attrs
 import pytest
 
 from meshd.errors import ConfigError
-from meshd.exchange import Exchange
 from meshd.net.http.headers import Headers, ResponseHead
 from meshd.policy.chain import build_filters
 from meshd.policy.context import FilterContext
 from meshd.policy.cors import CrossOrigin
 from meshd.protocol.snapshot.filters import Cors
 from meshd.protocol.snapshot.matches import MatchKind, StringMatch
+from meshd.request.exchange import Exchange
 from tests.policy.subjects import exchange
 
 FRIEND = "https://friend.example.com"

@@ -8,10 +8,10 @@ import trio
 from meshd.protocol.snapshot.filters import Compression, ErrorPage, HeaderPolicies, HeaderRule
 from meshd.protocol.snapshot.matches import HeaderOperations, MatchKind, StringMatch
 from meshd.protocol.snapshot.route import DirectResponse, RouteMatch
-from tests.fakes import answer
 from tests.proxy.harness import Harness
-from tests.proxy.snapshots import cluster, forward, gateway, route
 from tests.proxy.test_overload import LIMITS, MIB, Machine
+from tests.support.builders.snapshots import cluster, forward, gateway, route
+from tests.support.fakes.backends import answer
 
 A = "10.0.0.1:9080"
 PAGE = "<h1>100% sorry: ü</h1>"

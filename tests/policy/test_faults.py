@@ -9,11 +9,11 @@ import pytest
 import trio
 
 from meshd.errors import ResponseFlag
-from meshd.exchange import Exchange, Response
 from meshd.net.http.headers import ResponseHead
 from meshd.policy.faults import Abort, Delay, sampler
 from meshd.protocol.snapshot.filters import FaultAbort, FaultDelay
 from meshd.protocol.snapshot.matches import Percent
+from meshd.request.exchange import Exchange, Response
 from tests.policy.subjects import exchange
 
 ALWAYS = Percent(1_000_000)

@@ -9,9 +9,9 @@ import pytest
 from meshd.errors import ProtocolError
 from meshd.policy.grpc_web import decode_base64
 from meshd.protocol.snapshot.filters import GrpcWeb
-from tests.fakes import answer
 from tests.proxy.harness import Harness
-from tests.proxy.snapshots import cluster, forward, gateway, route
+from tests.support.builders.snapshots import cluster, forward, gateway, route
+from tests.support.fakes.backends import answer
 
 A = "10.0.0.1:9080"
 CALL = b"\0\0\0\0\5hello"

@@ -12,7 +12,7 @@ import pytest
 
 from benchmarks.figures import Figure, Goal, Sample, medians, ratio, spreads, table
 from benchmarks.load import _milliseconds
-from tests.programs import PATIENCE
+from tests.support.system.programs import PATIENCE
 
 ROOT = Path(__file__).parents[2]
 

@@ -28,10 +28,10 @@ from meshd.config.yaml.parser import parse
 from meshd.control.kubernetes.definitions.renewal import PATH, renew_definitions
 from meshd.control.kubernetes.definitions.resources import DEFINED_KINDS, SHAPES, definition, is_of_meshd, name_of
 from meshd.control.kubernetes.definitions.schema import OPEN_OBJECT
-from tests.clusters import Cluster, kubernetes, needs_kubernetes
-from tests.corpus import corpus_path
 from tests.journeys.test_page_yaml import PAGES, ROOT, blocks
-from tests.programs import until
+from tests.support.builders.corpus import corpus_path
+from tests.support.servers.kubernetes import Cluster, kubernetes, needs_kubernetes
+from tests.support.system.programs import until
 from tools.chart import CHART
 from tools.crds import DIRECTORY, files
 

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.programs import running
+from tests.support.system.programs import running
 
 
 @pytest.mark.slow

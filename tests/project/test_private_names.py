@@ -105,6 +105,6 @@ def test_no_other_package_has_one():
 
 
 def test_the_switch_and_the_manual_know_each_module():
-    assert {path.stem for path in INTERNALS.glob("*.py")} == {*NAMES, "__init__", "status", "switch"}
+    assert {path.stem for path in INTERNALS.glob("*.py")} == {*NAMES, "__init__", "compiled", "status", "switch"}
     page = (ROOT / "docs" / "reference" / "internals.md").read_text("utf-8")
     assert tuple(re.findall(r"^\| `(\w+)` \|", page, re.MULTILINE)) == NAMES

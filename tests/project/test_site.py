@@ -9,8 +9,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.browser import chromium
-from tests.programs import PATIENCE
+from tests.support.system.browser import chromium
+from tests.support.system.programs import PATIENCE
 from tools.manual import ROOT, adapted, build
 
 

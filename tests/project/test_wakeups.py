@@ -1,4 +1,4 @@
-"""``tests/wakeups.py`` notices a function that breaks the promise of ``wakes_tasks=False``."""
+"""``tests/support/wakeups.py`` notices a function that breaks the promise of ``wakes_tasks=False``."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ import trio.testing
 from meshd.net.address import Address
 from meshd.net.poller import EdgePoller
 from meshd.net.tcp import SocketConnection, receive_while
-from tests.wakeups import BROKEN_PROMISES, IS_CHECKED
+from tests.support.wakeups import BROKEN_PROMISES, IS_CHECKED
 
 
 @pytest.mark.skipif(not IS_CHECKED, reason="the poller is compiled")

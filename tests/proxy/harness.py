@@ -18,7 +18,7 @@ from meshd.proxy.engine import Engine
 from meshd.proxy.limits import ProxyLimits
 from meshd.telemetry.logs.writer import LogWriter
 from meshd.telemetry.metrics.prometheus import Registry
-from tests.fakes import Behaviour, FakeClient, FakeUpstream
+from tests.support.fakes.backends import Behaviour, FakeClient, FakeUpstream
 
 EPOCH = 1_800_000_000.0
 

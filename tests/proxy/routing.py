@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from hypothesis import strategies as st
 
-from meshd.exchange import ConnectionInfo, Exchange
 from meshd.net.address import Address
 from meshd.net.http.headers import Headers, RequestHead
 from meshd.protocol.snapshot.matches import Direction, HeaderMatch, MatchKind, StringMatch
@@ -17,6 +16,7 @@ from meshd.protocol.snapshot.route import (
     VirtualHost,
     WeightedCluster,
 )
+from meshd.request.exchange import ConnectionInfo, Exchange
 
 
 def exact(value: str) -> StringMatch:

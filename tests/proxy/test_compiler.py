@@ -13,7 +13,7 @@ from meshd.policy import chain
 from meshd.protocol.snapshot.filters import HeaderEdit
 from meshd.protocol.snapshot.root import Snapshot
 from tests.proxy.harness import Harness
-from tests.proxy.snapshots import forward, gateway, route
+from tests.support.builders.snapshots import forward, gateway, route
 
 A = "10.0.0.1:9080"
 BACKEND = {"clusters": ["a"], "endpoints": {"a": [A]}}

@@ -7,9 +7,9 @@ from email.utils import formatdate, parsedate_to_datetime
 import pytest
 
 from meshd.proxy.config import DateLine, http_date
-from tests.fakes import answer
 from tests.proxy.harness import EPOCH, Harness
-from tests.proxy.snapshots import cluster, forward, gateway, route
+from tests.support.builders.snapshots import cluster, forward, gateway, route
+from tests.support.fakes.backends import answer
 
 A = "10.0.0.1:9080"
 

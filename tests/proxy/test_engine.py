@@ -18,9 +18,9 @@ from meshd.protocol.snapshot.matches import Direction, MatchKind, StringMatch
 from meshd.protocol.snapshot.route import DirectResponse, RouteMatch, RouteTable, VirtualHost
 from meshd.proxy.addresses import Binding, Bindings
 from meshd.proxy.limits import ProxyLimits
-from tests.fakes import FakeClient, answer, hang, pieces, read_answer
 from tests.proxy.harness import Harness, active_requests
-from tests.proxy.snapshots import MUTUAL, assemble, cluster, endpoint, forward, gateway, route, table
+from tests.support.builders.snapshots import MUTUAL, assemble, cluster, endpoint, forward, gateway, route, table
+from tests.support.fakes.backends import FakeClient, answer, hang, pieces, read_answer
 
 A, B = "10.0.0.1:9080", "10.0.0.2:9080"
 

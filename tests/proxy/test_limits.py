@@ -9,15 +9,15 @@ import trio
 import trio.testing
 
 from meshd.errors import ConnectionLost, MeshdError
-from meshd.exchange import client_address_key
 from meshd.net.address import Address
 from meshd.net.http.headers import Headers, RequestHead
 from meshd.net.http.limits import HttpLimits
 from meshd.protocol.snapshot.route import DirectResponse
 from meshd.proxy.limits import ConnectionsByClient, ProxyLimits
-from tests.fakes import RawUpstream, answer
+from meshd.request.exchange import client_address_key
 from tests.proxy.harness import Harness
-from tests.proxy.snapshots import forward, gateway, route
+from tests.support.builders.snapshots import forward, gateway, route
+from tests.support.fakes.backends import RawUpstream, answer
 
 
 def test_sources_are_bounded_each_for_itself():

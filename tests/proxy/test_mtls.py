@@ -28,10 +28,10 @@ from meshd.proxy.addresses import Binding, Bindings
 from meshd.proxy.admin.server import Admin
 from meshd.proxy.tls.handshakes import TlsKeys
 from meshd.proxy.tls.provider import MeshTls
-from tests.certs.pki import RATINGS, REVIEWS, make_ca
-from tests.fakes import answer
 from tests.proxy.harness import EPOCH, Harness
-from tests.proxy.snapshots import cluster, endpoint, forward, gateway, inbound, outbound, route, tcp
+from tests.support.builders.pki import RATINGS, REVIEWS, make_ca
+from tests.support.builders.snapshots import cluster, endpoint, forward, gateway, inbound, outbound, route, tcp
+from tests.support.fakes.backends import answer
 
 APP = "127.0.0.1:9080"
 SIDECAR = "10.0.0.2:15006"

@@ -11,7 +11,7 @@ from meshd.errors import MeshdError
 from meshd.protocol.snapshot.route import DirectResponse
 from meshd.proxy.limits import Memory, ProxyLimits
 from tests.proxy.harness import Harness
-from tests.proxy.snapshots import forward, gateway, route, tcp
+from tests.support.builders.snapshots import forward, gateway, route, tcp
 
 A = "10.0.0.1:9080"
 MIB = 1024 * 1024

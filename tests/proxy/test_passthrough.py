@@ -16,7 +16,7 @@ from meshd.protocol.snapshot.listener import FilterChain, FilterChainMatch, List
 from meshd.protocol.snapshot.matches import Direction
 from meshd.protocol.snapshot.root import Snapshot
 from tests.proxy.harness import Harness
-from tests.proxy.snapshots import cluster, forward, outbound, route
+from tests.support.builders.snapshots import cluster, forward, outbound, route
 
 NAMES = {
     "both.example.test": ("2001:db8::1", "10.0.0.3"),

@@ -22,10 +22,10 @@ from meshd.proxy.downstream.http import HttpConnection
 from meshd.proxy.http.attempts import UpstreamAttempts
 from meshd.proxy.http.request import ProxyExchange
 from meshd.proxy.upstream.endpoint import PooledConnection, Waiter
-from tests.fakes import Behaviour, answer, hang, reset
 from tests.proxy.harness import Harness
-from tests.proxy.snapshots import cluster, forward, gateway, route
 from tests.robustness.test_h2_floods import PREFACE, RST_STREAM, SETTINGS, frame, head, number
+from tests.support.builders.snapshots import cluster, forward, gateway, route
+from tests.support.fakes.backends import Behaviour, answer, hang, reset
 
 Clients = Callable[[Harness], Awaitable[None]]
 

@@ -7,11 +7,11 @@ import pytest
 
 from meshd.app.proxy.binds import listener_name
 from meshd.app.settings import ServiceBind
-from meshd.exchange import ConnectionInfo
 from meshd.net.address import Address
 from meshd.protocol.snapshot.cluster import Cluster
 from meshd.protocol.snapshot.matches import Direction
 from meshd.proxy.reasons import closed_connection_reason
+from meshd.request.exchange import ConnectionInfo
 
 REDIS = "redis.default.svc.cluster.local"
 CLUSTERS = (

@@ -21,8 +21,8 @@ from meshd.protocol.snapshot.root import ProcessSettings, Snapshot
 from meshd.proxy.engine import SWEEP_INTERVAL
 from meshd.proxy.limits import ProxyLimits
 from tests.net.test_sniffing import openssl_hello
-from tests.packed import HTTP, SUBSETS, Sender, entry, mesh_text, resource, route, service
 from tests.proxy.harness import Harness
+from tests.support.builders.packed import HTTP, SUBSETS, Sender, entry, mesh_text, resource, route, service
 
 pytestmark = pytest.mark.slow
 

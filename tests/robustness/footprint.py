@@ -8,7 +8,7 @@ from pathlib import Path
 import attrs
 import pytest
 
-from tests.programs import PATIENCE, Program
+from tests.support.system.programs import PATIENCE, Program
 
 KIB = 1024
 MIB = 1024 * KIB

@@ -19,8 +19,8 @@ import trio
 from meshd.errors import MeshdError
 from meshd.net.address import Address
 from meshd.net.network import open_socket_network
-from tests.fakes import FakeClient
-from tests.programs import PATIENCE
+from tests.support.fakes.backends import FakeClient
+from tests.support.system.programs import PATIENCE
 
 REQUEST = b"GET / HTTP/1.1\r\nhost: %b\r\n\r\n"
 PAUSE = 0.05

@@ -12,7 +12,7 @@ import re
 import attrs
 
 from meshd.net.abc import Connection
-from tests.fakes import RawUpstream
+from tests.support.fakes.backends import RawUpstream
 
 REQUEST_LINE = re.compile(rb"([A-Z-]+) ((?:/|\*)[!-\"$-~]*) HTTP/1\.1")
 FIELD = re.compile(

@@ -6,8 +6,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.forked_commands import Forked
-from tests.programs import environment
+from tests.support.system.forked_commands import Forked
+from tests.support.system.programs import environment
 
 pytestmark = pytest.mark.slow
 

@@ -22,8 +22,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.certs.pki import make_ca
-from tests.programs import Program, answering, environment, finished, running, until
+from tests.support.builders.pki import make_ca
+from tests.support.system.programs import Program, answering, environment, finished, running, until
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]
 

@@ -15,8 +15,8 @@ from typing import Any
 
 import pytest
 
-from tests.programs import running, until
 from tests.robustness.test_full_disk import disk, fill  # noqa: F401 - a fixture
+from tests.support.system.programs import running, until
 
 OBJECTS = 40
 ROUTE = """\

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from meshd.net.log_limit import BURST
-from tests.programs import PATIENCE, Program, answering, running
+from tests.support.system.programs import PATIENCE, Program, answering, running
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]
 

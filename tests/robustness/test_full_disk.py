@@ -10,8 +10,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.programs import answering, running, until
 from tests.robustness.load import under_load
+from tests.support.system.programs import answering, running, until
 
 pytestmark = [
     pytest.mark.slow,

@@ -15,7 +15,6 @@ from meshd.errors import ConnectionLost
 from meshd.net.abc import Connection
 from meshd.net.address import Address
 from tests.proxy.harness import Harness
-from tests.proxy.snapshots import forward, gateway, route
 from tests.robustness.recorder import Recorder
 from tests.robustness.test_h2_floods import (  # fmt: skip
     DATA,
@@ -28,6 +27,7 @@ from tests.robustness.test_h2_floods import (  # fmt: skip
     frame,
 )
 from tests.robustness.test_http1_attacks import BACKEND, SMUGGLED, bugs
+from tests.support.builders.snapshots import forward, gateway, route
 
 pytestmark = pytest.mark.slow
 

@@ -17,9 +17,9 @@ import trio.testing
 
 from meshd.errors import ConnectionLost
 from meshd.net.http.limits import HttpLimits
-from tests.fakes import answer
 from tests.proxy.harness import Harness
-from tests.proxy.snapshots import forward, gateway, route
+from tests.support.builders.snapshots import forward, gateway, route
+from tests.support.fakes.backends import answer
 
 pytestmark = pytest.mark.slow
 

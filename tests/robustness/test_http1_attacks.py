@@ -17,8 +17,8 @@ from meshd.errors import ConnectionLost
 from meshd.net.abc import Connection
 from meshd.net.address import Address
 from tests.proxy.harness import Harness
-from tests.proxy.snapshots import forward, gateway, route
 from tests.robustness.recorder import Recorder
+from tests.support.builders.snapshots import forward, gateway, route
 
 pytestmark = pytest.mark.slow
 

@@ -25,10 +25,10 @@ from meshd.protocol.snapshot.cluster import Tunnel
 from meshd.proxy.limits import Memory, ProxyLimits
 from meshd.proxy.upstream import endpoint
 from meshd.units import KIB, MIB
-from tests.fakes import RawUpstream, Received, read_answer
 from tests.net.http.h2.peers import Peer
 from tests.proxy.harness import Harness
-from tests.proxy.snapshots import cluster, forward, gateway, route, tcp
+from tests.support.builders.snapshots import cluster, forward, gateway, route, tcp
+from tests.support.fakes.backends import RawUpstream, Received, read_answer
 
 pytestmark = pytest.mark.slow
 

@@ -12,9 +12,9 @@ from pathlib import Path
 
 import pytest
 
-from tests.programs import PATIENCE
-from tests.programs import running_forked as running
 from tests.robustness.load import under_load
+from tests.support.system.programs import PATIENCE
+from tests.support.system.programs import running_forked as running
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]
 

@@ -24,11 +24,11 @@ from meshd.protocol.snapshot.listener import DownstreamTls
 from meshd.proxy.addresses import Binding, Bindings
 from meshd.proxy.limits import ProxyLimits
 from meshd.units import KIB, MIB
-from tests.fakes import RawUpstream
 from tests.net.http.h2.peers import GoAwayFilter, Peer
 from tests.net.pairs import LOOPBACK, open_network, tls_contexts
 from tests.proxy.harness import Harness, NoTls
-from tests.proxy.snapshots import assemble, forward, gateway, route, tcp
+from tests.support.builders.snapshots import assemble, forward, gateway, route, tcp
+from tests.support.fakes.backends import RawUpstream
 
 pytestmark = [pytest.mark.slow, pytest.mark.skipif(sys.platform != "linux", reason="only Linux reports unsent data")]
 

@@ -12,7 +12,7 @@ from pathlib import Path
 import attrs
 import pytest
 
-from tests.programs import PATIENCE, Program, running
+from tests.support.system.programs import PATIENCE, Program, running
 
 pytestmark = pytest.mark.slow
 

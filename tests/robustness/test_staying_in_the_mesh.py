@@ -12,8 +12,8 @@ from meshd.app.proxy import discovery
 from meshd.app.settings import ControlAccess
 from meshd.app.state import remember_control
 from meshd.errors import StartError
-from tests.programs import finished
-from tests.programs import running_forked as running
+from tests.support.system.programs import finished
+from tests.support.system.programs import running_forked as running
 
 SIDECAR = ("sidecar", "--upstream", ":1", "--inbound", "127.0.0.1:0", "--outbound", "127.0.0.1:0")
 QUIET = ("--admin", "off", "--health", "off", "--stats", "off")

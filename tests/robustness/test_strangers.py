@@ -9,9 +9,9 @@ import trio
 from meshd.certs.spiffe.svid import Identity
 from meshd.errors import MeshdError
 from meshd.net.address import Address
-from tests.certs.pki import RATINGS, REVIEWS, make_ca
 from tests.proxy.harness import EPOCH
 from tests.proxy.test_mtls import CA, OTHER_CA, Mesh, issue
+from tests.support.builders.pki import RATINGS, REVIEWS, make_ca
 
 pytestmark = pytest.mark.slow
 

@@ -11,10 +11,10 @@ import trio
 from meshd.errors import ConnectionLost
 from meshd.net.abc import Connection
 from meshd.net.address import Address
-from tests.fakes import RawUpstream
 from tests.proxy.harness import Harness
-from tests.proxy.snapshots import forward, gateway, route
 from tests.robustness.test_http1_attacks import BACKEND, GET, bugs, statuses_of
+from tests.support.builders.snapshots import forward, gateway, route
+from tests.support.fakes.backends import RawUpstream
 
 pytestmark = pytest.mark.slow
 

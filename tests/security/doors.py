@@ -11,10 +11,10 @@ from meshd.net.address import Address
 from meshd.net.memory import MemoryNetwork
 from meshd.protocol.snapshot.filters import FilterSpec
 from tests.proxy.harness import Harness
-from tests.proxy.snapshots import forward, gateway, inbound, route
 from tests.robustness.recorder import Recorder
 from tests.robustness.test_h2_attacks import Attack, answered, frames, having
 from tests.robustness.test_http1_attacks import talk
+from tests.support.builders.snapshots import forward, gateway, inbound, route
 
 APP = "127.0.0.1:9080"
 HOST = "10.0.0.2"

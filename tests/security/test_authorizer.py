@@ -9,11 +9,11 @@ import trio
 
 from tests.config.compiler.test_refusals import envoy_filter, security
 from tests.config.model.patches.filters.cases import authorizer, inserted
-from tests.fakes import answer, reset
 from tests.interop.test_patch_settings import RBAC, access, path, policy, stored
 from tests.interop.test_patched_filters import typed
 from tests.policy.signing import Signer
-from tests.security.proxies import GATEWAY, LOGIN_CLUSTER, SIDECAR, mesh_config, start_proxy
+from tests.support.fakes.backends import answer, reset
+from tests.support.mesh.proxies import GATEWAY, LOGIN_CLUSTER, SIDECAR, mesh_config, start_proxy
 
 PROVIDER = mesh_config("extensionProviders: [{name: login, envoyExtAuthzHttp: {service: login.test, port: 80}}]")
 SITE = """

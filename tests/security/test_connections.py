@@ -15,17 +15,17 @@ from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 from meshd.certs.tls.contexts import TlsContexts
 from meshd.net.address import Address
 from meshd.proxy.limits import ProxyLimits
-from tests.certs.pki import RATINGS
 from tests.config.compiler.test_refusals import envoy_filter, resource, security
 from tests.config.model.patches.filters.cases import inserted
-from tests.fakes import FakeUpstream
 from tests.interop.test_patched_filters import typed
 from tests.proxy.harness import EPOCH
 from tests.proxy.test_mtls import CA, Holder, issue
 from tests.proxy.tls.test_handshakes import client, der, secret
-from tests.security.proxies import CLOSED, GATEWAY, HOST, UNDECLARED, mesh_config, start_proxy
 from tests.security.test_authorizer import CUSTOM, PROVIDER, SITE, authorization
 from tests.security.test_peers import CONTEXTS, FRIEND, OTHER, STRICT
+from tests.support.builders.pki import RATINGS
+from tests.support.fakes.backends import FakeUpstream
+from tests.support.mesh.proxies import CLOSED, GATEWAY, HOST, UNDECLARED, mesh_config, start_proxy
 
 NETWORKING = "networking.istio.io/v1"
 WEB = {"selector": {"matchLabels": {"app": "web"}}}

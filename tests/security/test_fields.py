@@ -11,13 +11,13 @@ import pytest
 
 from meshd.config.compiler.policies.authz import compile_authorization, compile_custom_policy
 from meshd.config.model.mesh import Mesh
-from meshd.exchange import Exchange, namespace_of
 from meshd.net.address import Address
 from meshd.policy.authz.attributes import account_pattern
 from meshd.policy.authz.filter import ConnectionAuthorization, RequestAuthorization
 from meshd.policy.authz.index import MAX_LINEAR_SCAN
 from meshd.protocol.snapshot.filters import Authorization, AuthorizationPolicy, AuthorizationRule, Operation, Source
 from meshd.protocol.snapshot.matches import MatchKind, StringMatch
+from meshd.request.exchange import Exchange, namespace_of
 from tests.config.compiler.test_refusals import security
 from tests.config.model.documents import documents
 from tests.policy.subjects import exchange

@@ -8,12 +8,12 @@ import pytest
 import trio
 
 from tests.config.model.nginx.harness import TLS, certificate, config_map, ingress, secret
-from tests.fakes import answer, reset
 from tests.internals.marks import needs_messages
 from tests.proxy.test_mtls import CA, OTHER_CA, issue
 from tests.proxy.tls.test_handshakes import client
 from tests.proxy.tls.test_handshakes import secret as tls_secret
-from tests.security.proxies import CLIENT, CLOSED, GATEWAY, mesh_config, start_proxy
+from tests.support.fakes.backends import answer, reset
+from tests.support.mesh.proxies import CLIENT, CLOSED, GATEWAY, mesh_config, start_proxy
 
 SETTING = mesh_config("ingressNginx: {}")
 PASSWORDS = "ann:{PLAIN}right\nbob:{PLAIN}other\n#eve:{PLAIN}right"

@@ -7,12 +7,12 @@ from typing import Any
 import pytest
 import trio
 
-from tests.certs.pki import RATINGS
 from tests.config.compiler.test_refusals import security
-from tests.fakes import answer
-from tests.security.proxies import CLIENT, GATEWAY, UNDECLARED, mesh_config, start_proxy
 from tests.security.test_authorizer import SITE, authorization
 from tests.security.test_peers import CONTEXTS
+from tests.support.builders.pki import RATINGS
+from tests.support.fakes.backends import answer
+from tests.support.mesh.proxies import CLIENT, GATEWAY, UNDECLARED, mesh_config, start_proxy
 
 KEY = "request.headers[x-key]"
 REQUESTS = {

@@ -10,12 +10,12 @@ import trio
 from cryptography import x509
 
 from meshd.certs.spiffe.federation import write_banned, write_federated_roots
-from tests.certs.pki import RATINGS, make_crl
 from tests.config.compiler.test_refusals import security
 from tests.proxy.harness import EPOCH
 from tests.proxy.test_mtls import CA, OTHER_CA, issue
-from tests.security.proxies import CLIENT, CLOSED, GATEWAY, OWN_IDENTITY, mesh_client, mesh_config, start_proxy
 from tests.security.test_authorizer import SITE
+from tests.support.builders.pki import RATINGS, make_crl
+from tests.support.mesh.proxies import CLIENT, CLOSED, GATEWAY, OWN_IDENTITY, mesh_client, mesh_config, start_proxy
 
 FRIEND, OTHER = issue(RATINGS), issue("spiffe://cluster.local/ns/other/sa/ratings")
 SERIAL = x509.load_pem_x509_certificate(FRIEND.chain_pem.encode()).serial_number

@@ -10,12 +10,12 @@ import trio.testing
 
 from tests.config.compiler.test_refusals import envoy_filter, security
 from tests.config.model.patches.filters.cases import inserted
-from tests.fakes import answer, hang, reset
 from tests.interop.test_patched_filters import typed
 from tests.policy.signing import Signer
 from tests.proxy import harness
 from tests.proxy.harness import EPOCH
-from tests.security.proxies import LOGIN_CLUSTER, Proxy, start_proxy
+from tests.support.fakes.backends import answer, hang, reset
+from tests.support.mesh.proxies import LOGIN_CLUSTER, Proxy, start_proxy
 
 MIN_FETCH_INTERVAL, REFRESH_INTERVAL, MAX_AGE = 10, 20 * 60, 7 * 86400
 """The times that docs/reference/remote-state.md promises."""

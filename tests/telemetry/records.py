@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 from meshd.errors import ResponseFlag
-from meshd.exchange import ConnectionInfo, Exchange
 from meshd.net.address import Address
 from meshd.net.http.headers import Headers, RequestHead
 from meshd.protocol.snapshot.matches import Direction
 from meshd.protocol.snapshot.route import Forward, Route, RouteMatch, WeightedCluster
+from meshd.request.exchange import ConnectionInfo, Exchange
 from meshd.telemetry.observers import Observe, Reader
 
 

@@ -8,9 +8,9 @@ from typing import Any
 import attrs
 import pytest
 
-from meshd.exchange import Exchange
 from meshd.net.address import Address
 from meshd.protocol.snapshot.cluster import Peer
+from meshd.request.exchange import Exchange
 from meshd.telemetry.attributes import FinishedExchange, vocabulary
 from meshd.telemetry.cel.compiler import NoValue, compile_cel
 from tests.telemetry.records import finished, opaque, refused

@@ -11,10 +11,10 @@ import trio
 import trio.testing
 
 from meshd.errors import ConfigError
-from meshd.exchange import Exchange
 from meshd.net.address import Address
 from meshd.protocol.snapshot.root import AccessLog, Telemetry
 from meshd.protocol.snapshot.route import DirectResponse
+from meshd.request.exchange import Exchange
 from meshd.telemetry.metrics.prometheus import Registry
 from meshd.telemetry.observers import (
     BATCH,
@@ -29,9 +29,9 @@ from meshd.telemetry.observers import (
 )
 from meshd.telemetry.registry import OBSERVERS
 from meshd.telemetry.tracing.tracer import RequestTrace
-from tests.fakes import RawUpstream
 from tests.proxy.harness import Harness
-from tests.proxy.snapshots import gateway, route, tcp
+from tests.support.builders.snapshots import gateway, route, tcp
+from tests.support.fakes.backends import RawUpstream
 from tests.telemetry.records import finished, opaque
 
 CONTEXT = ObserverContext(Telemetry(), (), Registry(), None, lambda: 0.0)

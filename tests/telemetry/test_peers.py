@@ -6,8 +6,8 @@ import attrs
 from hypothesis import given
 from hypothesis import strategies as st
 
-from meshd.exchange import namespace_of
 from meshd.protocol.snapshot.cluster import Peer
+from meshd.request.exchange import namespace_of
 from meshd.telemetry.peers import decode, encode
 
 ID = "cluster.local/ns/default/sa/reviews"

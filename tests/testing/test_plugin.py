@@ -171,7 +171,13 @@ def test_beside_pytest_trio(tmp_path: Path) -> None:
 def test_a_run_without_a_mesh_loads_none_of_it() -> None:
     code = "import sys, meshd.testing.plugin; print(*(name for name in sys.modules if name.startswith('meshd')))"
     loaded = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=True).stdout.split()
-    assert sorted(loaded) == ["meshd", "meshd.compiled", "meshd.testing", "meshd.testing.plugin"]
+    assert sorted(loaded) == [
+        "meshd",
+        "meshd.internals",
+        "meshd.internals.compiled",
+        "meshd.testing",
+        "meshd.testing.plugin",
+    ]
 
 
 def test_every_name_is_there() -> None:

@@ -17,7 +17,7 @@ from tempfile import TemporaryDirectory
 
 import attrs
 
-from meshd.compiled import LIBRARY
+from meshd.internals.compiled import LIBRARY
 from tools import compiler
 from tools.artefacts.tree import PYTHONS, pip
 
@@ -32,7 +32,7 @@ print("%d.%d" % sys.version_info[:2] + sys.abiflags, os.path.exists(sysconfig.ge
 """
 IMPORT_ALL = """
 import importlib, sys
-from meshd.compiled import FINDER
+from meshd.internals.compiled import FINDER
 for module in FINDER.modules:
     importlib.import_module(module)
 sys.exit(FINDER.problem() or 0)

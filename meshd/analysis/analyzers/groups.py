@@ -18,7 +18,7 @@ from meshd.config.model.dataflow import Dataflow, Index, Step
 from meshd.config.model.discovery.services import Service
 from meshd.config.model.mesh import Mesh
 from meshd.config.yaml.document import Document
-from meshd.persistent import changed_keys, difference
+from meshd.incremental.persistent import changed_keys, difference
 
 K = TypeVar("K")
 V = TypeVar("V")

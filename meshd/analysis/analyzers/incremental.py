@@ -16,7 +16,7 @@ from meshd.config.model.dataflow import Index, Step
 from meshd.config.model.findings import Finding
 from meshd.config.model.mesh import Mesh
 from meshd.config.yaml.document import Document
-from meshd.persistent import ChunkCache, difference
+from meshd.incremental.persistent import ChunkCache, difference
 
 _RUNS = tuple(each.run for each in ANALYZERS if not each.offline)
 _DOCUMENT_CHECKS = tuple(each for each in _RUNS if isinstance(each, DocumentCheck))

@@ -17,7 +17,6 @@ from meshd.config.kinds.fields import grouped
 from meshd.config.model.discovery.workloads import selects
 from meshd.config.model.proxy import ProxyAttributes
 from meshd.errors import ConfigError
-from meshd.exchange import ConnectionInfo
 from meshd.net.address import Address
 from meshd.net.http.headers import RequestHead
 from meshd.protocol.snapshot.cluster import (
@@ -39,6 +38,7 @@ from meshd.proxy.reasons import blocked_host_reason, closed_connection_reason, m
 from meshd.proxy.upstream.discovery import unknown_endpoint_reason, workload_name
 from meshd.proxy.upstream.hosts import no_endpoints_reason
 from meshd.proxy.upstream.weights import OVERPROVISIONING
+from meshd.request.exchange import ConnectionInfo
 
 MIN_HEALTHY_PERCENT: Final = math.ceil(100 * 100 / OVERPROVISIONING)
 """The percentage of healthy endpoints that is enough for the whole load: 72."""

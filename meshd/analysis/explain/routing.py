@@ -27,15 +27,6 @@ from meshd.analysis.explain.decision import (
 )
 from meshd.analysis.explain.request import Call, Protocol, Tls
 from meshd.errors import ProtocolError
-from meshd.exchange import (
-    ConnectionInfo,
-    Denial,
-    Exchange,
-    NamedFilter,
-    Reply,
-    is_async_filter,
-    namespace_of,
-)
 from meshd.net.abc import TlsInfo
 from meshd.net.address import Address
 from meshd.net.http.headers import Headers, RequestHead, ResponseHead
@@ -68,6 +59,15 @@ from meshd.protocol.snapshot.root import Snapshot
 from meshd.protocol.snapshot.route import DirectResponse, Forward, Route, RouteTable, VirtualHost, WeightedCluster
 from meshd.proxy.http.headers import ForwardingHeaders
 from meshd.proxy.http.router import CompiledVirtualHost, RouteEntry, Target, misdirected_reply
+from meshd.request.exchange import (
+    ConnectionInfo,
+    Denial,
+    Exchange,
+    NamedFilter,
+    Reply,
+    is_async_filter,
+    namespace_of,
+)
 from meshd.text import first_names
 
 FAULT_FILTER: Final = "fault"

@@ -21,8 +21,8 @@ from meshd.config.model.discovery.services import Service
 from meshd.config.model.hosts import covers, resolve, service_host
 from meshd.config.model.mesh import Mesh
 from meshd.config.yaml.document import Document
-from meshd.exchange import namespace_of
 from meshd.protocol.messages.calls import CallKind
+from meshd.request.exchange import namespace_of
 
 WORKLOAD_POLICY_KINDS: Final = frozenset(
     {

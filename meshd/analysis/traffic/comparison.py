@@ -20,9 +20,9 @@ from meshd.analysis.traffic.variants import MAX_VARIANTS, possible_requests
 from meshd.config.kinds.fields import grouped
 from meshd.config.model.hosts import resolve
 from meshd.errors import ConfigError
-from meshd.exchange import namespace_of
 from meshd.protocol.messages.calls import ANY_PATH, CallKind, RecordedCalls
 from meshd.protocol.messages.graph import TIMES
+from meshd.request.exchange import namespace_of
 
 TIMEOUT_STATUS: Final = 504
 

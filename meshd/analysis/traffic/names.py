@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
 
-from meshd.exchange import namespace_of
 from meshd.protocol.messages.calls import CallKind, RecordedCalls
 from meshd.protocol.snapshot.names import parse_cluster_name
+from meshd.request.exchange import namespace_of
 from meshd.text import first_names
 
 

@@ -31,9 +31,9 @@ from meshd.config.model.proxy import ProxyAttributes
 from meshd.config.model.resource import NamedResource, selector_labels
 from meshd.config.model.routing.rules import gateways_of
 from meshd.errors import ConfigError
-from meshd.exchange import namespace_of
 from meshd.protocol.messages.calls import CallKind
 from meshd.protocol.snapshot.matches import Direction
+from meshd.request.exchange import namespace_of
 
 UNKNOWN_ADDRESSES: Final = "240.240"
 """The block of addresses for services whose addresses are unknown. Source: Istio assigns addresses of this block itself."""

@@ -34,7 +34,7 @@ from meshd.control.store.apply import ValidatingStore
 from meshd.control.store.changes import Change
 from meshd.control.store.history import VersionHistory
 from meshd.control.store.plan import StoreContent, WritableStore
-from meshd.persistent import difference
+from meshd.incremental.persistent import difference
 
 logger = logging.getLogger(__name__)
 

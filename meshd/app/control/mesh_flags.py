@@ -16,7 +16,7 @@ from meshd.config.kinds.kubernetes import ConfigMap
 from meshd.config.kinds.mesh.config import IngressNginx, IngressNginxController, MeshConfig
 from meshd.config.kinds.mesh.reader import NAME, NAMESPACE
 from meshd.config.yaml.document import Document
-from meshd.persistent import ChunkCache, concatenate
+from meshd.incremental.persistent import ChunkCache, concatenate
 
 INTERNAL_GATEWAY: Final = "ingressgateway-internal"
 """The value of the label ``istio`` of the chart's internal gateway."""

@@ -48,9 +48,9 @@ from meshd.control.sources.sidecars import workloads
 from meshd.control.sources.sidecars.merge import SidecarMergeCache
 from meshd.control.sources.supervisor import State, Supervisor
 from meshd.control.store.apply import ChangeDependencies, ConfigurationChanger
+from meshd.incremental.persistent import as_tuple, difference
 from meshd.net import clock_jumps
 from meshd.net.linux import own_addresses
-from meshd.persistent import as_tuple, difference
 
 KEY_CHECK_INTERVAL = 300.0
 """Maximum seconds between two checks for new signing keys of tokens."""

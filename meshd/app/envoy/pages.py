@@ -18,7 +18,6 @@ import attrs
 
 from meshd.app.envoy.admin import EnvoyAdmin
 from meshd.errors import MeshdError, ResponseFlag
-from meshd.exchange import ConnectionInfo, Exchange, namespace_of
 from meshd.net.address import Address
 from meshd.net.http.headers import RequestHead
 from meshd.protocol.messages.graph import TIMES
@@ -29,6 +28,7 @@ from meshd.proxy.admin.server import STATS, Action, Page, Query, json_page, metr
 from meshd.proxy.engine import Engine
 from meshd.proxy.envoy import stats
 from meshd.proxy.envoy.resources import EndpointIdentity
+from meshd.request.exchange import ConnectionInfo, Exchange, namespace_of
 from meshd.telemetry.metrics.istio import RequestMetrics, TcpMetrics
 from meshd.telemetry.metrics.labels import Callers
 from meshd.telemetry.metrics.prometheus import MILLISECOND_BUCKETS, Registry

@@ -8,8 +8,8 @@ from typing import TYPE_CHECKING
 from meshd.telemetry.observers import Observer, ObserverContext, Reader
 
 if TYPE_CHECKING:
-    from meshd.exchange import Exchange
     from meshd.protocol.messages.calls import ComparedNames, RecordedCalls
+    from meshd.request.exchange import Exchange
     from meshd.telemetry.calls.counter import CallCounter
 
 

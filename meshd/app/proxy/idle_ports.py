@@ -13,7 +13,6 @@ from typing import Final
 
 import trio
 
-from meshd.exchange import REASON_HEADER
 from meshd.net.abc import Connection, Listener
 from meshd.net.address import Address
 from meshd.net.http.abc import ServerStream
@@ -21,6 +20,7 @@ from meshd.net.http.handler import Drain
 from meshd.net.http.headers import Headers, ResponseHead
 from meshd.net.http.server import serve_connection
 from meshd.net.timers import Timers
+from meshd.request.exchange import REASON_HEADER
 from meshd.units import SECONDS
 
 START_DELAY: Final = 3 * SECONDS

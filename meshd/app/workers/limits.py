@@ -34,13 +34,13 @@ import attrs
 import trio
 
 from meshd.app.limits import Limits
-from meshd.filter_state import EMPTY_NOTE, Note
 from meshd.protocol.snapshot.cluster import THRESHOLDS, UNLIMITED, Cluster, ConnectionLimits
 from meshd.protocol.snapshot.root import Snapshot
 from meshd.proxy.downstream.listeners import Acceptor
 from meshd.proxy.engine import Engine
 from meshd.proxy.upstream.breakers import Usage
 from meshd.proxy.upstream.cluster import Upstream
+from meshd.request.filter_state import EMPTY_NOTE, Note
 
 MIN_WORKER_MEMORY: Final = 64 * 1024 * 1024
 """Minimum bytes for each worker. It needs about 40 MB at the start."""

@@ -21,7 +21,7 @@ import attrs
 from meshd.config.model.discovery.services import Service
 from meshd.config.model.discovery.workloads import Backends
 from meshd.config.model.mesh import Mesh
-from meshd.persistent import changed_keys, difference
+from meshd.incremental.persistent import changed_keys, difference
 from meshd.protocol.snapshot.encoder import EncodeMemo
 
 Result = TypeVar("Result")

@@ -30,7 +30,7 @@ from meshd.config.compiler.view import ProxyView, SharedView
 from meshd.config.compiler.visibility import replaced_routes
 from meshd.config.model.discovery.clusters import Endpoints
 from meshd.config.model.mesh import Mesh
-from meshd.persistent import changed_keys
+from meshd.incremental.persistent import changed_keys
 from meshd.protocol.snapshot.cluster import Cluster, EndpointGroup
 from meshd.protocol.snapshot.encoder import SnapshotHalf
 

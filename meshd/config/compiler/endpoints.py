@@ -27,7 +27,7 @@ from meshd.config.model.hosts import is_ip
 from meshd.config.model.mesh import Mesh
 from meshd.config.model.proxy import ProxyAttributes, peer_of, spiffe_id
 from meshd.config.model.resource import NamedResource
-from meshd.persistent import changed_keys
+from meshd.incremental.persistent import changed_keys
 from meshd.protocol.snapshot.cluster import Endpoint, EndpointGroup, Peer
 
 

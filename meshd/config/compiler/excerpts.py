@@ -24,7 +24,7 @@ from meshd.config.model.discovery.services import Protocol, Service
 from meshd.config.model.hosts import DOMAIN, MESH, covers, is_wildcard, overlaps, resolve
 from meshd.config.model.mesh import Mesh
 from meshd.config.model.routing.rules import full_hosts, gateways_of
-from meshd.persistent import changed_keys, difference
+from meshd.incremental.persistent import changed_keys, difference
 
 T = TypeVar("T")
 

@@ -50,7 +50,7 @@ from meshd.config.model.gateway_api.annotations import BACKEND_CERTIFICATE
 from meshd.config.model.mesh import Mesh
 from meshd.config.model.proxy import ProxyAttributes
 from meshd.config.model.routing.rules import gateways_of
-from meshd.persistent import difference
+from meshd.incremental.persistent import difference
 from meshd.protocol.snapshot.route import RouteTable, VirtualHost
 
 _NAME: Final = attrgetter("name")

@@ -56,7 +56,7 @@ from meshd.config.model.hosts import NameIndex, is_ip
 from meshd.config.model.mesh import Mesh
 from meshd.config.model.routing.delegates import Rule
 from meshd.config.model.routing.scope import Egress, OutboundPolicy, SidecarScope
-from meshd.persistent import changed_keys
+from meshd.incremental.persistent import changed_keys
 from meshd.protocol.snapshot.chains import is_any_address
 from meshd.protocol.snapshot.cluster import Cluster, Discovery
 from meshd.protocol.snapshot.diff import Replacements, find_replacements

@@ -41,7 +41,7 @@ from meshd.config.model.findings import CANNOT_BE_READ, FILE_SKIPPED, Finding
 from meshd.config.yaml.document import Origin
 from meshd.config.yaml.loader import Loader
 from meshd.config.yaml.parser import too_large_error
-from meshd.persistent import CHUNK_SIZE, ChunkCache, SortedMap
+from meshd.incremental.persistent import CHUNK_SIZE, ChunkCache, SortedMap
 
 MTIME_RESOLUTION = 2.0
 """Seconds. A file that changed more recently may change again within the same timestamp, so its content is compared."""

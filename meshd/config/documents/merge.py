@@ -31,7 +31,7 @@ from meshd.config.kinds.problems import Level
 from meshd.config.model.cache import IncrementalCache
 from meshd.config.model.findings import DEFINED_TWICE, LAST_GOOD_IN_FORCE, SUBSTITUTE_IN_FORCE, Finding
 from meshd.config.yaml.document import Document, Key
-from meshd.persistent import ChunkCache, SortedMap, difference
+from meshd.incremental.persistent import ChunkCache, SortedMap, difference
 
 SORT_KEY: Final = attrgetter("group", "kind", "namespace", "name")
 """Returns the sort key of a ``Key``."""

@@ -16,7 +16,7 @@ from meshd.config.model.findings import Finding, load_findings, problem_finding
 from meshd.config.validation.registry import validate
 from meshd.config.yaml.document import Document, Key
 from meshd.config.yaml.loader import Loader, LoadResult
-from meshd.persistent import ChunkCache, SortedMap, changed_keys
+from meshd.incremental.persistent import ChunkCache, SortedMap, changed_keys
 
 T = TypeVar("T")
 

@@ -26,7 +26,7 @@ from meshd.config.model.discovery.endpoints import is_endpoint_change
 from meshd.config.model.gateway_api.annotations import OWN_PROXIES
 from meshd.config.model.gateway_api.status.conditions import decided_own_proxies
 from meshd.config.yaml.document import Document, Origin
-from meshd.persistent import SortedMap, difference
+from meshd.incremental.persistent import SortedMap, difference
 from meshd.protocol.snapshot.diff import Replacements
 
 VERSION_LENGTH: Final = 12

@@ -16,7 +16,7 @@ from itertools import compress
 from operator import is_not
 from typing import Any, Generic, TypeVar
 
-from meshd.persistent import equal_ends
+from meshd.incremental.persistent import equal_ends
 from meshd.protocol.snapshot.diff import MAX_REPLACEMENTS, Replacements, find_replacements
 
 Item = TypeVar("Item")

@@ -47,7 +47,7 @@ from meshd.config.model.unsupported.parts import TrafficRefusal, accepts_unenfor
 from meshd.config.model.unsupported.search import ENVOY_FILTER, ENVOY_KINDS, POLICIES, find_refusals
 from meshd.config.model.unsupported.targets import Targets
 from meshd.config.yaml.document import Document, Key
-from meshd.persistent import Chunks, SortedMap, difference
+from meshd.incremental.persistent import Chunks, SortedMap, difference
 
 if TYPE_CHECKING:
     from meshd.config.model.nginx.groups import NginxConverter

@@ -21,7 +21,7 @@ from meshd.config.model.discovery.localities import CLUSTER, NETWORK, NODE
 from meshd.config.yaml.document import Document
 from meshd.control.kubernetes.injection.selection import STATUS
 from meshd.control.sources.sidecars.workloads import Workload
-from meshd.persistent import SortedMap, difference, update_groups
+from meshd.incremental.persistent import SortedMap, difference, update_groups
 from meshd.protocol.messages.proxy import WORKLOAD_NAME
 
 INJECTED_LABELS: Final = frozenset({NODE, WORKLOAD_NAME, CLUSTER, NETWORK})

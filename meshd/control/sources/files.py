@@ -18,9 +18,9 @@ from meshd.config.documents.version import changes_only_endpoints, pause_after_m
 from meshd.config.kinds.problems import Level
 from meshd.config.model.findings import CANNOT_BE_READ, Finding
 from meshd.config.yaml.document import Origin
+from meshd.incremental.persistent import difference
 from meshd.internals.watcher import INTERNAL, Notifications
 from meshd.net.clients.liveness import MAX_SILENCE, run_first
-from meshd.persistent import difference
 
 log = logging.getLogger(__name__)
 

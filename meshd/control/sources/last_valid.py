@@ -25,7 +25,7 @@ from meshd.config.documents.source import Entry, SourceSet, read_entries
 from meshd.config.yaml.document import Key
 from meshd.config.yaml.loader import Loader
 from meshd.errors import ConfigError
-from meshd.persistent import SortedMap, changed_keys, difference, update_groups
+from meshd.incremental.persistent import SortedMap, changed_keys, difference, update_groups
 
 log = logging.getLogger(__name__)
 

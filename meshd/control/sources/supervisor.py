@@ -21,8 +21,8 @@ from meshd.config.kinds.problems import Level
 from meshd.config.model.findings import CANNOT_BE_READ, Finding
 from meshd.config.yaml.document import Origin
 from meshd.errors import MeshdError
+from meshd.incremental.persistent import ChunkCache
 from meshd.net.backoff import Backoff
-from meshd.persistent import ChunkCache
 from meshd.units import SECONDS
 
 log = logging.getLogger(__name__)

@@ -29,7 +29,7 @@ from meshd.control.sources.tombstones import (
     is_protected,
     undeclared_services,
 )
-from meshd.persistent import changed_keys, concatenate, difference
+from meshd.incremental.persistent import changed_keys, concatenate, difference
 from meshd.protocol.snapshot.codec import Codecs
 from meshd.units import MIB
 

@@ -13,7 +13,7 @@ from meshd.config.documents.version import CLUSTER_PREFIX, version_of
 from meshd.config.model.findings import Finding
 from meshd.config.yaml.document import Document, Key
 from meshd.control.store.plan import Action, ChangeNotPossible, Step, StoreView
-from meshd.persistent import changed_keys
+from meshd.incremental.persistent import changed_keys
 from meshd.protocol.messages.operator import FindingRow, ObjectChange, ObjectRow, PastChange
 from meshd.units import MIB
 

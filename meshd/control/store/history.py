@@ -42,7 +42,7 @@ from meshd.control.store.changes import (
     without_oldest,
 )
 from meshd.errors import ConfigError
-from meshd.persistent import SortedMap, difference
+from meshd.incremental.persistent import SortedMap, difference
 from meshd.units import MIB
 
 log = logging.getLogger(__name__)

@@ -30,7 +30,7 @@ from meshd.config.kinds.registry import CORE, FOREIGN_KINDS
 from meshd.config.yaml.document import Key, Origin
 from meshd.config.yaml.loader import Loader
 from meshd.errors import MeshdError
-from meshd.persistent import SortedMap, changed_keys
+from meshd.incremental.persistent import SortedMap, changed_keys
 
 
 @attrs.frozen

@@ -15,7 +15,6 @@ import trio
 from meshd.caches import put_newest
 from meshd.certs.tls.clients import client_context
 from meshd.errors import ConfigError, MeshdError
-from meshd.exchange import Exchange, Filter, HeadFilter, Next, Reply, Response
 from meshd.net.address import Address
 from meshd.net.clients.http import ServiceClient
 from meshd.net.clients.service import Service, ServiceError, origin_of
@@ -28,6 +27,7 @@ from meshd.policy.adapters.memory import MAX_MEMORY_GROWTH, MemoryUsage
 from meshd.policy.adapters.watchdog import AdapterTimeout, Watchdog, WatchedCoroutine
 from meshd.policy.context import FilterContext, NotRunInExplanations, ServiceClientContext
 from meshd.protocol.snapshot.filters import Adapter
+from meshd.request.exchange import Exchange, Filter, HeadFilter, Next, Reply, Response
 from meshd.telemetry.metrics.prometheus import Counter, Family
 from meshd.units import MIB
 

@@ -11,10 +11,10 @@ import re
 from collections.abc import Callable, Iterable
 from typing import Final, Protocol
 
-from meshd.exchange import ConnectionInfo
 from meshd.net.http.headers import RequestHead
 from meshd.protocol.snapshot.matches import MatchKind, StringMatch
 from meshd.protocol.snapshot.matching import Predicate, compile_any, host_of
+from meshd.request.exchange import ConnectionInfo
 
 _PATTERN: Final = re.compile(r"\.\+/ns/(.+)/\(\.\+/\|\)sa/(.+)\(/\.\+\)\?")
 """The pattern that the compiler writes for a service account."""

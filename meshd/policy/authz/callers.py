@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import attrs
 
-from meshd.exchange import ConnectionInfo, namespace_of
 from meshd.net.address import Address
 from meshd.policy.authz.filter import ConnectionSubject
 from meshd.policy.authz.rules import compile_rule
 from meshd.protocol.snapshot.filters import AuthorizationRule
 from meshd.protocol.snapshot.matches import Direction
+from meshd.request.exchange import ConnectionInfo, namespace_of
 
 
 @attrs.frozen

@@ -16,13 +16,13 @@ from typing import TYPE_CHECKING, Final
 
 import attrs
 
-from meshd.exchange import ConnectionInfo, Denial, Exchange, Reply
 from meshd.net.http.headers import RequestHead, ResponseHead
 from meshd.policy.authz.attributes import Subject
 from meshd.policy.authz.index import find_first
 from meshd.policy.authz.rules import Rule, compile_rules, method_override_values
 from meshd.protocol.snapshot.filters import Authorization
 from meshd.protocol.snapshot.matches import Recorder, Step
+from meshd.request.exchange import ConnectionInfo, Denial, Exchange, Reply
 from meshd.telemetry.metrics.prometheus import Registry
 
 if TYPE_CHECKING:

@@ -8,7 +8,6 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import Final
 
-from meshd.exchange import ConnectionInfo, Denial, Exchange, Reply
 from meshd.net.http.headers import RequestHead, ResponseHead
 from meshd.policy.authz import attributes
 from meshd.policy.authz.filter import DENIED_BODY
@@ -17,6 +16,7 @@ from meshd.policy.metadata import compile_metadata_match
 from meshd.protocol.snapshot.matches import HeaderMatch, Recorder, Step
 from meshd.protocol.snapshot.matching import compile_header, compile_string, headers_for
 from meshd.protocol.snapshot.rbac import RBAC_NAME, ConnectionRbac, RbacAttribute, RbacCondition, RbacRules
+from meshd.request.exchange import ConnectionInfo, Denial, Exchange, Reply
 
 Test = Callable[[Exchange], object]
 

@@ -11,11 +11,11 @@ from typing import Final
 import trio
 
 from meshd.errors import ConnectionLost
-from meshd.exchange import Exchange, Next, Response
 from meshd.net.http.abc import Body
 from meshd.net.http.headers import Headers
 from meshd.policy.compression.rules import forbids_changes
 from meshd.protocol.snapshot.filters import ResponseDecompression
+from meshd.request.exchange import Exchange, Next, Response
 
 CHUNK_SIZE: Final = 64 * 1024
 """The most bytes that are decompressed at once."""

@@ -18,7 +18,6 @@ from weakref import WeakSet
 
 import trio
 
-from meshd.exchange import Exchange, Next, Response
 from meshd.net.http.abc import Body
 from meshd.net.http.headers import Headers
 from meshd.policy.compression.rules import (
@@ -35,6 +34,7 @@ from meshd.policy.compression.rules import (
 )
 from meshd.policy.context import FilterContext
 from meshd.protocol.snapshot.filters import Compression, HeaderPolicies, HeaderRule, ResponseCompression
+from meshd.request.exchange import Exchange, Next, Response
 
 _log = logging.getLogger(__name__)
 

@@ -15,18 +15,6 @@ from typing import Final, Protocol
 import attrs
 
 from meshd.errors import ResponseFlag
-from meshd.exchange import (
-    TOO_LARGE,
-    ConnectionInfo,
-    Denial,
-    Exchange,
-    Next,
-    Reply,
-    Response,
-    SendCallout,
-    Subrequest,
-    SubrequestResult,
-)
 from meshd.net.http.headers import ResponseHead
 from meshd.policy.authz.attributes import Subject
 from meshd.policy.authz.filter import DENIED_BODY, ConnectionSubject
@@ -38,6 +26,18 @@ from meshd.policy.metadata import compile_metadata_match
 from meshd.protocol.snapshot.filters import CustomMatch, ExternalAuthorization
 from meshd.protocol.snapshot.matches import Recorder, Step
 from meshd.protocol.snapshot.route import Forward
+from meshd.request.exchange import (
+    TOO_LARGE,
+    ConnectionInfo,
+    Denial,
+    Exchange,
+    Next,
+    Reply,
+    Response,
+    SendCallout,
+    Subrequest,
+    SubrequestResult,
+)
 from meshd.telemetry.metrics.prometheus import Registry
 
 ENVOY_NAME: Final = "envoy.filters.http.ext_authz"

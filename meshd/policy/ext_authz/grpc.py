@@ -15,7 +15,6 @@ from typing import Any, Final
 
 import attrs
 
-from meshd.exchange import ConnectionInfo, Exchange, Reply, Subrequest, SubrequestResult
 from meshd.net.address import Address
 from meshd.net.grpc.messages import declare, decode, to_json
 from meshd.net.grpc.wire import CallFailed, Code
@@ -26,6 +25,7 @@ from meshd.policy.grpc import grpc_request, response_message
 from meshd.policy.metadata import metadata_value
 from meshd.protocol.snapshot.filters import ExternalAuthorization
 from meshd.protocol.snapshot.matching import compile_any
+from meshd.request.exchange import ConnectionInfo, Exchange, Reply, Subrequest, SubrequestResult
 
 METHOD: Final = "/envoy.service.auth.v3.Authorization/Check"
 

@@ -11,13 +11,13 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final
 
-from meshd.exchange import REASON_HEADER, Exchange, Reply, Subrequest, SubrequestResult
 from meshd.net.http.headers import Headers, RequestHead
 from meshd.policy.ext_authz.result import AuthorizerHeaderEdit, HeaderAppendMode, Verdict
 from meshd.policy.headers.edits import compile_request
 from meshd.protocol.snapshot.filters import ExternalAuthorization
 from meshd.protocol.snapshot.matches import HeaderOperations, StringMatch
 from meshd.protocol.snapshot.matching import compile_any
+from meshd.request.exchange import REASON_HEADER, Exchange, Reply, Subrequest, SubrequestResult
 
 PARTIAL_BODY_HEADER: Final = b"x-envoy-auth-partial-body"
 HEADERS_TO_REMOVE: Final = b"x-envoy-auth-headers-to-remove"

@@ -13,9 +13,9 @@ from typing import Any, Final
 
 import attrs
 
-from meshd.exchange import Reply
 from meshd.net.http.headers import Headers, RequestHead
 from meshd.policy.headers.edits import FRAMING
+from meshd.request.exchange import Reply
 
 _TARGET: Final = re.compile(rb"/[!-\"$-~]*")
 _HOST: Final = re.compile(rb"[A-Za-z0-9\-._~%!$&'()*+,;=:\[\]]+")

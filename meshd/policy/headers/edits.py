@@ -17,10 +17,10 @@ from collections.abc import Callable, Iterator
 from typing import TYPE_CHECKING
 
 from meshd.errors import ConfigError
-from meshd.exchange import Exchange, Reply
 from meshd.net.http.headers import Headers, NameGroups, RequestHead, ResponseHead
 from meshd.protocol.snapshot.matches import HeaderOperations
 from meshd.protocol.snapshot.matching import compile_header
+from meshd.request.exchange import Exchange, Reply
 from meshd.telemetry.logs.operators import HEADER_OPERATORS, Value, parse_format
 
 if TYPE_CHECKING:

@@ -25,7 +25,6 @@ import attrs
 
 from meshd.caches import put_or_reset
 from meshd.errors import ConfigError
-from meshd.exchange import Exchange, Reply
 from meshd.net.http.headers import Headers, NameGroups, RequestHead, ResponseHead
 from meshd.net.http.paths import normalizer
 from meshd.policy.headers.edits import (
@@ -53,6 +52,7 @@ from meshd.protocol.snapshot.matching import (
 )
 from meshd.protocol.snapshot.regex import substitute
 from meshd.protocol.snapshot.route import RouteMatch
+from meshd.request.exchange import Exchange, Reply
 from meshd.telemetry.logs.operators import HEADER_OPERATORS, Value, parse_format
 
 _FRAMING: Final = "controls the message format or the connection, which each proxy decides for itself"

@@ -5,11 +5,11 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 from typing import Final, TypeVar
 
-from meshd.exchange import Exchange, Reply
 from meshd.net.http.headers import Headers, RequestHead, ResponseHead
 from meshd.policy.headers.edits import ResponseEdit, compile_request, compile_response
 from meshd.protocol.snapshot.filters import HeaderAction, HeaderMutation, HeaderMutations
 from meshd.protocol.snapshot.matches import HeaderOperations
+from meshd.request.exchange import Exchange, Reply
 
 Head = TypeVar("Head", RequestHead, ResponseHead)
 

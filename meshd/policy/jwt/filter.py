@@ -30,7 +30,6 @@ from meshd.certs.jwt.tokens import (
     lifetime,
     read_token,
 )
-from meshd.exchange import Exchange, HeadFilter, Next, Reply, Response
 from meshd.net.http.headers import NameGroups, RequestHead, ResponseHead
 from meshd.policy.context import FilterContext
 from meshd.policy.cors import ORIGIN, REQUESTED_METHOD
@@ -39,6 +38,7 @@ from meshd.policy.jwt.tokens import TokenLocation, token_locations
 from meshd.protocol.snapshot.filters import TokenRule, TokenRules
 from meshd.protocol.snapshot.matches import Recorder, Step
 from meshd.protocol.snapshot.matching import text
+from meshd.request.exchange import Exchange, HeadFilter, Next, Reply, Response
 from meshd.text import to_base64url
 
 MAX_CACHED_TOKENS: Final = 512

@@ -20,11 +20,11 @@ import trio
 from meshd.certs.jwt.keys import Key, read_keys
 from meshd.certs.tls.clients import client_context
 from meshd.errors import ConfigError, MeshdError
-from meshd.exchange import Exchange, Subrequest
 from meshd.net.clients.http import ServiceClient
 from meshd.net.clients.service import Limits, Service
 from meshd.net.clock_jumps import MIN_JUMP
 from meshd.net.http.headers import Headers, RequestHead
+from meshd.request.exchange import Exchange, Subrequest
 from meshd.units import MINUTES
 
 if TYPE_CHECKING:

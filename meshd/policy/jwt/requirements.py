@@ -10,7 +10,6 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 
 from meshd.certs.jwt.tokens import BadToken
-from meshd.exchange import Exchange, Next, Reply, Response
 from meshd.policy.context import FilterContext
 from meshd.policy.jwt.filter import (
     MISSING_TOKEN,
@@ -26,6 +25,7 @@ from meshd.policy.metadata import CLAIMS_KEY, TOKENS_NAME
 from meshd.protocol.snapshot.filters import TokenRequirements, TokenRules
 from meshd.protocol.snapshot.matches import Recorder, Step
 from meshd.protocol.snapshot.matching import compile_string
+from meshd.request.exchange import Exchange, Next, Reply, Response
 
 Verify = Callable[[TokenCheck], FoundTokens]
 VerifiedTokens = list[tuple[int, FoundTokens]]

@@ -10,13 +10,13 @@ from collections.abc import Callable
 from ipaddress import ip_address, ip_network
 from urllib.parse import unquote_to_bytes
 
-from meshd.exchange import Exchange
 from meshd.policy.authz.attributes import remote_ip
 from meshd.policy.matchers import compile_conditions
 from meshd.policy.metadata import metadata_value
 from meshd.protocol.snapshot.filters import ActionSource, RateLimitAction
 from meshd.protocol.snapshot.matching import headers_for, query_value
 from meshd.protocol.snapshot.route import Forward
+from meshd.request.exchange import Exchange
 
 Entries = list[tuple[str, str]]
 """Keys with their values, in the configured order."""

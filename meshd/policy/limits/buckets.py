@@ -8,8 +8,8 @@ from __future__ import annotations
 
 from typing import Final
 
-from meshd.exchange import Exchange
 from meshd.protocol.snapshot.filters import RateLimit
+from meshd.request.exchange import Exchange
 
 MAX_BUCKETS: Final = 10_000
 """The maximum number of buckets for one limit with ``by``: 3 MB of memory. Beyond it, those with the oldest requests are

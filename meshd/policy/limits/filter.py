@@ -11,7 +11,6 @@ from collections.abc import Iterable
 from typing import Final
 
 from meshd.errors import ResponseFlag
-from meshd.exchange import Exchange, Reply
 from meshd.net.http.headers import ResponseHead
 from meshd.policy.context import FilterContext
 from meshd.policy.limits.rules import (
@@ -26,6 +25,7 @@ from meshd.policy.limits.rules import (
 )
 from meshd.protocol.snapshot.filters import RateLimits
 from meshd.protocol.snapshot.matches import Recorder
+from meshd.request.exchange import Exchange, Reply
 from meshd.telemetry.metrics.prometheus import Registry
 
 RESOURCE_EXHAUSTED: Final = 8

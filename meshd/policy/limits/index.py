@@ -13,13 +13,13 @@ from typing import Final, Generic, TypeVar
 
 import attrs
 
-from meshd.exchange import Exchange
 from meshd.net.http.headers import NameGroups
 from meshd.policy.authz.index import Key
 from meshd.policy.authz.rules import Rule
 from meshd.protocol.snapshot.filters import AuthorizationRule, Condition
 from meshd.protocol.snapshot.matches import MatchKind
 from meshd.protocol.snapshot.matching import HEAD_ATTRIBUTES
+from meshd.request.exchange import Exchange
 
 T = TypeVar("T")
 Candidate = tuple[T, Callable[[Exchange], object] | None]

@@ -13,7 +13,6 @@ from hashlib import blake2b
 import attrs
 
 from meshd.errors import ResponseFlag
-from meshd.exchange import Exchange, Reply
 from meshd.net.http.headers import ResponseHead
 from meshd.policy.context import FilterContext
 from meshd.policy.faults import sampler
@@ -30,6 +29,7 @@ from meshd.policy.limits.rules import (
 )
 from meshd.protocol.snapshot.filters import LocalRateLimit, RateLimit, TokenBucket
 from meshd.protocol.snapshot.matches import Recorder, Step
+from meshd.request.exchange import Exchange, Reply
 
 
 @attrs.frozen(eq=False)

@@ -12,7 +12,6 @@ from typing import Final
 import trio
 
 from meshd.errors import ResponseFlag
-from meshd.exchange import Exchange, Next, Reply, Response
 from meshd.policy.context import FilterContext
 from meshd.policy.limits.attributes import reader_of
 from meshd.policy.limits.filter import RESOURCE_EXHAUSTED
@@ -21,6 +20,7 @@ from meshd.policy.limits.leases.ledger import HeldLease
 from meshd.protocol.messages.quota import SEPARATOR, consumer_name
 from meshd.protocol.snapshot.filters import Quota, Quotas
 from meshd.protocol.snapshot.matches import Recorder, Step
+from meshd.request.exchange import Exchange, Next, Reply, Response
 
 RETRY_AFTER: Final = 5
 """The value of retry-after in seconds if the quota cannot be counted."""

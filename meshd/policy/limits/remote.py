@@ -6,7 +6,6 @@
 from __future__ import annotations
 
 from meshd.errors import ResponseFlag
-from meshd.exchange import Exchange, Next, Reply, Response
 from meshd.policy.context import FilterContext
 from meshd.policy.headers.edits import compile_response
 from meshd.policy.headers.mutations import compile_mutations, mutated_headers
@@ -14,6 +13,7 @@ from meshd.policy.limits.actions import ActionDescriptor
 from meshd.policy.limits.service import ServiceLimiter
 from meshd.protocol.snapshot.filters import GlobalRateLimit
 from meshd.protocol.snapshot.matches import Recorder
+from meshd.request.exchange import Exchange, Next, Reply, Response
 
 
 class GlobalLimiter:

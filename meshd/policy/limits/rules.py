@@ -10,13 +10,13 @@ from collections.abc import Callable, Collection, Iterable, Mapping
 from hashlib import blake2b
 from typing import Final, Protocol
 
-from meshd.exchange import Exchange
 from meshd.policy.authz.rules import Rule, compile_rule
 from meshd.policy.context import FilterContext
 from meshd.policy.limits.attributes import Reader, reader_of
 from meshd.policy.limits.buckets import Buckets
 from meshd.protocol.snapshot.filters import AuthorizationRule, RateLimit
 from meshd.protocol.snapshot.matches import Recorder, Step
+from meshd.request.exchange import Exchange
 from meshd.telemetry.metrics.prometheus import Counter, Family, Registry
 
 RESULT: Final = "dry_run_result"

@@ -15,7 +15,6 @@ from typing import Any, Final
 import attrs
 
 from meshd.errors import ResponseFlag
-from meshd.exchange import Exchange, Next, Reply, Response, Subrequest, SubrequestResult
 from meshd.net.grpc.messages import declare, decode, to_json
 from meshd.net.grpc.wire import CallFailed
 from meshd.net.http.headers import Headers
@@ -34,6 +33,7 @@ from meshd.policy.limits.rules import (
 from meshd.protocol.snapshot.filters import RateLimitDescriptor, RateLimitService
 from meshd.protocol.snapshot.matches import Recorder, Step
 from meshd.protocol.snapshot.route import first_cluster
+from meshd.request.exchange import Exchange, Next, Reply, Response, Subrequest, SubrequestResult
 
 METHOD: Final = "/envoy.service.ratelimit.v3.RateLimitService/ShouldRateLimit"
 

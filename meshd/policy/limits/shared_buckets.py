@@ -12,10 +12,10 @@ from hashlib import blake2b
 from typing import Final
 
 from meshd.caches import put_or_reset
-from meshd.exchange import Exchange
-from meshd.filter_state import Notes
 from meshd.policy.limits.buckets import ROUNDING_TOLERANCE
 from meshd.protocol.snapshot.filters import RateLimit
+from meshd.request.exchange import Exchange
+from meshd.request.filter_state import Notes
 
 MAX_CACHED_KEYS: Final = 10_000
 """The number of cached numbers of values, because a lookup is faster than the computation."""

@@ -17,7 +17,6 @@ from typing import TYPE_CHECKING, Final
 import attrs
 
 from meshd.errors import ConfigError
-from meshd.exchange import ConnectionInfo, Denial, Exchange, Next, Reply, Response, SendCallout
 from meshd.net.http.headers import UNDERSCORED, ResponseHead
 from meshd.policy.authz import attributes
 from meshd.policy.authz.attributes import Subject
@@ -27,6 +26,7 @@ from meshd.policy.lists.parser import EntryType, SearchableList, read_entries, r
 from meshd.protocol.snapshot.filters import AccessList, AccessLists
 from meshd.protocol.snapshot.matches import Recorder, Step
 from meshd.protocol.snapshot.matching import HEAD_ATTRIBUTES, text
+from meshd.request.exchange import ConnectionInfo, Denial, Exchange, Next, Reply, Response, SendCallout
 from meshd.text import first_names
 
 if TYPE_CHECKING:

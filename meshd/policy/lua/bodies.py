@@ -11,10 +11,10 @@ from typing import Final
 
 import attrs
 
-from meshd.exchange import TOO_LARGE, Reply
 from meshd.net.http.headers import ResponseHead
 from meshd.policy.lua.run import Run, as_number, as_text
 from meshd.policy.lua.sandbox import Object, ScriptAborted, ScriptError, Wait
+from meshd.request.exchange import TOO_LARGE, Reply
 
 BUFFER: Final = Object("buffer")
 TRAILERS: Final = Object("trailers")

@@ -6,11 +6,11 @@ from typing import Any, Final
 
 import trio
 
-from meshd.exchange import Reply, Subrequest, SubrequestResult
 from meshd.net.http.headers import RequestHead, ResponseHead
 from meshd.policy.lua.headers import all_headers, put_header, table_headers
 from meshd.policy.lua.run import Run, as_number, as_table, as_text, is_table
 from meshd.policy.lua.sandbox import ScriptAborted, ScriptError, Wait
+from meshd.request.exchange import Reply, Subrequest, SubrequestResult
 from meshd.units import MIB
 
 MAX_CALLS: Final = 64

@@ -11,7 +11,6 @@ import re
 from typing import Final
 
 from meshd.errors import Denied, ProtocolError
-from meshd.exchange import Exchange, Filter, HeadFilter, Next, Reply, Response, Subrequest
 from meshd.net.http.abc import Body
 from meshd.net.http.headers import Headers, ResponseHead
 from meshd.net.log_limit import LogLimit
@@ -21,6 +20,7 @@ from meshd.policy.lua.bodies import BUFFER, END_OF_BODY, NEXT_CHUNK, TRAILERS
 from meshd.policy.lua.run import Run
 from meshd.policy.lua.sandbox import Sandbox, ScriptAborted, ScriptError, Wait
 from meshd.protocol.snapshot.lua import LuaScript
+from meshd.request.exchange import Exchange, Filter, HeadFilter, Next, Reply, Response, Subrequest
 
 log = logging.getLogger(__name__)
 

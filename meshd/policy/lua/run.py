@@ -7,11 +7,11 @@ from typing import Any, Final, Protocol
 
 from lupa.luajit21 import lua_type
 
-from meshd.exchange import Exchange, Reply, Subrequest
 from meshd.net.http.abc import Body
 from meshd.net.http.headers import Headers, RequestHead, ResponseHead
 from meshd.policy.lua.sandbox import ScriptAborted, ScriptError
 from meshd.protocol.snapshot.lua import LuaScript
+from meshd.request.exchange import Exchange, Reply, Subrequest
 from meshd.units import MIB
 
 MAX_WRITTEN_SIZE: Final = 256 * 1024

@@ -7,11 +7,11 @@ from typing import Any
 
 import attrs
 
-from meshd.exchange import Exchange, Reply
 from meshd.net.grpc.wire import Code
 from meshd.policy.context import FilterContext
 from meshd.policy.mixer.language.values import EvaluationError, to_text
 from meshd.protocol.snapshot.mixer_rules import MixerAction, MixerLimit
+from meshd.request.exchange import Exchange, Reply
 
 
 @attrs.frozen

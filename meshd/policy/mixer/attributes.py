@@ -13,7 +13,6 @@ from collections.abc import Callable, Iterator, Mapping
 from typing import Any, Final
 from urllib.parse import parse_qsl
 
-from meshd.exchange import Exchange, client_address, header_size, request_head_size, split_address
 from meshd.net.grpc.wire import Code
 from meshd.net.http.headers import Headers
 from meshd.policy.mixer.language.values import VOCABULARY, EvaluationError, ValueType, read_ip
@@ -21,6 +20,7 @@ from meshd.protocol.snapshot.matches import Direction
 from meshd.protocol.snapshot.mixer_rules import MixerRule, MixerRules
 from meshd.protocol.snapshot.names import parse_cluster_name
 from meshd.protocol.snapshot.route import first_cluster
+from meshd.request.exchange import Exchange, client_address, header_size, request_head_size, split_address
 
 Finder = Callable[["RequestAttributes"], Any]
 OUTPUTS: Final = "mixer"

@@ -14,7 +14,6 @@ from typing import Any, Final
 import attrs
 
 from meshd.errors import ConfigError
-from meshd.exchange import Exchange, Next, Reply, Response
 from meshd.net.grpc.wire import Code
 from meshd.net.http.headers import Headers, RequestHead, ResponseHead
 from meshd.policy.context import FilterContext
@@ -26,6 +25,7 @@ from meshd.policy.mixer.language.compiler import compile_expression
 from meshd.policy.mixer.language.values import VOCABULARY, EvaluationError, ValueType, to_text
 from meshd.protocol.snapshot.matches import Recorder, Step
 from meshd.protocol.snapshot.mixer_rules import MixerAction, MixerHeader, MixerRule, MixerRules
+from meshd.request.exchange import Exchange, Next, Reply, Response
 
 REQUEST_LINE_HEADERS = frozenset((b":path", b":authority", b":method", b"host"))
 

@@ -19,7 +19,6 @@ import attrs
 import trio
 
 from meshd.caches import put_newest
-from meshd.exchange import Exchange, Reply, Subrequest
 from meshd.net.grpc.wire import CallFailed, Code
 from meshd.net.log_limit import LogLimit
 from meshd.net.protobuf import (
@@ -40,6 +39,7 @@ from meshd.policy.mixer.language.protobuf import read_map, read_outputs, write_m
 from meshd.policy.mixer.language.values import EvaluationError
 from meshd.protocol.snapshot.mixer_reports import MixerRemote
 from meshd.protocol.snapshot.mixer_rules import MixerAction
+from meshd.request.exchange import Exchange, Reply, Subrequest
 from meshd.telemetry.metrics.prometheus import Counter, Registry
 from meshd.units import KIB
 

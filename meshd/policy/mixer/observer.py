@@ -18,12 +18,12 @@ from typing import Any, Final
 import attrs
 
 from meshd.errors import ConfigError
-from meshd.exchange import Exchange
 from meshd.policy.mixer.attributes import FinishedRequestAttributes
 from meshd.policy.mixer.language.compiler import compile_expression
 from meshd.policy.mixer.language.values import EvaluationError, as_json, as_number, as_text
 from meshd.protocol.snapshot.mixer_reports import MixerLine, MixerMetric, MixerReport, MixerReports
 from meshd.protocol.snapshot.mixer_rules import MixerRules
+from meshd.request.exchange import Exchange
 from meshd.telemetry.metrics.prometheus import Counter, Gauge, Histogram, Registry
 from meshd.telemetry.observers import Observe, Observer, ObserverContext
 

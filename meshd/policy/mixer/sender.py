@@ -17,7 +17,6 @@ from typing import Any, Final
 import attrs
 import trio
 
-from meshd.exchange import Exchange, Subrequest
 from meshd.net.grpc.wire import CallFailed
 from meshd.net.http.headers import RequestHead
 from meshd.net.protobuf import field
@@ -37,6 +36,7 @@ from meshd.policy.mixer.language.protobuf import write_message
 from meshd.policy.mixer.language.values import ValueType, as_json
 from meshd.protocol.snapshot.matches import Direction
 from meshd.protocol.snapshot.mixer_reports import MixerRecord, MixerTold
+from meshd.request.exchange import Exchange, Subrequest
 from meshd.telemetry.observers import ObserverContext
 from meshd.units import MIB, SECONDS
 

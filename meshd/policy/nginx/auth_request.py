@@ -11,13 +11,13 @@ from __future__ import annotations
 from typing import Final
 
 from meshd.errors import ResponseFlag
-from meshd.exchange import Reply, Subrequest
 from meshd.net.http.headers import Headers, RequestHead, ResponseHead
 from meshd.policy.headers.edits import FRAMING
 from meshd.policy.nginx.request import NginxRequest
 from meshd.policy.nginx.script import Script
 from meshd.policy.nginx.variables import Names, compile_header, compile_text, compile_url
 from meshd.protocol.snapshot.nginx import NginxLocation
+from meshd.request.exchange import Reply, Subrequest
 
 TIMEOUT: Final = 60.0
 """Seconds (nginx's ``proxy_read_timeout``)."""

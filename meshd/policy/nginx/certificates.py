@@ -5,11 +5,11 @@ from __future__ import annotations
 from urllib.parse import quote
 
 from meshd.certs.x509.details import subject_and_issuer
-from meshd.exchange import Reply
 from meshd.policy.nginx.request import NginxRequest
 from meshd.policy.nginx.variables import Names, compile_url
 from meshd.protocol.snapshot.nginx import ClientCertificate
 from meshd.protocol.snapshot.pcre import find_groups
+from meshd.request.exchange import Reply
 
 
 class CertificateCheck:

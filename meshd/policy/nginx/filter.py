@@ -16,7 +16,6 @@ from urllib.parse import quote_from_bytes, unquote_to_bytes
 
 import attrs
 
-from meshd.exchange import Exchange, Next, Reply, Response, SpoolSpace
 from meshd.net.http.headers import Headers, NameGroups
 from meshd.policy.cidr import compile_blocks
 from meshd.policy.context import FilterContext
@@ -33,6 +32,7 @@ from meshd.protocol.snapshot.matching import decoded_path, host_of
 from meshd.protocol.snapshot.nginx import ALLOW, DENY, HASH_HEADER, Branch, NginxLocation, Statement
 from meshd.protocol.snapshot.pcre import find_groups
 from meshd.protocol.snapshot.regex import MatchLimitError
+from meshd.request.exchange import Exchange, Next, Reply, Response, SpoolSpace
 
 MAX_REWRITES: Final = 10
 """How often a request can get another route (nginx's ``NGX_HTTP_MAX_URI_CHANGES``)."""

@@ -5,13 +5,13 @@ from __future__ import annotations
 from typing import Final
 
 from meshd.errors import ResponseFlag
-from meshd.exchange import Exchange, Reply, client_address_key
 from meshd.policy.authz.attributes import remote_ip
 from meshd.policy.cidr import compile_blocks
 from meshd.policy.context import FilterContext
 from meshd.policy.limits.filter import RateLimiter
 from meshd.protocol.snapshot.filters import RateLimit, RateLimits
 from meshd.protocol.snapshot.nginx import NginxLocation
+from meshd.request.exchange import Exchange, Reply, client_address_key
 
 _MIN_SWEEP_INTERVAL: Final = 64
 

@@ -19,9 +19,9 @@ import passlib.hash
 import trio
 
 from meshd.caches import put_or_reset
-from meshd.exchange import Exchange, Reply
 from meshd.policy.context import FilterContext
 from meshd.protocol.snapshot.nginx import NginxLocation
+from meshd.request.exchange import Exchange, Reply
 
 MAX_CREDENTIALS_SIZE: Final = 1024
 """Bytes of the header. The time for SHA-crypt grows with the square of the password's length."""

@@ -9,12 +9,12 @@ from collections.abc import Awaitable, Iterable
 
 import attrs
 
-from meshd.exchange import Reply, Response
 from meshd.policy.nginx.request import NginxRequest
 from meshd.policy.nginx.responses import ResponseHeaders
 from meshd.policy.nginx.script import REDIRECTS, Script
 from meshd.policy.nginx.variables import Names, compile_url
 from meshd.protocol.snapshot.nginx import ErrorRedirect, NginxLocation
+from meshd.request.exchange import Reply, Response
 
 
 def enter_location(request: NginxRequest) -> Awaitable[Response]:

@@ -13,13 +13,13 @@ from collections.abc import Callable, Mapping
 from typing import Final
 from urllib.parse import unquote_to_bytes
 
-from meshd.exchange import REPLACED_HEADERS, Exchange, RemovedHeaders
 from meshd.net.address import is_ip_literal
 from meshd.net.http.headers import Headers, NameGroups
 from meshd.policy.authz.attributes import remote_ip
 from meshd.protocol.snapshot.filters import Authorization
 from meshd.protocol.snapshot.matching import decoded_path
 from meshd.protocol.snapshot.nginx import Forwarding, NginxLocation
+from meshd.request.exchange import REPLACED_HEADERS, Exchange, RemovedHeaders
 
 MAX_ADDRESSES: Final = 64
 """The number of entries that are read from the end of ``x-forwarded-for``."""

@@ -10,13 +10,13 @@ from email.utils import formatdate
 from typing import Final
 
 from meshd.errors import ResponseFlag
-from meshd.exchange import Reply, Response, Subrequest
 from meshd.net.http.headers import Headers, NameGroups, RequestHead
 from meshd.policy.nginx.request import NginxRequest
 from meshd.policy.nginx.variables import Names, Template, compile_header
 from meshd.protocol.snapshot.nginx import HeaderChange, NginxLocation
 from meshd.protocol.snapshot.pcre import find_groups
 from meshd.protocol.snapshot.regex import full_match
+from meshd.request.exchange import Reply, Response, Subrequest
 
 ERROR_PAGE_TIMEOUT: Final = 60.0
 """Seconds (nginx's ``proxy_read_timeout``)."""

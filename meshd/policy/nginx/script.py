@@ -13,7 +13,6 @@ from typing import Final
 import attrs
 
 from meshd.errors import ConfigError
-from meshd.exchange import Reply
 from meshd.net.address import is_ip_literal
 from meshd.policy.cidr import compile_blocks
 from meshd.policy.nginx.request import NginxRequest
@@ -22,6 +21,7 @@ from meshd.protocol.snapshot.matching import decoded_path, host_of
 from meshd.protocol.snapshot.nginx import Branch, Lookup, Statement
 from meshd.protocol.snapshot.pcre import find_groups
 from meshd.protocol.snapshot.regex import MatchLimitError
+from meshd.request.exchange import Reply
 
 REDIRECTS: Final = frozenset((301, 302, 303, 307, 308))
 CLOSE: Final = 444

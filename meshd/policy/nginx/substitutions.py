@@ -11,12 +11,12 @@ from typing import Final
 
 import trio
 
-from meshd.exchange import Response
 from meshd.net.http.abc import Body
 from meshd.net.http.headers import Headers
 from meshd.policy.nginx.request import NginxRequest
 from meshd.policy.nginx.variables import Names, compile_text
 from meshd.protocol.snapshot.nginx import Substitutions
+from meshd.request.exchange import Response
 
 MAX_PART_SIZE: Final = 64 * 1024
 """Bytes. A part ends with the replacement that exceeds this size, so a long replacement cannot fill the memory."""

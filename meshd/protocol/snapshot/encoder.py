@@ -20,7 +20,7 @@ from typing import Any, Final, TypeVar
 import attrs
 
 from meshd.errors import ConfigError
-from meshd.persistent import SortedMap
+from meshd.incremental.persistent import SortedMap
 from meshd.protocol.snapshot.cluster import Cluster, EndpointGroup
 from meshd.protocol.snapshot.codec import Codecs, OmittedValue
 from meshd.protocol.snapshot.decoder import BRANCHES, MANIFEST, Encoded

@@ -17,7 +17,7 @@ from typing import Final, TypeVar
 import attrs
 
 from meshd.errors import ConfigError
-from meshd.persistent import SortedMap, changed_keys, difference
+from meshd.incremental.persistent import SortedMap, changed_keys, difference
 from meshd.protocol.snapshot import packs
 from meshd.protocol.snapshot.addresses import first_clusters, is_service, needs_virtual, virtual_addresses
 from meshd.protocol.snapshot.cluster import Cluster, EndpointGroup, Peer, common_peer

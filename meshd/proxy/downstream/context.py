@@ -12,7 +12,6 @@ from collections.abc import Iterator, Mapping
 import attrs
 
 from meshd.errors import Denied, ResponseFlag
-from meshd.exchange import ConnectionInfo, Denial, Exchange, Reply, Response
 from meshd.net.abc import Connection
 from meshd.net.http.headers import RequestHead
 from meshd.proxy.config import CompiledFilterChain, CompiledListener, CompiledSnapshot
@@ -22,6 +21,7 @@ from meshd.proxy.http.replies import local_response
 from meshd.proxy.http.request import ProxyExchange
 from meshd.proxy.limits import ConnectionLimits
 from meshd.proxy.metrics import ProxyCounters
+from meshd.request.exchange import ConnectionInfo, Denial, Exchange, Reply, Response
 
 _log = logging.getLogger(__name__)
 

@@ -30,14 +30,6 @@ import attrs
 import trio
 
 from meshd.errors import ConfigError, ConnectionLost, IdentityError, ProtocolError, TlsFault
-from meshd.exchange import (
-    ConnectionFilter,
-    ConnectionInfo,
-    Denial,
-    WaitingConnectionFilter,
-    is_async_filter,
-    namespace_of,
-)
 from meshd.net.abc import Connection, RedirectedConnection
 from meshd.net.address import Address
 from meshd.net.http.handler import Drain
@@ -62,6 +54,14 @@ from meshd.proxy.http.replies import from_error, render
 from meshd.proxy.tls.provider import has_no_common_alpn
 from meshd.proxy.upstream.cluster import forget_client
 from meshd.proxy.upstream.inbound import SOURCE_IPV4, SOURCE_IPV6
+from meshd.request.exchange import (
+    ConnectionFilter,
+    ConnectionInfo,
+    Denial,
+    WaitingConnectionFilter,
+    is_async_filter,
+    namespace_of,
+)
 
 _log = logging.getLogger(__name__)
 

@@ -32,7 +32,6 @@ from meshd.errors import (
     strip_traceback,
     upstream_protocol_error,
 )
-from meshd.exchange import REPLACED_HEADERS, ConnectionInfo, Exchange, RemovedHeaders, Reply, Response
 from meshd.net.abc import Connection
 from meshd.net.address import Address, is_ip_literal
 from meshd.net.http.abc import Body, ServerStream
@@ -66,6 +65,7 @@ from meshd.proxy.http.replies import (
 from meshd.proxy.http.request import ProxyExchange
 from meshd.proxy.http.router import not_found
 from meshd.proxy.passthrough import cancelled_with
+from meshd.request.exchange import REPLACED_HEADERS, ConnectionInfo, Exchange, RemovedHeaders, Reply, Response
 from meshd.telemetry import peers
 
 if TYPE_CHECKING:

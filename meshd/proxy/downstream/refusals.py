@@ -13,12 +13,12 @@ import re
 from typing import Final
 
 from meshd.errors import ProtocolError, ResponseFlag
-from meshd.exchange import ConnectionInfo, Denial, Reply
 from meshd.net.abc import Connection
 from meshd.net.http.headers import RequestHead, ResponseHead
 from meshd.protocol.snapshot.matches import Direction
 from meshd.proxy.config import CompiledSnapshot
 from meshd.proxy.downstream.tcp import TcpExchange
+from meshd.request.exchange import ConnectionInfo, Denial, Reply
 
 MAX_TARGET_LENGTH: Final = 256
 """Maximum bytes of a target in the record. Targets that are refused for their length are long."""

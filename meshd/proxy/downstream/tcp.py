@@ -9,7 +9,6 @@ from typing import Final
 import trio
 
 from meshd.errors import ConnectionLost, DeadlineExceeded, MeshdError, ResponseFlag, UpstreamError
-from meshd.exchange import ConnectionInfo, Exchange, Subrequest, SubrequestResult
 from meshd.net.abc import Connection
 from meshd.net.http.headers import RequestHead
 from meshd.net.linger import wait_delivered
@@ -24,6 +23,7 @@ from meshd.proxy.upstream.balancer import RequestSource
 from meshd.proxy.upstream.cluster import PassthroughUpstream, Upstream, view
 from meshd.proxy.upstream.endpoint import Host
 from meshd.proxy.upstream.instances import InstanceDestination
+from meshd.request.exchange import ConnectionInfo, Exchange, Subrequest, SubrequestResult
 from meshd.telemetry.metrics.istio import TcpSeries
 
 MAX_HOST_SELECTIONS: Final = 5

@@ -16,7 +16,9 @@ from typing import cast
 import attrs
 import trio
 
-from meshd.exchange import (
+from meshd.proxy.http.replies import local_response
+from meshd.proxy.http.request import ProxyExchange
+from meshd.request.exchange import (
     Exchange,
     Filter,
     HeadFilter,
@@ -26,8 +28,6 @@ from meshd.exchange import (
     Response,
     is_async_filter,
 )
-from meshd.proxy.http.replies import local_response
-from meshd.proxy.http.request import ProxyExchange
 
 
 def compile_chain(filters: Sequence[NamedFilter], last: Next, following: Sequence[NamedFilter] = ()) -> Next:

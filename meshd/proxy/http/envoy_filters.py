@@ -11,12 +11,12 @@ from collections.abc import Awaitable, Sequence
 from functools import lru_cache
 from typing import Final
 
-from meshd.exchange import Exchange, NamedFilter, Next, Reply, Response
 from meshd.net.http.headers import ResponseHead
 from meshd.protocol.snapshot.listener import HttpManager
 from meshd.proxy.http.chain import compile_chain
 from meshd.proxy.http.request import ProxyExchange
 from meshd.proxy.http.router import RoutePlan
+from meshd.request.exchange import Exchange, NamedFilter, Next, Reply, Response
 
 MAX_CACHED_CHAINS: Final = 1024
 """The number of routes with filters of their own for which a chain keeps the joined filters."""

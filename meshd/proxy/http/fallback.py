@@ -7,10 +7,10 @@ from functools import lru_cache
 
 import attrs
 
-from meshd.exchange import Exchange, Next, Response
 from meshd.protocol.snapshot.route import Forward, Route, VirtualHost
 from meshd.proxy.http.request import ProxyExchange
 from meshd.proxy.http.router import RouteEntry
+from meshd.request.exchange import Exchange, Next, Response
 
 
 def with_fallback(route: Route, action: Forward, forward: Next) -> Next:

@@ -15,7 +15,6 @@ from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from meshd.errors import MeshdError, ResponseFlag, strip_traceback, upstream_protocol_error
-from meshd.exchange import REASON_HEADER, Exchange, Response
 from meshd.net.http.abc import Body, ClientStream
 from meshd.net.http.headers import WEBSOCKET, RequestHead, ResponseHead, is_websocket_accept, read_grpc_status
 from meshd.protocol.snapshot.matches import Direction
@@ -45,6 +44,7 @@ from meshd.proxy.upstream.endpoint import (
     no_response_reason,
 )
 from meshd.proxy.upstream.instances import InstanceDestination
+from meshd.request.exchange import REASON_HEADER, Exchange, Response
 from meshd.telemetry import peers
 
 AttemptsFactory = Callable[[ProxyExchange, Upstream, RoutePlan], UpstreamAttempts]

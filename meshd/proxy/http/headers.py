@@ -16,13 +16,13 @@ import re
 from collections.abc import Callable
 from typing import Final, Protocol
 
-from meshd.exchange import Exchange
 from meshd.net.abc import TlsInfo
 from meshd.net.address import Address, is_ip_literal
 from meshd.net.http.headers import Headers, NameGroups
 from meshd.protocol.snapshot.listener import HttpManager
 from meshd.protocol.snapshot.matches import Direction
 from meshd.protocol.snapshot.matching import LOGIN_SCHEMES
+from meshd.request.exchange import Exchange
 
 REQUEST_ID: Final = b"x-request-id"
 FORWARDED_FOR: Final = b"x-forwarded-for"

@@ -21,7 +21,6 @@ from collections.abc import Collection
 from functools import partial
 from typing import Final
 
-from meshd.exchange import ConnectionInfo, Exchange
 from meshd.net.http.headers import Headers, ResponseHead
 from meshd.net.timers import Timer, Timers
 from meshd.protocol.snapshot.matches import Direction
@@ -30,6 +29,7 @@ from meshd.proxy.http.headers import FORWARDED_FOR, LOGIN_HEADER, has_login
 from meshd.proxy.http.router import RouteEntry, Target
 from meshd.proxy.upstream.cluster import HostView, Upstream
 from meshd.proxy.upstream.endpoint import Host
+from meshd.request.exchange import ConnectionInfo, Exchange
 
 MAX_LOGINS: Final = 32
 """Logins of one downstream connection. Above it, the oldest one ends, and its client logs in again."""

@@ -22,10 +22,10 @@ from meshd.errors import (
     StreamReset,
     UpstreamError,
 )
-from meshd.exchange import REASON_HEADER, Exchange, Reply, Response
 from meshd.net.http.body import whole_body
 from meshd.net.http.headers import Headers, ResponseHead, write_grpc_message
 from meshd.protocol.snapshot.matches import Direction
+from meshd.request.exchange import REASON_HEADER, Exchange, Reply, Response
 
 RESET_TEXT = "upstream connect error or disconnect/reset before headers. "
 """The beginning of Envoy's response text when the server failed."""

@@ -15,7 +15,6 @@ from typing import Protocol
 import trio
 
 from meshd.errors import DeadlineExceeded, MeshdError
-from meshd.exchange import ConnectionInfo, Exchange, Reply, Response, SpoolSpace, Subrequest, SubrequestResult
 from meshd.net.abc import Connection, TlsInfo
 from meshd.net.address import Address
 from meshd.net.http.abc import Body, ServerStream
@@ -26,6 +25,7 @@ from meshd.proxy.config import CompiledConnectionManager, CompiledSnapshot
 from meshd.proxy.http.replies import ClientGone
 from meshd.proxy.http.router import RouteEntry
 from meshd.proxy.upstream.endpoint import StreamHandle
+from meshd.request.exchange import ConnectionInfo, Exchange, Reply, Response, SpoolSpace, Subrequest, SubrequestResult
 
 
 class Abortable(Protocol):

@@ -17,9 +17,9 @@ from typing import Final
 import attrs
 
 from meshd.errors import DeadlineExceeded, NoResponseError, ResponseFlag, UpstreamError
-from meshd.exchange import REASON_HEADER
 from meshd.net.http.headers import ResponseHead
 from meshd.protocol.snapshot.route import RetryPolicy
+from meshd.request.exchange import REASON_HEADER
 
 IDEMPOTENT: Final = frozenset((b"GET", b"HEAD", b"PUT", b"DELETE", b"OPTIONS", b"TRACE"))
 """RFC 9110 section 9.2.2."""

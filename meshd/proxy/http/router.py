@@ -30,7 +30,6 @@ import attrs
 
 from meshd.caches import put_or_reset
 from meshd.errors import ConfigError, ResponseFlag
-from meshd.exchange import Exchange, NamedFilter, Next, Reply, Response
 from meshd.net.http.headers import RequestHead, ResponseHead
 from meshd.policy.headers.edits import check_host, compile_request, compile_response
 from meshd.policy.matchers import RequestPredicate, compile_conditions
@@ -59,6 +58,7 @@ from meshd.protocol.snapshot.route import (
     WeightedCluster,
 )
 from meshd.proxy.http.retries import RetryPlan
+from meshd.request.exchange import Exchange, NamedFilter, Next, Reply, Response
 
 
 @attrs.frozen(eq=False)

@@ -13,7 +13,6 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable
 from functools import partial
 
-from meshd.exchange import Exchange, Next, Response
 from meshd.net.http.headers import RequestHead, ResponseHead
 from meshd.protocol.snapshot.route import Session
 from meshd.proxy.config import CompiledSnapshot
@@ -27,6 +26,7 @@ from meshd.proxy.passthrough import wait_for_dns_resolution
 from meshd.proxy.upstream.affinity import cookie_value, read_session_token, write_session_token
 from meshd.proxy.upstream.cluster import PassthroughUpstream, Upstream
 from meshd.proxy.upstream.endpoint import Host
+from meshd.request.exchange import Exchange, Next, Response
 
 
 def make_sticky_forwarder(session: Session, wall_clock: Callable[[], float]) -> Next:

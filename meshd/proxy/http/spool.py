@@ -17,10 +17,10 @@ from typing import Final
 import trio
 
 from meshd.errors import ConnectionLost
-from meshd.exchange import Exchange, SpoolSpace
 from meshd.net.http.abc import Body
 from meshd.net.http.headers import Headers
 from meshd.proxy.http.request import ProxyExchange
+from meshd.request.exchange import Exchange, SpoolSpace
 
 PIECE_SIZE: Final = 256 * 1024
 """The bytes of one body that are in memory."""

@@ -30,7 +30,6 @@ import attrs
 import trio
 
 from meshd.errors import DeadlineExceeded, MeshdError, ResponseFlag, strip_traceback
-from meshd.exchange import ConnectionInfo, Exchange, Next, Response, Subrequest, SubrequestResult
 from meshd.net.http.abc import Body, ServerStream
 from meshd.net.http.body import EMPTY_BODY
 from meshd.net.http.headers import RequestHead, ResponseHead
@@ -51,6 +50,7 @@ from meshd.proxy.http.router import UNPLANNED, RoutePlan
 from meshd.proxy.metrics import ProxyCounters
 from meshd.proxy.upstream.balancer import RequestSource
 from meshd.proxy.upstream.cluster import Upstream
+from meshd.request.exchange import ConnectionInfo, Exchange, Next, Response, Subrequest, SubrequestResult
 from meshd.telemetry.metrics.prometheus import Counter
 from meshd.units import MIB, SECONDS
 

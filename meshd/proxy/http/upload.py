@@ -27,13 +27,13 @@ import attrs
 import trio
 
 from meshd.errors import DeadlineExceeded, MeshdError, ProtocolError, UpstreamError
-from meshd.exchange import Exchange, Response
 from meshd.net.http.abc import Body, ClientStream
 from meshd.net.http.headers import Headers, RequestHead
 from meshd.net.http.relay import MIN_SPLICE_SIZE, splice_body
 from meshd.net.timers import Timer
 from meshd.proxy.http.replies import REQUEST_TIMEOUT, ClientGone, StreamIdle
 from meshd.proxy.http.request import ProxyExchange, WrappedBody
+from meshd.request.exchange import Exchange, Response
 from meshd.telemetry.metrics.istio import MessageCounter
 
 # Ends requests whose bodies arrive too slowly (status 408).

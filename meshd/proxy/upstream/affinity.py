@@ -18,11 +18,11 @@ from ipaddress import ip_address
 from struct import iter_unpack, unpack_from
 from typing import Final
 
-from meshd.exchange import ConnectionInfo, Exchange
 from meshd.net.http.headers import Headers, RequestHead
 from meshd.net.protobuf import varint
 from meshd.protocol.snapshot.cluster import HashCookie, Hashing
 from meshd.protocol.snapshot.matching import query_value
+from meshd.request.exchange import ConnectionInfo, Exchange
 
 _MASK_64 = 0xFFFFFFFFFFFFFFFF
 _P1 = 0x9E3779B185EBCA87

@@ -17,8 +17,8 @@ from typing import Generic, Protocol, TypeVar
 
 import attrs
 
-from meshd.exchange import Exchange
 from meshd.protocol.snapshot.cluster import Balancing, Hashing
+from meshd.request.exchange import Exchange
 
 
 @attrs.frozen

@@ -31,7 +31,6 @@ from itertools import islice
 import trio
 
 from meshd.errors import NoResponseError, ResponseFlag, UpstreamError
-from meshd.exchange import ConnectionInfo
 from meshd.net.abc import Connection
 from meshd.net.address import Address, is_ip_literal, is_loopback
 from meshd.net.http.headers import RequestHead
@@ -42,6 +41,7 @@ from meshd.proxy.upstream.breakers import Usage
 from meshd.proxy.upstream.endpoint import Host, Pool, PooledConnection, StreamHandle, Waiter
 from meshd.proxy.upstream.hosts import Members, build_tables
 from meshd.proxy.upstream.pool import Connections, Connector
+from meshd.request.exchange import ConnectionInfo
 
 
 class Upstream(Members):

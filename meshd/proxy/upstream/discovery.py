@@ -32,7 +32,6 @@ import attrs
 import trio
 
 from meshd.errors import ConnectionLost, UpstreamError, no_healthy_upstream_error
-from meshd.exchange import ConnectionInfo
 from meshd.net.abc import Connection, NameService, Resolver
 from meshd.net.address import Address, is_ip_literal
 from meshd.net.happy_eyeballs import interleave_families
@@ -44,6 +43,7 @@ from meshd.proxy.upstream.cluster import Upstream
 from meshd.proxy.upstream.endpoint import Host, StreamHandle, Waiter
 from meshd.proxy.upstream.hosts import NO_HOST
 from meshd.proxy.upstream.pool import Connector
+from meshd.request.exchange import ConnectionInfo
 
 _log = logging.getLogger(__name__)
 

@@ -19,12 +19,12 @@ from typing import Any, Final
 import attrs
 
 from meshd.errors import ConfigError
-from meshd.exchange import ConnectionInfo, Exchange
 from meshd.protocol.messages.calls import MAX_TEXT_LENGTH, CallKind, ComparedNames, Pairs, RecordedCalls
 from meshd.protocol.messages.graph import NOT_SENT, REFUSALS, upper_bound
 from meshd.protocol.snapshot.cluster import Peer
 from meshd.protocol.snapshot.matches import Direction
 from meshd.protocol.snapshot.matching import host_of
+from meshd.request.exchange import ConnectionInfo, Exchange
 from meshd.telemetry.calls.paths import fold_path, fold_value
 from meshd.telemetry.calls.service import called_service, other_host
 from meshd.telemetry.metrics.labels import intended_cluster

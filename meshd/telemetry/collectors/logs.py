@@ -16,11 +16,11 @@ from collections.abc import Callable, Iterable
 from functools import lru_cache, partial
 from typing import Final
 
-from meshd.exchange import ConnectionInfo, Exchange, client_address, split_address
 from meshd.net.http.headers import Headers
 from meshd.net.protobuf import field, fixed64, integer_field, struct
 from meshd.protocol.snapshot.cluster import Peer
 from meshd.protocol.snapshot.root import AccessLog, LogCollector, LogForm
+from meshd.request.exchange import ConnectionInfo, Exchange, client_address, split_address
 from meshd.telemetry.attributes import node_metadata, peer_state
 from meshd.telemetry.collectors.otlp import (
     attribute,

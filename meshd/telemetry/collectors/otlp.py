@@ -13,7 +13,6 @@ from collections.abc import Iterable, Mapping
 from functools import lru_cache
 from typing import Final
 
-from meshd.exchange import Subrequest, SubrequestResult
 from meshd.net.grpc.wire import CallFailed, Code, FrameDecoder, frame, raise_for_grpc_status
 from meshd.net.http.headers import Headers, RequestHead
 from meshd.net.http.retry_after import retry_after
@@ -27,6 +26,7 @@ from meshd.net.protobuf import (
     signed_field,
     status_detail,
 )
+from meshd.request.exchange import Subrequest, SubrequestResult
 
 TIMEOUT: Final = 10.0
 """Seconds, when a provider has no timeout (the default of OpenTelemetry's exporters)."""

@@ -14,8 +14,8 @@ from typing import Final
 import attrs
 import trio
 
-from meshd.exchange import Exchange, Subrequest, SubrequestResult
 from meshd.net.backoff import Backoff
+from meshd.request.exchange import Exchange, Subrequest, SubrequestResult
 from meshd.telemetry.collectors.otlp import count_rejected, pause_before_retry
 from meshd.telemetry.metrics.prometheus import Registry
 from meshd.units import MIB

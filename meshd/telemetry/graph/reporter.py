@@ -14,7 +14,6 @@ from weakref import WeakKeyDictionary
 
 import attrs
 
-from meshd.exchange import namespace_of
 from meshd.protocol.messages.graph import (
     BOUNDS,
     CLIENT,
@@ -27,6 +26,7 @@ from meshd.protocol.messages.graph import (
     TIMES,
     TrafficRow,
 )
+from meshd.request.exchange import namespace_of
 from meshd.telemetry.metrics.labels import REQUEST_LABELS, TCP_LABELS, UNKNOWN
 from meshd.telemetry.metrics.prometheus import OVERFLOW, Counter, Histogram, NamedLabels, Registry
 

@@ -16,9 +16,9 @@ from typing import Final
 from urllib.parse import quote, unquote
 
 from meshd.errors import ConfigError, ResponseFlag
-from meshd.exchange import Exchange, header_size, request_head_size, split_address
 from meshd.net.abc import TlsInfo
 from meshd.protocol.snapshot.matching import query_value
+from meshd.request.exchange import Exchange, header_size, request_head_size, split_address
 
 Scalar = str | int | None
 Value = Callable[[Exchange, float, float], Scalar]

@@ -20,8 +20,8 @@ from operator import attrgetter, itemgetter
 from typing import TYPE_CHECKING, Final
 
 from meshd.errors import ConfigError
-from meshd.exchange import Exchange
 from meshd.protocol.snapshot.root import AccessLog
+from meshd.request.exchange import Exchange
 from meshd.telemetry.logs.operators import LOG_OPERATORS, Attribute, Scalar, Value, compile_format_parts, parse_format
 from meshd.text import parse_json
 

@@ -20,8 +20,8 @@ from typing import Any
 import attrs
 
 from meshd.errors import ConfigError, ResponseFlag
-from meshd.exchange import Exchange, client_address
 from meshd.net.address import Address
+from meshd.request.exchange import Exchange, client_address
 
 
 def clock() -> Callable[[float], str]:

@@ -8,8 +8,8 @@ from itertools import groupby
 
 import attrs
 
-from meshd.exchange import Exchange
 from meshd.protocol.snapshot.root import AccessLog, BothAccessLogs, LogTarget
+from meshd.request.exchange import Exchange
 from meshd.telemetry.attributes import FinishedExchange, vocabulary
 from meshd.telemetry.cel.compiler import NoValue, Run, compile_cel
 from meshd.telemetry.cel.parser import CelError

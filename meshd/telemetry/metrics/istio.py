@@ -25,12 +25,12 @@ from typing import TYPE_CHECKING, Final
 import attrs
 
 from meshd.caches import put_or_reset
-from meshd.exchange import Exchange
-from meshd.filter_state import FilterStateClaim
 from meshd.protocol.messages.graph import TIMES
 from meshd.protocol.snapshot.cluster import Cluster, EndpointGroup
 from meshd.protocol.snapshot.matches import Direction
 from meshd.protocol.snapshot.root import BothMeasures, Telemetry
+from meshd.request.exchange import Exchange
+from meshd.request.filter_state import FilterStateClaim
 from meshd.telemetry.metrics.labels import (
     REQUEST_LABELS,
     TCP_LABELS,

@@ -10,11 +10,11 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 from typing import Final, NamedTuple
 
-from meshd.exchange import Exchange
 from meshd.protocol.snapshot.cluster import Cluster, EndpointGroup, Peer, common_peer
 from meshd.protocol.snapshot.matches import Direction
 from meshd.protocol.snapshot.root import Telemetry
 from meshd.protocol.snapshot.route import first_cluster
+from meshd.request.exchange import Exchange
 
 
 class PackedPeers(NamedTuple):

@@ -13,9 +13,9 @@ from typing import Any, Final
 import attrs
 
 from meshd.caches import put_or_reset
-from meshd.exchange import Exchange
 from meshd.protocol.snapshot.cluster import Peer
 from meshd.protocol.snapshot.root import Measures, Tag
+from meshd.request.exchange import Exchange
 from meshd.telemetry.attributes import FinishedExchange, vocabulary
 from meshd.telemetry.cel.compiler import NoValue, Run, Vocabulary, as_text, compile_cel
 from meshd.telemetry.cel.parser import CelError

@@ -10,7 +10,7 @@ from __future__ import annotations
 from typing import Final
 
 from meshd.errors import ResponseFlag
-from meshd.exchange import Exchange
+from meshd.request.exchange import Exchange
 from meshd.telemetry.observers import Observe, ObserverContext
 
 _ROUTE: Final = ("envoy_virtual_host", "envoy_route")

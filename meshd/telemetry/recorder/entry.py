@@ -5,9 +5,9 @@ from __future__ import annotations
 import attrs
 
 from meshd.errors import ResponseFlag
-from meshd.exchange import ConnectionInfo
 from meshd.protocol.snapshot.cluster import Peer
 from meshd.protocol.snapshot.route import Route
+from meshd.request.exchange import ConnectionInfo
 
 
 @attrs.frozen(eq=False)

@@ -19,7 +19,7 @@ from functools import partial
 from operator import itemgetter, length_hint
 from typing import Any, Final
 
-from meshd.exchange import Exchange
+from meshd.request.exchange import Exchange
 from meshd.telemetry.observers import BATCH, Reader
 
 RECORD_OVERHEAD: Final = 900

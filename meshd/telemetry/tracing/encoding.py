@@ -14,10 +14,10 @@ from typing import Final
 
 import attrs
 
-from meshd.exchange import Subrequest
 from meshd.net.http.headers import Headers, RequestHead
 from meshd.net.protobuf import BYTES, FIXED64, field, integer_field, tag, varint
 from meshd.protocol.snapshot.tracing import Collector, Form
+from meshd.request.exchange import Subrequest
 from meshd.telemetry.collectors.otlp import (
     TIMEOUT,
     UNTRACED_HEADERS,

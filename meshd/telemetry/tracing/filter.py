@@ -5,8 +5,8 @@ from __future__ import annotations
 import random
 from collections.abc import Callable
 
-from meshd.filter_state import FilterStateClaim
 from meshd.protocol.snapshot.tracing import Tracing
+from meshd.request.filter_state import FilterStateClaim
 from meshd.telemetry.registry import TRACES
 from meshd.telemetry.tracing.tracer import IdGenerator, Tracer
 

@@ -12,12 +12,12 @@ from collections.abc import Callable, Iterator, Mapping
 from functools import partial
 from typing import Any, Final
 
-from meshd.exchange import Exchange
 from meshd.protocol.snapshot.cluster import Peer
 from meshd.protocol.snapshot.matches import MatchKind
 from meshd.protocol.snapshot.names import parse_cluster_name
 from meshd.protocol.snapshot.route import Forward, Route
 from meshd.protocol.snapshot.tracing import Form, Naming, Tag, TagKind, Tracing
+from meshd.request.exchange import Exchange
 from meshd.telemetry.collectors.sender import SPANS, Sender
 from meshd.telemetry.logs.operators import GRPC_STATUS_NAMES, LOG_OPERATORS, compile_format_parts, parse_format
 from meshd.telemetry.observers import ObserverContext, Reader

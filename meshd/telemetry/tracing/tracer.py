@@ -19,10 +19,10 @@ from typing import Final, Protocol
 
 import attrs
 
-from meshd.exchange import Exchange
 from meshd.net.http.headers import Headers, NameGroups, ResponseHead
 from meshd.protocol.snapshot.matches import Direction, Recorder, Step
 from meshd.protocol.snapshot.tracing import Propagation, Tracing
+from meshd.request.exchange import Exchange
 from meshd.telemetry.tracing.headers import PropagatedTraceContext, read_b3, read_w3c, write_b3, write_w3c
 
 _BATCH: Final = 256

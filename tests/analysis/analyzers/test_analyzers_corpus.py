@@ -14,7 +14,7 @@ from meshd.analysis.analyzers.context import AnalyzerContext
 from meshd.analysis.analyzers.registry import ALL_ANALYZERS, run
 from meshd.config.documents.offline import load
 from meshd.config.kinds.fields import DEFAULT_NAMESPACE
-from tests.corpus import ROOT, corpus_path
+from tests.support.builders.corpus import ROOT, corpus_path
 
 TABLE = ROOT / "expectations" / "analyzers.json"
 CASES: list[dict[str, Any]] = json.loads(TABLE.read_text())["cases"] if TABLE.exists() else []

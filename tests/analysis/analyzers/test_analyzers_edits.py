@@ -21,7 +21,7 @@ from meshd.config.model.proxy import ProxyAttributes
 from meshd.config.yaml.loader import Loader
 from meshd.protocol.snapshot import encoder
 from tests.analysis.analyzers.test_analyzers_growth import MOST, TRIFLE, mesh
-from tests.counting import calls
+from tests.support.counting import calls
 
 SIZES = (6, 12, 24)
 

@@ -17,7 +17,7 @@ from meshd.analysis.analyzers.context import AnalyzerContext
 from meshd.analysis.analyzers.registry import ANALYZERS
 from tests.analysis.analyzers.meshd.cases import context_of, policy, rule, service, virtual_service, workload
 from tests.config.validation.cases import text
-from tests.counting import calls
+from tests.support.counting import calls
 
 SIZE = 24
 MOST = 2.6

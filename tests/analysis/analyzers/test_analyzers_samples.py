@@ -13,7 +13,7 @@ from meshd.config.documents.source import read_entries
 from meshd.config.kinds.problems import Level
 from meshd.config.yaml.loader import Loader
 from tests.config.documents.reading import load_paths
-from tests.corpus import corpus_path
+from tests.support.builders.corpus import corpus_path
 
 DEMO = (
     "virtual-service-all-v1",

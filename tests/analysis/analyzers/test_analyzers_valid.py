@@ -11,7 +11,7 @@ from meshd.config.documents.source import read_entries
 from meshd.config.kinds.problems import Level
 from meshd.config.model.findings import Finding
 from meshd.config.yaml.loader import Loader
-from tests.corpus import corpus_path
+from tests.support.builders.corpus import corpus_path
 
 LOADER = Loader()
 

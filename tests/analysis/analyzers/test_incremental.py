@@ -10,7 +10,6 @@ import pytest
 import yaml
 
 from benchmarks.mesh_size import documents as service_text
-from meshd import persistent
 from meshd.analysis.analyzers.groups import document_order
 from meshd.analysis.analyzers.incremental import IncrementalAnalysis
 from meshd.analysis.analyzers.registry import analyze
@@ -18,10 +17,11 @@ from meshd.app.control.changes import without_suppressed_findings
 from meshd.config.documents.source import read_entries
 from meshd.config.model.cache import IncrementalCache
 from meshd.config.model.mesh import Mesh
-from meshd.persistent import SortedMap
+from meshd.incremental import persistent
+from meshd.incremental.persistent import SortedMap
 from tests.app.control.random_mesh import LOADER, RandomMesh
-from tests.corpus import corpus_path
-from tests.counting import calls
+from tests.support.builders.corpus import corpus_path
+from tests.support.counting import calls
 
 
 def fresh_findings(documents):

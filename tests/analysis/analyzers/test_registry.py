@@ -16,7 +16,7 @@ from meshd.config.model import codes
 from meshd.config.model.findings import Finding
 from tests.analysis.analyzers.groups import ISTIO_ANALYZERS
 from tests.config.validation.cases import LOADER, text
-from tests.corpus import corpus_path
+from tests.support.builders.corpus import corpus_path
 
 FOLDER = Path(analyzers.__file__).parent
 OF_READING = {"IST0106", "IST0133", "MD0002", "MD0005", "MD0006", "MD0007", "MD0008", "MD0070", "MD0072"} | {

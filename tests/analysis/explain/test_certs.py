@@ -10,7 +10,7 @@ import pytest
 from meshd.analysis.explain.hops import explain
 from meshd.analysis.explain.request import ExplainRequest
 from tests.analysis.explain.documents import configuration
-from tests.certs.pki import make_ca
+from tests.support.builders.pki import make_ca
 
 GATEWAY = """
 apiVersion: v1

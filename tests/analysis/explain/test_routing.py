@@ -10,7 +10,7 @@ from meshd.analysis.explain.request import Call, RequestOptions
 from meshd.protocol.snapshot.matches import Direction
 from meshd.protocol.snapshot.route import DirectResponse
 from tests.proxy.http.test_router_misdirected import LISTENER
-from tests.proxy.snapshots import assemble, route, table
+from tests.support.builders.snapshots import assemble, route, table
 
 
 def test_the_reason_is_told():

@@ -17,7 +17,7 @@ from meshd.config.model.proxy import ProxyAttributes
 from meshd.config.yaml.document import Document
 from meshd.config.yaml.loader import Loader
 from meshd.protocol.snapshot.matches import Direction
-from tests.corpus import ROOT
+from tests.support.builders.corpus import ROOT
 
 FILE = ROOT / "expectations" / "simulation.json"
 

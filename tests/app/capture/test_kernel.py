@@ -15,7 +15,7 @@ from meshd.app.capture.kernel import Machine, describe, has_ipv6, install_rules,
 from meshd.cli.commands import build_application
 from meshd.errors import StartError
 from meshd.proxy.capture.iptables import CaptureConfig, Mode
-from tests.namespaces import Namespace, namespace
+from tests.support.system.namespaces import Namespace, namespace
 
 app = build_application()
 

@@ -14,9 +14,9 @@ import pytest
 
 from meshd.certs.x509.crypto import describe, key_to_pem
 from tests.app.proxy.sources.test_late_join import QUIET, arguments, ca_hash
-from tests.certs.pki import TestCa, make_ca
 from tests.control.ca.signing.vault import FakeVault
-from tests.programs import Program, finished, running
+from tests.support.builders.pki import TestCa, make_ca
+from tests.support.system.programs import Program, finished, running
 
 pytestmark = pytest.mark.slow
 

@@ -22,7 +22,7 @@ from meshd.config.yaml.document import Document
 from meshd.control.sources.files import inline
 from tests.app.control.random_mesh import FILES, LOADER, RandomMesh
 from tests.config.compiler.test_excerpts import load
-from tests.counting import calls
+from tests.support.counting import calls
 
 SERVICE = Document.of(Service(ports=(ServicePort(80),), selector=Map({"app": "a"})), "a")
 ONE, TWO = (Document.of(WorkloadEntry(address=f"10.0.0.{at}", labels=Map({"app": "a"})), f"a{at}") for at in (1, 2))

@@ -23,7 +23,7 @@ from meshd.config.yaml.document import Document
 from meshd.control.api.requests import Refusal
 from meshd.errors import ConfigError, StartError
 from tests.config.model.documents import documents
-from tests.programs import PATIENCE, environment, finished, running
+from tests.support.system.programs import PATIENCE, environment, finished, running
 
 T = TypeVar("T")
 

@@ -15,7 +15,7 @@ from meshd.app.control.stores import find_etcd
 from meshd.app.process.runtime import open_dependencies
 from meshd.control.peers.table import Peer
 from meshd.errors import ConfigError
-from tests.etcd_server import etcd, needs_etcd
+from tests.support.servers.etcd import etcd, needs_etcd
 
 pytestmark = [pytest.mark.slow, needs_etcd]
 

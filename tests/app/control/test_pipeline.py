@@ -11,7 +11,6 @@ import attrs
 import pytest
 
 from benchmarks.changes import SOURCES, Plane
-from meshd import persistent
 from meshd.analysis.analyzers.incremental import IncrementalAnalysis
 from meshd.config.compiler.cache import ResultCache
 from meshd.config.compiler.snapshot import compile_halves, compile_snapshot
@@ -23,12 +22,13 @@ from meshd.config.model.mesh import Mesh
 from meshd.config.yaml.document import Document
 from meshd.control.sources.sidecars.history import SidecarHistory
 from meshd.control.sources.sidecars.merge import SidecarMergeCache
+from meshd.incremental import persistent
 from meshd.protocol.snapshot import merkle
 from meshd.protocol.snapshot.encoder import encode, join
 from meshd.protocol.snapshot.formats import FORMAT
 from tests.analysis.analyzers.test_incremental import fresh_findings
 from tests.app.control.random_mesh import FILES, LOADER, NAMES, SCOPES, RandomMesh
-from tests.counting import calls
+from tests.support.counting import calls
 
 STEPS = 40
 

@@ -23,7 +23,7 @@ from meshd.errors import ConfigError, StartError
 from meshd.net.memory import MemoryNetwork
 from meshd.net.timers import Timers
 from tests.app.control.kubernetes.test_tokens import CONFIG
-from tests.certs.pki import make_ca
+from tests.support.builders.pki import make_ca
 
 DEPS = ProcessDependencies(MemoryNetwork(), Timers(), Random(1), time.time)
 

@@ -9,7 +9,7 @@ from pathlib import Path
 import attrs
 import pytest
 
-from tests.programs import Program, running
+from tests.support.system.programs import Program, running
 
 
 @attrs.frozen

@@ -21,8 +21,8 @@ import pytest
 
 from tests.app.demo.conftest import left_of
 from tests.app.demo.test_launcher import Browser
-from tests.programs import PATIENCE, running
-from tests.prometheus_server import Prometheus, needs_prometheus, real_prometheus
+from tests.support.servers.prometheus import Prometheus, needs_prometheus, real_prometheus
+from tests.support.system.programs import PATIENCE, running
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(300), needs_prometheus]
 

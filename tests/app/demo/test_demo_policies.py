@@ -11,8 +11,8 @@ from pathlib import Path
 import pytest
 
 from tests.app.demo.test_launcher import Browser, apply, two
-from tests.corpus import corpus_path
-from tests.programs import until
+from tests.support.builders.corpus import corpus_path
+from tests.support.system.programs import until
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]
 

@@ -11,7 +11,7 @@ import pytest
 from tests.app.demo.conftest import Demo
 from tests.app.demo.test_demo_policies import ask
 from tests.app.demo.test_launcher import Browser, process_of
-from tests.programs import PATIENCE, finished, running
+from tests.support.system.programs import PATIENCE, finished, running
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(600)]
 

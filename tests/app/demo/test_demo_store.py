@@ -8,7 +8,7 @@ from typing import Any
 import yaml
 
 from meshd.app.demo.plan import VERSIONS
-from tests.corpus import corpus_path
+from tests.support.builders.corpus import corpus_path
 
 STORE = resources.files("meshd.app.demo").joinpath("store")
 

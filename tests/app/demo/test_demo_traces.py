@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.programs import Waiting
+from tests.support.system.programs import Waiting
 from tests.telemetry.tracing.collector import ReceivedSpan, read_otlp
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]

@@ -16,8 +16,8 @@ import attrs
 import pytest
 
 from tests.app.demo.conftest import Demo, left_of
-from tests.corpus import corpus_path
-from tests.programs import PATIENCE, Waiting, running, until
+from tests.support.builders.corpus import corpus_path
+from tests.support.system.programs import PATIENCE, Waiting, running, until
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]
 

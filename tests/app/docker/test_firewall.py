@@ -18,7 +18,7 @@ from meshd.app.docker import kernel, plan, rules
 from meshd.app.docker.containers import Bridge
 from meshd.app.docker.firewall import Firewall
 from meshd.errors import StartError
-from tests.namespaces import PATH, alone_with
+from tests.support.system.namespaces import PATH, alone_with
 
 pytestmark = [pytest.mark.slow, pytest.mark.skipif(not shutil.which("nft", path=PATH), reason="needs nftables")]
 

@@ -24,7 +24,7 @@ from meshd.protocol.messages.docker import service_address
 from meshd.protocol.messages.proxy import ContainerPort, Registration
 from tests.config.model.documents import documents
 from tests.proxy.harness import EPOCH, Harness
-from tests.security.proxies import Holder, issue, mesh_config, tls_side
+from tests.support.mesh.proxies import Holder, issue, mesh_config, tls_side
 
 DB = Peer(run="1", service="db", addresses=("127.0.0.1",), registered_host="172.18.0.2", ports=(5432,))
 

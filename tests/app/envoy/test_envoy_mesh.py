@@ -19,8 +19,8 @@ import pytest
 
 from tests.app.envoy.executable import envoy
 from tests.app.workers.test_workers_processes import get
-from tests.ports import free_port
-from tests.programs import PATIENCE, Program, finished, running, until
+from tests.support.system.ports import free_port
+from tests.support.system.programs import PATIENCE, Program, finished, running, until
 
 pytestmark = [
     pytest.mark.slow,

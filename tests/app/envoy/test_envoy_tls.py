@@ -16,8 +16,8 @@ import pytest
 from meshd.certs.spiffe.svid import Identity
 from tests.app.envoy.executable import envoy
 from tests.app.envoy.test_supervisor import until
-from tests.certs.pki import TestCa, make_ca
-from tests.programs import PATIENCE, Program, running
+from tests.support.builders.pki import TestCa, make_ca
+from tests.support.system.programs import PATIENCE, Program, running
 
 pytestmark = [
     pytest.mark.slow,

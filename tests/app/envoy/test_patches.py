@@ -18,7 +18,7 @@ from tests.app.envoy.test_envoy_mesh import QUIET, WHERE, app, call, outbound, p
 from tests.app.envoy.test_supervisor import gateway
 from tests.app.workers.test_workers_processes import get
 from tests.config.compiler.test_refusals import TYPES, envoy_filter, patch, resource
-from tests.programs import PATIENCE, answering, finished, running, until
+from tests.support.system.programs import PATIENCE, answering, finished, running, until
 
 pytestmark = [
     pytest.mark.slow,

@@ -18,10 +18,10 @@ from urllib.error import URLError
 
 import pytest
 
-from tests import programs
 from tests.app.envoy.executable import envoy
 from tests.app.workers.test_workers_processes import get
-from tests.programs import Program, answering, finished_forked, running_forked
+from tests.support.system import programs
+from tests.support.system.programs import Program, answering, finished_forked, running_forked
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="only Linux lets a port be held for another process")
 

@@ -28,7 +28,7 @@ from meshd.app.settings import ListenAddress
 from meshd.errors import StartError
 from meshd.net.address import Address
 from meshd.net.handover import Channel
-from tests.programs import PATIENCE
+from tests.support.system.programs import PATIENCE
 
 WHO = ProcessIdentity("gateway", "default", "door")
 

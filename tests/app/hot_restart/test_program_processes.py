@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.programs import Program, answering, finished_forked, running_forked
+from tests.support.system.programs import Program, answering, finished_forked, running_forked
 
 pytestmark = pytest.mark.slow
 

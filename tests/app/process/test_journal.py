@@ -10,7 +10,7 @@ import sys
 import pytest
 
 from meshd.app.process.logs import LogHandler
-from tests.programs import environment
+from tests.support.system.programs import environment
 
 
 def name_of(file):

@@ -10,7 +10,7 @@ import sys
 import pytest
 
 from tests.app.hot_restart.test_program_processes import gateway, get, where
-from tests.programs import answering, environment, finished, running_forked
+from tests.support.system.programs import answering, environment, finished, running_forked
 
 pytestmark = pytest.mark.slow
 

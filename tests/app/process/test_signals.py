@@ -14,7 +14,7 @@ import pytest
 
 from meshd.app.demo.launcher import stops_demo
 from meshd.app.process.signals import Effect, RedirectedStreams, effect_of, handled_signals, name_of
-from tests.programs import PATIENCE
+from tests.support.system.programs import PATIENCE
 
 PROGRAM = """
 import trio

@@ -22,7 +22,7 @@ from meshd.app.process.systemd import Notifier, Service, log_unclaimed, take_act
 from meshd.errors import StartError
 from meshd.net.address import Address
 from meshd.net.handover import TransferableResources
-from tests.programs import PATIENCE, answering, environment
+from tests.support.system.programs import PATIENCE, answering, environment
 
 QUIET = ("--admin", "off", "--stats", "off", "--health", "off")
 

@@ -14,7 +14,7 @@ from meshd.net.address import Address
 from meshd.net.memory import MemoryNetwork
 from meshd.net.timers import Timers
 from meshd.proxy.admin.server import Page
-from tests.fakes import FakeUpstream, answer
+from tests.support.fakes.backends import FakeUpstream, answer
 
 
 async def test_whoever_scrapes_a_pod_gets_both(nursery: trio.Nursery) -> None:

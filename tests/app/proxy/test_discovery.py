@@ -13,7 +13,7 @@ from meshd.app.state import AGENT_SOCKET, SYSTEM_AGENT_SOCKET
 from meshd.control.discovery import LocalDescriptor
 from meshd.errors import StartError
 from meshd.net.unix import listen_unix
-from tests.certs.pki import make_ca
+from tests.support.builders.pki import make_ca
 
 
 @pytest.mark.parametrize(

@@ -17,7 +17,7 @@ from meshd.net.address import Address
 from meshd.net.memory import MemoryMachine, MemoryNetwork, StaticResolver
 from meshd.net.timers import Timers
 from meshd.protocol.snapshot.root import Probe, Snapshot
-from tests.fakes import FakeUpstream, answer
+from tests.support.fakes.backends import FakeUpstream, answer
 
 APP = Address("127.0.0.1", 9080)
 ABSENT = "no application listens at 127.0.0.1:9080"

@@ -27,8 +27,8 @@ from meshd.cli.join.identity import store_joined_identity
 from meshd.control import discovery
 from meshd.errors import StartError
 from meshd.net.address import Address
-from tests.certs.pki import HOUR, make_ca
-from tests.programs import finished, running
+from tests.support.builders.pki import HOUR, make_ca
+from tests.support.system.programs import finished, running
 
 CA = make_ca()
 ACCESS = ControlAccess("https://10.0.0.1:15012", ca_hash="sha256:x", token="t")

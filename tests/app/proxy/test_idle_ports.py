@@ -15,8 +15,8 @@ from meshd.net.abc import Listener
 from meshd.net.address import Address
 from meshd.net.memory import MemoryNetwork
 from meshd.net.timers import Timers
-from tests.ports import free_port
-from tests.programs import PATIENCE, finished, running, until
+from tests.support.system.ports import free_port
+from tests.support.system.programs import PATIENCE, finished, running, until
 
 ADDRESS = Address("127.0.0.1", 15001)
 REQUEST = b"GET / HTTP/1.1\r\nhost: reviews\r\n\r\n"

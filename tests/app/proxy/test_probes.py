@@ -16,7 +16,7 @@ from meshd.net.timers import Timers
 from meshd.protocol.snapshot.root import Probe
 from meshd.proxy.admin.server import Page, health_server
 from meshd.proxy.health.probes import Prober
-from tests.fakes import FakeUpstream, answer
+from tests.support.fakes.backends import FakeUpstream, answer
 
 PROBES = """{
   "/app-health/web/readyz": {"httpGet": {"port": 8080, "path": "/ready"}},

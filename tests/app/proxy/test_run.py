@@ -18,8 +18,8 @@ import trio.testing
 from meshd.app.process.runtime import ProcessDependencies
 from meshd.app.proxy.run import ApplicationRunner, environment, shell_exit_code
 from meshd.net.address import Address
-from tests.programs import environment as environment_of_program
-from tests.programs import finished
+from tests.support.system.programs import environment as environment_of_program
+from tests.support.system.programs import finished
 
 OUTBOUND = Address("127.0.0.1", 15001)
 

@@ -8,7 +8,7 @@ import random
 import pytest
 
 from meshd.app.workers.limits import NOTE_TABLE_SIZE, NOTES_PER_WORKER, PROBE_LENGTH, SharedNotes, WorkerPosition
-from meshd.filter_state import EMPTY_NOTE
+from meshd.request.filter_state import EMPTY_NOTE
 
 
 def books(count: int) -> list[SharedNotes]:

@@ -33,8 +33,8 @@ from meshd.proxy.upstream.endpoint import ConsecutiveErrors
 from meshd.telemetry.metrics.labels import REQUEST_LABELS
 from meshd.telemetry.metrics.merge import Totals
 from meshd.telemetry.metrics.prometheus import Registry
-from tests.ports import free_port
-from tests.proxy.snapshots import cluster, forward, gateway, route
+from tests.support.builders.snapshots import cluster, forward, gateway, route
+from tests.support.system.ports import free_port
 
 PATIENCE = 120.0
 

@@ -12,8 +12,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.ports import free_port
-from tests.programs import PATIENCE, Program, finished, running, until
+from tests.support.system.ports import free_port
+from tests.support.system.programs import PATIENCE, Program, finished, running, until
 
 pytestmark = [
     pytest.mark.slow,

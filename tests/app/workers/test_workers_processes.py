@@ -21,7 +21,7 @@ from typing import Self
 import pytest
 
 from meshd.app.process.resources import processors
-from tests.programs import PATIENCE, Program, answering, finished_forked, running_forked, until
+from tests.support.system.programs import PATIENCE, Program, answering, finished_forked, running_forked, until
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="only Linux shares connections out among processes")
 

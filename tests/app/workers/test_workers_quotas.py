@@ -16,7 +16,7 @@ import attrs
 import pytest
 
 from meshd.control.quotas.counters import QUOTAS_FILE, read_rows
-from tests.programs import PATIENCE, Program, Waiting, answering, finished, running, until
+from tests.support.system.programs import PATIENCE, Program, Waiting, answering, finished, running, until
 
 pytestmark = [
     pytest.mark.slow,

@@ -8,8 +8,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.programs import Program, answering
 from tests.robustness.load import under_load
+from tests.support.system.programs import Program, answering
 
 pytestmark = [
     pytest.mark.slow,

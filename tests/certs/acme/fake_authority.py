@@ -20,7 +20,7 @@ from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
 
 from meshd.certs.jwt.keys import read_keys
-from tests.certs.pki import DAY, TestCa, make_ca
+from tests.support.builders.pki import DAY, TestCa, make_ca
 
 PREFIX = "urn:ietf:params:acme:error:"
 

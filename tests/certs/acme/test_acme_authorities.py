@@ -20,9 +20,9 @@ from pathlib import Path
 import pytest
 
 from tests.certs.acme.test_acme_gateway import HOST, SITE
-from tests.certs.pki import make_ca
-from tests.namespaces import alone_with
-from tests.programs import PATIENCE, Program, running, until
+from tests.support.builders.pki import make_ca
+from tests.support.system.namespaces import alone_with
+from tests.support.system.programs import PATIENCE, Program, running, until
 
 pytestmark = pytest.mark.slow
 

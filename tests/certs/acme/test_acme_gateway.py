@@ -19,8 +19,8 @@ import pytest
 from cryptography import x509
 
 from tests.certs.acme.fake_authority import FakeAuthority, Wanted
-from tests.certs.pki import make_ca
-from tests.programs import PATIENCE, Program, running_forked
+from tests.support.builders.pki import make_ca
+from tests.support.system.programs import PATIENCE, Program, running_forked
 
 HOST = "shop.example.com"
 SITE = f"""

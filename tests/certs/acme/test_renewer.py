@@ -30,8 +30,8 @@ from meshd.net.timers import Timers
 from meshd.protocol.snapshot.root import ACME_CHALLENGE
 from meshd.telemetry.metrics.prometheus import Registry
 from tests.certs.acme.fake_authority import FakeAuthority, Refused, Wanted
-from tests.certs.pki import DAY
-from tests.fakes import Behaviour, FakeUpstream, Received, answer, hang, read_body, reset
+from tests.support.builders.pki import DAY
+from tests.support.fakes.backends import Behaviour, FakeUpstream, Received, answer, hang, read_body, reset
 
 URL = "http://ca.test"
 HOST = "shop.example.com"

@@ -17,7 +17,7 @@ from meshd.certs.spiffe.bundle import (
     write_bundle,
 )
 from meshd.errors import IdentityError
-from tests.certs.pki import REVIEWS, make_ca
+from tests.support.builders.pki import REVIEWS, make_ca
 
 ROOT, RSA = make_ca(), make_ca("rsa", key=rsa.generate_private_key(65537, 2048))
 TOKENS = {"kty": "EC", "use": "jwt-svid", "kid": "1", "crv": "P-256", "x": "a", "y": "b"}

@@ -13,9 +13,9 @@ from meshd.certs.tls.contexts import mesh_context
 from meshd.certs.tls.peers import verify_spiffe
 from meshd.errors import IdentityError
 from meshd.net.tls.connection import TlsConnection
-from tests.certs.pki import RATINGS, REVIEWS, make_ca
 from tests.certs.tls.test_contexts import meet
 from tests.internals.marks import needs_chains
+from tests.support.builders.pki import RATINGS, REVIEWS, make_ca
 
 OURS, THEIRS, THIRD = make_ca("ours"), make_ca("theirs"), make_ca("third").intermediate()
 STRANGER = "spiffe://other.example/ns/web/sa/shop"

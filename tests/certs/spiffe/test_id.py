@@ -6,7 +6,7 @@ from hypothesis import strategies as st
 
 from meshd.certs.spiffe.id import MAX_ID, SpiffeId, peer_spiffe_id
 from meshd.errors import IdentityError
-from tests.certs.pki import REVIEWS
+from tests.support.builders.pki import REVIEWS
 
 
 def test_an_id_has_its_parts():

@@ -16,8 +16,8 @@ from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 from meshd.certs.spiffe.x509pop import sign_challenge, verify
 from meshd.certs.x509.crypto import key_to_pem
 from meshd.errors import IdentityError
-from tests.certs.pki import make_ca
 from tests.policy.signing import rsa_key
+from tests.support.builders.pki import make_ca
 
 NOW = time.time()
 

@@ -15,7 +15,7 @@ from meshd.certs.tls.untrusted import is_client_chain_verified, trust_anyone
 from meshd.errors import IdentityError
 from meshd.internals import tls_chain, tls_messages
 from meshd.internals.switch import Internal
-from tests.certs.pki import DAY, RATINGS, REVIEWS, make_ca, make_crl
+from tests.support.builders.pki import DAY, RATINGS, REVIEWS, make_ca, make_crl
 
 ROOT = make_ca()
 OURS, THEIRS = ROOT.intermediate("ours"), ROOT.intermediate("theirs")

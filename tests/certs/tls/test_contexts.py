@@ -23,9 +23,20 @@ from meshd.certs.tls.servers import gateway_server
 from meshd.errors import ConfigError, IdentityError, MeshdError
 from meshd.net.memory import memory_pair
 from meshd.net.tls.connection import TlsConnection, wrap_client, wrap_server
-from tests.certs.pki import DAY, HOUR, RATINGS, REVIEWS, _builder, _key_usage, key_to_pem, make_ca, make_crl, to_pem
 from tests.internals.marks import needs_chains
 from tests.net.tls.test_connection import both
+from tests.support.builders.pki import (
+    DAY,
+    HOUR,
+    RATINGS,
+    REVIEWS,
+    _builder,
+    _key_usage,
+    key_to_pem,
+    make_ca,
+    make_crl,
+    to_pem,
+)
 
 
 @attrs.define

@@ -14,7 +14,7 @@ from meshd.certs.tls.curves import curves_for_client, set_curves
 from meshd.certs.tls.servers import gateway_server
 from meshd.errors import ConfigError
 from meshd.net.sniffing import classify
-from tests.certs.pki import make_ca
+from tests.support.builders.pki import make_ca
 
 
 class NoIdentity:

@@ -22,9 +22,9 @@ from meshd.certs.x509.crypto import load_certificates
 from meshd.certs.x509.roots import der
 from meshd.errors import IdentityError
 from meshd.net.tls.connection import TlsConnection
-from tests.certs.pki import DAY, HOUR, RATINGS, REVIEWS, TestCa, make_ca, make_crl, to_pem
 from tests.certs.tls.test_contexts import meet
 from tests.internals.marks import with_chains
+from tests.support.builders.pki import DAY, HOUR, RATINGS, REVIEWS, TestCa, make_ca, make_crl, to_pem
 
 CA = make_ca()
 MIDDLE = CA.intermediate()

@@ -16,7 +16,7 @@ from meshd.certs.tls.contexts import Credential
 from meshd.certs.tls.peers import verify_host_pattern, verify_names, verify_spiffe
 from meshd.certs.tls.pinning import read_leaf, select_certificates
 from meshd.errors import IdentityError
-from tests.certs.pki import RATINGS, REVIEWS, _builder, make_ca
+from tests.support.builders.pki import RATINGS, REVIEWS, _builder, make_ca
 
 CA = make_ca()
 NODE = "spiffe://cluster.local/meshd/node/one"

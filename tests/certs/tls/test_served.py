@@ -20,7 +20,7 @@ from meshd.certs.tls.served import (
 )
 from meshd.errors import IdentityError
 from meshd.units import DAYS
-from tests.certs.pki import TestCa, make_ca, to_pem
+from tests.support.builders.pki import TestCa, make_ca, to_pem
 
 NOW = 1_800_000_000.0
 HOSTS = ("shop.example.com",)

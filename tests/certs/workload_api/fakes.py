@@ -21,8 +21,8 @@ from meshd.net.http.limits import HttpLimits
 from meshd.net.memory import memory_pair
 from meshd.net.timers import Timers
 from meshd.protocol.messages.node import Entry, Selectors
-from tests.certs.pki import TestCa, make_ca
 from tests.policy.signing import Signer
+from tests.support.builders.pki import TestCa, make_ca
 
 OURS, PARTNER = "cluster.local", "partner.example"
 ON_PURPOSE = ((b"workload.spiffe.io", b"true"),)

@@ -12,8 +12,8 @@ from meshd.certs.spiffe.svid import Identity
 from meshd.certs.tls.contexts import mesh_context
 from meshd.certs.x509.crl import MAX_PEM, Revocations, read_lists
 from meshd.errors import IdentityError
-from tests.certs.pki import DAY, RATINGS, REVIEWS, make_ca, make_crl
 from tests.certs.tls.test_contexts import refusal
+from tests.support.builders.pki import DAY, RATINGS, REVIEWS, make_ca, make_crl
 
 ROOT = make_ca("root")
 BETWEEN = ROOT.intermediate("between")

@@ -17,7 +17,7 @@ from meshd.certs.x509.crypto import load_certificates, make_key_and_request, spk
 from meshd.certs.x509.inspection import describe_certificate, lines, read_certificate_file
 from meshd.certs.x509.roots import der
 from meshd.errors import IdentityError
-from tests.certs.pki import REVIEWS, make_ca, make_crl
+from tests.support.builders.pki import REVIEWS, make_ca, make_crl
 
 CA = make_ca()
 MINE = CA.issue(REVIEWS)

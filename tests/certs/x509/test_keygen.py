@@ -11,7 +11,7 @@ import trio
 from meshd.certs.x509 import crypto, keygen
 from meshd.certs.x509.keygen import ChildKeyMaker
 from meshd.errors import IdentityError
-from tests.certs.pki import REVIEWS, make_ca
+from tests.support.builders.pki import REVIEWS, make_ca
 
 ECHO = (sys.executable, "-c", "import sys; [print(line, end='', flush=True) for line in sys.stdin]")
 

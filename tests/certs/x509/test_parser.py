@@ -25,7 +25,7 @@ from meshd.certs.x509.parser import (
 )
 from meshd.certs.x509.roots import der, split_pem
 from meshd.errors import ConfigError, IdentityError
-from tests.certs.pki import DAY, REVIEWS, key_to_pem, make_ca
+from tests.support.builders.pki import DAY, REVIEWS, key_to_pem, make_ca
 
 NOW = time.time()
 TOP = make_ca("top")

@@ -7,7 +7,7 @@ import pytest
 from meshd.certs.x509.crypto import describe
 from meshd.certs.x509.roots import MAX_PEM, MAX_ROOTS, TrustBundle, check_pin_format, der, pinned_roots, split_pem
 from meshd.errors import IdentityError
-from tests.certs.pki import make_ca
+from tests.support.builders.pki import make_ca
 
 ONE, TWO = make_ca(name="one"), make_ca(name="two")
 

@@ -10,8 +10,8 @@ from typer.testing import CliRunner
 
 from meshd.cli.commands import build_application
 from tests.cli.analyze.test_command import LOST, SERVICE
-from tests.consoles import Console
-from tests.programs import environment, finished, running
+from tests.support.fakes.console import Console
+from tests.support.system.programs import environment, finished, running
 
 app = build_application()
 runner = CliRunner()

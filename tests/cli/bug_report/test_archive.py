@@ -11,7 +11,7 @@ import pytest
 
 from meshd.cli.bug_report.archive import MAX_PART_SIZE, BugReport, collect_report, listing, write_archive
 from meshd.errors import MeshdError
-from tests.programs import environment, finished, running
+from tests.support.system.programs import environment, finished, running
 
 PLANTED = "hush-hush-7261"
 STORE = f"""

@@ -13,7 +13,7 @@ from meshd.cli.capture.child import CHILD_TIMEOUT, MAX_EXTRA_MEMORY, Child, Chil
 from meshd.cli.capture.node import MAX_NEW_CHILDREN, SLOW_POD_TIME, EventQueue, NodeCapture
 from meshd.cli.capture.schedule import Outcome
 from meshd.errors import ConfigError
-from tests.programs import until
+from tests.support.system.programs import until
 
 # The threads of other tests do not matter to these children.
 pytestmark = [pytest.mark.slow, pytest.mark.filterwarnings("ignore:.*use of fork:DeprecationWarning")]

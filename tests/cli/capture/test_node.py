@@ -21,7 +21,7 @@ from meshd.cli.capture.node import CaptureRequest, find_request, install_once, p
 from meshd.cli.capture.status import CAPTURED, FAILED, wait_captured
 from meshd.errors import ConfigError, StartError
 from meshd.proxy.capture.iptables import MAX_POD_VALUES, plan
-from tests.namespaces import PATH, reason_against
+from tests.support.system.namespaces import PATH, reason_against
 
 UID = "0c6d3f5e-1a2b-4c3d-8e9f-0123456789ab"
 SIDECAR = b'python3\0meshd\0sidecar\0--node-capture=["-u","1337"]\0'

@@ -16,8 +16,8 @@ from meshd.cli.commands import build_application
 from meshd.control.audit import AuditLog
 from meshd.control.ca.authority import open_authority
 from meshd.errors import StartError
-from tests.certs.pki import RATINGS, REVIEWS, make_ca
-from tests.consoles import Console
+from tests.support.builders.pki import RATINGS, REVIEWS, make_ca
+from tests.support.fakes.console import Console
 
 app = build_application(["cert"])
 runner = CliRunner()

@@ -24,7 +24,7 @@ from meshd.protocol.messages.health import HealthResponse, Line
 from meshd.protocol.messages.operator import FindingRow
 from meshd.protocol.messages.problems import OPTIONAL_SERVICE
 from meshd.units import DAYS
-from tests.certs.pki import REVIEWS, make_ca
+from tests.support.builders.pki import REVIEWS, make_ca
 
 NOW = time.time()
 ADDRESS = "10.0.0.1:15012"

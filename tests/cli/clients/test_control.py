@@ -17,8 +17,8 @@ from meshd.cli.clients.state import control_state
 from meshd.control import discovery
 from meshd.errors import MeshdError, StartError
 from meshd.protocol.messages.proxy import NodesResponse
-from tests.consoles import Console
-from tests.programs import finished, running
+from tests.support.fakes.console import Console
+from tests.support.system.programs import finished, running
 
 
 @pytest.mark.parametrize(

@@ -12,7 +12,7 @@ from typer.testing import CliRunner
 
 from meshd.cli.commands import build_application
 from meshd.cli.config.output import parse_selection
-from tests.programs import finished, running
+from tests.support.system.programs import finished, running
 
 ROUTE = """\
 apiVersion: networking.istio.io/v1

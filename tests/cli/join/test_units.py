@@ -7,7 +7,7 @@ import pytest
 from meshd.app.environment_file import parse_variables
 from meshd.cli.join.units import plan_sidecar
 from meshd.net.address import Address
-from tests.programs import finished_forked
+from tests.support.system.programs import finished_forked
 
 UPSTREAM = Address("", 8080)
 

@@ -11,7 +11,7 @@ from tempfile import TemporaryDirectory
 
 import pytest
 
-from tests.programs import finished, running
+from tests.support.system.programs import finished, running
 
 pytestmark = pytest.mark.slow
 

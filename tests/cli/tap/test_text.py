@@ -9,8 +9,8 @@ from typing import Any
 import pytest
 
 from meshd.cli.tap.text import TABLE_HEADER, Hop, connection_reason, record_line, request_details, sort_hops
-from meshd.exchange import Exchange
 from meshd.net.http.headers import ResponseHead
+from meshd.request.exchange import Exchange
 from meshd.telemetry.recorder.json import RecordFilter, render_records
 from meshd.telemetry.recorder.observer import Recorder
 from tests.telemetry.records import finished, opaque, refused, tell

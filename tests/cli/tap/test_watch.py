@@ -28,7 +28,7 @@ from meshd.protocol.snapshot.route import DirectResponse
 from meshd.proxy.admin.server import Admin
 from meshd.telemetry.recorder.json import entries
 from tests.proxy.harness import EPOCH, Harness
-from tests.proxy.snapshots import gateway, route
+from tests.support.builders.snapshots import gateway, route
 
 ADMIN = Address("127.0.0.1", 15000)
 PROXY = Proxy("door", "default", "gateway", ADMIN)

@@ -15,8 +15,8 @@ import pytest
 
 from meshd.protocol.messages.proxy import write
 from tests.cli.graphs import SLOW
-from tests.consoles import Console
-from tests.programs import PATIENCE, environment, running
+from tests.support.fakes.console import Console
+from tests.support.system.programs import PATIENCE, environment, running
 
 
 @pytest.fixture

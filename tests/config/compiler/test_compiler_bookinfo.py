@@ -16,7 +16,7 @@ from meshd.protocol.snapshot.root import Snapshot
 from meshd.protocol.snapshot.route import Route
 from tests.config.compiler.rendering import GATEWAY, cluster, compiled, endpoints, routes, shares
 from tests.config.model.documents import documents, files
-from tests.corpus import corpus_path
+from tests.support.builders.corpus import corpus_path
 
 NETWORKING = "istio/samples/bookinfo/networking"
 PRODUCTPAGE = ProxyAttributes(

@@ -13,15 +13,15 @@ import yaml
 from meshd.config.compiler.policies.authz import compile_authorization, compile_custom_policy, policies_for
 from meshd.config.kinds.security import Action
 from meshd.config.model.mesh import Mesh
-from meshd.exchange import Exchange, namespace_of
 from meshd.net.address import Address
 from meshd.policy.authz.filter import ConnectionAuthorization, RequestAuthorization
 from meshd.policy.authz.rules import compile_rule
 from meshd.protocol.snapshot.filters import Authorization
+from meshd.request.exchange import Exchange, namespace_of
 from tests.config.compiler.rbac import Call, allows, holds
 from tests.config.model.documents import documents
-from tests.corpus import ROOT, corpus_path
 from tests.policy import subjects
+from tests.support.builders.corpus import ROOT, corpus_path
 
 WORKLOAD = ("foo", (("app", "httpbin"), ("version", "v1")), "istio-system")
 OF_TOKENS = ("requestPrincipals", "notRequestPrincipals")

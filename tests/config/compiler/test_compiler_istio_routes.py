@@ -11,7 +11,7 @@ import yaml
 from meshd.config.model.proxy import ProxyAttributes
 from meshd.protocol.snapshot.route import Forward
 from tests.config.compiler.rendering import compiled
-from tests.corpus import ROOT, corpus_path
+from tests.support.builders.corpus import ROOT, corpus_path
 
 EXPECTATIONS = "expectations/simulation.json"
 

@@ -9,7 +9,6 @@ import pytest
 
 from benchmarks.edits import LAYOUTS, changed_route, new_service
 from benchmarks.mesh_size import documents as service_text
-from meshd import persistent
 from meshd.config.compiler import endpoint_updates
 from meshd.config.compiler.cache import ResultCache
 from meshd.config.compiler.snapshot import compile_halves, compile_snapshot
@@ -19,10 +18,11 @@ from meshd.config.model.cache import IncrementalCache
 from meshd.config.model.mesh import Mesh
 from meshd.config.model.proxy import ProxyAttributes
 from meshd.config.yaml.loader import Loader
+from meshd.incremental import persistent
 from meshd.protocol.snapshot import encoder
 from tests.config.compiler.random_resources import random_ingress, random_published, random_resource
 from tests.config.model.nginx.harness import SETTING
-from tests.counting import calls
+from tests.support.counting import calls
 
 SCOPES = (
     ProxyAttributes(namespace="default", labels=(("app", "a"),), address="10.0.0.1", app_ports=(8080,)),

@@ -15,8 +15,8 @@ from meshd.protocol.snapshot.root import Snapshot
 from meshd.protocol.snapshot.route import Forward
 from tests.config.compiler.rendering import GATEWAY, cluster, compiled, endpoints, listener, routes, virtual_host
 from tests.config.model.documents import documents
-from tests.corpus import corpus_path
-from tests.counting import calls
+from tests.support.builders.corpus import corpus_path
+from tests.support.counting import calls
 
 
 def gateway(servers: str, name: str = "gw", namespace: str = "default", selector: str = "istio: ingressgateway") -> str:

@@ -13,7 +13,7 @@ from meshd.protocol.snapshot.cluster import Discovery, Endpoint
 from meshd.protocol.snapshot.root import Snapshot
 from meshd.protocol.snapshot.route import Forward, RetryPolicy
 from tests.config.compiler.rendering import cluster, compiled, endpoints, listener, routes
-from tests.corpus import corpus_path
+from tests.support.builders.corpus import corpus_path
 
 WEB = """
 apiVersion: v1

@@ -14,7 +14,6 @@ from meshd.config.compiler.cache import ResultCache
 from meshd.config.compiler.snapshot import compile_snapshot
 from meshd.config.model.mesh import Mesh as MeshModel
 from meshd.config.model.proxy import ProxyAttributes
-from meshd.exchange import ConnectionInfo, Exchange
 from meshd.net.address import Address
 from meshd.net.http.headers import RequestHead
 from meshd.protocol.snapshot.cluster import Peer
@@ -22,6 +21,7 @@ from meshd.protocol.snapshot.encoder import encode
 from meshd.protocol.snapshot.formats import FIRST_FORMAT
 from meshd.protocol.snapshot.matches import Direction
 from meshd.protocol.snapshot.root import Snapshot
+from meshd.request.exchange import ConnectionInfo, Exchange
 from meshd.telemetry.attributes import FinishedExchange, vocabulary
 from meshd.telemetry.cel.compiler import compile_cel
 from meshd.testing import Mesh

@@ -42,9 +42,9 @@ from tests.config.compiler.test_refusals import (
     security,
 )
 from tests.config.model.documents import LOADER, documents
-from tests.security.proxies import UNDECLARED, start_proxy
 from tests.security.test_authorizer import CUSTOM, PROVIDER
 from tests.security.test_authorizer import SITE as PLAIN_SITE
+from tests.support.mesh.proxies import UNDECLARED, start_proxy
 
 SERVICES = documents("""
 apiVersion: v1

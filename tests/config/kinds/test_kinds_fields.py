@@ -11,7 +11,7 @@ import pytest
 
 from meshd.config.extensions.registry import KINDS
 from meshd.config.kinds.mesh.config import MeshConfig, MeshNetworks
-from tests.corpus import corpus_path
+from tests.support.builders.corpus import corpus_path
 from tools.reference.fields import class_within, classes, fields, pages, roots, status_of, type_text
 
 ROOTS: dict[tuple[str, str], type[Any]] = {

@@ -14,7 +14,7 @@ from meshd.config.kinds.conversion import Converter
 from meshd.config.kinds.problems import Level, Problem
 from meshd.config.kinds.registry import GATEWAY_API, MIXER, Kind
 from meshd.config.yaml.document import Path, format_path
-from tests.corpus import corpus_path
+from tests.support.builders.corpus import corpus_path
 from tools.reference.fields import class_within, fields
 
 Schema = dict[str, Any]

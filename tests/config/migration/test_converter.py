@@ -14,8 +14,8 @@ from meshd.config.migration.results import ConversionEffect
 from meshd.config.validation.registry import validate
 from meshd.config.yaml.loader import Loader
 from meshd.testing import Mesh
-from tests.corpus import corpus_path
 from tests.policy.mixer.test_filter import DOOR
+from tests.support.builders.corpus import corpus_path
 
 pytestmark = pytest.mark.slow
 

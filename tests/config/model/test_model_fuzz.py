@@ -23,7 +23,7 @@ from meshd.config.kinds.registry import FOREIGN_KINDS
 from meshd.config.model.mesh import Mesh
 from meshd.config.yaml.loader import Loader
 from tests.config.kinds.test_conversion import SHAPES, WORDS
-from tests.corpus import ROOT
+from tests.support.builders.corpus import ROOT
 
 LOADER = Loader()
 

@@ -6,7 +6,7 @@ import pytest
 
 from meshd.config.validation.registry import validate
 from meshd.config.yaml.loader import Loader
-from tests.corpus import corpus_path
+from tests.support.builders.corpus import corpus_path
 
 
 def problem_lines(kind: str, spec: str, version: str = "v1") -> list[str]:

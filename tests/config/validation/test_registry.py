@@ -11,7 +11,7 @@ from meshd.config.kinds.problems import MAX_ERRORS, Level
 from meshd.config.validation.registry import validate
 from meshd.config.yaml.loader import Loader
 from tests.config.validation.cases import problem_lines, text
-from tests.corpus import corpus_path
+from tests.support.builders.corpus import corpus_path
 
 ISTIO_KINDS = {kind.name for kind in KINDS if kind.group.endswith("istio.io")}
 

@@ -19,7 +19,7 @@ from meshd.config.kinds.problems import Level
 from meshd.config.model.findings import Finding
 from tests.config.validation.cases import findings
 from tests.config.validation.crd_documents import DOCUMENTS
-from tests.corpus import ROOT
+from tests.support.builders.corpus import ROOT
 
 FILE = "expectations/validation.json"
 

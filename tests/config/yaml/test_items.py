@@ -16,7 +16,7 @@ from meshd.config.yaml.parser import (
     _read_list,
     parse,
 )
-from tests.counting import calls
+from tests.support.counting import calls
 
 LISTED = """\
 apiVersion: v1

@@ -12,7 +12,7 @@ from hypothesis import strategies as st
 
 from meshd.config.yaml import parser as located
 from meshd.config.yaml.parser import DEFAULT_LIMITS, Limits, ParseResult, PythonParser, parse
-from tests.counting import calls
+from tests.support.counting import calls
 
 
 def only(text: str | bytes) -> Any:

@@ -12,7 +12,7 @@ from meshd.protocol.snapshot.listener import DownstreamTls, FilterChain, FilterC
 from meshd.protocol.snapshot.matches import Direction
 from meshd.protocol.snapshot.root import Snapshot
 from meshd.units import DAYS
-from tests.certs.pki import make_ca
+from tests.support.builders.pki import make_ca
 
 NOW = 1_800_000_000.0
 HOST = "shop.example.com"

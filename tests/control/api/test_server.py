@@ -40,9 +40,9 @@ from meshd.protocol.messages.operator import MAX_UPLOAD_SIZE, SentText
 from meshd.protocol.messages.proxy import MAX_BATCH, CertificateRequest, SecretResponse, write
 from meshd.protocol.snapshot.root import SecretRef
 from meshd.proxy.agent.settings import AgentLimits
-from tests.certs.pki import make_ca
 from tests.control.client import REGISTRATION, Client, identity_of, request
 from tests.proxy.agent.harness import LOCAL_SECRET, OPERATORS, Clock, ControlHarness, snapshot
+from tests.support.builders.pki import make_ca
 
 DOCUMENTATION = Path(__file__).parents[3] / "docs" / "reference" / "control-api.md"
 

@@ -15,9 +15,9 @@ from meshd.protocol.snapshot.decoder import decode
 from meshd.protocol.snapshot.formats import FORMAT, Feature
 from meshd.protocol.snapshot.merkle import canonical
 from meshd.protocol.snapshot.root import Snapshot
-from tests.certs.pki import load_ca, make_crl
 from tests.control.client import REGISTRATION, Answer, Client, identity_of
 from tests.proxy.agent.harness import LOCAL_SECRET, Clock, ControlHarness, snapshot
+from tests.support.builders.pki import load_ca, make_crl
 
 NEW = (
     Feature("subsets", FORMAT, "Cluster.subset", protects=False),

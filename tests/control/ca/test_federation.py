@@ -14,7 +14,7 @@ from meshd.certs.spiffe.federation import FederatedTrust, read_federated_roots
 from meshd.config.kinds.mesh.config import CertificateData
 from meshd.control.ca.federation import FIRST_RETRY_INTERVAL, Endpoint, FederatedDomains
 from meshd.errors import ConnectionLost
-from tests.certs.pki import REVIEWS, make_ca
+from tests.support.builders.pki import REVIEWS, make_ca
 
 FIRST, SECOND, OWN = make_ca("first"), make_ca("second"), make_ca("own")
 URL = "https://other.example/bundle"

@@ -7,9 +7,9 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
-from tests.browser import chromium
 from tests.control.console.fake import FakeControl, answers
-from tests.programs import PATIENCE
+from tests.support.system.browser import chromium
+from tests.support.system.programs import PATIENCE
 
 if TYPE_CHECKING:
     from playwright.sync_api import Browser, Page

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from tests.control.console.conftest import Open
-from tests.programs import finished, running
+from tests.support.system.programs import finished, running
 
 pytestmark = pytest.mark.slow
 

@@ -17,8 +17,8 @@ from meshd.control.peers.kubernetes import GROUP, POD_START_PERIOD, LeaseRoster
 from meshd.control.peers.table import Peer
 from meshd.net.clients.etcd import EtcdClient
 from meshd.net.clients.service import Service
-from tests.clusters import PODS, kubernetes, needs_kubernetes
-from tests.etcd_server import etcd, needs_etcd
+from tests.support.servers.etcd import etcd, needs_etcd
+from tests.support.servers.kubernetes import PODS, kubernetes, needs_kubernetes
 
 FIRST, SECOND = Peer("a:15012", "10.0.0.1:15012", ("root",)), Peer("Host_B/2:15012")
 

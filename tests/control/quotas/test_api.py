@@ -20,7 +20,7 @@ from meshd.protocol.snapshot.limits import MAX_LEASE_KEYS, Allowance, LeaseRepor
 from meshd.protocol.snapshot.root import Snapshot
 from tests.control.client import REGISTRATION, Answer, Client, identity_of
 from tests.proxy.agent.harness import Clock, ControlHarness
-from tests.proxy.snapshots import forward, inbound, route
+from tests.support.builders.snapshots import forward, inbound, route
 
 BY = ("request.headers[x-api-key]",)
 PLANS = Quota(Allowance("Quota default/plans", 100, period="day"), by=BY)

@@ -20,7 +20,7 @@ from meshd.net.clients.etcd import Compare, EtcdClient
 from meshd.net.clients.service import ServiceError
 from tests.control.replicas.fake_etcd import FakeEtcd
 from tests.control.replicas.test_transactions import WEB, ControlNode
-from tests.etcd_server import Etcd, cluster, etcd, needs_etcd
+from tests.support.servers.etcd import Etcd, cluster, etcd, needs_etcd
 
 pytestmark = [pytest.mark.slow, needs_etcd]
 

@@ -17,7 +17,7 @@ import trio
 from meshd.net.address import Address
 from meshd.net.http.abc import ServerStream
 from meshd.net.memory import MemoryNetwork
-from tests.fakes import FakeUpstream, Received, answer
+from tests.support.fakes.backends import FakeUpstream, Received, answer
 
 ADDRESS = Address("10.0.0.1", 8500)
 

@@ -22,7 +22,7 @@ from meshd.net.http.abc import ServerStream
 from meshd.net.http.headers import ResponseHead
 from meshd.net.memory import MemoryNetwork, StaticResolver
 from meshd.net.timers import Timers
-from tests.fakes import FakeUpstream, Received, answer
+from tests.support.fakes.backends import FakeUpstream, Received, answer
 
 ADDRESS = Address("10.0.0.1", 6443)
 PATHS = {

@@ -23,7 +23,7 @@ from meshd.control.sources.sidecars.merge import SidecarMergeCache
 from meshd.control.sources.sidecars.workloads import Workload
 from meshd.errors import ConfigError
 from meshd.protocol.messages.proxy import Registration
-from tests.corpus import corpus_path
+from tests.support.builders.corpus import corpus_path
 
 PLACE = "consul://127.0.0.1:8500"
 HOST = "reviews.service.consul"

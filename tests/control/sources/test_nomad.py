@@ -22,7 +22,7 @@ from meshd.net.http.abc import ServerStream
 from meshd.net.memory import MemoryNetwork, StaticResolver
 from meshd.net.timers import Timers
 from tests.control.sources.test_nomad_services import registration
-from tests.fakes import FakeUpstream, Received, answer
+from tests.support.fakes.backends import FakeUpstream, Received, answer
 
 ADDRESS = Address("10.0.0.1", 4646)
 

@@ -29,7 +29,7 @@ from meshd.net.clients.service import Service, ServiceError
 from meshd.net.http.abc import ServerStream
 from meshd.net.memory import MemoryNetwork, StaticResolver
 from meshd.net.timers import Timers
-from tests.fakes import FakeUpstream, Received, answer
+from tests.support.fakes.backends import FakeUpstream, Received, answer
 
 RECORDED = Path(__file__).with_name("recorded.json")
 ADDRESS = Address("10.0.0.1", 6443)

@@ -23,7 +23,7 @@ from meshd.errors import ConfigError
 from meshd.net.address import Address
 from meshd.net.clients.etcd import EtcdClient
 from meshd.net.clients.service import ServiceError
-from tests.etcd_server import Etcd, etcd, needs_etcd
+from tests.support.servers.etcd import Etcd, etcd, needs_etcd
 
 SERVICE = b"apiVersion: v1\nkind: Service\nmetadata: {name: web}\nspec: {ports: [{name: http, port: 80}]}\n"
 OTHER = SERVICE.replace(b"80", b"81")

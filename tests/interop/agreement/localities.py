@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from typing import Any
 
-from tests.fakes import answer
 from tests.interop.agreement.scenario import Ask, Host, Scenario, host
+from tests.support.fakes.backends import answer
 
 CALLS = (Ask(400),)
 AFTERWARDS = (Ask(40, prelude=True), Ask(400))

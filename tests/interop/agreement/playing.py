@@ -13,8 +13,8 @@ import trio
 from meshd.errors import MeshdError
 from meshd.net.abc import Connection, Listener, Network
 from meshd.net.address import Address
-from tests.fakes import Answer, FakeClient, FakeUpstream, Received, answer
 from tests.interop.agreement.scenario import AUTHORIZER, Ask, Host, Scenario
+from tests.support.fakes.backends import Answer, FakeClient, FakeUpstream, Received, answer
 
 APART = 0.02
 """Seconds between calls that are made together, so that they come in order."""

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from typing import Any
 
-from tests.fakes import answer, reset
 from tests.interop.agreement.scenario import Ask, Scenario, host
+from tests.support.fakes.backends import answer, reset
 
 SLOW = answer(delay=0.3)
 TWO, FOUR = (Ask(2, together=True),), (Ask(4, together=True),)

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from tests.fakes import answer, early, echo, hang, pieces, reset
 from tests.interop.agreement.scenario import Ask, Scenario, grpc, host
+from tests.support.fakes.backends import answer, early, echo, hang, pieces, reset
 
 NEVER = {"retries": {"attempts": 0}}
 ENDED = (

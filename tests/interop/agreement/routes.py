@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from typing import Any
 
-from tests.fakes import answer, reset
 from tests.interop.agreement.scenario import Ask, Scenario, grpc, host
+from tests.support.fakes.backends import answer, reset
 
 COPY = {"copy": {"copy": host()}}
 TO_COPY = {"mirrors": [{"destination": {"host": "copy"}}]}

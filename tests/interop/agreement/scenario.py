@@ -8,7 +8,7 @@ from typing import Any
 
 import attrs
 
-from tests.fakes import Behaviour, answer
+from tests.support.fakes.backends import Behaviour, answer
 
 Json = Mapping[str, Any]
 NOTHING: Json = MappingProxyType({})

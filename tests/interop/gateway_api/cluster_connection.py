@@ -13,7 +13,7 @@ from urllib.parse import urlsplit
 
 import attrs
 
-from tests.clusters import ADMIN, Cluster
+from tests.support.servers.kubernetes import ADMIN, Cluster
 
 
 @attrs.frozen

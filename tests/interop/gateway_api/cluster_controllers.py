@@ -21,12 +21,12 @@ from urllib.error import HTTPError
 
 import attrs
 
-from tests.clusters import Cluster
 from tests.interop.gateway_api import cluster_objects as objects
 from tests.interop.gateway_api.cluster_objects import NODE, Object, key
 from tests.interop.gateway_api.kubelet_api import KUBELET_PORT, serve_kubelet_api
 from tests.interop.gateway_api.pod_sandbox import NODE_ADDRESS, Sandbox, run
-from tests.namespaces import PATH
+from tests.support.servers.kubernetes import Cluster
+from tests.support.system.namespaces import PATH
 
 INTERVAL = 0.5
 """Seconds between two looks at the cluster."""

@@ -2,7 +2,7 @@
 
     python -m tests.interop.gateway_api.conformance_run --suite conformance.test --crds config/crd/standard
 
-The cluster is a real API server and etcd (see ``tests/clusters.py``) in a network namespace without a connection to
+The cluster is a real API server and etcd (see ``tests/support/servers/kubernetes.py``) in a network namespace without a connection to
 anything else. ``deploy/meshd.yaml`` is installed there. The suite is the compiled test program of the Gateway API.
 """
 
@@ -24,11 +24,11 @@ from urllib.error import HTTPError
 
 import yaml
 
-from tests.clusters import API_SERVER, Cluster, kubernetes
 from tests.interop.gateway_api.cluster_connection import ConnectedCluster
 from tests.interop.gateway_api.cluster_controllers import GATEWAY_API, Controllers
 from tests.interop.gateway_api.pod_sandbox import NODE_ADDRESS, ROOT
-from tests.namespaces import alone_with
+from tests.support.servers.kubernetes import API_SERVER, Cluster, kubernetes
+from tests.support.system.namespaces import alone_with
 
 CLASS = "meshd"
 MESH = "gateway-conformance-mesh"

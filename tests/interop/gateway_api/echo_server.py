@@ -35,7 +35,7 @@ from meshd.net.http.server import serve_connection
 from meshd.net.network import open_socket_network
 from meshd.net.timers import Timers
 from meshd.net.tls.connection import wrap_server
-from tests.namespaces import NEW_NETWORK
+from tests.support.system.namespaces import NEW_NETWORK
 
 Serve = Callable[[Connection], Awaitable[None]]
 

@@ -21,9 +21,9 @@ from urllib.request import ProxyHandler, build_opener
 
 import attrs
 
-from tests.clusters import Cluster
 from tests.interop.gateway_api.echo_server import EchoProcess
-from tests.namespaces import PATH
+from tests.support.servers.kubernetes import Cluster
+from tests.support.system.namespaces import PATH
 
 ROOT = Path(__file__).parents[3]
 NODE_ADDRESS = "10.99.0.1"

@@ -7,8 +7,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.clusters import needs_kubernetes
 from tests.interop.gateway_api.conformance_run import installed, run_suite
+from tests.support.servers.kubernetes import needs_kubernetes
 
 SUITE = os.environ.get("MESHD_GATEWAY_API_SUITE", "")
 DEFINITIONS = os.environ.get("MESHD_GATEWAY_API_CRDS", "")

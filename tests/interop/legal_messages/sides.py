@@ -20,13 +20,13 @@ from meshd.net.network import SocketNetwork
 from meshd.net.poller import EdgePoller
 from meshd.protocol.snapshot.root import Snapshot
 from meshd.protocol.snapshot.route import RouteMatch
-from tests.fakes import RawUpstream
 from tests.interop.envoy import running
 from tests.interop.legal_messages.messages import Case, Message
 from tests.interop.legal_messages.peers import Http1Peer, Http2Peer, call, serve
 from tests.interop.local_replies.sides import static_resources
 from tests.proxy.harness import Harness
-from tests.proxy.snapshots import cluster, forward, gateway, outbound, route
+from tests.support.builders.snapshots import cluster, forward, gateway, outbound, route
+from tests.support.fakes.backends import RawUpstream
 
 TIMEOUT = 30.0
 """Seconds after which a call has no response."""

@@ -13,7 +13,7 @@ import trio
 from meshd.errors import ConnectionLost, MeshdError
 from meshd.net.abc import Connection, Network
 from meshd.net.address import Address
-from tests.fakes import FakeClient, RawUpstream
+from tests.support.fakes.backends import FakeClient, RawUpstream
 
 CALL = "x-call"
 LEFT_OUT = frozenset(

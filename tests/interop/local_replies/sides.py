@@ -21,13 +21,13 @@ from meshd.net.poller import EdgePoller
 from meshd.protocol.snapshot.root import Snapshot
 from meshd.proxy.envoy.endpoints import load_assignment
 from meshd.proxy.envoy.resources import all_clusters
-from tests.fakes import FakeClient, RawUpstream
 from tests.interop.envoy import running
 from tests.interop.local_replies.configuration import snapshots
 from tests.interop.local_replies.playing import FULL, Answered, Request, application, by_http1, by_http2, with_logs
-from tests.ports import free_port
 from tests.proxy.envoy.test_resources import plain, translated, whole
 from tests.proxy.harness import Harness
+from tests.support.fakes.backends import FakeClient, RawUpstream
+from tests.support.system.ports import free_port
 
 APP, CLOSED = Address("127.0.0.1", 8080), Address("127.0.0.1", 8081)
 LISTENERS = {"gateway": "0.0.0.0_80", "inbound": "virtualInbound", "outbound": "virtualOutbound"}

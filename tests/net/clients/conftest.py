@@ -17,7 +17,7 @@ from meshd.net.clients.http import ClientContext, ServiceClient
 from meshd.net.clients.service import Service
 from meshd.net.memory import MemoryNetwork, StaticResolver
 from meshd.net.timers import Timers
-from tests.fakes import FakeUpstream
+from tests.support.fakes.backends import FakeUpstream
 
 HOST = "10.0.0.1"
 

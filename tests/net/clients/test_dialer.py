@@ -10,8 +10,8 @@ from meshd.errors import ConnectionLost
 from meshd.net.abc import Connection
 from meshd.net.address import Address
 from meshd.net.clients.dialer import AddressBlocked, Dialer, NotConnected
-from tests.fakes import RawUpstream
 from tests.net.clients.conftest import Place
+from tests.support.fakes.backends import RawUpstream
 
 
 @pytest.fixture

@@ -14,8 +14,8 @@ from meshd.net.clients.etcd import EtcdClient, WatchBatch
 from meshd.net.clients.service import Service, ServiceError
 from meshd.net.http.abc import ServerStream
 from meshd.net.http.headers import ResponseHead
-from tests.fakes import FakeUpstream, Received, answer, read_body
 from tests.net.clients.conftest import Place
+from tests.support.fakes.backends import FakeUpstream, Received, answer, read_body
 
 HEADER = {"revision": "7"}
 OLD, EMPTY = "etcdserver: revision of auth store is old", "etcdserver: user name is empty"

@@ -20,9 +20,9 @@ from meshd.certs.tls.peers import verify_names
 from meshd.errors import ConfigError, ConnectionLost
 from meshd.net.clients.http import StreamingServiceClient
 from meshd.net.clients.service import Limits, Service, ServiceError, Trust
-from tests.certs.pki import RATINGS, REVIEWS, make_ca
-from tests.fakes import FakeUpstream, answer, hang, pieces, reset
 from tests.net.clients.conftest import HOST, Place
+from tests.support.builders.pki import RATINGS, REVIEWS, make_ca
+from tests.support.fakes.backends import FakeUpstream, answer, hang, pieces, reset
 
 SECRET = ("authorization", "Bearer secret")
 

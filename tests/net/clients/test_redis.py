@@ -14,9 +14,9 @@ from meshd.net.abc import Connection
 from meshd.net.clients.redis import RedisClient, RedisLimits
 from meshd.net.clients.resp import RedisServer, read_server, with_credentials
 from meshd.net.clients.service import ServiceError
-from tests.fake_redis import fake_redis
-from tests.fakes import RawUpstream
 from tests.net.clients.conftest import Place
+from tests.support.fakes.backends import RawUpstream
+from tests.support.fakes.redis import fake_redis
 
 
 async def echo(connection: Connection, command: list[bytes]) -> None:

@@ -21,7 +21,7 @@ from meshd.net.clients.service import ServiceError
 from meshd.net.memory import StaticResolver
 from meshd.net.network import open_socket_network
 from meshd.net.timers import Timers
-from tests.redis_server import needs_redis, real_redis
+from tests.support.servers.redis import needs_redis, real_redis
 
 pytestmark = [needs_redis, pytest.mark.slow]
 

@@ -9,7 +9,7 @@ import trio
 from meshd.errors import ConnectionLost
 from meshd.net.address import is_ip_literal
 from meshd.net.dns.resolver import SystemResolver, has_route, system_lifetime, system_look_up
-from tests.programs import PATIENCE
+from tests.support.system.programs import PATIENCE
 
 
 class Names:

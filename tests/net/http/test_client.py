@@ -22,8 +22,8 @@ from meshd.net.http.server import serve_connection
 from meshd.net.memory import MemoryNetwork, StaticResolver
 from meshd.net.timers import Timers
 from meshd.net.tls.connection import wrap_server
-from tests.certs.pki import make_ca
 from tests.net.http.conftest import echo
+from tests.support.builders.pki import make_ca
 
 
 class Origin:

@@ -14,7 +14,7 @@ from meshd.certs.tls.peers import verify_spiffe
 from meshd.errors import ConnectionLost, DeadlineExceeded, IdentityError, ProtocolError, TlsAlert
 from meshd.net.memory import MemoryConnection, memory_pair
 from meshd.net.tls.connection import TlsConnection, wrap_client, wrap_server
-from tests.certs.pki import RATINGS, REVIEWS, make_ca
+from tests.support.builders.pki import RATINGS, REVIEWS, make_ca
 
 MESH = TlsSettings(alpn=("h2", "http/1.1"))
 KIB = 1024

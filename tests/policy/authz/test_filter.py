@@ -9,7 +9,6 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from meshd.errors import ConfigError
-from meshd.exchange import Exchange
 from meshd.policy.authz.filter import LABELS, ConnectionAuthorization, RequestAuthorization
 from meshd.policy.authz.rules import NEVER_MATCHES
 from meshd.protocol.snapshot.filters import (
@@ -22,6 +21,7 @@ from meshd.protocol.snapshot.filters import (
     WatchedPolicy,
 )
 from meshd.protocol.snapshot.matches import MatchKind, Step, StringMatch
+from meshd.request.exchange import Exchange
 from meshd.telemetry.metrics.prometheus import Registry
 from tests.policy.subjects import connection, exchange
 

@@ -14,9 +14,9 @@ from meshd.policy.compression.filter import CHUNK_SIZE, GZIP, NO_ZSTD, ZSTD, fin
 from meshd.protocol.snapshot.filters import Compression, HeaderPolicies, HeaderRule
 from meshd.protocol.snapshot.matches import HeaderOperations, MatchKind, StringMatch
 from meshd.protocol.snapshot.route import RouteMatch
-from tests.fakes import answer
 from tests.proxy.harness import Harness
-from tests.proxy.snapshots import cluster, forward, gateway, route
+from tests.support.builders.snapshots import cluster, forward, gateway, route
+from tests.support.fakes.backends import answer
 
 A = "10.0.0.1:9080"
 TEXT = b"".join(b"%d bottles of beer on the wall, " % number for number in range(9000))

@@ -22,10 +22,10 @@ from meshd.protocol.snapshot.filters import (
 from meshd.protocol.snapshot.matches import HeaderMatch, MatchKind, StringMatch
 from meshd.protocol.snapshot.root import AccessLog
 from meshd.protocol.snapshot.route import DirectResponse
-from tests.fakes import Answer, FakeUpstream, answer, hang, read_answer, reset
 from tests.policy.subjects import connection, exchange
 from tests.proxy.harness import Harness, active_requests
-from tests.proxy.snapshots import cluster, forward, inbound, route
+from tests.support.builders.snapshots import cluster, forward, inbound, route
+from tests.support.fakes.backends import Answer, FakeUpstream, answer, hang, read_answer, reset
 
 APP, AUTH = "10.0.0.1:9080", "10.0.0.2:8000"
 

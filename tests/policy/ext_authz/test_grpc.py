@@ -14,10 +14,10 @@ from meshd.protocol.snapshot.filters import AuthorizationPolicy, AuthorizationRu
 from meshd.protocol.snapshot.listener import FilterChain, Listener, TcpProxy
 from meshd.protocol.snapshot.matches import Direction
 from meshd.protocol.snapshot.root import AccessLog
-from tests.fakes import Behaviour, answer, hang
 from tests.policy.ext_authz.test_filter import APP, AUTH, Street, asking, street
 from tests.proxy.harness import EPOCH, Harness
-from tests.proxy.snapshots import assemble, cluster
+from tests.support.builders.snapshots import assemble, cluster
+from tests.support.fakes.backends import Behaviour, answer, hang
 
 GRPC = (b"content-type", b"application/grpc")
 SETTINGS = asking(grpc=True, timeout=2.0, identity="spiffe://cluster.local/ns/default/sa/app")

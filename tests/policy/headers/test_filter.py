@@ -9,13 +9,13 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from meshd.errors import ConfigError
-from meshd.exchange import Exchange
 from meshd.net.http.headers import ResponseHead
 from meshd.policy.headers.edits import ResponseEdit, ResponseEdits
 from meshd.policy.headers.filter import HeaderRules, compile_host, compile_path
 from meshd.protocol.snapshot.filters import HeaderPolicies, HeaderRule
 from meshd.protocol.snapshot.matches import HeaderMatch, HeaderOperations, MatchKind, StringMatch
 from meshd.protocol.snapshot.route import QueryMatch, Redirect, RouteMatch
+from meshd.request.exchange import Exchange
 from tests.policy.subjects import exchange
 
 NAMES = st.sampled_from(["x-a", "x-b", "x-c"])

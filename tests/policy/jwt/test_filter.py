@@ -10,7 +10,6 @@ from typing import Any
 import pytest
 
 from meshd.certs.jwt.keys import read_keys
-from meshd.exchange import Exchange, HeadFilter
 from meshd.policy.authz.filter import RequestAuthorization
 from meshd.policy.context import FilterContext
 from meshd.policy.jwt.filter import make_tokens
@@ -24,6 +23,7 @@ from meshd.protocol.snapshot.filters import (
     TokenRules,
 )
 from meshd.protocol.snapshot.matches import MatchKind, Step, StringMatch
+from meshd.request.exchange import Exchange, HeadFilter
 from tests.policy.signing import Signer, b64
 from tests.policy.subjects import exchange
 

@@ -11,10 +11,10 @@ from meshd.policy.outages import OUTAGE_DELAY
 from meshd.protocol.snapshot.filters import TokenRule, TokenRules
 from meshd.protocol.snapshot.matches import HeaderMatch, MatchKind, StringMatch
 from meshd.protocol.snapshot.route import RouteMatch
-from tests.fakes import Behaviour, FakeUpstream, answer, hang
 from tests.policy.signing import Signer
 from tests.proxy.harness import Harness
-from tests.proxy.snapshots import forward, gateway, route
+from tests.support.builders.snapshots import forward, gateway, route
+from tests.support.fakes.backends import Behaviour, FakeUpstream, answer, hang
 
 A, B, ISSUER = "10.0.0.1:9080", "10.0.0.2:9080", "10.0.0.9:80"
 FAILED = b"Jwks remote fetch is failed"

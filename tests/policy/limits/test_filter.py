@@ -8,8 +8,6 @@ import attrs
 import pytest
 
 from meshd.errors import ConfigError
-from meshd.exchange import ConnectionInfo, Exchange, Reply
-from meshd.filter_state import FilterStateStore
 from meshd.net.address import Address
 from meshd.net.http.headers import Headers, RequestHead, ResponseHead
 from meshd.policy.context import FilterContext
@@ -18,6 +16,8 @@ from meshd.policy.limits.buckets import Buckets
 from meshd.policy.limits.filter import RateLimiter
 from meshd.protocol.snapshot.filters import AuthorizationRule, Condition, RateLimit, RateLimits
 from meshd.protocol.snapshot.matches import Direction, MatchKind, Step, StringMatch
+from meshd.request.exchange import ConnectionInfo, Exchange, Reply
+from meshd.request.filter_state import FilterStateStore
 
 LIMIT = RateLimit("RateLimit default/reviews", 0, requests=60, seconds=60.0, burst=5)
 

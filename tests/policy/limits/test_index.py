@@ -6,11 +6,11 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from meshd.exchange import Exchange
 from meshd.policy.authz.rules import compile_rule
 from meshd.policy.limits.index import compile_limit_selector
 from meshd.protocol.snapshot.filters import AuthorizationRule, Condition, Operation
 from meshd.protocol.snapshot.matches import MatchKind, StringMatch
+from meshd.request.exchange import Exchange
 from tests.policy.limits.test_filter import exchange
 
 WORDS = st.sampled_from(["a", "b", "c", "a,b", "", "x"])

@@ -23,10 +23,10 @@ from meshd.protocol.snapshot.filters import (
 )
 from meshd.protocol.snapshot.matches import MatchKind, Step, StringMatch
 from meshd.protocol.snapshot.root import AccessLog
-from tests.fakes import Answer, Behaviour, FakeUpstream, answer, hang
 from tests.policy.limits.test_filter import exchange
 from tests.proxy.harness import Harness
-from tests.proxy.snapshots import cluster, forward, inbound, route
+from tests.support.builders.snapshots import cluster, forward, inbound, route
+from tests.support.fakes.backends import Answer, Behaviour, FakeUpstream, answer, hang
 
 APP, SERVICE = "10.0.0.1:9080", "10.0.0.2:8081"
 GRPC = (b"content-type", b"application/grpc")

@@ -11,9 +11,9 @@ import trio
 from meshd.policy.lists import loader
 from meshd.protocol.snapshot.filters import AccessList, AccessLists
 from meshd.proxy.tasks import RESTART_DELAY, BackgroundTasks
-from tests.fakes import Behaviour, FakeUpstream, answer, hang
 from tests.proxy.harness import Harness
-from tests.proxy.snapshots import forward, gateway, route
+from tests.support.builders.snapshots import forward, gateway, route
+from tests.support.fakes.backends import Behaviour, FakeUpstream, answer, hang
 
 BACKEND, LISTS = "10.0.0.1:9080", "10.0.0.9:80"
 ME = b"127.0.0.1\n"

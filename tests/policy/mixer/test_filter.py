@@ -6,8 +6,8 @@ import pytest
 
 from meshd.testing import Mesh
 from tests.config.validation.cases import problem_lines
-from tests.corpus import corpus_path
 from tests.journeys.documents import GATEWAY
+from tests.support.builders.corpus import corpus_path
 
 pytestmark = pytest.mark.slow
 

@@ -18,12 +18,12 @@ from meshd.protocol.snapshot.cluster import TlsMode, UpstreamTls
 from meshd.protocol.snapshot.matches import Step
 from meshd.protocol.snapshot.mixer_rules import MixerRules
 from meshd.testing import Mesh
-from tests import fakes
 from tests.config.compiler.rendering import GATEWAY, compiled
-from tests.corpus import corpus_path
 from tests.policy.mixer_programs import MODEL, POLICY, program, settings, template
 from tests.policy.subjects import exchange
 from tests.proxy.harness import Harness
+from tests.support.builders.corpus import corpus_path
+from tests.support.fakes import backends as fakes
 
 pytestmark = pytest.mark.slow
 

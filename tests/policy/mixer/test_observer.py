@@ -12,10 +12,10 @@ from meshd.protocol.snapshot.cluster import Peer
 from meshd.protocol.snapshot.root import AccessLog, Snapshot, Telemetry
 from meshd.testing import Mesh
 from tests.config.compiler.rendering import compiled
-from tests.corpus import corpus_path
-from tests.fakes import answer
 from tests.proxy.harness import Harness
-from tests.proxy.snapshots import forward, gateway, route, tcp
+from tests.support.builders.corpus import corpus_path
+from tests.support.builders.snapshots import forward, gateway, route, tcp
+from tests.support.fakes.backends import answer
 
 pytestmark = pytest.mark.slow
 

@@ -29,11 +29,11 @@ from meshd.protocol.snapshot.matches import Step
 from meshd.protocol.snapshot.mixer_rules import MixerAction, MixerCharge, MixerLimit, MixerRule, MixerRules
 from meshd.testing import Mesh
 from tests.config.validation.cases import problem_lines
-from tests.corpus import corpus_path
-from tests.fake_redis import fake_redis
-from tests.fakes import RawUpstream
 from tests.policy.subjects import exchange
-from tests.redis_server import needs_redis, real_redis
+from tests.support.builders.corpus import corpus_path
+from tests.support.fakes.backends import RawUpstream
+from tests.support.fakes.redis import fake_redis
+from tests.support.servers.redis import needs_redis, real_redis
 
 SAMPLES = "istio-1.4.0/samples/bookinfo/policy"
 NAME = "redis-release-master"

@@ -10,10 +10,10 @@ from meshd.net.address import Address
 from meshd.net.memory import StaticResolver
 from meshd.policy.mixer.language.msgpack import pack
 from tests.config.compiler.rendering import GATEWAY, compiled
-from tests.corpus import corpus_path
-from tests.fakes import RawUpstream
 from tests.policy.mixer.test_grpc import DOOR, OUTSIDE
 from tests.proxy.harness import Harness
+from tests.support.builders.corpus import corpus_path
+from tests.support.fakes.backends import RawUpstream
 
 
 @pytest.mark.parametrize(

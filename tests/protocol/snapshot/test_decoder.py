@@ -26,7 +26,7 @@ from meshd.protocol.snapshot.route import (
     VirtualHost,
     WeightedCluster,
 )
-from tests.strategies import snapshots
+from tests.support.builders.strategies import snapshots
 
 NOTHING: dict[str, bytes] = {}
 MODERATE = settings(max_examples=60, deadline=None, suppress_health_check=[HealthCheck.too_slow])

@@ -10,7 +10,7 @@ import pytest
 from meshd.protocol.snapshot import addresses
 from meshd.protocol.snapshot.encoder import EncodeMemo, SnapshotHalf
 from meshd.protocol.snapshot.packer import Packer
-from tests.packed import HTTP, PARTS, Sender, mesh_text, route, service
+from tests.support.builders.packed import HTTP, PARTS, Sender, mesh_text, route, service
 
 pytestmark = pytest.mark.slow
 

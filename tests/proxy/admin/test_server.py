@@ -16,10 +16,10 @@ from meshd.protocol.snapshot.cluster import OutlierDetection
 from meshd.proxy.admin.server import Admin, health_server, metrics_server
 from meshd.telemetry.metrics.labels import REQUEST_LABELS
 from meshd.telemetry.metrics.prometheus import SLICE_LINES
-from tests.certs.pki import REVIEWS, make_ca
-from tests.fakes import answer, hang
 from tests.proxy.harness import EPOCH, Harness
-from tests.proxy.snapshots import cluster, forward, gateway, route
+from tests.support.builders.pki import REVIEWS, make_ca
+from tests.support.builders.snapshots import cluster, forward, gateway, route
+from tests.support.fakes.backends import answer, hang
 
 A = "10.0.0.1:9080"
 ADMIN = Address("127.0.0.1", 15000)

@@ -13,7 +13,7 @@ from meshd.protocol.snapshot.filters import Quota, Quotas
 from meshd.protocol.snapshot.limits import MAX_LEASE_KEYS, Allowance, LeaseReport
 from meshd.proxy.agent.leases import REQUEST_INTERVAL
 from tests.proxy.agent.harness import AgentHarness, ControlHarness
-from tests.proxy.snapshots import forward, inbound, route
+from tests.support.builders.snapshots import forward, inbound, route
 
 Launch = Callable[..., AgentHarness]
 

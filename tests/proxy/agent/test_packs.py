@@ -11,7 +11,7 @@ import pytest
 from meshd.protocol.snapshot.catalog import catalog_of
 from meshd.protocol.snapshot.decoder import decode
 from meshd.testing import Mesh
-from tests.packed import SUBSETS, filler, resource, route
+from tests.support.builders.packed import SUBSETS, filler, resource, route
 
 pytestmark = pytest.mark.slow
 

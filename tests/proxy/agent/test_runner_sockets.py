@@ -17,8 +17,8 @@ from meshd.protocol.messages.proxy import Registration
 from meshd.protocol.snapshot.root import Snapshot
 from meshd.proxy.agent.runner import Agent
 from meshd.proxy.agent.settings import AgentConfig, AgentDependencies, AgentLimits
-from tests.programs import PATIENCE
 from tests.proxy.agent.harness import ControlHarness, mark_of, snapshot
+from tests.support.system.programs import PATIENCE
 
 
 @pytest.mark.slow

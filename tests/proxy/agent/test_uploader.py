@@ -21,7 +21,7 @@ from tests.control.api.test_server import ask_operators
 from tests.control.client import REGISTRATION, Answer, Client, identity_of
 from tests.proxy.agent.harness import LOCAL_SECRET, AgentHarness, ControlHarness
 from tests.proxy.harness import Harness
-from tests.proxy.snapshots import gateway, route
+from tests.support.builders.snapshots import gateway, route
 
 Launch = Callable[..., AgentHarness]
 

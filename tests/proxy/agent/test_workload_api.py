@@ -21,10 +21,10 @@ from meshd.control.ca.bans import IDENTITY, Ban
 from meshd.errors import IdentityError
 from meshd.net.timers import Timers
 from meshd.proxy.agent.svid_decoder import read_svids
-from tests.certs.pki import make_ca, make_crl
 from tests.certs.workload_api.fakes import Ring
 from tests.proxy.agent.harness import TRUST_DOMAIN, AgentHarness, Clock, ControlHarness, mark_of, snapshot
 from tests.proxy.agent.machine import RATINGS, REVIEWS, Machine
+from tests.support.builders.pki import make_ca, make_crl
 
 Launch = Callable[..., AgentHarness]
 

@@ -22,7 +22,7 @@ from meshd.proxy.capture.iptables import (
     plan,
     render_rule_replacement,
 )
-from tests.corpus import ROOT, corpus_path
+from tests.support.builders.corpus import ROOT, corpus_path
 
 EXPECTATIONS = "expectations/iptables.json"
 SAVES = {"iptables-save", "ip6tables-save"}

@@ -35,11 +35,11 @@ from meshd.proxy.envoy.context import EnvoySockets, TranslationContext
 from meshd.proxy.envoy.values import duration
 from meshd.proxy.limits import ProxyLimits
 from tests.config.compiler.rendering import SIDECAR, compiled
-from tests.fakes import RawUpstream, answer, read_answer
 from tests.net.test_sniffing import openssl_hello
 from tests.proxy.harness import Harness
-from tests.proxy.snapshots import assemble, forward, gateway, route, table
 from tests.proxy.test_mtls import Holder, tls_side, web_identity
+from tests.support.builders.snapshots import assemble, forward, gateway, route, table
+from tests.support.fakes.backends import RawUpstream, answer, read_answer
 
 PASSTHROUGH = "PassthroughCluster"
 OUTBOUND = Address("127.0.0.1", 15001)

@@ -11,7 +11,7 @@ import trio
 from meshd.errors import ConnectionLost
 from meshd.net.address import Address
 from meshd.proxy.downstream.speakers import CLIENT_TTL, CallPath, FirstSpeakers, Speaker
-from tests.security.proxies import CLIENT, HOST, UNDECLARED, Proxy, start_proxy
+from tests.support.mesh.proxies import CLIENT, HOST, UNDECLARED, Proxy, start_proxy
 
 GREETING = b"220 mail\r\n"
 SETTINGS = b"\0\0\0\x04\0\0\0\0\0"

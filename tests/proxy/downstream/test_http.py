@@ -26,9 +26,9 @@ from meshd.protocol.snapshot.matches import Direction, Percent
 from meshd.protocol.snapshot.root import AccessLog, Snapshot, Telemetry
 from meshd.protocol.snapshot.route import DirectResponse
 from meshd.proxy.limits import ProxyLimits
-from tests.fakes import RawUpstream, answer
 from tests.proxy.harness import Harness
-from tests.proxy.snapshots import NODE, assemble, cluster, forward, gateway, outbound, route
+from tests.support.builders.snapshots import NODE, assemble, cluster, forward, gateway, outbound, route
+from tests.support.fakes.backends import RawUpstream, answer
 
 THERE = "192.0.2.1:443"
 

@@ -15,9 +15,9 @@ from meshd.protocol.snapshot.listener import FilterChain, FilterChainMatch, Http
 from meshd.protocol.snapshot.matches import Direction
 from meshd.protocol.snapshot.route import DirectResponse
 from meshd.proxy.limits import ProxyLimits
-from tests.fakes import FakeClient, RawUpstream, answer
 from tests.proxy.harness import Harness
-from tests.proxy.snapshots import assemble, forward, gateway, route, table
+from tests.support.builders.snapshots import assemble, forward, gateway, route, table
+from tests.support.fakes.backends import FakeClient, RawUpstream, answer
 
 A = "10.0.0.1:9080"
 HELLO = gateway(route(DirectResponse(200, "hi")))

@@ -17,7 +17,7 @@ from meshd.protocol.snapshot.route import DirectResponse
 from meshd.proxy.limits import ProxyLimits
 from meshd.telemetry.recorder.json import RecordFilter, render_records
 from tests.proxy.harness import EPOCH, Harness
-from tests.proxy.snapshots import assemble, gateway, route
+from tests.support.builders.snapshots import assemble, gateway, route
 
 HELLO = gateway(route(DirectResponse(200, "hi")))
 HEADS = {

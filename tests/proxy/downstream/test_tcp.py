@@ -18,9 +18,9 @@ from meshd.protocol.snapshot.filters import Authorization, AuthorizationPolicy, 
 from meshd.protocol.snapshot.matches import Direction
 from meshd.protocol.snapshot.root import AccessLog
 from tests.config.model.documents import documents
-from tests.fakes import RawUpstream
 from tests.proxy.harness import Harness
-from tests.proxy.snapshots import cluster, tcp
+from tests.support.builders.snapshots import cluster, tcp
+from tests.support.fakes.backends import RawUpstream
 from tests.telemetry.metrics.test_istio import read
 
 A = "10.0.0.1:9080"

@@ -16,11 +16,11 @@ from typing import Any
 
 import attrs
 
-from meshd.exchange import Reply
 from meshd.net.http.headers import Headers, RequestHead, ResponseHead
 from meshd.protocol.snapshot.route import Forward
 from meshd.proxy.envoy.filters.chain import SESSION_FILTER
 from meshd.proxy.http.router import RouteEntry, Selector, Target
+from meshd.request.exchange import Reply
 from tests.interop.envoy import FILTERS, http_listener, running
 from tests.proxy.routing import exchange
 

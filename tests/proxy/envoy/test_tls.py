@@ -14,7 +14,7 @@ from meshd.protocol.snapshot.root import Snapshot
 from meshd.proxy.envoy.context import EnvoySockets
 from meshd.proxy.envoy.sans import AcceptedIdentities, revoked_certificate_filters
 from meshd.proxy.envoy.tls import SYSTEM_ROOTS_FILE, accepted_identities, downstream_socket, secret, secrets_of
-from tests.certs.pki import REVIEWS, make_ca, make_crl
+from tests.support.builders.pki import REVIEWS, make_ca, make_crl
 
 CA = make_ca()
 IDENTITY = CA.issue(REVIEWS)

@@ -17,8 +17,8 @@ from meshd.net.memory import MemoryNetwork, StaticResolver
 from meshd.net.timers import Timers
 from meshd.protocol.snapshot.root import Probe
 from meshd.proxy.health.probes import SERVING, Prober, run_command
-from tests.certs.pki import make_ca
-from tests.fakes import FakeUpstream, Received, answer, hang
+from tests.support.builders.pki import make_ca
+from tests.support.fakes.backends import FakeUpstream, Received, answer, hang
 
 APP = Address("127.0.0.1", 9080)
 

@@ -15,10 +15,10 @@ from meshd.net.http.h2.frames import goaway_frame
 from meshd.net.http.headers import GRPC_TIMEOUT, Headers, RequestHead, read_grpc_timeout, write_grpc_timeout
 from meshd.protocol.snapshot.route import RetryPolicy
 from meshd.proxy.limits import ProxyLimits
-from tests.fakes import RawUpstream, answer, echo, hang, pieces, read_answer
 from tests.net.http.h2.peers import Peer
 from tests.proxy.harness import Harness
-from tests.proxy.snapshots import cluster, forward, gateway, outbound, route
+from tests.support.builders.snapshots import cluster, forward, gateway, outbound, route
+from tests.support.fakes.backends import RawUpstream, answer, echo, hang, pieces, read_answer
 
 A = "10.0.0.1:9080"
 RETRIED = RetryPolicy(attempts=2, on=("5xx",))

@@ -8,7 +8,6 @@ import trio
 import trio.testing
 
 from meshd.errors import ConnectionLost, Denied
-from meshd.exchange import ConnectionInfo, NamedFilter, Reply, Response
 from meshd.net.address import Address
 from meshd.net.http.body import EMPTY_BODY
 from meshd.net.http.headers import RequestHead, ResponseHead
@@ -18,9 +17,10 @@ from meshd.protocol.snapshot.route import DirectResponse
 from meshd.proxy.http import chain as chains
 from meshd.proxy.http.replies import ClientGone
 from meshd.proxy.http.request import ProxyExchange
-from tests.fakes import answer
+from meshd.request.exchange import ConnectionInfo, NamedFilter, Reply, Response
 from tests.proxy.harness import Harness
-from tests.proxy.snapshots import forward, gateway, route
+from tests.support.builders.snapshots import forward, gateway, route
+from tests.support.fakes.backends import answer
 
 A = "10.0.0.1:9080"
 ALWAYS = Percent(1_000_000)

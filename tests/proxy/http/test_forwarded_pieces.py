@@ -17,7 +17,7 @@ from meshd.net.address import Address
 from meshd.proxy.addresses import Binding, Bindings
 from tests.net.pairs import open_network
 from tests.proxy.harness import Harness
-from tests.proxy.snapshots import forward, gateway, route, tcp
+from tests.support.builders.snapshots import forward, gateway, route, tcp
 
 PIECES = 50
 GET = b"GET / HTTP/1.1\r\nhost: x\r\n\r\n"

@@ -20,9 +20,9 @@ from meshd.protocol.snapshot.filters import Fault, FaultAbort
 from meshd.protocol.snapshot.matches import HeaderOperations, Percent
 from meshd.protocol.snapshot.route import DirectResponse, Redirect, RetryPolicy, Rewrite, RouteMatch, WeightedCluster
 from meshd.proxy.limits import ProxyLimits
-from tests.fakes import RawUpstream, answer, early, echo, hang, pieces, read_answer, reset
 from tests.proxy.harness import Harness, active_requests
-from tests.proxy.snapshots import PASSTHROUGH, assemble, cluster, forward, gateway, outbound, route
+from tests.support.builders.snapshots import PASSTHROUGH, assemble, cluster, forward, gateway, outbound, route
+from tests.support.fakes.backends import RawUpstream, answer, early, echo, hang, pieces, read_answer, reset
 
 A, B, C = "10.0.0.1:9080", "10.0.0.2:9080", "10.0.0.3:9080"
 RETRY = RetryPolicy(attempts=2, on=("5xx", "connect-failure", "refused-stream"))

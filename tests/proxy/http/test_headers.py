@@ -11,13 +11,13 @@ from urllib.parse import unquote
 import attrs
 import pytest
 
-from meshd.exchange import ConnectionInfo, Exchange
 from meshd.net.abc import TlsInfo
 from meshd.net.address import Address
 from meshd.net.http.headers import Headers, RequestHead
 from meshd.protocol.snapshot.listener import HttpManager
 from meshd.protocol.snapshot.matches import Direction
 from meshd.proxy.http.headers import ForwardingHeaders, RequestIds, client_cert_entry, has_login
+from meshd.request.exchange import ConnectionInfo, Exchange
 
 PEER = Address("203.0.113.9", 4711)
 GATEWAY = HttpManager(use_remote_address=True, forward_client_cert="sanitize_set")

@@ -16,10 +16,10 @@ from meshd.net.address import Address
 from meshd.net.http.h1 import server
 from meshd.net.tcp import CHUNK
 from meshd.proxy.addresses import Binding, Bindings
-from tests.fakes import RawUpstream
 from tests.net.pairs import open_network, until
 from tests.proxy.harness import Harness
-from tests.proxy.snapshots import forward, gateway, route
+from tests.support.builders.snapshots import forward, gateway, route
+from tests.support.fakes.backends import RawUpstream
 
 MIB = 1024 * 1024
 ANY = Address("127.0.0.1", 0)

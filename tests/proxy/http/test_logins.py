@@ -15,13 +15,13 @@ from meshd.protocol.snapshot.matches import Percent
 from meshd.protocol.snapshot.route import Mirror, RetryPolicy
 from meshd.proxy.addresses import Binding, Bindings
 from meshd.proxy.http.logins import CHALLENGE_TIMEOUT, MAX_LOGINS
-from tests.certs.pki import RATINGS, REVIEWS
-from tests.fakes import FakeClient, answer
-from tests.intranet import FROM_PROXY, REFUSED, Intranet, User
 from tests.proxy.harness import Harness
-from tests.proxy.snapshots import cluster, endpoint, forward, gateway, inbound, outbound, route
 from tests.proxy.test_mtls import APP, SIDECAR, SNI, Holder, issue, tls_side
-from tests.security.proxies import mesh_client
+from tests.support.builders.pki import RATINGS, REVIEWS
+from tests.support.builders.snapshots import cluster, endpoint, forward, gateway, inbound, outbound, route
+from tests.support.fakes.backends import FakeClient, answer
+from tests.support.fakes.intranet import FROM_PROXY, REFUSED, Intranet, User
+from tests.support.mesh.proxies import mesh_client
 
 A, B, C = "10.0.1.1:80", "10.0.1.2:80", "10.0.1.3:80"
 ALICE = (200, "alice")

@@ -11,7 +11,6 @@ import pytest
 import trio
 
 from meshd.errors import ConnectionLost, DeadlineExceeded, Denied, ProtocolError, ResponseFlag, UpstreamError
-from meshd.exchange import Reply
 from meshd.protocol.snapshot.cluster import Cluster
 from meshd.protocol.snapshot.filters import Authorization, Cors, Fault, FaultAbort
 from meshd.protocol.snapshot.matches import MatchKind, Percent, StringMatch
@@ -28,9 +27,10 @@ from meshd.proxy.http.replies import (
     reason_header,
     render,
 )
-from tests.fakes import Answer, hang, reset
+from meshd.request.exchange import Reply
 from tests.proxy.harness import Harness
-from tests.proxy.snapshots import PASSTHROUGH, cluster, forward, outbound, route
+from tests.support.builders.snapshots import PASSTHROUGH, cluster, forward, outbound, route
+from tests.support.fakes.backends import Answer, hang, reset
 
 UF = ResponseFlag.UPSTREAM_CONNECTION_FAILURE
 RESET = b"upstream connect error or disconnect/reset before headers. "
@@ -344,7 +344,7 @@ def test_every_reply_in_the_source_has_a_reason() -> None:
 
 def _replies(path: Path) -> Iterator[ast.Call]:
     nodes = list(ast.walk(ast.parse(path.read_text(encoding="utf-8"))))
-    imports = (node for node in nodes if isinstance(node, ast.ImportFrom) and node.module == "meshd.exchange")
+    imports = (node for node in nodes if isinstance(node, ast.ImportFrom) and node.module == "meshd.request.exchange")
     # The agent and the DNS proxy have other classes with this name.
     if not any(alias.name == "Reply" for node in imports for alias in node.names):
         return

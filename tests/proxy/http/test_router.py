@@ -9,7 +9,6 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from meshd.errors import ConfigError, ResponseFlag
-from meshd.exchange import Reply
 from meshd.net.http.headers import RequestHead, ResponseHead
 from meshd.protocol.snapshot.listener import HttpManager
 from meshd.protocol.snapshot.matches import HeaderMatch, HeaderOperations, MatchKind, StringMatch
@@ -25,6 +24,7 @@ from meshd.protocol.snapshot.route import (
     WeightedCluster,
 )
 from meshd.proxy.http.router import CompiledTable, RouteEntry, Router
+from meshd.request.exchange import Reply
 from tests.protocol.snapshot.reference import select_route
 from tests.proxy.routing import REQUESTS, exact, exchange, prefix, request, route, table, tables
 

@@ -20,8 +20,8 @@ from meshd.protocol.snapshot.route import DirectResponse
 from meshd.proxy.http.router import is_shared, misdirected_reply
 from meshd.proxy.limits import ProxyLimits
 from tests.proxy.harness import Harness
-from tests.proxy.snapshots import assemble, route, table
 from tests.proxy.test_mtls import Holder, issue, tls_side, web_context, web_identity
+from tests.support.builders.snapshots import assemble, route, table
 
 OPEN_TLS = DownstreamTls("kubernetes://open", validation="", require_client_certificate=False)
 LOCKED_TLS = DownstreamTls("kubernetes://locked", validation="kubernetes://locked")

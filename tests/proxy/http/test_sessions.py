@@ -11,9 +11,9 @@ from meshd.net.memory import StaticResolver
 from meshd.protocol.snapshot.cluster import Discovery
 from meshd.protocol.snapshot.matches import Percent
 from meshd.protocol.snapshot.route import Mirror, RetryPolicy, Rewrite, Session, WeightedCluster
-from tests.fakes import answer, reset
 from tests.proxy.harness import Harness
-from tests.proxy.snapshots import PASSTHROUGH, cluster, forward, gateway, route
+from tests.support.builders.snapshots import PASSTHROUGH, cluster, forward, gateway, route
+from tests.support.fakes.backends import answer, reset
 
 ADDRESSES = [f"10.0.0.{at}:9080" for at in range(1, 6)]
 COOKIE = Session(cookie="stay")

@@ -9,10 +9,10 @@ import tempfile
 import pytest
 import trio
 
-from meshd.exchange import SpoolSpace
 from meshd.net.http.body import whole_body
 from meshd.net.http.headers import ResponseHead
 from meshd.proxy.http.spool import PIECE_SIZE, SpooledBody
+from meshd.request.exchange import SpoolSpace
 from meshd.testing import Action
 from tests.config.model.nginx.harness import ingress, send_raw, serve
 

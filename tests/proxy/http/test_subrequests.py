@@ -11,9 +11,9 @@ from meshd.net.http.headers import Headers, RequestHead
 from meshd.protocol.snapshot.matches import Percent
 from meshd.protocol.snapshot.route import Mirror, Rewrite
 from meshd.proxy.http import subrequests
-from tests.fakes import answer, early, hang, read_answer, reset
 from tests.proxy.harness import Harness, active_requests
-from tests.proxy.snapshots import cluster, forward, gateway, route
+from tests.support.builders.snapshots import cluster, forward, gateway, route
+from tests.support.fakes.backends import answer, early, hang, read_answer, reset
 
 A, B, C = "10.0.0.1:9080", "10.0.0.2:9080", "10.0.0.3:9080"
 ALL = Percent(1_000_000)

@@ -6,7 +6,6 @@ import pytest
 import trio
 import trio.testing
 
-from meshd.exchange import TOO_LARGE
 from meshd.net.grpc.wire import frame
 from meshd.net.http.headers import Headers, RequestHead
 from meshd.policy import chain
@@ -14,9 +13,10 @@ from meshd.protocol.snapshot.filters import HeaderEdit
 from meshd.protocol.snapshot.matches import Percent
 from meshd.protocol.snapshot.route import Mirror, RetryPolicy, Session
 from meshd.proxy.limits import ProxyLimits
-from tests.fakes import answer, echo
+from meshd.request.exchange import TOO_LARGE
 from tests.proxy.harness import Harness
-from tests.proxy.snapshots import forward, gateway, route
+from tests.support.builders.snapshots import forward, gateway, route
+from tests.support.fakes.backends import answer, echo
 from tests.telemetry.metrics.test_istio import read
 
 A = "10.0.0.1:9080"

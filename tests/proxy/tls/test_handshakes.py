@@ -26,11 +26,11 @@ from meshd.protocol.snapshot.listener import DownstreamTls
 from meshd.protocol.snapshot.matches import MESH_ROOTS, WORKLOAD
 from meshd.protocol.snapshot.root import ACME_CERTIFICATE
 from meshd.proxy.tls.handshakes import TlsKeys, accept, check_server_settings
-from tests.certs.pki import RATINGS, REVIEWS, make_crl
 from tests.internals.marks import needs_messages
 from tests.net.tls.test_connection import both
 from tests.proxy.harness import EPOCH
 from tests.proxy.test_mtls import CA, OTHER_CA, FakeSecret, Holder, issue
+from tests.support.builders.pki import RATINGS, REVIEWS, make_crl
 
 RSA = rsa.generate_private_key(65537, 2048)
 

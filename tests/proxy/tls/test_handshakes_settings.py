@@ -17,13 +17,13 @@ from meshd.protocol.snapshot.listener import DownstreamTls
 from meshd.protocol.snapshot.matches import MESH_ROOTS, WORKLOAD
 from meshd.protocol.snapshot.root import ACME_CERTIFICATE, root_file
 from meshd.proxy.tls.handshakes import check_client_settings, check_server_settings, connect
-from tests.certs.pki import RATINGS, REVIEWS, make_crl
 from tests.internals.marks import needs_messages
 from tests.net.tls.test_connection import both
 from tests.proxy.harness import EPOCH
-from tests.proxy.snapshots import endpoint
 from tests.proxy.test_mtls import CA, OTHER_CA, FakeSecret, Holder, issue
 from tests.proxy.tls.test_handshakes import MEMBER, Server, client, secret
+from tests.support.builders.pki import RATINGS, REVIEWS, make_crl
+from tests.support.builders.snapshots import endpoint
 
 SERVER = issue(RATINGS, dns=["a.shop.test"])
 FILES = {"ca": CA.pem, "chain": MEMBER.chain_pem, "key": MEMBER.key_pem, "garbage": "x"}

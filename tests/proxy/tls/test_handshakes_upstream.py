@@ -21,10 +21,10 @@ from meshd.net.network import open_socket_network
 from meshd.protocol.snapshot.cluster import TlsMode, UpstreamTls
 from meshd.proxy.tls.handshakes import TlsKeys
 from meshd.proxy.tls.provider import MeshTls
-from tests.certs.pki import DAY, HOUR, make_ca, make_crl
-from tests.fakes import FakeUpstream, read_answer
 from tests.proxy.harness import EPOCH, Harness
-from tests.proxy.snapshots import cluster, forward, gateway, route
+from tests.support.builders.pki import DAY, HOUR, make_ca, make_crl
+from tests.support.builders.snapshots import cluster, forward, gateway, route
+from tests.support.fakes.backends import FakeUpstream, read_answer
 
 HOST = "api.example.com"
 CA = make_ca("public", not_after=EPOCH + 400 * DAY)

@@ -10,8 +10,8 @@ import trio.testing
 from meshd.protocol.snapshot.cluster import TlsMode, UpstreamTls
 from meshd.protocol.snapshot.listener import DownstreamTls
 from tests.proxy.harness import Harness
-from tests.proxy.snapshots import cluster, forward, gateway, route
 from tests.proxy.test_mtls import CA, OTHER_CA, FakeSecret, Holder, issue, tls_side
+from tests.support.builders.snapshots import cluster, forward, gateway, route
 
 
 def warnings(caplog) -> list[str]:

@@ -8,10 +8,10 @@ import pytest
 from meshd.certs.tls.contexts import TlsContexts
 from meshd.protocol.snapshot.listener import DownstreamTls
 from meshd.proxy.tls.revocation import close_revoked_connections
-from tests.certs.pki import DAY, RATINGS, make_crl
 from tests.proxy.harness import EPOCH
 from tests.proxy.test_mtls import CA, OTHER_CA, issue
 from tests.proxy.tls.test_handshakes import Server, client
+from tests.support.builders.pki import DAY, RATINGS, make_crl
 
 CLIENTS = [client(issue(RATINGS, ca=each)) for each in (CA, OTHER_CA)]
 

@@ -15,10 +15,10 @@ from meshd.config.model.mesh import Mesh
 from meshd.config.model.proxy import ProxyAttributes
 from meshd.proxy.tls.handshakes import TlsKeys
 from meshd.proxy.tls.provider import MeshTls
-from tests.certs.pki import make_crl
 from tests.config.model.documents import documents
 from tests.proxy.harness import EPOCH, Harness
 from tests.proxy.test_mtls import CA, OTHER_CA, Holder, issue
+from tests.support.builders.pki import make_crl
 
 EDGE = ProxyAttributes(kind="gateway", namespace="istio-system", labels=(("istio", "ingressgateway"),))
 TEXT = """

@@ -12,9 +12,9 @@ from meshd.protocol.snapshot.cluster import Discovery
 from meshd.protocol.snapshot.filters import Fault, FaultDelay
 from meshd.protocol.snapshot.matches import Percent
 from meshd.protocol.snapshot.route import RetryPolicy
-from tests.fakes import RawUpstream, answer, hang
 from tests.proxy.harness import Harness
-from tests.proxy.snapshots import cluster, endpoint, forward, gateway, outbound, route, tcp
+from tests.support.builders.snapshots import cluster, endpoint, forward, gateway, outbound, route, tcp
+from tests.support.fakes.backends import RawUpstream, answer, hang
 
 A, B = "10.0.0.1:9080", "10.0.0.2:9080"
 

@@ -6,15 +6,15 @@ import pytest
 import trio
 
 from meshd.errors import ConnectionLost, UpstreamError
-from meshd.exchange import ConnectionInfo
 from meshd.net.address import Address
 from meshd.net.memory import MemoryNetwork
 from meshd.protocol.snapshot.cluster import Discovery
 from meshd.protocol.snapshot.matches import Direction
 from meshd.proxy.upstream.discovery import workload_name
-from tests.fakes import FakeUpstream, answer
+from meshd.request.exchange import ConnectionInfo
 from tests.proxy.harness import Harness
-from tests.proxy.snapshots import cluster, endpoint, forward, gateway, outbound, route
+from tests.support.builders.snapshots import cluster, endpoint, forward, gateway, outbound, route
+from tests.support.fakes.backends import FakeUpstream, answer
 
 
 class Names:

@@ -12,9 +12,9 @@ from meshd.errors import ConnectionLost, DeadlineExceeded, ResponseFlag, Upstrea
 from meshd.protocol.snapshot.route import RetryPolicy
 from meshd.proxy.http.replies import ClientGone
 from meshd.proxy.upstream.endpoint import Host, NoResponse, Outcomes, no_response_reason
-from tests.fakes import Behaviour, answer, hang, pieces, reset
 from tests.proxy.harness import Harness
-from tests.proxy.snapshots import cluster, forward, gateway, route, tcp
+from tests.support.builders.snapshots import cluster, forward, gateway, route, tcp
+from tests.support.fakes.backends import Behaviour, answer, hang, pieces, reset
 
 A = "10.0.0.1:9080"
 GRPC = (b"content-type", b"application/grpc")

@@ -21,10 +21,10 @@ from meshd.proxy.upstream.affinity import cookie_value, key_of, xxhash64
 from meshd.proxy.upstream.balancer import RequestSource
 from meshd.proxy.upstream.endpoint import Host
 from meshd.proxy.upstream.hashing import ConsistentHashBalancer, Table, make_table
-from tests.fakes import RawUpstream, answer
 from tests.proxy.harness import Harness
 from tests.proxy.routing import exchange, request
-from tests.proxy.snapshots import cluster, endpoint, forward, gateway, route, tcp
+from tests.support.builders.snapshots import cluster, endpoint, forward, gateway, route, tcp
+from tests.support.fakes.backends import RawUpstream, answer
 
 HOSTS = [f"10.0.0.{at}:9080" for at in range(1, 6)]
 

@@ -27,9 +27,9 @@ from meshd.protocol.snapshot.route import RetryPolicy
 from meshd.proxy.upstream.balancer import LeastRequest
 from meshd.proxy.upstream.hosts import Members
 from meshd.proxy.upstream.weights import levels_of, slow_start_factor
-from tests.fakes import answer
 from tests.proxy.harness import Harness
-from tests.proxy.snapshots import cluster, endpoint, forward, gateway, route
+from tests.support.builders.snapshots import cluster, endpoint, forward, gateway, route
+from tests.support.fakes.backends import answer
 
 C = Cluster("c", outlier_detection=OutlierDetection())
 ROUND = attrs.evolve(C, balancing=Balancing.ROUND_ROBIN)

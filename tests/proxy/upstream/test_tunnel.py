@@ -10,9 +10,9 @@ from meshd.errors import ConnectionLost
 from meshd.net.address import Address
 from meshd.net.http.headers import ResponseHead
 from meshd.protocol.snapshot.cluster import Tunnel
-from tests.fakes import RawUpstream
 from tests.proxy.harness import Harness
-from tests.proxy.snapshots import NODE, cluster, tcp
+from tests.support.builders.snapshots import NODE, cluster, tcp
+from tests.support.fakes.backends import RawUpstream
 
 PROXY, THERE = "10.0.0.8:15001", "192.0.2.1:5432"
 

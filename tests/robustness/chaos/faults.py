@@ -7,9 +7,9 @@ from collections.abc import Awaitable, Callable
 import trio
 
 from meshd.testing.machines import unplugged, wires_of
-from tests.certs.pki import RATINGS, REVIEWS
-from tests.fakes import Behaviour, answer, hang, reset
 from tests.robustness.chaos.fleet import Fleet, Server, issue
+from tests.support.builders.pki import RATINGS, REVIEWS
+from tests.support.fakes.backends import Behaviour, answer, hang, reset
 
 Fault = Callable[[Fleet, Server], Awaitable[None]]
 

@@ -24,11 +24,11 @@ from meshd.protocol.snapshot.root import Snapshot
 from meshd.protocol.snapshot.route import RetryPolicy
 from meshd.proxy.addresses import Binding, Bindings
 from meshd.testing.machines import ProcessNetwork
-from tests.certs.pki import RATINGS, REVIEWS, make_ca
-from tests.fakes import Answer, Behaviour, FakeUpstream, answer
 from tests.proxy.harness import EPOCH, Harness
-from tests.proxy.snapshots import cluster, endpoint, forward, inbound, outbound, route
 from tests.proxy.test_mtls import Holder, tls_side
+from tests.support.builders.pki import RATINGS, REVIEWS, make_ca
+from tests.support.builders.snapshots import cluster, endpoint, forward, inbound, outbound, route
+from tests.support.fakes.backends import Answer, Behaviour, FakeUpstream, answer
 
 PROTOCOLS = ("HTTP/1.1", "HTTP/2", "gRPC")
 APP = "127.0.0.1:9080"

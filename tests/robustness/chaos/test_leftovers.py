@@ -18,9 +18,9 @@ from meshd.protocol.snapshot.cluster import Discovery, OutlierDetection
 from meshd.protocol.snapshot.root import Snapshot
 from meshd.protocol.snapshot.route import RetryPolicy
 from meshd.telemetry.recorder.observer import Recorder
-from tests.fakes import FakeClient, FakeUpstream, answer, hang, pieces, reset
 from tests.proxy.harness import Harness
-from tests.proxy.snapshots import cluster, endpoint, forward, gateway, route
+from tests.support.builders.snapshots import cluster, endpoint, forward, gateway, route
+from tests.support.fakes.backends import FakeClient, FakeUpstream, answer, hang, pieces, reset
 
 HOSTS = [f"10.0.0.{number}" for number in range(1, 7)]
 RETRY = RetryPolicy(attempts=2, on=("5xx",), per_try_timeout=0.2)

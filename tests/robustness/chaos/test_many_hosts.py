@@ -7,10 +7,10 @@ import trio
 
 from meshd.protocol.snapshot.cluster import OutlierDetection
 from meshd.protocol.snapshot.root import Snapshot
-from tests.counting import calls
-from tests.fakes import answer
 from tests.proxy.harness import Harness
-from tests.proxy.snapshots import cluster, forward, gateway, route
+from tests.support.builders.snapshots import cluster, forward, gateway, route
+from tests.support.counting import calls
+from tests.support.fakes.backends import answer
 
 WATCHED = {"outlier_detection": OutlierDetection()}
 

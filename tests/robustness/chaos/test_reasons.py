@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from tests.fakes import hang, reset
 from tests.robustness.chaos.fleet import Fleet, Server
+from tests.support.fakes.backends import hang, reset
 
 THERE = "10.0.1.1:15006"
 

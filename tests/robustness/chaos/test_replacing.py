@@ -11,8 +11,8 @@ from meshd.net.memory import StaticResolver
 from meshd.protocol.snapshot.cluster import Discovery
 from meshd.protocol.snapshot.route import RetryPolicy
 from tests.proxy.harness import Harness
-from tests.proxy.snapshots import cluster, forward, gateway, route
 from tests.robustness.chaos.fleet import PROTOCOLS, Fleet, Server
+from tests.support.builders.snapshots import cluster, forward, gateway, route
 
 
 async def replace(fleet: Fleet, old: Server, *, hasty: bool) -> None:

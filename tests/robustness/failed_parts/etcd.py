@@ -10,7 +10,7 @@ import trio
 from meshd.net.clients.etcd import Compare
 from meshd.net.http.headers import ResponseHead
 from tests.control.replicas.fake_etcd import FakeClient, FakeEtcd
-from tests.fakes import answer, read_body
+from tests.support.fakes.backends import answer, read_body
 
 
 def text(encoded: str) -> str:

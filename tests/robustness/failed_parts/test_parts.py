@@ -23,11 +23,11 @@ from tests.control.ca.signing.vault import FakeVault
 from tests.control.sources.catalog import Consul
 from tests.control.sources.cluster import ApiServer
 from tests.control.sources.test_nomad import Nomad
-from tests.fake_redis import fake_redis
-from tests.fakes import answer
 from tests.policy.signing import Signer
 from tests.robustness.failed_parts.etcd import EtcdCluster
 from tests.robustness.failed_parts.world import API_PORT, FAULTS, Part, open_world
+from tests.support.fakes.backends import answer
+from tests.support.fakes.redis import fake_redis
 
 pytestmark = pytest.mark.slow
 each_fault = pytest.mark.parametrize("fault", FAULTS)

@@ -25,8 +25,8 @@ from meshd.testing.config import MemoryStore
 from meshd.testing.machines import START_TIME, Clocks, Process, unplugged, wires_of
 from meshd.testing.processes import ControlProcess
 from meshd.testing.workloads import Machines, WorkloadSpec
-from tests.certs.pki import DAY, make_ca
-from tests.fakes import FakeUpstream
+from tests.support.builders.pki import DAY, make_ca
+from tests.support.fakes.backends import FakeUpstream
 
 FAULTS = ("dead", "hung", "cut off")
 DEADLINE = 30

@@ -43,22 +43,22 @@ from meshd.protocol.snapshot.filters import AccessList, AccessLists
 from meshd.proxy.agent.node import NodeAgent
 from meshd.proxy.agent.settings import AgentConfig, AgentDependencies
 from meshd.telemetry.metrics.prometheus import Registry
-from tests.certs.pki import DAY, make_ca
 from tests.control.ca.signing.vault import FakeVault
 from tests.control.replicas.fake_etcd import FakeClient
 from tests.control.sources.catalog import Consul
 from tests.control.sources.cluster import ApiServer
 from tests.control.sources.test_nomad import Nomad
-from tests.fake_redis import fake_redis
-from tests.fakes import answer, read_body
 from tests.policy.signing import Signer
 from tests.proxy.agent.harness import ControlHarness, make_agent, mark_of, snapshot
 from tests.proxy.agent.test_node import identity
 from tests.proxy.harness import Harness
-from tests.proxy.snapshots import forward, gateway, route
 from tests.robustness.failed_parts.etcd import EtcdCluster
 from tests.robustness.silent_sources.fake_secrets import FakeSecrets
 from tests.robustness.silent_sources.world import PORT, SERVERS, World
+from tests.support.builders.pki import DAY, make_ca
+from tests.support.builders.snapshots import forward, gateway, route
+from tests.support.fakes.backends import answer, read_body
+from tests.support.fakes.redis import fake_redis
 
 URL = f"http://source:{PORT}"
 REFRESH = 20.0

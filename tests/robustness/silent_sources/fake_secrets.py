@@ -8,7 +8,7 @@ import trio
 
 from meshd.net.clients.service import ServiceError
 from meshd.net.http.headers import ResponseHead
-from tests.fakes import answer, read_body
+from tests.support.fakes.backends import answer, read_body
 
 
 class FakeSecrets:

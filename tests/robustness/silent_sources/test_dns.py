@@ -10,11 +10,11 @@ import trio
 from meshd.errors import MeshdError
 from meshd.net.address import Address
 from meshd.protocol.snapshot.cluster import Discovery
-from tests.fakes import hang
 from tests.proxy.harness import Harness
-from tests.proxy.snapshots import cluster, forward, gateway, route, tcp
 from tests.proxy.upstream.test_discovery import Service
 from tests.robustness.silent_sources.world import FIRST, SECOND, holds_within
+from tests.support.builders.snapshots import cluster, forward, gateway, route, tcp
+from tests.support.fakes.backends import hang
 
 pytestmark = pytest.mark.slow
 

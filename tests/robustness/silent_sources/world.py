@@ -15,8 +15,8 @@ from meshd.net.address import Address
 from meshd.net.clients.http import ClientContext
 from meshd.net.memory import MemoryNetwork, StaticResolver, Wire
 from meshd.net.timers import Timers
-from tests.certs.pki import make_ca
-from tests.fakes import Behaviour, FakeUpstream, RawUpstream
+from tests.support.builders.pki import make_ca
+from tests.support.fakes.backends import Behaviour, FakeUpstream, RawUpstream
 
 FIRST, SECOND, STRANGER = "10.0.0.1", "10.0.0.2", "10.0.0.3"
 SERVERS = (FIRST, SECOND)

@@ -9,12 +9,12 @@ import attrs
 import pytest
 
 from meshd.errors import ResponseFlag
-from meshd.exchange import Exchange
 from meshd.net.http.headers import Headers, RequestHead
 from meshd.protocol.messages.calls import CallKind, ComparedNames, RecordedCalls
 from meshd.protocol.snapshot.cluster import Peer
 from meshd.protocol.snapshot.matches import Direction
 from meshd.protocol.snapshot.root import ServedPort, Telemetry
+from meshd.request.exchange import Exchange
 from meshd.telemetry.calls import counter as calls_counter
 from meshd.telemetry.calls.counter import MAX_COMPUTED_PER_SECOND, CallCounter
 from meshd.telemetry.metrics.prometheus import Registry

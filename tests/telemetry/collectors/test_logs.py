@@ -14,9 +14,9 @@ from meshd.protocol.snapshot.matches import Direction
 from meshd.protocol.snapshot.root import BothAccessLogs, LogCollector, LogForm, LogTarget, Snapshot
 from meshd.telemetry.collectors import sender
 from meshd.telemetry.collectors.logs import entry_of, envoy_batches
-from tests.fakes import Behaviour, FakeUpstream, answer, hang, reset
 from tests.proxy.harness import EPOCH, Harness
-from tests.proxy.snapshots import NODE, cluster, forward, gateway, route, tcp
+from tests.support.builders.snapshots import NODE, cluster, forward, gateway, route, tcp
+from tests.support.fakes.backends import Behaviour, FakeUpstream, answer, hang, reset
 from tests.telemetry.collectors.messages import Record, read_entries, read_records
 from tests.telemetry.records import finished, opaque, refused
 

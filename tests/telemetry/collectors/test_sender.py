@@ -11,16 +11,16 @@ import attrs
 import pytest
 import trio
 
-from meshd.exchange import Subrequest, SubrequestResult
 from meshd.net.grpc.wire import frame
 from meshd.net.http.headers import Headers, RequestHead, ResponseHead
 from meshd.net.protobuf import field, integer_field
 from meshd.protocol.snapshot.tracing import Collector, Form
+from meshd.request.exchange import Subrequest, SubrequestResult
 from meshd.telemetry.collectors import sender
 from meshd.telemetry.collectors.otlp import pause_before_retry, read_rejection
 from meshd.telemetry.metrics.prometheus import Registry
 from meshd.telemetry.tracing import spans
-from tests.fakes import answer, hang, reset
+from tests.support.fakes.backends import answer, hang, reset
 from tests.telemetry.tracing.collector import MESSAGES, received
 from tests.telemetry.tracing.test_tracer import COLLECTOR, Street, tracing
 

@@ -7,10 +7,10 @@ from typing import Any
 import attrs
 
 from meshd.errors import ResponseFlag
-from meshd.exchange import Exchange
 from meshd.protocol.messages.graph import CLIENT, HELD, LOST, SERVER, TrafficRow
 from meshd.protocol.snapshot.matches import Direction
 from meshd.protocol.snapshot.root import BothMeasures, Measures, MetricChange, ServedPort, Tag, Telemetry
+from meshd.request.exchange import Exchange
 from meshd.telemetry.graph.reporter import SERIES_PER_STEP, PendingReport, ServiceGraphReporter
 from meshd.telemetry.metrics.istio import RequestMetrics, TcpMetrics, count_requests
 from meshd.telemetry.metrics.prometheus import Registry

@@ -12,7 +12,7 @@ from meshd.config.compiler.snapshot import compile_snapshot
 from meshd.config.model.mesh import Mesh as MeshModel
 from meshd.config.model.proxy import ProxyAttributes
 from meshd.errors import ResponseFlag
-from meshd.exchange import Exchange
+from meshd.request.exchange import Exchange
 from meshd.telemetry.logs.details import OPERATORS
 from meshd.telemetry.logs.operators import DETAILS, LOG_OPERATORS, compile_format_parts, parse_format
 from meshd.testing import Mesh, respond

@@ -10,12 +10,12 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from meshd.errors import ConfigError, ResponseFlag
-from meshd.exchange import ConnectionInfo, Exchange
-from meshd.filter_state import FilterStateStore
 from meshd.net.address import Address
 from meshd.net.http.headers import Headers, RequestHead
 from meshd.protocol.snapshot.matches import Direction
 from meshd.protocol.snapshot.root import AccessLog, Telemetry
+from meshd.request.exchange import ConnectionInfo, Exchange
+from meshd.request.filter_state import FilterStateStore
 from meshd.telemetry.logs.formatter import (
     JSON_FORMAT,
     TEXT_FORMAT,

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from meshd.errors import ConfigError
-from meshd.exchange import Exchange
+from meshd.request.exchange import Exchange
 from meshd.telemetry.logs.operators import LOG_OPERATORS, clock, parse_format
 from tests.telemetry.records import finished, opaque, refused
 

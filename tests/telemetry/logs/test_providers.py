@@ -8,10 +8,10 @@ from pathlib import Path
 import attrs
 import pytest
 
-from meshd.exchange import Exchange
-from meshd.filter_state import FilterStateStore
 from meshd.protocol.snapshot.matches import Direction
 from meshd.protocol.snapshot.root import AccessLog, BothAccessLogs, LogTarget, Telemetry
+from meshd.request.exchange import Exchange
+from meshd.request.filter_state import FilterStateStore
 from meshd.telemetry.logs.writer import LogWriter
 from meshd.telemetry.metrics.prometheus import Registry
 from meshd.telemetry.observers import ObserverContext, Reader

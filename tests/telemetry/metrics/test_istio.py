@@ -9,7 +9,6 @@ import pytest
 from prometheus_client.parser import text_string_to_metric_families
 
 from meshd.errors import ResponseFlag
-from meshd.exchange import ConnectionInfo, Exchange
 from meshd.net.address import Address
 from meshd.net.grpc.wire import frame
 from meshd.net.http.headers import RequestHead
@@ -17,6 +16,7 @@ from meshd.protocol.snapshot.cluster import Cluster, Peer
 from meshd.protocol.snapshot.matches import Direction
 from meshd.protocol.snapshot.root import BothMeasures, Measures, MetricChange, ServedPort, Telemetry
 from meshd.protocol.snapshot.route import DirectResponse, Forward, Route, RouteMatch, WeightedCluster
+from meshd.request.exchange import ConnectionInfo, Exchange
 from meshd.telemetry.metrics.istio import MessageCounter, MessageMetrics, RequestMetrics, TcpMetrics, count_requests
 from meshd.telemetry.metrics.labels import REQUEST_LABELS
 from meshd.telemetry.metrics.prometheus import Counter, Registry

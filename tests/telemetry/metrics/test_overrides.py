@@ -6,10 +6,10 @@ import attrs
 import pytest
 from prometheus_client.parser import text_string_to_metric_families
 
-from meshd.exchange import Exchange
-from meshd.filter_state import FilterStateStore
 from meshd.protocol.snapshot.matches import Direction
 from meshd.protocol.snapshot.root import BothMeasures, Measures, MetricChange, Tag, Telemetry
+from meshd.request.exchange import Exchange
+from meshd.request.filter_state import FilterStateStore
 from meshd.telemetry.metrics.istio import TcpMetrics, count_requests
 from meshd.telemetry.metrics.labels import REQUEST_LABELS
 from meshd.telemetry.metrics.merge import Totals, WorkerMetrics

@@ -7,9 +7,9 @@ import re
 import attrs
 
 from meshd.protocol.snapshot.route import RetryPolicy
-from tests.fakes import answer, hang
 from tests.proxy.harness import Harness
-from tests.proxy.snapshots import forward, gateway, route
+from tests.support.builders.snapshots import forward, gateway, route
+from tests.support.fakes.backends import answer, hang
 
 A = "10.0.0.1:9080"
 

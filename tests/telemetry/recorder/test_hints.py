@@ -6,8 +6,8 @@ import json
 
 import attrs
 
-from meshd.exchange import Exchange
 from meshd.protocol.snapshot.matches import Direction
+from meshd.request.exchange import Exchange
 from meshd.telemetry.recorder.json import RecordFilter, render_records
 from meshd.telemetry.recorder.observer import Recorder
 from tests.telemetry.records import finished, tell

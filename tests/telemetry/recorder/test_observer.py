@@ -14,11 +14,11 @@ import trio
 import trio.testing
 
 from meshd.errors import ConfigError
-from meshd.exchange import Exchange
 from meshd.net.http.headers import Headers
 from meshd.protocol.snapshot.route import DirectResponse, Origin, RetryPolicy
 from meshd.proxy.admin.server import Admin
 from meshd.proxy.limits import ProxyLimits
+from meshd.request.exchange import Exchange
 from meshd.telemetry.observers import BATCH
 from meshd.telemetry.recorder.entry import Entry
 from meshd.telemetry.recorder.json import (
@@ -31,9 +31,9 @@ from meshd.telemetry.recorder.json import (
     render_records,
 )
 from meshd.telemetry.recorder.observer import MAX_FIELD_SIZE, MAX_TEXT_SIZE, RECORD_OVERHEAD, Recorder
-from tests.fakes import answer
 from tests.proxy.harness import EPOCH, Harness
-from tests.proxy.snapshots import cluster, forward, gateway, route
+from tests.support.builders.snapshots import cluster, forward, gateway, route
+from tests.support.fakes.backends import answer
 from tests.telemetry.records import finished, opaque, refused, tell
 
 A, B = "10.0.0.1:9080", "10.0.0.2:9080"

@@ -7,7 +7,7 @@ import json
 import attrs
 
 from meshd.net.grpc.messages import declare
-from tests.fakes import FakeUpstream
+from tests.support.fakes.backends import FakeUpstream
 
 ANY = {"string_value": (1, "string")}
 MESSAGES = declare(

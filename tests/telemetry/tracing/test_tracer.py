@@ -13,9 +13,9 @@ from meshd.protocol.snapshot.filters import Authorization, FilterSpec
 from meshd.protocol.snapshot.root import Snapshot
 from meshd.protocol.snapshot.route import RetryPolicy
 from meshd.protocol.snapshot.tracing import Collector, Form, Propagation, Tracing
-from tests.fakes import Answer, FakeUpstream, answer
 from tests.proxy.harness import Harness
-from tests.proxy.snapshots import cluster, forward, gateway, inbound, outbound, route
+from tests.support.builders.snapshots import cluster, forward, gateway, inbound, outbound, route
+from tests.support.fakes.backends import Answer, FakeUpstream, answer
 from tests.telemetry.tracing.collector import ReceivedSpan, received
 
 APP, COLLECTOR = "10.0.0.1:9080", "10.0.0.2:4318"

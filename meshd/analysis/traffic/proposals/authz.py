@@ -25,8 +25,8 @@ from meshd.config.model.discovery.workloads import selects
 from meshd.config.model.hosts import resolve
 from meshd.config.model.resource import NamedResource, selector_labels, target_refs
 from meshd.errors import ConfigError
-from meshd.exchange import namespace_of
 from meshd.protocol.messages.calls import CallKind, RecordedCalls
+from meshd.request.exchange import namespace_of
 from meshd.telemetry.calls.paths import PLACEHOLDER
 from meshd.text import first_names
 

@@ -15,8 +15,8 @@ from meshd.analysis.traffic.proposals.services import hosts_sharing_workloads, s
 from meshd.analysis.traffic.proposals.settings import propose_outlier_detection, propose_sidecars, propose_timeouts
 from meshd.analysis.traffic.proposals.yaml import proposal_yaml
 from meshd.errors import ConfigError
-from meshd.exchange import namespace_of
 from meshd.protocol.messages.calls import RecordedCalls
+from meshd.request.exchange import namespace_of
 from meshd.text import first_names
 
 POLICIES: Final = "policies"

@@ -17,9 +17,9 @@ from meshd.analysis.traffic.report import minute_text
 from meshd.config.kinds.fields import grouped
 from meshd.config.model.discovery.services import Protocol, Service
 from meshd.config.model.hosts import covers, resolve
-from meshd.exchange import namespace_of
 from meshd.protocol.messages.calls import RecordedCalls
 from meshd.protocol.messages.graph import TIMES
+from meshd.request.exchange import namespace_of
 
 MIN_REQUESTS: Final = 1000
 """The number of requests that is necessary for a quantile of 99.9 %."""

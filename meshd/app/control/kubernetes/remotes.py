@@ -24,7 +24,7 @@ from meshd.control.sources.kubernetes.kinds import REMOTE_CLUSTER_KINDS
 from meshd.control.sources.merger import SourceMerger
 from meshd.control.sources.supervisor import State, Supervisor
 from meshd.errors import ConfigError
-from meshd.persistent import difference
+from meshd.incremental.persistent import difference
 from meshd.telemetry.metrics.prometheus import Counter, Family, Gauge, Registry
 
 if TYPE_CHECKING:

@@ -25,7 +25,7 @@ from meshd.config.model.discovery.services import Service
 from meshd.config.model.discovery.workloads import Workload, selects
 from meshd.config.model.proxy import SERVICE_LABEL, Groups, labels_in_group
 from meshd.config.yaml.document import Document
-from meshd.persistent import SortedMap, update_groups
+from meshd.incremental.persistent import SortedMap, update_groups
 
 ACCOUNTS: Final = "alpha.istio.io/kubernetes-serviceaccounts"
 """Annotation of a Service: service accounts of its own namespace, separated by commas."""

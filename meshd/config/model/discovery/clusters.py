@@ -26,7 +26,7 @@ from meshd.config.model.discovery.workloads import Backend, Backends, Workload
 from meshd.config.model.hosts import DOMAIN, covers, is_wildcard
 from meshd.config.model.secrets import value_of
 from meshd.config.yaml.document import Document
-from meshd.persistent import SortedMap
+from meshd.incremental.persistent import SortedMap
 
 # Meshes of several clusters: the cluster of each workload, and the differences between their views.
 

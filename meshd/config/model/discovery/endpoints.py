@@ -57,7 +57,7 @@ from meshd.config.model.discovery.workloads import (
 from meshd.config.model.proxy import Groups
 from meshd.config.model.settings import settings_of
 from meshd.config.yaml.document import Document, Key
-from meshd.persistent import SortedMap, difference
+from meshd.incremental.persistent import SortedMap, difference
 
 ENDPOINT_KINDS: Final = frozenset({"WorkloadEntry", "Endpoints", "EndpointSlice", "Pod"})
 """The kinds of documents that only describe endpoints."""

@@ -18,7 +18,7 @@ from meshd.config.model.discovery.localities import split_locality
 from meshd.config.model.discovery.services import Port, Service
 from meshd.config.model.discovery.workloads import Backends, app_port, selects
 from meshd.config.model.proxy import ProxyAttributes
-from meshd.persistent import SortedMap, changed_keys, difference, update_groups
+from meshd.incremental.persistent import SortedMap, changed_keys, difference, update_groups
 
 MAX_CACHED_PROXIES: Final = 20_000
 """The maximum number of proxies in the cache."""

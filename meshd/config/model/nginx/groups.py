@@ -26,7 +26,7 @@ from meshd.config.model.nginx.tcp_services import convert_tcp_services
 from meshd.config.model.routing.ingress import IngressClasses, controllers, gateway_selector, nginx_controller
 from meshd.config.model.unsupported.parts import UnsupportedPart
 from meshd.config.yaml.document import Document
-from meshd.persistent import changed_keys, difference
+from meshd.incremental.persistent import changed_keys, difference
 
 V = TypeVar("V")
 

@@ -33,7 +33,7 @@ from meshd.control.sources.kubernetes.conversion import (
 )
 from meshd.control.sources.kubernetes.kinds import Family, Resource
 from meshd.control.store.plan import digest_of
-from meshd.persistent import ChunkCache, SortedMap, changed_keys
+from meshd.incremental.persistent import ChunkCache, SortedMap, changed_keys
 
 NAME: Final = "kubernetes"
 MAX_OBJECTS_PER_TYPE: Final = 100_000

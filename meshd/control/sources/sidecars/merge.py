@@ -28,8 +28,8 @@ from meshd.control.sources.sidecars.workloads import (
     hosts_of,
     unhealthy_status,
 )
+from meshd.incremental.persistent import SortedMap, difference
 from meshd.net.address import Address
-from meshd.persistent import SortedMap, difference
 
 _SIDECAR_ANNOTATIONS: Final = (INBOUND_PORT, APP_PORT, LAST_CHOICE)
 NO_SIDECAR: Final = "its sidecar is not running, and callers do not use plain text for this service"

@@ -40,8 +40,8 @@ from meshd.config.model.hosts import service_host
 from meshd.config.model.mesh import Mesh
 from meshd.config.model.proxy import GROUP, SERVICE_LABEL, entry_in_group, labels_in_group
 from meshd.config.yaml.document import Document, Origin
+from meshd.incremental.persistent import SortedMap, difference, update_groups
 from meshd.net.address import is_loopback
-from meshd.persistent import SortedMap, difference, update_groups
 from meshd.protocol.messages.docker import service_address
 from meshd.protocol.messages.proxy import WORKLOAD_NAME, Registration
 

@@ -15,11 +15,11 @@ from typing import Final
 import trio
 
 from meshd.errors import MeshdError
-from meshd.exchange import Exchange
 from meshd.policy.context import FilterContext
 from meshd.policy.limits.leases.ledger import CHECK_INTERVAL, HeldLease, HeldLeases, LeaseStore, NoLeaseStore
 from meshd.protocol.snapshot.filters import RateLimit
 from meshd.protocol.snapshot.limits import Allowance
+from meshd.request.exchange import Exchange
 from meshd.telemetry.metrics.prometheus import Registry
 from meshd.units import SECONDS
 

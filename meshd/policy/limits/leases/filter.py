@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-from meshd.exchange import Exchange, Next, Response
 from meshd.policy.context import FilterContext
 from meshd.policy.limits.leases.client import SharedCounter, open_shared_counter
 from meshd.policy.limits.rules import CompiledLimit
 from meshd.protocol.snapshot.filters import RateLimits
+from meshd.request.exchange import Exchange, Next, Response
 
 
 class SharedLimits:

@@ -18,7 +18,7 @@ from meshd.analysis.analyzers.meshd.certificates import (
 )
 from meshd.analysis.analyzers.registry import analyze
 from tests.analysis.analyzers.meshd.cases import context_of, rule
-from tests.certs.pki import DAY, TestCa, make_ca
+from tests.support.builders.pki import DAY, TestCa, make_ca
 
 NOW = 1_800_000_000.0
 TIME = datetime.fromtimestamp(NOW, UTC)

@@ -43,7 +43,7 @@ from meshd.net.timers import Timers
 from meshd.telemetry.metrics.prometheus import Registry
 from tests.config.compiler.rendering import endpoints
 from tests.config.model.documents import documents
-from tests.fakes import FakeUpstream, Received, answer
+from tests.support.fakes.backends import FakeUpstream, Received, answer
 
 RECORDED: dict[str, Any] = json.loads(Path(__file__).with_name("two_clusters.json").read_text(encoding="utf-8"))
 SERVERS = {"east": Address("10.0.0.1", 6443), "west": Address("10.0.0.2", 6443)}

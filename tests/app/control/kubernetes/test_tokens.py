@@ -22,7 +22,7 @@ from meshd.net.address import Address
 from meshd.net.clients.http import ClientContext
 from meshd.net.memory import MemoryNetwork, StaticResolver
 from meshd.net.timers import Timers
-from tests.fakes import FakeUpstream, answer
+from tests.support.fakes.backends import FakeUpstream, answer
 
 GOOD = {
     "authenticated": True,

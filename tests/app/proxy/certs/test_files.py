@@ -23,7 +23,7 @@ from meshd.errors import IdentityError
 from meshd.protocol.snapshot.root import certificate_files, root_file
 from meshd.proxy.agent.client import IdentityHolder
 from meshd.proxy.tls.handshakes import TlsKeys
-from tests.certs.pki import make_ca
+from tests.support.builders.pki import make_ca
 
 SCOPE = ProxyAttributes(kind="gateway", namespace="edge")
 

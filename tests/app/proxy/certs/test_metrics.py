@@ -9,7 +9,7 @@ from meshd.protocol.snapshot.listener import DownstreamTls, FilterChain, Listene
 from meshd.protocol.snapshot.matches import Direction
 from meshd.protocol.snapshot.root import Snapshot
 from meshd.telemetry.metrics.prometheus import Registry
-from tests.certs.pki import make_ca
+from tests.support.builders.pki import make_ca
 
 NOW = 1_800_000_000.0
 DAY = 86400.0

@@ -20,7 +20,7 @@ from meshd.protocol.snapshot.root import Snapshot
 from meshd.proxy.agent.client import IdentityHolder
 from meshd.proxy.tls.handshakes import TlsKeys
 from meshd.proxy.tls.provider import MeshTls
-from tests.certs.pki import make_ca
+from tests.support.builders.pki import make_ca
 
 NOW = 1_800_000_000.0
 CA = make_ca("Example Root", not_before=NOW - 1e6, not_after=NOW + 1e8)

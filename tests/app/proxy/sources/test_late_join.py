@@ -16,9 +16,9 @@ from meshd.app.settings import ControlAccess
 from meshd.app.state import remember_control
 from meshd.certs import files
 from meshd.certs.x509.crypto import describe, key_to_pem
-from tests.certs.pki import make_ca
-from tests.programs import Program, Waiting, finished, until
-from tests.programs import running_forked as running
+from tests.support.builders.pki import make_ca
+from tests.support.system.programs import Program, Waiting, finished, until
+from tests.support.system.programs import running_forked as running
 
 pytestmark = pytest.mark.slow
 

@@ -12,7 +12,6 @@ from meshd.analysis.analyzers.registry import run
 from meshd.config.compiler.snapshot import compile_snapshot
 from meshd.config.model.mesh import Mesh
 from meshd.config.model.proxy import ProxyAttributes
-from meshd.exchange import ConnectionInfo, namespace_of
 from meshd.net.address import Address
 from meshd.net.http.headers import RequestHead
 from meshd.policy.authz.filter import ConnectionSubject
@@ -20,6 +19,7 @@ from meshd.policy.authz.rules import compile_rule
 from meshd.protocol.snapshot.chains import ConnectionProperties, select_chain
 from meshd.protocol.snapshot.filters import Authorization
 from meshd.protocol.snapshot.matches import Direction
+from meshd.request.exchange import ConnectionInfo, namespace_of
 from tests.config.compiler.policies.ambient import (
     USES,
     policy,

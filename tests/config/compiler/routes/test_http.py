@@ -23,7 +23,7 @@ from meshd.protocol.snapshot.filters import Fault, FaultAbort, FaultDelay
 from meshd.protocol.snapshot.matches import HeaderOperations, MatchKind, Percent, StringMatch
 from meshd.protocol.snapshot.route import DirectResponse, Forward, Redirect, RetryPolicy, Route
 from tests.config.compiler.rendering import SIDECAR, compiled, routes, shares, virtual_host
-from tests.corpus import corpus_path
+from tests.support.builders.corpus import corpus_path
 
 SERVICES = """
 apiVersion: v1

@@ -31,7 +31,7 @@ from tests.config.compiler.test_refusals_selection import (
     waypoint_user,
 )
 from tests.config.model.documents import LOADER
-from tests.security.proxies import mesh_config
+from tests.support.mesh.proxies import mesh_config
 
 CORS = {"name": "login", "typed_config": {"@type": f"{TYPES}.http.cors.v3.Cors"}}
 USED_WAYPOINT = WAYPOINT + waypoint_user("ServiceEntry", USES_WAYPOINT)

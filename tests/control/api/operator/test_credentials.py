@@ -15,7 +15,7 @@ from meshd.control.api.server import bearer_credential
 from meshd.errors import IdentityError
 from meshd.net.address import Address
 from meshd.net.http.headers import Headers
-from tests.certs.pki import RATINGS, REVIEWS
+from tests.support.builders.pki import RATINGS, REVIEWS
 
 PEER = Address("10.0.0.5", 4000)
 

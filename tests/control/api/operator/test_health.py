@@ -14,8 +14,8 @@ from meshd.control.api.operator.health import check_console
 from meshd.net.address import Address
 from meshd.protocol.messages.health import Line
 from meshd.testing import Mesh, open_mesh
-from tests.certs.pki import load_ca, make_crl
 from tests.journeys.test_another_root import remove_by_force, steps
+from tests.support.builders.pki import load_ca, make_crl
 
 pytestmark = pytest.mark.slow
 

@@ -37,9 +37,9 @@ from meshd.net.network import SocketNetwork
 from meshd.net.poller import make_poller
 from meshd.net.timers import Timers
 from tests.app.test_app_check import expect, expect_green, open_machines
-from tests.certs.pki import DAY, REVIEWS
 from tests.control.ca.signing.vault import FakeVault
-from tests.ports import free_port
+from tests.support.builders.pki import DAY, REVIEWS
+from tests.support.system.ports import free_port
 
 ROOT = "root-token"
 PATIENCE = 60.0

@@ -14,8 +14,8 @@ from cryptography.x509.oid import NameOID
 
 from meshd.certs.x509.ca_keys import usage
 from meshd.net.http.abc import ServerStream
-from tests.certs.pki import DAY, TestCa, make_ca, to_pem
-from tests.fakes import Received, answer, read_body
+from tests.support.builders.pki import DAY, TestCa, make_ca, to_pem
+from tests.support.fakes.backends import Received, answer, read_body
 
 SIGN = {
     "csr", "common_name", "alt_names", "uri_sans", "ttl", "format", "max_path_length", "exclude_cn_from_sans",

@@ -17,7 +17,7 @@ from meshd.net.memory import MemoryNetwork
 from meshd.net.timers import Timers
 from tests.config.model.documents import documents
 from tests.control.kubernetes.admission.test_reviews import POD, SIDECAR, answer
-from tests.fakes import FakeClient
+from tests.support.fakes.backends import FakeClient
 
 ADDRESS = Address("10.0.0.1", 443)
 NAMESPACE = f"""

@@ -14,10 +14,10 @@ from meshd.control.kubernetes.admission.service_name import ServiceAddress
 from meshd.errors import ConfigError
 from meshd.net.clients.etcd import Compare
 from meshd.net.clients.service import ServiceError
-from tests.clusters import kubernetes, needs_kubernetes
 from tests.control.replicas.fake_etcd import FakeEtcd
 from tests.control.replicas.test_replicas_etcd import until_agreed
 from tests.control.replicas.test_transactions import WEB, ControlNode
+from tests.support.servers.kubernetes import kubernetes, needs_kubernetes
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(300), needs_kubernetes]
 

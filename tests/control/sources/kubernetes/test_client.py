@@ -17,7 +17,7 @@ from meshd.control.sources.supervisor import State, Supervisor
 from meshd.errors import ConfigError
 from meshd.net.clients.service import Limits, Service
 from tests.control.sources.cluster import ADDRESS, PATHS, Harness, make_rig, routes, serve
-from tests.fakes import answer
+from tests.support.fakes.backends import answer
 
 SECRET = "kubernetes://default/Secret/door"
 

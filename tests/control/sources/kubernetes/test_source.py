@@ -19,7 +19,7 @@ from meshd.control.sources.last_valid import LastValidResourceStore
 from meshd.control.sources.supervisor import State
 from meshd.net.clients.service import Service
 from tests.control.sources.cluster import ADDRESS, PATHS, SPECS, Harness, make_rig, routes, serve
-from tests.fakes import answer
+from tests.support.fakes.backends import answer
 
 
 @pytest.fixture

@@ -30,10 +30,10 @@ from meshd.control.store.plan import (
     plan_delete,
     plan_texts,
 )
-from tests.clusters import Cluster as RealCluster
-from tests.clusters import kubernetes, needs_kubernetes
 from tests.control.store.cluster import Cluster, keep, play
-from tests.corpus import corpus_path
+from tests.support.builders.corpus import corpus_path
+from tests.support.servers.kubernetes import Cluster as RealCluster
+from tests.support.servers.kubernetes import kubernetes, needs_kubernetes
 
 GROUP = "apis/networking.istio.io/v1/namespaces/default/virtualservices"
 ROUTES = "apis/gateway.networking.k8s.io/v1/namespaces/default/httproutes"

@@ -18,7 +18,7 @@ from meshd.net.http.server import serve_connection
 from meshd.net.network import SocketNetwork
 from meshd.net.poller import EdgePoller
 from meshd.net.tls.connection import wrap_client, wrap_server
-from tests.certs.pki import RATINGS, REVIEWS, make_ca
+from tests.support.builders.pki import RATINGS, REVIEWS, make_ca
 
 GET = b"GET / HTTP/1.1\r\nHost: h\r\n\r\n"
 MESH = TlsSettings(alpn=("http/1.1",))

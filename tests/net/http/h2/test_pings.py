@@ -11,9 +11,9 @@ from meshd.errors import MeshdError
 from meshd.net.address import Address
 from meshd.net.http.h2.connection import KeepAlive
 from meshd.net.http.headers import Headers, RequestHead
-from tests.fakes import hang
 from tests.proxy.harness import Harness
-from tests.proxy.snapshots import cluster, forward, gateway, outbound, route
+from tests.support.builders.snapshots import cluster, forward, gateway, outbound, route
+from tests.support.fakes.backends import hang
 
 SERVER = "10.0.0.1:9080"
 

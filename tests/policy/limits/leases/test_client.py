@@ -11,7 +11,6 @@ import trio
 from trio.testing import MockClock
 
 from meshd.control.quotas.leases import Accounts
-from meshd.exchange import ConnectionInfo, Exchange
 from meshd.net.address import Address
 from meshd.net.http.headers import RequestHead
 from meshd.policy.limits.leases import ledger
@@ -25,6 +24,7 @@ from meshd.policy.limits.leases.client import (
 from meshd.policy.limits.leases.ledger import BUCKET_IDLE_TIMEOUT, HeldLeases, LeaseStoreError
 from meshd.protocol.snapshot.limits import MAX_LEASE_KEYS, Allowance, Lease, LeaseReport
 from meshd.protocol.snapshot.matches import Direction
+from meshd.request.exchange import ConnectionInfo, Exchange
 from meshd.telemetry.metrics.prometheus import Registry
 
 pytestmark = pytest.mark.slow

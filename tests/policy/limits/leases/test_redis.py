@@ -21,7 +21,7 @@ from meshd.net.timers import Timers
 from meshd.policy.limits.leases.ledger import LeaseStoreError
 from meshd.policy.limits.leases.redis import RedisLeaseStore
 from meshd.protocol.snapshot.limits import Allowance, Lease, LeaseReport
-from tests.redis_server import RealRedis, needs_redis, real_redis
+from tests.support.servers.redis import RealRedis, needs_redis, real_redis
 
 pytestmark = [needs_redis, pytest.mark.slow]
 

@@ -5,9 +5,9 @@ from __future__ import annotations
 import pytest
 
 from meshd.testing import Mesh
-from tests.fakes import RawUpstream
 from tests.policy.mixer.test_redisquota import NAME, bridge, redis_at
-from tests.redis_server import needs_redis
+from tests.support.fakes.backends import RawUpstream
+from tests.support.servers.redis import needs_redis
 
 __all__ = ["bridge"]
 

@@ -13,7 +13,7 @@ from meshd.errors import MeshdError
 from meshd.policy.mixer.language.compiler import compile_expression
 from meshd.policy.mixer.language.parser import ExpressionError
 from meshd.policy.mixer.language.values import VOCABULARY, EvaluationError, ValueType, from_plain, to_plain
-from tests.corpus import ROOT
+from tests.support.builders.corpus import ROOT
 
 FILE = ROOT / "expectations/mixer-expressions.json"
 CASES = json.loads(FILE.read_text(encoding="utf-8")) if FILE.exists() else {"cases": []}

@@ -13,9 +13,9 @@ from meshd.errors import ConnectionLost
 from meshd.net.memory import StaticResolver
 from meshd.protocol.snapshot.cluster import Cluster, Discovery, OutlierDetection
 from meshd.proxy.limits import ProxyLimits
-from tests.fakes import answer, pieces, reset
 from tests.proxy.harness import Harness
-from tests.proxy.snapshots import cluster, forward, gateway, route, tcp
+from tests.support.builders.snapshots import cluster, forward, gateway, route, tcp
+from tests.support.fakes.backends import answer, pieces, reset
 
 A, B, C = "10.0.0.1:9080", "10.0.0.2:9080", "10.0.0.3:9080"
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import attrs
 
 from meshd.net.http.headers import Headers, RequestHead, ResponseHead
-from tests.fakes import FakeClient, read_answer
+from tests.support.fakes.backends import FakeClient, read_answer
 
 REFUSED = (401, "")
 FROM_PROXY = (

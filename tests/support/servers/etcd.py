@@ -15,7 +15,7 @@ from urllib.request import ProxyHandler, Request, build_opener
 
 import pytest
 
-from tests.ports import free_port
+from tests.support.system.ports import free_port
 
 ETCD = shutil.which("etcd") or ""
 needs_etcd = pytest.mark.skipif(not ETCD, reason="needs etcd (Debian package etcd-server)")

@@ -98,7 +98,7 @@ class LibraryFinder:
         return f"the compiled modules are for {', '.join(others)}, not for {EXTENSION_SUFFIXES[0].split('.')[1]}"
 
 
-FINDER = LibraryFinder(os.path.dirname(os.path.dirname(__file__)))
+FINDER = LibraryFinder(os.path.dirname(os.path.dirname(os.path.dirname(__file__))))
 """The finder of this process."""
 
 

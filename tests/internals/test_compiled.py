@@ -11,10 +11,10 @@ from types import SimpleNamespace
 
 import pytest
 
-from meshd.compiled import FINDER, INDEX_SUFFIX, LIBRARY, LibraryFinder, checksum, entry_name
+from meshd.internals.compiled import FINDER, INDEX_SUFFIX, LIBRARY, LibraryFinder, checksum, entry_name
 from tools.compiler import settings
 
-MODULES = settings(Path(__file__).parents[1])["modules"]
+MODULES = settings(Path(__file__).parents[2])["modules"]
 NAMES = ["shop.client", "shop.server"]
 
 

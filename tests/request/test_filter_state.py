@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from meshd.errors import ConfigError
-from meshd.filter_state import FilterStateStore
+from meshd.request.filter_state import FilterStateStore
 
 
 def test_it_is_found_again_until_no_snapshot_uses_it() -> None:

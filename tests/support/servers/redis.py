@@ -12,8 +12,8 @@ from pathlib import Path
 import attrs
 import pytest
 
-from tests.ports import free_port
-from tests.programs import PATIENCE
+from tests.support.system.ports import free_port
+from tests.support.system.programs import PATIENCE
 
 PROGRAM = shutil.which("redis-server")
 needs_redis = pytest.mark.skipif(PROGRAM is None, reason="there is no redis-server on PATH")

@@ -14,7 +14,7 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
-from tests.forked_commands import REAL, Forked
+from tests.support.system.forked_commands import REAL, Forked
 
 PATIENCE = 120.0
 """Seconds for anything to happen on a busy machine."""

@@ -19,8 +19,8 @@ from typing import Any
 import attrs
 import pytest
 
-from tests.ports import free_port
-from tests.programs import PATIENCE
+from tests.support.system.ports import free_port
+from tests.support.system.programs import PATIENCE
 
 PROGRAM = shutil.which("prometheus")
 needs_prometheus = pytest.mark.skipif(PROGRAM is None, reason="there is no prometheus on PATH")

@@ -17,11 +17,11 @@ from meshd.config.model.proxy import ProxyAttributes
 from meshd.errors import MeshdError
 from meshd.net.address import Address
 from meshd.net.memory import MemoryNetwork
-from tests.certs.pki import REVIEWS
 from tests.config.model.documents import documents
-from tests.fakes import FakeClient, FakeUpstream
 from tests.proxy.harness import EPOCH, Harness
 from tests.proxy.test_mtls import Holder, issue, tls_side
+from tests.support.builders.pki import REVIEWS
+from tests.support.fakes.backends import FakeClient, FakeUpstream
 
 HOST, CLIENT, APP, LOGIN = "10.0.0.2", "203.0.113.9", "10.0.0.2:9080", "10.0.0.9:80"
 LOGIN_CLUSTER = "outbound|80||login.test"

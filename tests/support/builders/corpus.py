@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-ROOT = Path(os.environ.get("MESHD_CORPUS") or Path(__file__).parents[2] / "shared" / "corpus")
+ROOT = Path(os.environ.get("MESHD_CORPUS") or Path(__file__).parents[4] / "shared" / "corpus")
 
 
 def corpus_path(relative: str) -> Path:

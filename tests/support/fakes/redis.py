@@ -7,7 +7,7 @@ from collections.abc import Awaitable, Callable
 import trio
 
 from meshd.net.abc import Connection
-from tests.fakes import RawUpstream
+from tests.support.fakes.backends import RawUpstream
 
 
 class Commands:

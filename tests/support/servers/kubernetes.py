@@ -24,8 +24,8 @@ import attrs
 import pytest
 
 from meshd.control.kubernetes.definitions.resources import DEFINED_KINDS, definition
-from tests.ports import free_port
-from tests.programs import until
+from tests.support.system.ports import free_port
+from tests.support.system.programs import until
 
 API_SERVER = os.environ.get("MESHD_KUBE_APISERVER") or shutil.which("kube-apiserver") or ""
 ETCD = shutil.which("etcd") or ""

@@ -22,8 +22,8 @@ from functools import cache
 from pathlib import Path
 from typing import IO, NoReturn
 
-from tests import forked_command_client
-from tests.forked_command_client import LONGEST, ask, connect, send_signal
+from tests.support.system import forked_command_client
+from tests.support.system.forked_command_client import LONGEST, ask, connect, send_signal
 
 REAL = frozenset({"sidecar", "gateway", "agent", "demo", "run"})
 """These start as users start them: tests look at their memory, their start and their own processes."""
@@ -84,11 +84,11 @@ def template() -> str:
         listener.bind(path)
         listener.listen(64)
         process = subprocess.Popen(
-            [sys.executable, "-m", "tests.forked_commands", str(listener.fileno())],
+            [sys.executable, "-m", "tests.support.system.forked_commands", str(listener.fileno())],
             pass_fds=[listener.fileno()],
             stdin=subprocess.PIPE,
             stdout=subprocess.PIPE,
-            cwd=Path(__file__).parents[1],
+            cwd=Path(__file__).parents[3],
         )
         assert process.stdout is not None
         with process.stdout:

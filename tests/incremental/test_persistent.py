@@ -6,8 +6,8 @@ from random import Random
 
 import pytest
 
-from meshd import persistent
-from meshd.persistent import ChunkCache, SortedMap, changed_keys, concatenate, difference
+from meshd.incremental import persistent
+from meshd.incremental.persistent import ChunkCache, SortedMap, changed_keys, concatenate, difference
 
 
 @pytest.fixture(autouse=True)

@@ -8,7 +8,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
 
-from tests.programs import until
+from tests.support.system.programs import until
 
 
 def _groups_of_this_process() -> Iterator[tuple[Path, Path]]:

@@ -20,7 +20,7 @@ from urllib.request import ProxyHandler, Request, build_opener
 import attrs
 import pytest
 
-from tests.ports import free_port
+from tests.support.system.ports import free_port
 
 PROGRAM = os.environ.get("MESHD_CONSUL") or shutil.which("consul") or ""
 needs_consul = pytest.mark.skipif(not PROGRAM, reason="needs consul")

@@ -1,0 +1,1 @@
+"""Tools that compute only what has changed."""

@@ -1,0 +1,1 @@
+"""Functions that build documents, snapshots, certificates and other inputs."""

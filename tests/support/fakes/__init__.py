@@ -1,0 +1,1 @@
+"""Replacements for the peers of meshd, whose behaviour a test controls."""

@@ -1,0 +1,1 @@
+"""Running proxies and control planes inside the process of a test."""

@@ -1,0 +1,1 @@
+"""Processes, ports and namespaces of the machine."""
