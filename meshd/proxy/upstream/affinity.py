@@ -13,13 +13,14 @@ with a clock of its own.
 from __future__ import annotations
 
 import binascii
+import math
 from collections.abc import Iterable
 from ipaddress import ip_address
 from struct import iter_unpack, unpack_from
 from typing import Final
 
+from meshd.net import protobuf
 from meshd.net.http.headers import Headers, RequestHead
-from meshd.net.protobuf import varint
 from meshd.protocol.snapshot.cluster import HashCookie, Hashing
 from meshd.protocol.snapshot.matching import query_value
 from meshd.request.exchange import ConnectionInfo, Exchange
@@ -166,10 +167,8 @@ def _new_cookie_value(connection: ConnectionInfo) -> bytes:
     return b"%016x" % xxhash64(f"{connection.peer}{connection.local}".encode())
 
 
-_ADDRESS: Final = 0x0A
-_EXPIRES: Final = 0x10
-_MAX_ADDRESS_LENGTH: Final = 127
-"""Maximum bytes of an address, so that its length fits into one byte."""
+_ADDRESS_FIELD: Final = 1
+_EXPIRES_FIELD: Final = 2
 
 
 def write_session_token(address: str, expires: int, *, bare: bool) -> bytes:
@@ -182,9 +181,7 @@ def write_session_token(address: str, expires: int, *, bare: bool) -> bytes:
     """
     text = address.encode()
     if expires or not bare:
-        text = bytes((_ADDRESS, len(text))) + text
-    if expires:
-        text += bytes((_EXPIRES,)) + varint(expires)
+        text = protobuf.field(_ADDRESS_FIELD, text) + protobuf.integer_field(_EXPIRES_FIELD, expires)
     return binascii.b2a_base64(text, newline=False)
 
 
@@ -192,18 +189,12 @@ def read_session_token(token: bytes, now: float) -> str:
     """The address in a token. "" when it is invalid or has expired."""
     try:
         data = binascii.a2b_base64(token, strict_mode=True)
-    except binascii.Error:
+        if not data.startswith(protobuf.tag(_ADDRESS_FIELD, protobuf.BYTES)):
+            return data.decode("latin-1")
+        fields = protobuf.fields_of(data)
+    except (binascii.Error, protobuf.BrokenMessage):
         return ""
-    if data[:1] != bytes((_ADDRESS,)):
-        return data.decode("latin-1")
-    if len(data) < 2 or data[1] > _MAX_ADDRESS_LENGTH:
+    expires = fields.get(_EXPIRES_FIELD, math.inf)
+    if isinstance(expires, bytes) or expires <= now:
         return ""
-    end = 2 + data[1]
-    address, rest = data[2:end], data[end:]
-    if rest and (rest[0] != _EXPIRES or _read_varint(rest[1:]) <= now):
-        return ""
-    return address.decode("latin-1")
-
-
-def _read_varint(data: bytes) -> int:
-    return sum((byte & _MAX_ADDRESS_LENGTH) << 7 * place for place, byte in enumerate(data[:10]))
+    return protobuf.bytes_field(fields, _ADDRESS_FIELD).decode("latin-1")
