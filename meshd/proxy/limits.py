@@ -22,7 +22,6 @@ from meshd.units import KIB, MIB, SECONDS
 if TYPE_CHECKING:
     # The help of a command loads this module, but neither Trio nor an HTTP server.
     from meshd.net.http.handler import Drain
-    from meshd.protocol.snapshot.cluster import Cluster
     from meshd.proxy.downstream.eviction import ConnectionCapacity
 
 
@@ -154,14 +153,14 @@ class ConnectionsByClient:
 
 
 class OtherWorkers(Processes, Protocol):
-    """The connections of other processes. Limits apply to the whole proxy, so each process adds these numbers."""
+    """The load of other processes. Limits apply to the whole proxy, so each process adds these numbers."""
 
     def connections(self, listener: str) -> int:
         """The number of open connections of other processes at a listener; with "", at all listeners."""
         ...
 
-    def share_limits(self, cluster: Cluster) -> Cluster:
-        """A cluster of packs with circuit breakers that include the requests of the other processes."""
+    def usage(self, cluster: str, threshold: str) -> int:
+        """How much the other processes use of a circuit breaker, such as ``max_requests``."""
         ...
 
 
@@ -171,8 +170,8 @@ class NoOtherWorkers(OneProcess):
     def connections(self, listener: str) -> int:  # noqa: ARG002
         return 0
 
-    def share_limits(self, cluster: Cluster) -> Cluster:
-        return cluster
+    def usage(self, cluster: str, threshold: str) -> int:  # noqa: ARG002
+        return 0
 
 
 class ConnectionAcceptor(Protocol):

@@ -83,18 +83,17 @@ SERIES: Final = {
 
 def thresholds(upstream: Upstream) -> dict[str, int]:
     """The configured limits of a cluster, and which breakers are open (1), by Envoy's names."""
-    limits = upstream.cluster.limits.whole
+    limits = upstream.cluster.limits
     return {name: getattr(limits, name) for name in THRESHOLDS} | open_circuit_breakers(upstream.usage)
 
 
 def open_circuit_breakers(usage: Usage) -> dict[str, int]:
     """Which breakers are open (1)."""
-    limits = usage.limits
     return {
-        "cx_open": int(usage.connections >= limits.max_connections),
-        "rq_pending_open": int(usage.pending >= limits.max_pending_requests),
-        "rq_open": int(usage.active >= limits.max_requests),
-        "rq_retry_open": int(usage.retries >= usage.max_retries),
+        "cx_open": int(usage.remaining_connections() <= 0),
+        "rq_pending_open": int(usage.remaining_pending() <= 0),
+        "rq_open": int(usage.remaining_requests() <= 0),
+        "rq_retry_open": int(usage.remaining_retries() <= 0),
     }
 
 

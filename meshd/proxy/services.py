@@ -325,13 +325,13 @@ class LoadedServices:
             return None
 
     def members(self, name: str) -> ClusterEndpoints | None:
-        """A cluster for this process with its endpoints; None if the packs do not have it.
+        """A cluster with its endpoints; None if the packs do not have it.
 
         Raises:
             ConfigError: it cannot be read.
         """
         cluster = self.catalog.cluster(name)
-        return None if cluster is None else (self._deps.others.share_limits(cluster), self.catalog.endpoints(name))
+        return None if cluster is None else (cluster, self.catalog.endpoints(name))
 
     def cluster_problem(self, name: str) -> str:
         """Why a cluster cannot be loaded; "" if it can, or does not exist."""

@@ -26,7 +26,7 @@ import hashlib
 import mmap
 import os
 import weakref
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from struct import Struct
 from typing import Final
 
@@ -34,7 +34,7 @@ import attrs
 import trio
 
 from meshd.app.limits import Limits
-from meshd.protocol.snapshot.cluster import THRESHOLDS, UNLIMITED, Cluster, ConnectionLimits
+from meshd.protocol.snapshot.cluster import THRESHOLDS
 from meshd.protocol.snapshot.root import Snapshot
 from meshd.proxy.downstream.listeners import Acceptor
 from meshd.proxy.engine import Engine
@@ -144,15 +144,8 @@ TOTAL_SLOT: Final = 0
 """The slot for all connections of clients."""
 COUNTER_SIZE: Final = 8
 """Bytes of a number."""
-BREAKERS: Final = THRESHOLDS
-"""The counters of a cluster, each with its own slot, in this order."""
-MAX_PACK_CLUSTERS: Final = (SLOTS - ASSIGNED_SLOTS) // len(BREAKERS)
-"""The clusters from packs that can have slots. The end of the memory has a hash of each one's name."""
-
-
-def has_circuit_breaker(cluster: Cluster) -> bool:
-    """Whether the cluster has a circuit breaker."""
-    return bool(cluster.limits.breakers())
+MAX_PACK_CLUSTERS: Final = (SLOTS - ASSIGNED_SLOTS) // len(THRESHOLDS)
+"""The clusters from packs that can have a slot for each threshold. The end of the memory has a hash of each one's name."""
 
 
 class Slots:
@@ -167,10 +160,10 @@ class Slots:
         Existing names keep their slots.
         """
         wanted = [f"listener {each.name}" for each in snapshot.listeners]
-        wanted += [f"cluster {each.name}" for each in snapshot.clusters if has_circuit_breaker(each)]
+        wanted += [f"cluster {each.name}" for each in snapshot.clusters if each.limits.breakers()]
         kept = {name: self._taken[name] for name in wanted if name in self._taken}
         used = set(kept.values())
-        free = (slot for slot in range(len(BREAKERS), ASSIGNED_SLOTS, len(BREAKERS)) if slot not in used)
+        free = (slot for slot in range(len(THRESHOLDS), ASSIGNED_SLOTS, len(THRESHOLDS)) if slot not in used)
         for name in wanted:
             if name not in kept:
                 slot = next(free, None)
@@ -222,33 +215,30 @@ class SharedCounts(trio.abc.Instrument):
         self._mine = rows.pop(place.index)
         self._others = rows
         self._slots: Mapping[str, int] = {}
-        self._taken: dict[str, int] = {}
+        self._taken: dict[str, int | None] = {}
         self._watched: Mapping[str, Upstream] = {}
         self._watched_count = 0
         self._engine: Engine | None = None
         self._acceptors: tuple[tuple[int, Acceptor], ...] = ()
         self._usages: tuple[tuple[int, Usage], ...] = ()
 
-    def elsewhere(self, slot: int) -> int:
-        """The sum of the other workers' numbers."""
+    def _sum_of_others(self, slot: int) -> int:
         return sum([row[slot] for row in self._others])
 
     def connections(self, listener: str) -> int:
         slot = self._slots.get(f"listener {listener}") if listener else TOTAL_SLOT
-        return self.elsewhere(slot) if slot is not None else 0
+        return self._sum_of_others(slot) if slot is not None else 0
 
-    def adapt(self, snapshot: Snapshot, slots: Iterable[tuple[str, int]]) -> Snapshot:
-        """The snapshot with circuit breakers that include the other workers' requests."""
-        self._slots = dict(slots)
-        return attrs.evolve(snapshot, clusters=tuple(self._cluster(cluster) for cluster in snapshot.clusters))
+    def usage(self, cluster: str, threshold: str) -> int:
+        slot = self._cluster_slot(cluster)
+        return self._sum_of_others(slot + THRESHOLDS.index(threshold)) if slot is not None else 0
 
-    def _cluster(self, cluster: Cluster) -> Cluster:
-        slot = self._slots.get(f"cluster {cluster.name}")
-        return cluster if slot is None else attrs.evolve(cluster, limits=CommonLimits(cluster.limits, self, slot))
-
-    def share_limits(self, cluster: Cluster) -> Cluster:
-        slot = (self._taken.get(cluster.name) or self._take(cluster.name)) if has_circuit_breaker(cluster) else None
-        return cluster if slot is None else attrs.evolve(cluster, limits=CommonLimits(cluster.limits, self, slot))
+    def _cluster_slot(self, cluster: str) -> int | None:
+        if slot := self._slots.get(f"cluster {cluster}"):
+            return slot
+        if cluster not in self._taken:
+            self._taken[cluster] = self._take(cluster)
+        return self._taken[cluster]
 
     def _take(self, cluster: str) -> int | None:
         """The slot that the first worker with this cluster has taken. It is never freed, because others may use it."""
@@ -260,16 +250,14 @@ class SharedCounts(trio.abc.Instrument):
                 at = (owner + step) % MAX_PACK_CLUSTERS
                 if self._owners[at] in (0, owner):
                     self._owners[at] = owner
-                    self._taken[cluster] = ASSIGNED_SLOTS + at * len(BREAKERS)
-                    return self._taken[cluster]
+                    return ASSIGNED_SLOTS + at * len(THRESHOLDS)
         finally:
             fcntl.lockf(self._lock, fcntl.LOCK_UN)
         return None
 
-    def watch(self, engine: Engine) -> None:
+    def watch(self, engine: Engine, slots: Mapping[str, int]) -> None:
         """Write the counters of the engine's current listeners and clusters from now on."""
-        slots = self._slots
-        self._engine = engine
+        self._engine, self._slots = engine, slots
         self._acceptors = tuple(
             (slots[name], each) for each in engine.acceptors if (name := f"listener {each.name}") in slots
         )
@@ -278,11 +266,11 @@ class SharedCounts(trio.abc.Instrument):
         self._usages = tuple(
             (slot, each.usage)
             for name, each in engine.upstreams.items()
-            if (slot := slots.get(f"cluster {name}") or self._taken.get(name))
+            if each.usage.limits.breakers() and (slot := self._cluster_slot(name))
         )
         for slot in before.difference(slot for slot, _ in self._usages):
             # Other workers may still have this cluster.
-            for at in range(slot, slot + len(BREAKERS)):
+            for at in range(slot, slot + len(THRESHOLDS)):
                 self._mine[at] = 0
 
     def before_io_wait(self, timeout: float) -> None:  # noqa: ARG002 - trio's form
@@ -290,7 +278,7 @@ class SharedCounts(trio.abc.Instrument):
         engine = self._engine
         if engine is not None and (engine.upstreams is not self._watched or len(self._watched) != self._watched_count):
             # The engine has loaded or removed clusters of packs.
-            self.watch(engine)
+            self.watch(engine, self._slots)
         mine = self._mine
         if self._engine is not None:
             mine[TOTAL_SLOT] = self._engine.open_connections()
@@ -301,64 +289,3 @@ class SharedCounts(trio.abc.Instrument):
             mine[slot + 1] = usage.pending
             mine[slot + 2] = usage.active
             mine[slot + 3] = usage.retries
-
-    def after_io_wait(self, timeout: float) -> None:  # noqa: ARG002 - trio's form
-        """The other workers have continued while this process slept."""
-        for _, usage in self._usages:
-            usage.refresh()
-
-
-class CommonLimits(ConnectionLimits):
-    """Limits minus the current use of the other workers.
-
-    An upstream compares its own numbers with its cluster's limits. Here these limits are properties. A cluster
-    without limits has no extra cost, and the upstream does not have to know about workers. It only stores
-    ``max_requests``, because it needs this value for every request. The ledger updates it in each cycle.
-    """
-
-    __slots__ = ("_counts", "_slot", "whole")
-
-    whole: ConnectionLimits
-    _counts: SharedCounts
-    _slot: int
-
-    def __init__(self, whole: ConnectionLimits, counts: SharedCounts, slot: int) -> None:
-        for field in attrs.fields(ConnectionLimits):
-            if field.name not in (*BREAKERS, "least_retries"):
-                object.__setattr__(self, field.name, getattr(whole, field.name))
-        object.__setattr__(self, "whole", whole)
-        object.__setattr__(self, "_counts", counts)
-        object.__setattr__(self, "_slot", slot)
-
-    def __eq__(self, other: object) -> bool:
-        return isinstance(other, CommonLimits) and (other.whole, other._slot) == (self.whole, self._slot)
-
-    def __hash__(self) -> int:
-        return hash((self.whole, self._slot))
-
-    def _left(self, at: int, whole: int) -> int:
-        return whole if whole >= UNLIMITED else whole - self._counts.elsewhere(self._slot + at)
-
-    @property
-    def max_connections(self) -> int:
-        return self._left(0, self.whole.max_connections)
-
-    @property
-    def max_pending_requests(self) -> int:
-        return self._left(1, self.whole.max_pending_requests)
-
-    @property
-    def max_requests(self) -> int:
-        return self._left(2, self.whole.max_requests)
-
-    @property
-    def max_retries(self) -> int:
-        return self._left(3, self.whole.max_retries)
-
-    @property
-    def least_retries(self) -> int:
-        """The budget for retries.
-
-        Each worker has a share for its own requests, but the minimum is shared by all workers.
-        """
-        return self._left(3, self.whole.least_retries)

@@ -258,11 +258,11 @@ class Worker:
         try:
             snapshot = decoder.decode(manifest, get_part, self._memo)
             snapshot = self._open_spool().attach(snapshot) if snapshot.packs else snapshot
-            snapshot = self._counts.adapt(attrs.evolve(snapshot, version=order.version), order.slots)
+            snapshot = attrs.evolve(snapshot, version=order.version)
             prepared = self._engine.prepare(snapshot, isolate=True)
             logs.set_config_version(order.version)
             self._engine.commit(prepared)
-            self._counts.watch(self._engine)
+            self._counts.watch(self._engine, dict(order.slots))
         except ConfigError as error:
             self._refused = str(error)
             return

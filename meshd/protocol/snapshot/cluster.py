@@ -144,12 +144,12 @@ DEFAULT_TCP_IDLE_TIMEOUT: Final = 3600.0
 
 @attrs.frozen
 class ConnectionLimits:
-    """The limits of one proxy for a cluster (``connectionPool`` of the DestinationRule); 2**32-1 means no limit."""
+    """The limits of one proxy for a cluster (``connectionPool`` of the DestinationRule)."""
 
-    max_connections: int = 2**32 - 1
-    max_pending_requests: int = 2**32 - 1
-    max_requests: int = 2**32 - 1
-    max_retries: int = 2**32 - 1
+    max_connections: int = UNLIMITED
+    max_pending_requests: int = UNLIMITED
+    max_requests: int = UNLIMITED
+    max_retries: int = UNLIMITED
     max_requests_per_connection: int = 0
     connect_timeout: float = 10.0
     idle_timeout: float = 3600.0
@@ -171,20 +171,14 @@ class ConnectionLimits:
         """Whether ``tcp_idle_timeout`` is configured. A sidecar does not apply the default."""
         return self.names_default_idle_timeout or self.tcp_idle_timeout != DEFAULT_TCP_IDLE_TIMEOUT
 
-    @property
-    def whole(self) -> ConnectionLimits:
-        """The configured limits, if other workers use a part of them."""
-        return self
-
     def breakers(self) -> dict[str, int | float]:
         """The thresholds for connections, requests and retries by name; empty if no circuit breaker can open."""
-        limits = self.whole
         found: dict[str, int | float] = {
-            name: most for name in THRESHOLDS if (most := getattr(limits, name)) < UNLIMITED
+            name: limit for name in THRESHOLDS if (limit := getattr(self, name)) < UNLIMITED
         }
-        if limits.retry_percent is not None:
+        if self.retry_percent is not None:
             found.pop("max_retries", None)
-            found |= {"retry_percent": limits.retry_percent, "least_retries": limits.least_retries}
+            found |= {"retry_percent": self.retry_percent, "least_retries": self.least_retries}
         return found
 
 

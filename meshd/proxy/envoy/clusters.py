@@ -295,7 +295,7 @@ def _enforcing_percent(errors: int) -> int:
 
 
 def _thresholds(cluster: Cluster) -> Json:
-    limits = cluster.limits.whole
+    limits = cluster.limits
     result: Json = {name: getattr(limits, name) for name in THRESHOLDS}
     if limits.retry_percent is not None:
         result["retry_budget"] = {

@@ -13,7 +13,8 @@ from typing import Final
 import trio
 
 from meshd.errors import ResponseFlag, UpstreamError
-from meshd.protocol.snapshot.cluster import Cluster
+from meshd.protocol.snapshot.cluster import UNLIMITED, Cluster
+from meshd.proxy.limits import OtherWorkers
 
 _HINTS: Final = {
     "max_requests": "raise http2MaxRequests in its DestinationRule, or start more workloads",
@@ -59,19 +60,10 @@ class RecentRequests:
 class Usage:
     """The numbers of one upstream. The code that starts and ends a request or connection updates them."""
 
-    __slots__ = (
-        "active",
-        "cluster",
-        "connections",
-        "limits",
-        "most_requests",
-        "pending",
-        "recent",
-        "refused",
-        "retries",
-    )
+    __slots__ = ("_others", "active", "cluster", "connections", "limits", "pending", "recent", "refused", "retries")
 
-    def __init__(self, cluster: Cluster) -> None:
+    def __init__(self, cluster: Cluster, others: OtherWorkers) -> None:
+        self._others = others
         self.connections = 0
         """Connections of all kinds, including those being opened."""
         self.active = 0
@@ -94,26 +86,38 @@ class Usage:
             self.recent = None
         elif self.recent is None or self.recent.interval != limits.retry_interval:
             self.recent = RecentRequests(limits.retry_interval)
-        self.refresh()
 
-    def refresh(self) -> None:
-        """Store the limit that is compared for every request. If others share the value, they see the change."""
-        self.most_requests = self.limits.max_requests
+    def remaining_connections(self) -> int:
+        """How many more connections the limit allows."""
+        return self._available("max_connections", self.limits.max_connections) - self.connections
 
-    @property
-    def max_retries(self) -> int:
-        """The current limit of concurrent retries."""
+    def remaining_pending(self) -> int:
+        """How many more requests may wait for a stream."""
+        return self._available("max_pending_requests", self.limits.max_pending_requests) - self.pending
+
+    def remaining_requests(self) -> int:
+        """How many more streams may be in use."""
+        return self._available("max_requests", self.limits.max_requests) - self.active
+
+    def remaining_retries(self) -> int:
+        """How many more retries may run at the same time."""
         limits = self.limits
         if limits.retry_percent is None:
-            return limits.max_retries
+            return self._available("max_retries", limits.max_retries) - self.retries
         requests = self.active + self.pending
         if self.recent is not None:
             requests = max(requests, self.recent.count(trio.current_time()))
-        return max(int(requests * limits.retry_percent / 100), limits.least_retries)
+        # Each worker has a budget for its requests, but all workers share the minimum.
+        minimum = self._available("max_retries", limits.least_retries)
+        return max(int(requests * limits.retry_percent / 100), minimum) - self.retries
+
+    def _available(self, threshold: str, limit: int) -> int:
+        """The part of a limit that the other workers do not use."""
+        return limit if limit >= UNLIMITED else limit - self._others.usage(self.cluster, threshold)
 
     def may_retry(self, *, counted: bool) -> bool:
         """Whether one more retry is allowed. ``counted``: ``retries`` already includes it."""
-        if self.retries - counted < self.max_retries:
+        if self.remaining_retries() + counted > 0:
             return True
         self._count("max_retries")
         return False

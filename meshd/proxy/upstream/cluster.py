@@ -50,7 +50,7 @@ class Upstream(Members):
     def __init__(self, cluster: Cluster, connector: Connector, uniform: Callable[[], float]) -> None:
         super().__init__(cluster, uniform)
         self.connector = connector
-        self.usage = Usage(cluster)
+        self.usage = Usage(cluster, connector.others)
         self._connections = Connections(
             self, self.usage, connector, self._serve, self._send_elsewhere, share=self._share
         )
@@ -176,19 +176,19 @@ class Upstream(Members):
         while (pooled := host.pool.take(size) or self._shared_at_limit(host)) is not None:
             if not (pooled.multiplexed or pooled.client.is_available()):
                 self._connections.drop(host, pooled)
-            elif usage.active < usage.most_requests:
+            elif usage.remaining_requests() > 0:
                 host.begin()
                 return self._leased(host, pooled, size)
             else:
                 if not pooled.multiplexed:
                     self._connections.keep_idle(host, pooled)
-                raise usage.overflow("max_requests", usage.most_requests)
+                raise usage.overflow("max_requests", usage.limits.max_requests)
         return None
 
     def _shared_at_limit(self, host: Host) -> PooledConnection | None:
         """An HTTP/2 connection in use, if the limits of the cluster do not allow to wait for a new one."""
         usage = self.usage
-        if usage.connections < usage.limits.max_connections and usage.pending < usage.limits.max_pending_requests:
+        if usage.remaining_connections() > 0 and usage.remaining_pending() > 0:
             return None
         return host.pool.take_shared()
 
@@ -199,7 +199,7 @@ class Upstream(Members):
             UpstreamError: no connection was possible (UF), or too many requests wait (UO).
         """
         usage, connections = self.usage, self._connections
-        if usage.pending >= usage.limits.max_pending_requests:
+        if usage.remaining_pending() <= 0:
             raise usage.overflow("max_pending_requests", usage.limits.max_pending_requests)
         usage.pending += 1
         host.begin()
@@ -230,7 +230,7 @@ class Upstream(Members):
     def _serve(self, host: Host) -> None:
         """Use free connections for waiting requests, then open connections for the rest."""
         pool, connections, usage = host.pool, self._connections, self.usage
-        self._assign(host, share=usage.connections >= usage.limits.max_connections and not pool.connecting)
+        self._assign(host, share=usage.remaining_connections() <= 0 and not pool.connecting)
         if host.retired:
             for pooled in list(pool.idle):
                 connections.drop(host, pooled)
@@ -250,13 +250,13 @@ class Upstream(Members):
                 connections.drop(host, pooled)
                 continue
             pool.next_waiter()
-            if usage.active < usage.most_requests:
+            if usage.remaining_requests() > 0:
                 waiter.give(self._leased(host, pooled, waiter.size))
                 continue
             if not pooled.multiplexed:
                 connections.keep_idle(host, pooled)
             # As in Envoy, waiting requests do not count for this limit. They are refused when they get a connection.
-            waiter.abort(usage.overflow("max_requests", usage.most_requests))
+            waiter.abort(usage.overflow("max_requests", usage.limits.max_requests))
 
     # TCP connections.
 
@@ -267,7 +267,7 @@ class Upstream(Members):
             UpstreamError: no connection was possible (UF), or there are too many (UO).
         """
         usage = self.usage
-        if usage.connections >= usage.limits.max_connections:
+        if usage.remaining_connections() <= 0:
             raise usage.overflow("max_connections", usage.limits.max_connections)
         usage.connections += 1
         host.begin()

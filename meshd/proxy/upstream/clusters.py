@@ -25,7 +25,7 @@ class Upstreams:
 
     def __init__(self, deps: ProxyDependencies) -> None:
         self._deps = deps
-        self._connector = Connector(deps.network, deps.tls, deps.timers, deps.http_limits, deps.log_limit)
+        self._connector = Connector(deps)
         self.present: dict[str, Upstream] = {}
         """The upstreams by cluster name. A new dictionary for each configuration."""
         self._loaded: dict[str, Upstream] | None = None
@@ -87,7 +87,7 @@ class Upstreams:
     def unused(self, members: Iterator[ClusterEndpoints]) -> Iterator[Upstream]:
         """Upstreams only for display. They open no connection and resolve no name."""
         deps = self._deps
-        connector = Connector(deps.network, deps.tls, deps.timers, deps.http_limits, deps.log_limit)
+        connector = Connector(deps)
         for cluster, endpoints in members:
             upstream = self._make(cluster, connector)
             upstream.adopt(cluster, endpoints)

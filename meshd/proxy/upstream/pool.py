@@ -31,16 +31,14 @@ from meshd.errors import (
     upstream_connection_error,
     upstream_protocol_error,
 )
-from meshd.net.abc import AcknowledgedConnection, Connection, Network
+from meshd.net.abc import AcknowledgedConnection, Connection
 from meshd.net.address import is_ip_literal
 from meshd.net.http.abc import ClientConnection
 from meshd.net.http.h1.client import H1ClientConnection
-from meshd.net.http.limits import HttpLimits
-from meshd.net.log_limit import LogLimit
 from meshd.net.tcp import SocketConnection
 from meshd.net.timers import Timer, Timers, next_tick
 from meshd.protocol.snapshot.cluster import Cluster, Endpoint, TlsMode
-from meshd.proxy.tls.provider import TlsProvider
+from meshd.proxy.dependencies import ProxyDependencies
 from meshd.proxy.upstream.breakers import Usage
 from meshd.proxy.upstream.endpoint import Host, PooledConnection
 from meshd.proxy.upstream.hosts import Members
@@ -79,14 +77,13 @@ class Connector:
     without a response.
     """
 
-    def __init__(
-        self, network: Network, tls: TlsProvider, timers: Timers, http_limits: HttpLimits, log: LogLimit
-    ) -> None:
-        self.network = network
-        self.tls = tls
-        self.timers = timers
-        self.http_limits = http_limits
-        self.log_limit = log
+    def __init__(self, deps: ProxyDependencies) -> None:
+        self.network = deps.network
+        self.tls = deps.tls
+        self.timers = deps.timers
+        self.http_limits = deps.http_limits
+        self.log_limit = deps.log_limit
+        self.others = deps.others
         self.nursery: trio.Nursery | None = None
         """Runs connection attempts and HTTP/2 connections, because both last longer than the exchange that needed
         them."""
@@ -332,7 +329,7 @@ class Connections:
         wanted = pool.wanted(streams if http2 else 1)
         nursery = self._connector.nursery
         while wanted > 0:
-            if usage.connections >= usage.limits.max_connections and not self._make_room(host):
+            if usage.remaining_connections() <= 0 and not self._make_room(host):
                 return
             if nursery is None:
                 raise RuntimeError("an upstream was used before its engine runs")
@@ -361,8 +358,7 @@ class Connections:
         If the limit of connections was reached, requests that wait at any host may now open one.
         """
         self._close(host, pooled)
-        usage = self._usage
-        if usage.connections + 1 >= usage.limits.max_connections:
+        if self._usage.remaining_connections() <= 1:
             for other in self._members.hosts.values():
                 if other.pool.waiters:
                     self.grow(other)

@@ -11,20 +11,19 @@ import pytest
 
 from meshd.app.workers.limits import (
     ASSIGNED_SLOTS,
-    BREAKERS,
     SLOTS,
     TOTAL_SLOT,
-    UNLIMITED,
     SharedCounts,
     Slots,
     WorkerPosition,
     clear,
     make_memory,
 )
-from meshd.protocol.snapshot.cluster import Cluster, ConnectionLimits
+from meshd.protocol.snapshot.cluster import THRESHOLDS, UNLIMITED, Cluster, ConnectionLimits
 from meshd.protocol.snapshot.listener import Listener
 from meshd.protocol.snapshot.matches import Direction
 from meshd.protocol.snapshot.root import Snapshot
+from meshd.proxy.limits import NoOtherWorkers
 from meshd.proxy.upstream.breakers import Usage
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="workers need Linux")
@@ -32,7 +31,7 @@ pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="workers need Li
 
 @attrs.define(eq=False)
 class Busy:
-    """As much of an engine, an acceptor and an upstream with its usage as the ledger looks at."""
+    """As much of an engine, an acceptor and an upstream with its usage as ``SharedCounts`` reads."""
 
     name: str = ""
     open: int = 0
@@ -45,7 +44,7 @@ class Busy:
 
 
 def usage_of(cluster: Cluster, *, connections: int = 0, active: int = 0, pending: int = 0) -> Usage:
-    usage = Usage(cluster)
+    usage = Usage(cluster, NoOtherWorkers())
     usage.connections, usage.active, usage.pending = connections, active, pending
     return usage
 
@@ -66,63 +65,38 @@ def snapshot_of(*clusters: Cluster) -> Snapshot:
 LIMITED = Cluster("a", limits=ConnectionLimits(max_connections=10, max_requests=7, connect_timeout=3.0))
 
 
-def test_limits_are_less_what_others_have_under_way(memory: int) -> None:
-    free = Cluster("b")
-    snapshot = snapshot_of(LIMITED, free)
-    slots = Slots().assign(snapshot)
-    ledgers = [SharedCounts(memory, WorkerPosition(index, 3)) for index in range(3)]
-    adapted = [ledger.adapt(snapshot, slots) for ledger in ledgers]
-    for index, ledger in enumerate(ledgers):
+def test_limits_include_the_usage_of_other_workers(memory: int) -> None:
+    slots = dict(Slots().assign(snapshot_of(LIMITED, Cluster("b"))))
+    workers = [SharedCounts(memory, WorkerPosition(index, 3)) for index in range(3)]
+    for index, counts in enumerate(workers):
         upstream = Busy(usage=usage_of(LIMITED, connections=index, active=1, pending=index))
-        ledger.watch(Busy(acceptors=(Busy("l", open=index + 1),), upstreams={"a": upstream, "b": upstream}))
-        ledger.before_io_wait(0)
-    limits = adapted[0].clusters[0].limits
-    assert limits.max_connections == 10 - 1 - 2
-    assert limits.max_requests == 7 - 1 - 1
-    usage = usage_of(LIMITED)
-    usage.limits = limits
-    ledgers[0].watch(Busy(upstreams={"a": Busy(usage=usage)}))
-    assert usage.most_requests == 7
-    ledgers[0].after_io_wait(0)
-    assert usage.most_requests == 7 - 1 - 1
-    assert limits.max_retries == limits.max_pending_requests == UNLIMITED
-    assert limits.connect_timeout == 3.0
-    assert adapted[0].clusters[1] is free
-    assert [ledger.connections("l") for ledger in ledgers] == [5, 4, 3]
-    assert [ledger.connections("") for ledger in ledgers] == [5, 4, 3]
-    assert ledgers[0].connections("unknown") == 0
+        upstream.usage.retries = 2
+        counts.watch(Busy(acceptors=(Busy("l", open=index + 1),), upstreams={"a": upstream}), slots)
+        counts.before_io_wait(0)
+    usage = Usage(LIMITED, workers[0])
+    assert (usage.remaining_connections(), usage.remaining_requests()) == (10 - 1 - 2, 7 - 1 - 1)
+    assert usage.remaining_retries() == usage.remaining_pending() == UNLIMITED
+    for retries in ({"max_retries": 9}, {"retry_percent": 20.0, "least_retries": 9}):
+        other = Usage(Cluster("a", limits=ConnectionLimits(max_pending_requests=4, **retries)), workers[0])
+        assert (other.remaining_pending(), other.remaining_retries()) == (4 - 1 - 2, 9 - 2 - 2)
+    assert [each.connections("l") for each in workers] == [each.connections("") for each in workers] == [5, 4, 3]
+    assert workers[0].connections("unknown") == 0
     clear(memory, WorkerPosition(2, 3))
-    assert ledgers[0].connections("l") == 2, "a worker that has ended has nothing open"
-    assert limits.max_connections == 10 - 1
+    assert workers[0].connections("l") == 2, "a worker that has ended has nothing open"
+    assert usage.remaining_connections() == 10 - 1
 
 
 def test_workers_agree_on_the_slots_of_clusters_from_packs(memory: int) -> None:
     first, second = SharedCounts(memory, WorkerPosition(0, 3)), SharedCounts(memory, WorkerPosition(1, 3))
-    other = second.share_limits(attrs.evolve(LIMITED, name="b")).limits
-    limits = second.share_limits(LIMITED).limits
+    assert second.usage("b", "max_connections") == 0
     engine = Busy()
-    first.watch(engine)
-    engine.upstreams["a"] = Busy(usage=usage_of(first.share_limits(LIMITED), connections=4))
+    first.watch(engine, {})
+    engine.upstreams["a"] = Busy(usage=usage_of(LIMITED, connections=4))
     first.before_io_wait(0)
-    assert (limits.max_connections, other.max_connections) == (10 - 4, 10)
+    assert [second.usage(name, "max_connections") for name in "ab"] == [4, 0]
     engine.upstreams = {}
     first.before_io_wait(0)
-    assert limits.max_connections == 10
-
-
-def test_equal_limits_are_equal_whatever_is_under_way(memory: int) -> None:
-    """Else each configuration would look like a change of the cluster."""
-    snapshot = snapshot_of(LIMITED)
-    slots = Slots().assign(snapshot)
-    ledger, other = SharedCounts(memory, WorkerPosition(0, 3)), SharedCounts(memory, WorkerPosition(1, 3))
-    before = ledger.adapt(snapshot, slots).clusters
-    other.adapt(snapshot, slots)
-    other.watch(Busy(upstreams={"a": Busy(usage=usage_of(LIMITED, connections=5))}))
-    other.before_io_wait(0)
-    after = ledger.adapt(snapshot, slots).clusters
-    assert before == after
-    assert hash(before) == hash(after)
-    assert before != snapshot.clusters
+    assert second.usage("a", "max_connections") == 0
 
 
 def test_slots_stay_as_long_as_their_names() -> None:
@@ -133,7 +107,7 @@ def test_slots_stay_as_long_as_their_names() -> None:
     assert second["listener l"] == first["listener l"]
     assert len(set(second.values())) == 3
     assert all(
-        abs(one - other) >= len(BREAKERS) for one in second.values() for other in second.values() if one != other
+        abs(one - other) >= len(THRESHOLDS) for one in second.values() for other in second.values() if one != other
     )
     assert TOTAL_SLOT not in second.values()
 
@@ -141,5 +115,5 @@ def test_slots_stay_as_long_as_their_names() -> None:
 def test_more_clusters_than_slots() -> None:
     clusters = (attrs.evolve(LIMITED, name=str(number)) for number in range(SLOTS))
     found = dict(Slots().assign(snapshot_of(*clusters)))
-    assert len(found) == ASSIGNED_SLOTS // len(BREAKERS) - 1
-    assert max(found.values()) + len(BREAKERS) <= SLOTS
+    assert len(found) == ASSIGNED_SLOTS // len(THRESHOLDS) - 1
+    assert max(found.values()) + len(THRESHOLDS) <= SLOTS
