@@ -41,7 +41,7 @@ PARTS = {
     "protocol.snapshot": "",
     "protocol.messages": "protocol.snapshot",
     "request": "net net.http protocol.snapshot",
-    "certs": "net net.http net.clients",
+    "certs": "net net.http net.clients protocol.snapshot",
     "certs.acme": "certs net net.http net.clients protocol.snapshot",
     "certs.workload_api": "certs net net.http net.grpc protocol.messages",
     "telemetry.cel": "protocol.snapshot",

@@ -16,7 +16,6 @@ import fcntl
 import hashlib
 import json
 import logging
-import math
 import os
 import re
 from collections.abc import Callable, Iterable, Iterator, Mapping
@@ -30,6 +29,7 @@ from meshd.certs.spiffe.svid import Identity, SecretMaterial
 from meshd.certs.x509.roots import split_pem
 from meshd.errors import ConfigError, IdentityError
 from meshd.net.handover import TransferableResources
+from meshd.protocol.snapshot.codec import read_json
 from meshd.units import KIB, MIB
 
 log = logging.getLogger(__name__)
@@ -185,7 +185,7 @@ class Keystore:
             return None if data is None else read(data)
         except OSError as error:
             log.warning("a stored file cannot be read and is ignored", extra={"file": str(path), "error": str(error)})
-        except (ValueError, TypeError, KeyError, RecursionError, IdentityError):
+        except (UnicodeDecodeError, ConfigError, IdentityError):
             log.warning("a stored file is invalid and is ignored", extra={"file": str(path)})
         return None
 
@@ -230,7 +230,7 @@ def saved_identity(directory: Path) -> Identity | None:
     try:
         data = files.read(directory / IDENTITY, limit=MAX_IDENTITY)
         return None if data is None else _read_identity(data)
-    except (ValueError, TypeError, KeyError, RecursionError, IdentityError):
+    except (ConfigError, IdentityError):
         return None
 
 
@@ -254,24 +254,12 @@ def _lock(directory: Path) -> int:
 
 
 def _read_identity(data: bytes) -> Identity:
-    plain = json.loads(data)
-    for name in ("not_before", "not_after"):
-        if type(plain[name]) is not float or not math.isfinite(plain[name]):
-            raise ValueError(name)
-    for name in ("spiffe_id", "chain_pem", "key_pem", "bundle_pem", "serial"):
-        if type(plain[name]) is not str:
-            raise ValueError(name)
-    for field in attrs.fields(Identity):
-        if field.default == "" and type(plain.get(field.name, "")) is not str:
-            raise ValueError(field.name)
-    split_pem(plain["chain_pem"])
-    split_pem(plain["bundle_pem"])
-    return Identity(**plain)
+    # An unknown field may withdraw trust, so it is not ignored.
+    identity = read_json(data, Identity, lenient=False)
+    split_pem(identity.chain_pem)
+    split_pem(identity.bundle_pem)
+    return identity
 
 
 def _read_secrets(data: bytes) -> dict[str, SecretMaterial]:
-    plain: list[dict[str, Any]] = json.loads(data)
-    secrets = [SecretMaterial(**each) for each in plain]
-    if not all(type(value) is str for secret in secrets for value in attrs.astuple(secret)):
-        raise ValueError("secrets")
-    return {secret.name: secret for secret in secrets}
+    return {secret.name: secret for secret in read_json(data, tuple[SecretMaterial, ...], lenient=False)}

@@ -13,7 +13,7 @@ import trio
 
 from meshd.certs import files
 from meshd.errors import ConfigError
-from meshd.protocol.snapshot.codec import Codecs
+from meshd.protocol.snapshot.codec import Codecs, read_json
 from meshd.units import SECONDS
 
 log = logging.getLogger(__name__)
@@ -31,8 +31,8 @@ def load_json(path: Path, kind: type[T], limit: int, warning: str, *, lenient: b
     """Read a saved value. Return None if there is no file, or log the warning if the file cannot be used."""
     try:
         data = files.read(path, limit=limit)
-        return None if data is None else Codecs(lenient=lenient).of(kind).read(json.loads(data), "")
-    except (OSError, ValueError, RecursionError, ConfigError) as error:
+        return None if data is None else read_json(data, kind, lenient=lenient)
+    except (OSError, ConfigError) as error:
         log.warning(warning, extra={"file": str(path), "error": str(error)})
         return None
 

@@ -23,6 +23,7 @@ import attrs
 
 from meshd.certs import files
 from meshd.errors import ConfigError
+from meshd.protocol.snapshot.codec import read_json
 
 log = logging.getLogger(__name__)
 
@@ -35,7 +36,10 @@ MAX_DESCRIPTOR_SIZE = 512 * 1024
 
 @attrs.frozen
 class LocalDescriptor:
-    """The information that a control plane gives to its user's other processes."""
+    """The information that a control plane gives to its user's other processes.
+
+    Do not add a field: the first release accepts exactly these.
+    """
 
     url: str
     """``https://127.0.0.1:15012``."""
@@ -172,16 +176,10 @@ def remove(directory: Path, descriptor: LocalDescriptor) -> None:
 
 
 def _parse_descriptor(data: bytes) -> LocalDescriptor | None:
-    known = {field.name for field in attrs.fields(LocalDescriptor)}
     try:
-        # Ignore unknown members, which a newer release may add. This release must not add any: the first release
-        # accepts exactly these members.
-        descriptor = LocalDescriptor(**{name: value for name, value in json.loads(data).items() if name in known})
-    except (ValueError, TypeError, AttributeError, RecursionError):
+        return read_json(data, LocalDescriptor)
+    except ConfigError:
         return None
-    kinds = (str, str, str, str, int, str, str, str)
-    valid = all(type(value) is kind for value, kind in zip(attrs.astuple(descriptor), kinds, strict=True))
-    return descriptor if valid else None
 
 
 def _is_running(descriptor: LocalDescriptor) -> bool:

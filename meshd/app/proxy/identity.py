@@ -9,11 +9,10 @@ identity.
 
 from __future__ import annotations
 
-import json
 import logging
 from collections.abc import Callable, Iterator, Mapping
 from pathlib import Path
-from typing import Any, NoReturn, TypeVar
+from typing import NoReturn, TypeVar
 
 import attrs
 
@@ -22,11 +21,13 @@ from meshd.app.settings import ControlAccess, ProxySettings, SidecarSettings, Wo
 from meshd.app.state import JOINED_DIRECTORY, read_control, state_home
 from meshd.certs import files
 from meshd.certs.spiffe.id import SpiffeId
+from meshd.certs.spiffe.svid import Identity
 from meshd.certs.storage import IDENTITY, JOINED_WITH
 from meshd.certs.x509.keygen import ChildKeyMaker
 from meshd.control import discovery
-from meshd.errors import IdentityError, StartError
+from meshd.errors import ConfigError, IdentityError, StartError
 from meshd.net.address import Address
+from meshd.protocol.snapshot.codec import read_json
 from meshd.proxy.agent.client import ControlPlaneConnectionStatus, IdentityHolder
 from meshd.proxy.agent.settings import AgentConfig, AgentDependencies, NodeAgentSocket
 from meshd.proxy.agent.workload_api import WorkloadApiClient
@@ -105,7 +106,7 @@ def _stored_identities(environ: Mapping[str, str]) -> Iterator[JoinedIdentity]:
     for file in sorted(paths, key=lambda each: -each.stat().st_mtime):
         access, identity = read_control(file.parent), _read_identity(file.parent)
         if access is not None and identity is not None:
-            yield JoinedIdentity(attrs.evolve(access, identity=file.parent), SpiffeId.parse(identity["spiffe_id"]))
+            yield JoinedIdentity(attrs.evolve(access, identity=file.parent), SpiffeId.parse(identity.spiffe_id))
 
 
 def seed_proxy_identity(access: ControlAccess, state: Path, now: float) -> None:
@@ -131,7 +132,7 @@ def seed_proxy_identity(access: ControlAccess, state: Path, now: float) -> None:
     good = [directory for directory, identity in found.items() if _is_valid(identity, first, now)]
     if not good:
         return
-    best = max(good, key=lambda directory: float(found[directory]["not_after"]))
+    best = max(good, key=lambda directory: found[directory].not_after)
     files.ensure_directory(state)
     for name in (IDENTITY, JOINED_WITH):
         if (data := files.read(best / name)) is not None:
@@ -168,7 +169,7 @@ def seed_for_control_flag(
 def has_valid_identity(state: Path, now: float) -> bool:
     """Whether a proxy has stored a certificate that has not expired."""
     found = _read_identity(state)
-    return found is not None and float(found["not_after"]) > now
+    return found is not None and found.not_after > now
 
 
 def _belongs_to(directory: Path, access: ControlAccess) -> bool:
@@ -179,19 +180,18 @@ def _belongs_to(directory: Path, access: ControlAccess) -> bool:
     return known is not None and known.url == access.url
 
 
-def _is_valid(identity: Mapping[str, Any], like: Mapping[str, Any], now: float) -> bool:
-    return bool(identity["spiffe_id"] == like["spiffe_id"] and identity["not_after"] > now)
+def _is_valid(identity: Identity, like: Identity, now: float) -> bool:
+    return identity.spiffe_id == like.spiffe_id and identity.not_after > now
 
 
-def _read_identity(directory: Path) -> dict[str, Any] | None:
-    """The needed fields of a stored identity; None when there is none, or it cannot be read."""
+def _read_identity(directory: Path) -> Identity | None:
+    """The stored identity; None when there is none, or it cannot be read."""
     try:
-        found = json.loads(files.read(directory / IDENTITY) or b"null")
-        SpiffeId.parse(found["spiffe_id"])
-        float(found["not_after"])
-    except (OSError, ValueError, TypeError, KeyError, RecursionError, IdentityError):
+        identity = read_json(files.read(directory / IDENTITY) or b"", Identity)
+        SpiffeId.parse(identity.spiffe_id)
+    except (OSError, ConfigError, IdentityError):
         return None
-    return dict(found)
+    return identity
 
 
 @attrs.frozen(eq=False)

@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import json
 from collections.abc import Iterable
-from functools import cache
 from typing import Any, Final
 
 import attrs
@@ -17,7 +16,7 @@ import attrs
 from meshd.certs.spiffe.svid import Identity, SecretMaterial
 from meshd.net.address import Address
 from meshd.net.http.limits import HttpLimits
-from meshd.protocol.snapshot.codec import Codec, Codecs
+from meshd.protocol.snapshot.codec import cached_codec
 from meshd.protocol.snapshot.limits import Allowance, Lease, LeaseReport
 from meshd.proxy.addresses import Bindings
 from meshd.proxy.limits import ProxyLimits
@@ -241,16 +240,10 @@ Order = (
 Report = Done | Page | Counts | Lines | Ejected | EjectionEnded | ResourceProblem | Drained | LeaseRequest
 
 
-@cache
-def _codec(kind: Any) -> Codec:
-    """The converter. To create it takes as long as many messages, and it never changes."""
-    return Codecs().of(kind)
-
-
 def encode(message: Order | Report, payload: bytes = b"") -> bytes:
     """The bytes of a message."""
     kind = Report if isinstance(message, Report) else Order
-    return json.dumps(_codec(kind).write(message), separators=(",", ":")).encode() + b"\n" + payload
+    return json.dumps(cached_codec(kind).write(message), separators=(",", ":")).encode() + b"\n" + payload
 
 
 def read_order(data: bytes) -> tuple[Order, bytes]:
@@ -272,7 +265,7 @@ def read_report(data: bytes) -> tuple[Report, bytes]:
 def _decode(kind: Any, data: bytes) -> Any:
     line, _, payload = data.partition(b"\n")
     plain = parse_json(line, "not a message between supervisor and worker")
-    return _codec(kind).read(plain, "message"), payload
+    return cached_codec(kind).read(plain, "message"), payload
 
 
 def merge_recordings(answers: Iterable[bytes], limit: int) -> dict[str, Any]:

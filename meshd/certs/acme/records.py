@@ -9,15 +9,15 @@ from __future__ import annotations
 import json
 import math
 from enum import StrEnum
-from typing import Any, Final, TypeVar
+from typing import Final
 
 import attrs
 
 from meshd.certs.acme.problems import BAD_NONCE, RATE_LIMITED, AcmeError
 from meshd.certs.acme.schedule import MAX_QUERY_INTERVAL, RESTART_RETRY_DELAY, Lifetime, retry_delay
 from meshd.errors import ConfigError
+from meshd.protocol.snapshot.codec import read_json
 
-T = TypeVar("T")
 FORMAT: Final = 1
 MAX_ORDER_ATTEMPTS: Final = 6
 """The number of attempts after which an order is given up, if the authority responds but does not complete it."""
@@ -172,26 +172,6 @@ def decode(data: bytes) -> CertificateRecord:
         ConfigError: it is not valid.
     """
     try:
-        plain = json.loads(data)
-        return CertificateRecord(
-            host=plain["host"],
-            certificate=_read_part(IssuedCertificate, plain["certificate"]),
-            order=_read_part(PendingOrder, plain["order"]),
-            failure=_read_part(Failure, plain["failure"]),
-            proof=_read_part(Proof, plain.get("proof")),
-        )
-    except (ValueError, TypeError, KeyError, RecursionError) as error:
+        return read_json(data, CertificateRecord)
+    except ConfigError as error:
         raise ConfigError("this is not the stored state of a certificate") from error
-
-
-def _read_part(kind: type[T], plain: Any) -> T | None:
-    """Create a part from its fields. Fields of later releases are ignored."""
-    if plain is None:
-        return None
-    names = {each.name: each for each in attrs.fields(kind)}  # type: ignore[arg-type]
-    found = {name: value for name, value in plain.items() if name in names}
-    for name, value in found.items():
-        expected = {"str": str, "float": (int, float), "int": int}[str(names[name].type)]
-        if not isinstance(value, expected) or isinstance(value, bool):  # type: ignore[arg-type]
-            raise TypeError(name)
-    return kind(**found)

@@ -11,6 +11,7 @@ import attrs
 from meshd.app.state import state_home
 from meshd.certs import files
 from meshd.errors import ConfigError
+from meshd.protocol.snapshot.codec import read_json
 
 
 @attrs.frozen
@@ -50,8 +51,8 @@ def find_login(url: str = "") -> Login | None:
     )
     for file in candidates:
         try:
-            return Login(**json.loads(files.read(file) or b"{}"))
-        except (OSError, ValueError, TypeError):
+            return read_json(files.read(file) or b"", Login)
+        except (OSError, ConfigError):
             continue
     return None
 

@@ -25,6 +25,7 @@ from meshd.certs.spiffe.id import SpiffeId
 from meshd.control.ca.serials import machine_prefix, prefix_of
 from meshd.errors import ConfigError, IdentityError
 from meshd.protocol.messages.proxy import CONTROL_PATH, MAX_PEM, MAX_REASON, is_name
+from meshd.protocol.snapshot.codec import read_json
 from meshd.text import mask_unprintable
 
 log = logging.getLogger(__name__)
@@ -238,12 +239,10 @@ def _read_ban(path: Path) -> Ban | None:
     if source is None:
         return None
     try:
-        ban = Ban(**json.loads(source))
-    except (ValueError, TypeError, RecursionError):
+        return read_json(source, Ban)
+    except ConfigError:
         log.error("a ban file is invalid and has no effect: repeat the ban", extra={"file": str(path)})  # noqa: TRY400
         return None
-    texts = (ban.kind, ban.name, ban.reason, *ban.serials) if isinstance(ban.serials, dict) else (None,)
-    return ban if all(isinstance(each, str) for each in texts) and isinstance(ban.since, int | float) else None
 
 
 def sanitize_reason(text: str) -> str:

@@ -13,6 +13,7 @@ from typing import Final
 import attrs
 
 from meshd.errors import ConfigError
+from meshd.protocol.snapshot.codec import read_json
 
 MAX_STEPS: Final = 100
 MAX_NAMES_PER_STEP: Final = 60
@@ -78,15 +79,8 @@ def parse_change_log(text: bytes) -> ChangeLog:
         ConfigError: a newer release has written it.
     """
     try:
-        plain = json.loads(text)
-        steps = (
-            Step(
-                int(each["number"]), str(each["id"]), None if each["names"] is None else tuple(map(str, each["names"]))
-            )
-            for each in plain["steps"]
-        )
-        past = ChangeLog(str(plain["mesh"]), str(plain["folder"]), tuple(steps))
-    except (ValueError, TypeError, KeyError) as error:
+        past = read_json(text, ChangeLog)
+    except ConfigError as error:
         raise ConfigError("a newer release has written the shared state: upgrade this control plane") from error
     if not past.steps:
         raise ConfigError("the shared state has no history: restore it from a backup")

@@ -23,6 +23,7 @@ from meshd.certs import files
 from meshd.certs.x509.roots import split_pem
 from meshd.control.audit import unexpired_lines
 from meshd.control.ca.authority import SIGNING_ROOT
+from meshd.control.ca.bans import Ban
 from meshd.control.replicas.changes import ChangeLog, Step
 from meshd.control.replicas.state import (
     REPORTS_PREFIX,
@@ -34,6 +35,7 @@ from meshd.control.replicas.state import (
 )
 from meshd.errors import ConfigError
 from meshd.net.clients.service import ServiceError
+from meshd.protocol.snapshot.codec import read_json
 from meshd.units import SECONDS
 
 log = logging.getLogger(__name__)
@@ -71,8 +73,8 @@ def read_mark(state: Path) -> SyncMark | None:
     """
     try:
         text = files.read(state / FILE)
-        return None if text is None else SyncMark(**json.loads(text))
-    except (OSError, ValueError, TypeError) as error:
+        return None if text is None else read_json(text, SyncMark)
+    except (OSError, ConfigError) as error:
         raise ConfigError(
             f"the file cannot be read: {error}; remove it to get the shared state again", origin=str(state / FILE)
         ) from error
@@ -203,8 +205,8 @@ class StateCopy:
         for name in names:
             if name.startswith("bans/"):
                 try:
-                    found.append(str(json.loads((self.folder.state / name).read_bytes())["name"]))
-                except (OSError, ValueError, TypeError, KeyError):
+                    found.append(read_json((self.folder.state / name).read_bytes(), Ban).name)
+                except (OSError, ConfigError):
                     found.append(name)
         return found
 

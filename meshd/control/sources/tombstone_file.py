@@ -30,7 +30,7 @@ from meshd.control.sources.tombstones import (
     undeclared_services,
 )
 from meshd.incremental.persistent import changed_keys, concatenate, difference
-from meshd.protocol.snapshot.codec import Codecs
+from meshd.protocol.snapshot.codec import cached_codec
 from meshd.units import MIB
 
 T = TypeVar("T")
@@ -42,7 +42,6 @@ CLUSTERS_FILE = "service-clusters.json"
 MAX_FILE_SIZE = 64 * MIB
 MAX_SERVICES = 50_000
 """The highest number of services, equal to the highest number of proxies. Beyond it, the oldest one is removed."""
-_CODECS = Codecs()
 
 
 class ServiceMemory:
@@ -202,7 +201,7 @@ def _changed_hosts(before: tuple[DeclaredHosts, Mesh], after: tuple[DeclaredHost
 
 
 def _to_json(service: KnownService) -> str:
-    return json.dumps(_CODECS.of(KnownService).write(service))
+    return json.dumps(cached_codec(KnownService).write(service))
 
 
 def _read(path: Path, kind: type[T]) -> T | None:

@@ -192,26 +192,6 @@ def history_to_json(past: ConfigurationHistory) -> dict[str, Any]:
     }
 
 
-def history_from_json(plain: dict[str, Any]) -> ConfigurationHistory:
-    """Parse the result of ``history_to_json``.
-
-    Raises:
-        TypeError, KeyError, ValueError: it is not a history.
-    """
-    changes = tuple(
-        Change(
-            **{
-                **each,
-                "files": tuple(each["files"]),
-                "objects": tuple((str(action), str(name)) for action, name in each["objects"]),
-                "texts": {name: (str(before), str(after)) for name, (before, after) in each["texts"].items()},
-            }
-        )
-        for each in plain["changes"]
-    )
-    return ConfigurationHistory(dict(plain["marks"]), dict(plain["digests"]), changes, str(plain["release"]))
-
-
 MAX_RESPONSE_TEXT: Final = 32 * MIB
 """The highest number of characters in one response."""
 INVALID_VERSION_NOTE: Final = "this version has errors and is not in force; the last valid version stays in force"

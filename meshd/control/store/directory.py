@@ -28,6 +28,7 @@ from meshd.certs import files
 from meshd.config.documents.source import SourceSet
 from meshd.control.sources.files import RunSync, Store
 from meshd.control.store.plan import APPLIED_PREFIX, ConcurrentChange, NotWritable, digest_of
+from meshd.protocol.snapshot.codec import read_json
 
 JOURNAL: Final = "change.json"
 PRIVATE_MODE, DEFAULT_MODE = 0o600, 0o666
@@ -143,7 +144,7 @@ class WritableDirectory:
         journal = files.read(self.state / JOURNAL, limit=MAX_FILE_SIZE)
         if journal is None:
             return
-        moves = [Move(**move) for move in json.loads(journal)]
+        moves = read_json(journal, tuple[Move, ...])
         for move in moves:
             _apply_move(move)
         # A directory that was created for a file must also be flushed.

@@ -32,7 +32,6 @@ from meshd.control.store.changes import (
     Digests,
     Marks,
     extend_history,
-    history_from_json,
     history_to_json,
     without_oldest,
 )
@@ -40,6 +39,7 @@ from meshd.control.store.plan import ConcurrentChange, NotWritable, StoreContent
 from meshd.errors import ConfigError
 from meshd.net.clients.etcd import Compare, EtcdClient, split_into_requests
 from meshd.net.clients.service import ServiceError
+from meshd.protocol.snapshot.codec import read_json
 from meshd.units import KIB, MIB
 
 MAX_VALUE_SIZE: Final = 1400 * KIB
@@ -319,6 +319,6 @@ def unpack_head(value: bytes) -> ConfigurationHistory:
         unpacking = zlib.decompressobj()
         text = unpacking.decompress(value, MAX_HEAD_SIZE)
         # An incomplete or too large value is rejected as invalid JSON.
-        return history_from_json(json.loads(text if unpacking.eof else b""))
-    except (zlib.error, ValueError, TypeError, KeyError, RecursionError) as error:
+        return read_json(text if unpacking.eof else b"", ConfigurationHistory)
+    except (zlib.error, ConfigError) as error:
         raise ConfigError(f"the head of the store in etcd cannot be read: {error}") from error

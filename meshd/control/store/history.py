@@ -36,13 +36,13 @@ from meshd.control.store.changes import (
     Digests,
     Marks,
     extend_history,
-    history_from_json,
     history_to_json,
     unused_digests,
     without_oldest,
 )
 from meshd.errors import ConfigError
 from meshd.incremental.persistent import SortedMap, difference
+from meshd.protocol.snapshot.codec import read_json
 from meshd.units import MIB
 
 log = logging.getLogger(__name__)
@@ -173,16 +173,16 @@ class History:
 
     def _read_announced(self) -> AnnouncedChange:
         try:
-            return AnnouncedChange(**json.loads(files.read(self._directory / ANNOUNCED, limit=MAX_INDEX_SIZE) or b"{}"))
-        except (OSError, ValueError, TypeError):
+            return read_json(files.read(self._directory / ANNOUNCED, limit=MAX_INDEX_SIZE) or b"{}", AnnouncedChange)
+        except (OSError, ConfigError):
             return AnnouncedChange()
 
     def _read(self) -> ConfigurationHistory:
         path = self._directory / INDEX
         try:
             data = files.read(path, limit=MAX_INDEX_SIZE)
-            return ConfigurationHistory() if data is None else history_from_json(json.loads(data))
-        except (OSError, ValueError, TypeError, KeyError, RecursionError) as error:
+            return ConfigurationHistory() if data is None else read_json(data, ConfigurationHistory)
+        except (OSError, ConfigError) as error:
             log.warning(
                 "the history of the configuration cannot be read, and a new history begins",
                 extra={"file": str(path), "error": str(error)},

@@ -16,7 +16,7 @@ from meshd.protocol.messages.proxy import MAX_PEM
 from meshd.protocol.messages.validators import (
     at_most,
 )
-from meshd.protocol.snapshot.codec import Codecs
+from meshd.protocol.snapshot.codec import cached_codec
 
 REPORT_INTERVAL = 10.0
 """A running agent sends a request to each control plane within this number of seconds."""
@@ -145,8 +145,8 @@ def read_entries(data: bytes) -> tuple[EntriesResponse, tuple[str, ...]]:
         listed = plain.pop("entries", [])
     except (ValueError, RecursionError, AttributeError) as error:
         raise ConfigError("expected a JSON object") from error
-    response: EntriesResponse = Codecs(lenient=True).of(EntriesResponse).read(plain, "")
-    strict = Codecs().of(Entry)
+    response: EntriesResponse = cached_codec(EntriesResponse, lenient=True).read(plain, "")
+    strict = cached_codec(Entry)
     entries, reasons = [], []
     for each in listed if isinstance(listed, list) else ():
         try:

@@ -17,7 +17,6 @@ from __future__ import annotations
 import json
 import re
 from collections.abc import Hashable
-from functools import cache
 from typing import Any, Protocol, TypeVar, cast
 
 import attrs
@@ -30,7 +29,7 @@ from meshd.protocol.messages.validators import (
     one_line,
     one_of,
 )
-from meshd.protocol.snapshot.codec import Codec, Codecs
+from meshd.protocol.snapshot.codec import cached_codec
 from meshd.protocol.snapshot.formats import FIRST_FORMAT, FORMAT
 from meshd.text import parse_json
 from meshd.units import KIB
@@ -438,12 +437,6 @@ class ErrorBody:
     hint: str = attrs.field(default="", validator=at_most(2048), metadata={"key": "mend"})
 
 
-@cache
-def _codec(kind: Hashable, reader: int | None = None, *, lenient: bool = False) -> Codec:
-    """The codec of a message. It is cached, because creating it takes as long as ten messages."""
-    return Codecs(reader, lenient=lenient).of(kind)
-
-
 def format_of(headers: Headers) -> int:
     """The format that the other side reads.
 
@@ -459,7 +452,7 @@ def write(message: object, reader: int | None = None) -> bytes:
     ``reader`` is the format that its reader knows; newer parts are left out. None is for responses, which have
     everything.
     """
-    plain = _codec(cast("Hashable", type(message)), reader).write(message)
+    plain = cached_codec(cast("Hashable", type(message)), reader).write(message)
     return json.dumps(plain, sort_keys=True, separators=(",", ":"), allow_nan=False).encode("ascii")
 
 
@@ -478,6 +471,6 @@ def read(kind: type[T], data: bytes, *, limit: int = MAX_MESSAGE, lenient: bool 
     if len(data) > limit:
         raise ConfigError(f"a message of {len(data)} bytes; the limit is {limit}")
     plain = parse_json(data)
-    message = _codec(cast("Hashable", kind), lenient=lenient).read(plain, "")
+    message = cached_codec(cast("Hashable", kind), lenient=lenient).read(plain, "")
     assert isinstance(message, kind)
     return message

@@ -1,4 +1,4 @@
-"""Converts snapshot values to plain JSON values and back, and checks every type strictly. Pure.
+"""Converts snapshots, messages and stored records to plain JSON values and back, and checks every type strictly. Pure.
 
 The types decide about the form, not the values: a float field is written as a float even if its value is ``0``. So
 equal values have equal bytes. Fields with their default value are left out. A member of a union has the name of its
@@ -15,9 +15,10 @@ This module exists because a general converter would cost a sidecar 6 MB and 60 
 from __future__ import annotations
 
 import math
+import sys
 import types
 import typing
-from collections.abc import Callable
+from collections.abc import Callable, Hashable, Mapping
 from enum import Enum
 from functools import cache
 
@@ -25,12 +26,15 @@ import attrs
 
 from meshd.errors import ConfigError
 from meshd.protocol.snapshot.formats import FEATURES, Feature, features_by_part
+from meshd.text import parse_json
 
 Json: typing.TypeAlias = "bool | int | float | str | list[Json] | dict[str, Json] | None"
 """The types that ``json`` reads and writes."""
 
 Write = Callable[[typing.Any], Json]
 Read = Callable[[Json, str], typing.Any]
+
+T = typing.TypeVar("T")
 
 TAG = "type"
 OPTIONAL_MARK = "?"
@@ -69,7 +73,7 @@ class Codecs:
         Args:
             reader: The format that the reading process knows. None for data that this release reads itself,
                 and for people: everything, without marks.
-            lenient: Ignore all unknown fields, marked or not.
+            lenient: Ignore all unknown fields, marked or not, and accept an integer for a float.
             features: The features that were added after the first format.
         """
         self.reader = reader
@@ -113,7 +117,7 @@ class Codecs:
             self.note(feature.name)
 
     def of(self, kind: typing.Any) -> Codec:
-        """The codec of ``kind``: a primitive, an enum, an attrs class, a tuple, an optional or a union of classes.
+        """The codec of ``kind``: a primitive, an enum, an attrs class, a tuple, a mapping, an optional or a union.
 
         Raises:
             TypeError: for any other type; this is a mistake in the classes of the snapshot.
@@ -124,6 +128,8 @@ class Codecs:
         return found
 
     def _make(self, kind: typing.Any) -> Codec:
+        if kind is float and self.lenient:
+            return Codec(_PRIMITIVES[float].write, _read_number)
         if kind in _PRIMITIVES:
             return _PRIMITIVES[kind]
         if isinstance(kind, type) and issubclass(kind, Enum):
@@ -133,9 +139,27 @@ class Codecs:
         origin, arguments = typing.get_origin(kind), typing.get_args(kind)
         if origin is tuple:
             return _sequence(arguments, self)
+        if origin is Mapping and arguments[0] is str:
+            return _mapping(self.of(arguments[1]))
         if origin in (typing.Union, types.UnionType):
             return _union(arguments, self)
         raise TypeError(f"a snapshot cannot contain {kind!r}")
+
+
+def read_json(data: bytes, kind: type[T], *, lenient: bool = True) -> T:
+    """Read a record that meshd has written. By default, the fields of later releases are ignored.
+
+    Raises:
+        ConfigError: the data is not such a record.
+    """
+    value: T = cached_codec(typing.cast("Hashable", kind), lenient=lenient).read(parse_json(data), "")
+    return value
+
+
+@cache
+def cached_codec(kind: Hashable, reader: int | None = None, *, lenient: bool = False) -> Codec:
+    """The codec of a message or record. Creating it takes as long as ten messages."""
+    return Codecs(reader, lenient=lenient).of(kind)
 
 
 def _type_error(path: str, expected: str, value: Json) -> ConfigError:
@@ -160,6 +184,10 @@ def _read_float(value: Json, path: str) -> float:
     if type(value) is not float or not math.isfinite(value):
         raise _type_error(path, "a finite number", value)
     return value
+
+
+def _read_number(value: Json, path: str) -> float:
+    return _read_float(float(value) if type(value) is int and abs(value) <= sys.float_info.max else value, path)
 
 
 _PRIMITIVES: typing.Final = {
@@ -244,6 +272,15 @@ def _sequence(arguments: tuple[typing.Any, ...], codecs: Codecs) -> Codec:
         lambda values: [codec.write(each) for codec, each in zip(items, values, strict=True)],
         read_fixed,
     )
+
+
+def _mapping(item: Codec) -> Codec:
+    def read(value: Json, path: str) -> dict[str, typing.Any]:
+        if type(value) is not dict:
+            raise _type_error(path, "an object", value)
+        return {key: item.read(each, f"{path}.{key}") for key, each in value.items()}
+
+    return Codec(lambda values: {key: item.write(each) for key, each in values.items()}, read)
 
 
 def _union(arguments: tuple[typing.Any, ...], codecs: Codecs) -> Codec:

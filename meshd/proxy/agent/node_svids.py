@@ -41,7 +41,7 @@ from meshd.protocol.messages.node import (
     WorkloadRequests,
 )
 from meshd.protocol.messages.proxy import read, write
-from meshd.protocol.snapshot.codec import Codecs
+from meshd.protocol.snapshot.codec import Codecs, read_json
 from meshd.proxy.agent.client import (
     EXPECTED_ERRORS,
     Channel,
@@ -438,15 +438,13 @@ class NodeFile:
         """Read the file; None if there is no valid one."""
         try:
             data = files.read(self._path, limit=MAX_FILE)
-            found = None if data is None else Codecs().of(SavedWorkloadSvids).read(json.loads(data), "")
-        except (OSError, ValueError, RecursionError, ConfigError) as error:
+            return None if data is None else read_json(data, SavedWorkloadSvids, lenient=False)
+        except (OSError, ConfigError) as error:
             log.warning(
                 "the stored keys of workloads cannot be read and are ignored",
                 extra={"file": str(self._path), "error": str(error)},
             )
             return None
-        assert found is None or isinstance(found, SavedWorkloadSvids)
-        return found
 
     def remove(self) -> None:
         """Delete the stored keys when they are no longer wanted.

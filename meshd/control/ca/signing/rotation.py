@@ -37,9 +37,10 @@ from meshd.control.ca.signing.roots import OwnCa, Roots, Successor, lock_roots, 
 from meshd.control.ca.signing.schedule import RotationState, Step, due_step, external_root_step
 from meshd.control.registry.status import Node
 from meshd.control.replicas.agreement import SharedStateUnavailable, SingleControlPlane
-from meshd.errors import MeshdError
+from meshd.errors import ConfigError, MeshdError
 from meshd.net import clock_jumps
-from meshd.units import SECONDS
+from meshd.protocol.snapshot.codec import read_json
+from meshd.units import MIB, SECONDS
 
 log = logging.getLogger(__name__)
 
@@ -161,13 +162,9 @@ def proxies_without_root(reports: Iterable[Report], root: str) -> ProxiesWithout
 
 
 def _read_report(path: Path) -> Report | None:
-    known = {field.name for field in attrs.fields(Report)}
     try:
-        plain = json.loads(files.read(path) or b"")
-        plain["roots"] = tuple(plain["roots"])
-        plain["lacking"] = ProxiesWithoutRoot(tuple(plain["lacking"]["names"]), plain["lacking"]["others"])
-        return Report(**{name: value for name, value in plain.items() if name in known})
-    except (OSError, ValueError, TypeError, KeyError) as error:
+        return read_json(files.read(path) or b"", Report)
+    except (OSError, ConfigError) as error:
         log.warning("the report of a control plane cannot be read", extra={"file": str(path), "error": str(error)})
         return None
 
@@ -310,12 +307,17 @@ class RotationSteps:
         self.roots.forget(name)
 
 
+@attrs.frozen
+class _StoredProxy:
+    name: str
+
+
 def _registered_proxies(path: Path) -> tuple[str, ...]:
     """Return the proxies that were registered when the last control plane stopped. None of them knows a newer root."""
-    data = files.read(path, limit=256 * 1024 * 1024)
+    data = files.read(path, limit=256 * MIB)
     try:
-        return tuple(str(each["name"]) for each in json.loads(data or b"[]"))
-    except (ValueError, TypeError, KeyError):
+        return tuple(each.name for each in read_json(data or b"[]", tuple[_StoredProxy, ...]))
+    except ConfigError:
         return ()
 
 

@@ -37,6 +37,7 @@ from meshd.net import clock_jumps
 from meshd.net.backoff import Backoff
 from meshd.net.clients.http import ClientContext, ServiceClient
 from meshd.net.clients.service import TEMPORARY_STATUSES, Limits, Service, ServiceError, Trust, UntrustedServerError
+from meshd.protocol.snapshot.codec import read_json
 from meshd.text import NotText, read_text
 from meshd.units import HOURS, MINUTES
 
@@ -91,8 +92,8 @@ class UpstreamCa:
 
     def read(self) -> CaMaterial:
         try:
-            return CaMaterial(**json.loads(files.read(self._path) or b""))
-        except (ValueError, TypeError) as error:
+            return read_json(files.read(self._path) or b"", CaMaterial)
+        except ConfigError as error:
             raise IdentityError(
                 f"the file {self._path} contains no valid intermediate: remove it, and the control plane gets a new one"
             ) from error
