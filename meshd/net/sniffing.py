@@ -16,8 +16,10 @@ required.
 from __future__ import annotations
 
 import re
+from collections.abc import Callable
 from typing import Final, NamedTuple
 
+from meshd.errors import ConnectionLost
 from meshd.net.abc import Connection
 from meshd.units import KIB
 
@@ -44,7 +46,8 @@ _HOST_NAME: Final = re.compile(rb"[A-Za-z0-9._*-]{1,255}")
 _TOKEN: Final = rb"[!#$%&'*+.^_`|~0-9A-Za-z-]+"
 _SPACE: Final = rb"[ \t\v\f\r]"
 """RFC 9112, section 3: a server may accept each of these between the words of a request line, and around it."""
-_METHOD: Final = rb"(?:GET|HEAD|POST|PUT|DELETE|PATCH|OPTIONS|TRACE)" + _SPACE + rb"++"
+_USUAL_METHODS: Final = (b"GET", b"HEAD", b"POST", b"PUT", b"DELETE", b"PATCH", b"OPTIONS", b"TRACE")
+_METHOD: Final = rb"(?:" + b"|".join(_USUAL_METHODS) + rb")" + _SPACE + rb"++"
 _PATH: Final = rb"(?:/|(?i:https?)://)"
 _VERSION: Final = rb"(?i:HTTP)/[0-9]"
 _REQUEST_LINE: Final = re.compile(
@@ -62,7 +65,7 @@ _PARTIAL_REQUEST_LINE: Final = re.compile(
     rb"\s*+(?:" + _METHOD + rb"[^\n]*+|" + _TOKEN + rb"(?:" + _SPACE + rb"[^\x00-\x08\n\x0e-\x1f\x7f]*+)?)?"
 )
 _LONG_REQUEST_LINE: Final = re.compile(rb"\s*+(?:\Z|" + _TOKEN + _SPACE + rb"++" + _PATH + rb")")
-_REQUEST_START: Final = re.compile(rb"\s*+(?:[A-Z-]*+(?:\s|\Z)|\S++\s++/)")
+_REQUEST_START: Final = re.compile(rb"\s*+[A-Z-]++\s++" + _PATH)
 
 
 class ClientHello(NamedTuple):
@@ -98,6 +101,8 @@ class SniffResult:
 
 OPAQUE: Final = SniffResult()
 """An unknown protocol."""
+UNFINISHED: Final = SniffResult()
+"""A message without a line end, such as ``ruok`` of ZooKeeper. It continues as TCP, with ``relay_first_line``."""
 HTTP10: Final = SniffResult(None, ("http/1.1",), old=True)
 HTTP11: Final = SniffResult(None, ("http/1.1",))
 HTTP2: Final = SniffResult(None, ("h2c",))
@@ -137,9 +142,18 @@ def _classify_http(data: bytes) -> SniffResult | None:
     return HTTP11 if _LONG_REQUEST_LINE.match(data) else OPAQUE
 
 
-def may_become_request(data: bytes) -> bool:
-    """Whether an incomplete first line looks like HTTP. Other protocols have commands without a line end, such as ``ruok``."""
-    return classify(data, tls=False, http=True) is None and _REQUEST_START.match(data) is not None
+def guess_protocol(data: bytes) -> SniffResult:
+    """The result for a client that pauses after bytes that are too few for ``classify``."""
+    if data[0] == _HANDSHAKE:
+        return OPAQUE
+    word = data.strip()
+    begins_method = bool(word) and any(each.startswith(word) for each in (*_USUAL_METHODS, b"CONNECT", PREFACE))
+    return HTTP11 if begins_method or _REQUEST_START.match(data) or _is_request(data) else UNFINISHED
+
+
+def _is_request(data: bytes) -> bool:
+    # Some servers take the end of the connection for a line end.
+    return _REQUEST_LINE.match(data + b"\n") is not None
 
 
 def _classify_tls(data: bytes) -> SniffResult | None:
@@ -288,7 +302,7 @@ async def inspect(connection: Connection, *, tls: bool, http: bool, max_bytes: i
     finally:
         if data:
             connection.unread(data)
-    return found or OPAQUE
+    return found or (HTTP11 if http and _is_request(data) else OPAQUE)
 
 
 def inspect_nowait(connection: Connection, *, tls: bool, http: bool) -> SniffResult | None:
@@ -298,3 +312,20 @@ def inspect_nowait(connection: Connection, *, tls: bool, http: bool) -> SniffRes
         return None
     connection.unread(data)
     return classify(data, tls=tls, http=http)
+
+
+async def relay_first_line(source: Connection, sink: Connection, moved: Callable[[int], None]) -> None:
+    """Forward an ``UNFINISHED`` message and the next bytes, until they can no longer become HTTP.
+
+    Raises:
+        ConnectionLost: they are a request, which must not get past the filters for HTTP. ``sink`` has not got its end.
+    """
+    data = b""
+    found: SniffResult | None = None
+    while found is None and (piece := await source.receive()):
+        data += piece
+        found = _classify_http(data)
+        if (found is not None and found is not OPAQUE) or _is_request(data):
+            raise ConnectionLost("the client paused inside of an unusual HTTP request line: declare the port as http")
+        moved(len(piece))
+        await sink.send(piece)

@@ -291,10 +291,10 @@ async def test_nothing_is_read_when_nothing_is_looked_for():
 
 async def test_a_peer_that_ends_too_early():
     client, server = memory_pair()
-    await client.send(b"GET /")
+    await client.send(b"GET")
     await client.send_eof()
     assert summary(await inspect(server, tls=True, http=True)) == UNKNOWN
-    assert await server.receive() == b"GET /"
+    assert await server.receive() == b"GET"
     assert await server.receive() == b""
 
 

@@ -493,7 +493,7 @@ async def test_names_keep_their_connections_while_hosts_change(nursery, autojump
 
 
 async def test_names_are_bounded(nursery, autojump_clock, tmp_path, monkeypatch):
-    monkeypatch.setattr("meshd.proxy.upstream.cluster.MAX_SERVER_NAMES", 1)
+    monkeypatch.setattr("meshd.proxy.upstream.views.MAX_SERVER_NAMES", 1)
     harness, cdn = await wildcard(nursery, tmp_path)
     for name in ("a", "b", "a"):
         assert (await harness.get(host=f"{name}.cdn.example")).status == 200

@@ -128,6 +128,10 @@ class ServerStream(PieceSink, Protocol):
         """Abort the exchange: see the description of the module."""
         ...
 
+    def relay_pings(self, server: ClientStream) -> None:
+        """Answer the client's pings only while the server of this stream is alive, if both use HTTP/2."""
+        ...
+
     def close_after(self) -> None:
         """Make this the last exchange of the connection: ``connection: close``, or GOAWAY.
 

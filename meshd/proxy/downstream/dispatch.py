@@ -36,7 +36,16 @@ from meshd.net.http.handler import Drain
 from meshd.net.http.headers import ResponseHead
 from meshd.net.http.limits import HttpLimits
 from meshd.net.http.server import serve_connection
-from meshd.net.sniffing import HTTP11, OPAQUE, SniffResult, inspect, inspect_nowait, may_become_request
+from meshd.net.sniffing import (
+    HTTP11,
+    OPAQUE,
+    UNFINISHED,
+    SniffResult,
+    classify,
+    guess_protocol,
+    inspect,
+    inspect_nowait,
+)
 from meshd.net.tcp import SocketConnection
 from meshd.net.timers import Timers
 from meshd.net.tls.connection import refuse_protocols
@@ -52,8 +61,8 @@ from meshd.proxy.downstream.speakers import CallPath, Speaker, silence_limit
 from meshd.proxy.downstream.tcp import TcpConnection
 from meshd.proxy.http.replies import from_error, render
 from meshd.proxy.tls.provider import has_no_common_alpn
-from meshd.proxy.upstream.cluster import forget_client
 from meshd.proxy.upstream.inbound import SOURCE_IPV4, SOURCE_IPV6
+from meshd.proxy.upstream.views import forget_client
 from meshd.request.exchange import (
     ConnectionFilter,
     ConnectionInfo,
@@ -71,6 +80,8 @@ _CAPTURING: Final = frozenset({VIRTUAL_INBOUND, VIRTUAL_OUTBOUND})
 
 MAX_REMEMBERED_PROTOCOLS: Final = 4
 """The selection of a chain is not remembered for a client that offers more, because its list may have 16 KiB."""
+FIRST_MESSAGE_WAIT: Final = 0.1
+"""Seconds to wait for the rest of a first message that does not begin like HTTP or TLS."""
 
 
 # The classes for one connection do not use attrs, whose methods are not compiled.
@@ -174,7 +185,7 @@ class FilterChainConnection:
         self.chain: Final = chain
         self.config: Final = config
         self.tcp: TcpConnection | None = None
-        """Set if the proxy has already connected to the server."""
+        """Set if the proxy has already connected to the server, or must check the first line."""
 
 
 async def read_proxy_protocol(context: DownstreamContext, accepted: NewConnection) -> str | None:
@@ -265,7 +276,11 @@ async def _enter_chain(
     if denial is not None:
         context.refuse(connection, name, "denied", denial, info)
         return None
-    return FilterChainConnection(connection, info, chain, config)
+    chosen = FilterChainConnection(connection, info, chain, config)
+    if sniffed is UNFINISHED and chain.tcp is not None:
+        chosen.tcp = TcpConnection(info, connection, config, chain)
+        chosen.tcp.checks_first_line = True
+    return chosen
 
 
 async def _choose_for_silent_client(
@@ -305,7 +320,8 @@ async def _probe(
         if probe.has_client_sent:
             sniffed = await _inspect_until(connection, matched, config.now() + _sniff_timeout(context, matched))
             is_usable = probe.server is not ServerState.UNREACHABLE and context.active_config.current is config
-            stays = is_usable and sniffed is OPAQUE
+            tcp.checks_first_line = sniffed is UNFINISHED
+            stays = is_usable and (sniffed is OPAQUE or sniffed is UNFINISHED)
         else:
             stays = probe.server is not ServerState.SENT_HTTP
     except BaseException:
@@ -444,15 +460,21 @@ def _sniff_timeout(context: DownstreamContext, matched: ListenerConnection) -> f
 
 
 async def _inspect_until(connection: Connection, matched: ListenerConnection, deadline: float) -> SniffResult:
-    http = _detects_http(matched)
-    with trio.move_on_at(deadline):
-        return await inspect(connection, tls=True, http=http)
-    data = connection.receive_nowait()
-    if not data:
+    """The protocol of a slow client. Only the beginning of a request or a handshake gets time until ``deadline``."""
+    http, guessed = _detects_http(matched), OPAQUE
+    if not await _sends_within(connection, deadline - trio.current_time()):
         return OPAQUE
-    connection.unread(data)
-    # A pause inside of the request line must not lead past the filters for HTTP.
-    return HTTP11 if http and may_become_request(data) else inspect_nowait(connection, tls=True, http=http) or OPAQUE
+    for end in (min(deadline, trio.current_time() + FIRST_MESSAGE_WAIT), deadline):
+        with trio.move_on_at(end):
+            return await inspect(connection, tls=True, http=http)
+        data = connection.receive_nowait()
+        if not data:
+            break
+        connection.unread(data)
+        guessed = classify(data, tls=True, http=http) or guess_protocol(data)
+        if guessed is UNFINISHED:
+            break
+    return guessed
 
 
 async def _sends_within(connection: Connection, seconds: float) -> bool:

@@ -12,6 +12,7 @@ from meshd.errors import ConnectionLost, DeadlineExceeded, MeshdError, ResponseF
 from meshd.net.abc import Connection
 from meshd.net.http.headers import RequestHead
 from meshd.net.linger import wait_delivered
+from meshd.net.sniffing import relay_first_line
 from meshd.net.tcp import CHUNK, relay_until_end, socket_of
 from meshd.net.timers import Timer
 from meshd.protocol.snapshot.listener import TcpProxy
@@ -20,9 +21,10 @@ from meshd.protocol.snapshot.names import BLACK_HOLE
 from meshd.proxy.config import CompiledFilterChain, CompiledSnapshot
 from meshd.proxy.passthrough import application_host, connection_destination, host_at, host_for_server_name
 from meshd.proxy.upstream.balancer import RequestSource
-from meshd.proxy.upstream.cluster import PassthroughUpstream, Upstream, view
+from meshd.proxy.upstream.cluster import PassthroughUpstream, Upstream
 from meshd.proxy.upstream.endpoint import Host
 from meshd.proxy.upstream.instances import InstanceDestination
+from meshd.proxy.upstream.views import tcp_view
 from meshd.request.exchange import ConnectionInfo, Exchange, Subrequest, SubrequestResult
 from meshd.telemetry.metrics.istio import TcpSeries
 
@@ -76,6 +78,8 @@ class TcpConnection:
         # The record of a TCP connection is an exchange without a method.
         self._exchange = TcpExchange(info, RequestHead(b"", b""), config.now(), config=config)
         self._early: _ServerConnection | MeshdError | None = None
+        self.checks_first_line = False
+        """Whether the first bytes of the client can still become HTTP."""
         self.idle_timeout = 0.0
         """Known when the cluster is chosen. With 0, a half-closed connection has no limit either."""
 
@@ -165,7 +169,9 @@ class TcpConnection:
         series.opened.inc()
         try:
             relay = _Relay((self._connection, other), exchange, config, series, self.idle_timeout)
-            await relay.run(server.upstream.cluster.limits.max_connection_duration)
+            await relay.run(
+                server.upstream.cluster.limits.max_connection_duration, checks_first_line=self.checks_first_line
+            )
         finally:
             server.close()
             series.closed.inc()
@@ -178,7 +184,7 @@ class TcpConnection:
             picked = instance or await self._host(upstream, tried)
             tried.append(picked)
             exchange.attempts += 1
-            host = view(upstream, picked, exchange.connection)
+            host = tcp_view(upstream, picked, exchange.connection)
             self._record_host(host)
             return host
 
@@ -261,7 +267,7 @@ class _Relay:
         """The sides to which all data of the other side was sent."""
         self._failure: Exception | None = None
 
-    async def run(self, duration: float) -> None:
+    async def run(self, duration: float, *, checks_first_line: bool) -> None:
         """Forward until both sides have ended, or for this number of seconds; 0: no limit."""
         timeout = self._timeout
         end = self._config.timers.after(duration, self._duration_exceeded) if duration else None
@@ -272,8 +278,8 @@ class _Relay:
         try:
             # A failure in either direction ends both, because it aborts the two connections.
             async with trio.open_nursery() as nursery:
-                nursery.start_soon(self._pump, self._client, self._server, self._count_up)
                 nursery.start_soon(self._pump, self._server, self._client, self._count_down)
+                await self._pump(self._client, self._server, self._count_up, checks_first_line=checks_first_line)
         finally:
             for timer in (self._timer, self._check, end):
                 if timer is not None:
@@ -331,8 +337,12 @@ class _Relay:
             self._client.abort(error)
             self._server.abort(error)
 
-    async def _pump(self, source: Connection, sink: Connection, count: Callable[[int], None]) -> None:
+    async def _pump(
+        self, source: Connection, sink: Connection, count: Callable[[int], None], *, checks_first_line: bool = False
+    ) -> None:
         try:
+            if checks_first_line:
+                await relay_first_line(source, sink, count)
             await relay_until_end(source, sink, self._config.pipes, count)
             await sink.send_eof()
             self._complete += (sink,)

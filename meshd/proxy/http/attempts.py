@@ -42,8 +42,9 @@ from meshd.proxy.http.router import RoutePlan, is_final
 from meshd.proxy.http.upload import RequestUpload
 from meshd.proxy.passthrough import application_host, passthrough_host, wait_for_dns_resolution
 from meshd.proxy.upstream.balancer import RequestSource
-from meshd.proxy.upstream.cluster import PassthroughUpstream, Upstream, pooled_view
+from meshd.proxy.upstream.cluster import PassthroughUpstream, Upstream
 from meshd.proxy.upstream.endpoint import Host, NoResponse, StreamHandle, no_response_reason
+from meshd.proxy.upstream.views import caller_view, pooled_view
 
 _IDLE_MARGIN: Final = 0.05
 """Seconds by which an attempt ends before the idle timeout, which would end the whole exchange."""
@@ -207,7 +208,7 @@ class UpstreamAttempts:
             host = application_host(upstream, exchange.connection, exchange.config)
         else:
             host = upstream.only or upstream.pick()
-        return host if upstream.callers is None else upstream.callers.view(host, exchange.connection.peer.host)
+        return caller_view(upstream, host, exchange.connection)
 
     async def pick(self) -> Host:
         """The host of any attempt."""

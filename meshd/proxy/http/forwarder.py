@@ -29,6 +29,7 @@ from meshd.proxy.http.replies import (
     from_error,
     local_response,
     missing_cluster,
+    reason_flags,
 )
 from meshd.proxy.http.request import ProxyExchange
 from meshd.proxy.http.router import RouteEntry, RoutePlan, Target
@@ -107,7 +108,7 @@ class _InstanceAttempts(UpstreamAttempts):
 async def _call_instance(attempts: _InstanceAttempts) -> Response:
     """Without the mesh, the client's connection would end with the server, and its next ``connect`` would fail."""
     response = await run_upstream_attempts(attempts)
-    if response.head.status == 503 and b"UF" in (response.head.headers.get(REASON_HEADER) or b"").partition(b";")[0]:
+    if response.head.status == 503 and ResponseFlag.UPSTREAM_CONNECTION_FAILURE in reason_flags(response.head):
         attempts.exchange.stream.close_after()
     return response
 
@@ -214,9 +215,8 @@ def _begin_try(exchange: ProxyExchange, host: Host, pooled: PooledConnection) ->
     exchange.upstream_local = pooled.local
     exchange.upstream_mtls = pooled.mtls
     exchange.upstream_link = pooled.link
-    # Only a stream of HTTP/2 has this attribute, and many sidecars do not load its class.
-    if exchange.grpc and pooled.multiplexed and hasattr(exchange.stream, "forwarded_to"):
-        setattr(exchange.stream, "forwarded_to", pooled.h2.engine)  # noqa: B010
+    if exchange.grpc and exchange.lease is not None:
+        exchange.stream.relay_pings(exchange.lease.stream)
     head = exchange.request
     if exchange.attempts > 1:
         # ``ForwardingHeaders`` removed this header before the first attempt.
@@ -316,12 +316,10 @@ def make_upstream_response(exchange: ProxyExchange, head: ResponseHead, body: Bo
 
 def _hide_reason(head: ResponseHead) -> None:
     """Clients outside the mesh see only the flag. The explanation of another proxy is for the mesh."""
-    reason = head.headers.get(REASON_HEADER)
-    if reason is not None:
-        head.headers.remove(REASON_HEADER)
-        flags = reason.partition(b";")[0]
-        if flags != b"-":
-            head.headers.add(REASON_HEADER, flags)
+    flags = reason_flags(head)
+    head.headers.remove(REASON_HEADER)
+    if flags:
+        head.headers.add(REASON_HEADER, ",".join(flags).encode("latin-1"))
 
 
 def _head_for_connection(head: RequestHead, exchange: ProxyExchange, pooled: PooledConnection) -> RequestHead:

@@ -1,7 +1,7 @@
 """Private connections for clients that log in with NTLM or Negotiate.
 
 These schemes authenticate a connection: the server treats all later requests on it as those of the same user. So a
-request with such credentials never uses the shared pool. It gets a view of its host (``proxy/upstream/cluster.py``), and the later
+request with such credentials never uses the shared pool. It gets a view of its host (``proxy/upstream/views.py``), and the later
 requests of its client use the same host and view. The view closes when the client disconnects.
 
 A client is a downstream connection, unless the peer is a proxy, which may send the requests of many clients:
@@ -27,8 +27,9 @@ from meshd.protocol.snapshot.matches import Direction
 from meshd.protocol.snapshot.matching import LOGIN_SCHEMES
 from meshd.proxy.http.headers import FORWARDED_FOR, LOGIN_HEADER, has_login
 from meshd.proxy.http.router import RouteEntry, Target
-from meshd.proxy.upstream.cluster import HostView, Upstream
+from meshd.proxy.upstream.cluster import Upstream
 from meshd.proxy.upstream.endpoint import Host
+from meshd.proxy.upstream.views import HostView
 from meshd.request.exchange import ConnectionInfo, Exchange
 
 MAX_LOGINS: Final = 32

@@ -306,6 +306,12 @@ def reason_header(reply: Reply, *, untrusted: bool) -> bytes:
     return text.encode("ascii", "replace")
 
 
+def reason_flags(head: ResponseHead) -> list[str]:
+    """The flags that ``reason_header`` has written, in this proxy or another one."""
+    flags = (head.headers.get(REASON_HEADER) or b"-").partition(b";")[0]
+    return [] if flags == b"-" else flags.decode("latin-1").split(",")
+
+
 def local_response(exchange: Exchange, reply: Reply) -> Response:
     """Create the response for a reply, and record the reply in the exchange.
 

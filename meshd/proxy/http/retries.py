@@ -19,7 +19,7 @@ import attrs
 from meshd.errors import DeadlineExceeded, NoResponseError, ResponseFlag, UpstreamError
 from meshd.net.http.headers import ResponseHead
 from meshd.protocol.snapshot.route import RetryPolicy
-from meshd.request.exchange import REASON_HEADER
+from meshd.proxy.http.replies import reason_flags
 
 IDEMPOTENT: Final = frozenset((b"GET", b"HEAD", b"PUT", b"DELETE", b"OPTIONS", b"TRACE"))
 """RFC 9110 section 9.2.2."""
@@ -191,10 +191,10 @@ def _application_unreachable(head: ResponseHead, method: bytes) -> bool:
 
     An application that is stopping often closes connections with requests that it has not processed.
     """
-    flags = (head.headers.get(REASON_HEADER) or b"").partition(b";")[0].split(b",")
-    if ResponseFlag.UPSTREAM_CONNECTION_FAILURE.encode() in flags:
+    flags = reason_flags(head)
+    if ResponseFlag.UPSTREAM_CONNECTION_FAILURE in flags:
         return True
-    return ResponseFlag.UPSTREAM_TERMINATION.encode() in flags and method in IDEMPOTENT
+    return ResponseFlag.UPSTREAM_TERMINATION in flags and method in IDEMPOTENT
 
 
 _FINAL_FLAGS: Final = (ResponseFlag.UPSTREAM_OVERFLOW, ResponseFlag.NO_HEALTHY_UPSTREAM)

@@ -30,7 +30,7 @@ import attrs
 import trio
 
 from meshd.errors import DeadlineExceeded, MeshdError, ResponseFlag, strip_traceback
-from meshd.net.http.abc import Body, ServerStream
+from meshd.net.http.abc import Body, ClientStream, ServerStream
 from meshd.net.http.body import EMPTY_BODY
 from meshd.net.http.headers import RequestHead, ResponseHead
 from meshd.policy.context import FilterContext
@@ -79,6 +79,9 @@ class CalloutStream:
 
     async def send_informational(self, head: ResponseHead) -> None:
         """Does nothing, because there is no client."""
+
+    def relay_pings(self, server: ClientStream) -> None:
+        """Does nothing either."""
 
 
 # Mirrors: copies of requests to other clusters. Loaded only by proxies whose routes have mirrors.

@@ -412,11 +412,11 @@ class Host:
         self.source = source
         """The local address for connections; "" for any."""
         self.proxy_header = b""
-        """The first bytes of every connection: see ``cluster.py``."""
+        """The first bytes of every connection: see ``views.py``."""
         self.server_name = ""
         """The name of the server in TLS handshakes; "" for the name of the cluster."""
         self.http2 = False
-        """Uses HTTP/2 although the cluster does not: see ``cluster.py``."""
+        """Uses HTTP/2 although the cluster does not: see ``views.py``."""
         self.base: Host | None = None
         """The host of which this is a view. None for a host itself."""
         self.address = Address(endpoint.host, endpoint.port)

@@ -74,7 +74,7 @@ class Members:
         """Whether ``pick`` can return a host without any preparation, such as DNS, hash tables or the request itself.
         Clusters that use the client's HTTP version (``Cluster.client_protocol``) have a view for HTTP/2."""
         self.by_name = False
-        """Whether connections depend on the host name in the request: see ``cluster.py``."""
+        """Whether connections depend on the host name in the request: see ``views.py``."""
         self.known = True
         """Whether the hosts are known. Otherwise ``wait_ready`` waits for DNS or the first hash table."""
         self.problem = ""

@@ -107,6 +107,39 @@ async def test_a_slow_client_is_still_http(server, autojump_clock, side, greetin
     assert b"x-request-id" in server.received[0]
 
 
+@both_sides
+@pytest.mark.parametrize("silence", [0, 2])
+@pytest.mark.parametrize("message", [b"ruok", b"PING", b"GET key", b"ls /", b"\r\n", b"42"])
+async def test_a_message_without_a_line_end_does_not_wait(server, autojump_clock, side, silence, message):
+    connection = await server.connect(side)
+    await trio.sleep(silence)
+    for piece in (message, b"\n\0", REQUEST):
+        await connection.send(piece)
+        await trio.sleep(0.15)
+        assert server.received[-1].endswith(piece)
+    assert server.connections == 1
+
+
+@both_sides
+@pytest.mark.parametrize("silence", [0, 2])
+@pytest.mark.parametrize(
+    "pieces",
+    [b"get| / HTTP/1.1\r\n\r\n", b"PUR|GE / HT|TP/1.1", b"\r\n|GET /\n", b"GET / HTTP/1.1", b"x|y /" + b"a" * 9000],
+    ids=lambda each: each[:12],
+)
+async def test_no_pause_makes_a_request_tcp(server, autojump_clock, side, silence, pieces):
+    connection = await server.connect(side)
+    await trio.sleep(silence)
+    *beginning, end = pieces.split(b"|")
+    for piece in beginning:
+        await connection.send(piece)
+        await trio.sleep(20)
+    await connection.send(end)
+    await connection.send_eof()
+    await trio.sleep(1)
+    assert server.received == beginning
+
+
 async def test_an_earlier_greeting_does_not_make_a_connection_tcp(server, autojump_clock):
     server.greeting = GREETING
     await server.greeting_time()

@@ -158,7 +158,7 @@ async def test_the_server_is_called_what_the_request_calls_it(outside) -> None:
 
 
 async def test_beyond_the_most_names_the_server_has_its_own(outside, monkeypatch) -> None:
-    monkeypatch.setattr("meshd.proxy.upstream.cluster.MAX_SERVER_NAMES", 0)
+    monkeypatch.setattr("meshd.proxy.upstream.views.MAX_SERVER_NAMES", 0)
     await outside.start(ca_certificates="ca")
     assert (await outside.get("www.example.com")).status == 200
     assert outside.called == [HOST]

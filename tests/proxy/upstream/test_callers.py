@@ -9,7 +9,7 @@ from meshd.app.proxy.sources.plain import plain_snapshot
 from meshd.net.address import Address
 from meshd.net.memory import MemoryNetwork
 from meshd.protocol.snapshot.cluster import Peer
-from meshd.proxy.upstream import cluster
+from meshd.proxy.upstream import views
 from meshd.proxy.upstream.inbound import CALLED_HOST, with_original_destinations, with_original_sources
 from tests.proxy.harness import Harness
 
@@ -62,11 +62,11 @@ async def test_a_caller_without_a_usable_address_is_not_local(nursery, autojump_
 
 
 async def test_many_callers_leave_few_connections_and_then_none(nursery, autojump_clock, monkeypatch):
-    monkeypatch.setattr(cluster, "MAX_IDLE_CALLERS", 4)
+    monkeypatch.setattr(views, "MAX_IDLE_CALLERS", 4)
     callers = await Callers().start(nursery)
     await callers.call(*(f"10.0.1.{number}" for number in range(20)))
     assert callers.upstream.usage.connections == 4
-    await trio.sleep(2 * cluster.CALLER_IDLE_TIMEOUT)
+    await trio.sleep(2 * views.CALLER_IDLE_TIMEOUT)
     assert (callers.upstream.usage.connections, len(callers.upstream.hosts), callers.upstream.leaving) == (0, 1, set())
 
 

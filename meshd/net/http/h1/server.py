@@ -17,6 +17,7 @@ import trio
 
 from meshd.errors import ConnectionLost, DeadlineExceeded, ProtocolError
 from meshd.net.abc import Connection
+from meshd.net.http.abc import ClientStream
 from meshd.net.http.body import (
     EMPTY_BODY,
     ChunkedDecoder,
@@ -261,6 +262,9 @@ class H1ServerStream:
 
     def abort(self, error: Exception) -> None:
         self._transport.abort(error)
+
+    def relay_pings(self, server: ClientStream) -> None:
+        """HTTP/1 has no pings."""
 
     def close_after(self) -> None:
         self._transport.state = self._transport.state.closing

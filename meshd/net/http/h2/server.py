@@ -20,6 +20,7 @@ import trio
 
 from meshd.errors import ConnectionLost, DeadlineExceeded, ProtocolError, StreamReset
 from meshd.net.abc import Connection
+from meshd.net.http.abc import ClientStream
 from meshd.net.http.body import EMPTY_BODY, Encoder, LengthEncoder, NoBody, NoBodyEncoder, PlainEncoder
 from meshd.net.http.h2.connection import H2Engine, Side, TaskPool
 from meshd.net.http.h2.frames import (
@@ -196,6 +197,9 @@ class H2ServerStream(H2StreamBase):
         """Reset the stream, and also end a handler that waits for something else."""
         self.engine.reset(self.stream_id, ENHANCE_YOUR_CALM)
         self.end_with(error, at_once=True)
+
+    def relay_pings(self, server: ClientStream) -> None:
+        self.forwarded_to = server.engine if isinstance(server, H2StreamBase) else None
 
     def close_after(self) -> None:
         self._go_away()
