@@ -89,3 +89,28 @@ def test_a_file_that_gives_no_working_mesh_fails_with_the_remedy(engine, change,
     engine.run(f"docker compose --profile front down; sed '{change}' compose.yaml >wrong.yaml")
     assert "unhealthy" in engine.run("! docker compose -f wrong.yaml -f compose.override.yaml run --rm -T shop 2>&1")
     assert remedy in engine.run("docker compose logs mesh-agent")
+
+
+@pytest.mark.long
+def test_without_the_control_plane_a_call_fails_with_a_hint(engine):
+    engine.run("docker compose --profile front down; docker compose run --rm -T shop; docker stop store-mesh-1")
+    output = engine.run("! docker compose run --rm -T --no-deps shop wget http://10.200.0.1:9/ 2>&1")
+    assert "docker compose up -d mesh" in output
+
+
+@pytest.mark.long
+def test_the_engine_never_waits_for_a_paused_agent(engine):
+    lookup = "--label sidecar.istio.io/inject=true --network store_back busybox:local cat /etc/resolv.conf"
+    engine.run(f"docker compose up --detach db; docker create --name new {lookup}")
+    engine.run(f"docker run --name old {lookup}; docker run --rm {lookup}")
+    engine.configure({"live-restore": True})
+    engine.run("kill -HUP $(cat /run/docker.pid); docker pause store-mesh-agent-1")
+    try:
+        engine.run("docker start new old; docker restart --timeout 0 new old; docker system df")
+        engine.restart_dockerd()
+        # Both lookups still wait for a sidecar.
+        assert engine.run("docker inspect --format '{{.State.Status}}' new old").split() == ["running"] * 2
+        engine.run("docker rm --force old")
+    finally:
+        engine.attempt("docker unpause store-mesh-agent-1")
+    assert engine.run("docker wait new") == "0\n"

@@ -139,6 +139,7 @@ def test_a_container_that_cannot_be_captured_is_closed_and_reported(engine):
     )
     assert "until the agent runs, as after a reboot" in report
     assert not engine.attempt("docker compose exec -T intruder timeout 2 wget -qO- http://typo:8888/").stdout
+    assert "meshd: typo: it has no network" in engine.run("docker logs typo 2>&1")
     engine.run("docker rm --force typo shared")
 
 

@@ -90,7 +90,7 @@ COMMANDS = (
     f"docker restart {AGENT}",
     f"docker stop {AGENT}",
     f"docker kill {AGENT}",
-    f"docker pause {AGENT}; timeout 10 docker restart $container || true; docker unpause {AGENT}",
+    f"docker pause {AGENT}; docker restart $container || true; docker unpause {AGENT}",
     "docker compose up --detach --force-recreate mesh mesh-agent",
     "docker compose restart --no-deps mesh",
     "docker kill store-mesh-1",
@@ -107,6 +107,7 @@ NEIGHBOURS = f"""
     docker run --detach --restart always --name visitor --network other --volume $PWD/work:/work --init busybox:local \\
         sh -c 'while sleep 0.5; do timeout 10 wget -qO /dev/null http://neighbour:8080/ && >/work/reached || date >>/work/lost; done'
 """
+CALL_NEIGHBOUR = "docker run --rm --init --network other busybox:local timeout 30 wget -qO- http://neighbour:8080/"
 FIND_WEB = """
     web=$(docker ps --all --quiet --filter label=com.docker.compose.service=web | sed -n 1p)
 """
@@ -173,9 +174,7 @@ class Sequence:
 
     def verify(self):
         log("verify")
-        self.engine.run(
-            "docker run --rm --init --network other busybox:local timeout 30 wget -qO- http://neighbour:8080/"
-        )
+        self.engine.run(CALL_NEIGHBOUR)
         self.start_stopped()
         self.engine.until(MESH_WORKS)
         self.engine.until(CHECK_PASSES)
@@ -223,13 +222,11 @@ class Sequence:
         self.wait_health("healthy")
 
     def freeze_agent(self):
-        """The start of a labelled container may wait for the agent, but that of others must not."""
+        """No command waits for the agent, and containers in other networks get their network."""
         self.start_stopped()
         process = f"$(docker inspect --format '{{{{.State.Pid}}}}' {AGENT})"
-        self.engine.run(f"kill -STOP {process}; timeout 10 docker compose restart --no-deps db || true")
-        self.engine.run(
-            "docker run --rm --init --network other busybox:local timeout 30 wget -qO- http://neighbour:8080/"
-        )
+        self.engine.run(f"docker compose stop db; kill -STOP {process}; docker compose restart --no-deps db")
+        self.engine.run(CALL_NEIGHBOUR)
         self.wait_health("unhealthy")
         self.engine.until(f"sleep 10; ! {CHECK}", "node1.*it has not sent a request")
         self.engine.run(f"kill -CONT {process}")

@@ -45,7 +45,7 @@ STOP_TIMEOUT: Final = 8 * SECONDS
 POLL_INTERVAL: Final = 0.05 * SECONDS
 ENGINE_TIMEOUT: Final = 1 * SECONDS
 """At boot, systemd accepts the connections to the engine, but starts it only after the agent."""
-_OWN_ID: Final = re.compile(r"containers/([0-9a-f]{64})/(?:userdata/)?hostname /etc/hostname ")
+_CONTAINER_ID: Final = re.compile(r"containers/([0-9a-f]{64})/(?:userdata/)?hostname /etc/hostname ")
 """The path with ``userdata`` is that of Podman."""
 
 
@@ -66,25 +66,25 @@ class DockerAgent:
         network = deps.network
         assert isinstance(network, SocketNetwork)
         with closing(DockerEngine(self.docker.socket, network, deps.timers)) as engine:
-            own = await self._find_own_container(engine)
-            project = None if own is None else own.project
-            if own is not None:
-                self._stop_timeout = own.stop_timeout
-                if source := own.mounts.get(str(self.docker.socket)):
+            container = await self._find_container(engine)
+            project = None if container is None else container.project
+            if container is not None:
+                self._stop_timeout = container.stop_timeout
+                if source := container.mounts.get(str(self.docker.socket)):
                     engine.second_path = machine_path(source)
             deps = attrs.evolve(deps, resolver=ComposeResolver(deps.resolver, engine, project))
             context = ProxyContext(
                 engine,
                 network,
-                self.docker.image or (f"meshd:{__version__}" if own is None else own.image),
+                self.docker.image or (f"meshd:{__version__}" if container is None else container.image),
                 len(self.settings.control.addresses),
                 lambda index: self._connect_control(index, deps),
                 self._authorize,
-                image_name="" if own is None or self.docker.image else own.image_name,
+                image_name="" if container is None or self.docker.image else container.image_name,
             )
             watcher = self._watcher = EngineWatcher(context, self.docker, project, deps.wall_clock)
             # The watcher reports a refusal. The agent continues, so that `meshd check` shows it, too.
-            if not await _is_refused(engine, ENGINE_TIMEOUT if own is None else REQUEST_TIMEOUT):
+            if not await _is_refused(engine, ENGINE_TIMEOUT if container is None else REQUEST_TIMEOUT):
                 await watcher.hold()
             # systemd starts the engine after this. The control plane may need the engine, so it must not be awaited.
             deps.on_ready()
@@ -127,28 +127,29 @@ class DockerAgent:
     def reload(self) -> None:
         """There is nothing to reload, because the agent receives all changes itself."""
 
-    async def _find_own_container(self, engine: DockerEngine) -> Container | None:
+    async def _find_container(self, engine: DockerEngine) -> Container | None:
         """The container of this process; None outside of one.
 
         Raises:
             StartError: the container lacks a setting.
         """
-        found = _OWN_ID.search(await trio.to_thread.run_sync(MOUNTS.read_text, "utf-8", "replace"))
+        found = _CONTAINER_ID.search(await trio.to_thread.run_sync(MOUNTS.read_text, "utf-8", "replace"))
         if found is None:
             return None
         try:
-            own = await engine.inspect(found[1])
+            container = await engine.inspect(found[1])
         except MeshdError as error:
             raise StartError(f"the engine does not respond at {self.docker.socket}: {error}") from error
-        if own is not None and (own.network_mode != "host" or os.getpid() == 1):
+        if container is not None and (container.network_mode != "host" or os.getpid() == 1):
             raise StartError("the agent needs `network_mode: host` and `pid: host`, as in deploy/compose.yaml")
-        return own
+        return container
 
     async def _joined_agent(self) -> NodeAgent:
         deadline = trio.current_time() + JOIN_TIMEOUT
         while (agent := None if self._program is None else self._program.agent) is None or not agent.node:
             if trio.current_time() > deadline:
-                raise MeshdError(agent.waiting_for() if agent is not None else "the control plane does not run")
+                stopped = "the control plane does not run: start it, in Compose with `docker compose up -d mesh`"
+                raise MeshdError(stopped if agent is None else agent.waiting_for())
             await trio.sleep(POLL_INTERVAL)
         return agent
 

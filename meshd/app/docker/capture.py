@@ -8,7 +8,7 @@ from typing import Final
 
 import attrs
 
-from meshd.app.docker.containers import ContainerWorkload
+from meshd.app.docker.containers import INTERCEPTION_MODE, ContainerWorkload
 from meshd.app.docker.messages import DNS_PORT, PROXY_USER, STATS_PORT
 from meshd.proxy.capture.iptables import PREFIX, CaptureConfig, Rule, Rules, plan
 
@@ -22,7 +22,7 @@ NEIGHBOUR_DISCOVERY: Final = (133, 134, 135, 136)
 
 def has_original_source(workload: ContainerWorkload) -> bool:
     """Whether the application sees the addresses of its callers. A typing error in the label does not end this."""
-    return dict(workload.labels).get("sidecar.istio.io/interceptionMode") != "REDIRECT"
+    return dict(workload.labels).get(INTERCEPTION_MODE) != "REDIRECT"
 
 
 def container_rules(workload: ContainerWorkload, *, has_docker_dns: bool, ipv6: bool) -> Rules:

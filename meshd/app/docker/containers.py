@@ -6,7 +6,7 @@ import math
 import re
 from collections.abc import Iterable, Iterator, Mapping
 from ipaddress import ip_network
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 import attrs
 
@@ -54,7 +54,8 @@ NON_HTTP_PORTS: Final = frozenset(
 )
 """The usual ports of SSH, mail, TLS, databases and brokers."""
 
-PROTOCOLS: Final = ("http", "http2", "grpc", "grpc-web", "https", "tls", "tcp")
+HTTP_PROTOCOLS: Final = ("http", "http2", "grpc", "grpc-web")
+PROTOCOLS: Final = (*HTTP_PROTOCOLS, "https", "tls", "tcp")
 FALSE: Final = frozenset({"false", "no", "n", "off", "0", "disabled"})
 """All other values ask for a sidecar, so that a typing error does not leave a container open."""
 IGNORED_LABELS: Final = ("com.docker.", "org.opencontainers.", "org.label-schema.", "traefik.", "desktop.docker.io/")
@@ -185,7 +186,7 @@ class Bridge:
         """Read an item of ``GET /networks``."""
         ranges = [each for each in (network.get("IPAM") or {}).get("Config") or () if each.get("Subnet")]
         # Docker names the address of the machine only sometimes, and 20.10 may add the length of the prefix.
-        own = (
+        gateways = (
             each.get("Gateway") or str(next(iter(ip_network(each["Subnet"], strict=False).hosts()))) for each in ranges
         )
         others = (address for each in outsiders for address in networks_of(each).get(network["Name"], ()))
@@ -196,8 +197,20 @@ class Bridge:
             interface=options.get("com.docker.network.bridge.name") or f"br-{network['Id'][:12]}",
             labels=network.get("Labels") or {},
             subnets=tuple(each["Subnet"] for each in ranges),
-            outsiders=(*(each.partition("/")[0] for each in own), *sorted(others)),
+            outsiders=(*(each.partition("/")[0] for each in gateways), *sorted(others)),
         )
+
+
+class ServicePort(NamedTuple):
+    """A port of a container. Without a protocol, the sidecar detects it."""
+
+    number: int
+    protocol: str = ""
+
+    @property
+    def may_be_http(self) -> bool:
+        """Whether the gateway may send requests to it."""
+        return self.protocol in HTTP_PROTOCOLS if self.protocol else self.number not in NON_HTTP_PORTS
 
 
 @attrs.frozen(kw_only=True)
@@ -208,8 +221,7 @@ class ContainerWorkload:
     service: str
     service_account: str
     labels: tuple[tuple[str, str], ...] = ()
-    ports: tuple[tuple[int, str], ...] = ()
-    """The ports with their protocols."""
+    ports: tuple[ServicePort, ...] = ()
     finds_ports: bool = True
     """Whether the ports at which the application listens count, too."""
     sites: tuple[str, ...] = ()
@@ -221,24 +233,19 @@ class ContainerWorkload:
         """The full name of its service."""
         return service_host(self.service, self.namespace)
 
-    def with_listening(self, listening: Iterable[int]) -> tuple[tuple[int, str], ...]:
+    def with_listening(self, listening: Iterable[int]) -> tuple[ServicePort, ...]:
         """All ports of the service. The first one gets the requests of ``sites``.
 
         Many images expose no port, or another one than their settings use. But an exposed port stays first while no
         program listens at it, or the gateway could publish a private port during a start.
         """
-        known = {number for number, _ in self.ports} | {*self.excluded_inbound}
+        known = {each.number for each in self.ports} | {*self.excluded_inbound}
         found = set(filter(is_findable, listening)) - known
-        more = ((each, "") for each in sorted(found)) if self.finds_ports else ()
+        more = map(ServicePort, sorted(found)) if self.finds_ports else ()
         ports = [*self.ports, *more]
         if self.sites and self.finds_ports:
-            ports.sort(key=lambda each: each[0] in NON_HTTP_PORTS)
+            ports.sort(key=lambda each: each.number in NON_HTTP_PORTS)
         return tuple(ports[:MAX_CONTAINER_PORTS])
-
-
-def may_be_http(number: int, protocol: str) -> bool:
-    """Whether the gateway may send requests to a port."""
-    return protocol in {"http", "http2", "grpc", "grpc-web"} if protocol else number not in NON_HTTP_PORTS
 
 
 def _published_ports(bindings: Mapping[str, Iterable[Summary] | None]) -> Iterator[int]:
@@ -262,6 +269,11 @@ def networks_of(container: Summary) -> dict[str, tuple[str, ...]]:
     }
 
 
+def dependencies_of(labels: Mapping[str, str]) -> dict[str, str]:
+    """The services in a container's ``depends_on``, each with its condition."""
+    return dict(re.findall(r"(?:^|,)([^:,]+):?([^:,]*)", labels.get(COMPOSE_DEPENDENCIES, "")))
+
+
 def is_labelled(labels: Mapping[str, str]) -> bool:
     """Whether a container asks for a sidecar."""
     return labels.get(INJECT, "false").strip().lower() not in FALSE
@@ -282,14 +294,14 @@ def workload_of(container: Container) -> ContainerWorkload:
     excluded = _port_list(labels, EXCLUDED_INBOUND)
     serves = not container.is_one_off
     ports = labelled_ports(labels[PORTS]) if PORTS in labels else _exposed_ports(container.exposed)
-    if taken := [number for number, _ in ports if number in PROXY_PORTS]:
+    if taken := [each.number for each in ports if each.number in PROXY_PORTS]:
         raise ConfigError(f"its port {taken[0]} is reserved for the sidecar: use a port outside of 15000 to 15090")
     workload = ContainerWorkload(
         namespace=_name(labels, NAMESPACE, container.project or "default"),
         service=service,
         service_account=_name(labels, SERVICE_ACCOUNT, service),
         labels=tuple(sorted(each for each in labels.items() if _is_selectable(*each))),
-        ports=tuple(each for each in ports if each[0] not in excluded) if serves else (),
+        ports=tuple(each for each in ports if each.number not in excluded) if serves else (),
         finds_ports=serves and PORTS not in labels,
         sites=_sites(labels.get(HOST, "")) if serves else (),
         excluded_inbound=excluded,
@@ -328,8 +340,12 @@ def _items(text: str) -> list[str]:
     return text.replace(",", " ").split()
 
 
+def _is_port(text: str) -> bool:
+    return re.fullmatch(r"[0-9]{1,5}", text) is not None and 0 < int(text) < 65536
+
+
 def _port(text: str, label: str) -> int:
-    if not re.fullmatch(r"[0-9]{1,5}", text) or not 0 < int(text) < 65536:
+    if not _is_port(text):
         raise ConfigError(f"{label}: {text[:40]!r} is not a port: write numbers from 1 to 65535, with commas")
     return int(text)
 
@@ -338,7 +354,7 @@ def _port_list(labels: Mapping[str, str], label: str) -> tuple[int, ...]:
     return tuple(sorted({_port(each, label) for each in _items(labels.get(label, ""))}))
 
 
-def labelled_ports(text: str) -> tuple[tuple[int, str], ...]:
+def labelled_ports(text: str) -> tuple[ServicePort, ...]:
     """The ports and protocols in the label for ports."""
     ports: dict[int, str] = {}
     for item in _items(text):
@@ -348,12 +364,13 @@ def labelled_ports(text: str) -> tuple[tuple[int, str], ...]:
         ports[_port(number, PORTS)] = protocol
     if len(ports) > MAX_CONTAINER_PORTS:
         raise ConfigError(f"{PORTS}: {len(ports)} ports are too many: use at most {MAX_CONTAINER_PORTS}")
-    return tuple(ports.items())
+    return tuple(ServicePort(number, protocol) for number, protocol in ports.items())
 
 
-def _exposed_ports(exposed: Iterable[str]) -> tuple[tuple[int, str], ...]:
+def _exposed_ports(exposed: Iterable[str]) -> tuple[ServicePort, ...]:
     numbers = (each.removesuffix("/tcp") for each in exposed)
-    return tuple((each, "") for each in sorted(int(each) for each in numbers if each.isdigit()))
+    # The engine accepts numbers that are no ports, such as 0.
+    return tuple(sorted(ServicePort(int(each)) for each in numbers if _is_port(each)))
 
 
 def _sites(text: str) -> tuple[str, ...]:
@@ -365,15 +382,15 @@ def _sites(text: str) -> tuple[str, ...]:
     return tuple(_items(text))
 
 
-def is_owner(project: str, agent_projects: Iterable[str], own_project: str | None) -> bool:
+def is_owner(project: str, agent_projects: Iterable[str], agent_project: str | None) -> bool:
     """Whether this agent serves the containers of a project, if several Compose projects have an agent.
 
     Args:
         project: The project of a container, or "".
         agent_projects: The projects with an agent, the oldest first. The oldest agent also serves all other containers.
-        own_project: The project of this agent; None if it does not run in a container.
+        agent_project: The project of this agent; None if it does not run in a container.
     """
     projects = list(agent_projects)
     if project in projects:
-        return project == own_project
-    return own_project is None or not projects or projects[0] == own_project
+        return project == agent_project
+    return agent_project is None or not projects or projects[0] == agent_project

@@ -30,7 +30,7 @@ BINDING_OPTION: Final = "com.docker.network.bridge.host_binding_ipv4"
 """With this default for networks, an engine publishes ports at one address only."""
 
 
-def _own_network(name: str) -> str:
+def _public_network(name: str) -> str:
     """Docker publishes ports in the network with the first name. It must be the same while others come and go."""
     return f"0-{name}"
 
@@ -46,7 +46,7 @@ async def remove_gateway(engine: DockerEngine, name: str) -> None:
     if (present := await engine.inspect(name)) is not None and OWNER in present.labels:
         await engine.remove(present.id)
     with suppress(MeshdError):
-        await engine.attempt("DELETE", f"/networks/{quote(_own_network(name))}")
+        await engine.attempt("DELETE", f"/networks/{quote(_public_network(name))}")
 
 
 @attrs.define(eq=False)
@@ -89,7 +89,7 @@ class DockerGateway:
         """Keep the gateway running while it is needed. Cancellation: the gateway continues."""
         backoff = RestartBackoff()
         while True:
-            began, self._changed = trio.current_time(), trio.Event()
+            started, self._changed = trio.current_time(), trio.Event()
             try:
                 if self._networks is None:
                     await remove_gateway(self.context.engine, self.name)
@@ -104,13 +104,13 @@ class DockerGateway:
                     self._ipv6_sockets.pop().sock.close()
             self._container = None
             self.on_change()
-            await trio.sleep(min(backoff.record_exit(trio.current_time() - began), MAX_RETRY_DELAY))
+            await trio.sleep(min(backoff.record_exit(trio.current_time() - started), MAX_RETRY_DELAY))
 
     async def _start(self) -> Container:
         engine, settings = self.context.engine, self.settings
-        path = f"/networks/{quote(_own_network(self.name))}"
+        path = f"/networks/{quote(_public_network(self.name))}"
         if await engine.attempt("GET", path) is None:
-            await engine.request("POST", "/networks/create", {"Name": _own_network(self.name)})
+            await engine.request("POST", "/networks/create", {"Name": _public_network(self.name)})
         host = published_host(await engine.request("GET", path))
         ports = dict(zip(GATEWAY_PORTS.values(), (settings.http_port, settings.https_port), strict=True))
         ipv6_ports = ports if is_wildcard_host(host) else {}
@@ -128,11 +128,11 @@ class DockerGateway:
             service_account=NAME,
             labels=(("istio", "ingressgateway"),),
         )
-        bindings = {f"{own}/tcp": [{"HostIp": host, "HostPort": str(public)}] for own, public in ports.items()}
+        bindings = {f"{port}/tcp": [{"HostIp": host, "HostPort": str(public)}] for port, public in ports.items()}
         additions = {
             "Labels": {OWNER: owner, AGENT_LABEL: self.agent},
             "ExposedPorts": {each: {} for each in bindings},
-            "HostConfig": {"NetworkMode": _own_network(self.name), "PortBindings": bindings},
+            "HostConfig": {"NetworkMode": _public_network(self.name), "PortBindings": bindings},
         }
         identifier = await proxies.create_proxy(self.context, self.name, plan, additions)
         await engine.request("POST", f"/containers/{identifier}/start")
@@ -147,10 +147,10 @@ class DockerGateway:
                 self._ipv6_sockets.append(bind_ipv6(public_port, gateway_port))
             except OSError as error:
                 if error.errno != errno.EAFNOSUPPORT:
-                    fix = "give the agent NET_BIND_SERVICE" if error.errno == errno.EACCES else "free the port"
+                    hint = "give the agent NET_BIND_SERVICE" if error.errno == errno.EACCES else "free the port"
                     problem = (
                         f"the gateway has no IPv6 at port {public_port} ({error.strerror}): "
-                        f"{fix}, and run `docker stop {self.name}`"
+                        f"{hint}, and run `docker stop {self.name}`"
                     )
         return problem
 
@@ -188,7 +188,7 @@ class DockerGateway:
 
     async def _connect(self, identifier: str, wanted: frozenset[str]) -> None:
         """The gateway is only in the networks that it needs. Docker cannot remove a network that it still uses."""
-        present = set((await self._inspect(identifier)).networks) - {_own_network(self.name)}
+        present = set((await self._inspect(identifier)).networks) - {_public_network(self.name)}
         # A network with IPv6 would otherwise take over the published ports. Docker before 28 ignores the priority.
         body = {"Container": identifier, "EndpointConfig": {"GwPriority": -1}}
         for action, names in (("connect", wanted - present), ("disconnect", present - wanted)):

@@ -10,9 +10,10 @@ import json
 import os
 import re
 import socket
+import stat
 import struct
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import contextmanager, suppress
+from contextlib import ExitStack, contextmanager, suppress
 from itertools import islice, takewhile
 from pathlib import Path
 from typing import Final
@@ -27,6 +28,7 @@ from meshd.app.docker.plan import Interface
 from meshd.app.docker.rules import is_plain_name
 from meshd.errors import StartError
 from meshd.proxy.capture.iptables import SavedRules, parse, render_rule_replacement
+from meshd.text import printable
 
 PROCESSES: Final = Path("/proc")
 BRIDGE_SETTINGS: Final = Path("/proc/sys/net/bridge")
@@ -46,9 +48,13 @@ _FLUSH_CONNTRACK: Final = b"".join(
         struct.pack("=HH", 8, _CTA_MARK_MASK) + CAPTURED_MARK.to_bytes(4),
     )
 )
-"""Deletes the connections without the mark. Source: ``linux/netfilter/nfnetlink_conntrack.h``."""
+"""Deletes the connections without the mark."""
+_TERMINAL_MAJOR: Final = 136
+"""The device number of ``/dev/pts/*``."""
 _LISTEN: Final = "0A"
 """The state of a listening socket in ``/proc/net/tcp``."""
+_LOOPBACK: Final = re.compile(r"0{24}01000000|(0{16}FFFF0000)?.{6}7F")
+"""``::1`` and ``127.0.0.0/8`` in that file, also mapped to IPv6."""
 
 
 @attrs.frozen
@@ -147,6 +153,20 @@ def is_running(container: Container) -> bool:
     return container.id in control_groups(container.pid)
 
 
+def write_stderr(container: Container, problem: str) -> None:
+    """Show a problem in the output of a container, where the user of ``docker compose run`` or ``logs`` looks first."""
+    with suppress(OSError), ExitStack() as files:
+        # The container chooses this file, so the agent examines it before it opens it with its greater rights.
+        found = os.open(PROCESSES / str(container.pid) / "fd/2", os.O_PATH)
+        files.callback(os.close, found)
+        status = os.fstat(found)
+        is_terminal = stat.S_ISCHR(status.st_mode) and os.major(status.st_rdev) == _TERMINAL_MAJOR
+        if is_running(container) and (is_terminal or stat.S_ISFIFO(status.st_mode)):
+            stderr = os.open(PROCESSES / f"self/fd/{found}", os.O_WRONLY | os.O_NONBLOCK | os.O_NOCTTY)
+            files.callback(os.close, stderr)
+            os.write(stderr, f"meshd: {printable(problem)}\n".encode())
+
+
 def machine_path(path: str) -> Path:
     """The path at which the agent finds a file of the machine, also from a container."""
     root = PROCESSES / "1/root"
@@ -170,16 +190,16 @@ def inside(container: Container) -> Iterator[None]:
         OSError: the container has ended, or the agent lacks a right.
     """
     with (
-        (PROCESSES / "thread-self/ns/net").open("rb") as own,
+        (PROCESSES / "thread-self/ns/net").open("rb") as original,
         (PROCESSES / str(container.pid) / "ns/net").open("rb") as other,
     ):
-        if not is_running(container) or os.path.sameopenfile(own.fileno(), other.fileno()):
+        if not is_running(container) or os.path.sameopenfile(original.fileno(), other.fileno()):
             raise OSError(errno.ESRCH, "the agent does not see its process, or it has no network of its own")
         enter_network(other.fileno())
         try:
             yield
         finally:
-            enter_network(own.fileno())
+            enter_network(original.fileno())
 
 
 def outer_interfaces() -> dict[str, int]:
@@ -239,8 +259,6 @@ def listening_ports(container: Container) -> frozenset[int]:
             # The listening sockets come first.
             for row in takewhile(lambda row: row[3] == _LISTEN, map(str.split, islice(lines, 1, None))):
                 host, _, port = row[1].partition(":")
-                if not (
-                    host == "0" * 24 + "01000000" or (host.endswith("7F") and host[:-8] in {"", "0" * 16 + "FFFF0000"})
-                ):
+                if not _LOOPBACK.fullmatch(host):
                     ports.add(int(port, 16))
     return frozenset(ports)

@@ -2,10 +2,13 @@
 
 Docker's name server is inside the container, so no rule of the machine can hold a query to it. It would deny the names
 that only the mesh knows. But every resolver reads ``/etc/resolv.conf`` first, and Docker mounts this file from a
-directory that exists before the start. The agent watches that directory with fanotify(7), and delays the ``open``.
+directory that exists before the start. The agent watches the file with fanotify(7), and delays the ``open``.
 
 This also helps after the capture: a resolver gives up on a query after some seconds, but not on a file. If the agent
 ends, the kernel lets all programs continue.
+
+The kernel has no time limit for an agent that hangs, so the engine must never wait for it. A container opens the file
+through a separate mount, and the kernel ignores all accesses through the mount of the machine.
 """
 
 from __future__ import annotations
@@ -29,8 +32,9 @@ MAX_WAITING_LOOKUPS: Final = 256
 """Each one needs a file descriptor of the agent. Further ones do not wait."""
 # Source: linux/fanotify.h.
 _CLOEXEC, _NONBLOCK, _CLASS_CONTENT = 1, 2, 4
-_MARK_ADD, _MARK_REMOVE = 1, 2
-_OPEN_PERM, _EVENT_ON_CHILD = 0x10000, 0x8000000
+_MARK_ADD, _MARK_REMOVE, _MARK_MOUNT, _MARK_IGNORED_MASK, _MARK_IGNORED_SURV_MODIFY = 1, 2, 0x10, 0x20, 0x40
+_IGNORE_MOUNT: Final = _MARK_ADD | _MARK_MOUNT | _MARK_IGNORED_MASK | _MARK_IGNORED_SURV_MODIFY
+_OPEN_PERM: Final = 0x10000
 _ALLOW: Final = 1
 _EVENT: Final = struct.Struct("=16xii")
 """The file descriptor and the process."""
@@ -59,33 +63,31 @@ class LookupGate:
 
     def hold(self, identifier: str) -> None:
         """Let the lookups of a container wait, also those of its next start."""
-        if identifier not in self._held and self._mark(_MARK_ADD, identifier):
+        if identifier in self._held or not self.works:
+            return
+        path = self._path_of(identifier)
+        # Before the first start, the file is missing. The engine writes into an existing one, and keeps its mode.
+        with suppress(OSError):
+            path.touch(exist_ok=False)
+            path.chmod(0o644)
+        if self._mark(_IGNORE_MOUNT, path) and self._mark(_MARK_ADD, path):
             self._held[identifier] = trio.Event()
-
-    def narrow(self, identifier: str) -> None:
-        """Watch only ``resolv.conf`` of a container that has started.
-
-        The engine saves the container's state in the same directory. `docker compose pause` would wait for the agent
-        that it has just paused.
-        """
-        if identifier in self._held and self._mark(_MARK_ADD, f"{identifier}/resolv.conf"):
-            self._mark(_MARK_REMOVE, identifier)
 
     def release(self, identifier: str) -> None:
         """Let the lookups of a container continue."""
         if (released := self._held.pop(identifier, None)) is not None:
-            self._mark(_MARK_REMOVE, identifier)
-            self._mark(_MARK_REMOVE, f"{identifier}/resolv.conf")
+            self._mark(_MARK_REMOVE, self._path_of(identifier))
             released.set()
 
-    def _mark(self, action: int, path: str) -> bool:
-        if self._group < 0 or self.directory is None:
-            return False
-        events = ctypes.c_uint64(_OPEN_PERM | _EVENT_ON_CHILD)
-        return not ctypes.CDLL(None).fanotify_mark(self._group, action, events, -1, bytes(self.directory / path))
+    def _path_of(self, identifier: str) -> Path:
+        assert self.directory is not None
+        return self.directory / identifier / "resolv.conf"
+
+    def _mark(self, flags: int, path: Path) -> bool:
+        return not ctypes.CDLL(None).fanotify_mark(self._group, flags, ctypes.c_uint64(_OPEN_PERM), -1, bytes(path))
 
     async def run(self, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
-        """Respond to the kernel until cancelled. The engine waits for a response, too, when it opens such a file."""
+        """Respond to the kernel until cancelled."""
         self._group = ctypes.CDLL(None).fanotify_init(_CLOEXEC | _NONBLOCK | _CLASS_CONTENT, os.O_RDONLY | os.O_CLOEXEC)
         task_status.started()
         if self._group < 0:
@@ -97,7 +99,7 @@ class LookupGate:
                     await trio.lowlevel.wait_readable(self._group)
                     with suppress(OSError):
                         file, process = _EVENT.unpack(os.read(self._group, _EVENT.size))
-                        identifier = self._find_held(file, process)
+                        identifier = self._find_held(process)
                         if identifier and len(nursery.child_tasks) < MAX_WAITING_LOOKUPS:
                             nursery.start_soon(self._delay, file, identifier, self._held[identifier])
                         else:
@@ -107,13 +109,10 @@ class LookupGate:
             self._group = -1
             self._held.clear()
 
-    def _find_held(self, file: int, process: int) -> str:
-        """The container whose lookup this is, or "". Its sidecar and the engine open the same file."""
-        with suppress(OSError):
-            if (kernel.PROCESSES / "self/fd" / str(file)).readlink().name == "resolv.conf":
-                groups = kernel.control_groups(process)
-                return next((each for each in self._held if each in groups), "")
-        return ""
+    def _find_held(self, process: int) -> str:
+        """The container whose lookup this is, or "". Its sidecar opens the same file."""
+        groups = kernel.control_groups(process)
+        return next((each for each in self._held if each in groups), "")
 
     async def _delay(self, file: int, identifier: str, released: trio.Event) -> None:
         try:

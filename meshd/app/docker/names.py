@@ -41,7 +41,7 @@ class ContainerNames:
 
 
 def container_addresses(
-    config: CompiledSnapshot, peers: Sequence[Peer], own_address: str, is_local: Callable[[Address], bool]
+    config: CompiledSnapshot, peers: Sequence[Peer], caller_address: str, is_local: Callable[[Address], bool]
 ) -> tuple[str, ...]:
     """The addresses for the name of the service of ``peers``; () if it needs its virtual address.
 
@@ -59,10 +59,10 @@ def container_addresses(
         return ()
     running = [each for each in named if not each.is_stopping] or named
     ready = [each for each in running if any(registered_address(each, port) in endpoints for port in each.ports)]
-    own = [each for each in named if own_address in each.addresses]
+    caller = [each for each in named if caller_address in each.addresses]
     # Monitoring must still find these containers. Other clients get a refusal, and try the next address.
     closed = [each for each in running if each.has_closed_ports]
-    return tuple(dict.fromkeys(each.addresses[0] for each in (*(ready or running), *closed, *own)))
+    return tuple(dict.fromkeys(each.addresses[0] for each in (*(ready or running), *closed, *caller)))
 
 
 def has_destination(

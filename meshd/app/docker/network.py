@@ -13,7 +13,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import suppress
 from ipaddress import IPv4Network, IPv6Network, ip_address, ip_network
 from typing import Final
@@ -129,13 +129,11 @@ class PeerConnections:
 class PreparingListener:
     """A ``Listener`` for the connections of several sockets. Each connection is prepared in its own task."""
 
-    def __init__(
-        self, sources: Sequence[tuple[SocketListener[SocketConnection], Prepare]], nursery: trio.Nursery
-    ) -> None:
-        self.address = sources[0][0].address
-        self._listeners = [listener for listener, _ in sources]
+    def __init__(self, sources: Mapping[SocketListener[SocketConnection], Prepare], nursery: trio.Nursery) -> None:
+        self._listeners = list(sources)
+        self.address = self._listeners[0].address
         self._sender, self._receiver = trio.open_memory_channel[SocketConnection](0)
-        for listener, prepare in sources:
+        for listener, prepare in sources.items():
             nursery.start_soon(self._accept_from, listener, prepare, nursery)
 
     async def accept(self) -> Connection:
@@ -149,13 +147,13 @@ class PreparingListener:
     async def _accept_from(
         self, listener: SocketListener[SocketConnection], prepare: Prepare, nursery: trio.Nursery
     ) -> None:
-        room = trio.Semaphore(MAX_WAITING_CONNECTIONS)
+        slots = trio.Semaphore(MAX_WAITING_CONNECTIONS)
         with suppress(trio.ClosedResourceError):
             while True:
-                await room.acquire()
-                nursery.start_soon(self._deliver, await listener.accept(), prepare, room)
+                await slots.acquire()
+                nursery.start_soon(self._deliver, await listener.accept(), prepare, slots)
 
-    async def _deliver(self, connection: SocketConnection, prepare: Prepare, room: trio.Semaphore) -> None:
+    async def _deliver(self, connection: SocketConnection, prepare: Prepare, slots: trio.Semaphore) -> None:
         delivered = False
         try:
             with suppress(ConnectionLost, trio.BrokenResourceError):
@@ -163,7 +161,7 @@ class PreparingListener:
                     await self._sender.send(connection)
                     delivered = True
         finally:
-            room.release()
+            slots.release()
             if not delivered:
                 connection.close()
 
@@ -254,18 +252,18 @@ class ContainerNetwork:
     def listen(self, address: Address, *, backlog: int = 1024) -> Listener:
         listener = self.network.listen(address, backlog=backlog)
         if address.port == OUTBOUND_PORT:
-            return PreparingListener([(listener, self._prepare_outbound)], self.nursery)
+            return PreparingListener({listener: self._prepare_outbound}, self.nursery)
         if address.port == INBOUND_PORT and self.tunnels:
-            tunnels = [(self.network.listen(each), self._prepare_tunnel) for each in self.tunnels]
-            return PreparingListener([(listener, _accept), *tunnels], self.nursery)
+            tunnels = {self.network.listen(each): self._prepare_tunnel for each in self.tunnels}
+            return PreparingListener({listener: accept_unchanged, **tunnels}, self.nursery)
         return listener
 
     async def _prepare_outbound(self, connection: SocketConnection) -> bool:
         wanted = connection.original_destination()
         if wanted is None:
             return True
-        began = trio.current_time()
-        while (limit := self._wait_limit(wanted)) > trio.current_time() - began:  # noqa: ASYNC110 - two sources
+        started = trio.current_time()
+        while (limit := self._wait_limit(wanted)) > trio.current_time() - started:  # noqa: ASYNC110 - two sources
             await trio.sleep(POLL_INTERVAL)
         if (peer := self._peers.by_address.get(wanted.host)) is not None:
             if limit:
@@ -336,7 +334,8 @@ class ContainerNetwork:
         return False
 
 
-async def _accept(_connection: SocketConnection) -> bool:
+async def accept_unchanged(_connection: SocketConnection) -> bool:
+    """A ``Prepare`` that keeps the destination."""
     return True
 
 

@@ -164,7 +164,7 @@ def make_plan(state: EngineState) -> Plan:
     outsiders = [each for each in state.summaries if each["Id"] not in inside]
     found = {each["Name"]: Bridge.of(each, outsiders) for each in state.networks if each["Driver"] == "bridge"}
     bridges = {name: each for name, each in found.items() if rules.is_plain_name(each.interface)}
-    own = {name: each for name, each in bridges.items() if state.is_responsible(each.labels)}
+    managed = {name: each for name, each in bridges.items() if state.is_responsible(each.labels)}
     return Plan(
         members=members,
         sidecars=sidecars,
@@ -172,7 +172,7 @@ def make_plan(state: EngineState) -> Plan:
         undecided=undecided,
         needs_gateway=any(each["Labels"].get(HOST) for each in state.candidates),
         bridges=bridges,
-        opened=frozenset(name for name, each in own.items() if OPENED_BY_AGENT in each.labels),
+        opened=frozenset(name for name, each in managed.items() if OPENED_BY_AGENT in each.labels),
         agents=frozenset(map(rules.chain_of, (None, state.project, *state.agents))),
     )
 

@@ -9,7 +9,6 @@ import attrs
 
 from meshd.app.docker import containers
 from meshd.app.docker.containers import (
-    COMPOSE_DEPENDENCIES,
     COMPOSE_PROJECT,
     COMPOSE_SERVICE,
     EXCLUDED_INBOUND,
@@ -26,14 +25,13 @@ from meshd.app.docker.containers import (
 )
 from meshd.app.docker.plan import EngineState, Failure, Plan
 from meshd.app.docker.rules import NftFeatures
-from meshd.text import similar_names
+from meshd.text import first_names, similar_names
 
 MESH_PREFIXES: Final = ("meshd.dev/", "sidecar.istio.io/", "traffic.sidecar.istio.io/", "proxy.istio.io/")
 KUBERNETES_LABELS: Final = frozenset({"istio-injection", "istio.io/dataplane-mode"})
 """They add a workload to the mesh only in Kubernetes."""
 READY_SERVICE: Final = "mesh-ready"
 """The service of ``deploy/compose.yaml`` that waits for the agent."""
-MAX_LISTED_NAMES: Final = 3
 
 
 @attrs.frozen(kw_only=True)
@@ -74,7 +72,7 @@ def describe_failure(failure: Failure, plan: Plan) -> str:
     return f"{failure.container.name}: {effect}{others}: {failure.reason}"
 
 
-def _bridge_remedy(plan: Plan, machine: MachineState) -> str:
+def _bridge_hint(plan: Plan, machine: MachineState) -> str:
     """How iptables gets to see the packets between members; "" if it sees them."""
     if machine.filters_ipv4 and (machine.filters_ipv6 or not any(each.has_ipv6 for each in plan.members.values())):
         return ""
@@ -84,14 +82,14 @@ def _bridge_remedy(plan: Plan, machine: MachineState) -> str:
 
 def find_machine_errors(plan: Plan, machine: MachineState) -> Iterator[str]:
     """Why the rules do not work although the agent runs."""
-    if machine.features is None and (remedy := _bridge_remedy(plan, machine)):
-        yield f"new containers are open for a moment: install nftables, or {remedy}"
+    if machine.features is None and (hint := _bridge_hint(plan, machine)):
+        yield f"new containers are open for a moment: install nftables, or {hint}"
     if machine.features is None and machine.docker_uses_nftables and plan.opened:
         yield "networks stay closed, because the agent cannot use nftables: install it, or set MESHD_OPEN_NETWORK=true"
 
 
 def find_gaps(state: EngineState, plan: Plan, machine: MachineState) -> Iterator[str]:
-    """The times at which callers can reach a member past its sidecar, each with its remedy."""
+    """The times at which callers can reach a member past its sidecar, each with a hint."""
     if machine.features is None:
         yield "a container that starts during a reload of the firewall is open: install nftables, with its bridge family"
     elif not machine.features.has_owners:
@@ -112,9 +110,8 @@ def _may_start_first(container: Container, state: EngineState) -> bool:
         return False
     labels = (each["Labels"] for each in state.summaries if each["Labels"].get(ROLE) == "agent")
     agents = (each.get(COMPOSE_SERVICE) for each in labels if each.get(COMPOSE_PROJECT) == container.project)
-    dependencies = f",{container.labels.get(COMPOSE_DEPENDENCIES, '')}"
-    waits = f",{READY_SERVICE}:" in dependencies or any(f",{each}:service_healthy" in dependencies for each in agents)
-    return not waits
+    conditions = containers.dependencies_of(container.labels)
+    return READY_SERVICE not in conditions and all(conditions.get(each) != "service_healthy" for each in agents)
 
 
 def _find_early_gaps(early: list[Container], plan: Plan, machine: MachineState) -> Iterator[str]:
@@ -124,30 +121,29 @@ def _find_early_gaps(early: list[Container], plan: Plan, machine: MachineState) 
         if not inside:
             continue
         if name == "bridge":
-            remedy = "use the network of the project, or the agent of the Debian package"
+            hint = "use the network of the project, or the agent of the Debian package"
         elif not bridge.is_closed:
-            remedy = (
+            hint = (
                 f'declare it with the option {containers.ICC_OPTION}: "false" and the label {OPENED_BY_AGENT}, '
                 "as meshd's file does for `default`; then run `docker compose down` and `up`"
             )
         elif not machine.docker_filters_ipv6 and any(":" in each for each in bridge.subnets):
-            remedy = 'set "ip6tables": true in daemon.json'
+            hint = 'set "ip6tables": true in daemon.json'
         else:
-            remedy = _bridge_remedy(plan, machine)
-        if remedy:
-            yield f"{_list_names(inside)}: the network {name} is open {when}: {remedy}"
+            hint = _bridge_hint(plan, machine)
+        if hint:
+            yield f"{_list_names(inside)}: the network {name} is open {when}: {hint}"
     if restarting := [each for each in early if each.starts_at_boot]:
-        remedy = "use the agent of the Debian package, which starts before Docker"
-        yield f"{_list_names(restarting)}: calls to the outside and from the machine bypass the mesh {when}: {remedy}"
+        hint = "use the agent of the Debian package, which starts before Docker"
+        yield f"{_list_names(restarting)}: calls to the outside and from the machine bypass the mesh {when}: {hint}"
     for container in early:
         if ports := sorted(set(container.published) - set(plan.sidecars[container.id].excluded_inbound)):
-            remedy = f"use {HOST} instead, or the agent of the Debian package"
-            yield f"{container.name}: its published port {ports[0]} is open {when}: {remedy}"
+            hint = f"use {HOST} instead, or the agent of the Debian package"
+            yield f"{container.name}: its published port {ports[0]} is open {when}: {hint}"
 
 
 def _list_names(members: Iterable[Container]) -> str:
-    names = sorted(each.name for each in members)
-    return ", ".join(names[:MAX_LISTED_NAMES]) + (" and others" if len(names) > MAX_LISTED_NAMES else "")
+    return first_names(sorted(each.name for each in members))
 
 
 def find_unused_labels(state: EngineState, plan: Plan) -> Iterator[str]:
@@ -157,11 +153,11 @@ def find_unused_labels(state: EngineState, plan: Plan) -> Iterator[str]:
         if summary["State"] == "running" and ROLE not in labels and state.is_responsible(labels):
             is_shared = member is not None and shares_sidecar(member, plan)
             for label in sorted(labels):
-                if reason := _why_unused(label, labels, is_shared=is_shared):
+                if reason := _unused_reason(label, labels, is_shared=is_shared):
                     yield f"{name_of(summary)}: the label {label[:80]} has no effect: {reason}"
 
 
-def _why_unused(label: str, labels: Mapping[str, str], *, is_shared: bool) -> str:
+def _unused_reason(label: str, labels: Mapping[str, str], *, is_shared: bool) -> str:
     if label == INJECT:
         return ""
     if label in KNOWN_LABELS or label in KUBERNETES_LABELS:
@@ -180,27 +176,25 @@ def find_port_problems(container: Container, workload: ContainerWorkload) -> Ite
     """The ports that do not work as the image or the labels say."""
     if closed := containers.closed_ports(container, workload):
         yield f"{', '.join(closed)} is closed, because it is not TCP: add it to {EXCLUDED_INBOUND}"
-    for number, _ in containers.labelled_ports(container.labels.get(PORTS, "")):
-        if number in workload.excluded_inbound:
-            yield f"port {number} bypasses the mesh: remove it from {PORTS} or from {EXCLUDED_INBOUND}"
+    for port in containers.labelled_ports(container.labels.get(PORTS, "")):
+        if port.number in workload.excluded_inbound:
+            yield f"port {port.number} bypasses the mesh: remove it from {PORTS} or from {EXCLUDED_INBOUND}"
 
 
 def find_site_problem(workload: ContainerWorkload, known: Collection[int], listening: Collection[int]) -> str:
     """Why the published hosts of a container that has started may lead to the wrong port, or ""."""
     if not workload.sites:
         return ""
-    remedy = f"name the port for HTTP first in the label {PORTS}, as in 3000/http"
+    hint = f"name the port for HTTP first in the label {PORTS}, as in 3000/http"
     ports = workload.with_listening(known)
     if not ports:
-        return f"{HOST} finds no port that other containers can reach: {remedy}"
-    chosen = ports[0][0]
-    others = [
-        number for number, protocol in ports[1:] if number in listening and containers.may_be_http(number, protocol)
-    ]
-    if not containers.may_be_http(*ports[0]):
-        return f"{HOST} leads to port {chosen}, which is not for HTTP: {remedy}"
+        return f"{HOST} finds no port that other containers can reach: {hint}"
+    chosen = ports[0].number
+    others = [each.number for each in ports[1:] if each.number in listening and each.may_be_http]
+    if not ports[0].may_be_http:
+        return f"{HOST} leads to port {chosen}, which is not for HTTP: {hint}"
     if chosen not in listening:
-        return f"{HOST} leads to port {chosen}, at which no program listens: {remedy}"
+        return f"{HOST} leads to port {chosen}, at which no program listens: {hint}"
     if others and workload.finds_ports and chosen != containers.HTTP_PORT:
-        return f"{HOST} leads to port {chosen}, but the container also listens at {others[0]}: {remedy}"
+        return f"{HOST} leads to port {chosen}, but the container also listens at {others[0]}: {hint}"
     return ""

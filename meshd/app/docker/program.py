@@ -10,7 +10,7 @@ import socket
 import sys
 from contextlib import closing, suppress
 from pathlib import Path
-from typing import Final
+from typing import Final, NamedTuple
 
 import attrs
 import trio
@@ -146,19 +146,24 @@ def _is_tunnel(address: Address) -> bool:
     return address.port == messages.TUNNEL_PORT or address.port not in messages.PROXY_PORTS
 
 
-async def _connect(own_address: str) -> tuple[Channel, tuple[BoundSocket, ...]]:
+class _AgentConnection(NamedTuple):
+    channel: Channel
+    sockets: tuple[BoundSocket, ...]
+
+
+async def _connect(container_address: str) -> _AgentConnection:
     """Wait for the agent.
 
     Raises:
-        ConnectionLost: the container has lost ``own_address``, so it has ended while no agent was running.
+        ConnectionLost: the container has lost ``container_address``, so it has ended while no agent was running.
     """
-    while not own_address or _has_address(own_address):
+    while not container_address or _has_address(container_address):
         sock = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM | socket.SOCK_NONBLOCK)
         is_connected = sock.connect_ex(messages.AGENT_SOCKET) == 0
         channel = Channel(sock, max_size=MAX_STATE_SIZE)
         if is_connected and channel.peer_user == 0:
             with suppress(ConnectionLost):
-                return channel, await receive_sockets(channel)
+                return _AgentConnection(channel, await receive_sockets(channel))
         channel.close()
         await trio.sleep(RECONNECT_INTERVAL)
     raise ConnectionLost("the container has ended")
@@ -211,7 +216,7 @@ def _gateway(plan: ProxyPlan) -> Proxy:
         control=ControlAccess(plan.control, plan.token, plan.trust_bundle),
         workload=_workload(plan),
         state=STATE,
-        ports=tuple(PortMap(port, Address("", own)) for port, own in messages.GATEWAY_PORTS.items()),
+        ports=tuple(PortMap(port, Address("", inner)) for port, inner in messages.GATEWAY_PORTS.items()),
     )
     return Proxy(settings, GatewayRole(settings))
 

@@ -1,20 +1,14 @@
-"""Finds mistakes in the way a Compose project uses ``deploy/compose.yaml``. Pure."""
+"""Finds problems in the way a Compose project uses ``deploy/compose.yaml``. Pure."""
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator
 from typing import Final
 
-from meshd.app.docker.containers import (
-    COMPOSE_DEPENDENCIES,
-    COMPOSE_PROJECT,
-    COMPOSE_SERVICE,
-    ROLE,
-    Summary,
-    is_labelled,
-)
+from meshd.app.docker.containers import COMPOSE_PROJECT, COMPOSE_SERVICE, ROLE, Summary, dependencies_of, is_labelled
 from meshd.app.docker.plan import EngineState
-from meshd.app.docker.problems import MAX_LISTED_NAMES, READY_SERVICE
+from meshd.app.docker.problems import READY_SERVICE
+from meshd.text import first_names
 
 COMPOSE_DIRECTORY: Final = "com.docker.compose.project.working_dir"
 DEPENDENCY: Final = f"`depends_on: [{READY_SERVICE}]`"
@@ -44,16 +38,13 @@ def find_missing_dependencies(state: EngineState) -> Iterator[str]:
     services = {each[COMPOSE_SERVICE] for each in members}
     # A labelled dependency starts the mesh, or is in the warning itself.
     starters = {READY_SERVICE, *services, *(each[COMPOSE_SERVICE] for each in labels if each.get(ROLE) == "control")}
-    if missing := sorted(services - {each[COMPOSE_SERVICE] for each in members if starters & _dependencies(each)}):
+    with_mesh = {each[COMPOSE_SERVICE] for each in members if starters & dependencies_of(each).keys()}
+    if missing := sorted(services - with_mesh):
         yield (
-            f"{', '.join(missing[:MAX_LISTED_NAMES])}: `docker compose run` and `up {missing[0]}` do not start the mesh: "
+            f"{first_names(missing)}: `docker compose run` and `up {missing[0]}` do not start the mesh: "
             f"add {DEPENDENCY} to each labelled service, and create it without --no-deps"
         )
 
 
 def _summaries_of_project(state: EngineState) -> list[Summary]:
     return [each for each in state.summaries if state.project and each["Labels"].get(COMPOSE_PROJECT) == state.project]
-
-
-def _dependencies(labels: Mapping[str, str]) -> set[str]:
-    return {each.partition(":")[0] for each in labels.get(COMPOSE_DEPENDENCIES, "").split(",")}

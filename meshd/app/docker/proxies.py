@@ -171,8 +171,22 @@ class ProxyLink:
     sockets: Sequence[BoundSocket] = ()
     """The sockets for a new sidecar."""
     forwards_ports: bool = attrs.field(default=False, init=False)
+    _ready_channel: Channel | None = attrs.field(default=None, init=False)
     _state: ContainerState | None = attrs.field(default=None, init=False)
     _changed: trio.Event = attrs.field(factory=trio.Event, init=False)
+
+    @property
+    def is_serving(self) -> bool:
+        """Whether a proxy is connected and ready."""
+        return self._ready_channel is not None
+
+    def close_waiting(self) -> None:
+        """Close the connections that wait for a sidecar in the kernel."""
+        for each in self.sockets:
+            # The socket has no further connection, or is that for DNS.
+            with suppress(OSError):
+                for _ in range(BACKLOG):
+                    each.sock.accept()[0].close()
 
     def publish(self, state: ContainerState) -> None:
         """Send a state to the proxy, now or when it connects."""
@@ -188,28 +202,33 @@ class ProxyLink:
             OSError: the sockets cannot be bound.
         """
         with ExitStack() as sockets:
-            own, *controls = await trio.to_thread.run_sync(self._bind, container, sockets)
+            state_listener, *controls = await trio.to_thread.run_sync(self._bind, container, sockets)
             # A connection handles its own errors.
             async with trio.open_nursery() as nursery:
-                nursery.start_soon(_serve_socket, own, self._send_states)
+                nursery.start_soon(_serve_socket, state_listener, self._send_states)
                 for index, listener in enumerate(controls):
                     nursery.start_soon(_serve_socket, listener, partial(self._relay, index))
                 task_status.started()
 
     def _bind(self, container: Container, sockets: ExitStack) -> list[socket.socket]:
         with kernel.inside(container):
-            own = sockets.enter_context(socket.socket(socket.AF_UNIX, socket.SOCK_STREAM | socket.SOCK_NONBLOCK))
-            own.bind(messages.AGENT_SOCKET)
-            own.listen()
+            state_listener = sockets.enter_context(
+                socket.socket(socket.AF_UNIX, socket.SOCK_STREAM | socket.SOCK_NONBLOCK)
+            )
+            state_listener.bind(messages.AGENT_SOCKET)
+            state_listener.listen()
             ports = (messages.FIRST_CONTROL_PORT + index for index in range(self.context.control_planes))
-            return [own, *(sockets.enter_context(_listen("127.0.0.1", port).sock) for port in ports)]
+            return [state_listener, *(sockets.enter_context(_listen("127.0.0.1", port).sock) for port in ports)]
 
     async def _send_states(self, sock: socket.socket) -> None:
         async def wait_closed() -> None:
             with suppress(ConnectionLost):
                 while (message := await channel.receive()) is not None:
                     self.forwards_ports = message.data == messages.FORWARDS_PORTS
+                    self._ready_channel = channel
                     self.on_ready()
+            if self._ready_channel is channel:
+                self._ready_channel = None
             nursery.cancel_scope.cancel()
 
         with closing(Channel(sock, max_size=len(messages.FORWARDS_PORTS))) as channel:
@@ -241,20 +260,20 @@ class ProxyLink:
 
 
 async def _serve_socket(listener: socket.socket, handle: Callable[[socket.socket], Awaitable[None]]) -> None:
-    room = trio.Semaphore(MAX_CONNECTIONS)
+    slots = trio.Semaphore(MAX_CONNECTIONS)
 
     async def serve(sock: socket.socket) -> None:
         try:
             await handle(sock)
         finally:
-            room.release()
+            slots.release()
 
     async with trio.open_nursery() as nursery:
         while True:
             await trio.lowlevel.wait_readable(listener)
-            await room.acquire()
+            await slots.acquire()
             try:
                 nursery.start_soon(serve, listener.accept()[0])
             except OSError:
-                room.release()
+                slots.release()
                 await trio.sleep(RETRY_INTERVAL)

@@ -33,8 +33,11 @@ STOP_TIMEOUT: Final = 3 * SECONDS
 MAX_STOP_DURATION: Final = 300 * SECONDS
 """How long callers avoid a container after its stop signal, at most."""
 MAX_RETRY_DELAY: Final = 5 * SECONDS
+SIDECAR_CHECK_INTERVAL: Final = 5 * SECONDS
+SIDECAR_TIMEOUT: Final = 60 * SECONDS
+"""After this time without a sidecar, its connections fail. The kernel has accepted them, so TCP has no limit."""
 ORIGINAL_SOURCE_LABEL: Final = "meshd.dev/original-source"
-TROUBLES: Final = {
+HEALTH_PROBLEMS: Final = {
     "starting": "its health check has not succeeded yet",
     "unhealthy": "its health check fails",
     "paused": "it is paused",
@@ -97,8 +100,8 @@ class CapturedContainer:
         if self._is_outdated and has_original_source(self.workload):
             yield "its sidecar is of an earlier release, so it sees all callers as 127.0.0.6: restart the container"
         if self._has_dropped_udp:
-            remedy = f"add their port to {EXCLUDED_OUTBOUND} of the sender, and to {EXCLUDED_INBOUND} of the receiver"
-            yield f"UDP packets were dropped, because a sidecar handles only TCP: {remedy}"
+            hint = f"add their port to {EXCLUDED_OUTBOUND} of the sender, and to {EXCLUDED_INBOUND} of the receiver"
+            yield f"UDP packets were dropped, because a sidecar handles only TCP: {hint}"
         if self._closed_ports.problem:
             yield self._closed_ports.problem
         yield from problems.find_port_problems(self.container, self.workload)
@@ -171,6 +174,7 @@ class CapturedContainer:
         try:
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(self._serve_closed_ports)
+                nursery.start_soon(self._limit_waiting)
                 if not await self._start_link(nursery):
                     nursery.cancel_scope.cancel()
                     return
@@ -187,6 +191,23 @@ class CapturedContainer:
     async def _serve_closed_ports(self) -> None:
         await self._installed.wait()
         await self._closed_ports.run(self.container)
+
+    async def _limit_waiting(self) -> None:
+        """Without a sidecar, show the reason in the container's output, and later end its connections."""
+        last_served, has_notice = trio.current_time(), False
+        while True:
+            await trio.sleep(SIDECAR_CHECK_INTERVAL)
+            # An outdated sidecar tells only its first agent that it is ready.
+            if self._link.is_serving or self._is_outdated:
+                last_served, has_notice = trio.current_time(), False
+                continue
+            is_overdue = trio.current_time() >= last_served + SIDECAR_TIMEOUT
+            problem = self.problem or f"its sidecar is not ready: see `docker logs {self.container.sidecar_name}`"
+            if (self.problem or is_overdue) and not has_notice:
+                await trio.to_thread.run_sync(kernel.write_stderr, self.container, f"{self.container.name}: {problem}")
+                has_notice = True
+            if is_overdue:
+                self._link.close_waiting()
 
     async def _start_link(self, nursery: trio.Nursery) -> bool:
         """Try until the container has ended. Another agent may still have the ports."""
@@ -212,7 +233,7 @@ class CapturedContainer:
         backoff = RestartBackoff()
         with scope:
             while True:
-                began = trio.current_time()
+                started = trio.current_time()
                 try:
                     await self._run_sidecar()
                 except (MeshdError, OSError) as error:
@@ -220,7 +241,7 @@ class CapturedContainer:
                     if not (self._sidecar and isinstance(error, ConnectionLost)):
                         self.problem = f"it has no sidecar, so its connections wait: {error}"
                 self.on_change()
-                await trio.sleep(min(backoff.record_exit(trio.current_time() - began), MAX_RETRY_DELAY))
+                await trio.sleep(min(backoff.record_exit(trio.current_time() - started), MAX_RETRY_DELAY))
 
     async def _run_sidecar(self) -> None:
         engine = self.context.engine
@@ -270,9 +291,8 @@ class CapturedContainer:
     async def _read_ports(self) -> None:
         self._has_listened |= not self._listening.isdisjoint(self._known_ports)
         self._listening = await trio.to_thread.run_sync(kernel.listening_ports, self.container)
-        self._known_ports = frozenset(
-            port for port, _ in self.workload.with_listening(self._known_ports | self._listening)
-        )
+        ports = self.workload.with_listening(self._known_ports | self._listening)
+        self._known_ports = frozenset(each.number for each in ports)
 
     @property
     def _registered_host(self) -> str:
@@ -285,22 +305,22 @@ class CapturedContainer:
     def publish(self, others: Sequence[CapturedContainer], bridges: Mapping[str, Bridge]) -> None:
         """Send the present state to the sidecar."""
         ports = self.workload.with_listening(self._known_ports)
-        trouble = TROUBLES.get(self.container.health, "")
+        problem = HEALTH_PROBLEMS.get(self.container.health, "")
         if self.is_stopping:
-            trouble = "it is stopping"
+            problem = "it is stopping"
         elif ports and self._listening.isdisjoint(self._known_ports):
-            trouble = trouble or "no program listens at its ports"
-        own = [bridges[name] for name in self.container.networks if name in bridges]
+            problem = problem or "no program listens at its ports"
+        joined = [bridges[name] for name in self.container.networks if name in bridges]
         state = ContainerState(
             address=self.container.address,
             registered_host=self._registered_host,
-            ports=tuple(ContainerPort(number, protocol, self._tunnel_port) for number, protocol in ports),
+            ports=tuple(ContainerPort(each.number, each.protocol, self._tunnel_port) for each in ports),
             sites=self.workload.sites,
             healthy=self._is_healthy,
-            trouble=trouble,
+            trouble=problem,
             peers=tuple(each.as_peer(self.container) for each in others),
-            subnets=tuple(subnet for each in own for subnet in each.subnets),
-            outsiders=tuple(address for each in own for address in each.outsiders),
+            subnets=tuple(subnet for each in joined for subnet in each.subnets),
+            outsiders=tuple(address for each in joined for address in each.outsiders),
         )
         self._link.publish(state)
         peers = {host: each for each, peer in zip(others, state.peers, strict=True) for host in peer.addresses}

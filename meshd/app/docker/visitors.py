@@ -14,7 +14,7 @@ from typing import Final
 
 import attrs
 
-from meshd.app.docker.network import ContainerNetwork, PreparingListener
+from meshd.app.docker.network import ContainerNetwork, PreparingListener, accept_unchanged
 from meshd.net.abc import Connection, Listener
 from meshd.net.address import Address, is_wildcard_host
 from meshd.net.handover import BoundSocket, TransferableResources
@@ -83,9 +83,5 @@ class GatewayNetwork:
         except OSError as error:
             logger.warning("IPv6 visitors cannot connect: %s", error.strerror, extra={"listener": str(address)})
             return listener
-        sources = [(each, _accept) for each in (listener, network.listen(bound.address, backlog=backlog))]
+        sources = dict.fromkeys((listener, network.listen(bound.address, backlog=backlog)), accept_unchanged)
         return _DualListener(listener.address, PreparingListener(sources, self.container.nursery), bound.sock)
-
-
-async def _accept(_connection: Connection) -> bool:
-    return True

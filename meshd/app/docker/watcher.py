@@ -87,7 +87,7 @@ class EngineWatcher:
     """Those that the last full pass has found."""
     _changed_ids: set[str] = attrs.field(factory=set, init=False)
     _has_hold: bool = attrs.field(default=False, init=False)
-    _knows_all: bool = attrs.field(default=False, init=False)
+    _has_read_engine: bool = attrs.field(default=False, init=False)
     _engine_problem: str = attrs.field(default="", init=False)
     _rules_problem: str = attrs.field(default="", init=False)
     _refusal: str = attrs.field(default="", init=False)
@@ -119,10 +119,10 @@ class EngineWatcher:
             nursery.start_soon(self._watch_interfaces)
             nursery.start_soon(self._keep_rules)
             while True:
-                self._wake, before = trio.Event(), (self._hold, *self._find_faults())
+                self._wake, before = trio.Event(), (self._hold, *self._find_health_errors())
                 await self._try_pass(nursery)
                 self._publish()
-                if (self._hold, *self._find_faults()) != before:
+                if (self._hold, *self._find_health_errors()) != before:
                     await self._apply_hold()
                 is_unfinished = self._engine_problem or self._plan.undecided
                 with trio.move_on_at(trio.current_time() + RETRY_INTERVAL if is_unfinished else self._next_full_pass):
@@ -148,7 +148,7 @@ class EngineWatcher:
         if self._refusal:
             return True
         with suppress(MeshdError):
-            await trio.to_thread.run_sync(self._firewall.leave, self._hold if self._knows_all else None)
+            await trio.to_thread.run_sync(self._firewall.leave, self._hold if self._has_read_engine else None)
         with suppress(MeshdError):
             if await self._is_removed():
                 await trio.to_thread.run_sync(self._firewall.remove, self._firewall.chain)
@@ -181,8 +181,6 @@ class EngineWatcher:
         # A pass may come too late for the next start.
         if action in {"create", "die"} and not self._refusal and self._state.is_candidate(attributes):
             self._lookups.hold(identifier)
-        elif action == "start":
-            self._lookups.narrow(identifier)
         elif action == "destroy":
             self._lookups.release(identifier)
         if action == "kill" and identifier in self._captured:
@@ -213,13 +211,14 @@ class EngineWatcher:
                 if self._refusal:
                     await trio.to_thread.run_sync(firewall.remove, firewall.chain)
                 elif self._has_hold:
-                    await trio.to_thread.run_sync(partial(firewall.apply, self._hold, is_complete=self._knows_all))
+                    apply = partial(firewall.apply, self._hold, is_complete=self._has_read_engine)
+                    await trio.to_thread.run_sync(apply)
                 self._rules_problem = ""
             except (MeshdError, OSError) as error:
                 self._rules_problem = f"the agent cannot change the rules of the machine: {error}"
-            fault = next(self._find_faults(), "")
-            if self.project is not None and (fault or self._knows_all):
-                await trio.to_thread.run_sync(_write_health, fault, self.wall_clock() + rules.LEASE_TTL)
+            problem = next(self._find_health_errors(), "")
+            if self.project is not None and (problem or self._has_read_engine):
+                await trio.to_thread.run_sync(_write_health, problem, self.wall_clock() + rules.LEASE_TTL)
         self._update_report()
 
     async def _try_pass(self, nursery: trio.Nursery) -> None:
@@ -233,7 +232,7 @@ class EngineWatcher:
             self._engine_problem = f"new containers wait in the networks of the mesh, because {cause}"
             self._next_full_pass = 0.0
             # At boot, the engine starts containers before it responds, and nothing tells yet which are labelled.
-            if self._knows_all or not isinstance(error, DeadlineExceeded):
+            if self._has_read_engine or not isinstance(error, DeadlineExceeded):
                 self._hold = plan.hold_without_engine(interfaces, self._hold)
 
     async def _run_pass(self, interfaces: list[Interface], nursery: trio.Nursery) -> None:
@@ -247,8 +246,8 @@ class EngineWatcher:
         for identifier in state.details.keys() - wanted.members.keys():
             self._lookups.release(identifier)
         await self._capture_members(nursery, is_full=is_full)
-        if not self._knows_all:
-            self._knows_all = True
+        if not self._has_read_engine:
+            self._has_read_engine = True
             nursery.start_soon(self._gateway.run)
         self._hold = plan.wanted_hold(wanted, interfaces, list(self._failures.values()), self._hold)
         self._plan_warnings = (
@@ -307,8 +306,6 @@ class EngineWatcher:
 
     async def _capture_members(self, nursery: trio.Nursery, *, is_full: bool) -> None:
         async def capture(container: Container) -> None:
-            if kernel.is_running(container):
-                self._lookups.narrow(container.id)
             if not (reason := self._plan.refused.get(container.id)):
                 try:
                     await self._capture(container, nursery, is_full=is_full or container.id in self._failures)
@@ -316,11 +313,15 @@ class EngineWatcher:
                     reason = str(error)
             if reason and (failure := await self._examine_failure(container, reason)) is not None:
                 failures[container.id] = failure
+                if container.run not in reported:
+                    problem = problems.describe_failure(failure, self._plan)
+                    await trio.to_thread.run_sync(kernel.write_stderr, container, problem)
 
         running = {each.run: each for each in self._plan.members.values() if each.pid}
         for identifier in [key for key, each in self._captured.items() if each.container.run not in running]:
             self._captured.pop(identifier).end()
         failures: dict[str, Failure] = {}
+        reported = {each.container.run for each in self._failures.values()}
         async with trio.open_nursery() as capture_nursery:
             for container in running.values():
                 capture_nursery.start_soon(capture, container)
@@ -400,7 +401,7 @@ class EngineWatcher:
             if each.is_ready and self._lookups.holds(each.container.id) and kernel.is_running(each.container):
                 self._lookups.release(each.container.id)
         # A running proxy would end its connections to the containers that a new agent has not found yet.
-        if self._knows_all:
+        if self._has_read_engine:
             for each in captured:
                 each.publish(captured, self._plan.bridges)
             self._gateway.update(captured, is_needed=self._plan.needs_gateway)
@@ -411,7 +412,7 @@ class EngineWatcher:
         report = EngineReport(len(self._captured), errors, warnings)
         names = sorted(each.name for each in self._plan.members.values() if each.pid)
         names += [self._gateway.name] if self._plan.needs_gateway else []
-        if self._knows_all and len(names) <= MAX_REPORTED_CONTAINERS:
+        if self._has_read_engine and len(names) <= MAX_REPORTED_CONTAINERS:
             report = attrs.evolve(report, containers=tuple(names), is_complete=True)
         if report != self.report:
             for problem in sorted({*errors, *warnings} - {*self.report.errors, *self.report.warnings}):
@@ -420,7 +421,7 @@ class EngineWatcher:
             self.reported.set()
             self.reported = trio.Event()
 
-    def _find_faults(self) -> Iterator[str]:
+    def _find_health_errors(self) -> Iterator[str]:
         """The errors that make the agent unhealthy: a labelled container may be open, or other containers wait."""
         yield from filter(None, (self._refusal, self._engine_problem, self._rules_problem))
         yield from problems.find_machine_errors(self._plan, self._machine)
@@ -431,7 +432,7 @@ class EngineWatcher:
                 yield problems.describe_failure(each, self._plan)
 
     def _find_errors(self) -> Iterator[str]:
-        yield from self._find_faults()
+        yield from self._find_health_errors()
         yield from filter(None, (self._gateway.problem,))
         yield from (problems.describe_failure(each, self._plan) for each in self._failures.values())
         yield from (f"{each.container.name}: {each.problem}" for each in self._captured.values() if each.problem)
@@ -442,15 +443,15 @@ class EngineWatcher:
             yield f"{name_of(summary)}: new containers in its networks wait until it has started: remove it if it hangs"
         for captured in self._captured.values():
             yield from (f"{captured.container.name}: {each}" for each in captured.find_warnings())
-        if self._knows_all and not self._lookups.works:
+        if self._has_read_engine and not self._lookups.works:
             yield "the first lookup of a container may miss names of the mesh: let the agent use fanotify"
 
 
-def _write_health(fault: str, until: float) -> None:
+def _write_health(problem: str, until: float) -> None:
     # Without the file, the health check fails.
     with suppress(OSError):
         draft = HEALTH_FILE.with_suffix(".new")
-        draft.write_text(f"0 {fault}\n" if fault else f"{until:.0f}\n", encoding="utf-8", errors="replace")
+        draft.write_text(f"0 {problem}\n" if problem else f"{until:.0f}\n", encoding="utf-8", errors="replace")
         draft.replace(HEALTH_FILE)
 
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import stat
 import subprocess
 
 import pytest
@@ -16,18 +17,20 @@ from meshd.app.docker.lookups import LookupGate
 async def gate(tmp_path, nursery):
     """This process is the container ``:/``, because each list of control groups contains these characters."""
     (tmp_path / ":").mkdir()
-    for name in ("resolv.conf", "hosts"):
-        (tmp_path / ":" / name).write_text(name)
+    (tmp_path / ":/hosts").write_text("hosts")
     running = LookupGate(tmp_path)
     await nursery.start(running.run)
     running.hold(":/")
     if not running.holds(":/") or ":/" not in kernel.control_groups(os.getpid()):
         pytest.skip("needs root and fanotify")
+    await trio.Path(tmp_path / ":/resolv.conf").write_text("resolv.conf")
     return running
 
 
 async def read(gate, name):
-    return await trio.Path(gate.directory / ":" / name).read_text()
+    """Read a file through another mount, as a container does."""
+    done = await trio.run_process(["unshare", "--mount", "cat", gate.directory / ":" / name], capture_stdout=True)
+    return done.stdout.decode()
 
 
 async def test_only_the_lookup_waits_until_the_release(gate):
@@ -38,7 +41,7 @@ async def test_only_the_lookup_waits_until_the_release(gate):
 
     async with trio.open_nursery() as nursery:
         nursery.start_soon(look_up)
-        for _ in range(10):
+        for _ in range(3):
             assert await read(gate, "hosts") == "hosts"
         assert not results
         gate.release(":/")
@@ -51,10 +54,16 @@ async def test_the_container_continues_after_the_timeout(gate):
     assert not gate.holds(":/")
 
 
-async def test_after_the_start_only_the_lookup_needs_the_agent(gate):
-    gate.narrow(":/")
+async def test_the_engine_and_log_collectors_do_not_wait_for_an_agent_that_hangs(gate):
+    script = "echo new >resolv.conf; cat resolv.conf; unshare --mount cat hosts"
     # This call blocks the gate, as a pause of the agent does.
-    subprocess.run(["cat", gate.directory / ":/hosts"], check=True, timeout=30)  # noqa: ASYNC221
-    gate.timeout = 0
-    assert await read(gate, "resolv.conf") == "resolv.conf"
-    assert not gate.holds(":/")
+    subprocess.run(["sh", "-ec", script], cwd=gate.directory / ":", check=True, timeout=30)  # noqa: ASYNC221
+    assert gate.holds(":/")
+
+
+async def test_all_users_can_read_the_file_that_the_agent_creates(gate):
+    (gate.directory / "new").mkdir()
+    before = os.umask(0o077)
+    gate.hold("new")
+    os.umask(before)
+    assert stat.S_IMODE((gate.directory / "new/resolv.conf").stat().st_mode) == 0o644

@@ -64,7 +64,7 @@ NEW = Peer(run="2", service="new", addresses=("172.18.0.9",), ports=(80,), servi
 KNOWN = ContainerState(subnets=("172.18.0.0/16",), outsiders=("172.18.0.1",))
 
 
-@attrs.define
+@attrs.define(eq=False)
 class Call:
     """A redirected connection of the application, and the listener that accepts it."""
 
