@@ -25,8 +25,8 @@ def parse_duration(text: str) -> float:
     if text == "0":
         return 0.0
     if len(text) > 64 or not _DURATION.fullmatch(text):
-        remedy = f'; write "{text}s" for seconds' if re.fullmatch(r"[0-9]+(\.[0-9]+)?", text) else ""
-        raise ValueError(f'"{text}" is not a duration such as 2s, 1.5s, 100ms or 1h30m{remedy}')
+        hint = f'; write "{text}s" for seconds' if re.fullmatch(r"[0-9]+(\.[0-9]+)?", text) else ""
+        raise ValueError(f'"{text}" is not a duration such as 2s, 1.5s, 100ms or 1h30m{hint}')
     seconds = sum(float(number) * _UNITS[unit] for number, unit in _PART.findall(text))
     if seconds > MAX_DURATION:
         raise ValueError(f'"{text}" is longer than ten thousand years')

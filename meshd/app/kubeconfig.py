@@ -70,9 +70,9 @@ def read_kubeconfig(text: str, directory: Path | None) -> KubeAccess:
     context = _find_entry(config, "contexts", config.get("current-context"), "context")
     cluster = _find_entry(config, "clusters", context.get("cluster"), "cluster")
     user = _find_entry(config, "users", context.get("user"), "user")
-    for field, why in UNSUPPORTED_FIELDS.items():
+    for field, reason in UNSUPPORTED_FIELDS.items():
         if cluster.get(field) or user.get(field):
-            raise ConfigError(why, path=field)
+            raise ConfigError(reason, path=field)
     for field in FILE_FIELDS if directory is None else ():
         if user.get(field):
             raise ConfigError("a kubeconfig of another cluster cannot name files: include their content", path=field)

@@ -110,14 +110,14 @@ def parse(text: str) -> Setting:
         hint = f"did you mean {close[0].replace('_', '-')}?" if close else "docs/reference/limits.md lists all limits"
         raise ConfigError(f"there is no limit {written!r}; {hint}")
     number = _parse_value(field, value.strip().lower())
-    least, most = MIN_VALUES.get(name, 0), MAX_VALUES.get(name, 2**53)
-    if number is None or not least <= number <= most:
+    minimum, maximum = MIN_VALUES.get(name, 0), MAX_VALUES.get(name, 2**53)
+    if number is None or not minimum <= number <= maximum:
         expected = {
             bool: "on or off",
             int: "a whole number, as in 500, 64k or 16m",
             float: "a time, as in 90, 250ms or 5m",
         }
-        at_least = f", at least {least}" if least else ""
+        at_least = f", at least {minimum}" if minimum else ""
         raise ConfigError(f"{written}: {value!r} is not valid; expected {expected[type(field.default)]}{at_least}")
     return Setting(name, number)
 

@@ -165,8 +165,8 @@ class CheckedCommand(Command):
 
     def invoke(self, ctx: Any) -> Any:
         """Run the command."""
-        own = set(variables_of(self, ctx.auto_envvar_prefix))
-        for warning in warnings_for(os.environ.keys(), own, variables_of_named_commands):
+        command_variables = set(variables_of(self, ctx.auto_envvar_prefix))
+        for warning in warnings_for(os.environ.keys(), command_variables, variables_of_named_commands):
             if "log_format" in ctx.params:
                 _log_warning(warning, ctx.params["log_format"])
             else:

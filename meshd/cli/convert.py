@@ -53,8 +53,8 @@ def convert(
 
     paths = shared.input_paths(file, paths)
     found = converter.convert(_read_texts(paths), namespace=namespace, root_namespace=root_namespace)
-    for remark in found.remarks:
-        print(remark, file=sys.stderr)
+    for note in found.remarks:
+        print(note, file=sys.stderr)
     if not found.read:
         print(
             "there is nothing to convert: the input has no resource of a kind that only Istio 1.4 had", file=sys.stderr

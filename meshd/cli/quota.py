@@ -49,8 +49,8 @@ def quota(
     are up to half a second old.
     """
     if (reset and not consumer) or (consumer and not name):
-        wrong, needed = ("--reset", "--consumer") if reset and not consumer else ("--consumer", "the name of a quota")
-        raise typer.BadParameter(f"it needs {needed}", param_hint=wrong)
+        given, needed = ("--reset", "--consumer") if reset and not consumer else ("--consumer", "the name of a quota")
+        raise typer.BadParameter(f"it needs {needed}", param_hint=given)
     if everybody and (consumer or not name):
         raise typer.BadParameter("it needs the name of a quota, and no --consumer", param_hint="--all")
     from meshd.cli.clients.control import send_operator_request

@@ -98,8 +98,8 @@ def _has_own_mesh(environ: Mapping[str, str]) -> bool:
     from meshd.cli.clients.control import has_default_control_plane
 
     # Without HOME, as in cloud-init and in timers of systemd, this is the directory of the units.
-    own = state_home(environ)
-    return has_default_control_plane() or (own != HOME and (own / JOINED_DIRECTORY).is_dir())
+    user_state = state_home(environ)
+    return has_default_control_plane() or (user_state != HOME and (user_state / JOINED_DIRECTORY).is_dir())
 
 
 def create_home(user: ServiceUser) -> None:

@@ -139,7 +139,7 @@ def _run_suites(
 
     from meshd.testing.cases import results, runner
 
-    began = time.perf_counter()
+    started = time.perf_counter()
     suite_results: list[SuiteResult] = []
     with _suppress_logs():
         for suite, cases in selected:
@@ -147,7 +147,7 @@ def _run_suites(
             if output == "table":
                 print("\n".join(results.result_lines(suite_results[-1:])), flush=True)
     if output == "table":
-        print(results.summary(suite_results, time.perf_counter() - began))
+        print(results.summary(suite_results, time.perf_counter() - started))
     else:
         emit_data(output, results.to_json(suite_results))
     if junit is not None:

@@ -62,9 +62,9 @@ async def save_on_change(changed: Callable[[], trio.Event], save: Callable[[], N
         try:
             await trio.sleep(max(SAVE_INTERVAL, SAVE_PAUSE_FACTOR * took))
         finally:
-            began = trio.current_time()
+            started = trio.current_time()
             problem = _try_save(save, what, problem)
-            took = trio.current_time() - began
+            took = trio.current_time() - started
 
 
 def _try_save(save: Callable[[], None], what: str, before: str) -> str:

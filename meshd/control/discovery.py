@@ -97,8 +97,8 @@ def runtime_directory(environ: Mapping[str, str]) -> Path:
 
     It is ``MESHD_RUNTIME_DIR``, ``$XDG_RUNTIME_DIR/meshd`` or ``~/.local/state/meshd``.
     """
-    if own := environ.get("MESHD_RUNTIME_DIR"):
-        return Path(own)
+    if configured := environ.get("MESHD_RUNTIME_DIR"):
+        return Path(configured)
     if runtime := environ.get("XDG_RUNTIME_DIR"):
         return Path(runtime) / "meshd"
     if state := environ.get("XDG_STATE_HOME"):

@@ -72,24 +72,30 @@ class PublishedConfig:
         return self.made.parts
 
     @classmethod
-    def of(cls, own: SnapshotHalf, shared: SnapshotHalf | None, made: Joined) -> PublishedConfig:
+    def of(cls, proxy_half: SnapshotHalf, shared: SnapshotHalf | None, joined: Joined) -> PublishedConfig:
         """Create a configuration from two joined halves."""
-        halves = (own.snapshot,) if shared is None else (own.snapshot, shared.snapshot)
+        halves = (proxy_half.snapshot,) if shared is None else (proxy_half.snapshot, shared.snapshot)
         # Most sidecars use no secrets, and may have thousands of listeners.
         servers = (
-            server_certificates(*halves) if any(half.secrets for half in (own, shared) if half is not None) else ()
+            server_certificates(*halves)
+            if any(half.secrets for half in (proxy_half, shared) if half is not None)
+            else ()
         )
         if shared is None:
-            return cls(made, own.secrets, own.allowances, servers)
+            return cls(joined, proxy_half.secrets, proxy_half.allowances, servers)
         packed = shared.packed if isinstance(shared, PackedHalf) else None
         return cls(
-            made, _merge(own.secrets, shared.secrets), _merge(own.allowances, shared.allowances), servers, packed
+            joined,
+            _merge(proxy_half.secrets, shared.secrets),
+            _merge(proxy_half.allowances, shared.allowances),
+            servers,
+            packed,
         )
 
 
-def _merge(own: Mapping[str, T], shared: Mapping[str, T]) -> Mapping[str, T]:
+def _merge(of_proxy: Mapping[str, T], shared: Mapping[str, T]) -> Mapping[str, T]:
     """Merge two mappings. Usually one of them is empty and no copy is necessary."""
-    return {**own, **shared} if own and shared else own or shared
+    return {**of_proxy, **shared} if of_proxy and shared else of_proxy or shared
 
 
 @attrs.define
@@ -274,8 +280,8 @@ class Publisher(Generic[M, S]):
     def _refresh(self, scope: S, entry: _Entry, mesh: M) -> None:
         self._compiled += 1
         try:
-            own, shared = self._compile(mesh, scope)
-            made = self._write(own, shared, scope)
+            proxy_half, shared = self._compile(mesh, scope)
+            joined = self._write(proxy_half, shared, scope)
         except ConfigError as error:
             self._failed += 1
             self._set_deviation(entry, Deviation(held_back=str(error)))
@@ -283,8 +289,8 @@ class Publisher(Generic[M, S]):
                 raise
             entry.generation = self.generation
             return
-        self._set_deviation(entry, Deviation(made.left_out) if made.left_out else NO_DEVIATION)
+        self._set_deviation(entry, Deviation(joined.left_out) if joined.left_out else NO_DEVIATION)
         entry.generation = self.generation
-        if not entry.versions or entry.versions[-1].version != made.version:
-            entry.versions.append(PublishedConfig.of(own, shared, made))
+        if not entry.versions or entry.versions[-1].version != joined.version:
+            entry.versions.append(PublishedConfig.of(proxy_half, shared, joined))
             del entry.versions[:-MAX_VERSIONS_PER_SCOPE]

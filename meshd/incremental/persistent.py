@@ -199,8 +199,10 @@ class SortedMap(Mapping[K, V]):
 
     def unshared(self, other: SortedMap[K, V]) -> dict[K, V]:
         """The members of the chunks that the other version does not have."""
-        own = self._values.chunks
-        chunks = compress(zip(self._keys, own, strict=True), _missing_mask(own, other._values.chunks))
+        current_chunks = self._values.chunks
+        chunks = compress(
+            zip(self._keys, current_chunks, strict=True), _missing_mask(current_chunks, other._values.chunks)
+        )
         return {key: value for keys, values in chunks for key, value in zip(keys, values, strict=True)}
 
 

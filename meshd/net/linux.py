@@ -258,6 +258,8 @@ def is_local_directory(path: Path, mounts: Path = Path("/proc/self/mounts")) -> 
     except OSError:
         return False
     points = {Path(point.replace("\\040", " ")): kind for _, point, kind, *_ in rows}
-    own = max((each for each in points if real.is_relative_to(each)), key=lambda each: len(each.parts), default=None)
-    kinds = [kind for point, kind in points.items() if point == own or point.is_relative_to(real)]
+    mount_point = max(
+        (each for each in points if real.is_relative_to(each)), key=lambda each: len(each.parts), default=None
+    )
+    kinds = [kind for point, kind in points.items() if point == mount_point or point.is_relative_to(real)]
     return bool(kinds) and not any(kind.startswith(_SHARED_FILE_SYSTEMS) for kind in kinds)

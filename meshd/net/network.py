@@ -306,11 +306,11 @@ class SocketNetwork:
             sock.listen(backlog)
         set_socket_options(sock)
         host, port = sock.getsockname()[:2]
-        own = Address(address.host, port)
+        bound_address = Address(address.host, port)
         # systemd may have bound all addresses.
         only_local = is_loopback(address.host) and is_wildcard_host(host)
-        listener = SocketListener(sock, own, self._adopt, opening=opening, only_local=only_local)
-        self._resources.use(BoundSocket(own, sock), listener.close)
+        listener = SocketListener(sock, bound_address, self._adopt, opening=opening, only_local=only_local)
+        self._resources.use(BoundSocket(bound_address, sock), listener.close)
         return listener
 
     def _open_listener(self, address: Address, backlog: int) -> socket.socket:

@@ -59,6 +59,6 @@ class BodyLimiter:
     def explain(self, exchange: Exchange, record: Recorder) -> Reply | None:
         """Report the limit to a recorder."""
         limit = self._limit
-        because = f"the request body may have at most {limit.most} bytes"
-        record(Step("filter", -1, matched=True, because=because, resource=limit.resource, name="body-limit"))
+        reason = f"the request body may have at most {limit.most} bytes"
+        record(Step("filter", -1, matched=True, because=reason, resource=limit.resource, name="body-limit"))
         return self._refusal() if (exchange.request.length or 0) > limit.most else None

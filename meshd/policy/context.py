@@ -77,8 +77,8 @@ class ServiceClientContext(Protocol):
 class NotRunInExplanations:
     """The head filter that explanations use instead of the user's code. It only records that a proxy would run it."""
 
-    def __init__(self, name: str, resource: str, because: str) -> None:
-        self._step = Step("filter", -1, matched=True, because=because, resource=resource, name=name)
+    def __init__(self, name: str, resource: str, reason: str) -> None:
+        self._step = Step("filter", -1, matched=True, because=reason, resource=resource, name=name)
 
     def request(self, _: Exchange) -> Reply | None:
         return None

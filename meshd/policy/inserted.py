@@ -82,11 +82,11 @@ def route_variant_steps(name: str, variants: Mapping[str, Sequence[NamedFilter]]
         for key, filters in variants.items():
             if index < len(filters):
                 steps.setdefault((filters[index].name, is_async_filter(filters[index].item)), {})[key] = filters[index]
-        for (step, waiting), own in steps.items():
+        for (step, waiting), step_variants in steps.items():
             kind = _WaitingStep if waiting else _HeadStep
-            parts = {key: each.for_replies for key, each in own.items() if each.for_replies is not None}
-            item = kind(choice, {key: each.item for key, each in own.items()})
-            only_responses = all(each.for_replies is each.item for each in own.values())
+            parts = {key: each.for_replies for key, each in step_variants.items() if each.for_replies is not None}
+            item = kind(choice, {key: each.item for key, each in step_variants.items()})
+            only_responses = all(each.for_replies is each.item for each in step_variants.values())
             yield NamedFilter(
                 step, item, for_replies=item if only_responses else kind(choice, parts) if parts else None
             )

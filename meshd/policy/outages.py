@@ -59,9 +59,9 @@ class Dependency:
         else:
             self.failed_at, self.waiting_since = -math.inf, now if self.running else math.inf
 
-    def cancel(self, now: float, began: float) -> None:
+    def cancel(self, now: float, started: float) -> None:
         """The result of a request is no longer needed."""
-        if now - self.waiting_since >= MIN_WAIT and now - began >= MIN_WAIT:
+        if now - self.waiting_since >= MIN_WAIT and now - started >= MIN_WAIT:
             self.end(now, "it does not respond")
             return
         self.running -= 1

@@ -122,8 +122,8 @@ class OwnConnections:
 
     def is_loop(self, source: Address, destination: Address) -> bool:
         """Count a captured connection. True if the proxy has made it, and others have come back before it."""
-        own = self._recent.get((source, destination))
-        if own is None or not _is_open(own):
+        recent = self._recent.get((source, destination))
+        if recent is None or not _is_open(recent):
             return False
         self._score = min(self._score + RETURN_SCORE, LOOP_SCORE)
         return self._score == LOOP_SCORE

@@ -154,7 +154,7 @@ class Services(Protocol):
     @property
     def counts_routes(self) -> bool: ...
     def selector(self, manager: HttpManager) -> Selector: ...
-    def with_listeners(self, own: Mapping[str, CompiledListener]) -> Mapping[str, CompiledListener]: ...
+    def with_listeners(self, proxy_listeners: Mapping[str, CompiledListener]) -> Mapping[str, CompiledListener]: ...
     def listener_for(self, destination: Address, others: Iterable[Listener]) -> Listener | None: ...
     def add_server_name(self, name: str, server_name: str) -> None: ...
     def cluster(self, name: str) -> Cluster | None: ...
@@ -294,8 +294,8 @@ class CompiledSnapshot:
 
     def wrong_port_reason(self, wanted: Address) -> str:
         """Why a request must not be forwarded by DNS: its host is a service of the mesh without routes at this port."""
-        why = self._wrong_port_reasons.get(wanted)
-        if why is None:
+        reason = self._wrong_port_reasons.get(wanted)
+        if reason is None:
             # Loaded here because only requests to unknown hosts need it.
             from meshd.proxy.capture.records import unreachable_port_reason
 
@@ -303,9 +303,9 @@ class CompiledSnapshot:
                 clusters = self._related(wanted.host)
             except ConfigError as error:
                 return self.unreadable_reason(error)
-            why = unreachable_port_reason(clusters, wanted.host, wanted.port, self.snapshot.telemetry.node.namespace)
-            put_or_reset(self._wrong_port_reasons, wanted, why, _MAX_CACHED_DESTINATIONS)
-        return why
+            reason = unreachable_port_reason(clusters, wanted.host, wanted.port, self.snapshot.telemetry.node.namespace)
+            put_or_reset(self._wrong_port_reasons, wanted, reason, _MAX_CACHED_DESTINATIONS)
+        return reason
 
     def virtual_address_reason(self, address: Address, *, final: bool = True) -> str:
         """Why the proxy must not connect to an address: it is the virtual address of a service.

@@ -220,9 +220,9 @@ class ConnectionLimits:
         """
         limits = self._limits
         reason = self.full(acceptor)
-        own = reason == "listener_limit"
-        acceptors = (acceptor,) if own else self.acceptors
-        max_connections = limits.connections_per_listener if own else limits.connections
+        is_listener_limit = reason == "listener_limit"
+        acceptors = (acceptor,) if is_listener_limit else self.acceptors
+        max_connections = limits.connections_per_listener if is_listener_limit else limits.connections
         if self._capacity is None:
             from meshd.proxy.downstream.eviction import ConnectionCapacity
 

@@ -70,8 +70,8 @@ def host_at(
             "" if connection.captured else "; without capture, the proxy does not know the destination of the client"
         )
         raise no_healthy_upstream_error(f"{address} is this proxy itself{without}")
-    if why := config.virtual_address_reason(address):
-        raise no_healthy_upstream_error(why)
+    if reason := config.virtual_address_reason(address):
+        raise no_healthy_upstream_error(reason)
     return upstream.host_for(address, capture_source(address.host) if inbound else "")
 
 

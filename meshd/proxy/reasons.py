@@ -40,15 +40,15 @@ def missing_destination_reason(clusters: Iterable[Cluster], cluster: str, missin
         return f"the route's destination {cluster} does not exist: correct the destination"
     _, port, subset, host = found
     clusters = tuple(clusters)
-    own = [each for each in clusters if each.service == host and each.name.startswith(OUTBOUND)]
-    if own and subset and any(str(each.port) == port for each in own):
+    service_clusters = [each for each in clusters if each.service == host and each.name.startswith(OUTBOUND)]
+    if service_clusters and subset and any(str(each.port) == port for each in service_clusters):
         return (
             f"{host} exists, but no DestinationRule defines its subset {subset}: define the subset, or correct the"
             " destination of the route"
         )
-    if own:
+    if service_clusters:
         return (
-            f"{host} exists, but it has no port {port}; its ports are {format_ports(sorted({each.port for each in own}))}: correct the port of the"
+            f"{host} exists, but it has no port {port}; its ports are {format_ports(sorted({each.port for each in service_clusters}))}: correct the port of the"
             " route's destination"
         )
     return (
@@ -95,8 +95,8 @@ def closed_connection_reason(clusters: Iterable[Cluster], info: ConnectionInfo, 
 
 def _bind_reason(clusters: Iterable[Cluster], host: str, port: int, namespace: str) -> str:
     clusters = tuple(clusters)
-    if why := unreachable_port_reason(clusters, host, port, namespace, external=True):
-        return f"{why}: correct --bind {host}:{port}"
+    if reason := unreachable_port_reason(clusters, host, port, namespace, external=True):
+        return f"{reason}: correct --bind {host}:{port}"
     return (
         f"--bind {host}:{port} names a service that does not exist{similar_services_hint(clusters, host)}: correct --bind, or"
         " add the service"

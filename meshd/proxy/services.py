@@ -239,9 +239,9 @@ class LoadedServices:
                 raise
             self.report(error)
 
-    def with_listeners(self, own: Mapping[str, CompiledListener]) -> Mapping[str, CompiledListener]:
+    def with_listeners(self, proxy_listeners: Mapping[str, CompiledListener]) -> Mapping[str, CompiledListener]:
         """The listeners of a configuration, and those that are loaded now or later."""
-        return _AllListeners(own, self.listeners)
+        return _AllListeners(proxy_listeners, self.listeners)
 
     # Routes.
 
@@ -419,8 +419,8 @@ class _AllListeners(Mapping[str, CompiledListener]):
 
     __slots__ = ("_loaded", "_own")
 
-    def __init__(self, own: Mapping[str, CompiledListener], loaded: Mapping[str, CompiledListener]) -> None:
-        self._own = own
+    def __init__(self, proxy_listeners: Mapping[str, CompiledListener], loaded: Mapping[str, CompiledListener]) -> None:
+        self._own = proxy_listeners
         self._loaded = loaded
 
     def __getitem__(self, name: str) -> CompiledListener:

@@ -229,12 +229,12 @@ def vocabulary(node: Peer) -> Vocabulary:
         **_OTHERS,
     }
     # Older expressions of Istio use ``node`` instead of ``xds.node``.
-    own = {
+    node_attributes = {
         f"{prefix}{name}": lambda _, value=value: value
         for name, value in {"node.metadata": metadata, "node.id": node.workload, "node.cluster": node.app}.items()
         for prefix in ("xds.", "")
     }
-    return {**{name: _exchange_attribute(read) for name, read in names.items()}, **_TIMES, **own}
+    return {**{name: _exchange_attribute(read) for name, read in names.items()}, **_TIMES, **node_attributes}
 
 
 # The operator ``%CEL(expression)%`` in access log formats.

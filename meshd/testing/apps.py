@@ -310,10 +310,10 @@ def authorizer(decide: Callable[[Received], bool | int]) -> Action:
     """
 
     async def act(stream: ServerStream, received: Received) -> None:
-        asked_by_grpc = (received.headers.get("content-type") or "").startswith("application/grpc")
-        decision = decide(_checked_request(received) if asked_by_grpc else received)
+        is_grpc = (received.headers.get("content-type") or "").startswith("application/grpc")
+        decision = decide(_checked_request(received) if is_grpc else received)
         status = (200 if decision else DENIED) if isinstance(decision, bool) else decision
-        answer = _grpc_response(status) if asked_by_grpc else respond(status, b"")
+        answer = _grpc_response(status) if is_grpc else respond(status, b"")
         await answer.act(stream, received)
 
     return Action(act)

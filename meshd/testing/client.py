@@ -143,13 +143,13 @@ class Client:
         raise DeadlineExceeded(f"{f'{busy}; ' if busy else ''}{call.line}: {call.timeout:g} simulated seconds")
 
     async def _send(self, call: Call, to: Address, records: Records | None) -> Answer:
-        began = trio.current_time()
+        started = trio.current_time()
         client = await self._connection(call, to)
         here = client.connection.local
         expected = records.expect(here) if records is not None else None
         try:
             head, body, trailers = await _send_request(client, call)
-            took = round(trio.current_time() - began, DURATION_DECIMALS)
+            took = round(trio.current_time() - started, DURATION_DECIMALS)
             if expected is not None:
                 # A proxy that was killed in the meantime has no record.
                 with trio.move_on_after(1):

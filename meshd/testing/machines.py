@@ -132,8 +132,8 @@ class Process(Generic[P]):
             RuntimeError: it is not running.
         """
         if self._current is None:
-            why = f": {self.failure}" if self.failure is not None else ""
-            raise RuntimeError(f"{self.name} is not running{why}")
+            reason = f": {self.failure}" if self.failure is not None else ""
+            raise RuntimeError(f"{self.name} is not running{reason}")
         return self._current.program
 
     def start(self) -> None:

@@ -118,8 +118,8 @@ class _Watchdog:
 
     async def watch(self, scope: trio.CancelScope) -> None:
         """Check once per simulated minute."""
-        began, virtual = _real_time(), trio.current_time()
-        while _real_time() - began < self._seconds:  # noqa: ASYNC110 - no event tells of time
+        started, virtual = _real_time(), trio.current_time()
+        while _real_time() - started < self._seconds:  # noqa: ASYNC110 - no event tells of time
             await trio.sleep(MINUTES)
         places = [
             f"{frame.f_code.co_filename}:{line}"
@@ -146,5 +146,7 @@ def _state_directory(directory: Path | None) -> Iterator[Path]:
     # State files are written so that they survive a power failure. On a disk this takes 4 ms per file, and in memory
     # nothing.
     memory = Path("/dev/shm")  # noqa: S108 - a directory of its own is made in it
-    with tempfile.TemporaryDirectory(prefix="meshd-test-", dir=memory if os.access(memory, os.W_OK) else None) as made:
-        yield Path(made)
+    with tempfile.TemporaryDirectory(
+        prefix="meshd-test-", dir=memory if os.access(memory, os.W_OK) else None
+    ) as temporary:
+        yield Path(temporary)

@@ -86,9 +86,9 @@ def check_service(spec: WorkloadSpec, versions: Iterable[str], protocol: str, se
         ValueError: it cannot; the message has the reason.
     """
     name, namespace = spec.service, spec.namespace
-    wrong = name_error(name, namespace, spec.account, versions)
-    if wrong:
-        raise ValueError(wrong)
+    problem = name_error(name, namespace, spec.account, versions)
+    if problem:
+        raise ValueError(problem)
     if protocol not in PROTOCOLS:
         raise ValueError(f"{protocol!r} is not a protocol of a service: it must be one of {', '.join(PROTOCOLS)}")
     if not 0 < spec.port < 65536:
@@ -202,8 +202,8 @@ def _workload_names(role: DeclaredService) -> set[str]:
 
 def _concerns_hosts(document: Document, hosts: set[str]) -> bool:
     """Whether a VirtualService is for one of these hosts. One without hosts may be a delegate of another."""
-    own = [resolve(host, document.namespace) for host in document.resource.hosts]
-    return not own or any(overlaps(host, each) for host in hosts for each in own)
+    resolved_hosts = [resolve(host, document.namespace) for host in document.resource.hosts]
+    return not resolved_hosts or any(overlaps(host, each) for host in hosts for each in resolved_hosts)
 
 
 def _destination_hosts(rule: VirtualService) -> Iterator[str]:

@@ -404,9 +404,9 @@ class Machines:
 
         def program(observer: Observer) -> Proxy:
             # Every start needs a new join token.
-            own = attrs.evolve(settings, control=control.access(spec.account, spec.namespace))
-            role = SidecarRole(own)
-            return Proxy(own, role, (observer,), extra_tasks=role.extra_tasks, pages=role.pages())
+            proxy_settings = attrs.evolve(settings, control=control.access(spec.account, spec.namespace))
+            role = SidecarRole(proxy_settings)
+            return Proxy(proxy_settings, role, (observer,), extra_tasks=role.extra_tasks, pages=role.pages())
 
         note = partial(self._note_record, workload.name)
         return ProxyProcess(name, program, self.host(workload.ip, workload.name), note)
@@ -424,8 +424,8 @@ class Machines:
         )
 
         def program(observer: Observer) -> Proxy:
-            own = attrs.evolve(settings, control=control.access(account.service_account, account.namespace))
-            return Proxy(own, GatewayRole(own), (observer,))
+            proxy_settings = attrs.evolve(settings, control=control.access(account.service_account, account.namespace))
+            return Proxy(proxy_settings, GatewayRole(proxy_settings), (observer,))
 
         gateway = Gateway(
             account.service, ip, ProxyProcess(node, program, self.host(ip, node)), dict(ports), self.outsider()

@@ -75,14 +75,14 @@ class AnalyzerContext:
     ) -> AnalyzerContext:
         """Creates the context from valid and invalid resources."""
         readable = tuple(document for document in refused if document.resource is not None)
-        broken = tuple(document for document in refused if document.resource is None)
+        unreadable = tuple(document for document in refused if document.resource is None)
         return cls(
             (*(document for document in documents if not document.stands_in), *readable),
             frozenset(document.key for document in readable),
-            frozenset(unusable).union(document.key for document in broken),
+            frozenset(unusable).union(document.key for document in unreadable),
             frozenset(known_hosts),
             now,
-            broken,
+            unreadable,
             complete,
             read_file,
         )
@@ -233,8 +233,8 @@ class DocumentCheck:
     def __call__(self, context: AnalyzerContext) -> Iterator[Finding]:
         """The findings of all documents."""
         by_kind = context.by(_by_class_and_kind)
-        broken = filter(self.applies_to, context.broken if self.unreadable else ())
-        for document in (*(each for kind in dict.fromkeys(self.kinds) for each in by_kind.get(kind)), *broken):
+        unreadable = filter(self.applies_to, context.broken if self.unreadable else ())
+        for document in (*(each for kind in dict.fromkeys(self.kinds) for each in by_kind.get(kind)), *unreadable):
             yield from findings_of(document, self.check(context, document))
 
 

@@ -265,14 +265,14 @@ class Resources:
 
     def update(self, removed: Collection[Document], added: Collection[Document], mesh: Mesh) -> None:
         """Follow a change. The mesh has the same settings as before."""
-        before, (gone, came) = self._mesh, difference(self._mesh.services, mesh.services)
+        before, (gone, appeared) = self._mesh, difference(self._mesh.services, mesh.services)
         self.documents.update(removed, added)
         for results in self._converted.values():
             for each in removed:
                 results.pop(id(each), None)
-        self.services.update(gone, came)
+        self.services.update(gone, appeared)
         self._mesh = mesh
-        for service in (*gone, *came):
+        for service in (*gone, *appeared):
             self._fields.invalidate(("by_host", service.host))
         for key in changed_keys(before.backends, mesh.backends):
             self._fields.invalidate(("backends", key))

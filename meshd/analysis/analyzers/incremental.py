@@ -46,15 +46,15 @@ class IncrementalAnalysis:
             now: The time for the checks that run. A new time alone lets none of them run.
             published: The mesh of these documents, if it exists already.
         """
-        own = self._without_substitutes(documents)
+        originals = self._without_substitutes(documents)
         # Analyzers see neither substitutes nor the name of the control plane's cluster.
-        if published is not None and not published.home and len(own) == len(documents):
+        if published is not None and not published.home and len(originals) == len(documents):
             mesh, self._model_cache = published, IncrementalCache()
         else:
-            mesh = Mesh.of(own, self._model_cache)
+            mesh = Mesh.of(originals, self._model_cache)
         if self._checks is None or self._checks.config != mesh.config:
             self._checks = _Checks(mesh, self._read_file)
-        return self._checks.update(own, mesh, now)
+        return self._checks.update(originals, mesh, now)
 
 
 def _without_substitutes(documents: Iterable[Document]) -> Iterable[Document]:

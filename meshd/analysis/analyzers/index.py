@@ -118,8 +118,8 @@ def host_keys(host: str) -> tuple[str, ...]:
 def by_sidecar_host(document: Document) -> Iterable[Hashable]:
     """Groups the VirtualServices for sidecars by the keys of their full hosts."""
     service: VirtualService = document.resource
-    own = () if service.gateways and hosts.MESH not in service.gateways else service.hosts
-    return [key for host in own for key in host_keys(resolve(host, document.namespace))]
+    sidecar_hosts = () if service.gateways and hosts.MESH not in service.gateways else service.hosts
+    return [key for host in sidecar_hosts for key in host_keys(resolve(host, document.namespace))]
 
 
 def by_written_host(document: Document) -> Iterable[Hashable]:
@@ -539,5 +539,5 @@ def _template_labels(resource: object) -> Iterator[Mapping[str, str]]:
     if isinstance(resource, ServiceEntry):
         yield from (endpoint.labels for endpoint in resource.endpoints if endpoint.labels)
     elif isinstance(resource, WorkloadGroup):
-        own = resource.metadata.labels if resource.metadata is not None else {}
-        yield {**resource.template.labels, **own}
+        metadata_labels = resource.metadata.labels if resource.metadata is not None else {}
+        yield {**resource.template.labels, **metadata_labels}

@@ -184,12 +184,12 @@ def _target_text(route: Route, host: str) -> str:
     return ", ".join(f"{weight} {name}" if several else name for weight, name in named)
 
 
-def _cluster_label(cluster: str, own: str) -> str:
+def _cluster_label(cluster: str, service_host: str) -> str:
     """``v2`` for a subset of the service itself, or the subset with its host for others."""
     found = parse_cluster_name(cluster)
     if found is None:
         return cluster
-    if found.host == own:
+    if found.host == service_host:
         return found.subset or "all requests"
     return f"{found.host} {found.subset}".rstrip()
 

@@ -75,8 +75,8 @@ def find_workload(config: MeshConfiguration, name: str, namespace: str) -> Known
         if each.namespace == (space if slash else namespace) and each.name == wanted:
             return each
     for each in described:
-        own = each.namespace == (space if slash else namespace)
-        if (own and each.name.startswith(f"{wanted}.")) or _proxy_name(each) == wanted:
+        in_namespace = each.namespace == (space if slash else namespace)
+        if (in_namespace and each.name.startswith(f"{wanted}.")) or _proxy_name(each) == wanted:
             return each
     # reviews-v1.default
     return next(
@@ -117,7 +117,7 @@ def unknown_name_error(config: MeshConfiguration, name: str, namespace: str) -> 
         for part in (whole_name, bare)
         for near in similar_names(part, every, limit=MAX_SUGGESTIONS, cutoff=MIN_SIMILARITY)
     ]
-    candidates = [whole for whole, own in known.items() if own in similar]
+    candidates = [whole for whole, short_name in known.items() if short_name in similar]
     candidates.sort(key=lambda whole: known[whole] != bare)
     more = ", ..." if len(known) > MAX_LISTED_NAMES else ""
     hint = f"there are: {', '.join([*known][:MAX_LISTED_NAMES])}{more}" if known else "there is none"
@@ -130,8 +130,8 @@ def unknown_name_error(config: MeshConfiguration, name: str, namespace: str) -> 
 def _known_names(config: MeshConfiguration) -> Iterator[tuple[str, str]]:
     """All names that ``describe`` accepts, with and without the namespace."""
     for service in config.mesh.services:
-        own = service.name if service.registry else service.host
-        yield f"{own}.{service.namespace}" if service.registry else own, own
+        short_name = service.name if service.registry else service.host
+        yield f"{short_name}.{service.namespace}" if service.registry else short_name, short_name
     for each in config.pods.everything:
         if each.document is not None:
             yield f"{each.namespace}/{each.name}", each.name.partition(".")[0]
@@ -179,9 +179,9 @@ def describe(
 
 def _related_findings(findings: Iterable[Finding], found: Description) -> tuple[dict[str, str], ...]:
     hosts = found.services if found.kind in {"workload", "gateway"} else (found.name,)
-    own = {f"{found.kind} {found.name}", *found.resources}
-    own |= {f"Service {each.partition('.')[2].partition('.')[0]}/{each.partition('.')[0]}" for each in hosts}
-    about = [each for each in findings if each.resource in own]
+    resources = {f"{found.kind} {found.name}", *found.resources}
+    resources |= {f"Service {each.partition('.')[2].partition('.')[0]}/{each.partition('.')[0]}" for each in hosts}
+    about = [each for each in findings if each.resource in resources]
     return tuple(each.to_json() for each in sorted(about, key=lambda each: each.sort_key))
 
 
@@ -224,8 +224,8 @@ def describe_service(config: MeshConfiguration, service: Service, nodes: Running
 def _target_ports_text(config: MeshConfiguration, service: Service, port: Port) -> str:
     """The application ports behind a service port. Each workload may have its own."""
     listed = config.mesh.backends.get((service.host, service.namespace), ())
-    own = {each.app_port for number, some in listed if number == port.number for each in some}
-    return " or ".join(map(str, sorted(own))) or str(port.target)
+    app_ports = {each.app_port for number, some in listed if number == port.number for each in some}
+    return " or ".join(map(str, sorted(app_ports))) or str(port.target)
 
 
 def _service_source(config: MeshConfiguration, service: Service) -> tuple[str, str]:
@@ -233,8 +233,8 @@ def _service_source(config: MeshConfiguration, service: Service) -> tuple[str, s
     if service.registry:
         return "Service", config.places.of(resource)
     for document in config.documents:
-        own = document.kind == "ServiceEntry" and document.namespace == service.namespace
-        if own and service.host in document.resource.hosts:
+        is_entry = document.kind == "ServiceEntry" and document.namespace == service.namespace
+        if is_entry and service.host in document.resource.hosts:
             return "ServiceEntry", config.places.of(str(document.key))
     return "ServiceEntry", ""
 
@@ -250,9 +250,9 @@ def _service_warnings(
     config: MeshConfiguration, service: Service, found: Description, subjects: Sequence[PolicySubject]
 ) -> Iterator[str]:
     if not found.workloads:
-        unwell = config.mesh.unwell.get((service.host, service.namespace), "")
-        if config.complete or unwell:
-            yield f"the service has no available workload{f' ({unwell})' if unwell else ''}: calls get 503"
+        unhealthy_reason = config.mesh.unwell.get((service.host, service.namespace), "")
+        if config.complete or unhealthy_reason:
+            yield f"the service has no available workload{f' ({unhealthy_reason})' if unhealthy_reason else ''}: calls get 503"
         elif service.selector:
             yield f"no known workload has its labels {', '.join(f'{key}={value}' for key, value in service.selector)}"
     elif all(each.trouble for each in found.workloads):
@@ -269,9 +269,9 @@ def _service_warnings(
 
 
 def _denial_warnings(config: MeshConfiguration, subjects: Sequence[PolicySubject]) -> Iterator[str]:
-    by_reason = grouped((why, each.name) for each in subjects if (why := policies.deny_all_reason(config, each)))
-    for why, names in by_reason.items():
-        yield why if len(names) == len(subjects) else f"{why} at {', '.join(dict.fromkeys(names))}"
+    by_reason = grouped((reason, each.name) for each in subjects if (reason := policies.deny_all_reason(config, each)))
+    for reason, names in by_reason.items():
+        yield reason if len(names) == len(subjects) else f"{reason} at {', '.join(dict.fromkeys(names))}"
 
 
 def _describe_workload(config: MeshConfiguration, known: KnownWorkload, nodes: RunningProxies) -> Description:
@@ -281,17 +281,17 @@ def _describe_workload(config: MeshConfiguration, known: KnownWorkload, nodes: R
         for each in config.mesh.services
         if each.selector and each.namespace == known.namespace and selects(each.selector, known.labels)
     ]
-    own = known.annotations.get(APP_PORT, "")
+    app_port = known.annotations.get(APP_PORT, "")
     targets = {port.target if isinstance(port.target, int) else port.number for each in services for port in each.ports}
-    ports = {int(own)} if own.isdigit() else targets
-    surprises = [] if services or not config.complete else ["no service selects it"]
+    ports = {int(app_port)} if app_port.isdigit() else targets
+    notes = [] if services or not config.complete else ["no service selects it"]
     return Description(
         kind="workload",
         name=f"{known.namespace}/{served.line.name}",
         namespace=known.namespace,
         file=config.places.of(str(known.document.key)) if known.document is not None else "",
         services=tuple(each.host for each in services),
-        surprises=(*surprises, *_denial_warnings(config, [served.subject])),
+        surprises=(*notes, *_denial_warnings(config, [served.subject])),
         workloads=(served.line,),
         mutual_tls=policies.mtls_lines(config, served.subject, sorted(ports)),
         authentications=policies.authentication_lines(config, [served.subject]),

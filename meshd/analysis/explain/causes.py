@@ -108,9 +108,9 @@ def _omitted_rules_of(
 ) -> Iterator[OmittedRule]:
     for position, (resource, index) in enumerate(origins):
         if (resource, index) not in present:
-            because = _why_omitted(rule.resource.http[position], rule.namespace, place)
+            reason = _why_omitted(rule.resource.http[position], rule.namespace, place)
             yield OmittedRule(
-                str(rule), position, DecisionStep("route", index, matched=False, because=because, resource=resource)
+                str(rule), position, DecisionStep("route", index, matched=False, because=reason, resource=resource)
             )
 
 
@@ -134,9 +134,9 @@ def _mismatches(matches: Iterable[HTTPMatchRequest], place: MatchContext) -> Ite
         elif match.sourceNamespace not in {"", place.namespace}:
             yield f"sourceNamespace {match.sourceNamespace}, but this is {place.namespace}"
         else:
-            wrong = [(key, value) for key, value in match.sourceLabels.items() if labels.get(key) != value]
+            mismatched = [(key, value) for key, value in match.sourceLabels.items() if labels.get(key) != value]
             yield ", ".join(
-                f"sourceLabels {key}: {value}, but this is {labels.get(key) or 'absent'}" for key, value in wrong
+                f"sourceLabels {key}: {value}, but this is {labels.get(key) or 'absent'}" for key, value in mismatched
             )
 
 
@@ -174,18 +174,18 @@ def with_peer_authentication(
     effective = config.mtls_mode(scope.namespace, scope.labels, call.port)
     takes = f"port {call.port} {MODE_TEXTS.get(effective.mode, effective.mode.value)}"
     if effective.policy is None:
-        because, resource, file = f"{takes} (PERMISSIVE, Istio's default)", "", ""
+        reason, resource, file = f"{takes} (PERMISSIVE, Istio's default)", "", ""
     else:
         resource = str(effective.policy)
-        because = f"{takes}: {resource} says {effective.mode.value}"
+        reason = f"{takes}: {resource} says {effective.mode.value}"
         file = config.places.of(resource, parse_path(effective.path))
-    because += _trust_domain_note(config, scope, call)
+    reason += _trust_domain_note(config, scope, call)
     proved = f" with the identity {call.peer}" if call.peer and decision.mtls.mode == "mutual" else ""
-    both = f"the client uses {TLS_TEXTS[call.tls]}{proved}; {because}"
+    both = f"the client uses {TLS_TEXTS[call.tls]}{proved}; {reason}"
     found = attrs.evolve(decision, mtls=ConnectionSecurity(decision.mtls.mode, both, resource, file))
     if decision.verdict is Verdict.RESET and not decision.cluster and effective.mode is MutualTLSMode.STRICT:
         plain = "the client uses plaintext" if call.tls is Tls.PLAINTEXT else "the client's TLS is not the mesh's"
-        return attrs.evolve(found, reason=f"{plain}, and {because}")
+        return attrs.evolve(found, reason=f"{plain}, and {reason}")
     return found
 
 
@@ -264,11 +264,11 @@ def telemetry_steps(config: MeshConfiguration, proxy: DecidingProxy, snapshot: S
     serves, chosen = proxy.mode is Direction.INBOUND, snapshot.telemetry
     if effective and chosen.access_logs is not None:
         targets = chosen.access_logs.server if serves else chosen.access_logs.client
-        for because in [_target_text(target) for target in targets] or ["none"]:
-            yield DecisionStep("access log", -1, matched=True, because=because)
+        for reason in [_target_text(target) for target in targets] or ["none"]:
+            yield DecisionStep("access log", -1, matched=True, because=reason)
     if effective and chosen.measures is not None:
-        because = _metric_changes_text(chosen.measures.server if serves else chosen.measures.client)
-        yield DecisionStep("metrics", -1, matched=True, because=because)
+        reason = _metric_changes_text(chosen.measures.server if serves else chosen.measures.client)
+        yield DecisionStep("metrics", -1, matched=True, because=reason)
 
 
 def _target_text(target: LogTarget) -> str:
@@ -339,10 +339,10 @@ def _server_steps(
             section = "listeners" if each.gateway.gateway_api else "tls"
         hosts = ", ".join(each.server.hosts)
         port = each.server.port
-        because = f"{port.protocol} {port.number} for {hosts}" + ("" if matching else f", and not for {name}")
+        reason = f"{port.protocol} {port.number} for {hosts}" + ("" if matching else f", and not for {name}")
         file = config.places.of(resource, ("spec", section, index))
         yield DecisionStep(
-            "gateway", index, matched=bool(matching), because=because, name=resource, resource=resource, file=file
+            "gateway", index, matched=bool(matching), because=reason, name=resource, resource=resource, file=file
         )
 
 

@@ -23,7 +23,9 @@ from meshd.protocol.snapshot.matches import single_secrets
 
 def with_unusable_certificates(config: MeshConfiguration, scope: ProxyAttributes, decision: Decision) -> Decision:
     """The decision, or a failed connection if a certificate is missing."""
-    reason = next((why for tls in config.server_tls(scope, decision) if (why := _server_fault(config, scope, tls))), "")
+    reason = next(
+        (detail for tls in config.server_tls(scope, decision) if (detail := _server_fault(config, scope, tls))), ""
+    )
     if reason:
         step = DecisionStep("tls", -1, matched=False, because=reason, name=decision.filter_chain)
         # The handshake comes before everything that the other steps show.
@@ -98,8 +100,8 @@ def _faults_by_source(config: MeshConfiguration, scope: ProxyAttributes, names: 
             yield fault
             continue
         secret = find_secret(config.mesh.secrets, scope, name, config.mesh.gateway_secrets)
-        lacking = secret is not None and not secret.ca
-        yield f"{_resource_name(name, scope.namespace)} has no CA certificates (ca.crt)" if lacking else ""
+        missing = secret is not None and not secret.ca
+        yield f"{_resource_name(name, scope.namespace)} has no CA certificates (ca.crt)" if missing else ""
 
 
 def _key_pair_fault(config: MeshConfiguration, scope: ProxyAttributes, name: str) -> str:

@@ -344,8 +344,12 @@ def why_no_sidecar(config: MeshConfiguration, workload: KnownWorkload) -> str:
     if isinstance(document.resource, WorkloadEntry):
         mode = workload.labels.get(TLS_MODE)
         meshed = mode == "istio" if mode is not None else bool(document.resource.serviceAccount)
-        asks = "true" in (workload.labels.get(INJECT), workload.annotations.get(INJECT))
-        return "" if meshed or asks else f"its WorkloadEntry has no service account, or {TLS_MODE} is not istio"
+        requests_sidecar = "true" in (workload.labels.get(INJECT), workload.annotations.get(INJECT))
+        return (
+            ""
+            if meshed or requests_sidecar
+            else f"its WorkloadEntry has no service account, or {TLS_MODE} is not istio"
+        )
     if workload.labels.get(TLS_MODE) == "istio":
         return ""
     if document.kind == "Pod" and document.status.get("podIP"):

@@ -63,15 +63,15 @@ def locality_preferences(cluster: Cluster, endpoints: Sequence[Endpoint]) -> tup
                 f"{100 * members[0].locality_weight / whole:.3g} % of the requests {'then' if priority else ''}"
             )
         elif not priority and cluster.zones is not None:
-            own = locality == cluster.zones.here
+            is_local = locality == cluster.zones.here
             reasons.append(
                 "the caller's own zone"
-                if own
+                if is_local
                 else "gets the requests that exceed the capacity of the callers' own zones"
             )
         addresses = tuple(str(Address(each.host, each.port)) for each in members)
-        because = ", ".join(reason.strip() for reason in reasons) or "preferred"
-        found.append(LocalityPreference(addresses, locality, used=not priority, because=because))
+        detail = ", ".join(reason.strip() for reason in reasons) or "preferred"
+        found.append(LocalityPreference(addresses, locality, used=not priority, because=detail))
     return tuple(found)
 
 
@@ -149,10 +149,10 @@ def select_endpoints(
     if cluster.discovery is not Discovery.ORIGINAL_DESTINATION and not endpoints and endpoints_known(cluster):
         reason = no_endpoints_reason(cluster)
         return _fail_decision(decision, record, reason, status)
-    because = _endpoints_text(cluster, shown)
+    detail = _endpoints_text(cluster, shown)
     if cluster.outlier_detection is not None:
-        because += f"; {_outlier_detection_text(cluster.outlier_detection, 0 if cluster.discovery is Discovery.DNS else len(shown))}"
-    record(Step("cluster", -1, matched=True, because=because, name=name))
+        detail += f"; {_outlier_detection_text(cluster.outlier_detection, 0 if cluster.discovery is Discovery.DNS else len(shown))}"
+    record(Step("cluster", -1, matched=True, because=detail, name=name))
     return decision
 
 
@@ -269,8 +269,10 @@ def _server_name_text(tls: UpstreamTls, service: str, *, by_requests: bool) -> s
     Opaque connections have no name.
     """
     name = tls.sni or ("" if by_requests or service.startswith("*") else service)
-    how = f"as {name}" if name else "the name of the call as server name" if by_requests else "no server name"
-    name = f"the proxy sends {how}"
+    server_name_text = (
+        f"as {name}" if name else "the name of the call as server name" if by_requests else "no server name"
+    )
+    name = f"the proxy sends {server_name_text}"
     return f"{name}, and accepts any server certificate" if tls.insecure_skip_verify else name
 
 

@@ -276,9 +276,9 @@ def _sender_proxy(config: MeshConfiguration, request: ExplainRequest) -> Decidin
         note = f"several workloads run as {namespace}/{account}; this is {known[0].name}"
     # With --mode, the user asks what a sidecar would do.
     assumed = chosen is None or request.mode or is_gateway(config, dict(scope.labels))
-    why = "" if assumed or chosen is None else why_no_sidecar(config, chosen)
-    notes = (note, why and f"no routes, retries or mutual TLS apply without a sidecar: {why}")
-    return DecidingProxy(Direction.OUTBOUND, scope, f"{namespace}/{account}", tuple(filter(None, notes)), bool(why))
+    reason = "" if assumed or chosen is None else why_no_sidecar(config, chosen)
+    notes = (note, reason and f"no routes, retries or mutual TLS apply without a sidecar: {reason}")
+    return DecidingProxy(Direction.OUTBOUND, scope, f"{namespace}/{account}", tuple(filter(None, notes)), bool(reason))
 
 
 def _running_sidecar_proxy(request: ExplainRequest, running: ProxyAttributes, name: str) -> DecidingProxy:

@@ -92,9 +92,9 @@ def decide(
             decision = send_to_named_host(snapshot, mode, call, decision, steps.append)
             decision = with_missing_mirrors(snapshot, decision)
         if passed_on and decision.mtls.mode == "disable":
-            own = "mutual" if call.tls is Tls.MTLS else "simple"
+            client_mode = "mutual" if call.tls is Tls.MTLS else "simple"
             decision = attrs.evolve(
-                decision, mtls=ConnectionSecurity(own, "the proxy forwards the client's own TLS unchanged")
+                decision, mtls=ConnectionSecurity(client_mode, "the proxy forwards the client's own TLS unchanged")
             )
     decision_steps = tuple(_decision_step(each) for each in steps)
     return attrs.evolve(decision, steps=decision_steps)
@@ -103,14 +103,16 @@ def decide(
 def _decide_tcp(proxy: TcpProxy, decision: Decision, record: Recorder) -> Decision:
     total = sum(weight for _, weight in proxy.clusters) or 1
     shares = tuple(DestinationShare(name, 100.0 * weight / total) for name, weight in proxy.clusters)
-    most = max(shares, key=lambda share: share.percent)
-    decision = attrs.evolve(decision, cluster=most.cluster, shares=shares, verdict=Verdict.ALLOW, missing=proxy.missing)
+    largest = max(shares, key=lambda share: share.percent)
+    decision = attrs.evolve(
+        decision, cluster=largest.cluster, shares=shares, verdict=Verdict.ALLOW, missing=proxy.missing
+    )
     origin = proxy.origin
     if not origin.resource:
         return decision
-    because = "forwards this connection"
+    reason = "forwards this connection"
     record(
-        Step(origin.section, origin.rule, matched=True, because=because, resource=origin.resource, match=origin.match)
+        Step(origin.section, origin.rule, matched=True, because=reason, resource=origin.resource, match=origin.match)
     )
     return attrs.evolve(decision, route=RouteTaken("", origin.resource, origin.rule, origin.match, origin.section))
 
@@ -231,10 +233,10 @@ def _with_missing_sidecars(config: MeshConfiguration, last: Hop, service: Servic
     }
     if not without_sidecar or guarded.isdisjoint((service.namespace, mesh.root_namespace)):
         return last
-    why = next(
+    reason = next(
         (why_no_sidecar(config, each) for each in config.workloads_of(service) if each.name in without_sidecar), ""
     )
-    note = f"no policy protects {service.namespace}/{min(without_sidecar)}, because it has no sidecar{f': {why}' if why else ''}"
+    note = f"no policy protects {service.namespace}/{min(without_sidecar)}, because it has no sidecar{f': {reason}' if reason else ''}"
     return attrs.evolve(last, notes=(*last.notes, note))
 
 

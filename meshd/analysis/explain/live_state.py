@@ -29,9 +29,9 @@ def reject_banned_client(config: MeshConfiguration, proxy: DecidingProxy, call: 
         return decision
     if not any(tls.validation for tls in config.server_tls(proxy.scope, decision)):
         return decision  # The listener requires no client certificate.
-    why = config.banned[call.peer]
+    detail = config.banned[call.peer]
     reason = (
-        f"the identity {call.peer} is banned from the mesh{f': {why}' if why else ''}; `meshd cert "
+        f"the identity {call.peer} is banned from the mesh{f': {detail}' if detail else ''}; `meshd cert "
         "unban` removes the ban"
     )
     passed = tuple(each for each in decision.steps if each.at in STEPS_BEFORE_HANDSHAKE)
@@ -53,14 +53,15 @@ def with_ejections(config: MeshConfiguration, mode: Direction, scope: ProxyAttri
     """A decision with the ejected endpoints of its cluster, by the deciding proxies and by others."""
     if mode is Direction.INBOUND or not config.ejecting_proxies or not decision.cluster:
         return decision
-    own = {each.name for each in _deciding_proxies(config, scope)}
+    deciding_names = {each.name for each in _deciding_proxies(config, scope)}
     found: dict[str, list[tuple[RunningProxy, EjectedHost]]] = {}
     for proxy in config.ejecting_proxies:
         for each in proxy.ejections.hosts:
-            if _is_of_cluster(each, decision, own=proxy.name in own):
+            if _is_of_cluster(each, decision, is_deciding=proxy.name in deciding_names):
                 found.setdefault(each.host, []).append((proxy, each))
     return attrs.evolve(
-        decision, ejected=tuple(_ejected_endpoint(host, reports, own) for host, reports in sorted(found.items()))
+        decision,
+        ejected=tuple(_ejected_endpoint(host, reports, deciding_names) for host, reports in sorted(found.items())),
     )
 
 
@@ -86,12 +87,12 @@ def _identity(scope: ProxyAttributes) -> tuple[str, str, str]:
     return scope.kind, scope.namespace, scope.service_account
 
 
-def _is_of_cluster(each: EjectedHost, decision: Decision, *, own: bool) -> bool:
+def _is_of_cluster(each: EjectedHost, decision: Decision, *, is_deciding: bool) -> bool:
     """Whether an endpoint belongs to the decision's cluster.
 
     Other proxies may have it in the cluster of another subset.
     """
-    if own or each.cluster == decision.cluster:
+    if is_deciding or each.cluster == decision.cluster:
         return each.cluster == decision.cluster
     return each.host in decision.endpoints and _cluster_host(each.cluster) == _cluster_host(decision.cluster)
 
@@ -100,9 +101,11 @@ def _cluster_host(cluster: str) -> str:
     return cluster.rpartition("|")[2]
 
 
-def _ejected_endpoint(host: str, reports: list[tuple[RunningProxy, EjectedHost]], own: set[str]) -> EjectedEndpoint:
-    here = [(proxy, each) for proxy, each in reports if proxy.name in own]
+def _ejected_endpoint(
+    host: str, reports: list[tuple[RunningProxy, EjectedHost]], deciding_names: set[str]
+) -> EjectedEndpoint:
+    here = [(proxy, each) for proxy, each in reports if proxy.name in deciding_names]
     _, longest = max(here or reports, key=lambda pair: pair[1].seconds)
     names = tuple(proxy.name for proxy, _ in here)
-    others = {proxy.name for proxy, _ in reports} - own
+    others = {proxy.name for proxy, _ in reports} - deciding_names
     return EjectedEndpoint(host, longest.why, longest.seconds, names[:MAX_LISTED_PROXIES], len(others))

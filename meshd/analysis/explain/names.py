@@ -33,10 +33,10 @@ def running_proxy(proxies: Iterable[ProxyAttributes], name: str, namespace: str)
     found: tuple[int, ProxyAttributes | None] = (0, None)
     for each in proxies:
         bare_name = _without_namespace(name, each.namespace, namespace)
-        for own in _proxy_names(each):
+        for proxy_name in _proxy_names(each):
             # The longest name is the most specific one: ``shop-v2`` also begins like the proxy ``shop``.
-            if bare_name and len(own) > found[0] and _is_node(bare_name, own):
-                found = len(own), each
+            if bare_name and len(proxy_name) > found[0] and _is_node(bare_name, proxy_name):
+                found = len(proxy_name), each
     return found[1]
 
 
@@ -49,22 +49,22 @@ def described_workload(workloads: Iterable[KnownWorkload], name: str, namespace:
     return None
 
 
-def _without_namespace(name: str, own: str, default: str) -> str:
-    """A name without its namespace, which is before or after it; "" if it has another namespace than ``own``."""
+def _without_namespace(name: str, proxy_name: str, default: str) -> str:
+    """A name without its namespace, which is before or after it; "" if it has another namespace than ``proxy_name``."""
     space, slash, bare = name.rpartition("/")
-    if slash and space != own:
+    if slash and space != proxy_name:
         return ""
-    if bare.endswith(f".{own}"):
-        return bare.removesuffix(f".{own}")
-    return bare if slash or own == default else ""
+    if bare.endswith(f".{proxy_name}"):
+        return bare.removesuffix(f".{proxy_name}")
+    return bare if slash or proxy_name == default else ""
 
 
-def _is_node(bare_name: str, own: str) -> bool:
-    """Whether this is ``own``, its name with machine and port, or one of its pods."""
-    if bare_name == own:
+def _is_node(bare_name: str, proxy_name: str) -> bool:
+    """Whether this is ``proxy_name``, its name with machine and port, or one of its pods."""
+    if bare_name == proxy_name:
         return True
     head, _, port = bare_name.rpartition(".")
-    return (port.isdigit() and f"{head}.".startswith(f"{own}.")) or bare_name.startswith(f"{own}-")
+    return (port.isdigit() and f"{head}.".startswith(f"{proxy_name}.")) or bare_name.startswith(f"{proxy_name}-")
 
 
 def _proxy_names(proxy: ProxyAttributes) -> Iterator[str]:
@@ -81,9 +81,15 @@ def _proxy_names(proxy: ProxyAttributes) -> Iterator[str]:
 
 def similar_proxy(config: MeshConfiguration, name: str, namespace: str) -> str:
     """The existing name that is most similar to a wrong one, as in ``default/reviews``; "" if there is none."""
-    known = {f"{each.namespace}/{own}": None for each in config.proxies for own in (each.name, each.service_account)}
+    known = {
+        f"{each.namespace}/{proxy_name}": None
+        for each in config.proxies
+        for proxy_name in (each.name, each.service_account)
+    }
     known |= {
-        f"{each.namespace}/{own}": None for each in config.pods.everything for own in (each.name, account_of(each))
+        f"{each.namespace}/{proxy_name}": None
+        for each in config.pods.everything
+        for proxy_name in (each.name, account_of(each))
     }
     wanted = name if "/" in name else f"{namespace}/{name}"
     found = similar_names(wanted, known, cutoff=MIN_SIMILARITY)

@@ -94,8 +94,8 @@ def first_filter_reply(specifications: Collection[FilterSpec], exchange: Exchang
         reply: Reply | None = explain(exchange, record) if explain is not None else each.item.request(exchange)  # type: ignore[union-attr]
         if reply is not None:
             if explain is None and each.name != FAULT_FILTER:
-                because = reply.reason or f"responds with {reply.status}"
-                record(Step("filter", -1, matched=True, because=because, name=each.name))
+                reason = reply.reason or f"responds with {reply.status}"
+                record(Step("filter", -1, matched=True, because=reason, name=each.name))
             return reply
     return None
 
@@ -111,11 +111,11 @@ def _filters_in_order(
             continue
         key = dict(exchange.route.variants).get(each.name) if exchange.route is not None else None
         filters = next((one.filters for one in each.variants if one.key == key), each.filters)
-        because = f"inserted by {each.resource}"
+        reason = f"inserted by {each.resource}"
         if key is not None or not filters:
-            because += ", with the settings of this route" if filters else ", but not active on this route"
+            reason += ", with the settings of this route" if filters else ", but not active on this route"
         record(
-            Step("filter", each.patch, matched=bool(filters), because=because, resource=each.resource, name=each.name)
+            Step("filter", each.patch, matched=bool(filters), because=reason, resource=each.resource, name=each.name)
         )
         yield from build_filters((attrs.evolve(each, filters=filters, variants=()),), context)
 
@@ -136,9 +136,9 @@ def accept_connection(
     listener = find_listener(snapshot, mode, call)
     where = f"{call.address or 'any address'} port {call.port}"
     if listener is None:
-        why = f"no listener accepts connections to {where}{_other_listeners_hint(snapshot)}"
-        record(Step("listener", -1, matched=False, because=why))
-        return end_decision(decision, Verdict.NO_LISTENER, why), None
+        reason = f"no listener accepts connections to {where}{_other_listeners_hint(snapshot)}"
+        record(Step("listener", -1, matched=False, because=reason))
+        return end_decision(decision, Verdict.NO_LISTENER, reason), None
     record(Step("listener", -1, matched=True, because=_listener_reason(listener, call), name=listener.name))
     decision = attrs.evolve(decision, listener=listener.name)
     chain = select_chain(listener, connection_facts(call), record)
@@ -147,10 +147,10 @@ def accept_connection(
             decision, Verdict.RESET, f"no filter chain of {listener.name} matches this connection"
         ), None
     decision = attrs.evolve(decision, filter_chain=chain.name)
-    mistake = _tls_error(chain.tls, call) or _protocol_error(chain, call)
-    if mistake:
-        record(Step("tls" if chain.tls is not None else "chain", -1, matched=False, because=mistake, name=chain.name))
-        return end_decision(decision, Verdict.RESET, mistake), None
+    problem = _tls_error(chain.tls, call) or _protocol_error(chain, call)
+    if problem:
+        record(Step("tls" if chain.tls is not None else "chain", -1, matched=False, because=problem, name=chain.name))
+        return end_decision(decision, Verdict.RESET, problem), None
     info = _connection_info(mode, listener, chain, call)
     for item in build_connection_filters(chain.filters, FILTER_CONTEXT):
         explain = getattr(item, "explain", None)
@@ -211,8 +211,8 @@ def _tls_error(tls: DownstreamTls | None, call: Call) -> str:
     if call.tls is Tls.PLAINTEXT:
         return f"this filter chain requires {'mesh mTLS' if mesh else 'TLS'}, but the client uses plaintext"
     if tls.require_client_certificate and call.tls is not Tls.MTLS:
-        whose = " of the mesh" if mesh else ""
-        return f"this filter chain requires a client certificate{whose} (mTLS), but the client sends none"
+        qualifier = " of the mesh" if mesh else ""
+        return f"this filter chain requires a client certificate{qualifier} (mTLS), but the client sends none"
     if not mesh and not tls.validation and call.tls is Tls.MTLS:
         return "the client requires mTLS, but this filter chain uses its own certificate and requests none from clients"
     return ""
@@ -436,8 +436,8 @@ def _cors_headers(route: Route, exchange: Exchange, reply: Reply | None, record:
     answer = ResponseHead(200, Headers.of(reply.headers if reply is not None else ()))
     CrossOrigin(policy).response(exchange, answer)
     if reply is None and ALLOW_ORIGIN not in answer.headers:
-        because = f"origin {text(origin)!r} is not allowed, so a browser does not give the response to the page"
-        record(Step("filter", -1, matched=False, because=because, name="cors"))
+        reason = f"origin {text(origin)!r} is not allowed, so a browser does not give the response to the page"
+        record(Step("filter", -1, matched=False, because=reason, name="cors"))
     return HeaderOperations(set=tuple((text(name), text(value)) for name, value in answer.headers.items()))
 
 

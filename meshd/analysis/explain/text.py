@@ -226,22 +226,22 @@ def _deciding_step_index(decision: Decision) -> int:
 
 def _step_line(step: DecisionStep, *, deciding: bool, verbose: bool) -> Line:
     mark = ">" if deciding else "" if step.matched else "-"
-    because = printable(step.because)
+    reason = printable(step.because)
     block = f" match {step.match}" if step.match > 0 else ""
     match step.at:
         case "route":
             rule = f"rule {step.rule}" if step.resource else "default rule"
             of = f" ({step.resource})" if deciding and step.resource else ""
-            return Line(f"{rule}{block}", f"{because}{of}", step.file, mark)
+            return Line(f"{rule}{block}", f"{reason}{of}", step.file, mark)
         case "tls" | "tcp" if step.resource:
-            return Line(f"{step.at} rule {step.rule}{block}", f"{because} ({step.resource})", step.file, mark)
+            return Line(f"{step.at} rule {step.rule}{block}", f"{reason} ({step.resource})", step.file, mark)
         case "authorization":
             name = f"{step.resource} rule {step.rule}: " if step.resource else ""
-            return Line(LABELS[step.at], f"{name}{because}", step.file, mark)
-    name = "" if step.name in SPECIAL and because else printable(step.name)
+            return Line(LABELS[step.at], f"{name}{reason}", step.file, mark)
+    name = "" if step.name in SPECIAL and reason else printable(step.name)
     if step.at == "chain" and step.matched and not verbose:
-        because = shorten(MESH_SERVER_NAME.sub("", because), MAX_CONNECTION_TEXT_LENGTH, placeholder=" ...")
-    text = f"{name}: {because}" if name and because else name or because
+        reason = shorten(MESH_SERVER_NAME.sub("", reason), MAX_CONNECTION_TEXT_LENGTH, placeholder=" ...")
+    text = f"{name}: {reason}" if name and reason else name or reason
     return Line(LABELS.get(step.at, step.at), text, step.file, mark)
 
 
@@ -280,12 +280,12 @@ def _upstream_lines(decision: Decision, call: Call, *, verbose: bool) -> Iterato
 def _ejection_text(ejected: EjectedEndpoint) -> str:
     """The proxies that have ejected an endpoint, the reason, and the duration."""
     others = f"{ejected.others} other {'proxy' if ejected.others == 1 else 'proxies'}" if ejected.others else ""
-    who = (
+    ejected_by = (
         f"by {first_names(ejected.by, 3)}{f' and {others}' if others else ''}"
         if ejected.by
         else f"not here, but by {others}"
     )
-    return printable(f"{ejected.endpoint} {who}, after {ejected.because}, for {ejected.seconds} s more")
+    return printable(f"{ejected.endpoint} {ejected_by}, after {ejected.because}, for {ejected.seconds} s more")
 
 
 def _limits_text(breakers: Mapping[str, int | float]) -> str:

@@ -74,8 +74,8 @@ class Content:
     @property
     def checked(self) -> int:
         """The number of resources that are checked. One that several overlays have counts once."""
-        own = (each for each in self.entries if all(one.code != NOT_ANALYZED.code for one in each.findings))
-        return len({each.key for each in own if each.key is not None})
+        analyzed = (each for each in self.entries if all(one.code != NOT_ANALYZED.code for one in each.findings))
+        return len({each.key for each in analyzed if each.key is not None})
 
     def variants(self) -> Iterator[Variant]:
         """The entries for each analysis."""
@@ -85,10 +85,10 @@ class Content:
     @cached_property
     def skipped_words(self) -> set[bytes]:
         """The words of the files that were not analyzed. They include the names of their resources."""
-        own = (each for entry in self.entries for each in entry.findings)
+        entry_findings = (each for entry in self.entries for each in entry.findings)
         paths = {
             each.origin.file
-            for each in (*self.findings, *own)
+            for each in (*self.findings, *entry_findings)
             if isinstance(each, SkippedInput) and each.reason != ENCRYPTED
         }
         paths |= {file for each in self.repository.packages if each.directory in paths for file in each.files}
@@ -124,17 +124,17 @@ def read_content(paths: Sequence[Path], loader: Loader, *, recursive: bool, rend
     }
     entries = {name: tuple(_rendered_entries(each, loader)) for name, each in outputs.items()}
     defined = {
-        name: frozenset(each.key for each in own if each.key and configures_mesh(each.key))
-        for name, own in entries.items()
+        name: frozenset(each.key for each in file_entries if each.key and configures_mesh(each.key))
+        for name, file_entries in entries.items()
     }
     results = [classify(each, Surroundings(loader, repository, outputs, defined)) for each in listing.files]
     plain = [entry for each in results for entry in each.entries]
     plain += _input_entries(loader) if Path(STDIN) in paths else ()
     groups = group_packages((plain, *entries.values()))
     if left_out := {id(each) for group in groups[MAX_VARIANTS:] for each in group}:
-        why = f"the directories have more than {MAX_VARIANTS} variants of their resources: analyze it separately"
-        for name in (name for name, own in entries.items() if id(own) in left_out):
-            outputs[name] = RenderResult(findings=(packages[name].skipped(why, Level.ERROR),))
+        reason = f"the directories have more than {MAX_VARIANTS} variants of their resources: analyze it separately"
+        for name in (name for name, file_entries in entries.items() if id(file_entries) in left_out):
+            outputs[name] = RenderResult(findings=(packages[name].skipped(reason, Level.ERROR),))
         results = [classify(each, Surroundings(loader, repository, outputs, defined)) for each in listing.files]
     findings = [*listing.findings, *(one for each in results for one in each.findings)]
     for name, output in outputs.items():

@@ -128,9 +128,9 @@ def _of_other_name(file: ListedPath) -> FileResult:
         return _skipped_if_relevant(path, HIDDEN)
     if file.in_project and has_suffix(path, _TEMPLATE_SUFFIXES):
         return _skipped_if_relevant(path, TEMPLATE)
-    if not (why := why_skipped(path)):
+    if not (detail := why_skipped(path)):
         return FileResult(path, Outcome.FOREIGN)
-    reason = SkipReason("file", why, code=FILE_SKIPPED)
+    reason = SkipReason("file", detail, code=FILE_SKIPPED)
     return _skipped_if_relevant(path, reason) if file.in_project else _skipped(path, reason)
 
 

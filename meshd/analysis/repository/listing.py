@@ -71,7 +71,7 @@ def _is_entered(directory: ListedPath) -> bool:
 
 
 def _read_directory(directory: ListedPath, findings: list[Finding]) -> list[ListedPath]:
-    why = f"this is more than {DEFAULT_DIRECTORY_LIMITS.max_levels} directories deep"
+    reason = f"this is more than {DEFAULT_DIRECTORY_LIMITS.max_levels} directories deep"
     try:
         if directory.level <= DEFAULT_DIRECTORY_LIMITS.max_levels:
             return [
@@ -81,7 +81,7 @@ def _read_directory(directory: ListedPath, findings: list[Finding]) -> list[List
                 for each in sorted(Path(directory.path).iterdir())
             ]
     except OSError as error:
-        why = why_unreadable(directory.path, error)
+        reason = why_unreadable(directory.path, error)
     if not directory.is_hidden:
-        findings.append(unreadable_finding(directory.path, why))
+        findings.append(unreadable_finding(directory.path, reason))
     return []

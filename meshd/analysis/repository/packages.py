@@ -68,10 +68,10 @@ class Package:
     obstacle: SkipReason | None = None
     files: tuple[str, ...] = attrs.field(default=(), repr=False)
 
-    def skipped(self, why: str, level: Level = Level.WARNING, summary: str = "") -> SkippedInput:
+    def skipped(self, reason: str, level: Level = Level.WARNING, summary: str = "") -> SkippedInput:
         """The finding that says why it is not analyzed."""
         what = "Helm chart" if self.tool is Tool.HELM else "kustomization"
-        return SkipReason(what, why, summary).finding(self.directory, level)
+        return SkipReason(what, reason, summary).finding(self.directory, level)
 
 
 @attrs.frozen
@@ -169,9 +169,9 @@ def find_packages(paths: Iterable[Path], *, recursive: bool = True) -> Repositor
     real_roots = {os.path.realpath(each) for each in roots}
     # A component is no package by itself, but a part of the overlays that include it.
     components = [each for each in inner.packages if each.obstacle == UNUSED and outer.packages_of(each.files[0])]
-    own = [each for each in inner.packages if each not in components]
+    inner_packages = [each for each in inner.packages if each not in components]
     settled = inner.listed.difference(inner.unused, *(each.files for each in components))
-    settled = settled.union(inner.library_templates, *(each.files for each in own))
+    settled = settled.union(inner.library_templates, *(each.files for each in inner_packages))
 
     def is_named(file: str) -> bool:
         return not real_roots.isdisjoint(map(str, Path(file).parents[: None if recursive else 1]))
@@ -183,7 +183,7 @@ def find_packages(paths: Iterable[Path], *, recursive: bool = True) -> Repositor
         each for each in outer.packages if any(file in patched or is_named(file) for file in set(each.files) - settled)
     ]
     return Repository(
-        (*own, *around),
+        (*inner_packages, *around),
         charts=inner.charts | outer.charts,
         library_templates=inner.library_templates | outer.library_templates,
         kustomizations=inner.kustomizations | outer.kustomizations,
@@ -271,12 +271,16 @@ def _kustomize_packages(listed: Mapping[str, str]) -> Repository:
             continue
         members = members_of[real]
         files = [file for each in members for file in read(each).files]
-        obstacle = next(filter(None, (read(each).obstacle for each in members)), None)
-        covered.update([real] if obstacle else members)
-        if real not in included and not obstacle and all(each in listed and not read(each).changes for each in members):
+        skip_reason = next(filter(None, (read(each).obstacle for each in members)), None)
+        covered.update([real] if skip_reason else members)
+        if (
+            real not in included
+            and not skip_reason
+            and all(each in listed and not read(each).changes for each in members)
+        ):
             continue
         if not read(real).component:
-            packages.append(Package(Tool.KUSTOMIZE, listed[real], obstacle=obstacle, files=tuple(files)))
+            packages.append(Package(Tool.KUSTOMIZE, listed[real], obstacle=skip_reason, files=tuple(files)))
         elif real not in included and any(MESH_RESOURCE.search(searchable_text(file)) for file in files):
             packages.append(Package(Tool.KUSTOMIZE, listed[real], obstacle=UNUSED, files=tuple(files)))
         else:
@@ -314,11 +318,11 @@ def _walk_directories(roots: Iterable[Path], *, recursive: bool) -> Iterator[_Di
 
 
 def _read_kustomization(directory: str) -> _Kustomization:
-    own = _kustomization_file(directory)
-    fields = _read_fields(Path(own))
-    files, directories, obstacles = [own], [], []
+    kustomization_file = _kustomization_file(directory)
+    fields = _read_fields(Path(kustomization_file))
+    files, directories, skip_reasons = [kustomization_file], [], []
     if fields.get("helmCharts") or fields.get("helmChartInflationGenerator"):
-        obstacles.append(
+        skip_reasons.append(
             SkipReason("kustomization", f"it has helmCharts, which kustomize may download: {_KUSTOMIZE_HINT}")
         )
     for field, name in _references(fields):
@@ -328,14 +332,14 @@ def _read_kustomization(directory: str) -> _Kustomization:
         if _URL.match(name) or (
             field in _INCLUDE_FIELDS and not os.path.lexists(path) and re.search(r"\w//|\?ref=", name)
         ):
-            obstacles.append(_download("kustomization", "a remote base", name, _KUSTOMIZE_HINT))
+            skip_reasons.append(_download("kustomization", "a remote base", name, _KUSTOMIZE_HINT))
         elif field in _INCLUDE_FIELDS and _kustomization_file(path):
             directories.append(path)
         elif os.path.isfile(path):  # noqa: PTH113 - It does not raise for a name that is too long.
             files.append(path)
     changes = not fields or not fields.keys() <= _NEUTRAL_FIELDS
-    obstacle = obstacles[0] if obstacles else None
-    return _Kustomization(tuple(files), tuple(directories), changes, fields.get("kind") == "Component", obstacle)
+    skip_reason = skip_reasons[0] if skip_reasons else None
+    return _Kustomization(tuple(files), tuple(directories), changes, fields.get("kind") == "Component", skip_reason)
 
 
 def _kustomization_file(directory: str) -> str:

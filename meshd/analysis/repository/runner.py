@@ -119,14 +119,14 @@ def analyse(request: Request, now: datetime | None = None, registered: tuple[Doc
         loaded = merge_entries(loader, variant.entries, content.findings, request.mesh_config, request.mesh_networks)
         context = _build_context(loaded, now, registered)
         across = filter(is_user_actionable, run(context, _select_analyzers(request.analyzers)))
-        own = (
+        all_findings = (
             *_validation_findings(loaded, request),
             *findings_of_lists(loaded.documents),
             *(downgrade_external_references(across, context, content.skipped_words) if of_repository else across),
         )
         unserved += (each for each in _unserved_ingresses(context) if each.origin.file not in variant.borrowed)
         known = set(found)
-        found += (each for each in own if each.origin.file not in variant.borrowed and each not in known)
+        found += (each for each in all_findings if each.origin.file not in variant.borrowed and each not in known)
         by_annotation |= suppressions_from_annotations((*loaded.documents, *loaded.refused))
         analyzed.update(each.key for each in (*loaded.documents, *loaded.refused) if not each.derived)
         keys |= analyzed | loaded.unusable
@@ -167,13 +167,13 @@ def _unserved_ingresses(context: AnalyzerContext) -> Iterator[Finding]:
         if not serves_ingress(document, classes, context.mesh.config):
             name = document.annotations.get(CLASS) or document.resource.get("spec", "ingressClassName")
             what = f"the class {name}" if name else "Ingresses without a class"
-            instead = f"keep their controller, or use the class {context.mesh.config.ingressClass}"
+            replacement = f"keep their controller, or use the class {context.mesh.config.ingressClass}"
             is_nginx = "nginx" in f"{name} {classes.controllers.get(str(name))}"
             if is_nginx and context.mesh.config.ingressNginx is not None:
-                instead = f"add {{className: {name}}} to ingressNginx.otherControllers in MeshConfig"
+                replacement = f"add {{className: {name}}} to ingressNginx.otherControllers in MeshConfig"
             elif is_nginx:
-                instead = f"set ingressNginx: {{className: {name}}} in MeshConfig"
-            yield finding_of(document, NO_CLASS.problem((), f"meshd does not serve {what}: {instead}"))
+                replacement = f"set ingressNginx: {{className: {name}}} in MeshConfig"
+            yield finding_of(document, NO_CLASS.problem((), f"meshd does not serve {what}: {replacement}"))
 
 
 def _build_context(loaded: LoadedConfig, now: datetime | None, registered: tuple[Document, ...]) -> AnalyzerContext:
@@ -259,8 +259,8 @@ def catalog() -> tuple[Analyzer, ...]:
 
 def resolve_analyzer_name(name: str) -> str | None:
     """The name of an analyzer. istioctl's name is also accepted. None if there is no such analyzer."""
-    own = ISTIOCTL_NAMES.get(name, name)
-    return own if own in {analysis.name for analysis in catalog()} else None
+    meshd_name = ISTIOCTL_NAMES.get(name, name)
+    return meshd_name if meshd_name in {analysis.name for analysis in catalog()} else None
 
 
 def _no_findings(_: AnalyzerContext) -> tuple[Finding, ...]:

@@ -41,14 +41,14 @@ def group_packages(packages: Iterable[Entries]) -> list[list[Entries]]:
     """Groups of packages that agree about their common resources."""
     groups: list[tuple[dict[Key, object], list[Entries]]] = []
     for entries in packages:
-        own = dict(_definitions(entries))
+        package_definitions = dict(_definitions(entries))
         for known, members in groups:
-            if all(known.get(key, definition) == definition for key, definition in own.items()):
-                known.update(own)
+            if all(known.get(key, definition) == definition for key, definition in package_definitions.items()):
+                known.update(package_definitions)
                 members.append(entries)
                 break
         else:
-            groups.append((own, [entries]))
+            groups.append((package_definitions, [entries]))
     return [members for _, members in groups]
 
 
@@ -71,11 +71,11 @@ def variant_of(members: Sequence[Entries], everything: Iterable[Entries]) -> Var
     for package in members:
         entries += [each for each in package if each.document is None or each.key not in keys]
         keys.update(each.key for each in package)
-    own = {each.file for package in members for each in package}
+    member_files = {each.file for package in members for each in package}
     borrowed: set[str] = set()
     for package in everything:
         for entry in package:
-            if entry.file not in own and (entry.creates or (entry.key is not None and entry.key not in keys)):
+            if entry.file not in member_files and (entry.creates or (entry.key is not None and entry.key not in keys)):
                 entries.append(entry)
                 keys.add(entry.key)
                 borrowed.add(entry.file)

@@ -261,8 +261,8 @@ def _timeout_effect(timeout: float, before: float, calls: RecordedCalls, rule: R
     total = sum(calls.counts)
     slow = sum(
         count
-        for upto, count in zip(calls.times, calls.counts, strict=True)
-        if _bucket_lower_bound(upto) >= timeout * 1000
+        for bucket_bound, count in zip(calls.times, calls.counts, strict=True)
+        if _bucket_lower_bound(bucket_bound) >= timeout * 1000
     )
     if timeout and total and slow and (not before or timeout < before):
         text = f"would get {TIMEOUT_STATUS}, because they take longer than {timeout:g} s"
@@ -271,9 +271,9 @@ def _timeout_effect(timeout: float, before: float, calls: RecordedCalls, rule: R
     return Effect(f"would have the timeout {named[0]} (now: {named[1]})", rule=rule)
 
 
-def _bucket_lower_bound(upto: float) -> float:
+def _bucket_lower_bound(bucket_bound: float) -> float:
     """The shortest duration in the bucket with this upper bound."""
-    at = bisect_left(TIMES, upto)
+    at = bisect_left(TIMES, bucket_bound)
     return TIMES[at - 1] if at else 0.0
 
 

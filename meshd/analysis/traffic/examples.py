@@ -58,8 +58,8 @@ def _example_of_sequence(expression: str, at: int) -> tuple[str, int]:
             assert atom is not None
             text, at = _example_of_atom(atom[0]), atom.end()
         if count := _COUNT.match(expression, at):
-            least = int(count[2]) if count[2] else int(count[1] == "+")
-            text, at = text * min(least, _MAX_REPETITIONS), count.end()
+            min_count = int(count[2]) if count[2] else int(count[1] == "+")
+            text, at = text * min(min_count, _MAX_REPETITIONS), count.end()
         found += text
     return found, at
 

@@ -404,9 +404,12 @@ def _services_at(config: MeshConfiguration, server: Owner, number: int) -> list[
     """The services and their ports that lead to a port of a workload."""
     workload = server.workload
     services = (each for each in config.mesh.services if each.namespace == workload.namespace and each.selector)
-    own = (each for each in services if selects(each.selector, workload.labels))
+    selecting = (each for each in services if selects(each.selector, workload.labels))
     return [
-        (each, port.number) for each in own for port in each.ports if number in target_ports(config, each, port.number)
+        (each, port.number)
+        for each in selecting
+        for port in each.ports
+        if number in target_ports(config, each, port.number)
     ]
 
 

@@ -66,11 +66,11 @@ def _effect_lines(affected: Iterable[AffectedCalls]) -> Iterator[str]:
         share = f"{first.effect.percent:.3g} % ({count:,})" if first.effect.percent < 100 else f"{count:,}"
         rule = first.effect.rule
         place = f" ({rule.file})" if rule is not None and rule.file else ""
-        because = f", {rule.resource}{place}" if rule is not None else ""
+        reason = f", {rule.resource}{place}" if rule is not None else ""
         condition = f", {first.assumed}" if first.assumed else ""
         example = next((each.calls.example for each in group if each.calls.example), "")
         shown = f" [{example}]" if example else ""
-        yield f"{share} {first.effect.text}: {call_label([each.calls for each in group])}{condition}{because}{shown}"
+        yield f"{share} {first.effect.text}: {call_label([each.calls for each in group])}{condition}{reason}{shown}"
 
 
 def minute_text(moment: float) -> str:

@@ -267,12 +267,12 @@ def _rewritten_by_gateways(mesh: Mesh) -> frozenset[str]:
 def _without_splits(rule: NamedResource[VirtualService], host: str, subset: str) -> NamedResource[VirtualService]:
     def only(route: Any) -> Any:
         wanted = (host, subset)
-        own = [
+        matching = [
             each
             for each in route.route
             if (resolve(each.destination.host, rule.namespace), each.destination.subset) == wanted
         ]
-        return attrs.evolve(route, route=(attrs.evolve(own[0], weight=100),)) if own else route
+        return attrs.evolve(route, route=(attrs.evolve(matching[0], weight=100),)) if matching else route
 
     spec = rule.resource
     sections = {name: tuple(map(only, getattr(spec, name))) for name in ("http", "tls", "tcp")}

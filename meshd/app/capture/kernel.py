@@ -82,8 +82,8 @@ def run_program(command: Sequence[str], given: str = "") -> str:
     except subprocess.TimeoutExpired as error:
         raise StartError(f"{command[0]} did not end within {PROGRAM_TIMEOUT:g} s") from error
     if done.returncode:
-        why = " ".join(done.stderr.split()) or f"exit code {done.returncode}"
-        raise StartError(f"{' '.join(command)}: {why}")
+        reason = " ".join(done.stderr.split()) or f"exit code {done.returncode}"
+        raise StartError(f"{' '.join(command)}: {reason}")
     return done.stdout
 
 

@@ -91,15 +91,17 @@ def check_proxies(
         yield Line(PROXIES, OK, f"{format_count(len(rows), 'proxy', 'proxies')}, all connected")
     starting = _startup_waits(connected)
     if starting:
-        details = [f"{name}: {why}" for name, why in starting.items()]
+        details = [f"{name}: {reason}" for name, reason in starting.items()]
         yield Line(PROXIES, OK, f"{len(starting)} of {len(rows)} are starting", first_details(details))
     running = [row for row in connected if row["name"] not in starting]
     for each in (*_PROXY_CHECKS, _certificate_check(now)) if running else ():
-        failed = [(row["name"], why) for row in running if (why := each.why(row))]
-        lasting = [(name, why) for name, why in failed if not (each.follows_changes and name in updating)]
-        if wrong := [f"{name}: {why}" for name, why in lasting or failed]:
+        failed = [(row["name"], reason) for row in running if (reason := each.why(row))]
+        lasting = [(name, reason) for name, reason in failed if not (each.follows_changes and name in updating)]
+        if problems := [f"{name}: {reason}" for name, reason in lasting or failed]:
             state = each.state if lasting else OK
-            yield Line(PROXIES, state, f"{len(wrong)} of {len(connected)} {each.bad}", first_details(wrong), each.hint)
+            yield Line(
+                PROXIES, state, f"{len(problems)} of {len(connected)} {each.bad}", first_details(problems), each.hint
+            )
         elif each.good:
             yield Line(PROXIES, OK, each.good[0 if len(running) == len(rows) else 1])
     if gone:
@@ -114,13 +116,17 @@ def check_served_certificates(certificates: Sequence[CertificateStatus]) -> Iter
     for state, what in ((ERROR, "refuse"), (WARNING, "refuse, now or soon,")):
         found = [each for each in certificates if each.state == state]
         if found:
-            whom = "clients" if state == ERROR else "some clients"
-            text = f"{whom} outside the mesh {what} {len(found)} of {format_count(len(certificates), 'certificate')}"
+            affected = "clients" if state == ERROR else "some clients"
+            text = (
+                f"{affected} outside the mesh {what} {len(found)} of {format_count(len(certificates), 'certificate')}"
+            )
             details = (f"{each.name}: {': '.join(filter(None, (each.problem, each.fix)))}" for each in found)
             yield Line(PROXIES, state, text, first_details(tuple(details)), "`meshd proxy-status` shows the proxies")
     if certificates and all(each.state == OK for each in certificates):
-        good = "is valid" if len(certificates) == 1 else "are all valid"
-        yield Line(PROXIES, OK, f"{format_count(len(certificates), 'certificate')} for clients outside the mesh {good}")
+        success_text = "is valid" if len(certificates) == 1 else "are all valid"
+        yield Line(
+            PROXIES, OK, f"{format_count(len(certificates), 'certificate')} for clients outside the mesh {success_text}"
+        )
 
 
 _DISCONNECTED: Final = (
@@ -143,10 +149,10 @@ def _startup_waits(rows: Sequence[Row]) -> dict[str, str]:
             continue
         if row["status"] == "NEVER":
             found[row["name"]] = "it waits for its first configuration"
-        elif why := _health_problem(row):
+        elif reason := _health_problem(row):
             # Without another instance, the callers of the service get errors now.
-            if why == NOT_PROBED or (row["namespace"], row["service"]) in served:
-                found[row["name"]] = why
+            if reason == NOT_PROBED or (row["namespace"], row["service"]) in served:
+                found[row["name"]] = reason
         elif row["status"] == "STALE":
             found[row["name"]] = "it waits for the newest configuration"
     return found
@@ -170,8 +176,8 @@ def _expiry(row: Row, now: float) -> str:
 
 def _certificate_check(now: float) -> _ProxyCheck:
     hint = "`meshd check` on their machines shows the reason and the solution"
-    good = ("all have a valid mesh certificate", "the others have a valid mesh certificate")
-    return _ProxyCheck(lambda row: _expiry(row, now), good, "have an expired mesh certificate", hint)
+    success_text = ("all have a valid mesh certificate", "the others have a valid mesh certificate")
+    return _ProxyCheck(lambda row: _expiry(row, now), success_text, "have an expired mesh certificate", hint)
 
 
 _PROXY_CHECKS: Final = (

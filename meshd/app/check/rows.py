@@ -24,7 +24,7 @@ def status_rows(answer: NodesResponse, names: Sequence[str] = ()) -> list[dict[s
     behind = {(each.namespace, each.name, each.service_account): each for each in answer.behind}
     ejecting = {(each.namespace, each.name, each.service_account): each.hosts for each in answer.ejecting}
     placed = {(each.namespace, each.name, each.service_account): each.cluster for each in answer.placed}
-    unwell = {(each.namespace, each.name, each.service_account): each.trouble for each in answer.unwell}
+    unhealthy_reason = {(each.namespace, each.name, each.service_account): each.trouble for each in answer.unwell}
     absent = {(each.namespace, each.name, each.service_account): each.reason for each in answer.absent}
     starting = {(each.namespace, each.name, each.service_account) for each in answer.starting}
     served: dict[str, list[str]] = {}
@@ -36,7 +36,7 @@ def status_rows(answer: NodesResponse, names: Sequence[str] = ()) -> list[dict[s
         key = (node.namespace, node.name, node.service_account)
         # An older control plane does not report absent proxies, but the time of the last request is enough.
         away = _last_request_text(node, since) if since else absent.get(key, "" if node.last_seen else NOT_RECONNECTED)
-        found = _row(node, behind.get(key), unwell.get(key, ""))
+        found = _row(node, behind.get(key), unhealthy_reason.get(key, ""))
         if away:
             found |= {"status": "SILENT" if since else "UNKNOWN", "healthy": False, "health": ""}
         found["served_certificates"] = served.get(f"{node.name}.{node.namespace}", [])
@@ -63,7 +63,7 @@ def _has_name(node: NodeStatus, name: str) -> bool:
     return matches_workload_name(name, *names, service_account=node.service_account)
 
 
-def _row(node: NodeStatus, behind: LaggingNode | None, trouble: str) -> dict[str, Any]:
+def _row(node: NodeStatus, behind: LaggingNode | None, problem: str) -> dict[str, Any]:
     return {
         # A node agent has no namespace.
         "name": f"{node.name}.{node.namespace}" if node.namespace else node.name,
@@ -80,7 +80,7 @@ def _row(node: NodeStatus, behind: LaggingNode | None, trouble: str) -> dict[str
         "healthy": node.healthy,
         # A proxy that serves nothing has no address, and no service with a health.
         "health": "" if not node.address or not node.namespace else "HEALTHY" if node.healthy else "UNHEALTHY",
-        "trouble": trouble,
+        "trouble": problem,
         "release": node.release,
         "reason": node.reason,
         "left_out": list(behind.left_out) if behind else [],

@@ -96,15 +96,15 @@ class SharedHosts:
     _written: tuple[tuple[str, ...], float] = attrs.field(default=((), 0.0), init=False)
     """The last written hosts, and the time of the next writing."""
 
-    def exchange(self, own: tuple[str, ...]) -> tuple[str, ...]:
+    def exchange(self, local_hosts: tuple[str, ...]) -> tuple[str, ...]:
         """Write the own hosts if necessary. Returns the hosts of all control planes."""
-        found, now, directory = set(own), self.wall_clock(), self.state / ACME
+        found, now, directory = set(local_hosts), self.wall_clock(), self.state / ACME
         hosts, again = self._written
-        if own != hosts or (own and not again - LEASE_TTL <= now < again):
+        if local_hosts != hosts or (local_hosts and not again - LEASE_TTL <= now < again):
             try:
-                text = json.dumps({"hosts": own, "until": now + LEASE_TTL}).encode()
+                text = json.dumps({"hosts": local_hosts, "until": now + LEASE_TTL}).encode()
                 files.write(files.ensure_directory(directory) / f"{HOSTS_FILE_PREFIX}{self._digest}.json", text)
-                self._written = own, now + LEASE_TTL / 3
+                self._written = local_hosts, now + LEASE_TTL / 3
             except (OSError, ConfigError) as error:
                 logger.debug("the hosts of the gateways cannot be stored: %s", error)
         for path in directory.glob(f"{HOSTS_FILE_PREFIX}*.json"):
@@ -154,8 +154,8 @@ class GatewayCertificates:
             while True:
                 serving = {node.scope for node in self.components.nodes if node.scope.kind == GATEWAY}
                 self._hosts = {scope: hosts for scope, hosts in self._hosts.items() if scope in serving}
-                own = tuple(sorted({host for hosts in self._hosts.values() for host in hosts}))
-                self.certificates.want(self.shared.exchange(own))
+                local_hosts = tuple(sorted({host for hosts in self._hosts.values() for host in hosts}))
+                self.certificates.want(self.shared.exchange(local_hosts))
                 await trio.sleep(POLL_INTERVAL)
 
     async def publish(self) -> None:

@@ -246,10 +246,10 @@ class BackgroundAnalysis:
             log.update(self.findings)
 
     async def _analyze(self, analysis: IncrementalAnalysis, work: Work, now: datetime) -> tuple[Finding, ...]:
-        documents, updates, began = self.merged.documents, self._updates, trio.current_time()
+        documents, updates, started = self.merged.documents, self._updates, trio.current_time()
         only_moves, self._only_moves = self._only_moves, True
         found = await work(partial(analysis.update, documents, now, self._mesh))
         if only_moves:
-            self._is_slow = trio.current_time() - began > SLOW_ANALYSIS
-        self._documents, self._analyzed_updates, self._analyzed_at = documents, updates, began
+            self._is_slow = trio.current_time() - started > SLOW_ANALYSIS
+        self._documents, self._analyzed_updates, self._analyzed_at = documents, updates, started
         return found

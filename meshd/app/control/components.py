@@ -325,15 +325,15 @@ def _publisher(ordered: OrderedCertificates) -> Publisher[Any, ProxyAttributes]:
     cache = ResultCache()
     packer = Packer(cache.encoded)
 
-    def write(own: SnapshotHalf, shared: SnapshotHalf | None, scope: ProxyAttributes) -> Joined:
-        return join(own, shared, cache.encoded, scope.reads)
+    def write(proxy_half: SnapshotHalf, shared: SnapshotHalf | None, scope: ProxyAttributes) -> Joined:
+        return join(proxy_half, shared, cache.encoded, scope.reads)
 
     def compile_both(mesh: Mesh, scope: ProxyAttributes) -> tuple[SnapshotHalf, SnapshotHalf | None]:
-        own, shared = compile_halves(mesh, scope, cache)
+        proxy_half, shared = compile_halves(mesh, scope, cache)
         # Packs are written only in the present format.
         if shared is not None and scope.packs and scope.reads == FORMAT:
             shared = packer.pack(shared)
-        return ordered.add(own, scope), shared
+        return ordered.add(proxy_half, scope), shared
 
     return Publisher(compile_both, write)
 

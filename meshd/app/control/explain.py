@@ -153,11 +153,11 @@ class Explainer:
         found: list[bytes] = []
         async with self._configuration() as config:
             deadline = trio.current_time() + self.budget
-            for question in request.questions:
+            for explain_request in request.questions:
                 if found and trio.current_time() > deadline:
                     answered = f"{len(found)} of {len(request.questions)} calls were explained within {self.budget:g} s"
                     raise Refusal(503, "too_expensive", answered, hint="send fewer calls at a time")
-                found.append(await self.work(partial(_explain_call, config, question, request)))
+                found.append(await self.work(partial(_explain_call, config, explain_request, request)))
         return b"[" + b", ".join(found) + b"]"
 
 
@@ -191,8 +191,8 @@ def create_explainer(
     )
 
 
-def _explain_call(config: MeshConfiguration, question: ExplainRequest, request: ExplainApiRequest) -> bytes:
-    explanation = explain(config, question)
+def _explain_call(config: MeshConfiguration, explain_request: ExplainRequest, request: ExplainApiRequest) -> bytes:
+    explanation = explain(config, explain_request)
     answer = {
         "served": explanation.served,
         "explanation": explanation.to_json(),

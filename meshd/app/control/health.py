@@ -53,8 +53,8 @@ def connect_health(
     context, peers = components.api_context, components.api_context.peers
     etcd = etcd_of(settings.store) if is_etcd(settings.store) else None
     roster = peers.roster = _open_roster(settings, etcd, components, api, deps)
-    own = Peer(f"{_pod_name(deps)}:{api.port}", str(_peer_address(api)))
-    peers.own = lambda: attrs.evolve(own, roots=components.rotation.report.roots)
+    local_peer = Peer(f"{_pod_name(deps)}:{api.port}", str(_peer_address(api)))
+    peers.own = lambda: attrs.evolve(local_peer, roots=components.rotation.report.roots)
     context.health.answer = health.answer
     context.health.update_metrics = CheckMetrics(health, components).update
     context.health.containers = components.node_agents.docker.check

@@ -88,13 +88,13 @@ def _render_document(*, title: str, header: str, body: str) -> str:
 
 def _render_header(user: str) -> str:
     if user:
-        who = f"""<form class="who" method="post" action="/logout">
+        login_form = f"""<form class="who" method="post" action="/logout">
   <span>Signed in as <strong>{escape(user)}</strong></span><button>Sign out</button></form>"""
     else:
-        who = """<form class="who" method="post" action="/login">
+        login_form = """<form class="who" method="post" action="/login">
   <label for="username">Name</label><input id="username" name="username" maxlength="40" placeholder="jason"
    autocomplete="username" required><button>Sign in</button></form>"""
-    return f"""<header><a class="brand" href="/productpage"><img src="/static/book.svg" alt="">Bookinfo</a>{who}</header>"""
+    return f"""<header><a class="brand" href="/productpage"><img src="/static/book.svg" alt="">Bookinfo</a>{login_form}</header>"""
 
 
 def _render_year(details: Mapping[str, Any]) -> str:

@@ -179,12 +179,12 @@ class PortReservations:
             with socket.create_server((host, 0)) as free:
                 return Address(host, free.getsockname()[1])
         tries = 1 if listening.asked else MAX_PORT_ATTEMPTS
-        why = ""
+        reason = ""
         for port in range(wanted.port, min(wanted.port + tries, 65536)):
-            why = _bind_problem(Address(host, port)) or ("" if self._claim(port) else "another demo uses it")
-            if not why:
+            reason = _bind_problem(Address(host, port)) or ("" if self._claim(port) else "another demo uses it")
+            if not reason:
                 return Address(host, port)
-        raise StartError(f"--port {wanted}: {why}; use another port (0 selects a free one)")
+        raise StartError(f"--port {wanted}: {reason}; use another port (0 selects a free one)")
 
     def _claim(self, port: int) -> bool:
         if sys.platform != "linux":

@@ -128,9 +128,9 @@ class Visitor:
 
     async def page(self) -> Page:
         """The product page."""
-        began = trio.current_time()
+        started = trio.current_time()
         status, text = await self.get(self.plan.gateway, "/productpage")
-        return Page(status, text, trio.current_time() - began)
+        return Page(status, text, trio.current_time() - started)
 
     async def not_ready(self) -> list[str]:
         """The proxies that are not ready yet."""
@@ -327,9 +327,9 @@ class Tour:
         async with self._traffic() as traffic:
             old_pid = await self._kill("control")
             with self._in_store("reviews-v3.yaml"):
-                began = trio.current_time()
+                started = trio.current_time()
                 await self._settled(lambda page: page.reviews == "reviews-v3", "the change made after its return")
-                took = trio.current_time() - began
+                took = trio.current_time() - started
         return f"SIGKILL to {old_pid}; a change was live {took:.1f} s after its return; {traffic.verdict()}"
 
     async def rotation(self) -> str:
@@ -342,8 +342,8 @@ class Tour:
                 while now == before:
                     await trio.sleep(HANDSHAKE_INTERVAL)
                     now = await self.visitor.certificate(shop)
-            traffic.pause, asked = TRAFFIC_INTERVAL, traffic.asked
-            while traffic.asked < asked + MIN_TRAFFIC_REQUESTS // 2:
+            traffic.pause, sent_before = TRAFFIC_INTERVAL, traffic.asked
+            while traffic.asked < sent_before + MIN_TRAFFIC_REQUESTS // 2:
                 await trio.sleep(TRAFFIC_INTERVAL)
         if now == before:
             raise FeatureCheckFailed(f"productpage still shows {before[:12]} after {ROTATION_TIMEOUT:.0f} s")
@@ -391,8 +391,8 @@ class Tour:
 
     async def _live(self, is_expected: Callable[[Page], bool]) -> str:
         """The time from now until every page is correct, as text."""
-        began = trio.current_time()
-        took = max(0.0, await self._settled(is_expected, "the change") - began)
+        started = trio.current_time()
+        took = max(0.0, await self._settled(is_expected, "the change") - started)
         if took > EXPECTED_APPLY_TIME:
             return f"{took:.1f} s (an idle machine needs less than {EXPECTED_APPLY_TIME:.0f} s)"
         return f"{took * 1000:.0f} ms"
@@ -445,7 +445,7 @@ async def run_feature_checks(plan: Plan, children: Children, visitor: Visitor, r
     Returns:
         0 when all steps had the expected result, else 1.
     """
-    began = trio.current_time()
+    started = trio.current_time()
     report(f"ok    the first page, {took:.1f} s after the start")
     failed = 0
     done = 0
@@ -453,15 +453,15 @@ async def run_feature_checks(plan: Plan, children: Children, visitor: Visitor, r
     steps = tour.steps()
     with trio.move_on_after(TOUR_TIMEOUT - took):
         for title, step in steps:
-            result, trouble = await _run_step(step)
-            failed += bool(trouble)
-            report(f"FAIL  {title}: {trouble}" if trouble else f"ok    {title}: {result}")
+            result, problem = await _run_step(step)
+            failed += bool(problem)
+            report(f"FAIL  {title}: {problem}" if problem else f"ok    {title}: {result}")
             done += 1
     if done < len(steps):
         failed += 1
         report(f"FAIL  {steps[done][0]}: the tour took longer than {TOUR_TIMEOUT:.0f} s")
     report(
-        f"{'All steps passed' if not failed else f'{failed} steps failed'}, in {trio.current_time() - began + took:.0f} s."
+        f"{'All steps passed' if not failed else f'{failed} steps failed'}, in {trio.current_time() - started + took:.0f} s."
     )
     return 1 if failed else 0
 

@@ -126,8 +126,8 @@ def _ejected_endpoints(page: Mapping[str, Any]) -> Iterator[tuple[str, str]]:
 
 def _ejection(cluster: str, detection: OutlierDetection, stats: Mapping[str, int]) -> Ejection:
     """Envoy does not report the reason for one endpoint. This is the most likely one for its cluster."""
-    began = f"cluster.{cluster}{EJECTIONS.replace('[.]', '.')}enforced_"
-    row = max(ConsecutiveErrors, key=lambda each: stats.get(f"{began}{each}", 0))
+    started = f"cluster.{cluster}{EJECTIONS.replace('[.]', '.')}enforced_"
+    row = max(ConsecutiveErrors, key=lambda each: stats.get(f"{started}{each}", 0))
     return Ejection(row, getattr(detection, _ROWS[row]), trio.current_time() + detection.base_ejection_time)
 
 

@@ -165,7 +165,7 @@ def _exchange(series: Series, known: Mapping[str, EndpointIdentity], callers: Ca
         tls=bool(principal),
         mtls=bool(principal),
     )
-    who = known.get(endpoint)
+    peer = known.get(endpoint)
     return Exchange(
         info,
         RequestHead(b"GET", b"/"),
@@ -175,8 +175,8 @@ def _exchange(series: Series, known: Mapping[str, EndpointIdentity], callers: Ca
         flags=[*_parse_flags(flags)],
         grpc=grpc.isdigit(),
         grpc_status=int(grpc) if grpc.isdigit() else -1,
-        upstream_peer=who.peer if who is not None else None,
-        upstream_mtls=who is not None and who.mutual,
+        upstream_peer=peer.peer if peer is not None else None,
+        upstream_mtls=peer is not None and peer.mutual,
         downstream_peer=callers.find(principal, "") if principal else None,
     )
 
@@ -208,14 +208,14 @@ class EnvoyAdminPages:
     async def metrics(self, _query: Query) -> Page:
         """The metrics of both on one page. If Envoy does not respond, its part is missing."""
         await self._metrics.poll()
-        own = metrics_page(self._engine.deps.registry)
+        meshd_page = metrics_page(self._engine.deps.registry)
         try:
             # Metrics that only serve as input for Istio's metrics are removed.
-            theirs = (await self._admin.get(STATS, {"filter": ENVOY_STATS_FILTER})).body
+            envoy_page = (await self._admin.get(STATS, {"filter": ENVOY_STATS_FILTER})).body
         except MeshdError:
-            return own
-        assert not isinstance(own.body, bytes)
-        return Page(_page_chunks(iter(own.body), theirs), content_type=own.content_type)
+            return meshd_page
+        assert not isinstance(meshd_page.body, bytes)
+        return Page(_page_chunks(iter(meshd_page.body), envoy_page), content_type=meshd_page.content_type)
 
     async def config_dump(self, query: Query) -> Page:
         """Envoy's configuration, with the snapshot that it was translated from."""
@@ -237,7 +237,7 @@ class EnvoyAdminPages:
         return Page(response.body, response.status, content_type=kind.decode("ascii", "replace"))
 
 
-def _page_chunks(own: Iterator[bytes], theirs: bytes) -> Iterator[bytes]:
-    yield from own
-    for at in range(0, len(theirs), CHUNK_SIZE):
-        yield theirs[at : at + CHUNK_SIZE]
+def _page_chunks(meshd_page: Iterator[bytes], envoy_page: bytes) -> Iterator[bytes]:
+    yield from meshd_page
+    for at in range(0, len(envoy_page), CHUNK_SIZE):
+        yield envoy_page[at : at + CHUNK_SIZE]

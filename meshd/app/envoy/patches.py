@@ -106,18 +106,18 @@ class EnvoyPatcher:
             self._changed.set()
         return tuple(result)
 
-    def reject(self, kind: str, why: str) -> bool:
+    def reject(self, kind: str, reason: str) -> bool:
         """Envoy has rejected the last result of ``apply``. Returns whether the next one is another attempt."""
         if kind not in self._attempts:
-            self._attempts = {kind: self._plan(kind, _NOISE.sub("", " ".join(why.replace("\\'", "'").split())))}
+            self._attempts = {kind: self._plan(kind, _NOISE.sub("", " ".join(reason.replace("\\'", "'").split())))}
         if not self._attempts[kind]:
             return False
         self._rejected = self._attempts[kind].pop(0)
         return True
 
-    def _plan(self, kind: str, why: str) -> list[Mapping[str, str]]:
+    def _plan(self, kind: str, detail: str) -> list[Mapping[str, str]]:
         def without(resources: Iterable[str]) -> Mapping[str, str]:
-            return dict.fromkeys(resources, f"Envoy rejects the configuration with it: {why}") | dict(self._rejected)
+            return dict.fromkeys(resources, f"Envoy rejects the configuration with it: {detail}") | dict(self._rejected)
 
         every = [*dict.fromkeys(each.resource for each in self._patches)]
         of_kind = {each.resource for each in self._patches if each.apply_to in APPLY_TO.get(kind, (each.apply_to,))}

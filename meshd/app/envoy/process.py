@@ -211,33 +211,33 @@ class EnvoyManager:
             await self._changed.wait()
         backoff = RestartBackoff()
         while True:
-            began = trio.current_time()
-            how = await self._run_once()
+            started = trio.current_time()
+            exit_reason = await self._run_once()
             if self.ending:
                 return
             restarted()
-            delay = backoff.record_exit(trio.current_time() - began)
+            delay = backoff.record_exit(trio.current_time() - started)
             if backoff.exhausted and not self._served:
                 raise StartError(
-                    f"Envoy does not start ({how}): {' '.join([*self.process.errors][-1:]) or 'it wrote no error'}"
+                    f"Envoy does not start ({exit_reason}): {' '.join([*self.process.errors][-1:]) or 'it wrote no error'}"
                 )
-            logger.warning("Envoy has ended; a new process replaces it", extra={"reason": how, "delay": delay})
+            logger.warning("Envoy has ended; a new process replaces it", extra={"reason": exit_reason, "delay": delay})
             await trio.sleep(delay)
 
     async def _run_once(self) -> str:
         """Run one Envoy until it ends. Returns how it ended."""
         self.xds, self.process, self._done, self.waiting = XdsServer(), EnvoyProcess(), -1, STARTING
-        how = ""
+        exit_reason = ""
         # Every failure in this nursery is a bug. The end of an Envoy is not a failure.
         async with trio.open_nursery() as process_nursery:
             process_nursery.start_soon(self._configure, self.xds)
             try:
-                how = await self.process.run_once(self._command())
+                exit_reason = await self.process.run_once(self._command())
             except OSError as error:
-                how = f"it cannot be started: {(error.strerror or str(error)).lower()}"
+                exit_reason = f"it cannot be started: {(error.strerror or str(error)).lower()}"
             process_nursery.cancel_scope.cancel()
         self.waiting = "Envoy has ended"
-        return how
+        return exit_reason
 
     async def end(self) -> None:
         """Stop Envoy, and let it write its last log lines."""

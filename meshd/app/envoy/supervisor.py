@@ -176,15 +176,15 @@ class EnvoyDataPlane:
         if kind and self._patcher.reject(kind, self._refusals[kind]):
             self._send()
 
-    def _on_refusal(self, kind: str, why: str) -> None:
+    def _on_refusal(self, kind: str, reason: str) -> None:
         before = self._refusals.pop(kind, "")
-        if why:
-            self._refusals[kind] = why
-        if why == before:
+        if reason:
+            self._refusals[kind] = reason
+        if reason == before:
             return
-        if why:
-            logger.error("Envoy rejects the new %s and keeps the old configuration: %s", kind, why)
-        self._engine.deps.on_trouble("Envoy", kind, why)
+        if reason:
+            logger.error("Envoy rejects the new %s and keeps the old configuration: %s", kind, reason)
+        self._engine.deps.on_trouble("Envoy", kind, reason)
 
     async def wait_done(self) -> None:
         """Wait until Envoy runs the current snapshot, but not longer than a limit."""
@@ -230,19 +230,19 @@ class EnvoyDataPlane:
         assert self._snapshot is not None
         node = self._snapshot.telemetry.node
         file = Path(self._sockets.folder) / "bootstrap.json"
-        made = bootstrap(self._deps.hostname, node, self._sockets, self._limits, stats.buckets(BOUNDS))
-        files.write(file, json.dumps(made).encode())
+        bootstrap_config = bootstrap(self._deps.hostname, node, self._sockets, self._limits, stats.buckets(BOUNDS))
+        files.write(file, json.dumps(bootstrap_config).encode())
         self._metrics.begin()
         return command(self._program, str(file), workers=self.count, level=self._level)
 
     async def _count(self) -> None:
         while True:
-            began = trio.current_time()
+            started = trio.current_time()
             await self._metrics.poll()
             if self._snapshot is not None:
                 await self._ejections.poll(self._snapshot)
             # A page with thousands of series takes some time, but it must not take all of ours.
-            await trio.sleep(max(COUNT_INTERVAL, COUNT_PAUSE_FACTOR * (trio.current_time() - began)))
+            await trio.sleep(max(COUNT_INTERVAL, COUNT_PAUSE_FACTOR * (trio.current_time() - started)))
 
     async def _probe(self) -> None:
         """Report an Envoy that hangs, or that does not start again."""
@@ -308,7 +308,7 @@ class EnvoyDataPlane:
 
     def _why_not_serving(self) -> str:
         """An Envoy that rejected a configuration keeps the old one, if it has one."""
-        refused = (f"Envoy rejects the {kind}: {why}" for kind, why in self._refusals.items())
+        refused = (f"Envoy rejects the {kind}: {reason}" for kind, reason in self._refusals.items())
         if self._manager.waiting:
             return next(refused, self._manager.waiting)
         self._was_ready = self._was_ready or not self._patcher.loading

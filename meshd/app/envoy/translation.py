@@ -137,13 +137,13 @@ def secrets_for(
     found: dict[Key, Resource] = {}
     for name in secrets_of(snapshot):
         try:
-            made = secret(name, identity, held, trust_domains=names_of_mesh(snapshot))
+            envoy_secret = secret(name, identity, held, trust_domains=names_of_mesh(snapshot))
         except (ConfigError, IdentityError) as error:
             logger.warning("a secret is not valid: %s", error, extra={"secret": name})
-            made = None
+            envoy_secret = None
         # Envoy rejects a response without the secret. It waits for a missing one, but not for long.
-        if made is not None:
-            found["secrets", name] = discovery_response("secrets", [encode_resource("secrets", made)])
+        if envoy_secret is not None:
+            found["secrets", name] = discovery_response("secrets", [encode_resource("secrets", envoy_secret)])
     return found
 
 

@@ -108,7 +108,7 @@ class Endpoints:
 
     def _handle(self, message: bytes) -> None:
         names: set[str] = set()
-        kind = trouble = b""
+        kind = problem = b""
         for number, _, value in read(message):
             if not isinstance(value, bytes):
                 continue
@@ -117,10 +117,10 @@ class Endpoints:
             elif number == _KIND:
                 kind = value
             elif number == _ERROR_DETAIL:
-                trouble = value
-        if trouble:
-            why = b"".join(value for number, _, value in read(trouble) if number == 2 and isinstance(value, bytes))
-            logger.warning("Envoy rejects endpoints: %s", why.decode("utf-8", "replace"))
+                problem = value
+        if problem:
+            reason = b"".join(value for number, _, value in read(problem) if number == 2 and isinstance(value, bytes))
+            logger.warning("Envoy rejects endpoints: %s", reason.decode("utf-8", "replace"))
         if kind == KIND:
             self._wanted = frozenset(names)
             # A cluster that was removed and added again has no endpoints.
@@ -194,8 +194,8 @@ class XdsServer:
         kind = path.removeprefix(PATH)
         key = (kind, next(iter(request.get("resource_names", ())), ""))
         found: Resource | None = None
-        with trio.move_on_after(HOLD_TIMEOUT) as asking:
-            stream.on_abort = lambda _error: asking.cancel()
+        with trio.move_on_after(HOLD_TIMEOUT) as hold_scope:
+            stream.on_abort = lambda _error: hold_scope.cancel()
             found = await self.next_version(key, request.get("version_info", ""))
         if stream.aborted:
             return

@@ -67,12 +67,12 @@ class Handover:
     """
 
     def __init__(
-        self, who: ProcessIdentity, resources: TransferableResources, node: Callable[[], str] = lambda: ""
+        self, identity: ProcessIdentity, resources: TransferableResources, node: Callable[[], str] = lambda: ""
     ) -> None:
         self.taken = trio.Event()
         self.renamed = False
         self._node = node
-        self._who = who
+        self._who = identity
         self._resources = resources
         self._successor = False
 

@@ -87,11 +87,11 @@ class Greeting:
         """
         plain = _parse_object(data)
         try:
-            who = ProcessIdentity(*(str(plain["who"][name]) for name in ("kind", "namespace", "name")))
+            identity = ProcessIdentity(*(str(plain["who"][name]) for name in ("kind", "namespace", "name")))
             protocol, release, pid = int(plain["protocol"]), str(plain["release"]), int(plain["pid"])
             admin, node = (str(plain.get(name, "")) for name in ("admin", "node"))
             successor, unregisters = (bool(plain.get(name)) for name in ("successor", "unregisters"))
-            return cls(who, protocol, release, pid, successor, admin, node, unregisters)
+            return cls(identity, protocol, release, pid, successor, admin, node, unregisters)
         except (KeyError, TypeError, ValueError) as error:
             raise ConnectionLost("the received data is not a greeting") from error
 

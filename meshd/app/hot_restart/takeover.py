@@ -57,14 +57,14 @@ class Takeover:
         resources.addresses = handed_over.addresses
         logger.info("taking over", extra={"from": self.greeting.pid, "sockets": len(sockets)})
 
-    async def finish(self, who: ProcessIdentity) -> None:
-        """Tell the old process that we serve as ``who``, so that it drains.
+    async def finish(self, identity: ProcessIdentity) -> None:
+        """Tell the old process that we serve as ``identity``, so that it drains.
 
         It never fails, because the old process may have ended already.
         """
         try:
             with trio.move_on_after(MESSAGE_TIMEOUT):
-                renamed = self.greeting.unregisters and self.greeting.who != who
+                renamed = self.greeting.unregisters and self.greeting.who != identity
                 await self.channel.send(RENAMED if renamed else READY)
                 await self.channel.receive()
         except ConnectionLost as error:
@@ -73,8 +73,8 @@ class Takeover:
             logger.info("took over", extra={"from": self.greeting.pid})
 
 
-async def find(directory: Path, who: ProcessIdentity) -> Takeover | None:
-    """The running process with the name ``who``; None when there is none.
+async def find(directory: Path, identity: ProcessIdentity) -> Takeover | None:
+    """The running process with the name ``identity``; None when there is none.
 
     Raises:
         StartError: there are several, or it cannot hand over to this one.
@@ -83,11 +83,11 @@ async def find(directory: Path, who: ProcessIdentity) -> Takeover | None:
     for sock in connect_running_processes(directory):
         channel = Channel(sock)
         greeting = await read_greeting(channel)
-        if greeting is not None and greeting.who == who:
+        if greeting is not None and greeting.who == identity:
             takeovers.append(Takeover(greeting, channel))
         else:
             channel.close()
-    problem = _takeover_problem(takeovers, who)
+    problem = _takeover_problem(takeovers, identity)
     if problem:
         for takeover in takeovers:
             takeover.channel.close()
@@ -106,12 +106,12 @@ async def read_greeting(channel: Channel) -> Greeting | None:
     return None
 
 
-def _takeover_problem(takeovers: list[Takeover], who: ProcessIdentity) -> str:
+def _takeover_problem(takeovers: list[Takeover], identity: ProcessIdentity) -> str:
     if not takeovers:
         return ""
     if len(takeovers) > 1:
         pids = ", ".join(str(takeover.greeting.pid) for takeover in takeovers)
-        return f"several processes run as {who} ({pids}): stop all but one, or give each one its own name"
+        return f"several processes run as {identity} ({pids}): stop all but one, or give each one its own name"
     greeting = takeovers[0].greeting
     if greeting.protocol != PROTOCOL:
         return (

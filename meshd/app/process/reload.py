@@ -37,8 +37,8 @@ def socket_name(pid: int) -> str:
 
 def variable_digests(environ: Mapping[str, str]) -> dict[str, str]:
     """The variables of meshd. Their values are hashed, because some are secrets."""
-    own = {name: value for name, value in environ.items() if name.startswith("MESHD_")}
-    return {name: hashlib.sha256(os.fsencode(value)).hexdigest() for name, value in own.items()}
+    variables = {name: value for name, value in environ.items() if name.startswith("MESHD_")}
+    return {name: hashlib.sha256(os.fsencode(value)).hexdigest() for name, value in variables.items()}
 
 
 def changed_variables(old: Mapping[str, str], new: Mapping[str, str]) -> list[str]:

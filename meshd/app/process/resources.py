@@ -69,27 +69,27 @@ def processors(quota: Path = CPU_MAX) -> int:
     return max(1, allowed)
 
 
-def workers_for(concurrency: int, most: int) -> int:
+def workers_for(concurrency: int, max_workers: int) -> int:
     """The number of workers for a configuration.
 
     More workers than processors would need memory without any benefit.
     """
-    return min(concurrency or most, most)
+    return min(concurrency or max_workers, max_workers)
 
 
-def worker_count_mismatch(concurrency: int, running: int, most: int) -> str:
+def worker_count_mismatch(concurrency: int, running: int, max_workers: int) -> str:
     """A message when a configuration needs another number of workers than the running one; "" otherwise.
 
     Args:
         concurrency: The value in the configuration, 0 without one.
         running: The number of running workers.
-        most: The maximum number. ``AUTO`` when the number was given at the start.
+        max_workers: The maximum number. ``AUTO`` when the number was given at the start.
     """
-    if most == AUTO:
+    if max_workers == AUTO:
         if running > 1 or concurrency <= 1:
             return ""
         return f"ProxyConfig's concurrency of {concurrency} has no effect: it needs the flag --workers auto, but this proxy is one process"
-    wanted = workers_for(concurrency, most)
+    wanted = workers_for(concurrency, max_workers)
     if wanted == running:
         return ""
     return (

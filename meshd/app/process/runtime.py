@@ -288,8 +288,8 @@ def listen(deps: ProcessDependencies, listening: ListenAddress, flag: str) -> Li
     assigned = deps.resources.assigned.get(flag)
     if assigned is not None and not listening.asked:
         listening, address = ListenAddress(assigned, asked=True), assigned
-    own = {each.port for name, each in deps.resources.named.items() if name != flag}
-    candidates = _candidate_addresses(listening, address, deps.resources.addresses.get(flag), own)
+    bound_ports = {each.port for name, each in deps.resources.named.items() if name != flag}
+    candidates = _candidate_addresses(listening, address, deps.resources.addresses.get(flag), bound_ports)
     for candidate in candidates:
         try:
             listener = deps.network.listen(candidate)
@@ -306,11 +306,11 @@ def listen(deps: ProcessDependencies, listening: ListenAddress, flag: str) -> Li
 
 
 def _candidate_addresses(
-    listening: ListenAddress, address: Address, before: Address | None, own: Collection[int]
+    listening: ListenAddress, address: Address, before: Address | None, bound_ports: Collection[int]
 ) -> list[Address]:
     """The addresses to try, in order.
 
-    ``own``: ports that this process uses at other addresses for other purposes.
+    ``bound_ports``: ports that this process uses at other addresses for other purposes.
     """
     if (listening.asked or listening.fixed) and address.port:
         return [address]
@@ -318,7 +318,7 @@ def _candidate_addresses(
     ports = range(address.port, min(address.port + tries, 65536))
     # The kernel would allow the same port twice in one process, on loopback and on all interfaces. Clients could not
     # distinguish them.
-    avoided = DEFAULT_PORTS - {address.port} | set(own)
+    avoided = DEFAULT_PORTS - {address.port} | set(bound_ports)
     found = [Address(address.host, port) for port in ports if port not in avoided] or [address]
     return found if before is None or before.host != address.host else [before, *found]
 

@@ -83,14 +83,14 @@ def log_unclaimed(resources: TransferableResources) -> None:
     unclaimed = resources.unclaimed
     names = {address: f" ({name})" for name, address in resources.assigned.items()}
     ports = sorted({each.address.port for each in resources.sockets if each not in unclaimed})
-    remedies = [f"ListenStream= with the port of a listener ({', '.join(map(str, ports))})"] if ports else []
-    remedies += [f"FileDescriptorName={name}" for name in sorted(resources.named)]
+    hints = [f"ListenStream= with the port of a listener ({', '.join(map(str, ports))})"] if ports else []
+    hints += [f"FileDescriptorName={name}" for name in sorted(resources.named)]
     for bound in unclaimed:
         logger.warning(
             "systemd's socket %s%s matches no listener, so nothing accepts its connections; set in its unit %s",
             bound.address,
             names.get(bound.address, ""),
-            " or ".join(remedies) or "its purpose with FileDescriptorName=",
+            " or ".join(hints) or "its purpose with FileDescriptorName=",
         )
 
 

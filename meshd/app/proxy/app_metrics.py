@@ -42,36 +42,36 @@ def parse(text: str) -> Probe:
 
 def pages(application: Probe, stats: Address | None, deps: ProcessDependencies) -> Mapping[str, Action]:
     """The additional pages of the health port. ``stats``: the sidecar's own metrics."""
-    own = () if stats is None else (_metrics_probe(stats.port, METRICS_PATH),)
-    return {METRICS_PATH: Action(partial(_merged_metrics, (*own, application), deps))}
+    proxy_probes = () if stats is None else (_metrics_probe(stats.port, METRICS_PATH),)
+    return {METRICS_PATH: Action(partial(_merged_metrics, (*proxy_probes, application), deps))}
 
 
 def _metrics_probe(port: int, path: str) -> Probe:
     return Probe("http", "127.0.0.1", port, path, (("accept", METRICS_TYPE),))
 
 
-async def _merged_metrics(asked: tuple[Probe, ...], deps: ProcessDependencies, _query: Query) -> Page:
+async def _merged_metrics(probes: tuple[Probe, ...], deps: ProcessDependencies, _query: Query) -> Page:
     found: list[bytes] = []
-    for each in asked:
-        why = f"no response within {METRICS_TIMEOUT:g} s"
+    for each in probes:
+        reason = f"no response within {METRICS_TIMEOUT:g} s"
         try:
             with trio.move_on_after(METRICS_TIMEOUT):
                 found += await _fetch(each, deps)
                 continue
         except (MeshdError, ValueError) as error:
-            why = str(error)
-        found.append(f"# the metrics at port {each.port} are missing: {why}\n".encode())
+            reason = str(error)
+        found.append(f"# the metrics at port {each.port} are missing: {reason}\n".encode())
     return Page(found, content_type=f"{METRICS_TYPE}; charset=utf-8")
 
 
-async def _fetch(asked: Probe, deps: ProcessDependencies) -> list[bytes]:
+async def _fetch(probe: Probe, deps: ProcessDependencies) -> list[bytes]:
     # Loaded only when the application has metrics.
     from meshd.net.clients.dialer import Dialer
     from meshd.proxy.health.probes import fetch, request_of
 
-    place = Address(asked.host, asked.port)
+    place = Address(probe.host, probe.port)
     connection = await Dialer(deps.network, deps.resolver, METRICS_TIMEOUT).connect(place.host, place.port)
-    head, found = await fetch(connection, request_of(asked, place), MAX_METRICS_SIZE)
+    head, found = await fetch(connection, request_of(probe, place), MAX_METRICS_SIZE)
     if head.status != 200:
         raise ConfigError(f"status {head.status}")
     return found if not found or found[-1].endswith(b"\n") else [*found, b"\n"]

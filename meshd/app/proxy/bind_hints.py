@@ -34,12 +34,12 @@ def bind_mistakes(snapshot: Snapshot, binds: Iterable[ServiceBind]) -> Iterator[
     """The mistake in each of these binds, which have no destination in the snapshot."""
     binds = tuple(binds)
     snapshot = with_bound_services(snapshot, binds, similar=True)
-    own = snapshot.telemetry.node.namespace
+    proxy_namespace = snapshot.telemetry.node.namespace
     ports: dict[str, set[int]] = {}
     called: dict[str, set[int]] = {}
     for cluster in snapshot.clusters:
         if cluster.port and not cluster.subset and cluster.name.startswith("outbound|"):
-            ports.setdefault(_short_name(cluster, own), set()).add(cluster.port)
+            ports.setdefault(_short_name(cluster, proxy_namespace), set()).add(cluster.port)
             for name in names_of_service(cluster):
                 called.setdefault(name, set()).add(cluster.port)
     for bind in binds:

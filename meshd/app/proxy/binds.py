@@ -29,7 +29,7 @@ def with_binds(snapshot: Snapshot, binds: Iterable[ServiceBind]) -> Snapshot:
     """
     binds = tuple(binds)
     known = with_bound_services(snapshot, binds)
-    alone = {made.name: (made, group) for bind in binds for made, group in _workload_cluster(known, bind)}
+    alone = {cluster.name: (cluster, group) for bind in binds for cluster, group in _workload_cluster(known, bind)}
     if alone:
         clusters, groups = zip(*alone.values(), strict=True)
         snapshot = attrs.evolve(snapshot, clusters=snapshot.clusters + clusters, endpoints=snapshot.endpoints + groups)
@@ -143,8 +143,8 @@ def _service_cluster(snapshot: Snapshot, bind: ServiceBind) -> Cluster | None:
         and cluster.name.startswith("outbound|")
         and wanted in names_of_service(cluster)
     ]
-    own = snapshot.telemetry.node.namespace
-    return next((each for each in found if each.service_namespace == own), found[0] if found else None)
+    proxy_namespace = snapshot.telemetry.node.namespace
+    return next((each for each in found if each.service_namespace == proxy_namespace), found[0] if found else None)
 
 
 def names_of_service(cluster: Cluster) -> tuple[str, ...]:

@@ -55,9 +55,9 @@ def find_local_token(access: ControlAccess, environ: Mapping[str, str]) -> str:
     return found.secret if found is not None and _is_local_control(access, ControlAccess(found.url)) else ""
 
 
-def _is_local_control(named: ControlAccess, own: ControlAccess) -> bool:
+def _is_local_control(named: ControlAccess, local_access: ControlAccess) -> bool:
     """Whether the flags name this user's own control plane on this machine. It then needs no credential."""
-    one, other = named.addresses[0], own.addresses[0]
+    one, other = named.addresses[0], local_access.addresses[0]
     here = is_loopback(one.host) and is_loopback(other.host)
     return len(named.addresses) == 1 and one.port == other.port and (here or one.host == other.host)
 
@@ -128,11 +128,11 @@ def _check_roots(bundle: str, now: float) -> None:
     try:
         from meshd.certs.x509.parser import fault_of_roots
 
-        why = fault_of_roots(bundle, now)
+        reason = fault_of_roots(bundle, now)
     except (IdentityError, ValueError) as error:
-        why = str(error)
-    if why:
-        raise StartError(f"--trust-bundle is not valid: {why}")
+        reason = str(error)
+    if reason:
+        raise StartError(f"--trust-bundle is not valid: {reason}")
 
 
 def last_control(state: Path) -> ControlAccess | None:

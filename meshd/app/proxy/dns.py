@@ -132,8 +132,8 @@ def _serve_at(
         sock = trio.socket.from_stdlib_socket(plain)
     except OSError as error:
         listener.close()
-        why = (error.strerror or str(error)).lower()
-        raise StartError(f"--dns {listener.address} by UDP: {why}") from error
+        reason = (error.strerror or str(error)).lower()
+        raise StartError(f"--dns {listener.address} by UDP: {reason}") from error
     deps.resources.use(BoundSocket(listener.address, plain), server.stop)
 
     async def serve_udp() -> None:
@@ -144,12 +144,14 @@ def _serve_at(
     return (serve_udp, partial(server.serve_tcp, listener))
 
 
-def other_name_servers(resolv: ResolvConf, own: Address) -> ResolvConf:
+def other_name_servers(resolv: ResolvConf, listen_address: Address) -> ResolvConf:
     """The machine's name servers, without this one."""
-    if own.port != PORT:
+    if listen_address.port != PORT:
         return resolv
-    everywhere = is_wildcard_host(own.host)
-    kept = tuple(each for each in resolv.servers if each != own.host and not (everywhere and is_loopback(each)))
+    everywhere = is_wildcard_host(listen_address.host)
+    kept = tuple(
+        each for each in resolv.servers if each != listen_address.host and not (everywhere and is_loopback(each))
+    )
     return attrs.evolve(resolv, servers=kept)
 
 

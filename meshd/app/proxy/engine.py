@@ -38,11 +38,11 @@ def make_engine(
     ``secrets`` are those of the configuration, without files. ``reserved`` are listeners that are already bound; the
     engine removes those that it uses. ``fields`` are other fields of ``ProxyDependencies``.
     """
-    own = OwnConnections()
+    own_connections = OwnConnections()
     return Engine(
         ProxyDependencies(
-            network=ReservedNetwork(network, reserved, own),
-            own_connections=own,
+            network=ReservedNetwork(network, reserved, own_connections),
+            own_connections=own_connections,
             resolver=deps.resolver,
             timers=deps.timers,
             rng=deps.rng,

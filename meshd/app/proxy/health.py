@@ -61,7 +61,7 @@ class Application:
         """The application is about to start. It is normal that it does not respond yet."""
         self._commands = commands
         # The result of a check is "" if it is healthy.
-        self._on_change: OnChange = lambda _healthy, _trouble: None
+        self._on_change: OnChange = lambda _healthy, _problem: None
         self._absent = ""
         self._checked = False
         self._unhealthy = ""
@@ -126,10 +126,10 @@ class Application:
         addresses = await _resolve_upstream(self.upstream, deps) if is_local else ()
         while True:
             listens = any(map(deps.listens, addresses))
-            why = "" if listens else await _connect_problem(self.upstream, deps)
-            if why and is_local and not self._absent:
-                why += _other_loopback_hint(addresses, deps)
-            self._note_absence(why)
+            reason = "" if listens else await _connect_problem(self.upstream, deps)
+            if reason and is_local and not self._absent:
+                reason += _other_loopback_hint(addresses, deps)
+            self._note_absence(reason)
             self._checked = True
             if self._absent:
                 await trio.sleep(STARTUP_INTERVAL if is_local else CHECK_INTERVAL)
@@ -138,16 +138,16 @@ class Application:
             else:
                 await trio.sleep(CONNECT_INTERVAL)
 
-    def _note_absence(self, why: str) -> None:
-        if why and not self._absent and not self.expected:
+    def _note_absence(self, reason: str) -> None:
+        if reason and not self._absent and not self.expected:
             logger.warning(
                 "no application listens at %s, the address of --upstream: callers get status 503 until one does",
                 self.upstream,
-                extra={"error": why},
+                extra={"error": reason},
             )
-        elif self._absent and not why:
+        elif self._absent and not reason:
             logger.info("the application listens at %s", self.upstream)
-        self._update(self._unhealthy, f"no application listens at {self.upstream}" if why else "")
+        self._update(self._unhealthy, f"no application listens at {self.upstream}" if reason else "")
 
     def _update(self, unhealthy: str, absent: str) -> None:
         before = (self.healthy, self.trouble)
@@ -209,21 +209,21 @@ class Application:
             await trio.sleep(probe.initial_delay)
             while True:
                 due = trio.current_time() + max(probe.period, CHECK_INTERVAL)
-                why = await prober.run_probe(probe)
-                if verdict.count(succeeded=not why):
-                    self._note_verdict(why)
-                elif why and self._unhealthy == NOT_PROBED:
-                    self._update(why, self._absent)
+                reason = await prober.run_probe(probe)
+                if verdict.count(succeeded=not reason):
+                    self._note_verdict(reason)
+                elif reason and self._unhealthy == NOT_PROBED:
+                    self._update(reason, self._absent)
                 await trio.sleep_until(due)
 
-    def _note_verdict(self, why: str) -> None:
-        if why:
+    def _note_verdict(self, reason: str) -> None:
+        if reason:
             logger.warning(
-                "the application is unhealthy: it gets no requests until its probe succeeds", extra={"probe": why}
+                "the application is unhealthy: it gets no requests until its probe succeeds", extra={"probe": reason}
             )
         else:
             logger.info("the application is healthy")
-        self._update(why, self._absent)
+        self._update(reason, self._absent)
 
 
 async def _resolve_upstream(upstream: Address, deps: ProcessDependencies) -> tuple[Address, ...]:
@@ -242,15 +242,15 @@ def _other_loopback_hint(addresses: tuple[Address, ...], deps: ProcessDependenci
 
 async def _connect_problem(upstream: Address, deps: ProcessDependencies) -> str:
     """Why no server can be reached at any address of the name, "" when one can."""
-    why = "it has no address"
+    reason = "it has no address"
     try:
         for each in await deps.resolver.resolve(upstream.host):
             try:
                 (await deps.network.connect(Address(each, upstream.port))).close()
             except (ConnectionLost, OSError) as error:
-                why = str(error) or type(error).__name__
+                reason = str(error) or type(error).__name__
             else:
                 return ""
     except ConnectionLost as error:
-        why = str(error)
-    return why
+        reason = str(error)
+    return reason

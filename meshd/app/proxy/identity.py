@@ -119,9 +119,9 @@ def seed_proxy_identity(access: ControlAccess, state: Path, now: float) -> None:
     first = _read_identity(access.identity)
     if first is None:
         return
-    own, before = _read_identity(state), read_control(state)
+    stored, before = _read_identity(state), read_control(state)
     known = before is not None and before.url == access.url
-    if known and own is not None and _is_valid(own, first, now):
+    if known and stored is not None and _is_valid(stored, first, now):
         return
     others = (each for each in state.parent.glob("*") if each != state and _belongs_to(each, access))
     found = {
@@ -129,10 +129,10 @@ def seed_proxy_identity(access: ControlAccess, state: Path, now: float) -> None:
         for directory in (access.identity, *others)
         if (identity := _read_identity(directory)) is not None
     }
-    good = [directory for directory, identity in found.items() if _is_valid(identity, first, now)]
-    if not good:
+    valid = [directory for directory, identity in found.items() if _is_valid(identity, first, now)]
+    if not valid:
         return
-    best = max(good, key=lambda directory: found[directory].not_after)
+    best = max(valid, key=lambda directory: found[directory].not_after)
     files.ensure_directory(state)
     for name in (IDENTITY, JOINED_WITH):
         if (data := files.read(best / name)) is not None:

@@ -72,6 +72,6 @@ def _parse_probe(path: str, value: Any) -> Probe:
         for each in action.get("httpHeaders") or ()
         if isinstance(each, dict)
     )
-    own = {name.lower() for name, _ in headers}
-    headers += tuple(each for each in HEADERS if each[0].lower() not in own)
+    header_names = {name.lower() for name, _ in headers}
+    headers += tuple(each for each in HEADERS if each[0].lower() not in header_names)
     return Probe(way, host, port, str(action.get("path") or "/"), headers, timeout=float(timeout))

@@ -486,9 +486,9 @@ class Proxy:
                 data_plane.set_level(level)
 
         admin = Admin(engine, feed.identity, deps.wall_clock, self._quit.set, set_level, not_ready)
-        instead = {}
+        overrides = {}
         if data_plane is not None:
-            instead = {**data_plane.pages(), "/drain": Action(partial(_drain_page, data_plane), changes=True)}
+            overrides = {**data_plane.pages(), "/drain": Action(partial(_drain_page, data_plane), changes=True)}
         with_application = Action(lambda _query: ready_page(not_ready() or self.application_not_ready()))
         health_pages = {**self.health_pages(deps), "/healthz/application": with_application}
         timers = deps.timers
@@ -499,11 +499,11 @@ class Proxy:
                 admin.server(
                     timers,
                     names=allowed_hosts(self.settings.admin.address, deps.hostname),
-                    instead={**instead, **self.pages, "/status": Action(lambda _query: self._status(started))},
+                    instead={**overrides, **self.pages, "/status": Action(lambda _query: self._status(started))},
                 ),
             ),
             ("health", self.settings.health, health_server(not_ready, timers, more=health_pages)),
-            ("stats", self.settings.stats, metrics_server(engine.deps.registry, timers, instead=instead)),
+            ("stats", self.settings.stats, metrics_server(engine.deps.registry, timers, instead=overrides)),
         ]
         if self.istio_agent.address is not None:
             pages = {"/quitquitquit": Action(admin.quitquitquit, changes=True)}

@@ -154,14 +154,16 @@ def environment(inherited: Mapping[str, str], outbound: Address) -> dict[str, st
 
     With its proxy variables, most HTTP clients reach the services of the mesh by name.
     """
-    own = {name: value for name, value in inherited.items() if not name.startswith(OWN_PREFIX)}
-    if "http_proxy" in own or "HTTP_PROXY" in own:
-        return own
+    app_environ = {name: value for name, value in inherited.items() if not name.startswith(OWN_PREFIX)}
+    if "http_proxy" in app_environ or "HTTP_PROXY" in app_environ:
+        return app_environ
     bypassed = ",".join(
-        dict.fromkeys(filter(None, (*own.get("no_proxy", own.get("NO_PROXY", "")).split(","), *LOCAL_HOSTS)))
+        dict.fromkeys(
+            filter(None, (*app_environ.get("no_proxy", app_environ.get("NO_PROXY", "")).split(","), *LOCAL_HOSTS))
+        )
     )
     url = f"http://{outbound}"
-    return own | {"http_proxy": url, "HTTP_PROXY": url, "no_proxy": bypassed, "NO_PROXY": bypassed}
+    return app_environ | {"http_proxy": url, "HTTP_PROXY": url, "no_proxy": bypassed, "NO_PROXY": bypassed}
 
 
 def shell_exit_code(code: int) -> int:

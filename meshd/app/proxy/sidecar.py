@@ -76,8 +76,8 @@ async def _probe_page(probe: Probe, deps: ProcessDependencies, pod_address: str,
     source = capture_source(pod_address) if pod_address and probe.host in {"", pod_address} else ""
     application = Address(pod_address or "127.0.0.1", probe.port)
     prober = Prober(application, deps.network, deps.resolver, deps.timers, source, follows_redirects=True)
-    why = await prober.run_probe(probe)
-    return Page(f"{why}\n".encode(), 500) if why else Page(b"ok\n")
+    reason = await prober.run_probe(probe)
+    return Page(f"{reason}\n".encode(), 500) if reason else Page(b"ok\n")
 
 
 @attrs.define(eq=False)
@@ -306,8 +306,8 @@ class SidecarRole:
 
     def _labels(self) -> dict[str, str]:
         workload = self.settings.workload
-        own = {"app": workload.service} if workload.service else {}
-        return own | dict(workload.labels)
+        default_labels = {"app": workload.service} if workload.service else {}
+        return default_labels | dict(workload.labels)
 
     def _peer(self) -> Peer:
         labels = self._labels()
@@ -407,19 +407,19 @@ class SidecarRole:
 
     def _log_bind_mistakes(self, snapshot: Snapshot) -> None:
         """Log each bind without a destination, and again when its service appears or gets other ports."""
-        before, mistakes = self._mistaken_binds, {}
-        if mistaken := unresolved_binds(snapshot, self.settings.binds):
+        before, problems = self._mistaken_binds, {}
+        if invalid := unresolved_binds(snapshot, self.settings.binds):
             # Most binds are correct.
             from meshd.app.proxy.bind_hints import bind_mistakes
 
-            for mistake in bind_mistakes(snapshot, mistaken):
-                mistakes[mistake.bind] = mistake.ports
-                if before.get(mistake.bind) != mistake.ports:
-                    logger.warning("%s", mistake.message)
+            for problem in bind_mistakes(snapshot, invalid):
+                problems[problem.bind] = problem.ports
+                if before.get(problem.bind) != problem.ports:
+                    logger.warning("%s", problem.message)
         for bind in before:
-            if bind not in mistakes:
+            if bind not in problems:
                 logger.info("the service of --bind %s:%d exists now", bind.host, bind.port)
-        self._mistaken_binds = mistakes
+        self._mistaken_binds = problems
 
     def _log_exposure(self, snapshot: Snapshot, upstream: Address) -> None:
         """Log once when clients outside of the mesh can reach the application."""

@@ -36,10 +36,10 @@ def exposure_warning(snapshot: Snapshot, inbound: Address, upstream: Address, *,
     chain = select_chain(listener, plain) if listener is not None else None
     if chain is None or chain.tls is not None:
         return ""
-    who = f"every client that can connect to port {inbound.port} of this machine can use {upstream}, even without being part of the mesh"
+    exposure = f"every client that can connect to port {inbound.port} of this machine can use {upstream}, even without being part of the mesh"
     if not mesh:
-        return f"{who}: to accept only clients on this machine, start with --inbound 127.0.0.1:{inbound.port}"
-    return f"{who} (mutual TLS is not STRICT): to accept only clients of the mesh, put this line into a .yaml file of the store, or give it to `meshd apply -f -`: {STRICT_POLICY}"
+        return f"{exposure}: to accept only clients on this machine, start with --inbound 127.0.0.1:{inbound.port}"
+    return f"{exposure} (mutual TLS is not STRICT): to accept only clients of the mesh, put this line into a .yaml file of the store, or give it to `meshd apply -f -`: {STRICT_POLICY}"
 
 
 DATABASE_PORTS: Final = frozenset({25, 1433, 1521, 3306, 5432, 5672, 6379, 6432, 9042, 11211, 26257, 27017})

@@ -153,15 +153,15 @@ class WorkerHandle:
             listener.socket_of(self.place.index)
         process, channel = await self._spawn()
         self.pid, self.heard_at = process.pid, trio.current_time()
-        trouble = ""
+        problem = ""
         try:
             # Every failure in this nursery is a bug and ends the supervisor. The loss of a worker is not a failure.
             async with trio.open_nursery() as channel_nursery:
                 channel_nursery.start_soon(self._send_loop, channel)
-                trouble = await self._receive_loop(channel)
+                problem = await self._receive_loop(channel)
                 channel_nursery.cancel_scope.cancel()
         finally:
-            if trouble:
+            if problem:
                 process.kill()
             channel.close()
             with trio.CancelScope(shield=True, deadline=trio.current_time() + 2 * EXIT_TIMEOUT):
@@ -171,13 +171,13 @@ class WorkerHandle:
             self._progress.set()
             for response in self._responses.values():
                 response.received.set()
-        return trouble or describe_exit(process.returncode)
+        return problem or describe_exit(process.returncode)
 
     async def _spawn(self) -> tuple[trio.Process, Channel]:
-        ours, theirs = socket.socketpair()
+        ours, worker_end = socket.socketpair()
         try:
-            with theirs:
-                descriptor = theirs.fileno()
+            with worker_end:
+                descriptor = worker_end.fileno()
                 process = await trio.lowlevel.open_process(
                     [*COMMAND, str(descriptor)],
                     stdin=subprocess.DEVNULL,

@@ -279,13 +279,13 @@ class SharedCounts(trio.abc.Instrument):
         if engine is not None and (engine.upstreams is not self._watched or len(self._watched) != self._watched_count):
             # The engine has loaded or removed clusters of packs.
             self.watch(engine, self._slots)
-        mine = self._mine
+        local_table = self._mine
         if self._engine is not None:
-            mine[TOTAL_SLOT] = self._engine.open_connections()
+            local_table[TOTAL_SLOT] = self._engine.open_connections()
         for slot, acceptor in self._acceptors:
-            mine[slot] = acceptor.open
+            local_table[slot] = acceptor.open
         for slot, usage in self._usages:
-            mine[slot] = usage.connections
-            mine[slot + 1] = usage.pending
-            mine[slot + 2] = usage.active
-            mine[slot + 3] = usage.retries
+            local_table[slot] = usage.connections
+            local_table[slot + 1] = usage.pending
+            local_table[slot + 2] = usage.active
+            local_table[slot + 3] = usage.retries

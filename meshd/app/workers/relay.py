@@ -70,19 +70,19 @@ class SupervisorPool:
         self._count = 0
         self._waiting: dict[int, _PendingResponse] = {}
 
-    async def request_leases(self, allowance: Allowance, asks: Sequence[LeaseReport]) -> Sequence[Lease]:
+    async def request_leases(self, allowance: Allowance, reports: Sequence[LeaseReport]) -> Sequence[Lease]:
         self._count += 1
         number = self._count
         answer = self._waiting[number] = _PendingResponse()
         try:
-            await self._send(LeaseRequest(number, allowance, tuple(asks)))
+            await self._send(LeaseRequest(number, allowance, tuple(reports)))
             await answer.received.wait()
         except ConnectionLost as error:
             raise LeaseStoreError("the supervisor has ended") from error
         finally:
             del self._waiting[number]
         assert answer.response is not None
-        if len(answer.response.leases) != len(asks):
+        if len(answer.response.leases) != len(reports):
             raise LeaseStoreError(answer.response.trouble)
         return answer.response.leases
 

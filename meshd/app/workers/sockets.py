@@ -104,13 +104,13 @@ class SharedNetwork:
 
     def listen(self, address: Address, *, backlog: int = 1024) -> SharedListener:
 
-        def bind(own: Address) -> BoundSocket:
-            taken = self._resources.take(own)
+        def bind(requested: Address) -> BoundSocket:
+            taken = self._resources.take(requested)
             if taken is None and self.opening is not None and not self.opening.is_set():
                 # While a predecessor serves, no process would accept connections from a new socket. This worker shares
                 # the first one.
                 taken = first.sock.dup()
-            return self._use(own, taken or open_listener(own, backlog, reuse_port=True), backlog)
+            return self._use(requested, taken or open_listener(requested, backlog, reuse_port=True), backlog)
 
         # First bind without SO_REUSEPORT. Otherwise the kernel would not report that another program uses the address.
         first = self._use(address, self._resources.take(address) or self._open(address, backlog), backlog)

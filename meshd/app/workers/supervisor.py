@@ -281,26 +281,28 @@ class WorkerSupervisor:
     async def _supervise(self, worker: WorkerHandle) -> None:
         backoff = RestartBackoff()
         while True:
-            began = trio.current_time()
+            started = trio.current_time()
             try:
-                how = await worker.run_once()
+                exit_reason = await worker.run_once()
             except OSError as error:
-                how = f"it cannot be started: {(error.strerror or str(error)).lower()}"
+                exit_reason = f"it cannot be started: {(error.strerror or str(error)).lower()}"
             if self._ending:
                 return
             self._totals.forget(worker.place.index)
             clear(self.shared_memory, worker.place)
             self._restarted.inc()
-            delay = backoff.record_exit(trio.current_time() - began)
+            delay = backoff.record_exit(trio.current_time() - started)
             if backoff.early_exits >= CRASH_LOOP_THRESHOLD:
                 self._crash_loops[worker.place.index] = trio.current_time() + delay + MIN_UPTIME
             for resource, part in tuple(self._problems):
                 self._note_problem(worker.place.index, resource, part, "")
             if backoff.exhausted and not worker.served:
-                raise StartError(f"worker {worker.place.index + 1} does not start ({how}); see its own log lines")
+                raise StartError(
+                    f"worker {worker.place.index + 1} does not start ({exit_reason}); see its own log lines"
+                )
             logger.warning(
                 "a worker has ended; a new process replaces it",
-                extra={"worker": worker.place.index + 1, "reason": how, "delay": delay},
+                extra={"worker": worker.place.index + 1, "reason": exit_reason, "delay": delay},
             )
             if delay > MAX_BACKLOG_WAIT:
                 for listener in self.listeners:

@@ -97,15 +97,15 @@ def retry_delay(error: AcmeError, failures: int, draw: float, remaining: float =
     """
     steps = OUTAGE_DELAYS if error.outage else REFUSAL_DELAYS
     limited = error.kind == RATE_LIMITED
-    asked = min(error.retry_after, MAX_RATE_LIMIT_DELAY)
-    pause = max(steps[min(failures, len(steps)) - 1], asked or (RATE_LIMIT_DELAY if limited else 0.0))
+    retry_after = min(error.retry_after, MAX_RATE_LIMIT_DELAY)
+    pause = max(steps[min(failures, len(steps)) - 1], retry_after or (RATE_LIMIT_DELAY if limited else 0.0))
     shortest = MIN_RETRY_DELAY
     if error.validation or limited:
         shortest = MIN_VALIDATION_DELAY if remaining > 0 else RESTART_RETRY_DELAY
     # The random part only makes a pause longer, so that no request comes before the requested time.
     pause = min(pause * (1 + 0.2 * draw), max(abs(remaining) / 2, shortest))
     # An authority knows the end of a rate limit, but only estimates the end of an outage.
-    return max(pause, asked) if limited or not 0 < remaining <= asked else pause
+    return max(pause, retry_after) if limited or not 0 < remaining <= retry_after else pause
 
 
 def next_query_delay(retry_after: float) -> float:

@@ -116,7 +116,7 @@ def verify_federation(own_roots: str, foreign: str, banned: str, before: PeerChe
     """
     refused = read_banned(banned)
     others = {domain: frozenset(map(der, split_pem(pem))) for domain, pem in read_federated_roots(foreign).items()}
-    own = frozenset(map(der, split_pem(own_roots))) if others else frozenset()
+    local_roots = frozenset(map(der, split_pem(own_roots))) if others else frozenset()
 
     def check(tls: ssl.SSLObject) -> None:
         if before is not None:
@@ -128,7 +128,7 @@ def verify_federation(own_roots: str, foreign: str, banned: str, before: PeerChe
         refused.check(identities, certificate)
         if others:
             domain = identities[0].removeprefix(SCHEME).partition("/")[0] if identities else ""
-            if others.get(domain, own).isdisjoint(verified_chain(tls)):
+            if others.get(domain, local_roots).isdisjoint(verified_chain(tls)):
                 raise IdentityError(
                     f"the peer's certificate is refused: it is for {domain or 'no trust domain'}, but the root of "
                     "another "

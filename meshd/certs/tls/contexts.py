@@ -280,8 +280,8 @@ def new_context(settings: TlsSettings, *, server: bool) -> VerifyingSslContext:
     context.verify_mode = ssl.CERT_NONE
     context.options |= ssl.OP_NO_COMPRESSION | ssl.OP_NO_RENEGOTIATION
     # Only Envoy supports older versions. All other clients must still be able to connect.
-    least = "TLSv1_2" if settings.minimum_version in _OLD_VERSIONS else settings.minimum_version
-    context.minimum_version = _version(least)
+    min_version = "TLSv1_2" if settings.minimum_version in _OLD_VERSIONS else settings.minimum_version
+    context.minimum_version = _version(min_version)
     if settings.maximum_version:
         context.maximum_version = _version(settings.maximum_version)
     if context.maximum_version < context.minimum_version and settings.maximum_version:

@@ -126,15 +126,15 @@ def path_of(
 def _validity_faults(path: Sequence[x509.Certificate], now: float) -> Iterator[Fault]:
     for at, each in enumerate(path):
         begin, end = each.not_valid_before_utc.timestamp(), each.not_valid_after_utc.timestamp()
-        whose = "it" if at == 0 else f"the authority {_quoted_name(each)} above it"
+        subject = "it" if at == 0 else f"the authority {_quoted_name(each)} above it"
         if now > end:
             yield Fault(
-                "expired", f"{whose} expired {truncated_duration(now - end)} ago, at {utc_text(end)}", CLOCK_HINT
+                "expired", f"{subject} expired {truncated_duration(now - end)} ago, at {utc_text(end)}", CLOCK_HINT
             )
         elif now < begin:
             yield Fault(
                 "not-yet-valid",
-                f"{whose} is not valid before {utc_text(begin)}, which is {truncated_duration(begin - now)} from now by this "
+                f"{subject} is not valid before {utc_text(begin)}, which is {truncated_duration(begin - now)} from now by this "
                 "machine's clock",
                 "correct the clock of this machine or of the authority: they differ",
             )
@@ -142,7 +142,7 @@ def _validity_faults(path: Sequence[x509.Certificate], now: float) -> Iterator[F
 
 def _strength_faults(path: Sequence[x509.Certificate]) -> Iterator[Fault]:
     for at, each in enumerate(path):
-        whose = "its" if at == 0 else f"the authority {_quoted_name(each)}'s"
+        subject = "its" if at == 0 else f"the authority {_quoted_name(each)}'s"
         try:
             key, signed = each.public_key(), each.signature_hash_algorithm
         except (ValueError, UnsupportedAlgorithm):
@@ -152,13 +152,13 @@ def _strength_faults(path: Sequence[x509.Certificate]) -> Iterator[Fault]:
         if not strong and key_text(each) not in ("Ed25519", "Ed448"):
             yield Fault(
                 "weak-key",
-                f"{whose} key is too weak: {key_text(each)}",
+                f"{subject} key is too weak: {key_text(each)}",
                 "create a new one with P-256, or RSA with 2048 bits",
             )
         if isinstance(signed, hashes.SHA1 | hashes.MD5) and each.issuer != each.subject:
             yield Fault(
                 "weak-signature",
-                f"{whose} signature uses {signed.name.upper()}, which can be forged",
+                f"{subject} signature uses {signed.name.upper()}, which can be forged",
                 "let the authority sign a new one with SHA-256",
             )
 
@@ -281,11 +281,11 @@ def _usage_faults(leaf: x509.Certificate, purpose: str) -> Iterator[Fault]:
             "let the authority sign a new one with digitalSignature",
         )
     allowed = [PURPOSES.get(each, "") for each in extension(leaf, x509.ExtendedKeyUsage) or ()]
-    lacking = [each for each in ((purpose,) if purpose else ("server", "client")) if each not in allowed]
-    if allowed and lacking and "any" not in allowed:
+    missing = [each for each in ((purpose,) if purpose else ("server", "client")) if each not in allowed]
+    if allowed and missing and "any" not in allowed:
         yield Fault(
             "wrong-use",
-            f"it must not be used as a {' or '.join(lacking)}",
+            f"it must not be used as a {' or '.join(missing)}",
             "let the authority sign a new one with the extended key usage serverAuth and clientAuth: a workload "
             "in a mesh needs both",
         )
@@ -296,9 +296,11 @@ def _revocation_faults(path: Sequence[x509.Certificate], expected: ExpectedCerti
     try:
         Revocations(read_lists(expected.revocations), strict=False).check(encoded, expected.now)
     except IdentityError as error:
-        why = error.reason if isinstance(error, CertificateRefused) else str(error)
+        reason = error.reason if isinstance(error, CertificateRefused) else str(error)
         yield Fault(
-            "revoked", why, "the authority has revoked it: ask its operator for the reason, then get a new certificate"
+            "revoked",
+            reason,
+            "the authority has revoked it: ask its operator for the reason, then get a new certificate",
         )
 
 
@@ -520,10 +522,16 @@ def _client_fault(
     rules = attrs.evolve(
         expected, spiffe_id="", host="", purpose="client", trust_domains=(domain,) if domain else (), known=()
     )
-    own = faults_of(ours, rules) if ours else ()
+    client_faults = faults_of(ours, rules) if ours else ()
     alert_fault = _alert_fault(attempt.alert) if attempt.alert is not None else None
-    if own and (alert_fault is None or alert_fault.code not in {"other-root", "no-certificate", "alpn", "sni"}):
-        return Fault(own[0].code, f"the server rejects our certificate: {own[0].message}", own[0].hint)
+    if client_faults and (
+        alert_fault is None or alert_fault.code not in {"other-root", "no-certificate", "alpn", "sni"}
+    ):
+        return Fault(
+            client_faults[0].code,
+            f"the server rejects our certificate: {client_faults[0].message}",
+            client_faults[0].hint,
+        )
     if alert_fault is not None and alert_fault.code == "other-root":
         issuer = ours[-1].issuer.rfc4514_string() if ours else ""
         return Fault(alert_fault.code, f"{alert_fault.message}, {issuer!r}", alert_fault.hint)

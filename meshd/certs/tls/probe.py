@@ -63,9 +63,9 @@ async def probe_handshake(
     server_name: str = "",
     alpn: tuple[str, ...] = (),
     credential: Credential | None = None,
-    patience: float = REJECTION_TIMEOUT,
+    max_wait: float = REJECTION_TIMEOUT,
 ) -> Attempt:
-    """Perform a handshake, wait ``patience`` seconds for a late rejection, and close the connection.
+    """Perform a handshake, wait ``max_wait`` seconds for a late rejection, and close the connection.
 
     Raises:
         ConfigError: the credential cannot be used.
@@ -79,7 +79,7 @@ async def probe_handshake(
         # After a rejection, Python no longer reports the server's own certificate.
         chain = _peer_chain(tls)
         if found.finished:
-            with trio.move_on_after(patience):
+            with trio.move_on_after(max_wait):
                 found = attrs.evolve(found, closed=await _is_refused(connection, tls, incoming, recorder))
         return attrs.evolve(
             found, certificate_requested=recorder.certificate_requested, alert=recorder.alert, chain=chain

@@ -169,10 +169,10 @@ class _Lifetime:
     soon: float = EXPIRY_WARNING_PERIOD
 
     @classmethod
-    def of(cls, certificate: x509.Certificate, whose: str, *, renewed: bool = False) -> _Lifetime:
+    def of(cls, certificate: x509.Certificate, subject: str, *, renewed: bool = False) -> _Lifetime:
         begin, end = certificate.not_valid_before_utc.timestamp(), certificate.not_valid_after_utc.timestamp()
         soon = (end - begin) * MISSED_RENEWAL_FRACTION if renewed else EXPIRY_WARNING_PERIOD
-        return cls(whose, begin, end, min(soon, EXPIRY_WARNING_PERIOD))
+        return cls(subject, begin, end, min(soon, EXPIRY_WARNING_PERIOD))
 
     def problems(self, now: float) -> Iterator[CertificateProblem]:
         if now > self.end:

@@ -405,9 +405,9 @@ class Process:
             with trio.fail_after(TIMEOUT):
                 found = await self.work(lambda: self.attestor.attest(self.peer, snapshot.entries, known))
         except (IdentityError, trio.TooSlowError) as error:
-            why = str(error) or f"the identification took longer than {TIMEOUT:.0f} s"
-            self._warn("a caller cannot be identified", {"pid": self.peer.pid, "why": why})
-            raise CallFailed(Code.UNAVAILABLE, f"workload attestation failed: {why}") from error
+            reason = str(error) or f"the identification took longer than {TIMEOUT:.0f} s"
+            self._warn("a caller cannot be identified", {"pid": self.peer.pid, "why": reason})
+            raise CallFailed(Code.UNAVAILABLE, f"workload attestation failed: {reason}") from error
         if not found.entries:
             self._warn(
                 "no WorkloadIdentity for this machine matches a calling program, so it has no identity",

@@ -58,7 +58,7 @@ def drop_duplicate_hints(entries: Iterable[Entry]) -> list[Entry]:
 
 def x509_svids(snapshot: KeyringSnapshot, found: Sequence[IssuedIdentity]) -> bytes:
     """Return an ``X509SVIDResponse``."""
-    own = snapshot.bundles.get(snapshot.trust_domain)
+    local_bundle = snapshot.bundles.get(snapshot.trust_domain)
     response = WORKLOAD.X509SVIDResponse(crl=_lists(snapshot))
     for each in found:
         identity = each.identity
@@ -66,7 +66,7 @@ def x509_svids(snapshot: KeyringSnapshot, found: Sequence[IssuedIdentity]) -> by
             spiffe_id=identity.spiffe_id,
             x509_svid=_ders(split_pem(identity.chain_pem)),
             x509_svid_key=_blocks(identity.key_pem)[0],
-            bundle=_ders(own.roots if own is not None else split_pem(identity.bundle_pem)),
+            bundle=_ders(local_bundle.roots if local_bundle is not None else split_pem(identity.bundle_pem)),
             hint=each.entry.hint,
         )
     for name, bundle in snapshot.bundles.items():

@@ -136,7 +136,7 @@ class WorkloadApi:
 
         try:
             svid = check_svid(
-                request.svid, request.audience, snapshot.jwks, own=snapshot.trust_domain, now=self.wall_clock()
+                request.svid, request.audience, snapshot.jwks, local_domain=snapshot.trust_domain, now=self.wall_clock()
             )
         except IdentityError as error:
             raise CallFailed(Code.INVALID_ARGUMENT, str(error)) from error
@@ -267,8 +267,8 @@ class SecretDiscovery:
     async def _listen(self, call: ServerCall, stream: SdsStream) -> None:
         try:
             while (request := await read_message(call, SECRETS.DiscoveryRequest)) is not None:
-                if why := stream.handle(request):
-                    extra = {"names": ",".join(request.resource_names), "error": why}
+                if reason := stream.handle(request):
+                    extra = {"names": ",".join(request.resource_names), "error": reason}
                     self.log_limit.log(
                         log, logging.WARNING, "an Envoy has rejected its certificates or roots", extra=extra
                     )

@@ -30,14 +30,16 @@ class ValidatedJwtSvid:
     claims: Mapping[str, Any]
 
 
-def check_svid(token: str, audience: str, keys: Mapping[str, str], *, own: str, now: float) -> ValidatedJwtSvid:
+def check_svid(
+    token: str, audience: str, keys: Mapping[str, str], *, local_domain: str, now: float
+) -> ValidatedJwtSvid:
     """Verify a token.
 
     Args:
         token: The token's text.
         audience: The verifier, which must be in the token's audience.
         keys: Key sets by trust domain, as JSON.
-        own: Our trust domain.
+        local_domain: Our trust domain.
         now: Seconds since the epoch.
 
     Raises:
@@ -63,7 +65,7 @@ def check_svid(token: str, audience: str, keys: Mapping[str, str], *, own: str, 
     claims["aud"] = [audiences] if isinstance(audiences, str) else audiences
     if audience not in claims["aud"]:
         raise IdentityError(f"the token is for {claims['aud']}, not for {audience!r}")
-    if subject.trust_domain != own:
+    if subject.trust_domain != local_domain:
         claims = {name: value for name, value in claims.items() if name in _SPIFFE_CLAIMS}
     return ValidatedJwtSvid(str(subject), claims)
 

@@ -182,9 +182,9 @@ def _signs_another(one: CertificateFields, found: Iterable[tuple[str, Certificat
 def fault_of_leaf(pem: str, now: float) -> str:
     """Return why all peers would reject this chain, "" if no reason is visible in it."""
     for at, (_, fields) in enumerate(certificates_of(leaf_first(pem))):
-        whose = "the certificate" if at == 0 else "a certificate of the chain"
-        if why := _validity_fault(fields, now):
-            return f"{whose} {why}"
+        subject = "the certificate" if at == 0 else "a certificate of the chain"
+        if reason := _validity_fault(fields, now):
+            return f"{subject} {reason}"
     return ""
 
 
@@ -194,18 +194,18 @@ def fault_of_roots(pem: str, now: float, *, pinned: bool = False) -> str:
     A root that is not valid yet can be used, because the clock of a machine is often set only after its start. With
     ``pinned``, a self-signed server certificate can be used, too; it proves only this one server.
     """
-    why = "there is no certificate in it: expected PEM text with BEGIN CERTIFICATE and END CERTIFICATE lines"
+    reason = "there is no certificate in it: expected PEM text with BEGIN CERTIFICATE and END CERTIFICATE lines"
     for _, fields in certificates_of(pem):
         if not fields.may_sign and not (pinned and fields.subject == fields.issuer):
-            why = (
+            reason = (
                 "it is the certificate of a server or workload, not of an authority: use the certificate of the "
                 "authority that signed it"
             )
         elif now > fields.not_after:
-            why = f"the authority's certificate {_validity_fault(fields, now)}"
+            reason = f"the authority's certificate {_validity_fault(fields, now)}"
         else:
             return ""
-    return why
+    return reason
 
 
 def _validity_fault(fields: CertificateFields, now: float) -> str:

@@ -102,9 +102,9 @@ def _lines_by_file(shown: Sequence[Finding], known_codes: Mapping[str, Code], st
     for finding in sorted(shown, key=lambda each: (each.origin, each.sort_key)):
         if _message_key(finding) not in common:
             files.setdefault(finding.origin.file, []).append(finding)
-    for file, own in files.items():
+    for file, file_findings in files.items():
         yield style.paint(printable(file) or "(nowhere)", BOLD)
-        yield from _file_lines(own, known_codes, style)
+        yield from _file_lines(file_findings, known_codes, style)
         yield ""
     for (level, code, message), places in common.items():
         yield style.paint(f"{len(places)} files", BOLD)
@@ -121,15 +121,15 @@ def _footer_lines(
     if counted:
         yield from wrap_text("", _counted_summary(counted), style)
         yield ""
-    remedies = [
+    hints = [
         (code, known_codes[code].remedy)
         for code in _sorted_codes(shown)
         if code in known_codes and known_codes[code].remedy
     ]
-    if remedies:
+    if hints:
         yield style.paint("How to fix it", BOLD)
-        for code, remedy in remedies:
-            yield from wrap_text(f"  {code}  ", remedy, style)
+        for code, hint in hints:
+            yield from wrap_text(f"  {code}  ", hint, style)
         yield ""
 
 

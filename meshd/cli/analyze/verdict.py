@@ -52,17 +52,17 @@ def verdict_lines(
     refused = [each for each in findings if each.code in REFUSAL_CODES and each.level is not Level.INFO]
     closed = _resources(refused)
     different = [each for each in findings if each.code in DIFFERENCE_CODES and each.resource not in closed]
-    wrong = _resources(each for each in findings if each.level is Level.ERROR and not is_skipped(each))
-    wrong -= closed | _resources(different)
-    unchanged = set(resources) - closed - _resources(different) - wrong
+    with_errors = _resources(each for each in findings if each.level is Level.ERROR and not is_skipped(each))
+    with_errors -= closed | _resources(different)
+    unchanged = set(resources) - closed - _resources(different) - with_errors
     yield style.paint("Verdict", BOLD)
     yield from wrap_text("  ", _unchanged_line(unchanged, len(closed.union(resources, _resources(different)))), style)
-    for heading, own in (("Differs", different), ("Would be closed", refused)):
-        if own:
-            yield f"  {heading}: {format_count(len(_resources(own)), 'resource')}"
-            yield from _reason_lines(own, known_codes, style)
-    if wrong:
-        yield from wrap_text("  ", f"Has errors: {printable_names(sorted(wrong))}", style)
+    for heading, group in (("Differs", different), ("Would be closed", refused)):
+        if group:
+            yield f"  {heading}: {format_count(len(_resources(group)), 'resource')}"
+            yield from _reason_lines(group, known_codes, style)
+    if with_errors:
+        yield from wrap_text("  ", f"Has errors: {printable_names(sorted(with_errors))}", style)
     twice = {each.resource for each in findings if each.code == DEFINED_TWICE} & set(resources)
     if twice:
         text = f"Defined twice: {format_count(len(twice), 'resource')}; only one definition of each is analyzed"
@@ -115,8 +115,8 @@ def _reason_lines(findings: Sequence[Finding], known_codes: Mapping[str, Code], 
         # Errors come first, and the annotations of workloads last.
         ranks.setdefault(reason, (finding.level is not Level.ERROR, finding.resource.startswith(_WORKLOADS)))
     ordered = sorted(names.items(), key=lambda each: (ranks[each[0]], -len(each[1])))
-    for reason, own in ordered[:MAX_REASONS]:
-        yield from wrap_text("    ", f"{printable_names(list(own), limit=2)}: {reason}", style)
+    for reason, group in ordered[:MAX_REASONS]:
+        yield from wrap_text("    ", f"{printable_names(list(group), limit=2)}: {reason}", style)
     if len(ordered) > MAX_REASONS:
         yield f"    {format_count(len(ordered) - MAX_REASONS, 'more reason')} (all with -o log)"
 

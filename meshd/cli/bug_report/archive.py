@@ -103,15 +103,15 @@ async def _collect_control_plane(report: BugReport, deps: ProcessDependencies, c
         report.missing["control/"] = str(error)
         return
     await _collect_service(report, deps, api, {each: f"control/{each}.json" for each in CONTROL_PAGES})
-    own = find_local_control_plane()
-    if own is None or control:
+    local_control = find_local_control_plane()
+    if local_control is None or control:
         return
-    if own.console:
+    if local_control.console:
         console = Service(
-            "the console", f"http://{Address.parse(own.console, default_host='127.0.0.1')}/", limits=LIMITS
+            "the console", f"http://{Address.parse(local_control.console, default_host='127.0.0.1')}/", limits=LIMITS
         )
         await _collect_service(report, deps, console, {path: f"control/{name}" for path, name in CONSOLE_PAGES.items()})
-    await _collect_log(report, "control/log.txt", own.pid)
+    await _collect_log(report, "control/log.txt", local_control.pid)
 
 
 async def _collect_proxies(report: BugReport, deps: ProcessDependencies) -> None:
@@ -216,8 +216,8 @@ def listing(found: BugReport) -> Iterator[dict[str, Any]]:
     """The list of the content and of the missing parts."""
     for name, data in sorted(found.files.items()):
         yield {"file": name, "bytes": len(data), "missing": ""}
-    for name, why in sorted(found.missing.items()):
-        yield {"file": name, "bytes": 0, "missing": scrub(why)}
+    for name, reason in sorted(found.missing.items()):
+        yield {"file": name, "bytes": 0, "missing": scrub(reason)}
 
 
 def write_archive(found: BugReport, path: Path, now: float) -> None:

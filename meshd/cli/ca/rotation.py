@@ -38,7 +38,7 @@ def show(state: Path | None) -> dict[str, Any]:
         for root in trusted_roots(steps)
     ]
     report = next((each for each in reports[0] if each.problem), reports[0][0] if reports[0] else Report())
-    lacking = steps.lacking(successor.name) if successor else None
+    missing = steps.lacking(successor.name) if successor else None
     return {
         "source": report.source or ("own" if steps.is_own else "files"),
         # Other control planes may have their copy in another place.
@@ -46,7 +46,7 @@ def show(state: Path | None) -> dict[str, Any]:
         "not_after": report.not_after or rows[0]["not_after"],
         "running": len(reports[0]) if reports[1] else 0,
         "problem": report.problem,
-        "lacking": str(lacking) if lacking else "",
+        "lacking": str(missing) if missing else "",
         "roots": rows,
     }
 
@@ -102,8 +102,8 @@ def _take_step(steps: RotationSteps, step: str, *, force: bool) -> str:
         return f"{'one old root is' if len(gone) == 1 else f'{len(gone)} old roots are'} no longer trusted"
     steps.prepare(by_itself=True)
     runs = steps.reports.read()[1]
-    who = "the control plane takes" if runs else "no control plane runs: as soon as one runs, it takes"
-    return f"created a new root; {who} the other steps over time, and `meshd ca show` shows the progress"
+    actor = "the control plane takes" if runs else "no control plane runs: as soon as one runs, it takes"
+    return f"created a new root; {actor} the other steps over time, and `meshd ca show` shows the progress"
 
 
 def _open_rotation(state: Path | None) -> RotationSteps:

@@ -76,15 +76,15 @@ def load_trusted_roots(
     if bundle is not None:
         found = TrustedRoots(read_certificates(bundle).certificates, str(bundle))
     else:
-        own = local_mesh_roots()
+        local_roots = local_mesh_roots()
         if web and not ca_hash and (system := _system_roots()):
-            return TrustedRoots((*(own.roots if own else ()), *system), "this machine")
-        if own is None and not ca_hash:
+            return TrustedRoots((*(local_roots.roots if local_roots else ()), *system), "this machine")
+        if local_roots is None and not ca_hash:
             raise StartError(
                 "this machine has no mesh with root certificates: give them with --trust-bundle FILE",
                 exit_code=WRONG_USAGE,
             )
-        found = own or TrustedRoots((), "")
+        found = local_roots or TrustedRoots((), "")
     return _pinned_roots(found, ca_hash, shown) if ca_hash else found
 
 
@@ -151,9 +151,9 @@ def proxy_trusted_roots(identity: Identity) -> TrustedRoots:
     roots = tuple(load_certificates(identity.bundle_pem))
     domain = identity.spiffe_id.removeprefix(SCHEME).partition("/")[0]
     lists = (identity.crl_pem, identity.foreign_pem, identity.banned)
-    own = local_mesh_roots()
-    if own is not None and own.roots[0] in roots:
-        lists = (own.revocations, own.foreign, own.banned)
+    local_roots = local_mesh_roots()
+    if local_roots is not None and local_roots.roots[0] in roots:
+        lists = (local_roots.revocations, local_roots.foreign, local_roots.banned)
     return TrustedRoots(roots, "the proxy", (domain,), *lists)
 
 

@@ -176,10 +176,10 @@ def _confirm_by_handshake(
     found: Diagnosis, at: Address, identity: Identity, expected: ExpectedCertificate, options: TlsClientOptions
 ) -> Diagnosis:
     """The single checks may miss a problem that the handshake finds."""
-    why = _run(_handshake_error, at, identity, expected, options)
-    if not why:
+    reason = _run(_handshake_error, at, identity, expected, options)
+    if not reason:
         return found
-    return attrs.evolve(found, faults=(Fault("refused", why, "see the log of the server's proxy, too"),))
+    return attrs.evolve(found, faults=(Fault("refused", reason, "see the log of the server's proxy, too"),))
 
 
 def _expected_certificate(requirements: CertificateRequirements, trust: TrustedRoots) -> ExpectedCertificate:
@@ -213,8 +213,8 @@ def _load_certificates(target: str, server_name: str) -> CertificateFileContents
     if result.alert == NO_APPLICATION_PROTOCOL:
         result = _run(_attempt_handshake, at, plain, None, 0.0)
     if not result.chain:
-        why = diagnose(result, ExpectedCertificate(now=0, roots=())).faults[0]
-        raise StartError(f"{at} shows no certificate: {why.message}; {why.hint}", exit_code=1)
+        reason = diagnose(result, ExpectedCertificate(now=0, roots=())).faults[0]
+        raise StartError(f"{at} shows no certificate: {reason.message}; {reason.hint}", exit_code=1)
     try:
         return CertificateFileContents(tuple(load_der(each) for each in result.chain))
     except IdentityError as error:
@@ -247,8 +247,8 @@ def parse_server(text: str) -> Address | None:
 
 def _key_problems(found: CertificateFileContents) -> Iterator[str]:
     """A private key in the same file must match the certificate."""
-    own = {spki(each) for each in found.certificates}
-    if found.public_keys and not own & set(found.public_keys):
+    public_keys = {spki(each) for each in found.certificates}
+    if found.public_keys and not public_keys & set(found.public_keys):
         yield "the private key in this file belongs to another certificate"
 
 
@@ -283,7 +283,7 @@ def _pem(certificates: tuple[x509.Certificate, ...]) -> str:
 
 
 async def _attempt_handshake(
-    at: Address, options: TlsClientOptions, credential: Credential | None, patience: float
+    at: Address, options: TlsClientOptions, credential: Credential | None, max_wait: float
 ) -> Attempt:
     async with open_dependencies() as deps:
         try:
@@ -292,7 +292,7 @@ async def _attempt_handshake(
             return Attempt(unreachable=str(error))
         name = options.server_name or ("" if is_ip_literal(at.host) else at.host)
         return await probe_handshake(
-            connection, server_name=name, alpn=options.alpn, credential=credential, patience=patience
+            connection, server_name=name, alpn=options.alpn, credential=credential, max_wait=max_wait
         )
 
 
@@ -301,8 +301,8 @@ async def _handshake_error(
 ) -> str:
     """Verify as a sidecar does. Returns the reason of a failure, or ""."""
     ids = (expected.spiffe_id,) if expected.spiffe_id else ()
-    own = expected.trust_domains or (identity.spiffe_id.removeprefix(SCHEME).partition("/")[0],)
-    domains = (*own, *read_federated_roots(identity.foreign_pem))
+    trust_domains = expected.trust_domains or (identity.spiffe_id.removeprefix(SCHEME).partition("/")[0],)
+    domains = (*trust_domains, *read_federated_roots(identity.foreign_pem))
     async with open_dependencies() as deps:
         try:
             context = mesh_context(identity, TlsSettings(options.alpn), server=False, wall_clock=deps.wall_clock)

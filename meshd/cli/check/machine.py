@@ -179,8 +179,8 @@ class Machine:
     @property
     def needs_no_control_plane(self) -> bool:
         """Whether its programs use files, or the control plane of another machine."""
-        mine = [each.findings is not None or each.agent is not None for each in self.proxies]
-        return bool(self.links) or (all(mine) if mine else bool(self.agent))
+        standalone = [each.findings is not None or each.agent is not None for each in self.proxies]
+        return bool(self.links) or (all(standalone) if standalone else bool(self.agent))
 
     @property
     def is_changing(self) -> bool:
@@ -294,10 +294,10 @@ def check_identities(machine: Machine, now: float) -> Iterator[Line]:
 
 def check_proxy_readiness(reasons: Mapping[str, str]) -> Line:
     """Check whether this user's proxies on this machine accept traffic. ``reasons``: why not, by name; "" if they do."""
-    wrong = [f"{name}: {why}" for name, why in reasons.items() if why]
-    if wrong:
-        text = f"{len(wrong)} of {format_count(len(reasons), 'proxy', 'proxies')} of yours do not accept traffic"
-        return Line(HERE, ERROR, text, first_details(wrong), "read their logs; `meshd bug-report` collects them")
+    problems = [f"{name}: {reason}" for name, reason in reasons.items() if reason]
+    if problems:
+        text = f"{len(problems)} of {format_count(len(reasons), 'proxy', 'proxies')} of yours do not accept traffic"
+        return Line(HERE, ERROR, text, first_details(problems), "read their logs; `meshd bug-report` collects them")
     return Line(HERE, OK, f"{format_count(len(reasons), 'proxy', 'proxies')} of yours, ready for traffic")
 
 
@@ -348,8 +348,8 @@ def _proxy_problems(proxy: LocalProxy, *, reported: bool, reachable: bool) -> It
     """Yield the text, the reason and the solution for each problem of one proxy."""
     agent = proxy.agent or AgentState()
     if agent.certificate == Freshness.EXPIRED:
-        why = agent.renewal_problem or "it was not renewed"
-        yield "have an expired mesh certificate", why, f"if the clock is right, {REJOIN_HINT}"
+        reason = agent.renewal_problem or "it was not renewed"
+        yield "have an expired mesh certificate", reason, f"if the clock is right, {REJOIN_HINT}"
     elif agent.certificate == Freshness.NOT_YET:
         yield "have a mesh certificate that is not valid yet", "the clock is behind", CLOCK_HINT
     elif agent.problem and reachable:
@@ -357,8 +357,8 @@ def _proxy_problems(proxy: LocalProxy, *, reported: bool, reachable: bool) -> It
     if reported:
         return
     if agent.certificate == Freshness.ALARM:
-        why = agent.renewal_problem or "the node agent provides no new one"
-        yield "cannot renew their mesh certificate, which expires soon", why, hint_for(why)
+        reason = agent.renewal_problem or "the node agent provides no new one"
+        yield "cannot renew their mesh certificate, which expires soon", reason, hint_for(reason)
     if agent.refused_reason:
         yield "could not apply their configuration", agent.refused_reason, "correct the errors in their reasons"
     if agent.state_problem:
@@ -391,7 +391,7 @@ def recorded_requests(proxies: Sequence[LocalProxy]) -> tuple[RecentRequests, ..
             elif direction and host:
                 targets.setdefault(f"{host} (from {proxy.name})", []).append(each)
         for target, records in sorted(targets.items()):
-            failures = [why for each in records[:SAMPLE_SIZE] if (why := _failure_reason(each))]
+            failures = [reason for each in records[:SAMPLE_SIZE] if (reason := _failure_reason(each))]
             found.append(
                 RecentRequests(target, len(records[:SAMPLE_SIZE]), len(failures), failures[0] if failures else "")
             )

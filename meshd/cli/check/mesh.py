@@ -134,17 +134,17 @@ def _check_as_operator(control: str, now: float, seen: _ReportedState) -> Iterat
             partial(query_control_plane, attrs.evolve(service, limits=LIMITS), NodesResponse, "nodes"), is_changing
         )
     except StartError as error:
-        yield from _outage_lines(str(error), now, own=not control)
+        yield from _outage_lines(str(error), now, is_local=not control)
         return
     seen.proxies |= {row["name"] for row in status_rows(nodes) if not row["absent"]}
     yield Line(CONTROL, OK, f"{service.name} answers")
-    own: list[Line] = []
+    local_lines: list[Line] = []
     try:
-        own += _check_control_plane(service, now, seen)
+        local_lines += _check_control_plane(service, now, seen)
     except StartError as error:
-        own.append(Line(CONTROL, ERROR, str(error)))
+        local_lines.append(Line(CONTROL, ERROR, str(error)))
     yield from check_nodes(nodes, now, changed=seen.changed)
-    yield from own
+    yield from local_lines
 
 
 def _status_of(error: StartError) -> int:
@@ -184,10 +184,10 @@ def _check_control_plane(service: Service, now: float, seen: _ReportedState) -> 
     )
 
 
-def _outage_lines(problem: str, now: float, *, own: bool) -> Iterator[Line]:
+def _outage_lines(problem: str, now: float, *, is_local: bool) -> Iterator[Line]:
     """Say that the control plane cannot be used. Its last report shows whether an expired CA is the reason."""
     yield Line(CONTROL, ERROR, problem)
-    state = _own_state() if own else None
+    state = _own_state() if is_local else None
     if state is None:
         return
     # This module is large, and only needed now.

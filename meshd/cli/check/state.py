@@ -109,8 +109,8 @@ async def _inspect_proxy(deps: ProcessDependencies, proxy: Proxy, now: float) ->
             )
             found = attrs.evolve(found, requests=recorded.requests)
         with suppress(ServiceError):
-            for own in (await client.fetch_json(_Certificates, "certs")).certificates[:1]:
-                found = attrs.evolve(found, identity=own.spiffe_id, roots=own.bundle_pem)
+            for certificate in (await client.fetch_json(_Certificates, "certs")).certificates[:1]:
+                found = attrs.evolve(found, identity=certificate.spiffe_id, roots=certificate.bundle_pem)
             page = (await client.request("GET", "certs")).body
             found = attrs.evolve(found, served=tuple(certificates_of_proxy(page, str(proxy), proxy.namespace, now)))
             page = (await client.request("GET", PAGE)).body
@@ -147,7 +147,7 @@ async def _inspect_links(deps: ProcessDependencies, machine: Machine, now: float
             return member
         credential = Credential(identity.chain_pem, identity.key_pem)
         try:
-            with closing(_client(deps, address, *roots[address], own=credential, node=member.node)) as client:
+            with closing(_client(deps, address, *roots[address], credential=credential, node=member.node)) as client:
                 health = await client.fetch_json(HealthResponse, "health")
         except ServiceError as error:
             # An older control plane does not have the page, but has accepted the certificate.
@@ -163,10 +163,10 @@ def _client(
     identity: str,
     roots: str,
     *,
-    own: Credential | None = None,
+    credential: Credential | None = None,
     node: str = "",
 ) -> ServiceClient:
-    trust = Trust(roots, f"spiffe://{SpiffeId.parse(identity).trust_domain}{CONTROL_PATH}", own)
+    trust = Trust(roots, f"spiffe://{SpiffeId.parse(identity).trust_domain}{CONTROL_PATH}", credential)
     url, headers = f"https://{address}", ((NODE_HEADER.decode(), node),) if node else ()
     service = Service(f"the control plane at {url}", f"{url}/v1/", headers, trust, LIMITS)
     return ServiceClient(service, client_context(deps))

@@ -69,12 +69,16 @@ def runtime_directory(environ: Mapping[str, str], *, announce: bool = False) -> 
         environ: The environment variables, which can name the directory.
         announce: Print a message when it is the demo's.
     """
-    own = discovery.runtime_directory(environ)
-    demo = own / DEMO_LINK
-    if not demo.is_symlink() or discovery.find(own) is not None or count_processes(own / SOCKET_DIRECTORY):
-        return own
+    user_directory = discovery.runtime_directory(environ)
+    demo = user_directory / DEMO_LINK
+    if (
+        not demo.is_symlink()
+        or discovery.find(user_directory) is not None
+        or count_processes(user_directory / SOCKET_DIRECTORY)
+    ):
+        return user_directory
     if discovery.find(demo) is None:
-        return own
+        return user_directory
     if announce:
         _announce_demo()
     return demo.resolve()
@@ -271,11 +275,11 @@ def request_error(
 
 def unreachable_error(url: str, error: Exception) -> StartError:
     """The error when nothing responds at an address. ``url`` may have several, separated by commas."""
-    why = str(error)
+    reason = str(error)
     for each in url.split(","):
-        why = why.removeprefix(f"{_address_of(each)}: ")
+        reason = reason.removeprefix(f"{_address_of(each)}: ")
     hint = "check the address, whether the control plane runs there, and whether a firewall blocks the connection"
-    return StartError(f"no control plane responds at {url}: {why}; {hint}", exit_code=UNREACHABLE)
+    return StartError(f"no control plane responds at {url}: {reason}; {hint}", exit_code=UNREACHABLE)
 
 
 def send_operator_request(

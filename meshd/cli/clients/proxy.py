@@ -90,11 +90,11 @@ async def find_proxies(
     found = [proxy for name in names if (proxy := _proxy_at_address(name)) is not None]
     named = [name for name in names if _proxy_at_address(name) is None]
     if named or not names:
-        own = await _running_proxies(directory, silent, seconds)
+        user_proxies = await _running_proxies(directory, silent, seconds)
         for name in named or [""]:
-            fitting = [proxy for proxy in own if not name or _has_name(proxy, name)]
+            fitting = [proxy for proxy in user_proxies if not name or _has_name(proxy, name)]
             if not fitting:
-                raise StartError(_not_found_message(name, own), exit_code=UNREACHABLE)
+                raise StartError(_not_found_message(name, user_proxies), exit_code=UNREACHABLE)
             found += fitting
     return tuple(dict.fromkeys(found))
 
@@ -132,10 +132,12 @@ async def _running_proxies(directory: Path, silent: Callable[[int], None], secon
 
 
 def _proxy_from_greeting(greeting: Greeting) -> Proxy:
-    who, admin = greeting.who, Address.parse(greeting.admin)
+    identity, admin = greeting.who, Address.parse(greeting.admin)
     if is_wildcard_host(admin.host):
         admin = Address("127.0.0.1", admin.port)
-    return Proxy(_UPSTREAM.sub("", who.name), who.namespace, who.kind, admin, greeting.pid, greeting.node)
+    return Proxy(
+        _UPSTREAM.sub("", identity.name), identity.namespace, identity.kind, admin, greeting.pid, greeting.node
+    )
 
 
 def _has_name(proxy: Proxy, name: str) -> bool:
@@ -145,15 +147,15 @@ def _has_name(proxy: Proxy, name: str) -> bool:
     return bool(proxy.node) and name.removeprefix(f"{proxy.namespace}/").startswith(f"{proxy.node}.")
 
 
-def _not_found_message(name: str, own: Sequence[Proxy]) -> str:
-    if not own and needs_sudo():
+def _not_found_message(name: str, user_proxies: Sequence[Proxy]) -> str:
+    if not user_proxies and needs_sudo():
         return "systemd runs the proxies of this machine as another user: write `sudo` before this command"
-    if not own:
+    if not user_proxies:
         return (
             "you have no running proxy on this machine (or its admin interface is off): give the address of an admin interface,"
             " as in 127.0.0.1:15000; with MESHD_RUNTIME_DIR set, only proxies that were started with it are found"
         )
-    known = ", ".join(dict.fromkeys(f"{proxy.namespace}/{proxy.name}" for proxy in own))
+    known = ", ".join(dict.fromkeys(f"{proxy.namespace}/{proxy.name}" for proxy in user_proxies))
     return f"you have no proxy {name!r} on this machine; there are: {known}"
 
 

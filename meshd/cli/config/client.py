@@ -139,8 +139,8 @@ def send_request(control: str, kind: type[T], path: str, request: Any = None) ->
     except ServiceError as error:
         raise _rejection_of(error) from error
     except StartError as error:
-        why = error.__cause__
-        if path in WRITE_REQUESTS and isinstance(why, ServiceError) and not (why.status or why.unsent):
+        reason = error.__cause__
+        if path in WRITE_REQUESTS and isinstance(reason, ServiceError) and not (reason.status or reason.unsent):
             message = f"{error}; the change may still have happened: check with `meshd history`"
             raise StartError(message, exit_code=error.exit_code) from error
         raise
@@ -214,7 +214,7 @@ def _rejection_of(error: ServiceError) -> RequestRejected:
     except TypeError:
         rows = []
     exit_code = UNUSABLE if body.get("code") == "unusable" else 1
-    return RequestRejected(response_error_message(error.body, most=4000), findings_of(rows), exit_code)
+    return RequestRejected(response_error_message(error.body, max_length=4000), findings_of(rows), exit_code)
 
 
 def findings_of(rows: Sequence[FindingRow]) -> tuple[Finding, ...]:
@@ -271,8 +271,10 @@ def open_editor(text: str, name: str, environ: Mapping[str, str]) -> tuple[Path,
         after = read_text(path.read_bytes())
     except (OSError, ValueError, NotText) as error:
         path.unlink(missing_ok=True)
-        why = error.strerror if isinstance(error, OSError) else str(error)
-        raise StartError(f"the text cannot be edited with {editor!r}: {why}; set EDITOR to another editor") from error
+        reason = error.strerror if isinstance(error, OSError) else str(error)
+        raise StartError(
+            f"the text cannot be edited with {editor!r}: {reason}; set EDITOR to another editor"
+        ) from error
     if ended.returncode:
         path.unlink(missing_ok=True)
         raise StartError(

@@ -104,10 +104,10 @@ def _resource_table(found: tuple[ObjectRow, ...], *, one_kind: bool) -> str:
     width = terminal_width()
     # Names are never shortened, even if there is little room for origins.
     taken = sum(max(len(column), *(len(cell(row[column])) for row in rows)) + 3 for column in columns)
-    most = max(MIN_ORIGIN_WIDTH, width - taken)
+    max_width = max(MIN_ORIGIN_WIDTH, width - taken)
     for row in rows:
         place = row["origin"]
-        row["origin"] = place if not width or len(place) <= most else f"...{place[3 - most :]}"
+        row["origin"] = place if not width or len(place) <= max_width else f"...{place[3 - max_width :]}"
     return table((*columns, "origin"), rows)
 
 

@@ -42,8 +42,8 @@ def read_requests(file: Path, flags: Mapping[str, Any]) -> tuple[ExplainRequest,
     except OSError as error:
         raise InvalidRequestSpec(f"{file}: cannot be read: {(error.strerror or str(error)).lower()}") from error
     parsed = parse(text)
-    for mistake in parsed.mistakes:
-        raise InvalidRequestSpec(f"{file}:{mistake.line}:{mistake.column}: {mistake}")
+    for problem in parsed.mistakes:
+        raise InvalidRequestSpec(f"{file}:{problem.line}:{problem.column}: {problem}")
     found: Any = parsed.trees[0].value if len(parsed.trees) == 1 else None
     if not isinstance(found, list) or not found:
         raise InvalidRequestSpec(f"{file}: expected a list of requests, each with a url")
@@ -56,8 +56,8 @@ def _parse_request(values: Any, flags: Mapping[str, Any], where: str) -> Explain
     if not isinstance(values, dict):
         raise InvalidRequestSpec(f"{where}: expected a mapping with a url, found {values!r}")
     # The selection of the proxy is one unit: a request that sets a part of it replaces all of it.
-    own = PROXY_FLAGS.intersection(values)
-    kept = {key: value for key, value in flags.items() if not (own and key in PROXY_FLAGS)}
+    proxy_flags = PROXY_FLAGS.intersection(values)
+    kept = {key: value for key, value in flags.items() if not (proxy_flags and key in PROXY_FLAGS)}
     try:
         return request_from_flags({**kept, **values})
     except InvalidRequestSpec as error:

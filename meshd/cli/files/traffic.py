@@ -97,8 +97,8 @@ class RecordedTraffic:
                 with sys.stdin.buffer if str(file) == STDIN else file.open("rb") as stream:
                     recorded += _read_calls(stream, str(file), reader, progress)
             except OSError as error:
-                why = (error.strerror or str(error)).lower()
-                raise StartError(f"{file}: cannot be read: {why}", exit_code=UNUSABLE) from error
+                reason = (error.strerror or str(error)).lower()
+                raise StartError(f"{file}: cannot be read: {reason}", exit_code=UNUSABLE) from error
             except ConfigError as error:
                 raise StartError(str(error), exit_code=UNUSABLE) from error
         calls, notes = (*recorded, *reader.calls()), tuple(reader.notes())

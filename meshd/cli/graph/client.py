@@ -85,11 +85,9 @@ def no_calls_message(graph: GraphResponse, names: tuple[str, ...]) -> str:
         )
     unknown = unknown_names(graph, names)
     if not unknown:
-        whom = f" from or to {', '.join(names)}" if names else ""
+        names_text = f" from or to {', '.join(names)}" if names else ""
         away = f"; {note}" if (note := absent_note(graph, names)) else ""
-        return (
-            f"there were no requests{whom} in the last {graph.seconds:.0f} s; new ones appear after some seconds{away}"
-        )
+        return f"there were no requests{names_text} in the last {graph.seconds:.0f} s; new ones appear after some seconds{away}"
     known = {word for node in graph.nodes for word in (node.name, node.service.partition(".")[0]) if word}
     similar = dict.fromkeys(near for name in unknown for near in similar_names(name, known))
     hint = f"; did you mean {' or '.join(similar)}?" if similar else ""

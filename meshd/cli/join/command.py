@@ -109,14 +109,14 @@ def join(
     user = _find_user_of_units() if start or upstream is not None else None
     with acting_as(user) if user else nullcontext():
         identity = redeem_token(access)
-    who = SpiffeId.parse(identity.spiffe_id)
+    spiffe_id = SpiffeId.parse(identity.spiffe_id)
     if user is not None:
-        print_message(f"joined {access.url} as {who.namespace}/{who.service_account}")
-        _start_proxy(user, who.namespace, who.service_account, upstream, timeout)
+        print_message(f"joined {access.url} as {spiffe_id.namespace}/{spiffe_id.service_account}")
+        _start_proxy(user, spiffe_id.namespace, spiffe_id.service_account, upstream, timeout)
         return
     print_message(
-        f"joined {access.url} as {who.namespace}/{who.service_account}; start the proxy of a service before "
-        f"{format_time(identity.not_after)}, then it renews its certificate itself: {start_command(who.namespace, who.service_account)}"
+        f"joined {access.url} as {spiffe_id.namespace}/{spiffe_id.service_account}; start the proxy of a service before "
+        f"{format_time(identity.not_after)}, then it renews its certificate itself: {start_command(spiffe_id.namespace, spiffe_id.service_account)}"
     )
 
 

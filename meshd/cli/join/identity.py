@@ -81,10 +81,10 @@ async def _redeem(access: ControlAccess) -> Identity:
         try:
             for _ in failover.addresses[1:]:
                 # Only the control plane that created the token knows it, and those that share its state.
-                asked = failover.current
+                control_address = failover.current
                 with suppress(StartError, Unreachable):
                     return await enrolment.join(first)
-                failover.leave(asked)
+                failover.leave(control_address)
             return await enrolment.join(first)
         finally:
             first.close()

@@ -73,8 +73,10 @@ def plan_sidecar(
 
     def is_of_other_identity(instance: str) -> bool:
         variables = parse_variables(present[instance])
-        own = variables.get("MESHD_SIDECAR_SERVICE_ACCOUNT") or variables.get("MESHD_SIDECAR_SERVICE") or instance
-        return (variables.get("MESHD_SIDECAR_NAMESPACE", namespace), own) != (namespace, account)
+        sidecar_account = (
+            variables.get("MESHD_SIDECAR_SERVICE_ACCOUNT") or variables.get("MESHD_SIDECAR_SERVICE") or instance
+        )
+        return (variables.get("MESHD_SIDECAR_NAMESPACE", namespace), sidecar_account) != (namespace, account)
 
     instance = account
     while instance in present and is_of_other_identity(instance):
@@ -147,13 +149,13 @@ def _read(path: Path) -> str:
 
 async def wait_serving(pid: int, timeout: float) -> str:  # noqa: ASYNC109 - the result needs the last problem
     """Wait until a proxy has its configuration, and its application accepts requests. Return the problem, or ""."""
-    problem, told = "the proxy does not respond", False
+    problem, reported = "the proxy does not respond", False
     async with open_dependencies() as deps:
         with trio.move_on_after(timeout):
             while problem := await _find_problem(pid, deps):
-                if not told:
+                if not reported:
                     print_message(f"waiting: {problem}")
-                told = True
+                reported = True
                 await trio.sleep(POLL_INTERVAL)
     return problem
 

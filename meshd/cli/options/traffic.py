@@ -76,8 +76,8 @@ def check_traffic(request: ChangeRequest, traffic: str, control: str) -> None:
     print(found.text, file=sys.stderr)
     print_notes(found.notes, found.silent)
     if (found.failing or found.left_out) and not request.force:
-        why = "calls would fail" if found.failing else "not all calls were evaluated"
-        print_message(f"nothing is applied, because {why}; use --force to apply it")
+        reason = "calls would fail" if found.failing else "not all calls were evaluated"
+        print_message(f"nothing is applied, because {reason}; use --force to apply it")
         raise typer.Exit(WOULD_FAIL)
 
 

@@ -99,7 +99,7 @@ async def watch(
     join: Callable[[], Awaitable[Sequence[TappedProxy]]] | None = None,
 ) -> None:
     """Poll the proxies, and show their new records. ``join`` finds new proxies; it raises StartError when there is none at all."""
-    began = joined = trio.current_time()
+    started = joined = trio.current_time()
     hidden = False
     while True:
         now = trio.current_time()
@@ -107,10 +107,10 @@ async def watch(
             joined = now
             with suppress(StartError):
                 proxies = [*proxies, *await join()]
-        fresh = await _poll(proxies, options, now - began + options.since, notify)
+        fresh = await _poll(proxies, options, now - started + options.since, notify)
         for proxy, record in fresh:
             show(proxy, record)
-        if now == began and all(tapped.problem for tapped in proxies):
+        if now == started and all(tapped.problem for tapped in proxies):
             raise StartError("no proxy responds", exit_code=UNREACHABLE)
         if not options.follow:
             if not fresh:
@@ -127,8 +127,8 @@ async def _poll(
 ) -> list[tuple[Proxy, Record]]:
     """New records, the oldest first. A silent proxy is reported once, and asked again later."""
     now = trio.current_time()
-    asked = {tapped: (tapped.client, tapped.query(options, back)) for tapped in proxies if now >= tapped.due}
-    responses, silent = await fetch_from_proxies(asked)
+    queries = {tapped: (tapped.client, tapped.query(options, back)) for tapped in proxies if now >= tapped.due}
+    responses, silent = await fetch_from_proxies(queries)
     for tapped, problem in silent.items():
         if not tapped.problem:
             notify(problem)
@@ -207,27 +207,27 @@ async def tap_mesh(options: TapOptions, control: str, show: ShowRecord, notify: 
             not valid (2).
     """
     try:
-        asked = TapRequest(
+        tap_request = TapRequest(
             options.names, **options.filters, since=_clamp_seconds(options.since), limit=MAX_TAP_REQUESTS
         )
     except ConfigError as error:
         raise StartError(str(error), exit_code=2) from error
     service = resolve_control_plane(control, fallback_hint=FALLBACK_HINT, limits=LIMITS)
     async with open_client(service) as client:
-        await watch_mesh(service, client, options, asked, MeshTapOutput(show, notify))
+        await watch_mesh(service, client, options, tap_request, MeshTapOutput(show, notify))
 
 
 async def watch_mesh(
-    service: Service, client: ServiceClient, options: TapOptions, asked: TapRequest, output: MeshTapOutput
+    service: Service, client: ServiceClient, options: TapOptions, tap_request: TapRequest, output: MeshTapOutput
 ) -> None:
     """Poll the control plane, and show the new records."""
     answered = -math.inf
     while True:
-        began = trio.current_time()
+        started = trio.current_time()
         if answered > -math.inf:
-            asked = attrs.evolve(asked, since=_clamp_seconds(began - answered))
+            tap_request = attrs.evolve(tap_request, since=_clamp_seconds(started - answered))
         try:
-            response = await client.fetch_json(TapResponse, "requests", body=write(asked), repeatable=True)
+            response = await client.fetch_json(TapResponse, "requests", body=write(tap_request), repeatable=True)
         except ServiceError as error:
             if error.status == 400:
                 raise StartError(response_error_message(error.body), exit_code=2) from error
@@ -239,7 +239,7 @@ async def watch_mesh(
         output.show_response(response, first=answered == -math.inf, live=options.follow, filtered=bool(options.filters))
         if not options.follow:
             return
-        answered = began
+        answered = started
         await trio.sleep(POLL_INTERVAL)
 
 

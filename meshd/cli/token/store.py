@@ -60,8 +60,8 @@ def _create(state: Path, namespace: str, service_account: str, ttl: float, node:
             raise
         # The secret of this token is never shown.
         store.revoke(created[0].id)
-        why = "the token was not created, because etcd does not respond: see the log, and try again"
-        raise StartError(why, exit_code=error.exit_code) from error
+        reason = "the token was not created, because etcd does not respond: see the log, and try again"
+        raise StartError(reason, exit_code=error.exit_code) from error
     return created
 
 

@@ -42,7 +42,7 @@ def _load(name: str, edges: Sequence[GraphEdge], calls: Iterable[GraphEdge]) -> 
     rate = sum(edge.rate for edge in counted)
     failed = sum(edge.rate * edge.errors for edge in counted)
     waited = sum(edge.rate * edge.mean_ms for edge in calls)
-    own = (sum(edge.rate * edge.mean_ms for edge in requests) - waited) / rate if rate else 0.0
+    own_ms = (sum(edge.rate * edge.mean_ms for edge in requests) - waited) / rate if rate else 0.0
     return Load(
         id=name,
         protocol=counted[0].protocol,
@@ -50,7 +50,7 @@ def _load(name: str, edges: Sequence[GraphEdge], calls: Iterable[GraphEdge]) -> 
         errors=failed / rate if rate else 0.0,
         p50_ms=quantile(requests, 0.5),
         p99_ms=quantile(requests, 0.99),
-        own_ms=max(own, 0.0),
+        own_ms=max(own_ms, 0.0),
         refused=sum(edge.rate * edge.refused for edge in counted) / rate if rate else 0.0,
     )
 
@@ -73,10 +73,10 @@ def quantile(edges: Sequence[GraphEdge], share: float) -> float:
 def _share_within(edge: GraphEdge, moment: float) -> float:
     """The share of an edge's requests that end within this number of milliseconds."""
     low, share = 0.0, 0.0
-    for duration, upto in ((edge.p50_ms, 0.5), (edge.p90_ms, 0.9), (edge.p99_ms, 0.99)):
+    for duration, quantile in ((edge.p50_ms, 0.5), (edge.p90_ms, 0.9), (edge.p99_ms, 0.99)):
         if moment < duration:
-            return share + (upto - share) * (moment - low) / (duration - low)
-        low, share = duration, upto
+            return share + (quantile - share) * (moment - low) / (duration - low)
+        low, share = duration, quantile
     return share
 
 

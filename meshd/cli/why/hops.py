@@ -36,8 +36,8 @@ async def find_local_hops(request: str, names: Sequence[str], notify: Notify) ->
     """
     async with open_dependencies() as deps, AsyncExitStack() as clients:
         proxies = await find_proxies(names, hot_restart_directory(os.environ, announce=True), report_hanging(notify))
-        asked = {proxy: await clients.enter_async_context(client_of(deps, proxy)) for proxy in proxies}
-        return await collect_request_hops(request, asked, notify)
+        proxy_clients = {proxy: await clients.enter_async_context(client_of(deps, proxy)) for proxy in proxies}
+        return await collect_request_hops(request, proxy_clients, notify)
 
 
 def find_mesh_hops(request: str, control: str, notify: Notify) -> list[Hop]:
@@ -47,11 +47,13 @@ def find_mesh_hops(request: str, control: str, notify: Notify) -> list[Hop]:
         StartError: as ``find_local_hops``; or there is no control plane (exit code 69), or the ID is not valid (2).
     """
     try:
-        asked = RecallRequest(request)
+        recall_request = RecallRequest(request)
     except ConfigError as error:
         raise StartError(f"{request[:80]!r}: {error.message}", exit_code=2) from error
     service = resolve_control_plane(control, fallback_hint="ask the proxies directly: omit --mesh and --control")
-    response = query_control_plane(service, RecallResponse, "recall", asked, rejected=partial(StartError, exit_code=2))
+    response = query_control_plane(
+        service, RecallResponse, "recall", recall_request, rejected=partial(StartError, exit_code=2)
+    )
     if response.silent:
         notify(f"{response.silent} of {response.asked} proxies did not respond (ended, or of an older release)")
     return _single_request_hops(
@@ -81,9 +83,9 @@ def _single_request_hops(request: str, found: Sequence[Hop], responses: int) -> 
     """The hops in order, if they belong to one request."""
     hops = sort_hops(found)
     if not hops:
-        asked = f"{responses} {'proxy remembers' if responses == 1 else 'proxies remember'}"
+        proxies_text = f"{responses} {'proxy remembers' if responses == 1 else 'proxies remember'}"
         raise StartError(
-            f"none of the requests that {asked} is {request!r}. A proxy keeps only its last requests, and at hundreds"
+            f"none of the requests that {proxies_text} is {request!r}. A proxy keeps only its last requests, and at hundreds"
             " per second not all of them (--limit recorded=...). A gateway replaces the IDs of external requests:"
             " find the new ID with `meshd tap --since 1h`",
             exit_code=1,

@@ -101,8 +101,8 @@ def connection_limits(
 
 def keepalive(pool: ConnectionPoolSettings | None, mesh: TcpKeepalive | None = None) -> tuple[int, int, int]:
     """The TCP keepalive settings. Each field of the pool has priority over that of the mesh."""
-    own = pool.tcp.tcpKeepalive if pool is not None and pool.tcp is not None else None
-    settings = [each for each in (own, mesh) if each is not None]
+    of_pool = pool.tcp.tcpKeepalive if pool is not None and pool.tcp is not None else None
+    settings = [each for each in (of_pool, mesh) if each is not None]
     # The kernel only supports whole seconds.
     return (
         int(next((each.time for each in settings if each.time), 0)),
@@ -222,8 +222,11 @@ def compile_clusters(
 ) -> tuple[Cluster, ...]:
     """All clusters of a service for one client. ``plaintext_reason``: why its workloads cannot accept mTLS, or ""."""
     rules = rules_of(found)
-    own = [each for each in found if not each.gateway_api]
-    policy_rule = next((each for each in own if each.resource.trafficPolicy is not None), own[0] if own else None)
+    istio_rules = [each for each in found if not each.gateway_api]
+    policy_rule = next(
+        (each for each in istio_rules if each.resource.trafficPolicy is not None),
+        istio_rules[0] if istio_rules else None,
+    )
     tls_client = TlsClientProperties(
         trust_domains=client.trust_domains,
         plaintext_reason=plaintext_reason if client.auto_mtls else AUTO_MTLS_DISABLED,
@@ -245,7 +248,8 @@ def mentions_hash(found: tuple[NamedResource[DestinationRule], ...]) -> bool:
 def uses_locality(found: tuple[NamedResource[DestinationRule], ...]) -> bool:
     """Whether any DestinationRule depends on the locality of endpoints."""
     return any(
-        each.outlierDetection or ((own := each.loadBalancer) and (own.localityLbSetting or own.zoneAwareLbSetting))
+        each.outlierDetection
+        or ((balancer := each.loadBalancer) and (balancer.localityLbSetting or balancer.zoneAwareLbSetting))
         for each in policies_of(found)
     )
 

@@ -66,17 +66,19 @@ class StaticOutbound:
                 found.setdefault((cluster.service, cluster.service_namespace), []).append(at)
         return found
 
-    def clusters(self, unwell: Mapping[tuple[str, str], str]) -> tuple[Cluster, ...]:
+    def clusters(self, unhealthy_reason: Mapping[tuple[str, str], str]) -> tuple[Cluster, ...]:
         """The clusters with these reasons. Those whose reason is the same as the last time stay the same objects."""
         plain = self.half.snapshot.clusters
         before, clusters = self._last[0] if self._last else ({}, plain)
-        changed = [(at, key) for key in changed_keys(before, unwell) for at in self._positions.get(key, ())]
+        changed = [(at, key) for key in changed_keys(before, unhealthy_reason) for at in self._positions.get(key, ())]
         if changed:
             found = list(clusters)
             for at, key in changed:
-                found[at] = attrs.evolve(plain[at], unwell=unwell[key]) if key in unwell else plain[at]
+                found[at] = (
+                    attrs.evolve(plain[at], unwell=unhealthy_reason[key]) if key in unhealthy_reason else plain[at]
+                )
             clusters = tuple(found)
-        self._last[:] = [(unwell, clusters)]
+        self._last[:] = [(unhealthy_reason, clusters)]
         return clusters
 
     def endpoints(self, of_services: tuple[EndpointGroup, ...]) -> tuple[EndpointGroup, ...]:

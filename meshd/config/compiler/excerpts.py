@@ -88,8 +88,8 @@ def _host_keys(field: str, hosts: Iterable[str]) -> set[Hashable]:
 
 
 def _keys_of(field: str, member: Any) -> set[Hashable]:
-    own = _hosts_of(field, member)
-    keys = _host_keys(field, own) | {("name", each) for each in _names_of(field, member)}
+    member_hosts = _hosts_of(field, member)
+    keys = _host_keys(field, member_hosts) | {("name", each) for each in _names_of(field, member)}
     if field == SERVICES:
         keys.update(
             ("port", port.number) for port in member.ports if port.protocol.http or port.protocol is Protocol.AUTO
@@ -240,13 +240,13 @@ class MeshChange:
 
     def _are_separate(self, hosts: Collection[str]) -> bool:
         links, fields = self.links, (SERVICES, ROUTES)
-        own = [(field, each) for field in fields for each in links.select(field, hosts)]
-        names = {name for field, each in own for name in _names_of(field, each)} | set(map(_shortest_name, hosts))
+        selected = [(field, each) for field in fields for each in links.select(field, hosts)]
+        names = {name for field, each in selected for name in _names_of(field, each)} | set(map(_shortest_name, hosts))
         if not all("." in each or ":" in each for each in names):
             return False
         # In its own namespace, a service also has the first part of its name.
         names |= {each.lower().partition(".")[0] for each in hosts}
-        known = {id(each) for _, each in own}
+        known = {id(each) for _, each in selected}
         wide = [pattern for field in fields for pattern in self.wildcards(field)]
         return all(id(each) in known for name in names for each in links.get("name", name)) and not any(
             overlaps(pattern.lower(), host.lower()) for pattern in wide for host in hosts

@@ -421,11 +421,13 @@ def _nginx_chain(chain: FilterChain, additions: ServerAdditions, namespace: str)
 
 def _servers_of_controller(context: _Context, secure: GatewayServerOnPort) -> TableServers:
     """All hosts of a controller have a server for plain HTTP, so these servers also give its routes for HTTPS."""
-    [own] = _server_additions((secure,))
+    [additions] = _server_additions((secure,))
     plain = [
         each
         for each in context.placed
-        if each.kind == servers.HTTP and (other := each.gateway.server_additions) and other.class_name == own.class_name
+        if each.kind == servers.HTTP
+        and (other := each.gateway.server_additions)
+        and other.class_name == additions.class_name
     ]
     return TableServers(plain, secure.server.port.number)
 

@@ -370,10 +370,10 @@ def compile_inbound(
         detection_timeout=connection_settings.detection_timeout,
         default_destination_port=default_destination_port(served, scope.app_ports),
     )
-    own = tuple(_own_listener(each, builder) for each in served if each.bound)
+    bound_listeners = tuple(_own_listener(each, builder) for each in served if each.bound)
     readable = [each for each in (*served, PASSTHROUGH_PORT) if each.protocol.http or each.protocol is Protocol.AUTO]
     return SnapshotPart(
-        listeners=(virtual, *own),
+        listeners=(virtual, *bound_listeners),
         tables=tuple(_table(each, config.defaultInboundHttpRetryPolicy) for each in readable),
         clusters=(*(_cluster(each, config.connectTimeout) for each in served), _passthrough_cluster()),
         endpoints=tuple(_endpoints(served)),

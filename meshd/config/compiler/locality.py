@@ -151,13 +151,13 @@ def locality_settings(
 def _zone_aware_settings(
     base: ProxyLocalitySettings, viewer: ProxyLocality, zones: ZoneAwareLoadBalancerSetting
 ) -> ProxyLocalitySettings:
-    least = DEFAULT_MIN_CLUSTER_SIZE if zones.minClusterSize is None else zones.minClusterSize
+    min_cluster_size = DEFAULT_MIN_CLUSTER_SIZE if zones.minClusterSize is None else zones.minClusterSize
     return attrs.evolve(
         base,
         wanted=_preferred_labels(viewer, zones.failoverPriority),
         by=LocalityPriorityMode.REGION,
         failover_region=_failover_region(viewer, zones.failover),
-        least=None if base.priorities_only else least,
+        least=None if base.priorities_only else min_cluster_size,
     )
 
 
@@ -191,9 +191,11 @@ def count_callers(mesh: Mesh, target: Target) -> Mapping[CallerKind, tuple[tuple
     return {kind: tuple(sorted(counts.items())) for kind, counts in found.items()}
 
 
-def with_zones(clusters: tuple[Cluster, ...], zones: Zones, least: tuple[tuple[str, int], ...]) -> tuple[Cluster, ...]:
-    """Clusters with zone-aware load balancing, with the minimum number of healthy endpoints in ``least``."""
-    wanted = dict(least)
+def with_zones(
+    clusters: tuple[Cluster, ...], zones: Zones, min_sizes: tuple[tuple[str, int], ...]
+) -> tuple[Cluster, ...]:
+    """Clusters with zone-aware load balancing, with the minimum number of healthy endpoints in ``min_sizes``."""
+    wanted = dict(min_sizes)
     return tuple(
         attrs.evolve(each, zones=attrs.evolve(zones, least=wanted[each.name])) if each.name in wanted else each
         for each in clusters
@@ -234,14 +236,16 @@ def _distribute(
     endpoints: Sequence[Endpoint], places: Sequence[Parts], shares: Iterable[tuple[str, int]]
 ) -> tuple[Endpoint, ...]:
     """``distribute``: a share for several localities is divided by the weights of their endpoints."""
-    own: Counter[Parts] = Counter()
+    locality_weights: Counter[Parts] = Counter()
     for endpoint, locality in zip(endpoints, places, strict=True):
-        own[locality] += endpoint.weight
+        locality_weights[locality] += endpoint.weight
     weights: dict[Parts, int] = {}
     for rule, percent in shares:
-        matching = [locality for locality in own if locality not in weights and matches_locality(locality, rule)]
-        total = sum(own[locality] for locality in matching)
-        weights |= {locality: math.ceil(own[locality] * percent / total) for locality in matching}
+        matching = [
+            locality for locality in locality_weights if locality not in weights and matches_locality(locality, rule)
+        ]
+        total = sum(locality_weights[locality] for locality in matching)
+        weights |= {locality: math.ceil(locality_weights[locality] * percent / total) for locality in matching}
     return tuple(
         attrs.evolve(endpoint, locality_weight=weights[locality])
         for endpoint, locality in zip(endpoints, places, strict=True)

@@ -204,17 +204,19 @@ def _name(entry: _InsertedFilter | _BuiltInFilter) -> str:
     return entry.insertion.name
 
 
-def inserted_positions(own: Iterable[type], patches: Iterable[TranslatedPatch]) -> list[tuple[Patch, str]]:
+def inserted_positions(builtin_types: Iterable[type], patches: Iterable[TranslatedPatch]) -> list[tuple[Patch, str]]:
     """The patches whose filters run in a chain with these types of filters, in their order and with their positions."""
     return [
         (each.patch, _AUTHORIZER if position == _AFTER_RULES else position)
-        for each, position in _place_filters(own, patches)
+        for each, position in _place_filters(builtin_types, patches)
     ]
 
 
-def _place_filters(own: Iterable[type], patches: Iterable[TranslatedPatch]) -> list[tuple[_InsertedFilter, str]]:
+def _place_filters(
+    builtin_types: Iterable[type], patches: Iterable[TranslatedPatch]
+) -> list[tuple[_InsertedFilter, str]]:
     """The inserted filters of a chain with these types of filters, each with its position among those of meshd."""
-    kinds = {None, *own}
+    kinds = {None, *builtin_types}
     entries: list[_InsertedFilter | _BuiltInFilter] = [
         _BuiltInFilter(name, at, kind in kinds) for name, kind, at in ISTIO_FILTERS
     ]
@@ -340,8 +342,10 @@ class _Patcher:
         ]
 
     def _listener(self, listener: Listener) -> Listener:
-        own = (each for each in self._patches if each.patch.apply_to in ("LISTENER", "LISTENER_FILTER"))
-        new = _apply_changes(listener, _effects(each for each in own if self._is_listener(each.patch, listener)))
+        listener_patches = (each for each in self._patches if each.patch.apply_to in ("LISTENER", "LISTENER_FILTER"))
+        new = _apply_changes(
+            listener, _effects(each for each in listener_patches if self._is_listener(each.patch, listener))
+        )
         new = attrs.evolve(
             new,
             chains=tuple(self._chain(listener, each) for each in new.chains),
@@ -379,13 +383,13 @@ class _Patcher:
         self, entry: _InsertedFilter, position: str, variants: dict[tuple[str, str], Settings]
     ) -> InsertedFilter:
         name = entry.insertion.name
-        own = (
+        filter_variants = (
             FilterVariant(key, self._build(entry, key, each))
             for (of, key), each in sorted(variants.items())
             if of == name
         )
         return InsertedFilter(
-            name, entry.patch.resource, entry.patch.index, position, self._build(entry, "", ()), tuple(own)
+            name, entry.patch.resource, entry.patch.index, position, self._build(entry, "", ()), tuple(filter_variants)
         )
 
     def _table(self, table: RouteTable, ports: set[int], inserted: list[tuple[_InsertedFilter, str]]) -> RouteTable:
@@ -399,9 +403,9 @@ class _Patcher:
             return table
         hosts = []
         for host in _separate_hosts(table.virtual_hosts, patches, ports):
-            own = [each for each in patches if refusals.matches_host(_routes(each), host, ports, exactly=True)]
-            new = _apply_changes(host, _effects(own))
-            routes = tuple(self._route(each, own, inserted, table.name, host.name) for each in new.routes)
+            host_patches = [each for each in patches if refusals.matches_host(_routes(each), host, ports, exactly=True)]
+            new = _apply_changes(host, _effects(host_patches))
+            routes = tuple(self._route(each, host_patches, inserted, table.name, host.name) for each in new.routes)
             hosts.append(new if routes == new.routes else attrs.evolve(new, routes=routes))
         return table if tuple(hosts) == table.virtual_hosts else RouteTable(table.name, tuple(hosts))
 
@@ -457,15 +461,17 @@ class _Patcher:
             if levels and _could_refuse(entry.patch, self._view):
                 raise ConfigError(f"meshd cannot carry out its filter {insertion.name}")
             return ()
-        own = tuple(each.settings for each in levels if each.translator == translator and each.settings != DISABLED)
+        level_settings = tuple(
+            each.settings for each in levels if each.translator == translator and each.settings != DISABLED
+        )
         site = Site(
             entry.patch.resource,
             entry.patch.index,
             insertion.name,
             self._identity,
             cluster=self._cluster,
-            route=own[0] if own else None,
-            levels=own,
+            route=level_settings[0] if level_settings else None,
+            levels=level_settings,
             route_values=tuple(each for each, _ in settings if isinstance(each, RouteValue)),
             route_key=next(
                 (place for each, place in settings if isinstance(each, RouteSetting) and each.translator), ""
@@ -544,12 +550,12 @@ def _split_switchable(http: HttpManager, disabling: dict[str, Patch]) -> tuple[H
     """The chain without the filters that some routes disable, and these filters with an empty variant."""
     switched = []
     for name, kind, position in ISTIO_FILTERS:
-        own = tuple(each for each in http.filters if type(each) is kind)
-        if own and (patch := disabling.get(name)) is not None:
+        of_kind = tuple(each for each in http.filters if type(each) is kind)
+        if of_kind and (patch := disabling.get(name)) is not None:
             http = attrs.evolve(http, filters=tuple(each for each in http.filters if type(each) is not kind))
             variants = (FilterVariant(DISABLED),)
             switched.append(
-                InsertedFilter(_BUILT_IN_PREFIX + name, patch.resource, patch.index, position, own, variants)
+                InsertedFilter(_BUILT_IN_PREFIX + name, patch.resource, patch.index, position, of_kind, variants)
             )
     return http, switched
 
@@ -566,10 +572,16 @@ def _separate_hosts(
     named = {_routes(each).virtual_host for each in patches}
     for host in hosts:
         others = () if host.service else host.domains[1:]
-        own = {domain: name for domain in others for port in sorted(ports) if (name := f"{domain}:{port}") in named}
-        own = {domain: name for domain, name in own.items() if name != host.name}
-        yield attrs.evolve(host, domains=tuple(each for each in host.domains if each not in own)) if own else host
-        yield from (attrs.evolve(host, name=name, domains=(domain,)) for domain, name in own.items())
+        with_port = {
+            domain: name for domain in others for port in sorted(ports) if (name := f"{domain}:{port}") in named
+        }
+        with_port = {domain: name for domain, name in with_port.items() if name != host.name}
+        yield (
+            attrs.evolve(host, domains=tuple(each for each in host.domains if each not in with_port))
+            if with_port
+            else host
+        )
+        yield from (attrs.evolve(host, name=name, domains=(domain,)) for domain, name in with_port.items())
 
 
 def _settings_for(insertion: Insertion, patches: list[TranslatedPatch], places: dict[str, str]) -> Settings:
@@ -594,7 +606,7 @@ def _could_refuse(patch: Patch, view: ProxyView) -> bool:
     return not accepted and (could_refuse(patch) or "lua" in repr(patch.value).lower())
 
 
-def _deny_filter(patch: Patch, why: str) -> Authorization:
+def _deny_filter(patch: Patch, detail: str) -> Authorization:
     name = f"unenforced[{patch.resource.replace(' ', '/')}]"
-    reason = f"{patch.resource} cannot work, so meshd refuses the traffic that it selects: {why}"
+    reason = f"{patch.resource} cannot work, so meshd refuses the traffic that it selects: {detail}"
     return Authorization(deny=(AuthorizationPolicy(name, (AuthorizationRule(),), reason=reason),))

@@ -24,9 +24,9 @@ def bindable_listeners(listeners: Iterable[Listener]) -> tuple[Listener, ...]:
     taken: dict[int, set[str]] = {}
     for listener in sorted(listeners, key=lambda each: (each.name not in OWN_LISTENERS, each.name)):
         if listener.bound:
-            own = listener.name in OWN_LISTENERS
+            is_builtin = listener.name in OWN_LISTENERS
             hosts = taken.setdefault(listener.port, set())
-            if not own and (listener.port in PROXY_PORTS or _has_conflict(listener.host, hosts)):
+            if not is_builtin and (listener.port in PROXY_PORTS or _has_conflict(listener.host, hosts)):
                 continue
             hosts.add(listener.host)
         kept.append(listener)

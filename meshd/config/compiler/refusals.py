@@ -50,12 +50,12 @@ def refusals_for(view: ProxyView, direction: Direction) -> tuple[TrafficRefusal,
 
     def applies(selection: Selection) -> bool:
         # The inbound side of a gateway's Service is the gateway.
-        own = direction is Direction.GATEWAY and _is_own_service(selection, view.targets)
-        return (own or direction in selection.directions) and selects_proxy(selection.workloads, view)
+        is_gateway_service = direction is Direction.GATEWAY and _is_own_service(selection, view.targets)
+        return (is_gateway_service or direction in selection.directions) and selects_proxy(selection.workloads, view)
 
     def narrowed(selection: Selection) -> Selection:
-        own = direction not in selection.directions
-        return Selection(Workloads(), frozenset({direction}), Chains() if own else selection.traffic)
+        is_gateway_service = direction not in selection.directions
+        return Selection(Workloads(), frozenset({direction}), Chains() if is_gateway_service else selection.traffic)
 
     raw = {each.refusal for each in view.mesh.raw_resources} if view.scope.envoy else set()
 
@@ -164,15 +164,15 @@ def chain_test(snapshot: Snapshot, chains: Chains) -> ChainTest:
 def _inbound_test(clusters: Clusters, targets: tuple[Target, ...]) -> ChainTest:
     def test(_listener: Listener, chain: FilterChain) -> bool:
         port = chain.match.destination_port
-        own = [each for each in targets if each.number == port]
-        hosts = {each.service.host for each in own}
+        port_targets = [each for each in targets if each.number == port]
+        hosts = {each.service.host for each in port_targets}
         name = names.inbound_cluster(port) if port else names.INBOUND_PASSTHROUGH
         return (
             clusters.name in {"", name}
             and clusters.service in {"", *hosts}
             and not clusters.subset
-            and clusters.port in {0, port, *(each.port.number for each in own)}
-            and clusters.port_name in {"", *(each.port.name for each in own)}
+            and clusters.port in {0, port, *(each.port.number for each in port_targets)}
+            and clusters.port_name in {"", *(each.port.name for each in port_targets)}
             and not (hosts and hosts.issubset(clusters.excluded_services))
             and not (clusters.plaintext and chain.tls is not None and chain.tls.of_the_mesh)
         )
@@ -227,10 +227,13 @@ def _with_http_10(chain: FilterChain) -> FilterChain:
 
 def _with_deny_policy(filters: tuple[FilterSpec, ...], refusal: TrafficRefusal) -> tuple[FilterSpec, ...]:
     policy = AuthorizationPolicy(refusal.name, (AuthorizationRule(),), reason=refusal.reason)
-    own = next((each for each in filters if isinstance(each, Authorization)), Authorization())
-    if any(each.name == policy.name for each in own.deny):
+    authorization = next((each for each in filters if isinstance(each, Authorization)), Authorization())
+    if any(each.name == policy.name for each in authorization.deny):
         return filters
-    return (*(each for each in filters if each is not own), attrs.evolve(own, deny=(policy, *own.deny)))
+    return (
+        *(each for each in filters if each is not authorization),
+        attrs.evolve(authorization, deny=(policy, *authorization.deny)),
+    )
 
 
 def _refuse_routes(
@@ -241,15 +244,17 @@ def _refuse_routes(
     changed: set[str] = set()
 
     def refused(table: RouteTable) -> RouteTable:
-        own = ports[table.name]
-        if (table_names is not None and table.name not in table_names) or not matches_table(routes, table.name, own):
+        of_table = ports[table.name]
+        if (table_names is not None and table.name not in table_names) or not matches_table(
+            routes, table.name, of_table
+        ):
             return table
         exempt = [each.traffic for each in refusal.exemptions if isinstance(each.traffic, Routes)]
-        exempt = [each for each in exempt if matches_table(each, table.name, own)]
+        exempt = [each for each in exempt if matches_table(each, table.name, of_table)]
         if routes.new_domains:
             hosts = _with_domains(table.virtual_hosts, refusal, routes.new_domains)
         else:
-            hosts = tuple(_refuse_host(each, refusal, routes, exempt, own) for each in table.virtual_hosts)
+            hosts = tuple(_refuse_host(each, refusal, routes, exempt, of_table) for each in table.virtual_hosts)
         if hosts == table.virtual_hosts:
             return table
         changed.add(table.name)

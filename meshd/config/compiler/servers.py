@@ -106,7 +106,7 @@ class GatewayServerOnPort:
         """The hosts of a VirtualService on this server: the more specific of its hosts and those of the server."""
         for namespace, host in self.hosts:
             if namespace in {"*", bound.rule.namespace}:
-                yield from filter(None, (narrower_host(host, own) for own in bound.hosts))
+                yield from filter(None, (narrower_host(host, bound_host) for bound_host in bound.hosts))
 
     def meets(self, bound: VisibleVirtualService) -> bool:
         """Whether a VirtualService has any host of this server."""

@@ -110,9 +110,9 @@ def compile_snapshot(mesh: Mesh, scope: ProxyAttributes, memo: ResultCache | Non
         ConfigError: The proxy names a WorkloadGroup to which it cannot belong.
     """
     memo = memo or ResultCache()
-    own, shared = compile_halves(mesh, scope, memo)
-    snapshot = own.snapshot if shared is None else merge_halves(own.snapshot, shared.snapshot)
-    return attrs.evolve(snapshot, version=join(own, shared, memo.encoded, FORMAT).version)
+    proxy_half, shared = compile_halves(mesh, scope, memo)
+    snapshot = proxy_half.snapshot if shared is None else merge_halves(proxy_half.snapshot, shared.snapshot)
+    return attrs.evolve(snapshot, version=join(proxy_half, shared, memo.encoded, FORMAT).version)
 
 
 def compile_halves(mesh: Mesh, scope: ProxyAttributes, memo: ResultCache) -> tuple[SnapshotHalf, SnapshotHalf | None]:
@@ -121,26 +121,26 @@ def compile_halves(mesh: Mesh, scope: ProxyAttributes, memo: ResultCache) -> tup
     The second part of a gateway has its clusters and endpoints.
     """
     memo.advance_to(mesh)
-    own = memo.call(_compile_own_part, memo.seen, scope, memo)
-    if own.shared_view is None:
-        return own.half, memo.call(_gateway_destinations, own.mesh, scope, memo)
-    changes = (own.patches, own.checks, own.refusals)
-    shared = memo.call(_compile_shared, own.mesh, own.shared_view, own.sending, changes, memo)
-    half = own.half if own.pod_cluster is None else memo.call(_with_pods, memo.seen, scope, memo)
+    proxy_part = memo.call(_compile_own_part, memo.seen, scope, memo)
+    if proxy_part.shared_view is None:
+        return proxy_part.half, memo.call(_gateway_destinations, proxy_part.mesh, scope, memo)
+    changes = (proxy_part.patches, proxy_part.checks, proxy_part.refusals)
+    shared = memo.call(_compile_shared, proxy_part.mesh, proxy_part.shared_view, proxy_part.sending, changes, memo)
+    half = proxy_part.half if proxy_part.pod_cluster is None else memo.call(_with_pods, memo.seen, scope, memo)
     if half.bound_ports.isdisjoint(shared.bound_ports):
         return half, shared
     # The application's own ports and the outbound listeners may conflict, so this must check all sockets together.
     whole = merge_halves(half.snapshot, shared.snapshot)
-    every = (*own.half.snapshot.listeners, *shared.snapshot.listeners)
+    every = (*proxy_part.half.snapshot.listeners, *shared.snapshot.listeners)
     return SnapshotHalf(attrs.evolve(whole, listeners=_sort_listeners(bindable_listeners(every)))), None
 
 
 def _with_pods(mesh: Mesh, scope: ProxyAttributes, memo: ResultCache) -> SnapshotHalf:
     """This is separate from ``_compile_own_part``, so that a new pod does not compile the other parts again."""
-    own = memo.call(_compile_own_part, memo.seen, scope, memo)
-    assert own.pod_cluster is not None
-    group = memo.call(pod_addresses, mesh, own.pod_cluster, scope.trust_domain)
-    return with_pod_addresses(own.half, group, (scope.trust_domain, *mesh.config.trustDomainAliases))
+    proxy_part = memo.call(_compile_own_part, memo.seen, scope, memo)
+    assert proxy_part.pod_cluster is not None
+    group = memo.call(pod_addresses, mesh, proxy_part.pod_cluster, scope.trust_domain)
+    return with_pod_addresses(proxy_part.half, group, (scope.trust_domain, *mesh.config.trustDomainAliases))
 
 
 def _gateway_destinations(mesh: Mesh, scope: ProxyAttributes, memo: ResultCache) -> SnapshotHalf:
@@ -189,13 +189,13 @@ def _patch_own_part(snapshot: Snapshot, view: ProxyView) -> tuple[Snapshot, tupl
 
 def _with_raw_patches(snapshot: Snapshot, view: ProxyView) -> Snapshot:
     """The proxy's own part with the patches that its Envoy applies instead of their translations."""
-    own = {Direction.GATEWAY} if view.is_gateway else {Direction.INBOUND, Direction.OUTBOUND}
+    proxy_directions = {Direction.GATEWAY} if view.is_gateway else {Direction.INBOUND, Direction.OUTBOUND}
     patches = tuple(
         attrs.evolve(patch, directions=directions)
         for each in view.mesh.raw_resources
         if any(selects_proxy(workloads, view) for workloads in each.workloads)
         for patch in each.patches
-        if (directions := tuple(one for one in patch.directions if one in own))
+        if (directions := tuple(one for one in patch.directions if one in proxy_directions))
     )
     if patches and view.is_gateway:
         from meshd.config.compiler.patches import with_named_clusters
@@ -360,15 +360,17 @@ def _assemble(
     adapters = compile_adapter_clusters(view)
     telemetries = telemetries_of(view)
     logs, collectors = resolve_collectors(view, compile_access_logs(telemetries, view.config))
-    own = by_name((*authorizers.clusters, *part.clusters, *special, *adapters.clusters, *collectors.clusters))
-    own = own if view.is_gateway else with_reasons(own, view.mesh.unwell)
+    proxy_clusters = by_name(
+        (*authorizers.clusters, *part.clusters, *special, *adapters.clusters, *collectors.clusters)
+    )
+    proxy_clusters = proxy_clusters if view.is_gateway else with_reasons(proxy_clusters, view.mesh.unwell)
     node = peer_of(dict(scope.labels), workload=scope.name, namespace=scope.namespace, principal=scope.identity)
     if view.mesh.mixer.rules or mention_labels(view.mesh.telemetries):
         node = attrs.evolve(node, labels=scope.labels)
     return Snapshot(
         listeners=ordered,
         route_tables=tuple(table for _, table in sorted({table.name: table for table in tables}.items())),
-        clusters=own,
+        clusters=proxy_clusters,
         endpoints=by_cluster((*authorizers.endpoints, *part.endpoints, *adapters.endpoints, *collectors.endpoints)),
         telemetry=Telemetry(
             node=node,
@@ -379,7 +381,7 @@ def _assemble(
             served=compile_served_ports(view),
         ),
         secrets=secret_refs(
-            secret_names_of_listeners(ordered) | secrets_of(own) | set(passwords),
+            secret_names_of_listeners(ordered) | secrets_of(proxy_clusters) | set(passwords),
             scope.namespace,
             view.mesh.secrets,
         ),

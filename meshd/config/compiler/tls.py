@@ -134,11 +134,11 @@ def upstream_tls(
     service: Service, port: int, subset: str, settings: ClientTLSSettings | None, client: TlsClientProperties
 ) -> tuple[UpstreamTls | None, str]:
     """The TLS settings for one cluster, None for plain text, and the reason; the reason is "" for automatic mTLS."""
-    own = tuple(name for each in service.subject_alt_names for name in names_of(each, client.trust_domains))
+    service_names = tuple(name for each in service.subject_alt_names for name in names_of(each, client.trust_domains))
     mesh = UpstreamTls(
         mode=TlsMode.AUTO,
         sni=names.server_name(port, subset, service.host),
-        subject_alt_names=own,
+        subject_alt_names=service_names,
         trust_domains=client.trust_domains,
     )
     if settings is None or (client.ambient and settings.mode is ClientTLSmode.DISABLE):
@@ -150,7 +150,7 @@ def upstream_tls(
     sans = settings.subjectAltNames or service.subject_alt_names
     if settings.mode is ClientTLSmode.ISTIO_MUTUAL:
         mode = TlsMode.ISTIO_MUTUAL
-        sans_of_mesh = settings.subjectAltNames or own
+        sans_of_mesh = settings.subjectAltNames or service_names
         return attrs.evolve(mesh, mode=mode, sni=settings.sni or mesh.sni, subject_alt_names=sans_of_mesh), reason
     return web_tls(settings, sans, client.tls_defaults, credentials=client.credentials), reason
 

@@ -433,12 +433,12 @@ class ProxyView:
     def clusters(self, service: Service) -> tuple[Cluster, ...]:
         """All clusters of a service."""
         found = self._clusters(service)
-        least = tuple(
+        min_sizes = tuple(
             (name, locality.least) for name, locality in self.localities(service) if locality.least is not None
         )
-        if not least or not self._zones.callers:
+        if not min_sizes or not self._zones.callers:
             return found
-        return self.memo.call(with_zones, found, self._zones, least)
+        return self.memo.call(with_zones, found, self._zones, min_sizes)
 
     def _clusters(self, service: Service) -> tuple[Cluster, ...]:
         return self.memo.call(
@@ -457,8 +457,10 @@ class ProxyView:
                 ejecting = {each.name for each in self._clusters(service) if each.outlier_detection is not None}
                 for name, balancer in self.memo.call(balancers, service, rules):
                     ejects = name in ejecting
-                    own = locality_settings(self.viewer, balancer, service.distribution, self.config, ejects=ejects)
-                    found += () if own is None else ((name, own),)
+                    settings = locality_settings(
+                        self.viewer, balancer, service.distribution, self.config, ejects=ejects
+                    )
+                    found += () if settings is None else ((name, settings),)
             self._localities[service.host] = found
         return found
 

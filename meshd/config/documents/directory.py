@@ -188,8 +188,12 @@ class DirectoryStore:
             for path in sorted(path for path, file in scan.other_files.items() if file.warning)
             if path not in self._named
         )
-        unsure = (*scan.unsure, *(path for path, file in irregular.items() if file.unsure), *self._uncertain(entries))
-        found = SourceSet(self.name, entries, findings, tuple(sorted(set(unsure))))
+        uncertain = (
+            *scan.unsure,
+            *(path for path, file in irregular.items() if file.unsure),
+            *self._uncertain(entries),
+        )
+        found = SourceSet(self.name, entries, findings, tuple(sorted(set(uncertain))))
         return found if self._last_good is None else self._last_good.keep(found, self._texts, self._loader)
 
     def _update(self, files: Mapping[str, _File | None]) -> None:
@@ -223,16 +227,16 @@ class DirectoryStore:
         except (OSError, StopIteration):
             return None
         found: dict[str, _File | None] = {}
-        for path, own in statuses.items():
-            is_plain = own is None or (stat.S_ISREG(own.st_mode) and own.st_nlink == 1)
+        for path, file_status in statuses.items():
+            is_plain = file_status is None or (stat.S_ISREG(file_status.st_mode) and file_status.st_nlink == 1)
             if not is_plain or path in scan.directories or str(Path(path).parent) not in scan.directories:
                 return None
             if is_config_name(Path(path).name):
-                found[path] = None if own is None else self._read_file(path, own)
-            elif own is None:
+                found[path] = None if file_status is None else self._read_file(path, file_status)
+            elif file_status is None:
                 scan.other_files.pop(path, None)
             else:
-                self._add_other_file(scan, path, own)
+                self._add_other_file(scan, path, file_status)
         return found if len(self._files) + len(found) < self._limits.max_files else None
 
     def _add_path(
@@ -325,8 +329,8 @@ class DirectoryStore:
     def _too_large(self, path: str, size: int) -> Finding:
         """Files of other tools in the directory are not errors, whatever their size."""
         if self._is_configuration(path):
-            why = str(too_large_error(size, self._loader.limits.max_bytes))
-            return Finding(SYNTAX_ERROR, Level.ERROR, why, origin=Origin(path, 1, 1))
+            reason = str(too_large_error(size, self._loader.limits.max_bytes))
+            return Finding(SYNTAX_ERROR, Level.ERROR, reason, origin=Origin(path, 1, 1))
         return large_foreign_finding(path, size)
 
     def _is_configuration(self, path: str) -> bool:
@@ -354,12 +358,12 @@ def _with_present_lines(file: _File) -> _File:
     return attrs.evolve(file, content=file.content.with_present_lines()) if file.content.has_old_lines else file
 
 
-def unreadable_finding(path: str, why: str) -> Finding:
+def unreadable_finding(path: str, reason: str) -> Finding:
     """The error for a file or a directory that cannot be read."""
-    return Finding(CANNOT_BE_READ, Level.ERROR, f"cannot be read: {why}", origin=Origin(path))
+    return Finding(CANNOT_BE_READ, Level.ERROR, f"cannot be read: {reason}", origin=Origin(path))
 
 
 def large_foreign_finding(path: str, size: int) -> Finding:
     """The info for a large file of another program."""
-    why = f"the file has {size} bytes and does not begin with a resource, so it is not read"
-    return Finding(NO_OBJECT, Level.INFO, why, origin=Origin(path, 1, 1))
+    reason = f"the file has {size} bytes and does not begin with a resource, so it is not read"
+    return Finding(NO_OBJECT, Level.INFO, reason, origin=Origin(path, 1, 1))

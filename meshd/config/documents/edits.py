@@ -102,18 +102,19 @@ def _decode_texts(old: bytes, new: bytes) -> tuple[str, str] | None:
 
 def _unchanged_lengths(old: str, new: str) -> tuple[int, int]:
     """The number of characters of the whole documents that both texts begin with, and of those that they end with."""
-    most = min(len(old), len(new))
-    prefix = _common_length(most, lambda low, high: old[low:high] == new[low:high])
+    max_length = min(len(old), len(new))
+    prefix = _common_length(max_length, lambda low, high: old[low:high] == new[low:high])
     suffix = _common_length(
-        most - prefix, lambda low, high: old[len(old) - high : len(old) - low] == new[len(new) - high : len(new) - low]
+        max_length - prefix,
+        lambda low, high: old[len(old) - high : len(old) - low] == new[len(new) - high : len(new) - low],
     )
     end = old.find(_MARKER, len(old) - suffix)
     return old.rfind(_MARKER, 0, prefix) + 1, 0 if end < 0 else len(old) - end - 1
 
 
-def _common_length(most: int, is_equal: Callable[[int, int], bool]) -> int:
+def _common_length(max_length: int, is_equal: Callable[[int, int], bool]) -> int:
     """The length of the equal part, by a binary search."""
-    low, high = 0, most
+    low, high = 0, max_length
     while low < high:
         middle = (low + high + 1) // 2
         low, high = (middle, high) if is_equal(low, middle) else (low, middle - 1)

@@ -26,8 +26,8 @@ def standard_input() -> bytes:
     try:
         return sys.stdin.buffer.read(MAX_INPUT_SIZE + 1)
     except OSError as error:
-        why = (error.strerror or str(error)).lower()
-        raise StartError(f"standard input cannot be read: {why}", exit_code=UNUSABLE) from error
+        reason = (error.strerror or str(error)).lower()
+        raise StartError(f"standard input cannot be read: {reason}", exit_code=UNUSABLE) from error
 
 
 def read_file(path: Path | str) -> bytes:

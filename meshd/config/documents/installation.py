@@ -40,29 +40,31 @@ def choose_settings(
         operators: All IstioOperators, also those with equal names.
     """
     setting = [each for each in operators if written_settings(each)]
-    own = [each for each in setting if is_for_mesh(each)]
+    for_mesh = [each for each in setting if is_for_mesh(each)]
     foreign = f"the IstioOperator is not in the root namespace: move it to {NAMESPACE}"
     findings = [_unused_finding(each, foreign) for each in setting if not is_for_mesh(each)]
     if has_map and not _is_networks_file(config_map):
-        return None, (*findings, *(_overridden_finding(each, config_map) for each in own))
-    different = list({json.dumps(written_settings(each), sort_keys=True, default=str): each for each in own}.values())
+        return None, (*findings, *(_overridden_finding(each, config_map) for each in for_mesh))
+    different = list(
+        {json.dumps(written_settings(each), sort_keys=True, default=str): each for each in for_mesh}.values()
+    )
     if len(different) > 1:
         first, *others = different
         named = ", ".join(str(each.origin) for each in others[:MAX_LISTED_OPERATORS]) + (
             " ..." if others[MAX_LISTED_OPERATORS:] else ""
         )
-        why = f"other IstioOperators have different ones ({named}): keep only one, or create the ConfigMap {NAME}"
-        return None, (*findings, _unused_finding(first, why))
-    chosen = next((each for each in own if not each.stands_in), None)
+        reason = f"other IstioOperators have different ones ({named}): keep only one, or create the ConfigMap {NAME}"
+        return None, (*findings, _unused_finding(first, reason))
+    chosen = next((each for each in for_mesh if not each.stands_in), None)
     if chosen is None:
         return None, tuple(findings)
     if look_up(freeze(written_settings(chosen)), "mesh", "rootNamespace") not in (None, NAMESPACE):
         # Earlier releases ignored this IstioOperator. An upgrade must not limit the policies of the mesh to one namespace.
-        why = (
+        reason = (
             f"with their rootNamespace, the policies in {NAMESPACE} would stop protecting the whole mesh: "
             f"if you want that, put the settings into the ConfigMap {NAME}"
         )
-        return None, (*findings, _unused_finding(chosen, why))
+        return None, (*findings, _unused_finding(chosen, reason))
     return _config_map(chosen, config_map), tuple(findings)
 
 
@@ -77,8 +79,8 @@ def _settings_path(operator: Document) -> Path:
     return written_path(operator, ("data", next(iter(written_settings(operator)))))
 
 
-def _unused_finding(operator: Document, why: str) -> Finding:
-    message = f"these settings have no effect, because {why}"
+def _unused_finding(operator: Document, reason: str) -> Finding:
+    message = f"these settings have no effect, because {reason}"
     return problem_finding(warning(_settings_path(operator), message, code=KIND_NOT_SUPPORTED), operator)
 
 
@@ -115,9 +117,9 @@ def _mark(operator: Document, path: Path) -> int:
 
 def _marks(operator: Document, path: Path, value: Any) -> Node:
     """The positions in the IstioOperator for a part of the ConfigMap."""
-    own = _mark(operator, written_path(operator, path))
+    operator_mark = _mark(operator, written_path(operator, path))
     if isinstance(value, dict):
-        return own, {name: _marks(operator, (*path, name), each) for name, each in value.items()}
+        return operator_mark, {name: _marks(operator, (*path, name), each) for name, each in value.items()}
     if isinstance(value, list):
-        return own, [_marks(operator, (*path, index), each) for index, each in enumerate(value)]
-    return own
+        return operator_mark, [_marks(operator, (*path, index), each) for index, each in enumerate(value)]
+    return operator_mark

@@ -72,9 +72,9 @@ def apply_source_set(
         incoming: The new set of the source.
         read: The files that have entries, if ``incoming`` is only a part of the set.
     """
-    good: dict[tuple[Key, str], Entry] = {}
+    valid: dict[tuple[Key, str], Entry] = {}
     findings = list(incoming.findings)
-    broken: dict[tuple[Key, str], Entry] = {}
+    invalid: dict[tuple[Key, str], Entry] = {}
     repeated: list[tuple[tuple[Key, str], Entry]] = []
     for entry in incoming.entries:
         findings += entry.findings
@@ -82,32 +82,32 @@ def apply_source_set(
             continue
         place = (entry.key, entry.file)
         if entry.document is None:
-            broken.setdefault(place, entry)
+            invalid.setdefault(place, entry)
             continue
-        if place in good:
-            repeated.append((place, good[place]))
-        good[place] = entry
-    findings += [_duplicate_finding(entry, good[place], "comes later in the file") for place, entry in repeated]
+        if place in valid:
+            repeated.append((place, valid[place]))
+        valid[place] = entry
+    findings += [_duplicate_finding(entry, valid[place], "comes later in the file") for place, entry in repeated]
     remembered = {(entry.key, entry.file): entry for entry in incoming.remembered if entry.key is not None}
     read = {entry.file for entry in incoming.entries} if read is None else read
     for place, last in (previous or remembered).items():
-        if place in good:
+        if place in valid:
             continue
-        if place in broken:
+        if place in invalid:
             if last.document is not None and last.document.stands_in:
                 # The current error may differ from the previous one.
                 continue
-            good[place] = last
-            findings.append(_last_good_finding(broken[place], last))
+            valid[place] = last
+            findings.append(_last_good_finding(invalid[place], last))
         elif incoming.is_unsure_of(place[1]):
-            good[place] = last
+            valid[place] = last
             if place[1] in read:
                 findings.append(_unreadable_part_finding(last))
-    for place, entry in broken.items():
-        if place not in good and entry.stand_in is not None:
-            good[place] = attrs.evolve(entry, document=entry.stand_in)
+    for place, entry in invalid.items():
+        if place not in valid and entry.stand_in is not None:
+            valid[place] = attrs.evolve(entry, document=entry.stand_in)
             findings.append(_substitute_finding(entry, entry.stand_in))
-    return EffectiveSourceSet(good, tuple(findings), tuple(entry for _, entry in repeated))
+    return EffectiveSourceSet(valid, tuple(findings), tuple(entry for _, entry in repeated))
 
 
 def combine_sources(sources: Iterable[EffectiveSourceSet], cache: IncrementalCache | None = None) -> MergeResult:
@@ -145,11 +145,11 @@ def combine_sources(sources: Iterable[EffectiveSourceSet], cache: IncrementalCac
     if operators:
         config_map = next((each for each in documents if each.key == SETTINGS_KEY), None)
         has_map = config_map is not None or str(SETTINGS_KEY) in {each.resource for each in findings}
-        made, found = cache.call(choose_settings, has_map, config_map, *operators)
+        settings, found = cache.call(choose_settings, has_map, config_map, *operators)
         findings += found
-        if made is not None:
+        if settings is not None:
             documents = [each for each in documents if each is not config_map]
-            insort(documents, made, key=lambda each: SORT_KEY(each.key))
+            insort(documents, settings, key=lambda each: SORT_KEY(each.key))
     return MergeResult(tuple(documents), tuple(sorted(set(findings), key=lambda finding: finding.sort_key)))
 
 
@@ -188,39 +188,39 @@ def _priority_reason(loser: Entry, winner: Entry) -> str:
         "has the later file name",
     )
     differences = zip(entry_precedence(loser), entry_precedence(winner), reasons, strict=True)
-    return next((why for one, other, why in differences if one != other), "belongs to a later source")
+    return next((reason for one, other, reason in differences if one != other), "belongs to a later source")
 
 
-def _duplicate_finding(loser: Entry, winner: Entry, why: str) -> Finding:
+def _duplicate_finding(loser: Entry, winner: Entry, reason: str) -> Finding:
     assert loser.document is not None
     assert winner.document is not None
     return Finding(
         DEFINED_TWICE,
         Level.WARNING,
-        f"this object is also defined in {winner.document.origin}, which {why} and therefore counts; remove one of them",
+        f"this object is also defined in {winner.document.origin}, which {reason} and therefore counts; remove one of them",
         str(loser.key),
         loser.document.origin,
     )
 
 
-def _last_good_finding(broken: Entry, last: Entry) -> Finding:
+def _last_good_finding(invalid: Entry, last: Entry) -> Finding:
     assert last.document is not None
     return Finding(
         LAST_GOOD_IN_FORCE,
         Level.INFO,
         "the last valid version stays in force until you correct this one",
         str(last.key),
-        broken.findings[0].origin if broken.findings else last.document.origin,
+        invalid.findings[0].origin if invalid.findings else last.document.origin,
     )
 
 
-def _substitute_finding(broken: Entry, substitute: Document) -> Finding:
+def _substitute_finding(invalid: Entry, substitute: Document) -> Finding:
     return Finding(
         SUBSTITUTE_IN_FORCE,
         Level.WARNING,
         "until you correct the resource, meshd rejects all requests that it may have been intended to reject",
         str(substitute.key),
-        broken.findings[0].origin if broken.findings else substitute.origin,
+        invalid.findings[0].origin if invalid.findings else substitute.origin,
     )
 
 
@@ -265,12 +265,12 @@ class _Source:
             entries = list(compress(incoming.entries, map(wanted.__contains__, map(id, incoming.entries))))
         part = attrs.evolve(incoming, entries=entries, remembered=remembered)
         settled = apply_source_set(self.part(known).good, part, self._files)
-        good = grouped((key, entry) for (key, _), entry in settled.good.items())
+        valid = grouped((key, entry) for (key, _), entry in settled.good.items())
         self._irregular = set()
         for key in known:
-            own, found = self._by_key.get(key, ()), tuple(good.get(key, ()))
-            if len(own) == len(found) and all(map(is_, own, found)):
-                found = own
+            previous, found = self._by_key.get(key, ()), tuple(valid.get(key, ()))
+            if len(previous) == len(found) and all(map(is_, previous, found)):
+                found = previous
             else:
                 self._irregular.add(key)
             if found:
@@ -301,8 +301,8 @@ class _Source:
 
     def part(self, keys: Iterable[Key]) -> EffectiveSourceSet:
         """The entries in force of some objects."""
-        good = {(key, entry.file): entry for key in keys for entry in self.good.get(key, ())}
-        return EffectiveSourceSet(good, (), self.repeated)
+        valid = {(key, entry.file): entry for key in keys for entry in self.good.get(key, ())}
+        return EffectiveSourceSet(valid, (), self.repeated)
 
 
 class IncrementalMerge:
@@ -332,8 +332,8 @@ class IncrementalMerge:
 
     def in_force(self, name: str) -> tuple[Document, ...]:
         """The valid documents of a source."""
-        good = self._sources[name].good.values() if name in self._sources else ()
-        return tuple([entry.document for entries in good for entry in entries if entry.document is not None])
+        valid = self._sources[name].good.values() if name in self._sources else ()
+        return tuple([entry.document for entries in valid for entry in entries if entry.document is not None])
 
     def result(self) -> MergeResult:
         """The good entries of all sources as one set. An unchanged document stays the same object."""

@@ -118,14 +118,14 @@ def empty_paths(
 def _merge(entries: Sequence[Entry], findings: Iterable[Finding]) -> LoadedConfig:
     """Each resource once, in its newest API version. An invalid version counts only if there is no valid one."""
     merged = combine_sources([apply_source_set({}, SourceSet("offline", tuple(entries), tuple(findings)))])
-    good = {document.key for document in merged.documents if not document.stands_in}
+    valid = {document.key for document in merged.documents if not document.stands_in}
     refused = {entry.refused.key: entry.readable or entry.refused for entry in entries if entry.refused is not None}
-    broken = {entry.key for entry in entries if entry.key is not None and entry.document is None}
+    invalid = {entry.key for entry in entries if entry.key is not None and entry.document is None}
     return LoadedConfig(
         tuple(merged.documents),
         merged.findings,
-        tuple(refused[key] for key in sorted(refused.keys() - good, key=str)),
-        frozenset(broken - good - refused.keys()),
+        tuple(refused[key] for key in sorted(refused.keys() - valid, key=str)),
+        frozenset(invalid - valid - refused.keys()),
         len({entry.file for entry in entries}),
         frozenset(entry.creates for entry in entries if entry.creates is not None),
     )

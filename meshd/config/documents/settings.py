@@ -21,8 +21,8 @@ def apply_settings(loader: Loader, entries: list[Entry], findings: list[Finding]
     try:
         text = read_text(read_file(file))
     except OSError as error:
-        why = f"cannot be read: {error.strerror}"
-        findings.append(Finding(CANNOT_BE_READ, Level.ERROR, why, origin=Origin(file)))
+        reason = f"cannot be read: {error.strerror}"
+        findings.append(Finding(CANNOT_BE_READ, Level.ERROR, reason, origin=Origin(file)))
         return
     except NotText as error:
         findings.append(Finding(SYNTAX_ERROR, Level.ERROR, str(error), origin=Origin(file, *error.place)))

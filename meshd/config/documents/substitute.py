@@ -206,10 +206,10 @@ def _authorization_substitutes(spec: Spec, paths: set[Path]) -> Iterator[Spec]:
 def _rules(rules: object, paths: set[Path], *, allow: bool) -> list[Any]:
     if not isinstance(rules, list) or ("spec", "rules") in paths:
         return [] if allow else [{}]
-    wrong = grouped((int(index), tuple(rest)) for _, _, index, *rest in paths)
+    invalid = grouped((int(index), tuple(rest)) for _, _, index, *rest in paths)
     if allow:
-        return [MATCHES_NOTHING if index in wrong else rule for index, rule in enumerate(rules)]
-    return [_widen_rule(rule, wrong[index]) if index in wrong else rule for index, rule in enumerate(rules)]
+        return [MATCHES_NOTHING if index in invalid else rule for index, rule in enumerate(rules)]
+    return [_widen_rule(rule, invalid[index]) if index in invalid else rule for index, rule in enumerate(rules)]
 
 
 def _widen_rule(rule: object, paths: list[Path]) -> dict[Any, Any]:
@@ -233,12 +233,12 @@ def _mtls_substitutes(spec: Spec, _paths: set[Path]) -> Iterator[Spec]:
 
     selection = {"selector": spec["selector"]} if "selector" in spec else {}
     unset = set(spec) <= {"selector", "portLevelMtls"}
-    own = {"mode": "UNSET"} if unset else mode(spec.get("mtls"))
+    default_mtls = {"mode": "UNSET"} if unset else mode(spec.get("mtls"))
     ports = {port: mode(each) for port, each in _fields(spec.get("portLevelMtls")).items()}
-    if {"mode": "STRICT"} not in (own, *ports.values()) and "STRICT" not in repr(spec):
+    if {"mode": "STRICT"} not in (default_mtls, *ports.values()) and "STRICT" not in repr(spec):
         return
     if ports:
-        yield {**selection, "mtls": own, "portLevelMtls": ports}
+        yield {**selection, "mtls": default_mtls, "portLevelMtls": ports}
     yield {**selection, "mtls": {"mode": "STRICT"}}
 
 

@@ -97,8 +97,8 @@ def _validate(document: Document) -> Iterator[Problem]:
     else:
         yield from islice(_check_entries(policy.entries, kind, (*path, "entries")), MAX_REPORTED_ENTRIES)
     if policy.file and not FILE.fullmatch(policy.file):
-        why = f'"{policy.file}" is not a file name without a path, such as blocked.txt or partners.csv'
-        yield error((*path, "file"), why)
+        reason = f'"{policy.file}" is not a file name without a path, such as blocked.txt or partners.csv'
+        yield error((*path, "file"), reason)
     yield from _check_url(policy, document, path)
     if policy.failOpen is not None and not (policy.file or policy.url):
         yield warning((*path, "failOpen"), "it has no effect without a file or a url")

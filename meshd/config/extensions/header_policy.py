@@ -136,11 +136,11 @@ def _check_rule(rule: HeaderRule, path: Path) -> Iterator[Problem]:
 
     matches = [_as_http_match(match) for match in rule.match]
     yield from fields.check_each(check_http_match, matches, (*path, "match"))
-    why = "proxies verify tokens after header policies: use a VirtualService or an AuthorizationPolicy instead"
-    yield from check_no_claims(matches, (*path, "match"), why)
+    reason = "proxies verify tokens after header policies: use a VirtualService or an AuthorizationPolicy instead"
+    yield from check_no_claims(matches, (*path, "match"), reason)
     if all(each is None for each in (rule.headers, rule.rewrite, rule.redirect, rule.compression, rule.errorPage)):
-        why = "the rule has no effect: set headers, rewrite, redirect, compression or errorPage"
-        yield error(path, why, at_value=False)
+        reason = "the rule has no effect: set headers, rewrite, redirect, compression or errorPage"
+        yield error(path, reason, at_value=False)
     immutable = tuple(_check_immutable_headers(rule.headers, (*path, "headers")))
     yield from immutable or check_headers(rule.headers, (*path, "headers"))
     checks = partial(fields.check_with, compile_path), partial(fields.check_with, compile_host)
@@ -158,8 +158,8 @@ def _check_error_page(page: ErrorPage, path: Path) -> Iterator[Problem]:
         yield error((*path, "html"), "the page is empty: write its HTML")
     size = len(page.html.encode())
     if size > MAX_ERROR_PAGE_SIZE:
-        why = f"the page has {size} bytes, and the maximum is {MAX_ERROR_PAGE_SIZE}: load images and styles from another URL"
-        yield error((*path, "html"), why, at_value=False)
+        reason = f"the page has {size} bytes, and the maximum is {MAX_ERROR_PAGE_SIZE}: load images and styles from another URL"
+        yield error((*path, "html"), reason, at_value=False)
     if not page.statuses:
         yield error(
             (*path, "statuses"), "the list is empty: write statuses such as [502, 503, 504], or remove the field"
@@ -190,10 +190,10 @@ def _check_immutable_headers(edits: Headers | None, path: Path) -> Iterator[Prob
             continue
         for verb in ("set", "add", "remove"):
             for index, name in enumerate(getattr(operations, verb)):
-                why = immutable_header_reason(name, request=side == "request")
-                if why:
+                reason = immutable_header_reason(name, request=side == "request")
+                if reason:
                     at = index if verb == "remove" else name
-                    yield error((*path, side, verb, at), f'"{name}" cannot be changed: it {why}', at_value=False)
+                    yield error((*path, side, verb, at), f'"{name}" cannot be changed: it {reason}', at_value=False)
 
 
 def _check_redirect(redirect: HTTPRedirect, rewrite: HTTPRewrite | None, path: Path) -> Iterator[Problem]:
@@ -206,8 +206,8 @@ def _check_redirect(redirect: HTTPRedirect, rewrite: HTTPRewrite | None, path: P
         yield error((*path, "authority"), "rewrite.authority already sets the host: choose one")
     texts = (*paths, redirect.authority, redirect.scheme, rewrite)
     if not any(texts) and redirect.port is None and redirect.derivePort is None:
-        why = "it redirects to the same URL: set uri, authority, scheme, port or prefixRewrite"
-        yield error(path, why, at_value=False)
+        reason = "it redirects to the same URL: set uri, authority, scheme, port or prefixRewrite"
+        yield error(path, reason, at_value=False)
     if redirect.redirectCode and redirect.redirectCode not in REDIRECT_CODES:
         known = ", ".join(map(str, REDIRECT_CODES))
         yield error((*path, "redirectCode"), f"{redirect.redirectCode} is not a redirect status: {known}")

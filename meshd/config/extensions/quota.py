@@ -70,8 +70,8 @@ def _validate(document: Document) -> Iterator[Problem]:
     policy: Quota = document.resource
     path: Path = ("spec",)
     if not policy.amount:
-        why = "the amount must be at least 1; use an AuthorizationPolicy to reject all requests"
-        yield error((*path, "amount"), why)
+        reason = "the amount must be at least 1; use an AuthorizationPolicy to reject all requests"
+        yield error((*path, "amount"), reason)
     elif policy.cost > policy.amount:
         yield error(
             (*path, "cost"),

@@ -149,8 +149,8 @@ def _validate(document: Document) -> Iterator[Problem]:
 
 def _check_limit(limit: Limit, path: Path) -> Iterator[Problem]:
     if not limit.requests:
-        why = "a limit must allow at least 1 request; use an AuthorizationPolicy to reject all requests"
-        yield error((*path, "requests"), why)
+        reason = "a limit must allow at least 1 request; use an AuthorizationPolicy to reject all requests"
+        yield error((*path, "requests"), reason)
     if limit.burst == 0:
         yield error(
             (*path, "burst"),

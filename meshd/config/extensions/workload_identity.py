@@ -74,12 +74,14 @@ def _validate(document: Document) -> Iterator[Problem]:
     path: Path = ("spec",)
     yield from _check_account(identity.serviceAccount, document.namespace, path)
     if not identity.nodes:
-        why = 'no machine gets this identity: list machines under nodes, such as nodes: [web-1], or write ["*"] for all'
-        yield error((*path, "nodes"), why, at_value=False)
+        reason = (
+            'no machine gets this identity: list machines under nodes, such as nodes: [web-1], or write ["*"] for all'
+        )
+        yield error((*path, "nodes"), reason, at_value=False)
     for index, node in enumerate(identity.nodes):
         if not _is_pattern(node):
-            why = f'"{node}" is not the name of a machine: write a name, "web-*", "*.example.com" or "*"'
-            yield error((*path, "nodes", index), why)
+            reason = f'"{node}" is not the name of a machine: write a name, "web-*", "*.example.com" or "*"'
+            yield error((*path, "nodes", index), reason)
     yield from _check_selectors(identity.selectors, (*path, "selectors"))
     yield from fields.check_count(identity.dnsNames, MAX_DNS_NAMES, (*path, "dnsNames"), "names")
     for index, name in enumerate(identity.dnsNames):
@@ -120,13 +122,13 @@ def _is_pattern(node: str) -> bool:
 def _check_selectors(selectors: ProcessSelectors, path: Path) -> Iterator[Problem]:
     given = attrs.asdict(selectors, recurse=False)
     if not any(given.values()):
-        why = "without a selector every process would get this identity: add one, such as users: [payments]"
-        yield error(path, why, at_value=False)
+        reason = "without a selector every process would get this identity: add one, such as users: [payments]"
+        yield error(path, reason, at_value=False)
     for name, values in given.items():
         yield from fields.check_count(values, MAX_SELECTOR_VALUES, (*path, name), "values")
         for index, value in enumerate(values):
-            if why := _why_unmatchable(name, value):
-                yield error((*path, name, index), why)
+            if reason := _why_unmatchable(name, value):
+                yield error((*path, name, index), reason)
 
 
 def _why_unmatchable(name: str, value: str | int) -> str:

@@ -59,7 +59,7 @@ class Conversion:
     @property
     def exact(self) -> bool:
         """Whether current kinds replace everything, and every request gets the same status."""
-        return all(remark.effect is ConversionEffect.NOTE for remark in self.remarks)
+        return all(note.effect is ConversionEffect.NOTE for note in self.remarks)
 
 
 def convert(texts: Iterable[Text], *, namespace: str, root_namespace: str) -> Conversion:
@@ -74,10 +74,10 @@ def convert(texts: Iterable[Text], *, namespace: str, root_namespace: str) -> Co
     old: list[OldResource] = []
     services = []
     pods = []
-    broken: list[ConversionMessage] = []
+    failures: list[ConversionMessage] = []
     for text in texts:
         loaded = loader.load(text.text, text.name)
-        broken += [
+        failures += [
             ConversionMessage(ConversionEffect.LOST, each.origin_of(problem), "this text", problem.message)
             for each in loaded
             for problem in each.problems
@@ -90,14 +90,16 @@ def convert(texts: Iterable[Text], *, namespace: str, root_namespace: str) -> Co
         for value, _, origin in objects_of(parse(text.text).trees, text.name):
             if _group(value) in {MIXER, *OLD_SECURITY_GROUPS}:
                 found = known.get(origin)
-                trouble = "" if found is None else "; ".join(_errors(found.problems))
-                old.append(_old_resource(value, origin, None if found is None else found.document, namespace, trouble))
+                first_problem = "" if found is None else "; ".join(_errors(found.problems))
+                old.append(
+                    _old_resource(value, origin, None if found is None else found.document, namespace, first_problem)
+                )
     workloads = MeshWorkloads(tuple(services), tuple(pods), root_namespace)
-    documents, remarks = _convert_mixer([each for each in old if _group(each.value) == MIXER], workloads)
+    documents, notes = _convert_mixer([each for each in old if _group(each.value) == MIXER], workloads)
     security = SecurityConverter([each for each in old if _group(each.value) != MIXER], workloads)
     security.convert()
     return Conversion(
-        tuple(_with_unique_names((*documents, *security.documents))), (*broken, *remarks, *security.remarks), len(old)
+        tuple(_with_unique_names((*documents, *security.documents))), (*failures, *notes, *security.remarks), len(old)
     )
 
 
@@ -106,14 +108,14 @@ def _group(value: Any) -> str:
 
 
 def _old_resource(
-    value: PlainResource, origin: Origin, document: Document | None, namespace: str, trouble: str
+    value: PlainResource, origin: Origin, document: Document | None, namespace: str, problem: str
 ) -> OldResource:
     metadata = value.get("metadata")
     metadata = metadata if isinstance(metadata, dict) else {}
     if document is not None:
-        trouble = "; ".join(_errors(validate(document)))
+        problem = "; ".join(_errors(validate(document)))
     named = str(metadata.get("name", "")), str(metadata.get("namespace") or namespace)
-    return OldResource(value, origin, str(value.get("kind", "")), *named, document, trouble)
+    return OldResource(value, origin, str(value.get("kind", "")), *named, document, problem)
 
 
 def _errors(problems: Iterable[Any]) -> Iterator[str]:
@@ -131,7 +133,7 @@ def _convert_mixer(
     converter = RuleConverter(mixer, workloads)
     by_name = {(each.kind, each.namespace, each.name): each for each in old}
     documents: list[PlainResource] = []
-    remarks: list[ConversionMessage] = []
+    notes: list[ConversionMessage] = []
     used: set[int] = set()
     unchanged: dict[int, OldResource] = {}
     for each in old:
@@ -142,23 +144,23 @@ def _convert_mixer(
         try:
             converted = _convert_rule(converter, each)
         except NotConvertible as reason:
-            trouble = next((f"{part.resource}: {part.trouble}" for part in parts if part.trouble), "")
-            if trouble:
-                remarks.append(
-                    each.remark(ConversionEffect.LOST, f"{reason}; meshd does not support it either: {trouble}")
+            problem = next((f"{part.resource}: {part.trouble}" for part in parts if part.trouble), "")
+            if problem:
+                notes.append(
+                    each.remark(ConversionEffect.LOST, f"{reason}; meshd does not support it either: {problem}")
                 )
             else:
-                remarks.append(each.remark(ConversionEffect.STAYS, str(reason)))
+                notes.append(each.remark(ConversionEffect.STAYS, str(reason)))
                 unchanged |= {id(part): part for part in parts}
             continue
         documents += converted.documents
-        remarks += [each.remark(effect, message) for effect, message in converted.remarks]
-    remarks += [
+        notes += [each.remark(effect, message) for effect, message in converted.remarks]
+    notes += [
         each.remark(ConversionEffect.NOTE, "no rule uses it, so it has no effect and is omitted")
         for each in old
         if id(each) not in used and each.kind not in QUOTA_KINDS
     ]
-    return [*documents, *(each.value for each in old if id(each) in unchanged)], remarks
+    return [*documents, *(each.value for each in old if id(each) in unchanged)], notes
 
 
 def _convert_rule(converter: RuleConverter, rule: OldResource) -> ConvertedResources:

@@ -128,9 +128,9 @@ def edits_of(operations: tuple[HeaderOperation, ...], *, request: bool) -> dict[
         name = operation.name.lower()
         if request and name in {*PATH, *HOST}:
             continue
-        why = immutable_header_reason(name, request=request)
-        if why:
-            raise NotConvertible(f"a HeaderPolicy cannot change {name}: it {why}")
+        reason = immutable_header_reason(name, request=request)
+        if reason:
+            raise NotConvertible(f"a HeaderPolicy cannot change {name}: it {reason}")
         if any(name in found.get(verb, ()) for verb in ("set", "add", "remove")):
             raise NotConvertible(f"it changes {name} twice")
         values = [] if operation.operation is Operation.REMOVE else [text_of(parse(each)) for each in operation.values]
@@ -222,8 +222,8 @@ class RuleConverter:
         if isinstance(settings, api.Denier):
             code = settings.status.code
             if not code:
-                why = f"{handler.istio_name} refuses no requests, because its status is OK"
-                return ConvertedResources(remarks=((ConversionEffect.NOTE, why),))
+                reason = f"{handler.istio_name} refuses no requests, because its status is OK"
+                return ConvertedResources(remarks=((ConversionEffect.NOTE, reason),))
             if code != Code.PERMISSION_DENIED:
                 raise NotConvertible(
                     f"it refuses requests with gRPC's code {code}, but an AuthorizationPolicy with "
@@ -248,32 +248,30 @@ class RuleConverter:
     def _denials(self, rule: NamedResource[api.Rule], clauses: Clauses, old_text: str) -> ConvertedResources:
         """Refuses every matching request."""
         rules: dict[SelectedWorkloads, list[dict[str, Any]]] = {}
-        remarks = [(ConversionEffect.NOTE, OTHER_TEXT.format(old_text))]
+        notes = [(ConversionEffect.NOTE, OTHER_TEXT.format(old_text))]
         for clause in sorted(clauses, key=lambda each: sorted(map(str, each))):
             place, conditions = selected_workloads(sorted(clause, key=str), rule.namespace, self._workloads)
             place, conditions = convert_caller_labels(conditions, place, self._workloads)
             found = rule_of(conditions)
             accounts = [", ".join(condition.values) for condition in conditions if condition.attribute == ACCOUNT]
-            remarks += [
+            notes += [
                 (ConversionEffect.NOTE, f"callers are identified by their service account: {each}") for each in accounts
             ]
             if needs_http(conditions) and not _is_gateway(place):
                 ports = self._workloads.opaque_ports(place)
                 if ports is None:
-                    remarks.append((ConversionEffect.DIFFERS, NOT_HTTP))
+                    notes.append((ConversionEffect.DIFFERS, NOT_HTTP))
                 found = exclude_tcp_ports(found, ports or ())
             if place.why:
-                remarks.append((ConversionEffect.DIFFERS, place.why))
+                notes.append((ConversionEffect.DIFFERS, place.why))
             rules.setdefault(place, []).append(found)
         documents = tuple(
             place.policy(SECURITY, "AuthorizationPolicy", rule.name, {"action": "DENY", "rules": each})
             for place, each in rules.items()
         )
         if any(_is_gateway(place) for place in rules):
-            remarks.append(
-                (ConversionEffect.NOTE, "the gateway itself refuses the requests, not the workload behind it")
-            )
-        return ConvertedResources(documents, tuple(remarks))
+            notes.append((ConversionEffect.NOTE, "the gateway itself refuses the requests, not the workload behind it"))
+        return ConvertedResources(documents, tuple(notes))
 
     def _access_list(
         self, rule: NamedResource[api.Rule], clauses: Clauses, settings: api.ListChecker, instance: HandlerOrInstance
@@ -309,12 +307,12 @@ class RuleConverter:
     def _limits(
         self, rule: NamedResource[api.Rule], clauses: Clauses, settings: api.MemQuota, instance: HandlerOrInstance
     ) -> ConvertedResources:
-        remarks: list[tuple[ConversionEffect, str]] = []
+        notes: list[tuple[ConversionEffect, str]] = []
         found = []
         bounds = quota_targets(self._mixer, instance.name, rule.namespace, self._workloads)
         if not bounds:
-            why = f"no QuotaSpecBinding charges requests for {instance.name}, so it limits nothing"
-            return ConvertedResources(remarks=((ConversionEffect.NOTE, why),))
+            reason = f"no QuotaSpecBinding charges requests for {instance.name}, so it limits nothing"
+            return ConvertedResources(remarks=((ConversionEffect.NOTE, reason),))
         for bound in bounds:
             remaining = narrow_conditions(clauses, bound.place)
             if not remaining:
@@ -324,9 +322,9 @@ class RuleConverter:
             limits = limits_of(settings, instance, bound, remaining[0])
             found.append(bound.place.policy(MESHD, "RateLimit", rule.name, {"limits": limits}))
             if bound.place.why:
-                remarks.append((ConversionEffect.DIFFERS, bound.place.why))
+                notes.append((ConversionEffect.DIFFERS, bound.place.why))
         evenly = "the limit recovers continuously, request by request, instead of completely after its duration"
-        return ConvertedResources(tuple(found), (*remarks, (ConversionEffect.DIFFERS, evenly)) if found else ())
+        return ConvertedResources(tuple(found), (*notes, (ConversionEffect.DIFFERS, evenly)) if found else ())
 
     def _headers(self, rule: NamedResource[api.Rule], clauses: Clauses) -> ConvertedResources:
         resource = rule.resource
@@ -347,10 +345,10 @@ class RuleConverter:
             spec = {"rules": [rule_of_place]}
             found.append(place.policy(MESHD, "HeaderPolicy", rule.name, spec))
         early = "policies see the changed headers; Mixer changed them after all policies"
-        remarks = [(ConversionEffect.NOTE, early)] if edits["request"] or changes["rewrite"] else []
+        notes = [(ConversionEffect.NOTE, early)] if edits["request"] or changes["rewrite"] else []
         if "uriRegexRewrite" in changes["rewrite"]:
-            remarks.append((ConversionEffect.DIFFERS, "the new path keeps the query of the request"))
-        return ConvertedResources(tuple(found), tuple(remarks))
+            notes.append((ConversionEffect.DIFFERS, "the new path keeps the query of the request"))
+        return ConvertedResources(tuple(found), tuple(notes))
 
 
 def _is_inbound(clause: Clause) -> bool:

@@ -55,8 +55,8 @@ def convert_policy(name: str, namespace: str, spec: Mapping[str, Any], workloads
         mtls: dict[str, Any] = {"mtls": mode}
         if target.ports:
             mtls = {"portLevelMtls": {str(port): mode for port in target.ports}}
-        remarks = ((ConversionEffect.DIFFERS, target.place.why),) if target.place.why else ()
-        found += ConvertedResources((target.place.policy(SECURITY, "PeerAuthentication", name, mtls),), remarks)
+        notes = ((ConversionEffect.DIFFERS, target.place.why),) if target.place.why else ()
+        found += ConvertedResources((target.place.policy(SECURITY, "PeerAuthentication", name, mtls),), notes)
         if spec.get("origins"):
             found += _tokens(name, spec, target, workloads)
     return found
@@ -98,9 +98,9 @@ def _tokens(name: str, spec: Mapping[str, Any], target: Target, workloads: MeshW
         rules.append({**rule, "forwardOriginalToken": True})
         operations += [*map(_operation, jwt.get("triggerRules") or [{}])]
     documents = [target.place.policy(SECURITY, "RequestAuthentication", name, {"jwtRules": rules})]
-    remarks = []
+    notes = []
     if any(operations):
-        remarks.append(
+        notes.append(
             (ConversionEffect.DIFFERS, "an invalid token is refused for every path, not only for the paths of the rule")
         )
     if not spec.get("originIsOptional"):
@@ -115,8 +115,8 @@ def _tokens(name: str, spec: Mapping[str, Any], target: Target, workloads: MeshW
         documents.append(
             target.place.policy(SECURITY, "AuthorizationPolicy", f"{name}-token", {"action": "DENY", "rules": denials})
         )
-        remarks.append((ConversionEffect.DIFFERS, "a request without a token gets 403 instead of 401"))
-    return ConvertedResources(tuple(documents), tuple(remarks))
+        notes.append((ConversionEffect.DIFFERS, "a request without a token gets 403 instead of 401"))
+    return ConvertedResources(tuple(documents), tuple(notes))
 
 
 def _operation(trigger: Mapping[str, Any]) -> dict[str, Any]:
@@ -220,20 +220,20 @@ def convert_binding(
     if not rules:
         raise NotConvertible("its role does not exist")
     found: dict[SelectedWorkloads, list[dict[str, Any]]] = {}
-    remarks: list[tuple[ConversionEffect, str]] = []
+    notes: list[tuple[ConversionEffect, str]] = []
     subjects = [_subject(each) for each in spec.get("subjects") or ()]
     for rule in rules:
         for wanted, operation, when in _role_operations(rule, binding.namespace, workloads):
             places = list(dict.fromkeys(scope.within(wanted)))
             if not places:
                 note = f"roles are not enabled for {_describe_workloads(wanted)}, so it has no effect there"
-                remarks.append((ConversionEffect.NOTE, note))
+                notes.append((ConversionEffect.NOTE, note))
             for place in places:
                 found.setdefault(place, []).extend(
                     written_rule(source, operation, [*conditions, *when]) for source, conditions in subjects
                 )
             if wanted.why:
-                remarks.append((ConversionEffect.DIFFERS, wanted.why))
+                notes.append((ConversionEffect.DIFFERS, wanted.why))
     documents = []
     for at, (place, allowed) in enumerate(found.items()):
         document = place.policy(
@@ -242,7 +242,7 @@ def convert_binding(
         if spec.get("mode") == "PERMISSIVE":
             document["metadata"]["annotations"] = DRY_RUN
         documents.append(document)
-    return ConvertedResources(tuple(documents), tuple(dict.fromkeys(remarks)))
+    return ConvertedResources(tuple(documents), tuple(dict.fromkeys(notes)))
 
 
 def _describe_workloads(place: SelectedWorkloads) -> str:

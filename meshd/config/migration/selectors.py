@@ -90,7 +90,7 @@ def selected_workloads(
     """
     labels: dict[str, str] = {}
     rest: list[Condition] = []
-    why = ""
+    reason = ""
     for condition in conditions:
         name, _, key = condition.attribute.partition("[")
         if name == "context.reporter.kind":
@@ -113,10 +113,10 @@ def selected_workloads(
                 raise NotConvertible(f"it refers to service {only} of every namespace")
             found = workloads.of_service(parts[0], parts[1] if len(parts) > 1 else namespace)
             labels |= dict(found.labels)
-            namespace, why = found.namespace, found.why
+            namespace, reason = found.namespace, found.why
         else:
             raise NotConvertible(f"a selector cannot express the condition on {condition.attribute}")
-    return SelectedWorkloads(namespace, tuple(sorted(labels.items())), why), tuple(rest)
+    return SelectedWorkloads(namespace, tuple(sorted(labels.items())), reason), tuple(rest)
 
 
 def convert_caller_labels(

@@ -118,8 +118,8 @@ class Waypoints:
         found: dict[tuple[str, str], Binding] = {}
         for each in documents:
             new = self.binding(each.namespace, each.labels, "service")
-            own = (service_host(each.name, each.namespace),)
-            for host in own if each.kind == "Service" else each.resource.hosts:
+            service_hosts = (service_host(each.name, each.namespace),)
+            for host in service_hosts if each.kind == "Service" else each.resource.hosts:
                 # Several ServiceEntries with one host are one service.
                 old = found.get((host, each.namespace), new)
                 found[host, each.namespace] = attrs.evolve(

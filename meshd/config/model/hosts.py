@@ -140,9 +140,9 @@ def service_aliases(host: str, viewer: str) -> tuple[str, ...]:
     service ``shop`` of the namespace ``eu`` (Istio).
     """
     name = host.lower()
-    own, _, namespace = name.removesuffix(f".svc.{DOMAIN}").rpartition(".")
-    dotted = "." in own and namespace == viewer and name.endswith(f".svc.{DOMAIN}")
-    return (*domains(host, viewer), own) if dotted else domains(host, viewer)
+    short_name, _, namespace = name.removesuffix(f".svc.{DOMAIN}").rpartition(".")
+    dotted = "." in short_name and namespace == viewer and name.endswith(f".svc.{DOMAIN}")
+    return (*domains(host, viewer), short_name) if dotted else domains(host, viewer)
 
 
 def address_literals(addresses: tuple[str, ...]) -> tuple[str, ...]:

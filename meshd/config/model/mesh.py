@@ -266,8 +266,8 @@ class Mesh:
     def service(self, host: str, viewer: str) -> Service | None:
         """The service of a host as one namespace sees it: its own first, then the Kubernetes Service, then the oldest."""
         candidates = [each for each in self.by_host.get(host, ()) if is_visible(each.export_to, each.namespace, viewer)]
-        own = [each for each in candidates if each.namespace == viewer]
-        return next(iter(own or candidates), None)
+        in_namespace = [each for each in candidates if each.namespace == viewer]
+        return next(iter(in_namespace or candidates), None)
 
     def visible_services(self, viewer: str) -> tuple[Service, ...]:
         """The services that a namespace sees, by host, with one service for each host."""

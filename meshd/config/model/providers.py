@@ -99,8 +99,8 @@ def unusable_provider_reason(mesh: Mesh, names: frozenset[str]) -> str:
     authorizer = authorizer_of(named[0])
     if authorizer is None:
         return f"the extensionProvider {name!r} is not an authorizer (envoyExtAuthzHttp or envoyExtAuthzGrpc)"
-    for field, why in authorizer_errors(authorizer):
-        return f"{field} of the extensionProvider {name!r}: {why}"
+    for field, reason in authorizer_errors(authorizer):
+        return f"{field} of the extensionProvider {name!r}: {reason}"
     try:
         service_of(mesh, authorizer)
     except ConfigError as error:

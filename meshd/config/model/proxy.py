@@ -141,25 +141,25 @@ def with_workload_group_labels(scope: ProxyAttributes, groups: Groups) -> ProxyA
     return attrs.evolve(scope, labels=tuple(labels.items()))
 
 
-def labels_in_group(group: WorkloadGroup, own: Mapping[str, str]) -> dict[str, str]:
-    """The labels of a workload of a group; ``own`` are the labels of the workload itself."""
+def labels_in_group(group: WorkloadGroup, entry_labels: Mapping[str, str]) -> dict[str, str]:
+    """The labels of a workload of a group; ``entry_labels`` are the labels of the workload itself."""
     metadata = group.metadata.labels if group.metadata is not None else Map()
-    labels = {**group.template.labels, **metadata, **own}
-    if SERVICE_LABEL in own:
-        labels.setdefault("app", own[SERVICE_LABEL])
+    labels = {**group.template.labels, **metadata, **entry_labels}
+    if SERVICE_LABEL in entry_labels:
+        labels.setdefault("app", entry_labels[SERVICE_LABEL])
     return labels
 
 
 def entry_in_group(entry: Document, group: WorkloadGroup) -> Document:
     """A registered workload (a ``WorkloadEntry``) with the settings of its group."""
-    own, template = entry.resource, group.template
-    if not _may_join(group, own.serviceAccount):
+    declared, template = entry.resource, group.template
+    if not _may_join(group, declared.serviceAccount):
         return entry
     labels = Map(labels_in_group(group, entry.labels))
     annotations = group.metadata.annotations if group.metadata is not None else Map()
     resource = attrs.evolve(
-        own,
-        ports=Map({**template.ports, **own.ports}),
+        declared,
+        ports=Map({**template.ports, **declared.ports}),
         labels=labels,
         network=template.network,
         # The workload's own locality is in its labels.

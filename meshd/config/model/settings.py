@@ -35,8 +35,8 @@ def config_of(maps: Iterable[Document]) -> MeshConfig:
 
 def settings_of(maps: Iterable[Document]) -> ConfigMap:
     """The ConfigMap; an empty one if it does not exist."""
-    own = (each.resource for each in maps if each.name == CONFIG_MAP and each.namespace == ROOT_NAMESPACE)
-    return next(own, ConfigMap())
+    mesh_maps = (each.resource for each in maps if each.name == CONFIG_MAP and each.namespace == ROOT_NAMESPACE)
+    return next(mesh_maps, ConfigMap())
 
 
 def settings_for(
@@ -87,5 +87,5 @@ def _applicable_configs(
     configs = [(each.namespace, selector_labels(each.resource), each.resource) for each in proxy_configs]
     for namespace in dict.fromkeys((root, scope.namespace)):
         yield from islice((each for at, selector, each in configs if at == namespace and not selector), 1)
-    own = ((selector, each) for at, selector, each in configs if at == scope.namespace and selector)
-    yield from islice((each for selector, each in own if selects(selector.items(), labels)), 1)
+    with_selector = ((selector, each) for at, selector, each in configs if at == scope.namespace and selector)
+    yield from islice((each for selector, each in with_selector if selects(selector.items(), labels)), 1)

@@ -107,12 +107,12 @@ def check_client_tls(tls: ClientTLSSettings, path: Path, *, namespace: str, priv
         private: Whether the rule has a selector, so that it is only for some workloads.
     """
     files = [name for name in _FILES if getattr(tls, name)]
-    own = tls.mode in (ClientTLSmode.SIMPLE, ClientTLSmode.MUTUAL)
+    is_custom_tls = tls.mode in (ClientTLSmode.SIMPLE, ClientTLSmode.MUTUAL)
     if tls.credentialName.startswith(CONFIG_MAP):
         yield from _check_config_map(tls.credentialName, namespace, (*path, "credentialName"))
-    if own and tls.insecureSkipVerify:
+    if is_custom_tls and tls.insecureSkipVerify:
         yield from _check_verification(tls, path)
-    if own and tls.credentialName and files:
+    if is_custom_tls and tls.credentialName and files:
         yield error(
             (*path, "credentialName"), f"credentialName and {' and '.join(files)} cannot both be given: choose one"
         )
@@ -120,12 +120,12 @@ def check_client_tls(tls: ClientTLSSettings, path: Path, *, namespace: str, priv
         for name, description in (("clientCertificate", "client certificate"), ("privateKey", "private key")):
             if name not in files:
                 yield error(path, f"MUTUAL needs a {description}: {name} (a file), or credentialName", at_value=False)
-    if not own:
-        why = (
+    if not is_custom_tls:
+        reason = (
             "ISTIO_MUTUAL uses the certificate of the workload" if tls.mode is ClientTLSmode.ISTIO_MUTUAL else "no TLS"
         )
         for name in (*files, *(["credentialName"] if tls.credentialName else [])):
-            yield no_effect((*path, name), f"{name} has no effect with {tls.mode}: {why}")
+            yield no_effect((*path, name), f"{name} has no effect with {tls.mode}: {reason}")
     elif tls.credentialName and not private:
         yield no_effect(
             (*path, "credentialName"),
@@ -224,20 +224,22 @@ def _check_backend_utilization(settings: LoadBalancerSettings, path: Path) -> It
         "warmup": "warm-up has no effect with backendUtilization",
         "warmupDurationSecs": "warm-up has no effect with backendUtilization",
     }
-    for name, why in unused.items():
+    for name, reason in unused.items():
         if getattr(settings, name) is not None:
-            yield no_effect((*path, name), why)
+            yield no_effect((*path, name), reason)
     if settings.localityLbSetting is not None and settings.localityLbSetting.distribute:
-        why = "the percentages have no effect with backendUtilization; localities without a percentage get no requests"
-        yield no_effect((*path, "localityLbSetting", "distribute"), why)
+        reason = (
+            "the percentages have no effect with backendUtilization; localities without a percentage get no requests"
+        )
+        yield no_effect((*path, "localityLbSetting", "distribute"), reason)
 
 
 def _check_warmup(warmup: WarmupConfiguration, path: Path) -> Iterator[Problem]:
     yield from fields.check_duration(warmup.duration, (*path, "duration"))
     yield from fields.check_percent(warmup.minimumPercent, (*path, "minimumPercent"))
     if warmup.aggression is not None and warmup.aggression <= 0:
-        why = f"{warmup.aggression:g} is not above 0: 1 is linear, higher values are slower"
-        yield error((*path, "aggression"), why)
+        reason = f"{warmup.aggression:g} is not above 0: 1 is linear, higher values are slower"
+        yield error((*path, "aggression"), reason)
 
 
 def _check_consistent_hash(settings: ConsistentHashLB, path: Path) -> Iterator[Problem]:
@@ -329,8 +331,8 @@ def check_zone_aware(setting: ZoneAwareLoadBalancerSetting, path: Path, *, eject
         yield error((*path, "minClusterSize"), "minClusterSize must be at least 1")
     for index, label in enumerate(setting.failoverPriority):
         if label in _TOPOLOGY:
-            why = f"{label} cannot be set: regions and zones are already taken into account"
-            yield error((*path, "failoverPriority", index), why)
+            reason = f"{label} cannot be set: regions and zones are already taken into account"
+            yield error((*path, "failoverPriority", index), reason)
     yield from _check_failover(setting.failover, setting.failoverPriority, path, ejects=ejects)
 
 
@@ -364,16 +366,16 @@ def _check_overlaps(localities: Sequence[str], path: Path) -> Iterator[Problem]:
                 path, f'"{text}" is not a locality: write region/zone/subzone without empty parts', at_value=False
             )
             return
-        own = parts[:-1] if parts[-1] == "*" else parts
+        prefix = parts[:-1] if parts[-1] == "*" else parts
         for other in seen:
-            if own[: len(other)] == other or other[: len(own)] == own:
+            if prefix[: len(other)] == other or other[: len(prefix)] == prefix:
                 yield error(
                     path,
                     f'"{text}" and "{"/".join(other) or "*"}" overlap: it is not clear which one counts',
                     at_value=False,
                 )
                 return
-        seen.append(own)
+        seen.append(prefix)
 
 
 # Validation of a single DestinationRule: hosts, subsets, policies.

@@ -286,8 +286,8 @@ def _check_patch(patch: Map[str, Any], path: Path) -> Iterator[Problem]:
     match = patch.get("match")
     version = look_up(match, "proxy", "proxyVersion")
     if isinstance(version, str) and len(version) > fields.MAX_REGEX_SIZE:
-        why = f"the expression is longer than {fields.MAX_REGEX_SIZE}, so Istio ignores it: the patch applies to all versions"
-        yield warning((*path, "match", "proxy", "proxyVersion"), why)
+        reason = f"the expression is longer than {fields.MAX_REGEX_SIZE}, so Istio ignores it: the patch applies to all versions"
+        yield warning((*path, "match", "proxy", "proxyVersion"), reason)
     elif isinstance(version, str) and version:
         yield from fields.check_regex(version, (*path, "match", "proxy", "proxyVersion"))
     if isinstance(match, Map):
@@ -305,9 +305,11 @@ def _check_match_object(patch: Map[str, Any], match: Map[str, Any], path: Path) 
     if waypoint != ("waypoint" in given):
         yield error(path, "waypoint and context: WAYPOINT belong together: set both or neither", at_value=False)
     wanted = _MATCH_FIELDS.get(str(patch.get("applyTo")))
-    wrong = [name for name in given if name not in (wanted, "waypoint")]
-    if wanted is not None and wrong:
-        yield error((*path, wrong[0]), f"applyTo {patch.get('applyTo')} cannot match on {wrong[0]}: write {wanted}")
+    unexpected = [name for name in given if name not in (wanted, "waypoint")]
+    if wanted is not None and unexpected:
+        yield error(
+            (*path, unexpected[0]), f"applyTo {patch.get('applyTo')} cannot match on {unexpected[0]}: write {wanted}"
+        )
 
 
 def _check_listener_filter(apply_to: Any, match: Map[str, Any], path: Path) -> Iterator[Problem]:

@@ -165,8 +165,8 @@ def check_fqdn(name: str, path: Path, *, whole: str = "") -> Iterator[Problem]:
                 yield error(path, f'"{shown}" is not a domain name{_why_not_host(shown, label)}')
                 return
         if labels[-1].isdecimal() and not name.endswith("."):
-            why = "an IP address is not allowed here" if is_ip(shown) else "its last part is a number"
-            yield error(path, f'"{shown}" is not a domain name: {why}')
+            reason = "an IP address is not allowed here" if is_ip(shown) else "its last part is a number"
+            yield error(path, f'"{shown}" is not a domain name: {reason}')
 
 
 def _why_not_host(name: str, label: str) -> str:

@@ -195,8 +195,8 @@ def _check_certificates(tls: ServerTLSSettings, path: Path) -> Iterator[Problem]
 def _check_key_pair(mode: ServerTLSmode, pair: object, path: Path) -> Iterator[Problem]:
     for name in ("serverCertificate", "privateKey"):
         if not getattr(pair, name):
-            why = f"{mode} TLS requires a {_FILE_DESCRIPTIONS[name]}: set {name} (a file), or credentialName"
-            yield error(path, why, at_value=False)
+            reason = f"{mode} TLS requires a {_FILE_DESCRIPTIONS[name]}: set {name} (a file), or credentialName"
+            yield error(path, reason, at_value=False)
 
 
 # Servers that name no certificate. A gateway with --acme orders it.
@@ -257,8 +257,8 @@ def validate(document: Document) -> Iterator[Problem]:
         if server.port.name in port_names:
             yield error((*here, "port", "name"), f'the port name "{server.port.name}" is here twice')
         if server.name and server.name in names:
-            why = f'the server name "{server.name}" is here twice: use a different name for each'
-            yield no_effect((*here, "name"), why)
+            reason = f'the server name "{server.name}" is here twice: use a different name for each'
+            yield no_effect((*here, "name"), reason)
         port_names.add(server.port.name)
         names.add(server.name)
     yield from fields.as_warnings(fields.check_labels(gateway.selector, (*path, "selector")))
@@ -280,8 +280,8 @@ def _check_server(server: Server, path: Path) -> Iterator[Problem]:
         return
     yield from check_server_tls(tls, (*path, "tls"))
     if protocol in fields.OPAQUE or (protocol in fields.HTTP and not _only_redirects(tls)):
-        why = f"{protocol} has no TLS settings; write protocol {'HTTPS' if protocol in fields.HTTP else 'TLS'} to terminate TLS"
-        yield error((*path, "tls"), why, at_value=False)
+        reason = f"{protocol} has no TLS settings; write protocol {'HTTPS' if protocol in fields.HTTP else 'TLS'} to terminate TLS"
+        yield error((*path, "tls"), reason, at_value=False)
     if tls.httpsRedirect and protocol not in fields.HTTP:
         yield warning(
             (*path, "tls", "httpsRedirect"),

@@ -146,11 +146,13 @@ def _check_listener(listener: Listener, path: Path) -> Iterator[Problem]:
 
 def _check_kinds(listener: Listener, path: Path) -> Iterator[Problem]:
     """Kinds of routes that a listener can never accept."""
-    possible, asked = route_kinds(listener), listener.allowedRoutes.kinds
-    unsupported = [index for index, each in enumerate(asked) if each.group != GROUP or each.kind not in possible]
+    possible, listed_kinds = route_kinds(listener), listener.allowedRoutes.kinds
+    unsupported = [index for index, each in enumerate(listed_kinds) if each.group != GROUP or each.kind not in possible]
     for index in unsupported:
-        message = f"{listener.protocol} listeners accept {' and '.join(sorted(possible))}, but not {asked[index].kind}"
-        if len(unsupported) == len(asked):
+        message = (
+            f"{listener.protocol} listeners accept {' and '.join(sorted(possible))}, but not {listed_kinds[index].kind}"
+        )
+        if len(unsupported) == len(listed_kinds):
             message += ": so it accepts no routes at all"
         yield warning((*path, index), message)
 
@@ -161,9 +163,11 @@ def _check_tls(listener: Listener, tls: ListenerTLSConfig, path: Path) -> Iterat
             (*path, "mode"),
             "the gateway can read requests only if it terminates TLS: write mode Terminate, or protocol TLS",
         )
-    asked = tls.options.get(TERMINATE_MODE, "")
-    if asked and asked not in MODES:
-        yield error((*path, "options", TERMINATE_MODE), f'"{asked}" is not a known mode; known: {", ".join(MODES)}')
+    terminate_mode = tls.options.get(TERMINATE_MODE, "")
+    if terminate_mode and terminate_mode not in MODES:
+        yield error(
+            (*path, "options", TERMINATE_MODE), f'"{terminate_mode}" is not a known mode; known: {", ".join(MODES)}'
+        )
     for name in tls.options:
         if name not in OPTIONS:
             message = f"meshd reads only {' and '.join(sorted(OPTIONS))}: this option has no effect"
@@ -172,7 +176,7 @@ def _check_tls(listener: Listener, tls: ListenerTLSConfig, path: Path) -> Iterat
         if each.strip() and each.strip() not in KNOWN_SUITES:
             message = f'proxies do not support the cipher suite "{each.strip()}" and ignore it'
             yield warning((*path, "options", CIPHER_SUITES), message)
-    if tls.mode is TLSMode.TERMINATE and not tls.certificateRefs and asked not in OWN_MODES:
+    if tls.mode is TLSMode.TERMINATE and not tls.certificateRefs and terminate_mode not in OWN_MODES:
         report = warning if tls.options else error
         yield report(path, "without certificateRefs the listener has no certificate, so all TLS connections fail")
 
@@ -271,10 +275,10 @@ PATH: Final = re.compile(r"/[!-:<-~]{0,1023}")
 def check_session_persistence(session: SessionPersistence, path: Path) -> Iterator[Problem]:
     """The rules of the Gateway API's definitions, and names that are valid in headers."""
     if session.type is SessionPersistenceType.HEADER:
-        unfit = fields.given_fields(session, ("cookie", "cookieConfig"))
+        cookie_fields = fields.given_fields(session, ("cookie", "cookieConfig"))
     else:
-        unfit = ["header"] if session.header is not None else []
-    for name in unfit:
+        cookie_fields = ["header"] if session.header is not None else []
+    for name in cookie_fields:
         yield error((*path, name), f"sessions by {session.type.value.lower()} do not have this field: remove it")
     if session.header is not None and not TOKEN.fullmatch(session.header.name):
         yield error((*path, "header", "name"), f'"{session.header.name}" is not a valid header name: {NAME}')

@@ -91,9 +91,9 @@ _GRPC_METHOD: Final = re.compile(r"[A-Za-z_][A-Za-z_0-9]*")
 
 def validate_values(resource: Any, path: Path = ("spec",)) -> Iterator[Problem]:
     """Errors for all values of a resource that the definitions of the Gateway API reject."""
-    own = _CLASS_RULES.get(type(resource))
-    if own is not None:
-        yield from own(resource, path)
+    class_rule = _CLASS_RULES.get(type(resource))
+    if class_rule is not None:
+        yield from class_rule(resource, path)
     for field in resource.__attrs_attrs__:
         value = getattr(resource, field.name)
         if value is field.default:  # Most values are valid, so this check is fast for them.
@@ -124,9 +124,9 @@ def check_gateway_host(name: str, path: Path) -> Iterator[Problem]:
     if is_ip(plain):
         yield warning(path, f"{name} is an address: it never matches, because clients send host names")
         return
-    wrong = next(fields.check_wildcard_host(name, path), None)
-    if wrong is not None:
-        yield wrong
+    problem = next(fields.check_wildcard_host(name, path), None)
+    if problem is not None:
+        yield problem
     elif not re.fullmatch(_NAME, plain):
         yield error(path, f'"{name}" is not a valid host: use lower-case letters, and "*" only for whole first parts')
 
@@ -166,8 +166,8 @@ def _check_header_edits(edits: HTTPHeaderFilter, path: Path) -> Iterator[Problem
     for verb, headers in (("set", edits.set), ("add", edits.add)):
         for index, header in enumerate(headers):
             if header.name.lower() in FRAMING:
-                why = "controls the message format or the connection, and cannot be changed: remove this entry"
-                yield error((*path, verb, index, "name"), f'"{header.name}" {why}')
+                reason = "controls the message format or the connection, and cannot be changed: remove this entry"
+                yield error((*path, verb, index, "name"), f'"{header.name}" {reason}')
 
 
 def _check_path(match: HTTPPathMatch, path: Path) -> Iterator[Problem]:

@@ -83,8 +83,8 @@ def validate_endpoint_slice(document: Document) -> Iterator[Problem]:
     """Addresses, ports and the label that names the Service."""
     endpoints: EndpointSlice = document.resource
     if SERVICE_NAME not in document.labels:
-        why = f"without the label {SERVICE_NAME} it belongs to no Service"
-        yield no_effect(("metadata",), why)
+        reason = f"without the label {SERVICE_NAME} it belongs to no Service"
+        yield no_effect(("metadata",), reason)
     if not endpoints.addressType:
         yield _refused_by_kubernetes((), "the addressType is missing: for example IPv4")
     elif endpoints.addressType not in ("IPv4", "IPv6", "FQDN"):

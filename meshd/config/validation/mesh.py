@@ -251,10 +251,10 @@ def _check_providers(providers: Sequence[ExtensionProvider], path: Path) -> Iter
         authorizer = authorizer_of(provider)
         if authorizer is not None:
             kind = "envoyExtAuthzGrpc" if provider.envoyExtAuthzHttp is None else "envoyExtAuthzHttp"
-            for name, why in authorizer_errors(authorizer):
+            for name, reason in authorizer_errors(authorizer):
                 yield no_effect(
                     (*here, kind, name),
-                    f"{why}; until you correct it, policies that use this provider deny all requests",
+                    f"{reason}; until you correct it, policies that use this provider deny all requests",
                 )
 
 
@@ -275,14 +275,14 @@ def _check_log_service(provider: ExtensionProvider, path: Path) -> Iterator[Prob
         yield from _check_log_format(AccessLog(layout=otel.logFormat.text or ""), here)
         for name, form in attributes_of(otel.logFormat):
             if fault := log_format_error(AccessLog(layout=form)):
-                why = f"{fault}; logs do not contain it"
-                yield not_supported((*here, "logFormat", "labels", name), why)
+                reason = f"{fault}; logs do not contain it"
+                yield not_supported((*here, "logFormat", "labels", name), reason)
     for kind in ("envoyHttpAls", "envoyTcpAls"):
         service = getattr(provider, kind)
         for index, state in enumerate(service.filterStateObjectsToLog if service is not None else ()):
             if state not in PEER_FILTER_STATES:
-                why = f"there is no filter state {state}; known: {' and '.join(PEER_FILTER_STATES)}"
-                yield not_supported((*path, kind, "filterStateObjectsToLog", index), why)
+                reason = f"there is no filter state {state}; known: {' and '.join(PEER_FILTER_STATES)}"
+                yield not_supported((*path, kind, "filterStateObjectsToLog", index), reason)
 
 
 def _check_provider_service(kind: str, service: str, port: int, path: Path) -> Iterator[Problem]:

@@ -38,16 +38,16 @@ def check_template(document: Document) -> Iterator[Problem]:
         yield error(path, cause.message, at_value=False)
         return
     if found.variety is Variety.ATTRIBUTE_GENERATOR:
-        why = "it is for adapters that produce attributes, which meshd does not use: proxies know the attributes of requests"
-        yield warning(path, why)
+        reason = "it is for adapters that produce attributes, which meshd does not use: proxies know the attributes of requests"
+        yield warning(path, reason)
 
 
 def check_adapter(document: Document) -> Iterator[Problem]:
     """The rules for an adapter that is a program of its own."""
     resource: api.AdapterInfo = document.resource
     if resource.sessionBased:
-        why = "the adapter would not get the settings of its handlers: create it with `mixgen adapter -s=false`, so that each request to it contains them"
-        yield warning((*SPEC, "session_based"), why)
+        reason = "the adapter would not get the settings of its handlers: create it with `mixgen adapter -s=false`, so that each request to it contains them"
+        yield warning((*SPEC, "session_based"), reason)
     try:
         encode_settings(resource.config, None)
     except ConfigError as cause:
@@ -108,12 +108,12 @@ def _check_prometheus(params: api.Prometheus, path: Path) -> Iterator[Problem]:
     for index, metric in enumerate(params.metrics):
         name = metric_name(metric)
         if name in METRIC_NAMES.values():
-            why = (
+            reason = (
                 f"proxies already count {name}, with the current labels, so this metric has no effect: use another name"
             )
-            yield not_supported((*path, "metrics", index, "name"), why)
-        for field, why in metric_errors(metric):
-            yield error((*path, "metrics", index, field), why, at_value=False)
+            yield not_supported((*path, "metrics", index, "name"), reason)
+        for field, reason in metric_errors(metric):
+            yield error((*path, "metrics", index, field), reason, at_value=False)
 
 
 def _check_stdio(params: api.Stdio, path: Path) -> Iterator[Problem]:
@@ -201,9 +201,9 @@ def _check_settings(params: object, path: Path) -> Iterator[Problem]:
 
 def _check_list(params: api.ListChecker, path: Path) -> Iterator[Problem]:
     for index, entry in enumerate(params.overrides):
-        why = action_error(MixerAction("listchecker", "", "", entries=(entry,), entry_type=params.entryType.value))
-        if why:
-            yield error((*path, "overrides", index), why)
+        reason = action_error(MixerAction("listchecker", "", "", entries=(entry,), entry_type=params.entryType.value))
+        if reason:
+            yield error((*path, "overrides", index), reason)
     if params.providerUrl:
         yield from _check_list_provider(params, path)
 
@@ -236,9 +236,9 @@ def _check_quota(params: api.QuotaInstance, path: Path) -> Iterator[Problem]:
 
 
 def _check_redisquota(params: api.RedisQuota, path: Path) -> Iterator[Problem]:
-    why = action_error(MixerAction("redisquota", "", "", redis=params.redisServerUrl))
-    if why:
-        yield error((*path, "redisServerUrl"), why, at_value=bool(params.redisServerUrl))
+    reason = action_error(MixerAction("redisquota", "", "", redis=params.redisServerUrl))
+    if reason:
+        yield error((*path, "redisServerUrl"), reason, at_value=bool(params.redisServerUrl))
     if not params.quotas:
         yield error(path, "it has no quotas", at_value=False)
     for index, limit in enumerate(params.quotas):

@@ -65,18 +65,21 @@ def _check_shared_locations(rules: Sequence[JWTRule], path: Path) -> Iterator[Pr
     """Warnings for rules whose tokens no request can send, because a required rule uses the same places."""
     places = [_token_locations(rule) for rule in rules]
     required = Counter(
-        place for rule, own in zip(rules, places, strict=True) if rule.presence is Presence.REQUIRED for place in own
+        place
+        for rule, rule_places in zip(rules, places, strict=True)
+        if rule.presence is Presence.REQUIRED
+        for place in rule_places
     )
     for index, rule in enumerate(rules):
         itself = int(rule.presence is Presence.REQUIRED)
         if all(required[place] > itself for place in places[index]):
-            why = (
+            reason = (
                 "requests cannot have this token and also the required one of another rule, because both rules use the "
                 "same places: set different fromHeaders, fromParams or fromCookies"
             )
             if rule.presence is Presence.REQUIRED:
-                why = f"no request can be allowed: {why}"
-            yield no_effect((*path, index), why)
+                reason = f"no request can be allowed: {reason}"
+            yield no_effect((*path, index), reason)
 
 
 def _token_locations(rule: JWTRule) -> frozenset[tuple[int, str, str]]:
@@ -413,8 +416,8 @@ def _check_condition(condition: Condition, path: Path) -> Iterator[Problem]:
         return
     header = key[len(_HEADER_KEY) : -1] if key.startswith(_HEADER_KEY) else ":path"
     if header not in _PSEUDO_HEADERS and any(fields.check_header_name(header, ())):
-        why = f'requests cannot have a header with the name "{header}"'
-        yield no_effect((*path, "key"), why)
+        reason = f'requests cannot have a header with the name "{header}"'
+        yield no_effect((*path, "key"), reason)
     for name in ("values", "notValues"):
         if key == "source.serviceAccount":
             yield from _check_service_accounts(getattr(condition, name), (*path, name))
@@ -427,5 +430,5 @@ def _check_condition(condition: Condition, path: Path) -> Iterator[Problem]:
             elif key == "source.trustDomain":
                 yield from _check_one_wildcard(value, here)
     if key.startswith("experimental."):
-        why = "meshd does not support this attribute: it never matches"
-        yield not_supported((*path, "key"), why)
+        reason = "meshd does not support this attribute: it never matches"
+        yield not_supported((*path, "key"), reason)

@@ -55,8 +55,8 @@ def check_selector_or_target_refs(policy: WorkloadPolicy, path: Path) -> Iterato
 def check_one_selection(given: Sequence[str], path: Path) -> Iterator[Problem]:
     """``given``: the fields that select the workloads of a policy."""
     if len(given) > 1:
-        why = f"only one of targetRefs or selector (the workload selector) can be set, not {' and '.join(given)}"
-        yield error((*path, given[0]), why, at_value=False)
+        reason = f"only one of targetRefs or selector (the workload selector) can be set, not {' and '.join(given)}"
+        yield error((*path, given[0]), reason, at_value=False)
 
 
 def check_target(reference: PolicyTargetReference, path: Path) -> Iterator[Problem]:
@@ -95,13 +95,15 @@ def check_match_labels(values: Mapping[str, str], path: Path) -> Iterator[Proble
             yield error((*path, key), f"the value of a label has at most {MAX_LABEL_VALUE_LENGTH} characters")
 
 
-def check_export_to(values: Iterable[str], path: Path, own: str, *, none_allowed: bool = False) -> Iterator[Problem]:
+def check_export_to(
+    values: Iterable[str], path: Path, resource_namespace: str, *, none_allowed: bool = False
+) -> Iterator[Problem]:
     """``*``, ``.`` or namespaces. ``~`` (nobody) is only allowed in some fields, and only alone."""
     seen: set[str] = set()
     listed = list(values)
     for index, value in enumerate(listed):
         here = (*path, index)
-        namespace = own if value == "." else value
+        namespace = resource_namespace if value == "." else value
         if namespace in seen:
             yield error(here, f'"{value}" is here twice')
         seen.add(namespace)
@@ -116,9 +118,9 @@ def check_export_to(values: Iterable[str], path: Path, own: str, *, none_allowed
         yield error(path, '"*" means all namespaces: it must be the only entry')
 
 
-def check_private_export(values: Sequence[str], path: Path, own: str) -> Iterator[Problem]:
+def check_private_export(values: Sequence[str], path: Path, resource_namespace: str) -> Iterator[Problem]:
     """The ``exportTo`` of a resource for workloads of its own namespace."""
-    others = [value for value in values if value not in (".", own)]
+    others = [value for value in values if value not in (".", resource_namespace)]
     if others:
         yield error(
             path, f'a resource with a workloadSelector applies to its own namespace: write "." instead of "{others[0]}"'

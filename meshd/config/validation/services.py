@@ -49,8 +49,8 @@ def validate_workload_group(document: Document) -> Iterator[Problem]:
         yield from _check_address(group.template, (*here, "address"), names_allowed=True)
     yield from _check_workload_fields(group.template, here)
     if group.template.labels:
-        why = "the labels of the group belong under metadata.labels, which overrides these"
-        yield no_effect((*here, "labels"), why)
+        reason = "the labels of the group belong under metadata.labels, which overrides these"
+        yield no_effect((*here, "labels"), reason)
     yield from fields.check_optional(_check_probe, group.probe, (*path, "probe"))
 
 
@@ -192,8 +192,8 @@ def _check_ports(entry: ServiceEntry, path: Path, *, allocated: bool) -> Iterato
         here = (*path, index)
         yield from _check_port(port, here)
         if port.targetPort and entry.resolution is Resolution.NONE:
-            why = "it has no effect with resolution NONE: the proxy uses the port of the client's connection"
-            yield no_effect((*here, "targetPort"), why)
+            reason = "it has no effect with resolution NONE: the proxy uses the port of the client's connection"
+            yield no_effect((*here, "targetPort"), reason)
         if port.number in numbers:
             yield error((*here, "number"), f"port {port.number} is here twice")
         if port.name in names:
@@ -237,8 +237,8 @@ def _check_resolution(document: Document, entry: ServiceEntry, path: Path) -> It
         case Resolution.DNS | Resolution.DNS_ROUND_ROBIN:
             yield from _check_dns_resolution(entry, path)
             if selects:
-                why = f"a workloadSelector is unusual with resolution {entry.resolution}; write STATIC"
-                yield no_effect(here, why)
+                reason = f"a workloadSelector is unusual with resolution {entry.resolution}; write STATIC"
+                yield no_effect(here, reason)
     yield from _check_many_hosts(entry, path)
 
 
@@ -280,8 +280,8 @@ def _check_dynamic_dns(entry: ServiceEntry, path: Path, *, waypoint: bool) -> It
             yield error((*path, "hosts", index), "DYNAMIC_DNS is for wildcard hosts only; use DNS for names")
     for index, port in enumerate(entry.ports):
         if fields.parse_protocol_name(port.protocol) not in _DYNAMIC_DNS_PROTOCOLS:
-            why = f"DYNAMIC_DNS is for {', '.join(_DYNAMIC_DNS_PROTOCOLS)} only"
-            yield error((*path, "ports", index, "protocol"), why, at_value=False)
+            reason = f"DYNAMIC_DNS is for {', '.join(_DYNAMIC_DNS_PROTOCOLS)} only"
+            yield error((*path, "ports", index, "protocol"), reason, at_value=False)
 
 
 def _check_dns_resolution(entry: ServiceEntry, path: Path) -> Iterator[Problem]:

@@ -58,8 +58,8 @@ def _check_not_proxy_port(listener: IstioIngressListener | IstioEgressListener, 
     """The port of a listener must not be a port of the proxy itself."""
     port = listener.port
     if port is not None and port.number in PROXY_PORTS and listener.captureMode is CaptureMode.NONE:
-        why = f"the proxy itself listens on port {port.number}, so it ignores this listener: use another port"
-        yield warning((*path, "port", "number"), why, code=PORT_OF_THE_PROXY)
+        reason = f"the proxy itself listens on port {port.number}, so it ignores this listener: use another port"
+        yield warning((*path, "port", "number"), reason, code=PORT_OF_THE_PROXY)
 
 
 def _check_bind(bind: str, path: Path) -> Iterator[Problem]:
@@ -77,8 +77,8 @@ def _check_ingress(listener: IstioIngressListener, path: Path) -> Iterator[Probl
     if listener.tls is not None:
         yield from _check_tls(listener.tls, (*path, "tls"))
         if fields.parse_protocol_name(port.protocol) not in fields.TLS:
-            why = f"{port.protocol or 'a port without a protocol'} has no TLS settings: write protocol HTTPS or TLS"
-            yield error((*path, "tls"), why, at_value=False)
+            reason = f"{port.protocol or 'a port without a protocol'} has no TLS settings: write protocol HTTPS or TLS"
+            yield error((*path, "tls"), reason, at_value=False)
     if listener.connectionPool is not None:
         here = (*path, "connectionPool")
         yield from check_connection_pool(listener.connectionPool, here)
@@ -102,8 +102,8 @@ def _check_default_endpoint(text: str, path: Path) -> Iterator[Problem]:
         return
     if text.startswith(UNIX):
         yield from fields.check_socket_path(text, path)
-        why = "meshd does not support applications on Unix sockets yet: requests to this port fail"
-        yield not_supported(path, why)
+        reason = "meshd does not support applications on Unix sockets yet: requests to this port fail"
+        yield not_supported(path, reason)
         return
     host, colon, port = text.rpartition(":")
     plain = host[1:-1] if host.startswith("[") and host.endswith("]") else host
@@ -139,12 +139,13 @@ def _check_egress(listeners: Sequence[IstioEgressListener], path: Path, namespac
             yield from _check_bind(listener.bind, (*here, "bind"))
         else:
             yield from _check_egress_port(listener, listener.port, here)
-            own = listener.port.number or listener.bind
-            if own in taken:
+            port_or_bind = listener.port.number or listener.bind
+            if port_or_bind in taken:
                 yield error(
-                    (*here, "port", "number"), f"two listeners have {f'port {own}' if own else 'the same socket'}"
+                    (*here, "port", "number"),
+                    f"two listeners have {f'port {port_or_bind}' if port_or_bind else 'the same socket'}",
                 )
-            taken.add(own)
+            taken.add(port_or_bind)
         yield from _check_egress_hosts(listener.hosts, (*here, "hosts"), namespace)
 
 
@@ -159,8 +160,8 @@ def _check_egress_port(listener: IstioEgressListener, port: SidecarPort, path: P
         yield error((*path, "port"), "port 0 needs a Unix socket as bind: unix:///path/to/socket", at_value=False)
     else:
         yield from fields.check_socket_path(listener.bind, (*path, "bind"))
-        why = "meshd does not support listeners on Unix sockets yet: it ignores this one"
-        yield not_supported((*path, "bind"), why)
+        reason = "meshd does not support listeners on Unix sockets yet: it ignores this one"
+        yield not_supported((*path, "bind"), reason)
     if listener.captureMode is CaptureMode.IPTABLES:
         yield error((*path, "captureMode"), "traffic to a Unix socket cannot be captured: use DEFAULT or NONE")
 
@@ -175,10 +176,10 @@ def _check_egress_hosts(hosts: Sequence[str], path: Path, namespace: str) -> Ite
         space, slash, name = text.partition("/")
         if not slash or space.startswith("~"):
             continue
-        own = seen.setdefault(namespace if space == "." else space, set())
-        if own and (name in own or "*" in own or name == "*"):
+        seen_hosts = seen.setdefault(namespace if space == "." else space, set())
+        if seen_hosts and (name in seen_hosts or "*" in seen_hosts or name == "*"):
             yield warning(here, f'"{text}" is here twice, or another entry includes it', at_value=True)
-        own.add(name)
+        seen_hosts.add(name)
     if "*" in seen.get("*", ()) and len(seen) > 1:
         yield warning(path, '"*/*" matches all services: remove the other entries')
 

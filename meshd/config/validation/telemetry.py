@@ -66,8 +66,8 @@ def _check_tag(tag: CustomTag, path: Path) -> Iterator[Problem]:
             yield error((*path, kind, field), f"the {field} of a {kind} tag is empty")
     layout = tag.formatter.value if tag.formatter is not None else ""
     if layout and (fault := log_format_error(AccessLog(layout=layout))):
-        why = f"{fault}; spans do not get this tag"
-        yield not_supported((*path, "formatter", "value"), why)
+        reason = f"{fault}; spans do not get this tag"
+        yield not_supported((*path, "formatter", "value"), reason)
 
 
 def _check_metrics(metrics: Metrics, path: Path) -> Iterator[Problem]:

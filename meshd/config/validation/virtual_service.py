@@ -248,8 +248,8 @@ def _check_delegating_route(route: HTTPRoute, path: Path) -> Iterator[Problem]:
         if getattr(route, name):
             yield error((*path, name), f"delegate and {name} cannot be combined: choose one", at_value=False)
     if route.directResponse is not None:
-        why = "the rules of the delegate set the response: this has no effect"
-        yield no_effect((*path, "directResponse"), why)
+        reason = "the rules of the delegate set the response: this has no effect"
+        yield no_effect((*path, "directResponse"), reason)
 
 
 def _check_one_authority(route: HTTPRoute, path: Path) -> Iterator[Problem]:
@@ -381,8 +381,8 @@ def validate(document: Document) -> Iterator[Problem]:
         yield from check_http_route(route, here, delegated=not service.hosts)
         yield from check_destinations(route.route, (*here, "route"))
         if _in_mesh(service):
-            why = "only gateways can match claims: set gateways, without mesh"
-            yield from check_no_claims(route.match, (*here, "match"), why)
+            reason = "only gateways can match claims: set gateways, without mesh"
+            yield from check_no_claims(route.match, (*here, "match"), reason)
     for index, tls in enumerate(service.tls):
         here = (*path, "tls", index)
         if not tls.match:
@@ -433,12 +433,12 @@ def _check_hosts(service: VirtualService, path: Path) -> Iterator[Problem]:
                 break
 
 
-def check_no_claims(matches: Iterable[HTTPMatchRequest], path: Path, why: str) -> Iterator[Problem]:
+def check_no_claims(matches: Iterable[HTTPMatchRequest], path: Path, reason: str) -> Iterator[Problem]:
     """Conditions in a place where no proxy has verified a token."""
     for index, match in enumerate(matches):
         for field in ("headers", "withoutHeaders"):
             for name in filter(is_claim, getattr(match, field)):
-                yield error((*path, index, field, name), why, at_value=False)
+                yield error((*path, index, field, name), reason, at_value=False)
 
 
 def _check_stream_destinations(routes: Sequence[RouteDestination], path: Path) -> Iterator[Problem]:
@@ -459,8 +459,8 @@ def _check_tls_match(match: TLSMatchAttributes, service: VirtualService, path: P
             fields.check_wildcard_host(sni, here) if MESH in service.gateways else fields.check_sni_host(sni, here)
         )
         if service.hosts and not any(hosts.covers(host, sni) for host in service.hosts):
-            own = ", ".join(service.hosts)
-            yield error(here, f'the SNI host "{sni}" is not one of the hosts of this VirtualService ({own})')
+            service_hosts = ", ".join(service.hosts)
+            yield error(here, f'the SNI host "{sni}" is not one of the hosts of this VirtualService ({service_hosts})')
     yield from _check_l4_match(match, path)
 
 

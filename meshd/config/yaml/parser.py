@@ -271,7 +271,7 @@ def parse(source: bytes | str, limits: Limits = DEFAULT_LIMITS, lines_before: in
     except NotText as error:
         return _error_result(SyntaxProblem(*error.place, error.message, error.hint))
     trees: list[Tree] = []
-    mistakes: list[SyntaxProblem] = []
+    problems: list[SyntaxProblem] = []
     has_template = False
     scalars: _Scalars = {}
     for line, part in split_documents(text):
@@ -281,17 +281,17 @@ def parse(source: bytes | str, limits: Limits = DEFAULT_LIMITS, lines_before: in
                 _read_list(part, first_line, limits, scalars) or _read_document(part, first_line, limits, scalars)
             )
         except _InvalidDocument as refused:
-            mistake = refused.mistake
-            if is_template(part, mistake.line - first_line):
+            problem = refused.mistake
+            if is_template(part, problem.line - first_line):
                 # All documents of a template fail for the same reason, so it is reported once.
                 if has_template:
                     continue
                 has_template = True
-                mistake = SyntaxProblem(
-                    mistake.line, mistake.column, _TEMPLATE_MESSAGE, "render it first, for example with `helm template`"
+                problem = SyntaxProblem(
+                    problem.line, problem.column, _TEMPLATE_MESSAGE, "render it first, for example with `helm template`"
                 )
-            mistakes.append(mistake)
-    return ParseResult(tuple(trees), tuple(mistakes))
+            problems.append(problem)
+    return ParseResult(tuple(trees), tuple(problems))
 
 
 def too_large_error(size: int, limit: int) -> SyntaxProblem:
@@ -299,8 +299,8 @@ def too_large_error(size: int, limit: int) -> SyntaxProblem:
     return SyntaxProblem(1, 1, f"the file has {size} bytes, but the limit is {limit}", "split it into several files")
 
 
-def _error_result(mistake: SyntaxProblem) -> ParseResult:
-    return ParseResult((), (mistake,))
+def _error_result(problem: SyntaxProblem) -> ParseResult:
+    return ParseResult((), (problem,))
 
 
 def _read_list(text: str, first_line: int, limits: Limits, scalars: _Scalars) -> tuple[Tree] | None:

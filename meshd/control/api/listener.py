@@ -158,10 +158,12 @@ class ApiListener:
             with trio.fail_after(self._limits.handshake_timeout):
                 return await self._secure(connection)
         except (IdentityError, ProtocolError, ConnectionLost, DeadlineExceeded) as error:
-            why = str(error)
+            reason = str(error)
             self._on_handshake_error(connection.peer.host, error, trio.current_time())
         except trio.TooSlowError:
-            why = "the handshake took too long"
+            reason = "the handshake took too long"
         peer = str(connection.peer)
-        self._log_limit.log(log, logging.INFO, "a connection to the API was rejected", extra={"peer": peer, "why": why})
+        self._log_limit.log(
+            log, logging.INFO, "a connection to the API was rejected", extra={"peer": peer, "why": reason}
+        )
         return None

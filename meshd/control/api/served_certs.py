@@ -150,13 +150,13 @@ def status_of_certificate(served: NamedCertificate, proxies: tuple[str, ...], no
     """Return the state of one certificate, with its most important problem."""
     hosts = served.certificate.hosts
     if served.missing:
-        why = served.problem or "there is no certificate in it, so TLS handshakes fail"
-        return CertificateStatus(served.name, "error", proxies, hosts, problem=why)
+        reason = served.problem or "there is no certificate in it, so TLS handshakes fail"
+        return CertificateStatus(served.name, "error", proxies, hosts, problem=reason)
     problems = problems_of_certificate(served.certificate, now)
     if served.problem and not any(each.fatal for each in problems):
         # The proxy has the key, and knows whether it belongs to the certificate.
-        own = CertificateProblem(CertificateFault.OTHER_KEY, served.problem, "")
-        problems = (own, *problems)
+        key_problem = CertificateProblem(CertificateFault.OTHER_KEY, served.problem, "")
+        problems = (key_problem, *problems)
     if not problems:
         return CertificateStatus(served.name, "ok", proxies, hosts, _expiry(served))
     worst = problems[0]

@@ -144,14 +144,14 @@ class ControlApi:
         self._mesh, self._leases.lend = mesh, mesh.lend
         self._exact |= mesh.routes
 
-    async def for_mesh(self, request: Request, own: Handler) -> Response:
+    async def for_mesh(self, request: Request, local_handler: Handler) -> Response:
         """Respond with a handler, and add what the other control planes know."""
-        return await (own(request) if self._mesh is None else self._mesh.answer(request, own))
+        return await (local_handler(request) if self._mesh is None else self._mesh.answer(request, local_handler))
 
     async def list_nodes(self) -> NodesResponse:
         """Return the proxies of the whole mesh."""
-        own = self.operator_handlers.nodes_response()
-        return own if self._mesh is None else await self._mesh.with_remote_nodes(own)
+        local_response = self.operator_handlers.nodes_response()
+        return local_response if self._mesh is None else await self._mesh.with_remote_nodes(local_response)
 
     def drain(self) -> None:
         """Respond to every waiting poll now, because the control plane is about to stop."""

@@ -207,9 +207,9 @@ class Authority:
 
     def make_identity(self, subject: Subject, ttl: float = 0.0) -> Identity:
         """Issue a certificate with a new key for this process."""
-        made = make_key_and_request()
-        issued = self._issue(made.csr_pem, subject, ttl)
-        identity = issued.summary.identity(issued.chain_pem, made.key_pem, self.bundle.pem)
+        key_and_request = make_key_and_request()
+        issued = self._issue(key_and_request.csr_pem, subject, ttl)
+        identity = issued.summary.identity(issued.chain_pem, key_and_request.key_pem, self.bundle.pem)
         return attrs.evolve(identity, crl_pem=self.bundle.revocations)
 
     @property
@@ -372,8 +372,8 @@ def open_authority(
     """
     files.ensure_directory(state)
     roots = Roots(state, wall_clock)
-    own = OwnCa(state, trust_domain, wall_clock)
-    source: Source = plugin or own
+    own_ca = OwnCa(state, trust_domain, wall_clock)
+    source: Source = plugin or own_ca
     created: CaMaterial | None = None
 
     def make(material: CaMaterial) -> CertificateAuthority:
@@ -385,22 +385,22 @@ def open_authority(
         return ca
 
     try:
-        if source is own:
+        if source is own_ca:
             # The order matters: another control plane with this directory writes its CA before its roots.
             mesh = _last_mesh(roots, state)
-            if not own.directory.exists():
+            if not own_ca.directory.exists():
                 restore = (
                     "restore this directory from a backup, or give the CA again with --ca-cert, --ca-dir or --vault"
                 )
-                check_new_ca(mesh, abandoned, restore=restore, origin=own.origin)
-            created = own.ensure()
+                check_new_ca(mesh, abandoned, restore=restore, origin=own_ca.origin)
+            created = own_ca.ensure()
         _record_former_roots(roots, state)
         authority = Authority(source, make, roots, wall_clock, lists=lists)
-        if source is not own:
-            _cross_sign_from_own(own, authority, roots)
+        if source is not own_ca:
+            _cross_sign_from_own(own_ca, authority, roots)
     except IdentityError as error:
-        hint = "" if source is not own or not own.has_ended() else f"; {ROTATE_COMMANDS} make another"
-        if source is own and own.is_from_future():
+        hint = "" if source is not own_ca or not own_ca.has_ended() else f"; {ROTATE_COMMANDS} make another"
+        if source is own_ca and own_ca.is_from_future():
             hint = f"; {FUTURE_ROOT_HINT}"
         raise ConfigError(f"{error}{hint}", origin=source.origin) from error
     except OSError as error:
@@ -434,14 +434,14 @@ def cross_sign_root(roots: Roots, before: CertificateAuthority, root: str) -> No
         )
 
 
-def _cross_sign_from_own(own: OwnCa, authority: Authority, roots: Roots) -> None:
+def _cross_sign_from_own(own_ca: OwnCa, authority: Authority, roots: Roots) -> None:
     """Cross-sign the new root with the state directory's own root, which signed before.
 
     Proxies that trust only the old root must accept the new one.
     """
-    if own.directory.exists() and not roots.cross_signed(authority.root, authority.bundle.pem):
+    if own_ca.directory.exists() and not roots.cross_signed(authority.root, authority.bundle.pem):
         with contextlib.suppress(IdentityError, ConfigError):
-            before = CertificateAuthority(own.read(), authority.trust_domain, own.wall_clock)
+            before = CertificateAuthority(own_ca.read(), authority.trust_domain, own_ca.wall_clock)
             if root_id(before.bundle.roots[0]) in roots.remembered():
                 cross_sign_root(roots, before, authority.bundle.roots[0])
                 authority.reload()
@@ -461,7 +461,7 @@ def _root_pin(bundle: TrustBundle) -> str:
 
 def _check_handshake(ca: CertificateAuthority, wall_clock: Callable[[], float]) -> None:
     """Issue a test certificate, and raise IdentityError if proxies would reject it at every handshake."""
-    made = make_key_and_request()
+    key_and_request = make_key_and_request()
     spiffe_id = f"spiffe://{ca.bundle.trust_domain}{CONTROL_PATH}"
-    issued = ca.issue(made.csr_pem, Subject(spiffe_id))
-    verify_mtls_handshake(issued.summary.identity(issued.chain_pem, made.key_pem, ca.bundle.pem), wall_clock)
+    issued = ca.issue(key_and_request.csr_pem, Subject(spiffe_id))
+    verify_mtls_handshake(issued.summary.identity(issued.chain_pem, key_and_request.key_pem, ca.bundle.pem), wall_clock)

@@ -200,9 +200,9 @@ class Bans:
             return
         for key in ((IDENTITY, identity), (NODE, node), (SERIAL, serial), (_PREFIX, prefix_of(serial))):
             if (ban := self._by_key.get(key)) is not None:
-                whose = "this certificate" if ban.kind == SERIAL else f"{ban.kind} {ban.name}"
-                why = f": {ban.reason}" if ban.reason else ""
-                raise IdentityError(f"{whose} is banned from the mesh{why}; `meshd cert unban` removes the ban")
+                subject = "this certificate" if ban.kind == SERIAL else f"{ban.kind} {ban.name}"
+                reason = f": {ban.reason}" if ban.reason else ""
+                raise IdentityError(f"{subject} is banned from the mesh{reason}; `meshd cert unban` removes the ban")
 
     def _path(self, key: tuple[str, str]) -> Path:
         return self._directory / f"{hashlib.sha256(' '.join(key).encode()).hexdigest()[:32]}.json"

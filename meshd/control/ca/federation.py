@@ -86,10 +86,10 @@ class FederatedDomains:
             Finding(
                 UNREACHABLE,
                 Level.WARNING,
-                f"the roots of {', '.join(each.trustDomains) or 'the mesh'} cannot be fetched: {why}",
+                f"the roots of {', '.join(each.trustDomains) or 'the mesh'} cannot be fetched: {reason}",
             )
             for each in self._entries
-            if (why := self._problems.get(each.spiffeBundleUrl or ""))
+            if (reason := self._problems.get(each.spiffeBundleUrl or ""))
         )
 
     def adopt(self, entries: tuple[CertificateData, ...]) -> None:
@@ -146,13 +146,13 @@ class FederatedDomains:
         if url in self._due:
             self._due[url] = trio.current_time() + pause
 
-    def _set_problem(self, url: str, trouble: str) -> None:
-        if trouble and trouble != self._problems.get(url):
+    def _set_problem(self, url: str, problem: str) -> None:
+        if problem and problem != self._problems.get(url):
             log.warning(
                 "the bundle of another trust domain cannot be fetched; the last one stays in force",
-                extra={"url": url, "error": trouble},
+                extra={"url": url, "error": problem},
             )
-        self._problems[url] = trouble
+        self._problems[url] = problem
 
     def _endpoint(self, url: str) -> Endpoint:
         domains = next(each.trustDomains for each in self._entries if each.spiffeBundleUrl == url)
@@ -199,8 +199,10 @@ class FederatedDomains:
         found: dict[str, str] = {}
         for domain, pem in self._roots():
             found[domain] = found.get(domain, "") + pem
-        own = found.pop(self.trust_domain, "")
-        others = FederatedTrust(split_pem(own) if own else (), _limit_roots(found), tuple(self._tokens()))
+        local_roots = found.pop(self.trust_domain, "")
+        others = FederatedTrust(
+            split_pem(local_roots) if local_roots else (), _limit_roots(found), tuple(self._tokens())
+        )
         if others != self._others:
             self._others = others
             self.on_change(others)

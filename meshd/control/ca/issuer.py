@@ -213,14 +213,14 @@ class Issuer:
     def _is_banned(self, node: str) -> bool:
         return any(ban.key == (NODE, node) for ban in self._authority.bans.all)
 
-    def _record_refusal(self, caller: Caller, by: str, why: str) -> None:
+    def _record_refusal(self, caller: Caller, by: str, reason: str) -> None:
         self._audit.write(
             "certificate_refused",
             identity=str(caller.spiffe or ""),
             by=by,
             node=caller.node,
             peer=str(caller.peer),
-            why=why,
+            why=reason,
         )
 
 

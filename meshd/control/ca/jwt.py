@@ -113,10 +113,10 @@ class JwtAuthority:
             data = files.read(path)
             return None if data is None else _load_key(data)
         except OSError as error:
-            why = error.strerror or str(error)
+            reason = error.strerror or str(error)
         except (ValueError, TypeError, UnsupportedAlgorithm):
-            why = "it contains no P-256 key: remove the file, and the control plane creates a new key"
-        log.error("a key for signing tokens cannot be used", extra={"file": str(path), "error": why})
+            reason = "it contains no P-256 key: remove the file, and the control plane creates a new key"
+        log.error("a key for signing tokens cannot be used", extra={"file": str(path), "error": reason})
         return None
 
     def _remove_keys(self, *, before: int) -> None:

@@ -54,8 +54,8 @@ def counters_of(seen: TrafficRow) -> Counters:
         BYTES: seen.bytes,
         REFUSED: min(seen.refused, seen.requests),
     }
-    for upto, count in zip(seen.times, seen.counts, strict=True):
-        bucket = FIRST_BUCKET + bisect_left(TIMES, upto)
+    for bucket_bound, count in zip(seen.times, seen.counts, strict=True):
+        bucket = FIRST_BUCKET + bisect_left(TIMES, bucket_bound)
         found[bucket] = found.get(bucket, 0) + count
     return {what: count for what, count in found.items() if count}
 
@@ -146,26 +146,26 @@ class Window:
     seconds: float
 
 
-def complete_window(now: float, seconds: float, late: float, began: float) -> Window:
+def complete_window(now: float, seconds: float, late: float, started: float) -> Window:
     """Return the last ``seconds`` for which all reports have arrived.
 
     Args:
         now: The time.
         seconds: The requested length. If it is more than a minute, the result may differ by half a minute.
         late: The longest delay of a report.
-        began: The start of complete reports: when the control plane started.
+        started: The start of complete reports: when the control plane started.
     """
     end = int((now - late) // SLOT)
-    first = math.ceil(began / SLOT)
+    first = math.ceil(started / SLOT)
     if seconds <= MINUTE:
         slots = range(max(end - math.ceil(seconds / SLOT), first), end)
         return Window(range(0), slots, float(max(len(slots), 1) * SLOT))
     last = end * SLOT // MINUTE
     slots = range(max(last * MINUTE // SLOT, first), end)
     wanted = round((seconds - len(slots) * SLOT) / MINUTE)
-    minutes = range(max(last - wanted, math.ceil(began / MINUTE)), last)
+    minutes = range(max(last - wanted, math.ceil(started / MINUTE)), last)
     if not minutes:
-        return complete_window(now, MINUTE, late, began)
+        return complete_window(now, MINUTE, late, started)
     return Window(minutes, slots, float(len(minutes) * MINUTE + len(slots) * SLOT))
 
 
@@ -177,9 +177,9 @@ def overlapping_intervals(begin: float, end: float, length: int) -> Iterator[tup
         return
     done = 0.0
     for number in range(int(begin // length), math.ceil(end / length)):
-        upto = min(1.0, ((number + 1) * length - begin) / whole)
-        yield number, done, upto
-        done = upto
+        end_fraction = min(1.0, ((number + 1) * length - begin) / whole)
+        yield number, done, end_fraction
+        done = end_fraction
 
 
 # The proxies' reports about calls within the last hour.
@@ -229,8 +229,8 @@ class CounterSeries:
 
     def add(self, figures: Counters, begin: float, end: float) -> None:
         """Distribute counters over the intervals of their time."""
-        for number, done, upto in overlapping_intervals(begin, end, self.length):
-            part = slice_counters(figures, done, upto)
+        for number, done, end_fraction in overlapping_intervals(begin, end, self.length):
+            part = slice_counters(figures, done, end_fraction)
             if not part:
                 continue
             if number > self._newest:

@@ -172,8 +172,8 @@ async def _collect_in_slices(items: Iterator[T]) -> list[T]:
 
 def is_sidecar_of(proxy: ProxyAttributes, service: Service) -> bool:
     """Whether a proxy is a sidecar of a service, and so reports the calls to it."""
-    own = proxy.kind == "sidecar" and proxy.namespace == service.namespace
-    return own and bool(service.selector) and selects(service.selector, dict(proxy.labels))
+    in_namespace = proxy.kind == "sidecar" and proxy.namespace == service.namespace
+    return in_namespace and bool(service.selector) and selects(service.selector, dict(proxy.labels))
 
 
 def is_credible(kind: CallKind, node: Node, mesh: Mesh) -> bool:
@@ -186,5 +186,5 @@ def is_credible(kind: CallKind, node: Node, mesh: Mesh) -> bool:
         return node.scope.kind == "gateway"
     if any(is_sidecar_of(node.scope, service) for service in services):
         return True
-    own = node.scope.identity.removeprefix("spiffe://")
-    return kind.caller == own and not any(service.selector for service in services)
+    node_identity = node.scope.identity.removeprefix("spiffe://")
+    return kind.caller == node_identity and not any(service.selector for service in services)

@@ -45,9 +45,11 @@ def recent_requests(
             if edge.target.kind == "sidecar" and whole.state != ERROR and whole.failed:
                 workloads.setdefault(edge.target.id, []).append(edge)
         # A broken canary gets too few requests to show in the numbers of its service.
-        parts = (_count_requests(name, own, now, interval) for name, own in sorted(workloads.items()))
-        if broken := [each for each in parts if each.state == ERROR]:
-            yield from broken
+        parts = (
+            _count_requests(name, workload_edges, now, interval) for name, workload_edges in sorted(workloads.items())
+        )
+        if failed := [each for each in parts if each.state == ERROR]:
+            yield from failed
         elif whole.requests:
             yield whole
 

@@ -90,14 +90,14 @@ class Election:
             await trio.sleep(RENEW_INTERVAL * (0.75 + 0.5 * self.rng.random()))
 
     async def _renew(self) -> bool:
-        began = trio.current_time()
+        started = trio.current_time()
         path = f"{GROUP}/namespaces/{self.namespace}/leases"
         lease: dict[str, Any] = {"metadata": {"name": self.lease, "namespace": self.namespace}}
         with suppress_status(MISSING):
             lease = await self.server.exchange("GET", f"{path}/{self.lease}")
         spec = lease.get("spec") or {}
-        self._state = self._state.updated(spec, began)
-        if not self._state.may_take(self.name, began):
+        self._state = self._state.updated(spec, started)
+        if not self._state.may_take(self.name, started):
             return False
         ours = self._state.holder == self.name
         now = datetime.fromtimestamp(self.wall_clock(), UTC).isoformat(timespec="microseconds").replace("+00:00", "Z")

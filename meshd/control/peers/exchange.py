@@ -133,15 +133,15 @@ class PeerExchange:
         return write(ExchangeResponse(self._version)) if request.known == self._version else self._body
 
     async def _update_own(self) -> None:
-        began = trio.current_time()
-        if began < self._next_write:
+        started = trio.current_time()
+        if started < self._next_write:
             return
-        own = tuple(self._own_proxies(began))
-        if own != self._own:
+        local_proxies = tuple(self._own_proxies(started))
+        if local_proxies != self._own:
             version = secrets.token_hex(8)
-            self._body = await self.work(partial(write, ExchangeResponse(version, own)))
-            self._own, self._version = own, version
-        self._next_write = began + ENCODE_PAUSE_FACTOR * (trio.current_time() - began)
+            self._body = await self.work(partial(write, ExchangeResponse(version, local_proxies)))
+            self._own, self._version = local_proxies, version
+        self._next_write = started + ENCODE_PAUSE_FACTOR * (trio.current_time() - started)
 
     def _own_proxies(self, now: float) -> Iterator[PeerProxy]:
         for node in self.nodes:

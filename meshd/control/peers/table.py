@@ -162,21 +162,21 @@ class Peers:
         return names
 
     async def _exchange(self, roster: Roster) -> None:
-        began, own = trio.current_time(), self.own()
+        started, local_peer = trio.current_time(), self.own()
         records = await roster.read()
-        is_listed = any(each.peer.name == own.name for each in records)
-        await roster.renew(own)
+        is_listed = any(each.peer.name == local_peer.name for each in records)
+        await roster.renew(local_peer)
         now = trio.current_time()
         if self._is_new is None:
             self._is_new = not is_listed
-        if self.problem or now - began > RENEW_INTERVAL:
+        if self.problem or now - started > RENEW_INTERVAL:
             # The others may not have been able to renew their records either.
             self._readable_since = now
         before = self._observations
         self._observations = {
-            each.peer.name: self._observe(each, before.get(each.peer.name), began)
+            each.peer.name: self._observe(each, before.get(each.peer.name), started)
             for each in sorted(records, key=lambda each: each.peer.name)
-            if each.peer.name != own.name
+            if each.peer.name != local_peer.name
         }
         await self._remove_old(now)
         for name, each in self._observations.items():

@@ -157,26 +157,26 @@ class QuotaLeaseApi:
         """``POST /v1/leases``."""
         node = self.polling.node_of(request)
         message = read(LeaseRequest, request.body)
-        replies = tuple([await self._reply(node, question) for question in message.questions])
+        replies = tuple([await self._reply(node, allowance_request) for allowance_request in message.questions])
         return uncached_response(write(LeaseResponse(replies)))
 
-    async def _reply(self, node: Node, question: AllowanceRequest) -> AllowanceResponse:
+    async def _reply(self, node: Node, allowance_request: AllowanceRequest) -> AllowanceResponse:
         # After a start, the snapshot of this proxy may not have been compiled yet.
         self.publisher.usable(node.scope)
-        allowance = self.publisher.allowance(node.scope, question.allowance)
+        allowance = self.publisher.allowance(node.scope, allowance_request.allowance)
         if allowance is None:
             return AllowanceResponse(
-                refused=f"the configuration of {node.key.name} has no shared limit {question.allowance[:80]!r}"
+                refused=f"the configuration of {node.key.name} has no shared limit {allowance_request.allowance[:80]!r}"
             )
         # The proxy's identity is part of the holder's name, so that no proxy can report for another one.
         owner = blake2b(f"{node.key.spiffe_id} {node.key.name}".encode(), digest_size=8).hexdigest()
-        asks = []
-        for ask in question.asks:
-            if len(ask.holder) > MAX_HOLDER_NAME_LENGTH:
+        reports = []
+        for report in allowance_request.asks:
+            if len(report.holder) > MAX_HOLDER_NAME_LENGTH:
                 raise ConfigError(
                     f"the name has more than {MAX_HOLDER_NAME_LENGTH} characters, which is the limit", path="holder"
                 )
-            asks.append(attrs.evolve(ask, holder=f"{owner} {ask.holder}"))
+            reports.append(attrs.evolve(report, holder=f"{owner} {report.holder}"))
         return AllowanceResponse(
-            self.counters.lend(allowance, asks) if self.lend is None else await self.lend(allowance, asks)
+            self.counters.lend(allowance, reports) if self.lend is None else await self.lend(allowance, reports)
         )

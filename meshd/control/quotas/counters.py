@@ -175,13 +175,13 @@ class SharedQuotas:
         self._during_rewrite: dict[tuple[str, str], Row] | None = None
         """The changes since the control plane began to rewrite the file."""
 
-    async def request_leases(self, allowance: Allowance, asks: Sequence[LeaseReport]) -> Sequence[Lease]:
+    async def request_leases(self, allowance: Allowance, reports: Sequence[LeaseReport]) -> Sequence[Lease]:
         await trio.lowlevel.checkpoint()
-        return self.lend(allowance, asks)
+        return self.lend(allowance, reports)
 
-    def lend(self, allowance: Allowance, asks: Sequence[LeaseReport]) -> tuple[Lease, ...]:
+    def lend(self, allowance: Allowance, reports: Sequence[LeaseReport]) -> tuple[Lease, ...]:
         """Respond to holders as ``ask`` does, but without a checkpoint."""
-        leases = self.accounts.request_leases(allowance, asks, trio.current_time(), self._wall_clock())
+        leases = self.accounts.request_leases(allowance, reports, trio.current_time(), self._wall_clock())
         if allowance.period:
             self._changed.set()
         return leases

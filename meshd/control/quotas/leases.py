@@ -102,32 +102,32 @@ class Account:
             self.recent_use -= holder.recent_use
             self.spent += holder.holds if used else 0
 
-    def _request_interval(self, least: float) -> float:
-        return max(least, len(self.holders) / MAX_REQUESTS_PER_SECOND)
+    def _request_interval(self, min_interval: float) -> float:
+        return max(min_interval, len(self.holders) / MAX_REQUESTS_PER_SECOND)
 
-    def answer(self, allowance: Allowance, ask: LeaseReport, now: float, wall: float) -> Lease:
+    def answer(self, allowance: Allowance, report: LeaseReport, now: float, wall: float) -> Lease:
         """Record a holder's report, and lend it the available amount."""
         end = self.advance(allowance, now, wall)
-        holder = self.holders.pop(ask.holder, None)
+        holder = self.holders.pop(report.holder, None)
         if holder is None:
-            holder = Holder(used=ask.confirmed, last_request=now)
-        self.holders[ask.holder] = holder
-        fresh = max(0, ask.used - holder.used)
+            holder = Holder(used=report.confirmed, last_request=now)
+        self.holders[report.holder] = holder
+        fresh = max(0, report.used - holder.used)
         self._record_use(holder, fresh, now)
         if end:
             # The use just before the start of the period is reported after it.
-            self.spent += fresh if wall - ask.ago >= self.begun else 0
+            self.spent += fresh if wall - report.ago >= self.begun else 0
         else:
-            flowed = min(self.spare, fresh, allowance.per_second * ask.ago)
+            flowed = min(self.spare, fresh, allowance.per_second * report.ago)
             self.spare -= flowed
             # Requests that were allowed without a shared counter must not block all callers for a long time.
             self.spent = min(self.spent + fresh - flowed, float(allowance.amount))
-        holder.used = max(holder.used, ask.used)
-        self._hold(holder, min(ask.holds, allowance.amount))
+        holder.used = max(holder.used, report.used)
+        self._hold(holder, min(report.holds, allowance.amount))
         pace = self._request_interval(BUDGET_INTERVAL if end else BUCKET_INTERVAL)
         free = max(0, math.floor(allowance.amount - self.spent - self.lent + 1e-6))
         part = holder.recent_use / self.recent_use if holder.recent_use > 0 else 1 / len(self.holders)
-        granted = min(free, max(ask.needed, min(ask.wanted, self._stock(allowance, free, part, pace))))
+        granted = min(free, max(report.needed, min(report.wanted, self._stock(allowance, free, part, pace))))
         self._hold(holder, holder.holds + granted)
         free -= granted
         return Lease(
@@ -241,40 +241,40 @@ class Accounts:
             limit.accounts[row.key] = Account(spent=float(row.used), begun=row.begun)
 
     def request_leases(
-        self, allowance: Allowance, asks: Sequence[LeaseReport], now: float, wall: float
+        self, allowance: Allowance, reports: Sequence[LeaseReport], now: float, wall: float
     ) -> tuple[Lease, ...]:
         """Respond to holders.
 
         Args:
             allowance: The present definition of the limit.
-            asks: The holders' reports and requests.
+            reports: The holders' reports and requests.
             now: Seconds of a monotonic clock.
             wall: Seconds since the epoch.
         """
         limit = self._limits.setdefault(allowance.name, SharedLimitAccounts())
         limit.allowance = allowance
-        return tuple(self._answer(limit, allowance, ask, now, wall) for ask in asks)
+        return tuple(self._answer(limit, allowance, report, now, wall) for report in reports)
 
     def _answer(
-        self, limit: SharedLimitAccounts, allowance: Allowance, ask: LeaseReport, now: float, wall: float
+        self, limit: SharedLimitAccounts, allowance: Allowance, report: LeaseReport, now: float, wall: float
     ) -> Lease:
-        account = limit.accounts.get(ask.key)
+        account = limit.accounts.get(report.key)
         if account is None:
             if len(limit.accounts) >= self._max_keys:
                 self._evict(limit.accounts, allowance.name)
-            account = limit.accounts[ask.key] = Account(seen=now)
+            account = limit.accounts[report.key] = Account(seen=now)
         before, begun = account.spent, account.begun
-        lease = account.answer(allowance, ask, now, wall)
+        lease = account.answer(allowance, report, now, wall)
         if allowance.period and account.spent != before:
-            self._changed[allowance.name, ask.key] = None
+            self._changed[allowance.name, report.key] = None
             if self.delta is not None:
                 more = account.spent - (before if account.begun == begun else 0.0)
-                self.delta.note((allowance.name, ask.key), account.begun, more, allowance.amount / SYNC_STEPS)
+                self.delta.note((allowance.name, report.key), account.begun, more, allowance.amount / SYNC_STEPS)
         return lease
 
     def _evict(self, accounts: dict[str, Account], name: str) -> None:
-        least = sorted(accounts, key=lambda key: (accounts[key].spent + accounts[key].lent, accounts[key].seen))
-        for key in least[: max(1, int(self._max_keys * EVICTED_SHARE))]:
+        by_usage = sorted(accounts, key=lambda key: (accounts[key].spent + accounts[key].lent, accounts[key].seen))
+        for key in by_usage[: max(1, int(self._max_keys * EVICTED_SHARE))]:
             del accounts[key]
             self._changed.pop((name, key), None)
 

@@ -118,9 +118,9 @@ class PodIndex:
     def _at(self, workload: Workload, index: Mapping[Key, Sequence[Document]], place: str) -> list[Document]:
         cluster = dict(workload.registration.labels).get(CLUSTER, "")
         found = index.get((workload.namespace, workload.service_account, place), ())
-        own = [pod for pod in found if (pod.cluster or self.home) == (cluster or self.home)]
+        in_cluster = [pod for pod in found if (pod.cluster or self.home) == (cluster or self.home)]
         # A proxy need not name its cluster, nor the control plane its own.
-        return own or [pod for pod in found if not cluster or not (pod.cluster or self.home)]
+        return in_cluster or [pod for pod in found if not cluster or not (pod.cluster or self.home)]
 
     def _named(self, workload: Workload) -> list[Document]:
         hostname, index = _hostname(workload), self.by_hostname

@@ -313,10 +313,10 @@ class Nodes:
         node.deadline = max(node.deadline, trio.current_time() + self.limits.ttl)
 
     def set_reports(
-        self, node: Node, ejections: Ejections, troubles: Troubles, certificates: FileCertificates = FileCertificates()
+        self, node: Node, ejections: Ejections, problems: Troubles, certificates: FileCertificates = FileCertificates()
     ) -> None:
         """Replace the ejected endpoints, the problems and the certificates that a proxy reported."""
-        node.troubles, node.files = troubles, certificates
+        node.troubles, node.files = problems, certificates
         node.ejections, node.reported_at = ejections, trio.current_time()
 
     def expect_poll(self, node: Node) -> None:
@@ -450,10 +450,10 @@ class Nodes:
 
 def _log_health_change(key: NodeKey, before: Workload, now: Workload) -> None:
     """Log when the application of a proxy becomes unhealthy or healthy, or when its registration is rejected."""
-    was, trouble = before.registration.trouble, now.registration.trouble
-    if trouble and trouble != was:
-        log.warning("the application of a proxy is unhealthy", extra={"node": key.name, "why": trouble})
-    elif was and not trouble:
+    was, problem = before.registration.trouble, now.registration.trouble
+    if problem and problem != was:
+        log.warning("the application of a proxy is unhealthy", extra={"node": key.name, "why": problem})
+    elif was and not problem:
         log.info("the application of a proxy is healthy again", extra={"node": key.name})
     if now.refused and now.refused != before.refused:
         log.warning("a proxy is not allowed to provide its service", extra={"node": key.name, "why": now.refused})

@@ -299,9 +299,11 @@ def deviation_findings(deviations: Iterable[Deviation]) -> tuple[Finding, ...]:
     return (
         *(
             Finding(
-                HELD_BACK, Level.ERROR, f"some proxies keep their previous configuration: {why} ({PROXY_STATUS_HINT})"
+                HELD_BACK,
+                Level.ERROR,
+                f"some proxies keep their previous configuration: {reason} ({PROXY_STATUS_HINT})",
             )
-            for why in reasons
+            for reason in reasons
         ),
         *(
             Finding(
@@ -318,8 +320,8 @@ def deviation_findings(deviations: Iterable[Deviation]) -> tuple[Finding, ...]:
 def trouble_findings(proxies: Iterable[tuple[str, Troubles]]) -> tuple[Finding, ...]:
     """Return one finding for each problem with a resource, with the name of one affected proxy."""
     named: dict[Trouble, list[str]] = {}
-    for name, troubles in proxies:
-        for each in troubles.rows:
+    for name, problems in proxies:
+        for each in problems.rows:
             if each.resource not in OUTAGES:
                 named.setdefault(each, []).append(name)
     return tuple(

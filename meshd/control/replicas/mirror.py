@@ -69,8 +69,8 @@ def merge(base: Mapping[str, str], directory: Files, store: Files) -> Merge:
             to_store[name] = directory[name]
     to_directory = {name: store.get(name) for name in in_store - to_store.keys()}
     # The store may have been restored from a backup that is older than the key in the directory.
-    valuable = (in_directory | {"ca/key.pem", "ca/root.pem"}) & directory.keys()
-    replaced = {name: directory[name] for name in valuable & to_directory.keys()}
+    irreplaceable = (in_directory | {"ca/key.pem", "ca/root.pem"}) & directory.keys()
+    replaced = {name: directory[name] for name in irreplaceable & to_directory.keys()}
     return Merge(to_store, to_directory, replaced)
 
 

@@ -166,8 +166,10 @@ class Replica:
                 with trio.fail_after(RETRY_TIMEOUT if self.problem else DECISION_TIMEOUT):
                     await self._agree(batch)
         except (MeshdError, OSError, trio.TooSlowError) as error:
-            why = f"{self.copy.store.place} did not respond in time" if isinstance(error, trio.TooSlowError) else error
-            problem = f"the shared state of the control planes cannot be read or written: {why}"
+            reason = (
+                f"{self.copy.store.place} did not respond in time" if isinstance(error, trio.TooSlowError) else error
+            )
+            problem = f"the shared state of the control planes cannot be read or written: {reason}"
             self._set_problem(problem)
             for transaction in batch:
                 transaction.lines = []

@@ -305,9 +305,11 @@ class ConsulSource:
             before = self._indexes[SERVICES]
             catalog = await agent.catalog()
             self._compare(before, catalog.index)
-            own = await agent.instances(CONSUL_SERVICE) if CONSUL_SERVICE in catalog.names else ServiceInstances(())
-            self._own_seen = self._own_seen or bool(own.instances)
-            unmarked = self._own_seen and not (own.instances or own.filtered or catalog.filtered)
+            consul_servers = (
+                await agent.instances(CONSUL_SERVICE) if CONSUL_SERVICE in catalog.names else ServiceInstances(())
+            )
+            self._own_seen = self._own_seen or bool(consul_servers.instances)
+            unmarked = self._own_seen and not (consul_servers.instances or consul_servers.filtered or catalog.filtered)
             # An incomplete catalog does not show whether a known service still exists. Its own response does.
             names = {*catalog.names, *(self._read if catalog.filtered or unmarked else ())} - {CONSUL_SERVICE}
             read: dict[str, tuple[Instance, ...]] = {}
@@ -372,8 +374,8 @@ class ConsulSource:
         findings = tuple(
             Finding(CANNOT_BE_READ, Level.WARNING, problem, origin=Origin(self.name)) for problem in self._problems()
         )
-        unsure = (f"{self.name}/",) if self._unsure_for() < math.inf else ()
-        return attrs.evolve(whole, findings=findings, unsure=unsure) if findings else whole
+        uncertain = (f"{self.name}/",) if self._unsure_for() < math.inf else ()
+        return attrs.evolve(whole, findings=findings, unsure=uncertain) if findings else whole
 
     def _problems(self) -> Iterator[str]:
         """Return the reasons why missing services may still exist."""
@@ -419,13 +421,13 @@ class _Changes:
         self._services.update(services or ("",))
         self._event.set()
 
-    async def wait(self, most: float) -> Collection[str]:
-        """Wait for a change, and a moment longer for related changes, but at most ``most`` seconds.
+    async def wait(self, max_wait: float) -> Collection[str]:
+        """Wait for a change, and a moment longer for related changes, but at most ``max_wait`` seconds.
 
         Returns:
             The changed services; none if they are not all known.
         """
-        with trio.move_on_after(most):
+        with trio.move_on_after(max_wait):
             await self._event.wait()
             await trio.sleep(DEBOUNCE_DELAY)
         services, self._services, self._event = self._services, set(), trio.Event()

@@ -51,8 +51,8 @@ def read_instances(body: bytes) -> tuple[Instance, ...]:
     found = expect_type(list, parse_json(body), "a list of instances")
     if len(found) > MAX_INSTANCES:
         raise ConfigError(f"a service has {len(found)} instances; the limit is {MAX_INSTANCES}")
-    made = (_parse_instance(expect_type(dict, each, "an instance")) for each in found)
-    return tuple(sorted(made, key=lambda each: (each.node, each.id)))
+    instances = (_parse_instance(expect_type(dict, each, "an instance")) for each in found)
+    return tuple(sorted(instances, key=lambda each: (each.node, each.id)))
 
 
 Check = tuple[str, str, str]

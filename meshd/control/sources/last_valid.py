@@ -132,8 +132,8 @@ class LastValidResourceStore:
         self._index = _Index(self._read())
         self._update_index()
         now = {place: digest for each in self._index.versions.values() for place, digest in each.items()}
-        good = {(entry.key, entry.file) for entry in found.entries if entry.document is not None}
-        remembered = self._restore({place: digest for place, digest in now.items() if place not in good}, loader)
+        valid = {(entry.key, entry.file) for entry in found.entries if entry.document is not None}
+        remembered = self._restore({place: digest for place, digest in now.items() if place not in valid}, loader)
         return attrs.evolve(found, remembered=remembered) if remembered else found
 
     def save(self) -> bool:
@@ -223,17 +223,17 @@ def _valid_versions(before: Versions, entries: Iterable[Entry], found: SourceSet
     ``apply_source_set`` follows the same rule.
     """
     now: Versions = {}
-    broken: set[Place] = set()
+    invalid: set[Place] = set()
     for entry in entries:
         if entry.key is None:
             continue
         place = (entry.key, entry.file)
         if entry.document is None:
-            broken.add(place)
+            invalid.add(place)
         elif entry.file in texts:
             now[place] = texts[entry.file][0]
     for place, digest in before.items():
-        if place not in now and (place in broken or found.is_unsure_of(place[1])):
+        if place not in now and (place in invalid or found.is_unsure_of(place[1])):
             now[place] = digest
     return now
 

@@ -152,11 +152,11 @@ class NomadSource:
         wait = {"index": str(index), "wait": f"{PROBE_INTERVAL:.0f}s"} if index else {}
         while True:
             api.renew()
-            began = trio.current_time()
+            started = trio.current_time()
             names, index = await api.get("services", read_names, namespace=self._namespace, **wait)
             if max(1, index) != before or trio.current_time() >= due:
                 break
-            await trio.sleep_until(began + MIN_READ_INTERVAL)
+            await trio.sleep_until(started + MIN_READ_INTERVAL)
         if not names and not index:
             # This is the response without any rights. A request for one namespace fails with the reason.
             await api.get("services", read_names, namespace=DEFAULT_NAMESPACE)

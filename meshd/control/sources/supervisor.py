@@ -143,9 +143,9 @@ class Supervisor:
     async def _supervise(self, source: Source) -> None:
         in_a_row = 0
         while self._has(source):
-            began = trio.current_time()
+            started = trio.current_time()
             restarted = await self._run_once(source)
-            if restarted or trio.current_time() - began > 2 * RESTART_BACKOFF.most:
+            if restarted or trio.current_time() - started > 2 * RESTART_BACKOFF.most:
                 # The source worked for long enough, or has a new configuration, so this counts as a first failure.
                 in_a_row = 0
             if restarted or not self._has(source):

@@ -71,11 +71,11 @@ class RolloutWaiter:
             raise _no_version(f"there is no version {request.version!r:.80}")
         with trio.move_on_after(min(request.seconds, MAX_WAIT)):
             while True:
-                began = trio.current_time()
+                started = trio.current_time()
                 found = self._check()
                 if found.done or found.is_final:
                     return found
-                await trio.sleep(max(CHECK_INTERVAL, CHECK_PAUSE_FACTOR * (trio.current_time() - began)))
+                await trio.sleep(max(CHECK_INTERVAL, CHECK_PAUSE_FACTOR * (trio.current_time() - started)))
         return self._check()
 
     def _check(self) -> WaitResponse:
@@ -224,11 +224,11 @@ class ChangeApi:
     async def _wait(self, body: bytes, _: Operator) -> object:
         request = read(WaitRequest, body)
         await self.changer.wait_ready()
-        began = trio.current_time()
+        started = trio.current_time()
         # Another control plane may have written a version that this one has not seen yet.
         if not request.version or self.rollout.history.past.find(request.version) is None:
             await self.changer.catch_up(MAX_WAIT)
-        seconds = min(request.seconds, MAX_WAIT) - int(trio.current_time() - began)
+        seconds = min(request.seconds, MAX_WAIT) - int(trio.current_time() - started)
         response = await self.rollout.wait(attrs.evolve(request, seconds=max(seconds, 0)))
         return attrs.evolve(response, errors=tuple(self.changer.deps.errors()[:MAX_LISTED_ERRORS]))
 
@@ -243,7 +243,7 @@ class ChangeApi:
         return ChangeResponse(self.changer.history.version, changes, tuple(finding_rows(done.findings)))
 
 
-def _change_options(operator: Operator, how: str, request: ChangeRequest | RollbackRequest) -> ChangeOptions:
+def _change_options(operator: Operator, operation: str, request: ChangeRequest | RollbackRequest) -> ChangeOptions:
     """Return how to apply the change, if the operator may make it.
 
     Raises:
@@ -261,7 +261,7 @@ def _change_options(operator: Operator, how: str, request: ChangeRequest | Rollb
             hint="run on the control plane's machine, with `sudo` if systemd runs it: "
             f"meshd operator add {operator.name} --role {Role.EDITOR.word}",
         )
-    return ChangeOptions(operator, how, request.dry_run, request.force, getattr(request, "since", ""))
+    return ChangeOptions(operator, operation, request.dry_run, request.force, getattr(request, "since", ""))
 
 
 def _find_version(past: ConfigurationHistory, version: str) -> int:
@@ -271,5 +271,5 @@ def _find_version(past: ConfigurationHistory, version: str) -> int:
     return index
 
 
-def _no_version(why: str) -> ChangeNotPossible:
-    return ChangeNotPossible("no_version", [f"{why}; `meshd history` lists the versions"])
+def _no_version(reason: str) -> ChangeNotPossible:
+    return ChangeNotPossible("no_version", [f"{reason}; `meshd history` lists the versions"])

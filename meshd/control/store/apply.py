@@ -186,14 +186,14 @@ class ConfigurationChanger:
         Raises:
             Refusal: it cannot be read.
         """
-        why = ""
+        reason = ""
         with trio.move_on_after(APPLY_TIMEOUT):
-            while not why:
+            while not reason:
                 if self.history.version:
                     return
-                why = self.deps.source_problem()
-                await trio.sleep(0 if why else CHECK_INTERVAL)
-        raise Refusal(503, "not_ready", f"the control plane has not read its store yet{': ' if why else ''}{why}")
+                reason = self.deps.source_problem()
+                await trio.sleep(0 if reason else CHECK_INTERVAL)
+        raise Refusal(503, "not_ready", f"the control plane has not read its store yet{': ' if reason else ''}{reason}")
 
     async def catch_up(self, seconds: float) -> None:
         """Wait until all that the store holds now is in force. A notification may be late or missing.
@@ -206,8 +206,8 @@ class ConfigurationChanger:
             with trio.fail_at(deadline):
                 await self.deps.catch_up()
         except (MeshdError, trio.TooSlowError) as error:
-            why = str(error) or self.deps.source_problem() or f"it has not responded within {seconds:g} s"
-            raise Refusal(503, "not_ready", f"the control plane cannot read its store now: {why}") from error
+            reason = str(error) or self.deps.source_problem() or f"it has not responded within {seconds:g} s"
+            raise Refusal(503, "not_ready", f"the control plane cannot read its store now: {reason}") from error
         with trio.move_on_at(deadline):
             await wait_until(lambda: self.deps.settled() and self.history.settled)
 

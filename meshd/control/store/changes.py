@@ -127,17 +127,19 @@ def extend_history(
         for name in sorted(changed_keys(past.digests, digests))
         if past.digests.get(name) != digests.get(name)
     }
-    theirs = {name for name, (_, after) in texts.items() if name in announced.texts and announced.texts[name] == after}
-    texts |= {name: (announced.before.get(name, texts[name][0]), texts[name][1]) for name in theirs}
+    announced_names = {
+        name for name, (_, after) in texts.items() if name in announced.texts and announced.texts[name] == after
+    }
+    texts |= {name: (announced.before.get(name, texts[name][0]), texts[name][1]) for name in announced_names}
     # Objects of a cluster are not files that a user has edited. Their author is unknown here.
-    files = tuple(name for name in texts if name not in theirs and not name.startswith(CLUSTER_PREFIX))
+    files = tuple(name for name in texts if name not in announced_names and not name.startswith(CLUSTER_PREFIX))
     fallback = elsewhere if texts or release == past.release else f"meshd {release}"
     objects = tuple(_changed_resources(past.marks, marks))
     change = Change(
         version,
         now,
-        announced.by if theirs else "",
-        announced.how if theirs else "" if files else fallback,
+        announced.by if announced_names else "",
+        announced.how if announced_names else "" if files else fallback,
         files,
         objects[:MAX_OBJECTS_PER_CHANGE],
         len(objects),

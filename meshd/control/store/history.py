@@ -113,8 +113,8 @@ class History:
             )
             if past is not self.past:
                 newest = past.changes[0]
-                if newest.how == self._elsewhere and (who := self.authors(newest.texts)):
-                    past = attrs.evolve(past, changes=(attrs.evolve(newest, how=who), *past.changes[1:]))
+                if newest.how == self._elsewhere and (author := self.authors(newest.texts)):
+                    past = attrs.evolve(past, changes=(attrs.evolve(newest, how=author), *past.changes[1:]))
                 self.past = past
                 is_recent = 0 <= now - self._written_at < pause_after_move(len(marks))
                 if past.changes[0].by or not is_recent or self._added > MAX_HISTORY_SIZE:

@@ -46,9 +46,9 @@ class EtcdMembers:
             async with trio.open_nursery() as members_nursery:
                 members_nursery.start_soon(self._follow_list)
                 while True:
-                    began = trio.current_time()
-                    self._note(await self._probe(), began)
-                    await trio.sleep_until(began + PROBE_INTERVAL)
+                    started = trio.current_time()
+                    self._note(await self._probe(), started)
+                    await trio.sleep_until(started + PROBE_INTERVAL)
 
     async def _follow_list(self) -> None:
         while True:
@@ -73,8 +73,8 @@ class EtcdMembers:
         self._reached = {name for name, problem in others.items() if not problem or name in self._reached}
         return {name: others[name] for name in self._reached} | named
 
-    def _note(self, found: Mapping[str, str], began: float) -> None:
-        self._failing_since = {name: self._failing_since.get(name, began) for name, why in found.items() if why}
+    def _note(self, found: Mapping[str, str], started: float) -> None:
+        self._failing_since = {name: self._failing_since.get(name, started) for name, reason in found.items() if reason}
         due = trio.current_time() - RESTART_PERIOD
         problems = {
             name: found[name] if self._failing_since.get(name, math.inf) <= due else "" for name in sorted(found)

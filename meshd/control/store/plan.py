@@ -215,13 +215,13 @@ class StoreView:
 
         This check is fast and usually sufficient.
         """
-        own = self.place_of(resource.key)
-        if resource.seen or any(self.name_of(entry.file) != own for entry in self.held.places(resource.key)):
+        default_place = self.place_of(resource.key)
+        if resource.seen or any(self.name_of(entry.file) != default_place for entry in self.held.places(resource.key)):
             return False
-        text = self.read(own)
+        text = self.read(default_place)
         if text is None or text != _text_of(resource):
             return False
-        self.expected[own] = digest_of(text)
+        self.expected[default_place] = digest_of(text)
         return True
 
     def find(self, key: Key, *, own_first: bool = False) -> tuple[str, WrittenResource | None, Origin | None]:
@@ -236,17 +236,17 @@ class StoreView:
         Raises:
             ChangeNotPossible: its text is being changed.
         """
-        own = self.place_of(key)
+        default_place = self.place_of(key)
         names = list(dict.fromkeys(self.name_of(entry.file) for entry in self.held.places(key)))
-        for name in sorted(names, key=lambda name: (name == own) is not own_first):
+        for name in sorted(names, key=lambda name: (name == default_place) is not own_first):
             resources = self.objects(name)
             found = next((each for each in resources if each.key == key), None)
             if found is None:
                 raise ChangeNotPossible("conflict", [f"{name} is being changed: try again"])
-            if name != own or len(resources) > 1:
+            if name != default_place or len(resources) > 1:
                 return name, found, found.origin
-            return own, found, None
-        return own, next((each for each in self.objects(own) if each.key == key), None), None
+            return default_place, found, None
+        return default_place, next((each for each in self.objects(default_place) if each.key == key), None), None
 
 
 def plan_apply(wanted: Iterable[WrittenResource], present: StoreView, *, dry_run: bool = False) -> Plan:
@@ -315,11 +315,11 @@ def _comparison_problem(resource: WrittenResource, present: StoreView) -> tuple[
             attrs.evolve(resource.entry, findings=()),
         )
     if is_hidden(resource.value):
-        why = (
+        reason = (
             f"{resource.key} at {resource.origin} has hidden values, as `meshd get` prints them: replace them with the real "
             "values"
         )
-        return "hidden", why, Entry(resource.key)
+        return "hidden", reason, Entry(resource.key)
     return "", "", resource.entry
 
 
@@ -376,8 +376,8 @@ def plan_delete(
         if before is None:
             if not missing:
                 origin = (others or {}).get(key)
-                why = f": it comes from {origin}, so remove it there" if origin else ""
-                problems.setdefault("not_found", []).append(f"there is no {key} in the store{why}")
+                reason = f": it comes from {origin}, so remove it there" if origin else ""
+                problems.setdefault("not_found", []).append(f"there is no {key} in the store{reason}")
         elif by_hand is not None:
             problems.setdefault("by_hand", []).append(_handwritten_message(key, by_hand))
         else:

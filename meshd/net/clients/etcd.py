@@ -175,13 +175,13 @@ class EtcdClient:
 
     async def probe_members(self) -> dict[str, str]:
         """Probe all servers at the same time. Return the name of each with its problem, "" if it works."""
-        problems, began = {client.name: "" for client in self._clients}, trio.current_time()
+        problems, started = {client.name: "" for client in self._clients}, trio.current_time()
 
         async def probe(client: StreamingServiceClient) -> None:
             try:
                 await run_probe(partial(_check_health, client, self._headers))
             except ProbeTimeout as timeout:
-                problems[client.name] = str(client.report_silence(timeout, began))
+                problems[client.name] = str(client.report_silence(timeout, started))
             except ServiceError as error:
                 problems[client.name] = str(error)
 
@@ -345,7 +345,7 @@ class EtcdClient:
         logins = 0
         failed: set[int] = set()
         while True:
-            index, began = self._current, trio.current_time()
+            index, started = self._current, trio.current_time()
             client = self._clients[index]
             try:
                 if self._login is not None and not (self._token or self._auth_disabled):
@@ -355,7 +355,7 @@ class EtcdClient:
                 headers = self._headers
                 return await _wait_for(client, partial(send, client, headers), partial(probe, client, headers))
             except ServiceError as error:
-                if trio.current_time() - began > MAX_SILENCE:
+                if trio.current_time() - started > MAX_SILENCE:
                     # The server has passed probes, so earlier failures and logins of this watch are over.
                     failed, logins = set(), 0
                 if self._login is not None and logins < MAX_LOGINS and _etcd_says(error, *TOKEN_ERRORS):
@@ -439,11 +439,11 @@ async def _check_health(client: StreamingServiceClient, headers: RequestHeaders)
 async def _wait_for(
     client: StreamingServiceClient, wait: Callable[[], Awaitable[T]], probe: Callable[[], Awaitable[None]]
 ) -> T:
-    began = trio.current_time()
+    started = trio.current_time()
     try:
         return await wait_with_probes(wait, probe)
     except ProbeTimeout as timeout:
-        raise client.report_silence(timeout, began) from timeout
+        raise client.report_silence(timeout, started) from timeout
 
 
 def _is_server_fault(error: ServiceError) -> bool:

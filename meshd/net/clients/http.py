@@ -93,12 +93,12 @@ class ServiceClient:
         """Close idle connections; requests in progress continue."""
         self._http.close()
 
-    def report_silence(self, reason: object, began: float) -> ServiceError:
+    def report_silence(self, reason: object, started: float) -> ServiceError:
         """Use new connections after a timeout, and another address if the name has one. Return the error to raise.
 
-        ``began``: when the request began. Requests from before the last report have waited for the old address.
+        ``started``: when the request began. Requests from before the last report have waited for the old address.
         """
-        if began >= self._silent_at:
+        if started >= self._silent_at:
             self._silent_at = trio.current_time()
             self.close()
             if self._last_peer is not None:
@@ -165,10 +165,10 @@ class ServiceClient:
         service = self._service
         may_repeat = method in IDEMPOTENT_METHODS if repeatable is None else repeatable
         all_headers = (("accept-encoding", "identity"), *service.headers, *headers)
-        began = trio.current_time()
+        started = trio.current_time()
         with trio.move_on_after(service.limits.total) as scope:
             return await self._retry(_ServiceRequest(method, path, body, all_headers, may_repeat), scope.deadline)
-        raise self.report_silence(f"timeout after {service.limits.total:g} s", began)
+        raise self.report_silence(f"timeout after {service.limits.total:g} s", started)
 
     async def _retry(self, call: _ServiceRequest, deadline: float) -> ClientResponse:
         limits = self._service.limits
@@ -198,13 +198,13 @@ class ServiceClient:
         raise ServiceError(service.name, f"sent more than {MAX_REDIRECTS} redirects", status=response.status)
 
     async def _send_once(self, call: _ServiceRequest, url: str) -> ClientResponse:
-        limits, began = self._service.limits, trio.current_time()
+        limits, started = self._service.limits, trio.current_time()
         try:
             return await self._http.request(
                 call.method, url, timeout=limits.answer, headers=call.headers, body=call.body, max_body=limits.body
             )
         except DeadlineExceeded as error:
-            raise self.report_silence(f"timeout after {limits.answer:g} s", began) from error
+            raise self.report_silence(f"timeout after {limits.answer:g} s", started) from error
         except MeshdError as error:
             raise to_service_error(self._service, error) from error
 
@@ -254,7 +254,7 @@ class StreamingServiceClient(ServiceClient):
         url = f"{service.url.rstrip('/')}/{path.lstrip('/')}"
         method = "GET" if body is None else "POST"
         all_headers = (("accept-encoding", "identity"), ("accept", "application/json"), *service.headers, *headers)
-        began = trio.current_time()
+        started = trio.current_time()
         try:
             with trio.move_on_after(service.limits.answer) as until_head:
                 async with self._stream(method, url, all_headers, body or b"", lasts) as response:
@@ -271,7 +271,7 @@ class StreamingServiceClient(ServiceClient):
             raise ServiceError(service.name, problem, temporary=True) from error
         except MeshdError as error:
             raise to_service_error(service, error) from error
-        raise self.report_silence(f"timeout after {service.limits.answer:g} s", began)
+        raise self.report_silence(f"timeout after {service.limits.answer:g} s", started)
 
     def _stream(
         self, method: str, url: str, headers: Iterable[tuple[str, str]], body: bytes, lasts: float

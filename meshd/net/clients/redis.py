@@ -282,11 +282,11 @@ class RedisClient:
         Cancellation: Redis may have executed the commands.
         """
         pipeline = self._submit(commands)
-        began = trio.current_time()
+        started = trio.current_time()
         try:
             with trio.move_on_after(within):
                 await pipeline.done.wait()
-            if trio.current_time() > began + within + OVERLOAD_LAG:
+            if trio.current_time() > started + within + OVERLOAD_LAG:
                 # This program was too busy to send the commands or to read the results.
                 with trio.move_on_after(GRACE_PERIOD):
                     await pipeline.done.wait()
@@ -294,7 +294,7 @@ class RedisClient:
             self._queued.pop(pipeline, None)
         if not pipeline.done.is_set():
             pipeline.failure = f"did not respond within {within:g} s"
-            self._give_up(pipeline.failure, began)
+            self._give_up(pipeline.failure, started)
         if pipeline.failure:
             raise self._error(pipeline.failure)
         return tuple(pipeline.replies)

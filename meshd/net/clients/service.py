@@ -264,24 +264,24 @@ def to_service_error(service: Service, error: MeshdError) -> ServiceError:
             problem, hint = f"cannot be used: {error}", ""
         case _:
             unsent = isinstance(error, NotConnected)
-            why = f"timeout after {service.limits.answer:g} s" if isinstance(error, DeadlineExceeded) else error
+            reason = f"timeout after {service.limits.answer:g} s" if isinstance(error, DeadlineExceeded) else error
             hint = "check that it is running at this address" if unsent else ""
-            return ServiceError(service.name, f"did not respond: {why}", hint=hint, temporary=True, unsent=unsent)
+            return ServiceError(service.name, f"did not respond: {reason}", hint=hint, temporary=True, unsent=unsent)
     return ServiceError(service.name, problem, hint=hint)
 
 
-def response_error_message(body: bytes, most: int = MAX_ERROR_TEXT) -> str:
+def response_error_message(body: bytes, max_length: int = MAX_ERROR_TEXT) -> str:
     """The error message in a response, in one line: the JSON members that APIs use for it, or the first line."""
     text = body[: 64 * 1024].decode("utf-8", "replace").strip()
     try:
         data = json.loads(text)
     except (ValueError, RecursionError):
-        return "" if text.startswith("<") else _one_line(text.partition("\n")[0], most)
+        return "" if text.startswith("<") else _one_line(text.partition("\n")[0], max_length)
     if not isinstance(data, dict):
         return ""
     texts = [_text_of(data.get(name)) for name in ("message", "error_description", "error", "errors")]
     hint = _text_of(data.get("mend"))
-    return _one_line("; ".join(part for part in (next(filter(None, texts), ""), hint) if part), most)
+    return _one_line("; ".join(part for part in (next(filter(None, texts), ""), hint) if part), max_length)
 
 
 def _text_of(value: Any) -> str:
@@ -292,6 +292,6 @@ def _text_of(value: Any) -> str:
     return value if isinstance(value, str) else ""
 
 
-def _one_line(text: str, most: int = MAX_ERROR_TEXT) -> str:
-    shown = mask_unprintable(text[:most])
-    return shown if len(text) <= most else f"{shown}..."
+def _one_line(text: str, max_length: int = MAX_ERROR_TEXT) -> str:
+    shown = mask_unprintable(text[:max_length])
+    return shown if len(text) <= max_length else f"{shown}..."

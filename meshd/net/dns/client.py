@@ -68,8 +68,8 @@ def parse_resolv_conf(text: str, hostname: str = "") -> ResolvConf:
         hostname: The machine's name. The part after its first dot is the search domain when the file has none.
     """
     servers: list[str] = []
-    own = hostname.partition(".")[2].strip(".").lower()
-    search: tuple[str, ...] = (own,) if own else ()
+    host_domain = hostname.partition(".")[2].strip(".").lower()
+    search: tuple[str, ...] = (host_domain,) if host_domain else ()
     numbers: dict[str, int] = {}
     rotate = False
     for line in text.splitlines():

@@ -82,8 +82,8 @@ class ClientCall:
         agent: bytes = USER_AGENT,
         max_size: int = MAX_MESSAGE_SIZE,
     ) -> None:
-        own = ((b"content-type", CONTENT_TYPE), (b"te", b"trailers"), (b"user-agent", agent))
-        headers = Headers.of((*own, *metadata))
+        grpc_headers = ((b"content-type", CONTENT_TYPE), (b"te", b"trailers"), (b"user-agent", agent))
+        headers = Headers.of((*grpc_headers, *metadata))
         self._request = RequestHead(b"POST", method.encode("ascii"), authority.encode("ascii", "replace"), headers)
         self._stream = stream
         self._max_size = max_size

@@ -125,13 +125,15 @@ class AdapterCall:
         """The name of the adapter, such as ``shop/hours``."""
         return self.specification.resource.partition(" ")[2]
 
-    def failed(self, why: str) -> Reply | None:
+    def failed(self, reason: str) -> Reply | None:
         """The result for a request if the adapter failed."""
         self.failures.inc()
-        self.log_failure(why)
+        self.log_failure(reason)
         if self.specification.fail_open:
             return None
-        return Reply(500, b"policy error", detail=f"adapter_failed[{self.name}]", reason=f"adapter {self.name}: {why}")
+        return Reply(
+            500, b"policy error", detail=f"adapter_failed[{self.name}]", reason=f"adapter {self.name}: {reason}"
+        )
 
     def to_reply(self, answer: object) -> Reply | None:
         """Convert the return value of the adapter."""
@@ -181,12 +183,12 @@ class PlainAdapterFilter:
 
     def request(self, exchange: Exchange) -> Reply | None:
         call = self._call
-        began = perf_counter()
-        code = call.source.current_code(began)
+        started = perf_counter()
+        code = call.source.current_code(started)
         if code is None:
             return call.failed(call.source.problem)
         call.memory.begin(code)
-        call.watchdog.begin(call.timeout, began)
+        call.watchdog.begin(call.timeout, started)
         try:
             answer = code.request(Request(exchange, call.services))
         except (AdapterTimeout, Exception) as error:  # noqa: BLE001 - whatever a user's code raises
@@ -194,7 +196,7 @@ class PlainAdapterFilter:
         finally:
             call.watchdog.end()
             call.memory.end()
-            call.seconds.inc(perf_counter() - began)
+            call.seconds.inc(perf_counter() - started)
         if answer is None:
             call.allowed.inc()
             return None
@@ -230,8 +232,8 @@ class AsyncAdapterFilter:
 
     async def _run(self, start: Callable[[Code], Any], finish: Callable[[object], Reply | None]) -> Reply | None:
         call = self._call
-        began = perf_counter()
-        code = call.source.current_code(began)
+        started = perf_counter()
+        code = call.source.current_code(started)
         if code is None:
             return call.failed(call.source.problem)
         answer: Any = None
@@ -247,7 +249,7 @@ class AsyncAdapterFilter:
         except Exception as error:  # noqa: BLE001 - whatever a user's code raises
             return call.failed(call.describe(error))
         finally:
-            call.seconds.inc(perf_counter() - began)
+            call.seconds.inc(perf_counter() - started)
         return finish(answer)
 
 
@@ -255,8 +257,8 @@ def make_adapter(specification: Adapter, context: FilterContext) -> HeadFilter |
     """Create the filter of an adapter."""
     if context.surroundings is None:
         function = f"{specification.name} of {specification.file}"
-        because = f"{function} decides on the proxy's machine; explanations do not run it"
-        return NotRunInExplanations("adapter", specification.resource, because)
+        detail = f"{function} decides on the proxy's machine; explanations do not run it"
+        return NotRunInExplanations("adapter", specification.resource, detail)
     name = specification.resource.partition(" ")[2]
     registry = context.registry
     outcomes = registry.counter(
@@ -278,8 +280,8 @@ def make_adapter(specification: Adapter, context: FilterContext) -> HeadFilter |
     timers = context.surroundings.timers
     limit = context.kept.find("adapter log", lambda: LogLimit(timers))
 
-    def log_failure(why: str) -> None:
-        limit.log(log, logging.ERROR, "an adapter failed", kind={"adapter": name}, extra={"error": why})
+    def log_failure(reason: str) -> None:
+        limit.log(log, logging.ERROR, "an adapter failed", kind={"adapter": name}, extra={"error": reason})
 
     counters = (*(outcomes.labels(name, each) for each in ("allowed", "answered", "failed")), seconds.labels(name))
     call = AdapterCall(specification, source, watchdog, memory, services, log_failure, *counters)

@@ -72,12 +72,12 @@ class Source:
             self._reload(self._path)
         return self.code
 
-    def disable(self, why: str) -> None:
+    def disable(self, reason: str) -> None:
         """Stop using the code until its file changes."""
         log.error(
-            "the proxy does not call an adapter until its file changes", extra={"file": self.origin, "error": why}
+            "the proxy does not call an adapter until its file changes", extra={"file": self.origin, "error": reason}
         )
-        self.code, self.problem = None, why
+        self.code, self.problem = None, reason
         # The data of the code is deleted with its module.
         sys.modules.pop(self._module, None)
 
@@ -90,8 +90,8 @@ class Source:
             self._state = state
             code = self._load(path)
         except (OSError, ConfigError) as error:
-            why = f"{path}: {(error.strerror or str(error)).lower()}" if isinstance(error, OSError) else str(error)
-            self._fail(why)
+            reason = f"{path}: {(error.strerror or str(error)).lower()}" if isinstance(error, OSError) else str(error)
+            self._fail(reason)
             return
         if self._waits not in {None, code.waits}:
             self._fail(f"{path}: the function changed between async and not async; restart the proxy to load it")

@@ -106,12 +106,12 @@ class _Rules:
         """One sentence with the policy, the rule and the field."""
         if rule is not None and rule.policy in self._reasons:
             return self._reasons[rule.policy]
-        because = self._describe(rule, subject)
-        invalid = [name for name in self._invalid[:_MAX_POLICIES_SHOWN] if name in because]
+        reason = self._describe(rule, subject)
+        invalid = [name for name in self._invalid[:_MAX_POLICIES_SHOWN] if name in reason]
         return (
-            f"{because}; because of errors in {' and '.join(invalid)}, more requests are denied than configured"
+            f"{reason}; because of errors in {' and '.join(invalid)}, more requests are denied than configured"
             if invalid
-            else because
+            else reason
         )
 
     def _describe(self, rule: Rule | None, subject: Subject) -> str:
@@ -145,8 +145,8 @@ class _Rules:
         for index, rule in enumerate((*self._deny, *self._allow)):
             denies = index < len(self._deny)
             failed = rule.why_not(subject)
-            because = failed or self._reasons.get(rule.policy) or f"{'DENY' if denies else 'ALLOW'}: {rule.why()}"
-            record(Step("authorization", rule.index, not failed, because, rule.policy))
+            reason = failed or self._reasons.get(rule.policy) or f"{'DENY' if denies else 'ALLOW'}: {rule.why()}"
+            record(Step("authorization", rule.index, not failed, reason, rule.policy))
             if not failed:
                 return
         if self._restricted:

@@ -108,10 +108,10 @@ class RbacFilter:
 
     def explain(self, exchange: Exchange, record: Recorder) -> Reply | None:
         """Decide, and report the policy to a recorder."""
-        because = self._describe(self._match(exchange))
+        reason = self._describe(self._match(exchange))
         if any(each.metadata is not None for each in self._rules.conditions):
-            because += ", without the metadata of scripts and authorizers"
-        record(Step("filter", -1, matched=True, because=because, resource=self._rules.resource, name="rbac"))
+            reason += ", without the metadata of scripts and authorizers"
+        record(Step("filter", -1, matched=True, because=reason, resource=self._rules.resource, name="rbac"))
         return self.request(exchange)
 
 

@@ -168,10 +168,10 @@ class ExternalAuthorizer:
         specification = self._specification
         if not specification.resource:
             return self._rules.explain(exchange, record)
-        because = _describe_call(specification)
+        reason = _describe_call(specification)
         if specification.only_if is not None:
-            because = f"if the metadata {':'.join(specification.only_if.path)} matches: {because}"
-        record(Step("filter", -1, True, because, specification.resource, "external-authorization"))  # noqa: FBT003
+            reason = f"if the metadata {':'.join(specification.only_if.path)} matches: {reason}"
+        record(Step("filter", -1, True, reason, specification.resource, "external-authorization"))  # noqa: FBT003
         return None
 
 
@@ -224,8 +224,8 @@ class CustomRules:
     def explain(self, subject: Subject, record: Recorder) -> Reply | None:
         specification = self._specification
         if subject.connection.destination_port in specification.own_ports:
-            because = "CUSTOM: this workload is the provider itself, so its own requests are not checked"
-            record(Step("authorization", -1, matched=False, because=because))
+            reason = "CUSTOM: this workload is the provider itself, so its own requests are not checked"
+            record(Step("authorization", -1, matched=False, because=reason))
             return None
         for rule in self._rules:
             failed = rule.why_not(subject)
@@ -323,8 +323,8 @@ class ConnectionAuthorizer:
                 "ext_authz_invalid", f"{authorizer} sent an invalid response: {error}: correct the authorizer"
             )
         if verdict.failure:
-            why = f"{authorizer} failed: {verdict.failure}: start the authorizer, or set failOpen"
-            return None if specification.fail_open else Denial("ext_authz_error", why)
+            reason = f"{authorizer} failed: {verdict.failure}: start the authorizer, or set failOpen"
+            return None if specification.fail_open else Denial("ext_authz_error", reason)
         return None if verdict.reply is None else Denial("ext_authz_denied", f"{authorizer} denied the connection")
 
     def explain(self, connection: ConnectionInfo, record: Recorder) -> Denial | None:

@@ -83,7 +83,7 @@ def immutable_header_reason(name: str, *, request: bool) -> str:
         return _REQUEST_HEADERS[name]
     if not request and name in _REMOVABLE_HEADERS:
         return ""
-    return next((why for prefix, why in _PREFIXES.items() if name.startswith(prefix)), "")
+    return next((reason for prefix, reason in _PREFIXES.items() if name.startswith(prefix)), "")
 
 
 # Combines the header changes of several rules into one.
@@ -523,8 +523,8 @@ class HeaderRules:
                 )
                 continue
             changes = [*_describe_edits(rule.specification), *_changes((path, head.target), (host, head.authority))]
-            because = f"{describe_route_match(matched.match)}: {'; '.join(changes) or 'nothing changes'}"
-            _record_step(record, rule, because, matched=True, match=number)
+            reason = f"{describe_route_match(matched.match)}: {'; '.join(changes) or 'nothing changes'}"
+            _record_step(record, rule, reason, matched=True, match=number)
             if isinstance(applied, Reply):
                 return applied
         return None
@@ -545,9 +545,9 @@ def _steps(rules: Iterable[_Rule]) -> Iterator[Batch | _Rule]:
         yield Batch(batch)
 
 
-def _record_step(record: Recorder, rule: _Rule, because: str, *, matched: bool, match: int = -1) -> None:
+def _record_step(record: Recorder, rule: _Rule, reason: str, *, matched: bool, match: int = -1) -> None:
     record(
-        Step("filter", rule.specification.rule, matched, because, rule.specification.resource, "header-policy", match)
+        Step("filter", rule.specification.rule, matched, reason, rule.specification.resource, "header-policy", match)
     )
 
 

@@ -196,12 +196,12 @@ class KeySource:
         client = ServiceClient(
             Service(f"the issuer's server at {url.partition('?')[0]}", url, limits=limits), client_context(self._deps)
         )
-        began = trio.current_time()
+        started = trio.current_time()
         try:
             response = await client.request("GET", headers=(("accept", "application/json"),))
         except trio.Cancelled:
             # The timeout of the whole load ends before that of the client.
-            client.report_silence("timeout", began)
+            client.report_silence("timeout", started)
             raise
         finally:
             client.close()

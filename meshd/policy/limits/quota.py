@@ -81,7 +81,7 @@ class CompiledQuota:
         quota = self.quota
         after = max(1, math.ceil(share.expires - now))
         consumer = share.key.replace(SEPARATOR, ", ")
-        whose = f" for {consumer!r}" if quota.by else ""
+        consumer_text = f" for {consumer!r}" if quota.by else ""
         return Reply(
             429,
             b"quota_exceeded",
@@ -89,7 +89,7 @@ class CompiledQuota:
             headers=((b"retry-after", b"%d" % after), (b"x-envoy-ratelimited", b"true"), *self.headers(share, now)),
             flags=(ResponseFlag.RATE_LIMITED,),
             detail="quota_exceeded",
-            reason=f"{self.name} allows {quota.allowance.amount} per {quota.allowance.period}{whose}, and all are used; "
+            reason=f"{self.name} allows {quota.allowance.amount} per {quota.allowance.period}{consumer_text}, and all are used; "
             f"the next are available in {after} s",
             grpc_status=RESOURCE_EXHAUSTED,
         )
@@ -161,6 +161,6 @@ class QuotaFilter:
         """Report every quota that applies to the request. It is unknown whether a quota is used up."""
         for compiled in self._quotas:
             consumer = compiled.consumer(exchange).replace(SEPARATOR, ", ") if compiled.quota.by else ""
-            because = f"{'in dry run, ' if compiled.quota.dry_run else ''}{compiled}{f' (here {consumer!r})' if consumer else ''}"
-            record(Step("filter", -1, matched=True, because=because, resource=compiled.name, name="quota"))
+            reason = f"{'in dry run, ' if compiled.quota.dry_run else ''}{compiled}{f' (here {consumer!r})' if consumer else ''}"
+            record(Step("filter", -1, matched=True, because=reason, resource=compiled.name, name="quota"))
         return None

@@ -131,10 +131,10 @@ class CompiledLimit:
     def explain(self, exchange: Exchange, record: Recorder) -> None:
         """Report the limit to a recorder. It is unknown whether it is reached."""
         limit, rule = self.limit, self.rule
-        why_not = rule.why_not(exchange) if rule is not None else ""
+        mismatch = rule.why_not(exchange) if rule is not None else ""
         value = self.key(exchange).decode("utf-8", "replace").replace("\n", ", ") if limit.by else ""
-        because = f"{'in dry run, ' if limit.dry_run else ''}at most {self}{f' (here {value!r})' if value else ''}"
-        record(Step("filter", limit.rule, not why_not, why_not or because, limit.resource, name="rate-limit"))
+        reason = f"{'in dry run, ' if limit.dry_run else ''}at most {self}{f' (here {value!r})' if value else ''}"
+        record(Step("filter", limit.rule, not mismatch, mismatch or reason, limit.resource, name="rate-limit"))
 
     def __str__(self) -> str:
         limit = self.limit

@@ -182,15 +182,15 @@ def _limit_headers(statuses: Iterable[Any]) -> Iterator[AuthorizerHeaderEdit]:
     known = [each for each in statuses if each.HasField("current_limit")]
     if not known:
         return
-    least = min(known, key=lambda each: each.limit_remaining)
-    quotas = [str(least.current_limit.requests_per_unit)]
+    tightest = min(known, key=lambda each: each.limit_remaining)
+    quotas = [str(tightest.current_limit.requests_per_unit)]
     for limit in (each.current_limit for each in known):
         name = f';name="{limit.name}"' if limit.name else ""
         if limit.unit in UNITS:
             quotas.append(f"{limit.requests_per_unit};w={UNITS[limit.unit]}{name}")
     yield AuthorizerHeaderEdit(b"x-ratelimit-limit", ", ".join(quotas).encode())
-    yield AuthorizerHeaderEdit(b"x-ratelimit-remaining", b"%d" % least.limit_remaining)
-    yield AuthorizerHeaderEdit(b"x-ratelimit-reset", b"%d" % least.duration_until_reset.seconds)
+    yield AuthorizerHeaderEdit(b"x-ratelimit-remaining", b"%d" % tightest.limit_remaining)
+    yield AuthorizerHeaderEdit(b"x-ratelimit-reset", b"%d" % tightest.duration_until_reset.seconds)
 
 
 # The filter that waits for the decision of a rate limit service.
@@ -301,23 +301,23 @@ class ServiceLimiter:
 
     def explain(self, exchange: Exchange, record: Recorder) -> Reply | None:
         """Report to a recorder which data the service would get, without a call."""
-        own = exchange.connection.destination_port in self._specification.own_ports
+        is_own_port = exchange.connection.destination_port in self._specification.own_ports
         for each in self._descriptors:
             found = each.read(exchange)
-            if own:
-                why_not = "this workload is the rate limit service itself, so its own requests are not checked"
+            if is_own_port:
+                mismatch = "this workload is the rate limit service itself, so its own requests are not checked"
             elif each.rule is not None and (failed := each.rule.why_not(exchange)):
-                why_not = failed
+                mismatch = failed
             else:
-                why_not = "" if found else "the request lacks one of its values"
-            because = why_not or self._describe_call(found)
-            record(Step("filter", -1, not why_not, because, self._specification.resource, "rate-limit-service"))
+                mismatch = "" if found else "the request lacks one of its values"
+            reason = mismatch or self._describe_call(found)
+            record(Step("filter", -1, not mismatch, reason, self._specification.resource, "rate-limit-service"))
         return None
 
     def explain_call(self, entries: Entries) -> Step:
         """The step of an explanation for one descriptor that the service gets."""
-        because, resource = self._describe_call(entries), self._specification.resource
-        return Step("filter", -1, matched=True, because=because, resource=resource, name="rate-limit-service")
+        reason, resource = self._describe_call(entries), self._specification.resource
+        return Step("filter", -1, matched=True, because=reason, resource=resource, name="rate-limit-service")
 
     def _describe_call(self, entries: Entries) -> str:
         specification = self._specification

@@ -199,10 +199,10 @@ class CompiledLists:
             elsewhere = " and ".join(filter(None, sources))
             shown = access_list.describe_caller(subject)
             result = f"on the list ({place})" if place else "not on the list"
-            because = f"{shown} is {result}" if shown else f"the request has no {specification.by}"
+            reason = f"{shown} is {result}" if shown else f"the request has no {specification.by}"
             if elsewhere and not place:
-                because += f"; the proxy also uses {elsewhere}, which this explanation does not load"
-            record(Step("filter", entry - 1, bool(place), because, specification.resource, specification.resource))
+                reason += f"; the proxy also uses {elsewhere}, which this explanation does not load"
+            record(Step("filter", entry - 1, bool(place), reason, specification.resource, specification.resource))
             if place:
                 break
             if elsewhere and specification.allows:
@@ -227,11 +227,11 @@ def _why_not_allowed(lists: tuple[CompiledList, ...], subject: Subject) -> str:
 
 def _compile_list(specification: AccessList, context: FilterContext) -> CompiledList:
     kind = kind_of(specification.by)
-    own = None
+    inline = None
     if specification.entries:
         # Every filter chain of a proxy has the same lists.
         key = ("entries of a list", specification.resource, kind, specification.entries)
-        own = context.kept.find(key, lambda: read_entries(specification.entries, kind))
+        inline = context.kept.find(key, lambda: read_entries(specification.entries, kind))
     contents: tuple[Content, ...] = ()
     if context.surroundings is None and specification.content:
         from meshd.policy.lists.loader import Content
@@ -250,7 +250,9 @@ def _compile_list(specification: AccessList, context: FilterContext) -> Compiled
             for place in (specification.file, specification.url)
             if place
         )
-    return CompiledList(specification, own, contents, *_lookup_functions(specification.by, allows=specification.allows))
+    return CompiledList(
+        specification, inline, contents, *_lookup_functions(specification.by, allows=specification.allows)
+    )
 
 
 class AccessCheck:

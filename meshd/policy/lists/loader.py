@@ -133,8 +133,8 @@ class Content:
 
     async def wait_loaded(self) -> None:
         """Wait for the end of the first attempt, up to a limit."""
-        began = self.began if self.began >= 0 else trio.current_time()
-        with trio.move_on_at(began + MAX_LOAD_WAIT):
+        started = self.began if self.began >= 0 else trio.current_time()
+        with trio.move_on_at(started + MAX_LOAD_WAIT):
             await self.attempted.wait()
 
 

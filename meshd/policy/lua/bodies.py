@@ -26,17 +26,17 @@ async def _buffer_body(run: Run) -> None:
     """Read the whole body, or set the reply for one that is too large."""
     if run.held:
         return
-    most, body, data = run.max_body_size, run.body, None
+    max_size, body, data = run.max_body_size, run.body, None
     if body is None:
-        data = await run.exchange.hold_body(most)
+        data = await run.exchange.hold_body(max_size)
         run.trailers = run.exchange.request_trailers()
-    elif body.ended or (run.head.length or 0) <= most:
+    elif body.ended or (run.head.length or 0) <= max_size:
         read = bytearray()
-        while not body.ended and len(read) <= most:
+        while not body.ended and len(read) <= max_size:
             read += await body.receive()
-        data, run.trailers = bytes(read) if len(read) <= most else None, body.trailers
+        data, run.trailers = bytes(read) if len(read) <= max_size else None, body.trailers
     if data is None:
-        reason = f"the Lua script of {run.script.resource} reads the body, which has more than {most} bytes"
+        reason = f"the Lua script of {run.script.resource} reads the body, which has more than {max_size} bytes"
         run.reply = (
             attrs.evolve(TOO_LARGE, reason=reason)
             if body is None

@@ -45,7 +45,7 @@ def script_problem(code: str) -> str:
         return f"has a syntax error ({error})"
     matches = [each for each in _WORD.finditer(code) if not each["comment"]]
     words = [each[0] for each in matches]
-    own = _declared_names(words)
+    declared = _declared_names(words)
     for at, word in enumerate(words):
         before, after = words[at - 1] if at else "", words[at + 1 : at + 3]
         if word == "__len" or (before == ":" and word in _METHODS and words[at - 3] != "function"):
@@ -56,7 +56,7 @@ def script_problem(code: str) -> str:
             name = "" if any(each[1:-1] in _MODULES for each in after) else word
         else:
             # `local io = io` does not make a library the script's own variable.
-            is_own = word in own and words[at - 2 : at] != [word, "="]
+            is_own = word in declared and words[at - 2 : at] != [word, "="]
             name = next((each for each in (word, word + "".join(after)) if each in MISSING_GLOBALS and not is_own), "")
         if name:
             return f"uses {name} in its line {code.count(chr(10), 0, matches[at].start()) + 1}"

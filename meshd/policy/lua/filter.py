@@ -112,8 +112,8 @@ class Script:
         reason = f"the Lua script of {self._resource} was stopped, because {error}"
         return Reply(500, b"policy error", detail="lua_stopped", reason=reason)
 
-    def _report(self, message: str, why: str) -> None:
-        self._errors.log(log, logging.ERROR, message, kind={"resource": self._resource}, extra={"error": why})
+    def _report(self, message: str, reason: str) -> None:
+        self._errors.log(log, logging.ERROR, message, kind={"resource": self._resource}, extra={"error": reason})
 
 
 def _check_request(run: Run) -> None:
@@ -291,8 +291,8 @@ def make_script(specification: LuaScript, context: FilterContext, side: int) -> 
     The second comes first in a chain, so that it also gets the responses of the script itself, as in Envoy.
     """
     if context.surroundings is None:
-        because = "its Lua script may change or refuse the request; explanations do not run it"
-        return None if side else NotRunInExplanations("lua", specification.resource, because)
+        reason = "its Lua script may change or refuse the request; explanations do not run it"
+        return None if side else NotRunInExplanations("lua", specification.resource, reason)
     key = (LuaScript, specification.resource, specification.code)
     script = context.kept.find(key, lambda: Script(specification, context))
     if not script.has(side):

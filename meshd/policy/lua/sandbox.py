@@ -139,11 +139,11 @@ class Sandbox:
             name="=sandbox",
         )
         try:
-            outcome, why, *self.sides = load(code.encode("utf-8", "replace"), seed)
+            outcome, reason, *self.sides = load(code.encode("utf-8", "replace"), seed)
         except LuaError:
             raise ScriptAborted(_TOO_LARGE) from None
         if outcome != _DONE:
-            raise (ScriptError if outcome == _FAILED else ScriptAborted)(_text(why))
+            raise (ScriptError if outcome == _FAILED else ScriptAborted)(_text(reason))
 
     def _register(self, member: Callable[..., object] | Object) -> int | bytes:
         if isinstance(member, Object):

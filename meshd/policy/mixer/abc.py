@@ -94,8 +94,8 @@ def limit_for(action: MixerAction, values: Mapping[str, str]) -> MixerLimit:
 def describe_quota_usage(action: MixerAction, instance: Instance) -> str:
     """The amount that a request uses of a quota, and its limit, as text. Raises as ``limit_for``."""
     values = {name: to_text(value) for name, value in instance.values.items()}
-    whose = ", ".join(f"{name}={value}" for name, value in values.items())
-    usage = f"uses {instance.amount} of {action.instance.partition('.')[0]}{f' for {whose}' if whose else ''}"
+    dimensions = ", ".join(f"{name}={value}" for name, value in values.items())
+    usage = f"uses {instance.amount} of {action.instance.partition('.')[0]}{f' for {dimensions}' if dimensions else ''}"
     if not action.limits:
         return f"{usage}; the limit is in {action.handler}"
     limit = limit_for(action, values)

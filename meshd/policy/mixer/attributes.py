@@ -43,9 +43,9 @@ class RequestAttributes(Mapping[str, Any]):
 
     __slots__ = ("_finders", "_known", "exchange", "now", "own")
 
-    def __init__(self, exchange: Exchange, own: MixerRules, now: Callable[[], float]) -> None:
+    def __init__(self, exchange: Exchange, rules: MixerRules, now: Callable[[], float]) -> None:
         self.exchange = exchange
-        self.own = own
+        self.own = rules
         self.now = now
         self._finders = FINDERS if exchange.connection.direction is Direction.INBOUND else OUTBOUND_FINDERS
         self._known: dict[str, Any] = {}
@@ -271,8 +271,8 @@ class FinishedRequestAttributes(RequestAttributes):
 
     __slots__ = ("duration",)
 
-    def __init__(self, exchange: Exchange, own: MixerRules, now: Callable[[], float], duration: float) -> None:
-        super().__init__(exchange, own, now)
+    def __init__(self, exchange: Exchange, rules: MixerRules, now: Callable[[], float], duration: float) -> None:
+        super().__init__(exchange, rules, now)
         self.duration = duration
         self._finders = _FINISHED_FINDERS[self._finders is FINDERS, bool(exchange.request.method)]
 

@@ -129,13 +129,13 @@ class MixerFilter:
             checks = tuple(matched.instances(counts=False))
             for each, _ in checks:
                 if each.action.remote is not None:
-                    because = f"{each.action.handler} at {each.action.remote.host} decides; explanations do not call it"
-                    record(Step("filter", -1, matched=True, because=because, name="mixer"))
+                    reason = f"{each.action.handler} at {each.action.remote.host} decides; explanations do not call it"
+                    record(Step("filter", -1, matched=True, because=reason, name="mixer"))
             decided = ((each, each.handle(instance)) for each, instance in checks if not each.adapter.waits)
             refused = [(each, found) for each, found in decided if found is not None]
             for each, instance in matched.instances(counts=True) if not refused else ():
-                because = describe_quota_usage(each.action, instance)
-                record(Step("filter", -1, matched=True, because=because, name="mixer"))
+                reason = describe_quota_usage(each.action, instance)
+                record(Step("filter", -1, matched=True, because=reason, name="mixer"))
             return matched.close(refused)
         except EvaluationError as error:
             return _evaluation_failure(error, matched)
@@ -239,14 +239,14 @@ def _evaluation_failure(error: EvaluationError, matched: MatchedRules) -> Reply 
 
 
 def _matches(rule: Rule, attributes: RequestAttributes, record: Recorder | None) -> bool:
-    because = "the match condition is true"
+    reason = "the match condition is true"
     try:
         matched = bool(rule.match(attributes))
-        because = because if matched else "the match condition is false"
+        reason = reason if matched else "the match condition is false"
     except EvaluationError as error:
-        matched, because = False, str(error)
+        matched, reason = False, str(error)
     if record is not None:
-        record(Step("filter", -1, matched, because, rule.rule.resource, "mixer"))
+        record(Step("filter", -1, matched, reason, rule.rule.resource, "mixer"))
     return matched
 
 

@@ -136,11 +136,13 @@ class AdapterClient:
         except CallFailed as error:
             raise self.fail(str(error)) from error
 
-    def fail(self, why: str) -> EvaluationError:
+    def fail(self, reason: str) -> EvaluationError:
         """Log and count a failed call."""
         self.failed.inc()
-        self.log_failure(why)
-        return EvaluationError(f"{self.handler} of {self.rule} at {self.remote.host} did not respond correctly: {why}")
+        self.log_failure(reason)
+        return EvaluationError(
+            f"{self.handler} of {self.rule} at {self.remote.host} did not respond correctly: {reason}"
+        )
 
 
 def make_adapter_request(remote: MixerRemote, message: bytes) -> Subrequest:
@@ -166,10 +168,10 @@ def make_adapter_client(action: MixerAction, adapter_context: AdapterContext) ->
     timers = context.surroundings.timers if context.surroundings is not None else None
     limit = context.kept.find("mixer adapters' log", lambda: LogLimit(timers)) if timers is not None else None
 
-    def log_failure(why: str) -> None:
+    def log_failure(reason: str) -> None:
         if limit is not None:
             kind = {"rule": adapter_context.rule.removeprefix("rule "), "handler": action.handler}
-            limit.log(_log, logging.WARNING, ADAPTER_FAILED, kind=kind, extra={"address": remote.host, "error": why})
+            limit.log(_log, logging.WARNING, ADAPTER_FAILED, kind=kind, extra={"address": remote.host, "error": reason})
 
     counters = counters_of(context.registry, adapter_context.rule, action.handler)
     return AdapterClient(

@@ -42,8 +42,8 @@ def observer_of(reports: MixerReports) -> Observer:
 
 def _make(reports: MixerReports, context: ObserverContext) -> Observe:
     node = context.telemetry.node
-    own = MixerRules((), node.labels, node.namespace, node.workload, node.principal, reports.service)
-    own = attrs.evolve(own, adapter_ports=reports.adapter_ports)
+    mixer_rules = MixerRules((), node.labels, node.namespace, node.workload, node.principal, reports.service)
+    mixer_rules = attrs.evolve(mixer_rules, adapter_ports=reports.adapter_ports)
     failures = context.registry.counter(
         "meshd_mixer_report_failures_total",
         "Reports of Mixer rules that failed because an expression had no value.",
@@ -54,7 +54,7 @@ def _make(reports: MixerReports, context: ObserverContext) -> Observe:
     )
 
     def observe(exchange: Exchange, now: float) -> None:
-        ended = FinishedRequestAttributes(exchange, own, context.wall_clock, now - exchange.started)
+        ended = FinishedRequestAttributes(exchange, mixer_rules, context.wall_clock, now - exchange.started)
         for rule in rules:
             rule.report(ended)
 
@@ -165,12 +165,12 @@ def _line(line: MixerLine, context: ObserverContext) -> Report:
     severity = compile_expression(line.severity) if line.severity else None
     timestamp = compile_expression(line.timestamp) if line.timestamp else None
     variables = tuple((name, compile_expression(text)) for name, text in line.variables)
-    levels, least = dict(line.levels), LEVELS.index(line.least)
+    levels, min_level = dict(line.levels), LEVELS.index(line.least)
     now = compile_expression("context.time")
 
     def report(ended: FinishedRequestAttributes) -> None:
         level = line.level if severity is None else levels.get(severity.evaluate(ended), LEVELS[0])
-        if LEVELS.index(level) < least:
+        if LEVELS.index(level) < min_level:
             return
         moment = (timestamp or now).evaluate(ended)
         found = {name: as_json(each.type, each.evaluate(ended)) for name, each in variables}

@@ -52,8 +52,12 @@ class AuthService:
         }
         # Without auth-method, the controller passes the client's values of these two, which a service must not trust.
         protected = {"x-original-uri": "$request_uri", "x-scheme": "$pass_access_scheme"}
-        own = dict(auth.request_headers)
-        listed = (*headers.items(), *(each for each in protected.items() if each[0] not in own), *auth.request_headers)
+        configured_headers = dict(auth.request_headers)
+        listed = (
+            *headers.items(),
+            *(each for each in protected.items() if each[0] not in configured_headers),
+            *auth.request_headers,
+        )
         self._headers = tuple((name.encode(), compile_header(value, names)) for name, value in listed)
 
     def _make_request(self, request: NginxRequest) -> Subrequest:
@@ -81,8 +85,8 @@ class AuthService:
     async def __call__(self, request: NginxRequest) -> Reply | None:
         head, failure = await self._decide(request)
         if head is None or not (200 <= head.status < 300 or head.status in (401, 403)):
-            why = failure if head is None else f"it responded with status {head.status}"
-            return self._refusal(Reply(500, b"Internal Server Error"), "ext_authz_error", f"failed: {why}")
+            reason = failure if head is None else f"it responded with status {head.status}"
+            return self._refusal(Reply(500, b"Internal Server Error"), "ext_authz_error", f"failed: {reason}")
         request.auth_cookies, request.upstream_headers = head.headers.get_all(b"set-cookie"), head.headers
         for variable, template in self._variables:
             request.variables[variable] = template(request)

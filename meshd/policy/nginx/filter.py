@@ -316,8 +316,8 @@ class LocationFilter:
         }
         if reply is not None and self._error_handler(reply, outcome):
             reply.reason += "; an error_page then replaces this response"
-        for because in [reply.reason] if reply else [text for text, check in checks.items() if check]:
-            record(Step("filter", -1, matched=True, because=because, resource=location.resource, name="ingress-nginx"))
+        for reason in [reply.reason] if reply else [text for text, check in checks.items() if check]:
+            record(Step("filter", -1, matched=True, because=reason, resource=location.resource, name="ingress-nginx"))
         if reply is None:
             self._edit_request(request)
         return reply

@@ -29,12 +29,12 @@ class _ActiveRequests:
             running = ((key, [each for each in known if each.is_running()]) for key, known in self._by_client.items())
             self._by_client = {key: known for key, known in running if known}
             self._until_sweep = max(_MIN_SWEEP_INTERVAL, sum(map(len, self._by_client.values())))
-        own = self._by_client.setdefault(client, [])
-        if len(own) >= max_requests:
-            own[:] = [each for each in own if each.is_running()]
-        if len(own) >= max_requests:
+        client_requests = self._by_client.setdefault(client, [])
+        if len(client_requests) >= max_requests:
+            client_requests[:] = [each for each in client_requests if each.is_running()]
+        if len(client_requests) >= max_requests:
             return False
-        own.append(exchange)
+        client_requests.append(exchange)
         return True
 
 

@@ -126,6 +126,6 @@ class BasicAuthentication:
         put_or_reset(verifier.correct, digest, None, MAX_CACHED_PASSWORDS)
         return None
 
-    def _unavailable(self, why: str) -> Reply:
-        reason = f"the gateway cannot check passwords for {self._location.resource}, because {why}"
+    def _unavailable(self, detail: str) -> Reply:
+        reason = f"the gateway cannot check passwords for {self._location.resource}, because {detail}"
         return Reply(503, b"Service Unavailable", detail="basic_auth_unavailable", reason=reason)

@@ -122,8 +122,8 @@ class Catalog:
     def related(self, host: str, namespace: str) -> tuple[Cluster, ...]:
         """The clusters that an explanation for a host needs: its own, and those of some services with similar names."""
         host = host.lower().rstrip(".")
-        own = (cluster.name for cluster in self.services((host,), namespace))
-        return self.clusters((*own, *self.get(packs.LIKE, host[: packs.PREFIX])))
+        cluster_names = (cluster.name for cluster in self.services((host,), namespace))
+        return self.clusters((*cluster_names, *self.get(packs.LIKE, host[: packs.PREFIX])))
 
     def caller(self, principal: str, host: str) -> Peer | None:
         """The same as ``Callers.find`` for all endpoints of the packs."""

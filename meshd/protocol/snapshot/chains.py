@@ -97,22 +97,22 @@ def select_chain(
         if not narrowed:
             if record is not None:
                 rest = listener.default_chain
-                why = f"no {'other ' if rest is not None else ''}filter chain is for {missing(connection)}"
+                reason = f"no {'other ' if rest is not None else ''}filter chain is for {missing(connection)}"
                 name = rest.name if rest is not None else ""
-                record(Step("chain", -1, matched=rest is not None, because=why, name=name))
+                record(Step("chain", -1, matched=rest is not None, because=reason, name=name))
             return listener.default_chain
         if record is not None:
             for chain in chains:
                 if chain not in narrowed:
-                    because = f"is for {describe_match(chain.match)}, not {missing(connection)}"
+                    detail = f"is for {describe_match(chain.match)}, not {missing(connection)}"
                     at = listener.chains.index(chain)
-                    record(Step("chain", at, matched=False, because=because, name=chain.name))
+                    record(Step("chain", at, matched=False, because=detail, name=chain.name))
         chains = narrowed
     if len(chains) > 1:
         if record is not None:
             names = ", ".join(chain.name for chain in chains)
-            because = f"{len(chains)} filter chains match equally well ({names}), so the proxy cannot choose one"
-            record(Step("chain", -1, matched=False, because=because))
+            detail = f"{len(chains)} filter chains match equally well ({names}), so the proxy cannot choose one"
+            record(Step("chain", -1, matched=False, because=detail))
         return None
     chosen = chains[0]
     if record is not None:

@@ -257,16 +257,16 @@ def _assemble(top: _Manifest, version: str, found: Mapping[str, Branch], memo: D
 
 def _tables(routes: Branch, hosts: Branch) -> tuple[RouteTable, ...]:
     """The route tables with their virtual hosts."""
-    own: dict[str, list[VirtualHost]] = {name: [] for name in routes.values}
+    hosts_by_table: dict[str, list[VirtualHost]] = {name: [] for name in routes.values}
     # The leaves are sorted by the names of the virtual hosts, which follow the name of the table.
     for leaf in hosts.ordered:
-        if leaf.table not in own:
+        if leaf.table not in hosts_by_table:
             raise ConfigError(f"virtual host {leaf.host.name!r:.80} belongs to no route table")
-        own[leaf.table].append(leaf.host)
+        hosts_by_table[leaf.table].append(leaf.host)
     found = []
     for name, table in sorted(routes.values.items()):
-        made = attrs.evolve(table, virtual_hosts=tuple(sorted(own[name], key=lambda host: host.name)))
-        found.append(made)
+        with_hosts = attrs.evolve(table, virtual_hosts=tuple(sorted(hosts_by_table[name], key=lambda host: host.name)))
+        found.append(with_hosts)
     return tuple(found)
 
 

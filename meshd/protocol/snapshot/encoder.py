@@ -411,9 +411,9 @@ class Joined(Encoded):
         return tuple(map(self.parts.__getitem__, names))
 
 
-def join(own: SnapshotHalf, shared: SnapshotHalf | None, memo: EncodeMemo, reader: int) -> Joined:
+def join(proxy_half: SnapshotHalf, shared: SnapshotHalf | None, memo: EncodeMemo, reader: int) -> Joined:
     """Write a snapshot from two halves. Raises as ``encode``."""
-    own_half = own.written(memo, reader)
+    own_half = proxy_half.written(memo, reader)
     shared_half = shared.written(memo, reader) if shared is not None else EncodedHalf({}, (), frozenset())
     maps = [*shared_half.parts, *own_half.parts]
     tops: dict[str, Node] = {}
@@ -423,33 +423,35 @@ def join(own: SnapshotHalf, shared: SnapshotHalf | None, memo: EncodeMemo, reade
             maps.append(new)
         if top is not None:
             tops[branch.name] = top
-    manifest = write_manifest({name: top.name for name, top in tops.items()}, own.snapshot.trust_domain)
+    manifest = write_manifest({name: top.name for name, top in tops.items()}, proxy_half.snapshot.trust_domain)
     left_out = tuple(sorted(own_half.left_out | shared_half.left_out))
     return Joined(digest(manifest), manifest, Parts(*maps), left_out, tops=tops)
 
 
-def _own_leaves(names: Collection[str], own: _Branch, kind: str) -> Names:
+def _own_leaves(names: Collection[str], proxy_branch: _Branch, kind: str) -> Names:
     """The leaves of the proxy's own half that the shared half does not have."""
-    found = tuple((name, leaf.digest) for name, leaf in own.leaves.items() if name not in names)
-    if len(found) < len(own.leaves) and kind not in OVERLAPPING:
+    found = tuple((name, leaf.digest) for name, leaf in proxy_branch.leaves.items() if name not in names)
+    if len(found) < len(proxy_branch.leaves) and kind not in OVERLAPPING:
         raise ConfigError(f"a snapshot cannot contain two {kind} with the same name")
     return found
 
 
-def merge_halves(own: Snapshot, shared: Snapshot) -> Snapshot:
+def merge_halves(proxy_half: Snapshot, shared: Snapshot) -> Snapshot:
     """Both halves as one snapshot."""
     name, cluster = attrgetter("name"), attrgetter("cluster")
     return attrs.evolve(
-        own,
-        listeners=_merge_values(shared.listeners, own.listeners, name),
-        route_tables=_merge_values(shared.route_tables, own.route_tables, name),
-        clusters=_merge_values(shared.clusters, own.clusters, name),
-        endpoints=_merge_values(shared.endpoints, own.endpoints, cluster),
-        secrets=_merge_values(shared.secrets, own.secrets, name),
+        proxy_half,
+        listeners=_merge_values(shared.listeners, proxy_half.listeners, name),
+        route_tables=_merge_values(shared.route_tables, proxy_half.route_tables, name),
+        clusters=_merge_values(shared.clusters, proxy_half.clusters, name),
+        endpoints=_merge_values(shared.endpoints, proxy_half.endpoints, cluster),
+        secrets=_merge_values(shared.secrets, proxy_half.secrets, name),
     )
 
 
-def _merge_values(shared: tuple[T, ...], own: tuple[T, ...], name_of: partial[str] | attrgetter[str]) -> tuple[T, ...]:
+def _merge_values(
+    shared: tuple[T, ...], of_proxy: tuple[T, ...], name_of: partial[str] | attrgetter[str]
+) -> tuple[T, ...]:
     """The values of both halves, sorted by name."""
     names = {name_of(each) for each in shared}
-    return tuple(sorted((*shared, *(each for each in own if name_of(each) not in names)), key=name_of))
+    return tuple(sorted((*shared, *(each for each in of_proxy if name_of(each) not in names)), key=name_of))

@@ -28,9 +28,9 @@ def _check_count(_: Any, attribute: attrs.Attribute[Any], value: float) -> None:
 
 
 def _check_length(_: Any, attribute: attrs.Attribute[Any], value: str) -> None:
-    most = MAX_KEY_LENGTH if attribute.name == "key" else MAX_HOLDER_LENGTH
-    if len(value) > most:
-        raise ConfigError(f"has {len(value)} characters; the limit is {most}", path=attribute.name)
+    max_length = MAX_KEY_LENGTH if attribute.name == "key" else MAX_HOLDER_LENGTH
+    if len(value) > max_length:
+        raise ConfigError(f"has {len(value)} characters; the limit is {max_length}", path=attribute.name)
 
 
 @attrs.frozen

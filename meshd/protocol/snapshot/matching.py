@@ -168,11 +168,11 @@ def select_virtual_host(table: RouteTable, authority: bytes, record: Recorder | 
         if best is None:
             record(Step("virtual_host", -1, matched=False, because=f"{table.name} has no virtual host for {shown!r}"))
         else:
-            because = (
+            reason = (
                 f"host {shown!r} is {best_domain!r}" if best_rank[0] == 4 else f"host {shown!r} matches {best_domain!r}"
             )
             at = table.virtual_hosts.index(best)
-            record(Step("virtual_host", at, matched=True, because=because, name=best.name))
+            record(Step("virtual_host", at, matched=True, because=reason, name=best.name))
     return best
 
 
@@ -217,8 +217,8 @@ def select_route_in(
         except MatchLimitError as error:
             return NoRoute(str(error), has_hint=True)
         if record is not None:
-            why = failed or describe_route_match(route.match)
-            record(Step("route", index, not failed, why, route.origin.resource, route.name))
+            reason = failed or describe_route_match(route.match)
+            record(Step("route", index, not failed, reason, route.origin.resource, route.name))
         if not failed:
             return virtual_host, route
     return NoRoute(no_route_reason(len(virtual_host.routes), virtual_host.name))
@@ -339,10 +339,10 @@ def select_table(tables: Mapping[str, RouteTable], manager: HttpManager, authori
 
 def _other_ports(tables: Mapping[str, RouteTable], authority: bytes, port: bytes) -> str:
     """The reason why a port has no route table, with the ports of the host, or else all ports."""
-    own = [table.name for table in tables_with_host(tables.values(), authority)]
-    listed = own or sorted((name for name in tables if name.isdigit()), key=int)
+    with_host = [table.name for table in tables_with_host(tables.values(), authority)]
+    listed = with_host or sorted((name for name in tables if name.isdigit()), key=int)
     more = ", ..." if len(listed) > MAX_PORTS_SHOWN else ""
-    where = f"{text(host_of(authority))} has the ports" if own else "the known ports are"
+    where = f"{text(host_of(authority))} has the ports" if with_host else "the known ports are"
     known = f"; {where} {', '.join(listed[:MAX_PORTS_SHOWN])}{more}" if listed else ""
     return f"the mesh has no HTTP service on port {text(port)}{known}"
 

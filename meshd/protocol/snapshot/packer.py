@@ -159,21 +159,21 @@ def _differences(before: Sequence[T], after: Sequence[T], name: Callable[[T], Ha
         before, after = [old for old, _ in pairs], [new for _, new in pairs]
     else:
         before, after = difference(before, after)
-    gone, came = {name(each): each for each in before}, []
+    gone, added = {name(each): each for each in before}, []
     for each in after:
         old = gone.get(name(each))
         if old is each or old == each:
             del gone[name(each)]
         else:
-            came.append(each)
-    return list(gone.values()), came
+            added.append(each)
+    return list(gone.values()), added
 
 
 def _pairs(before: Sequence[T], after: Sequence[T]) -> Iterator[tuple[T | None, T | None]]:
     """The old and the new version of each changed value with a name."""
-    gone, came = _differences(before, after, _NAME)
+    gone, added = _differences(before, after, _NAME)
     old = {_NAME(each): each for each in gone}
-    for each in came:
+    for each in added:
         yield old.pop(_NAME(each), None), each
     yield from ((each, None) for each in old.values())
 
@@ -215,9 +215,9 @@ class _Change:
         summary = self._change_clusters(whole.clusters)
         workloads = self._change_endpoints(whole.endpoints)
         for was, table in _pairs(old.route_tables, whole.route_tables):
-            gone, came = _differences(was.virtual_hosts if was else (), table.virtual_hosts if table else (), _NAME)
-            self._replace(self._table(was, gone), self._table(table, came))
-            self._filtered += sum(map(_has_filters, came)) - sum(map(_has_filters, gone))
+            gone, added = _differences(was.virtual_hosts if was else (), table.virtual_hosts if table else (), _NAME)
+            self._replace(self._table(was, gone), self._table(table, added))
+            self._filtered += sum(map(_has_filters, added)) - sum(map(_has_filters, gone))
         listeners = self._change_listeners(whole.listeners)
         mark = self._entries(packs.FILTERS, value=True, names=("",))
         self._replace(mark if before.filtered else (), mark if self._filtered else ())
@@ -265,13 +265,13 @@ class _Change:
     # Clusters and endpoints.
 
     def _change_clusters(self, clusters: tuple[Cluster, ...]) -> _Summary:
-        gone, came = _differences(self._before.whole.clusters, clusters, _NAME)
-        self._replace(self._clusters(gone), self._clusters(came))
-        before, old, new = self._before.summary, _signatures(gone), _signatures(came)
+        gone, added = _differences(self._before.whole.clusters, clusters, _NAME)
+        self._replace(self._clusters(gone), self._clusters(added))
+        before, old, new = self._before.summary, _signatures(gone), _signatures(added)
         if old == new:
             return before
         names = set(map(_NAME, gone))
-        after = before.extended([each for each in came if each.name not in names]) if old <= new else None
+        after = before.extended([each for each in added if each.name not in names]) if old <= new else None
         after = after or _Summary().extended(clusters)
         assert after is not None
         hosts, prefixes = changed_keys(before.addresses, after.addresses), changed_keys(before.like, after.like)
@@ -296,9 +296,9 @@ class _Change:
                 yield from self._entries(packs.LIKE, each.name, (prefix,))
 
     def _change_endpoints(self, groups: tuple[EndpointGroup, ...]) -> Workloads:
-        gone, came = _differences(self._before.whole.endpoints, groups, attrgetter("cluster"))
-        self._replace(self._groups(gone), self._groups(came))
-        counts = Counter(endpoint.peer for group in came for endpoint in group.endpoints)
+        gone, added = _differences(self._before.whole.endpoints, groups, attrgetter("cluster"))
+        self._replace(self._groups(gone), self._groups(added))
+        counts = Counter(endpoint.peer for group in added for endpoint in group.endpoints)
         counts.subtract(endpoint.peer for group in gone for endpoint in group.endpoints)
         before, changed = self._before.workloads, dict[str, Counter[Peer]]()
         for peer, count in counts.items():
@@ -345,8 +345,8 @@ class _Change:
         rest = self._before.rest.listeners
         for old, new in _pairs(self._before.whole.listeners, listeners):
             was, now = (each if each is not None and _is_packed(each) else None for each in (old, new))
-            gone, came = _differences(was.chains if was else (), now.chains if now else (), attrgetter("match"))
-            self._replace(self._listener(was, gone), self._listener(now, came))
+            gone, added = _differences(was.chains if was else (), now.chains if now else (), attrgetter("match"))
+            self._replace(self._listener(was, gone), self._listener(now, added))
             self._filtered += _has_filters(now) - _has_filters(was)
             if old is not None and was is None:
                 rest = tuple(each for each in rest if each.name != old.name)

@@ -135,7 +135,7 @@ def _compile(pattern: str, *, captures: bool) -> Any:
         return re2.compile(pattern.encode(), _options(captures=captures))
     except re2.error as error:
         detail = error.args[0] if error.args else ""
-        why = detail.decode(errors="replace") if isinstance(detail, bytes) else str(detail)
+        reason = detail.decode(errors="replace") if isinstance(detail, bytes) else str(detail)
         raise ConfigError(
-            f"{pattern!r} is not a valid RE2 regular expression ({why}); RE2 has no look-around and no back-references"
+            f"{pattern!r} is not a valid RE2 regular expression ({reason}); RE2 has no look-around and no back-references"
         ) from error

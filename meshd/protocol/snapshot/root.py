@@ -260,8 +260,8 @@ class Snapshot:
     def drain_timeout(self, default: float, *, stopping: bool) -> float:
         """Seconds for running exchanges, when the proxy stops or when a listener or the process is replaced."""
         process = self.process or ProcessSettings()
-        own = process.termination_drain if stopping else process.drain
-        return default if own is None else own
+        configured = process.termination_drain if stopping else process.drain
+        return default if configured is None else configured
 
     envoy: EnvoyPatches | None = None
     """Only a proxy that runs Envoy gets them, instead of their translations and closures."""

@@ -35,10 +35,10 @@ def zone_shares(zones: Zones, hosts: Mapping[str, int]) -> Mapping[str, int] | N
         return None
     calling = {place: TOTAL_SHARES * callers.get(place, 0) // every for place in hosts}
     serving = {place: TOTAL_SHARES * count // healthy for place, count in hosts.items()}
-    own, needed = serving.get(zones.here, 0), calling.get(zones.here, 0)
-    if own and own >= needed:
+    local_capacity, needed = serving.get(zones.here, 0), calling.get(zones.here, 0)
+    if local_capacity and local_capacity >= needed:
         return {zones.here: 1}
-    stay = TOTAL_SHARES * own // needed if needed else 0
+    stay = TOTAL_SHARES * local_capacity // needed if needed else 0
     room = {place: max(0, serving[place] - calling[place]) for place in hosts if place != zones.here}
     if not any(room.values()):
         # After rounding, no locality may have free capacity.

@@ -469,8 +469,8 @@ class ControlPlaneConnectionStatus:
         if failures < len(self._failover):
             # First try the other control planes.
             return FAILOVER_DELAY
-        least = error.retry_after if isinstance(error, ControlError) else 0.0
-        return self._config.backoff.after(failures, self._deps.rng.random(), at_least=least)
+        min_delay = error.retry_after if isinstance(error, ControlError) else 0.0
+        return self._config.backoff.after(failures, self._deps.rng.random(), at_least=min_delay)
 
 
 async def request_all(channels: Sequence[Channel], request: ControlPlaneRequest) -> None:

@@ -417,8 +417,8 @@ class Enrolment:
             except (Unreachable, ControlError, IdentityError) as error:
                 failures += 1
                 remaining = self._log_failure(error, failures)
-                least = error.retry_after if isinstance(error, ControlError) else 0.0
-                await clock_jumps.sleep(max(rotation.retry_after(failures, remaining, rng.random()), least))
+                min_delay = error.retry_after if isinstance(error, ControlError) else 0.0
+                await clock_jumps.sleep(max(rotation.retry_after(failures, remaining, rng.random()), min_delay))
 
     async def _renew(self, channel: Channel) -> None:
         # After its expiry, the certificate proves nothing. A reusable token may still be valid.
@@ -522,11 +522,9 @@ def no_response_message(address: Address, error: Exception) -> str:
         case ProtocolError():
             return f"{error}; give the address of a control plane, whose port is 15012 unless `meshd control --listen` changes it"
         case trio.TooSlowError() | TlsAlert():
-            why = str(error)
+            reason = str(error)
         case ConnectionLost() | DeadlineExceeded() as cause:
-            why = f"no control plane responds at {address}: {cause}"
+            reason = f"no control plane responds at {address}: {cause}"
         case _:
-            why = f"no control plane responds at {address}: {error}"
-    return (
-        f"{why}; check the address, whether the control plane runs there, and whether a firewall blocks the connection"
-    )
+            reason = f"no control plane responds at {address}: {error}"
+    return f"{reason}; check the address, whether the control plane runs there, and whether a firewall blocks the connection"

@@ -42,7 +42,7 @@ class ControlPool:
         """Close the connection, if there is one."""
         self._channel.close()
 
-    async def request_leases(self, allowance: Allowance, asks: Sequence[LeaseReport]) -> Sequence[Lease]:
+    async def request_leases(self, allowance: Allowance, reports: Sequence[LeaseReport]) -> Sequence[Lease]:
         """Request leases from the control plane.
 
         Raises:
@@ -50,7 +50,7 @@ class ControlPool:
 
         Cancellation: other tasks in the same request repeat their requests.
         """
-        pending = _PendingRequest(AllowanceRequest(allowance.name, tuple(asks)))
+        pending = _PendingRequest(AllowanceRequest(allowance.name, tuple(reports)))
         self._waiting.append(pending)
         try:
             async with self._lock:
@@ -61,7 +61,7 @@ class ControlPool:
             if pending in self._waiting:
                 self._waiting.remove(pending)
         assert pending.reply is not None
-        if pending.reply.refused or len(pending.reply.leases) != len(asks):
+        if pending.reply.refused or len(pending.reply.leases) != len(reports):
             raise Unreachable(pending.reply.refused or MISMATCH)
         return pending.reply.leases
 

@@ -243,11 +243,11 @@ class NodeAgent:
     async def _join(self, channel: Channel) -> None:
         if not self._may_join:
             ignored = f" (a stored certificate was ignored: {self._ignored_reason})" if self._ignored_reason else ""
-            lacks = f"has no certificate{ignored} and no proof of its name"
+            missing = f"has no certificate{ignored} and no proof of its name"
             hint = "Create a token with `meshd token create --node NAME`, and use it with --token or --token-file"
             if problem := await self._enrolment.find_contact_problem():
-                raise StartError(f"{problem}. This machine also {lacks}. {hint}")
-            raise StartError(f"cannot join the mesh at {self._failover.current}: this machine {lacks}. {hint}")
+                raise StartError(f"{problem}. This machine also {missing}. {hint}")
+            raise StartError(f"cannot join the mesh at {self._failover.current}: this machine {missing}. {hint}")
         await self._enrolment.join_when_reachable(channel)
 
     def _renewed(self, identity: Identity) -> None:
@@ -290,8 +290,8 @@ class NodeAgent:
             limits = self._config.limits
             # Pause if a control plane responds immediately without changes, or with different data each time.
             quick = quick + 1 if trio.current_time() - before < limits.poll_interval else 0
-            hurry = changed and quick < MAX_IMMEDIATE_POLLS
-            await trio.sleep(limits.news_interval if hurry or not quick else limits.poll_interval)
+            poll_at_once = changed and quick < MAX_IMMEDIATE_POLLS
+            await trio.sleep(limits.news_interval if poll_at_once or not quick else limits.poll_interval)
 
     def _drop_identities(self) -> None:
         """This machine is banned, so its programs lose their identities."""
@@ -322,8 +322,10 @@ class NodeAgent:
             raise Unreachable(f"the response of {self._failover.current} has no version")
         if changed:
             answer, ignored = read_entries(reply.body)
-            for why in ignored[:8]:
-                log.warning("an entry is ignored: this agent may be older than the control plane", extra={"why": why})
+            for reason in ignored[:8]:
+                log.warning(
+                    "an entry is ignored: this agent may be older than the control plane", extra={"why": reason}
+                )
             self._version = version
             self._keys.set_entries(answer.entries, answer.jwks, answer.other_jwks)
             log.info(

@@ -105,8 +105,8 @@ class NodeKeys:
                 self._replace(attrs.evolve(self.snapshot))
             return
         domain = SpiffeId.parse(identity.spiffe_id).trust_domain
-        own = attrs.evolve(TrustBundle.of(domain, identity.bundle_pem), revocations=identity.crl_pem)
-        bundles = {domain: own}
+        local_bundle = attrs.evolve(TrustBundle.of(domain, identity.bundle_pem), revocations=identity.crl_pem)
+        bundles = {domain: local_bundle}
         if identity.foreign_pem:
             # Only few meshes trust other domains.
             from meshd.certs.spiffe.federation import read_federated_roots
@@ -114,18 +114,18 @@ class NodeKeys:
             bundles |= {
                 name: TrustBundle.of(name, roots) for name, roots in read_federated_roots(identity.foreign_pem).items()
             }
-        identities = {name: self._trusted(each) for name, each in self._valid_identities(own).items()}
-        lost_root = before is not None and not set(split_pem(before.bundle_pem)) <= set(own.roots)
+        identities = {name: self._trusted(each) for name, each in self._valid_identities(local_bundle).items()}
+        lost_root = before is not None and not set(split_pem(before.bundle_pem)) <= set(local_bundle.roots)
         for name in self.snapshot.identities.keys() - (() if lost_root else identities.keys()):
             # The certificate is replaced soon: after a change of the mesh, the end of a ban, or the removal of a root.
             self._plans[name] = _RenewalPlan()
         self._replace(attrs.evolve(self.snapshot, trust_domain=domain, bundles=bundles, identities=identities))
 
-    def _valid_identities(self, own: TrustBundle) -> Mapping[str, Identity]:
+    def _valid_identities(self, local_bundle: TrustBundle) -> Mapping[str, Identity]:
         """Return the present identities that belong to this mesh and are not banned."""
         assert self._node_identity is not None
         before = self.snapshot.bundles.get(self.snapshot.trust_domain)
-        if before is not None and set(before.roots).isdisjoint(own.roots):
+        if before is not None and set(before.roots).isdisjoint(local_bundle.roots):
             return {}
         if not self._node_identity.banned:
             return self.snapshot.identities
@@ -165,9 +165,11 @@ class NodeKeys:
         self.set_entries(entries, jwks)
         rotation, now = self._config.rotation, self._deps.wall_clock()
         # The stored data may belong to another mesh, which this machine has left.
-        own = set(self.snapshot.bundles[self.snapshot.trust_domain].roots)
+        local_roots = set(self.snapshot.bundles[self.snapshot.trust_domain].roots)
         ours = {
-            roots for roots in {each.bundle_pem for each in identities.values()} if not own.isdisjoint(split_pem(roots))
+            roots
+            for roots in {each.bundle_pem for each in identities.values()}
+            if not local_roots.isdisjoint(split_pem(roots))
         }
         alive = {
             entry.name: self._trusted(found)
@@ -311,9 +313,9 @@ class NodeKeys:
 
     def _trusted(self, identity: Identity) -> Identity:
         """Return the identity with the roots and lists of the machine's own one."""
-        own = self._node_identity
-        assert own is not None, "the machine has its own certificate before it gets keys for workloads"
-        return with_trust_of(identity, own)
+        node_identity = self._node_identity
+        assert node_identity is not None, "the machine has its own certificate before it gets keys for workloads"
+        return with_trust_of(identity, node_identity)
 
     def _replace(self, held: KeyringSnapshot) -> None:
         self.snapshot = held

@@ -71,8 +71,8 @@ class PackStore:
             for pack, digest in zip(split_packs(body), wanted, strict=False):
                 if self._spool.add(pack) != digest:
                     raise ConfigError(f"the content of the pack {digest[:12]} does not match its digest")
-            if lacking := self._spool.missing(wanted):
-                raise ConfigError(f"the response lacks the pack {lacking[0][:12]}")
+            if remaining := self._spool.missing(wanted):
+                raise ConfigError(f"the response lacks the pack {remaining[0][:12]}")
 
     def adopt(self, snapshot: Snapshot) -> None:
         """This snapshot is applied now. It may have no packs."""

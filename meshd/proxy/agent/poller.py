@@ -190,7 +190,7 @@ class Poller:
         complete = "" if self._lacks_secrets else self.applied or saved
         known = [version for version in (complete, self.refused) if version]
         waits = waits and not saved
-        began = trio.current_time()
+        started = trio.current_time()
         reply = await channel.request(self._poll_request(known, waits=waits))
         try:
             body, packs = split_off_packs(reply.body, reply.headers.get(PACKS_HEADER))
@@ -214,7 +214,7 @@ class Poller:
             self.from_disk = False
             self.refused = self.refused_reason = ""
         bundle = (reply.headers.get(BUNDLE_HEADER) or b"").decode("ascii", "replace")
-        quick = waits and not changed and trio.current_time() - began < limits.poll_interval
+        quick = waits and not changed and trio.current_time() - started < limits.poll_interval
         recall_query = reply.headers.get(RECALL_HEADER) or b""
         return PollResult(bundle, changed, quick, recall_query, tuple(reply.headers.get_all(TAP_HEADER)))
 

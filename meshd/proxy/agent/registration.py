@@ -59,8 +59,8 @@ class ProxyRegistrar:
         self._deps = control.deps
         self._alone = len(control.failover) == 1
         """Whether this is the only control plane. Reports about calls then use the same connection."""
-        own = ControlPlaneConnectionStatus(config, control.deps, ControlPlaneFailover((address,)))
-        self.contact = control.contact if self._alone else own
+        connection_status = ControlPlaneConnectionStatus(config, control.deps, ControlPlaneFailover((address,)))
+        self.contact = control.contact if self._alone else connection_status
         """If one of several control planes is unavailable, this is not a problem of the agent."""
         self._registration = registration
         self._headers = headers
@@ -99,14 +99,14 @@ class ProxyRegistrar:
         """Register, and renew the registration, until cancelled."""
         failures = 0
         while True:
-            self._now, began = trio.Event(), trio.current_time()
+            self._now, started = trio.Event(), trio.current_time()
             try:
                 ttl = await self.register(channel)
             except EXPECTED_ERRORS as error:
                 failures += 1
                 self.contact.failed("registration", error, failures)
                 if self.failing_since is None:
-                    self.failing_since = began
+                    self.failing_since = started
                     self._on_link_change()
                 if not self._registration().group or (isinstance(error, ControlError) and error.final):
                     # An older release may have replaced the control plane.

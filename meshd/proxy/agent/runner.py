@@ -225,9 +225,9 @@ class Agent:
         log.info("this machine has a new address", extra={"address": address, "before": before})
         self._registration = attrs.evolve(self._registration, address=address)
 
-    def set_health(self, healthy: bool, trouble: str = "") -> None:  # noqa: FBT001
+    def set_health(self, healthy: bool, problem: str = "") -> None:  # noqa: FBT001
         """Report whether the application may receive requests, and its problem, if there is one."""
-        line = mask_unprintable(trouble[:MAX_REASON])
+        line = mask_unprintable(problem[:MAX_REASON])
         self._set_registration(attrs.evolve(self._registration, healthy=healthy, trouble=line))
 
     def set_container(self, address: str, ports: tuple[ContainerPort, ...], sites: tuple[str, ...]) -> None:
@@ -319,7 +319,7 @@ class Agent:
         # Most proxies never send a report.
         from meshd.protocol.messages import reports
 
-        rows = (reports.FailedLink(reports.one_line(at), reports.one_line(why), age) for at, why, age in failed)
+        rows = (reports.FailedLink(reports.one_line(at), reports.one_line(reason), age) for at, reason, age in failed)
         return ((reports.UNREACHABLE_HEADER, write(reports.FailedLinks(tuple(rows)[: reports.MAX_FAILED_LINKS]))),)
 
     def _accepts_stored(self, identity: Identity) -> bool:
@@ -330,11 +330,11 @@ class Agent:
         if config.trust_bundle and self._keystore is not None and self._keystore.joined_with(config.trust_bundle):
             # The roots may have been replaced since then. The stored identity contains the newer ones.
             config = attrs.evolve(config, trust_bundle="")
-        why = identity_problem(identity, config, self._deps.wall_clock())
-        if why:
-            self._ignored_reason = f" (a stored certificate was ignored: {why})"
-            log.warning("the stored identity does not match the configuration and is ignored", extra={"why": why})
-        return not why
+        reason = identity_problem(identity, config, self._deps.wall_clock())
+        if reason:
+            self._ignored_reason = f" (a stored certificate was ignored: {reason})"
+            log.warning("the stored identity does not match the configuration and is ignored", extra={"why": reason})
+        return not reason
 
     async def _use_node_agent(self) -> Callable[[], Awaitable[NoReturn]] | None:
         """Get an identity from the node agent of this machine.
@@ -358,11 +358,11 @@ class Agent:
 
     async def _join(self, channel: Channel) -> None:
         if not self._enrolment.token:
-            lacks = f"has no certificate{self._ignored_reason} and no join token"
+            missing = f"has no certificate{self._ignored_reason} and no join token"
             hint = "Create a token with `meshd token create`, then run the printed `meshd join` command or use --token"
             if problem := await self._enrolment.find_contact_problem():
-                raise StartError(f"{problem}. This proxy also {lacks}. {hint}")
-            raise StartError(f"cannot join the mesh at {self._failover}: this proxy {lacks}. {hint}")
+                raise StartError(f"{problem}. This proxy also {missing}. {hint}")
+            raise StartError(f"cannot join the mesh at {self._failover}: this proxy {missing}. {hint}")
         await self._enrolment.join_when_reachable(channel)
 
     async def _poll(self, channel: Channel) -> None:
@@ -447,8 +447,8 @@ class Agent:
         return self._config.rotation.freshness(identity.not_before, identity.not_after, self._deps.wall_clock())
 
     def _not_ready_reason(self, freshness: str) -> str:
-        why = self._contact.problem or self._poller.refused_reason
-        problem = f" ({why})" if why else ""
+        reason = self._contact.problem or self._poller.refused_reason
+        problem = f" ({reason})" if reason else ""
         if not freshness:
             return f"the proxy has not received a certificate from {self._failover.current} yet{problem}"
         if freshness in (Freshness.EXPIRED, Freshness.NOT_YET):

@@ -207,7 +207,7 @@ class WorkloadApiClient:
         self._logged, self._failures = None, 0
         return True
 
-    def _log_failure(self, why: str) -> float:
+    def _log_failure(self, reason: str) -> float:
         """Log that renewals are missing, with a level for the urgency. Return the remaining seconds."""
         identity = self._holder.current
         assert identity is not None
@@ -222,6 +222,6 @@ class WorkloadApiClient:
                 "the certificate has expired, and the node agent of this machine provides no new one"
                 if freshness is Freshness.EXPIRED
                 else "the node agent of this machine provides no renewals; the present certificate is valid until it expires",
-                extra={"error": why, "not_after": utc_text(identity.not_after)},
+                extra={"error": reason, "not_after": utc_text(identity.not_after)},
             )
         return identity.not_after - now

@@ -82,13 +82,13 @@ class DnsServer:
 
     async def _serve_udp(self, sock: trio.socket.SocketType) -> None:
         # A failure in this nursery concerns a single query.
-        async with trio.open_nursery() as question_nursery:
+        async with trio.open_nursery() as query_nursery:
             with trio.CancelScope() as scope:
                 self._receiving.append(scope)
                 while not self._is_stopped:
-                    await self._serve_question(sock, question_nursery)
+                    await self._serve_question(sock, query_nursery)
 
-    async def _serve_question(self, sock: trio.socket.SocketType, question_nursery: trio.Nursery) -> None:
+    async def _serve_question(self, sock: trio.socket.SocketType, query_nursery: trio.Nursery) -> None:
         try:
             message, client = await sock.recvfrom(MAX_MESSAGE_SIZE)
         except ConnectionError:
@@ -98,7 +98,7 @@ class DnsServer:
         if reply is None or reply.tentative:
             if self._forwarding < self._limits.dns_questions:
                 self._forwarding += 1
-                question_nursery.start_soon(self._forward_udp, sock, message, client, reply)
+                query_nursery.start_soon(self._forward_udp, sock, message, client, reply)
                 return
             reply = Reply("limit", make_error_response(message, Code.SERVER_FAILURE))
         await self._send(sock, reply, client)

@@ -211,8 +211,8 @@ class Rule:
     position: int = 0
 
     def __str__(self) -> str:
-        how = f"-I {self.chain} {self.position}" if self.position else f"-A {self.chain}"
-        return f"{how} {self.match}"
+        operation = f"-I {self.chain} {self.position}" if self.position else f"-A {self.chain}"
+        return f"{operation} {self.match}"
 
     @property
     def target(self) -> str:
@@ -549,9 +549,9 @@ def find_added_rules(before: SavedRules, note: AddedRules, after: SavedRules) ->
     added: dict[str, tuple[str, ...]] = {}
     for table, rules in after.rules.items():
         others = Counter(_foreign_rules(before, note, table))
-        own = [rule for rule in rules if rule.split()[1] in BUILT_IN and not _is_other(rule, others)]
-        if own:
-            added[table] = tuple(own)
+        meshd_rules = [rule for rule in rules if rule.split()[1] in BUILT_IN and not _is_other(rule, others)]
+        if meshd_rules:
+            added[table] = tuple(meshd_rules)
     return added
 
 
@@ -581,8 +581,8 @@ def _removal_lines(saved: SavedRules, note: AddedRules) -> dict[str, list[str]]:
             chain = rule.split()[1]
             if not chain.startswith(PREFIX) and (_jumps_to_meshd(rule) or _is_other(rule, noted)):
                 found.append(f"-D{rule[2:]}")
-        own = [chain for chain in chains if chain.startswith(PREFIX)]
+        meshd_chains = [chain for chain in chains if chain.startswith(PREFIX)]
         # The chains refer to each other, so all must be empty before the first one can be deleted.
-        found += [f"-F {chain}" for chain in own]
-        found += [f"-X {chain}" for chain in own]
+        found += [f"-F {chain}" for chain in meshd_chains]
+        found += [f"-X {chain}" for chain in meshd_chains]
     return lines

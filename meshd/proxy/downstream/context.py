@@ -135,7 +135,12 @@ class DownstreamContext:
     admission: ConnectionLimits
 
     def refuse(
-        self, connection: Connection, listener: str, reason: str, why: str | Denial, info: ConnectionInfo | None = None
+        self,
+        connection: Connection,
+        listener: str,
+        reason: str,
+        detail: str | Denial,
+        info: ConnectionInfo | None = None,
     ) -> None:
         """Reset a connection before its first request.
 
@@ -143,15 +148,20 @@ class DownstreamContext:
             connection: The connection.
             listener: The name of the listener that accepted it.
             reason: A short category for the metric.
-            why: The explanation for the log, or the refusal of a filter.
+            detail: The explanation for the log, or the refusal of a filter.
             info: The description of the connection, if a filter chain was found.
         """
         self.counters.refused.labels(listener, reason).inc()
-        self.log_refusal(connection, listener, reason, why, info)
-        connection.abort(Denied(str(why)))
+        self.log_refusal(connection, listener, reason, detail, info)
+        connection.abort(Denied(str(detail)))
 
     def log_refusal(
-        self, connection: Connection, listener: str, reason: str, why: str | Denial, info: ConnectionInfo | None = None
+        self,
+        connection: Connection,
+        listener: str,
+        reason: str,
+        detail: str | Denial,
+        info: ConnectionInfo | None = None,
     ) -> None:
         """Log and record a refusal, without counting it. The arguments are those of ``refuse``."""
         logged = self.deps.log_limit.log(
@@ -159,14 +169,14 @@ class DownstreamContext:
             logging.INFO,
             "connection refused",
             kind={"listener": listener, "reason": reason},
-            extra={"peer": str(connection.peer), "detail": str(why)},
+            extra={"peer": str(connection.peer), "detail": str(detail)},
         )
         if logged or reason in _RECORDED_REASONS:
             # Loaded here because most proxies refuse no connection.
             from meshd.proxy.downstream.refusals import record_connection, unmatched_connection_info
 
             config = self.active_config.current
-            record_connection(info or unmatched_connection_info(connection, listener, config), config, reason, why)
+            record_connection(info or unmatched_connection_info(connection, listener, config), config, reason, detail)
 
     def bug(self, error: BaseException, message: str = "a bug in meshd", **fields: object) -> None:
         """Count and log an unexpected exception.

@@ -126,7 +126,7 @@ def match_listener(
     )
 
 
-def is_connection_loop(connection: Connection, matched: ListenerConnection, own: OwnConnections) -> bool:
+def is_connection_loop(connection: Connection, matched: ListenerConnection, own_connections: OwnConnections) -> bool:
     """Whether this proxy itself made a captured connection, which would cause an endless loop.
 
     A service may call itself. Istio's rules redirect such a call to the outbound side, and then to the inbound side
@@ -135,7 +135,7 @@ def is_connection_loop(connection: Connection, matched: ListenerConnection, own:
     to_itself = connection.peer.host == connection.local.host not in {SOURCE_IPV4, SOURCE_IPV6}
     if to_itself and matched.listener.listener.name == VIRTUAL_INBOUND:
         return False
-    return own.is_loop(connection.peer, connection.local)
+    return own_connections.is_loop(connection.peer, connection.local)
 
 
 def _destination(connection: Connection) -> Address:
@@ -201,14 +201,14 @@ async def read_proxy_protocol(context: DownstreamContext, accepted: NewConnectio
     listener = context.active_config.current.listeners.get(accepted.listener)
     optional = listener is not None and listener.listener.proxy_protocol_optional
     timeout = (listener is not None and listener.listener.detection_timeout) or limits.sniff_timeout
-    header, why = None, f"no PROXY protocol header within {timeout:g} s"
+    header, reason = None, f"no PROXY protocol header within {timeout:g} s"
     with trio.move_on_after(timeout):
         try:
             header = await read_header(connection, limits.max_proxy_header, optional=optional)
         except (ConnectionLost, ProtocolError) as error:
-            why = str(error)
+            reason = str(error)
     if header is None:
-        context.refuse(connection, accepted.listener, "proxy_protocol", why)
+        context.refuse(connection, accepted.listener, "proxy_protocol", reason)
         return None
     if header.source is not None and header.destination is not None:
         connection.peer, connection.local = header.source, header.destination
@@ -615,18 +615,20 @@ class ActiveFilterChains:
         used = (each for each in self._chains.values() if each.opaque or each.drain.connections)
         return [(each.listener, each.chain) for each in used if each.captured]
 
-    def adopt(self, listeners: Mapping[str, CompiledListener], own: str, timers: Timers, deadline: float) -> None:
+    def adopt(
+        self, listeners: Mapping[str, CompiledListener], listener_name: str, timers: Timers, deadline: float
+    ) -> None:
         """Apply a new configuration: end the connections of chains that it no longer has.
 
         Args:
             listeners: All listeners of the configuration.
-            own: The name of the acceptor's listener.
+            listener_name: The name of the acceptor's listener.
             timers: Runs functions later.
             deadline: The end of the drain on trio's clock.
         """
         self._by_identity.clear()
         for key, known in list(self._chains.items()):
-            if not known.stays(listeners.get(known.listener if known.captured else own)):
+            if not known.stays(listeners.get(known.listener if known.captured else listener_name)):
                 del self._chains[key]
                 self._drain.forget(known.drain)
                 known.leave(timers, deadline)
@@ -739,14 +741,16 @@ def _combine_limits(http: HttpManager, limits: HttpLimits) -> HttpLimits:
         stream_idle_timeout=http.stream_idle_timeout or limits.stream_idle_timeout,
     )
     given = {} if http.limits is None else attrs.asdict(http.limits)
-    own = {name: value for name, value in given.items() if value is not None}
-    own.pop("connection_age", None)
-    if "max_head" in own:
+    overrides = {name: value for name, value in given.items() if value is not None}
+    overrides.pop("connection_age", None)
+    if "max_head" in overrides:
         # Envoy limits only the whole head.
-        own["max_uri"] = own["max_head"]
+        overrides["max_uri"] = overrides["max_head"]
     for name in ("idle_timeout", "header_timeout"):
-        if own.get(name) == 0:
-            own[name] = math.inf
+        if overrides.get(name) == 0:
+            overrides[name] = math.inf
     if http.request_timeout:
-        own["header_timeout"] = min(own.get("header_timeout", combined.header_timeout), http.request_timeout)
-    return attrs.evolve(combined, **own)
+        overrides["header_timeout"] = min(
+            overrides.get("header_timeout", combined.header_timeout), http.request_timeout
+        )
+    return attrs.evolve(combined, **overrides)

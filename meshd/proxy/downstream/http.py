@@ -543,9 +543,9 @@ async def open_tunnel(exchange: ProxyExchange) -> Response:
     destination = Address(await _resolve(exchange, wanted.host), wanted.port)
     if exchange.config.is_own(destination) or destination.port in (connection.destination_port, connection.local.port):
         raise no_healthy_upstream_error(f"{destination} is this proxy's own port: use the address of the service")
-    if why := exchange.config.virtual_address_reason(destination, final=False):
+    if reason := exchange.config.virtual_address_reason(destination, final=False):
         # Before the response 200, the client can still receive the reason.
-        raise no_healthy_upstream_error(why)
+        raise no_healthy_upstream_error(reason)
     inner = exchange.enter(destination)
     if inner is None:
         cause = "this proxy has as many connections as it may (--limit connections): raise this limit"

@@ -82,9 +82,9 @@ def _wrong_name_reason(listener: Listener, chains: list[FilterChain], properties
 
 def _strict_mtls_hint(port: int, strict: str) -> str:
     """The end of a sentence about a port whose mutual TLS is mandatory."""
-    because = f", set by {strict}" if strict else ""
+    reason = f", set by {strict}" if strict else ""
     return (
-        f"mutual TLS is STRICT for port {port}{because}: call the service through a sidecar, or set the mode PERMISSIVE"
+        f"mutual TLS is STRICT for port {port}{reason}: call the service through a sidecar, or set the mode PERMISSIVE"
     )
 
 

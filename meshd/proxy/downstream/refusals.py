@@ -55,15 +55,15 @@ def _read_request_line(begun: bytes) -> RequestHead:
     return RequestHead(method, target[:MAX_TARGET_LENGTH], authority, version=(version or b"HTTP/1.1").decode())
 
 
-def record_connection(info: ConnectionInfo, config: CompiledSnapshot, reason: str, why: str | Denial) -> None:
-    """Record a refused connection; ``reason`` and ``why`` as for ``DownstreamContext.refuse``."""
+def record_connection(info: ConnectionInfo, config: CompiledSnapshot, reason: str, detail: str | Denial) -> None:
+    """Record a refused connection; ``reason`` and ``detail`` as for ``DownstreamContext.refuse``."""
     record = TcpExchange(info, RequestHead(b"", b""), config.now(), config=config)
     # With an id, `meshd why` finds the connection.
     record.request_id = config.request_ids.take()
     if reason in _FLAGS:
         record.flags.append(_FLAGS[reason])
-    denial = why if isinstance(why, Denial) else Denial(_DETAILS.get(reason, reason), why)
-    record.detail, record.reason = denial.detail, denial.reason or str(why)
+    denial = detail if isinstance(detail, Denial) else Denial(_DETAILS.get(reason, reason), detail)
+    record.detail, record.reason = denial.detail, denial.reason or str(detail)
     config.observers.connection(record, config.now())
 
 

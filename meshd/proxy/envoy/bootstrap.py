@@ -113,12 +113,12 @@ _HTTP2: Final = typed(HTTP_OPTIONS, explicit_http_config={"http2_protocol_option
 def _control_cluster(name: str, sockets: EnvoySockets) -> Json:
     """The cluster of the control process. Each resource has its own open request there."""
     endpoint = {"endpoint": {"address": {"pipe": {"path": sockets.configuration}}}}
-    most = {"max_connections": UNLIMITED, "max_pending_requests": UNLIMITED, "max_requests": UNLIMITED}
+    thresholds = {"max_connections": UNLIMITED, "max_pending_requests": UNLIMITED, "max_requests": UNLIMITED}
     return {
         "name": name,
         "alt_stat_name": f"{name};",
         "type": "STATIC",
         "connect_timeout": "5s",
         "load_assignment": {"cluster_name": name, "endpoints": [{"lb_endpoints": [endpoint]}]},
-        "circuit_breakers": {"thresholds": [most]},
+        "circuit_breakers": {"thresholds": [thresholds]},
     }

@@ -275,14 +275,20 @@ def _tables(manager: HttpManager, context: TranslationContext) -> tuple[RouteTab
 
 def _protocol_options(manager: HttpManager, limits: EnvoyLimits) -> Json:
     """Timeouts and sizes: those of the configuration for this chain, else those of the process."""
-    own = {} if manager.limits is None else {k: v for k, v in attrs.asdict(manager.limits).items() if v is not None}
-    limits = attrs.evolve(limits, **{name: own[name] for name in own.keys() & attrs.fields_dict(EnvoyLimits).keys()})
+    overrides = (
+        {} if manager.limits is None else {k: v for k, v in attrs.asdict(manager.limits).items() if v is not None}
+    )
+    limits = attrs.evolve(
+        limits, **{name: overrides[name] for name in overrides.keys() & attrs.fields_dict(EnvoyLimits).keys()}
+    )
     windows = {
         "initial_stream_window_size": "h2_stream_window",
         "initial_connection_window_size": "h2_connection_window",
     }
     common: dict[str, Any] = {
-        "idle_timeout": duration(own.get("idle_timeout", _shorter_timeout(manager.idle_timeout, limits.idle_timeout))),
+        "idle_timeout": duration(
+            overrides.get("idle_timeout", _shorter_timeout(manager.idle_timeout, limits.idle_timeout))
+        ),
         "max_headers_count": limits.max_headers,
         "headers_with_underscores_action": "ALLOW" if limits.underscores else "REJECT_REQUEST",
     }
@@ -297,7 +303,7 @@ def _protocol_options(manager: HttpManager, limits: EnvoyLimits) -> Json:
         "http2_protocol_options": {
             "max_concurrent_streams": limits.h2_max_streams,
             "allow_connect": bool(manager.upgrades),
-            **{field: own[name] for field, name in windows.items() if name in own},
+            **{field: overrides[name] for field, name in windows.items() if name in overrides},
         },
         "stream_idle_timeout": duration(manager.stream_idle_timeout or limits.stream_idle_timeout),
         "request_headers_timeout": duration(manager.request_headers_timeout or limits.header_timeout),

@@ -95,8 +95,8 @@ def matched_chains(listener: Listener, port: int, clusters: Mapping[str, Cluster
 
 
 def _chains_for_port(chains: Sequence[FilterChain], port: int) -> tuple[FilterChain, ...]:
-    own = tuple(chain for chain in chains if chain.match.destination_port == port)
-    return own or tuple(chain for chain in chains if not chain.match.destination_port)
+    for_port = tuple(chain for chain in chains if chain.match.destination_port == port)
+    return for_port or tuple(chain for chain in chains if not chain.match.destination_port)
 
 
 def _direct_chains(

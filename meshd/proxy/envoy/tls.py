@@ -196,8 +196,8 @@ def _mesh_roots(identity: Identity, trust_domains: Iterable[str], *, listed: boo
             "start this proxy without --envoy, or remove one of the two"
         )
     # The root certificates of each domain only verify its own workloads.
-    own = SpiffeId.parse(identity.spiffe_id).trust_domain
-    bundles = dict.fromkeys((own, *trust_domains), identity.bundle_pem) | dict(
+    local_domain = SpiffeId.parse(identity.spiffe_id).trust_domain
+    bundles = dict.fromkeys((local_domain, *trust_domains), identity.bundle_pem) | dict(
         read_federated_roots(identity.foreign_pem)
     )
     domains = [{"name": domain, "trust_bundle": {"inline_string": pem}} for domain, pem in bundles.items()]

@@ -97,14 +97,14 @@ class Prober:
         if way is None:
             # A newer control plane may use an unknown type of probe. This does not make the application unhealthy.
             return ""
-        why = f"the application did not respond within {probe.timeout:g} s"
+        reason = f"the application did not respond within {probe.timeout:g} s"
         try:
             with trio.move_on_after(probe.timeout):
-                why = await way(self, probe)
+                reason = await way(self, probe)
         except (MeshdError, ValueError, OverflowError) as error:
             # The last two errors come from invalid probes, for example with an invalid port or header.
-            why = str(error)
-        return f"{describe(probe, self.upstream)}: {why}" if why else ""
+            reason = str(error)
+        return f"{describe(probe, self.upstream)}: {reason}" if reason else ""
 
     async def connect(self, probe: Probe, tls: ClientTls | None = None) -> Connection:
         """Open a connection to the probe's target."""

@@ -269,13 +269,13 @@ class UpstreamAttempts:
     def _record_failure(self, failure: Exception) -> None:
         """Record an attempt without a response for its host, if the host was responsible."""
         exchange, host = self.exchange, self.host
-        why = no_response_reason(failure)
-        if host is None or why is None or (isinstance(failure, StreamIdle) and not exchange.stream.body.ended):
+        reason = no_response_reason(failure)
+        if host is None or reason is None or (isinstance(failure, StreamIdle) and not exchange.stream.body.ended):
             return
-        if why is NoResponse.UNREACHABLE or exchange.lease is not None:
+        if reason is NoResponse.UNREACHABLE or exchange.lease is not None:
             # Envoy's idle timeout concerns the client side, and ejects no host.
             record = host.outcomes.missed if isinstance(failure, StreamIdle) else host.outcomes.silent
-            record(why)
+            record(reason)
 
     def _may_repeat(self, failure: Exception) -> bool:
         """Whether the connection closed by chance.
@@ -457,8 +457,8 @@ def add_protocol_hint(failure: Exception, exchange: ProxyExchange, cluster: Clus
     gRPC servers do not read HTTP/1.1, which gateways use for ports without a declared protocol. Sidecars reset
     plaintext connections if mutual TLS is mandatory.
     """
-    broken = (ResponseFlag.UPSTREAM_TERMINATION, ResponseFlag.UPSTREAM_PROTOCOL_ERROR)
-    if not isinstance(failure, UpstreamError) or failure.flag not in broken:
+    protocol_flags = (ResponseFlag.UPSTREAM_TERMINATION, ResponseFlag.UPSTREAM_PROTOCOL_ERROR)
+    if not isinstance(failure, UpstreamError) or failure.flag not in protocol_flags:
         return failure
     if exchange.grpc and not _uses_http2(exchange, cluster):
         hint = (
@@ -521,7 +521,7 @@ def apply_header_overrides(plan: RoutePlan, forward: Forward, headers: Headers) 
     """The route plan with the values in the request's headers. Removes these headers; invalid numbers are ignored."""
     timeout = _take_number(headers, _TIMEOUT)
     per_try = _take_number(headers, _PER_TRY_TIMEOUT)
-    most = _take_number(headers, _MAX_RETRIES_HEADER)
+    max_retries = _take_number(headers, _MAX_RETRIES_HEADER)
     on = tuple(word for name in _RETRY_ON_HEADERS for word in _take_words(headers, name))
     codes = tuple(int(word) for word in _take_words(headers, _STATUS_CODES) if _is_number(word))
     names = tuple(word.lower().encode("latin-1") for word in _take_words(headers, _HEADER_NAMES))
@@ -531,13 +531,13 @@ def apply_header_overrides(plan: RoutePlan, forward: Forward, headers: Headers) 
     if _ALT_RESPONSE in headers:
         headers.remove(_ALT_RESPONSE)
         plan = attrs.evolve(plan, timeout_status=204)
-    if (per_try, most, on, codes, names) == (None, None, (), (), ()):
+    if (per_try, max_retries, on, codes, names) == (None, None, (), (), ()):
         return plan
     # Without a retry policy, only the conditions in the request are retried, and only once (Envoy).
     policy = forward.retry or RetryPolicy(attempts=1 if on else 0, on=())
     policy = attrs.evolve(
         policy,
-        attempts=policy.attempts if most is None else most,
+        attempts=policy.attempts if max_retries is None else max_retries,
         on=(*policy.on, *on),
         status_codes=(*policy.status_codes, *codes),
         per_try_timeout=policy.per_try_timeout if per_try is None else per_try / 1000,

@@ -26,15 +26,15 @@ def after_route_filters(inserted: Sequence[NamedFilter], enter_route: Next) -> N
     """Replaces ``enter_route`` at the end of a filter chain."""
 
     @lru_cache(maxsize=MAX_CACHED_CHAINS)
-    def chain_for(own: tuple[NamedFilter, ...]) -> Next:
+    def chain_for(route_filters: tuple[NamedFilter, ...]) -> Next:
         def finish(exchange: Exchange) -> Awaitable[Response]:
             plan = _current_plan(exchange)
             # If an inserted filter has changed the route, the filters of the new route must still run.
-            if plan is None or plan.filters != own or plan.action is None:
+            if plan is None or plan.filters != route_filters or plan.action is None:
                 return enter_route(exchange)
             return plan.action(exchange)
 
-        return compile_chain((*own, *inserted), finish)
+        return compile_chain((*route_filters, *inserted), finish)
 
     def enter(exchange: Exchange) -> Awaitable[Response]:
         plan = _current_plan(exchange)

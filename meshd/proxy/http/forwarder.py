@@ -169,14 +169,14 @@ async def make_attempts(attempts: UpstreamAttempts) -> ResponseHead:
             exchange.current = stream = lease.stream
             if exchange.failure is not None:
                 raise exchange.failure
-            head, began = _begin_try(exchange, host, lease.pooled), exchange.config.now()
+            head, started = _begin_try(exchange, host, lease.pooled), exchange.config.now()
             if attempts.upload is None:
                 # After a request for another protocol, the stream stays open for that protocol.
                 await stream.send_head(head, exchange.body, end=not head.upgrade and head.method != b"CONNECT")
             else:
                 await attempts.upload.begin(stream, head, exchange)
             outcome = await stream.receive_head(exchange)
-            _end_try(exchange, host, outcome, began)
+            _end_try(exchange, host, outcome, started)
         except (MeshdError, OSError) as error:
             outcome = error
         finally:
@@ -191,7 +191,7 @@ def _respond_to_failure(attempts: UpstreamAttempts, error: Exception) -> Respons
     exchange.release()
     exchange.upstream_failure = str(error)
     reply = from_error(error, attempts=exchange.attempts)
-    add_host(reply, exchange.upstream_host, own=exchange.connection.direction is Direction.INBOUND)
+    add_host(reply, exchange.upstream_host, is_application=exchange.connection.direction is Direction.INBOUND)
     add_hint(reply, error)
     reply.flags = (*attempts.flags, *reply.flags)
     if isinstance(error, StreamIdle) and not exchange.stream.body.ended:
@@ -228,12 +228,12 @@ def _begin_try(exchange: ProxyExchange, host: Host, pooled: PooledConnection) ->
     return head
 
 
-def _end_try(exchange: ProxyExchange, host: Host, response: ResponseHead, began: float) -> None:
+def _end_try(exchange: ProxyExchange, host: Host, response: ResponseHead, started: float) -> None:
     """Record that a response head arrived, and after how long."""
     if exchange.idle is not None:
         exchange.touch()
     exchange.responded = now = exchange.config.now()
-    exchange.upstream_service_time_ms = service_time = int((now - began) * 1000)
+    exchange.upstream_service_time_ms = service_time = int((now - started) * 1000)
     headers = response.headers
     headers.remove(_SERVICE_TIME)
     headers.put(_SERVICE_TIME, b"x-envoy-upstream-service-time: %d" % service_time)
@@ -266,11 +266,11 @@ def _record_grpc_end(exchange: ProxyExchange, host: Host, stream: ClientStream) 
         outcomes.ended(_GRPC_UNKNOWN if status is None else status)
         return
     failure = exchange.failure
-    why = (
+    reason = (
         NoResponse.CUT if failure is None else None if isinstance(failure, StreamIdle) else no_response_reason(failure)
     )
-    if why is not None:
-        outcomes.missed(why)
+    if reason is not None:
+        outcomes.missed(reason)
 
 
 def _body_size(attempts: UpstreamAttempts) -> int:

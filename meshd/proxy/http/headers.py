@@ -278,11 +278,11 @@ def _host_before(value: bytes, hops: int) -> str:
     return host if is_ip_literal(host) else ""
 
 
-def _scheme(forwarded: bytes, own: bytes) -> bytes:
+def _scheme(forwarded: bytes, connection_scheme: bytes) -> bytes:
     if forwarded in (b"http", b"https"):
         return forwarded
     value = forwarded.partition(b",")[0].strip().lower()
-    return value if value in (b"http", b"https") else own
+    return value if value in (b"http", b"https") else connection_scheme
 
 
 _ID_BATCH_SIZE: Final = 256

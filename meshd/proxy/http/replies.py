@@ -191,10 +191,10 @@ def _from_deadline(error: DeadlineExceeded) -> Reply:
             )
 
 
-def add_host(reply: Reply, host: str, *, own: bool) -> None:
-    """Add the address where the error happened. ``own``: it is the application of this proxy."""
+def add_host(reply: Reply, host: str, *, is_application: bool) -> None:
+    """Add the address where the error happened. ``is_application``: it is the application of this proxy."""
     if host and host not in reply.reason and not _HOST_FAILURE_FLAGS.isdisjoint(reply.flags):
-        reply.reason += f"; at {'the application, ' if own else ''}{host}"
+        reply.reason += f"; at {'the application, ' if is_application else ''}{host}"
 
 
 def add_hint(reply: Reply, error: BaseException) -> None:
@@ -266,18 +266,18 @@ def render(reply: Reply, *, grpc: bool, untrusted: bool) -> tuple[ResponseHead, 
         grpc: The request was gRPC: the response is a gRPC status in headers.
         untrusted: The client is outside the mesh and gets only the flag.
     """
-    why = reason_header(reply, untrusted=untrusted)
+    reason = reason_header(reply, untrusted=untrusted)
     if grpc:
-        return _render_grpc(reply, why), b""
+        return _render_grpc(reply, reason), b""
     items = list(reply.headers)
     if reply.body and not any(name == b"content-type" for name, _ in items):
         items.append((b"content-type", b"text/plain"))
-    if why:
-        items.append((REASON_HEADER, why))
+    if reason:
+        items.append((REASON_HEADER, reason))
     return ResponseHead(reply.status, Headers.of(items), length=len(reply.body)), reply.body
 
 
-def _render_grpc(reply: Reply, why: bytes) -> ResponseHead:
+def _render_grpc(reply: Reply, reason: bytes) -> ResponseHead:
     status = reply.grpc_status
     if status < 0:
         status = grpc_status_of(reply.status)
@@ -286,8 +286,8 @@ def _render_grpc(reply: Reply, why: bytes) -> ResponseHead:
         items.append((b"grpc-message", write_grpc_message(reply.body)))
     # These two would describe the body of the HTTP response, which a gRPC response does not have.
     items.extend(each for each in reply.headers if each[0].lower() not in (b"content-type", b"content-length"))
-    if why:
-        items.append((REASON_HEADER, why))
+    if reason:
+        items.append((REASON_HEADER, reason))
     # A response with only a head has no content-length (gRPC over HTTP/2, "Responses").
     return ResponseHead(200, Headers.of(items), length=None)
 

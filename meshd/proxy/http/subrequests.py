@@ -239,10 +239,10 @@ def _copy_of(exchange: ProxyExchange, body: Body) -> ProxyExchange:
     head = exchange.request.copy()
     headers = head.headers
     headers.set(_INTERNAL, b"true")
-    own = _own_address(exchange.connection)
-    if own:
+    local_address = _own_address(exchange.connection)
+    if local_address:
         before = headers.get(FORWARDED_FOR)
-        headers.set(FORWARDED_FOR, b"%b,%b" % (before, own) if before else own)
+        headers.set(FORWARDED_FOR, b"%b,%b" % (before, local_address) if before else local_address)
     copy = ProxyExchange(
         exchange.connection, cast("ServerStream", CalloutStream(head, body)), exchange.config, exchange.manager
     )
@@ -274,12 +274,12 @@ async def send_callout_request(
     outages: Outages, config: CompiledSnapshot, connection: ConnectionInfo, subrequest: Subrequest
 ) -> SubrequestResult:
     """Send a request and return the response, or the reason why there is none. Raises only what ends the filter."""
-    began = trio.current_time()
-    dependency = outages.begin(_service_name(subrequest.cluster), began, optional=subrequest.optional)
+    started = trio.current_time()
+    dependency = outages.begin(_service_name(subrequest.cluster), started, optional=subrequest.optional)
     try:
         result = await _send(config, connection, subrequest)
     except BaseException:
-        dependency.cancel(trio.current_time(), began)
+        dependency.cancel(trio.current_time(), started)
         raise
     dependency.end(trio.current_time(), _outage_of(result))
     return result
@@ -310,11 +310,11 @@ async def _send(config: CompiledSnapshot, connection: ConnectionInfo, subrequest
         return SubrequestResult(failure=f"the cluster {subrequest.cluster} does not exist")
     if subrequest.opaque:
         return await _send_tcp(connection, subrequest, upstream)
-    began = config.now()
+    started = config.now()
     result = await _send_once(config, connection, subrequest, upstream)
     if result is _CONNECTION_LOST:
         # This happens within the first second, so there is time for another attempt.
-        left = subrequest.timeout and max(0.001, subrequest.timeout - (config.now() - began))
+        left = subrequest.timeout and max(0.001, subrequest.timeout - (config.now() - started))
         result = await _send_once(config, connection, attrs.evolve(subrequest, timeout=left), upstream)
     return result
 
@@ -387,5 +387,5 @@ def _failure(error: Exception, exchange: ProxyExchange, subrequest: Subrequest) 
     reply = from_error(error if isinstance(error, MeshdError) else MeshdError(str(error)))
     if reply.status == 500:
         return SubrequestResult(failure=str(error))
-    add_host(reply, exchange.upstream_host, own=False)
+    add_host(reply, exchange.upstream_host, is_application=False)
     return SubrequestResult(failure=reply.reason)

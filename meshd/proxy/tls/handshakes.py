@@ -63,10 +63,12 @@ class TlsKeys:
         try:
             secret = self.secrets[name]
         except KeyError as error:
-            secret, why = None, error.__cause__
-            if isinstance(why, OSError):
+            secret, reason = None, error.__cause__
+            if isinstance(reason, OSError):
                 # The name of such a secret consists of the names of its files.
-                raise IdentityError(f"{why.filename} cannot be read: {(why.strerror or str(why)).lower()}") from error
+                raise IdentityError(
+                    f"{reason.filename} cannot be read: {(reason.strerror or str(reason)).lower()}"
+                ) from error
         if secret is None and name.startswith(ACME_CERTIFICATE):
             host = name.removeprefix(ACME_CERTIFICATE)
             raise IdentityError(f"there is no certificate for {host} yet; `meshd cert list` shows the reason")
@@ -149,8 +151,8 @@ async def _connect_in_mesh(
     server_name: str,
 ) -> TlsConnection:
     # Certificates with the old trust domain stay valid after the trust domain changes.
-    own = names_of(endpoint.identity, tls.trust_domains) if endpoint.identity else ()
-    known = tls.subject_alt_names or own
+    endpoint_names = names_of(endpoint.identity, tls.trust_domains) if endpoint.identity else ()
+    known = tls.subject_alt_names or endpoint_names
     # As in Istio, an explicit ISTIO_MUTUAL without names for the server also accepts other trust domains. Automatic
     # mutual TLS accepts only the own mesh, so that no server from elsewhere can take the place of a workload.
     others = keys.other_domains if not known and tls.mode is TlsMode.ISTIO_MUTUAL else ()
@@ -381,20 +383,20 @@ async def _accept_any_client(
     """
     from meshd.certs.tls.untrusted import is_client_chain_verified
 
-    vouched = False
+    verified = False
 
     def check(peer: ssl.SSLObject) -> str:
-        nonlocal vouched
-        vouched = is_client_chain_verified(peer)
+        nonlocal verified
+        verified = is_client_chain_verified(peer)
         try:
-            if vouched and isinstance(context, VerifyingSslContext) and context.identify_peer is not None:
+            if verified and isinstance(context, VerifyingSslContext) and context.identify_peer is not None:
                 context.identify_peer(peer)
-            return verify(peer) if vouched and verify is not None else ""
+            return verify(peer) if verified and verify is not None else ""
         except IdentityError:
-            vouched = False
+            verified = False
             return ""
 
     secured = await wrap_server(connection, context, verify=check, server_name=server_name)
-    if secured.tls is not None and not vouched:
+    if secured.tls is not None and not verified:
         secured.tls = attrs.evolve(secured.tls, trusted=False)
     return secured

@@ -104,12 +104,12 @@ class Upstream(Members):
             if not base.healthy and self._balancer is not None and base not in self._balancer.hosts:
                 self._send_elsewhere(host)
 
-    def _send_elsewhere(self, host: Host, why: str = "was removed or ejected") -> None:
+    def _send_elsewhere(self, host: Host, reason: str = "was removed or ejected") -> None:
         """Let the waiting requests of a host use another one, if there is any. They were not sent yet."""
         if self.retired or self._balancer is None:
             return
         while (waiter := host.pool.next_waiter()) is not None:
-            cause = f"{host.name} {why}"
+            cause = f"{host.name} {reason}"
             waiter.abort(
                 NoResponseError("remote connection failure", ResponseFlag.UPSTREAM_CONNECTION_FAILURE, cause=cause)
             )

@@ -47,12 +47,12 @@ class Upstreams:
             loaded: The clusters in use from its packs; None if they have not changed.
         """
         before = self.present
-        own = {each.name: self._adopt(each, endpoints.get(each.name, ())) for each in snapshot.clusters}
+        upstreams = {each.name: self._adopt(each, endpoints.get(each.name, ())) for each in snapshot.clusters}
         changed = {cluster.name: self._adopt(cluster, members) for cluster, members in loaded or ()}
         if loaded is not None:
             self._loaded = changed if snapshot.packs else None
-        self.present = after = {**(self._loaded or {}), **own}
-        limited = (each for each in (*own.values(), *changed.values()) if each.cluster.limits.breakers())
+        self.present = after = {**(self._loaded or {}), **upstreams}
+        limited = (each for each in (*upstreams.values(), *changed.values()) if each.cluster.limits.breakers())
         export_circuit_breaker_metrics(limited, self._deps.registry)
         for name, upstream in before.items():
             if after.get(name) is not upstream:

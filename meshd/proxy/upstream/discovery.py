@@ -95,7 +95,7 @@ class DnsUpstream(Upstream):
         self._names = tuple(endpoints)
         names = {endpoint.host for endpoint in endpoints}
         self._known = {name: found for name, found in self._known.items() if name in names}
-        self._faults = {name: why for name, why in self._faults.items() if name in names}
+        self._faults = {name: reason for name, reason in self._faults.items() if name in names}
         self._publish()
         self._restart()
 
@@ -185,11 +185,11 @@ class DnsUpstream(Upstream):
             else:
                 wait = delay
                 delay = max(self._retry, min(delay * 2, refresh))
-            began = trio.current_time()
+            started = trio.current_time()
             with trio.move_on_after(wait):
                 await trio.sleep(pause)
                 await suspected.wait()
-            continues = suspected.is_set() and trio.current_time() - began <= 2 * MAX_FAILURE_PAUSE
+            continues = suspected.is_set() and trio.current_time() - started <= 2 * MAX_FAILURE_PAUSE
             pause = min(2 * pause, MAX_FAILURE_PAUSE) if continues else MIN_FAILURE_PAUSE
 
     async def _look_up(self, name: str) -> bool:
@@ -220,14 +220,14 @@ class DnsUpstream(Upstream):
     async def _lifetime(self, name: str) -> float:
         return await self._resolver.lifetime(name) if isinstance(self._resolver, NameService) else 0.0
 
-    def _failed(self, name: str, why: str) -> None:
-        if why != self._faults.get(name):
-            _log.warning("name not resolved", extra={"cluster": self.cluster.name, "host": name, "reason": why})
-        self._faults[name] = why
+    def _failed(self, name: str, reason: str) -> None:
+        if reason != self._faults.get(name):
+            _log.warning("name not resolved", extra={"cluster": self.cluster.name, "host": name, "reason": reason})
+        self._faults[name] = reason
         self._publish()
         if all(endpoint.host in self._faults for endpoint in self._names):
             self._settle()
-        self.problem = why
+        self.problem = reason
 
     def _settle(self) -> None:
         """Allow requests with the addresses that are known so far."""

@@ -342,14 +342,14 @@ class Outcomes:
         self.connect_failures += 1
         self.failures += 1
 
-    def silent(self, why: NoResponse) -> None:
+    def silent(self, reason: NoResponse) -> None:
         """Count a missing response."""
-        self.missed(why)
+        self.missed(reason)
 
-    def missed(self, why: NoResponse) -> None:
+    def missed(self, reason: NoResponse) -> None:
         """The response or the status of a call is missing, but the host did not cause it."""
         self.failures += 1
-        self.timeouts += why is NoResponse.TIMEOUT
+        self.timeouts += reason is NoResponse.TIMEOUT
 
 
 class ConsecutiveErrors(StrEnum):

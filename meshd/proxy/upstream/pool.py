@@ -347,8 +347,8 @@ class Connections:
     def is_exhausted(self, pooled: PooledConnection) -> bool:
         """Whether a connection has reached the cluster's limit of requests or age."""
         limits = self._usage.limits
-        most, duration = limits.max_requests_per_connection, limits.max_connection_duration
-        return (most > 0 and pooled.client.requests >= most) or (
+        max_requests, duration = limits.max_requests_per_connection, limits.max_connection_duration
+        return (max_requests > 0 and pooled.client.requests >= max_requests) or (
             duration > 0 and trio.current_time() - pooled.opened_at >= duration
         )
 

@@ -194,8 +194,8 @@ def _times(buckets: Mapping[int, int]) -> tuple[tuple[float, ...], tuple[int, ..
     """The upper bounds and the counts of ``RecordedCalls``."""
     found: dict[float, int] = {}
     for bits in sorted(buckets):
-        upto = upper_bound(1 << bits)
-        found[upto] = found.get(upto, 0) + buckets[bits]
+        bucket_bound = upper_bound(1 << bits)
+        found[bucket_bound] = found.get(bucket_bound, 0) + buckets[bits]
     return tuple(found), tuple(found.values())
 
 

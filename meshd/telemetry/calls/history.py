@@ -46,8 +46,8 @@ class _Entry:
         self.first = min(self.first, calls.first)
         if calls.last >= self.last:
             self.last, self.example = calls.last, calls.example or self.example
-        for upto, count in zip(calls.times, calls.counts, strict=True):
-            self.times[bisect_left(TIMES, upto)] += count
+        for bucket_bound, count in zip(calls.times, calls.counts, strict=True):
+            self.times[bisect_left(TIMES, bucket_bound)] += count
         hour, hours = int(calls.last // HOUR), self.hours
         if hours and hour <= hours[-2]:
             # A late report counts for the hour of the previous ones.

@@ -323,8 +323,8 @@ class _Compiler:
             raise CelError(f"the function {node.value} is not supported")
         count, function = found
         if len(node.parts) != count:
-            own = node.kind == "method"
-            raise CelError(f"{node.value} takes {count - own} arguments, not {len(node.parts) - own}")
+            is_method = node.kind == "method"
+            raise CelError(f"{node.value} takes {count - is_method} arguments, not {len(node.parts) - is_method}")
         return _compile_call(function, tuple(map(self.run, node.parts)))
 
     def _has(self, node: Node) -> Run:

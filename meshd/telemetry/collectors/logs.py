@@ -102,15 +102,15 @@ def entry_of(collector: LogCollector, node: Peer) -> Renderer:
     return connection if collector.form is LogForm.ENVOY_TCP else request
 
 
-def _common_properties(exchange: Exchange, now: float, wall: float, own: str) -> bytes:
-    """``AccessLogCommon``. ``own``: the proxy's identity."""
+def _common_properties(exchange: Exchange, now: float, wall: float, local_identity: str) -> bytes:
+    """``AccessLogCommon``. ``local_identity``: the proxy's identity."""
     connection, route = exchange.connection, exchange.route
     remote = client_address(exchange)
     request = bool(exchange.request.method)
     parts = [
         field(2, _address(remote.host, remote.port)),
         field(3, _address(connection.local.host, connection.local.port)),
-        _tls(connection, own),
+        _tls(connection, local_identity),
         field(5, _timestamp(wall - now + exchange.started)),
         _address_field(13, exchange.upstream_host),
         _address_field(14, exchange.upstream_local),
@@ -193,12 +193,12 @@ def _map(number: int, pairs: Iterable[tuple[str, bytes]]) -> bytes:
     return b"".join([field(number, field(1, name.encode()) + field(2, value)) for name, value in pairs])
 
 
-def _tls(connection: ConnectionInfo, own: str) -> bytes:
+def _tls(connection: ConnectionInfo, local_identity: str) -> bytes:
     if not connection.tls and not connection.server_name:
         return b""
     parts = [_text(3, connection.server_name)]
     if connection.mtls:
-        parts += [field(4, _uri(own)), field(5, _uri(f"spiffe://{connection.principal}"))]
+        parts += [field(4, _uri(local_identity)), field(5, _uri(f"spiffe://{connection.principal}"))]
     return field(4, b"".join(parts))
 
 

@@ -156,13 +156,13 @@ def count_rejected(result: SubrequestResult, sent: int, *, grpc: bool, otlp: boo
             message = decoder.next() or b""
         elif not 200 <= head.status < 300:
             return sent, f"it responded with status {head.status}"
-        count, why = read_rejection(message) if otlp else (0, "")
+        count, reason = read_rejection(message) if otlp else (0, "")
     except CallFailed as error:
         return sent, str(error)
     except BrokenMessage:
         # The rest of the response is not needed.
         return 0, ""
-    return count if 0 <= count <= sent else sent, why
+    return count if 0 <= count <= sent else sent, reason
 
 
 def read_rejection(answer: bytes) -> tuple[int, str]:

@@ -186,7 +186,7 @@ class Sender:
         try:
             subrequest = self._make_request(batch)
             result = await self._send_with_retries(subrequest)
-            lost, why = count_rejected(result, len(batch), grpc=subrequest.grpc, otlp=self._otlp)
+            lost, reason = count_rejected(result, len(batch), grpc=subrequest.grpc, otlp=self._otlp)
         except Exception:  # noqa: BLE001 - a bug loses only this batch
             self._lose_by_bug(len(batch))
             return
@@ -195,7 +195,7 @@ class Sender:
             self._bytes -= size
         self._sent.inc(len(batch) - lost)
         if lost:
-            self._record_loss(lost, why)
+            self._record_loss(lost, reason)
 
     async def _send_with_retries(self, subrequest: Subrequest) -> SubrequestResult:
         """Send a batch, and repeat it after temporary errors. Return the last response."""
@@ -212,8 +212,8 @@ class Sender:
             now = trio.current_time()
             if self._failing_since is None:
                 self._failing_since = now
-                _, why = count_rejected(result, 1, grpc=subrequest.grpc, otlp=False)
-                fields = {"provider": self._provider, "reason": why}
+                _, reason = count_rejected(result, 1, grpc=subrequest.grpc, otlp=False)
+                fields = {"provider": self._provider, "reason": reason}
                 _log.warning(
                     "a collector does not accept %s; they are sent again for a minute", self._signal.name, extra=fields
                 )
@@ -237,10 +237,10 @@ class Sender:
         _log.exception("a bug while sending to a collector: %s are lost", self._signal.name, extra=extra)
         self._record_loss(count, "a bug in meshd")
 
-    def _record_loss(self, count: int, why: str) -> None:
+    def _record_loss(self, count: int, reason: str) -> None:
         self._lost.inc(count)
         self._unlogged += count
-        self._why = why
+        self._why = reason
 
     def _log_losses(self) -> None:
         now = trio.current_time()

@@ -73,10 +73,10 @@ def _divide_reports(reports: PendingReport, called: dict[tuple[str, bool], Count
 
 def divide(seen: TrafficRow, hosts: Counter[str]) -> Iterator[tuple[str, TrafficRow]]:
     """Divide the calls of a row between hosts. The parts add up to the row."""
-    most = hosts.most_common(MAX_HOSTS)
+    busiest = hosts.most_common(MAX_HOSTS)
     total, before, begin = hosts.total(), 0, 0.0
-    rest = total - sum(count for _, count in most)
-    for host, count in (*most, *(((seen.service, rest),) if rest else ())):
+    rest = total - sum(count for _, count in busiest)
+    for host, count in (*busiest, *(((seen.service, rest),) if rest else ())):
         before += count
         # Only whole requests can be divided. The other numbers follow them. A connection may send bytes for days.
         end = int(seen.requests * before / total + 0.5) / seen.requests if seen.requests else before / total

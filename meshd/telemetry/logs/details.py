@@ -64,8 +64,8 @@ def _upstream_send_start(exchange: Exchange, now: float) -> float | None:
 
 
 def _upstream_send_end(exchange: Exchange, now: float) -> float | None:
-    began, received = _upstream_send_start(exchange, now), _request_end(exchange, now)
-    return None if began is None or received is None else max(began, received)
+    started, received = _upstream_send_start(exchange, now), _request_end(exchange, now)
+    return None if started is None or received is None else max(started, received)
 
 
 _MOMENTS: Final[Mapping[str, Moment]] = {
@@ -93,8 +93,8 @@ def _common_duration(argument: str) -> Value:
     start, end, factor = _MOMENTS[first], _MOMENTS[second], _PRECISIONS[precision or "ms"]
 
     def value(exchange: Exchange, now: float, _wall: float) -> Scalar:
-        began, ended = start(exchange, now), end(exchange, now)
-        return None if began is None or ended is None else int((ended - began) * factor)
+        started, ended = start(exchange, now), end(exchange, now)
+        return None if started is None or ended is None else int((ended - started) * factor)
 
     return value
 

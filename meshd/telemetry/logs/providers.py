@@ -103,9 +103,9 @@ def _target(target: LogTarget, context: ObserverContext) -> _Target:
     make = partial(compile_format, settings, omit_empty=target.omit_empty)
     render = context.kept.find(("access-log", settings, target.omit_empty), make)
     if target.path:
-        path, own = target.path, writer
+        path, target_writer = target.path, writer
         writer = context.kept.find(
-            ("access-log-file", path), lambda: own.for_file(path), lambda _: own.close_file(path)
+            ("access-log-file", path), lambda: target_writer.for_file(path), lambda _: target_writer.close_file(path)
         )
     return _Target(render, writer.append_later, condition, writer)
 

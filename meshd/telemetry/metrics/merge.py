@@ -201,8 +201,12 @@ class Totals:
 
     def _name(self, names: _Names, family: int, values: list[Any]) -> None:
         found = names.families[family]
-        own = len(values) != len(found.label_names) or isinstance(next(iter(values), ""), list)
-        child = found.named(tuple((str(name), str(value)) for name, value in values)) if own else found.labels(*values)
+        has_label_names = len(values) != len(found.label_names) or isinstance(next(iter(values), ""), list)
+        child = (
+            found.named(tuple((str(name), str(value)) for name, value in values))
+            if has_label_names
+            else found.labels(*values)
+        )
         names.series[next(names.numbers)] = child
         if found.name in MAXIMUM_GAUGES:
             self._highest.add(child)

@@ -220,8 +220,8 @@ class Histogram:
         Raises:
             ValueError: it has other buckets.
         """
-        for at, (mine, more) in enumerate(zip(self._counts, counts, strict=True)):
-            self._counts[at] = mine + more
+        for at, (current, more) in enumerate(zip(self._counts, counts, strict=True)):
+            self._counts[at] = current + more
         self.total += total
 
     @property

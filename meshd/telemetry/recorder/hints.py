@@ -35,14 +35,14 @@ def application_reason(entry: Entry, others: Iterable[Entry]) -> str:
     reason = f"the application at {entry.upstream_host} sent this response, not meshd"
     received, sent = _concurrent_requests(entry, others)
     # With IDs of other requests that the application received, it has passed on the header.
-    own = [each for each in sent if received.get(each.request_id, math.inf) > each.started]
-    if not own or any(each.request_id == entry.request_id for each in sent):
+    originated = [each for each in sent if received.get(each.request_id, math.inf) > each.started]
+    if not originated or any(each.request_id == entry.request_id for each in sent):
         return f"{reason}: read its log"
     named = ", ".join(
         f"{decode_text(each.request_id)[:SHORT_ID]} ({decode_text(each.authority)})"
-        for each in own[:MAX_REQUESTS_SHOWN]
+        for each in originated[:MAX_REQUESTS_SHOWN]
     )
-    more = ", ..." if len(own) > MAX_REQUESTS_SHOWN else ""
+    more = ", ..." if len(originated) > MAX_REQUESTS_SHOWN else ""
     return (
         f"{reason}. It did not pass on the header x-request-id: its requests in this time have other IDs ({named}{more})."
         " Pass on this header, so that `meshd why` finds them"

@@ -149,7 +149,7 @@ def _matches(entry: Entry, wanted: RecordFilter) -> bool:
     return not wanted.path or (bool(entry.method) and decode_text(path).startswith(wanted.path))
 
 
-def _record(entry: Entry, offset: float, began: str) -> dict[str, Any]:
+def _record(entry: Entry, offset: float, started: str) -> dict[str, Any]:
     connection, route, peer = entry.connection, entry.route, entry.downstream_peer
     request = _headers(entry.head, entry.secrets)
     origin = route.origin if route is not None else Origin()
@@ -157,7 +157,7 @@ def _record(entry: Entry, offset: float, began: str) -> dict[str, Any]:
         "number": entry.number,
         "id": mask(decode_text(entry.request_id)),
         "trace": _trace(request),
-        "began": began,
+        "began": started,
         "ended": round(entry.ended + offset, 6),
         "duration_ms": round((entry.ended - entry.started) * 1000, 3),
         "direction": str(connection.direction.value),
@@ -217,8 +217,8 @@ def _policy(rule: str) -> str:
 
 def mask(text: str) -> str:
     """Hide everything in a text that looks like a secret."""
-    for pattern, instead in _PLAIN:
-        text = pattern.sub(instead, text)
+    for pattern, replacement in _PLAIN:
+        text = pattern.sub(replacement, text)
     return _COMPARISON.sub(_mask_comparison, _MEMBER.sub(_mask_parameter, text))
 
 

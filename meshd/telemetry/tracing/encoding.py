@@ -148,8 +148,10 @@ class Batches:
         timeout = collector.timeout or TIMEOUT
         if collector.form is Form.OTLP_GRPC:
             message = encode_batch(self._resource, items)
-            method, own = collector.path or OTLP_METHOD, self._headers.items()
-            return export_request(collector.cluster, collector.host, method, message, metadata=own, timeout=timeout)
+            method, configured_headers = collector.path or OTLP_METHOD, self._headers.items()
+            return export_request(
+                collector.cluster, collector.host, method, message, metadata=configured_headers, timeout=timeout
+            )
         body = encode_zipkin_batch(items) if collector.form is Form.ZIPKIN else encode_batch(self._resource, items)
         head = RequestHead(
             b"POST",

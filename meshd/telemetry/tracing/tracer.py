@@ -59,8 +59,8 @@ class IdGenerator:
         Half of the digits of a trace id belong to the trace, the other half to its batch.
         """
         before, between, after = template.split(b"%b")
-        shared, own, spans = self._digits(1), self._digits(_BATCH), self._digits(_BATCH)
-        pieces = zip(repeat(before + shared[0]), own, repeat(between), spans, repeat(after), strict=False)
+        shared, trace_digits, spans = self._digits(1), self._digits(_BATCH), self._digits(_BATCH)
+        pieces = zip(repeat(before + shared[0]), trace_digits, repeat(between), spans, repeat(after), strict=False)
         return list(map(b"".join, pieces))
 
     def _digits(self, count: int) -> list[bytes]:
@@ -262,14 +262,14 @@ class RequestTrace:
 
     __slots__ = ("began", "incoming", "span", "tracer", "tries", "upstream")
 
-    def __init__(self, tracer: Tracer, incoming: PropagatedTraceContext, span: bytes, began: float) -> None:
+    def __init__(self, tracer: Tracer, incoming: PropagatedTraceContext, span: bytes, started: float) -> None:
         self.tracer = tracer
         self.incoming = incoming
         """The trace in the request headers, with the span of the caller."""
         self.span = span
         self.upstream = span
         """The parent for the span of the next host: the current attempt, when attempts have their own spans."""
-        self.began = began
+        self.began = started
         """When the current attempt began. The first one begins with the request."""
         self.tries: list[Try] = []
         """The earlier attempts."""

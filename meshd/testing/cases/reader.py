@@ -84,8 +84,8 @@ def read_suites(paths: Iterable[Path]) -> ReadResult:
             try:
                 text = file.read_bytes()
             except OSError as failure:
-                why = f"cannot be read: {failure.strerror}"
-                findings.append(Finding(CANNOT_BE_READ, Level.ERROR, why, origin=Origin(str(file))))
+                reason = f"cannot be read: {failure.strerror}"
+                findings.append(Finding(CANNOT_BE_READ, Level.ERROR, reason, origin=Origin(str(file))))
                 continue
             # Most files in a directory of configuration are not test files.
             if path.is_dir() and not _has_mesh_test(text):
@@ -104,9 +104,9 @@ def _has_mesh_test(source: bytes) -> bool:
 
 def _read_file(file: Path, text: bytes, converter: Converter, suites: list[Suite], findings: list[Finding]) -> None:
     parsed = parse(text)
-    for mistake in parsed.mistakes:
-        origin = Origin(str(file), mistake.line, mistake.column)
-        findings.append(Finding(SYNTAX_ERROR, Level.ERROR, str(mistake), origin=origin))
+    for syntax_problem in parsed.mistakes:
+        origin = Origin(str(file), syntax_problem.line, syntax_problem.column)
+        findings.append(Finding(SYNTAX_ERROR, Level.ERROR, str(syntax_problem), origin=origin))
     for tree in parsed.trees:
         if not isinstance(tree.value, dict) or tree.value.get("kind") != KIND:
             continue
@@ -161,9 +161,9 @@ def _check_test(test: MeshTest) -> Iterator[Problem]:
         yield from _check_responses(service.answers, ("services", name, "answers"))
         for version, answers in service.versions.items():
             yield from _check_responses(answers, ("services", name, "versions", version))
-        wrong = topology.name_error(name, service.namespace, service.account or name, service.versions)
-        if wrong:
-            yield error(("services", name), wrong, at_value=False)
+        problem = topology.name_error(name, service.namespace, service.account or name, service.versions)
+        if problem:
+            yield error(("services", name), problem, at_value=False)
         if service.protocol not in SERVED_PROTOCOLS:
             yield error(("services", name, "protocol"), f"it must be one of {', '.join(SERVED_PROTOCOLS)}")
         if not 0 <= service.port < 65536:

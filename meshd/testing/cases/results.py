@@ -151,15 +151,15 @@ def junit_xml(results: Iterable[SuiteResult]) -> str:
     """The XML for build servers: a suite for each document, with its cases."""
     root = ElementTree.Element("testsuites", name="meshd test")
     for each in results:
-        wrong = [outcome for outcome in each.outcomes if not outcome.passed]
-        errors = sum(bool(outcome.error) for outcome in wrong) + bool(each.findings)
+        failed = [outcome for outcome in each.outcomes if not outcome.passed]
+        errors = sum(bool(outcome.error) for outcome in failed) + bool(each.findings)
         suite = ElementTree.SubElement(
             root,
             "testsuite",
             name=_xml_safe(each.suite.name),
             file=str(each.suite.file),
             tests=str(len(each.outcomes) + bool(each.findings)),
-            failures=str(sum(not outcome.error for outcome in wrong)),
+            failures=str(sum(not outcome.error for outcome in failed)),
             errors=str(errors),
             time=f"{sum(outcome.took for outcome in each.outcomes):.3f}",
         )

@@ -120,7 +120,7 @@ class _CaseRunner:
 
     async def play(self, case: Case) -> Outcome:
         """Run a case."""
-        began = time.perf_counter()
+        started = time.perf_counter()
         path = ("cases", self._test.cases.index(case))
         outcome = Outcome(self._suite, case, self._suite.place(*path))
         try:
@@ -130,7 +130,7 @@ class _CaseRunner:
             outcome = attrs.evolve(outcome, error=f"{self._suite.place(*path, *failure.path)}: {failure}")
         except (MeshdError, RuntimeError) as failure:
             outcome = attrs.evolve(outcome, error=str(failure))
-        return attrs.evolve(outcome, took=time.perf_counter() - began)
+        return attrs.evolve(outcome, took=time.perf_counter() - started)
 
     async def _run_case(self, case: Case, outcome: Outcome, path: tuple[str | int, ...]) -> Outcome:
         answers: list[Answer] = []
@@ -319,9 +319,9 @@ def _compare_responses(expect: Expect, answers: Sequence[Answer]) -> Iterator[Mi
         grpc_status=expect.grpcStatus,
     )
     by_field = grouped((each.field, each) for answer in answers for each in expected.compare(answer))
-    for field, wrong in by_field.items():
-        often = f" ({len(wrong)} of {len(answers)} times)" if len(answers) > 1 else ""
-        yield Mismatch(FIELD_NAMES.get(field, field), wrong[0].expected, f"{wrong[0].got}{often}")
+    for field, mismatches in by_field.items():
+        often = f" ({len(mismatches)} of {len(answers)} times)" if len(answers) > 1 else ""
+        yield Mismatch(FIELD_NAMES.get(field, field), mismatches[0].expected, f"{mismatches[0].got}{often}")
     if expect.error is not None:
         yield Mismatch("error", str(expect.error), "an answer")
     if status.shares:
@@ -379,5 +379,5 @@ def _within(span: Span | None) -> TimeRange | None:
         return None
     if span.exactly is not None:
         return TimeRange.about(span.exactly)
-    most = TimeRange().at_most if span.atMost is None else span.atMost
-    return TimeRange(span.atLeast or 0.0, most)
+    maximum = TimeRange().at_most if span.atMost is None else span.atMost
+    return TimeRange(span.atLeast or 0.0, maximum)

@@ -22,7 +22,7 @@ GOOD: dict[str, Any] = {"sub": "spiffe://cluster.local/web", "aud": ["shop", "ba
 
 
 def check(token: str) -> Any:
-    return check_svid(token, "shop", KEYS, own="cluster.local", now=NOW)
+    return check_svid(token, "shop", KEYS, local_domain="cluster.local", now=NOW)
 
 
 def test_good_tokens() -> None:

@@ -56,10 +56,10 @@ def check_conditions(_context: AnalyzerContext, document: Document) -> Iterator[
         # A partly invalid policy has the status True.
         partly = kind == "WaypointAccepted" and reason == "PartiallyInvalid"
         if condition.get("status") == "False" or partly:
-            why = str(condition.get("message") or "")
+            detail = str(condition.get("message") or "")
             summary = f"{kind} is {condition.get('status')} ({reason})" if reason else f"{kind} is False"
             yield NEGATIVE_CONDITION.problem(
-                path, f"the resource's status reports a problem: {summary}{': ' + why if why else ''}"
+                path, f"the resource's status reports a problem: {summary}{': ' + detail if detail else ''}"
             )
 
 

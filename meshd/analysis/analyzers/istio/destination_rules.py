@@ -119,8 +119,8 @@ def _empty_subset_problem(subset: Subset, path: Path, *, needed: bool) -> Proble
 
 def _candidate_pod_labels(context: AnalyzerContext, labels: Mapping[str, str]) -> Iterator[Mapping[str, str]]:
     """The labels of the pods in any namespace that may have these labels."""
-    own = {key: value for key, value in labels.items() if key not in (*NODE_LABELS, HOSTNAME)}
-    for workload in context.pods.select(own):
+    pod_labels = {key: value for key, value in labels.items() if key not in (*NODE_LABELS, HOSTNAME)}
+    for workload in context.pods.select(pod_labels):
         if workload.document is not None and workload.document.kind == "Pod":
             yield _with_node_labels(context, workload)
 

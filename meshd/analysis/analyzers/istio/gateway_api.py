@@ -144,11 +144,13 @@ def check_crd_versions(_context: AnalyzerContext, document: Document) -> Iterato
     served = {look_up(each, "name") for each in listed or () if look_up(each, "served")}
     available = ", ".join(sorted(str(each) for each in served)) or "none"
     if kind in BETA_KINDS and "v1beta1" not in served:
-        why = (
+        reason = (
             f"{kind} is available as {available}, but Istio reads v1beta1: install a release of the Gateway API "
             "that has it"
         )
-        yield UNSUPPORTED_VERSION.problem(("spec", "versions"), why, at_value=True)
+        yield UNSUPPORTED_VERSION.problem(("spec", "versions"), reason, at_value=True)
     if kind in STABLE_KINDS and "v1" not in served:
-        why = f"{kind} is available as {available}, but later releases of Istio read only v1: upgrade the Gateway API"
-        yield SOON_UNSUPPORTED.problem(("spec", "versions"), why)
+        reason = (
+            f"{kind} is available as {available}, but later releases of Istio read only v1: upgrade the Gateway API"
+        )
+        yield SOON_UNSUPPORTED.problem(("spec", "versions"), reason)

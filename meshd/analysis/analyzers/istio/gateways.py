@@ -200,9 +200,9 @@ def _check_secret(context: AnalyzerContext, place: Path, namespace: str, name: s
 
 def unusable_credential(context: AnalyzerContext, place: Path, namespace: str, name: str) -> Iterator[Problem]:
     """The reason why a gateway cannot use the certificate of an existing Secret."""
-    why = why_unusable(context.secrets[namespace, name], context.now)
-    if why:
-        yield BAD_CREDENTIAL.problem(place, f"the Secret {namespace}/{name} is not usable: {why}", at_value=True)
+    reason = why_unusable(context.secrets[namespace, name], context.now)
+    if reason:
+        yield BAD_CREDENTIAL.problem(place, f"the Secret {namespace}/{name} is not usable: {reason}", at_value=True)
 
 
 @analyzer("gateway.CertificateAnalyzer", "Gateways of one workload do not share a certificate", SAME_CERTIFICATE)

@@ -245,7 +245,7 @@ def _image_type(context: AnalyzerContext, workload: KnownWorkload) -> str:
         if selects(selector.items(), workload.labels):
             rank = 2 if selector else int(document.namespace == workload.namespace)
             candidates.append((rank, config.image.imageType))
-    own = parse(workload.annotations.get("proxy.istio.io/config", "")).trees
-    candidates += [(3, str(look_up_json(tree.value, "image", "imageType") or "")) for tree in own]
+    trees = parse(workload.annotations.get("proxy.istio.io/config", "")).trees
+    candidates += [(3, str(look_up_json(tree.value, "image", "imageType") or "")) for tree in trees]
     _, nearest = max((each for each in candidates if each[1]), key=lambda each: each[0], default=(0, ""))
     return "" if nearest == "default" else nearest

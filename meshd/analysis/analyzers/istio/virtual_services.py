@@ -171,8 +171,8 @@ def _label(part: object, index: int) -> str:
     return f'"{name}"' if name else str(index)
 
 
-def _unreachable_rule_problem(path: Path, label: str, why: str) -> Problem:
-    return UNREACHABLE.problem(path, f"rule {label} is never used: {why}")
+def _unreachable_rule_problem(path: Path, label: str, reason: str) -> Problem:
+    return UNREACHABLE.problem(path, f"rule {label} is never used: {reason}")
 
 
 def _conditions(match: object) -> Hashable:
@@ -490,8 +490,8 @@ def _check_host(context: AnalyzerContext, document: Document, target: Destinatio
         hidden = context.hosts.why_hidden(context.hosts.resolve(target.host, document.namespace), document.namespace)
         message, missing = f"{hidden}; until then, {_effect_text(path)}", None
         if not hidden:
-            remedy, similar = _suggest_host(context.hosts, target.host, document.namespace)
-            message = f'no service has the host "{target.host}"{remedy}: {_effect_text(path)}'
+            hint, similar = _suggest_host(context.hosts, target.host, document.namespace)
+            message = f'no service has the host "{target.host}"{hint}: {_effect_text(path)}'
             missing = MissingTarget(MissingKind.HOST, target.host, similar)
         yield NOT_FOUND.problem((*path, "host"), message, at_value=True, missing=missing)
         return

@@ -92,9 +92,9 @@ def check_waypoint_policies(context: AnalyzerContext) -> Iterable[Finding]:
         for policy in (*protections, *(one for one in each.policies.extensions if one not in protections)):
             if document := documents.get(str(policy)):
                 what = f"this policy for all traffic ({each.cause})"
-                instead = "a policy with a selector for workloads with sidecars, or for an egress gateway"
+                replacement = "a policy with a selector for workloads with sidecars, or for an egress gateway"
                 part = UnsupportedPart(
-                    _target_refs_path(document), what, protects=policy in protections, instead=instead
+                    _target_refs_path(document), what, protects=policy in protections, instead=replacement
                 )
                 yield finding_of(document, unsupported_problem(document, part))
     external = [mesh.waypoints.services.get((each.host, each.namespace)) for each in mesh.services if each.external]
@@ -182,20 +182,22 @@ def _bindings(mesh: Mesh, workload: KnownWorkload) -> list[tuple[Service | None,
 def _bypassed_policies(mesh: Mesh, workload: KnownWorkload) -> Iterator[Difference]:
     """The sidecar of a workload applies the policies of waypoints also to the calls that pass none in Istio."""
     bindings, root = _bindings(mesh, workload), mesh.root_namespace
-    own = (each for each in mesh.authorization_policies if applies_to(each, workload.namespace, workload.labels, root))
+    workload_policies = (
+        each for each in mesh.authorization_policies if applies_to(each, workload.namespace, workload.labels, root)
+    )
     # The workload's own ALLOW policy decides about such calls in both systems, and usually refuses them.
-    is_open = not any(each.resource.action is Action.ALLOW for each in own)
+    is_open = not any(each.resource.action is Action.ALLOW for each in workload_policies)
     for service, binding in bindings:
         if binding.waypoint is None or not binding.waypoint.account:
             continue
         calls = ["calls that pass no waypoint (to a pod's address, from gateways or from outside)"] if is_open else []
-        for other, theirs in bindings[:-1]:
+        for other, other_binding in bindings[:-1]:
             ports = (
                 [one for one in other.ports if service is None or one.target in {each.target for each in service.ports}]
                 if other
                 else []
             )
-            is_recognized = theirs.waypoint == binding.waypoint and (
+            is_recognized = other_binding.waypoint == binding.waypoint and (
                 not service or all(each.protocol.http for each in ports)
             )
             if other and other is not service and ports and not is_recognized:
@@ -341,10 +343,14 @@ def _waypoint_caller_differences(
         bound = _bindings(mesh, workload)
         bindings = [each for _, each in bound]
         has_gateway = any(each and each.host in published and not one.for_ingress for each, one in bound)
-        own = [each for each in mesh.authorization_policies if applies_to(each, namespace, labels, mesh.root_namespace)]
+        workload_policies = [
+            each for each in mesh.authorization_policies if applies_to(each, namespace, labels, mesh.root_namespace)
+        ]
         for waypoint in dict.fromkeys(each.waypoint for each in bindings if each.waypoint and each.waypoint.account):
             caller = waypoint_caller(waypoint, domain)
-            allowing = [each for each in own if each.resource.action is Action.ALLOW and each.resource.rules]
+            allowing = [
+                each for each in workload_policies if each.resource.action is Action.ALLOW and each.resource.rules
+            ]
             compiled = compile_authorization(tuple(allowing), (domain,), tcp=False, tokens=True)
             rules = (rule for each in (compiled and compiled.allow) or () for rule in each.rules)
             if not any(caller.matches(AuthorizationRule(each.sources)) for each in rules):
@@ -353,7 +359,7 @@ def _waypoint_caller_differences(
             elif has_gateway or has_sidecars:
                 message = f"in Istio, gateways and pods with sidecars do not pass the waypoint {waypoint.name}, and need a rule of their own; in meshd, the rule for the waypoint allows them"
                 yield from ((str(each), message) for each in allowing)
-            for each in own:
+            for each in workload_policies:
                 sources = (one.source for rule in each.resource.rules for one in rule.from_ if one.source)
                 names_callers = any(
                     one.principals or one.namespaces or one.serviceAccounts or one.ipBlocks for one in sources

@@ -291,9 +291,9 @@ def _service_port_problems(scope: PolicyPorts, ports: Iterable[tuple[Path, str]]
         if not served.number:
             return  # A port with only a name may be any number.
         targets.setdefault(str(served.port.number), set()).add(str(served.number))
-    own = {number for numbers in targets.values() for number in numbers}
+    target_ports = {number for numbers in targets.values() for number in numbers}
     for path, port in ports:
-        if port in targets and port not in own:
+        if port in targets and port not in target_ports:
             correct = " or ".join(sorted(targets[port]))
             yield SERVICE_PORT.problem(
                 path,

@@ -178,20 +178,20 @@ def _check_operation(operation: Operation, action: Action, mode: NormalizationTy
 
 
 def _check_path(value: str, mode: NormalizationType, path: Path) -> Iterator[Problem]:
-    why = ""
+    detail = ""
     if value[:1] not in {"/", "*", "{"}:
-        why = f'paths begin with a slash; write "/{value}"'
+        detail = f'paths begin with a slash; write "/{value}"'
     elif "?" in value or "#" in value:
-        why = "the compared path has no query; write only the part before it"
+        detail = "the compared path has no query; write only the part before it"
     elif encoded := encode_for_path(value):
-        why = f'clients encode spaces and other special characters; write "{encoded}"'
+        detail = f'clients encode spaces and other special characters; write "{encoded}"'
     else:
         for pattern, since, reason in UNNORMALIZED_PATTERNS:
             if NORMALIZATION_ORDER.index(mode) >= NORMALIZATION_ORDER.index(since) and pattern.search(value):
-                why = f"{reason} (pathNormalization {mode.value})"
+                detail = f"{reason} (pathNormalization {mode.value})"
                 break
-    if why:
-        yield NEVER_MATCHES.problem(path, f'"{value}" matches no request: {why}', at_value=True)
+    if detail:
+        yield NEVER_MATCHES.problem(path, f'"{value}" matches no request: {detail}', at_value=True)
 
 
 def _bypassed_paths(values: tuple[str, ...], mode: NormalizationType, path: Path) -> Iterator[Problem]:
@@ -249,7 +249,7 @@ def _bypassed_hosts(values: tuple[str, ...], path: Path) -> Iterator[Problem]:
         if value.endswith("*") or re.search(r":\d+$", value) or f"{value}:*" in values or "/" in value:
             continue
         sample = f"x{value[1:]}" if value.startswith("*") else value
-        remedy = (
+        hint = (
             "a pattern can have only one star, so list the allowed hosts instead"
             if value.startswith("*")
             else f'add "{value}:*" and "{value}.", or better list the allowed hosts'
@@ -257,7 +257,7 @@ def _bypassed_hosts(values: tuple[str, ...], path: Path) -> Iterator[Problem]:
         yield HOST_WITHOUT_PORT.problem(
             (*path, index),
             f'in Istio, requests with "Host: {sample}:80" and "Host: {sample}." bypass this rule, because '
-            f"Istio compares the host as it is sent; meshd denies them, too; {remedy}",
+            f"Istio compares the host as it is sent; meshd denies them, too; {hint}",
             at_value=True,
         )
 

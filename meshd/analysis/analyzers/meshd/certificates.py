@@ -279,11 +279,11 @@ def _served_hosts(server: Server, hosts: tuple[str, ...], servers: dict[int, Nam
 
     For a wildcard, these are the hosts with routes, unless another server has them.
     """
-    own = tuple(host.rpartition("/")[2] for host in server.hosts)
-    wildcards = [host for host in own if host.startswith("*")]
+    server_hosts = tuple(host.rpartition("/")[2] for host in server.hosts)
+    wildcards = [host for host in server_hosts if host.startswith("*")]
     routed = [host for host in hosts if any(host.endswith(each[1:]) for each in wildcards)]
     index = servers[server.port.number]
-    return (*own, *(host for host in routed if all(each == id(server) for each in index.covering(host))))
+    return (*server_hosts, *(host for host in routed if all(each == id(server) for each in index.covering(host))))
 
 
 def _check_server(
@@ -413,8 +413,8 @@ def _check_client_tls(
         place = (*path, "credentialName")
         secret = lookup.secret(tls.credentialName, document.namespace)
         if secret is not None and tls.mode is ClientTLSmode.MUTUAL:
-            own = lookup.of_secret(secret)
-            yield from lookup.problems(place, own) if own.chain else ()
+            from_secret = lookup.of_secret(secret)
+            yield from lookup.problems(place, from_secret) if from_secret.chain else ()
         if not tls.insecureSkipVerify:
             yield from _check_authorities(lookup, place, tls.credentialName, (document.namespace,))
         return

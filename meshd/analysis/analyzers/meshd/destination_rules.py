@@ -257,12 +257,12 @@ def _check_subset_visibility(
         rules = _visible_rules(context, host, viewer)
         if (
             rules is None
-            or any(target.subset in own for _, own in rules)
+            or any(target.subset in subsets for _, subsets in rules)
             or context.by(_private_subsets, DestinationRule).has((viewer, target.subset))
         ):
             continue
         names = " and ".join(name for name, _ in rules)
-        why = (
+        reason = (
             f"there, DestinationRule {names} applies to {host} and does not define this subset: a rule in "
             "the caller's namespace replaces the service's own; define the subset there, too"
             if rules
@@ -272,7 +272,7 @@ def _check_subset_visibility(
         )
         yield SUBSET_NOT_VISIBLE.problem(
             (*path, "subset"),
-            f'callers in namespace {viewer} get 503 for the subset "{target.subset}": {why}',
+            f'callers in namespace {viewer} get 503 for the subset "{target.subset}": {reason}',
             at_value=True,
         )
         return

@@ -78,9 +78,9 @@ def conflicting_authorizers(context: AnalyzerContext) -> Iterable[Finding]:
 def missing_authorizers(context: AnalyzerContext, document: Document) -> Iterator[Problem]:
     """Finds policies whose provider is not defined or not usable."""
     name = _provider_name(document)
-    why = unusable_provider_reason(context.mesh, frozenset((name,))) if name else ""
-    if why:
-        summary = f"its provider is not usable: {why}"
+    reason = unusable_provider_reason(context.mesh, frozenset((name,))) if name else ""
+    if reason:
+        summary = f"its provider is not usable: {reason}"
         message = f"every request that this policy matches is denied, because {summary}"
         yield NO_AUTHORIZER.problem(
             ("spec", "provider"), message, missing=_missing_host(context, name), summary=summary
@@ -107,8 +107,8 @@ def missing_clusters(context: AnalyzerContext) -> Iterable[Finding]:
         for each in () if envoy_filter is None else envoy_filter.patches:
             names = (name for one in each.effects if isinstance(one, Insertion) for name in _clusters_of(one))
             for name in names:
-                if name not in added and (why := _missing_service(context, name, document.namespace)):
-                    message = f"this filter cannot call the cluster {name}, because {why}"
+                if name not in added and (reason := _missing_service(context, name, document.namespace)):
+                    message = f"this filter cannot call the cluster {name}, because {reason}"
                     yield finding_of(document, NO_CLUSTER.problem((*each.patch.path, "patch", "value"), message))
 
 

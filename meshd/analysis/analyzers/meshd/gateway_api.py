@@ -176,11 +176,11 @@ def _why_unreachable(context: AnalyzerContext, reference: Any, referrer: Key, ba
     namespace = reference.namespace or referrer.namespace
     if reference.kind == "Service" and _knows_services(context, namespace):
         if not services:
-            own = _gateway_of_service(context, namespace, reference.name)
+            target_gateway = _gateway_of_service(context, namespace, reference.name)
             reason = f"there is no Service {namespace}/{reference.name}"
             return (
-                f"{reason}: create the Service of the Gateway {own} yourself, because no controller does it here"
-                if own
+                f"{reason}: create the Service of the Gateway {target_gateway} yourself, because no controller does it here"
+                if target_gateway
                 else reason
             )
         if all(service.port(reference.port) is None for service in services):

@@ -153,10 +153,12 @@ def hosts_without_routes(context: AnalyzerContext, document: Document) -> Iterat
         for at, host in enumerate(server.hosts):
             if not _has_routes(bound, name, host):
                 answer = "404" if rule_type_of(server) is RuleType.HTTP else "a closed connection"
-                why = "that is bound to this gateway has this host" if bound.has(name) else "is bound to this gateway"
+                reason = (
+                    "that is bound to this gateway has this host" if bound.has(name) else "is bound to this gateway"
+                )
                 yield HOST_WITHOUT_ROUTES.problem(
                     ("spec", "servers", index, "hosts", at),
-                    f"clients that call {host} on port {server.port.number} get {answer}: no VirtualService {why}; "
+                    f"clients that call {host} on port {server.port.number} get {answer}: no VirtualService {reason}; "
                     "create one, or remove the host",
                     at_value=True,
                 )
@@ -176,7 +178,8 @@ def _has_routes(bound: GroupIndex[Document], gateway: tuple[str, str], written: 
     host = written.rpartition("/")[2]
     keys = [(gateway, "covered", host_key(host)), *((gateway, key) for key in covering_keys(host))]
     return any(
-        _admits(written, gateway[0], each.namespace) and any(hosts.overlaps(host, own) for own in each.resource.hosts)
+        _admits(written, gateway[0], each.namespace)
+        and any(hosts.overlaps(host, route_host) for route_host in each.resource.hosts)
         for key in keys
         for each in bound.get(key)
     )
@@ -238,10 +241,10 @@ def _check_protocol(service: VirtualService, rule_types: set[RuleType | None], *
     used = " and ".join(sorted(rule_type.value for rule_type in rule_types if rule_type is not None)) or "no"
     for rule_type in RuleType:
         if getattr(service, rule_type.value) and rule_type not in rule_types:
-            whose = "the ports of its hosts" if in_mesh else "the servers of its gateways for its hosts"
+            ports_text = "the ports of its hosts" if in_mesh else "the servers of its gateways for its hosts"
             yield WRONG_PROTOCOL.problem(
                 ("spec", rule_type.value),
-                f"none of these {rule_type.value} rules is used: {whose} use {used} rules; "
+                f"none of these {rule_type.value} rules is used: {ports_text} use {used} rules; "
                 + _remedy(rule_type, in_mesh=in_mesh),
             )
 
@@ -259,8 +262,8 @@ def _remedy(rule_type: RuleType, *, in_mesh: bool) -> str:
 
 
 def _http_hosts_at_gateways(document: Document) -> list[tuple[str, str, str]]:
-    own = document.resource.hosts if document.resource.http else ()
-    return [(*name, host) for name in gateway_names(document) for host in own]
+    http_hosts = document.resource.hosts if document.resource.http else ()
+    return [(*name, host) for name in gateway_names(document) for host in http_hosts]
 
 
 def _has_connection_rules(document: Document) -> Iterable[Hashable]:

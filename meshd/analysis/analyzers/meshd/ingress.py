@@ -32,8 +32,8 @@ def missing_classes(context: AnalyzerContext, document: Document) -> Iterator[Pr
     name = str(document.resource.get("spec", "ingressClassName") or "")
     if not name or name in classes.controllers or serves_ingress(document, classes, context.mesh.config):
         return
-    own = sorted(each for each, controller in classes.controllers.items() if controller == CONTROLLER)
-    hint = f"use {' or '.join(own)}" if own else f"create it with the controller {CONTROLLER}"
+    meshd_classes = sorted(each for each, controller in classes.controllers.items() if controller == CONTROLLER)
+    hint = f"use {' or '.join(meshd_classes)}" if meshd_classes else f"create it with the controller {CONTROLLER}"
     if name == "nginx":
         hint = "set ingressNginx: {className: nginx} in MeshConfig"
     message = (

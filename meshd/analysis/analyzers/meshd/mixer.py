@@ -106,5 +106,5 @@ def _check_rule(mixer: Mixer, document: Document) -> Iterator[Problem]:
                 "get this instance"
             )
             yield MISSING_PART.problem(path, text, at_value=True)
-    for header_path, why in invalid_header_values(mixer, document):
-        yield MISSING_PART.problem(header_path, f"the header does not change: {why}", at_value=True)
+    for header_path, reason in invalid_header_values(mixer, document):
+        yield MISSING_PART.problem(header_path, f"the header does not change: {reason}", at_value=True)

@@ -54,7 +54,12 @@ def missing_neighbours(context: AnalyzerContext) -> Iterable[Finding]:
             if not isinstance(new, Insertion):
                 continue
             name = neighbour_of(patch)
-            having = [one for other, own in added.get(name, ()) if other.directions & patch.directions for one in own]
+            having = [
+                one
+                for other, added_names in added.get(name, ())
+                if other.directions & patch.directions
+                for one in added_names
+            ]
             having += of_policies.get(name, ()) if patch.directions & POLICY_DIRECTIONS else ()
             optional = name in _CREATORS or (name and name not in ISTIO_NAMES)
             if not optional or _share_workload(resource.workloads, having, context):

@@ -216,19 +216,21 @@ def shared_tcp_ports(context: AnalyzerContext, document: Document) -> Iterator[P
     level = Level.WARNING if certain and document.marks is not None else Level.INFO
     for index, port in enumerate(document.resource.ports):
         services = context.derived(_services_on_tcp_port, port.port)
-        own = services.get((document.namespace, document.name))
-        if own is None:
+        service = services.get((document.namespace, document.name))
+        if service is None:
             continue
         # The sidecar uses the first host in alphabetical order.
-        candidates = (each for each in services.values() if is_visible(each.export_to, each.namespace, own.namespace))
-        first = next(candidates, own)
-        if first is own:
+        candidates = (
+            each for each in services.values() if is_visible(each.export_to, each.namespace, service.namespace)
+        )
+        first = next(candidates, service)
+        if first is service:
             continue
         yield SHARED_TCP_PORT.problem(
             ("spec", "ports", index),
             f"{first.name} (namespace {first.namespace}) has the same TCP port {port.port}, and neither Service has an "
             "address: outside Kubernetes, a sidecar that captures connections sends those for "
-            f"{own.name} to {first.name}; give one of them another port, set clusterIP, or start the sidecars with --dns",
+            f"{service.name} to {first.name}; give one of them another port, set clusterIP, or start the sidecars with --dns",
             level=level,
         )
 

@@ -58,16 +58,16 @@ def _check_tracing(context: AnalyzerContext, telemetry: Telemetry, *, has_provid
         named = [((*path, "providers", at, "name"), provider.name) for at, provider in enumerate(entry.providers)]
         yield from _missing_collector_problems(context, named)
         if not has_provider and not entry.disableSpanReporting:
-            why = "no provider is set here or in MeshConfig's defaultProviders"
+            reason = "no provider is set here or in MeshConfig's defaultProviders"
             if context.mesh.config.defaultConfig.tracing is not None:
-                why += "; if a Telemetry configures tracing, defaultConfig.tracing does not apply (as in Istio)"
-            yield NO_TRACE_COLLECTOR.problem(path, f"these traces are not sent: {why}")
+                reason += "; if a Telemetry configures tracing, defaultConfig.tracing does not apply (as in Istio)"
+            yield NO_TRACE_COLLECTOR.problem(path, f"these traces are not sent: {reason}")
 
 
 def _missing_collector_problems(context: AnalyzerContext, named: Iterable[tuple[Path, str]]) -> Iterator[Problem]:
     for path, name in named:
-        if name and (why := _why_no_collector(context, name)):
-            yield NO_TRACE_COLLECTOR.problem(path, f"these traces are not sent: {why}", at_value=True)
+        if name and (reason := _why_no_collector(context, name)):
+            yield NO_TRACE_COLLECTOR.problem(path, f"these traces are not sent: {reason}", at_value=True)
 
 
 def _why_no_collector(context: AnalyzerContext, name: str) -> str:
@@ -116,11 +116,11 @@ def _check_provider_refs(
 ) -> Iterator[Problem]:
     for index, reference in enumerate(named):
         provider = provider_named(reference.name, context.mesh.config)
-        why = _why_unusable(reference.name, provider, context.mesh.config, wanted)
-        if not why and provider is not None and (remote := log_service_of(provider)) is not None:
-            why = provider_host_problem(context, remote.service)
-        if reference.name and why:
-            yield NO_PROVIDER.problem((*path, "providers", index, "name"), why, at_value=True)
+        reason = _why_unusable(reference.name, provider, context.mesh.config, wanted)
+        if not reason and provider is not None and (remote := log_service_of(provider)) is not None:
+            reason = provider_host_problem(context, remote.service)
+        if reference.name and reason:
+            yield NO_PROVIDER.problem((*path, "providers", index, "name"), reason, at_value=True)
 
 
 def _why_unusable(name: str, provider: ExtensionProvider | None, config: MeshConfig, wanted: Sequence[str]) -> str:

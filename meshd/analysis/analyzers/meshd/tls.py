@@ -84,12 +84,12 @@ def tls_conflicts(context: AnalyzerContext, document: Document) -> Iterator[Prob
         return
     host = context.hosts.resolve(rule.host, document.namespace)
     services = context.hosts.covered(host) if is_wildcard(host) else context.mesh.by_host.get(host, ())
-    own = [
+    mesh_services = [
         each
         for each in services
         if each.source is Source.WORKLOADS and not each.external and _rule_applies(context, document, each)
     ]
-    yield from filter(None, (_find_conflict(context, own, path, tls, port) for path, tls, port in settings))
+    yield from filter(None, (_find_conflict(context, mesh_services, path, tls, port) for path, tls, port in settings))
 
 
 def _rule_applies(context: AnalyzerContext, document: Document, service: Service) -> bool:
@@ -122,8 +122,10 @@ def conflicting_peer_authentication(
     modes = context.workloads.service_modes(service, port)
     if mode in MODES_WITHOUT_IDENTITY and all(each.mode is MutualTLSMode.STRICT for each in modes):
         # A mesh-wide STRICT does not apply to workloads without a sidecar, and such rules exist to call those.
-        own = [each for each in modes if each.policy is not None and each.policy.namespace == service.namespace]
-        return own[0] if own else (modes[0] if _has_sidecars(context, service) else None)
+        in_namespace = [
+            each for each in modes if each.policy is not None and each.policy.namespace == service.namespace
+        ]
+        return in_namespace[0] if in_namespace else (modes[0] if _has_sidecars(context, service) else None)
     if mode in MESH_TLS_MODES and all(each.mode is MutualTLSMode.DISABLE for each in modes):
         return modes[0]
     return None
@@ -141,14 +143,14 @@ def _conflict_problem(
         f" (PeerAuthentication {conflicting.policy.namespace}/{conflicting.policy.name})" if conflicting.policy else ""
     )
     if conflicting.mode is MutualTLSMode.STRICT:
-        why = (
+        reason = (
             f"port {port.number} of {service.host} accepts only mTLS{policy}, but {tls.mode.value} sends no certificate"
         )
-        remedy = "use ISTIO_MUTUAL, or remove tls so that proxies choose the mode automatically"
+        hint = "use ISTIO_MUTUAL, or remove tls so that proxies choose the mode automatically"
     else:
-        why = f"port {port.number} of {service.host} accepts only plaintext{policy}, but {tls.mode.value} sends mTLS"
-        remedy = "use DISABLE, or remove tls so that proxies choose the mode automatically"
-    return TLS_CONFLICT.problem((*path, "mode"), f"every call is refused: {why}; {remedy}", at_value=True)
+        reason = f"port {port.number} of {service.host} accepts only plaintext{policy}, but {tls.mode.value} sends mTLS"
+        hint = "use DISABLE, or remove tls so that proxies choose the mode automatically"
+    return TLS_CONFLICT.problem((*path, "mode"), f"every call is refused: {reason}; {hint}", at_value=True)
 
 
 @analyzer("meshd.DoubleTls", "DestinationRules do not encrypt calls that applications encrypt themselves", DOUBLE_TLS)
@@ -263,8 +265,10 @@ def _overriding_rule(context: AnalyzerContext, rules: DestinationRules, target: 
             if rule.gateway_api or policy is None:
                 continue
             ports = (each for each in policy.portLevelSettings if each.port is not None)
-            own = next((each for each in ports if each.port is not None and each.port.number == target.port), None)
-            if (policy.tls if own is None else own.tls) is not None:
+            port_settings = next(
+                (each for each in ports if each.port is not None and each.port.number == target.port), None
+            )
+            if (policy.tls if port_settings is None else port_settings.tls) is not None:
                 return f"{rule} sets the TLS mode there and has priority"
             break
     return ""

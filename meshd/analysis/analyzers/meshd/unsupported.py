@@ -147,8 +147,8 @@ def unsupported_problem(document: Document, part: UnsupportedPart) -> Problem:
     if part.protects:
         code, summary = ACCEPTED, f"{part.what}, and serves the traffic without it, as {ACCEPT_UNENFORCED} allows"
     else:
-        instead = f"; replace it by {part.instead}" if part.instead else ""
-        code, summary = NOT_SUPPORTED, f"{part.what}: it has no effect{instead}"
+        replacement = f"; replace it by {part.instead}" if part.instead else ""
+        code, summary = NOT_SUPPORTED, f"{part.what}: it has no effect{replacement}"
     return code.problem(part.path, f"meshd cannot carry out {summary}", summary=summary)
 
 

@@ -85,14 +85,14 @@ def propose(
         if not draft.text:
             raise ConfigError("; ".join((NO_PROPOSAL_ERRORS[kind].format(name or "the mesh"), *notes, *draft.notes)))
         result = check_proposal(config, draft.text, checked, simulation)
-        broken = [each for each in result.broken if each.kind.status < 400]
-        if not broken:
+        regressions = [each for each in result.broken if each.kind.status < 400]
+        if not regressions:
             break
-        wider = _extend_gaps(kind, config, gaps, broken)
+        wider = _extend_gaps(kind, config, gaps, regressions)
         if wider == gaps:
-            raise ConfigError(f"the proposal is not printed, because it would break {calls_text(broken)}")
+            raise ConfigError(f"the proposal is not printed, because it would break {calls_text(regressions)}")
         gaps = wider
-        notes.append(f"some resources are left out, because they would break {calls_text(broken)}")
+        notes.append(f"some resources are left out, because they would break {calls_text(regressions)}")
     notes += draft.notes
     if result.broken:
         notes.append(f"the proposal refuses calls that already fail: {calls_text(result.broken)}")
@@ -130,12 +130,14 @@ def _draft_proposal(
     return Proposal(proposal_yaml(found), found.outside, found.notes)
 
 
-def _extend_gaps(kind: str, config: MeshConfiguration, gaps: Gaps, broken: Sequence[RecordedCalls]) -> Gaps:
+def _extend_gaps(kind: str, config: MeshConfiguration, gaps: Gaps, regressions: Sequence[RecordedCalls]) -> Gaps:
     """The gaps with everything whose resources can affect these calls."""
     if kind == SIDECARS:
-        return attrs.evolve(gaps, namespaces=gaps.namespaces.union(namespace_of(each.kind.caller) for each in broken))
-    hosts = frozenset(each.kind.service for each in broken)
-    gateways = {each.kind.gateway.partition("/")[0] for each in broken if each.kind.gateway}
+        return attrs.evolve(
+            gaps, namespaces=gaps.namespaces.union(namespace_of(each.kind.caller) for each in regressions)
+        )
+    hosts = frozenset(each.kind.service for each in regressions)
+    gateways = {each.kind.gateway.partition("/")[0] for each in regressions if each.kind.gateway}
     services = gaps.services | (hosts_sharing_workloads(config, hosts) if kind == POLICIES else hosts)
     return Gaps(services, gaps.namespaces | gateways, gaps.remedy)
 

@@ -136,13 +136,13 @@ def quantile(calls: Iterable[RecordedCalls], share: float) -> float:
     """The milliseconds within which this share of the calls ended, as an upper bound."""
     buckets: dict[float, int] = {}
     for each in calls:
-        for upto, count in zip(each.times, each.counts, strict=True):
-            buckets[upto] = buckets.get(upto, 0) + count
+        for bucket_bound, count in zip(each.times, each.counts, strict=True):
+            buckets[bucket_bound] = buckets.get(bucket_bound, 0) + count
     rest = share * sum(buckets.values())
-    for upto in sorted(buckets):
-        rest -= buckets[upto]
+    for bucket_bound in sorted(buckets):
+        rest -= buckets[bucket_bound]
         if rest <= 0:
-            return upto
+            return bucket_bound
     return max(buckets, default=0.0)
 
 

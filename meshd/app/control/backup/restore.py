@@ -155,7 +155,7 @@ class Restore:
 
     def _approve(self) -> None:
         """Refuse the restore, or save the present data if the operator lets the backup replace a part of it."""
-        if refused := {part: why for part, why in self._conflicts.items() if part not in self.options.replace}:
+        if refused := {part: reason for part, reason in self._conflicts.items() if part not in self.options.replace}:
             flags = " ".join(f"--replace {part}" for part in refused)
             raise ConfigError(
                 f"nothing was restored: {'; '.join(refused.values())}. With {flags}, meshd saves the present data in "

@@ -115,8 +115,8 @@ def _gateway_statuses(
         if pod.address and not pod.unwell
     )
     running = (*proxies, *inside)
-    own, others = proxies_of_single_gateways(documents, running)
-    deployments = attrs.evolve(known, own=own, others=others)
+    managed, others = proxies_of_single_gateways(documents, running)
+    deployments = attrs.evolve(known, own=managed, others=others)
     return resource_statuses(documents, mesh, served_gateways(mesh, services, running), deployments)
 
 

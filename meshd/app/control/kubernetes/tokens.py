@@ -92,8 +92,8 @@ class _ReviewClient:
         }
         status = (await self.fetch_json(_Review, TOKEN_REVIEWS_PATH, json.dumps(review).encode())).status
         if not status.authenticated or AUDIENCE not in status.audiences:
-            why = f": {status.error[:200]}" if status.error else ""
-            raise IdentityError(f"Kubernetes rejects this token for the audience {AUDIENCE!r}{why}")
+            reason = f": {status.error[:200]}" if status.error else ""
+            raise IdentityError(f"Kubernetes rejects this token for the audience {AUDIENCE!r}{reason}")
         user = status.user
         namespace, _, account = user.username.removeprefix(SERVICE_ACCOUNT_PREFIX).partition(":")
         return (namespace, account, user) if user.username.startswith(SERVICE_ACCOUNT_PREFIX) else ("", "", user)

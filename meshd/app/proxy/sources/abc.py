@@ -63,7 +63,7 @@ class Feed(Protocol):
         """Release the resources of the feed. Idempotent."""
         ...
 
-    async def request_leases(self, allowance: Allowance, asks: Sequence[LeaseReport]) -> Sequence[Lease]:
+    async def request_leases(self, allowance: Allowance, reports: Sequence[LeaseReport]) -> Sequence[Lease]:
         """Counts for all proxies with the same configuration (a ``LeaseStore``)."""
         ...
 
@@ -118,5 +118,5 @@ class PlainFeed:
     def close(self) -> None:
         """There is nothing to close."""
 
-    async def request_leases(self, allowance: Allowance, asks: Sequence[LeaseReport]) -> Sequence[Lease]:  # noqa: ARG002 - the interface has them
+    async def request_leases(self, allowance: Allowance, reports: Sequence[LeaseReport]) -> Sequence[Lease]:  # noqa: ARG002 - the interface has them
         raise ConfigError("this proxy has no configuration")

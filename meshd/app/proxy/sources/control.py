@@ -118,12 +118,12 @@ class ControlFeed:
         """Additional data for the control plane."""
         ejected = () if self._ejections is None else self._ejections.headers()
         ejected = (*ejected, *self._abilities, *self._file_certificates())
-        troubles = [*self._own_troubles(), *((resource, problem) for (resource, _), problem in self._troubles.items())]
-        if not troubles:
+        problems = [*self._own_troubles(), *((resource, problem) for (resource, _), problem in self._troubles.items())]
+        if not problems:
             return ejected
         from meshd.protocol.messages.reports import MAX_TROUBLES, TROUBLES_HEADER, Trouble, Troubles, one_line
 
-        rows = (Trouble(one_line(resource), one_line(problem)) for resource, problem in troubles)
+        rows = (Trouble(one_line(resource), one_line(problem)) for resource, problem in problems)
         return (*ejected, (TROUBLES_HEADER, write(Troubles(tuple(islice(rows, MAX_TROUBLES))))))
 
     def _own_troubles(self) -> Iterator[tuple[str, str]]:
@@ -199,8 +199,8 @@ class ControlFeed:
     def close(self) -> None:
         self.agent.close()
 
-    async def request_leases(self, allowance: Allowance, asks: Sequence[LeaseReport]) -> Sequence[Lease]:
-        return await self.agent.pool.request_leases(allowance, asks)
+    async def request_leases(self, allowance: Allowance, reports: Sequence[LeaseReport]) -> Sequence[Lease]:
+        return await self.agent.pool.request_leases(allowance, reports)
 
 
 def _has_no_service(seen: TrafficRow) -> bool:

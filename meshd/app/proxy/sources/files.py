@@ -298,6 +298,6 @@ class StaticFeed:
     def close(self) -> None:
         """There is nothing to close."""
 
-    async def request_leases(self, allowance: Allowance, asks: Sequence[LeaseReport]) -> Sequence[Lease]:
+    async def request_leases(self, allowance: Allowance, reports: Sequence[LeaseReport]) -> Sequence[Lease]:
         """This proxy counts alone."""
-        return await self._quotas.request_leases(allowance, asks)
+        return await self._quotas.request_leases(allowance, reports)

@@ -96,7 +96,7 @@ class JoiningFeed:
         if self._joined is not None:
             self._joined.close()
 
-    async def request_leases(self, allowance: Allowance, asks: Sequence[LeaseReport]) -> Sequence[Lease]:
+    async def request_leases(self, allowance: Allowance, reports: Sequence[LeaseReport]) -> Sequence[Lease]:
         if self._joined is None:
             raise ConfigError(NO_CONTROL_PLANE)
-        return await self._joined.request_leases(allowance, asks)
+        return await self._joined.request_leases(allowance, reports)

@@ -49,8 +49,8 @@ def peer_authentications_for(
     """
     listed = tuple(policies)
     root = tuple(each for each in listed if each.namespace == root_namespace and not selector_labels(each.resource))
-    own = tuple(each for each in listed if each.namespace == namespace != root_namespace)
-    return root + own
+    in_namespace = tuple(each for each in listed if each.namespace == namespace != root_namespace)
+    return root + in_namespace
 
 
 def disables_mtls(policy: Policy) -> bool:
@@ -100,9 +100,9 @@ def effective_mtls_mode(
     workload = _workload_policy(policies, namespace, labels)
     mode = _inherit_mode(mode, workload)
     if workload is not None:
-        own = workload.resource.portLevelMtls.get(str(port))
-        if own is not None and own.mode is not MutualTLSMode.UNSET:
-            return EffectiveMtlsMode(own.mode, workload, f'spec.portLevelMtls["{port}"].mode')
+        port_mtls = workload.resource.portLevelMtls.get(str(port))
+        if port_mtls is not None and port_mtls.mode is not MutualTLSMode.UNSET:
+            return EffectiveMtlsMode(port_mtls.mode, workload, f'spec.portLevelMtls["{port}"].mode')
     return mode
 
 
@@ -120,8 +120,8 @@ def _workload_policy(
     policies: tuple[Policy, ...], namespace: str, labels: tuple[tuple[str, str], ...]
 ) -> Policy | None:
     known = dict(labels)
-    own = (each for each in policies if each.namespace == namespace and selector_labels(each.resource))
-    return next((each for each in own if selects(selector_labels(each.resource).items(), known)), None)
+    with_selector = (each for each in policies if each.namespace == namespace and selector_labels(each.resource))
+    return next((each for each in with_selector if selects(selector_labels(each.resource).items(), known)), None)
 
 
 def _inherit_mode(inherited: EffectiveMtlsMode, policy: Policy | None) -> EffectiveMtlsMode:
@@ -166,19 +166,19 @@ class OwnIssuer:
         return cls(f"spiffe://{trust_domain}", jwks)
 
 
-def compile_tokens(rules: tuple[api.JWTRule, ...], own: OwnIssuer, *, reroute: bool) -> TokenRules | None:
+def compile_tokens(rules: tuple[api.JWTRule, ...], mesh_issuer: OwnIssuer, *, reroute: bool) -> TokenRules | None:
     """The result of ``rules_for`` as one filter; None if there is nothing to verify.
 
     Args:
         rules: The rules.
-        own: The issuer of the mesh, whose keys need no configuration.
+        mesh_issuer: The issuer of the mesh, whose keys need no configuration.
         reroute: Whether routes may depend on claims, which is only so at gateways.
     """
-    return TokenRules(tuple(_rule(rule, own) for rule in rules), reroute=reroute) if rules else None
+    return TokenRules(tuple(_rule(rule, mesh_issuer) for rule in rules), reroute=reroute) if rules else None
 
 
-def _rule(rule: api.JWTRule, own: OwnIssuer) -> TokenRule:
-    jwks = rule.jwks or (own.jwks if rule.issuer == own.name and not rule.jwksUri else "")
+def _rule(rule: api.JWTRule, mesh_issuer: OwnIssuer) -> TokenRule:
+    jwks = rule.jwks or (mesh_issuer.jwks if rule.issuer == mesh_issuer.name and not rule.jwksUri else "")
     return TokenRule(
         issuer=rule.issuer,
         audiences=rule.audiences,

@@ -58,9 +58,9 @@ def expand_principals(principal: str, domains: tuple[str, ...]) -> tuple[str, ..
     return tuple(dict.fromkeys(found))
 
 
-def expand_trust_domains(wanted: Iterable[str], own: tuple[str, ...]) -> tuple[str, ...]:
+def expand_trust_domains(wanted: Iterable[str], local_domains: tuple[str, ...]) -> tuple[str, ...]:
     """Trust domains in a policy: one of the mesh's names stands for all of them (``ExpandTrustDomainAliases``)."""
-    found = (each for domain in wanted for each in (own if domain in own else (domain,)))
+    found = (each for domain in wanted for each in (local_domains if domain in local_domains else (domain,)))
     return tuple(dict.fromkeys(found))
 
 

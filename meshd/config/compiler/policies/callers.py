@@ -84,7 +84,7 @@ def unchecked_services(mesh: Mesh) -> tuple[UncheckedService, ...]:
         if policies is None or not (policies.authorization or policies.tokens or policies.extensions):
             continue
         backends = [each for _, listed in backends_of(mesh, service) for each in listed]
-        lacks = not (service.selector or backends) or any(
+        lacks_sidecar = not (service.selector or backends) or any(
             not each.mtls or each.namespace != service.namespace for each in backends
         )
         diverting = (
@@ -92,11 +92,11 @@ def unchecked_services(mesh: Mesh) -> tuple[UncheckedService, ...]:
             for each in rules
             if edits_checked_parts(mesh, each, policies.binding) or _routes_elsewhere(mesh, each, service)
         )
-        unchecked = UncheckedService(service, policies, lacks, tuple(map(str, diverting)))
+        unchecked = UncheckedService(service, policies, lacks_sidecar, tuple(map(str, diverting)))
         if not (unchecked.routes or unchecked.protections):
             routes = tuple(str(each) for each in rules if responds_or_mirrors(each))
-            unchecked = attrs.evolve(unchecked, routes=routes, only_responds=not lacks)
-        if lacks or unchecked.routes:
+            unchecked = attrs.evolve(unchecked, routes=routes, only_responds=not lacks_sidecar)
+        if lacks_sidecar or unchecked.routes:
             found.append(unchecked)
     return tuple(found)
 

@@ -61,17 +61,17 @@ def compile_external_authorization(
     if not custom:
         return CompiledAuthorizers()
     providers = frozenset(each.resource.provider.name if each.resource.provider else "" for each in custom)
-    trouble = unusable_provider_reason(view.mesh, providers)
+    problem = unusable_provider_reason(view.mesh, providers)
     http, tcp = (
         ExternalAuthorization(
             provider=",".join(sorted(providers)),
             policies=tuple(compile_custom_policy(each, trust_domains, tcp=opaque) for each in custom),
-            trouble=trouble,
+            trouble=problem,
             unrouted=unrouted,
         )
         for opaque in (False, True)
     )
-    if trouble:
+    if problem:
         return CompiledAuthorizers(http, tcp)
     named = next(each for each in view.mesh.config.extensionProviders if each.name in providers)
     authorizer = authorizer_of(named)

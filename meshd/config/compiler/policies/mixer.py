@@ -158,11 +158,13 @@ def _adapter_cluster(view: ProxyView, adapter: RemoteHandler) -> tuple[Cluster, 
         cluster = Cluster(name, discovery=Discovery.DNS, http2=True, tls=tls, external=True)
         return cluster, EndpointGroup(name, (Endpoint(host, port),))
     outbound = names.outbound_cluster(port, "", service.host)
-    own = next((each for each in view.clusters(service) if each.name == outbound), Cluster(name))
+    service_cluster = next((each for each in view.clusters(service) if each.name == outbound), Cluster(name))
     # The other settings of the cluster are for clients of the service, and these are not.
-    own = attrs.evolve(own, name=name, service="", addresses=(), headless=False, http2=True, client_protocol=False)
+    service_cluster = attrs.evolve(
+        service_cluster, name=name, service="", addresses=(), headless=False, http2=True, client_protocol=False
+    )
     group = next((each for each in view.endpoints(service) if each.cluster == outbound), EndpointGroup(name, ()))
-    return attrs.evolve(own, tls=tls or own.tls), attrs.evolve(group, cluster=name)
+    return attrs.evolve(service_cluster, tls=tls or service_cluster.tls), attrs.evolve(group, cluster=name)
 
 
 def _find_service(view: ProxyView, host: str, namespace: str) -> Service | None:
@@ -179,15 +181,15 @@ def _tls(connection: Connection, host: str, trust_domains: tuple[str, ...]) -> U
     if authentication is None:
         return None
     if authentication.mutual is not None:
-        own = authentication.mutual
-        mode = TlsMode.MUTUAL if own.clientCertificate else TlsMode.ISTIO_MUTUAL
+        mutual = authentication.mutual
+        mode = TlsMode.MUTUAL if mutual.clientCertificate else TlsMode.ISTIO_MUTUAL
         return UpstreamTls(
             mode,
-            trust_domains=() if own.clientCertificate else trust_domains,
-            sni=own.serverName or host,
-            ca_certificates=own.caCertificates,
-            client_certificate=own.clientCertificate,
-            private_key=own.privateKey,
+            trust_domains=() if mutual.clientCertificate else trust_domains,
+            sni=mutual.serverName or host,
+            ca_certificates=mutual.caCertificates,
+            client_certificate=mutual.clientCertificate,
+            private_key=mutual.privateKey,
         )
     if authentication.tls is not None:
         return UpstreamTls(

@@ -151,9 +151,9 @@ def policies_by_port(view: ProxyView) -> dict[int, tuple[WaypointPolicies, ...]]
                 policies = attrs.evolve(policies, call=calls[number, service.host][0])
             # A port that may not belong to the service does not trust its waypoint.
             listed.append(policies if number else attrs.evolve(policies, binding=Binding(service.namespace, None)))
-    own = WaypointPolicies.of(mesh, waypoints.binding(scope.namespace, dict(scope.labels), "workload"))
-    for listed in found.values() if own else ():
-        listed.append(own)
+    of_workload = WaypointPolicies.of(mesh, waypoints.binding(scope.namespace, dict(scope.labels), "workload"))
+    for listed in found.values() if of_workload else ():
+        listed.append(of_workload)
     for (number, host), (call, service_port) in calls.items():
         if not call.only_routed:
             continue
@@ -200,20 +200,20 @@ def _server_names(hosts: Iterable[str]) -> tuple[StringMatch, ...]:
 def telemetries_of(view: ProxyView) -> tuple[NamedResource[Telemetry], ...]:
     """The Telemetries of a proxy, the most general first: its own, those for its waypoints, those for its services."""
     mesh, scope, waypoints = view.mesh, view.scope, view.mesh.waypoints
-    own = telemetries_for(mesh.telemetries, scope.namespace, dict(scope.labels), mesh.root_namespace)
+    of_workload = telemetries_for(mesh.telemetries, scope.namespace, dict(scope.labels), mesh.root_namespace)
     if waypoints is None or view.is_gateway:
-        return own
+        return of_workload
     services = (waypoints.services.get((each.service.host, each.service.namespace)) for each in view.targets)
     bindings = [waypoints.binding(scope.namespace, dict(scope.labels), "workload"), *filter(None, services)]
     general = (attrs.evolve(each, targets=frozenset()) for each in bindings)
     found = (one for each in (*general, *bindings) for one in each.policies(mesh.telemetries, mesh.root_namespace))
-    return (*own, *dict.fromkeys(found))
+    return (*of_workload, *dict.fromkeys(found))
 
 
 def authorizations(
-    view: ProxyView, own: Authorization | None, attached: tuple[WaypointPolicies, ...], *, tcp: bool
+    view: ProxyView, workload_authz: Authorization | None, attached: tuple[WaypointPolicies, ...], *, tcp: bool
 ) -> tuple[Authorization, ...]:
-    """The filters of one port: those of the waypoints, then ``own``, that of the workload."""
+    """The filters of one port: those of the waypoints, then ``workload_authz``, that of the workload."""
     domain = view.scope.trust_domain
     domains = (domain, *view.config.trustDomainAliases)
     found = []
@@ -223,8 +223,8 @@ def authorizations(
         compiled = compile_authorization(policies.authorization, domains, tcp=tcp, tokens=bool(policies.token_rules))
         if compiled is None:
             continue
-        if compiled.allow is not None and own is not None and not policies.binding.for_ingress:
-            compiled = attrs.evolve(compiled, allow=(*compiled.allow, *_gateway_rules(view, own)))
+        if compiled.allow is not None and workload_authz is not None and not policies.binding.for_ingress:
+            compiled = attrs.evolve(compiled, allow=(*compiled.allow, *_gateway_rules(view, workload_authz)))
         if policies.host or policies.call:
             found.append(compiled if tcp else _limit_to_service(compiled, policies, attached))
         else:
@@ -232,20 +232,20 @@ def authorizations(
             found.append(_exempt_services(compiled, tuple(same), tcp=tcp))
     routed = {each.call: each.binding.waypoint for each in attached if each.call is not None and each.call.only_routed}
     direct = dict.fromkeys(each.binding.waypoint for each in attached if each.call not in routed)
-    unchanged = own
+    unchanged = workload_authz
     for waypoint in direct:
-        if own is not None and waypoint is not None and waypoint.account:
-            own = _filter_behind_waypoint(own, waypoint_caller(waypoint, domain))
-    if unchanged is not None and own != unchanged:
+        if workload_authz is not None and waypoint is not None and waypoint.account:
+            workload_authz = _filter_behind_waypoint(workload_authz, waypoint_caller(waypoint, domain))
+    if unchanged is not None and workload_authz != unchanged:
         found += filter(None, (_for_direct_calls(view, unchanged, attached, tcp=tcp),))
     behind = {call: each for call, each in routed.items() if each is not None and each not in direct}
-    if own is not None and behind:
+    if workload_authz is not None and behind:
         found += (
-            _restrict_to_requests(_filter_behind_waypoint(own, waypoint_caller(each, domain)), call)
+            _restrict_to_requests(_filter_behind_waypoint(workload_authz, waypoint_caller(each, domain)), call)
             for call, each in behind.items()
         )
-        own = _exempt_requests(own, tuple(behind))
-    return tuple(each for each in (*dict.fromkeys(found), own) if each is not None)
+        workload_authz = _exempt_requests(workload_authz, tuple(behind))
+    return tuple(each for each in (*dict.fromkeys(found), workload_authz) if each is not None)
 
 
 def waypoint_caller(waypoint: Waypoint, trust_domain: str) -> KnownCaller:
@@ -267,16 +267,20 @@ def _limit_to_service(
 
 
 def _for_direct_calls(
-    view: ProxyView, own: Authorization, attached: tuple[WaypointPolicies, ...], *, tcp: bool
+    view: ProxyView, workload_authz: Authorization, attached: tuple[WaypointPolicies, ...], *, tcp: bool
 ) -> Authorization | None:
     """The workload's filter for the calls that pass no waypoint in Istio. A rule for a waypoint must not allow them."""
     used = tuple(each for each in attached if each.binding.waypoint and each.binding.waypoint.account)
-    own = attrs.evolve(own, watched=())
+    workload_authz = attrs.evolve(workload_authz, watched=())
     if all(each.host or each.call for each in used):
-        return _exempt_services(own, used, tcp=tcp)
+        return _exempt_services(workload_authz, used, tcp=tcp)
     # The workload has a waypoint. It gets the calls to the address of the pod, and so those for headless services.
     bare = {each.service.host for each in view.targets if not each.service.headless} - {each.host for each in used}
-    return _for_server_names(own, Condition(_SERVER_NAME, _server_names(sorted(bare))), used, tcp=tcp) if bare else None
+    return (
+        _for_server_names(workload_authz, Condition(_SERVER_NAME, _server_names(sorted(bare))), used, tcp=tcp)
+        if bare
+        else None
+    )
 
 
 def _exempt_services(
@@ -333,7 +337,7 @@ def _narrow_filter(authorization: Authorization, checked: Alternatives, rest: Al
     return attrs.evolve(authorization, deny=deny, allow=allow)
 
 
-def _gateway_rules(view: ProxyView, own: Authorization) -> Iterator[AuthorizationPolicy]:
+def _gateway_rules(view: ProxyView, workload_authz: Authorization) -> Iterator[AuthorizationPolicy]:
     """The workload's ALLOW rules for the gateways whose principals they list. In Istio, these use no waypoint."""
     assert view.mesh.waypoints is not None
     accounts = view.mesh.waypoints.ingress_accounts
@@ -344,12 +348,12 @@ def _gateway_rules(view: ProxyView, own: Authorization) -> Iterator[Authorizatio
             if principals := tuple(each for each in source.principals if each in gateways):
                 yield attrs.evolve(rule, sources=(attrs.evolve(source, principals=principals),))
 
-    for policy in own.allow or ():
+    for policy in workload_authz.allow or ():
         if rules := tuple(each for rule in policy.rules for each in narrowed(rule)):
             yield attrs.evolve(policy, rules=rules)
 
 
-def _filter_behind_waypoint(own: Authorization, waypoint: KnownCaller) -> Authorization:
+def _filter_behind_waypoint(workload_authz: Authorization, waypoint: KnownCaller) -> Authorization:
     """The workload's filter for callers that have passed a waypoint.
 
     In Istio, the workload then sees the waypoint's identity. So an ALLOW rule for this identity allows all callers of
@@ -365,8 +369,8 @@ def _filter_behind_waypoint(own: Authorization, waypoint: KnownCaller) -> Author
             for policy in policies
         )
 
-    allow = None if own.allow is None else changed(own.allow, allow=True)
-    return attrs.evolve(own, deny=changed(own.deny, allow=False), allow=allow)
+    allow = None if workload_authz.allow is None else changed(workload_authz.allow, allow=True)
+    return attrs.evolve(workload_authz, deny=changed(workload_authz.deny, allow=False), allow=allow)
 
 
 def _rule_behind_waypoint(rule: AuthorizationRule, waypoint: KnownCaller, *, allow: bool) -> AuthorizationRule:

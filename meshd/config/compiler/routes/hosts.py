@@ -78,8 +78,8 @@ def compile_tables(
     if scope.policy.dynamic:
         yield _table(names.ALLOW_ANY_DYNAMIC_DNS, [], catch_all)
     for service, number in sniffed:
-        own = by_name.get(names.virtual_host(service.host, number))
-        found = () if own is None else (view.memo.call(_for_all_domains, own),)
+        service_host = by_name.get(names.virtual_host(service.host, number))
+        found = () if service_host is None else (view.memo.call(_for_all_domains, service_host),)
         yield RouteTable(names.virtual_host(service.host, number), found)
 
 
@@ -288,11 +288,11 @@ def deduplicate_domains(hosts: Iterable[VirtualHost]) -> Iterator[VirtualHost]:
     taken: set[str] = set()
     named: set[str] = set()
     for host in listed:
-        own = host.service.lower()
+        service_name = host.service.lower()
         free = tuple(
             domain
             for domain in host.domains
-            if domain not in taken and (not own or domain == own or domain not in full)
+            if domain not in taken and (not service_name or domain == service_name or domain not in full)
         )
         if not free or host.name in named:
             continue

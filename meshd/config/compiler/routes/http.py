@@ -298,12 +298,12 @@ class BoundVirtualService:
         known = {each.host: each for each in self.destinations.known}
         found: dict[str, str] = {}
         for each in (one.destination for one in routed):
-            why = INVALID_REFERENCES.get(each.host, "")
+            reason = INVALID_REFERENCES.get(each.host, "")
             service = known.get(self.host(each)) if known else None
             if service is not None:
-                why = missing_reason(service, each, self._port(each))
-            if why:
-                found[self.cluster(each)] = why
+                reason = missing_reason(service, each, self._port(each))
+            if reason:
+                found[self.cluster(each)] = reason
         return tuple(found.items())
 
 
@@ -375,7 +375,7 @@ def _with_additions(route: Route, additions: RuleAdditions) -> Route:
         action = attrs.evolve(
             action,
             clusters=tuple(attrs.evolve(each, cluster=each.cluster.replace("||", subset)) for each in action.clusters),
-            missing=tuple((name.replace("||", subset), why) for name, why in action.missing),
+            missing=tuple((name.replace("||", subset), reason) for name, reason in action.missing),
             fallback=additions.fallback,
             retry=retry and attrs.evolve(retry, per_try_timeout=0.0, read_timeout=retry.per_try_timeout),
         )

@@ -95,8 +95,10 @@ def compile_measures(telemetries: Iterable[NamedResource[Telemetry]], config: Me
     for name in sorted(providers):
         provider = provider_named(name, config)
         if provider is not None and provider.prometheus is not None:
-            own = [override for named, override in overrides if name in named]
-            found = BothMeasures(_measures(own, WorkloadMode.CLIENT), _measures(own, WorkloadMode.SERVER))
+            metric_overrides = [override for named, override in overrides if name in named]
+            found = BothMeasures(
+                _measures(metric_overrides, WorkloadMode.CLIENT), _measures(metric_overrides, WorkloadMode.SERVER)
+            )
             return None if found == BothMeasures() else found
     nothing = Measures(disabled=True)
     return BothMeasures(nothing, nothing)

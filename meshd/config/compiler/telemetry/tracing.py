@@ -36,8 +36,8 @@ def with_tracing(listener: Listener, specification: Tracing, operations: tuple[t
     def chain(each: FilterChain) -> FilterChain:
         if each.http is None:
             return each
-        own = attrs.evolve(specification, operation=known.get(each.http.route_table, ""))
-        return attrs.evolve(each, http=attrs.evolve(each.http, filters=(own, *each.http.filters)))
+        with_operation = attrs.evolve(specification, operation=known.get(each.http.route_table, ""))
+        return attrs.evolve(each, http=attrs.evolve(each.http, filters=(with_operation, *each.http.filters)))
 
     default = chain(listener.default_chain) if listener.default_chain is not None else None
     return attrs.evolve(listener, chains=tuple(map(chain, listener.chains)), default_chain=default)
@@ -165,12 +165,16 @@ def _side_from_provider(view: ProxyView, entries: Iterable[TelemetryTracing], *,
 def _side_from_proxy_config(view: ProxyView, *, client: bool) -> SideTracing | None:
     """The settings with only a ProxyConfig: its Zipkin gets spans for requests, but not for attempts."""
     proxies = view.own_config.defaultConfig
-    own = proxies.tracing or ProxyTracing()
-    target = collector_at(view, own.zipkin.address, own.tlsSettings) if own.zipkin is not None else None
+    proxy_tracing = proxies.tracing or ProxyTracing()
+    target = (
+        collector_at(view, proxy_tracing.zipkin.address, proxy_tracing.tlsSettings)
+        if proxy_tracing.zipkin is not None
+        else None
+    )
     if target is None:
         return None
     tracing = _base_settings(view, target, PROXY_CONFIG_PROVIDER, {})
-    istio_tags = own.enableIstioTags is not False
+    istio_tags = proxy_tracing.enableIstioTags is not False
     return SideTracing(attrs.evolve(tracing, client=client, propagation=Propagation.B3, istio_tags=istio_tags), target)
 
 
@@ -179,15 +183,15 @@ def _base_settings(
 ) -> Tracing:
     """The settings of a ProxyConfig that apply to all tracing."""
     proxies = view.own_config.defaultConfig
-    own = proxies.tracing or ProxyTracing()
+    proxy_tracing = proxies.tracing or ProxyTracing()
     # Istio treats 0, and values that are not a percentage, as unset.
-    share = own.sampling if 0 < own.sampling <= 100 else DEFAULT_SAMPLING_PERCENT
+    share = proxy_tracing.sampling if 0 < proxy_tracing.sampling <= 100 else DEFAULT_SAMPLING_PERCENT
     return Tracing(
         provider,
         target.collector,
         per_ten_thousand=round(share * 100),
-        tags=_tags(tags or own.customTags, proxies, view.scope.reads),
-        longest_path=own.maxPathTagLength or DEFAULT_MAX_PATH_LENGTH,
+        tags=_tags(tags or proxy_tracing.customTags, proxies, view.scope.reads),
+        longest_path=proxy_tracing.maxPathTagLength or DEFAULT_MAX_PATH_LENGTH,
         mesh=proxies.meshId,
         naming=_NAMINGS[proxies.tracingServiceName],
     )

@@ -314,13 +314,13 @@ class IngressNginx:
     def controllers(self) -> tuple[IngressNginxController, ...]:
         """One controller for each class. Only that of the ordinary gateway has no ``gatewaySelector``."""
         shared = attrs.fields_dict(IngressNginxController).keys() - {"gatewaySelector"}
-        own = IngressNginxController(**{name: getattr(self, name) for name in shared})
+        main_controller = IngressNginxController(**{name: getattr(self, name) for name in shared})
         others = (
             attrs.evolve(each, gatewaySelector=each.gatewaySelector or f"ingressgateway-{each.className}")
             for each in self.otherControllers
         )
         # A class that is also among the others is internal, so the ordinary gateway must not serve it.
-        return tuple({each.className: each for each in (own, *others) if each.className}.values())
+        return tuple({each.className: each for each in (main_controller, *others) if each.className}.values())
 
 
 _ALL_NAMESPACES = ("*",)

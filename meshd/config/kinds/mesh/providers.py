@@ -318,10 +318,10 @@ BUILT_IN_PROVIDERS = (
 """Providers that every mesh has. A provider of the same name replaces the built-in one."""
 
 
-def all_providers(own: tuple[ExtensionProvider, ...]) -> tuple[ExtensionProvider, ...]:
+def all_providers(configured: tuple[ExtensionProvider, ...]) -> tuple[ExtensionProvider, ...]:
     """The providers of a mesh, and the built-in ones that it does not replace.
 
     If two have the same name, the later one counts.
     """
-    by_name = {provider.name: provider for provider in (*BUILT_IN_PROVIDERS, *own)}
+    by_name = {provider.name: provider for provider in (*BUILT_IN_PROVIDERS, *configured)}
     return tuple(by_name.values())

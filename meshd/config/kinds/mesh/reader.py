@@ -111,7 +111,7 @@ class SettingsReader:
         path: Path = ("data", name)
         parsed = parse(text, self._limits)
         if parsed.mistakes:
-            return _Settings(problems=tuple(_syntax_problem(path, mistake) for mistake in parsed.mistakes))
+            return _Settings(problems=tuple(_syntax_problem(path, problem) for problem in parsed.mistakes))
         if len(parsed.trees) > 1:
             return _Settings(problems=(error(path, "there is more than one document; keep only one"),))
         if not parsed.trees:
@@ -123,9 +123,9 @@ class SettingsReader:
         return _Settings(value, problems, tree.marks.root)
 
 
-def _syntax_problem(path: Path, mistake: SyntaxProblem) -> Problem:
-    where = f"in line {mistake.line} of the text, column {mistake.column}"
-    return Problem(SYNTAX_ERROR, Level.ERROR, path, f"{where}: {mistake}", at_value=True)
+def _syntax_problem(path: Path, problem: SyntaxProblem) -> Problem:
+    where = f"in line {problem.line} of the text, column {problem.column}"
+    return Problem(SYNTAX_ERROR, Level.ERROR, path, f"{where}: {problem}", at_value=True)
 
 
 def _shift_marks(node: Node, shift: tuple[int, int], key: tuple[int, int] | None = None) -> Node:

@@ -79,8 +79,8 @@ def view_of_cluster(
     another service here, the service gets an unused one, because a service without an address would match all traffic
     to its port.
     """
-    own = {address for each in services for address in each.addresses_in(cluster)}
-    seen = tuple(_with_own_addresses(each, cluster, own) for each in services)
+    local_addresses = {address for each in services for address in each.addresses_in(cluster)}
+    seen = tuple(_with_own_addresses(each, cluster, local_addresses) for each in services)
     visible = {**backends}
     for service in services:
         key = (service.host, service.namespace)
@@ -99,18 +99,21 @@ def backends_in_cluster(
 
 def _unique_hostnames(listed: tuple[Backend, ...], cluster: str) -> tuple[Backend, ...]:
     """Both clusters may have a ``db-0`` of a headless service; the name then means the one of the client's cluster."""
-    own = {each.hostname for each in listed if each.cluster == cluster} - {""}
+    local_hostnames = {each.hostname for each in listed if each.cluster == cluster} - {""}
     return tuple(
-        attrs.evolve(each, hostname="") if each.cluster != cluster and each.hostname in own else each for each in listed
+        attrs.evolve(each, hostname="") if each.cluster != cluster and each.hostname in local_hostnames else each
+        for each in listed
     )
 
 
-def _with_own_addresses(service: Service, cluster: str, own: set[str]) -> Service:
+def _with_own_addresses(service: Service, cluster: str, local_addresses: set[str]) -> Service:
     if not service.cluster_addresses:
         return service
     addresses = service.addresses_in(cluster)
     if not addresses and service.addresses:
-        addresses = tuple(each for each in service.addresses if each not in own) or (_unused_address(service.host),)
+        addresses = tuple(each for each in service.addresses if each not in local_addresses) or (
+            _unused_address(service.host),
+        )
     return service if addresses == service.addresses else attrs.evolve(service, addresses=addresses)
 
 

@@ -237,16 +237,18 @@ class _Steps:
             return self._registry
         last, after = self._registry, {key: self._discovered.get(key, _NO_SERVICES) for key in before}
         backends = last.backends.updated({key: each.backends for key, each in after.items()})
-        unwell = last.unwell.updated(
+        unhealthy_reason = last.unwell.updated(
             {key: each.unwell for key, each in after.items() if each.unwell != before[key].unwell}
         )
         old, new = ([one for each in some.values() for one in each.restrictions] for some in (before, after))
-        found = attrs.evolve(last, backends=backends, unwell=unwell, restrictions=last.restrictions.updated(old, new))
+        found = attrs.evolve(
+            last, backends=backends, unwell=unhealthy_reason, restrictions=last.restrictions.updated(old, new)
+        )
         if all(each.services is before[key].services for key, each in after.items()):
             self._registry = attrs.evolve(found, serving=last.serving.moved(backends))
         else:
-            gone, came = ([one for each in some.values() for one in each.services] for some in (before, after))
-            services, by_host = _replace_services(last, gone, came)
+            gone, added = ([one for each in some.values() for one in each.services] for some in (before, after))
+            services, by_host = _replace_services(last, gone, added)
             serving = last.serving.moved(backends, services)
             self._registry = attrs.evolve(found, services=services, serving=serving, by_host=by_host)
         return self._registry
@@ -293,9 +295,9 @@ class _Steps:
         found = sorted(self._at_address.get(place), key=_RANK)
         sidecars = [each for each in found if not each[1].pod]
         for rank, pod in (each for each in found if each[1].pod):
-            own = [sidecar for _, sidecar in sidecars if runs_in(sidecar, pod)]
+            pod_sidecars = [sidecar for _, sidecar in sidecars if runs_in(sidecar, pod)]
             sidecars = [each for each in sidecars if not runs_in(each[1], pod)]
-            for number, workload in enumerate([with_sidecar(pod, each) for each in own] or [pod]):
+            for number, workload in enumerate([with_sidecar(pod, each) for each in pod_sidecars] or [pod]):
                 ranked = ((*rank, number), workload)
                 self._add_workload(ranked)
                 self._pods.put((pod.namespace, pod.pod), ranked)
@@ -344,26 +346,26 @@ class _Steps:
         if closed := self._select(namespace, ((EXCLUDED_FROM, host),)):
             backends = without_excluded(backends, closed)
         services = merge_services_by_visibility(service for _, service in declared)
-        unwell = None
+        unhealthy_reason = None
         for service in () if any(listed for _, listed in backends) else sorted(services, key=_AGE):
             reasons = {each.unwell for each in self._select(namespace, service.selector)} - {""}
-            unwell = "; ".join(sorted(reasons)[:MAX_REASONS]) or unwell
-        return _HostServices(services, backends, unwell, tuple(restrictions))
+            unhealthy_reason = "; ".join(sorted(reasons)[:MAX_REASONS]) or unhealthy_reason
+        return _HostServices(services, backends, unhealthy_reason, tuple(restrictions))
 
 
 _NO_SERVICES: Final = _HostServices()
 
 
 def _replace_services(
-    last: ServiceRegistry, gone: Sequence[Service], came: Sequence[Service]
+    last: ServiceRegistry, gone: Sequence[Service], added: Sequence[Service]
 ) -> tuple[tuple[Service, ...], dict[str, tuple[Service, ...]]]:
     """All services in their order and by host, after a change."""
     services = difference(gone, last.services)[1] if gone else list(last.services)
-    for each in sorted(came, key=_SERVICE_ORDER):
+    for each in sorted(added, key=_SERVICE_ORDER):
         insort(services, each, key=_SERVICE_ORDER)
     by_host = dict(last.by_host)
-    affected = [one for host in {each.host for each in (*gone, *came)} for one in by_host.pop(host, ())]
-    by_host |= index_by_host(sorted((*difference(gone, affected)[1], *came), key=_SERVICE_ORDER))
+    affected = [one for host in {each.host for each in (*gone, *added)} for one in by_host.pop(host, ())]
+    by_host |= index_by_host(sorted((*difference(gone, affected)[1], *added), key=_SERVICE_ORDER))
     return tuple(services), by_host
 
 
@@ -375,8 +377,8 @@ def _kubernetes_backends(
     if service.source is Source.DNS:
         return backends_of_names(service, (spec.externalName,))
     # For pods, the cluster decides about endpoints and ports. Without a cluster, the sidecars do.
-    own = (each for each in selected if not each.pod or (each.inbound_port and not listed))
-    parts = [backends_of_workloads(service, own)]
+    direct = (each for each in selected if not each.pod or (each.inbound_port and not listed))
+    parts = [backends_of_workloads(service, direct)]
     if slices := [each.resource for each in listed if each.kind == "EndpointSlice"]:
         parts.append(backends_of_slices(service, slices, pods))
     elif listed:

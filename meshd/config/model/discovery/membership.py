@@ -115,10 +115,12 @@ class ProxyServiceIndex:
         after = ProxyServiceIndex(self._services if services is None else services, backends)
         if self._found is None:
             return after
-        gone, came = ([one for one in some if not one.alias] for some in difference(self._services, after._services))
-        keys = {*changed_keys(self._backends, backends), *((each.host, each.namespace) for each in (*gone, *came))}
-        by_key = update_groups(self._found.by_key, _index_by_key(gone), _index_by_key(came))
-        by_label = update_groups(self._found.by_label, _index_by_label(gone), labelled := _index_by_label(came))
+        gone, appeared = (
+            [one for one in some if not one.alias] for some in difference(self._services, after._services)
+        )
+        keys = {*changed_keys(self._backends, backends), *((each.host, each.namespace) for each in (*gone, *appeared))}
+        by_key = update_groups(self._found.by_key, _index_by_key(gone), _index_by_key(appeared))
+        by_label = update_groups(self._found.by_label, _index_by_label(gone), labelled := _index_by_label(appeared))
         removed = _index_by_address(self._found.by_key, self._backends, keys)
         added = _index_by_address(by_key, backends, keys)
         after._found = _Index(by_key, by_label, update_groups(self._found.by_address, removed, added))

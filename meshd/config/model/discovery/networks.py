@@ -64,8 +64,8 @@ class Networks:
 
     def gateways_to(self, network: str, cluster: str = "") -> tuple[NetworkGateway, ...]:
         """The gateways to a network: those in the cluster of the workload, if there are any."""
-        own = (entries for (name, owner), entries in self.by_cluster if (name, owner) == (network, cluster))
-        return next(own, ()) or next((entries for name, entries in self.gateways if name == network), ())
+        of_cluster = (entries for (name, owner), entries in self.by_cluster if (name, owner) == (network, cluster))
+        return next(of_cluster, ()) or next((entries for name, entries in self.gateways if name == network), ())
 
     @property
     def scale(self) -> int:

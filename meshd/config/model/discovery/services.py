@@ -61,8 +61,8 @@ def with_session_name(session: SessionPersistence, route: str, rule: int) -> Ses
     """
     if session.sessionName:
         return session
-    own = hashlib.sha256(f"{route} {rule}".encode()).hexdigest()[:10]
-    return attrs.evolve(session, sessionName=f"session-{own}")
+    digest = hashlib.sha256(f"{route} {rule}".encode()).hexdigest()[:10]
+    return attrs.evolve(session, sessionName=f"session-{digest}")
 
 
 def session_from_rule(session: SessionPersistence) -> Session:

@@ -153,14 +153,14 @@ def selects(selector: Iterable[tuple[str, str]], labels: Mapping[str, str]) -> b
     return all(labels.get(key) == value for key, value in selector)
 
 
-def app_port(service: Service, port: Port, named: Mapping[str, int], own: tuple[int, ...]) -> int | None:
+def app_port(service: Service, port: Port, named: Mapping[str, int], app_ports: tuple[int, ...]) -> int | None:
     """The port of a workload that serves a service's port.
 
     Args:
         service: The service.
         port: One of its ports.
         named: The workload's ports by name (WorkloadEntry's ``ports``).
-        own: The application's ports if they are known, else ().
+        app_ports: The application's ports if they are known, else ().
 
     Returns:
         Istio's order: the port with this name, else ``targetPort``, else the same
@@ -171,9 +171,9 @@ def app_port(service: Service, port: Port, named: Mapping[str, int], own: tuple[
     found = named.get(port.name) if port.name else None
     if found is None:
         found = port.target if isinstance(port.target, int) else named.get(port.target, port.number)
-    if not own or found in own:
+    if not app_ports or found in app_ports:
         return found
-    return own[0] if len(own) == 1 and len(service.ports) == 1 else None
+    return app_ports[0] if len(app_ports) == 1 and len(service.ports) == 1 else None
 
 
 def backends_of_workloads(service: Service, workloads: Iterable[Workload]) -> Backends:
@@ -187,8 +187,8 @@ def backends_of_workloads(service: Service, workloads: Iterable[Workload]) -> Ba
     for port in service.ports:
         backends = []
         for workload in listed:
-            own = (workload.app_port,) if workload.app_port else ()
-            served = app_port(service, port, workload.ports, own)
+            app_ports = (workload.app_port,) if workload.app_port else ()
+            served = app_port(service, port, workload.ports, app_ports)
             if served is not None:
                 backends.append(_backend(workload, workload.inbound_port or served, served))
         found.append((port.number, sort_backends(backends)))

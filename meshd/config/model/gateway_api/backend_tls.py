@@ -157,5 +157,5 @@ def ca_reference(validation: BackendTLSPolicyValidation, namespace: str) -> str:
     usable = [each for each in validation.caCertificateRefs if each.group in {"", "core"} and each.kind == "ConfigMap"]
     if usable:
         return ",".join(f"{CONFIG_MAP}{namespace}/{each.name}" for each in usable)
-    asked = [f"{each.kind}/{each.name}" for each in validation.caCertificateRefs]
-    return f"{CONFIG_MAP}{namespace}/{next(iter(asked), f'{validation.wellKnownCACertificates}/none')}"
+    references = [f"{each.kind}/{each.name}" for each in validation.caCertificateRefs]
+    return f"{CONFIG_MAP}{namespace}/{next(iter(references), f'{validation.wellKnownCACertificates}/none')}"

@@ -74,9 +74,9 @@ def route_kinds(listener: Listener) -> frozenset[str]:
 
 def accepted_kinds(listener: Listener) -> frozenset[str]:
     """The kinds of routes that a listener accepts: the possible ones, restricted by ``allowedRoutes``."""
-    asked = listener.allowedRoutes.kinds
+    listed_kinds = listener.allowedRoutes.kinds
     kinds = route_kinds(listener)
-    return kinds.intersection(each.kind for each in asked if each.group == GROUP) if asked else kinds
+    return kinds.intersection(each.kind for each in listed_kinds if each.group == GROUP) if listed_kinds else kinds
 
 
 @attrs.frozen(eq=False)
@@ -210,15 +210,15 @@ def gateway_of_listener_set(listener_set: Document) -> tuple[str, str] | None:
 def allows_listener_sets(gateway: Document, namespace: str, namespaces: Mapping[str, Labels]) -> bool:
     """Whether a Gateway accepts ListenerSets of a namespace; by default it accepts none."""
     allowed = gateway.resource.allowedListeners
-    asked = AllowedListeners().namespaces if allowed is None else allowed.namespaces
-    match asked.from_:
+    allowed_namespaces = AllowedListeners().namespaces if allowed is None else allowed.namespaces
+    match allowed_namespaces.from_:
         case ListenersFrom.ALL:
             return True
         case ListenersFrom.SAME:
             return namespace == gateway.namespace
         case ListenersFrom.SELECTOR:
-            return asked.selector is not None and matches_label_selector(
-                asked.selector, namespaces.get(namespace, Map()), namespace
+            return allowed_namespaces.selector is not None and matches_label_selector(
+                allowed_namespaces.selector, namespaces.get(namespace, Map()), namespace
             )
         case _:
             return False
@@ -294,12 +294,14 @@ def _gateway_listeners(
         yield GatewayListener(gateway, owner, index, allowed, tls, other_hosts, certificate, usable)
 
 
-def _allowed_namespaces(allowed: AllowedRoutes, own: str, namespaces: Mapping[str, Labels]) -> frozenset[str] | None:
+def _allowed_namespaces(
+    allowed: AllowedRoutes, gateway_namespace: str, namespaces: Mapping[str, Labels]
+) -> frozenset[str] | None:
     match allowed.namespaces.from_:
         case FromNamespaces.ALL:
             return None
         case FromNamespaces.SAME:
-            return frozenset({own})
+            return frozenset({gateway_namespace})
         case FromNamespaces.SELECTOR:
             selector = allowed.namespaces.selector
             if selector is None:

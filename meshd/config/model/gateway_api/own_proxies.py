@@ -118,9 +118,9 @@ class Proxies:
 
     def of(self, gateway: Document) -> ProxiesStatus:
         """The state of the proxies of one Gateway."""
-        own = self._decide(gateway)
-        more = () if own is None else (own,)
-        if own is not None and own.holds:
+        programmed = self._decide(gateway)
+        more = () if programmed is None else (programmed,)
+        if programmed is not None and programmed.holds:
             running = (gateway.namespace, gateway.name) in self._deployments.own
             service = self._services.get((gateway.namespace, infrastructure_name(gateway)))
             addresses = () if service is None else _addresses(gateway, service)
@@ -209,7 +209,7 @@ def proxies_of_single_gateways(
         for each in documents
         if isinstance(each.resource, Gateway)
     }
-    own, others = set(), set()
+    managed, others = set(), set()
     for proxy in proxies:
         labels = dict(proxy.labels)
         key = (proxy.namespace, labels.get(GATEWAY_NAME, ""))
@@ -218,5 +218,5 @@ def proxies_of_single_gateways(
         if labels.get(MANAGED) != MANAGED_BY:
             others.add(key)
         elif labels.get(CLASS_NAME) == classes[key]:
-            own.add(key)
-    return frozenset(own), frozenset(others)
+            managed.add(key)
+    return frozenset(managed), frozenset(others)

@@ -78,14 +78,14 @@ def tls_of(listener: Listener, owner: Document, gateway: Document, grants: Grant
     if tls.mode is TLSMode.PASSTHROUGH:
         between_networks = is_network_gateway_listener(listener, owner.labels)
         return ServerTLSSettings(mode=ServerTLSmode.AUTO_PASSTHROUGH if between_networks else ServerTLSmode.PASSTHROUGH)
-    asked = tls.options.get(TERMINATE_MODE, "")
-    mode = MODES.get(asked, ServerTLSmode.SIMPLE)
+    terminate_mode = tls.options.get(TERMINATE_MODE, "")
+    mode = MODES.get(terminate_mode, ServerTLSmode.SIMPLE)
     suites = tuple(each.strip() for each in tls.options.get(CIPHER_SUITES, "").split(",") if each.strip())
     found = ServerTLSSettings(mode=mode, cipherSuites=suites)
     if mode is ServerTLSmode.ISTIO_MUTUAL:
         return found
     permitted = filter(None, (secret_name(each, owner, grants) for each in tls.certificateRefs))
-    names = (OWN_CERTIFICATE,) if asked in OWN_MODES else tuple(permitted)
+    names = (OWN_CERTIFICATE,) if terminate_mode in OWN_MODES else tuple(permitted)
     if not names:
         return None
     found = (
@@ -203,8 +203,8 @@ def _certificate_fault(
     # Without permission for the reference, the message must not reveal whether the Secret exists.
     if not grants.permit(owner.key, target):
         return missing_grant(target)
-    why = _why_unusable(reference, target, secrets)
-    return Fault(BAD_CERTIFICATE, why) if why else None
+    reason = _why_unusable(reference, target, secrets)
+    return Fault(BAD_CERTIFICATE, reason) if reason else None
 
 
 def _why_unusable(reference: SecretObjectReference, target: Key, secrets: Secrets) -> str:
@@ -243,6 +243,6 @@ def backend_fault(gateway: Document, grants: Grants, secrets: Secrets) -> Fault 
     if reference is None:
         return None
     target = Key("", "Secret", reference.namespace or gateway.namespace, reference.name)
-    if why := _why_unusable(reference, target, secrets):
-        return Fault(BAD_CLIENT_CERTIFICATE, why)
+    if reason := _why_unusable(reference, target, secrets):
+        return Fault(BAD_CLIENT_CERTIFICATE, reason)
     return None if grants.permit(gateway.key, target) else missing_grant(target)

@@ -167,8 +167,8 @@ class _Planner:
             elif value is not None:
                 self._field(found, value, here)
 
-    def _report(self, path: Path, why: str) -> None:
-        self.problems.append(error(path, why))
+    def _report(self, path: Path, reason: str) -> None:
+        self.problems.append(error(path, reason))
 
     def _field(self, field: Field, value: Any, path: Path) -> None:
         message = self._template.messages.get(field.type) if field.kind == "message" else None
@@ -345,8 +345,8 @@ class RemoteAdapterIndex:
         named = [(name, _find(self._templates, name, "template", adapter[0])) for name in info.templates]
         missing = next((name for name, found in named if found is None), None)
         if missing is not None:
-            why = f'its adapter "{reference}" needs the template "{missing}", which is missing or invalid'
-            return None, (error(("spec", "adapter"), f"{why}: apply the document that mixgen creates for it"),)
+            reason = f'its adapter "{reference}" needs the template "{missing}", which is missing or invalid'
+            return None, (error(("spec", "adapter"), f"{reason}: apply the document that mixgen creates for it"),)
         try:
             config = "" if info.sessionBased else encode_settings(info.config, thaw(document.resource.params))
         except ConfigError as cause:
@@ -399,5 +399,5 @@ def _find(known: Mapping[Name, Any], reference: str, kind: str, namespace: str) 
 
 
 def _missing_problem(what: str, reference: str) -> Problem:
-    why = f'there is no valid {what} "{reference}": apply the document of kind {what} that mixgen creates'
-    return error(("spec", what), why)
+    reason = f'there is no valid {what} "{reference}": apply the document of kind {what} that mixgen creates'
+    return error(("spec", what), reason)

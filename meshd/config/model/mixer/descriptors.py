@@ -101,26 +101,26 @@ def read_template(text: str) -> Template:
         raise ConfigError(
             f"{len(marked)} of its files have a template_variety, but exactly one must have it: create it again with mixgen"
         )
-    (own,) = marked
-    options = own.options.SerializeToString()
+    (template_file,) = marked
+    options = template_file.options.SerializeToString()
     name = _option(options, TEMPLATE_NAME)
     variety = _option(options, VARIETY)
-    services = [each for each in own.service if each.name.startswith("Handle") and each.method]
+    services = [each for each in template_file.service if each.name.startswith("Handle") and each.method]
     if not isinstance(name, bytes) or variety not in set(Variety) or not services:
         raise ConfigError(
             "it does not contain the handler service of a template: create it with mixgen from the template's file"
         )
     service = services[0]
     structure = _Structure(files)
-    root = f".{own.package}."
+    root = f".{template_file.package}."
     messages = dict(structure.reachable((f"{root}{INSTANCE}", f"{root}{OUTPUT}")))
     if f"{root}{INSTANCE}" not in messages:
         raise ConfigError(f"it has no message {INSTANCE}: create it with mixgen")
     return Template(
         name.decode("utf-8", "replace"),
-        own.package,
+        template_file.package,
         Variety(int(variety or 0)),
-        f"/{own.package}.{service.name}/{service.method[0].name}",
+        f"/{template_file.package}.{service.name}/{service.method[0].name}",
         Map(messages),
         Map(structure.enums),
     )

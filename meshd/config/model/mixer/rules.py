@@ -197,11 +197,11 @@ def find_part(parts: Iterable[HandlerOrInstance], reference: str, namespace: str
 def unsupported_problem(path: Path, what: str, name: str, known: Iterable[str]) -> Problem:
     """The finding for an adapter or template that meshd does not support."""
     if name in REPORTING_KINDS:
-        why = f"meshd does not support Mixer's {what} {name}: it has no effect; proxies have Istio's metrics and access logs"
-        return warning(path, why, code=FIELD_NOT_SUPPORTED)
+        reason = f"meshd does not support Mixer's {what} {name}: it has no effect; proxies have Istio's metrics and access logs"
+        return warning(path, reason, code=FIELD_NOT_SUPPORTED)
     if name in ENFORCING_KINDS:
-        why = f"meshd does not support Mixer's {what} {name} yet; without it, meshd would allow more than this document allows"
-        return error(path, why, code=FIELD_NOT_SUPPORTED)
+        reason = f"meshd does not support Mixer's {what} {name} yet; without it, meshd would allow more than this document allows"
+        return error(path, reason, code=FIELD_NOT_SUPPORTED)
     return error(path, f"there is no {what} {name!r}: meshd has {', '.join(known)}")
 
 

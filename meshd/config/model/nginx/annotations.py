@@ -153,8 +153,10 @@ class Annotations:
         self, name: str, form: str = URL, reach: RefusalScope = RefusalScope.NOTHING, *, service: bool = False
     ) -> str:
         """A text with nginx's variables. With ``service``, the caller replaces those of ``SERVICE_VARIABLE``."""
-        own = {"namespace": self.document.namespace, "ingress_name": self.document.name}
-        value = _INGRESS_VARIABLE.sub(lambda found: own[found[1] or found[2]], self.text(name, form, reach=reach))
+        ingress_variables = {"namespace": self.document.namespace, "ingress_name": self.document.name}
+        value = _INGRESS_VARIABLE.sub(
+            lambda found: ingress_variables[found[1] or found[2]], self.text(name, form, reach=reach)
+        )
         try:
             compile_text(SERVICE_VARIABLE.sub("", value) if service else value, self.variables)
         except ConfigError as error:
@@ -181,10 +183,12 @@ class Annotations:
         key = self._setting_for(name) if self._prefix else name
         what = f"the setting {key} of ingress-nginx" if key else f"the annotation {self._prefix}{name}"
         of_ingress: Path = ("spec",) if key else ("metadata", "annotations", self._prefix + name)
-        instead = "a supported value" if detail else INSTEAD_OF_SETTING if key else REPLACEMENT
+        replacement = "a supported value" if detail else INSTEAD_OF_SETTING if key else REPLACEMENT
         path, protects = of_ingress if self._prefix else ("data", key), reach is not RefusalScope.NOTHING
         self.add(
-            UnsupportedPart(path, f"{what} {detail}".rstrip(), protects, instead=instead if protects or detail else ""),
+            UnsupportedPart(
+                path, f"{what} {detail}".rstrip(), protects, instead=replacement if protects or detail else ""
+            ),
             reach,
         )
 

@@ -36,12 +36,14 @@ class ControllerMaps:
         self._classes = {each.name: each for each in classes}
         self.by_name = {f"{each.namespace}/{each.name}": each for each in maps if isinstance(each.resource, ConfigMap)}
         """All ConfigMaps, by ``NAMESPACE/NAME``."""
-        own = [each for each in self.by_name.values() if belongs_to_controller(each.name, each.labels)]
+        controller_maps = [each for each in self.by_name.values() if belongs_to_controller(each.name, each.labels)]
         named = {name for each in self._nginx.controllers() for name in (each.configMap, each.tcpServices)}
-        own = [each for each in own if f"{each.namespace}/{each.name}" not in named]
+        controller_maps = [each for each in controller_maps if f"{each.namespace}/{each.name}" not in named]
         # The ConfigMaps for add-headers and proxy-set-headers have the labels of the controller, too.
         self._settings = [
-            each for each in own if not PORT_MAP_NAME.fullmatch(each.name) and not each.name.endswith("headers")
+            each
+            for each in controller_maps
+            if not PORT_MAP_NAME.fullmatch(each.name) and not each.name.endswith("headers")
         ]
 
     def candidates(self, controller: IngressNginxController) -> Sequence[Document]:
@@ -77,15 +79,17 @@ class ControllerMaps:
             return self.by_name.get(controller.tcpServices) is ports
         if not self._of_class(controller, (ports,)):
             return False
-        own = self.candidates(controller)
-        neighbours = [each for each in self._settings if each.namespace == ports.namespace and each not in own[:1]]
-        if not own:
+        candidates = self.candidates(controller)
+        neighbours = [
+            each for each in self._settings if each.namespace == ports.namespace and each not in candidates[:1]
+        ]
+        if not candidates:
             return ports.namespace in self._trusted(controller) and not neighbours
-        if own[0].namespace != ports.namespace:
+        if candidates[0].namespace != ports.namespace:
             return False
         # The chart gives both ConfigMaps the name of its release.
-        if ports.name.endswith("-tcp") and own[0].name.endswith("-controller"):
-            return own[0].name == f"{ports.name.removesuffix('-tcp')}-controller"
+        if ports.name.endswith("-tcp") and candidates[0].name.endswith("-controller"):
+            return candidates[0].name == f"{ports.name.removesuffix('-tcp')}-controller"
         return not neighbours
 
     def gateway_services(
@@ -101,9 +105,9 @@ class ControllerMaps:
         """Helm gives the same label to the IngressClass and the other resources of a release."""
         maps = list(documents)
         instances = {name: each.labels.get(_INSTANCE) for name, each in self._classes.items()}
-        own = instances.get(controller.className)
+        instance = instances.get(controller.className)
         others = set(instances.values()) - {None}
-        return [each for each in maps if own and each.labels.get(_INSTANCE) == own] or [
+        return [each for each in maps if instance and each.labels.get(_INSTANCE) == instance] or [
             each for each in maps if each.labels.get(_INSTANCE) not in others
         ]
 
@@ -121,18 +125,18 @@ class ControllerMaps:
         balancers = [each for each in services if each.resource.type == "LoadBalancer"]
         trusted = self._trusted(controller)
         known = [each for each in balancers if each.namespace in trusted]
-        own = self._of_class(controller, (each for each in known if belongs_to_controller(each.name, each.labels)))
+        of_class = self._of_class(controller, (each for each in known if belongs_to_controller(each.name, each.labels)))
         of_gateway = self.gateway_services(controller, known, gateway)
         is_public = not all(map(_is_internal, of_gateway))
         if (
-            not own
-            or not all(map(_is_internal, own))
+            not of_class
+            or not all(map(_is_internal, of_class))
             or not (is_public or not (of_gateway or controller.gatewaySelector))
         ):
             return None
-        instead = "a gateway with an internal load balancer (ingressNginx.otherControllers)"
+        replacement = "a gateway with an internal load balancer (ingressNginx.otherControllers)"
         return UnsupportedPart(
-            ("spec",), f"the internal load balancer of {own[0].key}", protects=is_public, instead=instead
+            ("spec",), f"the internal load balancer of {of_class[0].key}", protects=is_public, instead=replacement
         )
 
     def unused(self) -> Iterator[tuple[Document, UnsupportedPart]]:
@@ -149,11 +153,11 @@ class ControllerMaps:
         for each in self._port_maps("tcp"):
             if each not in served:
                 what = "these TCP ports without knowing their controller"
-                instead = f"ingressNginx.tcpServices: {each.namespace}/{each.name}"
-                yield each, UnsupportedPart(("data",), what, protects=False, instead=instead)
+                replacement = f"ingressNginx.tcpServices: {each.namespace}/{each.name}"
+                yield each, UnsupportedPart(("data",), what, protects=False, instead=replacement)
         for each in self._port_maps("udp"):
-            what, instead = "the UDP ports of ingress-nginx (udp-services)", "a Service of the type LoadBalancer"
-            yield each, UnsupportedPart(("data",), what, protects=False, instead=instead)
+            what, replacement = "the UDP ports of ingress-nginx (udp-services)", "a Service of the type LoadBalancer"
+            yield each, UnsupportedPart(("data",), what, protects=False, instead=replacement)
 
 
 def _is_internal(service: Document) -> bool:

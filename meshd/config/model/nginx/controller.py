@@ -262,12 +262,12 @@ def _server(settings: Annotations, class_name: str) -> ServerAdditions:
 
 
 def _http_snippet(settings: Annotations, maps: Mapping[str, Document]) -> Snippet:
-    own = Snippet(
+    block_rules = Snippet(
         address_rules=tuple((DENY, each) for each in settings.blocks("block-cidrs", reach=RefusalScope.PATHS)),
         hidden_headers=tuple(each.lower() for each in settings.items("hide-headers", NAME_FORM)),
     )
     added = headers_of_map(settings, "add-headers", maps)
-    return join_snippets(added, read_snippet(settings, "http-snippet", Level.HTTP), own)
+    return join_snippets(added, read_snippet(settings, "http-snippet", Level.HTTP), block_rules)
 
 
 def headers_of_map(annotations: Annotations, name: str, maps: Mapping[str, Document]) -> Snippet:

@@ -145,9 +145,11 @@ class HostGroup:
                         "ssl-passthrough", "for a host with a protection", RefusalScope.HOSTS
                     )
                 elif tls_entries(settings) and not passes and not self._certificate(host.name, host):
-                    instead = "a secretName, or set ingressNginx.defaultCertificate"
+                    replacement = "a secretName, or set ingressNginx.defaultCertificate"
                     settings.annotations.add(
-                        UnsupportedPart(("spec", "tls"), "HTTPS without a secretName", protects=False, instead=instead)
+                        UnsupportedPart(
+                            ("spec", "tls"), "HTTPS without a secretName", protects=False, instead=replacement
+                        )
                     )
         refusing_part = self._controller.refusing_part()
         for settings in self._ingresses:
@@ -176,13 +178,13 @@ class HostGroup:
                 other = Host(name, [attrs.evolve(settings, authorities="", server_snippet=None)])
                 redirect = (self._controller.location.https_status, f"$pass_access_scheme://{host.name}$request_uri")
                 served.setdefault(name, (other, [self.rules.redirect(other, settings, None, redirect)]))
-        for name, (host, own) in served.items():
+        for name, (host, host_rules) in served.items():
             passed = None if self.rules.host_refusal(host) else passthrough_destination(host)
             tls = ServerTLSSettings(mode=ServerTLSmode.PASSTHROUGH) if passed else self._tls(name, host)
             servers = (_http_server(name), *((_https_server(name, tls),) if tls is not None else ()))
             # The rules come before all others for the host, so that no other rule bypasses their protection.
             gateway = self._gateway(name.replace("*", "_"), host, servers, ("", "", name))
-            limited = _wildcard_rules(name, own, for_all_hosts()) if name.startswith("*.") else own
+            limited = _wildcard_rules(name, host_rules, for_all_hosts()) if name.startswith("*.") else host_rules
             yield _virtual_service(name, host, gateway, limited, passed), gateway
 
     def convert_unknown_hosts(self, *, has_tls: bool) -> Conversion:
@@ -215,15 +217,15 @@ class HostGroup:
     def _certificate(self, name: str, host: Host) -> str:
         """The Secret as ``NAMESPACE/NAME``; "" if there is none."""
         wildcard = _wildcard_of(name)
-        own = [entry for each in host.ingresses for entry in tls_entries(each) if entry[1]]
+        host_entries = [entry for each in host.ingresses for entry in tls_entries(each) if entry[1]]
         parent = self._owner(wildcard).hosts.get(wildcard, Host(wildcard))
         candidates = (
-            *(secret for names, secret in own if name in names),
-            *(secret for names, secret in own if wildcard in names or not names),
+            *(secret for names, secret in host_entries if name in names),
+            *(secret for names, secret in host_entries if wildcard in names or not names),
             *(secret for each in parent.ingresses for names, secret in tls_entries(each) if wildcard in names),
             self._default_certificate,
             # The certificate may have more names than its entry.
-            *(secret for _, secret in own),
+            *(secret for _, secret in host_entries),
         )
         # cert-manager creates a Secret only after its Ingress.
         return next(
@@ -280,9 +282,9 @@ def _virtual_service(
 
 def _protects(settings: Settings) -> bool:
     """Whether an Ingress itself asks for a protection, which nginx does not apply to passed connections either."""
-    own, annotations = settings.location, settings.annotations
+    location, annotations = settings.location, settings.annotations
     lists = any(annotations.own.get(f"{each}list-source-range") for each in ("allow", "white", "deny"))
-    carried_out = lists or own.passwords or annotations.own.get("auth-url") or own.client_certificate
+    carried_out = lists or location.passwords or annotations.own.get("auth-url") or location.client_certificate
     return bool(carried_out) or any(part.protects for part, _ in annotations.unsupported())
 
 

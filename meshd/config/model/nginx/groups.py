@@ -74,8 +74,10 @@ class NginxConverter:
             )
             parts += steps.update(documents, by_host, secrets, maps.by_name)
             if (ports := maps.tcp_services(spec)) is not None:
-                own = maps.gateway_services(spec, kinds.get("Service", ()), selector)
-                parts.append(convert_tcp_services(ports, steps.context, own, steps.stream_snippets.get(None)))
+                gateway_services = maps.gateway_services(spec, kinds.get("Service", ()), selector)
+                parts.append(
+                    convert_tcp_services(ports, steps.context, gateway_services, steps.stream_snippets.get(None))
+                )
         parts += (Conversion.of_unsupported(document, part) for document, part in maps.unused())
         return Conversion.join(parts)
 

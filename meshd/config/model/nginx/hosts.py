@@ -150,13 +150,13 @@ class Match:
 
 def ordered_matches(host: Host, of_snippets: Iterable[OwnLocation]) -> list[Match]:
     """The conditions of the Ingresses and of the locations in server snippets, in nginx's order."""
-    own = [Match(_own_condition(each), each) for each in ordered_locations(of_snippets)]
+    snippet_matches = [Match(_own_condition(each), each) for each in ordered_locations(of_snippets)]
     others = [Match(*each) for each in _ingress_matches(host)]
-    paths = {each.uri.exact or each.uri.prefix for each in own}
-    matches = [*own, *(each for each in others if not (each.adds_slash and each.uri.exact in paths))]
+    paths = {each.uri.exact or each.uri.prefix for each in snippet_matches}
+    matches = [*snippet_matches, *(each for each in others if not (each.adds_slash and each.uri.exact in paths))]
     is_regex = any(each.is_regex for each in host.locations.values())
-    patterns = [*(each for each in own if each.uri.regex is not None), *(others if is_regex else ())]
-    prefixes = [each for each in (own if is_regex else matches) if each.uri.prefix is not None]
+    patterns = [*(each for each in snippet_matches if each.uri.regex is not None), *(others if is_regex else ())]
+    prefixes = [each for each in (snippet_matches if is_regex else matches) if each.uri.prefix is not None]
     prefixes.sort(key=lambda each: -len(each.uri.prefix or ""))
     early = [each for each in prefixes if isinstance(each.location, OwnLocation) and each.location.modifier == "^~"]
     late = [each for each in prefixes if all(each is not one for one in early)]

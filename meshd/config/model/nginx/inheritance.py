@@ -44,26 +44,26 @@ class Blocks:
 
 def inherit(location: NginxLocation, blocks: Blocks, constants: Mapping[str, str]) -> NginxLocation:
     """The location with its directives. ``constants`` has the values of the controller's variables."""
-    own, levels, outer = blocks.own, blocks.levels, attrs.evolve(blocks, own=Snippet())
-    every, headers = join_snippets(*reversed(levels)), dict(own.request_headers)
+    inner, levels, outer = blocks.own, blocks.levels, attrs.evolve(blocks, own=Snippet())
+    every, headers = join_snippets(*reversed(levels)), dict(inner.request_headers)
     has_lists = location.allowed or location.denied
     hidden = _first_nonempty(each.hidden_headers for each in levels)
     found = attrs.evolve(
         _with_error_pages(location, blocks),
         forwarding=_forwarding(location.forwarding, blocks),
         server_script=blocks.server.script,
-        script=(*own.guards, *own.script),
-        address_rules=own.address_rules if has_lists else _first_nonempty(each.address_rules for each in levels),
+        script=(*inner.guards, *inner.script),
+        address_rules=inner.address_rules if has_lists else _first_nonempty(each.address_rules for each in levels),
         satisfy_any=location.satisfy_any or blocks.option("satisfy") == "any",
         input_headers=every.input_headers,
         request_headers=(*location.request_headers, *((("host", headers["host"]),) if "host" in headers else ())),
-        added_headers=(*location.added_headers, *(each for each in own.request_headers if each[0] != "host")),
+        added_headers=(*location.added_headers, *(each for each in inner.request_headers if each[0] != "host")),
         hidden_headers=tuple(dict.fromkeys((*location.hidden_headers, *hidden))),
         # The location of an auth-url has an add_header for the cookies of the service.
         response_headers=_response_headers(blocks, inherits_added=location.auth is None),
-        replacements=(*own.replacements, *_first_nonempty(each.cookie_flags for each in levels)),
+        replacements=(*inner.replacements, *_first_nonempty(each.cookie_flags for each in levels)),
         substitutions=_substitutions(blocks),
-        auth=location.auth and attrs.evolve(location.auth, variables=own.auth_variables),
+        auth=location.auth and attrs.evolve(location.auth, variables=inner.auth_variables),
         relative_redirects=location.relative_redirects or blocks.option("absolute_redirect") == "off",
         max_line=int(outer.option("large_client_header_buffers") or location.max_line),
         keeps_underscores=outer.option("underscores_in_headers", "on" if location.keeps_underscores else "") == "on",
@@ -127,7 +127,7 @@ def _forwarding(forwarding: Forwarding, blocks: Blocks) -> Forwarding:
 def _with_error_pages(location: NginxLocation, blocks: Blocks) -> NginxLocation:
     """The controller also writes ``error_page`` for ``auth-signin`` and for ``custom-http-errors``."""
     settings, errors = blocks.settings, location.errors
-    own, server, http = (each.error_redirects for each in blocks.levels)
+    inner, server, http = (each.error_redirects for each in blocks.levels)
     module = "grpc" if settings and settings.backend.http2 else "proxy"
     switch = blocks.option(f"{module}_intercept_errors", "on" if errors and errors.of_application else "off")
     if errors and switch == "off":
@@ -135,8 +135,8 @@ def _with_error_pages(location: NginxLocation, blocks: Blocks) -> NginxLocation:
     has_own_errors = settings and settings.annotations.own.get("custom-http-errors")
     if errors and not has_own_errors:
         http = tuple(attrs.evolve(each, statuses=tuple(sorted({*each.statuses} - {*errors.statuses}))) for each in http)
-        errors = None if own or server else errors
-    redirects = own if has_own_errors or (location.auth and location.auth.signin) else own or server or http
+        errors = None if inner or server else errors
+    redirects = inner if has_own_errors or (location.auth and location.auth.signin) else inner or server or http
     return attrs.evolve(
         location,
         errors=errors,
@@ -149,11 +149,11 @@ def _with_error_pages(location: NginxLocation, blocks: Blocks) -> NginxLocation:
 def _with_named_location(redirect: ErrorRedirect, blocks: Blocks) -> ErrorRedirect:
     if not redirect.target.startswith("@"):
         return redirect
-    own = next((each.snippet for each in blocks.server.named_locations if each.path == redirect.target), None)
-    if own is None:
+    named_snippet = next((each.snippet for each in blocks.server.named_locations if each.path == redirect.target), None)
+    if named_snippet is None:
         return ErrorRedirect(redirect.statuses)
-    headers = _response_headers(attrs.evolve(blocks, own=own))
-    return attrs.evolve(redirect, script=(*own.guards, *own.script), response_headers=headers)
+    headers = _response_headers(attrs.evolve(blocks, own=named_snippet))
+    return attrs.evolve(redirect, script=(*named_snippet.guards, *named_snippet.script), response_headers=headers)
 
 
 def _patterns(location: NginxLocation) -> Iterator[str]:

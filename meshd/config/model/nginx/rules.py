@@ -81,8 +81,10 @@ class HostRules:
 
     def _server_snippet(self, host: Host) -> Snippet:
         owner, controller = host.snippet_owner, self._controller
-        own = owner.server_snippet if owner is not None else None
-        return join_snippets(Snippet(script=controller.blocked_clients), own or Snippet(), controller.server_snippet)
+        server_snippet = owner.server_snippet if owner is not None else None
+        return join_snippets(
+            Snippet(script=controller.blocked_clients), server_snippet or Snippet(), controller.server_snippet
+        )
 
     def find_unsupported(self, host: Host, settings: Settings) -> None:
         """Record the unsupported parts of an Ingress that depend on other resources."""
@@ -174,19 +176,19 @@ class HostRules:
         http = HTTPRoute(match=(HTTPMatchRequest(uri=uri),), directResponse=_NO_BACKEND)
         return Rule(http, RuleAdditions((location,)), (resource, 0))
 
-    def _of_snippet(self, host: Host, uri: StringMatch, own: OwnLocation) -> Rule:
+    def _of_snippet(self, host: Host, uri: StringMatch, snippet_location: OwnLocation) -> Rule:
         resource = (host.snippet_owner or host.ingresses[0]).annotations.resource
         location = attrs.evolve(
             self._controller.location,
             resource=resource,
-            pattern=own.path if own.modifier == "~" else "",
+            pattern=snippet_location.path if snippet_location.modifier == "~" else "",
             client_certificate=next(
                 (each.location.client_certificate for each in host.ingresses if each.authorities), None
             ),
             hsts="",
         )
         http = HTTPRoute(match=(HTTPMatchRequest(uri=uri),), directResponse=_NO_FILES)
-        return Rule(http, RuleAdditions((self._inherit(location, host, own.snippet),)), (resource, 0))
+        return Rule(http, RuleAdditions((self._inherit(location, host, snippet_location.snippet),)), (resource, 0))
 
     def _forwarding(self, host: Host, uri: StringMatch, location: Location) -> Iterator[Rule]:
         outer = join_snippets(self._controller.http_snippet, self._servers[host.name])
@@ -238,25 +240,25 @@ class HostRules:
         return attrs.evolve(backend, tls=tls)
 
     def _specification(self, host: Host, location: Location) -> NginxLocation:
-        settings, own, controller = location.settings, location.settings.location, self._controller
+        settings, annotated, controller = location.settings, location.settings.location, self._controller
         secured = any(map(tls_entries, host.ingresses))
         cookie_path = settings.cookie_path or ("/" if location.is_regex else location.path)
         cookie_path = cookie_path if re.fullmatch(r"[!-:<-~]+", cookie_path) else "/"
         found = attrs.evolve(
-            own,
+            annotated,
             pattern=f"(?i){location.path}" if location.is_regex else "",
-            rewrite=own.rewrite if location.rewrites else "",
+            rewrite=annotated.rewrite if location.rewrites else "",
             client_certificate=next(
                 (each.location.client_certificate for each in host.ingresses if each.authorities), None
             ),
-            https_only=own.https_only or (settings.ssl_redirect and secured),
+            https_only=annotated.https_only or (settings.ssl_redirect and secured),
             auth=self._auth(host, settings),
             request_headers=tuple(
                 (name, _with_service(value, location))
-                for name, value in own.request_headers
+                for name, value in annotated.request_headers
                 if name == "host" or location.rewrites
             ),
-            cookie=own.cookie and (own.cookie[0], f"; Path={cookie_path}{own.cookie[1]}"),
+            cookie=annotated.cookie and (annotated.cookie[0], f"; Path={cookie_path}{annotated.cookie[1]}"),
             errors=self._errors(settings),
         )
         if location.path.startswith(controller.without_redirect):
@@ -270,11 +272,11 @@ class HostRules:
         return self._inherit(found, host, snippet, location)
 
     def _inherit(
-        self, location: NginxLocation, host: Host, own: Snippet, path: Location | None = None
+        self, location: NginxLocation, host: Host, inner: Snippet, path: Location | None = None
     ) -> NginxLocation:
         """A location with the directives of its own block, of its server and of the controller."""
         server = self._servers.get(host.name) or self._server_snippet(host)
-        blocks = Blocks(own, server, self._controller, path.settings if path else None)
+        blocks = Blocks(inner, server, self._controller, path.settings if path else None)
         found = inherit(location, blocks, {"server_name": host.name, **(_constants(path) if path else {})})
         return (
             attrs.evolve(found, satisfy_any=location.satisfy_any) if found.satisfy_any and _has_satisfy(host) else found
@@ -349,11 +351,15 @@ class HostRules:
             if is_match or path == uri.exact or (uri.prefix is not None and path.startswith(uri.prefix)):
                 if isinstance(location, OwnLocation):
                     return None
-                own, snippet = location.settings.location, location.settings.snippet
+                annotated, snippet = location.settings.location, location.settings.snippet
                 script = (*self._servers[host.name].script, *snippet.script)
                 rewrites = any(each.action == "rewrite" for branch in script for each in branch.statements)
-                changed = match.adds_slash or location.rewrites or rewrites or own.redirect or own.request_headers
-                has_login = (own.auth or own.passwords) and not location.path.startswith(self._controller.without_auth)
+                changed = (
+                    match.adds_slash or location.rewrites or rewrites or annotated.redirect or annotated.request_headers
+                )
+                has_login = (annotated.auth or annotated.passwords) and not location.path.startswith(
+                    self._controller.without_auth
+                )
                 return None if changed or has_login else location
         return None
 

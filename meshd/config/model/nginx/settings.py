@@ -173,15 +173,17 @@ def read_settings(document: Document, controller: Controller) -> Settings:
 
 def with_directives(settings: Settings, outer: Snippet) -> Settings:
     """The settings after the directives for the protocol of the backend. ``outer`` has those of the host."""
-    own, is_grpc = settings.snippet, settings.backend.http2
-    if is_grpc and own.grpc_headers:
-        others = (each for each in own.request_headers if each[0] not in dict(own.grpc_headers))
-        settings = attrs.evolve(settings, snippet=attrs.evolve(own, request_headers=(*others, *own.grpc_headers)))
-    values = {"proxy-body-size": own.option("client_max_body_size")}
+    snippet, is_grpc = settings.snippet, settings.backend.http2
+    if is_grpc and snippet.grpc_headers:
+        others = (each for each in snippet.request_headers if each[0] not in dict(snippet.grpc_headers))
+        settings = attrs.evolve(
+            settings, snippet=attrs.evolve(snippet, request_headers=(*others, *snippet.grpc_headers))
+        )
+    values = {"proxy-body-size": snippet.option("client_max_body_size")}
     for name in _DIRECTIVE_ANNOTATIONS:
         directive = f"{'grpc' if is_grpc else 'proxy'}_{name.replace('-', '_')}"
         inherited = "" if settings.annotations.own.get(f"proxy-{name}") else outer.option(directive)
-        values[f"proxy-{name}"] = own.option(directive, inherited)
+        values[f"proxy-{name}"] = snippet.option(directive, inherited)
     if not any(values.values()):
         return settings
     annotations, location = settings.annotations.copy(), settings.location
@@ -271,9 +273,9 @@ def _location(annotations: Annotations, controller: Controller) -> NginxLocation
 
 
 def _body_limit(annotations: Annotations, *, grpc: bool) -> BodyLimit | None:
-    most = annotations.size("proxy-body-size", DEFAULT_BODY_SIZE)
+    max_size = annotations.size("proxy-body-size", DEFAULT_BODY_SIZE)
     hold = annotations.own.get("proxy-request-buffering") == "on" and not grpc
-    return BodyLimit(annotations.resource, most, hold and most <= MAX_BUFFERED_BODY_SIZE) if most else None
+    return BodyLimit(annotations.resource, max_size, hold and max_size <= MAX_BUFFERED_BODY_SIZE) if max_size else None
 
 
 def _retries(annotations: Annotations, read_timeout: float) -> HTTPRetry:

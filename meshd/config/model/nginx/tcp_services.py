@@ -56,13 +56,13 @@ def convert_tcp_services(
     for key in sorted(document.resource.data):
         parts.append(_convert_port(document, key, context))
         if parts[-1].gateways and gateway_services and key not in published:
-            instead = f"the Helm value gateway.extraPorts: [{{port: {key}}}], or add the port to this Service"
-            parts.append(_warning(document, key, f"while {gateway_services[0].key} lacks it", instead))
+            replacement = f"the Helm value gateway.extraPorts: [{{port: {key}}}], or add the port to this Service"
+            parts.append(_warning(document, key, f"while {gateway_services[0].key} lacks it", replacement))
     return Conversion.join(parts)
 
 
-def _warning(document: Document, key: str, detail: str, instead: str) -> Conversion:
-    part = UnsupportedPart(("data", key), f"the TCP port {key} {detail}", protects=False, instead=instead)
+def _warning(document: Document, key: str, detail: str, replacement: str) -> Conversion:
+    part = UnsupportedPart(("data", key), f"the TCP port {key} {detail}", protects=False, instead=replacement)
     return Conversion.of_unsupported(document, part)
 
 

@@ -82,8 +82,8 @@ def _with_limits(cluster: Cluster, *fields: tuple[str, Any]) -> Cluster:
 
 
 def _with_keepalive(cluster: Cluster, after: int, interval: int, probes: int) -> Cluster:
-    own = cluster.keepalive
-    return attrs.evolve(cluster, keepalive=(after or own[0], interval or own[1], probes or own[2]))
+    current = cluster.keepalive
+    return attrs.evolve(cluster, keepalive=(after or current[0], interval or current[1], probes or current[2]))
 
 
 CLUSTER: Final = SettingsTranslator(

@@ -77,14 +77,14 @@ def read_header_case(http1: Message) -> None:
 
 def _limits(config: Message) -> Iterator[tuple[str, Any]]:
     common, http2 = config.message("common_http_protocol_options"), config.message("http2_protocol_options")
-    for message, name, own in (
+    for message, name, limit_name in (
         (config, "stream_idle_timeout", "stream_idle_timeout"),
         (config, "request_headers_timeout", "header_timeout"),
         (common, "idle_timeout", "idle_timeout"),
         (common, "max_connection_duration", "connection_age"),
     ):
         if message.has(name):
-            yield own, message.duration(name)
+            yield limit_name, message.duration(name)
     underscores = common.choice("headers_with_underscores_action", ("REJECT_REQUEST",), "ALLOW")
     sizes = {
         "max_head": config.integer("max_request_headers_kb", maximum=8192) * KIB,

@@ -107,7 +107,7 @@ def _filter_patches(document: Document, targets: Targets) -> Iterator[EnvoyPatch
         if patch.is_for_waypoint or not known or look_up(patch.match, "proxy", "metadata"):
             raise Untranslatable(patch.path, "this patch")
         # Another resource may enable a disabled filter for its routes.
-        dormant = field(patch.value, "disabled") is True and could_refuse(patch)
+        is_disabled_check = field(patch.value, "disabled") is True and could_refuse(patch)
         yield EnvoyPatch(
             patch.resource,
             f"spec.configPatches[{patch.index}]",
@@ -119,7 +119,7 @@ def _filter_patches(document: Document, targets: Targets) -> Iterator[EnvoyPatch
             _route_condition(look_up(patch.match, "routeConfiguration")),
             _cluster_condition(look_up(patch.match, "cluster")),
             phase=_phase_of(patch.filter_class),
-            protects=patch.path in protecting or dormant,
+            protects=patch.path in protecting or is_disabled_check,
         )
 
 

@@ -126,9 +126,9 @@ def _retries(policy: Message) -> Iterator[tuple[str, Any]]:
 def _with_retries(route: Route, *fields: tuple[str, Any]) -> Route:
     if not isinstance(route.action, Forward):
         return route
-    own = route.action.retry or _ENVOY_RETRY
-    new = attrs.evolve(own, **dict(fields))
-    codes = tuple(dict.fromkeys((*own.status_codes, *new.status_codes)))
+    current = route.action.retry or _ENVOY_RETRY
+    new = attrs.evolve(current, **dict(fields))
+    codes = tuple(dict.fromkeys((*current.status_codes, *new.status_codes)))
     return _with_forward(route, ("retry", attrs.evolve(new, status_codes=codes)))
 
 

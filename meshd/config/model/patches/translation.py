@@ -232,8 +232,8 @@ def _network_filter_effects(patch: Patch, value: Message) -> Iterable[Effect]:
 
 def _http_filter_effects(patch: Patch, value: Message) -> Iterator[Effect]:
     if not patch.adds:
-        own = patch.http_filter in _OWN_FILTERS or patch.http_filter.startswith("istio")
-        if own or patch.operation not in ("REMOVE", "REPLACE"):
+        is_builtin = patch.http_filter in _OWN_FILTERS or patch.http_filter.startswith("istio")
+        if is_builtin or patch.operation not in ("REMOVE", "REPLACE"):
             raise Untranslatable((*patch.path, "patch"), f"{patch.operation} for the filter {patch.http_filter}")
         if patch.operation == "REMOVE":
             value.ignore_rest()

@@ -75,14 +75,14 @@ class Message:
         for name in names:
             self.only(name, False)  # noqa: FBT003 - a value of the field
 
-    def refuse(self, name: str, why: str = "") -> NoReturn:
-        """Make the patch unsupported because of a field. ``why`` follows its name: "with a regular expression"."""
+    def refuse(self, name: str, reason: str = "") -> NoReturn:
+        """Make the patch unsupported because of a field. ``reason`` follows its name: "with a regular expression"."""
         key = self._key(name)
-        raise Untranslatable((*self.path, key), f"the field {key}{'' if why[:1] in ('', ',') else ' '}{why}")
+        raise Untranslatable((*self.path, key), f"the field {key}{'' if reason[:1] in ('', ',') else ' '}{reason}")
 
-    def refuse_unread(self, expected: str, why: str = "") -> NoReturn:
+    def refuse_unread(self, expected: str, reason: str = "") -> NoReturn:
         """Refuse a message that has none of the supported alternatives. An empty one lacks the field ``expected``."""
-        self.refuse(str(next(self.unread(), (expected,))[-1]), why)
+        self.refuse(str(next(self.unread(), (expected,))[-1]), reason)
 
     def _scalar(self, name: str) -> Any:
         """Istio also accepts a wrapper such as ``UInt32Value`` in the form ``{value: 1}``."""

@@ -42,7 +42,7 @@ def is_older_copy(patch: Patch, other: Patch) -> bool:
     """
     if not patch.proxy_version or not other.proxy_version:
         return False
-    own, later = _releases(patch.proxy_version), _releases(other.proxy_version)
-    if not own or not later or own & later or max(own) > max(later):
+    releases, later = _releases(patch.proxy_version), _releases(other.proxy_version)
+    if not releases or not later or releases & later or max(releases) > max(later):
         return False
     return patch.value == other.value or not could_refuse(patch)

@@ -73,38 +73,38 @@ def _merge_virtual_service(root: Rule, delegates: dict[tuple[str, str], Rule]) -
         if delegate is None or not is_visible(delegate.export_to, delegate.namespace, root.namespace):
             continue
         outer = _with_full_names(route, root.namespace)
-        for at, own in enumerate(delegate.resource.http):
-            merged = merge_route(outer, _with_full_names(own, delegate.namespace))
+        for at, delegate_route in enumerate(delegate.resource.http):
+            merged = merge_route(outer, _with_full_names(delegate_route, delegate.namespace))
             if merged is not None:
                 routes.append(merged)
                 origins.append((str(delegate), at))
     return attrs.evolve(root, resource=attrs.evolve(root.resource, http=tuple(routes)), http_origins=tuple(origins))
 
 
-def merge_route(root: HTTPRoute, own: HTTPRoute) -> HTTPRoute | None:
+def merge_route(root: HTTPRoute, delegate_route: HTTPRoute) -> HTTPRoute | None:
     """The route of a delegate, combined with the root route; None if their matches exclude each other."""
-    matches = merge_matches(root.match, own.match)
+    matches = merge_matches(root.match, delegate_route.match)
     if matches is None:
         return None
-    inherited = {name: getattr(root, name) for name in INHERITED_FIELDS if getattr(own, name) is None}
+    inherited = {name: getattr(root, name) for name in INHERITED_FIELDS if getattr(delegate_route, name) is None}
     return attrs.evolve(
-        own,
-        name=_join_names(root.name, own.name),
+        delegate_route,
+        name=_join_names(root.name, delegate_route.name),
         match=matches,
         delegate=None,
-        mirrors=own.mirrors or root.mirrors,
+        mirrors=delegate_route.mirrors or root.mirrors,
         **inherited,
     )
 
 
 def merge_matches(
-    root: tuple[HTTPMatchRequest, ...], own: tuple[HTTPMatchRequest, ...]
+    root: tuple[HTTPMatchRequest, ...], delegate_matches: tuple[HTTPMatchRequest, ...]
 ) -> tuple[HTTPMatchRequest, ...] | None:
     """The combined matches; None if one of the delegate's matches is outside of all matches of the root route."""
-    if not root or not own:
-        return own or root
+    if not root or not delegate_matches:
+        return delegate_matches or root
     found: list[HTTPMatchRequest] = []
-    for match in own:
+    for match in delegate_matches:
         fitting = [_merged_match(outer, match) for outer in root if not contradicts(outer, match)]
         if not fitting:
             return None
@@ -112,41 +112,44 @@ def merge_matches(
     return tuple(found)
 
 
-def _merged_match(root: HTTPMatchRequest, own: HTTPMatchRequest) -> HTTPMatchRequest:
+def _merged_match(root: HTTPMatchRequest, delegate_match: HTTPMatchRequest) -> HTTPMatchRequest:
     single = (*_TEXT_CONDITIONS, "port", "sourceNamespace", "gateways", "statPrefix")
-    fields = {name: getattr(own, name) or getattr(root, name) for name in single}
-    fields |= {name: Map({**getattr(root, name), **getattr(own, name)}) for name in (*_MAP_CONDITIONS, "sourceLabels")}
-    return attrs.evolve(own, name=_join_names(root.name, own.name), **fields)
+    fields = {name: getattr(delegate_match, name) or getattr(root, name) for name in single}
+    fields |= {
+        name: Map({**getattr(root, name), **getattr(delegate_match, name)})
+        for name in (*_MAP_CONDITIONS, "sourceLabels")
+    }
+    return attrs.evolve(delegate_match, name=_join_names(root.name, delegate_match.name), **fields)
 
 
-def contradicts(root: HTTPMatchRequest, own: HTTPMatchRequest) -> bool:
+def contradicts(root: HTTPMatchRequest, delegate_match: HTTPMatchRequest) -> bool:
     """Whether a match of the delegate allows requests that the match of the root route does not."""
-    compared = [(getattr(root, name), getattr(own, name)) for name in _TEXT_CONDITIONS]
+    compared = [(getattr(root, name), getattr(delegate_match, name)) for name in _TEXT_CONDITIONS]
     for field in _MAP_CONDITIONS:
-        compared += [(getattr(root, field).get(name), match) for name, match in getattr(own, field).items()]
+        compared += [(getattr(root, field).get(name), match) for name, match in getattr(delegate_match, field).items()]
     return (
         any(_is_outside_root(outer, inner) for outer, inner in compared)
-        or root.ignoreUriCase != own.ignoreUriCase
-        or bool(root.port and own.port and root.port != own.port)
-        or bool(root.sourceNamespace and own.sourceNamespace != root.sourceNamespace)
-        or any(root.sourceLabels.get(key, value) != value for key, value in own.sourceLabels.items())
-        or bool(root.gateways and not set(own.gateways) <= set(root.gateways))
+        or root.ignoreUriCase != delegate_match.ignoreUriCase
+        or bool(root.port and delegate_match.port and root.port != delegate_match.port)
+        or bool(root.sourceNamespace and delegate_match.sourceNamespace != root.sourceNamespace)
+        or any(root.sourceLabels.get(key, value) != value for key, value in delegate_match.sourceLabels.items())
+        or bool(root.gateways and not set(delegate_match.gateways) <= set(root.gateways))
     )
 
 
-def _is_outside_root(root: StringMatch | None, own: StringMatch | None) -> bool:
+def _is_outside_root(root: StringMatch | None, delegate_match: StringMatch | None) -> bool:
     """Regular expressions cannot be compared, so one of them on either side counts as outside.
 
     A check for presence is only within no condition at all.
     """
-    if root is None or own is None:
+    if root is None or delegate_match is None:
         return False
-    if root.regex or own.regex:
+    if root.regex or delegate_match.regex:
         return True
     if root.exact:
-        return own.exact != root.exact
+        return delegate_match.exact != root.exact
     if root.prefix:
-        inner = own.prefix or own.exact
+        inner = delegate_match.prefix or delegate_match.exact
         return not (inner and inner.startswith(root.prefix))
     return True
 
@@ -169,5 +172,5 @@ def _with_full_names(route: HTTPRoute, namespace: str) -> HTTPRoute:
     )
 
 
-def _join_names(root: str, own: str) -> str:
-    return "-".join(name for name in (root, own) if name)
+def _join_names(root: str, delegate_name: str) -> str:
+    return "-".join(name for name in (root, delegate_name) if name)

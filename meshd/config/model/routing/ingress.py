@@ -158,8 +158,8 @@ def translate(
     owners = grouped((each.host, each) for each in (services if wanted else ()) if each.host in wanted)
     hosts: dict[str, list[_HostRules]] = {}
     for each in ours:
-        own = [service for host in each.port_owners for service in owners.get(host, ())]
-        for rules in cache.call(_rules_by_host, each, patterns, *own):
+        port_services = [service for host in each.port_owners for service in owners.get(host, ())]
+        for rules in cache.call(_rules_by_host, each, patterns, *port_services):
             hosts.setdefault(rules.host, []).append(rules)
     exported, others = cache.latest("exportTo", tuple, config.defaultVirtualServiceExportTo), hosts.get("*", ())
     found = (
@@ -200,9 +200,13 @@ def _rules_by_host(ingress: _Ingress, patterns: frozenset[str], *services: Servi
 def _merge_rules(exported: tuple[str, ...], *entries: _HostRules) -> NamedResource[VirtualService] | None:
     """The VirtualService for the host of the first entry. Entries for another host are those for all hosts."""
     host = entries[0].host
-    own = _sort_rules([rule for each in entries if each.host == host for rule in each.rules])
+    host_rules = _sort_rules([rule for each in entries if each.host == host for rule in each.rules])
     others = _sort_rules([rule for each in entries if each.host != host for rule in each.rules])
-    return _virtual_service(host, entries[0].document, _host_rules(host, own, others), exported) if own else None
+    return (
+        _virtual_service(host, entries[0].document, _host_rules(host, host_rules, others), exported)
+        if host_rules
+        else None
+    )
 
 
 def _host(rule: Any) -> str:

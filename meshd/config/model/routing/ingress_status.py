@@ -68,8 +68,8 @@ def ingress_statuses(
 
     @cache
     def of_gateway(selector: str) -> set[str] | None:
-        own = attrs.evolve(config, ingressSelector=selector, ingressService=config.ingressService and selector)
-        return _addresses(kinds, own if selector else config, (namespace, NAMESPACE))
+        class_config = attrs.evolve(config, ingressSelector=selector, ingressService=config.ingressService and selector)
+        return _addresses(kinds, class_config if selector else config, (namespace, NAMESPACE))
 
     found = []
     for each in kinds.get("Ingress", ()):
@@ -91,8 +91,10 @@ def _addresses(kinds: Mapping[str, list[Document]], config: MeshConfig, trusted:
         return _node_addresses(pods, kinds.get("Node", ())) if pods else None
 
     def selects_gateway(service: Document) -> bool:
-        own = service.resource.selector.items()
-        return bool(own) and any(pod.namespace == service.namespace and selects(own, pod.labels) for pod in pods)
+        service_selector = service.resource.selector.items()
+        return bool(service_selector) and any(
+            pod.namespace == service.namespace and selects(service_selector, pod.labels) for pod in pods
+        )
 
     services = kinds.get("Service", [])
     # Every team can create a Service with any address. So the Services of other namespaces come last.

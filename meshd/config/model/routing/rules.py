@@ -50,18 +50,18 @@ class DestinationRules:
 
     def __init__(self, mesh: Mesh, rules: Iterable[NamedResource[DestinationRule]] | None = None) -> None:
         self._root = mesh.root_namespace
-        own: dict[str, list[tuple[str, NamedResource[DestinationRule]]]] = {}
+        by_namespace: dict[str, list[tuple[str, NamedResource[DestinationRule]]]] = {}
         exported: dict[str, list[tuple[str, NamedResource[DestinationRule]]]] = {}
         for rule in mesh.destination_rules if rules is None else rules:
             host = resolve(rule.resource.host, rule.namespace)
             private = _is_private(rule)
             # All namespaces use the rules of the root namespace last; only its private rules are for itself alone.
             if private or rule.namespace != self._root:
-                own.setdefault(rule.namespace, []).append((host, rule))
+                by_namespace.setdefault(rule.namespace, []).append((host, rule))
             if not private:
                 exported.setdefault(rule.namespace, []).append((host, rule))
         self._backend_tls = grouped(((rule.namespace, rule.resource.host), rule) for rule in mesh.backend_tls)
-        self._own = {namespace: HostIndex(each) for namespace, each in own.items()}
+        self._own = {namespace: HostIndex(each) for namespace, each in by_namespace.items()}
         self._exported = {namespace: HostIndex(each) for namespace, each in exported.items()}
 
     def find(
@@ -117,9 +117,9 @@ def _effective_rules(
 
 
 def _merges_with(rule: NamedResource[DestinationRule], chosen: NamedResource[DestinationRule]) -> bool:
-    own, wanted = rule.resource.workloadSelector, chosen.resource.workloadSelector
-    if own is not None:
-        return own == wanted
+    selector, wanted = rule.resource.workloadSelector, chosen.resource.workloadSelector
+    if selector is not None:
+        return selector == wanted
     return wanted is not None or _export_set(rule) == _export_set(chosen)
 
 

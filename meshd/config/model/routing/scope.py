@@ -77,14 +77,14 @@ def sidecar_of(mesh: Mesh, namespace: str, labels: tuple[tuple[str, str], ...]) 
 
     This is the oldest one that selects the workload, else that of its namespace, else that of the root namespace.
     """
-    own = [each for each in mesh.sidecars if each.namespace == namespace]
+    in_namespace = [each for each in mesh.sidecars if each.namespace == namespace]
     known = dict(labels)
-    for each in own:
+    for each in in_namespace:
         selector = _selector(each)
         if selector and selects(selector, known):
             return each
     root = [each for each in mesh.sidecars if each.namespace == mesh.root_namespace]
-    return next((each for each in (*own, *root) if not _selector(each)), None)
+    return next((each for each in (*in_namespace, *root) if not _selector(each)), None)
 
 
 def _selector(sidecar: NamedResource[Sidecar]) -> tuple[tuple[str, str], ...]:
@@ -130,15 +130,15 @@ def scope_of(
 
 def policy_of(config: MeshConfig, sidecar: NamedResource[Sidecar] | None) -> OutboundPolicy:
     """What a sidecar does with requests to unknown hosts."""
-    own = sidecar.resource.outboundTrafficPolicy if sidecar is not None else None
-    if own is None:
+    sidecar_policy = sidecar.resource.outboundTrafficPolicy if sidecar is not None else None
+    if sidecar_policy is None:
         default = config.outboundTrafficPolicy
         if default.mode is OutboundTrafficPolicyMode.ALLOW_ANY_DYNAMIC_DNS:
             return OutboundPolicy(dynamic=True, tls=default.tls)
         return OutboundPolicy(default.mode is not OutboundTrafficPolicyMode.REGISTRY_ONLY or sidecar == AMBIENT_SIDECAR)
-    if own.mode is SidecarMode.REGISTRY_ONLY or sidecar is None:
+    if sidecar_policy.mode is SidecarMode.REGISTRY_ONLY or sidecar is None:
         return OutboundPolicy(allow_any=False)
-    proxy = own.egressProxy
+    proxy = sidecar_policy.egressProxy
     if proxy is not None:
         proxy = attrs.evolve(proxy, host=resolve(proxy.host, sidecar.namespace))
     return OutboundPolicy(egress_proxy=proxy)

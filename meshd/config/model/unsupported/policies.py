@@ -118,8 +118,8 @@ def unsupported_installation(document: Document, targets: Targets) -> Iterator[U
     """An IstioOperator that refuses unknown hosts, unless the mesh's own settings do this too."""
     paths = [(*place, "outboundTrafficPolicy", "mode") for place in reversed(SETTINGS_PATHS["mesh"])]
     path = next((each for each in paths if document.resource.get(*each)), paths[0])
-    own = targets.config.outboundTrafficPolicy.mode
-    if document.resource.get(*path) == "REGISTRY_ONLY" and own is not OutboundTrafficPolicyMode.REGISTRY_ONLY:
+    current_mode = targets.config.outboundTrafficPolicy.mode
+    if document.resource.get(*path) == "REGISTRY_ONLY" and current_mode is not OutboundTrafficPolicyMode.REGISTRY_ONLY:
         selections = (Selection(Workloads(), OUTBOUND, UNKNOWN_HOSTS),)
         yield UnsupportedPart(
             path, "REGISTRY_ONLY", selections=selections, instead="the same setting in the ConfigMap istio"

@@ -113,8 +113,8 @@ class Targets:
             labels = each.labels if USE_WAYPOINT in each.labels else namespaces.get(each.namespace, each.labels)
             name = labels.get(USE_WAYPOINT, "none")
             if name != "none":
-                own = (service_host(each.name, each.namespace, DOMAIN),)
-                hosts = own if each.kind == "Service" else each.resource.hosts
+                service_hosts = (service_host(each.name, each.namespace, DOMAIN),)
+                hosts = service_hosts if each.kind == "Service" else each.resource.hosts
                 found.setdefault((labels.get(WAYPOINT_NAMESPACE, each.namespace), name), []).extend(hosts)
         return found
 

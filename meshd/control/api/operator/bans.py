@@ -176,11 +176,13 @@ class BanApi:
         try:
             certificates = await trio.to_thread.run_sync(self._editor.certificates, ban)
         except OSError as error:
-            why = f"{ban.kind} {ban.name} gets no new certificates, but the audit log cannot be read: {error.strerror}"
+            reason = (
+                f"{ban.kind} {ban.name} gets no new certificates, but the audit log cannot be read: {error.strerror}"
+            )
             raise Refusal(
                 503,
                 "no_log",
-                why,
+                reason,
                 hint=(
                     "make the audit log readable, then repeat the ban, so that proxies reject the existing certificates"
                 ),

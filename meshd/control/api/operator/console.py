@@ -192,12 +192,14 @@ class OperatorApi:
         caller = Caller(stream.connection.peer, bearer=credential)
         return bool(self._context.access.require(caller, Role.VIEWER, "see the console"))
 
-    async def _for_mesh(self, stream: ServerStream, own: Handler) -> Response:
+    async def _for_mesh(self, stream: ServerStream, local_handler: Handler) -> Response:
         """Respond to ``/debug/NAME`` with a handler, and add what other control planes answer at ``/v1/NAME``."""
         head, caller = stream.request, Caller(stream.connection.peer, bearer=bearer_credential(stream.request.headers))
         method, path = b"GET" if head.method == b"HEAD" else head.method, path_of(stream).removeprefix("/debug/")
         body, query = await read_body(stream, self._context.limits), head.query.decode("ascii", "replace")
-        return await self._api.for_mesh(Request(method, f"/v1/{path}", head.headers, body, caller, query), own)
+        return await self._api.for_mesh(
+            Request(method, f"/v1/{path}", head.headers, body, caller, query), local_handler
+        )
 
     async def _health(self, _: Request) -> Response:
         return Response(200, write(await self._context.health.answer("")))
@@ -231,9 +233,9 @@ class OperatorApi:
                 return await self._for_mesh(stream, lambda request: changes.answer(wait, request.body, ANONYMOUS))
             case "traffic" if self._context.calls is not None:
                 return await self._context.calls.answer(await read_body(stream, resource_request_limits(limits)))
-        if handlers.changes is not None and (ask := handlers.changes.by_name.get(name)):
+        if handlers.changes is not None and (change_handler := handlers.changes.by_name.get(name)):
             body = await read_body(stream, resource_request_limits(limits))
-            return await handlers.changes.answer(ask, body, ANONYMOUS)
+            return await handlers.changes.answer(change_handler, body, ANONYMOUS)
         return refusal_response(ONLY_GET)
 
     async def _handle_get(self, stream: ServerStream) -> Response:

@@ -198,8 +198,8 @@ class OperatorApiHandlers:
 
     def _unhealthy_nodes(self) -> Iterator[UnhealthyNode]:
         for each in self._context.nodes.workloads:
-            if trouble := "; ".join(filter(None, (each.registration.trouble, each.refused))):
-                yield UnhealthyNode(each.node, each.namespace, each.service_account, trouble)
+            if problem := "; ".join(filter(None, (each.registration.trouble, each.refused))):
+                yield UnhealthyNode(each.node, each.namespace, each.service_account, problem)
 
     def _cluster_nodes(self) -> Iterator[ClusterNode]:
         for each in self._context.nodes.workloads:

@@ -218,7 +218,7 @@ class Health:
     async def answer(self, identity: str) -> HealthResponse:
         """Run all checks. ``identity``: the SPIFFE ID of the workload that asks, "" for an operator."""
         context = self.context
-        own = (
+        local_lines = (
             *label(Check.CA, self._check_ca()),
             *await self._probe(PROBE_MAX_AGE if identity else 0.0),
             *self._check_sources(),
@@ -229,7 +229,7 @@ class Health:
         restarted = trio.current_time() < self._started_at + RESTART_PERIOD
         if not identity:
             lines = (
-                *own,
+                *local_lines,
                 *label(Check.CONSOLE, self.warnings),
                 *label(Check.ROOTS, self._check_roots()),
                 *label(Check.PROXIES, self._check_proxies()),
@@ -242,7 +242,7 @@ class Health:
             return HealthResponse(
                 context.wall_clock(), lines, tuple(self._reported_messages()), restarted=restarted, changed=changed
             )
-        problems = (attrs.evolve(line, details=()) for line in own if line.state != OK)
+        problems = (attrs.evolve(line, details=()) for line in local_lines if line.state != OK)
         outages = check_outages(node for node in self._connected() if node.key.spiffe_id == identity)
         silent = tuple(
             each.node.name
@@ -259,8 +259,8 @@ class Health:
         yield from check_chain(chain, self.context.wall_clock())
         if (begins := max(signer.summary.not_before, root.not_before)) > self.context.wall_clock():
             text = f"the CA is not valid before {utc_text(begins)}, so proxies refuse all certificates"
-            remedy = FUTURE_ROOT_HINT if authority.source.kind == "own" else "if the clock is right, replace the CA"
-            yield Line(CONTROL, ERROR, text, hint=f"check the clock of the control plane; {remedy}")
+            advice = FUTURE_ROOT_HINT if authority.source.kind == "own" else "if the clock is right, replace the CA"
+            yield Line(CONTROL, ERROR, text, hint=f"check the clock of the control plane; {advice}")
         text = "the files of the CA cannot be used; the previous CA signs until the control plane stops"
         hint = "correct or restore the files before the next start of the control plane"
         yield from report(CONTROL, ERROR, text, (authority.problem,), hint)
@@ -274,9 +274,9 @@ class Health:
         yield from report(CONTROL, WARNING, text, (authority.overdue,), "replace the file with a new list of the CA")
 
     async def _probe(self, max_age: float) -> tuple[Line, ...]:
-        began = trio.current_time()
+        started = trio.current_time()
         async with self._probing:
-            if self._probed_at < began - max_age:
+            if self._probed_at < started - max_age:
                 vault = () if self.vault is None else (check_vault(await self.vault()),)
                 directory = check_directory(self.context.authority.state, self.audit)
                 self._probed = (*label(Check.SIGNER, vault), *label(Check.STATE_DIRECTORY, directory))
@@ -333,7 +333,7 @@ class Health:
         )
         hint = "give all control planes the same CA, for example with --state-key"
         yield from report(CONTROL, ERROR, text, others if roots else (), hint)
-        hosts = (f"{host}: {why}" for host, why in self.mismatches.problems(trio.current_time()).items())
+        hosts = (f"{host}: {reason}" for host, reason in self.mismatches.problems(trio.current_time()).items())
         text = "some proxies trust another root, so they cannot connect, and cannot talk to the others"
         hint = (
             "if the CA of the control plane was lost, restore it; otherwise let these machines join again, delete these"
@@ -350,7 +350,7 @@ class Health:
             "some proxies cannot connect, because their mesh certificate has expired, is not valid yet, or is missing"
         )
         hint = "check the clocks of these machines; then let them join again and restart the proxies, or stop them"
-        yield from report(PROXIES, ERROR, text, (f"{name}: {why}" for name, why in locked_out.items()), hint)
+        yield from report(PROXIES, ERROR, text, (f"{name}: {reason}" for name, reason in locked_out.items()), hint)
         for resource, text, hint in (
             (OWN_CERTIFICATE, "cannot renew their certificates", "run `meshd check` on their machines"),
             (OWN_STATE, "cannot write their state directories, which they need after a restart", DISK_HINT),
@@ -364,16 +364,18 @@ class Health:
             yield from report(PROXIES, ERROR, f"some proxies {text}", problems, hint)
 
     def _reported_messages(self) -> Iterator[str]:
-        troubles = trouble_findings((node.full_name, node.troubles) for node in self.context.nodes)
-        own = (each for each in troubles if each.resource in (OWN_CERTIFICATE, OWN_STATE))
-        return (each.message for each in (*self.supervisor.findings, *self.domains.findings, *own))
+        problems = trouble_findings((node.full_name, node.troubles) for node in self.context.nodes)
+        of_proxies = (each for each in problems if each.resource in (OWN_CERTIFICATE, OWN_STATE))
+        return (each.message for each in (*self.supervisor.findings, *self.domains.findings, *of_proxies))
 
     async def _check_traffic(self, identity: str) -> Iterable[Line]:
         context, mesh = self.context, self.context.publisher.mesh
         accounts = context.graph.accounts
         if identity:
-            own = {workload_of(node).id for node in context.nodes if node.key.spiffe_id == identity}
-            accounts = tuple(each for each in accounts if each.key.source in own or each.key.target in own)
+            caller_workloads = {workload_of(node).id for node in context.nodes if node.key.spiffe_id == identity}
+            accounts = tuple(
+                each for each in accounts if each.key.source in caller_workloads or each.key.target in caller_workloads
+            )
         edges = build_graph_edges(accounts, context.graph.nodes)
         targets = []
         for each in recent_requests(

@@ -74,9 +74,9 @@ def _merge_certificates(rows: Iterable[CertificateStatus]) -> tuple[CertificateS
     return tuple(sorted(merged, key=certificate_order))
 
 
-def merge_health(own: HealthResponse, peers: Mapping[str, HealthResponse]) -> HealthResponse:
+def merge_health(local_response: HealthResponse, peers: Mapping[str, HealthResponse]) -> HealthResponse:
     """Add the problems that only other control planes see. The lines about requests are the same everywhere."""
-    known = {(line.text, line.details) for line in own.lines}
+    known = {(line.text, line.details) for line in local_response.lines}
     added: list[Line] = []
     for name, response in peers.items():
         for line in response.lines:
@@ -84,11 +84,11 @@ def merge_health(own: HealthResponse, peers: Mapping[str, HealthResponse]) -> He
                 known.add((line.text, line.details))
                 added.append(attrs.evolve(line, text=f"{line.text} (at {name})"))
     failing = {line.check for line in added}
-    lines = (*(line for line in own.lines if line.state != OK or line.check not in failing), *added)
-    parts = list(dict.fromkeys(line.part for line in (*own.lines, *added)))
-    everywhere = (own, *peers.values())
+    lines = (*(line for line in local_response.lines if line.state != OK or line.check not in failing), *added)
+    parts = list(dict.fromkeys(line.part for line in (*local_response.lines, *added)))
+    everywhere = (local_response, *peers.values())
     return attrs.evolve(
-        own,
+        local_response,
         lines=tuple(sorted(lines, key=lambda line: parts.index(line.part))),
         covered=tuple(dict.fromkeys(message for each in everywhere for message in each.covered)),
         restarted=any(each.restarted for each in everywhere),
@@ -112,8 +112,8 @@ def merge_waits(responses: Sequence[WaitResponse]) -> WaitResponse:
 def merge_recalls(responses: Sequence[RecallResponse]) -> RecallResponse:
     """Return the records of one request."""
     proxies = {(proxy.namespace, proxy.name): proxy for each in responses for proxy in each.proxies}
-    asked, silent = sum(each.asked for each in responses), sum(each.silent for each in responses)
-    return RecallResponse(tuple(proxies.values()), asked, silent)
+    queried, silent = sum(each.asked for each in responses), sum(each.silent for each in responses)
+    return RecallResponse(tuple(proxies.values()), queried, silent)
 
 
 def merge_taps(responses: Sequence[TapResponse], limit: int) -> TapResponse:

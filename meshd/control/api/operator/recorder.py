@@ -117,7 +117,7 @@ class RecordedRequestSearch:
         # Requests may contain personal data, so the audit log records the access first.
         self._context.record("request_recalled", by=operator.name, request=message.id)
         waiting = {node.key for node in self._context.nodes}
-        asked = len(waiting)
+        queried = len(waiting)
         found: list[ProxySearchResult] = []
 
         def take(node: Node, result: SearchResult) -> None:
@@ -128,7 +128,7 @@ class RecordedRequestSearch:
         await self._queries.send(
             waiting, lambda number: (RECALL_HEADER, f"{number} {message.id}".encode("ascii")), take
         )
-        return uncached_response(write(RecallResponse(tuple(found), asked, len(waiting))))
+        return uncached_response(write(RecallResponse(tuple(found), queried, len(waiting))))
 
 
 WATCH_TIMEOUT = 2 * SECONDS
@@ -154,8 +154,8 @@ class _Watch:
     def receive(self, node: Node, report: TapResult) -> None:
         """Record the response of a proxy."""
         self.more = self.more or report.more or len(self.found) + len(report.requests) > self.limit
-        for sighting in report.requests[: self.limit]:
-            each = (sighting.ended, -next(self._order), node, sighting)
+        for found_request in report.requests[: self.limit]:
+            each = (found_request.ended, -next(self._order), node, found_request)
             if len(self.found) < self.limit:
                 heapq.heappush(self.found, each)
             else:
@@ -165,9 +165,11 @@ class _Watch:
     def proxies(self) -> tuple[ProxyTapResult, ...]:
         """Return the requests by proxy, the newest first."""
         by_node: dict[NodeKey, list[tuple[Node, TappedRequest]]] = {}
-        for _, _, node, sighting in sorted(self.found, key=lambda each: each[:2], reverse=True):
-            by_node.setdefault(node.key, []).append((node, sighting))
-        return tuple(_tap_result(found[0][0], (sighting for _, sighting in found)) for found in by_node.values())
+        for _, _, node, found_request in sorted(self.found, key=lambda each: each[:2], reverse=True):
+            by_node.setdefault(node.key, []).append((node, found_request))
+        return tuple(
+            _tap_result(found[0][0], (found_request for _, found_request in found)) for found in by_node.values()
+        )
 
 
 class RecordedRequestWatch:
@@ -201,14 +203,16 @@ class RecordedRequestWatch:
         self._audit(operator.name, message)
         # Before its first poll it is unknown whether a proxy supports this, so include it.
         waiting = {node.key for node in nodes if node.supports_tap or node.status is None}
-        asked, watch, began = len(waiting), _Watch(message.limit), trio.current_time()
+        queried, watch, started = len(waiting), _Watch(message.limit), trio.current_time()
 
         def header(number: int) -> Header:
-            age = round(message.since + trio.current_time() - began, 3)
+            age = round(message.since + trio.current_time() - started, 3)
             return TAP_HEADER, write(TapQuery(number, message.id, message.status, message.path, age, message.limit))
 
         await self._queries.send(waiting, header, watch.receive)
-        return uncached_response(write(TapResponse(watch.proxies, asked, len(waiting), len(nodes) - asked, watch.more)))
+        return uncached_response(
+            write(TapResponse(watch.proxies, queried, len(waiting), len(nodes) - queried, watch.more))
+        )
 
     def _select(self, names: tuple[str, ...]) -> list[Node]:
         nodes = self._context.nodes.everywhere
@@ -224,7 +228,7 @@ class RecordedRequestWatch:
                 raise Refusal(400, "no_proxy", f"there is no proxy with the name {name[:80]!r}; {known}")
         return [node for node in self._context.nodes if not names or any(node.is_named(name) for name in names)]
 
-    def _audit(self, who: str, message: TapRequest) -> None:
+    def _audit(self, caller: str, message: TapRequest) -> None:
         """Record the access in the audit log before it happens, but not for every repetition.
 
         Requests may contain personal data.
@@ -237,10 +241,10 @@ class RecordedRequestWatch:
         }
         description = " ".join(f"{name}={value}" for name, value in filters.items() if value)
         now = trio.current_time()
-        if now - self._audited.get((who, description), -AUDIT_INTERVAL) < AUDIT_INTERVAL:
+        if now - self._audited.get((caller, description), -AUDIT_INTERVAL) < AUDIT_INTERVAL:
             return
-        self._context.record("requests_watched", by=who, filters=description)
-        put_newest(self._audited, (who, description), now, MAX_AUDITED_WATCHERS)
+        self._context.record("requests_watched", by=caller, filters=description)
+        put_newest(self._audited, (caller, description), now, MAX_AUDITED_WATCHERS)
 
 
 def _tap_result(node: Node, requests: Iterable[TappedRequest]) -> ProxyTapResult:

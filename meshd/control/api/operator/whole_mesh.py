@@ -88,26 +88,26 @@ class WholeMesh:
         """The handlers for the other control planes."""
         return {(b"POST", EXCHANGE_PATH): self._exchange, (b"POST", LEND_PATH): self._lend}
 
-    async def answer(self, request: Request, own: Handler) -> Response:
+    async def answer(self, request: Request, local_handler: Handler) -> Response:
         """Respond with the own handler, and add what the other control planes know."""
         if request.caller.is_control_plane or not self.exchange.links:
-            return await own(request)
+            return await local_handler(request)
         extension = EXTENSIONS.get(request.path)
-        return await (own(request) if extension is None else extension(self, request, own))
+        return await (local_handler(request) if extension is None else extension(self, request, local_handler))
 
-    async def lend(self, allowance: Allowance, asks: Sequence[LeaseReport]) -> tuple[Lease, ...]:
+    async def lend(self, allowance: Allowance, reports: Sequence[LeaseReport]) -> tuple[Lease, ...]:
         """Get the leases of a proxy from the control plane that counts."""
         if (counter := self._counter) is not None:
             with trio.move_on_after(LEND_TIMEOUT), suppress(MeshdError):
-                body = await counter.client.request("POST", LEND_PATH, write(LendRequest(allowance, tuple(asks))))
+                body = await counter.client.request("POST", LEND_PATH, write(LendRequest(allowance, tuple(reports))))
                 return _parse(LendResponse, body).leases
-        return self.context.counters.lend(allowance, asks)
+        return self.context.counters.lend(allowance, reports)
 
     @property
     def _counter(self) -> Link | None:
         """The control plane that counts the shared limits; None: this one."""
-        own = self.context.peers.own().name
-        lower = (link for link in self.exchange.links if link.works and link.peer.name < own)
+        local_name = self.context.peers.own().name
+        lower = (link for link in self.exchange.links if link.works and link.peer.name < local_name)
         return min(lower, key=lambda link: link.peer.name, default=None)
 
     async def _exchange(self, request: Request) -> Response:
@@ -144,8 +144,10 @@ class WholeMesh:
                 request_nursery.start_soon(forward, link)
         return PeerResponses(bodies, failures)
 
-    async def _nodes(self, request: Request, own: Handler) -> Response:
-        return uncached_response(write(await self.with_remote_nodes(_parse(NodesResponse, (await own(request)).body))))
+    async def _nodes(self, request: Request, local_handler: Handler) -> Response:
+        return uncached_response(
+            write(await self.with_remote_nodes(_parse(NodesResponse, (await local_handler(request)).body)))
+        )
 
     async def with_remote_nodes(self, local: NodesResponse) -> NodesResponse:
         """Add the proxies of the other control planes."""
@@ -166,8 +168,8 @@ class WholeMesh:
         keys = (NodeKey(each.spiffe_id, each.workload.node) for each in link.proxies)
         return filter(None, map(self.context.nodes.remote.get, keys))
 
-    async def _health(self, request: Request, own: Handler) -> Response:
-        response = await own(request)
+    async def _health(self, request: Request, local_handler: Handler) -> Response:
+        response = await local_handler(request)
         if request.caller.spiffe is not None and not request.caller.bearer:
             # A workload gets only the lines about itself.
             return response
@@ -178,8 +180,8 @@ class WholeMesh:
         peers = {link.peer.name: _parse(HealthResponse, body) for link, body in others.bodies.items()}
         return uncached_response(write(merge.merge_health(attrs.evolve(local, lines=(*local.lines, *lines)), peers)))
 
-    async def _findings(self, request: Request, own: Handler) -> Response:
-        bodies = ((await own(request)).body, *(await self._forward(request)).bodies.values())
+    async def _findings(self, request: Request, local_handler: Handler) -> Response:
+        bodies = ((await local_handler(request)).body, *(await self._forward(request)).bodies.values())
         findings = {json.dumps(each, sort_keys=True): each for body in bodies for each in json.loads(body)}
         levels = ("error", "warning")
 
@@ -189,9 +191,9 @@ class WholeMesh:
 
         return uncached_response(json.dumps(sorted(findings.values(), key=rank)).encode())
 
-    async def _configuration(self, request: Request, own: Handler) -> Response:
+    async def _configuration(self, request: Request, local_handler: Handler) -> Response:
         try:
-            return await own(request)
+            return await local_handler(request)
         except Refusal as refusal:
             if refusal.code != "elsewhere":
                 raise
@@ -201,12 +203,12 @@ class WholeMesh:
         others = await self._forward(attrs.evolve(request, body=body), links)
         return _first_response(others, f"the control plane of {node.key.name} has stopped")
 
-    async def _wait(self, request: Request, own: Handler) -> Response:
-        began, response = trio.current_time(), await own(request)
+    async def _wait(self, request: Request, local_handler: Handler) -> Response:
+        started, response = trio.current_time(), await local_handler(request)
         if response.status != 200:
             return response
         local = _parse(WaitResponse, response.body)
-        left = max(0, int(min(read(WaitRequest, request.body).seconds, MAX_WAIT) - (trio.current_time() - began)))
+        left = max(0, int(min(read(WaitRequest, request.body).seconds, MAX_WAIT) - (trio.current_time() - started)))
         rest = WaitRequest(local.version, left if local.done else 0)
         others = await self._forward(attrs.evolve(request, body=write(rest)), wait=rest.seconds)
         unknown = tuple(WaitingProxy(link.peer.name, "UNKNOWN", str(error)) for link, error in others.failures.items())
@@ -217,28 +219,28 @@ class WholeMesh:
             await trio.sleep(LEND_TIMEOUT)
         return uncached_response(write(merged))
 
-    async def _recall(self, request: Request, own: Handler) -> Response:
-        local, others = _parse(RecallResponse, (await own(request)).body), await self._forward(request)
+    async def _recall(self, request: Request, local_handler: Handler) -> Response:
+        local, others = _parse(RecallResponse, (await local_handler(request)).body), await self._forward(request)
         unknown = RecallResponse((), others.missing_proxies, others.missing_proxies)
         return uncached_response(write(merge.merge_recalls([local, *others.read(RecallResponse), unknown])))
 
-    async def _tap(self, request: Request, own: Handler) -> Response:
-        local, others = _parse(TapResponse, (await own(request)).body), await self._forward(request)
+    async def _tap(self, request: Request, local_handler: Handler) -> Response:
+        local, others = _parse(TapResponse, (await local_handler(request)).body), await self._forward(request)
         unknown = TapResponse((), others.missing_proxies, others.missing_proxies, 0, more=False)
         limit = read(TapRequest, request.body).limit
         return uncached_response(write(merge.merge_taps([local, *others.read(TapResponse), unknown], limit)))
 
-    async def _forget(self, request: Request, own: Handler) -> Response:
-        bodies = await self._everywhere(request, own)
+    async def _forget(self, request: Request, local_handler: Handler) -> Response:
+        bodies = await self._everywhere(request, local_handler)
         return uncached_response(write(merge.merge_forgotten([_parse(ForgetResponse, body) for body in bodies])))
 
-    async def _reset_quota(self, request: Request, own: Handler) -> Response:
-        return uncached_response((await self._everywhere(request, own))[0])
+    async def _reset_quota(self, request: Request, local_handler: Handler) -> Response:
+        return uncached_response((await self._everywhere(request, local_handler))[0])
 
-    async def _everywhere(self, request: Request, own: Handler) -> list[bytes]:
+    async def _everywhere(self, request: Request, local_handler: Handler) -> list[bytes]:
         """Make a change at each control plane that knows its subject. Return their responses."""
         try:
-            local = (await own(request)).body
+            local = (await local_handler(request)).body
         except Refusal as refusal:
             if refusal.status != BAD_REQUEST:
                 raise
@@ -255,14 +257,14 @@ class WholeMesh:
             )
         return list(others.bodies.values())
 
-    async def _quotas(self, request: Request, own: Handler) -> Response:
-        response, counter = await own(request), self._counter
+    async def _quotas(self, request: Request, local_handler: Handler) -> Response:
+        response, counter = await local_handler(request), self._counter
         if counter is None:
             return response
         return uncached_response((await self._forward(request, [counter])).bodies.get(counter, response.body))
 
-    async def _registrations(self, request: Request, own: Handler) -> Response:
-        local = _parse(RegistrationsResponse, (await own(request)).body)
+    async def _registrations(self, request: Request, local_handler: Handler) -> Response:
+        local = _parse(RegistrationsResponse, (await local_handler(request)).body)
         responses = (*(await self._forward(request)).read(RegistrationsResponse), local)
         found = {(each.namespace, each.service_account, each.node): each for one in responses for each in one.workloads}
         return uncached_response(write(attrs.evolve(local, workloads=tuple(found.values()))))

@@ -155,10 +155,10 @@ class ProxyApi:
         workload = attrs.evolve(workload, refused=self._refusal(workload))
         before = self._nodes.get(key)
         if workload.refused and (before is None or before.workload.refused != workload.refused):
-            who = {"identity": str(spiffe), "node": key.name, "peer": str(request.caller.peer)}
+            log_fields = {"identity": str(spiffe), "node": key.name, "peer": str(request.caller.peer)}
             with suppress(IdentityError):
                 # The event is also in the log. A full disk is no reason to withhold the configuration from the proxy.
-                self._record("endpoint_refused", **who, reason=workload.refused)
+                self._record("endpoint_refused", **log_fields, reason=workload.refused)
         scope = before.scope if before else None
         try:
             expiry, via = request.caller.certificate_expiry, request.caller.from_outside
@@ -339,11 +339,11 @@ class ProxyApi:
         self._nodes.set_packs(node, packs=headers.get(PACKS_HEADER) is not None)
         node.counts_calls = headers.get(CALLS_HEADER) is not None
         certificates = _read_report(headers, CERTIFICATES_HEADER, FileCertificates())
-        ejections, troubles = (
+        ejections, problems = (
             _read_report(headers, EJECTED_HEADER, NO_EJECTIONS),
             _read_report(headers, TROUBLES_HEADER, Troubles()),
         )
-        self._nodes.set_reports(node, ejections, troubles, certificates)
+        self._nodes.set_reports(node, ejections, problems, certificates)
 
     def _current(self, scope: ProxyAttributes) -> PublishedConfig:
         try:

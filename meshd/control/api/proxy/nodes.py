@@ -266,10 +266,10 @@ class NodeAgentApi:
         node = self.machine_of(request)
         message = read(WorkloadRequests, request.body)
         self._limit(self._certificate_rates, node, "certificates")
-        made = await self._authority.agreement.settle(
+        certificates = await self._authority.agreement.settle(
             lambda: tuple(self._certificate(request, node, each) for each in message.requests)
         )
-        return uncached_response(write(WorkloadCertificates(made)))
+        return uncached_response(write(WorkloadCertificates(certificates)))
 
     async def jwt(self, request: Request) -> Response:
         """``POST /v1/node/jwt``."""
@@ -278,17 +278,17 @@ class NodeAgentApi:
         self._limit(self._token_rates, node, "tokens")
         entry = self._entry(node, message.entry)
         self._authority.bans.check(entry.spiffe_id)
-        made = self._tokens.sign(entry.spiffe_id, message.audiences)
+        token = self._tokens.sign(entry.spiffe_id, message.audiences)
         self._audit.write(
             "token_issued",
             identity=entry.spiffe_id,
             audiences=" ".join(message.audiences),
-            expires=made.expires_at,
+            expires=token.expires_at,
             by=f"entry {entry.name}",
             node=node,
             peer=str(request.caller.peer),
         )
-        return uncached_response(write(made))
+        return uncached_response(write(token))
 
     @property
     def _bundle(self) -> str:

@@ -214,8 +214,8 @@ def valid_roots(origin: str, text: str, now: float) -> Iterator[str]:
             if facts.is_ca and facts.not_after > now:
                 yield root
                 continue
-            why = "the certificate has expired" if facts.is_ca else "the certificate is not a CA certificate"
-            log.warning("a trusted root is ignored", extra={"origin": origin, "error": why})
+            reason = "the certificate has expired" if facts.is_ca else "the certificate is not a CA certificate"
+            log.warning("a trusted root is ignored", extra={"origin": origin, "error": reason})
     except IdentityError as error:
         log.warning("a trusted root is ignored", extra={"origin": origin, "error": str(error)})
 
@@ -357,9 +357,9 @@ class OwnCa:
         """
         self.remove_successor()
         now = self.wall_clock()
-        made = Successor(make_root(self.trust_domain, now), now, by_itself)
-        _write_material(self._next, made.material, {PLAN: _encode_plan(made)})
-        return made
+        successor = Successor(make_root(self.trust_domain, now), now, by_itself)
+        _write_material(self._next, successor.material, {PLAN: _encode_plan(successor)})
+        return successor
 
     def continue_rotation(self, successor: Successor) -> None:
         """Let the control plane take the next steps for a successor that an operator has prepared.

@@ -71,8 +71,8 @@ class ProxiesWithoutRoot:
 
     def __str__(self) -> str:
         others = f"{self.others} other{'s' if self.others > 1 else ''}" if self.others else ""
-        untold = "proxies that have not received it yet" if self.untold else ""
-        return " and ".join(filter(None, (", ".join(self.names), others, untold)))
+        uninformed = "proxies that have not received it yet" if self.untold else ""
+        return " and ".join(filter(None, (", ".join(self.names), others, uninformed)))
 
 
 @attrs.frozen
@@ -97,11 +97,11 @@ class Report:
 class Reports:
     """The reports in one state directory."""
 
-    def __init__(self, state: Path, wall_clock: Callable[[], float], own: str = "") -> None:
-        """``own``: the name of the control plane that writes reports here."""
+    def __init__(self, state: Path, wall_clock: Callable[[], float], local_name: str = "") -> None:
+        """``local_name``: the name of the control plane that writes reports here."""
         self._directory = state / "control-planes"
         self._wall_clock = wall_clock
-        self._own = self._directory / f"{own}.json"
+        self._own = self._directory / f"{local_name}.json"
         self._written: Report | None = None
         self._written_at = 0.0
 
@@ -151,14 +151,14 @@ class Reports:
 def proxies_without_root(reports: Iterable[Report], root: str) -> ProxiesWithoutRoot:
     """Return the proxies that do not trust a root yet, according to the reports."""
     names: list[str] = []
-    others, untold = 0, False
+    others, uninformed = 0, False
     for report in reports:
         if root in report.roots:
             names += report.lacking.names
             others += report.lacking.others
         else:
-            untold = True
-    return ProxiesWithoutRoot(tuple(names[:MAX_LISTED_PROXIES]), others + len(names[MAX_LISTED_PROXIES:]), untold)
+            uninformed = True
+    return ProxiesWithoutRoot(tuple(names[:MAX_LISTED_PROXIES]), others + len(names[MAX_LISTED_PROXIES:]), uninformed)
 
 
 def _read_report(path: Path) -> Report | None:
@@ -205,9 +205,9 @@ class RotationSteps:
                     f"a root was already prepared at {utc_text(found.prepared)}: activate it, or let the control "
                     "plane continue with --all"
                 )
-            made = self.own.prepare(by_itself=by_itself)
-            self.roots.remember(made.material.certificate_pem)
-            return made
+            successor = self.own.prepare(by_itself=by_itself)
+            self.roots.remember(successor.material.certificate_pem)
+            return successor
 
     def activate(self, *, force: bool = False) -> Successor:
         """Let the prepared root sign.
@@ -394,8 +394,8 @@ class RootRotation:
             if force_reload or self._authority.changed():
                 self._reload()
             successor = self._steps.own.successor() if self._is_own else None
-            lacking = self._lacking(self._nodes) if successor or self._authority.coming else ProxiesWithoutRoot()
-            before, self.report = self.report, self._report(lacking)
+            missing = self._lacking(self._nodes) if successor or self._authority.coming else ProxiesWithoutRoot()
+            before, self.report = self.report, self._report(missing)
             self._follow_roots(before)
             self._steps.reports.write(self.report)
             if steps:
@@ -440,7 +440,7 @@ class RootRotation:
         version_for = self._authority.version_for
         return ProxiesWithoutRoot.of(node.key.name for node in nodes if node.trusts != version_for(node.scope.reads))
 
-    def _report(self, lacking: ProxiesWithoutRoot) -> Report:
+    def _report(self, missing: ProxiesWithoutRoot) -> Report:
         authority = self._authority
         return Report(
             source=authority.source.kind,
@@ -449,7 +449,7 @@ class RootRotation:
             not_after=authority.signer.not_after,
             problem=authority.problem or self.upstream_problem(),
             roots=tuple(sorted(map(root_id, authority.bundle.roots))),
-            lacking=lacking,
+            lacking=missing,
         )
 
     def _advance(self, successor: Successor | None) -> None:
@@ -465,7 +465,7 @@ class RootRotation:
             name = root_id(authority.coming.bundle.roots[0])
             proxies = steps.lacking(name)
             now = steps.own.wall_clock()
-            step = external_root_step(now, self._waits_since, self._leaf_life, lacking=bool(proxies))
+            step = external_root_step(now, self._waits_since, self._leaf_life, missing=bool(proxies))
             if step is not Step.NONE:
                 _warn_if_forced(step, proxies)
                 before = authority.root

@@ -58,12 +58,12 @@ def due_step(situation: RotationState) -> Step:
         return Step.PREPARE if late else Step.NONE
     if not situation.by_itself:
         return Step.TAKE_OVER if late else Step.NONE
-    return external_root_step(now, prepared, situation.leaf_life, lacking=situation.lacking)
+    return external_root_step(now, prepared, situation.leaf_life, missing=situation.lacking)
 
 
-def external_root_step(now: float, prepared: float, leaf_life: float, *, lacking: bool) -> Step:
+def external_root_step(now: float, prepared: float, leaf_life: float, *, missing: bool) -> Step:
     """Return whether to sign below an external root that has been trusted since ``prepared``."""
     if now - prepared > leaf_life:
-        return Step.FORCE if lacking else Step.ACTIVATE
+        return Step.FORCE if missing else Step.ACTIVATE
     settled = now - prepared >= min(MIN_TRUST_PERIOD, leaf_life / 10)
-    return Step.ACTIVATE if settled and not lacking else Step.NONE
+    return Step.ACTIVATE if settled and not missing else Step.NONE

@@ -209,9 +209,9 @@ class Renewal:
                 self._log_failure(error, logging.WARNING)
 
     async def _obtain(self) -> None:
-        made = self._pending_key = self._pending_key or make_key_and_request()
-        certificate, chain = await self._signer.sign(made.csr_pem, self._trust_domain, self._ttl)
-        self._source.keep(CaMaterial(certificate, made.key_pem, chain))
+        key_and_request = self._pending_key = self._pending_key or make_key_and_request()
+        certificate, chain = await self._signer.sign(key_and_request.csr_pem, self._trust_domain, self._ttl)
+        self._source.keep(CaMaterial(certificate, key_and_request.key_pem, chain))
         self._pending_key = None
         self.error = None
         log.info("a new intermediate certificate was signed", extra={"by": self._signer.origin})

@@ -69,14 +69,14 @@ def admit_pod(request: AdmissionRequest, sidecar: Sidecar) -> bytes:
     try:
         if injection_skip_reason(request.object, request.namespace, ambient=sidecar.replaces_ztunnel(request.object)):
             return request.answer()
-        made = inject(request.object, sidecar, namespace=request.namespace)
+        injected = inject(request.object, sidecar, namespace=request.namespace)
         warnings = injection_warnings(request.object, sidecar.user)
     except ConfigError as error:
         return request.refuse(f"no sidecar can be injected: {error}")
     patch = [
-        {"op": "add", "path": f"/{name}", "value": made[name]}
+        {"op": "add", "path": f"/{name}", "value": injected[name]}
         for name in ("metadata", "spec")
-        if made[name] != request.object.get(name)
+        if injected[name] != request.object.get(name)
     ]
     encoded = base64.b64encode(json.dumps(patch).encode()).decode()
     return request.answer(patchType="JSONPatch", patch=encoded, **({"warnings": warnings} if warnings else {}))

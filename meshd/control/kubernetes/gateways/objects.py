@@ -127,7 +127,7 @@ def gateway_objects(
         ConfigError: a patch is invalid.
     """
     patches = [dict(_parse_patches(each)) for each in parameters]
-    made = {
+    objects = {
         SERVICE_ACCOUNT: {},
         SERVICE: {"spec": _service_spec(gateway, listeners)},
         DEPLOYMENT: {"spec": _deployment(gateway, sidecar)},
@@ -135,7 +135,7 @@ def gateway_objects(
         DISRUPTION_BUDGET: {"spec": {"selector": {"matchLabels": _selector(gateway)}}},
     }
     return tuple(
-        _patched_object(gateway, kind, made[kind], [each[kind] for each in patches if kind in each])
+        _patched_object(gateway, kind, objects[kind], [each[kind] for each in patches if kind in each])
         for kind in OBJECT_KINDS
         if not kind.is_optional or any(kind in each for each in patches)
     )
@@ -159,8 +159,8 @@ def _patched_object(
     gateway: Document, kind: ObjectKind, content: Mapping[str, Any], patches: Iterable[Mapping[str, Any]]
 ) -> GatewayObject:
     name = account(gateway) if kind is SERVICE_ACCOUNT else infrastructure_name(gateway)
-    own = _selector(gateway) | {CLASS_NAME: gateway.resource.gatewayClassName, MANAGED: MANAGED_BY}
-    metadata = {"name": name, "namespace": gateway.namespace, "labels": {**object_labels(gateway), **own}}
+    required_labels = _selector(gateway) | {CLASS_NAME: gateway.resource.gatewayClassName, MANAGED: MANAGED_BY}
+    metadata = {"name": name, "namespace": gateway.namespace, "labels": {**object_labels(gateway), **required_labels}}
     if copied := object_annotations(gateway):
         metadata["annotations"] = dict(copied)
     value: dict[str, Any] = {"apiVersion": kind.api_version, "kind": kind.kind, "metadata": metadata, **content}
@@ -170,7 +170,10 @@ def _patched_object(
             value = apply_strategic_patch(value, patch)
         except ConfigError as error:
             raise ConfigError(f"the patch {kind.parameter} is invalid: {error.message}", path=error.path) from error
-        if _immutable_fields(value) != before or not own.items() <= value["metadata"].get("labels", {}).items():
+        if (
+            _immutable_fields(value) != before
+            or not required_labels.items() <= value["metadata"].get("labels", {}).items()
+        ):
             raise ConfigError(
                 f"the patch {kind.parameter} changes the kind, the name, the owner or a label by which the control plane "
                 "finds the object",

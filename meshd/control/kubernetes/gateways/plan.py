@@ -120,10 +120,10 @@ def _parameters(
 ) -> Iterator[Mapping[str, str]]:
     """The data of the ConfigMaps of the class and of the Gateway."""
     infrastructure = gateway.resource.infrastructure
-    own = infrastructure.parametersRef if infrastructure is not None else None
+    gateway_reference = infrastructure.parametersRef if infrastructure is not None else None
     for reference, namespace in (
         (owner.resource.parametersRef, getattr(owner.resource.parametersRef, "namespace", None) or ""),
-        (own, gateway.namespace),
+        (gateway_reference, gateway.namespace),
     ):
         if reference is None:
             continue
@@ -161,10 +161,10 @@ def unneeded_objects(plan: DeploymentPlan, existing: Iterable[ExistingObject]) -
 
     Kubernetes deletes the objects of a deleted Gateway.
     """
-    faulty = {each.name for each in plan.gateways if each.fault is not None}
+    invalid = {each.name for each in plan.gateways if each.fault is not None}
     needed = {each.key for one in plan.gateways for each in one.objects}
     for each in existing:
-        if each.key not in needed and each.gateway in plan.served - faulty:
+        if each.key not in needed and each.gateway in plan.served - invalid:
             yield each
 
 

@@ -77,13 +77,13 @@ def without_auto_image(container: Mapping[str, Any]) -> dict[str, Any]:
     return {name: value for name, value in container.items() if (name, value) not in derived}
 
 
-def merge_container(container: Mapping[str, Any], own: Mapping[str, Any]) -> dict[str, Any]:
+def merge_container(container: Mapping[str, Any], override: Mapping[str, Any]) -> dict[str, Any]:
     """Merge the pod's own container into an injected one, field by field.
 
     Raises:
         ConfigError: the pod's container is invalid.
     """
-    patch = without_auto_image(own)
+    patch = without_auto_image(override)
     if is_istio_image(str(patch.get("image", ""))):
         del patch["image"]
     # A command line of meshd replaces the injected one, and flags are added to it. One of Istio has no meaning.
@@ -114,7 +114,7 @@ def merge_container(container: Mapping[str, Any], own: Mapping[str, Any]) -> dic
     base["env"] = [each for each in base.get("env", ()) if each["name"] not in variables]
     merged = apply_strategic_patch(base, patch)
     context = merged["securityContext"]
-    if context.get("runAsUser") == 0 and "runAsNonRoot" not in object_at(own, "securityContext"):
+    if context.get("runAsUser") == 0 and "runAsNonRoot" not in object_at(override, "securityContext"):
         merged["securityContext"] = context = context | {"runAsNonRoot": False}
     if context.get("privileged"):
         merged["securityContext"] = context | {"allowPrivilegeEscalation": True}

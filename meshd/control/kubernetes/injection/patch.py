@@ -43,7 +43,9 @@ def _patch_object(value: Mapping[str, Any], patch: Mapping[str, Any], path: str)
     if directive == "delete":
         return {}
     kept = patch.get(RETAIN_KEYS)
-    made = {} if directive == "replace" else {name: old for name, old in value.items() if kept is None or name in kept}
+    merged = (
+        {} if directive == "replace" else {name: old for name, old in value.items() if kept is None or name in kept}
+    )
     for name, new in patch.items():
         at = f"{path}.{name}" if path else str(name)
         if name in {DIRECTIVE, RETAIN_KEYS}:
@@ -51,15 +53,15 @@ def _patch_object(value: Mapping[str, Any], patch: Mapping[str, Any], path: str)
         if str(name).startswith("$"):
             raise ConfigError(f"the directive {name} is not supported", path=at)
         if new is None:
-            made.pop(name, None)
+            merged.pop(name, None)
         elif isinstance(new, Mapping):
-            old = made.get(name)
-            made[name] = _patch_object(old if isinstance(old, Mapping) else {}, new, at)
+            old = merged.get(name)
+            merged[name] = _patch_object(old if isinstance(old, Mapping) else {}, new, at)
         elif isinstance(new, list) and name in MERGE_KEYS:
-            made[name] = _merged_list(made.get(name) or (), new, MERGE_KEYS[name], at)
+            merged[name] = _merged_list(merged.get(name) or (), new, MERGE_KEYS[name], at)
         else:
-            made[name] = new
-    return made
+            merged[name] = new
+    return merged
 
 
 def _merged_list(existing: Sequence[Any], patches: Sequence[Any], keys: tuple[str, ...], path: str) -> list[Any]:
@@ -67,21 +69,21 @@ def _merged_list(existing: Sequence[Any], patches: Sequence[Any], keys: tuple[st
         raise ConfigError("expected a list of objects", path=path)
     if any(set(each) == {DIRECTIVE} and _directive(each, path) == "replace" for each in patches):
         return [dict(each) for each in patches if set(each) != {DIRECTIVE}]
-    made = list(existing)
+    merged = list(existing)
     for index, new in enumerate(patches):
         at = f"{path}[{index}]"
         key = next((each for each in keys if each in new), None)
         if key is None:
             raise ConfigError(f"the element needs the field {' or '.join(keys)}", path=at)
-        place = next((place for place, old in enumerate(made) if old.get(key) == new[key]), None)
+        place = next((place for place, old in enumerate(merged) if old.get(key) == new[key]), None)
         if _directive(new, at) == "delete":
             if place is not None:
-                del made[place]
+                del merged[place]
         elif place is None:
-            made.append(_patch_object({}, new, at))
+            merged.append(_patch_object({}, new, at))
         else:
-            made[place] = _patch_object(made[place], new, at)
-    return made
+            merged[place] = _patch_object(merged[place], new, at)
+    return merged
 
 
 def _directive(patch: Mapping[str, Any], path: str) -> str:

@@ -182,8 +182,8 @@ def inject(pod: Mapping[str, Any], sidecar: Sidecar, workload: str = "", namespa
 def _concurrency(sidecar: Sidecar, namespace: str, labels: Mapping[str, str]) -> int:
     matching = (
         value
-        for own, selector, value in sidecar.concurrency
-        if own in ("", namespace) and selector.items() <= labels.items()
+        for config_namespace, selector, value in sidecar.concurrency
+        if config_namespace in ("", namespace) and selector.items() <= labels.items()
     )
     return next(matching, 1)
 
@@ -198,8 +198,8 @@ def injection_warnings(pod: Mapping[str, Any], proxy_user: ProxyUser = ProxyUser
     warnings = [f"the annotation {name}: {problem}" for name, problem in unused_settings(annotations)]
     if is_gateway(annotations):
         return warnings
-    own = object_at(proxy_user.without_assigned(find_container(spec, PROXY)), "securityContext")
-    user = own.get("runAsUser") or proxy_user.in_pod(spec).user
+    proxy_context = object_at(proxy_user.without_assigned(find_container(spec, PROXY)), "securityContext")
+    user = proxy_context.get("runAsUser") or proxy_user.in_pod(spec).user
     for container in all_containers(spec):
         context = object_at(spec, "securityContext") | object_at(container, "securityContext")
         if container.get("name") not in {PROXY, INIT, VALIDATION, ENVOY_COPY} and user in (

@@ -88,8 +88,8 @@ class Layout:
 
     def without(self, other: Layout) -> dict[str, Entry]:
         """Return the keys of the head, and those of the parts that the other layout lacks."""
-        own = {name: entries for name, entries in self.parts.items() if name not in other.parts}
-        return dict(Layout(self.revision, self.head, own).items())
+        remaining = {name: entries for name, entries in self.parts.items() if name not in other.parts}
+        return dict(Layout(self.revision, self.head, remaining).items())
 
     def changed(self, puts: Entries, deletes: Iterable[str], part_name: Callable[[Group], str]) -> Layout:
         """Return the next revision. ``part_name`` returns a name that was never used."""

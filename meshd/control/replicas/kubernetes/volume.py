@@ -74,7 +74,7 @@ def next_container(pod: Object, template: Object, claim: str) -> dict[str, Any] 
     spec = object_at(template, "template", "spec")
     container = {name: value for name, value in spec["containers"][0].items() if name in CONTAINER_FIELDS}
     # The old pod has only its own volumes. Unlike other containers, this one does not get the pod's token by itself.
-    own = [
+    claim_mounts = [
         each | {"name": _claims(pod["spec"])[claim]}
         for each in container.get("volumeMounts", ())
         if each["name"] == _claims(spec)[claim]
@@ -84,7 +84,7 @@ def next_container(pod: Object, template: Object, claim: str) -> dict[str, Any] 
         for each in object_at(pod["spec"]["containers"][0], "volumeMounts")
         if "/serviceaccount" in each["mountPath"]
     ]
-    return container | {"name": f"{CONTAINER}-{len(added) + 1}", "volumeMounts": own + token}
+    return container | {"name": f"{CONTAINER}-{len(added) + 1}", "volumeMounts": claim_mounts + token}
 
 
 def deployment_of(template: Object) -> dict[str, Any]:

@@ -249,10 +249,10 @@ class Objects:
         for group, kind, text in texts:
             if (group, kind) not in self._objects:
                 where = f"{group} {kind} {len(restored.get((group, kind), ()))}"
-                made = ObjectVersion(
+                object_version = ObjectVersion(
                     "", self._read_entries(group, text, f"kubernetes://{kind} of {self._cluster}"), text
                 )
-                restored.setdefault((group, kind), {})[where] = made
+                restored.setdefault((group, kind), {})[where] = object_version
         self._objects |= restored
         self._changed.update((family, where) for family, objects in restored.items() for where in objects)
 
@@ -269,9 +269,9 @@ class Objects:
 
     def put(self, resource: Resource, value: dict[str, Any]) -> bool:
         """Add or update an object. Return False if there are too many."""
-        where, made = self.make(resource, value)
+        where, object_version = self.make(resource, value)
         objects = self._objects.setdefault(resource.family, {})
-        objects[where] = made
+        objects[where] = object_version
         self._changed.add((resource.family, where))
         return len(objects) <= MAX_OBJECTS_PER_TYPE
 

@@ -123,7 +123,7 @@ class ApiServer:
         Raises:
             ServiceError: it is not ready yet.
         """
-        began = trio.current_time()
+        started = trio.current_time()
         while True:
             try:
                 await self._current_client().request("GET", READY)
@@ -137,7 +137,7 @@ class ApiServer:
             else:
                 self._has_started = True
                 return
-            if self._has_started or trio.current_time() - began >= STARTUP_GRACE_PERIOD:
+            if self._has_started or trio.current_time() - started >= STARTUP_GRACE_PERIOD:
                 self._has_started = True
                 return
             await trio.sleep(SECONDS)
@@ -158,7 +158,7 @@ class ApiServer:
 
     async def _wait_responding(self, deadline: float) -> None:
         while True:
-            began = trio.current_time()
+            started = trio.current_time()
             try:
                 await self._probe()
             except ServiceError:
@@ -169,15 +169,15 @@ class ApiServer:
                     raise
             else:
                 return
-            await trio.sleep_until(began + PROBE_PAUSE)
+            await trio.sleep_until(started + PROBE_PAUSE)
 
     async def _probe(self) -> None:
         """Raise ``ServiceError`` if the server cannot report changes."""
-        client, began = self._current_client(), trio.current_time()
+        client, started = self._current_client(), trio.current_time()
         try:
             await run_probe(partial(client.follow, READY, lambda _line: None, lasts=MAX_SILENCE))
         except ProbeTimeout as timeout:
-            raise client.report_silence(timeout, began) from timeout
+            raise client.report_silence(timeout, started) from timeout
         except ServiceError as error:
             if ETCD_CHECKS & _failed_checks(error):
                 raise ServiceError(self.name, "cannot reach its etcd", temporary=True) from error
@@ -191,16 +191,16 @@ class ApiServer:
         return self._watches > 0 or trio.current_time() - self._served_at < OUTAGE_GRACE_PERIOD
 
     async def page(
-        self, resource: Resource, after: str, most: int = PAGE_SIZE
+        self, resource: Resource, after: str, page_size: int = PAGE_SIZE
     ) -> tuple[list[dict[str, Any]], str, str]:
         """Return a page of objects, the version of the list, and the token for the next page ("": no more pages).
 
-        ``most``: the number of objects.
+        ``page_size``: the number of objects.
 
         Raises:
             ServiceError: the request failed.
         """
-        path = resource.list_path(after, most)
+        path = resource.list_path(after, page_size)
         response = await self._current_client().request("GET", path, headers=[("accept", "application/json")])
         page = self._read(response.body)
         metadata = page.get("metadata")
@@ -364,7 +364,7 @@ class ResourceWatcher:
             ConfigError: a required resource type cannot be read.
         """
         while True:
-            began = trio.current_time()
+            started = trio.current_time()
             try:
                 while not self._version or self._lists_done < self._lists_wanted:
                     wanted = self._lists_wanted
@@ -381,7 +381,7 @@ class ResourceWatcher:
             else:
                 self._failures = 0
                 # Pause before the next request to a server that ends every watch immediately.
-                if trio.current_time() - began < SECONDS and not self._watch_scope.cancel_called:
+                if trio.current_time() - started < SECONDS and not self._watch_scope.cancel_called:
                     await trio.sleep(RETRY_BACKOFF.after(1, self.rng.random()))
 
     def list_again(self) -> Callable[[], bool]:
@@ -417,8 +417,8 @@ class ResourceWatcher:
         while True:
             items, version, after = await self.server.page(self.resource, after, self._page)
             for item in items:
-                where, made = self.objects.make(self.resource, item)
-                objects[where] = made
+                where, object_version = self.objects.make(self.resource, item)
+                objects[where] = object_version
                 # Handling a page takes a tenth of a second. Requests of proxies must not wait for all pages.
                 await trio.lowlevel.checkpoint()
             if len(objects) > MAX_OBJECTS_PER_TYPE:

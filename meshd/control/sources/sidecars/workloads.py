@@ -327,7 +327,7 @@ def _workload_entry(workload: Workload, ports: tuple[_Port, ...], *, called: boo
     registration = workload.registration
     labels = Map({WORKLOAD_NAME: workload.name} | dict(workload.labels))
     numbers = (registration.app_port,) if registration.ports else (HTTP_PORT, _port_number(workload))
-    own = [port for port in ports if port.number in numbers]
+    member_ports = [port for port in ports if port.number in numbers]
     # A container has one entry for each port.
     suffix = f".{registration.app_port}" if registration.ports else ""
     annotations = {INBOUND_PORT: str(registration.inbound_port), APP_PORT: str(registration.app_port)}
@@ -344,7 +344,7 @@ def _workload_entry(workload: Workload, ports: tuple[_Port, ...], *, called: boo
     return Document.of(
         WorkloadEntry(
             address=workload.address,
-            ports=Map({port.name: registration.app_port for port in own}),
+            ports=Map({port.name: registration.app_port for port in member_ports}),
             labels=labels,
             serviceAccount=workload.service_account,
         ),

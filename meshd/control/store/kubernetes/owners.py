@@ -138,9 +138,9 @@ def _item_key(item: Any, like: str) -> str:
     return ",".join(f"{key}={item.get(key)}" for key in (part.partition("=")[0] for part in like.split(",")))
 
 
-def _missing_paths(theirs: Tree, ours: Tree, prefix: Path = ()) -> Iterator[Path]:
+def _missing_paths(other_tree: Tree, ours: Tree, prefix: Path = ()) -> Iterator[Path]:
     """Yield the paths that exist only in the first tree."""
-    for name, below in theirs.items():
+    for name, below in other_tree.items():
         if name == ".":
             continue
         path = (*prefix, _parse_step(name))

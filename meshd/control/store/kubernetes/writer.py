@@ -117,15 +117,15 @@ class ObjectClient:
         """Apply the value as ``meshd``. Return the resulting object."""
         return await self.server.exchange("PATCH", self._path(dry=dry, force=force), value, APPLY, warn)
 
-    async def try_alone(self, value: Value, made: Value, *, whole: bool) -> Value:
+    async def try_alone(self, value: Value, manifest: Value, *, whole: bool) -> Value:
         """Return the object as it would be if no other owner had written to it.
 
         Args:
             value: The value to apply.
-            made: The result of the apply, with the fields of other owners.
+            manifest: The result of the apply, with the fields of other owners.
             whole: Whether to remove their labels and annotations, too.
         """
-        metadata = {name: each for name, each in made["metadata"].items() if name != "managedFields"}
+        metadata = {name: each for name, each in manifest["metadata"].items() if name != "managedFields"}
         if whole:
             notes = {name: each for name, each in metadata.pop("annotations", {}).items() if name == LAST_APPLIED}
             wanted = value["metadata"]
@@ -303,11 +303,11 @@ class ClusterStore:
     def _place(self, server: ApiServer, key: Key) -> ObjectClient:
         resource = self.source.objects.resources.get((key.group, key.kind))
         if resource is None:
-            why = (
+            reason = (
                 f"the cluster has no kind {key.kind} in the group {key.group}, or meshd has no right to see it: "
                 "install its CustomResourceDefinition, for example from meshd's Helm chart"
             )
-            raise ChangeNotPossible("not_found", [why])
+            raise ChangeNotPossible("not_found", [reason])
         return ObjectClient(server, resource, key)
 
     async def _try(self, server: ApiServer, step: Step, options: ApplyOptions) -> DryRunStepResult:
@@ -344,24 +344,25 @@ class ClusterStore:
         warnings: list[str] = []
         try:
             seen = _with_seen_version(wanted, written)
-            made = await place.apply(seen, force=options.force or options.whole, dry=True, warn=warnings.append)
+            applied = await place.apply(seen, force=options.force or options.whole, dry=True, warn=warnings.append)
         except ServiceError as error:
             if not (conflicts := conflicting_fields(error)):
                 raise
-            made = await place.apply(wanted, force=True, dry=True, warn=warnings.append)
+            applied = await place.apply(wanted, force=True, dry=True, warn=warnings.append)
         left: tuple[OwnedField, ...] = ()
-        if existing is not None and (left := fields_of_other_owners(made["metadata"], whole=options.whole)):
+        if existing is not None and (left := fields_of_other_owners(applied["metadata"], whole=options.whole)):
             # The difference includes fields that the server sets itself.
-            alone = await place.try_alone(wanted, made, whole=options.whole)
-            left = differing_fields(left, made, alone)
-            made = alone if left else made
+            alone = await place.try_alone(wanted, applied, whole=options.whole)
+            left = differing_fields(left, applied, alone)
+            applied = alone if left else applied
         # The server reports conflicts before it adds its default values. Some of them are therefore no real conflicts.
         owners = frozenset(each.owner for each in left)
         write = PlannedObjectWrite(
             wanted, existing, options.force or options.whole or bool(conflicts), owners, options.whole
         )
         changed = [
-            (each, "also writes this field, with another value") for each in differing_fields(conflicts, existing, made)
+            (each, "also writes this field, with another value")
+            for each in differing_fields(conflicts, existing, applied)
         ]
         changed += [(each, "has written this field, and your resource does not contain it") for each in left]
         found = [
@@ -370,7 +371,7 @@ class ClusterStore:
             if not (options.force or options.whole or is_manual_edit(each.owner))
         ]
         return DryRunStepResult(
-            _with_result(step, _to_written_resource(made, step)),
+            _with_result(step, _to_written_resource(applied, step)),
             write,
             found=(*found, *warning_findings(written, warnings)),
         )
@@ -429,10 +430,10 @@ def _foreign_kind_problem(key: Key) -> str:
     return "" if is_of_mesh(key.group) else "belongs to Kubernetes: change it with kubectl"
 
 
-def _skip_dry_run(step: Step, place: ObjectClient, why: str) -> DryRunStepResult:
+def _skip_dry_run(step: Step, place: ObjectClient, reason: str) -> DryRunStepResult:
     """Return a step without a dry run, as if the server changed nothing."""
     becomes = None if step.after is None else _to_written_resource(_desired_value(step.after, place), step)
-    message = f"the control plane did not do a dry run in the cluster for this resource: {why}"
+    message = f"the control plane did not do a dry run in the cluster for this resource: {reason}"
     return DryRunStepResult(
         _with_result(step, becomes), found=(Finding(NOT_TRIED, Level.INFO, message, origin=Origin("kubernetes")),)
     )

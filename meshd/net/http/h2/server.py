@@ -522,13 +522,13 @@ class H2ServerConnection(Side):
 
     def _count_premature(self, weight: float = 1.0) -> None:
         """Raises H2Error when the client sends requests and cancels them at a high rate."""
-        most, now = self.engine.limits.h2_premature_resets, trio.current_time()
+        max_resets, now = self.engine.limits.h2_premature_resets, trio.current_time()
         if self._premature > 0:
             # A proxy sends the requests of many clients over one connection for days, so old resets must not count.
-            self._premature = max(0.0, self._premature - (now - self._premature_at) * most)
+            self._premature = max(0.0, self._premature - (now - self._premature_at) * max_resets)
         self._premature += weight
         self._premature_at = now
-        if self._premature > most:
+        if self._premature > max_resets:
             self.engine.codec.go_away(self.engine.codec.highest_peer_stream, ENHANCE_YOUR_CALM)
             raise H2Error("the client reset too many streams", code=ENHANCE_YOUR_CALM)
 

@@ -145,7 +145,7 @@ class LeaseClient:
     async def _request_leases(self, due: list[HeldLease]) -> bool:
         shares, now = self.shares, trio.current_time()
         reports = [shares.next_report(share, now) for share in due]
-        why = f"no response within {RESPONSE_TIMEOUT:g} s"
+        reason = f"no response within {RESPONSE_TIMEOUT:g} s"
         try:
             with trio.move_on_after(RESPONSE_TIMEOUT):
                 leases = await self.pool.request_leases(shares.allowance, reports)
@@ -154,13 +154,13 @@ class LeaseClient:
                 self._mark_available()
                 return True
         except MeshdError as error:
-            why = str(error)
+            reason = str(error)
         finally:
             for share in due:
                 # A response has already done this.
                 share.asking = False
         self._failed.inc()
-        self._mark_unavailable(why)
+        self._mark_unavailable(reason)
         return False
 
     def _mark_available(self) -> None:
@@ -170,13 +170,13 @@ class LeaseClient:
         self._answers += 1
         self._wake_requests()
 
-    def _mark_unavailable(self, why: str) -> None:
+    def _mark_unavailable(self, reason: str) -> None:
         if not self.failure:
             log.warning(
                 "the proxies cannot count a shared limit together; this proxy continues with its last share",
-                extra={"limit": self.shares.allowance.name, "reason": why},
+                extra={"limit": self.shares.allowance.name, "reason": reason},
             )
-        self.failure = why
+        self.failure = reason
         self._wake_requests()
 
     def _wake_requests(self) -> None:

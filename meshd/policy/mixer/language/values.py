@@ -264,40 +264,40 @@ def same_uri(one: str, other: str) -> bool:
     Raises:
         EvaluationError: one of the texts is not a URI.
     """
-    mine, theirs = _split_uri(one), _split_uri(other)
-    if mine.scheme != theirs.scheme:
+    first, second = _split_uri(one), _split_uri(other)
+    if first.scheme != second.scheme:
         return False
-    if mine.scheme in {"http", "https"}:
-        if not same_host(mine.hostname or "", theirs.hostname or "") or mine.port != theirs.port:
+    if first.scheme in {"http", "https"}:
+        if not same_host(first.hostname or "", second.hostname or "") or first.port != second.port:
             return False
-        mine = mine._replace(netloc=theirs.netloc)
-    return mine == theirs
+        first = first._replace(netloc=second.netloc)
+    return first == second
 
 
 def _split_uri(text: str) -> SplitResult:
-    why = ""
+    reason = ""
     before, colon, _ = text.partition(":")
     first_segment = text.partition("/")[0]
     if not text:
-        why = "it is empty"
+        reason = "it is empty"
     elif _CONTROL.search(text):
-        why = "it contains control characters"
+        reason = "it contains control characters"
     elif colon and not before:
-        why = "its scheme is missing"
+        reason = "its scheme is missing"
     elif ":" in first_segment and not _SCHEME.fullmatch(before):
-        why = "it has a colon before its first slash"
+        reason = "it has a colon before its first slash"
     elif _BROKEN_ESCAPE.search(text.partition("?")[0]):
-        why = "two hexadecimal digits must follow each %"
-    if not why:
+        reason = "two hexadecimal digits must follow each %"
+    if not reason:
         try:
             found = urlsplit(text)
             # ``urllib`` checks the port only when it is read.
             if (found.port or 0) >= 0 and _HOST.fullmatch(found.netloc):
                 return found
-            why = "its host is invalid"
+            reason = "its host is invalid"
         except ValueError as error:
-            why = str(error).lower()
-    raise EvaluationError(f"{text!r:.80} is not a URI: {why}")
+            reason = str(error).lower()
+    raise EvaluationError(f"{text!r:.80} is not a URI: {reason}")
 
 
 # Conversion of values to labels of metrics and to fields of logs, as Mixer's adapters do it.

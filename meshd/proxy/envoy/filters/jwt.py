@@ -144,8 +144,8 @@ def keys_cluster(rule: TokenRule) -> tuple[Cluster, EndpointGroup]:
     if not host or not port:
         raise ConfigError(f"{rule.keys_url!r} is not a valid URL: expected https://HOST/PATH", origin=where)
     literal = re.fullmatch(r"[0-9.]+|.*:.*", host)
-    if literal and (why := blocked_address_reason(host)):
-        raise ConfigError(f"keys cannot be loaded from {host}: {why}", origin=where)
+    if literal and (reason := blocked_address_reason(host)):
+        raise ConfigError(f"keys cannot be loaded from {host}: {reason}", origin=where)
     name = f"keys|{url.scheme}|{port}|{host}"
     tls = UpstreamTls(TlsMode.SIMPLE, sni="" if literal else host) if url.scheme == "https" else None
     cluster = Cluster(name, Discovery.DNS, service=host, port=port, tls=tls, external=True)

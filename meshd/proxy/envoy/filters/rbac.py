@@ -296,15 +296,17 @@ def _authorization(lists: tuple[AccessList, ...]) -> Authorization:
 
 def _policy(access_list: AccessList) -> AuthorizationPolicy:
     kind = kind_of(access_list.by)
-    why = ""
+    reason = ""
     if access_list.file or access_list.url:
-        why = "Envoy cannot load lists"
+        reason = "Envoy cannot load lists"
     elif len(access_list.entries) > MAX_LIST_ENTRIES:
-        why = f"Envoy compares all entries of a list, and this one has more than {MAX_LIST_ENTRIES}"
+        reason = f"Envoy compares all entries of a list, and this one has more than {MAX_LIST_ENTRIES}"
     elif access_list.allows and kind is EntryType.VALUES:
-        why = "Envoy would allow a request if one of several values of a header is on the list"
-    if why:
-        raise ConfigError(f"{why}: start this proxy without --envoy, or remove the list", origin=access_list.resource)
+        reason = "Envoy would allow a request if one of several values of a header is on the list"
+    if reason:
+        raise ConfigError(
+            f"{reason}: start this proxy without --envoy, or remove the list", origin=access_list.resource
+        )
     read_entries(access_list.entries, kind)
     entries = tuple(entry for each in access_list.entries if (entry := each.strip()))
     return AuthorizationPolicy(access_list.resource, tuple(_rules(access_list.by, kind, entries)))

@@ -69,10 +69,10 @@ def _merge_patches(body: bytes, patches: Iterable[EnvoyPatch], attempt: PatchAtt
         socket = get(value, "transport_socket")
         if isinstance(socket, dict):
             matches = get(cluster, "transport_socket_matches") or ()
-            own = [get(each, "transport_socket") for each in (*matches, cluster)]
+            sockets = [get(each, "transport_socket") for each in (*matches, cluster)]
             merged = [
                 merge_extension(each, get(value_of(patch), "transport_socket"))
-                for each in own
+                for each in sockets
                 if isinstance(each, dict) and each.get("name") == socket.get("name")
             ]
             del value[key_of(value, "transport_socket")]

@@ -116,11 +116,11 @@ def unpack_typed(settings: Any) -> Json:
 
 def merge_extension(target: Json, patch: Json) -> bool:
     """Merge the name and the settings of a filter or a transport socket. Returns False if their types differ."""
-    own, new = unpack_typed(get(target, "typed_config")), unpack_typed(get(patch, "typed_config"))
-    if not own or (new and _type(own) != _type(new)):
+    current, new = unpack_typed(get(target, "typed_config")), unpack_typed(get(patch, "typed_config"))
+    if not current or (new and _type(current) != _type(new)):
         return False
-    merge(own, new)
-    target[key_of(target, "typed_config")] = own
+    merge(current, new)
+    target[key_of(target, "typed_config")] = current
     if patch.get("name"):
         target["name"] = patch["name"]
     return True

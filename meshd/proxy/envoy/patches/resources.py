@@ -135,5 +135,5 @@ def _table_place(listener: Listener, chain: FilterChain, ports: frozenset[int]) 
     name = chain.http.route_table
     if chain.http.route_by_port:
         return TablePlace(listener.direction, "", frozenset()), True
-    own = ports if listener.direction is Direction.GATEWAY else ports_in_name(name)
-    return TablePlace(listener.direction, name, own), False
+    table_ports = ports if listener.direction is Direction.GATEWAY else ports_in_name(name)
+    return TablePlace(listener.direction, name, table_ports), False

@@ -46,11 +46,13 @@ def patch_table(table: Json, place: TablePlace, attempt: PatchAttempt, *, explic
         hosts[:] = [part for each in hosts for part in _split_host(each, place, (*active, *closing))]
     places = [_host_place(each) if explicit else place for each in hosts]
     kept = []
-    for host, own in zip(hosts, places, strict=True):
+    for host, host_place in zip(hosts, places, strict=True):
         if host.get("name") in _OWN_HOSTS:
             kept.append(host)
-        elif _patch_host(host, own, [each for each in active if own.matches(each.routes)], attempt):
-            _close_host(host, own, [each for each in closing if own.matches(each.routes) and not _adds_host(each)])
+        elif _patch_host(host, host_place, [each for each in active if host_place.matches(each.routes)], attempt):
+            _close_host(
+                host, host_place, [each for each in closing if host_place.matches(each.routes) and not _adds_host(each)]
+            )
             kept.append(host)
     for patch in (*active, *closing):
         if _adds_host(patch) and any(each.matches(patch.routes) for each in (place, *places)):
@@ -96,9 +98,11 @@ def _is_host(condition: RouteCondition, host: Json, place: TablePlace) -> bool:
 
 def _is_route(condition: RouteCondition, route: Json) -> bool:
     name = str(route.get("name", ""))
-    own = name.startswith(UNENFORCED) or (name == _TUNNEL and get(route, "match", "connect_matcher") is not None)
+    is_generated = name.startswith(UNENFORCED) or (
+        name == _TUNNEL and get(route, "match", "connect_matcher") is not None
+    )
     action = _ACTIONS.get(condition.action)
-    return not own and condition.name in {"", name} and (action is None or get(route, action) is not None)
+    return not is_generated and condition.name in {"", name} and (action is None or get(route, action) is not None)
 
 
 def _patch_host(host: Json, place: TablePlace, patches: list[EnvoyPatch], attempt: PatchAttempt) -> bool:

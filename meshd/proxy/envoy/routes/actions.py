@@ -261,13 +261,18 @@ def _clusters(forward: Forward, first: Edits) -> Json:
 
 def _weighted_cluster(weighted: WeightedCluster, first: Edits) -> Json:
     result: Json = {"name": weighted.cluster, "weight": weighted.weight}
-    for side, own, more in zip(SIDES, (weighted.request_headers, weighted.response_headers), first, strict=True):
-        if reads_removed(own, side):
+    for side, cluster_edits, more in zip(
+        SIDES, (weighted.request_headers, weighted.response_headers), first, strict=True
+    ):
+        if reads_removed(cluster_edits, side):
             raise ConfigError(
                 "Envoy removes headers before it reads them: move the header removals of destination "
                 f"{weighted.cluster} to the headers of the whole rule"
             )
-        result |= header_edits(HeaderOperations(own.remove, (*own.set, *more.set), (*own.add, *more.add)), side)
+        result |= header_edits(
+            HeaderOperations(cluster_edits.remove, (*cluster_edits.set, *more.set), (*cluster_edits.add, *more.add)),
+            side,
+        )
     return result | non_empty(host_rewrite_literal=weighted.host_rewrite)
 
 

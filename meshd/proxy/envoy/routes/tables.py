@@ -398,12 +398,12 @@ def _own_hosts(virtual_hosts: list[Json], listener: Listener, chain: FilterChain
     """Virtual hosts without domains of other servers, and one for those."""
     domains = [domain for host in virtual_hosts for domain in host["domains"]]
     names = [name for other in listener.every_chain for name in other.match.server_names]
-    theirs = {each for each in (*domains, *names, "*") if _belongs_to_other_server(listener, chain, each)}
-    yield from without_domains(virtual_hosts, theirs)
-    if theirs:
+    of_other_servers = {each for each in (*domains, *names, "*") if _belongs_to_other_server(listener, chain, each)}
+    yield from without_domains(virtual_hosts, of_other_servers)
+    if of_other_servers:
         refusal = {"status": 421, "body": {"inline_string": "Misdirected Request"}}
         route = {"name": "misdirected", "match": {"prefix": "/"}, "direct_response": refusal}
-        yield {"name": "misdirected", "domains": sorted(theirs), "routes": [route]}
+        yield {"name": "misdirected", "domains": sorted(of_other_servers), "routes": [route]}
 
 
 def _belongs_to_other_server(listener: Listener, chain: FilterChain, domain: str) -> bool:

@@ -86,9 +86,9 @@ class Record(Outcomes):
         """Count the head of a call. A gRPC status in trailers is ignored, as in Envoy."""
         self._count_head(status, 0)
 
-    def silent(self, why: NoResponse) -> None:
-        super().silent(why)
-        self._count_missing(504 if why is NoResponse.TIMEOUT else 503)
+    def silent(self, reason: NoResponse) -> None:
+        super().silent(reason)
+        self._count_missing(504 if reason is NoResponse.TIMEOUT else 503)
 
     def cut(self) -> None:
         """The host aborted a response that had begun. The failure was counted at that time."""

@@ -54,8 +54,8 @@ def impossible_matches(context: AnalyzerContext, document: Document) -> Iterator
                 yield from entrypoints.problems(connection.port, connection.gateways, path)
 
 
-def _never_matches_problem(path: Path, value: object, why: str) -> Problem:
-    return NEVER_MATCHES.problem(path, f'"{value}" matches no request: {why}', at_value=True)
+def _never_matches_problem(path: Path, value: object, reason: str) -> Problem:
+    return NEVER_MATCHES.problem(path, f'"{value}" matches no request: {reason}', at_value=True)
 
 
 def _check_request_match(match: HTTPMatchRequest, mode: str, path: Path) -> Iterator[Problem]:
@@ -70,15 +70,15 @@ def _check_request_match(match: HTTPMatchRequest, mode: str, path: Path) -> Iter
         yield from _check_header(header, (*path, "headers", name))
         excluded = _find_header_match(match.withoutHeaders, name)
         if excluded is not None and (excluded.presence or excluded == header):
-            why = f"withoutHeaders excludes all requests with this value of {name}; remove one of the two"
-            yield _never_matches_problem((*path, "headers", name), name, why)
+            reason = f"withoutHeaders excludes all requests with this value of {name}; remove one of the two"
+            yield _never_matches_problem((*path, "headers", name), name, reason)
     for name, parameter in match.queryParams.items():
-        if why := why_no_query(name, name=True):
-            yield _never_matches_problem((*path, "queryParams", name), name, why)
+        if reason := why_no_query(name, name=True):
+            yield _never_matches_problem((*path, "queryParams", name), name, reason)
         for form in ("exact", "prefix"):
             text = getattr(parameter, form)
-            if text and (why := why_no_query(text)):
-                yield _never_matches_problem((*path, "queryParams", name, form), text, why)
+            if text and (reason := why_no_query(text)):
+                yield _never_matches_problem((*path, "queryParams", name, form), text, reason)
 
 
 def _find_header_match(headers: Mapping[str, StringMatch], name: str) -> StringMatch | None:
@@ -93,16 +93,16 @@ def _check_path(match: StringMatch, mode: str, path: Path, *, ignore_case: bool)
         )
     for form, text in (("exact", match.exact), ("prefix", match.prefix)):
         if text and text.startswith("/") and "?" not in text:
-            why = why_no_path(text, mode, prefix=form == "prefix", ignore_case=ignore_case)
-            if why:
-                yield _never_matches_problem((*path, form), text, why)
+            reason = why_no_path(text, mode, prefix=form == "prefix", ignore_case=ignore_case)
+            if reason:
+                yield _never_matches_problem((*path, form), text, reason)
     if match.regex:
         character = _impossible_character(match.regex)
         if character:
             encoded = "".join(f"%{each:02X}" for each in character.encode())
-            remedy = f'; write "{encoded}"' if character != "#" else ""
-            why = f'no path contains "{character}", because clients encode it{remedy}'
-            yield _never_matches_problem((*path, "regex"), match.regex, why)
+            hint = f'; write "{encoded}"' if character != "#" else ""
+            reason = f'no path contains "{character}", because clients encode it{hint}'
+            yield _never_matches_problem((*path, "regex"), match.regex, reason)
 
 
 def _impossible_character(pattern: str) -> str:
@@ -148,8 +148,8 @@ def _check_header(match: StringMatch, path: Path) -> Iterator[Problem]:
             continue
         trimmed = text.strip(" \t") if form == "exact" else text.lstrip(" \t")
         if trimmed != text:
-            why = f'values of headers have no spaces at their ends; write "{trimmed}"'
-            yield _never_matches_problem((*path, form), text, why)
+            reason = f'values of headers have no spaces at their ends; write "{trimmed}"'
+            yield _never_matches_problem((*path, form), text, reason)
         elif re.search(r"[\x00-\x08\x0a-\x1f\x7f]", text):
             yield _never_matches_problem(
                 (*path, form), text, "values of headers have no line breaks and control characters"
@@ -181,12 +181,12 @@ class _Entrypoints:
         if port and self.ports is not None and port not in self.ports:
             listed = ", ".join(map(str, sorted(self.ports)))
             owner = "service" if self.gateways == {MESH} else "gateway"
-            why = f"no {owner} of this VirtualService has port {port}, only {listed}, so this match has no effect"
-            yield NEVER_MATCHES.problem((*path, "port"), why, at_value=True)
+            reason = f"no {owner} of this VirtualService has port {port}, only {listed}, so this match has no effect"
+            yield NEVER_MATCHES.problem((*path, "port"), reason, at_value=True)
         elsewhere = [each for each in gateways if gateway_name(each, self.namespace) not in self.gateways]
         if self.gateways and gateways and len(elsewhere) == len(gateways):
-            why = "the VirtualService is not bound to this gateway; add it to spec.gateways, or correct its name"
-            yield _never_matches_problem((*path, "gateways"), ", ".join(gateways), why)
+            reason = "the VirtualService is not bound to this gateway; add it to spec.gateways, or correct its name"
+            yield _never_matches_problem((*path, "gateways"), ", ".join(gateways), reason)
 
 
 def _ports_of_gateway(context: AnalyzerContext, name: str) -> set[int]:
@@ -219,8 +219,8 @@ def _check_host(
     here = (*path, "authority", "exact")
     if written == "":
         yield _never_matches_problem(here, "", "every request has a host; leave out authority for all hosts")
-    if written and (why := why_no_host(written)):
-        yield _never_matches_problem(here, written, why)
+    if written and (reason := why_no_host(written)):
+        yield _never_matches_problem(here, written, reason)
     elif written and hosts and entrypoints.gateways and MESH not in entrypoints.gateways:
         name = re.sub(r":\d*$", "", written).lower()
         if not any(covers(each.lower(), name) for each in hosts):
@@ -230,8 +230,8 @@ def _check_host(
     if MESH in entrypoints.gateways and len(entrypoints.gateways) == 1:
         for name in match.headers:
             if name.lower().startswith(CLAIM_PREFIX):
-                why = "only gateways can use claims of a token for routes, and this VirtualService is for sidecars"
-                yield _never_matches_problem((*path, "headers", name), name, why)
+                reason = "only gateways can use claims of a token for routes, and this VirtualService is for sidecars"
+                yield _never_matches_problem((*path, "headers", name), name, reason)
 
 
 @analyzer("meshd.ImpossibleHTTPRouteMatches", "the same for HTTPRoutes", NEVER_MATCHES)
@@ -243,8 +243,8 @@ def impossible_http_route_matches(context: AnalyzerContext, document: Document) 
         for here, match in with_paths(rule.matches, "spec", "rules", index, "matches"):
             if match.path is not None and match.path.type is not PathMatchType.REGULAR_EXPRESSION:
                 prefix = match.path.type is PathMatchType.PATH_PREFIX
-                if why := why_no_path(match.path.value, mode, prefix=prefix):
-                    yield _never_matches_problem((*here, "path", "value"), match.path.value, why)
+                if reason := why_no_path(match.path.value, mode, prefix=prefix):
+                    yield _never_matches_problem((*here, "path", "value"), match.path.value, reason)
             for number, each in enumerate(match.queryParams):
-                if each.type is MatchType.EXACT and (why := why_no_query(each.value)):
-                    yield _never_matches_problem((*here, "queryParams", number, "value"), each.value, why)
+                if each.type is MatchType.EXACT and (reason := why_no_query(each.value)):
+                    yield _never_matches_problem((*here, "queryParams", number, "value"), each.value, reason)

@@ -159,12 +159,12 @@ def _check_rewrite(route: HTTPRoute, path: Path) -> Iterator[Problem]:
         if not old.endswith("/") and f"{old}/" in [each for each in prefixes[:at] if each]:
             continue  # An earlier match already includes every path with a slash after the prefix.
         sample = f"{old}x" if old.endswith("/") else f"{old}/x"
-        remedy = (f'write the prefix as "{old}/"' if new.endswith("/") else f'write the rewrite as "{new}/"') + (
+        hint = (f'write the prefix as "{old}/"' if new.endswith("/") else f'write the rewrite as "{new}/"') + (
             f', after a match of exact "{old}" if you need it' if new.endswith("/") else ""
         )
         yield REWRITE_JOINS_BADLY.problem(
             (*path, "rewrite", "uri"),
-            f'"{sample}" becomes "{new}{sample[len(old) :]}", because "{new}" replaces exactly "{old}"; {remedy}',
+            f'"{sample}" becomes "{new}{sample[len(old) :]}", because "{new}" replaces exactly "{old}"; {hint}',
             at_value=True,
         )
         return

@@ -94,14 +94,14 @@ class TextMatcher:
             return same or (
                 other.kind is MatcherKind.EXACT and not other.ignore_case and bool(self.matches(other.value.encode()))
             )
-        own, others = self.value, other.literal
-        if other.ignore_case and not self.ignore_case and own.lower() != own.upper():
+        value, others = self.value, other.literal
+        if other.ignore_case and not self.ignore_case and value.lower() != value.upper():
             return False
         if self.ignore_case:
-            own, others = own.lower(), others.lower()
+            value, others = value.lower(), others.lower()
         if self.kind is MatcherKind.EXACT:
-            return other.kind is MatcherKind.EXACT and own == others
-        return others.startswith(own)
+            return other.kind is MatcherKind.EXACT and value == others
+        return others.startswith(value)
 
 
 ANY = TextMatcher(MatcherKind.ANY)
@@ -186,13 +186,13 @@ class CoveredMatch:
         )
 
 
-def _all_covered(own: Mapping[str, TextMatcher], others: Mapping[str, TextMatcher]) -> bool:
-    return all(text.covers(others.get(name, ANY)) for name, text in own.items())
+def _all_covered(matchers: Mapping[str, TextMatcher], others: Mapping[str, TextMatcher]) -> bool:
+    return all(text.covers(others.get(name, ANY)) for name, text in matchers.items())
 
 
-def _exclusions_covered(own: Mapping[str, TextMatcher], others: Mapping[str, TextMatcher]) -> bool:
+def _exclusions_covered(matchers: Mapping[str, TextMatcher], others: Mapping[str, TextMatcher]) -> bool:
     """Compares exclusions: the exclusion of the other match must include this one."""
-    return all(name in others and _excludes(others[name], text) for name, text in own.items())
+    return all(name in others and _excludes(others[name], text) for name, text in matchers.items())
 
 
 def _excludes(wider: TextMatcher, text: TextMatcher) -> bool:
@@ -204,9 +204,9 @@ def _excludes(wider: TextMatcher, text: TextMatcher) -> bool:
     return wider.covers(text)
 
 
-def _list_covers(own: Sequence[str], others: Sequence[str], covers: Callable[[str, str], bool]) -> bool:
+def _list_covers(values: Sequence[str], others: Sequence[str], covers: Callable[[str, str], bool]) -> bool:
     """Compares lists of names or subnets. An empty list includes everything."""
-    return not own or (bool(others) and all(any(covers(one, other) for one in own) for other in others))
+    return not values or (bool(others) and all(any(covers(one, other) for one in values) for other in others))
 
 
 def _has_subnet(outer: str, inner: str) -> bool:
@@ -421,24 +421,24 @@ def _shadowed_match_problems(
     covers: Sequence[MatchPosition | None],
 ) -> Iterator[Problem]:
     route = routes[int(path[-1])]
-    own = EarlierMatchIndex()
+    route_index = EarlierMatchIndex()
     if len(matches) == 1 and covers[0] is None:
         return
     for at, (covered, place) in enumerate(zip(matches, covers, strict=True)):
         here = (*path, "match", at)
-        found = place or own.covering(covered)
-        own.add(covered, MatchPosition(int(path[-1]), at))
+        found = place or route_index.covering(covered)
+        route_index.add(covered, MatchPosition(int(path[-1]), at))
         if found is None:
             continue
         if found.rule == path[-1]:
-            why = f"match {found.match} of the same rule includes all its requests; remove one of the two"
+            reason = f"match {found.match} of the same rule includes all its requests; remove one of the two"
         else:
             hint = _word_boundary_hint(route, routes, [found], at)
-            why = (
+            reason = (
                 f"the earlier rule {found.rule}{_name_suffix(routes[found.rule])} matches all its requests{hint}; put "
                 "this rule before that one, or remove the match"
             )
-        yield SHADOWED_MATCH.problem(here, f"match {at} of rule {path[-1]} is never used: {why}")
+        yield SHADOWED_MATCH.problem(here, f"match {at} of rule {path[-1]} is never used: {reason}")
 
 
 def _name_suffix(route: Route) -> str:

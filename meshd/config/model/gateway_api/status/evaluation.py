@@ -115,7 +115,7 @@ def evaluate_listener(
         routes: The number of attached routes.
     """
     kinds = accepted_kinds(listener)
-    asked = listener.allowedRoutes.kinds
+    listed_kinds = listener.allowedRoutes.kinds
     conditions: tuple[Condition, ...]
     if conflict:
         message = "another listener uses its port for the same host or for another protocol"
@@ -125,11 +125,11 @@ def evaluate_listener(
         lacks_tls = in_listener_set and listener.tls is None and listener.protocol in {"HTTPS", "TLS"}
         valid = fault is None and listener.protocol in ROUTE_KINDS_BY_PROTOCOL and not lacks_tls
         conditions = tuple(_conditions(listener, fault, lacks_tls=lacks_tls, served=served))
-    if asked and len(kinds) != len(asked):
-        wrong = Condition(
+    if listed_kinds and len(kinds) != len(listed_kinds):
+        invalid_kinds = Condition(
             "ResolvedRefs", "InvalidRouteKinds", "it cannot accept all kinds of routes that it lists", holds=False
         )
-        conditions = (*(each for each in conditions if each.type != "ResolvedRefs"), wrong)
+        conditions = (*(each for each in conditions if each.type != "ResolvedRefs"), invalid_kinds)
     return ListenerResult(ListenerStatus(listener.name, tuple(sorted(kinds)), routes, conditions), valid)
 
 
@@ -170,10 +170,10 @@ def _not_served(reason: str, message: str) -> tuple[Condition, ...]:
 
 def accepted_condition(places: Iterable[GatewayListener], route: Document, parent: ParentReference) -> Condition:
     """The condition of a route for one parent. It is accepted if any listener of the parent accepts it."""
-    why = min((not_attached_reason(place, route, parent) for place in places), key=REASON_ORDER.index)
-    if not why:
+    reason = min((not_attached_reason(place, route, parent) for place in places), key=REASON_ORDER.index)
+    if not reason:
         return Condition("Accepted", "Accepted", "the route is in force")
-    return rejected_condition(why, MESSAGES[why].format(kind=route.kind, namespace=route.namespace))
+    return rejected_condition(reason, MESSAGES[reason].format(kind=route.kind, namespace=route.namespace))
 
 
 def not_attached_reason(place: GatewayListener, route: Document, parent: ParentReference) -> str:
@@ -371,10 +371,10 @@ class _Evaluator:
     def _accepted(self, gateway: Document, valid: Sequence[bool]) -> Condition:
         """A Gateway is accepted if at least one of its listeners can be served (Istio)."""
         infrastructure = gateway.resource.infrastructure
-        asked = infrastructure.parametersRef if infrastructure is not None else None
-        if asked is not None and not self._is_config_map(asked, gateway.namespace):
+        parameters = infrastructure.parametersRef if infrastructure is not None else None
+        if parameters is not None and not self._is_config_map(parameters, gateway.namespace):
             message = (
-                f"the ConfigMap {gateway.namespace}/{asked.name} of its parametersRef does not exist, or has none of the keys "
+                f"the ConfigMap {gateway.namespace}/{parameters.name} of its parametersRef does not exist, or has none of the keys "
                 f"{', '.join(PARAMETERS)}"
             )
             return rejected_condition(BAD_PARAMETERS, message)

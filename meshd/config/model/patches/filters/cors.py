@@ -38,9 +38,11 @@ def _read_policy(config: Message) -> Cors:
     )
 
 
-def _inherit_policy(own: Cors, general: Cors) -> Cors:
+def _inherit_policy(route_policy: Cors, general: Cors) -> Cors:
     """Envoy takes each empty list or text from the less specific policy."""
-    return attrs.evolve(own, **{name: getattr(own, name) or getattr(general, name) for name in ("origins", *_TEXTS)})
+    return attrs.evolve(
+        route_policy, **{name: getattr(route_policy, name) or getattr(general, name) for name in ("origins", *_TEXTS)}
+    )
 
 
 def _replace_policy(route: Route, policy: Cors) -> Route:
@@ -48,8 +50,8 @@ def _replace_policy(route: Route, policy: Cors) -> Route:
 
 
 def _complete_policy(route: Route, policy: Cors) -> Route:
-    own = next((each for each in route.filters if isinstance(each, Cors)), policy)
-    return _replace_policy(route, _inherit_policy(own, policy))
+    route_policy = next((each for each in route.filters if isinstance(each, Cors)), policy)
+    return _replace_policy(route, _inherit_policy(route_policy, policy))
 
 
 def _typed_policy(value: Message) -> Iterator[Cors]:

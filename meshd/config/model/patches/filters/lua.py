@@ -92,8 +92,10 @@ def _build(scripts: Scripts, site: Site) -> Iterator[LuaScript]:
             with contextlib.suppress(ConfigError):
                 site.cluster(name)
     entries: list[Any] = [each.value for each in site.route_values]
-    own = [text for name, text in entries if name == site.name] or [text for name, text in entries if name == NAME]
-    metadata = json.dumps({key: value for text in own for key, value in json.loads(text).items()})
+    site_scripts = [text for name, text in entries if name == site.name] or [
+        text for name, text in entries if name == NAME
+    ]
+    metadata = json.dumps({key: value for text in site_scripts for key, value in json.loads(text).items()})
     context = scripts.context if route.context == "{}" else route.context
     yield LuaScript(site.resource, code, reroute=scripts.reroute, context=context, metadata=metadata)
 

@@ -127,9 +127,13 @@ def _read_route(config: Message) -> _Settings | str:
 
 
 def _with_prefixes(settings: _Settings, route: _Settings | None = None) -> Iterator[RbacRules]:
-    own = route or settings
-    for each in own.rules:
-        prefix = (own.shadow_prefix or settings.shadow_prefix) if each.shadow else (own.prefix or settings.prefix)
+    effective = route or settings
+    for each in effective.rules:
+        prefix = (
+            (effective.shadow_prefix or settings.shadow_prefix)
+            if each.shadow
+            else (effective.prefix or settings.prefix)
+        )
         yield attrs.evolve(each, prefix=prefix)
 
 
