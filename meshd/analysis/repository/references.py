@@ -53,7 +53,7 @@ def downgrade_external_references(
 def _likely_location(finding: Finding, namespaces: set[str], skipped: Collection[bytes]) -> str:
     """Where the missing resource probably is; "" if the reference is probably wrong."""
     missing = finding.missing
-    if missing is None or missing.kind is MissingKind.WORKLOAD:
+    if missing is None or missing.kind in {MissingKind.WORKLOAD, MissingKind.CLUSTER, MissingKind.FIELD}:
         return ""
     if missing.kind in {MissingKind.GATEWAY_WORKLOAD, MissingKind.SECRET, MissingKind.NAMESPACE}:
         return "the cluster"

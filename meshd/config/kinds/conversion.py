@@ -28,7 +28,17 @@ from typing import Annotated, Any, Final, Protocol, TypeAlias, TypeVar, Union, g
 import attrs
 
 from meshd.config.kinds.fields import Duration, Encoded, IntOrString, Map, Range, freeze
-from meshd.config.kinds.problems import FIELD_NOT_SUPPORTED, SCHEMA_ERROR, Level, Problem, error, info, not_supported
+from meshd.config.kinds.problems import (
+    FIELD_NOT_SUPPORTED,
+    SCHEMA_ERROR,
+    Level,
+    MissingKind,
+    MissingTarget,
+    Problem,
+    error,
+    info,
+    not_supported,
+)
 from meshd.config.yaml.document import Path
 from meshd.durations import parse_duration
 from meshd.text import similar_names
@@ -225,15 +235,15 @@ def _enum_parser(cls: type[StrEnum]) -> Parse:
 T = TypeVar("T")
 
 
-UNKNOWN_FIELD: Final = "unknown field"
-"""The message for an unknown field, without the suggestion."""
+def unknown_field(path: Path, name: str, known: Collection[str]) -> Problem:
+    """The error for a field that is not one of the known ones."""
+    missing = MissingTarget(MissingKind.FIELD, name, closest_name(name, known))
+    return Problem(SCHEMA_ERROR, Level.ERROR, path, f"unknown field{suggestion(name, known)}", missing=missing)
 
 
-@attrs.frozen
-class UnknownField(Problem):
-    """The error for a field that a class does not have. ``misspelt``: it has a field with a similar name."""
-
-    misspelt: bool = False
+def is_newer_field(missing: MissingTarget | None) -> bool:
+    """Whether an error is about an unknown field that resembles no known one, so that a newer Istio may have it."""
+    return missing is not None and missing.kind is MissingKind.FIELD and not missing.similar
 
 
 _DROP = object()
@@ -281,7 +291,7 @@ class Converter:
         problems: list[Problem] = []
         result = self._shape(cls).check({} if value is None else value, (), problems)
         errors = [problem for problem in problems if problem.level is Level.ERROR]
-        only_unknown = all(isinstance(each, UnknownField) and not each.misspelt for each in errors)
+        only_unknown = all(is_newer_field(each.missing) for each in errors)
         return result if only_unknown and result is not _DROP else None
 
     def _shape(self, cls: Any) -> _Shape:
@@ -519,9 +529,7 @@ class _Class:
             if value is not None:
                 problems.append(attrs.evolve(finding, path=path))
         elif name not in self.fields and name not in self.silent:
-            known = self.fields.keys() | self.findings.keys()
-            message, misspelt = f"{UNKNOWN_FIELD}{suggestion(name, known)}", bool(closest_name(name, known))
-            problems.append(UnknownField(SCHEMA_ERROR, Level.ERROR, path, message, misspelt=misspelt))
+            problems.append(unknown_field(path, name, self.fields.keys() | self.findings.keys()))
 
 
 MAX_EXAMPLE_LENGTH: Final = 40

@@ -31,6 +31,8 @@ class MissingKind(Enum):
     GATEWAY_WORKLOAD = auto()
     WORKLOAD = auto()
     AUTHORIZER = auto()
+    CLUSTER = auto()
+    FIELD = auto()
 
 
 @attrs.frozen
@@ -40,7 +42,7 @@ class MissingTarget:
     kind: MissingKind
     name: str = ""
     similar: str = ""
-    """A host that exists, and that the author may have meant."""
+    """A name that exists, and that the author may have meant."""
 
 
 @attrs.frozen

@@ -94,6 +94,7 @@ def load_findings(loaded: LoadResult) -> tuple[Finding, ...]:
             loaded.named,
             loaded.origin_of(problem),
             format_path(problem.path),
+            missing=problem.missing,
         )
         for problem in loaded.problems
     )

@@ -13,7 +13,7 @@ from typing import Any, TypeAlias
 
 import attrs
 
-from meshd.config.kinds.conversion import describe, suggestion
+from meshd.config.kinds.conversion import describe, unknown_field
 from meshd.config.kinds.fields import Map
 from meshd.config.kinds.problems import Problem, error
 from meshd.config.validation import fields
@@ -137,6 +137,6 @@ def _check_fields(value: Map[str, Any], shape: Fields, path: Path) -> Iterator[P
     for name, each in value.items():
         here = (*path, name)
         if name not in shape.known:
-            yield error(here, f"unknown field{suggestion(name, shape.known)}", at_value=False)
+            yield unknown_field(here, name, shape.known)
         elif each is not None:
             yield from check_shape(each, shape.known[name], here)

@@ -18,7 +18,7 @@ from typing import Any
 import attrs
 
 from meshd.config.extensions.registry import ACCESS_KINDS, KINDS
-from meshd.config.kinds.conversion import Converter, closest_name, describe, suggestion
+from meshd.config.kinds.conversion import Converter, closest_name, describe, suggestion, unknown_field
 from meshd.config.kinds.fields import DEFAULT_NAMESPACE, Map, Metadata, UntypedResource, freeze, look_up
 from meshd.config.kinds.kubernetes import ConfigMap
 from meshd.config.kinds.mesh.installation import INSTALLATION
@@ -387,7 +387,7 @@ class Loader:
         for name in value:
             if name not in ENVELOPE and name != "spec":
                 known = {*ENVELOPE, "spec"}
-                yield error((name,), f"unknown field{suggestion(name, known)}", at_value=False)
+                yield unknown_field((name,), name, known)
 
     def _kinds_in(self, group: str) -> set[str]:
         """The names that a misspelt kind of this group may mean."""

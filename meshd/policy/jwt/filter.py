@@ -43,14 +43,25 @@ from meshd.text import to_base64url
 
 MAX_CACHED_TOKENS: Final = 512
 """The maximum number of cached tokens for one place, about 4 KiB each. Beyond it, the oldest one is removed."""
-MISSING_TOKEN: Final = "Jwt is missing"  # noqa: S105 - not a secret
-"""Envoy's message for a request without a required token. Its response names no error (RFC 6750, section 3.1)."""
-UNKNOWN_ISSUER: Final = "Jwt issuer is not configured"
 MAX_REALM_SIZE: Final = 256
 """The maximum length in bytes of the path in a refusal (Envoy)."""
 
 _INVALID_IN_HEADER: Final = re.compile(r"[\x00-\x08\x0a-\x1f\x7f]")
 """Characters that are not valid in a header (RFC 9110, section 5.5)."""
+
+
+class MissingToken(BadToken):
+    """A request lacks a required token. The response names no error (RFC 6750, section 3.1)."""
+
+    def __init__(self, detail: str = "") -> None:
+        super().__init__("Jwt is missing", detail)
+
+
+class UnknownTokenIssuer(BadToken):
+    """No rule names the issuer of a token."""
+
+    def __init__(self, token: Token) -> None:
+        super().__init__("Jwt issuer is not configured", f"it is {token.issuer!r:.200}")
 
 
 @attrs.frozen(eq=False)
@@ -206,9 +217,7 @@ class TokenCheck:
         """Raise ``BadToken`` if a required rule has no token in the request."""
         for rule in self._required:
             if not any(token.by is rule for _, token in found):
-                raise BadToken(
-                    MISSING_TOKEN, f"every request needs a token of {rule.rule.issuer or 'the configured issuer'}"
-                )
+                raise MissingToken(f"every request needs a token of {rule.rule.issuer or 'the configured issuer'}")
 
     def _apply(self, exchange: Exchange, verified: FoundTokens) -> None:
         if self._own_headers is not None:
@@ -291,7 +300,7 @@ def _verify(location: TokenLocation, value: bytes, now: float) -> VerifiedToken 
     if found is None:
         return None
     token = read_token(found)
-    problem = BadToken(UNKNOWN_ISSUER, f"it is {token.issuer!r:.200}")
+    problem: BadToken = UnknownTokenIssuer(token)
     for rule in rules_for(location, token):
         try:
             verified = rule.verify(token, now)
@@ -310,7 +319,7 @@ def _accept_unverified(location: TokenLocation, text: bytes, record: Recorder) -
             check_audience(token.claims, rule.audiences)
         record(_step(f"a token of {token.issuer}; the explanation assumes that it is signed and not expired"))
         return rule.accept(token)
-    raise BadToken(UNKNOWN_ISSUER, f"it is {token.issuer!r:.200}")
+    raise UnknownTokenIssuer(token)
 
 
 def _step(because: str) -> Step:
@@ -348,7 +357,7 @@ def refuse(head: RequestHead, error: BadToken) -> Reply:
     # The query is left out, because it may contain the token.
     path = head.target.partition(b"?")[0][:MAX_REALM_SIZE].replace(b'"', b"%22")
     realm = b"%b://%b%b" % (head.scheme, head.authority.replace(b'"', b""), path)
-    why = b"" if error.message == MISSING_TOKEN else b', error="invalid_token"'
+    why = b"" if isinstance(error, MissingToken) else b', error="invalid_token"'
     return Reply(
         error.status,
         error.message.encode(),

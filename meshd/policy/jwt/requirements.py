@@ -12,11 +12,11 @@ from collections.abc import Callable, Iterator
 from meshd.certs.jwt.tokens import BadToken
 from meshd.policy.context import FilterContext
 from meshd.policy.jwt.filter import (
-    MISSING_TOKEN,
-    UNKNOWN_ISSUER,
     AsyncTokenCheck,
     FoundTokens,
+    MissingToken,
     TokenCheck,
+    UnknownTokenIssuer,
     is_preflight,
     refuse,
 )
@@ -116,14 +116,14 @@ class RequiredTokens:
             return [(requirement.provider, verify(self._checks[requirement.provider]))]
         if not requirement.one_of:
             return [each for part in requirement.parts for each in self._check_requirement(part, verify)]
-        problem = BadToken(MISSING_TOKEN)
+        problem: BadToken = MissingToken()
         for part in requirement.parts:
             try:
                 return self._check_requirement(part, verify)
             except BadToken as error:
                 # The error of the token's own provider is the most useful one.
-                if problem.message == MISSING_TOKEN or error.message not in (MISSING_TOKEN, UNKNOWN_ISSUER):
+                if isinstance(problem, MissingToken) or not isinstance(error, MissingToken | UnknownTokenIssuer):
                     problem = error
-        if requirement.allow_failed or (requirement.allow_missing and problem.message == MISSING_TOKEN):
+        if requirement.allow_failed or (requirement.allow_missing and isinstance(problem, MissingToken)):
             return []
         raise problem

@@ -15,7 +15,7 @@ import attrs
 
 from meshd.analysis.analyzers.context import AnalyzerContext, analyzer, for_each
 from meshd.analysis.analyzers.index import WORKLOAD_KINDS
-from meshd.config.kinds.conversion import Converter, UnknownField
+from meshd.config.kinds.conversion import Converter
 from meshd.config.kinds.fields import FALSE, TRUE
 from meshd.config.kinds.mesh.proxy_config import ProxyConfig
 from meshd.config.kinds.problems import Level, Problem
@@ -164,7 +164,7 @@ def _check_proxy_config(value: str) -> str:
     if parsed.mistakes:
         return f"it is not valid YAML: {parsed.mistakes[0]}"
     config, problems = _CONVERTER.structure(parsed.trees[0].value if parsed.trees else None, ProxyConfig)
-    errors = [each for each in problems if each.level is Level.ERROR and not isinstance(each, UnknownField)]
+    errors = [each for each in problems if each.level is Level.ERROR and each.missing is None]
     if config is not None:
         errors += [each for each in check_proxy_config(config, (), "") if each.level is Level.ERROR]
     return errors[0].text if errors else ""

@@ -18,7 +18,7 @@ from meshd.analysis.analyzers.istio.injection import in_mesh
 from meshd.config.kinds.fields import Map, look_up, look_up_list
 from meshd.config.kinds.kubernetes import ConfigMap, Secret, Service, ServicePort
 from meshd.config.kinds.networking.entries import ServiceEntry
-from meshd.config.kinds.problems import Level, Problem
+from meshd.config.kinds.problems import Level, MissingKind, MissingTarget, Problem
 from meshd.config.model.codes import Code
 from meshd.config.model.discovery.clusters import MULTI_CLUSTER_LABEL, is_local
 from meshd.config.model.discovery.kubernetes import PROXY, KnownWorkload, known_workload
@@ -342,7 +342,8 @@ def check_mesh_networks(context: AnalyzerContext) -> Iterable[Finding]:
                     path = ("data", "meshNetworks", "networks", name, "endpoints", index, "fromRegistry")
                     message = f'"{registry}" in network {name} is not a known cluster: no Secret gives access to it'
                     finding = finding_of(document, UNKNOWN_REGISTRY.problem(path, message, at_value=True))
-                    yield attrs.evolve(finding, resource=f"MeshNetworks {document.namespace}/{MESH_NETWORKS_NAME}")
+                    resource = f"MeshNetworks {document.namespace}/{MESH_NETWORKS_NAME}"
+                    yield attrs.evolve(finding, resource=resource, missing=MissingTarget(MissingKind.CLUSTER, registry))
 
 
 @analyzer("services.MultiClusterServiceAnalyzer", "a service is the same in all its clusters", INCONSISTENT_SERVICE)

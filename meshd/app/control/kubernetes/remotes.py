@@ -11,10 +11,10 @@ from typing import TYPE_CHECKING, Final
 
 import attrs
 
-from meshd.analysis.analyzers.istio.services import UNKNOWN_REGISTRY
 from meshd.app.kubeconfig import KubeAccess, read_kubeconfig
 from meshd.app.process.runtime import Work
 from meshd.config.documents.source import REGISTRY_RANK, Entry, ListedClusters, Source, SourceSet
+from meshd.config.kinds.problems import MissingKind, MissingTarget
 from meshd.config.model.discovery.clusters import RemoteCluster, remote_clusters
 from meshd.config.model.discovery.localities import NETWORK
 from meshd.config.model.findings import Finding
@@ -226,7 +226,7 @@ class RemoteClusters:
 
         No resource defines the name of the own cluster, but MeshNetworks may contain it.
         """
-        return finding.code != UNKNOWN_REGISTRY.code or not finding.message.startswith(f'"{self.home}" in network ')
+        return finding.missing != MissingTarget(MissingKind.CLUSTER, self.home)
 
     def _access(self, name: str) -> KubeAccess:
         if name not in self._joined:

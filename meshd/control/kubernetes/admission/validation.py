@@ -14,7 +14,7 @@ import attrs
 
 from meshd.config.documents.source import read_entries
 from meshd.config.extensions.registry import KINDS
-from meshd.config.kinds.conversion import UNKNOWN_FIELD
+from meshd.config.kinds.conversion import is_newer_field
 from meshd.config.kinds.problems import Level
 from meshd.config.kinds.registry import FOREIGN_KINDS, MESHD, Kind
 from meshd.config.model.findings import Finding
@@ -74,12 +74,7 @@ def _has_mistake(kind: Kind, errors: list[Finding]) -> bool:
     if kind.group == MESHD:
         return bool(errors)
     names = frozenset(_field_names(kind.resource)) if errors else frozenset()
-    return any(
-        not each.message.startswith(UNKNOWN_FIELD)
-        or "did you mean" in each.message
-        or each.path.rpartition(".")[2] in names
-        for each in errors
-    )
+    return any(not is_newer_field(each.missing) or each.path.rpartition(".")[2] in names for each in errors)
 
 
 def _field_names(cls: Any) -> Iterator[str]:
