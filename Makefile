@@ -67,7 +67,7 @@ test-docker: $(VENV)/.dev ## the image and compose.yaml of `make release` on a r
 test-applications: $(VENV)/.dev ## real applications on a real Docker engine, without and with the mesh (needs root)
 	MESHD_RELEASE=$(RELEASE) $(BIN)/pytest --verbose --durations=0 tests/applications $(ARGS)
 
-test-nodes: $(VENV)/.dev ## upgrade, drain and failures on two nodes, if the chart or the code for Kubernetes has changed
+test-nodes: $(VENV)/.dev ## upgrade, drain and failures on two nodes, if a file that they depend on has changed
 	MESHD_RELEASE=$(RELEASE) $(BIN)/python -m tests.kubernetes.changes $(ARGS)
 
 # Python finds the modules of the wheel only outside of the checkout. `*.pyc.*` are temporary files of other test runs.

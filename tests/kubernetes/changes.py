@@ -1,4 +1,4 @@
-"""Runs the tests with two nodes if the chart or the code for Kubernetes has changed: ``make test-nodes``.
+"""Runs the tests with two nodes if a file that they depend on has changed: ``make test-nodes``.
 
 ``passed.txt`` has a hash of these files from the last run that passed. So the rule needs no branch to compare with, and
 does not depend on the number of commits in a change.
@@ -9,18 +9,34 @@ from __future__ import annotations
 import subprocess
 import sys
 from hashlib import sha256
+from importlib import import_module
 from pathlib import Path
 
 ROOT = Path(__file__).parents[2]
 PASSED = Path(__file__).with_name("passed.txt")
-PATHS = (
-    *("deploy/chart", ":!deploy/chart/files/alerts.yaml", "meshd/*/kubernetes/*", "meshd/proxy/capture"),
-    *("tests/kubernetes", ":!tests/kubernetes/passed.txt", ":!tests/kubernetes/test_release.py"),
-)
+INSTALLED = ("meshd", "constraints.txt", "deploy/image", "deploy/chart")
+"""The contents of the image and the chart. The pods run nearly every package of meshd, so none is left out."""
+PAGES = ("docs/kubernetes/install.md", "docs/kubernetes/operate.md")
+"""The tests run the commands of these pages."""
+
+
+def imported_files() -> list[str]:
+    """The tests, and all helpers that they import."""
+    import_module("tests.kubernetes.test_failures")
+    modules = [module for name, module in sys.modules.items() if name.startswith(("tests.", "tools."))]
+    return [module.__file__ for module in modules if module.__file__]
 
 
 def files_hash(root: Path) -> str:
-    command = ["git", "-C", str(root), "ls-files", "-z", "--cached", "--others", "--exclude-standard", "--", *PATHS]
+    paths = (
+        *INSTALLED,
+        *PAGES,
+        *imported_files(),
+        "tests/kubernetes",
+        f":!{PASSED}",
+        ":!tests/kubernetes/test_release.py",
+    )
+    command = ["git", "-C", str(root), "ls-files", "-z", "--cached", "--others", "--exclude-standard", "--", *paths]
     files = {name: root / name for name in subprocess.check_output(command, text=True).split("\0")}
     lines = (f"{name} {sha256(path.read_bytes()).hexdigest()}\n" for name, path in files.items() if path.is_file())
     return sha256("".join(sorted(lines)).encode()).hexdigest()
@@ -29,7 +45,7 @@ def files_hash(root: Path) -> str:
 def main() -> int:
     present = files_hash(ROOT)
     if PASSED.read_text().strip() == present:
-        sys.stdout.write("skipped: the tests with two nodes have passed with this chart and this code for Kubernetes\n")
+        sys.stdout.write("skipped: the tests with two nodes have passed with these files\n")
         return 0
     tests = Path(__file__).with_name("test_failures.py")
     report = ROOT / "build" / "two-nodes.xml"
