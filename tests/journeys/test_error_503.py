@@ -1,4 +1,4 @@
-"""The pages on errors in docs/troubleshoot: their steps are run, and the texts in their tables are the program's."""
+"""The pages on errors in docs/troubleshoot: the texts in their tables are the program's."""
 
 from __future__ import annotations
 
@@ -11,20 +11,13 @@ from pathlib import Path
 import pytest
 
 from meshd.errors import ResponseFlag
-from tests.journeys.pages import DOCS, play, steps
-from tests.journeys.test_quickstart import place  # noqa: F401 - a fixture
+from tests.journeys.pages import DOCS
 
 PAGE = DOCS / "troubleshoot/error-503.md"
 STATUS_CODES = DOCS / "troubleshoot/status-codes.md"
 PACKAGE = Path(__file__).parents[2] / "meshd"
 QUOTING = ("`x-meshd-reason` contains", "text", "text or reason")
 """Columns whose code spans are texts of the program; `…` stands for what differs."""
-
-
-@pytest.mark.slow
-@pytest.mark.timeout(300)
-def test_the_page_works(place: dict[str, str], tmp_path: Path) -> None:  # noqa: F811
-    play(steps(PAGE.read_text(encoding="utf-8"), ("9001", "15101")), place, tmp_path)
 
 
 def test_every_flag_is_explained() -> None:

@@ -16,5 +16,5 @@ pytestmark = pytest.mark.slow
 def test_the_page_works(place: dict[str, str], tmp_path: Path) -> None:  # noqa: F811
     played = steps((DOCS / "migrate" / "from-mixer.md").read_text(encoding="utf-8"), ())
     files = [step["file"] for step in played if step["file"]]
-    assert files == ["policies.yaml", "services.yaml", "whitelist.yaml", "sizes.yaml", "request.yaml"]
+    assert files == ["policies.yaml", "services.yaml", "request.yaml"]
     play(played, place, tmp_path)

@@ -166,7 +166,7 @@ async def test_a_gateway_compresses_responses_and_has_its_own_error_page(mesh: M
 async def test_the_how_to(mesh: Mesh) -> None:
     reviews = mesh.service("reviews")
     mesh.service("productpage")
-    text = example("traffic/header-policy.md", "name: reviews")
+    text = example("traffic/headers-and-urls.md", "name: reviews")
     assert mesh.put(text) == ()
     await mesh.settled()
     answer = await mesh.call("productpage", "GET http://reviews/v1/0", headers={"x-debug": "1"})

@@ -130,8 +130,8 @@ async def test_the_how_to(mesh: Mesh) -> None:
     mesh.gateway()
     shared = example("traffic/rate-limits.md", "app: reviews")
     text = shared.replace("  shared: true\n", "")
-    redis = example("traffic/shared-limits.md", "shared: true") + "  redis: redis.example:6379\n"
-    service = example("traffic/shared-limits.md", "host: ratelimit.infra.svc.cluster.local")
+    redis = shared + "  redis: redis.example:6379\n"
+    service = example("traffic/rate-limits.md", "host: ratelimit.infra.svc.cluster.local")
     assert mesh.put(text) == ()
     await mesh.settled()
     statuses = [(await mesh.call("productpage", "GET http://reviews/")).status for _ in range(21)]

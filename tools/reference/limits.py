@@ -33,7 +33,7 @@ Every limit of a sidecar or gateway has a default. This page shows how to change
 | status 504 after one hour without data | `stream-idle-timeout` |
 | with many connections, new clients must wait or are refused | `connections`, `connections-per-listener`; also allow [more open files](../troubleshoot/does-not-start.md) |
 | a client with many connections is refused | `connections-per-source` |
-| status 413, because an upload is too large | not a limit of this page: see [Uploads](../gateway/publish.md) |
+| status 413, because an upload is too large | not a limit of this page: see [Uploads](../gateway/protect.md#upload-size-limit-413) |
 | status 429 | not a limit of this page: see [Rate limits](../traffic/rate-limits.md) |
 | a request ends after some seconds with the status 504 | not a limit of this page: see [Timeout](../traffic/timeouts-and-retries.md) |
 
@@ -81,7 +81,7 @@ DETAILS = """
 | `meshd_overload_active`, `meshd_overload_requests_refused_total` | whether the proxy is overloaded, and requests that were refused because of it (503, `OM`) |
 
 The proxy closes a refused connection at once, without a response.
-A refused request gets the status in the tables below, and its connection is closed.
+A refused request gets the status in the tables above, and its connection is closed.
 
 The log contains refused connections, invalid requests and failed connections to backends: the first ten of each kind per minute, and then one line with the number of further ones (`left_out`).
 With the log level `debug`, it contains all of them.
