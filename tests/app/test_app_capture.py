@@ -19,7 +19,7 @@ from pathlib import Path
 import attrs
 import pytest
 
-from tests.app.envoy.executable import envoy
+from tests.support.servers.envoy import envoy_path
 from tests.support.system.namespaces import PATH, Namespace, connect, make, reason_against, unmake
 
 pytestmark = pytest.mark.slow
@@ -215,7 +215,7 @@ def machines(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Machines]:
 @pytest.fixture(params=["meshd", "envoy"])
 def carrier(request: pytest.FixtureRequest) -> tuple[str, ...]:
     """Flags that say who carries the traffic."""
-    return () if request.param == "meshd" else ("--envoy", envoy(), "--workers", "1")
+    return () if request.param == "meshd" else ("--envoy", envoy_path(), "--workers", "1")
 
 
 def test_a_client_that_knows_nothing_of_the_mesh(machines: Machines, carrier: tuple[str, ...]) -> None:

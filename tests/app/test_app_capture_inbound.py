@@ -9,8 +9,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.app.envoy.executable import envoy
 from tests.app.test_app_capture import CLIENT, SERVERS, Machines, machines
+from tests.support.servers.envoy import envoy_path
 from tests.support.system.namespaces import PATH
 from tests.support.system.programs import until
 
@@ -90,7 +90,7 @@ for port in {ports}:
 @pytest.fixture(params=["meshd", "workers", "envoy"])
 def data_plane(request: pytest.FixtureRequest) -> tuple[str, ...]:
     if request.param == "envoy":
-        return ("--envoy", envoy(), "--workers", "1")
+        return ("--envoy", envoy_path(), "--workers", "1")
     return ("--workers", "2") if request.param == "workers" else ()
 
 

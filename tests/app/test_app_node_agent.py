@@ -21,8 +21,8 @@ from meshd.net.address import Address
 from meshd.net.network import open_socket_network
 from meshd.net.timers import Timers
 from tests.app.test_app_processes import MOST_MEMORY, memory
-from tests.proxy.agent.harness import ControlHarness, snapshot
-from tests.proxy.agent.machine import RATINGS, REVIEWS, Machine
+from tests.support.builders.pki import RATINGS, REVIEWS
+from tests.support.mesh.control import FakeNodeAgent, RunningControl, snapshot
 from tests.support.system.programs import finished, running
 
 pytestmark = pytest.mark.slow
@@ -41,15 +41,15 @@ T = TypeVar("T")
 
 
 @pytest.fixture
-async def machine(tmp_path: Path, nursery: trio.Nursery) -> AsyncIterator[Machine]:
+async def machine(tmp_path: Path, nursery: trio.Nursery) -> AsyncIterator[FakeNodeAgent]:
     """Its agent is where the programs of ``tmp_path`` look for it."""
     timers = Timers()
     async with open_socket_network() as network, trio.open_nursery() as services:
         services.start_soon(timers.run)
-        control = ControlHarness(network, tmp_path / "control", time.time, listen=LOOPBACK, operators=LOOPBACK)
+        control = RunningControl(network, tmp_path / "control", time.time, listen=LOOPBACK, operators=LOOPBACK)
         await control.start(services)
         control.publish(reviews=snapshot("one"))
-        found = Machine(control, time.time, timers, services, os.geteuid())
+        found = FakeNodeAgent(control, time.time, timers, services, os.geteuid())
         await trio.Path(tmp_path / "run").mkdir(mode=0o700)
         services.start_soon(found.door.serve, open_socket(network, tmp_path / "run" / "agent.sock"))
         yield found
@@ -72,7 +72,7 @@ async def away(function: Callable[[], T]) -> T:
         return await trio.to_thread.run_sync(function)
 
 
-async def test_a_sidecar_has_its_identity_from_the_agent(machine: Machine, tmp_path: Path) -> None:
+async def test_a_sidecar_has_its_identity_from_the_agent(machine: FakeNodeAgent, tmp_path: Path) -> None:
     url = f"https://{machine.control.address}"
 
     def look() -> tuple[str, int]:
@@ -89,7 +89,7 @@ async def test_a_sidecar_has_its_identity_from_the_agent(machine: Machine, tmp_p
     assert ("/v1/certificates", 200) not in machine.control.counted
 
 
-async def test_without_a_control_plane_it_speaks_mutual_tls(machine: Machine, tmp_path: Path, app: int) -> None:
+async def test_without_a_control_plane_it_speaks_mutual_tls(machine: FakeNodeAgent, tmp_path: Path, app: int) -> None:
     config, pair = tmp_path / "mesh.yaml", tmp_path / "ratings.pem"
     ratings = machine.ring.snapshot.identities[RATINGS]
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
@@ -116,7 +116,7 @@ async def test_without_a_control_plane_it_speaks_mutual_tls(machine: Machine, tm
     assert await away(look) == 501
 
 
-async def test_files_are_written_until_somebody_stops_it(machine: Machine, tmp_path: Path) -> None:
+async def test_files_are_written_until_somebody_stops_it(machine: FakeNodeAgent, tmp_path: Path) -> None:
     files = tmp_path / "files"
 
     def look() -> tuple[int, str, tuple[int, str], tuple[int, str]]:

@@ -25,7 +25,7 @@ from meshd.proxy.http.headers import RequestIds
 from meshd.request.filter_state import FilterStateStore
 from tests.config.compiler.test_snapshot_golden import FOLDER, RULE, scope_of
 from tests.config.model.documents import LOADER
-from tests.proxy.harness import Harness
+from tests.support.mesh.engine import RunningProxy
 
 TEXTS = ("host", "upgrade", "/a b", "http://a/", "é", "%", "\\1", "(", "")
 NAMES = ("host", ":authority", "content-length", "a b")
@@ -84,7 +84,7 @@ def missed_mistakes(configuration, scope, deps, tried):
     ],
 )
 async def test_proxies_load_what_validation_accepts(nursery, paths):
-    deps, tried, missed = Harness(nursery, MemoryNetwork()).engine.deps, set(), []
+    deps, tried, missed = RunningProxy(nursery, MemoryNetwork()).engine.deps, set(), []
     for path in paths:
         configuration, scope, *_ = RULE.split(path.read_text())
         missed += missed_mistakes(configuration, scope_of(scope), deps, tried)

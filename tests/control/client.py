@@ -24,7 +24,7 @@ from meshd.proxy.agent.client import (
     Reply,
 )
 from meshd.proxy.agent.settings import AgentConfig, AgentDependencies
-from tests.proxy.agent.harness import CONTROL, ControlHarness
+from tests.support.mesh.control import CONTROL, RunningControl
 
 
 @attrs.frozen
@@ -47,7 +47,7 @@ class Client:
 
     def __init__(
         self,
-        control: ControlHarness,
+        control: RunningControl,
         identity: Identity | None = None,
         network: Network | None = None,
         address: Address = CONTROL,
@@ -72,7 +72,7 @@ class Client:
 
 
 def identity_of(
-    control: ControlHarness, account: str = "reviews", ttl: float = 0.0, namespace: str = "default"
+    control: RunningControl, account: str = "reviews", ttl: float = 0.0, namespace: str = "default"
 ) -> Identity:
     return control.authority.make_identity(Subject(f"spiffe://cluster.local/ns/{namespace}/sa/{account}"), ttl)
 

@@ -8,12 +8,12 @@ import pytest
 import trio
 
 from meshd.net.memory import MemoryNetwork
-from tests.proxy.agent.harness import Clock, ControlHarness, snapshot
+from tests.support.mesh.control import RunningControl, WallClock, snapshot
 
 
 @pytest.fixture
-async def control(tmp_path: Path, nursery: trio.Nursery) -> ControlHarness:
-    control_plane = ControlHarness(MemoryNetwork(), tmp_path / "control", Clock())
+async def control(tmp_path: Path, nursery: trio.Nursery) -> RunningControl:
+    control_plane = RunningControl(MemoryNetwork(), tmp_path / "control", WallClock())
     await control_plane.start(nursery)
     control_plane.publish(reviews=snapshot("one"), ratings=snapshot("for-ratings"))
     return control_plane

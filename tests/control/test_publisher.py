@@ -15,7 +15,7 @@ from meshd.protocol.snapshot.decoder import decode
 from meshd.protocol.snapshot.encoder import EncodeMemo, SnapshotHalf, join
 from meshd.protocol.snapshot.formats import FORMAT
 from meshd.protocol.snapshot.root import SecretRef, Snapshot
-from tests.proxy.agent.harness import mark_of, snapshot
+from tests.support.mesh.control import mark_of, snapshot
 
 Mesh = Mapping[str, Snapshot]
 

@@ -5,9 +5,9 @@ from __future__ import annotations
 import pytest
 import trio
 
-from tests.interop.street import Street
+from tests.support.mesh.sidecars import LoopbackMesh
 
 
 @pytest.fixture
-async def street(nursery: trio.Nursery) -> Street:
-    return await Street.open(nursery)
+async def street(nursery: trio.Nursery) -> LoopbackMesh:
+    return await LoopbackMesh.open(nursery)

@@ -16,10 +16,10 @@ from typing import Any
 import grpc
 import pytest
 
-from tests.interop.envoy import http_listener, listener
-from tests.interop.envoy import running as envoy
+from tests.support.builders.envoy import http_listener, listener
+from tests.support.fakes.telemetry import read_entries, read_records
+from tests.support.servers.envoy import real_envoy
 from tests.support.system import programs
-from tests.telemetry.collectors.messages import read_entries, read_records
 
 pytestmark = pytest.mark.slow
 
@@ -239,7 +239,9 @@ def of_envoy(folder: Path) -> dict[str, Any]:
                 listener("tcp", "tcp_proxy", proxy),
             ],
         }
-        with envoy(folder, resources, "--service-node", "router~1.1.1.1~a.b~b.c", "--service-cluster", "a") as ports:
+        with real_envoy(
+            folder, resources, "--service-node", "router~1.1.1.1~a.b~b.c", "--service-cluster", "a"
+        ) as ports:
             call(ports)
             return {"backend": backend, **heard(service)}
 

@@ -9,16 +9,15 @@ from pathlib import Path
 import pytest
 
 from tests.interop.agreement.authorizers import AUTHORIZERS
+from tests.interop.agreement.calls import disagreements, domain
 from tests.interop.agreement.hashing import HASHING
-from tests.interop.agreement.judging import disagreements
 from tests.interop.agreement.localities import LOCALITIES
 from tests.interop.agreement.outliers import OUTLIERS
-from tests.interop.agreement.playing import domain
 from tests.interop.agreement.pools import POOLS
+from tests.interop.agreement.proxies import Played, by_envoy, by_meshd
 from tests.interop.agreement.retries import RETRIES
 from tests.interop.agreement.routes import ROUTES
 from tests.interop.agreement.scenario import Scenario
-from tests.interop.agreement.sides import Played, by_envoy, by_meshd
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]
 

@@ -11,11 +11,10 @@ import pytest
 from meshd.net.http.headers import Headers, RequestHead
 from meshd.policy.authz.filter import RequestAuthorization
 from meshd.request.exchange import Exchange
-from tests.interop.envoy import FILTERS, http_listener, running
-from tests.interop.test_envoy_routing import MODES as NORMALIZING
-from tests.interop.test_envoy_routing import ask
-from tests.policy.subjects import connection
-from tests.security.spellings import ENVOYS, MODES, authorization
+from tests.support.builders.envoy import FILTERS, http_listener
+from tests.support.builders.exchanges import connection
+from tests.support.builders.paths import ENVOY_MODES, ENVOYS, MODES, authorization
+from tests.support.servers.envoy import raw_get, real_envoy
 
 pytestmark = pytest.mark.slow
 
@@ -55,15 +54,15 @@ def listener_of(name: str, rules: Mapping[str, object], **more: object) -> dict[
 def envoy(tmp_path_factory: pytest.TempPathFactory) -> Iterator[dict[str, int]]:
     """Ports by normalisation."""
     rules = {"action": "DENY", "policies": {"p": {"permissions": FORBIDDEN, "principals": [{"any": True}]}}}
-    listeners = [listener_of(mode, rules, **NORMALIZING.get(mode, {})) for mode in MODES]
-    with running(tmp_path_factory.mktemp("envoy"), {"listeners": listeners}) as ports:
+    listeners = [listener_of(mode, rules, **ENVOY_MODES.get(mode, {})) for mode in MODES]
+    with real_envoy(tmp_path_factory.mktemp("envoy"), {"listeners": listeners}) as ports:
         yield ports
 
 
 def test_what_is_written_down_is_what_envoy_does(envoy: dict[str, int]) -> None:
     for verdicts, targets in ENVOYS.items():
         for target in targets:
-            found = [ask(envoy[mode], target)[0] for mode in MODES]
+            found = [raw_get(envoy[mode], target)[0] for mode in MODES]
             assert found == [STATUSES[verdict] for verdict in verdicts], target
 
 
@@ -161,7 +160,7 @@ def test_nothing_passes_that_envoy_stops(tmp_path_factory: pytest.TempPathFactor
     judged = list(enumerate(rules()))
     listeners = [listener_of(str(number), rule.envoy()) for number, rule in judged]
     stricter = 0
-    with running(tmp_path_factory.mktemp("envoy"), {"listeners": listeners}) as ports:
+    with real_envoy(tmp_path_factory.mktemp("envoy"), {"listeners": listeners}) as ports:
         for number, rule in judged:
             judge = RequestAuthorization(authorization(rule.istio()))
             for request in ASKED[rule.field]:

@@ -15,7 +15,8 @@ from meshd.protocol.snapshot.matches import MatchKind, StringMatch
 from meshd.proxy.envoy.filters.chain import http_filters, network_filters
 from meshd.proxy.envoy.grpc import CLUSTER_SUFFIX
 from meshd.proxy.envoy.values import Json
-from tests.interop.envoy import FILTERS, http_listener, listener, running
+from tests.support.builders.envoy import FILTERS, http_listener, listener
+from tests.support.servers.envoy import real_envoy
 
 pytestmark = pytest.mark.slow
 
@@ -88,7 +89,7 @@ def test_who_is_asked_decides(guard: int, tmp_path: Path) -> None:
     opaque = listener("opaque", "echo", {"@type": f"{FILTERS}.network.echo.v3.Echo"})
     opaque["filter_chains"][0]["filters"][:0] = network_filters((by_grpc,))  # type: ignore[index]
     clusters = [cluster("guard", guard), cluster(f"nobody{CLUSTER_SUFFIX}", guard)]
-    with running(tmp_path, {"listeners": [*listeners, opaque], "clusters": clusters}) as ports:
+    with real_envoy(tmp_path, {"listeners": [*listeners, opaque], "clusters": clusters}) as ports:
         assert ask(ports["http"], "/") == (200, None, None), "nobody is asked"
         assert ask(ports["http"], "/admin?a") == (401, "/check/admin?a None", None)
         assert ask(ports["http"], "/admin", x_say="please", x_secret="s") == (200, "/check/admin None", None)

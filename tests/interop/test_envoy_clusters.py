@@ -28,11 +28,8 @@ from meshd.protocol.snapshot.root import Snapshot
 from meshd.protocol.snapshot.route import DirectResponse
 from tests.config.compiler.rendering import compiled
 from tests.config.compiler.test_snapshot_golden import FOLDER, RULE, scope_of
-from tests.interop.agreement.playing import Calling
-from tests.interop.envoy import running
-from tests.interop.street import LOOPBACK, MESH_TLS, Holder, Secret, Street
+from tests.interop.agreement.calls import Calling
 from tests.interop.translated import calling, clusters_of, serving
-from tests.proxy.harness import Harness
 from tests.support.builders.pki import RATINGS, REVIEWS, make_ca, make_crl
 from tests.support.builders.snapshots import (
     MUTUAL,
@@ -45,21 +42,25 @@ from tests.support.builders.snapshots import (
     route,
     table,
 )
+from tests.support.builders.tls import FakeSecret, IdentityHolder
 from tests.support.fakes.backends import FakeClient, FakeUpstream
+from tests.support.mesh.engine import RunningProxy
+from tests.support.mesh.sidecars import LOOPBACK, MESH_TLS, LoopbackMesh
+from tests.support.servers.envoy import real_envoy
 
 pytestmark = pytest.mark.slow
 
 HTTP_ALPN = ("istio-http/1.0", "istio-http/1.1", "istio-h2")
 
 
-async def application(street: Street) -> tuple[FakeUpstream, int]:
+async def application(street: LoopbackMesh) -> tuple[FakeUpstream, int]:
     """One that speaks both versions of HTTP."""
     served = FakeUpstream("ratings")
     address = await street.nursery.start(served.run, street.network, Address(LOOPBACK, 0))
     return served, address.port
 
 
-async def sniffing_sidecar(street: Street, app: int) -> Harness:
+async def sniffing_sidecar(street: LoopbackMesh, app: int) -> RunningProxy:
     """A sidecar before an application that has not said what it speaks: ALPN says whether it is HTTP."""
     manager = HttpManager(route_table="in")
     match = FilterChainMatch(destination_port=app, transport_protocol="tls")
@@ -88,7 +89,7 @@ def leading(server: Endpoint) -> Snapshot:
     return assemble((), (), known, there)
 
 
-async def test_envoy_calls_the_mesh(street: Street, tmp_path: Path) -> None:
+async def test_envoy_calls_the_mesh(street: LoopbackMesh, tmp_path: Path) -> None:
     served, app = await application(street)
     into = await sniffing_sidecar(street, app)
     server = endpoint(str(into.address("virtualInbound")), mtls=True, identity=RATINGS)
@@ -112,7 +113,7 @@ async def test_envoy_calls_the_mesh(street: Street, tmp_path: Path) -> None:
     calls.close()
 
 
-async def test_the_mesh_calls_envoy(street: Street, tmp_path: Path) -> None:
+async def test_the_mesh_calls_envoy(street: LoopbackMesh, tmp_path: Path) -> None:
     served, app = await application(street)
     calls = Calling(street.network)
     client = FakeClient(calls, street.nursery)
@@ -147,9 +148,9 @@ async def test_the_mesh_calls_envoy(street: Street, tmp_path: Path) -> None:
     calls.close()
 
 
-async def test_envoy_calls_servers_outside_the_mesh(street: Street, tmp_path: Path) -> None:
+async def test_envoy_calls_servers_outside_the_mesh(street: LoopbackMesh, tmp_path: Path) -> None:
     shown = street.ca.issue(dns=["a.example"])
-    street.secrets["a"] = Secret(shown.chain_pem, shown.key_pem, street.ca.root_pem)
+    street.secrets["a"] = FakeSecret(shown.chain_pem, shown.key_pem, street.ca.root_pem)
     held = {"kubernetes://x": street.secrets["a"], "kubernetes://x-cacert": street.secrets["a"]}
     roots = tmp_path / "roots.pem"
     roots.write_text(street.ca.root_pem)
@@ -179,7 +180,7 @@ async def test_envoy_calls_servers_outside_the_mesh(street: Street, tmp_path: Pa
     calls.close()
 
 
-async def test_workloads_that_are_called_one_by_one(street: Street, tmp_path: Path) -> None:
+async def test_workloads_that_are_called_one_by_one(street: LoopbackMesh, tmp_path: Path) -> None:
     servers = {f"db-{at}": FakeUpstream(f"db-{at}") for at in range(2)}
     there = []
     for at, (name, served) in enumerate(servers.items()):
@@ -201,7 +202,7 @@ async def test_workloads_that_are_called_one_by_one(street: Street, tmp_path: Pa
     calls.close()
 
 
-async def test_clients_of_an_envoy_prove_who_they_are(street: Street, tmp_path: Path) -> None:
+async def test_clients_of_an_envoy_prove_who_they_are(street: LoopbackMesh, tmp_path: Path) -> None:
     other, web, gone = make_ca("other"), street.ca.issue(dns=["web"]), street.ca.issue(dns=["gone"])
     digest = hashlib.sha256(ssl.PEM_cert_to_DER_cert(web.chain_pem)).hexdigest()
     banned = "spiffe://cluster.local/ns/a/sa/banned"
@@ -210,7 +211,7 @@ async def test_clients_of_an_envoy_prove_who_they_are(street: Street, tmp_path: 
     bans = [banned, *(f"serial {each.serial}" for each in singles)]
     own = attrs.evolve(street.ca.issue(RATINGS), banned="\n".join(bans))
     own = attrs.evolve(own, foreign_pem=f"# spiffe://other.example\n{other.root_pem}")
-    held = {"web": street.web, "roots": Secret("", "", street.ca.root_pem, make_crl(street.ca, gone))}
+    held = {"web": street.web, "roots": FakeSecret("", "", street.ca.root_pem, make_crl(street.ca, gone))}
     ways = {
         "anybody": DownstreamTls("web", "", False),
         "listed": DownstreamTls("web", "roots", revocations="roots"),
@@ -231,7 +232,7 @@ async def test_clients_of_an_envoy_prove_who_they_are(street: Street, tmp_path: 
     }
     _, app = await application(street)
     here = assemble((), (), ["inbound"], {"inbound": [f"{LOOPBACK}:{app}"]})
-    contexts = TlsContexts(Holder(None), wall_clock=time.time)
+    contexts = TlsContexts(IdentityHolder(None), wall_clock=time.time)
     with serving(tmp_path, here, ways, own, held) as ports:
         for name, (shown, expected) in clients.items():
             credential = Credential(shown.chain_pem, shown.key_pem) if shown is not None else None
@@ -256,5 +257,5 @@ def test_envoy_takes_the_clusters_of_every_golden_snapshot(tmp_path: Path) -> No
             for each in clusters_of(compiled(configuration, scope_of(scope)), tmp_path)
         ]
     assert len(known) > 100
-    with running(tmp_path, {"clusters": known, "listeners": []}):
+    with real_envoy(tmp_path, {"clusters": known, "listeners": []}):
         pass

@@ -23,7 +23,8 @@ from meshd.proxy.envoy.routes.tables import route_configuration
 from meshd.proxy.envoy.tracing import tracing
 from meshd.proxy.envoy.values import Json
 from meshd.telemetry.logs.operators import HEADER_OPERATORS, LOG_OPERATORS
-from tests.interop.envoy import FILTERS, binary, http_listener
+from tests.support.builders.envoy import FILTERS, http_listener
+from tests.support.servers.envoy import envoy_path
 
 pytestmark = pytest.mark.slow
 ARGUMENTS = {
@@ -78,6 +79,6 @@ def test_envoy_accepts_all_operators(tmp_path: Path) -> None:
     named = [cluster, cluster | {"name": "c-by-grpc"}]
     path = tmp_path / "envoy.json"
     path.write_text(json.dumps({"static_resources": {"clusters": named, "listeners": [*listeners()]}}))
-    command = [binary(), "--mode", "validate", "-l", "critical", "-c", str(path)]
+    command = [envoy_path(), "--mode", "validate", "-l", "critical", "-c", str(path)]
     done = subprocess.run(command, capture_output=True, text=True, check=False)
     assert done.returncode == 0, done.stderr

@@ -20,7 +20,8 @@ from meshd.proxy.upstream.balancer import RequestSource
 from meshd.proxy.upstream.hashing import ConsistentHashBalancer
 from meshd.proxy.upstream.hosts import Members
 from meshd.request.exchange import ConnectionInfo, Exchange
-from tests.interop.envoy import FILTERS, http_listener, listener, running
+from tests.support.builders.envoy import FILTERS, http_listener, listener
+from tests.support.servers.envoy import real_envoy
 
 pytestmark = pytest.mark.slow
 
@@ -178,7 +179,7 @@ def street(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Street]:
                 *(_cluster(name, policy, backends) for name, (_, policy) in TABLES.items()),
             ],
         }
-        yield Street(backends, stack.enter_context(running(tmp_path_factory.mktemp("envoy"), resources)))
+        yield Street(backends, stack.enter_context(real_envoy(tmp_path_factory.mktemp("envoy"), resources)))
 
 
 @pytest.mark.parametrize("key", KEYS)

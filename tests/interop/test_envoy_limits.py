@@ -36,9 +36,9 @@ from meshd.proxy.envoy.filters.chain import http_filters, table_filters
 from meshd.proxy.envoy.grpc import CLUSTER_SUFFIX
 from meshd.proxy.envoy.values import Json, typed
 from meshd.request.exchange import Exchange
-from tests.interop.envoy import FILTERS, http_listener, running
-from tests.interop.test_envoy_rate_limits import cluster
-from tests.policy.subjects import connection
+from tests.support.builders.envoy import FILTERS, http_listener, static_cluster
+from tests.support.builders.exchanges import connection
+from tests.support.servers.envoy import real_envoy
 
 pytestmark = pytest.mark.slow
 
@@ -80,7 +80,7 @@ def ask(port: int, method: bytes = b"GET", target: bytes = b"/", lines: bytes = 
 def test_requests_are_counted_as_by_our_own_proxy(tmp_path: Path) -> None:
     rng = random.Random(3)
     listeners = [listener_of(str(number), RateLimits(limits)) for number, limits in enumerate(COUNTED)]
-    with running(tmp_path, {"listeners": listeners}) as ports:
+    with real_envoy(tmp_path, {"listeners": listeners}) as ports:
         for number, limits in enumerate(COUNTED):
             counter = RateLimiter(RateLimits(limits), FilterContext(rng))
             statuses = []
@@ -110,7 +110,7 @@ def test_chains_with_one_route_configuration_count_together(tmp_path: Path) -> N
         del made["filter_chains"][0]["filters"][0]["typed_config"]["route_config"]
         listeners.append(made)
     node = json.dumps({"node": {"id": "a", "cluster": "a"}})
-    with running(tmp_path, {"listeners": listeners}, "--config-yaml", node) as ports:
+    with real_envoy(tmp_path, {"listeners": listeners}, "--config-yaml", node) as ports:
         assert [ask(ports[name]) for name in "ababb"] == [200, 200, 200, 429, 429]
 
 
@@ -176,8 +176,8 @@ def test_a_service_is_asked_about_what_it_counts(counter: tuple[int, list[dict[s
     routes: list[Json] = [{"match": {"prefix": "/"}, "route": {"cluster": "backend"}}]
     listener = listener_of("a", service, routes=routes)
     with backend() as address:
-        clusters = [cluster("backend", address), cluster(f"counter{CLUSTER_SUFFIX}", port, **HTTP2)]
-        with running(tmp_path, {"listeners": [listener], "clusters": clusters}) as ports:
+        clusters = [static_cluster("backend", address), static_cluster(f"counter{CLUSTER_SUFFIX}", port, **HTTP2)]
+        with real_envoy(tmp_path, {"listeners": [listener], "clusters": clusters}) as ports:
             assert ask(ports["a"]) == 200
             assert asked == [], "it is described by nothing"
             assert ask(ports["a"], lines=b"x-customer: a\r\n") == 200

@@ -10,11 +10,10 @@ import pytest
 from meshd.net.address import Address
 from meshd.net.network import SocketNetwork
 from meshd.net.poller import EdgePoller
-from tests.interop.envoy import running
-from tests.interop.local_replies.sides import static_resources
 from tests.support.builders.snapshots import forward, gateway, route
 from tests.support.fakes.backends import FakeUpstream
 from tests.support.fakes.intranet import Intranet, User
+from tests.support.servers.envoy import real_envoy, static_resources
 
 pytestmark = pytest.mark.slow
 
@@ -26,7 +25,7 @@ async def test_a_login_belongs_to_its_client(nursery, tmp_path):
     server = FakeUpstream(behaviour=Intranet())
     address = await nursery.start(server.run, network, Address("127.0.0.1", 0))
     snapshot = gateway(route(forward("c")), endpoints={"c": [str(address)]})
-    with running(tmp_path, static_resources(snapshot, tmp_path / "access.log")) as ports, ExitStack() as users:
+    with real_envoy(tmp_path, static_resources(snapshot, tmp_path / "access.log")) as ports, ExitStack() as users:
 
         async def connect(name, **more):
             user = await User.connect(name, network, nursery, Address("127.0.0.1", ports["0.0.0.0_80"]), **more)

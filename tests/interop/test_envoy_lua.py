@@ -15,14 +15,15 @@ from pathlib import Path
 import pytest
 import trustme
 
-from tests.interop import envoy
+from tests.support.builders.envoy import FILTERS, http_listener
+from tests.support.servers.envoy import real_envoy
 from tests.support.system import programs
 from tests.support.system.ports import free_port
 
 pytestmark = pytest.mark.slow
 
 NAME = "envoy.filters.http.lua"
-TYPE = f"{envoy.FILTERS}.http.lua.v3.Lua"
+TYPE = f"{FILTERS}.http.lua.v3.Lua"
 APP, DOWN = "outbound|80||app.example", "outbound|80||down.example"
 SHOW = """
 local function show(value)
@@ -207,8 +208,8 @@ def envoy_resources(app: int, down: int, folder: Path) -> dict[str, list[object]
             for n in SETTINGS
         ),
     ]
-    router = {"name": "router", "typed_config": {"@type": f"{envoy.FILTERS}.http.router.v3.Router"}}
-    plain, secure = (envoy.http_listener(name, routes, http_filters=[FILTER, router]) for name in ("plain", "tls"))
+    router = {"name": "router", "typed_config": {"@type": f"{FILTERS}.http.router.v3.Router"}}
+    plain, secure = (http_listener(name, routes, http_filters=[FILTER, router]) for name in ("plain", "tls"))
     files = {name: {"filename": str(folder / name)} for name in ("chain", "key", "ca")}
     secure["filter_chains"][0]["transport_socket"] = {
         "name": "tls",
@@ -220,7 +221,7 @@ def envoy_resources(app: int, down: int, folder: Path) -> dict[str, list[object]
             },
         },
     }
-    inspector = {"@type": f"{envoy.FILTERS}.listener.tls_inspector.v3.TlsInspector"}
+    inspector = {"@type": f"{FILTERS}.listener.tls_inspector.v3.TlsInspector"}
     secure["listener_filters"] = [{"name": "inspector", "typed_config": inspector}]
     clusters = []
     for name, port in ((APP, app), (DOWN, down)):
@@ -299,7 +300,7 @@ def proxies(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[list[dic
         flags = ("--port", f"80=127.0.0.1:{own['plain']}", "--port", f"443=127.0.0.1:{own['tls']}")
         flags += ("--admin", "off", "--health", "off", "--stats", "off")
         with (
-            envoy.running(folder, envoy_resources(*places)) as theirs,
+            real_envoy(folder, envoy_resources(*places)) as theirs,
             programs.running_forked(folder, "gateway", "--config", "mesh.yaml", *flags) as gateway,
         ):
             gateway.wait_for("INFO ready")

@@ -23,9 +23,10 @@ from meshd.proxy.envoy.filters.rbac import ConnectionOrigin
 from meshd.proxy.envoy.values import Json
 from meshd.request.exchange import ConnectionInfo, Exchange, namespace_of
 from tests.config.model.documents import documents
-from tests.interop.envoy import FILTERS, http_listener, listener, running
-from tests.policy.subjects import connection
+from tests.support.builders.envoy import FILTERS, http_listener, listener
+from tests.support.builders.exchanges import connection
 from tests.support.builders.pki import TestCa, make_ca
+from tests.support.servers.envoy import real_envoy
 
 pytestmark = pytest.mark.slow
 
@@ -203,7 +204,7 @@ def test_requests_are_decided_as_by_our_own_proxy(ca: TestCa, clients: list[Clie
         filters = [*http_filters((each,), (), left, origin=ConnectionOrigin(port=PORT)), ROUTER]
         listeners.append(secured(http_listener(str(number), ANSWER, http_filters=filters), ca))
     verdicts = set()
-    with running(tmp_path, {"listeners": listeners}, "--config-yaml", RUNTIME) as ports:
+    with real_envoy(tmp_path, {"listeners": listeners}, "--config-yaml", RUNTIME) as ports:
         for number, (written, each) in enumerate(made):
             judge = RequestAuthorization(each)
             for client in rng.sample(clients, 2):
@@ -240,7 +241,7 @@ def test_connections_are_decided_as_by_our_own_proxy(ca: TestCa, clients: list[C
         bare["filter_chains"][0]["filters"][:0] = network_filters((each,), origin=ConnectionOrigin(port=PORT))  # type: ignore[index]
         listeners.append(secured(bare, ca))
     verdicts = set()
-    with running(tmp_path, {"listeners": listeners}, "--config-yaml", RUNTIME) as ports:
+    with real_envoy(tmp_path, {"listeners": listeners}, "--config-yaml", RUNTIME) as ports:
         for number, (written, each) in enumerate(made):
             judge = ConnectionAuthorization(each)
             for client in clients:
@@ -275,7 +276,7 @@ def test_nobody_is_greeted_who_may_not_come(tmp_path: Path) -> None:
             "listeners": [made],
             "clusters": [{"name": "c", "load_assignment": assignment}],
         }
-        with running(tmp_path, resources) as ports, socket.create_connection(("127.0.0.1", ports["c"])) as client:
+        with real_envoy(tmp_path, resources) as ports, socket.create_connection(("127.0.0.1", ports["c"])) as client:
             with pytest.raises(TimeoutError):
                 server.accept()
             client.sendall(b"x")

@@ -18,8 +18,8 @@ import pytest
 
 from meshd.policy.limits.service import MESSAGES as M
 from meshd.policy.limits.service import METHOD
-from tests.interop.envoy import FILTERS, http_listener
-from tests.interop.envoy import running as envoy
+from tests.support.builders.envoy import FILTERS, http_listener, static_cluster
+from tests.support.servers.envoy import real_envoy
 from tests.support.system import programs
 
 pytestmark = pytest.mark.slow
@@ -125,12 +125,6 @@ def around() -> Iterator[Around]:
         server.server_close()
 
 
-def cluster(name: str, port: int, **more: object) -> dict[str, object]:
-    address = {"socket_address": {"address": "127.0.0.1", "port_value": port}}
-    endpoints = [{"lb_endpoints": [{"endpoint": {"address": address}}]}]
-    return {"name": name, "load_assignment": {"cluster_name": name, "endpoints": endpoints}, **more}
-
-
 @contextmanager
 def theirs(home: Path, around: Around, settings: dict[str, object], actions: list[object]) -> Iterator[int]:
     """An Envoy with one filter before its router; gives its port."""
@@ -146,10 +140,10 @@ def theirs(home: Path, around: Around, settings: dict[str, object], actions: lis
         options: {"@type": f"type.googleapis.com/{options}", "explicit_http_config": {"http2_protocol_options": {}}}
     }
     clusters = [
-        cluster("backend", around.backend),
-        cluster("counter", around.counter, typed_extension_protocol_options=http2),
+        static_cluster("backend", around.backend),
+        static_cluster("counter", around.counter, typed_extension_protocol_options=http2),
     ]
-    with envoy(home, {"listeners": [listener], "clusters": clusters}) as ports:
+    with real_envoy(home, {"listeners": [listener], "clusters": clusters}) as ports:
         yield ports["door"]
 
 

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import random
-import socket
 from collections.abc import Iterator
 
 import pytest
@@ -16,20 +15,14 @@ from meshd.protocol.snapshot.matches import HeaderMatch, MatchKind, StringMatch
 from meshd.protocol.snapshot.route import DirectResponse, Redirect, RouteMatch
 from meshd.proxy.http.router import RouteEntry, Router
 from meshd.request.exchange import Reply
-from tests.interop.envoy import http_listener, running
-from tests.proxy.routing import exact, exchange, route, table
+from tests.support.builders.envoy import http_listener
+from tests.support.builders.exchanges import gateway_exchange
+from tests.support.builders.paths import ENVOY_MODES
+from tests.support.builders.routes import exact, route, table
+from tests.support.servers.envoy import raw_get, real_envoy
 
 pytestmark = pytest.mark.slow
 
-MODES: dict[str, dict[str, object]] = {
-    "BASE": {"normalize_path": True},
-    "MERGE_SLASHES": {"normalize_path": True, "merge_slashes": True},
-    "DECODE_AND_MERGE_SLASHES": {
-        "normalize_path": True,
-        "merge_slashes": True,
-        "path_with_escaped_slashes_action": "UNESCAPE_AND_FORWARD",
-    },
-}
 HEADER_MATCHES: list[tuple[str, HeaderMatch, dict[str, object]]] = [
     ("exact", HeaderMatch("x", exact("a")), {"string_match": {"exact": "a"}}),
     ("joined", HeaderMatch("x", exact("b,c")), {"string_match": {"exact": "b,c"}}),
@@ -87,26 +80,9 @@ def _routes() -> list[dict[str, object]]:
 @pytest.fixture(scope="module")
 def envoy(tmp_path_factory: pytest.TempPathFactory) -> Iterator[dict[str, int]]:
     """Ports by mode of a running Envoy."""
-    listeners = [http_listener(name, _routes(), **mode) for name, mode in MODES.items()]
-    with running(tmp_path_factory.mktemp("envoy"), {"listeners": listeners}) as ports:
+    listeners = [http_listener(name, _routes(), **mode) for name, mode in ENVOY_MODES.items()]
+    with real_envoy(tmp_path_factory.mktemp("envoy"), {"listeners": listeners}) as ports:
         yield ports
-
-
-def ask(port: int, target: bytes, *lines: bytes, host: bytes = b"e") -> tuple[int, dict[bytes, bytes], bytes]:
-    """Status, headers and body."""
-    head = b"\r\n".join([b"GET %b HTTP/1.1" % target, b"host: %b" % host, *lines, b"connection: close", b"", b""])
-    with socket.create_connection(("127.0.0.1", port), timeout=60) as client:
-        client.sendall(head)
-        data = b""
-        while b"\r\n\r\n" not in data:
-            data += client.recv(65536)
-        start, _, body = data.partition(b"\r\n\r\n")
-        status, *fields = start.split(b"\r\n")
-        headers = dict(field.split(b": ", 1) for field in fields)
-        # Envoy closes a second later; its answer is complete before.
-        while len(body) < int(headers.get(b"content-length", b"0")):
-            body += client.recv(65536)
-    return int(status[9:12]), headers, body
 
 
 def paths() -> list[bytes]:
@@ -145,7 +121,7 @@ def intended(path: bytes, merges: bool) -> bool:
     return b";" in bare or (merges and not normalizer("DECODE_AND_MERGE_SLASHES")(bare).strip(b"/"))
 
 
-@pytest.mark.parametrize("mode", MODES)
+@pytest.mark.parametrize("mode", ENVOY_MODES)
 def test_paths(envoy: dict[str, int], mode: str) -> None:
     normalize = normalizer(mode)
     compared = 0
@@ -156,7 +132,7 @@ def test_paths(envoy: dict[str, int], mode: str) -> None:
             ours = b""
         if intended(path, mode != "BASE"):
             continue
-        status, headers, _ = ask(envoy[mode], path)
+        status, headers, _ = raw_get(envoy[mode], path)
         theirs = headers.get(b"x-path", b"") if status != 400 else b""
         assert ours == theirs, path
         compared += 1
@@ -185,7 +161,7 @@ def test_headers(envoy: dict[str, int]) -> None:
             if name == "joined" and values == ["b", "c"]:
                 continue  # Istio's text joins the values; Envoy 1.40 looks at each.
             lines = [f"{said.name}: {value}".encode() for value in values]
-            _, _, body = ask(envoy["BASE"], b"/headers/" + name.encode(), *lines)
+            _, _, body = raw_get(envoy["BASE"], b"/headers/" + name.encode(), *lines)
             headers = Headers.of((said.name.encode(), value.encode()) for value in values)
             matched = isinstance(select(RequestHead(b"GET", b"/", b"e", headers)), RouteEntry)
             assert matched == (body == b"yes"), (name, values)
@@ -199,6 +175,6 @@ def test_redirects(envoy: dict[str, int]) -> None:
             head = RequestHead(b"GET", target, host)
             entry = select(head)
             assert not isinstance(entry, Reply)
-            status, headers, _ = ask(envoy["BASE"], target, host=host)
-            reply = entry.reply(exchange(head))
+            status, headers, _ = raw_get(envoy["BASE"], target, host=host)
+            reply = entry.reply(gateway_exchange(head))
             assert (reply.status, dict(reply.headers)[b"location"]) == (status, headers[b"location"]), (redirect, host)

@@ -28,9 +28,10 @@ from meshd.protocol.snapshot.filters import (
 from meshd.protocol.snapshot.matches import MatchKind, StringMatch
 from meshd.proxy.envoy.filters.chain import http_filters
 from meshd.request.exchange import Exchange, HeadFilter
-from tests.interop.envoy import FILTERS, http_listener, running
-from tests.policy.signing import Signer
-from tests.policy.subjects import connection
+from tests.support.builders.envoy import FILTERS, http_listener
+from tests.support.builders.exchanges import connection
+from tests.support.builders.tokens import Signer
+from tests.support.servers.envoy import real_envoy
 
 pytestmark = pytest.mark.slow
 
@@ -126,7 +127,7 @@ def test_tokens_are_judged_as_by_our_own_proxy(tmp_path: Path) -> None:
     filters = [[*http_filters(each, (), lambda _: None), ROUTER] for each in CHAINS]
     listeners = [http_listener(str(number), ANSWER, http_filters=each) for number, each in enumerate(filters)]
     statuses = set()
-    with running(tmp_path, {"listeners": listeners}) as ports:
+    with real_envoy(tmp_path, {"listeners": listeners}) as ports:
         for number, chain in enumerate(CHAINS):
             for name, (target, lines) in asked().items():
                 with socket.create_connection(("127.0.0.1", ports[str(number)]), timeout=60) as client:
@@ -142,7 +143,7 @@ def test_nobody_says_for_the_proxy_what_a_token_has(tmp_path: Path) -> None:
     seen = {"key": "x-seen", "value": "[%REQ(x-user-id)%|%REQ(x_user_id)%]"}
     answer = [{**ANSWER[0], "response_headers_to_add": [{"header": seen}]}]
     filters = [*http_filters((rules,), (), lambda _: None), ROUTER]
-    with running(tmp_path, {"listeners": [http_listener("a", answer, http_filters=filters)]}) as ports:
+    with real_envoy(tmp_path, {"listeners": [http_listener("a", answer, http_filters=filters)]}) as ports:
         for token, said in ((f"authorization: Bearer {MINE.token()}\r\n", b"[anna|]"), ("", b"[|]")):
             with socket.create_connection(("127.0.0.1", ports["a"]), timeout=60) as client:
                 client.sendall(f"GET / HTTP/1.1\r\nhost: h\r\nx-user-id: eve\r\nx_user_id: eve\r\n{token}\r\n".encode())

@@ -17,9 +17,9 @@ import trio
 from meshd.app.proxy.sources.plain import plain_snapshot
 from meshd.errors import ConnectionLost
 from meshd.protocol.snapshot.cluster import Tunnel
-from tests.interop.servers import find, listening
-from tests.interop.street import LOOPBACK, Street
 from tests.support.builders.snapshots import NODE, cluster, tcp
+from tests.support.mesh.sidecars import LOOPBACK, LoopbackMesh
+from tests.support.servers.web import find, listening
 from tests.support.system.ports import free_port
 
 PATIENCE = 120.0
@@ -57,7 +57,7 @@ def serve() -> Iterator[object]:
 
 @pytest.mark.slow
 @pytest.mark.skipif(shutil.which("curl") is None, reason="needs curl")
-async def test_curl(street: Street, serve, tmp_path: Path) -> None:
+async def test_curl(street: LoopbackMesh, serve, tmp_path: Path) -> None:
     (tmp_path / "web.pem").write_text(street.web.certificate_pem + street.web.key_pem)
     (tmp_path / "roots.pem").write_text(street.ca.root_pem)
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
@@ -79,7 +79,7 @@ async def test_curl(street: Street, serve, tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-async def test_bytes_go_through_tinyproxy(street: Street, serve, tmp_path: Path) -> None:
+async def test_bytes_go_through_tinyproxy(street: LoopbackMesh, serve, tmp_path: Path) -> None:
     """A DestinationRule's ``tunnel``, with somebody else's proxy."""
     port, there = free_port(), serve()
     config = tmp_path / "tinyproxy.conf"

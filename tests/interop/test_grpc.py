@@ -16,9 +16,9 @@ import trio
 from meshd.protocol.snapshot.filters import Authorization
 from meshd.protocol.snapshot.listener import DownstreamTls
 from meshd.protocol.snapshot.route import DirectResponse, RetryPolicy
-from tests.interop.street import LOOPBACK, WEB_TLS, Street
-from tests.proxy.harness import Harness
 from tests.support.builders.snapshots import cluster, forward, gateway, route
+from tests.support.mesh.engine import RunningProxy
+from tests.support.mesh.sidecars import LOOPBACK, WEB_TLS, LoopbackMesh
 
 pytestmark = pytest.mark.slow
 
@@ -116,7 +116,7 @@ class Door:
     """Where a client's channel goes, and the proxies behind it, the first one first."""
 
     target: str
-    rigs: tuple[Harness, ...]
+    rigs: tuple[RunningProxy, ...]
     credentials: grpc.ChannelCredentials | None = None
 
     async def call(self, use: Callable[[grpc.Channel], Any]) -> Any:
@@ -132,7 +132,7 @@ class Door:
             return use(channel)
 
 
-async def open_gateway(street: Street, port: int, tls: DownstreamTls | None = None, **more: Any) -> Door:
+async def open_gateway(street: LoopbackMesh, port: int, tls: DownstreamTls | None = None, **more: Any) -> Door:
     """A gateway before the server; ``more``: of its route, ``filters`` of its chain."""
     filters = more.pop("filters", ())
     snapshot = gateway(
@@ -148,7 +148,7 @@ async def open_gateway(street: Street, port: int, tls: DownstreamTls | None = No
 
 
 @pytest.fixture(params=["gateway", "gateway with TLS", "sidecars", "sidecars that are told nothing"])
-async def door(request: pytest.FixtureRequest, street: Street, port: int) -> Door:
+async def door(request: pytest.FixtureRequest, street: LoopbackMesh, port: int) -> Door:
     if "sidecars" in request.param:
         told = request.param == "sidecars"
         rigs = await street.pair(port, http2=told, client_protocol=not told)
@@ -191,7 +191,7 @@ async def test_both_sides_speak_in_turn(door: Door) -> None:
     await door.call(use)
 
 
-async def test_cancelled_watches_do_not_end_another_stream(street: Street, port: int) -> None:
+async def test_cancelled_watches_do_not_end_another_stream(street: LoopbackMesh, port: int) -> None:
     door = await open_gateway(street, port)
 
     def use(channel: grpc.Channel) -> None:
@@ -291,7 +291,7 @@ STATUSES = {
 
 
 @pytest.mark.parametrize("status", STATUSES)
-async def test_what_a_proxy_answers_itself_is_a_grpc_status(street: Street, status: int) -> None:
+async def test_what_a_proxy_answers_itself_is_a_grpc_status(street: LoopbackMesh, status: int) -> None:
     door = await open_gateway(street, 1, action=DirectResponse(status, "100 % sorry"))
 
     def use(channel: grpc.Channel) -> None:
@@ -302,7 +302,7 @@ async def test_what_a_proxy_answers_itself_is_a_grpc_status(street: Street, stat
     await door.call(use)
 
 
-async def test_policies_and_absent_servers_are_told_apart(street: Street, talk: Talk, port: int) -> None:
+async def test_policies_and_absent_servers_are_told_apart(street: LoopbackMesh, talk: Talk, port: int) -> None:
     def code_of(channel: grpc.Channel) -> grpc.StatusCode:
         with pytest.raises(grpc.RpcError) as refused:
             channel.unary_unary("/talk.Talk/Reverse")(b"", timeout=PATIENCE)
@@ -315,7 +315,7 @@ async def test_policies_and_absent_servers_are_told_apart(street: Street, talk: 
     assert talk.calls == []
 
 
-async def test_a_status_that_calls_for_another_try(street: Street, port: int, talk: Talk) -> None:
+async def test_a_status_that_calls_for_another_try(street: LoopbackMesh, port: int, talk: Talk) -> None:
     door = await open_gateway(street, port, retry=RetryPolicy(attempts=2, on=("unavailable",)))
 
     def use(channel: grpc.Channel) -> None:

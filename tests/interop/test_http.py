@@ -11,10 +11,10 @@ import pytest
 import trio
 
 from meshd.protocol.snapshot.listener import DownstreamTls
-from tests.interop.servers import find, listening, nginx
-from tests.interop.street import LOOPBACK, WEB_TLS, Street
-from tests.proxy.harness import Harness
 from tests.support.builders.snapshots import forward, gateway, route
+from tests.support.mesh.engine import RunningProxy
+from tests.support.mesh.sidecars import LOOPBACK, WEB_TLS, LoopbackMesh
+from tests.support.servers.web import find, listening, nginx
 from tests.support.system.ports import free_port
 
 pytestmark = pytest.mark.slow
@@ -38,12 +38,14 @@ def site(tmp_path: Path) -> Iterator[int]:
         yield port
 
 
-async def open_gateway(street: Street, port: int, *, tls: DownstreamTls | None = None, **http: object) -> Harness:
+async def open_gateway(
+    street: LoopbackMesh, port: int, *, tls: DownstreamTls | None = None, **http: object
+) -> RunningProxy:
     there = {"c": [f"{LOOPBACK}:{port}"]}
     return await street.proxy(gateway(route(forward("c")), endpoints=there, tls=tls, http=http))
 
 
-async def curl(harness: Harness, path: str, *flags: str, scheme: str = "http") -> tuple[list[str], str]:
+async def curl(harness: RunningProxy, path: str, *flags: str, scheme: str = "http") -> tuple[list[str], str]:
     """The status lines and headers of every answer and trailer, and the body."""
     url = f"{scheme}://localhost:{harness.address().port}{path}"
     command = [find("curl"), "-sS", "-k", "--max-time", "10", "-D", "/dev/stderr", *flags, url]
@@ -58,7 +60,7 @@ async def curl(harness: Harness, path: str, *flags: str, scheme: str = "http") -
     [(["--http1.1"], "HTTP/1.1"), (["--http2-prior-knowledge"], "HTTP/2"), (["--http2", "TLS"], "HTTP/2")],
     ids=["http1", "h2c", "h2"],
 )
-async def test_curl_and_nginx(street: Street, site: int, flags: list[str], version: str) -> None:
+async def test_curl_and_nginx(street: LoopbackMesh, site: int, flags: list[str], version: str) -> None:
     tls = "TLS" in flags
     harness = await open_gateway(street, site, tls=WEB_TLS if tls else None)
     flags = [flag for flag in flags if flag != "TLS"]
@@ -84,7 +86,7 @@ async def test_curl_and_nginx(street: Street, site: int, flags: list[str], versi
     assert "x-last: bye" in head[head.index("") :]
 
 
-async def test_a_large_upload_waits_to_be_asked(street: Street, site: int, tmp_path: Path) -> None:
+async def test_a_large_upload_waits_to_be_asked(street: LoopbackMesh, site: int, tmp_path: Path) -> None:
     (tmp_path / "large").write_bytes(bytes(3_000_000))
     harness = await open_gateway(street, site)
     upload = ["--data-binary", f"@{tmp_path / 'large'}", "-H", "expect: 100-continue"]
@@ -97,7 +99,7 @@ async def test_a_large_upload_waits_to_be_asked(street: Street, site: int, tmp_p
     assert head[0].split()[1] == "413", "the answer comes before the body has gone"
 
 
-async def test_requests_that_are_not_ordinary(street: Street, site: int) -> None:
+async def test_requests_that_are_not_ordinary(street: LoopbackMesh, site: int) -> None:
     harness = await open_gateway(street, site)
     head, _ = await curl(harness, "/", "-X", "OPTIONS", "--request-target", "*")
     assert head[0] == "HTTP/1.1 404 Not Found"
@@ -105,7 +107,7 @@ async def test_requests_that_are_not_ordinary(street: Street, site: int) -> None
     assert body == "GET other.example.com/ "
 
 
-async def test_http_1_0_by_a_setting(street: Street, site: int) -> None:
+async def test_http_1_0_by_a_setting(street: LoopbackMesh, site: int) -> None:
     harness = await open_gateway(street, site)
     head, _ = await curl(harness, "/", "--http1.0")
     assert head[0].startswith("HTTP/1.1 426 ")
@@ -115,7 +117,7 @@ async def test_http_1_0_by_a_setting(street: Street, site: int) -> None:
     assert "transfer-encoding: chunked" not in head
 
 
-async def test_pipelined_requests(street: Street, site: int) -> None:
+async def test_pipelined_requests(street: LoopbackMesh, site: int) -> None:
     harness = await open_gateway(street, site)
 
     def talk() -> bytes:
@@ -132,7 +134,7 @@ async def test_pipelined_requests(street: Street, site: int) -> None:
     assert data.count(b"HTTP/1.1 200 OK") == 6
 
 
-async def test_python_on_both_sides(street: Street, tmp_path: Path) -> None:
+async def test_python_on_both_sides(street: LoopbackMesh, tmp_path: Path) -> None:
     """Its server speaks HTTP/1.0: a body ends with the connection."""
     (tmp_path / "dir").mkdir()
     (tmp_path / "file.txt").write_text(TEXT)

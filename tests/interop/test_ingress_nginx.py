@@ -12,7 +12,7 @@ import pytest
 
 from meshd.testing import respond
 from tests.config.model.nginx.harness import ingress, serve
-from tests.interop.servers import LOOPBACK, nginx
+from tests.support.servers.web import LOOPBACK, nginx
 
 pytestmark = pytest.mark.slow
 

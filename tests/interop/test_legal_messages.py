@@ -8,7 +8,7 @@ import pytest
 
 from tests.interop.legal_messages.differences import CHANGES, ENVOY, MESHD, REFUSALS, Seen
 from tests.interop.legal_messages.messages import changes, generate
-from tests.interop.legal_messages.sides import through_envoy, through_meshd
+from tests.interop.legal_messages.proxies import through_envoy, through_meshd
 
 MANUAL = Path(__file__).parents[2] / "docs/reference/differences-from-envoy.md"
 MANY = [

@@ -7,10 +7,10 @@ from pathlib import Path
 
 import pytest
 
+from tests.interop.local_replies.calls import Answered
 from tests.interop.local_replies.cases import Case, cases
-from tests.interop.local_replies.playing import Answered
-from tests.interop.local_replies.sides import by_envoy, by_meshd
-from tests.policy.signing import Signer
+from tests.interop.local_replies.proxies import by_envoy, by_meshd
+from tests.support.builders.tokens import Signer
 
 SIGNER = Signer()
 TOKENS = {

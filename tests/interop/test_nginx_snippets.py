@@ -17,7 +17,7 @@ import pytest
 
 from meshd.testing import respond
 from tests.config.model.nginx.harness import SETTING, config_map, ingress, without_sidecar
-from tests.interop.servers import LOOPBACK, nginx
+from tests.support.servers.web import LOOPBACK, nginx
 
 pytestmark = pytest.mark.slow
 

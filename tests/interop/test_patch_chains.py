@@ -13,24 +13,34 @@ from typing import Any
 
 import pytest
 
-from tests.interop.patch_rig import (
+from tests.interop.gateway_pair import (
     CLIENT,
     FIRST_PORT,
-    TYPES,
+    REQUEST,
     Case,
-    Patch,
-    Rig,
-    http_filter,
-    manager,
-    patch,
-    patch_rig,
+    GatewayPair,
+    gateway_pair,
     read_body,
     resource,
-    route,
     service,
+    until_closed,
 )
-from tests.interop.test_patch_settings import RBAC, REQUEST, access, block, header, named, policy, script, until_closed
-from tests.interop.test_patched_filters import typed
+from tests.support.builders.envoy import (
+    RBAC,
+    TYPES,
+    Patch,
+    access,
+    block,
+    http_filter,
+    manager,
+    named,
+    option,
+    patch,
+    policy,
+    route_patch,
+    script,
+    typed,
+)
 from tests.support.system.programs import until
 
 pytestmark = [
@@ -74,11 +84,11 @@ def conditional(*lines: dict[str, Any]) -> dict[str, Any]:
 
 
 def if_absent(name: str, value: str) -> dict[str, Any]:
-    return header(name, value, append_action="ADD_IF_ABSENT")
+    return option(name, value, append_action="ADD_IF_ABSENT")
 
 
 def if_present(name: str, value: str) -> dict[str, Any]:
-    return header(name, value, append_action="OVERWRITE_IF_EXISTS")
+    return option(name, value, append_action="OVERWRITE_IF_EXISTS")
 
 
 REMOVE, ADD = 'h:headers():remove("x-internal")', 'h:headers():add("x-internal", "yes")'
@@ -113,14 +123,14 @@ CASES = {
     "slow body": [manager({"request_timeout": "1s"})],
     "tcp log": Case([TCP_LOG], protocol="TCP"),
     "headers": [
-        route("admin", conditional(header("x-a", "route"), if_absent("x-b", "route"), if_absent("x-d", "route"))),
+        route_patch("admin", conditional(option("x-a", "route"), if_absent("x-b", "route"), if_absent("x-d", "route"))),
         patch("VIRTUAL_HOST", "MERGE", conditional(
             if_absent("x-a", "host"), if_present("x-b", "host"), if_absent("content-type", "a/b"),
-            if_present("x-c", "%REQ(:path)%"), header("x-d", "host"),
+            if_present("x-c", "%REQ(:path)%"), option("x-d", "host"),
         )),
     ],
-    "renamed": [route("admin", {"name": "new"}), route("new", {"direct_response": {"status": 410}})],
-    "decorator": [route("admin", {"decorator": {"operation": "own name"}})],
+    "renamed": [route_patch("admin", {"name": "new"}), route_patch("new", {"direct_response": {"status": 410}})],
+    "decorator": [route_patch("admin", {"decorator": {"operation": "own name"}})],
     "logs": [manager({"access_log": [
         logger("audit all %REQ(:path)% %REQ(x-tenant)% %RESPONSE_CODE%\n"),
         logger("audit some %REQ(:path)%\n", {"or_filter": {"filters": [
@@ -163,11 +173,11 @@ class Helper(BaseHTTPRequestHandler):
 
 
 @pytest.fixture(scope="module")
-def rig(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Rig]:
+def rig(tmp_path_factory: pytest.TempPathFactory) -> Iterator[GatewayPair]:
     with ThreadingHTTPServer(("127.0.0.1", 0), Helper) as helper:
         threading.Thread(target=helper.serve_forever, args=(0.05,), daemon=True).start()
         resources = RESOURCES + service("helper.test", helper.server_port)
-        with patch_rig(tmp_path_factory.mktemp("rig"), CASES, resources, access_log="-") as found:
+        with gateway_pair(tmp_path_factory.mktemp("rig"), CASES, resources, access_log="-") as found:
             yield found
         helper.shutdown()
 
@@ -176,11 +186,11 @@ def rig(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Rig]:
     ("case", "expected"),
     [("before the rules", [401, 401]), ("after the rules", [401, 200]), ("before the authorizer", [401, 200])],
 )
-def test_the_order_beside_a_custom_policy(rig: Rig, case: str, expected: list[int]) -> None:
+def test_the_order_beside_a_custom_policy(rig: GatewayPair, case: str, expected: list[int]) -> None:
     assert [rig.compare(case, headers=each, ignore=TRACE).status for each in ({}, {"x-internal": "yes"})] == expected
 
 
-def test_tls_params(rig: Rig) -> None:
+def test_tls_params(rig: GatewayPair) -> None:
     for port in rig.ports["old tls"]:
         with rig.connect(port) as connection:
             assert connection.cipher()[:2] == (SUITE, "TLSv1.2")
@@ -192,11 +202,11 @@ def test_tls_params(rig: Rig) -> None:
 
 
 @pytest.mark.parametrize(("case", "status"), [("allowed", 200), ("not allowed", 0), ("denied", 0)])
-def test_the_network_filter_rbac(rig: Rig, case: str, status: int) -> None:
+def test_the_network_filter_rbac(rig: GatewayPair, case: str, status: int) -> None:
     assert rig.compare(case, ignore=TRACE).status == status
 
 
-def test_request_timeout_ends_a_slow_request_but_not_a_slow_response(rig: Rig) -> None:
+def test_request_timeout_ends_a_slow_request_but_not_a_slow_response(rig: GatewayPair) -> None:
     for port in rig.ports["slow body"]:
         sent = REQUEST.replace(b"\r\n\r\n", b"\r\ncontent-length: 9\r\n\r\npart")
         assert until_closed(rig, port, sent, 20).startswith(b"HTTP/1.1 408")
@@ -205,25 +215,25 @@ def test_request_timeout_ends_a_slow_request_but_not_a_slow_response(rig: Rig) -
 
 
 @pytest.mark.parametrize("sent", [{}, dict.fromkeys(("x-a", "x-b", "x-c", "x-d"), "client")])
-def test_headers_with_conditions(rig: Rig, sent: dict[str, str]) -> None:
+def test_headers_with_conditions(rig: GatewayPair, sent: dict[str, str]) -> None:
     rig.compare("headers", "GET /admin", headers=sent, ignore=TRACE)
     seen = rig.compare("headers", headers=sent, ignore=TRACE)
     assert (seen.headers["content-type"], seen.headers["x-a"]) == ("text/plain", "host")
     assert (seen.upstream["x-a"], seen.upstream.get("x-c")) == (("client", "/") if sent else ("host", None))
 
 
-def test_a_later_patch_matches_the_new_name_of_a_route(rig: Rig) -> None:
+def test_a_later_patch_matches_the_new_name_of_a_route(rig: GatewayPair) -> None:
     assert rig.compare("renamed", "GET /admin", ignore=TRACE).status == 410
 
 
-def test_a_decorator_names_the_span(rig: Rig) -> None:
+def test_a_decorator_names_the_span(rig: GatewayPair) -> None:
     # Envoy sends its spans at once when it has five. One proxy alone cannot send more than five with the name.
     for _ in range(5):
         rig.both("decorator", "GET /admin", headers=dict(zip(TRACE, ("1" * 16, "2" * 16, "3" * 16, "1"), strict=True)))
     until(lambda: sum(each["name"] == "own name" for each in SPANS) > 5)
 
 
-def test_the_access_log_of_a_tcp_proxy(rig: Rig) -> None:
+def test_the_access_log_of_a_tcp_proxy(rig: GatewayPair) -> None:
     sent = REQUEST.replace(b"\r\n\r\n", b"\r\nconnection: close\r\n\r\n")
     for port in rig.ports["tcp log"]:
         assert until_closed(rig, port, sent, 20).startswith(b"HTTP/1.1 200")
@@ -231,7 +241,7 @@ def test_the_access_log_of_a_tcp_proxy(rig: Rig) -> None:
         until(lambda gateway=gateway: f"\nbytes {len(sent)}\n" in gateway.text)
 
 
-def test_access_logs(rig: Rig) -> None:
+def test_access_logs(rig: GatewayPair) -> None:
     rig.both("allowed", "GET /other-port")
     for target, tenant, status in (("/a", "blue", 200), ("/b", "blue", 404), ("/c", "red", 404), ("/cel", "red", 200)):
         rig.both("logs", f"GET {target}", headers={"x-tenant": tenant, "x-status": str(status)})

@@ -25,36 +25,50 @@ from h2.events import PingReceived, RequestReceived
 from meshd.net.address import Address
 from meshd.net.proxy_protocol import render
 from meshd.policy.compression.filter import find_zstd
-from tests.interop.patch_rig import (
+from tests.interop.gateway_pair import (
     BACKEND,
     BACKEND_PORT,
     CLIENT,
     FIRST_PORT,
     HOST,
-    TYPES,
+    REQUEST,
     Case,
-    Patch,
-    Rig,
-    http_filter,
-    manager,
-    patch,
-    patch_rig,
+    GatewayPair,
+    gateway_pair,
     resource,
-    route,
+    until_closed,
 )
-from tests.interop.test_patched_filters import (
+from tests.support.builders.envoy import (
     AUTHZ_ROUTE,
     CORS,
+    HAS_ROLE,
     JWT_ROUTE,
     MUTATION,
+    OWN_TOKENS,
     PREFLIGHT,
+    RBAC,
     SHOP_POLICY,
     SIGNER,
+    TOKENS,
+    TYPES,
+    Patch,
+    access,
+    block,
+    http_filter,
+    manager,
+    named,
     names,
+    option,
+    patch,
+    path,
     per_filter,
+    policy,
+    route_patch,
+    script,
+    stored,
     typed,
 )
-from tests.support.system.programs import PATIENCE, until
+from tests.support.system.programs import until
 
 pytestmark = [
     pytest.mark.slow,
@@ -73,21 +87,15 @@ CASE = {
 MAX_CONCURRENT_STREAMS, INITIAL_WINDOW_SIZE = 3, 4
 WINDOW_UPDATE, FIRST_WINDOW = 8, 65_535
 PREFACE = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\4\0\0\0\0\0"
-REQUEST = b"GET / HTTP/1.1\r\nhost: site.test\r\n\r\n"
 SHORT = "0.2s"
 SOON = 9.0
 """Seconds for a wait that ends after ``SHORT``. All default timeouts are longer."""
 PROBE_AFTER = 1000
-RBAC, TOKENS = "envoy.filters.http.rbac", "envoy.filters.http.jwt_authn"
 OPTIONS = "envoy.extensions.upstreams.http.v3.HttpProtocolOptions"
 
 
-def header(name: str, value: str, **more: Any) -> dict[str, Any]:
-    return {"header": {"key": name, "value": value}, **more}
-
-
 def changes(level: str) -> dict[str, Any]:
-    lines = [header("x-added", level), header("x-set", level, append_action="OVERWRITE_IF_EXISTS_OR_ADD")]
+    lines = [option("x-added", level), option("x-set", level, append_action="OVERWRITE_IF_EXISTS_OR_ADD")]
     return {"request_headers_to_add": lines, "response_headers_to_add": lines}
 
 
@@ -112,16 +120,12 @@ def over_http2(**options: Any) -> Case:
     return Case([http_options(explicit_http_config={"http2_protocol_options": options})], servers=["http2"])
 
 
-def named(name: str, config: dict[str, Any], **more: Any) -> dict[str, Any]:
-    return {"name": name, "typed_config": config, **more}
-
-
 def mark(name: str, **more: Any) -> dict[str, Any]:
     """A filter that adds its name to ``x-marks`` of responses, and to ``x-passed`` if it got the request."""
-    copy = header("x-passed", "%REQ(x-passed)%", append_action="OVERWRITE_IF_EXISTS_OR_ADD")
+    copy = option("x-passed", "%REQ(x-passed)%", append_action="OVERWRITE_IF_EXISTS_OR_ADD")
     mutations = {
-        "request_mutations": [{"append": header("x-passed", f"%REQ(x-passed)%{name}", append_action="OVERWRITE_IF_EXISTS_OR_ADD")}],
-        "response_mutations": [{"append": header("x-marks", name)}, {"append": copy}],
+        "request_mutations": [{"append": option("x-passed", f"%REQ(x-passed)%{name}", append_action="OVERWRITE_IF_EXISTS_OR_ADD")}],
+        "response_mutations": [{"append": option("x-marks", name)}, {"append": copy}],
     }  # fmt: skip
     return named(name, typed(MUTATION, mutations=mutations), **more)
 
@@ -129,10 +133,6 @@ def mark(name: str, **more: Any) -> dict[str, Any]:
 def of_class(name: str, filter_class: str) -> Patch:
     added = http_filter(mark(name), "ADD")
     return {**added, "patch": {**added["patch"], "filterClass": filter_class}}
-
-
-def script(code: str) -> dict[str, str]:
-    return {"inline_string": f"function envoy_on_request(h) {code} end"}
 
 
 def lua(code: str, **more: Any) -> Patch:
@@ -153,36 +153,10 @@ def authorizer(**more: Any) -> dict[str, Any]:
     return named("login", typed("ext_authz.v3.ExtAuthz", http_service=service, **more))
 
 
-def policy(permission: Any = None, principal: Any = None) -> dict[str, Any]:
-    return {"permissions": [permission or {"any": True}], "principals": [principal or {"any": True}]}
-
-
-def access(action: str, **policies: Any) -> dict[str, Any]:
-    return {"action": action, "policies": policies}
-
-
 def rbac(name: str = "access", **settings: Any) -> Patch:
     return http_filter(named(name, typed("rbac.v3.RBAC", **settings)))
 
 
-def path(**match: Any) -> dict[str, Any]:
-    return {"url_path": {"path": match}}
-
-
-def block(name: str, address: str, length: int = 32) -> dict[str, Any]:
-    return {name: {"address_prefix": address, "prefix_len": length}}
-
-
-def stored(name: str, *keys: str, **value: Any) -> dict[str, Any]:
-    return {"filter": name, "path": [{"key": each} for each in keys], "value": value}
-
-
-HAS_ROLE = {"metadata": stored(TOKENS, "claims", "roles", list_match={"one_of": {"string_match": {"exact": "admin"}}})}
-OWN_TOKENS = typed(
-    "jwt_authn.v3.JwtAuthentication",
-    providers={"own": {"issuer": "me", "local_jwks": {"inline_string": SIGNER.jwks}, "from_headers": [{"name": "x-token"}], "payload_in_metadata": "claims"}},
-    rules=[{"match": {"prefix": "/"}, "requires": {"allow_missing_or_failed": {}}}],
-)  # fmt: skip
 CALL = """local head = h:httpCall("added", {[":method"] = "GET", [":path"] = "/", [":authority"] = "a", ["x-status"] = "202"}, "", 60000)
 h:respond({[":status"] = head[":status"]}, "")"""
 LOCALHOST = {"endpoint": {"address": {"socket_address": {"address": "localhost", "port_value": BACKEND_PORT}}}}
@@ -257,50 +231,50 @@ CASES = {
     "headers": [
         patch("ROUTE_CONFIGURATION", "MERGE", {**changes("table"), "response_headers_to_remove": ["content-type"]}),
         patch("VIRTUAL_HOST", "MERGE", {**changes("host"), "request_headers_to_remove": ["x-secret"]}),
-        route("admin", changes("route")),
+        route_patch("admin", changes("route")),
     ],
     "routes": [
-        route("admin", {"route": {"prefix_rewrite": "/inner", "host_rewrite_literal": "inner.test"}}),
-        route("rest", {"route": {"retry_policy": {"retry_on": "5xx", "num_retries": 3}}}),
-        route("rest", {"match": {"path": "/closed"}, "direct_response": {"status": 403, "body": {"inline_string": "no"}}}, "INSERT_BEFORE"),
-        route("rest", {"match": {"prefix": "/old"}, "redirect": {"path_redirect": "/new", "response_code": "FOUND"}}, "INSERT_FIRST"),
+        route_patch("admin", {"route": {"prefix_rewrite": "/inner", "host_rewrite_literal": "inner.test"}}),
+        route_patch("rest", {"route": {"retry_policy": {"retry_on": "5xx", "num_retries": 3}}}),
+        route_patch("rest", {"match": {"path": "/closed"}, "direct_response": {"status": 403, "body": {"inline_string": "no"}}}, "INSERT_BEFORE"),
+        route_patch("rest", {"match": {"prefix": "/old"}, "redirect": {"path_redirect": "/new", "response_code": "FOUND"}}, "INSERT_FIRST"),
     ],
-    "timeout": [route("admin", {"route": {"timeout": SHORT}})],
-    "shorter": Case([route("admin", {"route": {"timeout": SHORT}})], {"timeout": "600s"}),
+    "timeout": [route_patch("admin", {"route": {"timeout": SHORT}})],
+    "shorter": Case([route_patch("admin", {"route": {"timeout": SHORT}})], {"timeout": "600s"}),
     "longer": Case(
-        [route("admin", {"route": {"timeout": "0s"}}), route("rest", {"route": {"max_stream_duration": {"max_stream_duration": "0s"}}})],
+        [route_patch("admin", {"route": {"timeout": "0s"}}), route_patch("rest", {"route": {"max_stream_duration": {"max_stream_duration": "0s"}}})],
         {"timeout": "0.05s"},
     ),
     "answers": [
-        route("admin", {"direct_response": {"status": 410}}),
-        route("rest", {"redirect": {"https_redirect": True, "host_redirect": "new.test", "prefix_rewrite": "/v2/"}}),
+        route_patch("admin", {"direct_response": {"status": 410}}),
+        route_patch("rest", {"redirect": {"https_redirect": True, "host_redirect": "new.test", "prefix_rewrite": "/v2/"}}),
     ],
     "host": Case(
         [
             patch("VIRTUAL_HOST", "MERGE", {"retry_policy": {"retry_on": "retriable-status-codes", "retriable_status_codes": [409], "num_retries": 2}}),
-            route("admin", {"route": {"regex_rewrite": {"pattern": {"regex": "^/admin/(.)"}, "substitution": "/\\1/x"}}}),
+            route_patch("admin", {"route": {"regex_rewrite": {"pattern": {"regex": "^/admin/(.)"}, "substitution": "/\\1/x"}}}),
         ],
         {"retries": {"attempts": 0}},
     ),
     "only tls": [patch("VIRTUAL_HOST", "MERGE", {"require_tls": "ALL"})],
     "cors": [patch("ROUTE_CONFIGURATION", "MERGE", per_filter(CORS, "cors.v3.CorsPolicy", **SHOP_POLICY))],
-    "route cors": [route("admin", {"route": {"cors": SHOP_POLICY}})],
+    "route cors": [route_patch("admin", {"route": {"cors": SHOP_POLICY}})],
     "one route": [
         http_filter(mark("a", disabled=True)), http_filter(mark("b")),
-        route("admin", {"typed_per_filter_config": {
+        route_patch("admin", {"typed_per_filter_config": {
             "a": {"@type": "type.googleapis.com/envoy.config.route.v3.FilterConfig", "config": {}},
             "b": {"@type": "type.googleapis.com/envoy.config.route.v3.FilterConfig", "disabled": True},
         }}),
-        route("admin", per_filter(TOKENS, JWT_ROUTE, disabled=True)),
+        route_patch("admin", per_filter(TOKENS, JWT_ROUTE, disabled=True)),
     ],
     "scripts": [
         lua('h:headers():add("x-script", "usual")', source_codes={"own": script('h:headers():add("x-script", h:metadata():get("plan"))')}),
-        route("admin", {**per_filter("lua", "lua.v3.LuaPerRoute", name="own"), "metadata": {"filter_metadata": {"lua": {"plan": "gold"}}}}),
+        route_patch("admin", {**per_filter("lua", "lua.v3.LuaPerRoute", name="own"), "metadata": {"filter_metadata": {"lua": {"plan": "gold"}}}}),
     ],
     "new route": [
         http_filter(authorizer(clear_route_cache=True)),
-        route("admin", per_filter("login", AUTHZ_ROUTE, disabled=True)),
-        route("rest", {"match": {"prefix": "/", "headers": [{"name": "content-type"}]}, "direct_response": {"status": 418}}, "INSERT_BEFORE"),
+        route_patch("admin", per_filter("login", AUTHZ_ROUTE, disabled=True)),
+        route_patch("rest", {"match": {"prefix": "/", "headers": [{"name": "content-type"}]}, "direct_response": {"status": 418}}, "INSERT_BEFORE"),
     ],
     "own page": [
         rbac(rules=access("DENY", admin=policy(path(prefix="/admin")))),
@@ -320,9 +294,9 @@ CASES = {
         )),
         manager({"xff_num_trusted_hops": 1}),
         patch("LISTENER_FILTER", "INSERT_FIRST", proxy_protocol(allow_requests_without_proxy_protocol=True)),
-        route("admin", per_filter("access", "rbac.v3.RBACPerRoute", rbac={"rules": access("DENY", all=policy(path(suffix="/secret")))})),
+        route_patch("admin", per_filter("access", "rbac.v3.RBACPerRoute", rbac={"rules": access("DENY", all=policy(path(suffix="/secret")))})),
     ],
-    "nobody": [rbac(rules={}), route("admin", per_filter("access", "rbac.v3.RBACPerRoute"))],
+    "nobody": [rbac(rules={}), route_patch("admin", per_filter("access", "rbac.v3.RBACPerRoute"))],
     "certificates": Case([rbac(rules=access(
         "ALLOW",
         known=policy(path(exact="/known"), {"authenticated": {"principal_name": {"exact": "client.test"}}}),
@@ -382,23 +356,13 @@ def http2_server() -> Iterator[Http2Server]:
 
 
 @pytest.fixture(scope="module")
-def rig(tmp_path_factory: pytest.TempPathFactory, http2_server: Http2Server) -> Iterator[Rig]:
+def rig(tmp_path_factory: pytest.TempPathFactory, http2_server: Http2Server) -> Iterator[GatewayPair]:
     with ExitStack() as stack:
         # Linux ignores new connections while the queue of a listener is full.
         full = stack.enter_context(socket.create_server(("127.0.0.1", 0), backlog=0))
         stack.enter_context(socket.create_connection(full.getsockname()))
         servers = {"http2": http2_server.server_address[1], "full": full.getsockname()[1]}
-        yield stack.enter_context(patch_rig(tmp_path_factory.mktemp("rig"), CASES, POLICIES, servers))
-
-
-def until_closed(rig: Rig, port: int, data: bytes, patience: float = PATIENCE) -> bytes:
-    """All that a proxy sends before it closes the connection."""
-    received = b""
-    with rig.connect(port, patience) as connection, suppress(ConnectionError):
-        connection.sendall(data)
-        while part := connection.recv(4096):
-            received += part
-    return received
+        yield stack.enter_context(gateway_pair(tmp_path_factory.mktemp("rig"), CASES, POLICIES, servers))
 
 
 def tcp_socket(local: int, remote: int) -> list[str] | None:
@@ -416,28 +380,28 @@ def next_probe(local: int, remote: int) -> float:
 
 @pytest.mark.parametrize("version", ["V1", "V2"])
 @pytest.mark.parametrize("case", ["proxy", "optional"])
-def test_the_proxy_protocol_names_the_client(rig: Rig, case: str, version: str) -> None:
+def test_the_proxy_protocol_names_the_client(rig: GatewayPair, case: str, version: str) -> None:
     first = render(version, Address("192.0.2.7", 4000), Address("192.0.2.8", 80))
     assert rig.compare(case, before=first).upstream["x-forwarded-for"] == "192.0.2.7"
 
 
 @pytest.mark.parametrize(("case", "status"), [("proxy", 0), ("optional", 200)])
-def test_a_client_without_the_header(rig: Rig, case: str, status: int) -> None:
+def test_a_client_without_the_header(rig: GatewayPair, case: str, status: int) -> None:
     assert rig.compare(case, "POST /", body=b"data").status == status
 
 
-def test_trusted_hops_and_the_request_id(rig: Rig) -> None:
+def test_trusted_hops_and_the_request_id(rig: GatewayPair) -> None:
     sent = {"x-forwarded-for": "192.0.2.1,192.0.2.2,192.0.2.3", "x-request-id": "mine"}
     upstream = rig.compare("manager", headers=sent, also=["x-request-id"]).upstream
     assert (upstream["x-envoy-external-address"], upstream["x-request-id"]) == ("192.0.2.2", "mine")
 
 
 @pytest.mark.parametrize(("case", "name"), [("manager", "shop"), ("strict", "app")])
-def test_the_server_header(rig: Rig, case: str, name: str) -> None:
+def test_the_server_header(rig: GatewayPair, case: str, name: str) -> None:
     assert rig.compare(case, also=["server"]).headers["server"] == name
 
 
-def test_paths_and_the_case_of_headers(rig: Rig) -> None:
+def test_paths_and_the_case_of_headers(rig: GatewayPair) -> None:
     for seen in rig.both("manager", "GET /a//b", headers={"X-MiXed": "1"}):
         assert (seen.target, "X-MiXed" in seen.names) == ("/a/b", True)
 
@@ -453,20 +417,20 @@ def test_paths_and_the_case_of_headers(rig: Rig) -> None:
     ],
     ids=["large", "too large", "too many", "small limit", "underscore"],
 )
-def test_limits_of_heads(rig: Rig, case: str, headers: dict[str, str], status: int) -> None:
+def test_limits_of_heads(rig: GatewayPair, case: str, headers: dict[str, str], status: int) -> None:
     assert [each.status for each in rig.both(case, headers=headers)] == [status, status]
 
 
-def test_more_headers_than_the_default(rig: Rig, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_more_headers_than_the_default(rig: GatewayPair, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("http.client._MAXHEADERS", 200)
     assert rig.compare("manager", headers={f"x-{at}": "1" for at in range(130)}).upstream["x-129"] == "1"
 
 
-def test_the_last_request_of_a_connection(rig: Rig) -> None:
+def test_the_last_request_of_a_connection(rig: GatewayPair) -> None:
     assert rig.compare("strict", also=["connection"]).headers["connection"] == "close"
 
 
-def test_the_settings_of_http2(rig: Rig) -> None:
+def test_the_settings_of_http2(rig: GatewayPair) -> None:
     for port in rig.ports["http2"]:
         frames: dict[int, bytes] = {}
         with rig.connect(port) as connection, connection.makefile("rb") as stream:
@@ -480,7 +444,7 @@ def test_the_settings_of_http2(rig: Rig) -> None:
 
 
 @pytest.mark.parametrize("case", ["idle", "aged", "tcp"])
-def test_a_connection_is_closed_after_its_response(rig: Rig, case: str) -> None:
+def test_a_connection_is_closed_after_its_response(rig: GatewayPair, case: str) -> None:
     for port in rig.ports[case]:
         # On a busy machine, the timeout can end before the proxy has read the request.
         response = until(lambda port=port: until_closed(rig, port, REQUEST))
@@ -490,11 +454,11 @@ def test_a_connection_is_closed_after_its_response(rig: Rig, case: str) -> None:
 @pytest.mark.parametrize(
     ("case", "data", "start"), [("no header", b"", b""), ("slow head", REQUEST[:-2], b"HTTP/1.1 408")]
 )
-def test_a_slow_client_is_disconnected(rig: Rig, case: str, data: bytes, start: bytes) -> None:
+def test_a_slow_client_is_disconnected(rig: GatewayPair, case: str, data: bytes, start: bytes) -> None:
     assert [until_closed(rig, port, data, SOON)[:12] for port in rig.ports[case]] == [start, start]
 
 
-def test_keep_alive_on_both_sides(rig: Rig) -> None:
+def test_keep_alive_on_both_sides(rig: GatewayPair) -> None:
     for port in rig.ports["probes"]:
         with rig.connect(port) as connection:
             connection.sendall(REQUEST)
@@ -504,11 +468,11 @@ def test_keep_alive_on_both_sides(rig: Rig) -> None:
 
 
 @pytest.mark.parametrize(("size", "status"), [(100, 200), (40_000, 413)])
-def test_the_buffer_limit(rig: Rig, size: int, status: int) -> None:
+def test_the_buffer_limit(rig: GatewayPair, size: int, status: int) -> None:
     assert [each.status for each in rig.both("buffers", "POST /", body=b"a" * size)] == [status, status]
 
 
-def test_the_server_header_of_the_proxy_itself(rig: Rig) -> None:
+def test_the_server_header_of_the_proxy_itself(rig: GatewayPair) -> None:
     assert rig.compare("plain", also=["server"]).headers["server"] == "app"
     assert {each.headers["server"] for each in rig.both("plain", headers={"host": "a.test"}, also=["server"])} == {
         "shop"
@@ -516,23 +480,23 @@ def test_the_server_header_of_the_proxy_itself(rig: Rig) -> None:
 
 
 @pytest.mark.parametrize(("case", "status"), [("plain", 426), ("lenient", 200)])
-def test_http_10(rig: Rig, case: str, status: int) -> None:
+def test_http_10(rig: GatewayPair, case: str, status: int) -> None:
     assert [each.status for each in rig.both(case, "GET / HTTP/1.0")] == [status, status]
 
 
 @pytest.mark.parametrize(("case", "target"), [("plain", "/b%2Fc//d"), ("lenient", "/b/c/d")])
-def test_normalized_paths(rig: Rig, case: str, target: str) -> None:
+def test_normalized_paths(rig: GatewayPair, case: str, target: str) -> None:
     assert rig.compare(case, "GET /a/../b%2Fc//d").target == target
 
 
 @pytest.mark.parametrize(("case", "parts"), [("plain", 0), ("lenient", 1), ("FORWARD_ONLY", 1), ("APPEND_FORWARD", 2)])
-def test_the_header_with_client_certificates(rig: Rig, case: str, parts: int) -> None:
+def test_the_header_with_client_certificates(rig: GatewayPair, case: str, parts: int) -> None:
     name = "x-forwarded-client-cert"
     value = rig.compare(case, headers={name: "Hash=own"}).upstream.get(name, "")
     assert (value.count("Hash="), value.startswith("Hash=own")) == (parts, bool(parts))
 
 
-def test_each_stream_gets_its_own_connection(rig: Rig) -> None:
+def test_each_stream_gets_its_own_connection(rig: GatewayPair) -> None:
     last = b"GET /pair HTTP/1.1\r\nhost: site.test\r\nconnection: close\r\n\r\n"
     with ThreadPoolExecutor(2) as pool:
         for port in rig.ports["one stream"]:
@@ -541,12 +505,12 @@ def test_each_stream_gets_its_own_connection(rig: Rig) -> None:
             assert len({each[-5:] for each in responses}) == 2
 
 
-def test_pings_to_a_server(rig: Rig, http2_server: Http2Server) -> None:
+def test_pings_to_a_server(rig: GatewayPair, http2_server: Http2Server) -> None:
     ports = {int(each.body) for each in rig.both("pings")}
     assert until(lambda: ports <= http2_server.pinged and len(ports)) == 2
 
 
-def test_a_cluster_with_the_version_of_the_client(rig: Rig) -> None:
+def test_a_cluster_with_the_version_of_the_client(rig: GatewayPair) -> None:
     for port in rig.ports["as the client"]:
         client, events = H2Connection(), []
         client.initiate_connection()
@@ -559,31 +523,31 @@ def test_a_cluster_with_the_version_of_the_client(rig: Rig) -> None:
         assert heads[0][0] == (b":status", b"200")
 
 
-def test_the_connect_timeout_ends_before_that_of_the_route(rig: Rig) -> None:
+def test_the_connect_timeout_ends_before_that_of_the_route(rig: GatewayPair) -> None:
     assert [each.status for each in rig.both("unreachable")] == [503, 503]
 
 
-def test_round_robin(rig: Rig) -> None:
+def test_round_robin(rig: GatewayPair) -> None:
     for seen in zip(*(rig.both("in turn") for _ in range(12)), strict=True):
         servers = [each.ports[1] for each in seen]
         assert (len(set(servers)), servers) == (2, servers[:2] * 6)
 
 
 @pytest.mark.parametrize(("case", "connections"), [("plain", 1), ("one request", 3)])
-def test_requests_for_each_connection_to_a_server(rig: Rig, case: str, connections: int) -> None:
+def test_requests_for_each_connection_to_a_server(rig: GatewayPair, case: str, connections: int) -> None:
     rounds = [rig.both(case) for _ in range(3)]
     assert [len({each.ports for each in seen}) for seen in zip(*rounds, strict=True)] == [connections, connections]
 
 
 @pytest.mark.parametrize("case", ["idle upstream", "aged upstream"])
-def test_a_connection_to_a_server_is_closed(rig: Rig, case: str) -> None:
+def test_a_connection_to_a_server_is_closed(rig: GatewayPair, case: str) -> None:
     first = rig.both(case)
     assert [each.status for each in first] == [200, 200]
     until(lambda: not any(tcp_socket(*each.ports) for each in first))
     assert {each.ports for each in first}.isdisjoint(each.ports for each in rig.both(case))
 
 
-def test_an_added_cluster_with_a_name_in_dns(rig: Rig) -> None:
+def test_an_added_cluster_with_a_name_in_dns(rig: GatewayPair) -> None:
     assert [(each.status, each.calls) for each in rig.both("added")] == [(202, 1), (202, 1)]
 
 
@@ -591,57 +555,57 @@ GRPC = {"content-type": "application/grpc", "grpc-timeout": "100S"}
 
 
 @pytest.mark.parametrize(("case", "status"), [("timeout", 504), ("shorter", 504), ("silent", 504)])
-def test_timeouts(rig: Rig, case: str, status: int) -> None:
+def test_timeouts(rig: GatewayPair, case: str, status: int) -> None:
     assert [each.status for each in rig.both(case, "GET /admin", headers={"x-delay": str(SOON)})] == [status, status]
 
 
 @pytest.mark.parametrize("case", ["timeout", "shorter"])
-def test_the_timeout_of_a_grpc_request(rig: Rig, case: str) -> None:
+def test_the_timeout_of_a_grpc_request(rig: GatewayPair, case: str) -> None:
     for seen in rig.both(case, "POST /admin", headers={"x-delay": str(SOON), **GRPC}):
         assert seen.headers["grpc-status"] in ("4", "14")
 
 
 @pytest.mark.parametrize("request_line", ["GET /admin", "GET /"])
-def test_a_timeout_is_removed(rig: Rig, request_line: str) -> None:
+def test_a_timeout_is_removed(rig: GatewayPair, request_line: str) -> None:
     assert rig.compare("longer", request_line, headers={"x-delay": "0.15"}).status == 200
 
 
 @pytest.mark.parametrize(("path", "added"), [("/", "host,table"), ("/admin", "route,host,table")])
-def test_header_changes_of_all_levels(rig: Rig, path: str, added: str) -> None:
+def test_header_changes_of_all_levels(rig: GatewayPair, path: str, added: str) -> None:
     seen = rig.compare("headers", f"GET {path}", headers={"x-secret": "1", "x-set": "client"})
     assert seen.headers == {"x-added": added, "x-set": "table"}
     assert (seen.upstream["x-added"], seen.upstream["x-set"], "x-secret" in seen.upstream) == (added, "table", False)
 
 
-def test_rewrites(rig: Rig) -> None:
+def test_rewrites(rig: GatewayPair) -> None:
     seen = rig.compare("routes", "GET /admin/a?b", ignore=["x-envoy-original-path", "x-envoy-original-host"])
     assert (seen.target, seen.upstream["host"]) == ("/inner/a?b", "inner.test")
 
 
 @pytest.mark.parametrize(("path", "calls"), [("/", 4), ("/admin", 1)])
-def test_retries_of_one_route(rig: Rig, path: str, calls: int) -> None:
+def test_retries_of_one_route(rig: GatewayPair, path: str, calls: int) -> None:
     assert [each.calls for each in rig.both("routes", f"GET {path}", headers={"x-status": "500"})] == [calls, calls]
 
 
-def test_new_routes(rig: Rig) -> None:
+def test_new_routes(rig: GatewayPair) -> None:
     closed, moved = rig.compare("routes", "GET /closed"), rig.compare("routes", "GET /old/a")
     assert (closed.status, closed.body, closed.calls) == (403, b"no", 0)
     assert (moved.status, moved.headers["location"]) == (302, "http://site.test/new")
 
 
-def test_routes_that_now_respond_themselves(rig: Rig) -> None:
+def test_routes_that_now_respond_themselves(rig: GatewayPair) -> None:
     assert rig.compare("answers", "GET /admin").status == 410
     assert rig.compare("answers", "GET /a?b").headers["location"] == "https://new.test/v2/a?b"
     assert rig.compare("only tls", "GET /a").headers["location"] == "https://site.test/a"
 
 
-def test_retries_of_a_host_and_a_rewrite_with_an_expression(rig: Rig) -> None:
+def test_retries_of_a_host_and_a_rewrite_with_an_expression(rig: GatewayPair) -> None:
     seen = rig.both("host", "GET /admin/ab?c", headers={"x-status": "409"})
     assert [(each.calls, each.target) for each in seen] == [(3, "/a/xb?c")] * 2
 
 
 @pytest.mark.parametrize(("case", "target", "methods"), [("cors", "/", "PUT"), ("route cors", "/admin", "PUT"), ("route cors", "/", None)])  # fmt: skip
-def test_cors_of_a_table_and_of_a_route(rig: Rig, case: str, target: str, methods: str | None) -> None:
+def test_cors_of_a_table_and_of_a_route(rig: GatewayPair, case: str, target: str, methods: str | None) -> None:
     assert (
         rig.compare(case, f"OPTIONS {target}", headers=PREFLIGHT, ignore=["vary"]).headers.get(
             "access-control-allow-methods"
@@ -650,7 +614,7 @@ def test_cors_of_a_table_and_of_a_route(rig: Rig, case: str, target: str, method
     )
 
 
-def marks(rig: Rig, case: str, target: str, **headers: str) -> tuple[int, str]:
+def marks(rig: GatewayPair, case: str, target: str, **headers: str) -> tuple[int, str]:
     """The status, and the filters that the request has passed."""
     own, of_envoy = (
         (each.status, each.headers.get("x-passed", ""), each.headers.get("x-marks"))
@@ -671,34 +635,36 @@ def marks(rig: Rig, case: str, target: str, **headers: str) -> tuple[int, str]:
         ("priority", ["abc", "", ""]),
     ],
 )
-def test_positions_and_priority(rig: Rig, case: str, passed: list[str]) -> None:
+def test_positions_and_priority(rig: GatewayPair, case: str, passed: list[str]) -> None:
     """A refused request passes only the filters before the policy, but its response passes all of them."""
     found = [marks(rig, case, "/"), marks(rig, case, "/forbidden"), marks(rig, case, "/", authorization="Bearer bad")]
     assert found == list(zip((200, 403, 401), passed, strict=True))
 
 
-def test_a_route_enables_and_disables_filters(rig: Rig) -> None:
+def test_a_route_enables_and_disables_filters(rig: GatewayPair) -> None:
     assert [marks(rig, "one route", each) for each in ("/", "/admin")] == [(200, "b"), (200, "a")]
     assert [marks(rig, "one route", each, authorization="Bearer bad")[0] for each in ("/", "/admin")] == [401, 200]
 
 
 @pytest.mark.parametrize(("target", "value"), [("/", "usual"), ("/admin", "gold")])
-def test_the_script_and_the_metadata_of_a_route(rig: Rig, target: str, value: str) -> None:
+def test_the_script_and_the_metadata_of_a_route(rig: GatewayPair, target: str, value: str) -> None:
     assert rig.compare("scripts", f"GET {target}").upstream["x-script"] == value
 
 
 @pytest.mark.parametrize(("target", "status"), [("/", 418), ("/admin", 200)])
-def test_an_authorizer_changes_the_route(rig: Rig, target: str, status: int) -> None:
+def test_an_authorizer_changes_the_route(rig: GatewayPair, target: str, status: int) -> None:
     assert [each.status for each in rig.both("new route", f"GET {target}", headers={"x-say": "200"})] == [status] * 2
 
 
 @pytest.mark.parametrize(("target", "headers"), [("/admin", {}), ("/", {"x-stop": "1"})])
-def test_scripts_change_the_responses_of_earlier_filters(rig: Rig, target: str, headers: dict[str, str]) -> None:
+def test_scripts_change_the_responses_of_earlier_filters(
+    rig: GatewayPair, target: str, headers: dict[str, str]
+) -> None:
     for seen in rig.both("own page", f"GET {target}", headers=headers):
         assert (seen.status, seen.body, seen.headers["x-was"]) == (403, b"log in", "403")
 
 
-def test_zstd(rig: Rig) -> None:
+def test_zstd(rig: GatewayPair) -> None:
     if find_zstd() is None:
         pytest.skip("this Python has no library for zstd")
     for seen in rig.both("zstd", headers={"accept-encoding": "zstd", "x-repeat": "100"}):
@@ -738,10 +704,10 @@ def with_roles(roles: object) -> dict[str, Any]:
         ("login", "GET /admin", with_roles("admin"), 403),
     ],
 )
-def test_rbac(rig: Rig, case: str, request_line: str, more: dict[str, Any], status: int) -> None:
+def test_rbac(rig: GatewayPair, case: str, request_line: str, more: dict[str, Any], status: int) -> None:
     assert rig.compare(case, request_line, **more).status == status
 
 
 @pytest.mark.parametrize(("target", "status"), [("/in", 401), ("/in/free", 200), ("/", 200)])
-def test_the_first_shadow_policy_by_name_selects_the_authorizer(rig: Rig, target: str, status: int) -> None:
+def test_the_first_shadow_policy_by_name_selects_the_authorizer(rig: GatewayPair, target: str, status: int) -> None:
     assert [each.status for each in rig.both("login", f"GET {target}", headers={"x-say": "401"})] == [status, status]

@@ -27,19 +27,42 @@ import yaml
 
 from meshd.policy.ext_authz import grpc as authorization
 from meshd.policy.limits import service as limits
-from tests.interop.envoy import FILTERS, http_listener, running
-from tests.policy.signing import Signer
+from tests.support.builders.envoy import (
+    ADDED,
+    AUTHZ_ROUTE,
+    CORS,
+    FILTERS,
+    GRPC_PORT,
+    GZIP,
+    JWT_ROUTE,
+    LOCAL,
+    MUTATION,
+    OTHER_SIGNER,
+    PREFLIGHT,
+    SHOP_POLICY,
+    SIGNER,
+    Json,
+    actions,
+    bearer,
+    bucket,
+    by_header,
+    global_limit,
+    http_listener,
+    local_limit,
+    names,
+    option,
+    per_filter,
+    static_cluster,
+    status_is,
+    typed,
+)
+from tests.support.servers.envoy import real_envoy
 from tests.support.system import programs
 
 pytestmark = pytest.mark.slow
 
-Json = dict[str, Any]
 ROUTES = ("app", "open", "special")
-SIGNER, OTHER_SIGNER = Signer(), Signer(kid="k2")
 SERVICE = "outbound|80||backend.example"
-ALWAYS = {"runtime_key": "key", "default_value": {"numerator": 100, "denominator": "HUNDRED"}}
-GRPC_PORT = 7
-"""The fixture replaces this number by the real port."""
 
 
 def is_compared(name: str) -> bool:
@@ -150,67 +173,12 @@ class Case:
     manager: Json = attrs.Factory(dict)
 
 
-def typed(kind: str, **fields: object) -> Json:
-    return {"@type": f"{FILTERS}.http.{kind}", **fields}
-
-
-def per_filter(name: str, kind: str, /, **fields: object) -> Json:
-    return {"typed_per_filter_config": {name: typed(kind, **fields)}}
-
-
-def names(*patterns: str | Json) -> Json:
-    return {"patterns": [{"exact": each} if isinstance(each, str) else each for each in patterns]}
-
-
-def option(name: str, value: str, **more: object) -> Json:
-    return {"header": {"key": name, "value": value}, **more}
-
-
-def bearer(signer: Signer = SIGNER, **claims: object) -> dict[str, str]:
-    return {"authorization": f"Bearer {signer.token(**claims)}"}
-
-
 def http_authorizer(*, service: Json | None = None, **more: object) -> Json:
     server = {"uri": "http://unused.example/unused", "cluster": SERVICE, "timeout": "60s"}
     return typed("ext_authz.v3.ExtAuthz", http_service={"server_uri": server, **(service or {})}, **more)
 
 
-def bucket(tokens: int) -> Json:
-    return {"token_bucket": {"max_tokens": tokens, "tokens_per_fill": tokens, "fill_interval": "86400s"}}
-
-
-def local_limit(tokens: int, **more: object) -> Json:
-    return {"stat_prefix": "limit", "filter_enabled": ALWAYS, "filter_enforced": ALWAYS, **bucket(tokens), **more}
-
-
-def actions(*descriptors: Sequence[Json]) -> Json:
-    return {"rate_limits": [{"actions": list(each)} for each in descriptors]}
-
-
-def by_header(name: str, **more: object) -> Json:
-    return {"request_headers": {"header_name": name, "descriptor_key": name, **more}}
-
-
-def global_limit(**more: object) -> Json:
-    service = {"grpc_service": {"envoy_grpc": {"cluster_name": "added"}}, "transport_api_version": "V3"}
-    return typed("ratelimit.v3.RateLimit", domain="shop", timeout="60s", rate_limit_service=service, **more)
-
-
-def status_is(operator: str, status: int) -> Json:
-    return {
-        "status_code_filter": {"comparison": {"op": operator, "value": {"default_value": status, "runtime_key": "k"}}}
-    }
-
-
-AUTHZ_ROUTE, JWT_ROUTE = "ext_authz.v3.ExtAuthzPerRoute", "jwt_authn.v3.PerRouteConfig"
-LOCAL, CORS, MUTATION = (
-    "local_ratelimit.v3.LocalRateLimit",
-    "envoy.filters.http.cors",
-    "header_mutation.v3.HeaderMutation",
-)
 YES, ZIP = {"x-say": "200"}, {"accept-encoding": "gzip"}
-PREFLIGHT = {"origin": "https://shop.example", "access-control-request-method": "PUT"}
-SHOP_POLICY = {"allow_origin_string_match": [{"suffix": "shop.example"}], "allow_methods": "PUT", "max_age": "60"}
 PROVIDERS = {
     "remote": {
         "issuer": "me",
@@ -225,7 +193,6 @@ PROVIDERS = {
 }
 REMOTE, LOCAL_KEYS = {"provider_name": "remote"}, {"provider_name": "local"}
 GOOD, OTHER = bearer(aud="shop"), bearer(OTHER_SIGNER, iss="other")
-GZIP: Json = {"@type": "type.googleapis.com/envoy.extensions.compression.gzip.compressor.v3.Gzip", "memory_level": 9}
 
 CASES = {
     "ext_authz over HTTP": Case(
@@ -714,18 +681,6 @@ CASES = {
 }
 
 
-def cluster(name: str, port: int, **more: object) -> Json:
-    endpoint = {"endpoint": {"address": {"socket_address": {"address": "127.0.0.1", "port_value": port}}}}
-    return {
-        "name": name,
-        "load_assignment": {"cluster_name": name, "endpoints": [{"lb_endpoints": [endpoint]}]},
-        **more,
-    }
-
-
-ADDED = cluster("added", GRPC_PORT, type="STRICT_DNS", connect_timeout="60s", http2_protocol_options={})
-
-
 @pytest.fixture(scope="module")
 def secure(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Json]:
     """A cluster for a backend with TLS."""
@@ -741,7 +696,7 @@ def secure(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Json]:
     with ThreadingHTTPServer(("127.0.0.1", 0), Backend) as backend:
         backend.socket = context.wrap_socket(backend.socket, server_side=True)
         threading.Thread(target=backend.serve_forever, daemon=True).start()
-        yield cluster("secure", backend.server_port, transport_socket={"name": "tls", "typed_config": settings})
+        yield static_cluster("secure", backend.server_port, transport_socket={"name": "tls", "typed_config": settings})
         backend.shutdown()
 
 
@@ -861,8 +816,8 @@ def ports(
     arguments = [word for number in numbers.values() for word in ("--port", f"{number}=127.0.0.1:0")]
     arguments += ["--admin", "off", "--health", "off", "--stats", "off"]
     with (
-        running(
-            home, with_port({"listeners": listeners, "clusters": [cluster(SERVICE, http_port), ADDED, secure]})
+        real_envoy(
+            home, with_port({"listeners": listeners, "clusters": [static_cluster(SERVICE, http_port), ADDED, secure]})
         ) as envoy,
         programs.running(home, "gateway", "--config", "mesh.yaml", *arguments) as program,
     ):

@@ -8,10 +8,10 @@ from pathlib import Path
 
 import pytest
 
-from tests.interop.servers import find, listening, nginx
-from tests.interop.street import LOOPBACK, Street
-from tests.proxy.harness import Harness
 from tests.support.builders.snapshots import cluster, forward, gateway, route, tcp
+from tests.support.mesh.engine import RunningProxy
+from tests.support.mesh.sidecars import LOOPBACK, LoopbackMesh
+from tests.support.servers.web import find, listening, nginx
 from tests.support.system.ports import free_port
 
 pytestmark = pytest.mark.slow
@@ -42,7 +42,7 @@ def port(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[int]:
         yield port
 
 
-async def ask(harness: Harness) -> tuple[str, str]:
+async def ask(harness: RunningProxy) -> tuple[str, str]:
     """What the server says, and what it should."""
     connection = await harness.network.connect(harness.address())
     await connection.send(b"GET / HTTP/1.1\r\nhost: a\r\nconnection: close\r\n\r\n")
@@ -54,7 +54,7 @@ async def ask(harness: Harness) -> tuple[str, str]:
 
 
 @pytest.mark.parametrize("version", ["V1", "V2"])
-async def test_they_know_the_client(street: Street, port: int, version: str) -> None:
+async def test_they_know_the_client(street: LoopbackMesh, port: int, version: str) -> None:
     there = {"c": [f"{LOOPBACK}:{port}"]}
     told = cluster("c", proxy_protocol=version)
     for snapshot in (

@@ -9,11 +9,11 @@ from pathlib import Path
 
 import pytest
 
-from tests.app.envoy.executable import envoy
 from tests.app.envoy.test_envoy_mesh import QUIET, WHERE, app, call, outbound, put  # noqa: F401 - a fixture
 from tests.config.compiler.test_refusals import ACCEPTED, RBAC, envoy_filter, login, patch
-from tests.interop.releases import released
+from tests.support.servers.envoy import envoy_path
 from tests.support.system.programs import PATIENCE, finished, running, until
+from tests.support.system.releases import released
 
 pytestmark = [
     pytest.mark.slow,
@@ -59,7 +59,7 @@ def test_proxies_refuse_and_commands_fail(
         cache = pytestconfig.cache.mkdir("releases")
         released(commit, cache)
         python = ("-c", START % str(cache / commit))
-    sidecar = ("sidecar", *WHERE, *QUIET, *(("--envoy", envoy(), "--workers", "1") if with_envoy else ()))
+    sidecar = ("sidecar", *WHERE, *QUIET, *(("--envoy", envoy_path(), "--workers", "1") if with_envoy else ()))
     store = tmp_path / "store"
     store.mkdir()
     flags = ("--listen", "127.0.0.1:0", "--console", "127.0.0.1:0", "--state", str(tmp_path / "state"))

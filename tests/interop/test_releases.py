@@ -22,10 +22,10 @@ from typing import Any
 import attrs
 import pytest
 
-from tests.interop.releases import released
 from tests.journeys.test_backup_and_uninstall import Machine, blocks, server
 from tests.journeys.test_quickstart import place  # noqa: F401 - a fixture
 from tests.support.system.programs import PATIENCE, until
+from tests.support.system.releases import released
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]
 

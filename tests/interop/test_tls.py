@@ -17,11 +17,12 @@ from meshd.protocol.snapshot.cluster import TlsMode, UpstreamTls
 from meshd.protocol.snapshot.listener import DownstreamTls, FilterChain, FilterChainMatch, Listener, TcpProxy
 from meshd.protocol.snapshot.matches import Direction
 from meshd.protocol.snapshot.route import DirectResponse
-from tests.interop.servers import find, nginx
-from tests.interop.street import LOOPBACK, WEB, WEB_TLS, Secret, Street
-from tests.proxy.harness import Harness
 from tests.support.builders.pki import make_ca, make_crl
 from tests.support.builders.snapshots import assemble, cluster, forward, gateway, route
+from tests.support.builders.tls import FakeSecret
+from tests.support.mesh.engine import RunningProxy
+from tests.support.mesh.sidecars import LOOPBACK, WEB, WEB_TLS, LoopbackMesh
+from tests.support.servers.web import find, nginx
 
 PATIENCE = 120.0
 SECURE = """
@@ -40,14 +41,16 @@ class Files:
 
 
 @pytest.fixture
-def files(street: Street, tmp_path: Path) -> Files:
+def files(street: LoopbackMesh, tmp_path: Path) -> Files:
     web, roots = tmp_path / "web.pem", tmp_path / "roots.pem"
     web.write_text(street.web.certificate_pem + street.web.key_pem)
     roots.write_text(street.ca.root_pem)
     return Files(tmp_path, str(web), str(roots))
 
 
-async def curl(harness: Harness, *flags: str, scheme: str = "https", listener: str = "0.0.0.0_80") -> tuple[int, str]:
+async def curl(
+    harness: RunningProxy, *flags: str, scheme: str = "https", listener: str = "0.0.0.0_80"
+) -> tuple[int, str]:
     """Exit code and body."""
     url = f"{scheme}://localhost:{harness.address(listener).port}/"
     with trio.fail_after(PATIENCE):
@@ -61,7 +64,7 @@ async def curl(harness: Harness, *flags: str, scheme: str = "https", listener: s
 
 
 @pytest.mark.slow
-async def test_tls_ends_at_a_gateway(street: Street, files: Files) -> None:
+async def test_tls_ends_at_a_gateway(street: LoopbackMesh, files: Files) -> None:
     answer = route(DirectResponse(200, "safe"))
     simple = await street.proxy(gateway(answer, tls=WEB_TLS))
     assert await curl(simple, "--cacert", files.roots) == (0, "safe")
@@ -73,9 +76,9 @@ async def test_tls_ends_at_a_gateway(street: Street, files: Files) -> None:
 
 
 @pytest.mark.slow
-async def test_openssl_gets_the_certificate_whose_signatures_it_knows(street: Street) -> None:
+async def test_openssl_gets_the_certificate_whose_signatures_it_knows(street: LoopbackMesh) -> None:
     old = street.ca.issue(dns=["localhost"], key=rsa.generate_private_key(65537, 2048))
-    street.secrets["old"] = Secret(old.chain_pem, old.key_pem)
+    street.secrets["old"] = FakeSecret(old.chain_pem, old.key_pem)
     harness = await street.proxy(gateway(route(DirectResponse(200)), tls=attrs.evolve(WEB_TLS, certificates=("old",))))
     address = f"localhost:{harness.address().port}"
     for version in ("-tls1_2", "-tls1_3"):
@@ -91,10 +94,10 @@ async def test_openssl_gets_the_certificate_whose_signatures_it_knows(street: St
 
 
 @pytest.mark.slow
-async def test_curl_is_kept_out_when_revoked_and_let_in_when_anyone_is(street: Street, files: Files) -> None:
+async def test_curl_is_kept_out_when_revoked_and_let_in_when_anyone_is(street: LoopbackMesh, files: Files) -> None:
     answer = route(DirectResponse(200, "safe"))
     gone, stranger = street.ca.issue(dns=["gone"]), make_ca("other").issue(dns=["stranger"])
-    street.secrets["lists"] = Secret("", "", crl_pem=make_crl(street.ca, gone))
+    street.secrets["lists"] = FakeSecret("", "", crl_pem=make_crl(street.ca, gone))
     for name, identity in (("gone", gone), ("stranger", stranger)):
         (files.home / name).write_text(identity.chain_pem + identity.key_pem)
     mutual = DownstreamTls(WEB, validation=WEB, revocations="lists")
@@ -109,7 +112,7 @@ async def test_curl_is_kept_out_when_revoked_and_let_in_when_anyone_is(street: S
 
 @pytest.mark.slow
 @pytest.mark.parametrize("mutual", [False, True], ids=["simple", "mutual"])
-async def test_tls_begins_here(street: Street, files: Files, mutual: bool) -> None:
+async def test_tls_begins_here(street: LoopbackMesh, files: Files, mutual: bool) -> None:
     verify = f"ssl_verify_client {'on' if mutual else 'off'};"
     with nginx(files.home, SECURE.format(home=files.home) + verify, listen="ssl") as port:
         tls = UpstreamTls(
@@ -127,7 +130,7 @@ async def test_tls_begins_here(street: Street, files: Files, mutual: bool) -> No
 
 
 @pytest.mark.slow
-async def test_tls_is_passed_on_by_its_server_name(street: Street, files: Files) -> None:
+async def test_tls_is_passed_on_by_its_server_name(street: LoopbackMesh, files: Files) -> None:
     """Not a byte of it is changed: the certificate is the backend's."""
     chains = [
         FilterChain(name, FilterChainMatch(server_names=(name,), transport_protocol="tls"), tcp=TcpProxy(((name, 1),)))
@@ -168,7 +171,7 @@ def mail() -> Iterator[int]:
         thread.join()
 
 
-async def test_a_server_that_speaks_first_behind_two_sidecars(street: Street, mail: int) -> None:
+async def test_a_server_that_speaks_first_behind_two_sidecars(street: LoopbackMesh, mail: int) -> None:
     out, into = await street.opaque_pair(mail)
 
     def talk() -> None:

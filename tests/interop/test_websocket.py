@@ -30,10 +30,10 @@ from websockets.typing import Subprotocol
 
 from meshd.net.address import Address
 from meshd.protocol.snapshot.listener import DownstreamTls
-from tests.interop.street import LOOPBACK, WEB_TLS, Street
-from tests.net.http.h2.peers import Peer
-from tests.proxy.harness import Harness, active_requests
 from tests.support.builders.snapshots import cluster, forward, gateway, route
+from tests.support.fakes.http2 import Peer
+from tests.support.mesh.engine import RunningProxy, active_requests
+from tests.support.mesh.sidecars import LOOPBACK, WEB_TLS, LoopbackMesh
 
 PATIENCE = 60.0
 """Seconds for anything on a busy machine."""
@@ -200,13 +200,15 @@ async def talk_over_http2(socket: Http2Socket) -> None:
     assert (close.opcode, close.data[:2]) == (Opcode.CLOSE, (4000).to_bytes(2, "big"))
 
 
-async def open_gateway(street: Street, port: int, *, http2: bool, tls: DownstreamTls | None = None) -> Harness:
+async def open_gateway(
+    street: LoopbackMesh, port: int, *, http2: bool, tls: DownstreamTls | None = None
+) -> RunningProxy:
     there = {"c": [f"{LOOPBACK}:{port}"]}
     snapshot = gateway(route(forward("c")), clusters=[cluster("c", http2=http2)], endpoints=there, tls=tls)
     return await street.proxy(snapshot)
 
 
-async def http2_client(street: Street, address: Address) -> Http2Socket:
+async def http2_client(street: LoopbackMesh, address: Address) -> Http2Socket:
     connection = await street.network.connect(address)
     peer = Peer(connection, client=True)
     await peer.start()
@@ -223,7 +225,7 @@ async def http2_client(street: Street, address: Address) -> Http2Socket:
 
 # Hypercorn leaves a stream of HTTP/2 open after a WebSocket's last frame, and the client waits for seconds.
 @pytest.mark.parametrize("upstream", ["http1_server", pytest.param("http2_server", marks=pytest.mark.slow)])
-async def test_from_http1(street: Street, upstream: str, http1_server, http2_server) -> None:
+async def test_from_http1(street: LoopbackMesh, upstream: str, http1_server, http2_server) -> None:
     port, http2 = (http2_server, True) if upstream == "http2_server" else (http1_server, False)
     harness = await open_gateway(street, port, http2=http2)
     with trio.fail_after(3 * PATIENCE):
@@ -231,7 +233,7 @@ async def test_from_http1(street: Street, upstream: str, http1_server, http2_ser
 
 
 @pytest.mark.parametrize("upstream", ["http1_server", "http2_server"])
-async def test_from_http2(street: Street, upstream: str, http1_server, http2_server) -> None:
+async def test_from_http2(street: LoopbackMesh, upstream: str, http1_server, http2_server) -> None:
     port, http2 = (http2_server, True) if upstream == "http2_server" else (http1_server, False)
     harness = await open_gateway(street, port, http2=http2)
     with trio.fail_after(3 * PATIENCE):
@@ -239,7 +241,7 @@ async def test_from_http2(street: Street, upstream: str, http1_server, http2_ser
 
 
 @pytest.mark.parametrize("http2", [False, True], ids=["http1_server", "http2_server"])
-async def test_a_refusal_is_passed_on(street: Street, http2: bool, http1_server, http2_server) -> None:
+async def test_a_refusal_is_passed_on(street: LoopbackMesh, http2: bool, http1_server, http2_server) -> None:
     harness = await open_gateway(street, http2_server if http2 else http1_server, http2=http2)
 
     def refused() -> int:
@@ -253,7 +255,7 @@ async def test_a_refusal_is_passed_on(street: Street, http2: bool, http1_server,
         assert (await socket.open("/no"))[b":status"] == b"403"
 
 
-async def test_a_server_may_close(street: Street, http1_server: int) -> None:
+async def test_a_server_may_close(street: LoopbackMesh, http1_server: int) -> None:
     harness = await open_gateway(street, http1_server, http2=False)
     with trio.fail_after(3 * PATIENCE):
         await trio.to_thread.run_sync(be_closed_over_http1, f"ws://{harness.address()}/")
@@ -264,7 +266,7 @@ async def test_a_server_may_close(street: Street, http1_server: int) -> None:
         assert (close.opcode, close.data) == (Opcode.CLOSE, (4001).to_bytes(2, "big") + b"as you wish")
 
 
-async def test_through_two_sidecars(street: Street, http1_server: int) -> None:
+async def test_through_two_sidecars(street: LoopbackMesh, http1_server: int) -> None:
     for http2 in (False, True):
         out, _ = await street.pair(http1_server, between=http2)
         with trio.fail_after(3 * PATIENCE):
@@ -279,7 +281,7 @@ socket.onmessage = event => fetch("/heard/" + event.data);
 
 
 @pytest.mark.slow
-async def test_a_browser_opens_them_over_http2(street: Street, nursery: trio.Nursery, tmp_path: Path) -> None:
+async def test_a_browser_opens_them_over_http2(street: LoopbackMesh, nursery: trio.Nursery, tmp_path: Path) -> None:
     """Chromium does so when the server offers it on a connection that it has already."""
     browser = shutil.which("chromium") or shutil.which("google-chrome")
     if browser is None:

@@ -26,9 +26,9 @@ from meshd.certs.workload_api.server import WorkloadApiServer, open_socket
 from meshd.certs.x509.roots import der
 from meshd.net.timers import Timers
 from meshd.protocol.messages.node import Selectors
-from tests.certs.workload_api.fakes import BATCH, OURS, PARTNER, WEB, Ring
-from tests.interop.envoy import running
-from tests.interop.street import Street
+from tests.support.fakes.workload_api import BATCH, OURS, PARTNER, WEB, FakeKeyring
+from tests.support.mesh.sidecars import LoopbackMesh
+from tests.support.servers.envoy import real_envoy
 from tests.support.system import programs
 
 pytestmark = pytest.mark.slow
@@ -47,7 +47,7 @@ class Agent:
     """An agent's socket, with a keyring that a test fills."""
 
     path: Path
-    ring: Ring
+    ring: FakeKeyring
 
     @property
     def target(self) -> str:
@@ -55,8 +55,8 @@ class Agent:
 
 
 @pytest.fixture
-async def agent(street: Street, tmp_path: Path) -> Agent:
-    ring, path, timers = Ring(time.time()), tmp_path / "run" / "agent.sock", Timers()
+async def agent(street: LoopbackMesh, tmp_path: Path) -> Agent:
+    ring, path, timers = FakeKeyring(time.time()), tmp_path / "run" / "agent.sock", Timers()
     await trio.Path(path.parent).mkdir(mode=0o700)
     for_us = Selectors(uids=(os.geteuid(),))
     ring.change(entries=tuple(attrs.evolve(each, selectors=for_us) for each in ring.snapshot.entries))
@@ -126,7 +126,7 @@ def resources(path: Path) -> dict[str, list[Any]]:
     return found
 
 
-async def shown(port: int, ring: Ring, client: Identity | None, folder: Path) -> bytes | None:
+async def shown(port: int, ring: FakeKeyring, client: Identity | None, folder: Path) -> bytes | None:
     """The certificate that the server shows, once it has answered a request; None when nobody listens."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.check_hostname = False
@@ -153,7 +153,7 @@ async def test_an_envoy_serves_with_its_certificate_and_each_renewal(agent: Agen
     ring.change(
         entries=tuple(attrs.evolve(each, selectors=Selectors(sha256=(digest,))) for each in ring.snapshot.entries)
     )
-    envoy = running(tmp_path, resources(agent.path), "--service-node", "web", "--service-cluster", "web")
+    envoy = real_envoy(tmp_path, resources(agent.path), "--service-node", "web", "--service-cluster", "web")
     ports = await away(envoy.__enter__)
     try:
         friend = ring.ca.issue(BATCH)
@@ -207,7 +207,9 @@ async def test_an_envoy_and_a_sidecar_know_each_other_without_a_control_plane(ag
         with programs.running(tmp_path, *command) as sidecar:
             sidecar.wait_for("mutual TLS is available")
             port = int(sidecar.wait_for(r"virtualInbound=127\.0\.0\.1:(\d+)")[1])
-            with running(tmp_path, calling(agent.path, port), "--service-node", "a", "--service-cluster", "a") as envoy:
+            with real_envoy(
+                tmp_path, calling(agent.path, port), "--service-node", "a", "--service-cluster", "a"
+            ) as envoy:
                 deadline = time.monotonic() + PATIENCE
                 # It listens once it has its secrets.
                 while not (found := ask("127.0.0.1", envoy["web"])) and time.monotonic() < deadline:

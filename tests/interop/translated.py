@@ -23,7 +23,8 @@ from meshd.proxy.envoy.endpoints import load_assignment, request_filters, worklo
 from meshd.proxy.envoy.sans import revoked_certificate_filters
 from meshd.proxy.envoy.tls import accepted_identities, downstream_socket, opaque_alpn, secret, secrets_of
 from meshd.proxy.envoy.values import Json, extension, typed
-from tests.interop.envoy import FILTERS, http_listener, listener, running
+from tests.support.builders.envoy import FILTERS, http_listener, listener
+from tests.support.servers.envoy import real_envoy
 
 
 class Files(EnvoySockets):
@@ -82,7 +83,7 @@ def calling(
     for group in snapshot.endpoints:
         one = next(each for each in snapshot.clusters if each.name == group.cluster)
         listeners += [_bytes(one, each.host) for each in group.endpoints if one.headless]
-    with running(folder, {"clusters": made, "listeners": listeners}) as ports:
+    with real_envoy(folder, {"clusters": made, "listeners": listeners}) as ports:
         yield ports
 
 
@@ -106,7 +107,7 @@ def serving(
         one["filter_chains"][0]["transport_socket"] = downstream_socket(tls, Files(str(folder)), peers)  # type: ignore[index]
         one["filter_chains"][0]["filters"][:0] = revoked_certificate_filters(peers)  # type: ignore[index]
         listeners.append(one)
-    with running(folder, {"clusters": made, "listeners": listeners}) as ports:
+    with real_envoy(folder, {"clusters": made, "listeners": listeners}) as ports:
         yield ports
 
 

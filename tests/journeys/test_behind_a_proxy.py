@@ -8,10 +8,10 @@ from pathlib import Path
 
 import pytest
 
-from tests.interop.servers import haproxy, nginx
 from tests.journeys.example_mesh import command, page, play_in_example_mesh, rules, save
 from tests.journeys.pages import example
 from tests.journeys.test_quickstart import place  # noqa: F401 - a fixture
+from tests.support.servers.web import haproxy, nginx
 from tests.support.system.ports import free_port
 from tests.support.system.programs import PATIENCE
 

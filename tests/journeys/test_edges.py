@@ -6,7 +6,7 @@ import pytest
 
 from meshd.testing import Mesh
 from meshd.testing.processes import OUTBOUND
-from tests.policy.signing import Signer
+from tests.support.builders.tokens import Signer
 
 pytestmark = pytest.mark.slow
 

@@ -16,12 +16,12 @@ from pathlib import Path
 import pytest
 import yaml
 
-from tests.interop.releases import released
 from tests.journeys.test_kubernetes_store import get
 from tests.journeys.test_replicas import QUIET, STATE, Site
 from tests.support.servers.kubernetes import kubernetes, needs_kubernetes
 from tests.support.system.ports import free_port
 from tests.support.system.programs import environment, finished, running, until
+from tests.support.system.releases import released
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(300), needs_kubernetes]
 

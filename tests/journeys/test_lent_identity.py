@@ -20,9 +20,9 @@ from meshd.net.memory import MemoryNetwork, StaticResolver
 from meshd.net.timers import Timers
 from meshd.proxy.agent.node import NodeAgent
 from meshd.proxy.agent.settings import AgentConfig, AgentDependencies
-from tests.certs.workload_api.fakes import Visitor, call, visit
-from tests.proxy.agent.harness import CONTROL, Clock, ControlHarness, make_agent, snapshot
-from tests.proxy.agent.machine import REVIEWS, Machine
+from tests.support.builders.pki import REVIEWS
+from tests.support.fakes.workload_api import FakeCaller, call, connect_caller
+from tests.support.mesh.control import CONTROL, FakeNodeAgent, RunningControl, WallClock, make_agent, snapshot
 
 pytestmark = pytest.mark.slow
 
@@ -30,9 +30,9 @@ pytestmark = pytest.mark.slow
 async def test_a_workload_identity_becomes_a_sidecars(
     tmp_path: Path, nursery: trio.Nursery, autojump_clock: MockClock
 ) -> None:
-    network, clock, timers = MemoryNetwork(), Clock(), Timers()
+    network, clock, timers = MemoryNetwork(), WallClock(), Timers()
     nursery.start_soon(timers.run)
-    control = ControlHarness(network, tmp_path, clock, lifetimes=Lifetimes(default=60))
+    control = RunningControl(network, tmp_path, clock, lifetimes=Lifetimes(default=60))
     await control.start(nursery)
     control.publish(reviews=snapshot("one"))
     spec = WorkloadIdentity("reviews", ("web-*",), ProcessSelectors(uids=(1000,)))
@@ -42,7 +42,7 @@ async def test_a_workload_identity_becomes_a_sidecars(
     node = NodeAgent(config, AgentDependencies(network, StaticResolver({}), Random(3), LocalKeyMaker(), clock))
     nursery.start_soon(node.run)
 
-    machine = Machine(control, clock, timers, nursery)
+    machine = FakeNodeAgent(control, clock, timers, nursery)
     machine.door = WorkloadApiServer(node, timers, clock)
     sidecar = make_agent(network, clock, lender=machine.lender, service_account="reviews")
     nursery.start_soon(sidecar.run)
@@ -50,7 +50,7 @@ async def test_a_workload_identity_becomes_a_sidecars(
     assert sidecar.agent.status.ready, sidecar.agent.status.reason
     assert sidecar.agent.status.spiffe_id == REVIEWS
 
-    client = await visit(machine.door, timers, nursery, Visitor())
+    client = await connect_caller(machine.door, timers, nursery, FakeCaller())
     request = WORKLOAD.JWTSVIDRequest(audience=["shop"]).SerializeToString()
     (svid,) = WORKLOAD.JWTSVIDResponse.FromString(await call_unary(call(client, "FetchJWTSVID"), request)).svids
     request = WORKLOAD.ValidateJWTSVIDRequest(audience="shop", svid=svid.svid).SerializeToString()

@@ -12,7 +12,7 @@ from meshd.errors import DeadlineExceeded, MeshdError
 from meshd.testing import Mesh, Service, echo, hang, reset, respond
 from meshd.testing.apps import Received
 from tests.journeys.documents import subsets, virtual_service
-from tests.proxy.harness import active_requests
+from tests.support.mesh.engine import active_requests
 
 REVIEWS = "http://reviews:9080/reviews/1"
 

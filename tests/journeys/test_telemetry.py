@@ -23,8 +23,8 @@ from meshd.testing import Mesh
 from tests.config.model.documents import documents
 from tests.config.validation.cases import problem_lines
 from tests.journeys.pages import example
-from tests.proxy.harness import Harness
 from tests.support.builders.snapshots import gateway, route
+from tests.support.mesh.engine import RunningProxy
 from tests.support.system.programs import answering, running
 
 pytestmark = pytest.mark.slow
@@ -72,7 +72,7 @@ async def test_metrics_are_customised(mesh: Mesh) -> None:
 
 async def test_metrics_that_are_disabled_have_no_series(autojump_clock: object, nursery: trio.Nursery) -> None:
     snapshot = gateway(route(DirectResponse(200)))
-    harness = await Harness.start(nursery, snapshot)
+    harness = await RunningProxy.start(nursery, snapshot)
     await harness.get("/")
     assert "istio_requests_total{" in harness.metrics()
     telemetry = told(overrides("{match: {metric: REQUEST_COUNT}, disabled: true}"))
@@ -106,7 +106,7 @@ async def logged(nursery: trio.Nursery, *texts: str, direction: Direction = Dire
     snapshot = gateway(*(route(DirectResponse(code), f"/{code}") for code in (200, 503)))
     listeners = tuple(attrs.evolve(each, direction=direction) for each in snapshot.listeners)
     telemetry = attrs.evolve(told(*texts), access_log=AccessLog(layout="%REQ(:PATH)%"))
-    harness = await Harness.start(nursery, attrs.evolve(snapshot, telemetry=telemetry, listeners=listeners))
+    harness = await RunningProxy.start(nursery, attrs.evolve(snapshot, telemetry=telemetry, listeners=listeners))
     for target in ("/200", "/503"):
         await harness.get(target, headers=[(b"user-agent", b"Amazon-Route53-Health-Check-Service")])
     await harness.log_writer.flush()

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from meshd.testing import Mesh, Received, respond
-from tests.telemetry.tracing.collector import ReceivedSpan, read_otlp, read_zipkin
+from tests.support.fakes.telemetry import ReceivedSpan, read_otlp, read_zipkin
 
 pytestmark = pytest.mark.slow
 

@@ -18,7 +18,7 @@ import attrs
 import pytest
 
 from meshd import __version__
-from tests.app.envoy.executable import envoy
+from tests.support.servers.envoy import envoy_path
 
 SCRIPT = Path(__file__).with_name("node.sh")
 PAGES = Path(__file__).parents[2] / "docs" / "kubernetes"
@@ -135,7 +135,7 @@ def started(directory: Path, number: int = 1) -> Iterator[Node]:
         for file in RELEASE.iterdir():
             (directory / file.name).symlink_to(file.resolve())
         with suppress(pytest.skip.Exception):
-            (directory / "envoy").symlink_to(envoy())
+            (directory / "envoy").symlink_to(envoy_path())
     node = Node(directory, number)
     try:
         node.control("up")

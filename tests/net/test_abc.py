@@ -8,7 +8,15 @@ from trio.testing import check_half_closeable_stream, wait_all_tasks_blocked
 
 from meshd.errors import ConnectionLost, DeadlineExceeded
 from meshd.net import tcp
-from tests.net.pairs import KINDS, Pairs, StreamAdapter, open_network, receive_all, receive_exactly, until
+from tests.support.fakes.connections import (
+    KINDS,
+    Pairs,
+    StreamAdapter,
+    open_network,
+    receive_all,
+    receive_exactly,
+    until,
+)
 
 KIB = 1024
 MANY = 8 * KIB * KIB  # more than any buffer between two ends

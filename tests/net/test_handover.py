@@ -23,7 +23,7 @@ from meshd.net.handover import (
     send_sockets,
 )
 from meshd.net.network import open_socket_network
-from tests.net.pairs import LOOPBACK
+from tests.support.fakes.connections import LOOPBACK
 
 
 @pytest.fixture

@@ -17,7 +17,7 @@ SCRIPT = """
 import contextlib, socket, subprocess, attrs, trio
 from meshd.net.network import open_socket_network
 from meshd.protocol.snapshot.matches import Direction
-from tests.proxy.harness import Harness
+from tests.support.mesh.engine import RunningProxy
 from tests.support.builders.snapshots import tcp
 
 subprocess.run("ip link set lo up", shell=True, check=True)
@@ -55,7 +55,7 @@ async def main():
     snapshot = tcp(("c", 1), endpoints={"c": ["127.0.0.1:5432"]})
     snapshot = attrs.evolve(snapshot, listeners=(attrs.evolve(snapshot.listeners[0], direction=Direction.OUTBOUND),))
     async with open_socket_network() as network, trio.open_nursery() as nursery:
-        harness = await Harness.start(nursery, snapshot, network=network)
+        harness = await RunningProxy.start(nursery, snapshot, network=network)
         await trio.to_thread.run_sync(calls, harness.address())
         nursery.cancel_scope.cancel()
 

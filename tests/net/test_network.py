@@ -18,7 +18,7 @@ from meshd.net import tcp
 from meshd.net.address import Address
 from meshd.net.network import SocketListener, SocketNetwork, open_socket_network
 from meshd.net.poller import EVENTS_PER_POLL, EdgePoller, LevelPoller
-from tests.net.pairs import LOOPBACK, receive_exactly
+from tests.support.fakes.connections import LOOPBACK, receive_exactly
 from tests.support.system.ports import free_port
 
 

@@ -16,7 +16,7 @@ from meshd.net.network import SocketNetwork
 from meshd.net.poller import MAX_DELAYED_SENDS, DelayedSends, EdgePoller
 from meshd.net.send_buffer import MAX_HELD_SIZE
 from meshd.net.tcp import SocketConnection
-from tests.net.pairs import LOOPBACK, receive_exactly
+from tests.support.fakes.connections import LOOPBACK, receive_exactly
 
 MEGABYTE = 1 << 20
 

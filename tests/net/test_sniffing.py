@@ -23,19 +23,7 @@ from meshd.net.sniffing import (
     inspect,
     inspect_nowait,
 )
-
-
-def openssl_hello(server_name: str | None = None, alpn: tuple[str, ...] = (), maximum=ssl.TLSVersion.TLSv1_3) -> bytes:
-    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-    context.check_hostname = False
-    context.verify_mode = ssl.CERT_NONE
-    context.minimum_version, context.maximum_version = ssl.TLSVersion.TLSv1_2, maximum
-    if alpn:
-        context.set_alpn_protocols(list(alpn))
-    outgoing = ssl.MemoryBIO()
-    with pytest.raises(ssl.SSLWantReadError):
-        context.wrap_bio(ssl.MemoryBIO(), outgoing, server_hostname=server_name).do_handshake()
-    return outgoing.read()
+from tests.support.builders.tls import openssl_hello
 
 
 def look(data: bytes):

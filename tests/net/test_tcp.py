@@ -16,7 +16,7 @@ from trio.testing import wait_all_tasks_blocked
 from meshd.errors import ConnectionLost
 from meshd.net import tcp
 from meshd.net.tcp import PIPE_SIZE, Pipes, relay_until_end
-from tests.net.pairs import KINDS, Pairs, open_network, receive_all, until
+from tests.support.fakes.connections import KINDS, Pairs, open_network, receive_all, until
 
 MIB = 1024 * 1024
 

@@ -6,17 +6,17 @@ import pytest
 import trio
 
 from meshd.protocol.snapshot.filters import BodyLimit
-from tests.proxy.harness import Harness
 from tests.support.builders.snapshots import cluster, forward, gateway, route
 from tests.support.fakes.backends import answer
+from tests.support.mesh.engine import RunningProxy
 
 A = "10.0.0.1:9080"
 
 
-async def started(nursery, *, hold: bool) -> Harness:
+async def started(nursery, *, hold: bool) -> RunningProxy:
     limit = BodyLimit("Ingress default/web", 10, hold)
     snapshot = gateway(route(forward("c")), clusters=[cluster("c")], endpoints={"c": [A]}, filters=(limit,))
-    harness = await Harness.start(nursery, snapshot)
+    harness = await RunningProxy.start(nursery, snapshot)
     await harness.upstream(A, behaviour=answer(200, b"ok"))
     return harness
 

@@ -13,7 +13,7 @@ from meshd.policy.cors import CrossOrigin
 from meshd.protocol.snapshot.filters import Cors
 from meshd.protocol.snapshot.matches import MatchKind, StringMatch
 from meshd.request.exchange import Exchange
-from tests.policy.subjects import exchange
+from tests.support.builders.exchanges import exchange
 
 FRIEND = "https://friend.example.com"
 POLICY = Cors(

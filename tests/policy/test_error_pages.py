@@ -8,10 +8,9 @@ import trio
 from meshd.protocol.snapshot.filters import Compression, ErrorPage, HeaderPolicies, HeaderRule
 from meshd.protocol.snapshot.matches import HeaderOperations, MatchKind, StringMatch
 from meshd.protocol.snapshot.route import DirectResponse, RouteMatch
-from tests.proxy.harness import Harness
-from tests.proxy.test_overload import LIMITS, MIB, Machine
 from tests.support.builders.snapshots import cluster, forward, gateway, route
 from tests.support.fakes.backends import answer
+from tests.support.mesh.engine import MEMORY_LIMITS, MIB, FakeMemory, RunningProxy
 
 A = "10.0.0.1:9080"
 PAGE = "<h1>100% sorry: ü</h1>"
@@ -20,10 +19,10 @@ HTML = "text/html; charset=utf-8"
 SORRY = HeaderRule("HeaderPolicy default/errors", 0, error_page=ErrorPage(PAGE))
 
 
-async def started(nursery, *rules: HeaderRule, action: object = None) -> Harness:
+async def started(nursery, *rules: HeaderRule, action: object = None) -> RunningProxy:
     policies = HeaderPolicies(rules or (SORRY,))
     routes = (route(action or forward("c")),)
-    return await Harness.start(
+    return await RunningProxy.start(
         nursery, gateway(*routes, clusters=[cluster("c")], endpoints={"c": [A]}, filters=(policies,))
     )
 
@@ -121,9 +120,9 @@ async def test_invalid_heads_over_http2(nursery, autojump_clock, target, headers
 
 
 async def test_overload(nursery, autojump_clock) -> None:
-    machine = Machine(used=101 * MIB)
+    machine = FakeMemory(used=101 * MIB)
     snapshot = gateway(route(DirectResponse(200, "hi")), filters=(HeaderPolicies((SORRY,)),))
-    harness = await Harness.start(nursery, snapshot, limits=LIMITS, memory=machine.memory)
+    harness = await RunningProxy.start(nursery, snapshot, limits=MEMORY_LIMITS, memory=machine.memory)
     await harness.get()
     await trio.sleep(1.01)
     got = await harness.get(headers=BROWSER)

@@ -14,7 +14,7 @@ from meshd.policy.faults import Abort, Delay, sampler
 from meshd.protocol.snapshot.filters import FaultAbort, FaultDelay
 from meshd.protocol.snapshot.matches import Percent
 from meshd.request.exchange import Exchange, Response
-from tests.policy.subjects import exchange
+from tests.support.builders.exchanges import exchange
 
 ALWAYS = Percent(1_000_000)
 NEVER = Percent(0)

@@ -9,9 +9,9 @@ import pytest
 from meshd.errors import ProtocolError
 from meshd.policy.grpc_web import decode_base64
 from meshd.protocol.snapshot.filters import GrpcWeb
-from tests.proxy.harness import Harness
 from tests.support.builders.snapshots import cluster, forward, gateway, route
 from tests.support.fakes.backends import answer
+from tests.support.mesh.engine import RunningProxy
 
 A = "10.0.0.1:9080"
 CALL = b"\0\0\0\0\5hello"
@@ -25,17 +25,17 @@ OK = answer(
 )
 
 
-async def started(nursery, *, http2: bool = True) -> Harness:
+async def started(nursery, *, http2: bool = True) -> RunningProxy:
     snapshot = gateway(
         route(forward("c")),
         clusters=[cluster("c", http2=http2)],
         endpoints={"c": [A]},
         filters=(GrpcWeb(most_text=1000),),
     )
-    return await Harness.start(nursery, snapshot)
+    return await RunningProxy.start(nursery, snapshot)
 
 
-async def call(harness: Harness, kind: str, body: bytes, **more: object):
+async def call(harness: RunningProxy, kind: str, body: bytes, **more: object):
     return await harness.client.post(
         harness.address(), "/s/m", body, headers=[(b"content-type", kind.encode())], **more
     )

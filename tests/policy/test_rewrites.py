@@ -8,11 +8,11 @@ from meshd.errors import ConfigError
 from meshd.policy.rewrites import compile_rewrite, https_location, redirector
 from meshd.protocol.snapshot.matches import MatchKind, StringMatch
 from meshd.protocol.snapshot.route import Redirect, Rewrite, RouteMatch
-from tests.proxy.routing import exchange, request
+from tests.support.builders.exchanges import gateway_exchange, request
 
 
 def location(redirect: Redirect, match: RouteMatch | None = None, **fields: str) -> str:
-    reply = redirector(match or RouteMatch(), redirect)(exchange(request(**fields)))
+    reply = redirector(match or RouteMatch(), redirect)(gateway_exchange(request(**fields)))
     assert (reply.body, reply.detail) == (b"", "direct_response")
     return dict(reply.headers)[b"location"].decode()
 
@@ -44,9 +44,9 @@ def test_parts_not_named_are_the_request_s(
 
 def test_the_port_of_the_listener() -> None:
     redirect = Redirect(host="new", port_from_request=True)
-    made = exchange(request("/o", host="e"), destination_port=8443)
+    made = gateway_exchange(request("/o", host="e"), destination_port=8443)
     assert dict(redirector(RouteMatch(), redirect)(made).headers) == {b"location": b"http://new:8443/o"}
-    made = exchange(request("/o", host="e"), destination_port=80)
+    made = gateway_exchange(request("/o", host="e"), destination_port=80)
     assert dict(redirector(RouteMatch(), redirect)(made).headers) == {b"location": b"http://new/o"}
 
 
@@ -59,7 +59,7 @@ def test_a_matched_prefix_is_replaced() -> None:
 
 @pytest.mark.parametrize("status", [301, 302, 303, 307, 308])
 def test_statuses(status: int) -> None:
-    assert redirector(RouteMatch(), Redirect(status=status))(exchange()).status == status
+    assert redirector(RouteMatch(), Redirect(status=status))(gateway_exchange()).status == status
 
 
 @pytest.mark.parametrize("status", [200, 300, 304, 305, 306, 404])

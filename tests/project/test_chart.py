@@ -12,8 +12,8 @@ import yaml
 from meshd import __version__
 from meshd.control.kubernetes.injection.pod import Sidecar, inject
 from meshd.control.kubernetes.injection.resources import DEFAULT_RESOURCES, parse_resources
-from tests.interop.releases import ROOT, unpack
 from tests.kubernetes.node import blocks
+from tests.support.system.releases import ROOT, unpack
 from tools import chart
 
 PAIRS = ("meshd-control", "meshd-gateway")

@@ -12,8 +12,8 @@ from meshd.net.address import Address
 from meshd.policy import chain
 from meshd.protocol.snapshot.filters import HeaderEdit
 from meshd.protocol.snapshot.root import Snapshot
-from tests.proxy.harness import Harness
 from tests.support.builders.snapshots import forward, gateway, route
+from tests.support.mesh.engine import RunningProxy
 
 A = "10.0.0.1:9080"
 BACKEND = {"clusters": ["a"], "endpoints": {"a": [A]}}
@@ -52,12 +52,12 @@ def of_route(version: str, *more: str) -> Snapshot:
     return gateway(*routes, route(forward("a"), filters=(HeaderEdit(),)), version=version, **BACKEND)
 
 
-async def asked(harness: Harness) -> str | None:
+async def asked(harness: RunningProxy) -> str | None:
     return (await harness.get()).header("x-asked")
 
 
 async def test_a_snapshot_that_is_refused_leaves_nothing(nursery, autojump_clock, let_go):
-    harness = await Harness.start(nursery, gateway(route(forward("a")), **BACKEND))
+    harness = await RunningProxy.start(nursery, gateway(route(forward("a")), **BACKEND))
     harness.network.listen(Address("", 81))
     with pytest.raises(ConfigError, match="cannot listen"):
         harness.engine.prepare(of_chain("3", port=81))
@@ -69,7 +69,7 @@ async def test_a_snapshot_that_is_refused_leaves_nothing(nursery, autojump_clock
 
 
 async def test_what_a_refused_snapshot_shares_with_the_present_one_stays(nursery, autojump_clock, let_go):
-    harness = await Harness.start(nursery, of_chain("1"))
+    harness = await RunningProxy.start(nursery, of_chain("1"))
     await harness.upstream(A)
     assert await asked(harness) == "1"
     harness.network.listen(Address("", 81))
@@ -81,7 +81,7 @@ async def test_what_a_refused_snapshot_shares_with_the_present_one_stays(nursery
 
 @pytest.mark.parametrize("later", [("b",), ()], ids=["compiled anew", "taken over"])
 async def test_a_routes_filter_remembers_too(nursery, autojump_clock, let_go, later):
-    harness = await Harness.start(nursery, of_route("1"))
+    harness = await RunningProxy.start(nursery, of_route("1"))
     await harness.upstream(A)
     assert await asked(harness) == "1"
     harness.apply(of_route("2", *later))
@@ -94,7 +94,7 @@ async def test_a_routes_filter_remembers_too(nursery, autojump_clock, let_go, la
 
 
 async def test_everything_is_let_go_with_the_engine(nursery, autojump_clock, let_go):
-    harness = await Harness.start(nursery, of_chain("1"))
+    harness = await RunningProxy.start(nursery, of_chain("1"))
     await harness.engine.drain(0)
     await trio.testing.wait_all_tasks_blocked()
     assert let_go == ["0 requests"]

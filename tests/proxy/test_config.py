@@ -7,9 +7,9 @@ from email.utils import formatdate, parsedate_to_datetime
 import pytest
 
 from meshd.proxy.config import DateLine, http_date
-from tests.proxy.harness import EPOCH, Harness
 from tests.support.builders.snapshots import cluster, forward, gateway, route
 from tests.support.fakes.backends import answer
+from tests.support.mesh.engine import EPOCH, RunningProxy
 
 A = "10.0.0.1:9080"
 
@@ -34,7 +34,7 @@ SNAPSHOT = gateway(route(forward("c")), clusters=[cluster("c")], endpoints={"c":
 
 
 async def test_responses_without_one_get_one(nursery, autojump_clock):
-    harness = await Harness.start(nursery, SNAPSHOT)
+    harness = await RunningProxy.start(nursery, SNAPSHOT)
     refused = await harness.get()
     assert refused.status == 503
     assert parsedate_to_datetime(refused.headers.get(b"date").decode()).timestamp() == pytest.approx(EPOCH, abs=5)
@@ -45,6 +45,6 @@ async def test_responses_without_one_get_one(nursery, autojump_clock):
 
 
 async def test_the_backend_s_own_is_kept(nursery, autojump_clock):
-    harness = await Harness.start(nursery, SNAPSHOT)
+    harness = await RunningProxy.start(nursery, SNAPSHOT)
     await harness.upstream(A, behaviour=answer(200, headers=[(b"Date", b"Sun, 06 Nov 1994 08:49:37 GMT")]))
     assert (await harness.get()).headers.get_all(b"date") == [b"Sun, 06 Nov 1994 08:49:37 GMT"]

@@ -18,9 +18,9 @@ from meshd.protocol.snapshot.matches import Direction, MatchKind, StringMatch
 from meshd.protocol.snapshot.route import DirectResponse, RouteMatch, RouteTable, VirtualHost
 from meshd.proxy.addresses import Binding, Bindings
 from meshd.proxy.limits import ProxyLimits
-from tests.proxy.harness import Harness, active_requests
 from tests.support.builders.snapshots import MUTUAL, assemble, cluster, endpoint, forward, gateway, route, table
 from tests.support.fakes.backends import FakeClient, answer, hang, pieces, read_answer
+from tests.support.mesh.engine import RunningProxy, active_requests
 
 A, B = "10.0.0.1:9080", "10.0.0.2:9080"
 
@@ -30,7 +30,7 @@ def to(*addresses: str, version: str = "1", **more: object):
 
 
 async def test_not_ready_says_why(nursery, autojump_clock):
-    harness = Harness(nursery, MemoryNetwork())
+    harness = RunningProxy(nursery, MemoryNetwork())
     assert (bool(harness.engine.ready), harness.engine.ready.reason) == (False, "no configuration yet")
     harness.apply(to(A))
     assert harness.engine.ready.reason == "the proxy is still starting"
@@ -39,12 +39,12 @@ async def test_not_ready_says_why(nursery, autojump_clock):
 
 
 async def test_a_listener_for_the_mesh_needs_a_certificate(nursery, autojump_clock):
-    harness = await Harness.start(nursery, to(A, tls=MUTUAL))
+    harness = await RunningProxy.start(nursery, to(A, tls=MUTUAL))
     assert harness.engine.ready.reason == "no TLS here"
 
 
 async def test_a_connection_lives_through_a_change_and_its_next_request_by_the_new_one(nursery, autojump_clock):
-    harness = await Harness.start(nursery, gateway(route(DirectResponse(200, "one"))))
+    harness = await RunningProxy.start(nursery, gateway(route(DirectResponse(200, "one"))))
     client = await harness.client.connection(harness.address())
     for version, expected in (("1", b"one"), ("2", b"two"), ("3", b"three")):
         harness.apply(gateway(route(DirectResponse(200, expected.decode())), version=version))
@@ -57,7 +57,7 @@ async def test_a_connection_lives_through_a_change_and_its_next_request_by_the_n
 
 
 async def test_new_trust_in_hops_holds_for_the_next_request_of_a_connection(nursery, autojump_clock):
-    harness = await Harness.start(nursery, to(A))
+    harness = await RunningProxy.start(nursery, to(A))
     backend = await harness.upstream(A)
     forwarded = [(b"x-forwarded-for", b"198.51.100.7")]
     await harness.get(headers=forwarded)
@@ -68,7 +68,7 @@ async def test_new_trust_in_hops_holds_for_the_next_request_of_a_connection(nurs
 
 
 async def test_a_request_ends_with_the_configuration_it_began_with(nursery, autojump_clock):
-    harness = await Harness.start(nursery, to(A))
+    harness = await RunningProxy.start(nursery, to(A))
     await harness.upstream(A, "old", answer(200, b"old", delay=10.0))
     await harness.upstream(B, "new")
     got: list[bytes] = []
@@ -89,7 +89,7 @@ async def test_a_request_ends_with_the_configuration_it_began_with(nursery, auto
 
 
 async def test_a_cluster_and_a_listener_removed_under_a_request(nursery, autojump_clock):
-    harness = await Harness.start(nursery, to(A))
+    harness = await RunningProxy.start(nursery, to(A))
     backend = await harness.upstream(A, behaviour=pieces([b"x"] * 10, gap=1.0))
     got: list[bytes] = []
 
@@ -121,7 +121,7 @@ async def test_200_changes_under_load_lose_nothing(nursery, autojump_clock):
             version="d",
         ),
     ]
-    harness = await Harness.start(nursery, snapshots[0])
+    harness = await RunningProxy.start(nursery, snapshots[0])
     await harness.upstream(A, "a", answer(200, b"ok", delay=0.05))
     await harness.upstream(B, "b", answer(200, b"ok", delay=0.02))
     statuses: list[int] = []
@@ -147,7 +147,7 @@ async def test_200_changes_under_load_lose_nothing(nursery, autojump_clock):
 
 
 async def test_unchanged_hosts_keep_their_connections(nursery, autojump_clock):
-    harness = await Harness.start(nursery, to(A))
+    harness = await RunningProxy.start(nursery, to(A))
     backend = await harness.upstream(A)
     await harness.get()
     host = next(iter(harness.engine.upstreams["c"].hosts.values()))
@@ -160,7 +160,7 @@ async def test_unchanged_hosts_keep_their_connections(nursery, autojump_clock):
 
 
 async def test_a_cluster_that_speaks_otherwise_gets_new_connections(nursery, autojump_clock):
-    harness = await Harness.start(nursery, to(A))
+    harness = await RunningProxy.start(nursery, to(A))
     backend = await harness.upstream(A)
     await harness.get()
     harness.apply(gateway(route(forward("c")), clusters=[cluster("c", http2=True)], endpoints={"c": [A]}, version="2"))
@@ -171,7 +171,7 @@ async def test_a_cluster_that_speaks_otherwise_gets_new_connections(nursery, aut
 
 
 async def test_a_bad_snapshot_changes_nothing(nursery, autojump_clock):
-    harness = await Harness.start(nursery, gateway(route(DirectResponse(200, "good"))))
+    harness = await RunningProxy.start(nursery, gateway(route(DirectResponse(200, "good"))))
     listeners = harness.engine.config.snapshot.listeners
     twice = assemble(listeners + listeners, (table(name="http.80"),), (), None)
     neither = assemble((Listener("x", 81, Direction.GATEWAY, (FilterChain("c"),)),), (), (), None)
@@ -191,7 +191,7 @@ async def test_a_taken_port_is_an_error_that_says_so(nursery, autojump_clock):
     network = MemoryNetwork()
     network.listen(Address("", 8080))
     bindings = Bindings(ports=((80, Binding(Address("", 8080))),))
-    harness = await Harness.start(nursery, network=network, bindings=bindings)
+    harness = await RunningProxy.start(nursery, network=network, bindings=bindings)
     with pytest.raises(ConfigError) as caught:
         harness.engine.prepare(to(A))
     assert ":8080" in str(caught.value)
@@ -202,7 +202,7 @@ async def test_a_default_port_that_is_taken_moves_on(nursery, autojump_clock):
     network = MemoryNetwork()
     network.listen(Address("", 80))
     bindings = Bindings(ports=((80, Binding(Address("", 80), movable=True)),))
-    harness = await Harness.start(nursery, to(A), network=network, bindings=bindings)
+    harness = await RunningProxy.start(nursery, to(A), network=network, bindings=bindings)
     assert harness.engine.addresses["0.0.0.0_80"].port == 81
     harness.apply(to(A, version="2"))
     assert harness.engine.addresses["0.0.0.0_80"].port == 81
@@ -211,7 +211,7 @@ async def test_a_default_port_that_is_taken_moves_on(nursery, autojump_clock):
 async def test_two_listeners_cannot_have_one_address(nursery, autojump_clock):
     chain = FilterChain("c", http=HttpManager(route_table="t"))
     listeners = [Listener(name, 80, Direction.GATEWAY, (chain,)) for name in ("a", "b")]
-    harness = await Harness.start(nursery)
+    harness = await RunningProxy.start(nursery)
     with pytest.raises(ConfigError, match="listener a uses"):
         harness.engine.prepare(assemble(listeners, (table(name="t"),), (), None))
 
@@ -230,7 +230,7 @@ async def test_one_address_of_a_port_and_all_others(nursery, autojump_clock):
     async def answers() -> list[bytes]:
         return [(await harness.client.get(Address(host, 80))).body for host in ("10.0.0.1", "10.0.0.2")]
 
-    harness = await Harness.start(nursery, bound(""))
+    harness = await RunningProxy.start(nursery, bound(""))
     assert await answers() == [b"any", b"any"]
     harness.client = FakeClient(harness.network)
     harness.apply(bound("", "10.0.0.1"))
@@ -242,7 +242,7 @@ async def test_one_address_of_a_port_and_all_others(nursery, autojump_clock):
 
 
 async def test_a_renamed_listener_keeps_its_socket(nursery, autojump_clock):
-    harness = await Harness.start(nursery, gateway(route(DirectResponse(200, "one"))))
+    harness = await RunningProxy.start(nursery, gateway(route(DirectResponse(200, "one"))))
     renamed = harness.engine.config.snapshot
     listener = renamed.listeners[0]
     chain = FilterChain("other", http=listener.chains[0].http)
@@ -263,7 +263,7 @@ async def test_a_renamed_listener_keeps_its_socket(nursery, autojump_clock):
 
 
 async def test_a_connection_whose_chain_is_gone_is_served_once_more_as_before(nursery, autojump_clock):
-    harness = await Harness.start(nursery, to(A))
+    harness = await RunningProxy.start(nursery, to(A))
     await harness.upstream(A, "as before")
     client = await harness.client.connection(harness.address())
     await trio.testing.wait_all_tasks_blocked()
@@ -283,7 +283,7 @@ async def test_a_connection_whose_chain_is_gone_is_served_once_more_as_before(nu
 
 
 async def test_a_drain_lets_requests_end_and_then_the_engine_ends(nursery, autojump_clock):
-    harness = Harness(nursery, MemoryNetwork())
+    harness = RunningProxy(nursery, MemoryNetwork())
     nursery.start_soon(harness.timers.run)
     ended = trio.Event()
 
@@ -316,7 +316,7 @@ async def test_a_drain_lets_requests_end_and_then_the_engine_ends(nursery, autoj
 
 @pytest.mark.parametrize("down", [False, True], ids=["from-h1", "from-h2"])
 async def test_a_drain_cuts_what_does_not_end(nursery, autojump_clock, down):
-    harness = await Harness.start(nursery, to(A), limits=ProxyLimits(drain_timeout=5.0))
+    harness = await RunningProxy.start(nursery, to(A), limits=ProxyLimits(drain_timeout=5.0))
     await harness.upstream(A, behaviour=hang())
     failures = []
 
@@ -336,7 +336,7 @@ async def test_a_drain_cuts_what_does_not_end(nursery, autojump_clock, down):
 
 
 async def test_a_drain_with_grace_is_unready_before_it_refuses(nursery, autojump_clock):
-    harness = await Harness.start(nursery, to(A), limits=ProxyLimits(drain_grace=3.0))
+    harness = await RunningProxy.start(nursery, to(A), limits=ProxyLimits(drain_grace=3.0))
     await harness.upstream(A)
     async with trio.open_nursery() as draining:
         draining.start_soon(harness.engine.drain)
@@ -350,7 +350,7 @@ async def test_a_drain_with_grace_is_unready_before_it_refuses(nursery, autojump
 
 async def test_handing_over_hurries_nobody(nursery, autojump_clock):
     """Another process accepts: who asks again is told to connect anew, who does not is let go in the end."""
-    harness = await Harness.start(nursery, to(A), limits=ProxyLimits(drain_timeout=5.0))
+    harness = await RunningProxy.start(nursery, to(A), limits=ProxyLimits(drain_timeout=5.0))
     await harness.upstream(A)
     asking, silent = [await harness.client.connection(harness.address()) for _ in range(2)]
     await trio.sleep(1)
@@ -376,7 +376,7 @@ async def test_handing_over_hurries_nobody(nursery, autojump_clock):
 
 @pytest.mark.slow
 async def test_a_connection_does_not_hold_the_configurations_that_it_outlives(nursery, autojump_clock):
-    harness = await Harness.start(nursery, gateway(route(DirectResponse(200, "hi"))))
+    harness = await RunningProxy.start(nursery, gateway(route(DirectResponse(200, "hi"))))
     client = await harness.client.connection(harness.address())
     before = weakref.ref(harness.engine.config)
     harness.apply(gateway(route(DirectResponse(200, "hi")), version="2"))
@@ -398,7 +398,7 @@ async def test_what_is_equal_is_taken_over_as_it_is(nursery, autojump_clock):
         one = gateway(endpoints={"c": [A]}, version=version)
         return assemble(one.listeners, (RouteTable("http.80", hosts),), (), {"c": [A]}, version=version)
 
-    harness = await Harness.start(nursery, snapshot("one", "1"))
+    harness = await RunningProxy.start(nursery, snapshot("one", "1"))
     before = {entry.virtual_host: entry for entry in harness.engine.config.router.entries()}
     harness.apply(snapshot("two", "2"))
     after = {entry.virtual_host: entry for entry in harness.engine.config.router.entries()}

@@ -15,9 +15,9 @@ from meshd.net.http.limits import HttpLimits
 from meshd.protocol.snapshot.route import DirectResponse
 from meshd.proxy.limits import ConnectionsByClient, ProxyLimits
 from meshd.request.exchange import client_address_key
-from tests.proxy.harness import Harness
 from tests.support.builders.snapshots import forward, gateway, route
 from tests.support.fakes.backends import RawUpstream, answer
+from tests.support.mesh.engine import RunningProxy
 
 
 def test_sources_are_bounded_each_for_itself():
@@ -65,7 +65,7 @@ BACKEND = gateway(route(forward("c")), endpoints={"c": [A]})
 GET = b"GET / HTTP/1.1\r\nHost: h\r\n\r\n"
 
 
-async def refused(harness: Harness, machine: str) -> bool:
+async def refused(harness: RunningProxy, machine: str) -> bool:
     connection = await harness.network.machine(machine).connect(PUBLIC)
     await trio.testing.wait_all_tasks_blocked()
     try:
@@ -78,7 +78,7 @@ async def refused(harness: Harness, machine: str) -> bool:
 
 
 async def test_connections_of_a_source_are_bounded(nursery, autojump_clock):
-    harness = await Harness.start(nursery, HELLO, limits=ProxyLimits(connections_per_source=2))
+    harness = await RunningProxy.start(nursery, HELLO, limits=ProxyLimits(connections_per_source=2))
     outsider = harness.network.machine("203.0.113.9")
     held = [await outsider.connect(PUBLIC) for _ in range(2)]
     await trio.testing.wait_all_tasks_blocked()
@@ -91,7 +91,7 @@ async def test_connections_of_a_source_are_bounded(nursery, autojump_clock):
 
 
 async def test_a_burst_is_counted_while_it_is_accepted(nursery, autojump_clock):
-    harness = await Harness.start(nursery, HELLO, limits=ProxyLimits(connections_per_source=5))
+    harness = await RunningProxy.start(nursery, HELLO, limits=ProxyLimits(connections_per_source=5))
     for _ in range(20):
         await harness.network.connect(harness.address())
     await trio.testing.wait_all_tasks_blocked()
@@ -100,7 +100,7 @@ async def test_a_burst_is_counted_while_it_is_accepted(nursery, autojump_clock):
 
 @pytest.mark.parametrize("http2", [False, True], ids=["h1", "h2"])
 async def test_an_old_connection_ends_politely(nursery, autojump_clock, http2):
-    harness = await Harness.start(nursery, BACKEND, limits=ProxyLimits(connection_age=100))
+    harness = await RunningProxy.start(nursery, BACKEND, limits=ProxyLimits(connection_age=100))
     release = trio.Event()
 
     async def slow(stream, received):
@@ -127,7 +127,7 @@ async def test_an_old_connection_ends_politely(nursery, autojump_clock, http2):
 
 
 async def test_an_idle_old_connection_is_closed_and_a_young_one_not(nursery, autojump_clock):
-    harness = await Harness.start(nursery, HELLO, limits=ProxyLimits(connection_age=100))
+    harness = await RunningProxy.start(nursery, HELLO, limits=ProxyLimits(connection_age=100))
     connection = await harness.network.connect(harness.address())
     await trio.sleep(89)
     await connection.send(GET)
@@ -137,7 +137,7 @@ async def test_an_idle_old_connection_is_closed_and_a_young_one_not(nursery, aut
 
 
 async def test_ages_differ_so_that_not_all_end_at_once(nursery, autojump_clock):
-    harness = await Harness.start(nursery, HELLO, limits=ProxyLimits(connection_age=1000))
+    harness = await RunningProxy.start(nursery, HELLO, limits=ProxyLimits(connection_age=1000))
     ends: list[float] = []
 
     async def watch():
@@ -152,7 +152,7 @@ async def test_ages_differ_so_that_not_all_end_at_once(nursery, autojump_clock):
 
 
 async def test_requests_of_a_connection_are_bounded(nursery, autojump_clock):
-    harness = await Harness.start(nursery, HELLO, http_limits=HttpLimits(max_requests=2))
+    harness = await RunningProxy.start(nursery, HELLO, http_limits=HttpLimits(max_requests=2))
     connection = await harness.network.connect(harness.address())
     await connection.send(GET * 3)
     data = b""
@@ -168,7 +168,7 @@ async def test_requests_of_a_connection_are_bounded(nursery, autojump_clock):
 HEAD = b"POST / HTTP/1.1\r\nHost: h\r\n"
 
 
-async def slow_post(harness: Harness, head: bytes, piece: bytes, every: float, until: float) -> bytes:
+async def slow_post(harness: RunningProxy, head: bytes, piece: bytes, every: float, until: float) -> bytes:
     """What comes back when a body is sent piece by piece."""
     connection = await harness.network.connect(harness.address())
     await connection.send(head)
@@ -194,7 +194,7 @@ async def slow_post(harness: Harness, head: bytes, piece: bytes, every: float, u
     ids=["length", "chunked"],
 )
 async def test_a_body_that_drips_is_408(nursery, autojump_clock, head):
-    harness = await Harness.start(nursery, BACKEND, limits=ProxyLimits(body_timeout=60))
+    harness = await RunningProxy.start(nursery, BACKEND, limits=ProxyLimits(body_timeout=60))
     await harness.upstream(A)
     got = await slow_post(harness, head, b"1\r\nx\r\n", 1.0, 200)
     assert got.startswith(b"HTTP/1.1 408 Request Timeout\r\n")
@@ -205,7 +205,7 @@ async def test_a_body_that_drips_is_408(nursery, autojump_clock, head):
 
 
 async def test_a_silent_body_is_408(nursery, autojump_clock):
-    harness = await Harness.start(nursery, BACKEND, limits=ProxyLimits(body_timeout=60))
+    harness = await RunningProxy.start(nursery, BACKEND, limits=ProxyLimits(body_timeout=60))
     await harness.upstream(A)
     connection = await harness.network.connect(harness.address())
     await connection.send(HEAD + b"Content-Length: 10\r\n\r\n")
@@ -214,7 +214,7 @@ async def test_a_silent_body_is_408(nursery, autojump_clock):
 
 
 async def test_a_body_that_comes_fast_enough_may_take_its_time(nursery, autojump_clock):
-    harness = await Harness.start(nursery, BACKEND, limits=ProxyLimits(body_timeout=60))
+    harness = await RunningProxy.start(nursery, BACKEND, limits=ProxyLimits(body_timeout=60))
     await harness.upstream(A)
     size = 300 * 600
     got = await slow_post(harness, HEAD + b"Content-Length: %d\r\n\r\n" % size, b"x" * 300, 1.0, 3600)
@@ -223,7 +223,7 @@ async def test_a_body_that_comes_fast_enough_may_take_its_time(nursery, autojump
 
 
 async def test_a_slow_backend_is_not_the_clients_fault(nursery, autojump_clock):
-    harness = await Harness.start(nursery, BACKEND, limits=ProxyLimits(body_timeout=10))
+    harness = await RunningProxy.start(nursery, BACKEND, limits=ProxyLimits(body_timeout=10))
 
     async def slow(connection, raw):
         while raw.received.count(b"x") < 1_000_000:
@@ -238,7 +238,7 @@ async def test_a_slow_backend_is_not_the_clients_fault(nursery, autojump_clock):
 
 
 async def test_a_stream_of_grpc_may_be_silent(nursery, autojump_clock):
-    harness = await Harness.start(nursery, BACKEND, limits=ProxyLimits(body_timeout=10))
+    harness = await RunningProxy.start(nursery, BACKEND, limits=ProxyLimits(body_timeout=10))
     await harness.upstream(A)
     client = await harness.client.connection(harness.address(), http2=True)
     stream = client.open()
@@ -256,7 +256,9 @@ async def test_a_stream_of_grpc_may_be_silent(nursery, autojump_clock):
 
 
 async def test_a_client_that_does_not_read_is_let_go(nursery, autojump_clock):
-    harness = await Harness.start(nursery, BACKEND, http_limits=HttpLimits(send_timeout=20, stream_idle_timeout=3600))
+    harness = await RunningProxy.start(
+        nursery, BACKEND, http_limits=HttpLimits(send_timeout=20, stream_idle_timeout=3600)
+    )
     await harness.upstream(A, behaviour=answer(200, b"x" * 3_000_000))
     connection = await harness.network.connect(harness.address())
     await connection.send(GET)
@@ -270,7 +272,9 @@ async def test_a_client_that_does_not_read_is_let_go(nursery, autojump_clock):
 
 
 async def test_a_client_that_reads_slowly_gets_everything(nursery, autojump_clock):
-    harness = await Harness.start(nursery, BACKEND, http_limits=HttpLimits(send_timeout=20, stream_idle_timeout=3600))
+    harness = await RunningProxy.start(
+        nursery, BACKEND, http_limits=HttpLimits(send_timeout=20, stream_idle_timeout=3600)
+    )
     await harness.upstream(A, behaviour=answer(200, b"x" * 600_000))
     connection = await harness.network.connect(harness.address())
     await connection.send(GET)

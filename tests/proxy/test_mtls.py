@@ -5,7 +5,6 @@ from __future__ import annotations
 import json
 import ssl
 from contextlib import suppress
-from pathlib import Path
 
 import attrs
 import pytest
@@ -13,108 +12,32 @@ import trio
 import trio.testing
 
 from meshd.certs.spiffe.federation import write_federated_roots
-from meshd.certs.spiffe.svid import Identity
 from meshd.certs.tls.contexts import Credential, TlsContexts
 from meshd.certs.tls.servers import gateway_server
 from meshd.errors import MeshdError
 from meshd.net.address import Address
-from meshd.net.memory import MemoryNetwork, StaticResolver
-from meshd.protocol.snapshot.cluster import Discovery, Peer, TlsMode, UpstreamTls
+from meshd.net.memory import StaticResolver
+from meshd.protocol.snapshot.cluster import Discovery, TlsMode, UpstreamTls
 from meshd.protocol.snapshot.filters import Authorization, AuthorizationPolicy, AuthorizationRule, Source
 from meshd.protocol.snapshot.listener import DownstreamTls
 from meshd.protocol.snapshot.matches import MatchKind, StringMatch
 from meshd.protocol.snapshot.route import DirectResponse
-from meshd.proxy.addresses import Binding, Bindings
 from meshd.proxy.admin.server import Admin
-from meshd.proxy.tls.handshakes import TlsKeys
-from meshd.proxy.tls.provider import MeshTls
-from tests.proxy.harness import EPOCH, Harness
-from tests.support.builders.pki import RATINGS, REVIEWS, make_ca
-from tests.support.builders.snapshots import cluster, endpoint, forward, gateway, inbound, outbound, route, tcp
+from tests.support.builders.pki import RATINGS, REVIEWS
+from tests.support.builders.snapshots import cluster, endpoint, forward, gateway, route, tcp
+from tests.support.builders.tls import (
+    CA,
+    OTHER_CA,
+    FakeSecret,
+    IdentityHolder,
+    issue,
+    proxy_tls,
+    web_context,
+    web_secret,
+)
 from tests.support.fakes.backends import answer
-
-APP = "127.0.0.1:9080"
-SIDECAR = "10.0.0.2:15006"
-CA = make_ca(not_after=EPOCH + 400 * 86400)
-OTHER_CA = make_ca(name="other", not_after=EPOCH + 400 * 86400)
-SNI = "outbound_.9080_.v1_.ratings.default.svc.cluster.local"
-
-
-def issue(spiffe_id: str | None, ca=CA, **more: object) -> Identity:
-    return ca.issue(spiffe_id, not_before=EPOCH - 3600, not_after=EPOCH + 86400, **more)
-
-
-@attrs.define
-class Holder:
-    """An identity source; also what secrets a gateway has."""
-
-    current: Identity | None
-
-
-@attrs.frozen
-class FakeSecret:
-    certificate_pem: str
-    key_pem: str
-    ca_pem: str = ""
-    crl_pem: str = ""
-
-
-def tls_side(source: Holder, secrets: dict[str, FakeSecret] | None = None) -> MeshTls:
-    def clock() -> float:
-        return EPOCH + trio.current_time()
-
-    contexts = TlsContexts(source, wall_clock=clock)
-    return MeshTls(lambda: TlsKeys(contexts, source, secrets or {}, read_file=lambda path: Path(path).read_text()))
-
-
-class Mesh:
-    """reviews (outbound) -> ratings (inbound), each on a machine of its own."""
-
-    def __init__(self) -> None:
-        self.network = MemoryNetwork()
-        self.reviews = Holder(issue(REVIEWS))
-        self.ratings = Holder(issue(RATINGS))
-
-    async def start(
-        self,
-        nursery,
-        *,
-        http2: bool = False,
-        permissive: bool = False,
-        filters=(),
-        expected: str = RATINGS,
-        domains: tuple[str, ...] = ("cluster.local",),
-        mode: TlsMode = TlsMode.AUTO,
-        names: tuple[str, ...] = (),
-        **cluster_settings: object,
-    ):
-        tls = UpstreamTls(mode, sni=SNI, trust_domains=domains, subject_alt_names=names)
-        out = outbound(
-            route(forward("ratings")),
-            clusters=[cluster("ratings", http2=http2, tls=tls, **cluster_settings)],
-            endpoints={"ratings": [endpoint(SIDECAR, mtls=True, identity=expected, peer=Peer("ratings-v1"))]},
-        )
-        into = inbound(
-            route(forward("inbound|9080||")),
-            clusters=[cluster("inbound|9080||", http2=http2)],
-            endpoints={"inbound|9080||": [APP]},
-            permissive=permissive,
-            filters=filters,
-        )
-        self.client_side = await Harness.start(
-            nursery, out, network=self.network.machine("10.0.0.1"), tls=tls_side(self.reviews)
-        )
-        self.server_side = await Harness.start(
-            nursery,
-            into,
-            network=self.network.machine("10.0.0.2"),
-            tls=tls_side(self.ratings),
-            bindings=Bindings(names=(("virtualInbound", Binding(Address("", 15006))),)),
-        )
-        self.app = await self.server_side.upstream(APP, "app")
-
-    async def call(self, **more: object):
-        return await self.client_side.client.get(self.client_side.address("virtualOutbound"), "/x", **more)
+from tests.support.mesh.engine import EPOCH, RunningProxy
+from tests.support.mesh.sidecars import SIDECAR, SidecarPair
 
 
 @pytest.mark.parametrize(
@@ -128,7 +51,7 @@ class Mesh:
     ],
 )
 async def test_nobody_of_another_trust_domain_stands_in_for_a_server(nursery, autojump_clock, expected, mode, status):
-    mesh = Mesh()
+    mesh = SidecarPair()
     foreign = write_federated_roots({"other.example": OTHER_CA.pem})
     mesh.reviews.current = attrs.evolve(mesh.reviews.current, foreign_pem=foreign)
     mesh.ratings.current = issue(RATINGS.replace("cluster.local", "other.example"), OTHER_CA, bundle_pem=CA.pem)
@@ -140,14 +63,14 @@ async def test_nobody_of_another_trust_domain_stands_in_for_a_server(nursery, au
     ("domains", "status"), [(("new.example", "cluster.local"), 200), (("new.example", "older.example"), 503)]
 )
 async def test_a_server_may_still_be_called_as_before_the_mesh_was_renamed(nursery, autojump_clock, domains, status):
-    mesh = Mesh()
+    mesh = SidecarPair()
     await mesh.start(nursery, expected=RATINGS.replace("cluster.local", "new.example"), domains=domains)
     assert (await mesh.call()).status == status
 
 
 @pytest.mark.parametrize("http2", [False, True], ids=["h1", "h2"])
 async def test_a_request_over_mutual_tls(nursery, autojump_clock, http2):
-    mesh = Mesh()
+    mesh = SidecarPair()
     await mesh.start(nursery, http2=http2)
     for _ in range(3):
         got = await mesh.call()
@@ -162,13 +85,13 @@ async def test_a_request_over_mutual_tls(nursery, autojump_clock, http2):
 
 @pytest.mark.parametrize(("expected", "status"), [(RATINGS, 200), (REVIEWS, 503)])
 async def test_where_the_client_was_going_mutual_tls_is_spoken_too(nursery, autojump_clock, expected, status):
-    mesh = Mesh()
+    mesh = SidecarPair()
     await mesh.start(nursery, expected=expected, discovery=Discovery.ORIGINAL_DESTINATION, service="ratings")
     assert (await mesh.call(host=SIDECAR)).status == status
 
 
 async def test_both_sides_know_each_other_in_metrics(nursery, autojump_clock):
-    mesh = Mesh()
+    mesh = SidecarPair()
     await mesh.start(nursery)
     for _ in range(2):
         await mesh.call()
@@ -186,7 +109,7 @@ async def test_both_sides_know_each_other_in_metrics(nursery, autojump_clock):
 
 
 async def test_metadata_of_strangers_is_not_believed(nursery, autojump_clock):
-    mesh = Mesh()
+    mesh = SidecarPair()
     await mesh.start(nursery, permissive=True)
     client = mesh.server_side.client
     got = await client.get(Address("10.0.0.2", 15006), headers=[(b"x-meshd-peer-metadata", b"w=admin")])
@@ -196,7 +119,7 @@ async def test_metadata_of_strangers_is_not_believed(nursery, autojump_clock):
 
 
 async def test_a_server_that_is_someone_else_gets_nothing(nursery, autojump_clock):
-    mesh = Mesh()
+    mesh = SidecarPair()
     await mesh.start(nursery, expected="spiffe://cluster.local/ns/default/sa/details")
     got = await mesh.call()
     assert got.status == 503
@@ -213,7 +136,7 @@ async def test_a_server_that_is_someone_else_gets_nothing(nursery, autojump_cloc
     ids=["other CA", "other trust domain", "no SPIFFE id"],
 )
 async def test_a_client_that_proves_nothing_does_not_get_in(nursery, autojump_clock, identity):
-    mesh = Mesh()
+    mesh = SidecarPair()
     mesh.reviews.current = attrs.evolve(identity, bundle_pem=CA.root_pem)
     await mesh.start(nursery)
     got = await mesh.call()
@@ -226,7 +149,7 @@ async def test_a_client_that_proves_nothing_does_not_get_in(nursery, autojump_cl
 
 
 async def test_strict_takes_no_plaintext(nursery, autojump_clock):
-    mesh = Mesh()
+    mesh = SidecarPair()
     await mesh.start(nursery)
     with pytest.raises(MeshdError):
         await mesh.server_side.client.get(Address("10.0.0.2", 15006))
@@ -234,7 +157,7 @@ async def test_strict_takes_no_plaintext(nursery, autojump_clock):
 
 
 async def test_permissive_takes_both(nursery, autojump_clock):
-    mesh = Mesh()
+    mesh = SidecarPair()
     await mesh.start(nursery, permissive=True)
     assert (await mesh.call()).status == 200
     plain = await mesh.server_side.client.get(
@@ -251,7 +174,7 @@ async def test_policies_see_who_asks(nursery, autojump_clock):
         return Authorization(allow=(AuthorizationPolicy("ns[default]-policy[p]", (rule,)),))
 
     for principal, status in ((REVIEWS, 200), (RATINGS, 403)):
-        mesh = Mesh()
+        mesh = SidecarPair()
         await mesh.start(nursery, filters=(allow(principal.removeprefix("spiffe://")),))
         got = await mesh.call()
         assert got.status == status
@@ -259,7 +182,7 @@ async def test_policies_see_who_asks(nursery, autojump_clock):
 
 
 async def test_new_certificates_are_used_by_the_next_handshake(nursery, autojump_clock):
-    mesh = Mesh()
+    mesh = SidecarPair()
     await mesh.start(nursery)
     await mesh.call()
     mesh.ratings.current = issue(RATINGS)
@@ -279,7 +202,7 @@ async def test_new_certificates_are_used_by_the_next_handshake(nursery, autojump
 
 
 async def test_without_a_certificate_nobody_is_served_and_the_proxy_says_why(nursery, autojump_clock):
-    mesh = Mesh()
+    mesh = SidecarPair()
     mesh.ratings.current = None
     await mesh.start(nursery)
     assert mesh.server_side.engine.ready.reason == "the workload has no certificate yet"
@@ -290,7 +213,7 @@ async def test_without_a_certificate_nobody_is_served_and_the_proxy_says_why(nur
 
 
 async def test_a_slow_handshake_is_bounded(nursery, autojump_clock):
-    mesh = Mesh()
+    mesh = SidecarPair()
     await mesh.start(nursery)
     connection = await mesh.network.machine("10.0.0.1").connect(Address("10.0.0.2", 15006))
     # The first bytes of a ClientHello are enough to be taken for TLS, never enough for a handshake.
@@ -302,7 +225,7 @@ async def test_a_slow_handshake_is_bounded(nursery, autojump_clock):
 
 
 async def test_a_client_that_never_ends_its_handshake_is_let_go(nursery, autojump_clock):
-    mesh = Mesh()
+    mesh = SidecarPair()
     await mesh.start(nursery)
     incoming, outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
     context = TlsContexts(mesh.reviews, wall_clock=lambda: EPOCH).mesh_client(alpn=("istio",))
@@ -322,21 +245,10 @@ async def test_a_client_that_never_ends_its_handshake_is_let_go(nursery, autojum
 # Gateways.
 
 
-def web_identity(name: str) -> FakeSecret:
-    identity = issue(None, dns=[name])
-    return FakeSecret(identity.chain_pem, identity.key_pem, CA.root_pem)
-
-
-def web_context(client: Identity | None = None):
-    contexts = TlsContexts(Holder(None), wall_clock=lambda: EPOCH + trio.current_time())
-    credential = Credential(client.chain_pem, client.key_pem) if client is not None else None
-    return contexts.web_client(alpn=("http/1.1",), roots_pem=CA.root_pem, credential=credential)
-
-
 async def test_a_gateway_terminates_tls(nursery, autojump_clock):
     tls = DownstreamTls("kubernetes://web", validation="", require_client_certificate=False)
-    side = tls_side(Holder(None), {"kubernetes://web": web_identity("shop.example")})
-    harness = await Harness.start(nursery, gateway(route(DirectResponse(200, "safe")), tls=tls), tls=side)
+    side = proxy_tls(IdentityHolder(None), {"kubernetes://web": web_secret("shop.example")})
+    harness = await RunningProxy.start(nursery, gateway(route(DirectResponse(200, "safe")), tls=tls), tls=side)
     assert harness.engine.ready
     got = await harness.get(context=web_context(), server_name="shop.example")
     assert (got.status, got.body) == (200, b"safe")
@@ -355,8 +267,8 @@ async def test_a_gateway_terminates_tls(nursery, autojump_clock):
 )
 async def test_who_means_another_protocol_is_not_answered_by_http(nursery, autojump_clock, offered, served):
     tls = DownstreamTls("kubernetes://web", validation="", require_client_certificate=False)
-    side = tls_side(Holder(None), {"kubernetes://web": web_identity("shop.example")})
-    harness = await Harness.start(nursery, gateway(route(DirectResponse(200, "safe")), tls=tls), tls=side)
+    side = proxy_tls(IdentityHolder(None), {"kubernetes://web": web_secret("shop.example")})
+    harness = await RunningProxy.start(nursery, gateway(route(DirectResponse(200, "safe")), tls=tls), tls=side)
     context = web_context()
     context.set_alpn_protocols(list(offered))
     if served:
@@ -370,8 +282,8 @@ async def test_who_means_another_protocol_is_not_answered_by_http(nursery, autoj
 
 async def test_a_mutual_gateway_wants_a_certificate(nursery, autojump_clock):
     tls = DownstreamTls("kubernetes://web", validation="kubernetes://web")
-    side = tls_side(Holder(None), {"kubernetes://web": web_identity("shop.example")})
-    harness = await Harness.start(nursery, gateway(route(DirectResponse(200, "safe")), tls=tls), tls=side)
+    side = proxy_tls(IdentityHolder(None), {"kubernetes://web": web_secret("shop.example")})
+    harness = await RunningProxy.start(nursery, gateway(route(DirectResponse(200, "safe")), tls=tls), tls=side)
     with pytest.raises(MeshdError):
         await harness.get(context=web_context(), server_name="shop.example")
     got = await harness.get(context=web_context(issue(None, dns=["client"])), server_name="shop.example")
@@ -380,10 +292,10 @@ async def test_a_mutual_gateway_wants_a_certificate(nursery, autojump_clock):
 
 async def test_what_a_gateway_shows_is_on_its_page_and_no_key(nursery, autojump_clock):
     tls = DownstreamTls("web", validation="", require_client_certificate=False, certificates=("gone",))
-    web = web_identity("shop.example")
+    web = web_secret("shop.example")
     both = FakeSecret(web.key_pem + web.certificate_pem, web.key_pem)
-    harness = await Harness.start(
-        nursery, gateway(route(DirectResponse(200)), tls=tls), tls=tls_side(Holder(None), {"web": both})
+    harness = await RunningProxy.start(
+        nursery, gateway(route(DirectResponse(200)), tls=tls), tls=proxy_tls(IdentityHolder(None), {"web": both})
     )
     admin = Admin(harness.engine, None, lambda: EPOCH, quit=str, set_level=print, ready=str)
     page = admin.certs({})
@@ -395,8 +307,8 @@ async def test_what_a_gateway_shows_is_on_its_page_and_no_key(nursery, autojump_
 
 async def test_a_gateway_without_its_secret_refuses_and_says_so(nursery, autojump_clock):
     tls = DownstreamTls("kubernetes://gone", validation="", require_client_certificate=False)
-    harness = await Harness.start(
-        nursery, gateway(route(DirectResponse(200, "safe")), tls=tls), tls=tls_side(Holder(None))
+    harness = await RunningProxy.start(
+        nursery, gateway(route(DirectResponse(200, "safe")), tls=tls), tls=proxy_tls(IdentityHolder(None))
     )
     with pytest.raises(MeshdError):
         await harness.get(context=web_context(), server_name="shop.example")
@@ -410,7 +322,7 @@ async def test_simple_tls_to_a_web_server(nursery, autojump_clock, tmp_path):
     roots = tmp_path / "roots.pem"
     roots.write_text(CA.root_pem)
     web = issue(None, dns=["api.example"])
-    contexts = TlsContexts(Holder(None), wall_clock=lambda: EPOCH + trio.current_time())
+    contexts = TlsContexts(IdentityHolder(None), wall_clock=lambda: EPOCH + trio.current_time())
     named = {"configmap://default/roots-cacert": FakeSecret("", "", CA.root_pem)}
     for sni, trusted, status in (
         ("api.example", {"ca_certificates": str(roots)}, 200),
@@ -421,7 +333,7 @@ async def test_simple_tls_to_a_web_server(nursery, autojump_clock, tmp_path):
     ):
         tls = UpstreamTls(TlsMode.SIMPLE, sni=sni, **trusted)
         snapshot = gateway(route(forward("c")), clusters=[cluster("c", tls=tls)], endpoints={"c": ["10.0.0.9:443"]})
-        harness = await Harness.start(nursery, snapshot, tls=tls_side(Holder(None), named))
+        harness = await RunningProxy.start(nursery, snapshot, tls=proxy_tls(IdentityHolder(None), named))
         await harness.upstream(
             "10.0.0.9:443",
             behaviour=answer(200, b"api"),
@@ -435,7 +347,7 @@ class Cdn:
     """A server with a certificate for each of its names; notes what it is called."""
 
     def __init__(self, *names: str) -> None:
-        contexts = TlsContexts(Holder(None), wall_clock=lambda: EPOCH + trio.current_time())
+        contexts = TlsContexts(IdentityHolder(None), wall_clock=lambda: EPOCH + trio.current_time())
         self.called: list[str | None] = []
         self.contexts = {}
         for name in names:
@@ -453,7 +365,7 @@ class Cdn:
         return next(iter(self.contexts.values()))
 
 
-async def wildcard(nursery, tmp_path, *, tcp_only: bool = False, **settings: object) -> tuple[Harness, Cdn]:
+async def wildcard(nursery, tmp_path, *, tcp_only: bool = False, **settings: object) -> tuple[RunningProxy, Cdn]:
     roots = tmp_path / "roots.pem"
     roots.write_text(CA.root_pem)
     tls = UpstreamTls(TlsMode.SIMPLE, ca_certificates=str(roots))
@@ -463,7 +375,7 @@ async def wildcard(nursery, tmp_path, *, tcp_only: bool = False, **settings: obj
     if tcp_only:
         snapshot = tcp(("c", 1), endpoints=endpoints, more=clusters)
     resolver = StaticResolver({"b.cdn.example": ["10.0.0.9"]})
-    harness = await Harness.start(nursery, snapshot, tls=tls_side(Holder(None)), resolver=resolver)
+    harness = await RunningProxy.start(nursery, snapshot, tls=proxy_tls(IdentityHolder(None)), resolver=resolver)
     cdn = Cdn("a.cdn.example", "b.cdn.example")
     await harness.upstream("10.0.0.9:443", behaviour=answer(200, b"cdn"), context=cdn.context)
     return harness, cdn
@@ -516,6 +428,6 @@ async def test_where_the_client_was_going_has_the_name_that_it_called(nursery, a
 
 @pytest.mark.parametrize(("name", "status"), [(RATINGS, 200), (REVIEWS, 503)])
 async def test_configured_names_replace_the_identity_of_the_endpoint(nursery, autojump_clock, name, status):
-    mesh = Mesh()
+    mesh = SidecarPair()
     await mesh.start(nursery, mode=TlsMode.ISTIO_MUTUAL, names=(name,))
     assert (await mesh.call()).status == status

@@ -2,45 +2,24 @@
 
 from __future__ import annotations
 
-import attrs
 import pytest
 import trio
 import trio.testing
 
 from meshd.errors import MeshdError
 from meshd.protocol.snapshot.route import DirectResponse
-from meshd.proxy.limits import Memory, ProxyLimits
-from tests.proxy.harness import Harness
+from meshd.proxy.limits import Memory
 from tests.support.builders.snapshots import forward, gateway, route, tcp
+from tests.support.mesh.engine import MEMORY_LIMITS, MIB, FakeMemory, RunningProxy
 
 A = "10.0.0.1:9080"
-MIB = 1024 * 1024
-LIMITS = ProxyLimits(memory=100 * MIB)
 HELLO = gateway(route(DirectResponse(200, "hi")))
-
-
-@attrs.define
-class Machine:
-    """Memory that a test sets."""
-
-    used: int = 10 * MIB
-    garbage: int = 0
-    shrunk: int = 0
-
-    def shrink(self) -> None:
-        self.shrunk += 1
-        self.used -= self.garbage
-        self.garbage = 0
-
-    @property
-    def memory(self) -> Memory:
-        return Memory(lambda: self.used, self.shrink)
 
 
 @pytest.mark.parametrize("http2", [False, True], ids=["h1", "h2"])
 async def test_requests_are_refused_and_taken_again(nursery, autojump_clock, http2):
-    machine = Machine()
-    harness = await Harness.start(nursery, HELLO, limits=LIMITS, memory=machine.memory)
+    machine = FakeMemory()
+    harness = await RunningProxy.start(nursery, HELLO, limits=MEMORY_LIMITS, memory=machine.memory)
     assert (await harness.get(http2=http2)).status == 200
     machine.used = 101 * MIB
     await trio.sleep(1.01)
@@ -64,8 +43,8 @@ async def test_requests_are_refused_and_taken_again(nursery, autojump_clock, htt
 
 
 async def test_connections_that_were_refused_end(nursery, autojump_clock):
-    machine = Machine()
-    harness = await Harness.start(nursery, HELLO, limits=LIMITS, memory=machine.memory)
+    machine = FakeMemory()
+    harness = await RunningProxy.start(nursery, HELLO, limits=MEMORY_LIMITS, memory=machine.memory)
     await harness.get()
     machine.used = 200 * MIB
     await trio.sleep(1.01)
@@ -75,8 +54,10 @@ async def test_connections_that_were_refused_end(nursery, autojump_clock):
 
 
 async def test_opaque_connections_are_not_taken(nursery, autojump_clock):
-    machine = Machine()
-    harness = await Harness.start(nursery, tcp(("c", 1), endpoints={"c": [A]}), limits=LIMITS, memory=machine.memory)
+    machine = FakeMemory()
+    harness = await RunningProxy.start(
+        nursery, tcp(("c", 1), endpoints={"c": [A]}), limits=MEMORY_LIMITS, memory=machine.memory
+    )
     holder = await harness.upstream(A)
     first = await harness.network.connect(harness.address())
     machine.used = 200 * MIB
@@ -90,8 +71,8 @@ async def test_opaque_connections_are_not_taken(nursery, autojump_clock):
 
 
 async def test_garbage_is_given_back_before_anything_is_refused(nursery, autojump_clock):
-    machine = Machine()
-    harness = await Harness.start(nursery, HELLO, limits=LIMITS, memory=machine.memory)
+    machine = FakeMemory()
+    harness = await RunningProxy.start(nursery, HELLO, limits=MEMORY_LIMITS, memory=machine.memory)
     assert (await harness.get()).status == 200
     machine.used, machine.garbage = 120 * MIB, 60 * MIB
     await trio.sleep(1.01)
@@ -100,8 +81,8 @@ async def test_garbage_is_given_back_before_anything_is_refused(nursery, autojum
 
 
 async def test_a_limit_below_what_the_proxy_needs_by_itself_does_not_stop_it_for_ever(nursery, autojump_clock, caplog):
-    machine = Machine(used=150 * MIB)
-    harness = await Harness.start(nursery, HELLO, limits=LIMITS, memory=machine.memory)
+    machine = FakeMemory(used=150 * MIB)
+    harness = await RunningProxy.start(nursery, HELLO, limits=MEMORY_LIMITS, memory=machine.memory)
     await trio.sleep(5)
     assert (await harness.get()).status == 200, "no connection was open: it is not clients that fill it"
     await trio.sleep(1)
@@ -115,8 +96,8 @@ async def test_a_limit_below_what_the_proxy_needs_by_itself_does_not_stop_it_for
 
 
 async def test_a_new_configuration_does_not_end_it(nursery, autojump_clock):
-    machine = Machine()
-    harness = await Harness.start(nursery, HELLO, limits=LIMITS, memory=machine.memory)
+    machine = FakeMemory()
+    harness = await RunningProxy.start(nursery, HELLO, limits=MEMORY_LIMITS, memory=machine.memory)
     held = await harness.network.connect(harness.address())
     machine.used = 200 * MIB
     await trio.sleep(1.01)
@@ -131,14 +112,14 @@ async def test_without_a_limit_nothing_is_looked_at(nursery, autojump_clock):
     def used() -> int:
         raise AssertionError("nobody asked")
 
-    await Harness.start(nursery, HELLO, memory=Memory(used, used))
+    await RunningProxy.start(nursery, HELLO, memory=Memory(used, used))
     await trio.sleep(100)
 
 
 async def test_the_memory_is_read_only_while_a_connection_is_open(nursery, autojump_clock):
     readings = []
     memory = Memory(lambda: readings.append(trio.current_time()) or MIB, lambda: None)
-    harness = await Harness.start(nursery, HELLO, limits=LIMITS, memory=memory)
+    harness = await RunningProxy.start(nursery, HELLO, limits=MEMORY_LIMITS, memory=memory)
     for _ in range(2):
         readings.clear()
         await trio.sleep(10)

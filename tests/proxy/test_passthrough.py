@@ -15,8 +15,8 @@ from meshd.protocol.snapshot.cluster import Discovery
 from meshd.protocol.snapshot.listener import FilterChain, FilterChainMatch, Listener, TcpProxy
 from meshd.protocol.snapshot.matches import Direction
 from meshd.protocol.snapshot.root import Snapshot
-from tests.proxy.harness import Harness
 from tests.support.builders.snapshots import cluster, forward, outbound, route
+from tests.support.mesh.engine import RunningProxy
 
 NAMES = {
     "both.example.test": ("2001:db8::1", "10.0.0.3"),
@@ -39,11 +39,11 @@ def snapshot() -> Snapshot:
     )
 
 
-async def captured(nursery, port: int) -> Harness:
+async def captured(nursery, port: int) -> RunningProxy:
     """A sidecar whose clients were going to a virtual address, which leads nowhere."""
     network = MemoryNetwork()
     network.silent.add("2001:db8::1")
-    harness = await Harness.start(nursery, snapshot(), network=network, resolver=StaticResolver(NAMES))
+    harness = await RunningProxy.start(nursery, snapshot(), network=network, resolver=StaticResolver(NAMES))
 
     def mark(wire: Wire) -> None:
         if wire.client.peer.port == 15001:
@@ -109,7 +109,7 @@ async def test_a_dropped_address_of_the_other_family_gets_no_more_requests(nurse
             return ("2001:db8::1", self.ipv4)
 
     names = Names()
-    harness = await Harness.start(nursery, snapshot(), resolver=names)
+    harness = await RunningProxy.start(nursery, snapshot(), resolver=names)
     backends = {address: await harness.upstream(f"{address}:80") for address in ("10.0.0.1", "10.0.0.2")}
     for address, backend in backends.items():
         names.ipv4 = address

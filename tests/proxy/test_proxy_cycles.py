@@ -22,12 +22,12 @@ from meshd.proxy.downstream.http import HttpConnection
 from meshd.proxy.http.attempts import UpstreamAttempts
 from meshd.proxy.http.request import ProxyExchange
 from meshd.proxy.upstream.endpoint import PooledConnection, Waiter
-from tests.proxy.harness import Harness
-from tests.robustness.test_h2_floods import PREFACE, RST_STREAM, SETTINGS, frame, head, number
 from tests.support.builders.snapshots import cluster, forward, gateway, route
 from tests.support.fakes.backends import Behaviour, answer, hang, reset
+from tests.support.fakes.raw_http import PREFACE, RST_STREAM, SETTINGS, frame, head, number
+from tests.support.mesh.engine import RunningProxy
 
-Clients = Callable[[Harness], Awaitable[None]]
+Clients = Callable[[RunningProxy], Awaitable[None]]
 
 A = "10.0.0.1:9080"
 EXCHANGES = 50
@@ -45,7 +45,7 @@ IDS = range(1, 2 * EXCHANGES, 2)
 GET = b"GET / HTTP/1.1\r\nHost: h\r\n\r\n"
 
 
-async def cut(harness: Harness, sent: bytes, then: bytes = b"") -> None:
+async def cut(harness: RunningProxy, sent: bytes, then: bytes = b"") -> None:
     """Ask, wait until everybody waits, and go."""
     connection = await harness.network.connect(harness.address())
     await connection.send(sent)
@@ -57,17 +57,17 @@ async def cut(harness: Harness, sent: bytes, then: bytes = b"") -> None:
     await trio.testing.wait_all_tasks_blocked()
 
 
-async def h2_connection(harness: Harness) -> None:
+async def h2_connection(harness: RunningProxy) -> None:
     await cut(harness, ZERO_WINDOW + b"".join(map(head, IDS)))
 
 
-async def h2_resets(harness: Harness) -> None:
+async def h2_resets(harness: RunningProxy) -> None:
     await cut(
         harness, ZERO_WINDOW + b"".join(map(head, IDS)), b"".join(frame(RST_STREAM, 0, each, number(8)) for each in IDS)
     )
 
 
-async def h1_connections(harness: Harness) -> None:
+async def h1_connections(harness: RunningProxy) -> None:
     for _ in range(EXCHANGES):
         await cut(harness, GET)
 
@@ -110,7 +110,7 @@ QUICK = {
 )
 async def test_nothing_is_left(nursery, autojump_clock, case: str) -> None:
     clients, behaviour, upstream = CASES[case]
-    harness = await Harness.start(nursery, gateway(route(forward("c")), clusters=[upstream], endpoints={"c": [A]}))
+    harness = await RunningProxy.start(nursery, gateway(route(forward("c")), clusters=[upstream], endpoints={"c": [A]}))
     if behaviour is not None:
         await harness.upstream(A, behaviour=behaviour)
     await clients(harness)

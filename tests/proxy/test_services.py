@@ -20,9 +20,9 @@ from meshd.protocol.snapshot.listener import HttpOverrides
 from meshd.protocol.snapshot.root import ProcessSettings, Snapshot
 from meshd.proxy.engine import SWEEP_INTERVAL
 from meshd.proxy.limits import ProxyLimits
-from tests.net.test_sniffing import openssl_hello
-from tests.proxy.harness import Harness
 from tests.support.builders.packed import HTTP, SUBSETS, Sender, entry, mesh_text, resource, route, service
+from tests.support.builders.tls import openssl_hello
+from tests.support.mesh.engine import RunningProxy
 
 pytestmark = pytest.mark.slow
 
@@ -42,14 +42,14 @@ WEB = "outbound|80|v1|web.default.svc.cluster.local"
 class Sidecar:
     """An engine with the servers of the mesh. Each server responds with its address."""
 
-    def __init__(self, harness: Harness, troubles: list[str]) -> None:
+    def __init__(self, harness: RunningProxy, troubles: list[str]) -> None:
         self.harness, self.engine, self.apply, self.troubles = harness, harness.engine, harness.apply, troubles
 
     @classmethod
     async def start(cls, nursery: trio.Nursery, snapshot: Snapshot) -> Sidecar:
         troubles: list[str] = []
         more = {"limits": ProxyLimits(connect=True), "on_trouble": lambda *trouble: troubles.append(trouble[2])}
-        harness = await Harness.start(nursery, snapshot, **more)
+        harness = await RunningProxy.start(nursery, snapshot, **more)
 
         async def answer(address: str, connection: Connection) -> None:
             await connection.send(address.encode())

@@ -15,7 +15,10 @@ from typing import Any
 
 import pytest
 
-from tests.robustness.test_full_disk import disk, fill  # noqa: F401 - a fixture
+from tests.support.system.load import (
+    disk,  # noqa: F401 - a fixture
+    fill,
+)
 from tests.support.system.programs import running, until
 
 OBJECTS = 40

@@ -10,8 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.robustness.footprint import Footprint, descriptors, needs_proc, resident
-from tests.robustness.load import under_load
+from tests.support.system.load import Footprint, descriptors, needs_proc, resident, under_load
 from tests.support.system.programs import PATIENCE, Program, answering, running
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(300), needs_proc]

@@ -6,33 +6,25 @@ that hides a request hides one for ``/smuggled``, which must never arrive.
 
 from __future__ import annotations
 
-import attrs
-import hpack
 import pytest
-import trio
 
-from meshd.errors import ConnectionLost
-from meshd.net.abc import Connection
 from meshd.net.address import Address
-from tests.proxy.harness import Harness
-from tests.robustness.recorder import Recorder
-from tests.robustness.test_h2_floods import (  # fmt: skip
-    DATA,
-    END_HEADERS,
-    END_STREAM,
-    HEADERS,
-    PREFACE,
-    RST_STREAM,
-    SETTINGS,
-    frame,
-)
-from tests.robustness.test_http1_attacks import BACKEND, SMUGGLED, bugs
 from tests.support.builders.snapshots import forward, gateway, route
+from tests.support.fakes.raw_http import (
+    BACKEND,
+    SMUGGLED,
+    Field,
+    H2Request,
+    Recorder,
+    bugs,
+    frames,
+    h2_fields,
+    send_http2,
+)
+from tests.support.mesh.engine import RunningProxy
 
 pytestmark = pytest.mark.slow
 
-
-Field = tuple[bytes, bytes]
 
 METHOD, SCHEME, AUTHORITY, PATH = (
     (b":method", b"POST"),
@@ -43,167 +35,100 @@ METHOD, SCHEME, AUTHORITY, PATH = (
 HIDDEN = b"\r\n\r\n" + SMUGGLED
 
 
-@attrs.frozen
-class Attack:
-    """A request's fields, its data and trailers; ``reached``: what may arrive at the backend."""
-
-    name: str
-    fields: tuple[Field, ...]
-    data: bytes = b""
-    trailers: tuple[Field, ...] = ()
-    reached: tuple[bytes, ...] = ()
-    unfinished: bool = False
-    """A request may have been begun at the backend, and was cut off there."""
-
-
-def having(
-    *more: Field,
-    method: bytes | None = b"POST",
-    path: bytes | None = b"/x",
-    authority: bytes | None = b"a.example",
-    scheme: bytes | None = b"http",
-) -> tuple[Field, ...]:
-    pseudo = ((b":method", method), (b":scheme", scheme), (b":authority", authority), (b":path", path))
-    return (*((name, value) for name, value in pseudo if value is not None), *more)
-
-
 def length(text: bytes) -> Field:
     return (b"content-length", text)
 
 
 ATTACKS = [
     # Values that would be lines
-    Attack("CRLF in a value", having((b"a", b"b\r\nx-c: d"))),
-    Attack("LF in a value", having((b"a", b"b\nx-c: d"))),
-    Attack("CR in a value", having((b"a", b"b\rx"))),
-    Attack("NUL in a value", having((b"a", b"b\0c"))),
-    Attack("a request in a value", having((b"a", b"b" + HIDDEN))),
-    Attack("a request in a name", having((b"a: b" + HIDDEN, b"c"))),
-    Attack("a request in the path", having(path=b"/x HTTP/1.1\r\nhost: a" + HIDDEN)),
-    Attack("a request in the method", having(method=b"GET / HTTP/1.1\r\nhost: a" + HIDDEN)),
-    Attack("a request in the authority", having(authority=b"a" + HIDDEN)),
-    Attack("a request in the scheme", having(scheme=b"http://a/x HTTP/1.1" + HIDDEN)),
-    Attack("a request in a cookie", having((b"cookie", b"a=b" + HIDDEN))),
-    Attack("a request in a trailer", having(), b"12345", ((b"a", b"b" + HIDDEN),), unfinished=True),
-    Attack("space before a value", having((b"a", b" b")), reached=(b"/x",)),
-    Attack("space after a value", having((b"a", b"b ")), reached=(b"/x",)),
-    Attack("tab after a value", having((b"a", b"b\t")), reached=(b"/x",)),
-    Attack("space after a length", having((b"content-length", b"5 ")), b"12345", reached=(b"/x",)),
+    H2Request("CRLF in a value", h2_fields((b"a", b"b\r\nx-c: d"))),
+    H2Request("LF in a value", h2_fields((b"a", b"b\nx-c: d"))),
+    H2Request("CR in a value", h2_fields((b"a", b"b\rx"))),
+    H2Request("NUL in a value", h2_fields((b"a", b"b\0c"))),
+    H2Request("a request in a value", h2_fields((b"a", b"b" + HIDDEN))),
+    H2Request("a request in a name", h2_fields((b"a: b" + HIDDEN, b"c"))),
+    H2Request("a request in the path", h2_fields(path=b"/x HTTP/1.1\r\nhost: a" + HIDDEN)),
+    H2Request("a request in the method", h2_fields(method=b"GET / HTTP/1.1\r\nhost: a" + HIDDEN)),
+    H2Request("a request in the authority", h2_fields(authority=b"a" + HIDDEN)),
+    H2Request("a request in the scheme", h2_fields(scheme=b"http://a/x HTTP/1.1" + HIDDEN)),
+    H2Request("a request in a cookie", h2_fields((b"cookie", b"a=b" + HIDDEN))),
+    H2Request("a request in a trailer", h2_fields(), b"12345", ((b"a", b"b" + HIDDEN),), unfinished=True),
+    H2Request("space before a value", h2_fields((b"a", b" b")), reached=(b"/x",)),
+    H2Request("space after a value", h2_fields((b"a", b"b ")), reached=(b"/x",)),
+    H2Request("tab after a value", h2_fields((b"a", b"b\t")), reached=(b"/x",)),
+    H2Request("space after a length", h2_fields((b"content-length", b"5 ")), b"12345", reached=(b"/x",)),
     # Names
-    Attack("upper-case name", having((b"Abc", b"d"))),
-    Attack("empty name", having((b"", b"d"))),
-    Attack("name with space", having((b"a b", b"d"))),
-    Attack("name with colon", having((b"a:b", b"d"))),
-    Attack("name with eight bits", having((b"\xe9", b"d"))),
-    Attack("twin of content-length", having((b"content_length", b"5"))),
+    H2Request("upper-case name", h2_fields((b"Abc", b"d"))),
+    H2Request("empty name", h2_fields((b"", b"d"))),
+    H2Request("name with space", h2_fields((b"a b", b"d"))),
+    H2Request("name with colon", h2_fields((b"a:b", b"d"))),
+    H2Request("name with eight bits", h2_fields((b"\xe9", b"d"))),
+    H2Request("twin of content-length", h2_fields((b"content_length", b"5"))),
     # Connection headers
-    Attack("connection", having((b"connection", b"close"))),
-    Attack("keep-alive", having((b"keep-alive", b"5"))),
-    Attack("proxy-connection", having((b"proxy-connection", b"close"))),
-    Attack("upgrade", having((b"upgrade", b"websocket"))),
-    Attack("transfer-encoding", having((b"transfer-encoding", b"chunked")), b"0\r\n\r\n" + SMUGGLED),
-    Attack("transfer-encoding, folded in", having((b"a", b"b"), (b"transfer-encoding", b"identity")), b"5"),
-    Attack("te of another kind", having((b"te", b"gzip"))),
-    Attack("te of several", having((b"te", b"trailers, chunked"))),
+    H2Request("connection", h2_fields((b"connection", b"close"))),
+    H2Request("keep-alive", h2_fields((b"keep-alive", b"5"))),
+    H2Request("proxy-connection", h2_fields((b"proxy-connection", b"close"))),
+    H2Request("upgrade", h2_fields((b"upgrade", b"websocket"))),
+    H2Request("transfer-encoding", h2_fields((b"transfer-encoding", b"chunked")), b"0\r\n\r\n" + SMUGGLED),
+    H2Request("transfer-encoding, folded in", h2_fields((b"a", b"b"), (b"transfer-encoding", b"identity")), b"5"),
+    H2Request("te of another kind", h2_fields((b"te", b"gzip"))),
+    H2Request("te of several", h2_fields((b"te", b"trailers, chunked"))),
     # Pseudo-headers
-    Attack("no method", having(method=None)),
-    Attack("no scheme", having(scheme=None)),
-    Attack("no path", having(path=None)),
-    Attack("no authority, no host", having(authority=None)),
-    Attack("two methods", having()[:1] + having()),
-    Attack("two paths", (*having(), PATH)),
-    Attack("two authorities", (*having()[:3], AUTHORITY, PATH)),
-    Attack("path after a header", (METHOD, SCHEME, AUTHORITY, (b"a", b"b"), PATH)),
-    Attack("unknown pseudo-header", ((b":x", b"y"), *having())),
-    Attack("status", ((b":status", b"200"), *having())),
-    Attack("protocol without CONNECT", ((b":protocol", b"websocket"), *having())),
-    Attack("pseudo-header in trailers", having(), b"12345", (PATH,), unfinished=True),
-    Attack("empty path", having(path=b"")),
-    Attack("relative path", having(path=b"x")),
-    Attack("absolute path", having(path=b"http://b.example/x")),
-    Attack("path with space", having(path=b"/x y")),
-    Attack("path with fragment", having(path=b"/x#y")),
-    Attack("path with eight bits", having(path=b"/\xc3\xa9")),
-    Attack("path with NUL", having(path=b"/x%00")),
-    Attack("star for POST", having(path=b"*")),
-    Attack("method with space", having(method=b"GET /smuggled")),
-    Attack("empty method", having(method=b"")),
-    Attack("CONNECT with a path", having(method=b"CONNECT")),
-    Attack("scheme that is none", having(scheme=b"a b")),
+    H2Request("no method", h2_fields(method=None)),
+    H2Request("no scheme", h2_fields(scheme=None)),
+    H2Request("no path", h2_fields(path=None)),
+    H2Request("no authority, no host", h2_fields(authority=None)),
+    H2Request("two methods", h2_fields()[:1] + h2_fields()),
+    H2Request("two paths", (*h2_fields(), PATH)),
+    H2Request("two authorities", (*h2_fields()[:3], AUTHORITY, PATH)),
+    H2Request("path after a header", (METHOD, SCHEME, AUTHORITY, (b"a", b"b"), PATH)),
+    H2Request("unknown pseudo-header", ((b":x", b"y"), *h2_fields())),
+    H2Request("status", ((b":status", b"200"), *h2_fields())),
+    H2Request("protocol without CONNECT", ((b":protocol", b"websocket"), *h2_fields())),
+    H2Request("pseudo-header in trailers", h2_fields(), b"12345", (PATH,), unfinished=True),
+    H2Request("empty path", h2_fields(path=b"")),
+    H2Request("relative path", h2_fields(path=b"x")),
+    H2Request("absolute path", h2_fields(path=b"http://b.example/x")),
+    H2Request("path with space", h2_fields(path=b"/x y")),
+    H2Request("path with fragment", h2_fields(path=b"/x#y")),
+    H2Request("path with eight bits", h2_fields(path=b"/\xc3\xa9")),
+    H2Request("path with NUL", h2_fields(path=b"/x%00")),
+    H2Request("star for POST", h2_fields(path=b"*")),
+    H2Request("method with space", h2_fields(method=b"GET /smuggled")),
+    H2Request("empty method", h2_fields(method=b"")),
+    H2Request("CONNECT with a path", h2_fields(method=b"CONNECT")),
+    H2Request("scheme that is none", h2_fields(scheme=b"a b")),
     # Authority and host
-    Attack("host that differs", having((b"host", b"b.example"))),
-    Attack("two hosts", having((b"host", b"a.example"), (b"host", b"b.example"), authority=None)),
-    Attack("authority with userinfo", having(authority=b"u@a.example")),
-    Attack("authority with comma", having(authority=b"a.example,b.example")),
-    Attack("authority with path", having(authority=b"a.example/x")),
-    Attack("empty authority", having(authority=b"")),
-    Attack("host with userinfo", having((b"host", b"u@a.example"), authority=None)),
+    H2Request("host that differs", h2_fields((b"host", b"b.example"))),
+    H2Request("two hosts", h2_fields((b"host", b"a.example"), (b"host", b"b.example"), authority=None)),
+    H2Request("authority with userinfo", h2_fields(authority=b"u@a.example")),
+    H2Request("authority with comma", h2_fields(authority=b"a.example,b.example")),
+    H2Request("authority with path", h2_fields(authority=b"a.example/x")),
+    H2Request("empty authority", h2_fields(authority=b"")),
+    H2Request("host with userinfo", h2_fields((b"host", b"u@a.example"), authority=None)),
     # Lengths
-    Attack("less than its length", having(length(b"50")), SMUGGLED[:5], unfinished=True),
-    Attack("more than its length", having(length(b"5")), b"12345" + SMUGGLED, unfinished=True),
-    Attack("length of nothing", having(length(b"5"))),
-    Attack("data for length 0", having(length(b"0")), SMUGGLED, unfinished=True),
-    Attack("two lengths", having(length(b"5"), length(b"50")), b"12345"),
-    Attack("length list", having(length(b"5, 5")), b"12345"),
-    Attack("length +5", having(length(b"+5")), b"12345"),
-    Attack("length that is none", having(length(b"x")), b"12345"),
-    Attack("empty length", having(length(b"")), b"12345"),
-    Attack("length in trailers", having(), b"12345", (length(b"5"),), unfinished=True),
-    Attack("host in trailers", having(), b"12345", ((b"host", b"b.example"),), unfinished=True),
-    Attack("framing in trailers", having(), b"12345", ((b"transfer-encoding", b"chunked"),), unfinished=True),
+    H2Request("less than its length", h2_fields(length(b"50")), SMUGGLED[:5], unfinished=True),
+    H2Request("more than its length", h2_fields(length(b"5")), b"12345" + SMUGGLED, unfinished=True),
+    H2Request("length of nothing", h2_fields(length(b"5"))),
+    H2Request("data for length 0", h2_fields(length(b"0")), SMUGGLED, unfinished=True),
+    H2Request("two lengths", h2_fields(length(b"5"), length(b"50")), b"12345"),
+    H2Request("length list", h2_fields(length(b"5, 5")), b"12345"),
+    H2Request("length +5", h2_fields(length(b"+5")), b"12345"),
+    H2Request("length that is none", h2_fields(length(b"x")), b"12345"),
+    H2Request("empty length", h2_fields(length(b"")), b"12345"),
+    H2Request("length in trailers", h2_fields(), b"12345", (length(b"5"),), unfinished=True),
+    H2Request("host in trailers", h2_fields(), b"12345", ((b"host", b"b.example"),), unfinished=True),
+    H2Request("framing in trailers", h2_fields(), b"12345", ((b"transfer-encoding", b"chunked"),), unfinished=True),
     # Taken, and made one
-    Attack("body hides a request", having(), SMUGGLED, reached=(b"/x",)),
-    Attack("chunks hide a request", having(), b"0\r\n\r\n" + SMUGGLED, reached=(b"/x",)),
-    Attack("GET with a body", having(length(b"%d" % len(SMUGGLED)), method=b"GET"), SMUGGLED, reached=(b"/x",)),
-    Attack("host that agrees", having((b"host", b"a.example")), reached=(b"/x",)),
-    Attack("host alone", having((b"host", b"a.example"), authority=None), reached=(b"/x",)),
-    Attack("dot segments", having(path=b"/a/../x/%2e/y"), reached=(b"/x/y",)),
-    Attack("cookies in crumbs", having((b"cookie", b"a=b"), (b"cookie", b"c=d")), reached=(b"/x",)),
-    Attack("te: trailers", having((b"te", b"trailers")), reached=(b"/x",)),
+    H2Request("body hides a request", h2_fields(), SMUGGLED, reached=(b"/x",)),
+    H2Request("chunks hide a request", h2_fields(), b"0\r\n\r\n" + SMUGGLED, reached=(b"/x",)),
+    H2Request("GET with a body", h2_fields(length(b"%d" % len(SMUGGLED)), method=b"GET"), SMUGGLED, reached=(b"/x",)),
+    H2Request("host that agrees", h2_fields((b"host", b"a.example")), reached=(b"/x",)),
+    H2Request("host alone", h2_fields((b"host", b"a.example"), authority=None), reached=(b"/x",)),
+    H2Request("dot segments", h2_fields(path=b"/a/../x/%2e/y"), reached=(b"/x/y",)),
+    H2Request("cookies in crumbs", h2_fields((b"cookie", b"a=b"), (b"cookie", b"c=d")), reached=(b"/x",)),
+    H2Request("te: trailers", h2_fields((b"te", b"trailers")), reached=(b"/x",)),
 ]  # fmt: skip
-
-
-def frames(attack: Attack) -> bytes:
-    """Stream 1, every field written out, so that its bytes arrive as they are."""
-    encoder = hpack.Encoder()
-    kinds = [(HEADERS, encoder.encode([hpack.NeverIndexedHeaderTuple(*each) for each in attack.fields]))]
-    if attack.data:
-        kinds.append((DATA, attack.data))
-    if attack.trailers:
-        kinds.append((HEADERS, encoder.encode([hpack.NeverIndexedHeaderTuple(*each) for each in attack.trailers])))
-    sent = b""
-    for index, (kind, payload) in enumerate(kinds):
-        last = index == len(kinds) - 1
-        sent += frame(kind, (END_HEADERS if kind == HEADERS else 0) | (END_STREAM if last else 0), 1, payload)
-    return sent
-
-
-async def answered(harness: Harness, sent: bytes, connection: Connection | None = None) -> list[int | str]:
-    """What comes back on a connection of its own: a status, ``reset``, or ``goaway``, until it is silent or closed."""
-    connection = connection or await harness.network.connect(harness.address())
-    await connection.send(PREFACE + frame(SETTINGS, 0, 0) + sent)
-    got = b""
-    with trio.move_on_after(20):
-        try:
-            while piece := await connection.receive():
-                got += piece
-        except ConnectionLost:
-            pass
-    connection.close()
-    found: list[int | str] = []
-    decoder = hpack.Decoder()
-    while len(got) >= 9:
-        size, kind = int.from_bytes(got[:3], "big"), got[3]
-        payload, got = got[9 : 9 + size], got[9 + size :]
-        if kind == HEADERS:
-            fields = dict(decoder.decode(payload))
-            if ":status" in fields:
-                found.append(int(fields[":status"]))
-        elif kind == RST_STREAM:
-            found.append("reset")
-        elif kind == 7:
-            found.append("goaway")
-    return found
 
 
 @pytest.fixture
@@ -212,8 +137,8 @@ async def recorder() -> Recorder:
 
 
 @pytest.fixture
-async def harness(nursery, recorder) -> Harness:
-    made = await Harness.start(
+async def harness(nursery, recorder) -> RunningProxy:
+    made = await RunningProxy.start(
         nursery, gateway(route(forward("c")), endpoints={"c": [BACKEND]}, http={"path_normalization": "BASE"})
     )
     await nursery.start(recorder.upstream.run, made.network, Address.parse(BACKEND))
@@ -221,8 +146,8 @@ async def harness(nursery, recorder) -> Harness:
 
 
 @pytest.mark.parametrize("attack", ATTACKS, ids=lambda attack: attack.name.replace(" ", "_"))
-async def test_attack(autojump_clock, harness: Harness, recorder: Recorder, attack: Attack) -> None:
-    outcome = await answered(harness, frames(attack))
+async def test_attack(autojump_clock, harness: RunningProxy, recorder: Recorder, attack: H2Request) -> None:
+    outcome = await send_http2(harness, frames(attack))
     assert recorder.malformed == []
     assert tuple(message.target for message in recorder.messages) == attack.reached
     assert attack.unfinished or not recorder.unfinished
@@ -232,7 +157,7 @@ async def test_attack(autojump_clock, harness: Harness, recorder: Recorder, atta
         assert outcome, "it was told"
         assert 200 not in outcome
     recorder.clear()
-    good = Attack("good", having(path=b"/good"))
-    assert (await answered(harness, frames(good)))[0] == 200, "others are served"
+    good = H2Request("good", h2_fields(path=b"/good"))
+    assert (await send_http2(harness, frames(good)))[0] == 200, "others are served"
     assert [message.target for message in recorder.messages] == [b"/good"]
     assert bugs(harness) == 0

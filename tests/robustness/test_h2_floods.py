@@ -17,41 +17,39 @@ import trio.testing
 
 from meshd.errors import ConnectionLost
 from meshd.net.http.limits import HttpLimits
-from tests.proxy.harness import Harness
 from tests.support.builders.snapshots import forward, gateway, route
 from tests.support.fakes.backends import answer
+from tests.support.fakes.raw_http import (
+    CONTINUATION,
+    DATA,
+    END_HEADERS,
+    END_STREAM,
+    HEAD,
+    HEADERS,
+    PING,
+    PREFACE,
+    PRIORITY,
+    PUSH_PROMISE,
+    RST_STREAM,
+    SETTINGS,
+    WINDOW_UPDATE,
+    frame,
+    head,
+    number,
+)
+from tests.support.mesh.engine import RunningProxy
 
 pytestmark = pytest.mark.slow
 
 
 A = "10.0.0.1:9080"
-PREFACE = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
-DATA, HEADERS, PRIORITY, RST_STREAM, SETTINGS, PUSH_PROMISE, PING, _, WINDOW_UPDATE, CONTINUATION = range(10)
-END_STREAM, END_HEADERS = 1, 4
-HEAD = [(":method", "GET"), (":scheme", "http"), (":authority", "h"), (":path", "/")]
 POST = [(":method", "POST"), *HEAD[1:]]
 ROUNDS = 20_000
 """More than any client may send of anything."""
 
 
-def frame(kind: int, flags: int, stream_id: int, payload: bytes = b"") -> bytes:
-    return len(payload).to_bytes(3, "big") + bytes([kind, flags]) + stream_id.to_bytes(4, "big") + payload
-
-
-def number(value: int) -> bytes:
-    return value.to_bytes(4, "big")
-
-
 def block(fields: list[tuple[str, str]]) -> bytes:
     return hpack.Encoder().encode(fields)
-
-
-def head(stream_id: int, fields: list[tuple[str, str]] = HEAD, *, end: bool = True) -> bytes:
-    # Without indexing, so that a block means the same every time.
-    plain = b"".join(
-        b"\0" + bytes([len(name)]) + name.encode() + bytes([len(value)]) + value.encode() for name, value in fields
-    )
-    return frame(HEADERS, END_HEADERS | (END_STREAM if end else 0), stream_id, plain)
 
 
 def odd() -> Iterator[int]:
@@ -165,7 +163,7 @@ ATTACKS: dict[str, Callable[[], Iterator[bytes]]] = {
 }
 
 
-async def attack(harness: Harness, frames: Iterator[bytes]) -> int:
+async def attack(harness: RunningProxy, frames: Iterator[bytes]) -> int:
     """Send until sent away; how many pieces went."""
     connection = await harness.network.connect(harness.address())
     sent = 0
@@ -200,7 +198,7 @@ async def attack(harness: Harness, frames: Iterator[bytes]) -> int:
 )
 async def test_whoever_floods_is_sent_away_and_others_are_served(nursery, autojump_clock, name):
     snapshot = gateway(route(forward("c")), endpoints={"c": [A]})
-    harness = await Harness.start(nursery, snapshot, http_limits=HttpLimits(h2_max_streams=128))
+    harness = await RunningProxy.start(nursery, snapshot, http_limits=HttpLimits(h2_max_streams=128))
     await harness.upstream(A, behaviour=answer(200, b"x" * 200_000))
     assert (await harness.get(http2=True)).status == 200
     served: list[int] = []
@@ -231,7 +229,7 @@ async def test_streams_that_never_end_are_bounded(nursery, autojump_clock):
     """No answer is read and no request ends: so many streams, then no more, and not for ever."""
     snapshot = gateway(route(forward("c")), endpoints={"c": [A]})
     limits = HttpLimits(h2_max_streams=100, stream_idle_timeout=60, send_timeout=30)
-    harness = await Harness.start(nursery, snapshot, http_limits=limits)
+    harness = await RunningProxy.start(nursery, snapshot, http_limits=limits)
     backend = await harness.upstream(A, behaviour=answer(200, b"x" * 100_000))
     connection = await harness.network.connect(harness.address())
     await connection.send(PREFACE + frame(SETTINGS, 0, 0, b"\0\4" + number(0)))

@@ -7,29 +7,28 @@ request hides one for ``/smuggled``, which must never arrive.
 
 from __future__ import annotations
 
-import re
-
 import attrs
 import pytest
 import trio
 
 from meshd.errors import ConnectionLost
-from meshd.net.abc import Connection
 from meshd.net.address import Address
-from tests.proxy.harness import Harness
-from tests.robustness.recorder import Recorder
 from tests.support.builders.snapshots import forward, gateway, route
+from tests.support.fakes.raw_http import (
+    BACKEND,
+    GET,
+    SMUGGLED,
+    Recorder,
+    bugs,
+    send_http1,
+    statuses_of,
+)
+from tests.support.mesh.engine import RunningProxy
 
 pytestmark = pytest.mark.slow
 
 
-BACKEND = "10.0.0.1:8080"
-GET = b"GET /good HTTP/1.1\r\nHost: a.example\r\n\r\n"
-SMUGGLED = b"GET /smuggled HTTP/1.1\r\nHost: a.example\r\n\r\n"
 CHUNKED = b"POST /c HTTP/1.1\r\nHost: a.example\r\nTransfer-Encoding: chunked\r\n\r\n"
-STATUS = re.compile(rb"HTTP/1\.1 ([0-9]{3}) ")
-PATIENCE = 400.0
-"""Seconds of virtual time: longer than every timeout that an attack runs into."""
 
 
 @attrs.frozen
@@ -200,64 +199,14 @@ ATTACKS = [
 ]  # fmt: skip
 
 
-async def talk(
-    rig: Harness, sent: bytes, connection: Connection | None = None, *, rate: int = 0, end: bool = False
-) -> tuple[list[int], bytes]:
-    """Send and read until the gateway closes or falls silent; the statuses (1xx left out) and all bytes."""
-    connection = connection or await rig.network.connect(rig.address())
-    got = b""
-    async with trio.open_nursery() as nursery:
-
-        async def send() -> None:
-            try:
-                for at in range(0, len(sent), rate or len(sent)):
-                    await connection.send(sent[at : at + (rate or len(sent))])
-                if end:
-                    await connection.send_eof()
-            except (ConnectionLost, trio.ClosedResourceError, trio.BrokenResourceError):
-                pass
-
-        nursery.start_soon(send)
-        with trio.move_on_after(PATIENCE):
-            try:
-                while piece := await connection.receive():
-                    got += piece
-            except ConnectionLost:
-                pass
-        nursery.cancel_scope.cancel()
-    connection.close()
-    return statuses_of(got), got
-
-
-def bugs(rig: Harness) -> float:
-    """Exceptions nobody expected."""
-    found = re.search(r"(?m)^meshd_bugs_total (\S+)$", rig.metrics())
-    assert found is not None
-    return float(found[1])
-
-
-def statuses_of(data: bytes) -> list[int]:
-    """Every response's status, read one after the other by its framing."""
-    found: list[int] = []
-    while data:
-        start = STATUS.match(data)
-        assert start is not None, f"no response: {data[:80]!r}"
-        lines, _, data = data.partition(b"\r\n\r\n")
-        length = re.search(rb"(?i)\r\ncontent-length: ([0-9]+)", lines)
-        data = data[int(length[1]) if length else 0 :]
-        if int(start[1]) >= 200:
-            found.append(int(start[1]))
-    return found
-
-
 @pytest.fixture
 async def recorder() -> Recorder:
     return Recorder()
 
 
 @pytest.fixture
-async def rig(nursery, recorder) -> Harness:
-    made = await Harness.start(
+async def rig(nursery, recorder) -> RunningProxy:
+    made = await RunningProxy.start(
         nursery,
         gateway(route(forward("c")), endpoints={"c": [BACKEND]}, http={"path_normalization": "BASE"}),
     )
@@ -266,11 +215,11 @@ async def rig(nursery, recorder) -> Harness:
 
 
 @pytest.mark.parametrize("attack", ATTACKS, ids=lambda attack: attack.name.replace(" ", "_"))
-async def test_attack(autojump_clock, rig: Harness, recorder: Recorder, attack: Attack) -> None:
-    statuses, _ = await talk(rig, attack.sent)
+async def test_attack(autojump_clock, rig: RunningProxy, recorder: Recorder, attack: Attack) -> None:
+    statuses, _ = await send_http1(rig, attack.sent)
     check(recorder, attack, statuses)
     recorder.clear()
-    assert (await talk(rig, GET))[0] == [200], "others are served"
+    assert (await send_http1(rig, GET))[0] == [200], "others are served"
     assert recorder.messages[0].target == b"/good"
     assert bugs(rig) == 0
 
@@ -284,22 +233,22 @@ def check(recorder: Recorder, attack: Attack, statuses: list[int]) -> None:
 
 
 @pytest.mark.parametrize("rate", [1, 7])
-async def test_attacks_in_small_pieces(autojump_clock, rig: Harness, recorder: Recorder, rate: int) -> None:
+async def test_attacks_in_small_pieces(autojump_clock, rig: RunningProxy, recorder: Recorder, rate: int) -> None:
     """How the bytes are cut changes nothing that reaches the backend."""
     for attack in (each for each in ATTACKS if len(each.sent) < 500):
         recorder.clear()
-        statuses, _ = await talk(rig, attack.sent, rate=rate)
+        statuses, _ = await send_http1(rig, attack.sent, rate=rate)
         try:
             check(recorder, attack, statuses)
         except AssertionError as error:
             raise AssertionError(attack.name) from error
 
 
-async def test_a_request_cut_anywhere_is_none(autojump_clock, rig: Harness, recorder: Recorder) -> None:
+async def test_a_request_cut_anywhere_is_none(autojump_clock, rig: RunningProxy, recorder: Recorder) -> None:
     whole = post(b"Content-Length: 5", body=b"12345")
     for end in range(1, len(whole)):
         recorder.clear()
-        await talk(rig, whole[:end], end=True)
+        await send_http1(rig, whole[:end], end=True)
         assert recorder.messages == []
         assert recorder.malformed == []
 
@@ -315,7 +264,7 @@ async def test_a_request_cut_anywhere_is_none(autojump_clock, rig: Harness, reco
     ids=["silent", "slow head", "slow body", "slow chunk"],
 )
 async def test_slow_clients_are_given_up(
-    autojump_clock, rig: Harness, sent: bytes, status: int | None, most: float
+    autojump_clock, rig: RunningProxy, sent: bytes, status: int | None, most: float
 ) -> None:
     connection = await rig.network.connect(rig.address())
     await connection.send(sent)
@@ -332,7 +281,7 @@ async def test_slow_clients_are_given_up(
     assert bugs(rig) == 0
 
 
-async def test_a_byte_a_second_is_no_head(autojump_clock, rig: Harness, recorder: Recorder) -> None:
+async def test_a_byte_a_second_is_no_head(autojump_clock, rig: RunningProxy, recorder: Recorder) -> None:
     connection = await rig.network.connect(rig.address())
     start = trio.current_time()
 
@@ -347,7 +296,9 @@ async def test_a_byte_a_second_is_no_head(autojump_clock, rig: Harness, recorder
     assert recorder.messages == []
 
 
-async def test_who_never_reads_holds_little_and_not_for_ever(autojump_clock, rig: Harness, recorder: Recorder) -> None:
+async def test_who_never_reads_holds_little_and_not_for_ever(
+    autojump_clock, rig: RunningProxy, recorder: Recorder
+) -> None:
     connection = await rig.network.connect(rig.address())
     start = trio.current_time()
 
@@ -385,8 +336,8 @@ SPOOFED = [
 ]
 
 
-async def test_who_a_stranger_says_he_is(autojump_clock, rig: Harness, recorder: Recorder) -> None:
-    statuses, _ = await talk(
+async def test_who_a_stranger_says_he_is(autojump_clock, rig: RunningProxy, recorder: Recorder) -> None:
+    statuses, _ = await send_http1(
         rig, head(*SPOOFED, b"x-request-id: chosen", b"x-forwarded-for: 127.0.0.1", b"x-forwarded-proto: https")
     )
     assert statuses == [200]

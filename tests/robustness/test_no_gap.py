@@ -9,8 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.robustness.footprint import Footprint, needs_proc
-from tests.robustness.load import under_load
+from tests.support.system.load import Footprint, needs_proc, under_load
 from tests.support.system.programs import PATIENCE, Program, answering, running
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(600), needs_proc]

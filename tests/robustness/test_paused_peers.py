@@ -25,10 +25,10 @@ from meshd.protocol.snapshot.cluster import Tunnel
 from meshd.proxy.limits import Memory, ProxyLimits
 from meshd.proxy.upstream import endpoint
 from meshd.units import KIB, MIB
-from tests.net.http.h2.peers import Peer
-from tests.proxy.harness import Harness
 from tests.support.builders.snapshots import cluster, forward, gateway, route, tcp
 from tests.support.fakes.backends import RawUpstream, Received, read_answer
+from tests.support.fakes.http2 import Peer
+from tests.support.mesh.engine import RunningProxy
 
 pytestmark = pytest.mark.slow
 
@@ -100,13 +100,13 @@ def slow_network() -> MemoryNetwork:
     return network
 
 
-async def start_proxy(nursery, network, number: int, target: str, *, limits=LIMITS, **settings) -> Harness:
+async def start_proxy(nursery, network, number: int, target: str, *, limits=LIMITS, **settings) -> RunningProxy:
     """A proxy at 10.0.0.``number`` that forwards all requests to ``target``."""
     snapshot = gateway(route(forward("c")), clusters=[cluster("c", **settings)], endpoints={"c": [target]})
-    return await Harness.start(nursery, snapshot, network=network.machine(f"10.0.0.{number}"), http_limits=limits)
+    return await RunningProxy.start(nursery, snapshot, network=network.machine(f"10.0.0.{number}"), http_limits=limits)
 
 
-async def connect(proxy: Harness, *, http2: bool) -> ClientConnection:
+async def connect(proxy: RunningProxy, *, http2: bool) -> ClientConnection:
     connection = await proxy.network.connect(proxy.address())
     if not http2:
         return H1ClientConnection(connection)
@@ -135,7 +135,7 @@ async def test_paused_peers_leave_other_calls_at_full_speed(nursery, autojump_cl
     for number, protocol in enumerate(reversed(path[1:]), 1):
         proxy = await start_proxy(nursery, network, number, target, http2=protocol == "h2")
         target = f"10.0.0.{number}:80"
-    await Harness(nursery, network).upstream(APPLICATION, behaviour=application.handle)
+    await RunningProxy(nursery, network).upstream(APPLICATION, behaviour=application.handle)
     http2 = path[0] == "h2"
     client = await connect(proxy, http2=http2)
     alone = await duration_of_call(application, client)
@@ -157,7 +157,7 @@ async def test_paused_streams_with_large_heads_leave_room_for_other_calls(nurser
     limits = attrs.evolve(LIMITS, h2_max_streams=100)
     await start_proxy(nursery, network, 1, APPLICATION, limits=limits)
     proxy = await start_proxy(nursery, network, 2, "10.0.0.1:80", limits=limits, http2=True)
-    await Harness(nursery, network).upstream(APPLICATION, behaviour=application.handle)
+    await RunningProxy(nursery, network).upstream(APPLICATION, behaviour=application.handle)
     token = [(b"authorization", b"x" * 30_000)]
     async with trio.open_nursery() as calls:
         for _ in range(PAUSED):
@@ -183,7 +183,7 @@ async def test_near_the_memory_limit_the_oldest_paused_calls_end(nursery, autoju
 
     snapshot = gateway(route(forward("c")), clusters=[cluster("c", http2=True)], endpoints={"c": [APPLICATION]})
     settings = {"http_limits": LIMITS, "limits": ProxyLimits(memory=100 * MIB), "memory": Memory(used, lambda: None)}
-    proxy = await Harness.start(nursery, snapshot, network=network, **settings)
+    proxy = await RunningProxy.start(nursery, snapshot, network=network, **settings)
     await proxy.upstream(APPLICATION, behaviour=application.handle)
     async with trio.open_nursery() as calls:
         # A call that waits for its sender holds no data.
@@ -223,11 +223,11 @@ async def test_paused_tunnels_leave_others_at_full_speed(nursery, autojump_clock
                 size += len(await connection.receive())
         return trio.current_time() - began
 
-    await Harness(nursery, network).upstream(APPLICATION, behaviour=echo_or_pause)
+    await RunningProxy(nursery, network).upstream(APPLICATION, behaviour=echo_or_pause)
     await start_proxy(nursery, network, 1, APPLICATION, http2=True)
     tunnel = cluster("c", tunnel=Tunnel("db:5432", post=True), http2=True)
     snapshot = tcp(("c", 1), endpoints={"c": ["10.0.0.1:80"]}, more=[tunnel])
-    proxy = await Harness.start(nursery, snapshot, network=network.machine("10.0.0.2"), http_limits=LIMITS)
+    proxy = await RunningProxy.start(nursery, snapshot, network=network.machine("10.0.0.2"), http_limits=LIMITS)
     connection = await proxy.network.connect(proxy.address())
     alone = await duration_of_echo(connection)
     for _ in range(PAUSED):
@@ -262,13 +262,13 @@ class StrictServer:
             await peer.flush()
 
 
-async def start_strict_server(nursery, **settings) -> tuple[Harness, StrictServer]:
+async def start_strict_server(nursery, **settings) -> tuple[RunningProxy, StrictServer]:
     network, server = slow_network(), StrictServer()
     await nursery.start(RawUpstream(server.serve).run, network, Address.parse(APPLICATION))
     return await start_proxy(nursery, network, 1, APPLICATION, http2=True, **settings), server
 
 
-async def begin_upload(proxy: Harness, target: bytes = b"/", length: int | None = None) -> ClientStream:
+async def begin_upload(proxy: RunningProxy, target: bytes = b"/", length: int | None = None) -> ClientStream:
     stream = (await connect(proxy, http2=False)).open()
     await stream.send_head(RequestHead(b"POST", target, b"shop", length=length), end=False)
     return stream
@@ -280,7 +280,7 @@ async def finish_upload(stream: ClientStream, size: int) -> None:
         assert (await read_answer(stream)).status == 200
 
 
-async def pause_upload(proxy: Harness, size: int, *, known: bool) -> None:
+async def pause_upload(proxy: RunningProxy, size: int, *, known: bool) -> None:
     stream = await begin_upload(proxy, b"/paused", size if known else None)
     await stream.send(bytes(size), end=True)
 
@@ -313,7 +313,7 @@ async def test_small_requests_share_one_connection(nursery, autojump_clock) -> N
 
 async def test_uploads_to_another_meshd_share_one_connection(nursery, autojump_clock) -> None:
     network = slow_network()
-    server = await Harness(nursery, network).upstream(APPLICATION)
+    server = await RunningProxy(nursery, network).upstream(APPLICATION)
     proxy = await start_proxy(nursery, network, 1, APPLICATION, http2=True)
     for stream in [await begin_upload(proxy) for _ in range(LIMITS.h2_max_streams)]:
         await finish_upload(stream, 1000)

@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from meshd.control.ca.tokens import TokenStore
-from tests.robustness.load import under_load
+from tests.support.system.load import under_load
 from tests.support.system.programs import PATIENCE, Program, answering, running_forked
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]

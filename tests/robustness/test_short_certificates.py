@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.robustness.load import under_load
+from tests.support.system.load import under_load
 from tests.support.system.programs import PATIENCE
 from tests.support.system.programs import running_forked as running
 

@@ -24,11 +24,11 @@ from meshd.protocol.snapshot.listener import DownstreamTls
 from meshd.proxy.addresses import Binding, Bindings
 from meshd.proxy.limits import ProxyLimits
 from meshd.units import KIB, MIB
-from tests.net.http.h2.peers import GoAwayFilter, Peer
-from tests.net.pairs import LOOPBACK, open_network, tls_contexts
-from tests.proxy.harness import Harness, NoTls
 from tests.support.builders.snapshots import assemble, forward, gateway, route, tcp
 from tests.support.fakes.backends import RawUpstream
+from tests.support.fakes.connections import LOOPBACK, open_network, tls_contexts
+from tests.support.fakes.http2 import GoAwayFilter, Peer
+from tests.support.mesh.engine import NoTls, RunningProxy
 
 pytestmark = [pytest.mark.slow, pytest.mark.skipif(sys.platform != "linux", reason="only Linux reports unsent data")]
 
@@ -99,12 +99,12 @@ class Download:
                 await self.connection.send(b"more")
 
 
-async def start(nursery, protocol: str, *, tls=False, age=0.0, buffer=16 * KIB) -> tuple[Harness, Download]:
+async def start(nursery, protocol: str, *, tls=False, age=0.0, buffer=16 * KIB) -> tuple[RunningProxy, Download]:
     """A proxy that has given a whole response to the kernel, and its client."""
     network = await open_network("sockets-epoll", nursery)
     endpoints = {"c": [str(await nursery.start(RawUpstream(send_body).run, network, LOOPBACK))]}
     snapshot = gateway(route(forward("c")), endpoints=endpoints, tls=DownstreamTls() if tls else None)
-    harness = await Harness.start(
+    harness = await RunningProxy.start(
         nursery,
         tcp(("c", 1), endpoints=endpoints) if "tcp" in protocol else snapshot,
         network=network,
@@ -126,15 +126,15 @@ async def pass_time(clock: MockClock, seconds: float) -> None:
     await wait_all_tasks_blocked(0.001)
 
 
-async def do_nothing(harness: Harness) -> None:
+async def do_nothing(harness: RunningProxy) -> None:
     pass
 
 
-async def remove_listener(harness: Harness) -> None:
+async def remove_listener(harness: RunningProxy) -> None:
     harness.apply(assemble((), (), (), None, version="2"))
 
 
-ENDS: dict[str, Callable[[Harness], Awaitable[None]]] = {
+ENDS: dict[str, Callable[[RunningProxy], Awaitable[None]]] = {
     "stop": lambda harness: harness.engine.drain(),
     "hot restart": lambda harness: harness.engine.hand_over(),
     "removed listener": remove_listener,

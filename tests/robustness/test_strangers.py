@@ -9,9 +9,10 @@ import trio
 from meshd.certs.spiffe.svid import Identity
 from meshd.errors import MeshdError
 from meshd.net.address import Address
-from tests.proxy.harness import EPOCH
-from tests.proxy.test_mtls import CA, OTHER_CA, Mesh, issue
 from tests.support.builders.pki import RATINGS, REVIEWS, make_ca
+from tests.support.builders.tls import CA, OTHER_CA, issue
+from tests.support.mesh.engine import EPOCH
+from tests.support.mesh.sidecars import SidecarPair
 
 pytestmark = pytest.mark.slow
 
@@ -58,7 +59,7 @@ STRANGERS = {
 @pytest.mark.parametrize("side", ["client", "server"])
 @pytest.mark.parametrize("identity", STRANGERS.values(), ids=[name.replace(" ", "_") for name in STRANGERS])
 async def test_nobody_gets_in_or_is_believed(nursery, autojump_clock, identity: Identity, side: str) -> None:
-    mesh = Mesh()
+    mesh = SidecarPair()
     shown = attrs.evolve(identity, bundle_pem=CA.root_pem)
     if side == "client":
         mesh.reviews.current = shown
@@ -97,7 +98,7 @@ async def test_nobody_gets_in_or_is_believed(nursery, autojump_clock, identity: 
     ids=range(11),
 )
 async def test_what_is_no_handshake(nursery, autojump_clock, hello: bytes) -> None:
-    mesh = Mesh()
+    mesh = SidecarPair()
     await mesh.start(nursery)
     connection = await mesh.network.machine("10.0.0.3").connect(Address("10.0.0.2", 15006))
     got = b""

@@ -11,10 +11,10 @@ import trio
 from meshd.errors import ConnectionLost
 from meshd.net.abc import Connection
 from meshd.net.address import Address
-from tests.proxy.harness import Harness
-from tests.robustness.test_http1_attacks import BACKEND, GET, bugs, statuses_of
 from tests.support.builders.snapshots import forward, gateway, route
 from tests.support.fakes.backends import RawUpstream
+from tests.support.fakes.raw_http import BACKEND, GET, bugs, statuses_of
+from tests.support.mesh.engine import RunningProxy
 
 pytestmark = pytest.mark.slow
 
@@ -127,7 +127,7 @@ async def exchange(connection: Connection, request: bytes) -> tuple[bytes, bool]
 
 @pytest.mark.parametrize("answer", ANSWERS, ids=lambda answer: answer.name.replace(" ", "_"))
 async def test_answers_that_are_none(nursery, autojump_clock, answer: Answer) -> None:
-    harness = await Harness.start(nursery, gateway(route(forward("c")), endpoints={"c": [BACKEND]}))
+    harness = await RunningProxy.start(nursery, gateway(route(forward("c")), endpoints={"c": [BACKEND]}))
     scripted = Scripted(answer)
     await nursery.start(scripted.upstream.run, harness.network, Address.parse(BACKEND))
     connection = await harness.network.connect(harness.address())
@@ -159,7 +159,7 @@ def statuses_of_start(got: bytes) -> list[int]:
 
 async def test_an_answer_that_nobody_asked_for(nursery, autojump_clock) -> None:
     """A backend that sends on an idle connection cannot answer the next request before it is made."""
-    harness = await Harness.start(nursery, gateway(route(forward("c")), endpoints={"c": [BACKEND]}))
+    harness = await RunningProxy.start(nursery, gateway(route(forward("c")), endpoints={"c": [BACKEND]}))
     poison = trio.Event()
     poisoned = trio.Event()
 

@@ -9,9 +9,8 @@ import trio
 
 from tests.config.compiler.test_refusals import envoy_filter, security
 from tests.config.model.patches.filters.cases import authorizer, inserted
-from tests.interop.test_patch_settings import RBAC, access, path, policy, stored
-from tests.interop.test_patched_filters import typed
-from tests.policy.signing import Signer
+from tests.support.builders.envoy import RBAC, access, path, policy, stored, typed
+from tests.support.builders.tokens import Signer
 from tests.support.fakes.backends import answer, reset
 from tests.support.mesh.proxies import GATEWAY, LOGIN_CLUSTER, SIDECAR, mesh_config, start_proxy
 

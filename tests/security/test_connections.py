@@ -17,14 +17,23 @@ from meshd.net.address import Address
 from meshd.proxy.limits import ProxyLimits
 from tests.config.compiler.test_refusals import envoy_filter, resource, security
 from tests.config.model.patches.filters.cases import inserted
-from tests.interop.test_patched_filters import typed
-from tests.proxy.harness import EPOCH
-from tests.proxy.test_mtls import CA, Holder, issue
-from tests.proxy.tls.test_handshakes import client, der, secret
+from tests.security.proxies import STRICT
 from tests.security.test_authorizer import CUSTOM, PROVIDER, SITE, authorization
-from tests.security.test_peers import CONTEXTS, FRIEND, OTHER, STRICT
+from tests.support.builders.envoy import typed
 from tests.support.builders.pki import RATINGS
+from tests.support.builders.tls import (
+    CA,
+    FRIEND,
+    OTHER_PEER,
+    PEER_CONTEXTS,
+    IdentityHolder,
+    der,
+    issue,
+    secret_of,
+    tls_client,
+)
 from tests.support.fakes.backends import FakeUpstream
+from tests.support.mesh.engine import EPOCH
 from tests.support.mesh.proxies import CLOSED, GATEWAY, HOST, UNDECLARED, mesh_config, start_proxy
 
 NETWORKING = "networking.istio.io/v1"
@@ -60,13 +69,13 @@ async def test_a_removed_trust_domain_ends_open_connections(
     nursery: trio.Nursery, autojump_clock, is_idle: bool
 ) -> None:
     proxy = await start_proxy(nursery, mesh_config("trustDomainAliases: [other.example]"))
-    assert await proxy.status(context=CONTEXTS["other domain"]) == 200
+    assert await proxy.status(context=PEER_CONTEXTS["other domain"]) == 200
     proxy.load("")
     if is_idle:
         await trio.sleep(ProxyLimits().drain_timeout + 1)
     else:
-        await proxy.status(context=CONTEXTS["other domain"])
-    assert await proxy.status(context=CONTEXTS["other domain"]) == CLOSED
+        await proxy.status(context=PEER_CONTEXTS["other domain"])
+    assert await proxy.status(context=PEER_CONTEXTS["other domain"]) == CLOSED
 
 
 async def test_the_certificate_of_a_port_does_not_replace_mutual_tls(nursery: trio.Nursery, autojump_clock) -> None:
@@ -78,7 +87,7 @@ async def test_the_certificate_of_a_port_does_not_replace_mutual_tls(nursery: tr
     }
     sidecar = resource(NETWORKING, "Sidecar", {"workloadSelector": {"labels": {"app": "web"}}, "ingress": [listener]})
     proxy = await start_proxy(nursery, sidecar + STRICT)
-    assert [await proxy.status(context=each) for each in (CONTEXTS["friend"], client())] == [200, CLOSED]
+    assert [await proxy.status(context=each) for each in (PEER_CONTEXTS["friend"], tls_client())] == [200, CLOSED]
 
 
 async def test_a_filter_before_the_policies_runs_before_them(nursery: trio.Nursery, autojump_clock) -> None:
@@ -113,9 +122,9 @@ RESTRICTIONS = {
     ).decode(),
 }
 SITE_SECRETS = dict.fromkeys(
-    ("kubernetes://site", "kubernetes://site-cacert"), secret(issue(None, dns=["a.test"]), ca_pem=CA.root_pem)
+    ("kubernetes://site", "kubernetes://site-cacert"), secret_of(issue(None, dns=["a.test"]), ca_pem=CA.root_pem)
 )
-CLIENTS = [client(FRIEND), client(OTHER), client()]
+CLIENTS = [tls_client(FRIEND), tls_client(OTHER_PEER), tls_client()]
 
 
 @pytest.mark.parametrize("mode", ["MUTUAL", "OPTIONAL_MUTUAL", "ISTIO_MUTUAL"])
@@ -183,13 +192,15 @@ def service(*endpoints: Any, **spec: Any) -> str:
 
 async def start_server(nursery: trio.Nursery, proxy: Any, identity: Any) -> FakeUpstream:
     """A server at 10.0.0.8. Without an identity it has no TLS."""
-    contexts = TlsContexts(Holder(identity), wall_clock=lambda: EPOCH)
+    contexts = TlsContexts(IdentityHolder(identity), wall_clock=lambda: EPOCH)
     upstream = FakeUpstream(context=identity and contexts.mesh_server)
     await nursery.start(upstream.run, proxy.harness.network.network.machine("10.0.0.8"), Address("10.0.0.8", 80))
     return upstream
 
 
-@pytest.mark.parametrize(("peer", "status"), [(FRIEND, 200), (OTHER, 503), (None, 503)], ids=["own", "other", "plain"])
+@pytest.mark.parametrize(
+    ("peer", "status"), [(FRIEND, 200), (OTHER_PEER, 503), (None, 503)], ids=["own", "other", "plain"]
+)
 async def test_istio_mutual_reaches_only_the_identity_of_the_service(
     nursery: trio.Nursery, autojump_clock, peer: Any, status: int
 ) -> None:

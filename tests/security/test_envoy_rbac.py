@@ -11,12 +11,11 @@ from meshd.protocol.snapshot.matches import MatchKind, StringMatch
 from meshd.protocol.snapshot.rbac import RBAC_NAME, RbacAttribute, RbacCondition, RbacRules
 from tests.config.compiler.test_refusals import TYPES, envoy_filter, patch
 from tests.config.model.patches.filters.cases import inserted
-from tests.interop.test_patch_settings import HAS_ROLE, OWN_TOKENS, access, block, path, policy
-from tests.interop.test_patched_filters import SIGNER, typed
-from tests.policy.subjects import exchange
-from tests.proxy.test_mtls import issue
+from tests.support.builders.envoy import HAS_ROLE, OWN_TOKENS, SIGNER, access, block, path, policy, typed
+from tests.support.builders.exchanges import exchange
 from tests.support.builders.pki import RATINGS
-from tests.support.mesh.proxies import CLIENT, CLOSED, mesh_client, start_proxy
+from tests.support.builders.tls import issue, mesh_client
+from tests.support.mesh.proxies import CLIENT, CLOSED, start_proxy
 
 MUTUAL = mesh_client(issue(RATINGS))
 REQUESTS = {

@@ -20,7 +20,7 @@ from meshd.protocol.snapshot.matches import MatchKind, StringMatch
 from meshd.request.exchange import Exchange, namespace_of
 from tests.config.compiler.test_refusals import security
 from tests.config.model.documents import documents
-from tests.policy.subjects import exchange
+from tests.support.builders.exchanges import exchange
 
 DOMAINS = ("cluster.local", "old.example")
 IDENTITY = "cluster.local/ns/default/sa/productpage"

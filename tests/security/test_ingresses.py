@@ -8,10 +8,7 @@ import pytest
 import trio
 
 from tests.config.model.nginx.harness import TLS, certificate, config_map, ingress, secret
-from tests.internals.marks import needs_messages
-from tests.proxy.test_mtls import CA, OTHER_CA, issue
-from tests.proxy.tls.test_handshakes import client
-from tests.proxy.tls.test_handshakes import secret as tls_secret
+from tests.support.builders.tls import CA, OTHER_CA, issue, needs_messages, secret_of, tls_client
 from tests.support.fakes.backends import answer, reset
 from tests.support.mesh.proxies import CLIENT, CLOSED, GATEWAY, mesh_config, start_proxy
 
@@ -114,10 +111,10 @@ async def test_several_checks(nursery: trio.Nursery, autojump_clock) -> None:
 
 
 ANN, BOB, STRANGER = (
-    client(issue(None, each, dns=["b.test"], common_name=name))
+    tls_client(issue(None, each, dns=["b.test"], common_name=name))
     for each, name in ((CA, "ann"), (CA, "bob"), (OTHER_CA, "ann"))
 )
-SITE_SECRET = tls_secret(issue(None, dns=["a.test"]), ca_pem=CA.root_pem)
+SITE_SECRET = secret_of(issue(None, dns=["a.test"]), ca_pem=CA.root_pem)
 
 
 class Secrets(dict):
@@ -149,7 +146,7 @@ async def test_client_certificates(
     text = SETTING + certificate("site", "a.test") + protected + ingress({"ssl-redirect": "false"}, "/b", name="b")
     proxy = await start_proxy(nursery, text, GATEWAY, Secrets(site=SITE_SECRET))
     forged, found = {"ssl-client-verify": "SUCCESS", "ssl-client-subject-dn": "forged"}, []
-    for context in (ANN, BOB, STRANGER, client()):
+    for context in (ANN, BOB, STRANGER, tls_client()):
         status = await proxy.status("/b", forged, port=443, context=context, server_name="a.test")
         found.append(proxy.received("ssl-client-verify").partition(":")[0] if status == 200 else status)
     assert found == results

@@ -9,8 +9,8 @@ import trio
 
 from tests.config.compiler.test_refusals import security
 from tests.security.test_authorizer import SITE, authorization
-from tests.security.test_peers import CONTEXTS
 from tests.support.builders.pki import RATINGS
+from tests.support.builders.tls import PEER_CONTEXTS
 from tests.support.fakes.backends import answer
 from tests.support.mesh.proxies import CLIENT, GATEWAY, UNDECLARED, mesh_config, start_proxy
 
@@ -57,7 +57,7 @@ async def test_a_removed_key_is_refused(nursery: trio.Nursery, autojump_clock) -
 
 async def test_identities(nursery: trio.Nursery, autojump_clock) -> None:
     proxy = await start_proxy(nursery, access_list("ALLOW", "source.principal", RATINGS))
-    statuses = [await proxy.status(context=CONTEXTS[each]) for each in ("friend", "other namespace", "plaintext")]
+    statuses = [await proxy.status(context=PEER_CONTEXTS[each]) for each in ("friend", "other namespace", "plaintext")]
     assert statuses == [200, 403, 403]
 
 

@@ -5,9 +5,9 @@ from __future__ import annotations
 import pytest
 
 from meshd.policy.authz.filter import RequestAuthorization
-from tests.policy.subjects import exchange
-from tests.security.doors import open_door
-from tests.security.spellings import ENVOYS, FORBIDDEN, MODES, STRICTER, authorization
+from tests.security.proxies import start_guarded
+from tests.support.builders.exchanges import exchange
+from tests.support.builders.paths import ENVOYS, FORBIDDEN, MODES, STRICTER, authorization
 
 STATUSES = {"D": 403, "P": 200, "R": 400}
 VERDICTS = {**{target: verdicts for verdicts, targets in ENVOYS.items() for target in targets}, **STRICTER}
@@ -18,7 +18,7 @@ VERDICTS = {**{target: verdicts for verdicts, targets in ENVOYS.items() for targ
 @pytest.mark.parametrize("place", ["gateway", "sidecar"])
 async def test_every_spelling(nursery, autojump_clock, place: str, mode: str) -> None:
     policy = authorization(FORBIDDEN)
-    door = await open_door(nursery, place, policy, http={"path_normalization": mode})
+    door = await start_guarded(nursery, place, policy, http={"path_normalization": mode})
     judge = RequestAuthorization(policy)
     for number, (target, verdicts) in enumerate(VERDICTS.items()):
         # What comes to one by HTTP/1.1 comes to the other by HTTP/2.

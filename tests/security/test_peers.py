@@ -11,26 +11,19 @@ from cryptography import x509
 
 from meshd.certs.spiffe.federation import write_banned, write_federated_roots
 from tests.config.compiler.test_refusals import security
-from tests.proxy.harness import EPOCH
-from tests.proxy.test_mtls import CA, OTHER_CA, issue
+from tests.security.proxies import STRICT
 from tests.security.test_authorizer import SITE
 from tests.support.builders.pki import RATINGS, make_crl
-from tests.support.mesh.proxies import CLIENT, CLOSED, GATEWAY, OWN_IDENTITY, mesh_client, mesh_config, start_proxy
+from tests.support.builders.tls import (
+    CA,
+    FRIEND,
+    OTHER_CA,
+    PEER_CONTEXTS,
+)
+from tests.support.mesh.engine import EPOCH
+from tests.support.mesh.proxies import CLIENT, CLOSED, GATEWAY, OWN_IDENTITY, mesh_config, start_proxy
 
-FRIEND, OTHER = issue(RATINGS), issue("spiffe://cluster.local/ns/other/sa/ratings")
 SERIAL = x509.load_pem_x509_certificate(FRIEND.chain_pem.encode()).serial_number
-FOREIGN_ID = "spiffe://other.example/ns/default/sa/ratings"
-STRICT = security("PeerAuthentication", {"mtls": {"mode": "STRICT"}})
-PEERS = {
-    "plaintext": None,
-    "friend": FRIEND,
-    "other namespace": OTHER,
-    "other domain": issue(FOREIGN_ID),
-    "foreign": issue(FOREIGN_ID, OTHER_CA, bundle_pem=CA.pem),
-    "impostor": issue(RATINGS, OTHER_CA, bundle_pem=CA.pem),
-    "node agent": issue("spiffe://cluster.local/meshd/node/one"),
-}
-CONTEXTS = {name: each and mesh_client(each) for name, each in PEERS.items()}
 FOREIGN_ROOTS = write_federated_roots({"other.example": OTHER_CA.pem})
 
 
@@ -53,28 +46,28 @@ def allow(**source: Any) -> str:
 )
 async def test_served_peers(nursery: trio.Nursery, autojump_clock, text: str, served: set[str]) -> None:
     proxy = await start_proxy(nursery, text)
-    assert {name for name, each in CONTEXTS.items() if await proxy.status(context=each) == 200} == served
+    assert {name for name, each in PEER_CONTEXTS.items() if await proxy.status(context=each) == 200} == served
 
 
 async def test_the_roots_of_another_domain_prove_only_its_identities(nursery: trio.Nursery, autojump_clock) -> None:
     roots = "caCertificates: [{spiffeBundleUrl: 'https://other.example', trustDomains: [other.example]}]"
     proxy = await start_proxy(nursery, mesh_config(roots))
     proxy.identity.current = attrs.evolve(OWN_IDENTITY, foreign_pem=FOREIGN_ROOTS)
-    statuses = [await proxy.status(context=CONTEXTS[each]) for each in ("friend", "foreign", "impostor")]
+    statuses = [await proxy.status(context=PEER_CONTEXTS[each]) for each in ("friend", "foreign", "impostor")]
     assert statuses == [200, 200, CLOSED]
     proxy.load(mesh_config(roots) + allow(principals=[RATINGS.removeprefix("spiffe://")]))
-    assert [await proxy.status(context=CONTEXTS[each]) for each in ("friend", "foreign")] == [200, 403]
+    assert [await proxy.status(context=PEER_CONTEXTS[each]) for each in ("friend", "foreign")] == [200, 403]
 
 
 async def test_new_policies_apply_to_open_connections(nursery: trio.Nursery, autojump_clock) -> None:
     proxy = await start_proxy(nursery, "")
-    assert [await proxy.status(context=each) for each in (None, CONTEXTS["friend"])] == [200, 200]
+    assert [await proxy.status(context=each) for each in (None, PEER_CONTEXTS["friend"])] == [200, 200]
     proxy.load(allow(namespaces=["other"]))
-    assert [await proxy.status(context=each) for each in (None, CONTEXTS["friend"])] == [403, 403]
+    assert [await proxy.status(context=each) for each in (None, PEER_CONTEXTS["friend"])] == [403, 403]
     proxy.load(STRICT)
     # The open connection may serve one more request.
     await proxy.status()
-    assert [await proxy.status(context=each) for each in (None, CONTEXTS["friend"])] == [CLOSED, 200]
+    assert [await proxy.status(context=each) for each in (None, PEER_CONTEXTS["friend"])] == [CLOSED, 200]
 
 
 @pytest.mark.parametrize(
@@ -94,7 +87,7 @@ async def test_a_revocation_ends_open_connections(
 ) -> None:
     proxy = await start_proxy(nursery, "")
     proxy.identity.current = attrs.evolve(OWN_IDENTITY, bundle_pem=CA.pem + OTHER_CA.pem)
-    contexts = [CONTEXTS["friend"], CONTEXTS["other namespace"]]
+    contexts = [PEER_CONTEXTS["friend"], PEER_CONTEXTS["other namespace"]]
     assert [await proxy.status(context=each) for each in contexts] == [200, 200]
     proxy.identity.current = attrs.evolve(proxy.identity.current, **change)
     proxy.harness.engine.deps.tls.close_revoked()
@@ -115,5 +108,5 @@ async def test_only_the_connection_names_the_client_certificate(nursery: trio.Nu
     forged = {"x-forwarded-client-cert": "URI=spiffe://cluster.local/ns/a/sa/admin"}
     assert await proxy.status("/", forged) == 200
     assert proxy.received("x-forwarded-client-cert") is None
-    assert await proxy.status("/", forged, context=CONTEXTS["friend"]) == 200
+    assert await proxy.status("/", forged, context=PEER_CONTEXTS["friend"]) == 200
     assert proxy.received("x-forwarded-client-cert").endswith(f"URI={RATINGS}")

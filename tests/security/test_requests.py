@@ -8,8 +8,8 @@ from typing import Any, Final
 import attrs
 import pytest
 
-from tests.security.doors import STRANGER, open_door
-from tests.security.spellings import authorization
+from tests.security.proxies import STRANGER, start_guarded
+from tests.support.builders.paths import authorization
 
 Asked = Mapping[str, Any]
 
@@ -236,7 +236,7 @@ CASES = [
     [pytest.param(case, place, id=f"{case.name}, {place}") for case in CASES for place in case.places],
 )
 async def test_no_other_words_help(nursery, autojump_clock, case: Case, place: str) -> None:
-    door = await open_door(nursery, place, authorization(case.spec), http=case.http)
+    door = await start_guarded(nursery, place, authorization(case.spec), http=case.http)
     for http2 in (False, True):
         for asked in case.stopped:
             assert await door.ask(**asked, http2=http2) in {400, 403}, (asked, http2)

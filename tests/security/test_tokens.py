@@ -10,11 +10,11 @@ import trio.testing
 
 from tests.config.compiler.test_refusals import envoy_filter, security
 from tests.config.model.patches.filters.cases import inserted
-from tests.interop.test_patched_filters import typed
-from tests.policy.signing import Signer
-from tests.proxy import harness
-from tests.proxy.harness import EPOCH
+from tests.support.builders.envoy import typed
+from tests.support.builders.tokens import Signer
 from tests.support.fakes.backends import answer, hang, reset
+from tests.support.mesh import engine
+from tests.support.mesh.engine import EPOCH
 from tests.support.mesh.proxies import LOGIN_CLUSTER, Proxy, start_proxy
 
 MIN_FETCH_INTERVAL, REFRESH_INTERVAL, MAX_AGE = 10, 20 * 60, 7 * 86400
@@ -77,7 +77,7 @@ async def test_keys_also_age_while_the_machine_sleeps(proxy: Proxy, autojump_clo
     old = bearer(OLD)
     assert await proxy.status("/", old) == 200
     publish(proxy, NEW)
-    monkeypatch.setattr(harness, "EPOCH", harness.EPOCH + 2 * REFRESH_INTERVAL + 1)
+    monkeypatch.setattr(engine, "EPOCH", engine.EPOCH + 2 * REFRESH_INTERVAL + 1)
     assert (await proxy.status("/", old), len(proxy.login.requests)) == (401, 2)
 
 

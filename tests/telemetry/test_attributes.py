@@ -13,7 +13,7 @@ from meshd.protocol.snapshot.cluster import Peer
 from meshd.request.exchange import Exchange
 from meshd.telemetry.attributes import FinishedExchange, vocabulary
 from meshd.telemetry.cel.compiler import NoValue, compile_cel
-from tests.telemetry.records import finished, opaque, refused
+from tests.support.builders.exchanges import finished, opaque, refused
 
 NODE = Peer(
     "web-v1",

@@ -29,10 +29,10 @@ from meshd.telemetry.observers import (
 )
 from meshd.telemetry.registry import OBSERVERS
 from meshd.telemetry.tracing.tracer import RequestTrace
-from tests.proxy.harness import Harness
+from tests.support.builders.exchanges import finished, opaque
 from tests.support.builders.snapshots import gateway, route, tcp
 from tests.support.fakes.backends import RawUpstream
-from tests.telemetry.records import finished, opaque
+from tests.support.mesh.engine import RunningProxy
 
 CONTEXT = ObserverContext(Telemetry(), (), Registry(), None, lambda: 0.0)
 HELLO = gateway(route(DirectResponse(200, "hi")))
@@ -96,7 +96,7 @@ async def test_requests_and_connections_go_the_same_way(
 ) -> None:
     notes = Notes()
     observers = (Observer("broken", lambda _: fails), Observer("notes", lambda _: notes.observe))
-    harness = await Harness.start(nursery, HELLO, observers=observers)
+    harness = await RunningProxy.start(nursery, HELLO, observers=observers)
     assert (await harness.get()).body == b"hi"
     harness.apply(tcp(("c", 1), endpoints={"c": ["10.0.0.1:9080"]}))
 
@@ -123,7 +123,7 @@ async def test_an_observer_goes_with_its_snapshot(
         made.append(weakref.ref(notes))
         return notes.observe
 
-    harness = await Harness.start(nursery, HELLO, observers=(Observer("notes", make),))
+    harness = await RunningProxy.start(nursery, HELLO, observers=(Observer("notes", make),))
     await harness.get()
     harness.apply(gateway(route(DirectResponse(200, "again")), version="2"))
     await harness.get()
@@ -217,7 +217,7 @@ async def test_a_failure_costs_one_exchange_of_one_reader(caplog: pytest.LogCapt
 
 
 async def test_whoever_looks_sees_everything(nursery: trio.Nursery, autojump_clock: trio.testing.MockClock) -> None:
-    harness = await Harness.start(nursery, gateway(route(DirectResponse(200, "hi"))))
+    harness = await RunningProxy.start(nursery, gateway(route(DirectResponse(200, "hi"))))
     nursery.start_soon(harness.log_writer.run)
     for number in (2, 4, 6):
         await harness.get()

@@ -25,7 +25,7 @@ from meshd.protocol.snapshot.root import Snapshot
 from meshd.protocol.snapshot.route import RouteTable
 from meshd.proxy.http.router import RouteEntry, Router
 from meshd.testing import Answer, Mesh
-from tests.proxy.routing import REQUESTS, tables
+from tests.support.builders.routes import REQUESTS, tables
 
 
 @pytest.mark.slow

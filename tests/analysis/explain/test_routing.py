@@ -9,12 +9,13 @@ from meshd.analysis.explain.hops import decide
 from meshd.analysis.explain.request import Call, RequestOptions
 from meshd.protocol.snapshot.matches import Direction
 from meshd.protocol.snapshot.route import DirectResponse
-from tests.proxy.http.test_router_misdirected import LISTENER
-from tests.support.builders.snapshots import assemble, route, table
+from tests.support.builders.snapshots import HTTPS_LISTENER, assemble, route, table
 
 
 def test_the_reason_is_told():
-    snapshot = assemble((LISTENER,), (table(route(DirectResponse(200, "in")), name="t"),), (), {"c": ["10.0.0.1:1"]})
+    snapshot = assemble(
+        (HTTPS_LISTENER,), (table(route(DirectResponse(200, "in")), name="t"),), (), {"c": ["10.0.0.1:1"]}
+    )
     call = Call.of("GET", "https://admin.example.com/", RequestOptions(sni="www.example.com"))
     decision = decide(snapshot, Direction.GATEWAY, attrs.evolve(call))
     assert (decision.verdict, decision.status) == (Verdict.NO_ROUTE, 421)

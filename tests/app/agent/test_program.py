@@ -29,29 +29,29 @@ from meshd.net.http.h2.client import connect_h2
 from meshd.net.network import SocketNetwork, open_socket_network
 from meshd.net.timers import Timers
 from meshd.net.unix import connect_unix
-from tests.certs.spiffe.test_x509pop import ROOT, issue
-from tests.proxy.agent.harness import LOCAL_SECRET, Clock, ControlHarness
+from tests.support.builders.pki import MACHINE_ROOT, machine_certificate
+from tests.support.mesh.control import LOCAL_SECRET, RunningControl, WallClock
 
-Settings = Callable[[ControlHarness, ControlAccess, Path], AgentSettings]
+Settings = Callable[[RunningControl, ControlAccess, Path], AgentSettings]
 
 
-def by_token(control: ControlHarness, access: ControlAccess, _: Path) -> AgentSettings:
+def by_token(control: RunningControl, access: ControlAccess, _: Path) -> AgentSettings:
     return AgentSettings(control=attrs.evolve(access, token=control.tokens.create("", "", node="web-1")[1]))
 
 
-def by_certificate(_: ControlHarness, access: ControlAccess, home: Path) -> AgentSettings:
-    machine = issue("web-1", ROOT)
+def by_certificate(_: RunningControl, access: ControlAccess, home: Path) -> AgentSettings:
+    machine = machine_certificate("web-1", MACHINE_ROOT)
     (home / "host.pem").write_text(machine.pem)
     (home / "host.key").write_text(machine.key_pem)
     return AgentSettings(control=access, certificate=MachineCertificate(home / "host.pem", home / "host.key"))
 
 
-def by_kubernetes(_: ControlHarness, access: ControlAccess, home: Path) -> AgentSettings:
+def by_kubernetes(_: RunningControl, access: ControlAccess, home: Path) -> AgentSettings:
     (home / "token").write_text("projected\n")
     return AgentSettings(control=access, kubernetes_token=home / "token")
 
 
-def without_flags(control: ControlHarness, access: ControlAccess, home: Path) -> AgentSettings:
+def without_flags(control: RunningControl, access: ControlAccess, home: Path) -> AgentSettings:
     found = discovery.make_descriptor(access.url, "cluster.local", control.authority.bundle.pem, LOCAL_SECRET)
     discovery.write(home / "run", found)
     return AgentSettings()
@@ -94,16 +94,16 @@ async def test_a_program_gets_its_identity(
 ) -> None:
     monkeypatch.setenv("MESHD_RUNTIME_DIR", str(tmp_path / "run"))
     monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path / "state"))
-    clock, timers, ready = Clock(), Timers(), trio.Event()
+    clock, timers, ready = WallClock(), Timers(), trio.Event()
     nursery.start_soon(timers.run)
     async with open_socket_network() as network:
-        control = ControlHarness(
+        control = RunningControl(
             network,
             tmp_path / "control",
             clock,
             listen=Address("127.0.0.1", 0),
             operators=Address("127.0.0.1", 0),
-            methods=AttestationMethods(ROOT.pem, review),
+            methods=AttestationMethods(MACHINE_ROOT.pem, review),
         )
         await control.start(nursery)
         selectors = ProcessSelectors(uids=(os.geteuid(),))
@@ -129,9 +129,9 @@ async def test_a_program_gets_its_identity(
 
 
 async def test_a_file_that_is_missing_is_named(tmp_path: Path, nursery: trio.Nursery) -> None:
-    clock, timers = Clock(), Timers()
+    clock, timers = WallClock(), Timers()
     async with open_socket_network() as network:
-        control = ControlHarness(
+        control = RunningControl(
             network, tmp_path / "control", clock, listen=Address("127.0.0.1", 0), operators=Address("127.0.0.1", 0)
         )
         await control.start(nursery)

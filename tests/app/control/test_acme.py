@@ -10,7 +10,7 @@ from trio.testing import MockClock
 
 from meshd.app.control.acme import LEASE_TTL, SharedHosts, StoredTurn
 from meshd.control.replicas.agreement import SingleControlPlane
-from tests.certs.acme.test_renewer import NAME, Setup, setup, until
+from tests.support.fakes.acme import NAME, AcmeSetup, setup, until
 
 __all__ = ["setup"]
 
@@ -59,7 +59,7 @@ async def test_a_damaged_file(tmp_path: Path, autojump_clock: MockClock) -> None
 @pytest.mark.slow
 @pytest.mark.parametrize("kind", ["tls-alpn-01", "http-01"])
 async def test_the_others_answer_too_and_continue(
-    setup: Setup, autojump_clock: MockClock, nursery: trio.Nursery, kind: str
+    setup: AcmeSetup, autojump_clock: MockClock, nursery: trio.Nursery, kind: str
 ) -> None:
     """Gateways are connected to any of the control planes, and the authority connects to any gateway."""
     one, other = setup.certificates(), setup.certificates()

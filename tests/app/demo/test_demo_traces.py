@@ -12,8 +12,8 @@ from pathlib import Path
 
 import pytest
 
+from tests.support.fakes.telemetry import ReceivedSpan, read_otlp
 from tests.support.system.programs import Waiting
-from tests.telemetry.tracing.collector import ReceivedSpan, read_otlp
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]
 

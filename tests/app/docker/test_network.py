@@ -23,8 +23,9 @@ from meshd.net.tls.connection import wrap_server
 from meshd.protocol.messages.docker import service_address
 from meshd.protocol.messages.proxy import ContainerPort, Registration
 from tests.config.model.documents import documents
-from tests.proxy.harness import EPOCH, Harness
-from tests.support.mesh.proxies import Holder, issue, mesh_config, tls_side
+from tests.support.builders.tls import IdentityHolder, issue, proxy_tls
+from tests.support.mesh.engine import EPOCH, RunningProxy
+from tests.support.mesh.proxies import mesh_config
 
 DB = Peer(run="1", service="db", addresses=("127.0.0.1",), registered_host="172.18.0.2", ports=(5432,))
 
@@ -116,7 +117,7 @@ def web_peer(host, **changes):
 class Caller:
     """The sidecar of a container that calls two instances of web. They accept only mutual TLS."""
 
-    harness: Harness
+    harness: RunningProxy
     network: ContainerNetwork
 
     def register(self, hosts=(FIRST, SECOND), unhealthy=(), text="", protocol=""):
@@ -133,7 +134,7 @@ class Caller:
         self.network.adopt(attrs.evolve(KNOWN, peers=peers))
 
     async def serve(self, host, port, identity=WEB_IDENTITY):
-        contexts = TlsContexts(Holder(identity), wall_clock=lambda: EPOCH)
+        contexts = TlsContexts(IdentityHolder(identity), wall_clock=lambda: EPOCH)
         listener = self.harness.network.listen(Address(host, port))
 
         async def respond():
@@ -170,7 +171,7 @@ class Caller:
 @pytest.fixture
 async def caller(nursery, monkeypatch):
     monkeypatch.setattr("meshd.app.docker.network.POLL_INTERVAL", 0.25)
-    harness = await Harness.start(nursery, tls=tls_side(Holder(WEB_IDENTITY)))
+    harness = await RunningProxy.start(nursery, tls=proxy_tls(IdentityHolder(WEB_IDENTITY)))
     found = Caller(harness, ContainerNetwork(None, nursery, lambda: harness.engine.config))
     found.register()
     found.see(web_peer(FIRST), web_peer(SECOND))

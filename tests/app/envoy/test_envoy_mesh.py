@@ -17,8 +17,8 @@ from typing import Self
 
 import pytest
 
-from tests.app.envoy.executable import envoy
 from tests.app.workers.test_workers_processes import get
+from tests.support.servers.envoy import envoy_path
 from tests.support.system.ports import free_port
 from tests.support.system.programs import PATIENCE, Program, finished, running, until
 
@@ -142,7 +142,7 @@ def test_a_mesh_with_an_envoy(tmp_path: Path, app: int, carried: str) -> None:
     store.mkdir()
     (store / "strict.yaml").write_text(STRICT + "---" + ONLY_CLIENT)
     (store / "route.yaml").write_text(ROUTE.replace("NUMBER", "1"))
-    flags = {"server": (), "client": (), carried: ("--envoy", envoy(), "--workers", "1")}
+    flags = {"server": (), "client": (), carried: ("--envoy", envoy_path(), "--workers", "1")}
     hello = (
         "sidecar",
         *WHERE,

@@ -7,8 +7,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.app.envoy.executable import envoy
 from tests.app.workers.test_workers_takeover import take_over
+from tests.support.servers.envoy import envoy_path
 
 pytestmark = [
     pytest.mark.slow,
@@ -19,7 +19,7 @@ pytestmark = [
 
 @pytest.mark.long
 def test_envoys_take_over(tmp_path: Path) -> None:
-    with_envoy = ("--envoy", envoy(), "--workers", "1")
+    with_envoy = ("--envoy", envoy_path(), "--workers", "1")
     # From an Envoy to another, to a process of its own, and back.
     # On a busy machine, an Envoy may close its port before it has accepted every connection. Linux resets the others.
     take_over(tmp_path, with_envoy, with_envoy, (), with_envoy, lost=2)

@@ -14,9 +14,9 @@ from pathlib import Path
 import pytest
 
 from meshd.certs.spiffe.svid import Identity
-from tests.app.envoy.executable import envoy
 from tests.app.envoy.test_supervisor import until
 from tests.support.builders.pki import TestCa, make_ca
+from tests.support.servers.envoy import envoy_path
 from tests.support.system.programs import PATIENCE, Program, running
 
 pytestmark = [
@@ -59,7 +59,7 @@ spec:
 
 @pytest.fixture(params=["meshd", "envoy"])
 def carrier(request: pytest.FixtureRequest) -> tuple[str, ...]:
-    return () if request.param == "meshd" else ("--envoy", envoy(), "--workers", "1")
+    return () if request.param == "meshd" else ("--envoy", envoy_path(), "--workers", "1")
 
 
 def write(folder: Path, ca: TestCa) -> Identity:

@@ -13,11 +13,11 @@ from typing import Any
 import pytest
 
 from tests.app.envoy import wasm
-from tests.app.envoy.executable import envoy
 from tests.app.envoy.test_envoy_mesh import QUIET, WHERE, app, call, outbound, put  # noqa: F401 - a fixture
 from tests.app.envoy.test_supervisor import gateway
 from tests.app.workers.test_workers_processes import get
 from tests.config.compiler.test_refusals import TYPES, envoy_filter, patch, resource
+from tests.support.servers.envoy import envoy_path
 from tests.support.system.programs import PATIENCE, answering, finished, running, until
 
 pytestmark = [
@@ -84,7 +84,7 @@ def test_only_the_proxies_with_envoy_get_the_patches_from_a_control_plane(tmp_pa
     store = tmp_path / "store"
     store.mkdir()
     flags = ("--listen", "127.0.0.1:0", "--console", "127.0.0.1:0", "--state", str(tmp_path / "state"))
-    sidecar, with_envoy = ("sidecar", *WHERE, *QUIET), ("--envoy", envoy(), "--workers", "1")
+    sidecar, with_envoy = ("sidecar", *WHERE, *QUIET), ("--envoy", envoy_path(), "--workers", "1")
     (tmp_path / "plugin.wasm").write_bytes(wasm.plugin())
     with ExitStack() as mesh:
         control = mesh.enter_context(running(tmp_path, "control", "--store", str(store), *flags))

@@ -18,8 +18,8 @@ from urllib.error import URLError
 
 import pytest
 
-from tests.app.envoy.executable import envoy
 from tests.app.workers.test_workers_processes import get
+from tests.support.servers.envoy import envoy_path
 from tests.support.system import programs
 from tests.support.system.programs import Program, answering, finished_forked, running_forked
 
@@ -34,7 +34,7 @@ def gateway(home: Path, *flags: str) -> Iterator[tuple[Program, str, str]]:
     config = home / "ingress.yaml"
     config.write_text(answering(8080).replace("TEXT", "hello"))
     arguments = ("gateway", "--config", str(config), "--port", "8080=127.0.0.1:0", "--admin", "127.0.0.1:0")
-    with running_forked(home, *arguments, *QUIET, "--envoy", envoy(), "--workers", "2", *flags) as program:
+    with running_forked(home, *arguments, *QUIET, "--envoy", envoy_path(), "--workers", "2", *flags) as program:
         ready = program.wait_for(r"INFO ready .*listeners=0\.0\.0\.0_8080=(\S+) admin=(\S+)")
         yield program, ready[1], ready[2]
 

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.robustness.load import under_load
+from tests.support.system.load import under_load
 from tests.support.system.programs import Program, answering
 
 pytestmark = [

@@ -19,8 +19,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.certs.acme.test_acme_gateway import HOST, SITE
 from tests.support.builders.pki import make_ca
+from tests.support.fakes.acme import HOST, SITE
 from tests.support.system.namespaces import alone_with
 from tests.support.system.programs import PATIENCE, Program, running, until
 

@@ -18,24 +18,10 @@ import attrs
 import pytest
 from cryptography import x509
 
-from tests.certs.acme.fake_authority import FakeAuthority, Wanted
 from tests.support.builders.pki import make_ca
+from tests.support.fakes.acme import HOST, SITE, FakeAuthority, Wanted
 from tests.support.system.programs import PATIENCE, Program, running_forked
 
-HOST = "shop.example.com"
-SITE = f"""
-apiVersion: networking.istio.io/v1
-kind: Gateway
-metadata: {{name: site}}
-spec:
-  selector: {{istio: ingressgateway}}
-  servers: [{{port: {{number: 443, name: https, protocol: HTTPS}}, hosts: [{HOST}], tls: {{mode: SIMPLE}}}}]
----
-apiVersion: networking.istio.io/v1
-kind: VirtualService
-metadata: {{name: site}}
-spec: {{hosts: [{HOST}], gateways: [site], http: [{{directResponse: {{status: 200, body: {{string: hello}}}}}}]}}
-"""
 PROOF = x509.ObjectIdentifier("1.3.6.1.5.5.7.1.31")
 
 

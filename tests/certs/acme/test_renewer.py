@@ -2,112 +2,34 @@
 
 from __future__ import annotations
 
-import random
 from collections import Counter
-from collections.abc import Callable
 from datetime import datetime
-from pathlib import Path
-from typing import Any
 
-import attrs
 import pytest
 import trio
 from trio.testing import MockClock
 
-from meshd.app.proxy.certs.acme import AcmeMetrics
 from meshd.certs.acme.jws import ExternalAccount
-from meshd.certs.acme.orders import Authority
-from meshd.certs.acme.renewer import AccountSettings, AutomaticCertificates
+from meshd.certs.acme.renewer import AutomaticCertificates
 from meshd.certs.acme.storage import StateFiles
-from meshd.certs.tls.clients import client_tls
 from meshd.net import clock_jumps
-from meshd.net.address import Address
-from meshd.net.clients.http import ClientContext
-from meshd.net.clients.service import Trust
 from meshd.net.http.abc import ServerStream
-from meshd.net.memory import MemoryNetwork, StaticResolver
-from meshd.net.timers import Timers
-from meshd.protocol.snapshot.root import ACME_CHALLENGE
-from meshd.telemetry.metrics.prometheus import Registry
-from tests.certs.acme.fake_authority import FakeAuthority, Refused, Wanted
 from tests.support.builders.pki import DAY
-from tests.support.fakes.backends import Behaviour, FakeUpstream, Received, answer, hang, read_body, reset
+from tests.support.fakes.acme import (
+    BEGIN,
+    HOST,
+    NAME,
+    URL,
+    AcmeSetup,
+    Refused,
+    setup,
+    until,
+)
+from tests.support.fakes.backends import Behaviour, Received, answer, hang, read_body, reset
 
-URL = "http://ca.test"
-HOST = "shop.example.com"
-BEGIN = 1_800_000_000.0
+__all__ = ["setup"]
+
 HOUR = 3600.0
-NAME = f"acme:{HOST}"
-
-
-@attrs.define(eq=False)
-class Setup:
-    """One gateway's certificates and their authority."""
-
-    context: ClientContext
-    state: Path
-    authority: FakeAuthority
-    upstream: FakeUpstream
-    behave: Behaviour
-    published: list[Any] = attrs.Factory(list)
-
-    def certificates(
-        self, email: str = "you@example.com", external: ExternalAccount | None = None
-    ) -> AutomaticCertificates:
-        """A process that starts with the files of the last one."""
-        client = Authority(f"{URL}/directory", self.context, Trust(), "meshd/test")
-        files = StateFiles(self.state, client.url)
-        made = AutomaticCertificates(
-            client, files, AccountSettings(email, external), self.context, lambda: AcmeMetrics(Registry())
-        )
-
-        async def publish() -> None:
-            await trio.lowlevel.checkpoint()
-            self.published.append(made.additions)
-
-        made.publish = publish
-        self.authority.check = lambda wanted: _look(made, wanted)
-        made.want([HOST])
-        return made
-
-    def now(self) -> float:
-        return self.context.wall_clock()
-
-
-def _look(made: AutomaticCertificates, wanted: Wanted) -> str:
-    """What the authority finds at the host."""
-    if wanted.kind == "http-01":
-        return (
-            "" if dict(made.additions.http_challenges).get(wanted.token) == wanted.key_authorization else "connection"
-        )
-    return "" if made.secret(f"{ACME_CHALLENGE}{wanted.host}") is not None else "tls"
-
-
-@pytest.fixture
-async def setup(nursery: trio.Nursery, tmp_path: Path) -> Setup:
-    timers, network = Timers(), MemoryNetwork()
-    nursery.start_soon(timers.run)
-    clock: Callable[[], float] = lambda: BEGIN + trio.current_time()  # noqa: E731
-    context = ClientContext(
-        network, StaticResolver({"ca.test": ("10.0.0.1",)}), timers, random.Random(1), clock, client_tls
-    )
-    authority = FakeAuthority(URL, clock)
-
-    async def behave(stream: ServerStream, received: Received) -> None:
-        await read_body(stream, received)
-        status, headers, body = authority.respond(received.method.decode(), received.target.decode(), received.body)
-        fields = tuple((name.encode(), value.encode()) for name, value in headers.items())
-        await answer(status, body, fields)(stream, received)
-
-    upstream = FakeUpstream(behaviour=behave)
-    await nursery.start(upstream.run, network, Address("10.0.0.1", 80))
-    return Setup(context, tmp_path / "state", authority, upstream, behave)
-
-
-async def until(condition: Callable[[], object], most: float = 60.0) -> None:
-    with trio.fail_after(most):
-        while not condition():  # noqa: ASYNC110 - it looks at the state that operators see
-            await trio.sleep(0.05)
 
 
 def row(made: AutomaticCertificates) -> dict[str, str]:
@@ -119,7 +41,7 @@ def expiry(made: AutomaticCertificates) -> float:
     return datetime.fromisoformat(row(made)["expires"]).timestamp()
 
 
-async def test_a_first_certificate(setup: Setup, autojump_clock: MockClock, nursery: trio.Nursery) -> None:
+async def test_a_first_certificate(setup: AcmeSetup, autojump_clock: MockClock, nursery: trio.Nursery) -> None:
     made = setup.certificates()
     assert made.secret(NAME) is None
     nursery.start_soon(made.run)
@@ -134,7 +56,7 @@ async def test_a_first_certificate(setup: Setup, autojump_clock: MockClock, nurs
 
 
 async def test_refused_nonces_and_a_slow_authority(
-    setup: Setup, autojump_clock: MockClock, nursery: trio.Nursery
+    setup: AcmeSetup, autojump_clock: MockClock, nursery: trio.Nursery
 ) -> None:
     setup.authority.bad_nonces, setup.authority.pending_looks, setup.authority.retry_after = 3, 3, 7
     made = setup.certificates()
@@ -146,7 +68,7 @@ async def test_refused_nonces_and_a_slow_authority(
 
 
 @pytest.mark.slow
-async def test_a_renewal_after_two_thirds(setup: Setup, autojump_clock: MockClock, nursery: trio.Nursery) -> None:
+async def test_a_renewal_after_two_thirds(setup: AcmeSetup, autojump_clock: MockClock, nursery: trio.Nursery) -> None:
     made = setup.certificates()
     nursery.start_soon(made.run)
     await until(lambda: made.secret(NAME))
@@ -162,7 +84,7 @@ async def test_a_renewal_after_two_thirds(setup: Setup, autojump_clock: MockCloc
 
 
 async def test_an_earlier_renewal_for_the_authority(
-    setup: Setup, autojump_clock: MockClock, nursery: trio.Nursery
+    setup: AcmeSetup, autojump_clock: MockClock, nursery: trio.Nursery
 ) -> None:
     authority = setup.authority
     authority.window = (setup.now() + 60 * DAY, setup.now() + 61 * DAY)
@@ -179,7 +101,7 @@ async def test_an_earlier_renewal_for_the_authority(
 
 @pytest.mark.parametrize(("given", "least"), [(7200, 7200), (0, 3600)])
 async def test_a_rate_limit_lasts_over_a_restart(
-    setup: Setup, autojump_clock: MockClock, nursery: trio.Nursery, given: int, least: float
+    setup: AcmeSetup, autojump_clock: MockClock, nursery: trio.Nursery, given: int, least: float
 ) -> None:
     setup.authority.failures.append(Refused("rateLimited", "too many certificates", 429, given))
     made = setup.certificates()
@@ -198,7 +120,7 @@ async def test_a_rate_limit_lasts_over_a_restart(
 
 @pytest.mark.slow
 async def test_an_authority_that_is_down_for_a_day(
-    setup: Setup, autojump_clock: MockClock, nursery: trio.Nursery
+    setup: AcmeSetup, autojump_clock: MockClock, nursery: trio.Nursery
 ) -> None:
     made = setup.certificates()
     setup.upstream.default = reset()
@@ -210,7 +132,7 @@ async def test_an_authority_that_is_down_for_a_day(
     await until(lambda: made.secret(NAME), most=40 * 60)
 
 
-async def test_an_authority_that_hangs(setup: Setup, autojump_clock: MockClock, nursery: trio.Nursery) -> None:
+async def test_an_authority_that_hangs(setup: AcmeSetup, autojump_clock: MockClock, nursery: trio.Nursery) -> None:
     made = setup.certificates()
     setup.upstream.default = hang()
     nursery.start_soon(made.run)
@@ -221,7 +143,7 @@ async def test_an_authority_that_hangs(setup: Setup, autojump_clock: MockClock, 
 
 @pytest.mark.parametrize("seconds", [0.1, 0.4, 0.9, 1.3, 2.0])
 async def test_a_process_that_ends_continues_the_order(
-    setup: Setup, autojump_clock: MockClock, nursery: trio.Nursery, seconds: float
+    setup: AcmeSetup, autojump_clock: MockClock, nursery: trio.Nursery, seconds: float
 ) -> None:
     setup.authority.pending_looks = 2
     with trio.move_on_after(seconds):
@@ -237,7 +159,7 @@ async def test_a_process_that_ends_continues_the_order(
 
 
 async def test_another_challenge_after_a_failure(
-    setup: Setup, autojump_clock: MockClock, nursery: trio.Nursery
+    setup: AcmeSetup, autojump_clock: MockClock, nursery: trio.Nursery
 ) -> None:
     made = setup.certificates()
     proves = setup.authority.check
@@ -250,7 +172,7 @@ async def test_another_challenge_after_a_failure(
 
 
 @pytest.mark.slow
-async def test_a_host_that_never_works(setup: Setup, autojump_clock: MockClock, nursery: trio.Nursery) -> None:
+async def test_a_host_that_never_works(setup: AcmeSetup, autojump_clock: MockClock, nursery: trio.Nursery) -> None:
     """Let's Encrypt allows five failures an hour."""
     made = setup.certificates()
     setup.authority.check = lambda _: "dns"
@@ -262,7 +184,9 @@ async def test_a_host_that_never_works(setup: Setup, autojump_clock: MockClock, 
 
 
 @pytest.mark.slow
-async def test_an_account_that_was_deactivated(setup: Setup, autojump_clock: MockClock, nursery: trio.Nursery) -> None:
+async def test_an_account_that_was_deactivated(
+    setup: AcmeSetup, autojump_clock: MockClock, nursery: trio.Nursery
+) -> None:
     """Boulder refuses ``replaces`` for a certificate of another account."""
     setup.authority.lifetime = 3 * HOUR
     setup.authority.window = (setup.now() + 2 * HOUR, setup.now() + 2.1 * HOUR)
@@ -277,7 +201,7 @@ async def test_an_account_that_was_deactivated(setup: Setup, autojump_clock: Moc
     assert len(setup.authority.orders) == 2
 
 
-async def test_an_existing_customer(setup: Setup, autojump_clock: MockClock, nursery: trio.Nursery) -> None:
+async def test_an_existing_customer(setup: AcmeSetup, autojump_clock: MockClock, nursery: trio.Nursery) -> None:
     setup.authority.external = {"kid-1": b"secret" * 6}
     refused = setup.certificates()
     with trio.move_on_after(3):
@@ -290,7 +214,9 @@ async def test_an_existing_customer(setup: Setup, autojump_clock: MockClock, nur
 
 
 @pytest.mark.slow
-async def test_many_hosts_without_an_account(setup: Setup, autojump_clock: MockClock, nursery: trio.Nursery) -> None:
+async def test_many_hosts_without_an_account(
+    setup: AcmeSetup, autojump_clock: MockClock, nursery: trio.Nursery
+) -> None:
     """Authorities limit the number of attempts to create accounts."""
     setup.authority.external = {"kid-1": b"secret" * 6}
     made = setup.certificates()
@@ -302,7 +228,7 @@ async def test_many_hosts_without_an_account(setup: Setup, autojump_clock: MockC
     assert setup.authority.seen["account"] < 10
 
 
-def lose(setup: Setup, steps: dict[str, int], *, carried_out: bool = True, loss: Behaviour | None = None) -> None:
+def lose(setup: AcmeSetup, steps: dict[str, int], *, carried_out: bool = True, loss: Behaviour | None = None) -> None:
     """Lose the first responses of some steps."""
     rest = Counter(steps)
 
@@ -326,7 +252,7 @@ STEPS = ("directory", "nonce", "account", "new", "authz", "challenge", "order", 
 @pytest.mark.parametrize("loss", [reset(), answer(504)], ids=["reset", "504"])
 @pytest.mark.parametrize("carried_out", [True, False])
 async def test_a_lost_response_at_every_step(
-    setup: Setup, autojump_clock: MockClock, nursery: trio.Nursery, loss: Behaviour, carried_out: bool
+    setup: AcmeSetup, autojump_clock: MockClock, nursery: trio.Nursery, loss: Behaviour, carried_out: bool
 ) -> None:
     setup.authority.external = {"kid-1": b"secret" * 6}
     lose(setup, dict.fromkeys(STEPS, 1), carried_out=carried_out, loss=loss)
@@ -339,7 +265,7 @@ async def test_a_lost_response_at_every_step(
 
 @pytest.mark.slow
 @pytest.mark.parametrize("step", STEPS)
-async def test_lost_responses_and_restarts(setup: Setup, autojump_clock: MockClock, step: str) -> None:
+async def test_lost_responses_and_restarts(setup: AcmeSetup, autojump_clock: MockClock, step: str) -> None:
     """The external account binding works only once."""
     setup.authority.external = {"kid-1": b"secret" * 6}
     lose(setup, {step: 7})
@@ -353,7 +279,7 @@ async def test_lost_responses_and_restarts(setup: Setup, autojump_clock: MockClo
 
 
 async def test_a_challenge_that_never_gets_a_response(
-    setup: Setup, autojump_clock: MockClock, nursery: trio.Nursery
+    setup: AcmeSetup, autojump_clock: MockClock, nursery: trio.Nursery
 ) -> None:
     lose(setup, {"challenge": 3}, carried_out=False)
     made = setup.certificates()
@@ -364,7 +290,7 @@ async def test_a_challenge_that_never_gets_a_response(
 
 @pytest.mark.parametrize("status", ["pending", "invalid"])
 async def test_a_failed_challenge_of_a_pending_authorization(
-    setup: Setup, autojump_clock: MockClock, nursery: trio.Nursery, status: str
+    setup: AcmeSetup, autojump_clock: MockClock, nursery: trio.Nursery, status: str
 ) -> None:
     setup.authority.failed_status = status
     made = setup.certificates()
@@ -376,7 +302,7 @@ async def test_a_failed_challenge_of_a_pending_authorization(
 
 
 async def test_an_order_whose_certificate_has_expired(
-    setup: Setup, autojump_clock: MockClock, nursery: trio.Nursery
+    setup: AcmeSetup, autojump_clock: MockClock, nursery: trio.Nursery
 ) -> None:
     setup.authority.lifetime = HOUR
     lose(setup, {"certificate": 3})
@@ -390,7 +316,9 @@ async def test_an_order_whose_certificate_has_expired(
 
 
 @pytest.mark.slow
-async def test_an_order_that_is_never_completed(setup: Setup, autojump_clock: MockClock, nursery: trio.Nursery) -> None:
+async def test_an_order_that_is_never_completed(
+    setup: AcmeSetup, autojump_clock: MockClock, nursery: trio.Nursery
+) -> None:
     setup.authority.retry_after = 60
     made = setup.certificates()
     nursery.start_soon(made.run)
@@ -413,7 +341,7 @@ async def test_an_order_that_is_never_completed(setup: Setup, autojump_clock: Mo
     ids=str,
 )
 async def test_retries_before_the_end_of_the_certificate(
-    setup: Setup, autojump_clock: MockClock, nursery: trio.Nursery, refused: Refused, lifetime: float
+    setup: AcmeSetup, autojump_clock: MockClock, nursery: trio.Nursery, refused: Refused, lifetime: float
 ) -> None:
     setup.authority.lifetime = lifetime
     made = setup.certificates()
@@ -428,7 +356,7 @@ async def test_retries_before_the_end_of_the_certificate(
     assert made.secret(NAME) != first
 
 
-async def test_a_refused_email_address_does_not_stop_renewals(setup: Setup, autojump_clock: MockClock) -> None:
+async def test_a_refused_email_address_does_not_stop_renewals(setup: AcmeSetup, autojump_clock: MockClock) -> None:
     setup.authority.lifetime = HOUR
     with trio.move_on_after(60):
         await setup.certificates().run()
@@ -437,7 +365,7 @@ async def test_a_refused_email_address_does_not_stop_renewals(setup: Setup, auto
     assert len(setup.authority.orders) == 2
 
 
-async def test_a_new_email_address(setup: Setup, autojump_clock: MockClock, nursery: trio.Nursery) -> None:
+async def test_a_new_email_address(setup: AcmeSetup, autojump_clock: MockClock, nursery: trio.Nursery) -> None:
     setup.authority.lifetime = HOUR
     with trio.move_on_after(60):
         await setup.certificates().run()
@@ -448,7 +376,7 @@ async def test_a_new_email_address(setup: Setup, autojump_clock: MockClock, nurs
 
 @pytest.mark.slow
 async def test_a_full_disk(
-    setup: Setup, autojump_clock: MockClock, nursery: trio.Nursery, monkeypatch: pytest.MonkeyPatch
+    setup: AcmeSetup, autojump_clock: MockClock, nursery: trio.Nursery, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def full(*_: object) -> None:
         raise OSError(28, "No space left on device")
@@ -471,7 +399,7 @@ async def test_a_full_disk(
 
 
 async def test_hosts_without_a_possible_certificate(
-    setup: Setup, autojump_clock: MockClock, caplog: pytest.LogCaptureFixture
+    setup: AcmeSetup, autojump_clock: MockClock, caplog: pytest.LogCaptureFixture
 ) -> None:
     made = setup.certificates()
     made.want(["*.example.com", "10.0.0.1"])
@@ -481,7 +409,7 @@ async def test_hosts_without_a_possible_certificate(
     assert len(caplog.messages) == 2
 
 
-async def test_certificates_of_another_authority_are_not_used(setup: Setup, autojump_clock: MockClock) -> None:
+async def test_certificates_of_another_authority_are_not_used(setup: AcmeSetup, autojump_clock: MockClock) -> None:
     with trio.move_on_after(60):
         await setup.certificates().run()
     files = StateFiles(setup.state, f"{URL}/directory")

@@ -13,9 +13,8 @@ from meshd.certs.tls.contexts import mesh_context
 from meshd.certs.tls.peers import verify_spiffe
 from meshd.errors import IdentityError
 from meshd.net.tls.connection import TlsConnection
-from tests.certs.tls.test_contexts import meet
-from tests.internals.marks import needs_chains
 from tests.support.builders.pki import RATINGS, REVIEWS, make_ca
+from tests.support.builders.tls import handshake, needs_chains
 
 OURS, THEIRS, THIRD = make_ca("ours"), make_ca("theirs"), make_ca("third").intermediate()
 STRANGER = "spiffe://other.example/ns/web/sa/shop"
@@ -49,9 +48,9 @@ async def test_a_bundle_vouches_for_its_own_domain(foreign: Identity, accepted: 
     theirs = mesh_context(attrs.evolve(foreign, bundle_pem=OURS.pem), server=foreign_serves)
     verify = verify_spiffe(trust_domains=DOMAINS)
     if foreign_serves:
-        judged, _ = await meet(own, theirs, verify=verify)
+        judged, _ = await handshake(own, theirs, verify=verify)
     else:
-        _, judged = await meet(theirs, own, server_verify=verify)
+        _, judged = await handshake(theirs, own, server_verify=verify)
     assert isinstance(judged, TlsConnection) is accepted, judged
 
 

@@ -22,9 +22,7 @@ from meshd.certs.tls.peers import _matches, verify_names, verify_spiffe, verify_
 from meshd.certs.tls.servers import gateway_server
 from meshd.errors import ConfigError, IdentityError, MeshdError
 from meshd.net.memory import memory_pair
-from meshd.net.tls.connection import TlsConnection, wrap_client, wrap_server
-from tests.internals.marks import needs_chains
-from tests.net.tls.test_connection import both
+from meshd.net.tls.connection import TlsConnection, wrap_server
 from tests.support.builders.pki import (
     DAY,
     HOUR,
@@ -37,6 +35,8 @@ from tests.support.builders.pki import (
     make_crl,
     to_pem,
 )
+from tests.support.builders.tls import handshake, handshake_error, needs_chains
+from tests.support.fakes.connections import both
 
 
 @attrs.define
@@ -60,31 +60,6 @@ def ca():
 @pytest.fixture
 def clock():
     return Clock(time.time())
-
-
-async def meet(client_context, server_context, *, verify=None, server_verify=None, hostname=None):
-    """The outcome of a handshake: (client's, server's). The client reads once, as it is only then surely accepted."""
-    client_end, server_end = memory_pair()
-
-    async def be_client():
-        connection = await wrap_client(client_end, client_context, verify=verify, server_hostname=hostname)
-        return await connection.receive() and connection
-
-    async def be_server():
-        connection = await wrap_server(server_end, server_context, verify=server_verify)
-        await connection.send(b"welcome")
-        return connection
-
-    return await both(be_client, be_server)
-
-
-async def refusal(client_context, server_context, **kwargs) -> str:
-    """Why they do not come together."""
-    client, server = await meet(client_context, server_context, **kwargs)
-    faults = [result for result in (client, server) if isinstance(result, IdentityError)]
-    assert faults, (client, server)
-    assert not (isinstance(client, TlsConnection) and isinstance(server, TlsConnection))
-    return str(faults[0])
 
 
 def test_a_context_is_kept_until_the_identity_is_swapped(ca, clock):
@@ -129,7 +104,7 @@ async def test_times_are_judged_by_the_given_clock(ca, clock):
     clock.now += 1000 * DAY
     late_ca = make_ca(not_before=clock.now - DAY)
     contexts = TlsContexts(Source(late_ca.issue(REVIEWS, not_before=clock.now - HOUR)), wall_clock=clock)
-    client, server = await meet(contexts.mesh_client(), contexts.mesh_server())
+    client, server = await handshake(contexts.mesh_client(), contexts.mesh_server())
     assert isinstance(client, TlsConnection), client
     assert isinstance(server, TlsConnection), server
 
@@ -140,9 +115,11 @@ async def test_times_are_judged_by_the_given_clock(ca, clock):
 async def test_a_peer_out_of_its_time_is_refused(ca, clock, start, end, fault):
     good = mesh_context(ca.issue(REVIEWS), server=True, wall_clock=clock)
     other = ca.issue(RATINGS, not_before=clock.now + start, not_after=clock.now + end)
-    assert fault in await refusal(mesh_context(other, server=False), good)
+    assert fault in await handshake_error(mesh_context(other, server=False), good)
     # And by the machine's clock, when no other was given.
-    assert fault in await refusal(mesh_context(other, server=False), mesh_context(ca.issue(REVIEWS), server=True))
+    assert fault in await handshake_error(
+        mesh_context(other, server=False), mesh_context(ca.issue(REVIEWS), server=True)
+    )
 
 
 async def test_an_authority_out_of_its_time_is_refused(clock):
@@ -151,10 +128,10 @@ async def test_an_authority_out_of_its_time_is_refused(clock):
     middle = root.intermediate("short")
     context = mesh_context(middle.issue(REVIEWS, not_after=clock.now + 90 * DAY), server=True, wall_clock=clock)
     peer = mesh_context(middle.issue(RATINGS, not_after=clock.now + 90 * DAY), server=False)
-    client, server = await meet(peer, context)
+    client, server = await handshake(peer, context)
     assert isinstance(server, TlsConnection), (client, server)
     clock.now += 40 * DAY  # the intermediate lives 30 days
-    assert "expired" in await refusal(peer, context)
+    assert "expired" in await handshake_error(peer, context)
 
 
 async def test_a_root_renewed_with_its_key_may_be_there_twice(clock):
@@ -163,7 +140,7 @@ async def test_a_root_renewed_with_its_key_may_be_there_twice(clock):
     for bundle in (old.root_pem + new.root_pem, new.root_pem + old.root_pem):
         identity = new.issue(REVIEWS, bundle_pem=bundle)
         context = mesh_context(identity, server=True, wall_clock=clock)
-        client, server = await meet(mesh_context(identity, server=False, wall_clock=clock), context)
+        client, server = await handshake(mesh_context(identity, server=False, wall_clock=clock), context)
         assert isinstance(client, TlsConnection), (client, server)
 
 
@@ -172,7 +149,7 @@ async def test_an_intermediate_is_followed_to_the_root(ca, clock):
     source = Source(ca.intermediate().issue(REVIEWS))
     contexts = TlsContexts(source, wall_clock=clock)
     other = mesh_context(ca.issue(RATINGS), server=False, wall_clock=clock)
-    client, _ = await meet(other, contexts.mesh_server(), verify=verify_spiffe(ids=[REVIEWS]))
+    client, _ = await handshake(other, contexts.mesh_server(), verify=verify_spiffe(ids=[REVIEWS]))
     assert isinstance(client, TlsConnection), client
 
 
@@ -199,22 +176,24 @@ async def test_a_client_that_proves_no_identity_is_refused(ca, clock, make, faul
     except IdentityError:
         assert fault == ""  # OpenSSL does not even load a key as short as this
         return
-    message = await refusal(peer, contexts.mesh_server(), server_verify=verify_spiffe(trust_domains=["cluster.local"]))
+    message = await handshake_error(
+        peer, contexts.mesh_server(), server_verify=verify_spiffe(trust_domains=["cluster.local"])
+    )
     assert fault in message
 
 
 async def test_nothing_allowed_means_nobody(ca, clock):
     contexts = TlsContexts(Source(ca.issue(REVIEWS)), wall_clock=clock)
-    message = await refusal(contexts.mesh_client(), contexts.mesh_server(), verify=verify_spiffe())
+    message = await handshake_error(contexts.mesh_client(), contexts.mesh_server(), verify=verify_spiffe())
     assert message == f"the peer is {REVIEWS}, expected a workload of no peer (the list is empty)"
 
 
 async def test_the_agent_of_a_machine_is_no_workload(ca, clock):
     contexts = TlsContexts(Source(ca.issue("spiffe://cluster.local/meshd/node/web-1")), wall_clock=clock)
     asked = contexts.mesh_client(), contexts.mesh_server()
-    message = await refusal(*asked, server_verify=verify_spiffe(trust_domains=["cluster.local"]))
+    message = await handshake_error(*asked, server_verify=verify_spiffe(trust_domains=["cluster.local"]))
     assert message.endswith("a node agent, expected a workload")
-    await meet(*asked, server_verify=verify_spiffe(trust_domains=["cluster.local"], machines=True))
+    await handshake(*asked, server_verify=verify_spiffe(trust_domains=["cluster.local"], machines=True))
 
 
 async def test_a_client_certificate_may_be_optional(ca, clock):
@@ -222,19 +201,19 @@ async def test_a_client_certificate_may_be_optional(ca, clock):
     outsider = contexts.web_client(roots_pem=ca.root_pem, verify_host=False)
     server = contexts.mesh_server(require_client_certificate=False)
     verify = verify_spiffe(trust_domains=["cluster.local"], optional=True)
-    _, served = await meet(outsider, server, server_verify=verify)
+    _, served = await handshake(outsider, server, server_verify=verify)
     assert isinstance(served, TlsConnection)
     assert served.tls.peer_uri == ""
-    _, served = await meet(contexts.mesh_client(), server, server_verify=verify)
+    _, served = await handshake(contexts.mesh_client(), server, server_verify=verify)
     assert served.tls.peer_uri == REVIEWS
-    assert "no certificate" in await refusal(outsider, contexts.mesh_server(), server_verify=verify)
+    assert "no certificate" in await handshake_error(outsider, contexts.mesh_server(), server_verify=verify)
 
 
 @pytest.mark.parametrize("version", ["TLSv1_2", "TLSv1_3"])
 async def test_both_versions_with_forward_secrecy(ca, clock, version):
     contexts = TlsContexts(Source(ca.issue(REVIEWS)), wall_clock=clock)
     server = contexts.mesh_server(minimum_version=version, maximum_version=version)
-    client, served = await meet(contexts.mesh_client(), server)
+    client, served = await handshake(contexts.mesh_client(), server)
     assert client.tls.version.replace(".", "_") == version
     assert served.tls.cipher.startswith(("ECDHE", "TLS_"))
     assert all(cipher["aead"] for cipher in server.get_ciphers())
@@ -243,7 +222,7 @@ async def test_both_versions_with_forward_secrecy(ca, clock, version):
 async def test_no_ticket_is_given_to_a_client_with_a_certificate(ca, clock):
     contexts = TlsContexts(Source(ca.issue(REVIEWS)), wall_clock=clock)
     for context in (contexts.mesh_server(), mesh_context(ca.issue(REVIEWS), server=True)):
-        client, _ = await meet(contexts.mesh_client(), context)
+        client, _ = await handshake(contexts.mesh_client(), context)
         session = client.ssl_object.session
         assert session is None or not session.has_ticket
 
@@ -254,7 +233,7 @@ async def test_a_workload_sends_its_own_root_only(ca, clock, others):
     identity = ca.issue(REVIEWS)
     identity = attrs.evolve(identity, bundle_pem="".join(make_ca(name).pem for name in others) + identity.bundle_pem)
     contexts = TlsContexts(Source(identity), wall_clock=clock)
-    for end in await meet(contexts.mesh_client(), contexts.mesh_server()):
+    for end in await handshake(contexts.mesh_client(), contexts.mesh_server()):
         sent = [link.public_bytes() for link in end.ssl_object._sslobj.get_unverified_chain()]
         assert sent == [identity.chain_pem, ca.pem]
 
@@ -288,11 +267,11 @@ async def test_a_gateway_serves_by_name(ca, clock):
     server = gateway_server(contexts, credential, alpn=("h2", "http/1.1"))
     assert gateway_server(contexts, credential, alpn=("h2", "http/1.1")) is server
     client = contexts.web_client(roots_pem=ca.root_pem, alpn=("h2",))
-    connection, _ = await meet(client, server, hostname="bookinfo.example.com")
+    connection, _ = await handshake(client, server, hostname="bookinfo.example.com")
     assert connection.tls.alpn == "h2"
-    assert "Hostname mismatch" in await refusal(client, server, hostname="other.example.com")
+    assert "Hostname mismatch" in await handshake_error(client, server, hostname="other.example.com")
     anyone = contexts.web_client(roots_pem=ca.root_pem, insecure_skip_verify=True)
-    connection, _ = await meet(anyone, server, hostname="other.example.com")
+    connection, _ = await handshake(anyone, server, hostname="other.example.com")
     assert isinstance(connection, TlsConnection)
     assert connection.tls.peer_certificate == b""
 
@@ -308,7 +287,7 @@ async def test_a_gateway_learns_what_a_client_s_certificate_says(ca, clock):
     )
     own = ca.issue(dns=["client.example.com"], common_name='client "1"')
     client = contexts.web_client(roots_pem=ca.root_pem, credential=Credential(own.chain_pem, own.key_pem))
-    _, served = await meet(client, server, hostname="bookinfo.example.com")
+    _, served = await handshake(client, server, hostname="bookinfo.example.com")
     assert served.tls.peer_subject == 'CN=client \\"1\\"'
     assert served.tls.peer_dns == ("client.example.com",)
 
@@ -317,7 +296,7 @@ async def test_the_system_s_roots_do_not_know_a_private_authority(ca, clock):
     contexts = TlsContexts(Source(None), wall_clock=clock)
     identity = ca.issue(dns=["example.com"])
     server = gateway_server(contexts, Credential(identity.chain_pem, identity.key_pem))
-    assert "local issuer" in await refusal(contexts.web_client(), server, hostname="example.com")
+    assert "local issuer" in await handshake_error(contexts.web_client(), server, hostname="example.com")
 
 
 @pytest.mark.slow
@@ -330,18 +309,20 @@ async def test_mutual_at_a_gateway(ca, clock):
     partner = ca.issue(dns=["partner.example", "*.partner.example"])
     client = contexts.web_client(roots_pem=ca.root_pem, credential=Credential(partner.chain_pem, partner.key_pem))
     for names in ((), ["Partner.example"], ["other", "a.partner.example"]):
-        _, served = await meet(client, server, hostname="example.com", server_verify=verify_names(names))
+        _, served = await handshake(client, server, hostname="example.com", server_verify=verify_names(names))
         assert isinstance(served, TlsConnection), served
         assert served.tls.peer_uri == ""
     for names in (["other"], ["a.b.partner.example"]):
-        message = await refusal(client, server, hostname="example.com", server_verify=verify_names(names))
+        message = await handshake_error(client, server, hostname="example.com", server_verify=verify_names(names))
         assert "none of the names" in message
     without = contexts.web_client(roots_pem=ca.root_pem)
-    assert "no certificate" in await refusal(without, server, hostname="example.com")
+    assert "no certificate" in await handshake_error(without, server, hostname="example.com")
     optional = gateway_server(contexts, Credential(web.chain_pem, web.key_pem), client_roots_pem=ca.root_pem)
-    _, served = await meet(without, optional, hostname="example.com", server_verify=verify_names(["x"], optional=True))
+    _, served = await handshake(
+        without, optional, hostname="example.com", server_verify=verify_names(["x"], optional=True)
+    )
     assert isinstance(served, TlsConnection)
-    assert "no verified certificate" in await refusal(
+    assert "no verified certificate" in await handshake_error(
         without, optional, hostname="example.com", server_verify=verify_names(["x"])
     )
 
@@ -351,7 +332,7 @@ async def test_a_resumed_session_is_judged_by_its_leaf(ca, clock):
     contexts = TlsContexts(Source(ca.issue(REVIEWS)), wall_clock=clock)
     server = contexts.mesh_server(maximum_version="TLSv1_2")
     client_context = contexts.mesh_client()
-    client, _ = await meet(client_context, server)
+    client, _ = await handshake(client_context, server)
     session = client.ssl_object.session
 
     async def again():
@@ -486,10 +467,10 @@ async def test_an_authority_that_was_given_is_believed_whoever_signed_it(ca, clo
     for roots, believed in ((middle.pem, True), (ca.intermediate("another").pem, False)):
         client = TlsContexts(Source(None), wall_clock=clock).web_client(roots_pem=roots, verify_host=False)
         if believed:
-            met, _ = await meet(client, server)
+            met, _ = await handshake(client, server)
             assert isinstance(met, TlsConnection), met
         else:
-            assert "unable to get local issuer" in await refusal(client, server)
+            assert "unable to get local issuer" in await handshake_error(client, server)
 
 
 async def test_who_is_no_authority_signs_nobody(ca, clock):
@@ -501,7 +482,7 @@ async def test_who_is_no_authority_signs_nobody(ca, clock):
     fake = attrs.evolve(ca, certificate=signer, key=key, chain_pem=to_pem(signer))
     server = mesh_context(fake.issue(REVIEWS), server=True, wall_clock=clock)
     client = mesh_context(ca.issue(RATINGS), server=False, wall_clock=clock)
-    message = await refusal(client, server)
+    message = await handshake_error(client, server)
     assert "its issuer is not an authority" in message or "invalid CA certificate" in message
 
 
@@ -523,10 +504,10 @@ async def test_names_are_compared_by_what_they_mean(ca, clock, wanted, carried):
     server = gateway_server(contexts, Credential(web.chain_pem, web.key_pem))
     client = contexts.web_client(roots_pem=ca.root_pem, verify_host=False)
     if carried:
-        met, _ = await meet(client, server, verify=verify_names([wanted]))
+        met, _ = await handshake(client, server, verify=verify_names([wanted]))
         assert isinstance(met, TlsConnection), met
     else:
-        assert "none of the names" in await refusal(client, server, verify=verify_names([wanted]))
+        assert "none of the names" in await handshake_error(client, server, verify=verify_names([wanted]))
 
 
 def test_an_address_that_cannot_be_read_is_nobodys():
@@ -543,7 +524,7 @@ async def test_a_server_that_signed_for_itself_can_be_pinned(clock):
     contexts = TlsContexts(Source(None), wall_clock=clock)
     assert contexts.fault_of_roots(pem) == ""
     server = gateway_server(contexts, Credential(pem, key_to_pem(key)))
-    met, _ = await meet(contexts.web_client(roots_pem=pem), server, hostname="printer")
+    met, _ = await handshake(contexts.web_client(roots_pem=pem), server, hostname="printer")
     assert isinstance(met, TlsConnection), met
 
 
@@ -552,7 +533,7 @@ async def test_the_lists_of_the_mesh_refuse_only_what_they_contain(ca, clock, ou
     peer = ca.issue(RATINGS)
     lists = make_crl(ca, *[peer] * revoked, next_update=clock.now + (-HOUR if outdated else HOUR))
     server = mesh_context(attrs.evolve(ca.issue(REVIEWS), crl_pem=lists), server=True, wall_clock=clock)
-    _, served = await meet(mesh_context(peer, server=False), server)
+    _, served = await handshake(mesh_context(peer, server=False), server)
     assert isinstance(served, TlsConnection) != revoked
 
 
@@ -561,7 +542,7 @@ async def test_the_system_s_roots_are_the_default(ca, clock, tmp_path, monkeypat
     monkeypatch.setenv("SSL_CERT_FILE", str(tmp_path / "roots"))
     contexts, web = TlsContexts(Source(None), wall_clock=clock), ca.issue(dns=["x"])
     server = gateway_server(contexts, Credential(web.chain_pem, web.key_pem))
-    client, _ = await meet(contexts.web_client(), server, hostname="x")
+    client, _ = await handshake(contexts.web_client(), server, hostname="x")
     assert isinstance(client, TlsConnection), client
 
 

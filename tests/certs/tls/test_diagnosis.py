@@ -22,9 +22,8 @@ from meshd.certs.x509.crypto import load_certificates
 from meshd.certs.x509.roots import der
 from meshd.errors import IdentityError
 from meshd.net.tls.connection import TlsConnection
-from tests.certs.tls.test_contexts import meet
-from tests.internals.marks import with_chains
 from tests.support.builders.pki import DAY, HOUR, RATINGS, REVIEWS, TestCa, make_ca, make_crl, to_pem
+from tests.support.builders.tls import handshake, with_chains
 
 CA = make_ca()
 MIDDLE = CA.intermediate()
@@ -113,7 +112,7 @@ async def test_a_fault_has_its_name_and_ends_the_handshake(name: str) -> None:
         # OpenSSL does not even take it for our own.
         assert code in {"weak-key", "weak-signature"}
         return
-    _, served = await meet(
+    _, served = await handshake(
         client,
         mesh_context(server, server=True, wall_clock=time.time),
         server_verify=verify_spiffe(trust_domains=["cluster.local"]),

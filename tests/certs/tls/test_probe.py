@@ -19,8 +19,8 @@ from meshd.errors import MeshdError
 from meshd.net.abc import Connection
 from meshd.net.memory import memory_pair
 from meshd.net.tls.connection import NO_APPLICATION_PROTOCOL, wrap_server
-from tests.internals.marks import with_chains
 from tests.support.builders.pki import HOUR, RATINGS, REVIEWS, make_ca
+from tests.support.builders.tls import with_chains
 
 CA, OTHER = make_ca(), make_ca("other")
 SERVER_SIDE = CA.issue(REVIEWS)

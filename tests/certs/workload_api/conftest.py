@@ -3,33 +3,29 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Awaitable, Callable
 from functools import partial
 
 import pytest
 import trio
 
-from meshd.certs.workload_api.attestation import AttestedCaller
 from meshd.certs.workload_api.server import WorkloadApiServer
 from meshd.net.http.h2.client import H2ClientConnection
 from meshd.net.timers import Timers
-from tests.certs.workload_api.fakes import Ring, Visitor, visit
-
-Visit = Callable[[AttestedCaller], Awaitable[H2ClientConnection]]
+from tests.support.fakes.workload_api import ConnectCaller, FakeCaller, FakeKeyring, connect_caller
 
 
 @pytest.fixture
-def ring() -> Ring:
-    return Ring(time.time())
+def ring() -> FakeKeyring:
+    return FakeKeyring(time.time())
 
 
 @pytest.fixture
-async def visiting(ring: Ring, nursery: trio.Nursery) -> Visit:
+async def visiting(ring: FakeKeyring, nursery: trio.Nursery) -> ConnectCaller:
     timers = Timers()
     nursery.start_soon(timers.run)
-    return partial(visit, WorkloadApiServer(ring, timers, lambda: ring.now), timers, nursery)
+    return partial(connect_caller, WorkloadApiServer(ring, timers, lambda: ring.now), timers, nursery)
 
 
 @pytest.fixture
-async def client(visiting: Visit) -> H2ClientConnection:
-    return await visiting(Visitor())
+async def client(visiting: ConnectCaller) -> H2ClientConnection:
+    return await visiting(FakeCaller())

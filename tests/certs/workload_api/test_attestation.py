@@ -29,8 +29,7 @@ from meshd.net.grpc.calls import call_unary
 from meshd.net.grpc.wire import CallFailed, Code
 from meshd.net.log_limit import LogLimit
 from meshd.net.timers import Timers
-from tests.certs.workload_api.conftest import Visit
-from tests.certs.workload_api.fakes import Ring, call
+from tests.support.fakes.workload_api import ConnectCaller, FakeKeyring, call
 
 STAT = "{pid} (a )b) S 1 " + "0 " * 17 + "{start} 0 0\n"
 STATUS = "Name:\tweb\nUid:\t{uid}\t{uid}\t{uid}\t{uid}\nGid:\t7\t7\t7\t7\nGroups:\t7 1001 \n"
@@ -190,7 +189,7 @@ def gone(folder: Path) -> AttestedCaller:
     return Process(peer, Attestor(Programs(time.time)), make_thread_runner(), LogLimit(Timers()))
 
 
-async def test_who_cannot_be_known_gets_nothing_and_may_ask_again(visiting: Visit, tmp_path: Path) -> None:
+async def test_who_cannot_be_known_gets_nothing_and_may_ask_again(visiting: ConnectCaller, tmp_path: Path) -> None:
     for caller, why in ((UnknownCaller("it is far away"), "far away"), (gone(tmp_path), "another process has its ID")):
         with pytest.raises(CallFailed, match=why) as caught:
             await call_unary(call(await visiting(caller), "FetchX509SVID"), b"")
@@ -205,7 +204,7 @@ async def test_who_cannot_be_known_gets_nothing_and_may_ask_again(visiting: Visi
     ],
 )
 async def test_an_agent_that_knows_nothing_yet_refuses_nobody(
-    visiting: Visit, ring: Ring, tmp_path: Path, missing: dict[str, object], why: str
+    visiting: ConnectCaller, ring: FakeKeyring, tmp_path: Path, missing: dict[str, object], why: str
 ) -> None:
     ring.change(**missing)
     client = await visiting(gone(tmp_path))

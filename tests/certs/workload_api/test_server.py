@@ -20,7 +20,7 @@ from meshd.net.network import SocketNetwork, open_socket_network
 from meshd.net.timers import Timers
 from meshd.net.unix import connect_unix
 from meshd.protocol.messages.node import Selectors
-from tests.certs.workload_api.fakes import BATCH, WEB, Ring, call
+from tests.support.fakes.workload_api import BATCH, WEB, FakeKeyring, call
 
 
 @attrs.frozen(eq=False)
@@ -39,7 +39,7 @@ class Place:
 
 
 @pytest.fixture
-async def place(ring: Ring, tmp_path: Path, nursery: trio.Nursery) -> AsyncIterator[Place]:
+async def place(ring: FakeKeyring, tmp_path: Path, nursery: trio.Nursery) -> AsyncIterator[Place]:
     timers, path = Timers(), tmp_path / "agent.sock"
     nursery.start_soon(timers.run)
     door = WorkloadApiServer(ring, timers, time.time, limits=ServerLimits(max_of_user=2, max_calls_of_user=2))
@@ -52,7 +52,7 @@ async def place(ring: Ring, tmp_path: Path, nursery: trio.Nursery) -> AsyncItera
 PROGRAM = str(Path("/proc/self/exe").readlink())
 
 
-def select(ring: Ring, web: Selectors, batch: Selectors) -> None:
+def select(ring: FakeKeyring, web: Selectors, batch: Selectors) -> None:
     entries = [
         attrs.evolve(each, selectors=wanted) for each, wanted in zip(ring.snapshot.entries, (web, batch), strict=True)
     ]
@@ -66,7 +66,7 @@ async def names(client: H2ClientConnection) -> list[str]:
     return [each.spiffe_id for each in answer.svids]
 
 
-async def test_a_process_gets_what_is_for_it(ring: Ring, place: Place, caplog: pytest.LogCaptureFixture) -> None:
+async def test_a_process_gets_what_is_for_it(ring: FakeKeyring, place: Place, caplog: pytest.LogCaptureFixture) -> None:
     client = await place.enter()
     select(ring, Selectors(uids=(os.geteuid(),), paths=(PROGRAM,)), Selectors(uids=(os.geteuid() + 1,)))
     assert await names(client) == [WEB]
@@ -80,7 +80,7 @@ async def test_a_process_gets_what_is_for_it(ring: Ring, place: Place, caplog: p
     assert (record.uid, record.path) == (os.geteuid(), PROGRAM)  # type: ignore[attr-defined]
 
 
-async def test_one_user_does_not_crowd_out_others(ring: Ring, place: Place) -> None:
+async def test_one_user_does_not_crowd_out_others(ring: FakeKeyring, place: Place) -> None:
     both = [await place.enter(), await place.enter()]
     with pytest.raises(ConnectionLost):
         await place.enter()

@@ -18,8 +18,17 @@ from meshd.certs.workload_api.services import SERVICE
 from meshd.net.grpc.calls import ClientCall, call_unary
 from meshd.net.grpc.wire import CallFailed, Code
 from meshd.net.http.h2.client import H2ClientConnection
-from tests.certs.workload_api.conftest import Visit
-from tests.certs.workload_api.fakes import BATCH, OURS, PARTNER, WEB, Ring, Talk, Visitor, call
+from tests.support.fakes.workload_api import (
+    BATCH,
+    OURS,
+    PARTNER,
+    WEB,
+    ConnectCaller,
+    FakeCaller,
+    FakeKeyring,
+    StreamingCall,
+    call,
+)
 
 
 async def refusal(client: H2ClientConnection, method: str, message: bytes = b"", **options: object) -> tuple[Code, str]:
@@ -28,7 +37,9 @@ async def refusal(client: H2ClientConnection, method: str, message: bytes = b"",
     return caught.value.code, caught.value.message
 
 
-async def test_certificates_come_at_once_and_again_when_one_is_renewed(ring: Ring, client: H2ClientConnection) -> None:
+async def test_certificates_come_at_once_and_again_when_one_is_renewed(
+    ring: FakeKeyring, client: H2ClientConnection
+) -> None:
     with call(client, "FetchX509SVID") as stream:
         await stream.send(b"")
         answer = WORKLOAD.X509SVIDResponse.FromString(await stream.receive())
@@ -45,7 +56,7 @@ async def test_certificates_come_at_once_and_again_when_one_is_renewed(ring: Rin
         assert again.svids[1] == batch
 
 
-async def test_nothing_is_said_when_nothing_of_it_has_changed(ring: Ring, client: H2ClientConnection) -> None:
+async def test_nothing_is_said_when_nothing_of_it_has_changed(ring: FakeKeyring, client: H2ClientConnection) -> None:
     with call(client, "FetchX509Bundles") as stream:
         await stream.send(b"")
         bundles = WORKLOAD.X509BundlesResponse.FromString(await stream.receive()).bundles
@@ -56,7 +67,7 @@ async def test_nothing_is_said_when_nothing_of_it_has_changed(ring: Ring, client
         assert list(WORKLOAD.X509BundlesResponse.FromString(await stream.receive()).bundles) == [f"spiffe://{OURS}"]
 
 
-async def test_who_loses_its_entry_is_told(ring: Ring, client: H2ClientConnection) -> None:
+async def test_who_loses_its_entry_is_told(ring: FakeKeyring, client: H2ClientConnection) -> None:
     with call(client, "FetchX509SVID") as stream:
         await stream.send(b"")
         await stream.receive()
@@ -67,7 +78,7 @@ async def test_who_loses_its_entry_is_told(ring: Ring, client: H2ClientConnectio
 
 
 async def test_a_certificate_that_has_not_come_yet_is_waited_for(
-    ring: Ring, client: H2ClientConnection, autojump_clock: MockClock
+    ring: FakeKeyring, client: H2ClientConnection, autojump_clock: MockClock
 ) -> None:
     identities = ring.snapshot.identities
     ring.change(identities={})
@@ -85,8 +96,8 @@ async def test_a_certificate_that_has_not_come_yet_is_waited_for(
 
 
 @pytest.mark.parametrize("method", ["FetchX509SVID", "FetchX509Bundles", "FetchJWTBundles", "FetchJWTSVID"])
-async def test_who_has_no_identity_gets_nothing(visiting: Visit, method: str) -> None:
-    client = await visiting(Visitor(uid=7))
+async def test_who_has_no_identity_gets_nothing(visiting: ConnectCaller, method: str) -> None:
+    client = await visiting(FakeCaller(uid=7))
     request = WORKLOAD.JWTSVIDRequest(audience=["x"]).SerializeToString() if method == "FetchJWTSVID" else b""
     assert await refusal(client, method, request) == (Code.PERMISSION_DENIED, "no identity issued")
 
@@ -101,7 +112,7 @@ async def test_methods_that_are_not_offered(client: H2ClientConnection) -> None:
     assert (await refusal(client, "FetchWITSVID"))[0] is Code.UNIMPLEMENTED
 
 
-def test_a_hint_leads_to_one_identity(ring: Ring) -> None:
+def test_a_hint_leads_to_one_identity(ring: FakeKeyring) -> None:
     from meshd.certs.workload_api.responses import issued_identities
 
     entries = tuple(attrs.evolve(each, hint="same") for each in ring.snapshot.entries)
@@ -114,7 +125,7 @@ async def fetch_jwt(client: H2ClientConnection, *audience: str, spiffe_id: str =
     return [(each.spiffe_id, each.svid) for each in answer.svids]
 
 
-async def test_tokens_for_all_identities_or_for_one(ring: Ring, client: H2ClientConnection) -> None:
+async def test_tokens_for_all_identities_or_for_one(ring: FakeKeyring, client: H2ClientConnection) -> None:
     assert [name for name, _ in await fetch_jwt(client, "shop", "shop", "bank")] == [WEB, BATCH]
     assert ring.audiences == [("shop", "bank")] * 2
     assert [name for name, _ in await fetch_jwt(client, "shop", spiffe_id=BATCH)] == [BATCH]
@@ -140,7 +151,7 @@ async def test_tokens_that_are_refused(
     assert words in found[1]
 
 
-async def test_tokens_while_the_control_plane_is_silent(ring: Ring, client: H2ClientConnection) -> None:
+async def test_tokens_while_the_control_plane_is_silent(ring: FakeKeyring, client: H2ClientConnection) -> None:
     ring.silent = True
     request = WORKLOAD.JWTSVIDRequest(audience=["shop"]).SerializeToString()
     assert (await refusal(client, "FetchJWTSVID", request))[0] is Code.UNAVAILABLE
@@ -150,15 +161,15 @@ async def test_a_message_that_cannot_be_read(client: H2ClientConnection) -> None
     assert (await refusal(client, "FetchJWTSVID", b"\xff"))[0] is Code.INVALID_ARGUMENT
 
 
-async def test_keys_for_tokens(ring: Ring, client: H2ClientConnection) -> None:
+async def test_keys_for_tokens(ring: FakeKeyring, client: H2ClientConnection) -> None:
     with call(client, "FetchJWTBundles") as stream:
         await stream.send(b"")
         answer = WORKLOAD.JWTBundlesResponse.FromString(await stream.receive())
     assert json.loads(answer.bundles[f"spiffe://{OURS}"])["keys"][0]["kid"] == "ours"
 
 
-async def test_a_token_is_judged_for_anybody(ring: Ring, visiting: Visit) -> None:
-    client = await visiting(Visitor(uid=7))
+async def test_a_token_is_judged_for_anybody(ring: FakeKeyring, visiting: ConnectCaller) -> None:
+    client = await visiting(FakeCaller(uid=7))
     token = ring.signer.token(sub=WEB, aud="shop", exp=ring.now + 60, team="one")
     request = WORKLOAD.ValidateJWTSVIDRequest(audience="shop", svid=token).SerializeToString()
     answer = WORKLOAD.ValidateJWTSVIDResponse.FromString(await call_unary(call(client, "ValidateJWTSVID"), request))
@@ -204,7 +215,7 @@ async def fetch(client: H2ClientConnection, message: bytes) -> dict[str, Any]:
     return read(await call_unary(ClientCall(client.open(), f"{SERVICE}/FetchSecrets", "localhost"), message))
 
 
-async def test_the_names_that_envoys_of_spire_ask_by(ring: Ring, client: H2ClientConnection) -> None:
+async def test_the_names_that_envoys_of_spire_ask_by(ring: FakeKeyring, client: H2ClientConnection) -> None:
     found = await fetch(client, request("default", "ROOTCA", "ALL", BATCH, PARTNER_ID))
     identities = ring.snapshot.identities
     for name, entry in (("default", "default/web"), (BATCH, "default/web-batch")):
@@ -215,7 +226,7 @@ async def test_the_names_that_envoys_of_spire_ask_by(ring: Ring, client: H2Clien
     assert set(await fetch(client, request())) - {""} == {WEB, BATCH, OURS_ID, PARTNER_ID}
 
 
-async def test_roots_for_an_envoy_that_wants_no_validator(ring: Ring, client: H2ClientConnection) -> None:
+async def test_roots_for_an_envoy_that_wants_no_validator(ring: FakeKeyring, client: H2ClientConnection) -> None:
     for plain in (True, "true"):
         found = await fetch(client, request("ROOTCA", plain=plain))
         assert found["ROOTCA"].validation_context.trusted_ca.inline_bytes.decode() == ring.snapshot.bundles[OURS].pem
@@ -224,24 +235,24 @@ async def test_roots_for_an_envoy_that_wants_no_validator(ring: Ring, client: H2
         await fetch(client, request("ALL", plain=True))
 
 
-async def test_a_name_of_somebody_else(client: H2ClientConnection, visiting: Visit) -> None:
+async def test_a_name_of_somebody_else(client: H2ClientConnection, visiting: ConnectCaller) -> None:
     with pytest.raises(CallFailed) as caught:
         await fetch(client, request("default", "spiffe://cluster.local/ns/default/sa/bank"))
     assert caught.value.code is Code.INVALID_ARGUMENT
     assert "sa/bank" in caught.value.message
     with pytest.raises(CallFailed, match="no identity issued"):
-        await fetch(await visiting(Visitor(uid=7)), request("default"))
+        await fetch(await visiting(FakeCaller(uid=7)), request("default"))
 
 
-async def test_a_certificate_that_is_not_there_yet(ring: Ring, client: H2ClientConnection) -> None:
+async def test_a_certificate_that_is_not_there_yet(ring: FakeKeyring, client: H2ClientConnection) -> None:
     ring.change(identities={})
     with pytest.raises(CallFailed, match="not available yet") as caught:
         await fetch(client, request("default"))
     assert caught.value.code is Code.UNAVAILABLE
 
 
-async def test_a_stream_tells_each_renewal_once(ring: Ring, client: H2ClientConnection) -> None:
-    talk = Talk(client, f"{SERVICE}/StreamSecrets")
+async def test_a_stream_tells_each_renewal_once(ring: FakeKeyring, client: H2ClientConnection) -> None:
+    talk = StreamingCall(client, f"{SERVICE}/StreamSecrets")
     await talk.say(request("default", plain=True))
     first = read(await talk.hear())
     await talk.say(request("default", nonce=first[""]))
@@ -264,7 +275,7 @@ async def test_a_stream_tells_each_renewal_once(ring: Ring, client: H2ClientConn
 
 
 async def test_what_envoy_does_not_take_is_logged(client: H2ClientConnection, caplog: pytest.LogCaptureFixture) -> None:
-    talk = Talk(client, f"{SERVICE}/StreamSecrets")
+    talk = StreamingCall(client, f"{SERVICE}/StreamSecrets")
     await talk.say(request("default"))
     first = read(await talk.hear())
     with caplog.at_level(logging.WARNING):
@@ -275,8 +286,8 @@ async def test_what_envoy_does_not_take_is_logged(client: H2ClientConnection, ca
     talk.end()
 
 
-async def test_a_stream_ends_with_the_entry(ring: Ring, client: H2ClientConnection) -> None:
-    talk = Talk(client, f"{SERVICE}/StreamSecrets")
+async def test_a_stream_ends_with_the_entry(ring: FakeKeyring, client: H2ClientConnection) -> None:
+    talk = StreamingCall(client, f"{SERVICE}/StreamSecrets")
     await talk.say(request("default"))
     await talk.hear()
     ring.change(entries=())

@@ -9,7 +9,7 @@ import pytest
 
 from meshd.certs.workload_api.validation import check_svid
 from meshd.errors import IdentityError
-from tests.policy.signing import Signer
+from tests.support.builders.tokens import Signer
 
 NOW = 1_800_000_000.0
 OURS, THEIRS = Signer("ES256", kid="one"), Signer("PS256", kid="one")

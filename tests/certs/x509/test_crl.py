@@ -12,8 +12,8 @@ from meshd.certs.spiffe.svid import Identity
 from meshd.certs.tls.contexts import mesh_context
 from meshd.certs.x509.crl import MAX_PEM, Revocations, read_lists
 from meshd.errors import IdentityError
-from tests.certs.tls.test_contexts import refusal
 from tests.support.builders.pki import DAY, RATINGS, REVIEWS, make_ca, make_crl
+from tests.support.builders.tls import handshake_error
 
 ROOT = make_ca("root")
 BETWEEN = ROOT.intermediate("between")
@@ -58,7 +58,7 @@ async def test_the_mesh_s_lists_count_on_both_sides(revoked: Identity) -> None:
     crl = make_crl(BETWEEN, revoked)
     server = mesh_context(attrs.evolve(GOOD, crl_pem=crl), server=True, wall_clock=time.time)
     client = mesh_context(attrs.evolve(BAD, crl_pem=crl), server=False, wall_clock=time.time)
-    assert "certificate has been revoked" in await refusal(client, server)
+    assert "certificate has been revoked" in await handshake_error(client, server)
 
 
 @pytest.mark.parametrize(

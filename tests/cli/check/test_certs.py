@@ -7,8 +7,11 @@ import json
 import pytest
 
 from meshd.cli.check.certs import certificates_of_proxy
-from tests.certs.tls.test_served import GOOD, NOW
+from tests.support.builders.pki import DAY
+from tests.support.builders.tls import CA
+from tests.support.mesh.engine import EPOCH
 
+CHAIN = CA.issue(dns=["shop.example.com"], not_before=EPOCH - 30 * DAY, not_after=EPOCH + 60 * DAY).chain_pem
 PROXY = "gateway default/door"
 
 
@@ -30,16 +33,16 @@ def page(**row: object) -> bytes:
     ],
 )
 def test_each_certificate_has_a_state(row: dict[str, str], name: str, state: str, problem: str) -> None:
-    (found,) = certificates_of_proxy(page(chain_pem=GOOD.chain, **row), PROXY, "default", NOW)
+    (found,) = certificates_of_proxy(page(chain_pem=CHAIN, **row), PROXY, "default", EPOCH)
     assert (found.name, found.state, found.problem) == (name, state, problem)
 
 
 def test_an_expired_certificate_is_an_error() -> None:
-    row = page(secret="kubernetes://shop", chain_pem=GOOD.chain)
-    (found,) = certificates_of_proxy(row, PROXY, "default", NOW + 1e9)
+    row = page(secret="kubernetes://shop", chain_pem=CHAIN)
+    (found,) = certificates_of_proxy(row, PROXY, "default", EPOCH + 1e9)
     assert (found.state, "expired" in found.problem) == ("error", True)
 
 
 @pytest.mark.parametrize("other", [b"", b"[]", b"{}", b'{"certificates": 1}', b'{"certificates": [1, {"secret": 2}]}'])
 def test_another_page_has_no_certificates(other: bytes) -> None:
-    assert list(certificates_of_proxy(other, PROXY, "default", NOW)) == []
+    assert list(certificates_of_proxy(other, PROXY, "default", EPOCH)) == []

@@ -12,7 +12,7 @@ from meshd.cli.commands import build_application
 from meshd.errors import StartError
 from meshd.telemetry.calls.file import write_calls
 from tests.analysis.traffic.test_comparison import GET, SERVICES, policy
-from tests.telemetry.calls.test_history import calls
+from tests.support.builders.exchanges import recorded_calls
 
 app = build_application({"diff"})
 
@@ -22,7 +22,7 @@ def files(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.chdir(tmp_path)
     Path("mesh.yaml").write_text(SERVICES)
     Path("new.yaml").write_text(policy("[{to: [{operation: {methods: [POST]}}]}]"))
-    Path("calls.jsonl").write_bytes(b"".join(write_calls([calls(GET, 12)])))
+    Path("calls.jsonl").write_bytes(b"".join(write_calls([recorded_calls(GET, 12)])))
 
 
 def run(*arguments: str) -> Result:

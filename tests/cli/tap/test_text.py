@@ -13,7 +13,7 @@ from meshd.net.http.headers import ResponseHead
 from meshd.request.exchange import Exchange
 from meshd.telemetry.recorder.json import RecordFilter, render_records
 from meshd.telemetry.recorder.observer import Recorder
-from tests.telemetry.records import finished, opaque, refused, tell
+from tests.support.builders.exchanges import finished, opaque, refused, tell
 
 
 def recorded(exchange: Exchange, now: float = 100.012) -> dict[str, Any]:

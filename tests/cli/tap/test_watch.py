@@ -27,8 +27,8 @@ from meshd.net.memory import StaticResolver
 from meshd.protocol.snapshot.route import DirectResponse
 from meshd.proxy.admin.server import Admin
 from meshd.telemetry.recorder.json import entries
-from tests.proxy.harness import EPOCH, Harness
 from tests.support.builders.snapshots import gateway, route
+from tests.support.mesh.engine import EPOCH, RunningProxy
 
 ADMIN = Address("127.0.0.1", 15000)
 PROXY = Proxy("door", "default", "gateway", ADMIN)
@@ -38,7 +38,7 @@ class Console:
     """A proxy with its admin interface, and a client of that."""
 
     async def start(self, nursery: trio.Nursery, stack: AsyncExitStack) -> Console:
-        self.harness = await Harness.start(nursery, gateway(route(DirectResponse(200, "hi"))))
+        self.harness = await RunningProxy.start(nursery, gateway(route(DirectResponse(200, "hi"))))
         wall = lambda: EPOCH + trio.current_time()  # noqa: E731
         admin = Admin(self.harness.engine, None, wall, lambda: None, lambda _: None, lambda: "")
         await nursery.start(admin.server(self.harness.timers).serve, self.harness.network.listen(ADMIN))

@@ -28,7 +28,7 @@ from tests.config.compiler.policies.ambient import (
     waypoint,
 )
 from tests.config.model.documents import documents
-from tests.proxy.envoy.test_resources import translated
+from tests.support.servers.envoy import translated
 
 NETWORKING = "networking.istio.io/v1"
 BASE = SETTING + namespace({"istio.io/dataplane-mode": "ambient"})

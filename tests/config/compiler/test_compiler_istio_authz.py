@@ -20,7 +20,7 @@ from meshd.protocol.snapshot.filters import Authorization
 from meshd.request.exchange import Exchange, namespace_of
 from tests.config.compiler.rbac import Call, allows, holds
 from tests.config.model.documents import documents
-from tests.policy import subjects
+from tests.support.builders import exchanges
 from tests.support.builders.corpus import ROOT, corpus_path
 
 WORKLOAD = ("foo", (("app", "httpbin"), ("version", "v1")), "istio-system")
@@ -118,7 +118,7 @@ def calls(*, tcp: bool) -> list[Call]:
 
 
 def exchange(call: Call) -> Exchange:
-    return subjects.exchange(
+    return exchanges.exchange(
         call.method,
         call.path,
         call.host,

@@ -42,7 +42,7 @@ from tests.config.compiler.test_compiler_fuzz import (
     some,
     texts,
 )
-from tests.proxy.harness import Harness
+from tests.support.mesh.engine import RunningProxy
 
 Written = list[dict[str, Any]]
 
@@ -231,7 +231,7 @@ def prepared(snapshot: Snapshot) -> None:
 
     async def main() -> None:
         async with trio.open_nursery() as nursery:
-            engine = Harness(nursery, MemoryNetwork()).engine
+            engine = RunningProxy(nursery, MemoryNetwork()).engine
             engine.prepare(snapshot)
 
     trio.run(main)

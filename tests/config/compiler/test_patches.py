@@ -28,7 +28,7 @@ from meshd.testing import Mesh
 from tests.analysis.explain.documents import configuration, explained, place
 from tests.config.compiler.test_refusals import SITES, at_gateway, envoy_filter, resource, security
 from tests.config.model.documents import documents
-from tests.interop.patch_rig import TYPES, http_filter, manager, patch, route
+from tests.support.builders.envoy import TYPES, http_filter, manager, patch, route_patch
 
 pytestmark = pytest.mark.slow
 
@@ -121,10 +121,10 @@ async def test_positions(mesh: Mesh, case: str) -> None:
 
 ROUTES = {
     "port": ([patch("HTTP_FILTER", "INSERT_FIRST", mark("a"), listener={"portNumber": 81})], ["", "", "a", ""]),
-    "off for a route": ([http_filter(mark("a")), route("admin", settings("a", OFF))], ["a", "", "a", "a"]),
-    "on for a route": ([http_filter({**mark("a"), "disabled": True}), route("admin", settings("a", ON))], ["", "a", "", ""]),
+    "off for a route": ([http_filter(mark("a")), route_patch("admin", settings("a", OFF))], ["a", "", "a", "a"]),
+    "on for a route": ([http_filter({**mark("a"), "disabled": True}), route_patch("admin", settings("a", ON))], ["", "a", "", ""]),
     "the route wins": (
-        [http_filter(mark("a")), route("admin", settings("a", ON)), host("a.test:80", settings("a", OFF))],
+        [http_filter(mark("a")), route_patch("admin", settings("a", ON)), host("a.test:80", settings("a", OFF))],
         ["", "a", "a", "a"],
     ),
 }  # fmt: skip
@@ -220,7 +220,7 @@ async def test_a_route_disables_the_filter_of_a_request_authentication(mesh: Mes
         "jwtRules": [{"issuer": "a", "jwksUri": "http://keys.test/"}],
     }
     off = {"@type": f"{TYPES}.filters.http.jwt_authn.v3.PerRouteConfig", "disabled": True}
-    disabling = at_gateway(route("admin", settings("envoy.filters.http.jwt_authn", off)))
+    disabling = at_gateway(route_patch("admin", settings("envoy.filters.http.jwt_authn", off)))
     mesh.put(SITES + security("RequestAuthentication", rules, namespace="istio-system") + disabling)
     mesh.service("web")
     gateway, headers = mesh.gateway(), {"authorization": "Bearer invalid"}
@@ -242,7 +242,7 @@ GUARD = http_filter(script("a", 'function envoy_on_request(h) h:respond({[":stat
 
 async def test_a_lost_filter_that_another_resource_enables(mesh: Mesh) -> None:
     unknown = {"name": "a", "disabled": True, "typed_config": {"@type": "a/b.v3.Login"}}
-    enabling = envoy_filter(route("admin", settings("a", ON)), name="other", namespace="istio-system")
+    enabling = envoy_filter(route_patch("admin", settings("a", ON)), name="other", namespace="istio-system")
     mesh.put(SITES + at_gateway(within("GATEWAY", http_filter(unknown))) + enabling)
     mesh.service("web")
     gateway = mesh.gateway()
@@ -316,6 +316,6 @@ def test_describe_lists_the_resources_where_their_filters_run() -> None:
 )  # fmt: skip
 def test_envoy_gets_the_clusters_that_its_patches_need(action: dict[str, str], services: str) -> None:
     text = "".join(resource("v1", "Service", {"ports": [{"name": "http", "port": 80}]}, name=each) for each in "ab")
-    text += SITES + at_gateway(route("admin", {"route": action}))
+    text += SITES + at_gateway(route_patch("admin", {"route": action}))
     snapshot = compile_snapshot(MeshModel.of(documents(text)), attrs.evolve(GATEWAY, envoy=True), ResultCache())
     assert "".join(each.service_name for each in snapshot.clusters if each.service_name in ("a", "b")) == services

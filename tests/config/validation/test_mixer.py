@@ -10,7 +10,7 @@ from meshd.protocol.snapshot.root import Telemetry
 from meshd.telemetry.metrics.istio import RequestMetrics, TcpMetrics, message_families
 from meshd.telemetry.metrics.prometheus import Registry
 from tests.config.validation.cases import problem_lines, text
-from tests.policy.mixer_programs import settings, template
+from tests.support.builders.mixer import settings, template
 
 CHECK = template("listing", Variety.CHECK, {"key": (1, "string")}).descriptor
 GENERATOR = template(

@@ -12,17 +12,17 @@ from meshd.control.api.listener import ServingLimits
 from meshd.errors import ConnectionLost
 from meshd.net.address import Address
 from tests.control.client import Client, identity_of
-from tests.proxy.agent.harness import CONTROL, ControlHarness
+from tests.support.mesh.control import CONTROL, RunningControl
 
 
-async def restart(control: ControlHarness, nursery: trio.Nursery, limits: ServingLimits) -> None:
+async def restart(control: RunningControl, nursery: trio.Nursery, limits: ServingLimits) -> None:
     await control.stop()
     control.options["serving"] = limits
     await control.start(nursery)
 
 
 @pytest.mark.parametrize("data", [b"", b"GET / HTTP/1.1\r\n\r\n", b"\x16\x03\x01\xff\xff", b"\x00" * 1000, b"\x16"])
-async def test_what_is_no_tls_is_sent_away(control: ControlHarness, data: bytes, autojump_clock: MockClock) -> None:
+async def test_what_is_no_tls_is_sent_away(control: RunningControl, data: bytes, autojump_clock: MockClock) -> None:
     connection = await control.network.connect(CONTROL)
     if data:
         await connection.send(data)
@@ -38,7 +38,7 @@ async def test_what_is_no_tls_is_sent_away(control: ControlHarness, data: bytes,
     assert (await Client(control).ask("GET", "/v1/bundle")).status == 200
 
 
-async def test_random_bytes_harm_nobody(control: ControlHarness, autojump_clock: MockClock) -> None:
+async def test_random_bytes_harm_nobody(control: RunningControl, autojump_clock: MockClock) -> None:
     rng = Random(5)
     for _ in range(50):
         connection = await control.network.connect(CONTROL)
@@ -50,7 +50,7 @@ async def test_random_bytes_harm_nobody(control: ControlHarness, autojump_clock:
 
 
 async def test_strangers_cannot_crowd_out_the_mesh(
-    control: ControlHarness, nursery: trio.Nursery, autojump_clock: MockClock
+    control: RunningControl, nursery: trio.Nursery, autojump_clock: MockClock
 ) -> None:
     await restart(control, nursery, ServingLimits(max_anonymous=5))
     proxy = Client(control, identity_of(control))
@@ -67,7 +67,7 @@ async def test_strangers_cannot_crowd_out_the_mesh(
 
 
 async def test_a_limit_on_connections(
-    control: ControlHarness, nursery: trio.Nursery, autojump_clock: MockClock
+    control: RunningControl, nursery: trio.Nursery, autojump_clock: MockClock
 ) -> None:
     await restart(control, nursery, ServingLimits(max_connections=2))
     clients = [Client(control, identity_of(control, f"a{index}")) for index in range(2)]
@@ -80,7 +80,7 @@ async def test_a_limit_on_connections(
     assert (await Client(control).ask("GET", "/v1/bundle")).status == 200
 
 
-async def test_idle_connections_end(control: ControlHarness, autojump_clock: MockClock) -> None:
+async def test_idle_connections_end(control: RunningControl, autojump_clock: MockClock) -> None:
     client = Client(control)
     assert (await client.ask("GET", "/v1/bundle")).status == 200
     await trio.sleep(121)
@@ -88,7 +88,7 @@ async def test_idle_connections_end(control: ControlHarness, autojump_clock: Moc
     assert (await client.ask("GET", "/v1/bundle")).status == 200
 
 
-async def test_drain(control: ControlHarness, autojump_clock: MockClock) -> None:
+async def test_drain(control: RunningControl, autojump_clock: MockClock) -> None:
     client = Client(control)
     assert (await client.ask("GET", "/v1/bundle")).status == 200
     control.listener.drain()

@@ -41,17 +41,17 @@ from meshd.protocol.messages.proxy import MAX_BATCH, CertificateRequest, SecretR
 from meshd.protocol.snapshot.root import SecretRef
 from meshd.proxy.agent.settings import AgentLimits
 from tests.control.client import REGISTRATION, Client, identity_of, request
-from tests.proxy.agent.harness import LOCAL_SECRET, OPERATORS, Clock, ControlHarness, snapshot
 from tests.support.builders.pki import make_ca
+from tests.support.mesh.control import LOCAL_SECRET, OPERATORS, RunningControl, WallClock, snapshot
 
 DOCUMENTATION = Path(__file__).parents[3] / "docs" / "reference" / "control-api.md"
 
 
-def audit_of(control: ControlHarness) -> list[dict[str, object]]:
+def audit_of(control: RunningControl) -> list[dict[str, object]]:
     return [json.loads(line) for line in (control.state / "audit.log").read_text().splitlines()]
 
 
-async def test_the_bundle_is_for_everybody(control: ControlHarness) -> None:
+async def test_the_bundle_is_for_everybody(control: RunningControl) -> None:
     stranger = Client(control)
     answer = await stranger.ask("GET", "/v1/bundle")
     assert answer.json == {"bundle": control.authority.bundle.pem, "trust_domain": "cluster.local"}
@@ -59,7 +59,7 @@ async def test_the_bundle_is_for_everybody(control: ControlHarness) -> None:
     assert (await stranger.ask("GET", "/v1/bundle", if_none_match=etag)).status == 304
 
 
-async def test_other_trust_domains_read_it_in_spiffes_format(control: ControlHarness) -> None:
+async def test_other_trust_domains_read_it_in_spiffes_format(control: RunningControl) -> None:
     async def fetch() -> SpiffeBundle:
         answer = await Client(control).ask("GET", "/v1/spiffe-bundle")
         assert [key["use"] for key in answer.json["keys"]][-1] == "jwt-svid"
@@ -80,7 +80,7 @@ async def test_other_trust_domains_read_it_in_spiffes_format(control: ControlHar
     assert read_bundle(answer.body).sequence == news.sequence + 1, "it never goes back"
 
 
-async def test_a_certificate_for_a_token_is_audited(control: ControlHarness) -> None:
+async def test_a_certificate_for_a_token_is_audited(control: RunningControl) -> None:
     stranger = Client(control)
     bearer = "Bearer " + control.token()
     answer = await stranger.ask("POST", "/v1/certificates", request(), authorization=bearer, meshd_node="n1")
@@ -96,7 +96,7 @@ async def test_a_certificate_for_a_token_is_audited(control: ControlHarness) -> 
     assert bearer[7:].rpartition(".")[2] not in json.dumps(line)
 
 
-async def test_a_refusal_is_audited_without_the_token(control: ControlHarness) -> None:
+async def test_a_refusal_is_audited_without_the_token(control: RunningControl) -> None:
     stranger = Client(control)
     bearer = f"meshd1.{'0' * 16}.{'B' * 43}"
     answer = await stranger.ask("POST", "/v1/certificates", request(), authorization=f"Bearer {bearer}")
@@ -106,7 +106,7 @@ async def test_a_refusal_is_audited_without_the_token(control: ControlHarness) -
     assert "B" * 43 not in json.dumps(line)
 
 
-async def test_a_full_disk_puts_off_who_joins_and_does_not_refuse_him(control: ControlHarness) -> None:
+async def test_a_full_disk_puts_off_who_joins_and_does_not_refuse_him(control: RunningControl) -> None:
     stranger, bearer, asked = Client(control), f"Bearer {control.token()}", request()
     log = control.state / "audit.log"
     log.unlink()
@@ -120,7 +120,7 @@ async def test_a_full_disk_puts_off_who_joins_and_does_not_refuse_him(control: C
     assert answer.status == 200, "the token is as good as before"
 
 
-async def test_nothing_proven(control: ControlHarness) -> None:
+async def test_nothing_proven(control: RunningControl) -> None:
     answer = await Client(control).ask(
         "POST", "/v1/certificates", request(namespace="default", service_account="admin")
     )
@@ -128,7 +128,7 @@ async def test_nothing_proven(control: ControlHarness) -> None:
     assert "meshd token create" in answer.json["message"]
 
 
-async def test_renewal_is_for_oneself_only(control: ControlHarness) -> None:
+async def test_renewal_is_for_oneself_only(control: RunningControl) -> None:
     proxy = Client(control, identity_of(control))
     answer = await proxy.ask("POST", "/v1/certificates", request())
     assert answer.json["spiffe_id"].endswith("/sa/reviews")
@@ -137,7 +137,7 @@ async def test_renewal_is_for_oneself_only(control: ControlHarness) -> None:
     assert "the client certificate is for default/reviews" in answer.json["message"]
 
 
-async def test_a_bad_request_does_not_use_the_token_up(control: ControlHarness) -> None:
+async def test_a_bad_request_does_not_use_the_token_up(control: RunningControl) -> None:
     stranger = Client(control)
     bearer = "Bearer " + control.token()
     for csr in ("", "x", "-----BEGIN CERTIFICATE REQUEST-----\nAAAA\n-----END CERTIFICATE REQUEST-----\n"):
@@ -146,7 +146,7 @@ async def test_a_bad_request_does_not_use_the_token_up(control: ControlHarness) 
     assert (await stranger.ask("POST", "/v1/certificates", request(), authorization=bearer)).status == 200
 
 
-async def test_the_local_credential_from_this_machine(control: ControlHarness) -> None:
+async def test_the_local_credential_from_this_machine(control: RunningControl) -> None:
     local = Client(control)
     bearer = f"Bearer {LOCAL_SECRET}"
     for account in ("a", "b", "a"):
@@ -156,7 +156,7 @@ async def test_the_local_credential_from_this_machine(control: ControlHarness) -
     assert [line["by"] for line in audit_of(control)] == ["local"] * 3
 
 
-async def test_the_local_credential_from_elsewhere_is_worth_nothing(control: ControlHarness) -> None:
+async def test_the_local_credential_from_elsewhere_is_worth_nothing(control: RunningControl) -> None:
     asked = CertificateRequest(str(request()["csr"]))
     caller = Caller(Address("10.0.0.77", 5000), bearer=LOCAL_SECRET)
     with pytest.raises(Refusal, match="was not sent from this machine"):
@@ -165,7 +165,7 @@ async def test_the_local_credential_from_elsewhere_is_worth_nothing(control: Con
         control.issuer.issue(Caller(Address(host, 5000), bearer=LOCAL_SECRET), asked, trio.current_time())
 
 
-async def test_a_wrong_local_credential(control: ControlHarness) -> None:
+async def test_a_wrong_local_credential(control: RunningControl) -> None:
     answer = await Client(control).ask("POST", "/v1/certificates", request(), authorization="Bearer local.wrong")
     assert answer.status == 403
     assert "The control plane may have been restarted" in answer.json["message"]
@@ -182,20 +182,20 @@ async def test_a_wrong_local_credential(control: ControlHarness) -> None:
         ("GET", "/v1/secrets/kubernetes%3A%2F%2Fweb"),
     ],
 )
-async def test_a_stranger_gets_nothing(control: ControlHarness, method: str, path: str) -> None:
+async def test_a_stranger_gets_nothing(control: RunningControl, method: str, path: str) -> None:
     answer = await Client(control).ask(method, path, meshd_node="n1", authorization=f"Bearer {control.token()}")
     assert (answer.status, answer.code) == (401, "certificate_required")
 
 
 @pytest.mark.parametrize("node", ["", "../x", "a b", "x" * 300])
-async def test_a_node_must_have_a_name(control: ControlHarness, node: str) -> None:
+async def test_a_node_must_have_a_name(control: RunningControl, node: str) -> None:
     proxy = Client(control, identity_of(control))
     headers = {"meshd_node": node} if node else {}
     answer = await proxy.ask("GET", "/v1/config", **headers)
     assert (answer.status, answer.code) == (400, "node_required")
 
 
-async def test_not_registered(control: ControlHarness) -> None:
+async def test_not_registered(control: RunningControl) -> None:
     proxy = Client(control, identity_of(control))
     answer = await proxy.ask("GET", "/v1/config", meshd_node="n1")
     assert (answer.status, answer.code) == (409, "unregistered")
@@ -222,14 +222,14 @@ async def test_not_registered(control: ControlHarness) -> None:
         b"[" * 50_000,
     ],
 )
-async def test_a_registration_is_read_strictly(control: ControlHarness, body: bytes) -> None:
+async def test_a_registration_is_read_strictly(control: RunningControl, body: bytes) -> None:
     proxy = Client(control, identity_of(control))
     answer = await proxy.ask("PUT", "/v1/registration", body, meshd_node="n1")
     assert (answer.status, answer.code) == (400, "bad_request")
     assert len(control.nodes) == 0
 
 
-async def test_who_a_node_is_comes_from_its_certificate(control: ControlHarness) -> None:
+async def test_who_a_node_is_comes_from_its_certificate(control: RunningControl) -> None:
     reviews, ratings = Client(control, identity_of(control)), Client(control, identity_of(control, "ratings"))
     for proxy in (reviews, ratings):
         answer = await proxy.ask("PUT", "/v1/registration", REGISTRATION, meshd_node="same-name")
@@ -242,7 +242,7 @@ async def test_who_a_node_is_comes_from_its_certificate(control: ControlHarness)
     assert [node.key.spiffe_id for node in control.nodes] == ["spiffe://cluster.local/ns/default/sa/reviews"]
 
 
-async def test_parts_of_others_do_not_exist(control: ControlHarness) -> None:
+async def test_parts_of_others_do_not_exist(control: RunningControl) -> None:
     reviews, ratings = Client(control, identity_of(control)), Client(control, identity_of(control, "ratings"))
     for proxy in (reviews, ratings):
         await proxy.ask("PUT", "/v1/registration", REGISTRATION, meshd_node="n1")
@@ -264,7 +264,7 @@ async def test_parts_of_others_do_not_exist(control: ControlHarness) -> None:
 
 
 async def test_secrets_are_for_those_whose_configuration_names_them(
-    control: ControlHarness, nursery: trio.Nursery
+    control: RunningControl, nursery: trio.Nursery
 ) -> None:
     name = "kubernetes://web"
     await control.stop()
@@ -281,7 +281,7 @@ async def test_secrets_are_for_those_whose_configuration_names_them(
         assert (answer.status, answer.code) == (404, "no_secret")
 
 
-async def test_conditional_and_waiting_polls(control: ControlHarness, autojump_clock: MockClock) -> None:
+async def test_conditional_and_waiting_polls(control: RunningControl, autojump_clock: MockClock) -> None:
     proxy = Client(control, identity_of(control))
     await proxy.ask("PUT", "/v1/registration", REGISTRATION, meshd_node="n1")
     first = await proxy.ask("GET", "/v1/config", meshd_node="n1", prefer="wait=30")
@@ -300,7 +300,7 @@ async def test_conditional_and_waiting_polls(control: ControlHarness, autojump_c
 
 
 async def test_before_the_store_is_read_a_poll_is_held_a_little(
-    tmp_path: Path, nursery: trio.Nursery, control: ControlHarness, autojump_clock: MockClock
+    tmp_path: Path, nursery: trio.Nursery, control: RunningControl, autojump_clock: MockClock
 ) -> None:
     await control.stop()
     await control.start(nursery)
@@ -320,7 +320,7 @@ async def test_before_the_store_is_read_a_poll_is_held_a_little(
     assert trio.current_time() - began == 2
 
 
-async def test_what_cannot_be_compiled_for_a_node(control: ControlHarness) -> None:
+async def test_what_cannot_be_compiled_for_a_node(control: RunningControl) -> None:
     proxy = Client(control, identity_of(control, "unknown"))
     await proxy.ask("PUT", "/v1/registration", REGISTRATION, meshd_node="n1")
     answer = await proxy.ask("GET", "/v1/config", meshd_node="n1")
@@ -328,7 +328,7 @@ async def test_what_cannot_be_compiled_for_a_node(control: ControlHarness) -> No
     assert "nothing for unknown" in answer.json["message"]
 
 
-async def test_draining_answers_waiting_polls(control: ControlHarness, autojump_clock: MockClock) -> None:
+async def test_draining_answers_waiting_polls(control: RunningControl, autojump_clock: MockClock) -> None:
     proxy = Client(control, identity_of(control))
     await proxy.ask("PUT", "/v1/registration", REGISTRATION, meshd_node="n1")
     first = await proxy.ask("GET", "/v1/config", meshd_node="n1")
@@ -346,7 +346,7 @@ async def test_draining_answers_waiting_polls(control: ControlHarness, autojump_
 
 
 @pytest.mark.slow
-async def test_polls_of_one_node_are_bounded(control: ControlHarness, autojump_clock: MockClock) -> None:
+async def test_polls_of_one_node_are_bounded(control: RunningControl, autojump_clock: MockClock) -> None:
     identity = identity_of(control)
     proxy = Client(control, identity)
     await proxy.ask("PUT", "/v1/registration", REGISTRATION, meshd_node="n1")
@@ -369,14 +369,14 @@ async def test_polls_of_one_node_are_bounded(control: ControlHarness, autojump_c
 @pytest.mark.parametrize(
     "status", [b"x", b"[]", b'{"applied": "v1"}', b'{"node": "a"}', b'{"reason": "' + b"x" * 600 + b'"}']
 )
-async def test_a_status_is_read_strictly(control: ControlHarness, status: bytes) -> None:
+async def test_a_status_is_read_strictly(control: RunningControl, status: bytes) -> None:
     proxy = Client(control, identity_of(control))
     await proxy.ask("PUT", "/v1/registration", REGISTRATION, meshd_node="n1")
     answer = await proxy.ask("GET", "/v1/config", meshd_node="n1", meshd_status=status.decode())
     assert (answer.status, answer.code) == (400, "bad_request")
 
 
-async def test_too_large_a_body(control: ControlHarness) -> None:
+async def test_too_large_a_body(control: RunningControl) -> None:
     proxy = Client(control, identity_of(control))
     for length in (70_000, 10**15, None):
         client, _ = await proxy.channel._connected()
@@ -390,7 +390,7 @@ async def test_too_large_a_body(control: ControlHarness) -> None:
     assert (await proxy.ask("PUT", "/v1/registration", REGISTRATION, meshd_node="n1")).status == 200
 
 
-async def test_unknown_places(control: ControlHarness) -> None:
+async def test_unknown_places(control: RunningControl) -> None:
     stranger = Client(control)
     for method, path, status in (
         ("GET", "/", 404),
@@ -403,7 +403,7 @@ async def test_unknown_places(control: ControlHarness) -> None:
         assert (await stranger.ask(method, path)).status == status, path
 
 
-async def test_a_connection_without_tls_has_no_identity(control: ControlHarness, nursery: trio.Nursery) -> None:
+async def test_a_connection_without_tls_has_no_identity(control: RunningControl, nursery: trio.Nursery) -> None:
     near, far = memory_pair()
     nursery.start_soon(partial(serve_connection, far, control.api.handle, timers=Timers()))
     await near.send(b"GET /v1/config HTTP/1.1\r\nhost: a\r\n\r\n")
@@ -411,7 +411,7 @@ async def test_a_connection_without_tls_has_no_identity(control: ControlHarness,
 
 
 async def test_rates_by_caller(
-    tmp_path: Path, nursery: trio.Nursery, control: ControlHarness, autojump_clock: MockClock
+    tmp_path: Path, nursery: trio.Nursery, control: RunningControl, autojump_clock: MockClock
 ) -> None:
     await control.stop()
     control.options["limits"] = ApiLimits(per_caller=Rate(1.0, 3.0))
@@ -431,7 +431,7 @@ async def test_rates_by_caller(
     assert (await peer.ask("DELETE", "/v1/parts/a")).status == 405
 
 
-async def test_guessing_tokens_is_slow(control: ControlHarness, autojump_clock: MockClock) -> None:
+async def test_guessing_tokens_is_slow(control: RunningControl, autojump_clock: MockClock) -> None:
     stranger = Client(control)
     tries = [
         (
@@ -445,7 +445,7 @@ async def test_guessing_tokens_is_slow(control: ControlHarness, autojump_clock: 
 
 
 @pytest.mark.slow
-async def test_nodes_are_for_administrators(control: ControlHarness, nursery: trio.Nursery) -> None:
+async def test_nodes_are_for_administrators(control: RunningControl, nursery: trio.Nursery) -> None:
     proxy = Client(control, identity_of(control))
     await proxy.ask("PUT", "/v1/registration", REGISTRATION, meshd_node="n1")
     assert (await proxy.ask("GET", "/v1/nodes")).code == "not_admin"
@@ -464,7 +464,7 @@ async def test_nodes_are_for_administrators(control: ControlHarness, nursery: tr
 
 
 async def test_a_connection_does_not_outlive_its_certificate(
-    control: ControlHarness, autojump_clock: MockClock
+    control: RunningControl, autojump_clock: MockClock
 ) -> None:
     proxy = Client(control, identity_of(control, ttl=60.0))
     assert (await proxy.ask("PUT", "/v1/registration", REGISTRATION, meshd_node="n1")).status == 200
@@ -477,7 +477,7 @@ async def test_a_connection_does_not_outlive_its_certificate(
     assert (answer.status, answer.code) == (401, "certificate_expired")
 
 
-async def test_a_certificate_of_another_ca(control: ControlHarness, tmp_path: Path) -> None:
+async def test_a_certificate_of_another_ca(control: RunningControl, tmp_path: Path) -> None:
     other = open_authority(tmp_path / "other", "cluster.local", control.clock)
     identity = other.make_identity(Subject("spiffe://cluster.local/ns/default/sa/reviews"))
     foreign = Client(control, attrs.evolve(identity, bundle_pem=control.authority.bundle.pem))
@@ -486,7 +486,7 @@ async def test_a_certificate_of_another_ca(control: ControlHarness, tmp_path: Pa
     assert control.counted == []
 
 
-async def test_a_certificate_of_another_trust_domain(control: ControlHarness) -> None:
+async def test_a_certificate_of_another_trust_domain(control: RunningControl) -> None:
     identity = control.authority.make_identity(Subject("spiffe://other.example/ns/default/sa/reviews"))
     foreign = Client(control, identity)
     with pytest.raises(IdentityError):
@@ -495,7 +495,7 @@ async def test_a_certificate_of_another_trust_domain(control: ControlHarness) ->
 
 
 async def ask_operators(
-    control: ControlHarness,
+    control: RunningControl,
     path: str,
     host: bytes = b"localhost:15014",
     *,
@@ -520,7 +520,7 @@ async def ask_operators(
     return head.status, answer
 
 
-async def test_the_operators_port(control: ControlHarness) -> None:
+async def test_the_operators_port(control: RunningControl) -> None:
     assert await ask_operators(control, "/ready") == (200, b"ready\n")
     assert await ask_operators(control, "/metrics") == (200, b"meshd_up 1\n")
     status, body = await ask_operators(control, "/debug/statistics")
@@ -533,7 +533,7 @@ async def test_the_operators_port(control: ControlHarness) -> None:
     assert (await ask_operators(control, "/ready", method=b"POST"))[0] == 405
 
 
-async def test_the_operators_port_is_not_lent_to_a_browser(control: ControlHarness) -> None:
+async def test_the_operators_port_is_not_lent_to_a_browser(control: RunningControl) -> None:
     """A page whose name points at 127.0.0.1 asks by its own name."""
     assert (await ask_operators(control, "/debug/nodes", b"evil.example:15014"))[0] == 421
     assert (await ask_operators(control, "/metrics", b"evil.example:15014"))[0] == 421
@@ -545,7 +545,7 @@ async def test_the_operators_port_is_not_lent_to_a_browser(control: ControlHarne
 
 
 async def test_a_private_console_answers_operators_only(tmp_path: Path, nursery: trio.Nursery) -> None:
-    control = ControlHarness(MemoryNetwork(), tmp_path / "control", Clock(), private_console=True)
+    control = RunningControl(MemoryNetwork(), tmp_path / "control", WallClock(), private_console=True)
     await control.start(nursery)
     _, credential = control.operators.add("alice", Role.VIEWER)
     assert (await ask_operators(control, "/debug/nodes"))[0] == 401
@@ -561,8 +561,8 @@ async def explain_backwards(body: bytes) -> bytes:
     return body[::-1]
 
 
-async def explaining(directory: Path, nursery: trio.Nursery) -> ControlHarness:
-    harness = ControlHarness(MemoryNetwork(), directory / "control", Clock(), explain=explain_backwards)
+async def explaining(directory: Path, nursery: trio.Nursery) -> RunningControl:
+    harness = RunningControl(MemoryNetwork(), directory / "control", WallClock(), explain=explain_backwards)
     await harness.start(nursery)
     return harness
 
@@ -594,9 +594,9 @@ async def test_recorded_calls_at_the_operators_port(tmp_path: Path, nursery: tri
     async def evaluate(_calls: object, asked: TrafficRequest) -> bytes:
         return asked.files[0].text.encode()
 
-    calls = RecordedCallsApi(None, Clock(), lambda: None)
+    calls = RecordedCallsApi(None, WallClock(), lambda: None)
     calls.evaluate = evaluate
-    control = ControlHarness(MemoryNetwork(), tmp_path / "control", Clock(), calls=calls)
+    control = RunningControl(MemoryNetwork(), tmp_path / "control", WallClock(), calls=calls)
     await control.start(nursery)
     asked = write(TrafficRequest(files=(SentText("a", "x" * 2_000_000),)))
     assert await ask_operators(control, "/debug/traffic", method=b"POST", body=asked) == (200, b"x" * 2_000_000)
@@ -614,7 +614,7 @@ async def test_pages_of_others_ask_nothing_at_the_operators_port(tmp_path: Path,
 async def test_the_console_comes_to_whoever_asks_and_what_it_shows_does_not(
     tmp_path: Path, nursery: trio.Nursery
 ) -> None:
-    control = ControlHarness(MemoryNetwork(), tmp_path / "control", Clock(), private_console=True)
+    control = RunningControl(MemoryNetwork(), tmp_path / "control", WallClock(), private_console=True)
     await control.start(nursery)
     for path in ("/", "/?from=a-bookmark", "/console/main.js"):
         status, body = await ask_operators(control, path, b"mesh.example")
@@ -629,7 +629,7 @@ async def test_what_else_viewers_may_ask(tmp_path: Path, nursery: trio.Nursery) 
     async def service(query: Mapping[str, str]) -> bytes:
         return json.dumps(dict(query)).encode()
 
-    control = ControlHarness(MemoryNetwork(), tmp_path / "control", Clock(), others={"/debug/service": service})
+    control = RunningControl(MemoryNetwork(), tmp_path / "control", WallClock(), others={"/debug/service": service})
     await control.start(nursery)
     asked = await ask_operators(control, "/debug/service?host=a%20b&namespace=")
     assert asked == (200, b'{"host": "a b"}')
@@ -653,11 +653,11 @@ async def test_an_operators_page_may_have_another_name(tmp_path: Path, nursery: 
     assert await ask(b"http://evil.example", credential) == 403
 
 
-async def test_a_control_plane_without_explanations(control: ControlHarness) -> None:
+async def test_a_control_plane_without_explanations(control: RunningControl) -> None:
     assert (await ask_operators(control, "/debug/explain", method=b"POST", body=b"abc"))[0] == 404
 
 
-async def test_the_documentation_names_every_request(control: ControlHarness) -> None:
+async def test_the_documentation_names_every_request(control: RunningControl) -> None:
     text = DOCUMENTATION.read_text()
     for method, path in [*control.api._exact, *control.api._below]:
         assert f"`{method.decode()} {path}" in text, path
@@ -687,7 +687,7 @@ def test_the_documentation_has_the_limits_in_force() -> None:
     assert f"from {backoff.first} s to {backoff.most:.0f} s" in text
 
 
-async def raw_exchange(control: ControlHarness, head: bytes) -> bytes:
+async def raw_exchange(control: RunningControl, head: bytes) -> bytes:
     connection = await control.network.connect(OPERATORS)
     await connection.send(head + b"\r\nhost: localhost\r\nconnection: close\r\n\r\n")
     data = b""
@@ -696,14 +696,14 @@ async def raw_exchange(control: ControlHarness, head: bytes) -> bytes:
     return data
 
 
-async def test_head_has_the_length_and_no_body(control: ControlHarness) -> None:
+async def test_head_has_the_length_and_no_body(control: RunningControl) -> None:
     data = await raw_exchange(control, b"HEAD /ready HTTP/1.1")
     assert data.startswith(b"HTTP/1.1 200 OK\r\n")
     assert b"content-length: 6\r\n" in data
     assert data.endswith(b"\r\n\r\n")
 
 
-async def test_no_content_has_no_length(control: ControlHarness) -> None:
+async def test_no_content_has_no_length(control: RunningControl) -> None:
     proxy = Client(control, identity_of(control))
     answer = await proxy.ask("DELETE", "/v1/registration", meshd_node="n1")
     assert answer.status == 204

@@ -16,8 +16,8 @@ from meshd.protocol.snapshot.formats import FORMAT, Feature
 from meshd.protocol.snapshot.merkle import canonical
 from meshd.protocol.snapshot.root import Snapshot
 from tests.control.client import REGISTRATION, Answer, Client, identity_of
-from tests.proxy.agent.harness import LOCAL_SECRET, Clock, ControlHarness, snapshot
 from tests.support.builders.pki import load_ca, make_crl
+from tests.support.mesh.control import LOCAL_SECRET, RunningControl, WallClock, snapshot
 
 NEW = (
     Feature("subsets", FORMAT, "Cluster.subset", protects=False),
@@ -37,14 +37,14 @@ def with_quota(mark: str) -> Snapshot:
 
 
 @pytest.fixture
-async def control(tmp_path: Path, nursery: trio.Nursery) -> ControlHarness:
-    harness = ControlHarness(MemoryNetwork(), tmp_path / "control", Clock(), features=NEW)
+async def control(tmp_path: Path, nursery: trio.Nursery) -> RunningControl:
+    harness = RunningControl(MemoryNetwork(), tmp_path / "control", WallClock(), features=NEW)
     await harness.start(nursery)
     harness.publish(reviews=with_subset("one"))
     return harness
 
 
-async def registered(control: ControlHarness, node: str) -> Client:
+async def registered(control: RunningControl, node: str) -> Client:
     client = Client(control, identity_of(control))
     assert (await client.ask("PUT", "/v1/registration", REGISTRATION, meshd_node=node)).status == 200
     return client
@@ -69,7 +69,7 @@ async def configured(client: Client, poll: Answer, node: str) -> Snapshot:
             parts[digest] = (await client.ask("GET", f"/v1/parts/{digest}", meshd_node=node)).body
 
 
-async def behind(control: ControlHarness) -> tuple[list[dict[str, Any]], list[dict[str, Any]]]:
+async def behind(control: RunningControl) -> tuple[list[dict[str, Any]], list[dict[str, Any]]]:
     local = Client(control)
     nodes = await local.ask("GET", "/v1/nodes", authorization=f"Bearer {LOCAL_SECRET}")
     found = await local.ask("GET", "/v1/findings", authorization=f"Bearer {LOCAL_SECRET}")
@@ -78,7 +78,7 @@ async def behind(control: ControlHarness) -> tuple[list[dict[str, Any]], list[di
 
 
 @pytest.mark.slow
-async def test_a_proxy_of_the_first_release_does_without_what_it_lacks(control: ControlHarness) -> None:
+async def test_a_proxy_of_the_first_release_does_without_what_it_lacks(control: RunningControl) -> None:
     old, new = await registered(control, "old"), await registered(control, "new")
     of_old = await old.ask("GET", "/v1/config", meshd_node="old")
     of_new = await new.ask("GET", "/v1/config", meshd_node="new", meshd_format=str(FORMAT))
@@ -92,7 +92,7 @@ async def test_a_proxy_of_the_first_release_does_without_what_it_lacks(control: 
     assert "some proxies have an older release that does not support subsets" in found[0]["message"]
 
 
-async def test_what_protects_holds_an_older_proxy_back(control: ControlHarness) -> None:
+async def test_what_protects_holds_an_older_proxy_back(control: RunningControl) -> None:
     old, new = await registered(control, "old"), await registered(control, "new")
     before = await old.ask("GET", "/v1/config", meshd_node="old")
     control.publish(reviews=with_quota("two"))
@@ -114,7 +114,7 @@ async def test_what_protects_holds_an_older_proxy_back(control: ControlHarness) 
     assert await behind(control) == ([], [])
 
 
-async def test_a_proxy_of_the_first_release_knows_no_revocation_lists(control: ControlHarness) -> None:
+async def test_a_proxy_of_the_first_release_knows_no_revocation_lists(control: RunningControl) -> None:
     control.publish(reviews=snapshot("plain"))
     old, new = await registered(control, "old"), await registered(control, "new")
 
@@ -135,7 +135,7 @@ async def test_a_proxy_of_the_first_release_knows_no_revocation_lists(control: C
     assert [(each["name"], each["left_out"]) for each in listed] == [("old", ["revocation lists of the mesh's CA"])]
 
 
-async def test_a_proxy_that_was_renewed_gets_everything(control: ControlHarness) -> None:
+async def test_a_proxy_that_was_renewed_gets_everything(control: RunningControl) -> None:
     proxy = await registered(control, "reviews-1")
     before = await proxy.ask("GET", "/v1/config", meshd_node="reviews-1")
     after = await proxy.ask("GET", "/v1/config", meshd_node="reviews-1", meshd_format=str(FORMAT))
@@ -146,7 +146,7 @@ async def test_a_proxy_that_was_renewed_gets_everything(control: ControlHarness)
     assert await behind(control) == ([], [])
 
 
-async def test_while_a_proxy_is_renewed_each_process_gets_its_own(control: ControlHarness) -> None:
+async def test_while_a_proxy_is_renewed_each_process_gets_its_own(control: RunningControl) -> None:
     older, newer = await registered(control, "a"), await registered(control, "a")
     applied = (await older.ask("GET", "/v1/config", meshd_node="a")).headers.get(b"etag").decode()
     answers: list[Answer] = []
@@ -166,14 +166,14 @@ async def test_while_a_proxy_is_renewed_each_process_gets_its_own(control: Contr
 
 @pytest.mark.parametrize("content", ["99", "99999999999999999999", "x", "-1", "0", ""])
 @pytest.mark.slow
-async def test_a_format_of_the_future_or_none_at_all(control: ControlHarness, content: str) -> None:
+async def test_a_format_of_the_future_or_none_at_all(control: RunningControl, content: str) -> None:
     proxy = await registered(control, "reviews-1")
     answer = await proxy.ask("GET", "/v1/config", meshd_node="reviews-1", meshd_format=content)
     clusters = (await configured(proxy, answer, "reviews-1")).clusters
     assert {cluster.subset for cluster in clusters} == {"v1" if content == "99" else ""}
 
 
-async def test_findings_are_for_administrators(control: ControlHarness) -> None:
+async def test_findings_are_for_administrators(control: RunningControl) -> None:
     proxy = await registered(control, "reviews-1")
     answer = await proxy.ask("GET", "/v1/findings", meshd_node="reviews-1")
     assert (answer.status, answer.code) == (403, "not_admin")

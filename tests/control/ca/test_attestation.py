@@ -14,9 +14,9 @@ from meshd.certs.spiffe.x509pop import sign_challenge
 from meshd.control.ca.attestation import AttestationMethods, KubernetesNode
 from meshd.errors import IdentityError
 from meshd.net.memory import MemoryNetwork
-from tests.certs.spiffe.test_x509pop import ROOT, issue
 from tests.control.client import Answer, Client, identity_of, request
-from tests.proxy.agent.harness import LOCAL_SECRET, Clock, ControlHarness
+from tests.support.builders.pki import MACHINE_ROOT, machine_certificate
+from tests.support.mesh.control import LOCAL_SECRET, RunningControl, WallClock
 
 JOIN = "/v1/node/join"
 
@@ -28,9 +28,9 @@ async def review(token: str) -> KubernetesNode:
 
 
 @pytest.fixture
-async def willing(tmp_path: Path, nursery: trio.Nursery) -> ControlHarness:
-    harness = ControlHarness(
-        MemoryNetwork(), tmp_path / "control", Clock(), methods=AttestationMethods(ROOT.pem, review)
+async def willing(tmp_path: Path, nursery: trio.Nursery) -> RunningControl:
+    harness = RunningControl(
+        MemoryNetwork(), tmp_path / "control", WallClock(), methods=AttestationMethods(MACHINE_ROOT.pem, review)
     )
     await harness.start(nursery)
     return harness
@@ -39,7 +39,7 @@ async def willing(tmp_path: Path, nursery: trio.Nursery) -> ControlHarness:
 async def with_certificate(
     client: Client, node: str, *, late: float = 0.0, name: str = "web-1", challenge: str = ""
 ) -> Answer:
-    machine = issue(name, ROOT)
+    machine = machine_certificate(name, MACHINE_ROOT)
     challenge = challenge or (await client.ask("POST", "/v1/node/challenge")).json["challenge"]
     await trio.sleep(late)
     proof = {
@@ -51,7 +51,7 @@ async def with_certificate(
 
 
 async def test_a_certificate_of_the_machine_gives_its_agent_one(
-    willing: ControlHarness, autojump_clock: MockClock
+    willing: RunningControl, autojump_clock: MockClock
 ) -> None:
     client = Client(willing)
     joined = await with_certificate(client, "")
@@ -69,7 +69,7 @@ async def test_a_certificate_of_the_machine_gives_its_agent_one(
     assert "has expired" in (await with_certificate(client, "web-1", late=61)).json["message"]
 
 
-async def test_the_challenge_must_be_ours_and_the_name_valid(willing: ControlHarness) -> None:
+async def test_the_challenge_must_be_ours_and_the_name_valid(willing: RunningControl) -> None:
     client = Client(willing)
     assert (await with_certificate(client, "web-1")).status == 200
     for challenge in ("9999999999.nonce.mac", "9999999999.nonce.é"):
@@ -79,7 +79,7 @@ async def test_the_challenge_must_be_ours_and_the_name_valid(willing: ControlHar
     assert [line["event"] for line in lines] == ["node_proven", *["node_refused"] * 3]
 
 
-async def test_a_join_token_gives_one_key_its_identity(control: ControlHarness) -> None:
+async def test_a_join_token_gives_one_key_its_identity(control: RunningControl) -> None:
     client, bearer = Client(control), f"Bearer {control.token('reviews')}"
     own = {"namespace": "default", "service_account": "reviews"}
     bodies = [request(service_account="ratings"), request(namespace="other"), {"csr": "x"}, request(**own), request()]
@@ -87,7 +87,7 @@ async def test_a_join_token_gives_one_key_its_identity(control: ControlHarness) 
     assert [each.status for each in answers] == [403, 403, 403, 200, 403]
 
 
-async def test_a_pod_of_kubernetes_says_its_node(willing: ControlHarness) -> None:
+async def test_a_pod_of_kubernetes_says_its_node(willing: RunningControl) -> None:
     client = Client(willing)
     assert (await client.ask("POST", JOIN, {"service_account_token": "projected"})).json["node"] == "worker-7"
     for asked, words in (
@@ -99,7 +99,7 @@ async def test_a_pod_of_kubernetes_says_its_node(willing: ControlHarness) -> Non
         assert words in answer.json["message"]
 
 
-async def test_the_user_of_the_control_plane_needs_no_other_proof(control: ControlHarness) -> None:
+async def test_the_user_of_the_control_plane_needs_no_other_proof(control: RunningControl) -> None:
     client = Client(control)
     local = {"authorization": f"Bearer {LOCAL_SECRET}"}
     assert (await client.ask("POST", JOIN, {"node": "here"}, **local)).json["node"] == "here"
@@ -114,7 +114,7 @@ async def test_the_user_of_the_control_plane_needs_no_other_proof(control: Contr
         assert words in answer.json["message"]
 
 
-async def test_a_machine_is_no_workload_and_a_workload_no_machine(control: ControlHarness) -> None:
+async def test_a_machine_is_no_workload_and_a_workload_no_machine(control: RunningControl) -> None:
     workload = Client(control, identity_of(control))
     assert (await workload.ask("GET", "/v1/node/entries")).code == "no_node"
     assert (await Client(control).ask("GET", "/v1/node/entries")).status == 401
@@ -131,7 +131,7 @@ async def test_a_machine_is_no_workload_and_a_workload_no_machine(control: Contr
     assert "is for the agent of the machine 'web-1'" in answer.json["message"]
 
 
-async def test_few_tries_a_second(willing: ControlHarness) -> None:
+async def test_few_tries_a_second(willing: RunningControl) -> None:
     client = Client(willing)
     statuses = [(await client.ask("POST", JOIN, {"node": "x"})).status for _ in range(21)]
     assert statuses == [403] * 20 + [429]

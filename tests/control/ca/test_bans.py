@@ -16,7 +16,7 @@ from meshd.control.ca.bans import IDENTITY, NODE, SERIAL, Ban, Bans, check_name
 from meshd.errors import ConfigError, IdentityError
 from meshd.protocol.snapshot.formats import FIRST_FORMAT, FORMAT
 from tests.control.client import REGISTRATION, Client, identity_of, request
-from tests.proxy.agent.harness import LOCAL_SECRET, ControlHarness
+from tests.support.mesh.control import LOCAL_SECRET, RunningControl
 
 REVIEWS = "spiffe://cluster.local/ns/default/sa/reviews"
 
@@ -40,7 +40,7 @@ def test_a_ban_counts_at_once_and_for_every_reader(tmp_path: Path, caplog: pytes
     assert "repeat the ban" in caplog.text
 
 
-async def test_the_certificates_of_a_banned_node_are_refused_under_every_name(control: ControlHarness) -> None:
+async def test_the_certificates_of_a_banned_node_are_refused_under_every_name(control: RunningControl) -> None:
     bans, serial = control.authority.bans, identity_of(control).serial
     bans.add(Ban(NODE, "vm7", 1.0, serials={serial: 2.0}))
     with pytest.raises(IdentityError, match="node vm7 is banned"):
@@ -89,7 +89,7 @@ def test_what_can_be_banned(kind: str, name: str, stored: str) -> None:
 
 
 @pytest.mark.parametrize("kind", [IDENTITY, NODE, SERIAL])
-async def test_the_api_refuses_who_is_banned_with_the_reason(control: ControlHarness, kind: str) -> None:
+async def test_the_api_refuses_who_is_banned_with_the_reason(control: RunningControl, kind: str) -> None:
     mine = identity_of(control)
     client = Client(control, mine)
     headers = {"meshd_node": "vm7"}
@@ -135,7 +135,7 @@ def test_what_lives_is_found_in_every_part_of_the_log(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-async def test_an_admin_bans_from_elsewhere(control: ControlHarness) -> None:
+async def test_an_admin_bans_from_elsewhere(control: RunningControl) -> None:
     mine = identity_of(control)
     client = Client(control, mine)
     assert (await client.ask("POST", "/v1/certificates", request(), meshd_node="vm7")).status == 200

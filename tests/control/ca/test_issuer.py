@@ -28,7 +28,7 @@ from meshd.net.memory import MemoryNetwork
 from meshd.net.token_bucket import Rate
 from meshd.protocol.messages.proxy import CertificateRequest
 from tests.control.client import Client, request
-from tests.proxy.agent.harness import Clock, ControlHarness
+from tests.support.mesh.control import RunningControl, WallClock
 
 TOKEN = "eyJhbGciOi.eyJpc3MiOi.c2lnbmF0dXJl"
 
@@ -43,7 +43,7 @@ async def review(token: str) -> ServiceAccount:
 
 
 async def test_a_pod_is_who_its_cluster_says(tmp_path: Path, nursery: trio.Nursery, autojump_clock: MockClock) -> None:
-    control = ControlHarness(MemoryNetwork(), tmp_path / "control", Clock(), review=review)
+    control = RunningControl(MemoryNetwork(), tmp_path / "control", WallClock(), review=review)
     await control.start(nursery)
     client = Client(control)
 
@@ -67,7 +67,7 @@ async def test_a_pod_is_who_its_cluster_says(tmp_path: Path, nursery: trio.Nurse
 
 
 async def test_without_a_cluster_such_a_token_is_a_wrong_join_token(tmp_path: Path, nursery: trio.Nursery) -> None:
-    control = ControlHarness(MemoryNetwork(), tmp_path / "control", Clock())
+    control = RunningControl(MemoryNetwork(), tmp_path / "control", WallClock())
     await control.start(nursery)
     answer = await Client(control).ask("POST", "/v1/certificates", request(), authorization=f"Bearer {TOKEN}")
     assert answer.status == 403

@@ -15,13 +15,13 @@ from meshd.protocol.messages.operator import GraphResponse
 from meshd.protocol.messages.proxy import read
 from tests.control.api.test_server import ask_operators
 from tests.control.client import REGISTRATION, Client, identity_of
-from tests.proxy.agent.harness import LOCAL_SECRET, ControlHarness
+from tests.support.mesh.control import LOCAL_SECRET, RunningControl
 
 SEEN = {"protocol": "http", "requests": 50, "secure": True, "times": [10.0], "counts": [50]}
 LOCAL = {"authorization": f"Bearer {LOCAL_SECRET}"}
 
 
-async def tell(control: ControlHarness, *rows: dict[str, Any], account: str = "reviews", **content: Any) -> int:
+async def tell(control: RunningControl, *rows: dict[str, Any], account: str = "reviews", **content: Any) -> int:
     proxy = Client(control, identity_of(control, account))
     registration = {**REGISTRATION, "service": account, "labels": [["version", "v1"]], **content}
     answer = await proxy.ask("PUT", "/v1/registration", registration, meshd_node=f"{account}-1")
@@ -30,7 +30,7 @@ async def tell(control: ControlHarness, *rows: dict[str, Any], account: str = "r
     return (await proxy.ask("POST", "/v1/signals", report, meshd_node=f"{account}-1")).status
 
 
-async def test_operators_see_what_proxies_tell(control: ControlHarness, autojump_clock: MockClock) -> None:
+async def test_operators_see_what_proxies_tell(control: RunningControl, autojump_clock: MockClock) -> None:
     await trio.sleep(60)
     caller = {"way": "server", "workload": "productpage-v1", "namespace": "default", **SEEN}
     assert await tell(control, {**caller, "service": "reviews.default.svc.cluster.local"}) == 204
@@ -54,7 +54,7 @@ async def test_operators_see_what_proxies_tell(control: ControlHarness, autojump
     assert "minutes" not in plain["edges"][0]
 
 
-async def test_the_history_of_very_many_edges_is_left_out(control: ControlHarness, autojump_clock: MockClock) -> None:
+async def test_the_history_of_very_many_edges_is_left_out(control: RunningControl, autojump_clock: MockClock) -> None:
     await trio.sleep(60)
     rows = [{"way": "client", **SEEN, "service": f"host-{number}"} for number in range(MAX_EDGE_HISTORIES + 1)]
     assert await tell(control, *rows) == 204
@@ -65,7 +65,7 @@ async def test_the_history_of_very_many_edges_is_left_out(control: ControlHarnes
     assert len([edge for edge in found if edge.minutes]) == MAX_EDGE_HISTORIES
 
 
-async def test_who_tells_says_the_certificate_alone(control: ControlHarness) -> None:
+async def test_who_tells_says_the_certificate_alone(control: RunningControl) -> None:
     assert (await Client(control).ask("POST", "/v1/signals", {"seconds": 1.0, "seen": []})).status == 401
     stranger = Client(control, identity_of(control))
     assert (await stranger.ask("POST", "/v1/signals", {}, meshd_node="reviews-1")).code == "unregistered"
@@ -86,7 +86,7 @@ async def test_who_tells_says_the_certificate_alone(control: ControlHarness) -> 
         {"way": "server", **SEEN, "colour": "red"},
     ],
 )
-async def test_what_is_no_report_is_refused(control: ControlHarness, row: dict[str, Any]) -> None:
+async def test_what_is_no_report_is_refused(control: RunningControl, row: dict[str, Any]) -> None:
     assert await tell(control, row) == 400
 
 

@@ -19,8 +19,8 @@ from meshd.protocol.snapshot.filters import Quota, Quotas
 from meshd.protocol.snapshot.limits import MAX_LEASE_KEYS, Allowance, LeaseReport
 from meshd.protocol.snapshot.root import Snapshot
 from tests.control.client import REGISTRATION, Answer, Client, identity_of
-from tests.proxy.agent.harness import Clock, ControlHarness
 from tests.support.builders.snapshots import forward, inbound, route
+from tests.support.mesh.control import RunningControl, WallClock
 
 BY = ("request.headers[x-api-key]",)
 PLANS = Quota(Allowance("Quota default/plans", 100, period="day"), by=BY)
@@ -34,14 +34,14 @@ def counting(*quotas: Quota) -> Snapshot:
 
 
 @pytest.fixture
-async def control(tmp_path: Path, nursery: trio.Nursery) -> ControlHarness:
-    harness = ControlHarness(MemoryNetwork(), tmp_path / "control", Clock(), quotas=(PLANS,))
+async def control(tmp_path: Path, nursery: trio.Nursery) -> RunningControl:
+    harness = RunningControl(MemoryNetwork(), tmp_path / "control", WallClock(), quotas=(PLANS,))
     await harness.start(nursery)
     harness.publish(reviews=counting(PLANS), ratings=counting())
     return harness
 
 
-async def join(control: ControlHarness, account: str = "reviews", node: str = "one") -> Client:
+async def join(control: RunningControl, account: str = "reviews", node: str = "one") -> Client:
     client = Client(control, identity_of(control, account))
     assert (await client.ask("PUT", "/v1/registration", REGISTRATION, meshd_node=node)).status == 200
     return client
@@ -58,7 +58,7 @@ async def lease(client: Client, node: str = "one", **content: object) -> Any:
     return found
 
 
-async def test_two_proxies_share_one_quota(control: ControlHarness) -> None:
+async def test_two_proxies_share_one_quota(control: RunningControl) -> None:
     one, two = await join(control), await join(control, node="two")
     assert (await lease(one, wanted=60, needed=60))["granted"] == 60
     # The holder has the same name, but is another proxy's.
@@ -66,7 +66,7 @@ async def test_two_proxies_share_one_quota(control: ControlHarness) -> None:
     assert "left" not in await lease(one, used=60)
 
 
-async def test_a_proxy_gets_only_what_its_own_configuration_names(control: ControlHarness) -> None:
+async def test_a_proxy_gets_only_what_its_own_configuration_names(control: RunningControl) -> None:
     other = await join(control, "ratings")
     body = asked({"key": "a", "holder": "1", "wanted": 1})
     (reply,) = (await other.ask("POST", "/v1/leases", body, meshd_node="one")).json["replies"]
@@ -77,7 +77,7 @@ async def test_a_proxy_gets_only_what_its_own_configuration_names(control: Contr
     assert (unknown.status, unknown.code) == (409, "unregistered")
 
 
-async def test_a_quota_that_has_just_changed_is_counted_as_it_is_now(control: ControlHarness) -> None:
+async def test_a_quota_that_has_just_changed_is_counted_as_it_is_now(control: RunningControl) -> None:
     client = await join(control)
     await lease(client, used=50)
     control.publish(reviews=counting(attrs.evolve(PLANS, allowance=attrs.evolve(PLANS.allowance, amount=60))))
@@ -96,7 +96,7 @@ async def test_a_quota_that_has_just_changed_is_counted_as_it_is_now(control: Co
         {"ago": -1.0},
     ],
 )
-async def test_nonsense_is_refused_with_its_place(control: ControlHarness, content: dict[str, object]) -> None:
+async def test_nonsense_is_refused_with_its_place(control: RunningControl, content: dict[str, object]) -> None:
     client = await join(control)
     answer = await client.ask("POST", "/v1/leases", asked({"key": "a", "holder": "1", **content}), meshd_node="one")
     assert (answer.status, answer.code) == (400, "bad_request")
@@ -113,13 +113,13 @@ def test_the_largest_question_fits_into_a_request() -> None:
 
 
 async def reported(
-    control: ControlHarness, method: str, path: str, body: object = b"", role: Role = Role.VIEWER
+    control: RunningControl, method: str, path: str, body: object = b"", role: Role = Role.VIEWER
 ) -> Answer:
     _, credential = control.operators.add("ann", role)
     return await Client(control).ask(method, path, body, authorization=f"Bearer {credential}")
 
 
-async def test_operators_see_who_has_used_how_much(control: ControlHarness, autojump_clock: MockClock) -> None:
+async def test_operators_see_who_has_used_how_much(control: RunningControl, autojump_clock: MockClock) -> None:
     client = await join(control)
     name = "sk_l~" + "0" * 20
     for key, used in (("alice", 7), ("bob", 9), (name, 8)):
@@ -136,7 +136,7 @@ async def test_operators_see_who_has_used_how_much(control: ControlHarness, auto
 
 
 @pytest.mark.parametrize(("more", "shown"), [({}, 100), ({"all": True}, 130)])
-async def test_all_consumers_are_listed_on_request(control: ControlHarness, more: dict[str, bool], shown: int) -> None:
+async def test_all_consumers_are_listed_on_request(control: RunningControl, more: dict[str, bool], shown: int) -> None:
     client = await join(control)
     for first in range(0, 130, 10):
         asks = ({"key": f"customer-{n}", "holder": "1", "used": 1 + n // 2} for n in range(first, first + 10))
@@ -146,7 +146,7 @@ async def test_all_consumers_are_listed_on_request(control: ControlHarness, more
     assert row["used"][0]["used"] == 65
 
 
-async def test_a_consumer_is_found_by_the_whole_secret(control: ControlHarness) -> None:
+async def test_a_consumer_is_found_by_the_whole_secret(control: RunningControl) -> None:
     client = await join(control)
     key = consumer_name(BY, [SECRET.encode()])
     await client.ask("POST", "/v1/leases", asked({"key": key, "holder": "1", "used": 3}), meshd_node="one")
@@ -157,7 +157,7 @@ async def test_a_consumer_is_found_by_the_whole_secret(control: ControlHarness) 
     assert SECRET not in json.dumps(row)
 
 
-async def test_an_editor_lets_a_consumer_begin_anew(control: ControlHarness) -> None:
+async def test_an_editor_lets_a_consumer_begin_anew(control: RunningControl) -> None:
     client = await join(control)
     await lease(client, used=100)
     body = {"name": "default/plans", "consumer": ["a"]}
@@ -176,7 +176,7 @@ async def test_an_editor_lets_a_consumer_begin_anew(control: ControlHarness) -> 
         ({"name": "default/plans", "consumer": ["a", "b"]}, "by 1 values, not 2: request.headers[x-api-key]"),
     ],
 )
-async def test_what_is_asked_wrongly_is_told(control: ControlHarness, body: dict[str, object], message: str) -> None:
+async def test_what_is_asked_wrongly_is_told(control: RunningControl, body: dict[str, object], message: str) -> None:
     answer = await reported(control, "POST", "/v1/quotas", body)
     assert answer.status == 400
     assert message in answer.json["message"]

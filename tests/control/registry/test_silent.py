@@ -12,7 +12,7 @@ from meshd.control.registry.proxies import Nodes
 from meshd.control.registry.silent import MAX_SILENT_PROXIES, RETENTION_PERIOD, SilentNodes
 from meshd.protocol.messages.proxy import PollStatus
 from tests.control.registry.test_proxies import V1, enter, key
-from tests.proxy.agent.harness import Clock
+from tests.support.mesh.control import WallClock
 
 EPOCH = 1_800_000_000.0
 
@@ -46,7 +46,7 @@ async def test_who_falls_silent_is_remembered_with_what_it_ran(nodes: Nodes, aut
 async def test_it_is_forgotten_when_it_is_back_when_it_has_left_and_after_a_day(
     nursery: trio.Nursery, autojump_clock: MockClock
 ) -> None:
-    clock = Clock()
+    clock = WallClock()
     nodes = Nodes(clock)
     nursery.start_soon(nodes.run)
     for name in ("back", "left", "gone"):

@@ -17,7 +17,7 @@ from meshd.control.replicas.state import StateStore
 from meshd.errors import ConfigError, IdentityError
 from tests.control.replicas.fake_etcd import FakeClient, FakeEtcd
 from tests.control.replicas.test_transactions import SEAL, WEB, ControlNode
-from tests.proxy.agent.harness import Clock
+from tests.support.mesh.control import WallClock
 
 SHOP = "spiffe://cluster.local/ns/default/sa/shop"
 
@@ -28,7 +28,7 @@ def volume(tmp_path):
 
 
 def mirror_of(volume, etcd):
-    return Mirror(volume, StateStore(FakeClient(etcd), "state/", SEAL), Clock())
+    return Mirror(volume, StateStore(FakeClient(etcd), "state/", SEAL), WallClock())
 
 
 async def synchronize(mirror):
@@ -36,18 +36,18 @@ async def synchronize(mirror):
 
 
 async def upgraded(volume, etcd, nursery):
-    open_authority(volume, "cluster.local", Clock())
+    open_authority(volume, "cluster.local", WallClock())
     mirror = mirror_of(volume, etcd)
     await synchronize(mirror)
     return mirror, await ControlNode(etcd, volume.parent / "pod").start(nursery)
 
 
 def issue(audit, serial):
-    audit.write("certificate_issued", identity=WEB, serial=serial, node="n", not_after=Clock()() + 600)
+    audit.write("certificate_issued", identity=WEB, serial=serial, node="n", not_after=WallClock()() + 600)
 
 
 def rotate(state):
-    steps = rotation_steps(state, "cluster.local", Clock())
+    steps = rotation_steps(state, "cluster.local", WallClock())
     steps.prepare()
     steps.activate(force=True)
 
@@ -59,8 +59,8 @@ def key_of(state):
 async def test_changes_go_in_both_directions(autojump_clock, volume, nursery):
     mirror, pod = await upgraded(volume, FakeEtcd(), nursery)
     assert pod.key == key_of(volume)
-    Bans(volume / "bans", Clock()).add(Ban(IDENTITY, WEB, Clock()()))
-    audit = AuditLog(volume / "audit.log", Clock())
+    Bans(volume / "bans", WallClock()).add(Ban(IDENTITY, WEB, WallClock()()))
+    audit = AuditLog(volume / "audit.log", WallClock())
     issue(audit, "old")
     audit.close()
     text = (await pod.replica.settle(lambda: pod.tokens.create("default", "web")))[1]
@@ -69,7 +69,7 @@ async def test_changes_go_in_both_directions(autojump_clock, volume, nursery):
     await pod.replica.settle(pod.refuses(WEB))
     await trio.sleep(1)
     await synchronize(mirror)
-    assert TokenStore(volume / "tokens", Clock()).check(text)
+    assert TokenStore(volume / "tokens", WallClock()).check(text)
     assert pod.key == key_of(volume)
     for state in (volume, pod.state):
         assert sorted(each.serial for each in unexpired_certificates(state / "audit.log", 0)) == ["new", "old"]
@@ -83,7 +83,7 @@ async def test_a_second_upgrade_takes_the_changes_since_the_rollback(autojump_cl
     await synchronize(mirror)
     rotate(volume)
     shutil.rmtree(volume / "bans")
-    Bans(volume / "bans", Clock()).add(Ban(IDENTITY, SHOP, Clock()()))
+    Bans(volume / "bans", WallClock()).add(Ban(IDENTITY, SHOP, WallClock()()))
     key = key_of(volume)
     await synchronize(mirror_of(volume, etcd))
     await pod.replica.settle(pod.refuses(SHOP))
@@ -114,7 +114,7 @@ async def test_a_damaged_volume_takes_nothing_from_the_mesh(autojump_clock, volu
     await pod.replica.settle(pod.refuses(WEB))
     assert key_of(volume) == pod.key == key
     with pytest.raises(IdentityError):
-        Bans(volume / "bans", Clock()).check(WEB)
+        Bans(volume / "bans", WallClock()).check(WEB)
 
 
 async def test_another_mesh_and_an_empty_volume_are_refused(autojump_clock, volume, nursery):
@@ -122,7 +122,7 @@ async def test_another_mesh_and_an_empty_volume_are_refused(autojump_clock, volu
     with pytest.raises(ConfigError, match="has no state"):
         await mirror_of(volume, etcd).synchronize()
     await ControlNode(etcd, volume.parent / "pod").start(nursery)
-    open_authority(volume, "cluster.local", Clock())
+    open_authority(volume, "cluster.local", WallClock())
     key = key_of(volume)
     with pytest.raises(ConfigError, match="different meshes"):
         await mirror_of(volume, etcd).synchronize()

@@ -25,7 +25,7 @@ from meshd.control.replicas.sync import StateCopy, initialize_copy, read_mark
 from meshd.control.replicas.transactions import Replica
 from meshd.errors import ConfigError, IdentityError
 from tests.control.replicas.fake_etcd import FakeClient, FakeEtcd
-from tests.proxy.agent.harness import Clock
+from tests.support.mesh.control import WallClock
 
 WEB = "spiffe://cluster.local/ns/default/sa/web"
 SEAL = Encryption((b"k" * 32,))
@@ -35,7 +35,7 @@ class ControlNode:
     """What a control plane has of the state."""
 
     def __init__(self, etcd: FakeEtcd, state: Path) -> None:
-        self.state, self.clock, self.client = state, Clock(), FakeClient(etcd)
+        self.state, self.clock, self.client = state, WallClock(), FakeClient(etcd)
         state.mkdir(mode=0o700, exist_ok=True)
         ledger = StateStore(self.client, "state/", SEAL)  # type: ignore[arg-type]
         copy = StateCopy(StateFiles(state), ledger, state / "audit.log", self.clock, read_mark(state))

@@ -13,7 +13,7 @@ from typing import Any
 
 from meshd.net.address import Address
 from tests.interop.agreement.scenario import Host, Json, Scenario
-from tests.interop.envoy import FILTERS
+from tests.support.builders.envoy import FILTERS
 
 MOST = 2**32 - 1
 PROTOCOLS = "envoy.extensions.upstreams.http.v3.HttpProtocolOptions"

@@ -9,7 +9,7 @@ from urllib.parse import unquote_to_bytes
 import attrs
 
 from tests.interop.legal_messages.messages import Case, Change, Message
-from tests.interop.legal_messages.sides import Result, is_at_gateway
+from tests.interop.legal_messages.proxies import Result, is_at_gateway
 
 MESHD, ENVOY = "meshd", "Envoy"
 BOTH = (MESHD, ENVOY)

@@ -11,8 +11,8 @@ from types import MappingProxyType
 
 import attrs
 
-from tests.interop.local_replies.playing import FULL, Answered, Request
-from tests.interop.local_replies.sides import Call
+from tests.interop.local_replies.calls import FULL, Answered, Request
+from tests.interop.local_replies.proxies import Call
 
 RESET = "upstream connect error or disconnect/reset before headers. reset reason: "
 NAMESPACES = {"gateway": "istio-system", "inbound": "default", "outbound": ""}

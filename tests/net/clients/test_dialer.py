@@ -10,16 +10,16 @@ from meshd.errors import ConnectionLost
 from meshd.net.abc import Connection
 from meshd.net.address import Address
 from meshd.net.clients.dialer import AddressBlocked, Dialer, NotConnected
-from tests.net.clients.conftest import Place
 from tests.support.fakes.backends import RawUpstream
+from tests.support.fakes.services import ServiceNetwork
 
 
 @pytest.fixture
-def dialler(place: Place) -> Dialer:
+def dialler(place: ServiceNetwork) -> Dialer:
     return Dialer(place.context.network, place.context.resolver, 5)
 
 
-async def test_any_protocol_can_be_spoken(place: Place, dialler: Dialer) -> None:
+async def test_any_protocol_can_be_spoken(place: ServiceNetwork, dialler: Dialer) -> None:
     async def pong(connection: Connection, _: RawUpstream) -> None:
         assert await connection.receive() == b"PING\r\n"
         await connection.send(b"+PONG\r\n")
@@ -33,7 +33,7 @@ async def test_any_protocol_can_be_spoken(place: Place, dialler: Dialer) -> None
 
 
 async def test_an_address_that_hangs_costs_its_time_only(
-    place: Place, dialler: Dialer, autojump_clock: MockClock
+    place: ServiceNetwork, dialler: Dialer, autojump_clock: MockClock
 ) -> None:
     place.network.silent.add("10.0.0.9")
     (await dialler.connect("service", 80)).close()
@@ -44,7 +44,7 @@ async def test_an_address_that_hangs_costs_its_time_only(
 
 
 @pytest.mark.parametrize("literal", ["169.254.169.254", "::ffff:169.254.169.254", "fe80::1%eth0"])
-async def test_nobody_is_dialled_where_meshd_does_not_go(place: Place, dialler: Dialer, literal: str) -> None:
+async def test_nobody_is_dialled_where_meshd_does_not_go(place: ServiceNetwork, dialler: Dialer, literal: str) -> None:
     dialled: list[object] = []
     place.network.on_wire = dialled.append
     for host in (literal, "elsewhere"):
@@ -58,7 +58,7 @@ async def test_nobody_is_dialled_where_meshd_does_not_go(place: Place, dialler: 
     connection.close()
 
 
-async def test_the_judged_address_is_the_dialled_one(place: Place) -> None:
+async def test_the_judged_address_is_the_dialled_one(place: ServiceNetwork) -> None:
     """A name that is harmless when it is judged and another later (DNS rebinding) is looked up once."""
 
     class Changing:
@@ -74,7 +74,7 @@ async def test_the_judged_address_is_the_dialled_one(place: Place) -> None:
     connection.close()
 
 
-async def test_names_that_lead_nowhere(place: Place, dialler: Dialer, autojump_clock: MockClock) -> None:
+async def test_names_that_lead_nowhere(place: ServiceNetwork, dialler: Dialer, autojump_clock: MockClock) -> None:
     with pytest.raises(NotConnected, match="no address known for 'nobody'"):
         await dialler.connect("nobody", 80)
 

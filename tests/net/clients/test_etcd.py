@@ -14,8 +14,8 @@ from meshd.net.clients.etcd import EtcdClient, WatchBatch
 from meshd.net.clients.service import Service, ServiceError
 from meshd.net.http.abc import ServerStream
 from meshd.net.http.headers import ResponseHead
-from tests.net.clients.conftest import Place
 from tests.support.fakes.backends import FakeUpstream, Received, answer, read_body
+from tests.support.fakes.services import ServiceNetwork
 
 HEADER = {"revision": "7"}
 OLD, EMPTY = "etcdserver: revision of auth store is old", "etcdserver: user name is empty"
@@ -75,20 +75,20 @@ class Gateway:
 
 
 @pytest.fixture
-async def gateway(place: Place) -> Gateway:
+async def gateway(place: ServiceNetwork) -> Gateway:
     gateway = Gateway()
     await place.serve(FakeUpstream(behaviour=gateway.behave), 2379)
     return gateway
 
 
-def client_of(place: Place, login: tuple[str, str] | None = ("root", "pass"), *ports: int) -> EtcdClient:
+def client_of(place: ServiceNetwork, login: tuple[str, str] | None = ("root", "pass"), *ports: int) -> EtcdClient:
     services = [Service("etcd", f"http://10.0.0.1:{port}/v3/") for port in ports or (2379,)]
     return EtcdClient(services, login, place.context)
 
 
 @pytest.mark.parametrize("error", [OLD, EMPTY, INVALID])
 async def test_a_token_that_is_not_valid_any_more_is_renewed(
-    place: Place, gateway: Gateway, error: str, autojump_clock: MockClock
+    place: ServiceNetwork, gateway: Gateway, error: str, autojump_clock: MockClock
 ) -> None:
     client = client_of(place)
     assert await client.get("a") == (None, 7)
@@ -103,7 +103,7 @@ async def test_a_token_that_is_not_valid_any_more_is_renewed(
 
 
 async def test_a_login_that_changes_nothing_is_not_repeated_forever(
-    place: Place, gateway: Gateway, autojump_clock: MockClock
+    place: ServiceNetwork, gateway: Gateway, autojump_clock: MockClock
 ) -> None:
     client = client_of(place)
     gateway.busy = True
@@ -115,7 +115,7 @@ async def test_a_login_that_changes_nothing_is_not_repeated_forever(
 
 
 async def test_an_etcd_without_authentication_needs_no_login(
-    place: Place, gateway: Gateway, autojump_clock: MockClock
+    place: ServiceNetwork, gateway: Gateway, autojump_clock: MockClock
 ) -> None:
     gateway.secured = False
     client = client_of(place)
@@ -139,7 +139,7 @@ async def test_an_etcd_without_authentication_needs_no_login(
     ],
 )
 async def test_an_etcd_that_cannot_be_used_is_explained(
-    place: Place,
+    place: ServiceNetwork,
     gateway: Gateway,
     login: tuple[str, str] | None,
     refusal: tuple[int, bytes] | None,
@@ -152,7 +152,7 @@ async def test_an_etcd_that_cannot_be_used_is_explained(
 
 
 async def test_a_watch_leaves_a_server_that_has_lost_its_cluster(
-    place: Place, gateway: Gateway, autojump_clock: MockClock
+    place: ServiceNetwork, gateway: Gateway, autojump_clock: MockClock
 ) -> None:
     other = Gateway()
     await place.serve(FakeUpstream(behaviour=other.behave), 2380)

@@ -20,9 +20,9 @@ from meshd.certs.tls.peers import verify_names
 from meshd.errors import ConfigError, ConnectionLost
 from meshd.net.clients.http import StreamingServiceClient
 from meshd.net.clients.service import Limits, Service, ServiceError, Trust
-from tests.net.clients.conftest import HOST, Place
 from tests.support.builders.pki import RATINGS, REVIEWS, make_ca
 from tests.support.fakes.backends import FakeUpstream, answer, hang, pieces, reset
+from tests.support.fakes.services import HOST, ServiceNetwork
 
 SECRET = ("authorization", "Bearer secret")
 
@@ -32,7 +32,7 @@ class Count:
     number: int
 
 
-async def test_a_request(place: Place) -> None:
+async def test_a_request(place: ServiceNetwork) -> None:
     client = place.client("http://service/v1/", headers=(SECRET,))
     response = await client.request("PUT", "/x?y=z", headers=(("x-a", "b"),), body=b"hello")
     assert (response.status, response.body) == (200, b"upstream")
@@ -49,12 +49,12 @@ async def test_a_request(place: Place) -> None:
     client.close()
 
 
-async def test_a_url_without_a_path_is_asked_as_it_is(place: Place) -> None:
+async def test_a_url_without_a_path_is_asked_as_it_is(place: ServiceNetwork) -> None:
     await place.client("http://service/keys/").request("GET")
     assert place.upstream.requests[0].target == b"/keys/"
 
 
-async def test_questions_in_json(place: Place) -> None:
+async def test_questions_in_json(place: ServiceNetwork) -> None:
     place.upstream.default = answer(body=b'{"number": 5, "more": 1}')
     client = place.client()
     assert await client.fetch_json(Count, "/count") == Count(5)
@@ -65,14 +65,14 @@ async def test_questions_in_json(place: Place) -> None:
         await client.fetch_json(Count, "/count")
 
 
-async def test_what_passes_is_tried_again_with_pauses(place: Place, autojump_clock: MockClock) -> None:
+async def test_what_passes_is_tried_again_with_pauses(place: ServiceNetwork, autojump_clock: MockClock) -> None:
     place.upstream.script(reset(), answer(503), answer())
     assert (await place.client().request("GET")).status == 200
     assert [request.at for request in place.upstream.requests] == pytest.approx([0, 0.1, 0.3])
     assert autojump_clock.current_time() == pytest.approx(0.3)
 
 
-async def test_only_so_often(place: Place, autojump_clock: MockClock) -> None:
+async def test_only_so_often(place: ServiceNetwork, autojump_clock: MockClock) -> None:
     del autojump_clock
     place.upstream.default = answer(503, b'{"message": "sealed"}')
     with pytest.raises(ServiceError, match=r"^the service responded with status 503: sealed$") as raised:
@@ -81,14 +81,14 @@ async def test_only_so_often(place: Place, autojump_clock: MockClock) -> None:
 
 
 @pytest.mark.parametrize("status", [400, 403, 404, 500, 501])
-async def test_what_stays_is_not_tried_again(place: Place, status: int) -> None:
+async def test_what_stays_is_not_tried_again(place: ServiceNetwork, status: int) -> None:
     place.upstream.default = answer(status)
     with pytest.raises(ServiceError, match=str(status)):
         await place.client().request("GET")
     assert len(place.upstream.requests) == 1
 
 
-async def test_what_may_not_be_repeated(place: Place, autojump_clock: MockClock) -> None:
+async def test_what_may_not_be_repeated(place: ServiceNetwork, autojump_clock: MockClock) -> None:
     place.upstream.script(reset())
     with pytest.raises(ServiceError, match="did not respond"):
         await place.client().request("POST", body=b"x")
@@ -104,12 +104,12 @@ async def test_what_may_not_be_repeated(place: Place, autojump_clock: MockClock)
     assert autojump_clock.current_time() < 1
 
 
-async def later(place: Place, upstream: FakeUpstream) -> None:
+async def later(place: ServiceNetwork, upstream: FakeUpstream) -> None:
     await trio.sleep(0.05)
     await place.serve(upstream, 81)
 
 
-async def test_the_service_says_when(place: Place, autojump_clock: MockClock) -> None:
+async def test_the_service_says_when(place: ServiceNetwork, autojump_clock: MockClock) -> None:
     place.upstream.script(answer(429, headers=[(b"retry-after", b"5")]))
     assert (await place.client().request("GET")).status == 200
     assert autojump_clock.current_time() == pytest.approx(6)
@@ -120,7 +120,7 @@ async def test_the_service_says_when(place: Place, autojump_clock: MockClock) ->
 
 
 async def test_a_service_that_says_when_is_asked_as_long_as_there_is_time(
-    place: Place, autojump_clock: MockClock
+    place: ServiceNetwork, autojump_clock: MockClock
 ) -> None:
     place.upstream.default = answer(503, headers=[(b"retry-after", b"2")])
     with pytest.raises(ServiceError, match="the next request in 2 s"):
@@ -129,7 +129,7 @@ async def test_a_service_that_says_when_is_asked_as_long_as_there_is_time(
     assert len(place.upstream.requests) > Limits().tries
 
 
-async def test_who_would_be_too_late_does_not_wait(place: Place, autojump_clock: MockClock) -> None:
+async def test_who_would_be_too_late_does_not_wait(place: ServiceNetwork, autojump_clock: MockClock) -> None:
     place.upstream.default = answer(503, headers=[(b"retry-after", b"60")])
     with pytest.raises(ServiceError, match="the next request in 60 s") as raised:
         await place.client().request("GET")
@@ -137,7 +137,7 @@ async def test_who_would_be_too_late_does_not_wait(place: Place, autojump_clock:
     assert autojump_clock.current_time() == 0
 
 
-async def test_each_try_and_all_of_them_have_a_deadline(place: Place, autojump_clock: MockClock) -> None:
+async def test_each_try_and_all_of_them_have_a_deadline(place: ServiceNetwork, autojump_clock: MockClock) -> None:
     place.upstream.default = hang()
     with pytest.raises(ServiceError, match="did not respond: timeout after 2 s"):
         await place.client(limits=Limits(answer=2, total=60, tries=2)).request("GET")
@@ -147,27 +147,27 @@ async def test_each_try_and_all_of_them_have_a_deadline(place: Place, autojump_c
     assert autojump_clock.current_time() == pytest.approx(9.1)
 
 
-async def test_an_answer_that_trickles(place: Place, autojump_clock: MockClock) -> None:
+async def test_an_answer_that_trickles(place: ServiceNetwork, autojump_clock: MockClock) -> None:
     place.upstream.default = pieces([b"x"] * 100, gap=1)
     with pytest.raises(ServiceError, match="timeout after 15 s"):
         await place.client(limits=Limits(tries=1)).request("GET")
     assert autojump_clock.current_time() == pytest.approx(15)
 
 
-async def test_an_answer_is_bounded_while_it_comes(place: Place) -> None:
+async def test_an_answer_is_bounded_while_it_comes(place: ServiceNetwork) -> None:
     place.upstream.default = pieces([bytes(1000)] * 100)
     with pytest.raises(ServiceError, match="more than 5000 bytes, which is the limit"):
         await place.client(limits=Limits(body=5000)).request("GET")
     assert len(place.upstream.requests) == 1
 
 
-async def test_nothing_is_decompressed(place: Place) -> None:
+async def test_nothing_is_decompressed(place: ServiceNetwork) -> None:
     place.upstream.default = answer(headers=[(b"content-encoding", b"gzip")])
     with pytest.raises(ServiceError, match="content coding 'gzip'"):
         await place.client().request("GET")
 
 
-async def test_connections_are_bounded_and_kept(place: Place, autojump_clock: MockClock) -> None:
+async def test_connections_are_bounded_and_kept(place: ServiceNetwork, autojump_clock: MockClock) -> None:
     place.upstream.default = answer(delay=1)
     client = place.client(limits=Limits(connections=3))
     async with trio.open_nursery() as nursery:
@@ -177,7 +177,7 @@ async def test_connections_are_bounded_and_kept(place: Place, autojump_clock: Mo
     assert (place.upstream.connections, len(place.upstream.requests)) == (3, 9)
 
 
-async def test_cancellation_closes_the_connection(place: Place, autojump_clock: MockClock) -> None:
+async def test_cancellation_closes_the_connection(place: ServiceNetwork, autojump_clock: MockClock) -> None:
     del autojump_clock
     place.upstream.default = hang()
     with trio.move_on_after(1) as scope:
@@ -193,7 +193,7 @@ def redirect(location: str, status: int = 302) -> object:
 
 
 @pytest.mark.parametrize("location", ["/there?a", "there?a", "http://service/there?a#b", "http://SERVICE:80/there?a"])
-async def test_redirects_within_the_service(place: Place, location: str) -> None:
+async def test_redirects_within_the_service(place: ServiceNetwork, location: str) -> None:
     place.upstream.script(redirect(location))
     assert (await place.client(headers=(SECRET,)).request("GET", "/here")).status == 200
     assert [request.target for request in place.upstream.requests] == [b"/here", b"/there?a"]
@@ -212,7 +212,7 @@ async def test_redirects_within_the_service(place: Place, location: str) -> None
         "http://[/",
     ],
 )
-async def test_redirects_to_strangers_are_not_followed(place: Place, location: str) -> None:
+async def test_redirects_to_strangers_are_not_followed(place: ServiceNetwork, location: str) -> None:
     other_servers = [FakeUpstream(), FakeUpstream(), FakeUpstream()]
     place.names |= {"other": ("10.0.0.2",), "service.other": ("10.0.0.2",)}
     await place.serve(other_servers[0], 80, "10.0.0.2")
@@ -227,7 +227,7 @@ async def test_redirects_to_strangers_are_not_followed(place: Place, location: s
     assert not any(server.connections for server in other_servers)
 
 
-async def test_redirects_of_what_changes_something_and_without_end(place: Place) -> None:
+async def test_redirects_of_what_changes_something_and_without_end(place: ServiceNetwork) -> None:
     place.upstream.default = redirect("/", 307)
     with pytest.raises(ServiceError, match="sent more than 3 redirects"):
         await place.client().request("GET")
@@ -237,7 +237,7 @@ async def test_redirects_of_what_changes_something_and_without_end(place: Place)
     assert len(place.upstream.requests) == 5
 
 
-async def test_errors_say_who_what_and_what_mends_it(place: Place, autojump_clock: MockClock) -> None:
+async def test_errors_say_who_what_and_what_mends_it(place: ServiceNetwork, autojump_clock: MockClock) -> None:
     del autojump_clock
 
     async def message(url: str = "http://service") -> str:
@@ -286,7 +286,7 @@ def test_credentials_are_in_no_error_and_no_repr() -> None:
     assert "secret" not in str(raised.value) + repr(Service("x", "http://x", (SECRET,)))
 
 
-async def test_a_kept_connection_that_died_costs_no_try(place: Place) -> None:
+async def test_a_kept_connection_that_died_costs_no_try(place: ServiceNetwork) -> None:
     client = place.client(limits=Limits(tries=1))
     await client.request("GET")
     place.network.wires[0].client.abort(ConnectionLost("cut"))
@@ -304,11 +304,11 @@ def test_only_a_structured_answer_loads_what_structures_it() -> None:
 # An answer that goes on: its lines, however they are cut, and its ends.
 
 
-def client(place: Place, **fields: Any) -> StreamingServiceClient:
+def client(place: ServiceNetwork, **fields: Any) -> StreamingServiceClient:
     return StreamingServiceClient(Service("the service", "http://service/v1", **fields), place.context)
 
 
-async def test_lines_come_one_by_one(place: Place, autojump_clock: MockClock) -> None:
+async def test_lines_come_one_by_one(place: ServiceNetwork, autojump_clock: MockClock) -> None:
     place.upstream.script(pieces([b"fir", b"st\n\nsec", b"ond\nthird\nla", b"st"], gap=20.0))
     heard: list[tuple[float, bytes]] = []
     began = trio.current_time()
@@ -333,7 +333,7 @@ async def test_lines_come_one_by_one(place: Place, autojump_clock: MockClock) ->
     ids=["silent", "refusing", "endless", "cut", "long line"],
 )
 async def test_how_it_may_end(
-    place: Place, autojump_clock: MockClock, behaviour: Any, words: str, after: float
+    place: ServiceNetwork, autojump_clock: MockClock, behaviour: Any, words: str, after: float
 ) -> None:
     place.upstream.script(behaviour)
     began = trio.current_time()
@@ -342,7 +342,7 @@ async def test_how_it_may_end(
     assert round(trio.current_time() - began) == after
 
 
-async def test_who_listens_may_end_it(place: Place) -> None:
+async def test_who_listens_may_end_it(place: ServiceNetwork) -> None:
     place.upstream.script(pieces([b"a\n"] * 3))
 
     def enough(line: bytes) -> None:
@@ -377,7 +377,7 @@ class Secured:
         self.upstream = FakeUpstream(context=lambda: self.context, verify=verify_names(()) if client_roots else None)
 
 
-async def asked(place: Place, trust: Trust, url: str = "https://service") -> str:
+async def asked(place: ServiceNetwork, trust: Trust, url: str = "https://service") -> str:
     try:
         response = await place.client(url, trust=trust).request("GET")
     except ServiceError as error:
@@ -385,7 +385,7 @@ async def asked(place: Place, trust: Trust, url: str = "https://service") -> str
     return str(response.status)
 
 
-async def test_roots(place: Place, ca: Any, tmp_path: Path) -> None:
+async def test_roots(place: ServiceNetwork, ca: Any, tmp_path: Path) -> None:
     secured = Secured(tmp_path, ca.issue(None, dns=("service",)))
     await place.serve(secured.upstream, 443)
     assert await asked(place, Trust(ca.root_pem)) == "200"
@@ -394,7 +394,7 @@ async def test_roots(place: Place, ca: Any, tmp_path: Path) -> None:
         assert "did not prove its identity: the peer's certificate is refused" in await asked(place, Trust(roots))
 
 
-async def test_roots_in_a_file_are_those_of_now(place: Place, ca: Any, tmp_path: Path) -> None:
+async def test_roots_in_a_file_are_those_of_now(place: ServiceNetwork, ca: Any, tmp_path: Path) -> None:
     await place.serve(Secured(tmp_path, ca.issue(None, dns=("service",))).upstream, 443)
     roots = tmp_path / "roots.pem"
     assert f"{roots}: cannot read the trusted root certificates: No such file" in await asked(place, Trust(roots))
@@ -408,7 +408,7 @@ async def test_roots_in_a_file_are_those_of_now(place: Place, ca: Any, tmp_path:
     assert (await client.request("GET")).status == 200
 
 
-async def test_the_host_name_is_checked(place: Place, ca: Any, tmp_path: Path) -> None:
+async def test_the_host_name_is_checked(place: ServiceNetwork, ca: Any, tmp_path: Path) -> None:
     place.names["alias"] = (HOST,)
     await place.serve(Secured(tmp_path, ca.issue(None, dns=("service",))).upstream, 443)
     message = await asked(place, Trust(ca.root_pem), "https://alias")
@@ -416,21 +416,21 @@ async def test_the_host_name_is_checked(place: Place, ca: Any, tmp_path: Path) -
     assert "alias" in message
 
 
-async def test_an_address_is_checked_and_not_sent_as_a_name(place: Place, ca: Any, tmp_path: Path) -> None:
+async def test_an_address_is_checked_and_not_sent_as_a_name(place: ServiceNetwork, ca: Any, tmp_path: Path) -> None:
     secured = Secured(tmp_path, ca.issue(None, ips=(HOST,)))
     await place.serve(secured.upstream, 443)
     assert await asked(place, Trust(ca.root_pem), f"https://{HOST}") == "200"
     assert secured.names == [None]
 
 
-async def test_a_service_of_the_mesh_has_an_identity(place: Place, ca: Any, tmp_path: Path) -> None:
+async def test_a_service_of_the_mesh_has_an_identity(place: ServiceNetwork, ca: Any, tmp_path: Path) -> None:
     await place.serve(Secured(tmp_path, ca.issue(REVIEWS)).upstream, 443)
     assert await asked(place, Trust(ca.root_pem, spiffe_id=REVIEWS)) == "200"
     assert f"the peer is {REVIEWS}, expected {RATINGS}" in await asked(place, Trust(ca.root_pem, spiffe_id=RATINGS))
 
 
 @pytest.mark.parametrize("version", [ssl.TLSVersion.TLSv1_2, ssl.TLSVersion.TLSv1_3])
-async def test_a_client_certificate(place: Place, ca: Any, tmp_path: Path, version: ssl.TLSVersion) -> None:
+async def test_a_client_certificate(place: ServiceNetwork, ca: Any, tmp_path: Path, version: ssl.TLSVersion) -> None:
     """Whether it is refused during the handshake or, as by TLS 1.3, after it, is the same to whoever reads of it."""
     secured = Secured(tmp_path, ca.issue(None, dns=("service",)), ca.root_pem)
     secured.context.maximum_version = version
@@ -441,6 +441,6 @@ async def test_a_client_certificate(place: Place, ca: Any, tmp_path: Path, versi
     assert len(secured.upstream.requests) == 1
 
 
-async def test_a_service_without_tls(place: Place, ca: Any) -> None:
+async def test_a_service_without_tls(place: ServiceNetwork, ca: Any) -> None:
     message = await asked(place, Trust(ca.root_pem), "https://service:80")
     assert "check the scheme and the port of the URL" in message

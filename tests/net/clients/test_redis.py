@@ -14,9 +14,9 @@ from meshd.net.abc import Connection
 from meshd.net.clients.redis import RedisClient, RedisLimits
 from meshd.net.clients.resp import RedisServer, read_server, with_credentials
 from meshd.net.clients.service import ServiceError
-from tests.net.clients.conftest import Place
 from tests.support.fakes.backends import RawUpstream
 from tests.support.fakes.redis import fake_redis
+from tests.support.fakes.services import ServiceNetwork
 
 
 async def echo(connection: Connection, command: list[bytes]) -> None:
@@ -24,14 +24,14 @@ async def echo(connection: Connection, command: list[bytes]) -> None:
 
 
 @pytest.fixture
-async def client(place: Place, nursery: trio.Nursery) -> AsyncIterator[RedisClient]:
+async def client(place: ServiceNetwork, nursery: trio.Nursery) -> AsyncIterator[RedisClient]:
     made = RedisClient(RedisServer("service"), place.context)
     made.keep(nursery.start_soon)
     yield made
     made.close()
 
 
-async def test_questions_share_a_connection(place: Place, client: RedisClient) -> None:
+async def test_questions_share_a_connection(place: ServiceNetwork, client: RedisClient) -> None:
     upstream = fake_redis(echo)
     await place.serve(upstream, 6379)
     answers: dict[int, object] = {}
@@ -58,7 +58,7 @@ async def test_questions_share_a_connection(place: Place, client: RedisClient) -
     ],
 )
 async def test_strangers(
-    place: Place, client: RedisClient, autojump_clock: MockClock, says: bytes | None, message: str
+    place: ServiceNetwork, client: RedisClient, autojump_clock: MockClock, says: bytes | None, message: str
 ) -> None:
     async def behave(connection: Connection, _: RawUpstream) -> None:
         await connection.receive()
@@ -79,7 +79,7 @@ async def test_strangers(
 
 
 async def test_nobody_listens_and_then_somebody_does(
-    place: Place, client: RedisClient, autojump_clock: MockClock
+    place: ServiceNetwork, client: RedisClient, autojump_clock: MockClock
 ) -> None:
     with pytest.raises(ServiceError, match=r"the Redis at service:6379 .*refused"):
         await client.execute(("ECHO", "a"), within=1)
@@ -89,7 +89,9 @@ async def test_nobody_listens_and_then_somebody_does(
     assert await client.execute(("ECHO", "a"), within=1) == (b"a",)
 
 
-async def test_one_that_hangs_is_waited_for_once(place: Place, client: RedisClient, autojump_clock: MockClock) -> None:
+async def test_one_that_hangs_is_waited_for_once(
+    place: ServiceNetwork, client: RedisClient, autojump_clock: MockClock
+) -> None:
     hangs = True
 
     async def behave(connection: Connection, command: list[bytes]) -> None:
@@ -110,7 +112,7 @@ async def test_one_that_hangs_is_waited_for_once(place: Place, client: RedisClie
 
 
 async def test_what_comes_late_is_nobody_elses_answer(
-    place: Place, client: RedisClient, autojump_clock: MockClock
+    place: ServiceNetwork, client: RedisClient, autojump_clock: MockClock
 ) -> None:
     async def behave(connection: Connection, command: list[bytes]) -> None:
         await trio.sleep(0.2)
@@ -136,7 +138,7 @@ async def test_what_comes_late_is_nobody_elses_answer(
     assert found["c"] == (b"c",)
 
 
-async def test_a_connection_that_ends_is_made_again(place: Place, client: RedisClient) -> None:
+async def test_a_connection_that_ends_is_made_again(place: ServiceNetwork, client: RedisClient) -> None:
     async def behave(connection: Connection, command: list[bytes]) -> None:
         if command[-1] == b"end":
             raise trio.ClosedResourceError
@@ -151,7 +153,9 @@ async def test_a_connection_that_ends_is_made_again(place: Place, client: RedisC
     assert upstream.connections == 2
 
 
-async def test_who_gives_up_leaves_no_trace(place: Place, client: RedisClient, autojump_clock: MockClock) -> None:
+async def test_who_gives_up_leaves_no_trace(
+    place: ServiceNetwork, client: RedisClient, autojump_clock: MockClock
+) -> None:
     heard: list[bytes] = []
 
     async def behave(connection: Connection, command: list[bytes]) -> None:
@@ -169,7 +173,7 @@ async def test_who_gives_up_leaves_no_trace(place: Place, client: RedisClient, a
     assert heard == [b"sent", b"a"]
 
 
-async def test_closing_ends_what_is_begun(place: Place, autojump_clock: MockClock) -> None:
+async def test_closing_ends_what_is_begun(place: ServiceNetwork, autojump_clock: MockClock) -> None:
     """Also a connection that is just being made."""
     await place.serve(fake_redis(echo), 6379)
     for rounds in range(12):
@@ -188,7 +192,7 @@ async def give_up(client: RedisClient) -> None:
         await client.execute(("ECHO", "a"), within=1)
 
 
-async def test_questions_are_bounded(place: Place, nursery: trio.Nursery) -> None:
+async def test_questions_are_bounded(place: ServiceNetwork, nursery: trio.Nursery) -> None:
     async def behave(_: Connection, __: list[bytes]) -> None:
         await trio.sleep_forever()
 
@@ -265,7 +269,7 @@ def test_what_is_no_url(url: str) -> None:
     ],
 )
 async def test_after_a_failover_it_finds_the_new_primary(
-    place: Place, client: RedisClient, error: bytes, autojump_clock: MockClock
+    place: ServiceNetwork, client: RedisClient, error: bytes, autojump_clock: MockClock
 ) -> None:
     demoted = False
 

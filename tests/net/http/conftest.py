@@ -5,18 +5,16 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable
 from typing import Any
 
-import attrs
 import pytest
 import trio
 
-from meshd.errors import ConnectionLost
 from meshd.net.http.abc import ServerStream
 from meshd.net.http.handler import Drain
-from meshd.net.http.headers import ResponseHead
 from meshd.net.http.limits import HttpLimits
 from meshd.net.http.server import serve_connection
-from meshd.net.memory import Wire, memory_pair
+from meshd.net.memory import memory_pair
 from meshd.net.timers import Timers
+from tests.net.http.servers import Serve, Served
 
 
 @pytest.fixture
@@ -24,61 +22,6 @@ def timers(nursery: trio.Nursery) -> Timers:
     timers = Timers()
     nursery.start_soon(timers.run)
     return timers
-
-
-@attrs.define
-class Served:
-    """A connection that is being served, seen from its client's end."""
-
-    client: Any
-    wire: Wire
-    drain: Drain
-    bugs: list[BaseException]
-    done: trio.Event
-
-    async def send(self, data: bytes) -> None:
-        await self.client.send(data)
-
-    async def read(self, size: int) -> bytes:
-        """Exactly so many bytes, or what came before the end."""
-        data = b""
-        while len(data) < size:
-            more = await self.client.receive()
-            if not more:
-                break
-            data += more
-            if len(data) > size:
-                self.client.unread(data[size:])
-                data = data[:size]
-        return data
-
-    async def read_until(self, end: bytes) -> bytes:
-        """Up to and including ``end``, or what came before the end of the stream."""
-        data = b""
-        while end not in data:
-            more = await self.client.receive()
-            if not more:
-                return data
-            data += more
-        at = data.index(end) + len(end)
-        if data[at:]:
-            self.client.unread(data[at:])
-        return data[:at]
-
-    async def read_all(self) -> bytes:
-        data = b""
-        while more := await self.client.receive():
-            data += more
-        return data
-
-    async def read_all_or_reset(self) -> bytes:
-        try:
-            return await self.read_all()
-        except ConnectionLost:
-            return b""
-
-
-Serve = Callable[..., Served]
 
 
 @pytest.fixture
@@ -107,15 +50,3 @@ def serve(nursery: trio.Nursery, timers: Timers) -> Serve:
         return served
 
     return begin
-
-
-async def echo(stream: ServerStream) -> None:
-    """Answers with what was asked, and the body."""
-    body = b""
-    while not stream.body.ended:
-        body += await stream.body.receive()
-    request = stream.request
-    start = b"%b %b %b|%b|" % (request.method, request.authority, request.target, repr(request.length).encode())
-    fields = b";".join(b"%b=%b" % item for item in request.headers.items())
-    content = start + fields + b"|" + body
-    await stream.respond(ResponseHead(200, length=len(content)), content, end=True)

@@ -22,7 +22,7 @@ from meshd.net.http.server import serve_connection
 from meshd.net.memory import MemoryNetwork, StaticResolver
 from meshd.net.timers import Timers
 from meshd.net.tls.connection import wrap_server
-from tests.net.http.conftest import echo
+from tests.net.http.servers import echo
 from tests.support.builders.pki import make_ca
 
 

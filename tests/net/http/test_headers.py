@@ -22,7 +22,7 @@ from meshd.net.http.headers import (
     read_grpc_status,
 )
 from meshd.net.timers import Timers
-from tests.net.http.conftest import Serve
+from tests.net.http.servers import Serve
 
 NAMES = st.sampled_from([b"a", b"b", b"A", b"x-a", b"x-b"])
 VALUES = st.sampled_from([b"", b"1", b"two words", b"A: b", b"x-a:"])

@@ -15,7 +15,7 @@ from meshd.net.http.headers import Headers, RequestHead, ResponseHead
 from meshd.net.http.server import serve_connection
 from meshd.net.memory import memory_pair
 from meshd.net.timers import Timers
-from tests.net.http.relays import relaying
+from tests.net.http.servers import relaying
 
 NAMES = (b"accept", b"x-a", b"x-b", b"cookie", b"te", b"content-type")
 VALUES = (b"1", b"two words", b"\xc3\xa9", b"a,b", b"", b"%20")

@@ -10,7 +10,7 @@ from meshd.errors import ConnectionLost, DeadlineExceeded
 from meshd.net.http.abc import ServerStream
 from meshd.net.http.headers import ResponseHead
 from meshd.net.http.limits import HttpLimits
-from tests.net.http.conftest import Serve
+from tests.net.http.servers import Serve
 
 GET = b"GET /x HTTP/1.1\r\nHost: h\r\n\r\n"
 

@@ -11,8 +11,7 @@ from meshd.net.http.h1.client import H1ClientConnection
 from meshd.net.http.headers import Headers, RequestHead, ResponseHead
 from meshd.net.http.relay import relay
 from meshd.net.memory import memory_pair
-from tests.net.http.conftest import Serve
-from tests.net.http.relays import relaying
+from tests.net.http.servers import Serve, relaying
 
 UPGRADE = b"GET /chat HTTP/1.1\r\nHost: h\r\nConnection: Upgrade\r\nUpgrade: websocket\r\nSec-WebSocket-Key: k\r\n\r\n"
 SWITCHED = (

@@ -18,7 +18,7 @@ from meshd.net.http.headers import Headers, RequestHead, ResponseHead
 from meshd.net.http.server import serve_connection
 from meshd.net.memory import memory_pair
 from meshd.net.timers import Timers
-from tests.net.http.conftest import Serve, echo
+from tests.net.http.servers import Serve, echo
 
 GET = b"GET /x HTTP/1.1\r\nHost: h\r\n\r\n"
 

@@ -14,9 +14,9 @@ from meshd.net.http.abc import ServerStream
 from meshd.net.http.h1 import parser
 from meshd.net.http.headers import ResponseHead
 from meshd.net.http.limits import HttpLimits
-from tests.net.http.conftest import Serve, Served
-from tests.net.http.h2.peers import POST, REQUEST
 from tests.net.http.heads import request_head
+from tests.net.http.servers import Serve, Served
+from tests.support.fakes.http2 import POST, REQUEST
 
 LIMITS = HttpLimits(header_timeout=10, idle_timeout=10, stream_idle_timeout=10)
 

@@ -9,99 +9,9 @@ from meshd.net.http.body import CHUNKED
 from meshd.net.http.h1.parser import parse_request_with_h11, parse_response_with_h11
 from meshd.net.http.headers import RequestHead
 from meshd.net.http.validation import check_authority, refuse_request, refuse_response, refuse_start, split_target
+from tests.net.http.heads import BAD_RESPONSES, REFUSED, request
 
 GET = RequestHead(b"GET", b"/", b"h")
-
-
-def request(*lines: bytes, first: bytes = b"GET / HTTP/1.1", host: bytes | None = b"Host: a.example") -> bytes:
-    return b"\r\n".join([first, *([host] if host is not None else []), *lines]) + b"\r\n\r\n"
-
-
-REFUSED = {
-    "two hosts": (request(b"Host: b.example"), 400),
-    "two equal hosts": (request(b"Host: a.example"), 400),
-    "no host": (request(host=None), 400),
-    "empty host": (request(host=b"Host:"), 400),
-    "userinfo in host": (request(host=b"Host: u@a.example"), 400),
-    "comma in host": (request(host=b"Host: a,b"), 400),
-    "space in host": (request(host=b"Host: a b"), 400),
-    "percent in host": (request(host=b"Host: a%2eb"), 400),
-    "slash in host": (request(host=b"Host: a/b"), 400),
-    "bad port": (request(host=b"Host: a:http"), 400),
-    "empty port": (request(host=b"Host: a:"), 400),
-    "port too large": (request(host=b"Host: a:65536"), 400),
-    "unclosed bracket": (request(host=b"Host: [::1"), 400),
-    "host too long": (request(host=b"Host: " + b"a" * 300), 400),
-    "bare LF": (b"GET / HTTP/1.1\nHost: h\r\n\r\n", 400),
-    "bare CR": (request(b"A: b\rc"), 400),
-    "NUL": (request(b"A: b\0c"), 400),
-    "control": (request(b"A: b\x01c"), 400),
-    "DEL": (request(b"A: b\x7fc"), 400),
-    "control in target": (request(first=b"GET /\x01 HTTP/1.1"), 400),
-    "UTF-8 in target": (request(first=b"GET /\xc3\xa9 HTTP/1.1"), 400),
-    "obs-fold": (request(b"A: b", b" c"), 400),
-    "obs-fold first": (request(b" c", host=None), 400),
-    "space before colon": (request(b"A : b"), 400),
-    "space before Host's colon": (request(host=b"Host : h"), 400),
-    "no colon": (request(b"A"), 400),
-    "empty name": (request(b": b"), 400),
-    "name with a slash": (request(b"a/b: c"), 400),
-    "name not ASCII": (request(b"\xe9: c"), 400),
-    "CL and TE": (request(b"Content-Length: 5", b"Transfer-Encoding: chunked"), 400),
-    "two CL": (request(b"Content-Length: 5", b"Content-Length: 6"), 400),
-    "two equal CL": (request(b"Content-Length: 5", b"Content-Length: 5"), 400),
-    "CL with plus": (request(b"Content-Length: +5"), 400),
-    "CL negative": (request(b"Content-Length: -5"), 400),
-    "CL with space": (request(b"Content-Length: 5 5"), 400),
-    "CL list": (request(b"Content-Length: 5, 5"), 400),
-    "CL hex": (request(b"Content-Length: 0x5"), 400),
-    "CL empty": (request(b"Content-Length:"), 400),
-    "CL overflow": (request(b"Content-Length: " + b"9" * 19), 400),
-    "CL twin": (request(b"Content_Length: 5"), 400),
-    "TE twin": (request(b"Transfer_Encoding: chunked"), 400),
-    "TE gzip": (request(b"Transfer-Encoding: gzip"), 501),
-    "TE list": (request(b"Transfer-Encoding: gzip, chunked"), 501),
-    "TE twice in a line": (request(b"Transfer-Encoding: chunked, chunked"), 501),
-    "TE twice": (request(b"Transfer-Encoding: chunked", b"Transfer-Encoding: chunked"), 501),
-    "TE identity": (request(b"Transfer-Encoding: identity"), 501),
-    "TE empty": (request(b"Transfer-Encoding:"), 501),
-    "TE obfuscated": (request(b"Transfer-Encoding: \x0bchunked"), 400),
-    "TE with parameter": (request(b"Transfer-Encoding: chunked;q=1"), 501),
-    "version 2.0": (request(first=b"GET / HTTP/2.0"), 505),
-    "version 1.2": (request(first=b"GET / HTTP/1.2"), 505),
-    "version 0.9": (request(first=b"GET / HTTP/0.9"), 505),
-    "version 1.0": (request(first=b"GET / HTTP/1.0"), 426),
-    "no version": (request(first=b"GET /"), 400),
-    "lower-case HTTP": (request(first=b"GET / http/1.1"), 400),
-    "long version": (request(first=b"GET / HTTP/1.10"), 400),
-    "two spaces": (request(first=b"GET  / HTTP/1.1"), 400),
-    "tab in the request line": (request(first=b"GET\t/ HTTP/1.1"), 400),
-    "trailing space": (request(first=b"GET / HTTP/1.1 "), 400),
-    "leading CR LF": (b"\r\n" + request(), 400),
-    "lower-case method": (request(first=b"get / HTTP/1.1"), 400),
-    "long method": (request(first=b"G" * 33 + b" / HTTP/1.1"), 400),
-    "method no token": (request(first=b"G(T / HTTP/1.1"), 400),
-    "relative target": (request(first=b"GET a HTTP/1.1"), 400),
-    "fragment": (request(first=b"GET /a#b HTTP/1.1"), 400),
-    "star for GET": (request(first=b"GET * HTTP/1.1"), 400),
-    "userinfo in target": (request(first=b"GET http://u@b/ HTTP/1.1"), 400),
-    "no authority in target": (request(first=b"GET http:///x HTTP/1.1"), 400),
-    "ftp": (request(first=b"GET ftp://a/ HTTP/1.1"), 400),
-    "https without TLS": (request(first=b"GET https://a/ HTTP/1.1"), 400),
-    "authority-form for GET": (request(first=b"GET a:80 HTTP/1.1"), 400),
-    "CONNECT without port": (request(first=b"CONNECT a.example HTTP/1.1"), 400),
-    "CONNECT with a path": (request(first=b"CONNECT /x HTTP/1.1"), 400),
-    "CONNECT with a body": (request(b"Content-Length: 5", first=b"CONNECT a:443 HTTP/1.1"), 400),
-    "Connection names host": (request(b"Connection: host"), 400),
-    "Connection names CL": (request(b"Connection: close, Content-Length"), 400),
-    "Connection names XFF": (request(b"Connection: x-forwarded-for"), 400),
-    **{
-        f"Connection names {each}": (request(f"Connection: {each}".encode()), 400)
-        for each in ("authorization", "cookie", "content-type", "x-envoy-internal", "x-meshd-login", "x-real-ip")
-    },
-    "Connection no token": (request(b"Connection: a b"), 400),
-    "Expect": (request(b"Expect: a-miracle"), 417),
-}
 
 
 @pytest.mark.parametrize(("raw", "status"), REFUSED.values(), ids=REFUSED.keys())
@@ -214,27 +124,6 @@ def test_names_with_underscores() -> None:
         parse_request_with_h11(raw, underscores=False)
     answer = b"HTTP/1.1 200 OK\r\nContent_Length: 5\r\nX_Envoy_A: 1\r\n\r\n"
     assert len(parse_response_with_h11(answer, RequestHead(b"GET", b"/", b"h"))[0].headers) == 2
-
-
-BAD_RESPONSES = {
-    "CL and TE": b"HTTP/1.1 200 OK\r\nContent-Length: 5\r\nTransfer-Encoding: chunked\r\n\r\n",
-    "two CL": b"HTTP/1.1 200 OK\r\nContent-Length: 5\r\nContent-Length: 5\r\n\r\n",
-    "TE gzip": b"HTTP/1.1 200 OK\r\nTransfer-Encoding: gzip\r\n\r\n",
-    "204 with CL": b"HTTP/1.1 204 No Content\r\nContent-Length: 5\r\n\r\n",
-    "204 with TE": b"HTTP/1.1 204 No Content\r\nTransfer-Encoding: chunked\r\n\r\n",
-    "status 1000": b"HTTP/1.1 1000 No\r\n\r\n",
-    "status 099": b"HTTP/1.1 099 No\r\n\r\n",
-    "status 20": b"HTTP/1.1 20 No\r\n\r\n",
-    "version 2.0": b"HTTP/2.0 200 OK\r\n\r\n",
-    "ICY": b"ICY 200 OK\r\n\r\n",
-    "bare LF": b"HTTP/1.1 200 OK\nA: b\r\n\r\n",
-    "obs-fold of the first line": b"HTTP/1.1 200 OK\r\n c\r\nA: b\r\n\r\n",
-    "obs-fold of a length": b"HTTP/1.1 200 OK\r\nContent-Length: 5\r\n 0\r\n\r\n",
-    "two CL, one with a space": b"HTTP/1.1 200 OK\r\nContent-Length: 5\r\nContent-Length : 6\r\n\r\n",
-    "NUL in reason": b"HTTP/1.1 200 O\0K\r\n\r\n",
-    "unasked 101": b"HTTP/1.1 101 Switching Protocols\r\nConnection: upgrade\r\nUpgrade: x\r\n\r\n",
-    "Connection names CL": b"HTTP/1.1 200 OK\r\nConnection: content-length\r\nContent-Length: 5\r\n\r\n",
-}
 
 
 @pytest.mark.parametrize("raw", BAD_RESPONSES.values(), ids=BAD_RESPONSES.keys())

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import ssl
-from collections.abc import Awaitable, Callable
 from functools import partial
 
 import pytest
@@ -15,6 +14,7 @@ from meshd.errors import ConnectionLost, DeadlineExceeded, IdentityError, Protoc
 from meshd.net.memory import MemoryConnection, memory_pair
 from meshd.net.tls.connection import TlsConnection, wrap_client, wrap_server
 from tests.support.builders.pki import RATINGS, REVIEWS, make_ca
+from tests.support.fakes.connections import both
 
 MESH = TlsSettings(alpn=("h2", "http/1.1"))
 KIB = 1024
@@ -33,27 +33,6 @@ def server_context(ca):
 @pytest.fixture(scope="module")
 def client_context(ca):
     return mesh_context(ca.issue(RATINGS), MESH, server=False)
-
-
-async def outcome(operation: Awaitable[object]) -> object:
-    """What it returns or raises."""
-    try:
-        return await operation
-    except Exception as error:  # noqa: BLE001 - the outcome is what is asserted
-        return error
-
-
-async def both(first: Callable[[], Awaitable[object]], second: Callable[[], Awaitable[object]]) -> list[object]:
-    """What two operations that run together return or raise."""
-    results: list[object] = [None, None]
-
-    async def run(index: int, operation: Callable[[], Awaitable[object]]) -> None:
-        results[index] = await outcome(operation())
-
-    async with trio.open_nursery() as nursery:
-        nursery.start_soon(run, 0, first)
-        nursery.start_soon(run, 1, second)
-    return results
 
 
 async def handshake(

@@ -10,7 +10,7 @@ from meshd.policy.authz.filter import RequestAuthorization
 from meshd.protocol.snapshot.filters import Authorization, AuthorizationPolicy, AuthorizationRule, Source
 from meshd.protocol.snapshot.matches import MatchKind, StringMatch
 from meshd.protocol.snapshot.matching import compile_any
-from tests.policy.subjects import exchange
+from tests.support.builders.exchanges import exchange
 
 PART = st.sampled_from(["ns", "sa", "a", "b.c", "x-y", "td", ""])
 

@@ -23,7 +23,7 @@ from meshd.protocol.snapshot.filters import (
 from meshd.protocol.snapshot.matches import MatchKind, Step, StringMatch
 from meshd.request.exchange import Exchange
 from meshd.telemetry.metrics.prometheus import Registry
-from tests.policy.subjects import connection, exchange
+from tests.support.builders.exchanges import connection, exchange
 
 K = MatchKind
 

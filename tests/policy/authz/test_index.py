@@ -14,7 +14,7 @@ from meshd.policy.authz.filter import RequestAuthorization
 from meshd.policy.authz.index import MAX_LINEAR_SCAN, Entry, Key, common_required_values, find_first
 from meshd.protocol.snapshot.filters import Authorization, AuthorizationPolicy, AuthorizationRule, Operation, Source
 from meshd.protocol.snapshot.matches import MatchKind, StringMatch
-from tests.policy.subjects import exchange
+from tests.support.builders.exchanges import exchange
 
 KEYS: tuple[Key, ...] = (itemgetter("a"), itemgetter("b"))
 VALUES = st.sampled_from([0, 1, 2, 3])

@@ -14,9 +14,9 @@ from meshd.policy.compression.filter import CHUNK_SIZE, GZIP, NO_ZSTD, ZSTD, fin
 from meshd.protocol.snapshot.filters import Compression, HeaderPolicies, HeaderRule
 from meshd.protocol.snapshot.matches import HeaderOperations, MatchKind, StringMatch
 from meshd.protocol.snapshot.route import RouteMatch
-from tests.proxy.harness import Harness
 from tests.support.builders.snapshots import cluster, forward, gateway, route
 from tests.support.fakes.backends import answer
+from tests.support.mesh.engine import RunningProxy
 
 A = "10.0.0.1:9080"
 TEXT = b"".join(b"%d bottles of beer on the wall, " % number for number in range(9000))
@@ -29,10 +29,10 @@ def no_zstd(name: str) -> object:
     raise ModuleNotFoundError(name)
 
 
-async def started(nursery, *rules: HeaderRule, **options: object) -> Harness:
+async def started(nursery, *rules: HeaderRule, **options: object) -> RunningProxy:
     policies = HeaderPolicies(rules or (ALL,))
     snapshot = gateway(route(forward("c")), clusters=[cluster("c")], endpoints={"c": [A]}, filters=(policies,))
-    return await Harness.start(nursery, snapshot, **options)
+    return await RunningProxy.start(nursery, snapshot, **options)
 
 
 def gunzip(data: bytes) -> bytes:

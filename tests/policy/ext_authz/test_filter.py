@@ -13,21 +13,16 @@ from meshd.net.http.headers import RequestHead
 from meshd.policy.context import FilterContext
 from meshd.policy.ext_authz.filter import ConnectionAuthorizer, CustomMatcher, CustomRules, _EarlyMatches
 from meshd.protocol.snapshot.filters import (
-    AuthorizationPolicy,
-    AuthorizationRule,
     CustomMatch,
-    ExternalAuthorization,
-    Operation,
 )
 from meshd.protocol.snapshot.matches import HeaderMatch, MatchKind, StringMatch
 from meshd.protocol.snapshot.root import AccessLog
 from meshd.protocol.snapshot.route import DirectResponse
-from tests.policy.subjects import connection, exchange
-from tests.proxy.harness import Harness, active_requests
-from tests.support.builders.snapshots import cluster, forward, inbound, route
-from tests.support.fakes.backends import Answer, FakeUpstream, answer, hang, read_answer, reset
-
-APP, AUTH = "10.0.0.1:9080", "10.0.0.2:8000"
+from tests.support.builders.exchanges import connection, exchange
+from tests.support.builders.snapshots import forward, inbound, route
+from tests.support.fakes.backends import answer, hang, read_answer, reset
+from tests.support.mesh.engine import RunningProxy, active_requests
+from tests.support.mesh.filters import APP, AUTH, ext_authz, start_authorizing
 
 
 def names(*texts: str) -> tuple[StringMatch, ...]:
@@ -38,47 +33,6 @@ def names(*texts: str) -> tuple[StringMatch, ...]:
     )
 
 
-def asking(path: str = "/", **more: object) -> ExternalAuthorization:
-    """Ask about everything below a path."""
-    below = StringMatch(MatchKind.PREFIX, path)
-    rules = (AuthorizationRule(operations=(Operation(paths=(below,)),)),)
-    policies = (AuthorizationPolicy("ns[default]-policy[ask]", rules),)
-    return ExternalAuthorization("opa", policies, cluster="auth", host="auth.test", **more)  # type: ignore[arg-type]
-
-
-class Street:
-    """An application whose proxy asks an authorizer."""
-
-    def __init__(self, rig: Harness, app: FakeUpstream, authorizer: FakeUpstream) -> None:
-        self.rig, self.app, self.authorizer = rig, app, authorizer
-
-    async def call(self, method: str = "GET", target: str = "/a?b=c", **more: object) -> Answer:
-        """A request from outside."""
-        return await self.rig.client.request(self.rig.address("virtualInbound"), method, target, **more)
-
-
-async def street(
-    nursery: trio.Nursery,
-    specification: ExternalAuthorization,
-    *script: object,
-    log: AccessLog = AccessLog(encoding="JSON"),
-) -> Street:
-    """Whose authorizer answers by a script."""
-    snapshot = inbound(
-        route(forward("app")),
-        permissive=True,
-        filters=(specification,),
-        clusters=["app", cluster("auth", http2=specification.grpc)],
-        endpoints={"app": [APP], "auth": [AUTH]},
-    )
-    rig = await Harness.start(
-        nursery, attrs.evolve(snapshot, telemetry=attrs.evolve(snapshot.telemetry, access_log=log))
-    )
-    found = Street(rig, await rig.upstream(APP, "app"), await rig.upstream(AUTH, "auth"))
-    found.authorizer.script(*script)  # type: ignore[arg-type]
-    return found
-
-
 SENT = [(b"authorization", b"Bearer x"), (b"x-a", b"1"), (b"x-a", b"2"), (b"cookie", b"k=v"), (b"x-up", b"client")]
 
 
@@ -86,7 +40,7 @@ async def test_a_yes_lets_the_request_go_on_and_a_no_is_the_answer(nursery, auto
     no = answer(
         401, b"who are you", [(b"www-authenticate", b"Basic"), (b"set-cookie", b"a=1"), (b"set-cookie", b"b=1")]
     )
-    at = await street(nursery, asking(), answer(200, b"ignored", [(b"x-up", b"a")]), no)
+    at = await start_authorizing(nursery, ext_authz(), answer(200, b"ignored", [(b"x-up", b"a")]), no)
     assert (await at.call(headers=SENT)).body == b"app"
     got = await at.call(headers=SENT)
     assert (got.status, got.body, got.header("www-authenticate")) == (401, b"who are you", "Basic")
@@ -109,14 +63,14 @@ async def test_a_yes_lets_the_request_go_on_and_a_no_is_the_answer(nursery, auto
 
 
 async def test_what_no_rule_matches_is_not_asked(nursery, autojump_clock) -> None:
-    at = await street(nursery, asking("/admin"), answer(403))
+    at = await start_authorizing(nursery, ext_authz("/admin"), answer(403))
     assert (await at.call(target="/public")).status == 200
     assert at.authorizer.requests == []
     assert (await at.call(target="/admin")).status == 403
 
 
 async def test_headers_as_the_provider_lists_them(nursery, autojump_clock) -> None:
-    specification = asking(
+    specification = ext_authz(
         path_prefix="/check",
         request_headers=names("x-a", "c*"),
         added_headers=(("x-extra", "yes"), ("x-a", "over")),
@@ -127,7 +81,7 @@ async def test_headers_as_the_provider_lists_them(nursery, autojump_clock) -> No
     told = [(b"x-up", b"a"), (b"x-up", b"b"), (b"x-down", b"d"), (b"x-other", b"o"), (b"content-type", b"text/html")]
     gone = (b"x-envoy-auth-headers-to-remove", b"cookie, Authorization, host")
     yes, no = answer(200, b"", [*told, gone]), answer(403, b"no", [*told, (b"x-no", b"n"), (b"location", b"/l")])
-    at = await street(nursery, specification, yes, no)
+    at = await start_authorizing(nursery, specification, yes, no)
     got = await at.call(headers=SENT)
     assert (got.status, got.header("x-down"), got.header("x-other")) == (200, "d", None)
     asked, (seen,) = at.authorizer.requests[0], at.app.requests
@@ -158,7 +112,7 @@ async def test_headers_as_the_provider_lists_them(nursery, autojump_clock) -> No
 )
 @pytest.mark.parametrize("fail_open", [False, True])
 async def test_without_an_answer(nursery, autojump_clock, behaviour, why, fail_open) -> None:
-    at = await street(nursery, asking(timeout=2.0, fail_open=fail_open, error_status=503))
+    at = await start_authorizing(nursery, ext_authz(timeout=2.0, fail_open=fail_open, error_status=503))
     if behaviour is None:
         at.authorizer.stop()
     else:
@@ -187,7 +141,7 @@ async def test_without_an_answer(nursery, autojump_clock, behaviour, why, fail_o
 )
 @pytest.mark.parametrize("streamed", [False, True])
 async def test_bodies(nursery, autojump_clock, sent, partial, status, seen, told, streamed) -> None:
-    at = await street(nursery, asking(most_body=10, partial_body=partial))
+    at = await start_authorizing(nursery, ext_authz(most_body=10, partial_body=partial))
     how = {"parts": [sent[:5], sent[5:]]} if streamed and sent else {"body": sent}
     assert (await at.call("POST", **how)).status == status
     if status == 200:
@@ -198,14 +152,14 @@ async def test_bodies(nursery, autojump_clock, sent, partial, status, seen, told
 
 
 async def test_a_question_that_was_lost_with_its_connection_is_asked_again(nursery, autojump_clock) -> None:
-    at = await street(nursery, asking(), answer(200), reset(), answer(200), reset(), reset())
+    at = await start_authorizing(nursery, ext_authz(), answer(200), reset(), answer(200), reset(), reset())
     assert [(await at.call("POST", body=b"x")).status for _ in range(3)] == [200, 200, 403]
     assert at.authorizer.connections == 3
     assert {each.headers.get(b"x-envoy-attempt-count") for each in at.authorizer.requests} == {b"1"}
 
 
 async def test_a_client_that_goes_away_ends_the_question(nursery, autojump_clock) -> None:
-    at = await street(nursery, asking(), hang())
+    at = await start_authorizing(nursery, ext_authz(), hang())
     connection = await at.rig.network.connect(at.rig.address("virtualInbound"))
     await connection.send(b"GET / HTTP/1.1\r\nHost: x\r\n\r\n")
     await trio.sleep(1)
@@ -217,7 +171,7 @@ async def test_a_client_that_goes_away_ends_the_question(nursery, autojump_clock
 
 
 async def test_a_partial_body_lets_the_rest_stream(nursery, autojump_clock) -> None:
-    at = await street(nursery, asking(most_body=3, partial_body=True))
+    at = await start_authorizing(nursery, ext_authz(most_body=3, partial_body=True))
     client = await at.rig.client.connection(at.rig.address("virtualInbound"))
     stream = client.open()
     await stream.send_head(RequestHead(b"POST", b"/", b"x", length=None), b"one", end=False)
@@ -229,7 +183,9 @@ async def test_a_partial_body_lets_the_rest_stream(nursery, autojump_clock) -> N
 
 
 async def test_a_grpc_caller_is_answered_in_its_own_way(nursery, autojump_clock) -> None:
-    at = await street(nursery, asking(), answer(403, b"no way", [(b"content-type", b"text/html"), (b"x-y", b"1")]))
+    at = await start_authorizing(
+        nursery, ext_authz(), answer(403, b"no way", [(b"content-type", b"text/html"), (b"x-y", b"1")])
+    )
     got = await at.call("POST", headers=[(b"content-type", b"application/grpc")], http2=True)
     assert (got.status, got.header("grpc-status"), got.header("grpc-message")) == (200, "7", "no way")
     assert (got.header("content-type"), got.header("x-y")) == ("application/grpc", "1")
@@ -238,15 +194,15 @@ async def test_a_grpc_caller_is_answered_in_its_own_way(nursery, autojump_clock)
 @pytest.mark.parametrize("unrouted", [False, True])
 async def test_without_a_route(nursery, autojump_clock, unrouted) -> None:
     only = route(forward("app"), prefix="/a")
-    snapshot = inbound(only, permissive=True, filters=(asking(unrouted=unrouted),), endpoints={"auth": [AUTH]})
-    rig = await Harness.start(nursery, snapshot)
+    snapshot = inbound(only, permissive=True, filters=(ext_authz(unrouted=unrouted),), endpoints={"auth": [AUTH]})
+    rig = await RunningProxy.start(nursery, snapshot)
     authorizer = await rig.upstream(AUTH, "auth", answer(403))
     got = await rig.client.get(rig.address("virtualInbound"), "/other")
     assert (got.status, len(authorizer.requests)) == ((403, 1) if unrouted else (404, 0))
 
 
 async def test_who_cannot_be_asked_denies(nursery, autojump_clock) -> None:
-    at = await street(nursery, asking("/admin", trouble="there is no such provider", fail_open=True))
+    at = await start_authorizing(nursery, ext_authz("/admin", trouble="there is no such provider", fail_open=True))
     assert (await at.call(target="/public")).status == 200
     got = await at.call(target="/admin")
     assert (got.status, got.body) == (403, b"RBAC: access denied")
@@ -255,7 +211,9 @@ async def test_who_cannot_be_asked_denies(nursery, autojump_clock) -> None:
 
 
 async def test_the_authorizer_gets_all_values_but_no_hidden_or_forged_header(nursery, autojump_clock) -> None:
-    at = await street(nursery, asking(request_headers=names("x-*"), hidden_headers=names("x-up")), answer(200))
+    at = await start_authorizing(
+        nursery, ext_authz(request_headers=names("x-*"), hidden_headers=names("x-up")), answer(200)
+    )
     await at.call(headers=[*SENT, (b"x-envoy-auth-partial-body", b"false")])
     sent = at.authorizer.requests[0].headers
     assert [sent.get(each) for each in (b"x-a", b"x-up", b"x-envoy-auth-partial-body")] == [b"1,2", None, None]
@@ -263,7 +221,7 @@ async def test_the_authorizer_gets_all_values_but_no_hidden_or_forged_header(nur
 
 @pytest.mark.parametrize(("reroute", "status"), [(True, 200), (False, 404)])
 async def test_a_new_route_after_the_changes_of_the_authorizer(nursery, autojump_clock, reroute, status) -> None:
-    specification = asking(reroute=reroute, upstream_headers=names("x-user"))
+    specification = ext_authz(reroute=reroute, upstream_headers=names("x-user"))
     for_ann = route(forward("app"))
     for_ann = attrs.evolve(for_ann, match=attrs.evolve(for_ann.match, headers=(HeaderMatch("x-user", *names("ann")),)))
     routes = (for_ann, route(DirectResponse(404)))
@@ -274,7 +232,7 @@ async def test_a_new_route_after_the_changes_of_the_authorizer(nursery, autojump
         clusters=["app", "auth"],
         endpoints={"app": [APP], "auth": [AUTH]},
     )
-    rig = await Harness.start(nursery, snapshot)
+    rig = await RunningProxy.start(nursery, snapshot)
     await rig.upstream(APP, "app")
     await rig.upstream(AUTH, "auth", answer(200, b"", [(b"x-user", b"ann")]))
     assert (await rig.client.get(rig.address("virtualInbound"))).status == status
@@ -282,26 +240,26 @@ async def test_a_new_route_after_the_changes_of_the_authorizer(nursery, autojump
 
 @pytest.mark.parametrize("marked", [False, True])
 async def test_the_application_can_learn_of_a_failure(nursery, autojump_clock, marked) -> None:
-    at = await street(nursery, asking(fail_open=True, mark_failures=marked), answer(500))
+    at = await start_authorizing(nursery, ext_authz(fail_open=True, mark_failures=marked), answer(500))
     await at.call()
     assert (b"x-envoy-auth-failure-mode-allowed" in at.app.requests[0].headers) == marked
     assert 'envoy_cluster_ext_authz_error{cluster_name="app"} 1' in at.rig.metrics()
 
 
 def test_only_the_own_port_of_the_provider_is_not_checked() -> None:
-    rules = CustomRules(asking(own_ports=(9000,)), http=True)
+    rules = CustomRules(ext_authz(own_ports=(9000,)), http=True)
     assert [rules.match(exchange(destination_port=each)) is None for each in (9000, 9080)] == [True, False]
 
 
 async def test_the_settings_of_an_envoy_filter(nursery, autojump_clock) -> None:
     specification = attrs.evolve(
-        asking(), path="/check", appended_headers=names("x-up"), metadata_headers=names("x-user")
+        ext_authz(), path="/check", appended_headers=names("x-up"), metadata_headers=names("x-user")
     )
     sent = [(b"x-up", b"a"), (b"x-user", b"ann"), (b"x-other", b"o")]
     internal = [(b"x-envoy-auth-headers-to-remove", b"a"), (b"x-meshd-reason", b"inner")]
     log = AccessLog(encoding="JSON", format='{"noted": "%DYNAMIC_METADATA(envoy.filters.http.ext_authz)%"}')
     denial = answer(403, b"no", [*internal, (b"content-type", b"text/html")])
-    at = await street(nursery, specification, answer(200, b"", sent), denial, log=log)
+    at = await start_authorizing(nursery, specification, answer(200, b"", sent), denial, log=log)
     await at.call(headers=SENT)
     assert at.authorizer.requests[0].target == b"/check"
     assert at.app.requests[0].headers.get_all(b"x-up") == [b"client", b"a"]
@@ -312,7 +270,7 @@ async def test_the_settings_of_an_envoy_filter(nursery, autojump_clock) -> None:
 
 
 def test_two_providers_each_keep_their_selection() -> None:
-    first, second, request = asking("/a"), attrs.evolve(asking("/b"), provider="other"), exchange(target="/a")
+    first, second, request = ext_authz("/a"), attrs.evolve(ext_authz("/b"), provider="other"), exchange(target="/a")
     for each in (first, second):
         CustomMatcher(CustomMatch(each)).request(request)
     assert [each is not None for each in request.get_state(_EarlyMatches).values()] == [True, False]
@@ -321,6 +279,6 @@ def test_two_providers_each_keep_their_selection() -> None:
 async def test_a_connection_is_refused_without_the_provider() -> None:
     """A connection has no path, so the rule selects all connections."""
     authorizer = ConnectionAuthorizer(
-        asking("/admin", trouble="it is missing", fail_open=True), FilterContext(Random(1))
+        ext_authz("/admin", trouble="it is missing", fail_open=True), FilterContext(Random(1))
     )
     assert "it is missing" in (await authorizer(connection(), None)).reason

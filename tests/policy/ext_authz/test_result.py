@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from meshd.policy.ext_authz.result import AuthorizerHeaderEdit, Verdict, edit_request
-from tests.policy.subjects import exchange
+from tests.support.builders.exchanges import exchange
 
 
 @pytest.mark.parametrize(

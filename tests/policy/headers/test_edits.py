@@ -9,7 +9,7 @@ from meshd.net.http.headers import Headers, ResponseHead
 from meshd.policy.headers.edits import HeaderEdits, check_operations, compile_request, compile_response
 from meshd.protocol.snapshot.filters import HeaderEdit
 from meshd.protocol.snapshot.matches import HeaderMatch, HeaderOperations, MatchKind, StringMatch
-from tests.policy.subjects import exchange
+from tests.support.builders.exchanges import exchange
 
 
 def edited(operations: HeaderOperations, *headers: tuple[str, str], **changes: object) -> list[tuple[bytes, bytes]]:

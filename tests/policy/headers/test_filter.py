@@ -16,7 +16,7 @@ from meshd.protocol.snapshot.filters import HeaderPolicies, HeaderRule
 from meshd.protocol.snapshot.matches import HeaderMatch, HeaderOperations, MatchKind, StringMatch
 from meshd.protocol.snapshot.route import QueryMatch, Redirect, RouteMatch
 from meshd.request.exchange import Exchange
-from tests.policy.subjects import exchange
+from tests.support.builders.exchanges import exchange
 
 NAMES = st.sampled_from(["x-a", "x-b", "x-c"])
 VALUES = st.sampled_from(["1", "2", "1,2", ""])

@@ -24,8 +24,8 @@ from meshd.protocol.snapshot.filters import (
 )
 from meshd.protocol.snapshot.matches import MatchKind, Step, StringMatch
 from meshd.request.exchange import Exchange, HeadFilter
-from tests.policy.signing import Signer, b64
-from tests.policy.subjects import exchange
+from tests.support.builders.exchanges import exchange
+from tests.support.builders.tokens import Signer, b64
 
 NOW = 1_800_000_000.0
 KEY = Signer()

@@ -11,10 +11,10 @@ from meshd.policy.outages import OUTAGE_DELAY
 from meshd.protocol.snapshot.filters import TokenRule, TokenRules
 from meshd.protocol.snapshot.matches import HeaderMatch, MatchKind, StringMatch
 from meshd.protocol.snapshot.route import RouteMatch
-from tests.policy.signing import Signer
-from tests.proxy.harness import Harness
 from tests.support.builders.snapshots import forward, gateway, route
+from tests.support.builders.tokens import Signer
 from tests.support.fakes.backends import Behaviour, FakeUpstream, answer, hang
+from tests.support.mesh.engine import RunningProxy
 
 A, B, ISSUER = "10.0.0.1:9080", "10.0.0.2:9080", "10.0.0.9:80"
 FAILED = b"Jwks remote fetch is failed"
@@ -26,19 +26,19 @@ def keys(*signers: Signer) -> Behaviour:
 
 async def start(
     nursery: trio.Nursery, *, behaviour: Behaviour, url: str = "http://10.0.0.9/keys"
-) -> tuple[Harness, FakeUpstream]:
+) -> tuple[RunningProxy, FakeUpstream]:
     rules = TokenRules(
         (TokenRule("http://10.0.0.9/", keys_url=url, headers=(("authorization", "Bearer "),)),), reroute=True
     )
     claims = (HeaderMatch("[groups]", StringMatch(MatchKind.EXACT, "admin")),)
     routes = (route(forward("b"), match=RouteMatch(claims=claims)), route(forward("a")))
-    harness = await Harness.start(nursery, gateway(*routes, endpoints={"a": [A], "b": [B]}, filters=(rules,)))
+    harness = await RunningProxy.start(nursery, gateway(*routes, endpoints={"a": [A], "b": [B]}, filters=(rules,)))
     await harness.upstream(A)
     await harness.upstream(B)
     return harness, await harness.upstream(ISSUER, behaviour=behaviour)
 
 
-async def ask(harness: Harness, signer: Signer, **claims: object) -> tuple[int, bytes]:
+async def ask(harness: RunningProxy, signer: Signer, **claims: object) -> tuple[int, bytes]:
     token = signer.token(iss="http://10.0.0.9/", **claims)
     got = await harness.get("/", headers=[(b"authorization", f"Bearer {token}".encode())])
     return got.status, got.body

@@ -2,42 +2,24 @@
 
 from __future__ import annotations
 
-import random
-
 import attrs
 import pytest
 
 from meshd.errors import ConfigError
-from meshd.net.address import Address
-from meshd.net.http.headers import Headers, RequestHead, ResponseHead
-from meshd.policy.context import FilterContext
+from meshd.net.http.headers import Headers, ResponseHead
 from meshd.policy.limits import buckets, rules
 from meshd.policy.limits.buckets import Buckets
 from meshd.policy.limits.filter import RateLimiter
-from meshd.protocol.snapshot.filters import AuthorizationRule, Condition, RateLimit, RateLimits
-from meshd.protocol.snapshot.matches import Direction, MatchKind, Step, StringMatch
-from meshd.request.exchange import ConnectionInfo, Exchange, Reply
+from meshd.protocol.snapshot.filters import AuthorizationRule, Condition
+from meshd.protocol.snapshot.matches import MatchKind, Step, StringMatch
+from meshd.request.exchange import Exchange, Reply
 from meshd.request.filter_state import FilterStateStore
-
-LIMIT = RateLimit("RateLimit default/reviews", 0, requests=60, seconds=60.0, burst=5)
-
-
-def limiter(*limits: RateLimit, store: FilterStateStore | None = None, **context: object) -> RateLimiter:
-    given = FilterContext(random.Random(1), (store or FilterStateStore()).claim(), **context)  # type: ignore[arg-type]
-    return RateLimiter(RateLimits(limits), given)
-
-
-def exchange(at: float, path: str = "/", peer: str = "10.0.0.1", **of: str) -> Exchange:
-    """A request; ``of`` are parts of its connection, its method and host, else headers."""
-    known = {name: of.pop(name) for name in ("principal", "namespace") if name in of}
-    method, host = (of.pop(name, usual).encode() for name, usual in (("method", "GET"), ("host", "reviews")))
-    info = ConnectionInfo(Direction.INBOUND, Address(peer, 1), Address("10.0.0.9", 80), 80, **known)
-    lines = Headers.of((name.replace("_", "-").encode(), value.encode()) for name, value in of.items())
-    return Exchange(info, RequestHead(method, path.encode(), host, lines), at)
+from tests.support.builders.exchanges import exchange_at
+from tests.support.mesh.filters import LIMIT, limiter
 
 
 def admitted(item: RateLimiter, moments: list[float], **of: str) -> int:
-    return sum(item.request(exchange(at, **of)) is None for at in moments)
+    return sum(item.request(exchange_at(at, **of)) is None for at in moments)
 
 
 def levels(item: RateLimiter) -> dict[bytes, list[float]]:
@@ -69,16 +51,16 @@ def test_a_steady_stream_at_the_rate_is_never_refused() -> None:
 
 def test_the_answer_says_when_to_come_back() -> None:
     item = limiter(attrs.evolve(LIMIT, requests=2, seconds=60.0, burst=1))
-    assert item.request(exchange(0.0)) is None
-    reply = item.request(exchange(10.0))
+    assert item.request(exchange_at(0.0)) is None
+    reply = item.request(exchange_at(10.0))
     assert reply is not None
     assert (reply.status, reply.flags, reply.detail, reply.grpc_status) == (429, ("RL",), "local_rate_limited", 8)
     assert dict(reply.headers) == {b"retry-after": b"20", b"x-envoy-ratelimited": b"true"}
     assert reply.reason == (
         "RateLimit default/reviews allows 2 requests per minute, 1 at once; the next request is possible in 20 s"
     )
-    assert item.request(exchange(29.9)) is not None
-    assert item.request(exchange(30.0)) is None
+    assert item.request(exchange_at(29.9)) is not None
+    assert item.request(exchange_at(30.0)) is None
 
 
 @pytest.mark.parametrize(
@@ -99,29 +81,29 @@ def test_the_answer_says_when_to_come_back() -> None:
 )
 def test_each_value_has_a_bucket(by: str, one: dict[str, str], same: dict[str, str], other: dict[str, str]) -> None:
     item = limiter(attrs.evolve(LIMIT, burst=1, by=(by,)))
-    assert item.request(exchange(0.0, **one)) is None
-    assert item.request(exchange(0.0, **same)) is not None
-    assert item.request(exchange(0.0, **other)) is None
+    assert item.request(exchange_at(0.0, **one)) is None
+    assert item.request(exchange_at(0.0, **same)) is not None
+    assert item.request(exchange_at(0.0, **other)) is None
 
 
 def test_several_attributes_count_together() -> None:
     item = limiter(attrs.evolve(LIMIT, burst=1, by=("source.ip", "request.path")))
     asked = [("10.0.0.1", "/a"), ("10.0.0.1", "/b"), ("10.0.0.2", "/a"), ("10.0.0.1", "/a")]
-    answers = [item.request(exchange(0.0, path=path, peer=peer)) is None for peer, path in asked]
+    answers = [item.request(exchange_at(0.0, path=path, peer=peer)) is None for peer, path in asked]
     assert answers == [True, True, True, False]
 
 
 def test_remote_ip_is_what_trusted_hops_tell() -> None:
     item = limiter(attrs.evolve(LIMIT, burst=1, by=("remote.ip",)))
     for client, passes in (("192.0.2.1", True), ("192.0.2.2", True), ("192.0.2.1", False)):
-        asked = exchange(0.0)
+        asked = exchange_at(0.0)
         asked.remote_host = client
         assert (item.request(asked) is None) is passes
 
 
 def with_claims(claims: dict[str, object] | None, at: float = 0.0, **of: str) -> Exchange:
     """A request with a verified token."""
-    made = exchange(at, **of)
+    made = exchange_at(at, **of)
     if claims is not None:
         made.request.claims = claims
     return made
@@ -182,7 +164,7 @@ def test_a_dry_run_refuses_nobody_and_tells() -> None:
         attrs.evolve(LIMIT, resource="RateLimit default/new", burst=2, dry_run=True),
         attrs.evolve(LIMIT, resource="RateLimit default/newer", burst=3, dry_run=True),
     )
-    asked = [exchange(0.0) for _ in range(6)]
+    asked = [exchange_at(0.0) for _ in range(6)]
     assert [item.request(each) is None for each in asked] == [True] * 5 + [False]
     found = [getattr(each, "metadata", {}).get("envoy.filters.http.local_ratelimit") for each in asked]
     allowed, denied = {"dry_run_result": "allowed"}, {"dry_run_result": "denied", "dry_run_policy": "default/new"}
@@ -191,7 +173,7 @@ def test_a_dry_run_refuses_nobody_and_tells() -> None:
     counted = {name: item._dry_run._counted.labels("default/new", name).value for name in ("allowed", "denied")}
     assert counted == {"allowed": 2, "denied": 3}
     steps: list[Step] = []
-    item.explain(exchange(0.0), steps.append)
+    item.explain(exchange_at(0.0), steps.append)
     assert steps[1].because == "in dry run, at most 60 requests per minute, 2 at once"
 
 
@@ -203,7 +185,7 @@ def test_callers_are_told_what_is_left() -> None:
     )
 
     def limit_headers(**of: str) -> tuple[int, dict[bytes, bytes]]:
-        asked = exchange(0.0, **of)
+        asked = exchange_at(0.0, **of)
         reply = item.request(asked)
         head = ResponseHead(200 if reply is None else reply.status, Headers.of([(b"X-RateLimit-Limit", b"of the app")]))
         item.response(asked, head)
@@ -237,7 +219,7 @@ def test_the_number_of_buckets_is_bounded(monkeypatch: pytest.MonkeyPatch) -> No
     monkeypatch.setattr(buckets, "MAX_BUCKETS", 3)
     item = limiter(attrs.evolve(LIMIT, burst=1, by=("request.path",)))
     for number, path in enumerate("abcad"):
-        item.request(exchange(number / 10, path=path))
+        item.request(exchange_at(number / 10, path=path))
     # Whose request is longest ago was forgotten: b.
     assert [admitted(item, [0.5], path=path) for path in "cadb"] == [0, 0, 0, 1]
     assert len(levels(item)) == 3
@@ -272,7 +254,7 @@ def test_refusals_are_counted() -> None:
 def test_an_explanation_tells_of_the_limit_and_uses_nothing() -> None:
     item = limiter(attrs.evolve(LIMIT, rule=2, burst=1, by=("source.ip", "request.path")))
     steps: list[Step] = []
-    answers: list[Reply | None] = [item.explain(exchange(0.0, path="/a"), steps.append) for _ in range(2)]
+    answers: list[Reply | None] = [item.explain(exchange_at(0.0, path="/a"), steps.append) for _ in range(2)]
     assert answers == [None, None]
     said = "at most 60 requests per minute for each source.ip and request.path, 1 at once (here '10.0.0.1, /a')"
     assert steps[0] == Step("filter", 2, matched=True, because=said, resource=LIMIT.resource, name="rate-limit")

@@ -11,7 +11,7 @@ from meshd.policy.limits.index import compile_limit_selector
 from meshd.protocol.snapshot.filters import AuthorizationRule, Condition, Operation
 from meshd.protocol.snapshot.matches import MatchKind, StringMatch
 from meshd.request.exchange import Exchange
-from tests.policy.limits.test_filter import exchange
+from tests.support.builders.exchanges import exchange_at
 
 WORDS = st.sampled_from(["a", "b", "c", "a,b", "", "x"])
 NAMES = st.sampled_from(["x-plan", "x-api-key", "x_plan", "x-api_key", "x_api-key", "X-Plan"])
@@ -42,7 +42,7 @@ RULES = st.builds(
 @st.composite
 def requests(draw: st.DrawFn) -> Exchange:
     """Requests that some of the rules are for."""
-    made = exchange(0.0, draw(st.sampled_from(["/a", "/b?c"])), principal=draw(WORDS), host=draw(WORDS))
+    made = exchange_at(0.0, draw(st.sampled_from(["/a", "/b?c"])), principal=draw(WORDS), host=draw(WORDS))
     for name, value in draw(st.lists(st.tuples(NAMES, WORDS), max_size=3)):
         made.request.headers.add(name.encode(), value.encode())
     if draw(st.booleans()):

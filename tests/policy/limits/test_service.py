@@ -23,10 +23,10 @@ from meshd.protocol.snapshot.filters import (
 )
 from meshd.protocol.snapshot.matches import MatchKind, Step, StringMatch
 from meshd.protocol.snapshot.root import AccessLog
-from tests.policy.limits.test_filter import exchange
-from tests.proxy.harness import Harness
+from tests.support.builders.exchanges import exchange_at
 from tests.support.builders.snapshots import cluster, forward, inbound, route
 from tests.support.fakes.backends import Answer, Behaviour, FakeUpstream, answer, hang
+from tests.support.mesh.engine import RunningProxy
 
 APP, SERVICE = "10.0.0.1:9080", "10.0.0.2:8081"
 GRPC = (b"content-type", b"application/grpc")
@@ -62,7 +62,7 @@ def status(code: int, requests: int, unit: int, left: int, reset: int = 0, name:
 class Street:
     """An application whose proxy asks."""
 
-    rig: Harness
+    rig: RunningProxy
     app: FakeUpstream
     service: FakeUpstream
 
@@ -90,7 +90,7 @@ async def street(nursery: Any, specification: RateLimitService, *script: Behavio
     told = "%DYNAMIC_METADATA(envoy.filters.http.ratelimit)%"
     form = json.dumps({"flags": "%RESPONSE_FLAGS%", "detail": "%RESPONSE_CODE_DETAILS%", "told": told})
     log = AccessLog(encoding="JSON", format=form)
-    rig = await Harness.start(
+    rig = await RunningProxy.start(
         nursery, attrs.evolve(snapshot, telemetry=attrs.evolve(snapshot.telemetry, access_log=log))
     )
     found = Street(rig, await rig.upstream(APP, "app"), await rig.upstream(SERVICE, "counter"))
@@ -197,7 +197,7 @@ async def test_a_dry_run_asks_and_refuses_nobody(nursery, autojump_clock) -> Non
 def test_an_explanation_says_what_would_be_asked() -> None:
     def told(specification: RateLimitService, **of: str) -> list[tuple[bool, str]]:
         steps: list[Step] = []
-        ServiceLimiter(specification, FilterContext(random.Random(1))).explain(exchange(0.0, **of), steps.append)
+        ServiceLimiter(specification, FilterContext(random.Random(1))).explain(exchange_at(0.0, **of), steps.append)
         return [(step.matched, step.because) for step in steps]
 
     first, second, third = told(SETTINGS, path="/a", x_plan="gold")

@@ -11,7 +11,8 @@ import pytest
 from meshd.app.workers.limits import NOTE_TABLE_SIZE, SharedNotes, WorkerPosition
 from meshd.policy.limits.filter import RateLimiter
 from meshd.protocol.snapshot.filters import RateLimit
-from tests.policy.limits.test_filter import LIMIT, exchange, limiter
+from tests.support.builders.exchanges import exchange_at
+from tests.support.mesh.filters import LIMIT, limiter
 
 
 @attrs.frozen
@@ -32,7 +33,7 @@ def processes(count: int, *limits: RateLimit) -> list[RateLimiter]:
 
 def ask(items: list[RateLimiter], which: int, at: float, **of: str) -> bool:
     """Whether a request passes that one of the processes gets."""
-    return items[which].request(exchange(at + 17.0 * which, **of)) is None
+    return items[which].request(exchange_at(at + 17.0 * which, **of)) is None
 
 
 @pytest.mark.slow
@@ -63,7 +64,7 @@ def test_a_process_that_has_long_slept_knows_what_others_did() -> None:
 def test_requests_of_the_same_moment_are_not_lost() -> None:
     """Two processes look before either has written."""
     one, two = (item._compiled_limits[0].counter for item in processes(2, attrs.evolve(LIMIT, burst=3)))
-    asked = exchange(0.0), exchange(17.0)
+    asked = exchange_at(0.0), exchange_at(17.0)
     for room, request in ((one, asked[0]), (two, asked[1])):
         assert room.left(b"", request) >= 1.0
     one.take(b"", asked[0])

@@ -11,9 +11,9 @@ import trio
 from meshd.policy.lists import loader
 from meshd.protocol.snapshot.filters import AccessList, AccessLists
 from meshd.proxy.tasks import RESTART_DELAY, BackgroundTasks
-from tests.proxy.harness import Harness
 from tests.support.builders.snapshots import forward, gateway, route
 from tests.support.fakes.backends import Behaviour, FakeUpstream, answer, hang
+from tests.support.mesh.engine import RunningProxy
 
 BACKEND, LISTS = "10.0.0.1:9080", "10.0.0.9:80"
 ME = b"127.0.0.1\n"
@@ -28,8 +28,8 @@ def blocked(*, refresh: float = 60.0, **more: object) -> AccessLists:
 
 async def start(
     nursery: trio.Nursery, behaviour: Behaviour, lists: AccessLists | None = None
-) -> tuple[Harness, FakeUpstream]:
-    harness = await Harness.start(nursery)
+) -> tuple[RunningProxy, FakeUpstream]:
+    harness = await RunningProxy.start(nursery)
     await harness.upstream(BACKEND)
     server = await harness.upstream(LISTS, behaviour=behaviour)
     harness.apply(with_lists(lists or blocked()))

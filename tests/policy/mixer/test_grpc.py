@@ -19,11 +19,11 @@ from meshd.protocol.snapshot.matches import Step
 from meshd.protocol.snapshot.mixer_rules import MixerRules
 from meshd.testing import Mesh
 from tests.config.compiler.rendering import GATEWAY, compiled
-from tests.policy.mixer_programs import MODEL, POLICY, program, settings, template
-from tests.policy.subjects import exchange
-from tests.proxy.harness import Harness
 from tests.support.builders.corpus import corpus_path
+from tests.support.builders.exchanges import exchange
+from tests.support.builders.mixer import HTTPBIN_ENTRY, HTTPBIN_GATEWAY, MODEL, POLICY, program, settings, template
 from tests.support.fakes import backends as fakes
+from tests.support.mesh.engine import RunningProxy
 
 pytestmark = pytest.mark.slow
 
@@ -187,26 +187,6 @@ async def test_policies_may_fail_open(mesh: Mesh) -> None:
     assert "user-group" not in seen.headers
 
 
-DOOR = """
-apiVersion: networking.istio.io/v1
-kind: Gateway
-metadata: {name: door}
-spec:
-  selector: {istio: ingressgateway}
-  servers: [{port: {number: 80, name: http, protocol: HTTP}, hosts: ["*"]}]
----
-apiVersion: networking.istio.io/v1
-kind: VirtualService
-metadata: {name: httpbin}
-spec:
-  hosts: ["*"]
-  gateways: [door]
-  http:
-  - match: [{uri: {prefix: /headers}}]
-    route: [{destination: {host: httpbin}}]
-  - match: [{uri: {prefix: /status}}]
-    directResponse: {status: 418}
-"""
 REROUTE = """
 apiVersion: config.istio.io/v1alpha2
 kind: rule
@@ -224,7 +204,7 @@ async def test_a_gateway_routes_by_what_a_rule_has_made_of_the_path(mesh: Mesh) 
     town(mesh)
     mesh.apply(REROUTE)
     gateway = mesh.gateway()
-    mesh.apply(DOOR)
+    mesh.apply(HTTPBIN_GATEWAY)
     assert (await gateway.call("GET", "http://shop.example/headers", headers={"user": "jason"})).status == 418
     assert (await gateway.call("GET", "http://shop.example/headers", headers={"user": "anna"})).status == 404
 
@@ -331,25 +311,18 @@ async def test_a_program_is_told_of_answered_requests_in_batches(mesh: Mesh) -> 
     assert heard == [[(200, 1), (404, 1), (200, 1)]], "what tells of them is not told of itself"
 
 
-OUTSIDE = """
-apiVersion: networking.istio.io/v1
-kind: ServiceEntry
-metadata: {name: httpbin}
-spec:
-  hosts: [httpbin.default.svc.cluster.local]
-  ports: [{number: 80, name: http, protocol: HTTP}]
-  resolution: STATIC
-  endpoints: [{address: 10.0.0.1}]
-"""
-
-
 async def test_a_program_outside_the_mesh_is_found_by_its_name(nursery: trio.Nursery, autojump_clock: object) -> None:
     config = settings("keyval", {"table": (1, "map<string, string>")})
     handler = HANDLER.replace("keyval:9070", "adapter.example.com:9070")
     snapshot = compiled(
-        "---\n".join((documents("keyval", KEYVAL.descriptor, config) + "\n", handler, RULE, DOOR, OUTSIDE)), GATEWAY
+        "---\n".join(
+            (documents("keyval", KEYVAL.descriptor, config) + "\n", handler, RULE, HTTPBIN_GATEWAY, HTTPBIN_ENTRY)
+        ),
+        GATEWAY,
     )
-    harness = await Harness.start(nursery, snapshot, resolver=StaticResolver({"adapter.example.com": ("10.0.0.9",)}))
+    harness = await RunningProxy.start(
+        nursery, snapshot, resolver=StaticResolver({"adapter.example.com": ("10.0.0.9",)})
+    )
     httpbin = await harness.upstream("10.0.0.1:80", "httpbin")
     answer = RESPONSE()
     answer.output.value = "admin"
@@ -370,7 +343,7 @@ def test_an_explanation_tells_of_it_and_asks_nobody() -> None:
     )
     (rules,) = (
         each
-        for listener in compiled("\n---\n".join((*texts, DOOR)), GATEWAY).listeners
+        for listener in compiled("\n---\n".join((*texts, HTTPBIN_GATEWAY)), GATEWAY).listeners
         for chain in listener.every_chain
         for each in (chain.http.filters if chain.http is not None else ())
         if isinstance(each, MixerRules)

@@ -12,10 +12,10 @@ from meshd.protocol.snapshot.cluster import Peer
 from meshd.protocol.snapshot.root import AccessLog, Snapshot, Telemetry
 from meshd.testing import Mesh
 from tests.config.compiler.rendering import compiled
-from tests.proxy.harness import Harness
 from tests.support.builders.corpus import corpus_path
 from tests.support.builders.snapshots import forward, gateway, route, tcp
 from tests.support.fakes.backends import answer
+from tests.support.mesh.engine import RunningProxy
 
 pytestmark = pytest.mark.slow
 
@@ -124,12 +124,12 @@ spec: {actions: [{handler: log.stdio, instances: [newlog.logentry]}]}
 """
 
 
-async def logging_rig(nursery: trio.Nursery, snapshot: Snapshot, *texts: str) -> Harness:
+async def logging_rig(nursery: trio.Nursery, snapshot: Snapshot, *texts: str) -> RunningProxy:
     """A proxy whose log has only what these documents want there."""
     reports = compiled("---".join(texts)).telemetry.mixer
     assert reports is not None
     telemetry = Telemetry(SENDER, AccessLog(enabled=False), mixer=reports)
-    return await Harness.start(nursery, attrs.evolve(snapshot, telemetry=telemetry))
+    return await RunningProxy.start(nursery, attrs.evolve(snapshot, telemetry=telemetry))
 
 
 async def test_lines_in_the_log(nursery: trio.Nursery, autojump_clock: object) -> None:

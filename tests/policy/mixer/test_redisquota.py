@@ -4,9 +4,8 @@ from __future__ import annotations
 
 import logging
 import random
-import socket
 import time
-from collections.abc import AsyncIterator, Iterator
+from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from pathlib import Path
 
@@ -15,7 +14,6 @@ import trio
 
 from meshd.certs.tls.clients import client_tls
 from meshd.net.abc import Connection
-from meshd.net.address import Address
 from meshd.net.clients.http import ClientContext
 from meshd.net.clients.redis import RedisClient
 from meshd.net.clients.resp import read_server
@@ -29,15 +27,15 @@ from meshd.protocol.snapshot.matches import Step
 from meshd.protocol.snapshot.mixer_rules import MixerAction, MixerCharge, MixerLimit, MixerRule, MixerRules
 from meshd.testing import Mesh
 from tests.config.validation.cases import problem_lines
-from tests.policy.subjects import exchange
 from tests.support.builders.corpus import corpus_path
+from tests.support.builders.exchanges import exchange
 from tests.support.fakes.backends import RawUpstream
-from tests.support.fakes.redis import fake_redis
+from tests.support.fakes.redis import bridge, fake_redis, redis_at
 from tests.support.servers.redis import needs_redis, real_redis
 
+__all__ = ["bridge"]
+
 SAMPLES = "istio-1.4.0/samples/bookinfo/policy"
-NAME = "redis-release-master"
-"""What the samples call it."""
 
 QUOTA = """
 apiVersion: config.istio.io/v1alpha2
@@ -69,17 +67,6 @@ kind: rule
 metadata: {name: quota}
 spec: {actions: [{handler: redis, instances: [requests]}]}
 """
-
-
-@asynccontextmanager
-async def redis_at(mesh: Mesh, upstream: RawUpstream) -> AsyncIterator[None]:
-    """Have a Redis on a machine of its own while this lasts."""
-    ip = "10.9.9.9"
-    mesh.names[NAME] = (ip,)
-    async with trio.open_nursery() as nursery:
-        await nursery.start(upstream.run, mesh.network.machine(ip), Address(ip, 6379))
-        yield
-        nursery.cancel_scope.cancel()
 
 
 async def statuses(mesh: Mesh, caller: str, count: int, path: str = "/") -> list[int]:
@@ -137,20 +124,6 @@ async def test_requests_go_on_without_redis(mesh: Mesh, caplog: pytest.LogCaptur
     assert len(warnings) <= 2, "they are bounded"
     _, page = await mesh.services["ratings"].sidecar.admin("/stats/prometheus")
     assert b'meshd_mixer_uncounted_total{rule="default/quota"} 52' in page
-
-
-@pytest.fixture
-def bridge(tmp_path: Path) -> Iterator[RawUpstream]:
-    """A real redis-server inside the mesh. Whoever asks it is answered before virtual time goes on."""
-    with real_redis(tmp_path) as redis:
-
-        async def serve(connection: Connection, _: RawUpstream) -> None:
-            with socket.create_connection(("127.0.0.1", redis.port)) as real:
-                while data := await connection.receive():
-                    real.sendall(data)
-                    await connection.send(real.recv(65536))
-
-        yield RawUpstream(serve)
 
 
 @needs_redis

@@ -10,10 +10,10 @@ from meshd.net.address import Address
 from meshd.net.memory import StaticResolver
 from meshd.policy.mixer.language.msgpack import pack
 from tests.config.compiler.rendering import GATEWAY, compiled
-from tests.policy.mixer.test_grpc import DOOR, OUTSIDE
-from tests.proxy.harness import Harness
 from tests.support.builders.corpus import corpus_path
+from tests.support.builders.mixer import HTTPBIN_ENTRY, HTTPBIN_GATEWAY
 from tests.support.fakes.backends import RawUpstream
+from tests.support.mesh.engine import RunningProxy
 
 
 @pytest.mark.parametrize(
@@ -43,8 +43,10 @@ async def keep(connection: Connection, upstream: RawUpstream) -> None:
 
 async def test_istios_sample(nursery: trio.Nursery, autojump_clock: object) -> None:
     sample = corpus_path("istio-1.4.0/samples/bookinfo/telemetry/fluentd-istio.yaml").read_text()
-    snapshot = compiled(f"{sample}---\n{DOOR}---\n{OUTSIDE}", GATEWAY)
-    harness = await Harness.start(nursery, snapshot, resolver=StaticResolver({"fluentd-es.logging": ("10.0.0.9",)}))
+    snapshot = compiled(f"{sample}---\n{HTTPBIN_GATEWAY}---\n{HTTPBIN_ENTRY}", GATEWAY)
+    harness = await RunningProxy.start(
+        nursery, snapshot, resolver=StaticResolver({"fluentd-es.logging": ("10.0.0.9",)})
+    )
     await harness.upstream("10.0.0.1:80", "httpbin")
     fluentd = RawUpstream(keep)
     await nursery.start(fluentd.run, harness.network, Address("10.0.0.9", 24224))
@@ -66,8 +68,10 @@ async def test_istios_sample(nursery: trio.Nursery, autojump_clock: object) -> N
 
 async def test_a_fluentd_that_is_not_there_holds_nobody_up(nursery: trio.Nursery, autojump_clock: object) -> None:
     sample = corpus_path("istio-1.4.0/samples/bookinfo/telemetry/fluentd-istio-crd.yaml").read_text()
-    snapshot = compiled(f"{sample}---\n{DOOR}---\n{OUTSIDE}", GATEWAY)
-    harness = await Harness.start(nursery, snapshot, resolver=StaticResolver({"fluentd-es.logging": ("10.0.0.9",)}))
+    snapshot = compiled(f"{sample}---\n{HTTPBIN_GATEWAY}---\n{HTTPBIN_ENTRY}", GATEWAY)
+    harness = await RunningProxy.start(
+        nursery, snapshot, resolver=StaticResolver({"fluentd-es.logging": ("10.0.0.9",)})
+    )
     await harness.upstream("10.0.0.1:80", "httpbin")
     assert (await harness.client.get(harness.address("0.0.0.0_80"), "/headers")).status == 200
     await trio.sleep(70)

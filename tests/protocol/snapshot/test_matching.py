@@ -19,8 +19,19 @@ from meshd.protocol.snapshot.matching import (
     select_virtual_host,
 )
 from meshd.protocol.snapshot.route import QueryMatch, RouteMatch, RouteTable, VirtualHost
-from tests.protocol.snapshot.reference import match_header, match_string, select_route
-from tests.proxy.routing import HEADER_MATCHES, LINES, MATCHES, exact, prefix, request, route, table
+from tests.support.builders.exchanges import request
+from tests.support.builders.routes import (
+    HEADER_MATCHES,
+    LINES,
+    MATCHES,
+    exact,
+    match_header,
+    match_string,
+    prefix,
+    route,
+    select_route,
+    table,
+)
 
 K = MatchKind
 

@@ -16,10 +16,10 @@ from meshd.protocol.snapshot.cluster import OutlierDetection
 from meshd.proxy.admin.server import Admin, health_server, metrics_server
 from meshd.telemetry.metrics.labels import REQUEST_LABELS
 from meshd.telemetry.metrics.prometheus import SLICE_LINES
-from tests.proxy.harness import EPOCH, Harness
 from tests.support.builders.pki import REVIEWS, make_ca
 from tests.support.builders.snapshots import cluster, forward, gateway, route
 from tests.support.fakes.backends import answer, hang
+from tests.support.mesh.engine import EPOCH, RunningProxy
 
 A = "10.0.0.1:9080"
 ADMIN = Address("127.0.0.1", 15000)
@@ -35,7 +35,7 @@ class Console:
 
     async def start(self, nursery) -> Console:
         snapshot = gateway(route(forward("c")), clusters=[cluster("c")], endpoints={"c": [A]}, version="v7")
-        self.harness = await Harness.start(nursery, snapshot)
+        self.harness = await RunningProxy.start(nursery, snapshot)
         self.quit = False
         self.level = ""
         self.reason = ""

@@ -9,7 +9,7 @@ import pytest
 import trio
 
 from meshd.net.memory import MemoryNetwork
-from tests.proxy.agent.harness import AgentHarness, Clock, ControlHarness, make_agent, snapshot
+from tests.support.mesh.control import RunningAgent, RunningControl, WallClock, make_agent, snapshot
 
 
 @pytest.fixture
@@ -18,21 +18,21 @@ def network() -> MemoryNetwork:
 
 
 @pytest.fixture
-async def clock(autojump_clock: trio.testing.MockClock) -> Clock:
-    return Clock()
+async def clock(autojump_clock: trio.testing.MockClock) -> WallClock:
+    return WallClock()
 
 
 @pytest.fixture
-async def control(network: MemoryNetwork, clock: Clock, tmp_path: Path, nursery: trio.Nursery) -> ControlHarness:
-    harness = ControlHarness(network, tmp_path / "control", clock)
+async def control(network: MemoryNetwork, clock: WallClock, tmp_path: Path, nursery: trio.Nursery) -> RunningControl:
+    harness = RunningControl(network, tmp_path / "control", clock)
     await harness.start(nursery)
     harness.publish(reviews=snapshot("one"), ratings=snapshot("for-ratings"))
     return harness
 
 
 @pytest.fixture
-def launch(network: MemoryNetwork, clock: Clock, nursery: trio.Nursery) -> Callable[..., AgentHarness]:
-    def launch(**options: object) -> AgentHarness:
+def launch(network: MemoryNetwork, clock: WallClock, nursery: trio.Nursery) -> Callable[..., RunningAgent]:
+    def launch(**options: object) -> RunningAgent:
         harness = make_agent(network, clock, **options)  # type: ignore[arg-type]
         nursery.start_soon(harness.run)
         return harness

@@ -19,10 +19,9 @@ from meshd.protocol.snapshot.codec import Codecs
 from meshd.protocol.snapshot.decoder import Encoded
 from meshd.protocol.snapshot.formats import FIRST_FORMAT, FORMAT, Feature
 from meshd.protocol.snapshot.merkle import canonical, digest
-from tests.proxy.agent.harness import AgentHarness, ControlHarness, mark_of, snapshot
-from tests.proxy.agent.test_poller import answer, at
+from tests.support.mesh.control import RunningAgent, RunningControl, at_path, fixed_response, mark_of, snapshot
 
-Launch = Callable[..., AgentHarness]
+Launch = Callable[..., RunningAgent]
 
 
 def of_the_future(**members: object) -> Encoded:
@@ -33,7 +32,7 @@ def of_the_future(**members: object) -> Encoded:
     return Encoded(digest(manifest), manifest, {digest(part): part for part in (leaf, node)})
 
 
-def give(control: ControlHarness, encoded: Encoded) -> None:
+def give(control: RunningControl, encoded: Encoded) -> None:
     """Answer the next polls with this, and with its parts."""
 
     async def interfere(stream: ServerStream) -> bool:
@@ -41,21 +40,23 @@ def give(control: ControlHarness, encoded: Encoded) -> None:
         if path == b"/v1/config":
             if encoded.version.encode() in (stream.request.headers.get(b"if-none-match") or b""):
                 return False
-            return await at("/v1/config", answer(200, encoded.manifest, etag=f'"{encoded.version}"'))(stream)
+            return await at_path("/v1/config", fixed_response(200, encoded.manifest, etag=f'"{encoded.version}"'))(
+                stream
+            )
         if path != b"/v1/parts":
             return False
         asked = b""
         while piece := await stream.body.receive():
             asked += piece
         lines = b"".join(encoded.parts[name] + b"\n" for name in json.loads(asked)["digests"])
-        return await at("/v1/parts", answer(200, lines))(stream)
+        return await at_path("/v1/parts", fixed_response(200, lines))(stream)
 
     control.interfere = interfere
 
 
 @pytest.mark.slow
 async def test_what_it_may_do_without_is_left_aside_and_told_once(
-    control: ControlHarness,
+    control: RunningControl,
     launch: Launch,
     autojump_clock: MockClock,
     tmp_path: Path,
@@ -74,7 +75,7 @@ async def test_what_it_may_do_without_is_left_aside_and_told_once(
 
 @pytest.mark.slow
 async def test_what_it_may_not_do_without_is_refused_and_the_control_plane_hears_why(
-    control: ControlHarness, launch: Launch, autojump_clock: MockClock
+    control: RunningControl, launch: Launch, autojump_clock: MockClock
 ) -> None:
     harness = launch(token=control.token(), trust_bundle=control.authority.bundle.pem)
     await trio.sleep(1)
@@ -99,7 +100,7 @@ async def test_what_it_may_not_do_without_is_refused_and_the_control_plane_hears
 
 @pytest.mark.slow
 async def test_a_control_plane_is_told_what_it_knows(
-    control: ControlHarness, launch: Launch, autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch
+    control: RunningControl, launch: Launch, autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     new = (Feature("service ports", FORMAT, "Registration.service_port", protects=False),)
     written: list[int] = []
@@ -115,7 +116,9 @@ async def test_a_control_plane_is_told_what_it_knows(
     assert written[0] == FIRST_FORMAT, "before anything is known of it"
     assert next(iter(control.nodes)).workload.registration.service_port == 80
     assert [path for _, path in control.requests].count("/v1/registration") == 2
-    control.interfere = at("/v1/registration", answer(400, b'{"code":"bad_request","message":"unknown field"}'))
+    control.interfere = at_path(
+        "/v1/registration", fixed_response(400, b'{"code":"bad_request","message":"unknown field"}')
+    )
     await trio.sleep(15)
     control.interfere = None
     written.clear()
@@ -126,7 +129,7 @@ async def test_a_control_plane_is_told_what_it_knows(
 
 @pytest.mark.slow
 async def test_a_group_is_named_from_the_start_and_only_to_those_who_know_groups(
-    control: ControlHarness, launch: Launch, autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch
+    control: RunningControl, launch: Launch, autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Policies select by a group's labels: without them more would get through."""
     registration = Registration(service="reviews", app_port=9080, group="vms")
@@ -142,9 +145,10 @@ async def test_a_group_is_named_from_the_start_and_only_to_those_who_know_groups
     await trio.sleep(1)
     assert seen == [("vms", True)]
     assert harness.agent.status.ready
-    refuse = at("/v1/registration", answer(400, b'{"code":"bad_request","message":"unknown field"}'))
-    accept = at(
-        "/v1/registration", answer(200, b'{"ttl":30,"spiffe_id":"spiffe://cluster.local/ns/default/sa/reviews"}')
+    refuse = at_path("/v1/registration", fixed_response(400, b'{"code":"bad_request","message":"unknown field"}'))
+    accept = at_path(
+        "/v1/registration",
+        fixed_response(200, b'{"ttl":30,"spiffe_id":"spiffe://cluster.local/ns/default/sa/reviews"}'),
     )
     bodies: list[bytes] = []
 

@@ -5,7 +5,7 @@ import trio
 
 from meshd.control.ca.signing.roots import OwnCa
 from meshd.net import clock_jumps
-from tests.proxy.agent.harness import ControlHarness
+from tests.support.mesh.control import RunningControl
 
 
 @pytest.mark.parametrize("has_same_key", [True, False])
@@ -21,7 +21,7 @@ async def test_a_root_from_the_future_is_replaced_only_with_its_key(control, lau
         control.tokens.revoke(token.id)
     clock.skew = -86400
     OwnCa(control.state, "cluster.local", clock).repair_start()
-    control = ControlHarness(control.network, control.state if has_same_key else control.state / "other", clock)
+    control = RunningControl(control.network, control.state if has_same_key else control.state / "other", clock)
     await control.start(nursery)
     await trio.sleep(5)
     assert (holder.current.not_before < clock()) == has_same_key

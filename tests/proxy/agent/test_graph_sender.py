@@ -15,9 +15,9 @@ from meshd.net.http.abc import ServerStream
 from meshd.net.http.headers import Headers, ResponseHead
 from meshd.protocol.messages.graph import CALLS_HEADER, MAX_REPORT_ROWS, SERVER, SIGNALS_HEADER, TrafficRow
 from meshd.proxy.agent.graph_sender import CallReportSender, ReportedCalls
-from tests.proxy.agent.harness import AgentHarness, ControlHarness
+from tests.support.mesh.control import RunningAgent, RunningControl
 
-Launch = Callable[..., AgentHarness]
+Launch = Callable[..., RunningAgent]
 
 
 class Proxy:
@@ -31,11 +31,11 @@ class Proxy:
         yield [(seen, lambda seen=seen: self.new.remove(seen)) for seen in self.new]  # type: ignore[misc]
 
 
-def reports(control: ControlHarness) -> list[float]:
+def reports(control: RunningControl) -> list[float]:
     return [when for when, path in control.requests if path == "/v1/signals"]
 
 
-async def start(control: ControlHarness, launch: Launch, proxy: Proxy) -> AgentHarness:
+async def start(control: RunningControl, launch: Launch, proxy: Proxy) -> RunningAgent:
     harness = launch(token=control.token(), trust_bundle=control.authority.bundle.pem)
     harness.agent.call_reports.collect = proxy.collect
     await trio.sleep(1)
@@ -44,7 +44,7 @@ async def start(control: ControlHarness, launch: Launch, proxy: Proxy) -> AgentH
 
 @pytest.mark.slow
 async def test_what_it_has_seen_is_told_once(
-    control: ControlHarness, launch: Launch, autojump_clock: MockClock
+    control: RunningControl, launch: Launch, autojump_clock: MockClock
 ) -> None:
     proxy = Proxy()
     await start(control, launch, proxy)
@@ -57,7 +57,7 @@ async def test_what_it_has_seen_is_told_once(
 
 @pytest.mark.slow
 async def test_reports_come_as_often_as_they_are_wanted(
-    control: ControlHarness, launch: Launch, autojump_clock: MockClock
+    control: RunningControl, launch: Launch, autojump_clock: MockClock
 ) -> None:
     proxy = Proxy()
     await start(control, launch, proxy)
@@ -70,7 +70,7 @@ async def test_reports_come_as_often_as_they_are_wanted(
 
 
 async def test_who_leaves_tells_of_its_last_requests(
-    control: ControlHarness, launch: Launch, autojump_clock: MockClock
+    control: RunningControl, launch: Launch, autojump_clock: MockClock
 ) -> None:
     """They end after it has left, lest others come to be asked."""
     harness = await start(control, launch, Proxy(0))
@@ -87,7 +87,7 @@ async def test_who_leaves_tells_of_its_last_requests(
 
 @pytest.mark.slow
 async def test_much_is_told_in_several_messages(
-    control: ControlHarness, launch: Launch, autojump_clock: MockClock
+    control: RunningControl, launch: Launch, autojump_clock: MockClock
 ) -> None:
     proxy = Proxy(MAX_REPORT_ROWS + 1, "a" * 200)
     await start(control, launch, proxy)
@@ -99,7 +99,7 @@ async def test_much_is_told_in_several_messages(
 @pytest.mark.slow
 @pytest.mark.parametrize("older", [True, False])
 async def test_nothing_is_lost_while_nobody_takes_it(
-    control: ControlHarness, launch: Launch, autojump_clock: MockClock, older: bool
+    control: RunningControl, launch: Launch, autojump_clock: MockClock, older: bool
 ) -> None:
     """A control plane of an older release is not asked at all."""
 
@@ -129,7 +129,7 @@ async def test_nothing_is_lost_while_nobody_takes_it(
 
 @pytest.mark.slow
 async def test_calls_are_counted_before_a_control_plane_responds(
-    control: ControlHarness, launch: Launch, autojump_clock: MockClock, tmp_path: Path
+    control: RunningControl, launch: Launch, autojump_clock: MockClock, tmp_path: Path
 ) -> None:
     """After a restart, the proxy serves with its stored configuration. It also has the names that rules compare."""
     names = b'{"headers":["end-user"]}'

@@ -12,16 +12,16 @@ from meshd.errors import MeshdError
 from meshd.protocol.snapshot.filters import Quota, Quotas
 from meshd.protocol.snapshot.limits import MAX_LEASE_KEYS, Allowance, LeaseReport
 from meshd.proxy.agent.leases import REQUEST_INTERVAL
-from tests.proxy.agent.harness import AgentHarness, ControlHarness
 from tests.support.builders.snapshots import forward, inbound, route
+from tests.support.mesh.control import RunningAgent, RunningControl
 
-Launch = Callable[..., AgentHarness]
+Launch = Callable[..., RunningAgent]
 
 PLANS, MONTHLY = (Allowance(f"Quota default/{name}", 1000, period="month") for name in ("plans", "monthly"))
 
 
 @pytest.fixture
-async def agent(control: ControlHarness, launch: Launch) -> AgentHarness:
+async def agent(control: RunningControl, launch: Launch) -> RunningAgent:
     filters = (Quotas((Quota(PLANS), Quota(MONTHLY))),)
     found = inbound(route(forward("app")), filters=filters, clusters=["app"], endpoints={"app": ["10.0.0.1:1"]})
     control.publish(reviews=found)
@@ -30,13 +30,13 @@ async def agent(control: ControlHarness, launch: Launch) -> AgentHarness:
     return harness
 
 
-def asked(control: ControlHarness) -> int:
+def asked(control: RunningControl) -> int:
     return [path for _, path in control.requests].count("/v1/leases")
 
 
 @pytest.mark.slow
 async def test_what_is_asked_together_goes_together(
-    control: ControlHarness, agent: AgentHarness, autojump_clock: MockClock
+    control: RunningControl, agent: RunningAgent, autojump_clock: MockClock
 ) -> None:
     granted: list[int] = []
 
@@ -53,7 +53,7 @@ async def test_what_is_asked_together_goes_together(
 
 @pytest.mark.slow
 async def test_a_proxy_asks_no_more_often_than_it_may(
-    control: ControlHarness, agent: AgentHarness, autojump_clock: MockClock
+    control: RunningControl, agent: RunningAgent, autojump_clock: MockClock
 ) -> None:
     began = trio.current_time()
     for _ in range(200):
@@ -65,7 +65,7 @@ async def test_a_proxy_asks_no_more_often_than_it_may(
 
 @pytest.mark.slow
 async def test_without_a_control_plane_it_is_told_soon(
-    control: ControlHarness, agent: AgentHarness, nursery: trio.Nursery, autojump_clock: MockClock
+    control: RunningControl, agent: RunningAgent, nursery: trio.Nursery, autojump_clock: MockClock
 ) -> None:
     await agent.agent.pool.request_leases(PLANS, [LeaseReport("a", "1", used=7)])
     await trio.sleep(1)
@@ -83,7 +83,7 @@ async def test_without_a_control_plane_it_is_told_soon(
 
 @pytest.mark.slow
 async def test_one_who_gives_up_spoils_it_for_nobody(
-    control: ControlHarness, agent: AgentHarness, autojump_clock: MockClock
+    control: RunningControl, agent: RunningAgent, autojump_clock: MockClock
 ) -> None:
     async def ask() -> None:
         assert await agent.agent.pool.request_leases(PLANS, [LeaseReport("a", "1")])
@@ -97,7 +97,7 @@ async def test_one_who_gives_up_spoils_it_for_nobody(
 
 @pytest.mark.slow
 async def test_what_is_not_ours_is_refused_with_a_reason(
-    control: ControlHarness, agent: AgentHarness, autojump_clock: MockClock
+    control: RunningControl, agent: RunningAgent, autojump_clock: MockClock
 ) -> None:
     with pytest.raises(MeshdError, match="has no shared limit 'Quota other/plans'"):
         await agent.agent.pool.request_leases(Allowance("Quota other/plans", 1, period="day"), [LeaseReport("a", "1")])

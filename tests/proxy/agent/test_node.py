@@ -20,8 +20,6 @@ from meshd.certs.spiffe.federation import FederatedTrust, write_federated_roots
 from meshd.certs.workload_api.identities import KeyringSnapshot, TokenUnavailable
 from meshd.certs.x509.ca_keys import make_root
 from meshd.certs.x509.crypto import LocalKeyMaker, accept, describe
-from meshd.config.extensions.workload_identity import ProcessSelectors, WorkloadIdentity
-from meshd.config.model.resource import NamedResource
 from meshd.control.audit import unexpired_certificates
 from meshd.control.ca.bans import IDENTITY, NODE, Ban
 from meshd.errors import IdentityError, StartError
@@ -35,21 +33,14 @@ from meshd.proxy.agent.client import ControlPlaneConnectionStatus
 from meshd.proxy.agent.node import NodeAgent
 from meshd.proxy.agent.node_svids import NodeFile, NodeKeys
 from meshd.proxy.agent.settings import AgentConfig, AgentDependencies
-from tests.proxy.agent.harness import CONTROL, Clock, ControlHarness
+from tests.support.mesh.control import CONTROL, RunningControl, WallClock, workload_identity
 
 LIFE = 240.0
 PAYMENTS = "spiffe://cluster.local/ns/shop/sa/payments"
 
 
-def identity(name: str, *nodes: str, user: str = "", account: str = "") -> NamedResource[WorkloadIdentity]:
-    selectors = ProcessSelectors(users=(user or name,))
-    return NamedResource(
-        "WorkloadIdentity", "shop", name, WorkloadIdentity(account or name, nodes or ("*",), selectors)
-    )
-
-
 @pytest.fixture
-def make(network: MemoryNetwork, clock: Clock, control: ControlHarness) -> Callable[..., NodeAgent]:
+def make(network: MemoryNetwork, clock: WallClock, control: RunningControl) -> Callable[..., NodeAgent]:
     def make(token: str = "", *, file: NodeFile | None = None, **settings: object) -> NodeAgent:
         settings = {"node": "", "trust_bundle": control.authority.bundle.pem, **settings}
         config = AgentConfig(control=Address("control", CONTROL.port), token=token, **settings)  # type: ignore[arg-type]
@@ -75,9 +66,9 @@ def has(*names: str) -> Callable[[KeyringSnapshot], bool]:
 
 @pytest.mark.slow
 async def test_a_machine_gets_the_keys_of_its_workloads(
-    control: ControlHarness, make: Callable[..., NodeAgent], nursery: trio.Nursery
+    control: RunningControl, make: Callable[..., NodeAgent], nursery: trio.Nursery
 ) -> None:
-    control.publish_identities(identity("payments"), identity("elsewhere", "db-*"))
+    control.publish_identities(workload_identity("payments"), workload_identity("elsewhere", "db-*"))
     agent = make(control.tokens.create("", "", node="web-1")[1])
     nursery.start_soon(agent.run)
     held = await until(agent, has("shop/payments"))
@@ -93,13 +84,13 @@ async def test_a_machine_gets_the_keys_of_its_workloads(
     ]
 
     # What changes is there at once; what does not exist any more is gone at once.
-    control.publish_identities(identity("orders"), identity("payments", account="billing"))
+    control.publish_identities(workload_identity("orders"), workload_identity("payments", account="billing"))
     held = await until(agent, has("shop/orders", "shop/payments"), 1)
     assert held.identities["shop/payments"].spiffe_id == "spiffe://cluster.local/ns/shop/sa/billing"
 
     # Other names need another certificate; the one that there is serves until then.
     before = held.identities["shop/orders"]
-    orders = identity("orders")
+    orders = workload_identity("orders")
     spec = attrs.evolve(orders.resource, dnsNames=("orders.example.com",))
     control.publish_identities(attrs.evolve(orders, resource=spec))
     held = await until(agent, lambda held: held.identities["shop/orders"].serial != before.serial, 1)
@@ -110,11 +101,11 @@ async def test_a_machine_gets_the_keys_of_its_workloads(
 
 @pytest.mark.slow
 async def test_keys_are_renewed_and_never_shown_when_expired(
-    network: MemoryNetwork, clock: Clock, tmp_path: Path, nursery: trio.Nursery, autojump_clock: MockClock
+    network: MemoryNetwork, clock: WallClock, tmp_path: Path, nursery: trio.Nursery, autojump_clock: MockClock
 ) -> None:
-    control = ControlHarness(network, tmp_path / "short", clock, lifetimes=Lifetimes(default=LIFE))
+    control = RunningControl(network, tmp_path / "short", clock, lifetimes=Lifetimes(default=LIFE))
     await control.start(nursery)
-    control.publish_identities(identity("payments"))
+    control.publish_identities(workload_identity("payments"))
     config = AgentConfig(
         control=CONTROL,
         node="web-1",
@@ -139,9 +130,9 @@ async def test_keys_are_renewed_and_never_shown_when_expired(
 
 @pytest.mark.slow
 async def test_a_restart_needs_no_token(
-    control: ControlHarness, make: Callable[..., NodeAgent], nursery: trio.Nursery, tmp_path: Path
+    control: RunningControl, make: Callable[..., NodeAgent], nursery: trio.Nursery, tmp_path: Path
 ) -> None:
-    control.publish_identities(identity("payments"))
+    control.publish_identities(workload_identity("payments"))
     first = make(control.tokens.create("", "", node="web-1")[1], state_dir=tmp_path / "agent")
     async with trio.open_nursery() as life:
         life.start_soon(first.run)
@@ -156,13 +147,13 @@ async def test_a_restart_needs_no_token(
 
 
 async def test_keys_that_are_kept_outlive_a_restart_without_a_control_plane(
-    control: ControlHarness,
+    control: RunningControl,
     make: Callable[..., NodeAgent],
     nursery: trio.Nursery,
     tmp_path: Path,
     autojump_clock: MockClock,
 ) -> None:
-    control.publish_identities(identity("payments"))
+    control.publish_identities(workload_identity("payments"))
     file = NodeFile(tmp_path / "keys.json")
     first = make(control.tokens.create("", "", node="web-1")[1], state_dir=tmp_path / "agent", file=file)
     async with trio.open_nursery() as life:
@@ -191,7 +182,7 @@ async def test_keys_that_are_kept_outlive_a_restart_without_a_control_plane(
     ],
 )
 async def test_who_cannot_join_is_told_why(
-    control: ControlHarness, make: Callable[..., NodeAgent], node: str, words: str
+    control: RunningControl, make: Callable[..., NodeAgent], node: str, words: str
 ) -> None:
     tokens = {"workload": control.token(), "other": control.tokens.create("", "", node="web-2")[1], "": ""}
     agent = make(tokens[node], node="web-1" if node == "other" else "")
@@ -202,9 +193,9 @@ async def test_who_cannot_join_is_told_why(
 
 @pytest.mark.slow
 async def test_tokens(
-    control: ControlHarness, make: Callable[..., NodeAgent], nursery: trio.Nursery, autojump_clock: MockClock
+    control: RunningControl, make: Callable[..., NodeAgent], nursery: trio.Nursery, autojump_clock: MockClock
 ) -> None:
-    control.publish_identities(identity("payments"))
+    control.publish_identities(workload_identity("payments"))
     agent = make(control.tokens.create("", "", node="web-1")[1])
     entry = Entry("shop/payments", PAYMENTS, Selectors(users=("payments",)))
     with pytest.raises(IdentityError, match="does not exist any more"):
@@ -232,9 +223,9 @@ async def test_tokens(
 
 
 async def test_a_banned_machine_has_nothing_to_give(
-    control: ControlHarness, make: Callable[..., NodeAgent], nursery: trio.Nursery, autojump_clock: MockClock
+    control: RunningControl, make: Callable[..., NodeAgent], nursery: trio.Nursery, autojump_clock: MockClock
 ) -> None:
-    control.publish_identities(identity("payments"))
+    control.publish_identities(workload_identity("payments"))
     agent = make(control.tokens.create("", "", node="web-1")[1])
     nursery.start_soon(agent.run)
     await until(agent, has("shop/payments"))
@@ -251,9 +242,9 @@ async def test_a_banned_machine_has_nothing_to_give(
 
 @pytest.mark.slow
 async def test_a_banned_identity_is_not_handed_out(
-    control: ControlHarness, make: Callable[..., NodeAgent], nursery: trio.Nursery, autojump_clock: MockClock
+    control: RunningControl, make: Callable[..., NodeAgent], nursery: trio.Nursery, autojump_clock: MockClock
 ) -> None:
-    control.publish_identities(identity("payments"), identity("orders"))
+    control.publish_identities(workload_identity("payments"), workload_identity("orders"))
     agent = make(control.tokens.create("", "", node="web-1")[1])
     nursery.start_soon(agent.run)
     await until(agent, has("shop/payments", "shop/orders"))
@@ -271,9 +262,9 @@ async def test_a_banned_identity_is_not_handed_out(
 
 
 async def test_keys_of_other_domains_come_with_what_a_machine_may_have(
-    control: ControlHarness, make: Callable[..., NodeAgent], nursery: trio.Nursery, autojump_clock: MockClock
+    control: RunningControl, make: Callable[..., NodeAgent], nursery: trio.Nursery, autojump_clock: MockClock
 ) -> None:
-    control.publish_identities(identity("payments"))
+    control.publish_identities(workload_identity("payments"))
     agent = make(control.tokens.create("", "", node="web-1")[1])
     nursery.start_soon(agent.run)
     await until(agent, has("shop/payments"))
@@ -283,7 +274,7 @@ async def test_keys_of_other_domains_come_with_what_a_machine_may_have(
     assert held.jwks == {"cluster.local": control.jwt.jwks, "partner.example": '{"keys":[]}'}
 
 
-async def test_roots_of_other_domains_are_handed_on(control: ControlHarness) -> None:
+async def test_roots_of_other_domains_are_handed_on(control: RunningControl) -> None:
     config = AgentConfig(CONTROL, "web-1")
     deps = AgentDependencies(control.network, StaticResolver({}), Random(3), LocalKeyMaker(), control.clock)
     keys = NodeKeys(config, deps, ControlPlaneConnectionStatus(config, deps))
@@ -308,10 +299,10 @@ async def test_roots_of_other_domains_are_handed_on(control: ControlHarness) -> 
 
 @pytest.mark.slow
 async def test_one_entry_does_not_use_up_the_tokens_of_a_machine(
-    control: ControlHarness, make: Callable[..., NodeAgent], nursery: trio.Nursery, monkeypatch: pytest.MonkeyPatch
+    control: RunningControl, make: Callable[..., NodeAgent], nursery: trio.Nursery, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(node_svids, "TOKEN_RATE", Rate(1.0, 2.0))
-    control.publish_identities(identity("payments"), identity("orders"))
+    control.publish_identities(workload_identity("payments"), workload_identity("orders"))
     agent = make(control.tokens.create("", "", node="web-1")[1])
     nursery.start_soon(agent.run)
     orders, payments = (await until(agent, has("shop/orders", "shop/payments"))).entries
@@ -325,9 +316,9 @@ async def test_one_entry_does_not_use_up_the_tokens_of_a_machine(
 
 @pytest.mark.slow
 async def test_workloads_get_new_certificates_when_their_root_is_removed(
-    control: ControlHarness, make: Callable[..., NodeAgent], nursery: trio.Nursery, clock: Clock
+    control: RunningControl, make: Callable[..., NodeAgent], nursery: trio.Nursery, clock: WallClock
 ) -> None:
-    control.publish_identities(identity("payments"))
+    control.publish_identities(workload_identity("payments"))
     agent = make(control.tokens.create("", "", node="web-1")[1])
     nursery.start_soon(agent.run)
     before = (await until(agent, has("shop/payments"))).identities["shop/payments"]
@@ -347,9 +338,9 @@ async def test_workloads_get_new_certificates_when_their_root_is_removed(
 async def test_programs_get_valid_keys_soon_after_a_jump_of_the_clock(
     network, clock, tmp_path, nursery, autojump_clock
 ) -> None:
-    control = ControlHarness(network, tmp_path / "jumps", clock)
+    control = RunningControl(network, tmp_path / "jumps", clock)
     await control.start(nursery)
-    control.publish_identities(identity("payments"))
+    control.publish_identities(workload_identity("payments"))
 
     async def prove(_channel):
         return control.tokens.create("", "", node="web-1")[1]

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Awaitable, Callable
+from collections.abc import Callable
 from pathlib import Path
 
 import pytest
@@ -13,41 +13,25 @@ from trio.testing import MockClock
 from meshd.certs.authority import Subject
 from meshd.certs.x509.ca_keys import make_root
 from meshd.net.http.abc import ServerStream
-from meshd.net.http.headers import Headers, ResponseHead
+from meshd.net.http.headers import ResponseHead
 from meshd.protocol.messages.proxy import BundleResponse, CertificateResponse, write
 from meshd.protocol.snapshot import decoder, encoder, merkle
-from tests.proxy.agent.harness import LOCAL_SECRET, AgentHarness, Clock, ControlHarness, Interfere, mark_of, snapshot
+from tests.support.mesh.control import (
+    LOCAL_SECRET,
+    Respond,
+    RunningAgent,
+    RunningControl,
+    WallClock,
+    at_path,
+    fixed_response,
+    mark_of,
+    snapshot,
+)
 
 pytestmark = pytest.mark.slow
 
 
-Launch = Callable[..., AgentHarness]
-Respond = Callable[[ServerStream], Awaitable[None]]
-
-
-def answer(status: int, body: bytes = b"", *, length: int | None = -1, **headers: str) -> Respond:
-    async def respond(stream: ServerStream) -> None:
-        block = Headers.of([(name.replace("_", "-").encode(), value.encode()) for name, value in headers.items()])
-        declared = len(body) if length == -1 else length
-        if status == 304:
-            declared = None
-        await stream.respond(
-            ResponseHead(status, block, length=declared), body, end=declared is None or declared == len(body)
-        )
-
-    return respond
-
-
-def at(path: str, respond: Respond) -> Interfere:
-    async def interfere(stream: ServerStream) -> bool:
-        if not stream.request.path.startswith(path.encode()):
-            return False
-        while await stream.body.receive():
-            pass
-        await respond(stream)
-        return True
-
-    return interfere
+Launch = Callable[..., RunningAgent]
 
 
 def etag(body: bytes) -> str:
@@ -81,24 +65,24 @@ NOT_JSON = b'{"branches": {'
 DEEP = b'{"branches":' + b"[" * 60_000
 
 GARBAGE = {
-    "a manifest that is not what its version says": answer(200, b"{}", etag=etag(b"[]")),
-    "no version": answer(200, b"{}"),
-    "truncated JSON": answer(200, NOT_JSON, etag=etag(NOT_JSON)),
-    "another schema": answer(200, b'{"x":1}', etag=etag(b'{"x":1}')),
-    "nested too deeply": answer(200, DEEP, etag=etag(DEEP)),
+    "a manifest that is not what its version says": fixed_response(200, b"{}", etag=etag(b"[]")),
+    "no version": fixed_response(200, b"{}"),
+    "truncated JSON": fixed_response(200, NOT_JSON, etag=etag(NOT_JSON)),
+    "another schema": fixed_response(200, b'{"x":1}', etag=etag(b'{"x":1}')),
+    "nested too deeply": fixed_response(200, DEEP, etag=etag(DEEP)),
     "cut short": cut_short,
     "one byte a second": drip,
     "no end": without_end,
     "no answer": hang,
-    "a size that is declared too large": answer(200, b"", length=10**12),
-    "unchanged, but not from what we have": answer(304, etag='"' + "0" * 64 + '"'),
-    "an error": answer(500, b"oops"),
-    "an error in the protocol's form": answer(503, json.dumps({"code": "x", "message": "y"}).encode()),
-    "too many requests": answer(429, b"{}", retry_after="7"),
-    "a redirect": answer(307, location="https://elsewhere/v1/config"),
-    "a compressed response": answer(200, b"{}", etag=etag(b"{}"), content_encoding="gzip"),
-    "an empty answer": answer(204),
-    "another mesh's configuration": answer(200, ALIEN.manifest, etag=f'"{ALIEN.version}"'),
+    "a size that is declared too large": fixed_response(200, b"", length=10**12),
+    "unchanged, but not from what we have": fixed_response(304, etag='"' + "0" * 64 + '"'),
+    "an error": fixed_response(500, b"oops"),
+    "an error in the protocol's form": fixed_response(503, json.dumps({"code": "x", "message": "y"}).encode()),
+    "too many requests": fixed_response(429, b"{}", retry_after="7"),
+    "a redirect": fixed_response(307, location="https://elsewhere/v1/config"),
+    "a compressed response": fixed_response(200, b"{}", etag=etag(b"{}"), content_encoding="gzip"),
+    "an empty answer": fixed_response(204),
+    "another mesh's configuration": fixed_response(200, ALIEN.manifest, etag=f'"{ALIEN.version}"'),
 }
 
 
@@ -109,11 +93,11 @@ QUICK = {"truncated JSON", "no end", "no answer", "a redirect", "another mesh's 
     "what", [what if what in QUICK else pytest.param(what, marks=pytest.mark.slow) for what in GARBAGE]
 )
 async def test_garbage_is_refused_as_a_whole(
-    what: str, control: ControlHarness, launch: Launch, autojump_clock: MockClock, caplog: pytest.LogCaptureFixture
+    what: str, control: RunningControl, launch: Launch, autojump_clock: MockClock, caplog: pytest.LogCaptureFixture
 ) -> None:
     harness = launch(token=control.token(), trust_bundle=control.authority.bundle.pem)
     await trio.sleep(1)
-    control.interfere = at("/v1/config", GARBAGE[what])
+    control.interfere = at_path("/v1/config", GARBAGE[what])
     # The poll that waits already gets an honest answer; the next ones do not.
     control.publish(reviews=snapshot("two"))
     await trio.sleep(1)
@@ -139,21 +123,21 @@ async def test_garbage_is_refused_as_a_whole(
 @pytest.mark.parametrize(
     "parts",
     [
-        answer(200, b"{}\n"),
-        answer(200, b"\n" * 1000),
-        answer(200, b""),
-        answer(404, b'{"code":"no_part","message":"gone"}'),
+        fixed_response(200, b"{}\n"),
+        fixed_response(200, b"\n" * 1000),
+        fixed_response(200, b""),
+        fixed_response(404, b'{"code":"no_part","message":"gone"}'),
         cut_short,
     ],
 )
 async def test_wrong_parts_leave_the_last_good_configuration(
-    parts: Respond, control: ControlHarness, launch: Launch, autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch
+    parts: Respond, control: RunningControl, launch: Launch, autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     # Then they do not come with the manifest.
     monkeypatch.setattr("meshd.proxy.agent.poller.MAX_INLINE_SIZE", 0)
     harness = launch(token=control.token(), trust_bundle=control.authority.bundle.pem)
     await trio.sleep(1)
-    control.interfere = at("/v1/parts", parts)
+    control.interfere = at_path("/v1/parts", parts)
     control.publish(reviews=snapshot("two"))
     await trio.sleep(60)
     assert harness.failure is None
@@ -164,11 +148,11 @@ async def test_wrong_parts_leave_the_last_good_configuration(
 
 
 async def test_unchanged_without_waiting_does_not_keep_us_busy(
-    control: ControlHarness, launch: Launch, autojump_clock: MockClock
+    control: RunningControl, launch: Launch, autojump_clock: MockClock
 ) -> None:
     harness = launch(token=control.token(), trust_bundle=control.authority.bundle.pem)
     await trio.sleep(1)
-    control.interfere = at("/v1/config", answer(304, etag=f'"{harness.agent.status.version}"'))
+    control.interfere = at_path("/v1/config", fixed_response(304, etag=f'"{harness.agent.status.version}"'))
     await trio.sleep(40)
     control.requests.clear()
     await trio.sleep(100)
@@ -178,7 +162,7 @@ async def test_unchanged_without_waiting_does_not_keep_us_busy(
 
 
 async def test_an_older_answer_of_the_same_control_plane_is_refused(
-    control: ControlHarness, launch: Launch, autojump_clock: MockClock
+    control: RunningControl, launch: Launch, autojump_clock: MockClock
 ) -> None:
     harness = launch(token=control.token(), trust_bundle=control.authority.bundle.pem)
     await trio.sleep(1)
@@ -186,8 +170,8 @@ async def test_an_older_answer_of_the_same_control_plane_is_refused(
     assert old is not None
     control.publish(reviews=snapshot("two"))
     await trio.sleep(1)
-    control.interfere = at(
-        "/v1/config", answer(200, old.manifest, etag=f'"{old.version}"', meshd_generation="epoch1.1")
+    control.interfere = at_path(
+        "/v1/config", fixed_response(200, old.manifest, etag=f'"{old.version}"', meshd_generation="epoch1.1")
     )
     # The poll that waits already gets an honest answer; the next ones do not.
     control.publish(reviews=snapshot("three"))
@@ -206,9 +190,9 @@ async def test_an_older_answer_of_the_same_control_plane_is_refused(
     ],
 )
 async def test_garbage_for_a_certificate_ends_the_start_with_one_line(
-    reply: bytes, control: ControlHarness, launch: Launch, autojump_clock: MockClock
+    reply: bytes, control: RunningControl, launch: Launch, autojump_clock: MockClock
 ) -> None:
-    control.interfere = at("/v1/certificates", answer(200, reply))
+    control.interfere = at_path("/v1/certificates", fixed_response(200, reply))
     harness = launch(token=control.token(), trust_bundle=control.authority.bundle.pem)
     await harness.ended.wait()
     assert str(harness.failure).startswith("cannot join the mesh at control:15012: ")
@@ -216,23 +200,25 @@ async def test_garbage_for_a_certificate_ends_the_start_with_one_line(
 
 
 async def test_a_certificate_for_another_key_is_refused(
-    control: ControlHarness, launch: Launch, autojump_clock: MockClock
+    control: RunningControl, launch: Launch, autojump_clock: MockClock
 ) -> None:
     other = control.authority.make_identity(Subject("spiffe://cluster.local/ns/default/sa/reviews"))
     body = write(CertificateResponse(other.chain_pem, other.bundle_pem, "cluster.local", other.spiffe_id))
-    control.interfere = at("/v1/certificates", answer(200, body))
+    control.interfere = at_path("/v1/certificates", fixed_response(200, body))
     harness = launch(token=control.token(), trust_bundle=control.authority.bundle.pem)
     await harness.ended.wait()
     assert "the certificate does not belong to the key in the request" in str(harness.failure)
 
 
 async def test_alien_roots_do_not_replace_ours(
-    control: ControlHarness, launch: Launch, clock: Clock, autojump_clock: MockClock
+    control: RunningControl, launch: Launch, clock: WallClock, autojump_clock: MockClock
 ) -> None:
     harness = launch(token=control.token(), trust_bundle=control.authority.bundle.pem)
     await trio.sleep(1)
     alien = make_root("cluster.local", clock())
-    control.interfere = at("/v1/bundle", answer(200, write(BundleResponse("cluster.local", alien.certificate_pem))))
+    control.interfere = at_path(
+        "/v1/bundle", fixed_response(200, write(BundleResponse("cluster.local", alien.certificate_pem)))
+    )
     (control.state / "roots" / "more.pem").write_text(alien.certificate_pem)
     control.authority.reload()
     control.publisher.wake()
@@ -246,13 +232,13 @@ async def test_alien_roots_do_not_replace_ours(
 
 @pytest.mark.slow
 async def test_renewal_that_fails_is_tried_again_and_alarms(
-    control: ControlHarness, launch: Launch, autojump_clock: MockClock, caplog: pytest.LogCaptureFixture
+    control: RunningControl, launch: Launch, autojump_clock: MockClock, caplog: pytest.LogCaptureFixture
 ) -> None:
     harness = launch(token=control.token(), trust_bundle=control.authority.bundle.pem, certificate_ttl=3600)
     await trio.sleep(1)
     first = harness.agent.identity.current
     assert first is not None
-    control.interfere = at("/v1/certificates", answer(500))
+    control.interfere = at_path("/v1/certificates", fixed_response(500))
     await trio.sleep(2000)
     tries = [path for _, path in control.requests].count("/v1/certificates")
     assert 3 < tries < 30
@@ -271,14 +257,14 @@ async def test_renewal_that_fails_is_tried_again_and_alarms(
 
 
 async def test_a_local_credential_heals_an_expired_certificate(
-    control: ControlHarness, launch: Launch, autojump_clock: MockClock
+    control: RunningControl, launch: Launch, autojump_clock: MockClock
 ) -> None:
     harness = launch(
         token=LOCAL_SECRET, trust_bundle=control.authority.bundle.pem, service_account="reviews", certificate_ttl=600
     )
     await trio.sleep(1)
     assert harness.agent.status.ready, harness.agent.status
-    control.interfere = at("/v1/certificates", answer(500))
+    control.interfere = at_path("/v1/certificates", fixed_response(500))
     await trio.sleep(700)
     assert harness.agent.status.certificate == "expired"
     control.interfere = None
@@ -287,7 +273,7 @@ async def test_a_local_credential_heals_an_expired_certificate(
 
 
 async def test_a_renewed_token_file_heals_an_expired_certificate(
-    control: ControlHarness, launch: Launch, tmp_path: Path, autojump_clock: MockClock
+    control: RunningControl, launch: Launch, tmp_path: Path, autojump_clock: MockClock
 ) -> None:
     file = tmp_path / "token"
     file.write_text(control.token())
@@ -296,7 +282,7 @@ async def test_a_renewed_token_file_heals_an_expired_certificate(
     harness = launch(**given, certificate_ttl=600)
     await trio.sleep(1)
     assert harness.agent.status.ready, harness.agent.status
-    control.interfere = at("/v1/certificates", answer(500))
+    control.interfere = at_path("/v1/certificates", fixed_response(500))
     await trio.sleep(700)
     assert harness.agent.status.certificate == "expired"
     control.interfere = None
@@ -309,7 +295,7 @@ async def test_a_renewed_token_file_heals_an_expired_certificate(
 
 
 async def test_a_bug_while_reading_does_not_end_the_proxy(
-    control: ControlHarness, launch: Launch, autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch
+    control: RunningControl, launch: Launch, autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     harness = launch(token=control.token(), trust_bundle=control.authority.bundle.pem)
     await trio.sleep(1)
@@ -329,7 +315,7 @@ async def test_a_bug_while_reading_does_not_end_the_proxy(
 
 @pytest.mark.slow
 async def test_cut_at_any_moment_it_comes_back(
-    control: ControlHarness, launch: Launch, autojump_clock: MockClock
+    control: RunningControl, launch: Launch, autojump_clock: MockClock
 ) -> None:
     """Every connection is cut after a while that grows by one wire's worth each time."""
     harness = launch(token=control.token(), trust_bundle=control.authority.bundle.pem)

@@ -36,13 +36,13 @@ from meshd.protocol.snapshot.root import SecretRef
 from meshd.proxy.agent.client import IdentityHolder
 from meshd.proxy.upstream.endpoint import ConsecutiveErrors, Ejection
 from tests.control.ca.static_source import StaticSource
-from tests.proxy.agent.harness import CONTROL, AgentHarness, Clock, ControlHarness, make_agent, mark_of, snapshot
+from tests.support.mesh.control import CONTROL, RunningAgent, RunningControl, WallClock, make_agent, mark_of, snapshot
 
-Launch = Callable[..., AgentHarness]
+Launch = Callable[..., RunningAgent]
 
 
 async def test_joins_with_a_token_and_gets_its_configuration(
-    control: ControlHarness, launch: Launch, autojump_clock: MockClock
+    control: RunningControl, launch: Launch, autojump_clock: MockClock
 ) -> None:
     harness = launch(token=control.token(), trust_bundle=control.authority.bundle.pem)
     await trio.sleep(1)
@@ -57,7 +57,7 @@ async def test_joins_with_a_token_and_gets_its_configuration(
 
 
 async def test_a_change_is_applied_within_the_waiting_poll(
-    control: ControlHarness, launch: Launch, autojump_clock: MockClock
+    control: RunningControl, launch: Launch, autojump_clock: MockClock
 ) -> None:
     harness = launch(token=control.token(), trust_bundle=control.authority.bundle.pem)
     await trio.sleep(1)
@@ -72,7 +72,7 @@ async def test_a_change_is_applied_within_the_waiting_poll(
 
 
 async def test_knows_the_control_plane_by_the_hash_of_its_root(
-    control: ControlHarness, launch: Launch, autojump_clock: MockClock
+    control: RunningControl, launch: Launch, autojump_clock: MockClock
 ) -> None:
     harness = launch(token=control.token(), ca_hash=control.authority.pin.upper().replace("SHA256", "sha256"))
     await trio.sleep(1)
@@ -81,7 +81,7 @@ async def test_knows_the_control_plane_by_the_hash_of_its_root(
 
 
 async def test_a_root_with_another_hash_is_refused_before_the_token_is_shown(
-    control: ControlHarness, launch: Launch, autojump_clock: MockClock
+    control: RunningControl, launch: Launch, autojump_clock: MockClock
 ) -> None:
     harness = launch(token=control.token(), ca_hash="sha256:" + "0" * 64)
     await harness.ended.wait()
@@ -91,7 +91,7 @@ async def test_a_root_with_another_hash_is_refused_before_the_token_is_shown(
 
 
 async def test_without_a_way_to_know_the_control_plane_nothing_is_sent(
-    control: ControlHarness, launch: Launch, autojump_clock: MockClock
+    control: RunningControl, launch: Launch, autojump_clock: MockClock
 ) -> None:
     harness = launch(token=control.token())
     await harness.ended.wait()
@@ -100,7 +100,7 @@ async def test_without_a_way_to_know_the_control_plane_nothing_is_sent(
 
 
 async def test_without_a_token_says_how_to_get_one(
-    control: ControlHarness, launch: Launch, autojump_clock: MockClock
+    control: RunningControl, launch: Launch, autojump_clock: MockClock
 ) -> None:
     harness = launch(trust_bundle=control.authority.bundle.pem)
     await harness.ended.wait()
@@ -110,7 +110,7 @@ async def test_without_a_token_says_how_to_get_one(
 
 
 async def test_a_wrong_token_ends_the_start_with_one_line(
-    control: ControlHarness, launch: Launch, autojump_clock: MockClock
+    control: RunningControl, launch: Launch, autojump_clock: MockClock
 ) -> None:
     right = control.token()
     harness = launch(token=right[:-8] + "AAAAAAAA", trust_bundle=control.authority.bundle.pem)
@@ -120,7 +120,7 @@ async def test_a_wrong_token_ends_the_start_with_one_line(
     assert "\n" not in str(harness.failure)
 
 
-async def test_an_expired_token(control: ControlHarness, launch: Launch, autojump_clock: MockClock) -> None:
+async def test_an_expired_token(control: RunningControl, launch: Launch, autojump_clock: MockClock) -> None:
     token = control.token(ttl=60.0)
     await trio.sleep(61)
     harness = launch(token=token, trust_bundle=control.authority.bundle.pem)
@@ -128,7 +128,7 @@ async def test_an_expired_token(control: ControlHarness, launch: Launch, autojum
     assert "the join token has expired" in str(harness.failure)
 
 
-async def test_a_token_works_once(control: ControlHarness, launch: Launch, autojump_clock: MockClock) -> None:
+async def test_a_token_works_once(control: RunningControl, launch: Launch, autojump_clock: MockClock) -> None:
     token = control.token()
     first = launch(token=token, trust_bundle=control.authority.bundle.pem)
     await trio.sleep(1)
@@ -139,7 +139,7 @@ async def test_a_token_works_once(control: ControlHarness, launch: Launch, autoj
     assert first.agent.status.ready
 
 
-async def test_a_token_for_another_node(control: ControlHarness, launch: Launch, autojump_clock: MockClock) -> None:
+async def test_a_token_for_another_node(control: RunningControl, launch: Launch, autojump_clock: MockClock) -> None:
     harness = launch(token=control.token(node="reviews-2"), trust_bundle=control.authority.bundle.pem)
     await harness.ended.wait()
     assert "the join token is only for the node 'reviews-2'" in str(harness.failure)
@@ -147,7 +147,7 @@ async def test_a_token_for_another_node(control: ControlHarness, launch: Launch,
 
 @pytest.mark.slow
 async def test_a_flag_that_disagrees_with_the_token_is_told_and_the_token_kept(
-    control: ControlHarness, launch: Launch, autojump_clock: MockClock
+    control: RunningControl, launch: Launch, autojump_clock: MockClock
 ) -> None:
     token = control.token()
     wrong = launch(token=token, trust_bundle=control.authority.bundle.pem, service_account="ratings")
@@ -159,7 +159,7 @@ async def test_a_flag_that_disagrees_with_the_token_is_told_and_the_token_kept(
 
 
 async def test_a_lost_answer_does_not_cost_the_token(
-    control: ControlHarness, launch: Launch, network: MemoryNetwork, autojump_clock: MockClock
+    control: RunningControl, launch: Launch, network: MemoryNetwork, autojump_clock: MockClock
 ) -> None:
     issued = control.issuer.issue
 
@@ -179,7 +179,7 @@ async def test_a_lost_answer_does_not_cost_the_token(
 
 
 async def test_a_control_plane_of_another_ca_is_not_believed(
-    control: ControlHarness, launch: Launch, clock: Clock, autojump_clock: MockClock
+    control: RunningControl, launch: Launch, clock: WallClock, autojump_clock: MockClock
 ) -> None:
     other = make_root("cluster.local", clock())
     harness = launch(token=control.token(), trust_bundle=other.certificate_pem)
@@ -190,10 +190,10 @@ async def test_a_control_plane_of_another_ca_is_not_believed(
 
 
 async def test_a_workload_cannot_play_the_control_plane(
-    control: ControlHarness,
+    control: RunningControl,
     launch: Launch,
     network: MemoryNetwork,
-    clock: Clock,
+    clock: WallClock,
     nursery: trio.Nursery,
     autojump_clock: MockClock,
 ) -> None:
@@ -217,7 +217,7 @@ async def test_a_workload_cannot_play_the_control_plane(
 
 
 async def test_a_refused_configuration_is_reported_and_the_old_one_stays(
-    control: ControlHarness, launch: Launch, autojump_clock: MockClock
+    control: RunningControl, launch: Launch, autojump_clock: MockClock
 ) -> None:
     harness = launch(token=control.token(), trust_bundle=control.authority.bundle.pem)
     await trio.sleep(1)
@@ -238,7 +238,7 @@ async def test_a_refused_configuration_is_reported_and_the_old_one_stays(
 
 
 async def test_going_back_to_what_is_applied_clears_the_refusal(
-    control: ControlHarness, launch: Launch, autojump_clock: MockClock
+    control: RunningControl, launch: Launch, autojump_clock: MockClock
 ) -> None:
     harness = launch(token=control.token(), trust_bundle=control.authority.bundle.pem)
     await trio.sleep(1)
@@ -253,7 +253,7 @@ async def test_going_back_to_what_is_applied_clears_the_refusal(
 
 
 async def test_a_bug_while_applying_is_a_refusal_not_an_end(
-    control: ControlHarness, launch: Launch, autojump_clock: MockClock
+    control: RunningControl, launch: Launch, autojump_clock: MockClock
 ) -> None:
     harness = launch(token=control.token(), trust_bundle=control.authority.bundle.pem)
     await trio.sleep(1)
@@ -266,7 +266,7 @@ async def test_a_bug_while_applying_is_a_refusal_not_an_end(
 
 
 async def test_a_change_for_others_wakes_nobody_else(
-    control: ControlHarness, launch: Launch, autojump_clock: MockClock
+    control: RunningControl, launch: Launch, autojump_clock: MockClock
 ) -> None:
     harness = launch(token=control.token(), trust_bundle=control.authority.bundle.pem)
     await trio.sleep(1)
@@ -281,7 +281,7 @@ async def test_a_change_for_others_wakes_nobody_else(
 async def test_only_changed_parts_travel(
     taken: int,
     fetched: int,
-    control: ControlHarness,
+    control: RunningControl,
     launch: Launch,
     monkeypatch: pytest.MonkeyPatch,
     autojump_clock: MockClock,
@@ -309,13 +309,13 @@ async def test_only_changed_parts_travel(
 @pytest.mark.slow
 async def test_rotation_at_half_life_swaps_the_identity(
     network: MemoryNetwork,
-    clock: Clock,
+    clock: WallClock,
     tmp_path: Path,
     nursery: trio.Nursery,
     launch: Launch,
     autojump_clock: MockClock,
 ) -> None:
-    control = ControlHarness(network, tmp_path / "control", clock, lifetimes=Lifetimes(default=3600.0))
+    control = RunningControl(network, tmp_path / "control", clock, lifetimes=Lifetimes(default=3600.0))
     await control.start(nursery)
     control.publish(reviews=snapshot("one"))
     harness = launch(token=control.token(), trust_bundle=control.authority.bundle.pem, state_dir=tmp_path / "agent")
@@ -341,14 +341,14 @@ async def test_rotation_at_half_life_swaps_the_identity(
 
 async def test_a_short_certificate_is_not_renewed_at_once(
     network: MemoryNetwork,
-    clock: Clock,
+    clock: WallClock,
     tmp_path: Path,
     nursery: trio.Nursery,
     launch: Launch,
     autojump_clock: MockClock,
 ) -> None:
     """Its first second is long ago, because the control plane allows for clocks that are wrong."""
-    control = ControlHarness(network, tmp_path / "control", clock, lifetimes=Lifetimes(default=60.0))
+    control = RunningControl(network, tmp_path / "control", clock, lifetimes=Lifetimes(default=60.0))
     await control.start(nursery)
     control.publish(reviews=snapshot("one"))
     launch(token=control.token(), trust_bundle=control.authority.bundle.pem)
@@ -360,7 +360,7 @@ async def test_a_short_certificate_is_not_renewed_at_once(
 
 @pytest.mark.slow
 async def test_goes_on_with_what_it_has_while_the_control_plane_is_gone(
-    control: ControlHarness, launch: Launch, nursery: trio.Nursery, autojump_clock: MockClock
+    control: RunningControl, launch: Launch, nursery: trio.Nursery, autojump_clock: MockClock
 ) -> None:
     harness = launch(token=control.token(), trust_bundle=control.authority.bundle.pem)
     await trio.sleep(1)
@@ -379,7 +379,7 @@ async def test_goes_on_with_what_it_has_while_the_control_plane_is_gone(
 
 @pytest.mark.slow
 async def test_starts_from_the_disk_when_no_control_plane_answers(
-    control: ControlHarness, launch: Launch, tmp_path: Path, nursery: trio.Nursery, autojump_clock: MockClock
+    control: RunningControl, launch: Launch, tmp_path: Path, nursery: trio.Nursery, autojump_clock: MockClock
 ) -> None:
     state = tmp_path / "agent"
     first = launch(token=control.token(), trust_bundle=control.authority.bundle.pem, state_dir=state)
@@ -407,7 +407,7 @@ async def test_starts_from_the_disk_when_no_control_plane_answers(
     ids=["unchanged", "changed", "one of two hangs", "both hang"],
 )
 async def test_the_saved_configuration_is_only_for_a_start_without_a_control_plane(
-    control: ControlHarness, launch: Launch, tmp_path: Path, autojump_clock: MockClock, current, silent, used
+    control: RunningControl, launch: Launch, tmp_path: Path, autojump_clock: MockClock, current, silent, used
 ) -> None:
     first = launch(token=control.token(), trust_bundle=control.authority.bundle.pem, state_dir=tmp_path / "agent")
     await trio.sleep(1)
@@ -422,7 +422,7 @@ async def test_the_saved_configuration_is_only_for_a_start_without_a_control_pla
     assert (again.agent.status.ready, again.agent.status.from_disk) == (True, used != current)
 
 
-async def start_a_day_later(control: ControlHarness, clock: Clock, nursery: trio.Nursery) -> None:
+async def start_a_day_later(control: RunningControl, clock: WallClock, nursery: trio.Nursery) -> None:
     """Certificates expire while nothing runs: the tasks of a control plane would wake up each virtual second."""
     await control.stop()
     clock.skew += 25 * 3600
@@ -432,10 +432,10 @@ async def start_a_day_later(control: ControlHarness, clock: Clock, nursery: trio
 
 @pytest.mark.slow
 async def test_a_saved_identity_that_has_expired_is_not_used(
-    control: ControlHarness,
+    control: RunningControl,
     launch: Launch,
     tmp_path: Path,
-    clock: Clock,
+    clock: WallClock,
     nursery: trio.Nursery,
     autojump_clock: MockClock,
 ) -> None:
@@ -452,11 +452,11 @@ async def test_a_saved_identity_that_has_expired_is_not_used(
 
 @pytest.mark.slow
 async def test_a_saved_identity_of_another_mesh_is_left_aside(
-    control: ControlHarness,
+    control: RunningControl,
     launch: Launch,
     tmp_path: Path,
     network: MemoryNetwork,
-    clock: Clock,
+    clock: WallClock,
     nursery: trio.Nursery,
     autojump_clock: MockClock,
 ) -> None:
@@ -465,7 +465,7 @@ async def test_a_saved_identity_of_another_mesh_is_left_aside(
     await trio.sleep(1)
     await first.kill()
     await control.stop()
-    new = ControlHarness(network, tmp_path / "another", clock)
+    new = RunningControl(network, tmp_path / "another", clock)
     await new.start(nursery)
     new.publish(reviews=snapshot("new"))
     again = launch(state_dir=state, token=new.token(), trust_bundle=new.authority.bundle.pem)
@@ -474,7 +474,7 @@ async def test_a_saved_identity_of_another_mesh_is_left_aside(
 
 
 async def test_a_certificate_of_another_ca_is_refused_and_the_agent_says_so(
-    control: ControlHarness, launch: Launch, tmp_path: Path, clock: Clock, autojump_clock: MockClock
+    control: RunningControl, launch: Launch, tmp_path: Path, clock: WallClock, autojump_clock: MockClock
 ) -> None:
     other = open_authority(tmp_path / "other", "cluster.local", clock)
     identity = other.make_identity(Subject("spiffe://cluster.local/ns/default/sa/reviews"))
@@ -493,7 +493,7 @@ async def test_a_certificate_of_another_ca_is_refused_and_the_agent_says_so(
 
 
 async def test_two_processes_do_not_share_a_state_directory(
-    control: ControlHarness, launch: Launch, tmp_path: Path, autojump_clock: MockClock
+    control: RunningControl, launch: Launch, tmp_path: Path, autojump_clock: MockClock
 ) -> None:
     launch(token=control.token(), trust_bundle=control.authority.bundle.pem, state_dir=tmp_path / "agent")
     with pytest.raises(ConfigError, match="another process uses this state directory"):
@@ -502,7 +502,7 @@ async def test_two_processes_do_not_share_a_state_directory(
 
 @pytest.mark.slow
 async def test_a_root_that_is_added_reaches_running_agents(
-    control: ControlHarness, launch: Launch, tmp_path: Path, clock: Clock, autojump_clock: MockClock
+    control: RunningControl, launch: Launch, tmp_path: Path, clock: WallClock, autojump_clock: MockClock
 ) -> None:
     harness = launch(token=control.token(), trust_bundle=control.authority.bundle.pem, state_dir=tmp_path / "agent")
     await trio.sleep(1)
@@ -522,7 +522,7 @@ async def test_a_root_that_is_added_reaches_running_agents(
     assert len(control.counted) - polls < 8, "the same roots are not fetched again and again"
     # Signing by the new root now finds everybody prepared.
     await control.stop()
-    signing = ControlHarness(control.network, control.state, clock, plugin=StaticSource(new_root))
+    signing = RunningControl(control.network, control.state, clock, plugin=StaticSource(new_root))
     async with trio.open_nursery() as nursery:
         await signing.start(nursery)
         signing.publish(reviews=snapshot("two"))
@@ -533,7 +533,7 @@ async def test_a_root_that_is_added_reaches_running_agents(
 
 
 @pytest.mark.slow
-async def test_registers_renews_and_leaves(control: ControlHarness, launch: Launch, autojump_clock: MockClock) -> None:
+async def test_registers_renews_and_leaves(control: RunningControl, launch: Launch, autojump_clock: MockClock) -> None:
     harness = launch(token=control.token(), trust_bundle=control.authority.bundle.pem)
     await trio.sleep(300)
     assert len(control.nodes) == 1
@@ -550,7 +550,7 @@ async def test_registers_renews_and_leaves(control: ControlHarness, launch: Laun
 
 
 async def test_who_ends_before_the_answer_says_goodbye_all_the_same(
-    control: ControlHarness, launch: Launch, monkeypatch: pytest.MonkeyPatch, autojump_clock: MockClock
+    control: RunningControl, launch: Launch, monkeypatch: pytest.MonkeyPatch, autojump_clock: MockClock
 ) -> None:
     """A job may be done in a moment, and would be called silent for ever."""
     register = control.nodes.register
@@ -570,7 +570,7 @@ async def test_who_ends_before_the_answer_says_goodbye_all_the_same(
 
 @pytest.mark.slow
 async def test_a_killed_proxy_is_forgotten_soon(
-    control: ControlHarness, launch: Launch, autojump_clock: MockClock
+    control: RunningControl, launch: Launch, autojump_clock: MockClock
 ) -> None:
     harness = launch(token=control.token(), trust_bundle=control.authority.bundle.pem)
     await trio.sleep(5)
@@ -579,7 +579,7 @@ async def test_a_killed_proxy_is_forgotten_soon(
     assert len(control.nodes) == 0
 
 
-def callable_hosts(control: ControlHarness) -> list[str]:
+def callable_hosts(control: RunningControl) -> list[str]:
     """Where a service that has registered is reached."""
     mesh = Mesh.of(documents(control.nodes.workloads))
     return sorted({each.host for ports in mesh.backends.values() for _, listed in ports for each in listed})
@@ -587,7 +587,7 @@ def callable_hosts(control: ControlHarness) -> list[str]:
 
 @pytest.mark.slow
 async def test_an_unwell_application_gets_no_traffic(
-    control: ControlHarness, launch: Launch, autojump_clock: MockClock
+    control: RunningControl, launch: Launch, autojump_clock: MockClock
 ) -> None:
     harness = launch(token=control.token(), trust_bundle=control.authority.bundle.pem)
     await trio.sleep(1)
@@ -602,7 +602,7 @@ async def test_an_unwell_application_gets_no_traffic(
 
 @pytest.mark.slow
 async def test_registrations_survive_the_control_plane(
-    control: ControlHarness, launch: Launch, nursery: trio.Nursery, autojump_clock: MockClock
+    control: RunningControl, launch: Launch, nursery: trio.Nursery, autojump_clock: MockClock
 ) -> None:
     launch(token=control.token(), trust_bundle=control.authority.bundle.pem)
     await trio.sleep(3)
@@ -622,7 +622,7 @@ async def test_registrations_survive_the_control_plane(
 
 @pytest.mark.slow
 async def test_secrets_that_are_the_same_are_not_written_again(
-    control: ControlHarness, launch: Launch, tmp_path: Path, autojump_clock: MockClock
+    control: RunningControl, launch: Launch, tmp_path: Path, autojump_clock: MockClock
 ) -> None:
     state = tmp_path / "agent"
     launch(token=control.token(), trust_bundle=control.authority.bundle.pem, state_dir=state)
@@ -637,14 +637,14 @@ async def test_secrets_that_are_the_same_are_not_written_again(
 @pytest.mark.slow
 async def test_secrets_are_fetched_before_they_are_needed(
     network: MemoryNetwork,
-    clock: Clock,
+    clock: WallClock,
     tmp_path: Path,
     nursery: trio.Nursery,
     launch: Launch,
     autojump_clock: MockClock,
 ) -> None:
     stored = {"kubernetes://web": SecretResponse("kubernetes://web", "v1", "CERT", "KEY")}
-    control = ControlHarness(network, tmp_path / "control", clock, secrets=lambda _, name: stored.get(name))
+    control = RunningControl(network, tmp_path / "control", clock, secrets=lambda _, name: stored.get(name))
     await control.start(nursery)
     refs = (SecretRef("kubernetes://web", "v1"), SecretRef("kubernetes://gone", ""), SecretRef("file-root:/x", ""))
     control.publish(reviews=snapshot("one", secrets=refs))
@@ -663,7 +663,7 @@ async def test_secrets_are_fetched_before_they_are_needed(
 
 @pytest.mark.long
 async def test_a_hundred_agents_come_back_spread_over_time(
-    control: ControlHarness, launch: Launch, nursery: trio.Nursery, network: MemoryNetwork, autojump_clock: MockClock
+    control: RunningControl, launch: Launch, nursery: trio.Nursery, network: MemoryNetwork, autojump_clock: MockClock
 ) -> None:
     """After an outage no second sees more than twice the average rate."""
     for index in range(40):
@@ -688,10 +688,10 @@ async def test_a_hundred_agents_come_back_spread_over_time(
 
 @pytest.mark.slow
 async def test_a_saved_identity_of_another_mesh_heals_with_a_pin_and_a_token(
-    control: ControlHarness,
+    control: RunningControl,
     launch: Launch,
     tmp_path: Path,
-    clock: Clock,
+    clock: WallClock,
     autojump_clock: MockClock,
 ) -> None:
     other = open_authority(tmp_path / "other", "cluster.local", clock)
@@ -706,10 +706,10 @@ async def test_a_saved_identity_of_another_mesh_heals_with_a_pin_and_a_token(
 
 @pytest.mark.slow
 async def test_a_saved_identity_that_does_not_work_and_nothing_to_heal_it(
-    control: ControlHarness,
+    control: RunningControl,
     launch: Launch,
     tmp_path: Path,
-    clock: Clock,
+    clock: WallClock,
     autojump_clock: MockClock,
 ) -> None:
     other = open_authority(tmp_path / "other", "cluster.local", clock)
@@ -726,7 +726,7 @@ async def test_a_saved_identity_that_does_not_work_and_nothing_to_heal_it(
 
 @pytest.mark.slow
 async def test_parts_on_disk_are_those_in_use(
-    control: ControlHarness, launch: Launch, tmp_path: Path, autojump_clock: MockClock
+    control: RunningControl, launch: Launch, tmp_path: Path, autojump_clock: MockClock
 ) -> None:
     harness = launch(token=control.token(), trust_bundle=control.authority.bundle.pem, state_dir=tmp_path / "agent")
     stray = tmp_path / "agent" / "parts" / ("0" * 64)
@@ -742,7 +742,7 @@ async def test_parts_on_disk_are_those_in_use(
 
 @pytest.mark.slow
 async def test_a_full_disk_keeps_the_old_whole_until_there_is_room_for_the_new(
-    control: ControlHarness, launch: Launch, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, autojump_clock: MockClock
+    control: RunningControl, launch: Launch, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, autojump_clock: MockClock
 ) -> None:
     state = tmp_path / "agent"
     launch(token=control.token(), trust_bundle=control.authority.bundle.pem, state_dir=state)
@@ -773,9 +773,9 @@ async def test_a_full_disk_keeps_the_old_whole_until_there_is_room_for_the_new(
     "jump", [3600.0, *(pytest.param(hours * 3600.0, marks=pytest.mark.slow) for hours in (13, 20))]
 )
 async def test_a_clock_that_jumps_ahead_makes_no_storm(
-    jump: float, control: ControlHarness, network: MemoryNetwork, nursery: trio.Nursery, autojump_clock: MockClock
+    jump: float, control: RunningControl, network: MemoryNetwork, nursery: trio.Nursery, autojump_clock: MockClock
 ) -> None:
-    own = Clock()
+    own = WallClock()
     harness = make_agent(network, own, token=control.token(), trust_bundle=control.authority.bundle.pem)
     nursery.start_soon(harness.run)
     await trio.sleep(60)
@@ -788,7 +788,7 @@ async def test_a_clock_that_jumps_ahead_makes_no_storm(
 
 @pytest.mark.slow
 async def test_a_clock_that_is_behind_at_the_start_keeps_what_was_saved(
-    control: ControlHarness, launch: Launch, tmp_path: Path, clock: Clock, autojump_clock: MockClock
+    control: RunningControl, launch: Launch, tmp_path: Path, clock: WallClock, autojump_clock: MockClock
 ) -> None:
     first = launch(token=control.token(), trust_bundle=control.authority.bundle.pem, state_dir=tmp_path / "agent")
     await trio.sleep(1)
@@ -805,10 +805,10 @@ async def test_a_clock_that_is_behind_at_the_start_keeps_what_was_saved(
 
 @pytest.mark.long
 async def test_a_saved_identity_that_expired_and_no_token(
-    control: ControlHarness,
+    control: RunningControl,
     launch: Launch,
     tmp_path: Path,
-    clock: Clock,
+    clock: WallClock,
     nursery: trio.Nursery,
     autojump_clock: MockClock,
 ) -> None:
@@ -823,7 +823,7 @@ async def test_a_saved_identity_that_expired_and_no_token(
 
 @pytest.mark.slow
 async def test_a_saved_configuration_that_is_torn_is_fetched_again(
-    control: ControlHarness, launch: Launch, tmp_path: Path, autojump_clock: MockClock
+    control: RunningControl, launch: Launch, tmp_path: Path, autojump_clock: MockClock
 ) -> None:
     first = launch(token=control.token(), trust_bundle=control.authority.bundle.pem, state_dir=tmp_path / "agent")
     await trio.sleep(1)
@@ -839,9 +839,9 @@ async def test_a_saved_configuration_that_is_torn_is_fetched_again(
 
 @pytest.mark.slow
 async def test_a_saved_configuration_that_cannot_be_applied_is_left_aside(
-    control: ControlHarness,
+    control: RunningControl,
     network: MemoryNetwork,
-    clock: Clock,
+    clock: WallClock,
     tmp_path: Path,
     nursery: trio.Nursery,
     autojump_clock: MockClock,
@@ -864,7 +864,7 @@ async def test_a_saved_configuration_that_cannot_be_applied_is_left_aside(
 
 @pytest.mark.slow
 async def test_leaving_a_control_plane_that_hangs_is_bounded(
-    control: ControlHarness, launch: Launch, autojump_clock: MockClock
+    control: RunningControl, launch: Launch, autojump_clock: MockClock
 ) -> None:
     harness = launch(token=control.token(), trust_bundle=control.authority.bundle.pem)
     await trio.sleep(1)
@@ -881,7 +881,7 @@ async def test_leaving_a_control_plane_that_hangs_is_bounded(
 
 
 async def test_without_a_token_the_first_cause_is_named(
-    control: ControlHarness, launch: Launch, autojump_clock: MockClock
+    control: RunningControl, launch: Launch, autojump_clock: MockClock
 ) -> None:
     reachable, alone = launch(), launch(control=Address("10.0.0.99", 15012))
     await reachable.ended.wait()
@@ -893,7 +893,7 @@ async def test_without_a_token_the_first_cause_is_named(
 
 
 async def test_a_token_of_this_machine_that_appears_later(
-    control: ControlHarness, launch: Launch, autojump_clock: MockClock
+    control: RunningControl, launch: Launch, autojump_clock: MockClock
 ) -> None:
     """A control plane of the same user publishes one when it starts."""
     harness = launch(find_token=control.token, trust_bundle=control.authority.bundle.pem)
@@ -907,7 +907,7 @@ def eject(ledger: EjectedEndpoints, host: str, seconds: float) -> None:
 
 @pytest.mark.slow
 async def test_an_ejection_is_told_at_once_and_a_flapping_host_makes_no_chatter(
-    control: ControlHarness, launch: Launch, autojump_clock: MockClock
+    control: RunningControl, launch: Launch, autojump_clock: MockClock
 ) -> None:
     harness, ledger = launch(token=control.token(), trust_bundle=control.authority.bundle.pem), EjectedEndpoints()
     await trio.sleep(3)

@@ -16,17 +16,17 @@ from meshd.errors import MeshdError, StartError
 from meshd.net.address import Address
 from meshd.net.memory import MemoryNetwork
 from meshd.protocol.snapshot.limits import Allowance, LeaseReport
-from tests.proxy.agent.harness import CONTROL, AgentHarness, Clock, ControlHarness, mark_of, snapshot
+from tests.support.mesh.control import CONTROL, RunningAgent, RunningControl, WallClock, mark_of, snapshot
 
 pytestmark = pytest.mark.slow
 
 
-Launch = Callable[..., AgentHarness]
+Launch = Callable[..., RunningAgent]
 SECOND = Address("127.0.0.1", 15112)
 BOTH = {"control": CONTROL, "others": (SECOND,)}
 
 
-def with_authority_of(control: ControlHarness, state: Path) -> Path:
+def with_authority_of(control: RunningControl, state: Path) -> Path:
     state.mkdir(mode=0o700)
     shutil.copytree(control.state / "ca", state / "ca")
     return state
@@ -34,22 +34,22 @@ def with_authority_of(control: ControlHarness, state: Path) -> Path:
 
 @pytest.fixture
 async def second(
-    control: ControlHarness, network: MemoryNetwork, clock: Clock, tmp_path: Path, nursery: trio.Nursery
-) -> ControlHarness:
+    control: RunningControl, network: MemoryNetwork, clock: WallClock, tmp_path: Path, nursery: trio.Nursery
+) -> RunningControl:
     """With the same authority, and a state of its own."""
     state = with_authority_of(control, tmp_path / "second")
-    harness = ControlHarness(network, state, clock, listen=SECOND, operators=Address("127.0.0.1", 15114))
+    harness = RunningControl(network, state, clock, listen=SECOND, operators=Address("127.0.0.1", 15114))
     await harness.start(nursery)
     harness.publish(reviews=snapshot("one"))
     return harness
 
 
-def asked(control: ControlHarness, path: str) -> int:
+def asked(control: RunningControl, path: str) -> int:
     return sum(each == path for _, each in control.requests)
 
 
 async def test_each_knows_the_proxy_and_one_is_polled(
-    control: ControlHarness, second: ControlHarness, launch: Launch, autojump_clock: MockClock
+    control: RunningControl, second: RunningControl, launch: Launch, autojump_clock: MockClock
 ) -> None:
     harness = launch(token=control.token(), trust_bundle=control.authority.bundle.pem, **BOTH)
     await trio.sleep(40)
@@ -64,7 +64,7 @@ async def test_each_knows_the_proxy_and_one_is_polled(
 
 
 async def test_each_hears_at_once_what_runs(
-    control: ControlHarness, second: ControlHarness, launch: Launch, autojump_clock: MockClock
+    control: RunningControl, second: RunningControl, launch: Launch, autojump_clock: MockClock
 ) -> None:
     """Somebody may wait for a change at the control plane that is not polled."""
     harness = launch(token=control.token(), trust_bundle=control.authority.bundle.pem, **BOTH)
@@ -78,7 +78,7 @@ async def test_each_hears_at_once_what_runs(
 
 
 async def test_when_one_dies_the_other_is_asked_at_once(
-    control: ControlHarness, second: ControlHarness, launch: Launch, autojump_clock: MockClock
+    control: RunningControl, second: RunningControl, launch: Launch, autojump_clock: MockClock
 ) -> None:
     harness = launch(token=control.token(), trust_bundle=control.authority.bundle.pem, **BOTH)
     await trio.sleep(5)
@@ -95,18 +95,18 @@ async def test_when_one_dies_the_other_is_asked_at_once(
 
 async def test_certificates_are_renewed_by_whoever_is_there(
     network: MemoryNetwork,
-    clock: Clock,
+    clock: WallClock,
     tmp_path: Path,
     nursery: trio.Nursery,
     launch: Launch,
     autojump_clock: MockClock,
 ) -> None:
     lifetimes = Lifetimes(default=600.0)
-    first = ControlHarness(network, tmp_path / "first", clock, lifetimes=lifetimes)
+    first = RunningControl(network, tmp_path / "first", clock, lifetimes=lifetimes)
     await first.start(nursery)
     first.publish(reviews=snapshot("one"))
     state = with_authority_of(first, tmp_path / "other")
-    other = ControlHarness(
+    other = RunningControl(
         network, state, clock, lifetimes=lifetimes, listen=SECOND, operators=Address("127.0.0.1", 15114)
     )
     await other.start(nursery)
@@ -124,7 +124,7 @@ async def test_certificates_are_renewed_by_whoever_is_there(
 
 
 async def test_a_token_is_shown_to_each(
-    control: ControlHarness, second: ControlHarness, launch: Launch, autojump_clock: MockClock
+    control: RunningControl, second: RunningControl, launch: Launch, autojump_clock: MockClock
 ) -> None:
     for knows, name in ((control, "a"), (second, "b"), (control, "c"), (second, "d")):
         harness = launch(token=knows.token(), trust_bundle=control.authority.bundle.pem, node=name, **BOTH)
@@ -133,7 +133,7 @@ async def test_a_token_is_shown_to_each(
 
 
 async def test_a_token_that_nobody_knows_is_refused(
-    control: ControlHarness, second: ControlHarness, launch: Launch, autojump_clock: MockClock
+    control: RunningControl, second: RunningControl, launch: Launch, autojump_clock: MockClock
 ) -> None:
     token = f"meshd1.{'0' * 16}.{'x' * 43}"
     harness = launch(token=token, trust_bundle=control.authority.bundle.pem, **BOTH)
@@ -142,7 +142,7 @@ async def test_a_token_that_nobody_knows_is_refused(
 
 
 async def test_proxies_share_them_out(
-    control: ControlHarness, second: ControlHarness, launch: Launch, autojump_clock: MockClock
+    control: RunningControl, second: RunningControl, launch: Launch, autojump_clock: MockClock
 ) -> None:
     for at in range(16):
         launch(token=control.token(), trust_bundle=control.authority.bundle.pem, node=f"reviews-{at}", **BOTH)
@@ -152,7 +152,7 @@ async def test_proxies_share_them_out(
 
 
 async def test_behind_one_name_may_be_another_each_time(
-    control: ControlHarness, launch: Launch, autojump_clock: MockClock
+    control: RunningControl, launch: Launch, autojump_clock: MockClock
 ) -> None:
     """A balancer leads the poll to a control plane that was not told: it is told by the same connection."""
     harness = launch(token=control.token(), trust_bundle=control.authority.bundle.pem)
@@ -165,7 +165,7 @@ async def test_behind_one_name_may_be_another_each_time(
 
 
 async def test_all_count_at_the_same_one(
-    control: ControlHarness, second: ControlHarness, launch: Launch, autojump_clock: MockClock
+    control: RunningControl, second: RunningControl, launch: Launch, autojump_clock: MockClock
 ) -> None:
     for at, order in enumerate([BOTH, {"control": SECOND, "others": (CONTROL,)}] * 3):
         harness = launch(token=control.token(), trust_bundle=control.authority.bundle.pem, node=f"r-{at}", **order)
@@ -178,7 +178,7 @@ async def test_all_count_at_the_same_one(
 
 
 async def test_who_was_restarted_is_asked_again(
-    control: ControlHarness, second: ControlHarness, launch: Launch, nursery: trio.Nursery, autojump_clock: MockClock
+    control: RunningControl, second: RunningControl, launch: Launch, nursery: trio.Nursery, autojump_clock: MockClock
 ) -> None:
     for at in range(8):
         launch(token=control.token(), trust_bundle=control.authority.bundle.pem, node=f"reviews-{at}", **BOTH)

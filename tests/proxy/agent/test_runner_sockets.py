@@ -17,7 +17,7 @@ from meshd.protocol.messages.proxy import Registration
 from meshd.protocol.snapshot.root import Snapshot
 from meshd.proxy.agent.runner import Agent
 from meshd.proxy.agent.settings import AgentConfig, AgentDependencies, AgentLimits
-from tests.proxy.agent.harness import ControlHarness, mark_of, snapshot
+from tests.support.mesh.control import RunningControl, mark_of, snapshot
 from tests.support.system.programs import PATIENCE
 
 
@@ -35,7 +35,7 @@ async def test_join_poll_and_leave(tmp_path: Path) -> None:
     loopback = Address("127.0.0.1", 0)
     with trio.fail_after(PATIENCE):
         async with open_socket_network() as network, trio.open_nursery() as nursery:
-            control = ControlHarness(network, tmp_path / "control", time.time, listen=loopback, operators=loopback)
+            control = RunningControl(network, tmp_path / "control", time.time, listen=loopback, operators=loopback)
             await control.start(nursery)
             control.publish(reviews=snapshot("one"))
             config = AgentConfig(

@@ -19,23 +19,23 @@ from meshd.protocol.snapshot.route import DirectResponse
 from meshd.telemetry.recorder.json import entries
 from tests.control.api.test_server import ask_operators
 from tests.control.client import REGISTRATION, Answer, Client, identity_of
-from tests.proxy.agent.harness import LOCAL_SECRET, AgentHarness, ControlHarness
-from tests.proxy.harness import Harness
 from tests.support.builders.snapshots import gateway, route
+from tests.support.mesh.control import LOCAL_SECRET, RunningAgent, RunningControl
+from tests.support.mesh.engine import RunningProxy
 
-Launch = Callable[..., AgentHarness]
+Launch = Callable[..., RunningAgent]
 
 
-async def ask(control: ControlHarness, request: str, credential: str = LOCAL_SECRET) -> Answer:
+async def ask(control: RunningControl, request: str, credential: str = LOCAL_SECRET) -> Answer:
     return await Client(control).ask("POST", "/v1/recall", {"id": request}, authorization=f"Bearer {credential}")
 
 
 @pytest.mark.slow
 async def test_what_a_proxy_remembers_reaches_who_asks(
-    control: ControlHarness, launch: Launch, nursery: trio.Nursery, autojump_clock: MockClock
+    control: RunningControl, launch: Launch, nursery: trio.Nursery, autojump_clock: MockClock
 ) -> None:
     agent = launch(token=control.token(), trust_bundle=control.authority.bundle.pem).agent
-    proxy = await Harness.start(nursery, gateway(route(DirectResponse(200, "hi"))))
+    proxy = await RunningProxy.start(nursery, gateway(route(DirectResponse(200, "hi"))))
     await proxy.get("/reviews/0?token=hush", headers=[(b"cookie", b"hush")])
     (entry,) = entries(proxy.engine.deps.recorder)
     agent.recall = partial(recorded_requests, None, proxy.engine)
@@ -56,7 +56,7 @@ async def test_what_a_proxy_remembers_reaches_who_asks(
 
 @pytest.mark.slow
 async def test_a_proxy_that_does_not_answer_is_counted(
-    control: ControlHarness, launch: Launch, autojump_clock: MockClock
+    control: RunningControl, launch: Launch, autojump_clock: MockClock
 ) -> None:
     launch(token=control.token(), trust_bundle=control.authority.bundle.pem)
     await trio.sleep(10)
@@ -69,7 +69,7 @@ async def test_a_proxy_that_does_not_answer_is_counted(
 
 
 @pytest.mark.slow
-async def test_only_an_editor_may_ask_and_only_for_an_id(control: ControlHarness) -> None:
+async def test_only_an_editor_may_ask_and_only_for_an_id(control: RunningControl) -> None:
     _, viewer = control.operators.add("alice", Role.VIEWER)
     assert (await ask(control, "88875c58", viewer)).code == "not_admin"
     for wrong in ("", "abc", "a b c d", "x" * 129, "abcd\r\nx: y"):
@@ -78,10 +78,10 @@ async def test_only_an_editor_may_ask_and_only_for_an_id(control: ControlHarness
 
 @pytest.mark.slow
 async def test_an_answer_that_is_too_long_is_cut(
-    control: ControlHarness, launch: Launch, nursery: trio.Nursery, autojump_clock: MockClock
+    control: RunningControl, launch: Launch, nursery: trio.Nursery, autojump_clock: MockClock
 ) -> None:
     agent = launch(token=control.token(), trust_bundle=control.authority.bundle.pem).agent
-    proxy = await Harness.start(nursery, gateway(route(DirectResponse(200, "hi"))))
+    proxy = await RunningProxy.start(nursery, gateway(route(DirectResponse(200, "hi"))))
     await proxy.get("/" + "a" * 3000)
     (entry,) = entries(proxy.engine.deps.recorder)
 
@@ -96,14 +96,14 @@ async def test_an_answer_that_is_too_long_is_cut(
     assert len(answer.body) < MAX_MESSAGE
 
 
-async def ask_for_latest(control: ControlHarness, credential: str = LOCAL_SECRET, **filters: object) -> Answer:
+async def ask_for_latest(control: RunningControl, credential: str = LOCAL_SECRET, **filters: object) -> Answer:
     return await Client(control).ask("POST", "/v1/requests", filters, authorization=f"Bearer {credential}")
 
 
-async def serve(control: ControlHarness, launch: Launch, nursery: trio.Nursery) -> Harness:
+async def serve(control: RunningControl, launch: Launch, nursery: trio.Nursery) -> RunningProxy:
     """A proxy that has the agent's memory."""
     agent = launch(token=control.token(), trust_bundle=control.authority.bundle.pem).agent
-    proxy = await Harness.start(nursery, gateway(route(DirectResponse(200, "hi"))))
+    proxy = await RunningProxy.start(nursery, gateway(route(DirectResponse(200, "hi"))))
     agent.recall = partial(recorded_requests, None, proxy.engine)
     await trio.sleep(10)
     return proxy
@@ -115,7 +115,7 @@ def paths(answer: Answer) -> list[str]:
 
 @pytest.mark.slow
 async def test_who_watches_sees_what_has_been_since(
-    control: ControlHarness, launch: Launch, nursery: trio.Nursery, autojump_clock: MockClock
+    control: RunningControl, launch: Launch, nursery: trio.Nursery, autojump_clock: MockClock
 ) -> None:
     proxy = await serve(control, launch, nursery)
     await proxy.get("/long-ago")
@@ -142,7 +142,7 @@ async def test_who_watches_sees_what_has_been_since(
 
 @pytest.mark.slow
 async def test_proxies_apply_the_filters(
-    control: ControlHarness, launch: Launch, nursery: trio.Nursery, autojump_clock: MockClock
+    control: RunningControl, launch: Launch, nursery: trio.Nursery, autojump_clock: MockClock
 ) -> None:
     proxy = await serve(control, launch, nursery)
     for path in ("/api/1", "/api/2", "/other"):
@@ -160,7 +160,7 @@ async def test_proxies_apply_the_filters(
 
 @pytest.mark.slow
 async def test_many_requests_are_told_as_far_as_one_message_holds_them(
-    control: ControlHarness, launch: Launch, nursery: trio.Nursery, autojump_clock: MockClock
+    control: RunningControl, launch: Launch, nursery: trio.Nursery, autojump_clock: MockClock
 ) -> None:
     proxy = await serve(control, launch, nursery)
     for _ in range(MAX_RECALL_RECORDS + 1):
@@ -173,7 +173,7 @@ async def test_many_requests_are_told_as_far_as_one_message_holds_them(
 
 @pytest.mark.slow
 async def test_several_watch_at_once_and_no_more_than_that(
-    control: ControlHarness, launch: Launch, nursery: trio.Nursery, autojump_clock: MockClock
+    control: RunningControl, launch: Launch, nursery: trio.Nursery, autojump_clock: MockClock
 ) -> None:
     proxy = await serve(control, launch, nursery)
     await proxy.get("/a")
@@ -197,7 +197,7 @@ async def test_several_watch_at_once_and_no_more_than_that(
 
 @pytest.mark.slow
 async def test_a_proxy_of_an_older_release_is_not_waited_for_and_a_silent_one_not_long(
-    control: ControlHarness, autojump_clock: MockClock
+    control: RunningControl, autojump_clock: MockClock
 ) -> None:
     client = Client(control, identity_of(control))
     await client.ask("PUT", "/v1/registration", REGISTRATION, meshd_node="old")
@@ -213,7 +213,7 @@ async def test_a_proxy_of_an_older_release_is_not_waited_for_and_a_silent_one_no
 
 
 @pytest.mark.slow
-async def test_looking_is_written_down_once_in_a_while(control: ControlHarness, autojump_clock: MockClock) -> None:
+async def test_looking_is_written_down_once_in_a_while(control: RunningControl, autojump_clock: MockClock) -> None:
     _, editor = control.operators.add("alice", Role.EDITOR)
 
     def lines() -> list[str]:
@@ -246,12 +246,12 @@ async def test_looking_is_written_down_once_in_a_while(control: ControlHarness, 
         {"unknown": 1},
     ],
 )
-async def test_what_cannot_be_meant_is_refused(control: ControlHarness, wrong: Mapping[str, Any]) -> None:
+async def test_what_cannot_be_meant_is_refused(control: RunningControl, wrong: Mapping[str, Any]) -> None:
     answer = await ask_for_latest(control, **wrong)
     assert (answer.status, answer.code) == (400, "bad_request")
 
 
-async def test_the_console_shows_them_to_editors_alone(control: ControlHarness, autojump_clock: MockClock) -> None:
+async def test_the_console_shows_them_to_editors_alone(control: RunningControl, autojump_clock: MockClock) -> None:
     _, viewer = control.operators.add("alice", Role.VIEWER)
     _, editor = control.operators.add("bob", Role.EDITOR)
     for credential, status in (("", 403), (viewer, 403), (editor, 200)):

@@ -21,24 +21,31 @@ from meshd.control.ca.bans import IDENTITY, Ban
 from meshd.errors import IdentityError
 from meshd.net.timers import Timers
 from meshd.proxy.agent.svid_decoder import read_svids
-from tests.certs.workload_api.fakes import Ring
-from tests.proxy.agent.harness import TRUST_DOMAIN, AgentHarness, Clock, ControlHarness, mark_of, snapshot
-from tests.proxy.agent.machine import RATINGS, REVIEWS, Machine
-from tests.support.builders.pki import make_ca, make_crl
+from tests.support.builders.pki import RATINGS, REVIEWS, make_ca, make_crl
+from tests.support.fakes.workload_api import FakeKeyring
+from tests.support.mesh.control import (
+    TRUST_DOMAIN,
+    FakeNodeAgent,
+    RunningAgent,
+    RunningControl,
+    WallClock,
+    mark_of,
+    snapshot,
+)
 
-Launch = Callable[..., AgentHarness]
+Launch = Callable[..., RunningAgent]
 
 
 @pytest.fixture
-async def machine(control: ControlHarness, clock: Clock, nursery: trio.Nursery) -> Machine:
+async def machine(control: RunningControl, clock: WallClock, nursery: trio.Nursery) -> FakeNodeAgent:
     timers = Timers()
     nursery.start_soon(timers.run)
-    return Machine(control, clock, timers, nursery)
+    return FakeNodeAgent(control, clock, timers, nursery)
 
 
 @pytest.mark.slow
 async def test_joins_without_a_token_and_works_with_the_control_plane(
-    control: ControlHarness, launch: Launch, machine: Machine, autojump_clock: MockClock
+    control: RunningControl, launch: Launch, machine: FakeNodeAgent, autojump_clock: MockClock
 ) -> None:
     harness = launch(lender=machine.lender, namespace="default", service_account="reviews")
     await trio.sleep(1)
@@ -52,7 +59,7 @@ async def test_joins_without_a_token_and_works_with_the_control_plane(
     assert ("/v1/certificates", 200) not in control.counted
 
 
-async def test_renewals_come_by_themselves(launch: Launch, machine: Machine, autojump_clock: MockClock) -> None:
+async def test_renewals_come_by_themselves(launch: Launch, machine: FakeNodeAgent, autojump_clock: MockClock) -> None:
     harness = launch(lender=machine.lender)
     await trio.sleep(1)
     first = harness.agent.identity.current
@@ -72,7 +79,7 @@ def logged(caplog: pytest.LogCaptureFixture) -> list[tuple[int, str]]:
 
 @pytest.mark.slow
 async def test_an_agent_that_goes_away_takes_nothing_with_it(
-    launch: Launch, machine: Machine, autojump_clock: MockClock, caplog: pytest.LogCaptureFixture
+    launch: Launch, machine: FakeNodeAgent, autojump_clock: MockClock, caplog: pytest.LogCaptureFixture
 ) -> None:
     machine.lend(REVIEWS, ttl=1000)
     harness = launch(lender=machine.lender)
@@ -106,7 +113,7 @@ async def test_an_agent_that_goes_away_takes_nothing_with_it(
 
 @pytest.mark.slow
 async def test_an_agent_without_an_identity_for_us_is_asked_again(
-    launch: Launch, machine: Machine, autojump_clock: MockClock
+    launch: Launch, machine: FakeNodeAgent, autojump_clock: MockClock
 ) -> None:
     machine.ring.change(entries=())
     harness = launch(lender=machine.lender)
@@ -120,7 +127,7 @@ async def test_an_agent_without_an_identity_for_us_is_asked_again(
 @pytest.mark.slow
 @pytest.mark.parametrize("trouble", ["away", "of another name", "of another mesh"])
 async def test_who_can_join_does_so_when_nothing_fitting_is_lent(
-    control: ControlHarness, launch: Launch, machine: Machine, autojump_clock: MockClock, trouble: str
+    control: RunningControl, launch: Launch, machine: FakeNodeAgent, autojump_clock: MockClock, trouble: str
 ) -> None:
     if trouble == "away":
         machine.away = True
@@ -145,7 +152,7 @@ async def test_who_can_join_does_so_when_nothing_fitting_is_lent(
 
 @pytest.mark.slow
 async def test_another_name_will_do_unless_one_was_asked_for(
-    launch: Launch, machine: Machine, autojump_clock: MockClock
+    launch: Launch, machine: FakeNodeAgent, autojump_clock: MockClock
 ) -> None:
     machine.lend(RATINGS)
     easy = launch(lender=machine.lender, service_account="reviews")
@@ -159,7 +166,7 @@ async def test_another_name_will_do_unless_one_was_asked_for(
 
 @pytest.mark.slow
 async def test_which_of_several_is_taken_when_none_is_expected_is_told(
-    launch: Launch, machine: Machine, caplog: pytest.LogCaptureFixture, autojump_clock: MockClock
+    launch: Launch, machine: FakeNodeAgent, caplog: pytest.LogCaptureFixture, autojump_clock: MockClock
 ) -> None:
     machine.lend(RATINGS, f"{RATINGS}-2")
     harness = launch(lender=machine.lender, service_account="reviews")
@@ -171,7 +178,12 @@ async def test_which_of_several_is_taken_when_none_is_expected_is_told(
 
 @pytest.mark.slow
 async def test_whom_the_mesh_has_banned_stays_banned(
-    control: ControlHarness, launch: Launch, machine: Machine, clock: Clock, tmp_path: Path, autojump_clock: MockClock
+    control: RunningControl,
+    launch: Launch,
+    machine: FakeNodeAgent,
+    clock: WallClock,
+    tmp_path: Path,
+    autojump_clock: MockClock,
 ) -> None:
     harness = launch(lender=machine.lender, service_account="reviews", state_dir=tmp_path / "state")
 
@@ -192,7 +204,7 @@ async def test_whom_the_mesh_has_banned_stays_banned(
 
 
 def answer(**changes: object) -> tuple[KeyringSnapshot, bytes]:
-    ring = Ring(0.0)
+    ring = FakeKeyring(0.0)
     ring.change(**changes)
     return ring.snapshot, x509_svids(ring.snapshot, issued_identities(ring.snapshot, ring.snapshot.entries))
 

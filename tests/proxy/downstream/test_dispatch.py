@@ -35,11 +35,10 @@ from meshd.proxy.envoy.context import EnvoySockets, TranslationContext
 from meshd.proxy.envoy.values import duration
 from meshd.proxy.limits import ProxyLimits
 from tests.config.compiler.rendering import SIDECAR, compiled
-from tests.net.test_sniffing import openssl_hello
-from tests.proxy.harness import Harness
-from tests.proxy.test_mtls import Holder, tls_side, web_identity
 from tests.support.builders.snapshots import assemble, forward, gateway, route, table
+from tests.support.builders.tls import IdentityHolder, openssl_hello, proxy_tls, web_secret
 from tests.support.fakes.backends import RawUpstream, answer, read_answer
+from tests.support.mesh.engine import RunningProxy
 
 PASSTHROUGH = "PassthroughCluster"
 OUTBOUND = Address("127.0.0.1", 15001)
@@ -89,7 +88,7 @@ SNAPSHOT = Snapshot(
 class Programs:
     """Servers that say who they are and where they were called from, and a client that is captured."""
 
-    def __init__(self, harness: Harness, network: MemoryNetwork, nursery: trio.Nursery) -> None:
+    def __init__(self, harness: RunningProxy, network: MemoryNetwork, nursery: trio.Nursery) -> None:
         self.harness, self.network, self.nursery = harness, network, nursery
 
     async def serve(self, address: str) -> None:
@@ -123,7 +122,7 @@ class Programs:
 async def start(nursery: trio.Nursery) -> Programs:
     """A proxy with programs around it."""
     network = MemoryNetwork()
-    harness = await Harness.start(nursery, SNAPSHOT, network=network)
+    harness = await RunningProxy.start(nursery, SNAPSHOT, network=network)
     made = Programs(harness, network, nursery)
     for address in ("10.0.0.2:1", "10.0.0.3:1", "127.0.0.1:8080", "93.184.0.1:5432", "10.0.0.1:9999"):
         await made.serve(address)
@@ -196,7 +195,7 @@ async def test_the_proxy_itself_is_no_destination(nursery, autojump_clock, port)
 async def test_own_connections_that_come_back_are_refused(nursery, autojump_clock):
     own = OwnConnections()
     network = MemoryNetwork()
-    harness = await Harness.start(nursery, SNAPSHOT, network=network, own_connections=own)
+    harness = await RunningProxy.start(nursery, SNAPSHOT, network=network, own_connections=own)
     made = Programs(harness, network, nursery)
     await made.serve("93.184.0.1:5432")
 
@@ -218,7 +217,7 @@ async def test_a_service_may_call_itself(nursery, autojump_clock):
     """Its sidecar's call to the machine's own address is led in again."""
     own = OwnConnections()
     network = MemoryNetwork()
-    harness = await Harness.start(nursery, SNAPSHOT, network=network, own_connections=own)
+    harness = await RunningProxy.start(nursery, SNAPSHOT, network=network, own_connections=own)
     made = Programs(harness, network, nursery)
     await made.serve("127.0.0.1:8080")
     here = Address("127.0.0.1", 8080)
@@ -308,7 +307,7 @@ def opaque(name: str, version: str):
 
 
 async def test_an_idle_connection_is_closed_when_the_time_is_over(nursery, autojump_clock):
-    harness = await Harness.start(nursery, http("one", "1"), limits=LIMITS)
+    harness = await RunningProxy.start(nursery, http("one", "1"), limits=LIMITS)
     client = await harness.client.connection(harness.address())
     await trio.testing.wait_all_tasks_blocked()
     harness.apply(http("two", "2"))
@@ -319,7 +318,7 @@ async def test_an_idle_connection_is_closed_when_the_time_is_over(nursery, autoj
 
 
 async def test_a_connection_whose_chain_stays_stays(nursery, autojump_clock):
-    harness = await Harness.start(nursery, http("one", "1"), limits=LIMITS)
+    harness = await RunningProxy.start(nursery, http("one", "1"), limits=LIMITS)
     await harness.upstream(A, "app")
     client = await harness.client.connection(harness.address())
     await trio.testing.wait_all_tasks_blocked()
@@ -333,7 +332,7 @@ async def test_a_connection_whose_chain_stays_stays(nursery, autojump_clock):
 
 
 async def test_a_chain_of_the_same_name_that_treats_connections_otherwise_is_another(nursery, autojump_clock):
-    harness = await Harness.start(nursery, http("one", "1"), limits=LIMITS)
+    harness = await RunningProxy.start(nursery, http("one", "1"), limits=LIMITS)
     client = await harness.client.connection(harness.address())
     await trio.testing.wait_all_tasks_blocked()
     harness.apply(opaque("one", "2"))
@@ -349,7 +348,7 @@ async def test_chains_of_one_name_are_told_apart_by_what_they_match(nursery, aut
     listener = Listener("0.0.0.0_80", 80, Direction.GATEWAY, chains)
     clusters = {"a": [A], "b": ["10.0.0.2:1"]}
     whole = assemble((listener,), (table(route(forward("a")), name="t"),), ["a", "b"], clusters, version="1")
-    harness = await Harness.start(nursery, whole, limits=LIMITS)
+    harness = await RunningProxy.start(nursery, whole, limits=LIMITS)
     await harness.upstream(A, "app")
     assert (await harness.get()).body == b"app"
 
@@ -364,7 +363,7 @@ async def test_chains_of_one_name_are_told_apart_by_what_they_match(nursery, aut
 
 
 async def test_an_exchange_under_way_ends_by_itself(nursery, autojump_clock):
-    harness = await Harness.start(nursery, http("one", "1"), limits=LIMITS)
+    harness = await RunningProxy.start(nursery, http("one", "1"), limits=LIMITS)
     await harness.upstream(A, "slow", answer(delay=60))
     got = []
 
@@ -383,7 +382,7 @@ async def test_opaque_connections_are_cut(nursery, autojump_clock):
         while await connection.receive():
             pass
 
-    harness = await Harness.start(nursery, opaque("one", "1"), limits=LIMITS)
+    harness = await RunningProxy.start(nursery, opaque("one", "1"), limits=LIMITS)
     await nursery.start(RawUpstream(listen).run, harness.network, Address.parse(A))
     connection = await harness.network.connect(harness.address())
     await connection.send(b"hello")
@@ -398,7 +397,7 @@ async def test_opaque_connections_are_cut(nursery, autojump_clock):
 
 
 async def test_who_was_shaking_hands_meanwhile_is_not_forgotten(nursery, autojump_clock):
-    harness = await Harness.start(nursery, http("one", "1"), limits=LIMITS)
+    harness = await RunningProxy.start(nursery, http("one", "1"), limits=LIMITS)
     client = await harness.client.connection(harness.address())
     # Applied before the connection's task has run at all, or while it looked at the first bytes.
     harness.apply(http("two", "2"))
@@ -421,7 +420,7 @@ async def test_a_policy_that_arrives_during_the_handshake_applies_to_the_first_r
         listener = Listener("0.0.0.0_80", 80, Direction.GATEWAY, chains)
         return assemble((listener,), (table(route(forward("a")), name="t"),), ["a"], {"a": [A]}, version=version)
 
-    harness = await Harness.start(nursery, detecting("1"), limits=LIMITS)
+    harness = await RunningProxy.start(nursery, detecting("1"), limits=LIMITS)
     await harness.upstream(A, "app")
     connection = await harness.network.connect(harness.address())
     # The proxy has read a part of the request, and cannot choose the filter chain yet.
@@ -437,7 +436,7 @@ ASK = b"GET / HTTP/1.0\r\nHost: example.com\r\n"
 AGAIN = b"Connection: keep-alive\r\n"
 
 
-async def say(harness: Harness, address: Address, text: bytes) -> bytes:
+async def say(harness: RunningProxy, address: Address, text: bytes) -> bytes:
     """All that comes back until the other end closes."""
     connection = await harness.network.connect(address)
     await connection.send(text)
@@ -448,14 +447,14 @@ async def say(harness: Harness, address: Address, text: bytes) -> bytes:
     return heard
 
 
-async def served(nursery, answer: bytes, **http: object) -> Harness:
+async def served(nursery, answer: bytes, **http: object) -> RunningProxy:
     """A gateway before a backend that says the same to every request."""
 
     async def talk(connection, raw) -> None:
         while await connection.receive():
             await connection.send(answer)
 
-    harness = await Harness.start(nursery, gateway(route(forward("c")), endpoints={"c": [A]}, http=http))
+    harness = await RunningProxy.start(nursery, gateway(route(forward("c")), endpoints={"c": [A]}, http=http))
     await nursery.start(RawUpstream(talk).run, harness.network, Address.parse(A))
     return harness
 
@@ -486,7 +485,7 @@ async def test_connections_are_kept_for_those_who_ask(nursery, autojump_clock):
 
 
 async def test_where_http_is_only_found_its_bytes_pass(nursery, autojump_clock):
-    harness = await Harness.start(nursery, plain_snapshot(Address("127.0.0.1", 8080), Peer()))
+    harness = await RunningProxy.start(nursery, plain_snapshot(Address("127.0.0.1", 8080), Peer()))
     seen = []
 
     async def talk(connection, raw) -> None:
@@ -514,7 +513,7 @@ def behind_a_balancer(**more: object) -> Snapshot:
     )
 
 
-async def talk(harness: Harness, data: bytes) -> bytes:
+async def talk(harness: RunningProxy, data: bytes) -> bytes:
     connection = await harness.network.connect(harness.address())
     await connection.send(data)
     got = b""
@@ -527,7 +526,7 @@ async def talk(harness: Harness, data: bytes) -> bytes:
 
 @pytest.mark.parametrize("version", ["V1", "V2"])
 async def test_the_client_is_who_it_says(nursery, autojump_clock, version):
-    harness = await Harness.start(nursery, behind_a_balancer())
+    harness = await RunningProxy.start(nursery, behind_a_balancer())
     backend = await harness.upstream(A)
     assert (await talk(harness, render(version, CLIENT, HERE) + GET)).startswith(b"HTTP/1.1 200")
     assert backend.requests[0].headers.get(b"x-forwarded-for") == b"203.0.113.7"
@@ -536,7 +535,7 @@ async def test_the_client_is_who_it_says(nursery, autojump_clock, version):
 
 
 async def test_a_health_check_is_the_balancers_own(nursery, autojump_clock):
-    harness = await Harness.start(nursery, behind_a_balancer())
+    harness = await RunningProxy.start(nursery, behind_a_balancer())
     backend = await harness.upstream(A)
     assert (await talk(harness, b"PROXY UNKNOWN\r\n" + GET)).startswith(b"HTTP/1.1 200")
     assert backend.requests[0].headers.get(b"x-forwarded-for") == b"127.0.0.1"
@@ -544,7 +543,7 @@ async def test_a_health_check_is_the_balancers_own(nursery, autojump_clock):
 
 @pytest.mark.parametrize("data", [GET, b"PROXY TCP4 nonsense\r\n" + GET, b"PROXY TCP4 1.2.3.4"])
 async def test_without_a_header_nobody_is_served(nursery, autojump_clock, data):
-    harness = await Harness.start(nursery, behind_a_balancer(), limits=ProxyLimits(sniff_timeout=5))
+    harness = await RunningProxy.start(nursery, behind_a_balancer(), limits=ProxyLimits(sniff_timeout=5))
     backend = await harness.upstream(A)
     assert await talk(harness, data) == b""
     assert trio.current_time() <= 5
@@ -553,13 +552,13 @@ async def test_without_a_header_nobody_is_served(nursery, autojump_clock, data):
 
 
 async def test_a_silent_balancer_is_not_waited_for_long(nursery, autojump_clock):
-    harness = await Harness.start(nursery, behind_a_balancer(), limits=ProxyLimits(sniff_timeout=5))
+    harness = await RunningProxy.start(nursery, behind_a_balancer(), limits=ProxyLimits(sniff_timeout=5))
     assert await talk(harness, b"P") == b""
     assert trio.current_time() == pytest.approx(5)
 
 
 async def test_sources_are_the_clients(nursery, autojump_clock):
-    harness = await Harness.start(nursery, behind_a_balancer(), limits=ProxyLimits(connections_per_source=1))
+    harness = await RunningProxy.start(nursery, behind_a_balancer(), limits=ProxyLimits(connections_per_source=1))
     await harness.upstream(A)
     held = await harness.network.connect(harness.address())
     await held.send(render("V2", CLIENT, HERE))
@@ -587,7 +586,7 @@ async def test_policies_tell_the_balancer_from_the_client(nursery, autojump_cloc
     allow = Authorization(
         allow=(AuthorizationPolicy("ns[default]-policy[p]", (AuthorizationRule(sources=(source,)),)),)
     )
-    harness = await Harness.start(nursery, behind_a_balancer(filters=(allow,)))
+    harness = await RunningProxy.start(nursery, behind_a_balancer(filters=(allow,)))
     await harness.upstream(A)
     assert (await talk(harness, render("V1", CLIENT, HERE) + GET)).startswith(b"HTTP/1.1 " + status)
 
@@ -605,7 +604,7 @@ def sidecar(port_name: str, mode: str = "PERMISSIVE") -> Snapshot:
 
 
 async def seconds_until_connected(nursery: trio.Nursery, snapshot: Snapshot, sent: bytes) -> float:
-    harness = await Harness.start(nursery, snapshot)
+    harness = await RunningProxy.start(nursery, snapshot)
     listener = harness.network.listen(APPLICATION)
     client = await harness.network.connect(harness.address("virtualInbound"))
     began = trio.current_time()
@@ -650,8 +649,8 @@ def test_envoy_gets_the_short_wait(port_name: str, timeout: float) -> None:
 
 async def test_a_handshake_that_does_not_finish_is_refused(nursery, autojump_clock, caplog) -> None:
     tls = DownstreamTls("web", validation="", require_client_certificate=False)
-    side = tls_side(Holder(None), {"web": web_identity("shop.example")})
-    harness = await Harness.start(nursery, gateway(route(forward("a")), clusters=["a"], tls=tls), tls=side)
+    side = proxy_tls(IdentityHolder(None), {"web": web_secret("shop.example")})
+    harness = await RunningProxy.start(nursery, gateway(route(forward("a")), clusters=["a"], tls=tls), tls=side)
     client = await harness.network.connect(harness.address())
     began = trio.current_time()
     await client.send(openssl_hello("shop.example"))

@@ -26,9 +26,9 @@ from meshd.protocol.snapshot.matches import Direction, Percent
 from meshd.protocol.snapshot.root import AccessLog, Snapshot, Telemetry
 from meshd.protocol.snapshot.route import DirectResponse
 from meshd.proxy.limits import ProxyLimits
-from tests.proxy.harness import Harness
 from tests.support.builders.snapshots import NODE, assemble, cluster, forward, gateway, outbound, route
 from tests.support.fakes.backends import RawUpstream, answer
+from tests.support.mesh.engine import RunningProxy
 
 THERE = "192.0.2.1:443"
 
@@ -46,15 +46,15 @@ def plain() -> Snapshot:
     return attrs.evolve(snapshot, telemetry=Telemetry(node=NODE, access_log=AccessLog(encoding="JSON")))
 
 
-async def started(nursery, snapshot=None, **more) -> Harness:
+async def started(nursery, snapshot=None, **more) -> RunningProxy:
     names = StaticResolver({"api.example.com": ("192.0.2.1",)})
-    harness = await Harness.start(nursery, snapshot or plain(), resolver=names, **more)
+    harness = await RunningProxy.start(nursery, snapshot or plain(), resolver=names, **more)
     await nursery.start(RawUpstream(shout).run, harness.network, Address.parse(THERE))
     return harness
 
 
 async def connect(
-    harness: Harness, authority: str, *, http2: bool = False, name: str = "virtualOutbound"
+    harness: RunningProxy, authority: str, *, http2: bool = False, name: str = "virtualOutbound"
 ) -> tuple[int, ClientStream]:
     connection = await harness.network.connect(harness.address(name))
     client: ClientConnection = H1ClientConnection(connection)
@@ -177,7 +177,7 @@ async def test_a_destination_that_is_not_there_resets_the_tunnel(nursery, autoju
 
 
 async def test_a_client_that_is_lost_does_not_look_done(nursery, autojump_clock) -> None:
-    harness = await Harness.start(nursery, plain())
+    harness = await RunningProxy.start(nursery, plain())
     ends: list[str] = []
 
     async def behave(connection, raw) -> None:
@@ -226,7 +226,7 @@ GET = b"GET / HTTP/1.1\r\nHost: h\r\n\r\n"
 POST = b"POST / HTTP/1.1\r\nHost: h\r\nContent-Length: 2\r\n\r\nhi"
 
 
-async def talk(harness: Harness, data: bytes, *, end: bool) -> bytes:
+async def talk(harness: RunningProxy, data: bytes, *, end: bool) -> bytes:
     connection = await harness.network.connect(harness.address())
     await connection.send(data)
     if end:
@@ -240,7 +240,7 @@ async def talk(harness: Harness, data: bytes, *, end: bool) -> bytes:
 
 
 async def rig_with_backend(nursery):
-    harness = await Harness.start(nursery, gateway(route(forward("c")), endpoints={"c": [A]}))
+    harness = await RunningProxy.start(nursery, gateway(route(forward("c")), endpoints={"c": [A]}))
 
     async def slow(stream, received):
         await trio.sleep(1)
@@ -294,7 +294,7 @@ ENHANCE_YOUR_CALM = 11
 
 async def test_a_stream_is_reset_and_its_connection_lives(nursery, autojump_clock) -> None:
     reset = route(forward("c"), "/reset", filters=(Fault(abort=FaultAbort(ALWAYS, http2_error=ENHANCE_YOUR_CALM)),))
-    harness = await Harness.start(nursery, gateway(reset, route(forward("c")), endpoints={"c": [A]}))
+    harness = await RunningProxy.start(nursery, gateway(reset, route(forward("c")), endpoints={"c": [A]}))
     backend = await harness.upstream(A)
     with pytest.raises(UpstreamError, match="ENHANCE_YOUR_CALM"):
         await harness.get("/reset", http2=True)
@@ -308,7 +308,7 @@ async def test_a_stream_is_reset_and_its_connection_lives(nursery, autojump_cloc
 
 async def test_over_http1_the_connection_ends(nursery, autojump_clock) -> None:
     reset = route(forward("c"), filters=(Fault(abort=FaultAbort(ALWAYS, http2_error=7)),))
-    harness = await Harness.start(nursery, gateway(reset, endpoints={"c": [A]}))
+    harness = await RunningProxy.start(nursery, gateway(reset, endpoints={"c": [A]}))
     with pytest.raises(MeshdError):
         await harness.get("/")
     (cut,) = await harness.logs()
@@ -318,7 +318,7 @@ async def test_over_http1_the_connection_ends(nursery, autojump_clock) -> None:
 SWITCH = b"HTTP/1.1 101 Switching Protocols\r\nconnection: upgrade\r\nupgrade: websocket\r\n"
 
 
-async def ask(harness: Harness, upgrade: bytes = b"websocket") -> tuple[int, str]:
+async def ask(harness: RunningProxy, upgrade: bytes = b"websocket") -> tuple[int, str]:
     """Over HTTP/2: status and the reason given."""
     client = await connect_h2(await harness.network.connect(harness.address()), harness.nursery, timers=harness.timers)
     stream = client.open()
@@ -328,8 +328,8 @@ async def ask(harness: Harness, upgrade: bytes = b"websocket") -> tuple[int, str
     return head.status, (head.headers.get(b"x-meshd-reason") or b"").decode()
 
 
-async def started_with_upgrades(nursery, reply) -> Harness:
-    harness = await Harness.start(nursery, gateway(route(forward("c")), endpoints={"c": [A]}))
+async def started_with_upgrades(nursery, reply) -> RunningProxy:
+    harness = await RunningProxy.start(nursery, gateway(route(forward("c")), endpoints={"c": [A]}))
 
     async def behave(connection, raw) -> None:
         head = await raw.read_head(connection)
@@ -359,7 +359,7 @@ async def test_over_http2_only_a_server_that_has_understood_says_yes(nursery, au
 
 
 async def test_a_lost_client_of_an_upgrade_does_not_look_done(nursery, autojump_clock) -> None:
-    harness = await Harness.start(nursery, gateway(route(forward("c")), endpoints={"c": [A]}))
+    harness = await RunningProxy.start(nursery, gateway(route(forward("c")), endpoints={"c": [A]}))
     ends: list[str] = []
 
     async def behave(connection, raw) -> None:
@@ -385,7 +385,7 @@ async def test_a_lost_client_of_an_upgrade_does_not_look_done(nursery, autojump_
 
 async def test_what_an_http1_client_only_offers_is_ignored(nursery, autojump_clock) -> None:
     """The request goes on without the offer, and the connection lives on."""
-    harness = await Harness.start(nursery, gateway(route(forward("c")), endpoints={"c": [A]}))
+    harness = await RunningProxy.start(nursery, gateway(route(forward("c")), endpoints={"c": [A]}))
     backend = await harness.upstream(A)
     connection = await harness.network.connect(harness.address())
     for _ in range(2):
@@ -404,6 +404,6 @@ async def test_an_http2_client_that_demands_another_protocol_is_refused(nursery,
 async def test_a_backend_without_rfc_8441_is_told_of(nursery, autojump_clock) -> None:
     """Its HTTP/2 takes no upgrades."""
     clusters = [cluster("c", http2=True)]
-    harness = await Harness.start(nursery, gateway(route(forward("c")), clusters=clusters, endpoints={"c": [A]}))
+    harness = await RunningProxy.start(nursery, gateway(route(forward("c")), clusters=clusters, endpoints={"c": [A]}))
     await harness.upstream(A)
     assert await ask(harness) == (502, "UPE")

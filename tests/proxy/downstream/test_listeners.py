@@ -15,9 +15,9 @@ from meshd.protocol.snapshot.listener import FilterChain, FilterChainMatch, Http
 from meshd.protocol.snapshot.matches import Direction
 from meshd.protocol.snapshot.route import DirectResponse
 from meshd.proxy.limits import ProxyLimits
-from tests.proxy.harness import Harness
 from tests.support.builders.snapshots import assemble, forward, gateway, route, table
 from tests.support.fakes.backends import FakeClient, RawUpstream, answer
+from tests.support.mesh.engine import RunningProxy
 
 A = "10.0.0.1:9080"
 HELLO = gateway(route(DirectResponse(200, "hi")))
@@ -31,7 +31,7 @@ BUSY = gateway(route(forward("c")), endpoints={"c": [A]})
     [(ProxyLimits(connections_per_listener=2), "listener_limit"), (ProxyLimits(connections=2), "limit")],
 )
 async def test_beyond_the_limit_clients_wait_and_then_are_refused(nursery, autojump_clock, limits, reason):
-    harness = await Harness.start(nursery, BUSY, limits=limits)
+    harness = await RunningProxy.start(nursery, BUSY, limits=limits)
     upstream = await harness.upstream(A, behaviour=answer(200, b"done", delay=10.0))
     answers = []
 
@@ -62,7 +62,7 @@ async def test_beyond_the_limit_clients_wait_and_then_are_refused(nursery, autoj
 @pytest.mark.parametrize("http2", [False, True], ids=["h1", "h2"])
 async def test_idle_connections_make_room(nursery, autojump_clock, http2):
     """The one that has been idle longest goes, as if its time had come."""
-    harness = await Harness.start(nursery, HELLO, limits=ProxyLimits(connections=3))
+    harness = await RunningProxy.start(nursery, HELLO, limits=ProxyLimits(connections=3))
     clients = []
     for _ in range(3):
         client = FakeClient(harness.network, nursery)
@@ -92,7 +92,7 @@ def detecting(**more: object) -> Listener:
 
 
 async def detecting_rig(nursery, listener: Listener):
-    harness = await Harness.start(
+    harness = await RunningProxy.start(
         nursery, assemble((listener,), (table(route(DirectResponse(200, "http")), name="t"),), (), {"c": [A]})
     )
 
@@ -159,7 +159,7 @@ async def test_no_chain_resets(nursery, autojump_clock):
 
 
 async def test_a_broken_request_is_answered_and_counted(nursery, autojump_clock):
-    harness = await Harness.start(nursery, HELLO)
+    harness = await RunningProxy.start(nursery, HELLO)
     connection = await harness.network.connect(harness.address())
     await connection.send(b"GET / HTTP/1.1\r\nhost: a\r\nhost: b\r\n\r\n")
     got = await connection.receive()
@@ -170,7 +170,7 @@ async def test_a_broken_request_is_answered_and_counted(nursery, autojump_clock)
 
 async def test_http_10_is_for_those_who_ask_for_it(nursery, autojump_clock):
     for accept, status in ((False, b"426"), (True, b"200")):
-        harness = await Harness.start(
+        harness = await RunningProxy.start(
             nursery, gateway(route(DirectResponse(200, "hi")), http={"accept_http_10": accept}), network=None
         )
         connection = await harness.network.connect(harness.address())
@@ -179,7 +179,7 @@ async def test_http_10_is_for_those_who_ask_for_it(nursery, autojump_clock):
 
 
 async def test_an_idle_connection_is_closed_in_time(nursery, autojump_clock):
-    harness = await Harness.start(nursery, gateway(route(DirectResponse(200, "hi")), http={"idle_timeout": 20.0}))
+    harness = await RunningProxy.start(nursery, gateway(route(DirectResponse(200, "hi")), http={"idle_timeout": 20.0}))
     connection = await harness.network.connect(harness.address())
     start = trio.current_time()
     assert await connection.receive() == b""
@@ -187,7 +187,7 @@ async def test_an_idle_connection_is_closed_in_time(nursery, autojump_clock):
 
 
 async def test_metrics_count_connections(nursery, autojump_clock):
-    harness = await Harness.start(nursery, HELLO)
+    harness = await RunningProxy.start(nursery, HELLO)
     await harness.get()
     page = harness.metrics()
     assert 'meshd_downstream_connections_total{listener="0.0.0.0_80"} 1' in page

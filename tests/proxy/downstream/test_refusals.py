@@ -16,8 +16,8 @@ from meshd.protocol.snapshot.matches import Direction
 from meshd.protocol.snapshot.route import DirectResponse
 from meshd.proxy.limits import ProxyLimits
 from meshd.telemetry.recorder.json import RecordFilter, render_records
-from tests.proxy.harness import EPOCH, Harness
 from tests.support.builders.snapshots import assemble, gateway, route
+from tests.support.mesh.engine import EPOCH, RunningProxy
 
 HELLO = gateway(route(DirectResponse(200, "hi")))
 HEADS = {
@@ -36,7 +36,7 @@ HEADS = {
 }
 
 
-def records(harness: Harness) -> list[dict[str, object]]:
+def records(harness: RunningProxy) -> list[dict[str, object]]:
     """What `meshd tap` would show, newest first."""
     shown = render_records(harness.engine.deps.recorder, RecordFilter(), now=trio.current_time(), wall=EPOCH)
     return json.loads(b"".join(shown))["requests"]
@@ -44,7 +44,7 @@ def records(harness: Harness) -> list[dict[str, object]]:
 
 @pytest.mark.parametrize(("head", "status", "asked", "why"), HEADS.values(), ids=HEADS.keys())
 async def test_a_head_that_is_refused_is_told_of(nursery, autojump_clock, head, status, asked, why):
-    harness = await Harness.start(nursery, HELLO, http_limits=HttpLimits(header_timeout=3))
+    harness = await RunningProxy.start(nursery, HELLO, http_limits=HttpLimits(header_timeout=3))
     connection = await harness.network.connect(harness.address())
     await connection.send(head)
     assert (await connection.receive()).startswith(b"HTTP/1.1 %d " % status)
@@ -62,7 +62,7 @@ async def test_a_connection_that_nobody_takes_is_told_of(nursery, autojump_clock
     """As Envoy writes it: in place of a request's answer stands NR, and why."""
     only_tls = FilterChain("tls", FilterChainMatch(server_names=("h",)), tcp=TcpProxy((("c", 1),)))
     listener = Listener("0.0.0.0_443", 443, Direction.GATEWAY, (only_tls,))
-    harness = await Harness.start(nursery, assemble((listener,), (), ["c"], None))
+    harness = await RunningProxy.start(nursery, assemble((listener,), (), ["c"], None))
     for data in (b"", b"hello"):
         connection = await harness.network.connect(harness.address("0.0.0.0_443"))
         await connection.send(data)
@@ -78,7 +78,7 @@ async def test_a_connection_that_nobody_takes_is_told_of(nursery, autojump_clock
 
 async def test_of_many_that_find_no_room_the_first_are_told_of(nursery, autojump_clock, caplog):
     caplog.set_level(logging.INFO)
-    harness = await Harness.start(nursery, HELLO, limits=ProxyLimits(connections_per_source=1))
+    harness = await RunningProxy.start(nursery, HELLO, limits=ProxyLimits(connections_per_source=1))
     for _ in range(50):
         await harness.network.connect(harness.address())
     await trio.testing.wait_all_tasks_blocked()

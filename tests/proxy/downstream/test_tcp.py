@@ -18,10 +18,10 @@ from meshd.protocol.snapshot.filters import Authorization, AuthorizationPolicy, 
 from meshd.protocol.snapshot.matches import Direction
 from meshd.protocol.snapshot.root import AccessLog
 from tests.config.model.documents import documents
-from tests.proxy.harness import Harness
 from tests.support.builders.snapshots import cluster, tcp
 from tests.support.fakes.backends import RawUpstream
-from tests.telemetry.metrics.test_istio import read
+from tests.support.fakes.telemetry import samples
+from tests.support.mesh.engine import RunningProxy
 
 A = "10.0.0.1:9080"
 
@@ -35,7 +35,7 @@ async def shout(connection, raw):
 
 
 async def started(nursery, behave=shout, **more):
-    harness = await Harness.start(nursery, tcp(("c", 1), endpoints={"c": [A]}, **more))
+    harness = await RunningProxy.start(nursery, tcp(("c", 1), endpoints={"c": [A]}, **more))
     raw = RawUpstream(behave)
     await nursery.start(raw.run, harness.network, Address.parse(A))
     return harness, raw, await harness.network.connect(harness.address())
@@ -68,7 +68,7 @@ async def test_a_policy_on_trial_is_counted_and_logged(nursery, autojump_clock):
     (listener,) = snapshot.listeners
     chain = attrs.evolve(listener.chains[0], filters=(Authorization(watched=(tried,)),))
     log = AccessLog(format="%DYNAMIC_METADATA(envoy.filters.network.rbac:istio_dry_run_deny_shadow_engine_result)%")
-    harness = await Harness.start(
+    harness = await RunningProxy.start(
         nursery,
         attrs.evolve(
             snapshot,
@@ -108,19 +108,19 @@ async def test_a_server_may_speak_first(nursery, autojump_clock):
 
 
 async def test_nobody_there_resets_the_client(nursery, autojump_clock):
-    harness = await Harness.start(nursery, tcp(("c", 1), endpoints={"c": [A]}))
+    harness = await RunningProxy.start(nursery, tcp(("c", 1), endpoints={"c": [A]}))
     connection = await harness.network.connect(harness.address())
     with pytest.raises(ConnectionLost):
         await connection.receive()
     await trio.testing.wait_all_tasks_blocked()
     assert (await harness.logs())[0]["response_flags"] == "UF,URX"
     for what in ("opened", "closed"):
-        [(labels, count)] = read(harness.registry, f"istio_tcp_connections_{what}_total")
+        [(labels, count)] = samples(harness.registry, f"istio_tcp_connections_{what}_total")
         assert (labels["response_flags"], count) == ("UF,URX", 1)
 
 
 async def test_who_cannot_be_reached_is_passed_over(nursery, autojump_clock):
-    harness = await Harness.start(nursery, tcp(("c", 1), endpoints={"c": ["10.0.0.2:9080", A]}))
+    harness = await RunningProxy.start(nursery, tcp(("c", 1), endpoints={"c": ["10.0.0.2:9080", A]}))
     raw = RawUpstream(shout)
     await nursery.start(raw.run, harness.network, Address.parse(A))
     for _ in range(10):
@@ -137,7 +137,7 @@ async def test_who_takes_long_is_not_waited_for(nursery, autojump_clock):
     network = MemoryNetwork()
     network.silent.update(("10.0.0.2", "10.0.0.3"))
     there = ["10.0.0.2:9080", "10.0.0.3:9080", A]
-    harness = await Harness.start(nursery, tcp(("c", 1), endpoints={"c": there}), network=network)
+    harness = await RunningProxy.start(nursery, tcp(("c", 1), endpoints={"c": there}), network=network)
     raw = RawUpstream(shout)
     await nursery.start(raw.run, harness.network, Address.parse(A))
     began = trio.current_time()
@@ -162,7 +162,7 @@ async def test_who_takes_long_is_not_waited_for(nursery, autojump_clock):
 
 async def test_no_cluster_resets_the_client(nursery, autojump_clock):
     snapshot = tcp(("gone", 1), endpoints={}, more=[cluster("gone")])
-    harness = await Harness.start(nursery, snapshot)
+    harness = await RunningProxy.start(nursery, snapshot)
     connection = await harness.network.connect(harness.address())
     with pytest.raises(ConnectionLost):
         await connection.receive()
@@ -224,7 +224,7 @@ async def test_a_half_closed_connection_does_not_hang_for_ever(nursery, autojump
 
 async def test_weights_choose_clusters(nursery, autojump_clock):
     b = "10.0.0.2:9080"
-    harness = await Harness.start(nursery, tcp(("c", 1), ("d", 3), endpoints={"c": [A], "d": [b]}))
+    harness = await RunningProxy.start(nursery, tcp(("c", 1), ("d", 3), endpoints={"c": [A], "d": [b]}))
     c, d = RawUpstream(shout), RawUpstream(shout)
     await nursery.start(c.run, harness.network, Address.parse(A))
     await nursery.start(d.run, harness.network, Address.parse(b))
@@ -238,7 +238,7 @@ async def test_weights_choose_clusters(nursery, autojump_clock):
 
 async def test_too_many_connections_overflow(nursery, autojump_clock):
     snapshot = tcp(("c", 1), endpoints={"c": [A]}, more=[cluster("c", max_connections=1)])
-    harness = await Harness.start(nursery, snapshot)
+    harness = await RunningProxy.start(nursery, snapshot)
     raw = RawUpstream(shout)
     await nursery.start(raw.run, harness.network, Address.parse(A))
     first = await harness.network.connect(harness.address())
@@ -268,7 +268,7 @@ async def test_a_sidecar_has_no_default_idle_timeout(nursery, autojump_clock, di
     limits = connection_limits(rule.resource.trafficPolicy.connectionPool)
     snapshot = tcp(("c", 1), endpoints={"c": [A]}, idle_timeout=0, more=[Cluster("c", limits=limits)])
     listener = attrs.evolve(snapshot.listeners[0], direction=direction)
-    harness = await Harness.start(nursery, attrs.evolve(snapshot, listeners=(listener,)))
+    harness = await RunningProxy.start(nursery, attrs.evolve(snapshot, listeners=(listener,)))
     await nursery.start(RawUpstream(shout).run, harness.network, Address.parse(A))
     with trio.move_on_after(9000):
         await read_all(await harness.network.connect(harness.address()))

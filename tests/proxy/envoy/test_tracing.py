@@ -11,7 +11,7 @@ from meshd.protocol.snapshot.tracing import Collector, Form, Naming, Propagation
 from meshd.proxy.envoy.grpc import extra_clusters
 from meshd.proxy.envoy.tracing import tracing
 from meshd.proxy.envoy.values import Json
-from tests.proxy.envoy.filters.test_chain import left
+from tests.support.servers.envoy import fail_if_omitted
 
 NODE = Peer("web-1", "shop", "web", canonical_service="web")
 
@@ -20,13 +20,13 @@ def made(form: Form, environment: dict[str, str] | None = None, **more: Any) -> 
     collector = Collector(
         form, "c", "tell.me:80", headers=(("x-a", "1"),), headers_from_environment=(("x-key", "KEY"),)
     )
-    found = tracing((Tracing("p", collector, **more),), left, node=NODE, environment=environment or {})
+    found = tracing((Tracing("p", collector, **more),), fail_if_omitted, node=NODE, environment=environment or {})
     assert found is not None
     return found
 
 
 def test_who_does_not_trace_has_nothing() -> None:
-    assert tracing((), left) is None
+    assert tracing((), fail_if_omitted) is None
 
 
 @pytest.mark.parametrize(("form", "path"), [(Form.ZIPKIN, "/api/v2/spans"), (Form.OTLP_HTTP, "/v1/traces")])
@@ -39,7 +39,7 @@ def test_collectors_are_told_by_http(form: Form, path: str) -> None:
 
 def test_collectors_are_told_by_grpc() -> None:
     specification = Tracing("p", Collector(Form.OTLP_GRPC, "c", "tell.me"))
-    found = tracing((specification,), left, node=NODE)
+    found = tracing((specification,), fail_if_omitted, node=NODE)
     assert found is not None
     settings = found["provider"]["typed_config"]
     [(cluster, _)] = extra_clusters((specification,), {"c": Cluster("c")}, {})

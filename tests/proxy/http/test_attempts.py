@@ -15,20 +15,20 @@ from meshd.net.http.h2.frames import goaway_frame
 from meshd.net.http.headers import GRPC_TIMEOUT, Headers, RequestHead, read_grpc_timeout, write_grpc_timeout
 from meshd.protocol.snapshot.route import RetryPolicy
 from meshd.proxy.limits import ProxyLimits
-from tests.net.http.h2.peers import Peer
-from tests.proxy.harness import Harness
 from tests.support.builders.snapshots import cluster, forward, gateway, outbound, route
 from tests.support.fakes.backends import RawUpstream, answer, echo, hang, pieces, read_answer
+from tests.support.fakes.http2 import Peer
+from tests.support.mesh.engine import RunningProxy
 
 A = "10.0.0.1:9080"
 RETRIED = RetryPolicy(attempts=2, on=("5xx",))
 
 
-async def sidecar(nursery, **forwarding: object) -> Harness:
-    return await Harness.start(nursery, outbound(route(forward("c", **forwarding)), endpoints={"c": [A]}))
+async def sidecar(nursery, **forwarding: object) -> RunningProxy:
+    return await RunningProxy.start(nursery, outbound(route(forward("c", **forwarding)), endpoints={"c": [A]}))
 
 
-async def get(harness: Harness, **values: str):
+async def get(harness: RunningProxy, **values: str):
     headers = [(f"x-envoy-{name.replace('_', '-')}".encode(), value.encode()) for name, value in values.items()]
     return await harness.client.get(harness.address("virtualOutbound"), "/", headers=headers)
 
@@ -88,7 +88,7 @@ async def test_another_answer_when_the_time_is_over(nursery, autojump_clock) -> 
 
 
 async def test_strangers_are_not_heard(nursery, autojump_clock) -> None:
-    harness = await Harness.start(nursery, gateway(route(forward("c", timeout=3.0)), endpoints={"c": [A]}))
+    harness = await RunningProxy.start(nursery, gateway(route(forward("c", timeout=3.0)), endpoints={"c": [A]}))
     backend = await harness.upstream(A, behaviour=hang())
     began = autojump_clock.current_time()
     got = await harness.get(headers=[(b"x-envoy-upstream-rq-timeout-ms", b"1000"), (b"x-envoy-max-retries", b"9")])
@@ -132,12 +132,12 @@ def test_what_a_server_is_told_fits(milliseconds: int, value: bytes) -> None:
     assert headers.get_all(GRPC_TIMEOUT) == [value]
 
 
-async def call(harness: Harness, given: bytes):
+async def call(harness: RunningProxy, given: bytes):
     return await harness.client.post(harness.address(), "/s/m", b"x", headers=[GRPC, (GRPC_TIMEOUT, given)])
 
 
 async def test_the_callers_deadline_is_its_status(nursery, autojump_clock) -> None:
-    harness = await Harness.start(nursery, gateway(route(forward("c", timeout=9.0)), endpoints={"c": [A]}))
+    harness = await RunningProxy.start(nursery, gateway(route(forward("c", timeout=9.0)), endpoints={"c": [A]}))
     backend = await harness.upstream(A, behaviour=hang())
     start = trio.current_time()
     got = await call(harness, b"2S")
@@ -154,7 +154,7 @@ async def test_the_callers_deadline_is_its_status(nursery, autojump_clock) -> No
 
 async def test_a_further_try_has_what_is_left(nursery, autojump_clock) -> None:
     policy = RetryPolicy(attempts=1, on=("unavailable",), base_interval=0.0)
-    harness = await Harness.start(nursery, gateway(route(forward("c", retry=policy)), endpoints={"c": [A]}))
+    harness = await RunningProxy.start(nursery, gateway(route(forward("c", retry=policy)), endpoints={"c": [A]}))
     backend = await harness.upstream(A)
     unavailable = answer(200, b"", [GRPC, (b"grpc-status", b"14")])
 
@@ -170,14 +170,14 @@ async def test_a_further_try_has_what_is_left(nursery, autojump_clock) -> None:
 
 
 async def test_a_deadline_cuts_an_answer_that_has_begun(nursery, autojump_clock) -> None:
-    harness = await Harness.start(nursery, gateway(route(forward("c")), endpoints={"c": [A]}))
+    harness = await RunningProxy.start(nursery, gateway(route(forward("c")), endpoints={"c": [A]}))
     await harness.upstream(A, behaviour=pieces([b"a"] * 10, gap=1.0))
     with pytest.raises(ConnectionLost):
         await call(harness, b"3S")
 
 
 async def test_others_are_not_asked_how_long_they_wait(nursery, autojump_clock) -> None:
-    harness = await Harness.start(nursery, gateway(route(forward("c", timeout=5.0)), endpoints={"c": [A]}))
+    harness = await RunningProxy.start(nursery, gateway(route(forward("c", timeout=5.0)), endpoints={"c": [A]}))
     backend = await harness.upstream(A)
     got = await harness.get(headers=[(GRPC_TIMEOUT, b"1m")])
     assert got.status == 200
@@ -188,7 +188,7 @@ B = "10.0.0.2:9080"
 OK = b"HTTP/1.1 200 OK\r\ncontent-length: 2\r\n\r\nok"
 
 
-async def serving(harness: Harness, behave) -> RawUpstream:
+async def serving(harness: RunningProxy, behave) -> RawUpstream:
     backend = RawUpstream(behave)
     await harness.nursery.start(backend.run, harness.network, Address.parse(A))
     return backend
@@ -220,7 +220,7 @@ def closing_after(answers: int, after: float = 0.0):
 async def test_a_connection_that_ends_between_two_requests(
     nursery, autojump_clock, method, answers, after, statuses, connections
 ):
-    harness = await Harness.start(nursery, gateway(route(forward("c")), endpoints={"c": [A]}))
+    harness = await RunningProxy.start(nursery, gateway(route(forward("c")), endpoints={"c": [A]}))
     backend = await serving(harness, closing_after(answers, after))
     assert [(await harness.client.request(harness.address(), method, "/")).status for _ in range(3)] == statuses
     assert backend.connections == connections
@@ -240,17 +240,17 @@ async def test_a_stream_beyond_the_server_s_last_is_sent_again(nursery, autojump
             await connection.send(goaway_frame(1, 0))
 
     snapshot = gateway(route(forward("c")), clusters=[cluster("c", http2=True)], endpoints={"c": [A]})
-    harness = await Harness.start(nursery, snapshot)
+    harness = await RunningProxy.start(nursery, snapshot)
     backend = await serving(harness, behave)
     assert [(await harness.client.post(harness.address(), "/", b"order")).status for _ in range(3)] == [200, 200, 200]
     assert backend.connections == 3
 
 
-def gone(harness: Harness) -> None:
+def gone(harness: RunningProxy) -> None:
     harness.apply(gateway(route(forward("c")), endpoints={"c": [B]}, version="2"))
 
 
-def left_alone(harness: Harness) -> None:
+def left_alone(harness: RunningProxy) -> None:
     upstream = harness.engine.upstreams["c"]
     next(host for host in upstream.hosts.values() if host.name == A).healthy = False
     upstream.review()
@@ -258,9 +258,9 @@ def left_alone(harness: Harness) -> None:
 
 @pytest.mark.parametrize("leave", [gone, left_alone])
 async def test_who_stands_in_line_at_a_host_that_leaves_goes_to_another(
-    nursery, autojump_clock, leave: Callable[[Harness], None]
+    nursery, autojump_clock, leave: Callable[[RunningProxy], None]
 ):
-    harness = await Harness.start(nursery, gateway(route(forward("c")), endpoints={"c": [A]}))
+    harness = await RunningProxy.start(nursery, gateway(route(forward("c")), endpoints={"c": [A]}))
     harness.network.silent.add("10.0.0.1")
     await harness.upstream(B)
     answers = []
@@ -282,7 +282,7 @@ async def test_who_stands_in_line_at_a_host_that_leaves_goes_to_another(
 async def test_a_long_body_that_no_server_has_been_given_can_go_to_another(nursery, autojump_clock):
     retry = RetryPolicy(attempts=5, on=("connect-failure",))
     snapshot = gateway(route(forward("c", retry=retry)), endpoints={"c": [A, B]})
-    harness = await Harness.start(nursery, snapshot, limits=ProxyLimits(replay_bytes=4))
+    harness = await RunningProxy.start(nursery, snapshot, limits=ProxyLimits(replay_bytes=4))
     backend = await harness.upstream(B)
     for _ in range(5):
         client = await harness.client.connection(harness.address())
@@ -308,7 +308,7 @@ async def test_a_long_body_that_no_server_has_been_given_can_go_to_another(nurse
 async def test_retries_are_a_share_of_what_is_under_way(nursery, autojump_clock, budget, under_way, tries):
     retry = RetryPolicy(attempts=2, on=("5xx",))
     snapshot = gateway(route(forward("c", retry=retry)), clusters=[cluster("c", **budget)], endpoints={"c": [A]})
-    harness = await Harness.start(nursery, snapshot)
+    harness = await RunningProxy.start(nursery, snapshot)
     backend = await harness.upstream(A, behaviour=hang())
     async with trio.open_nursery() as others:
         for _ in range(under_way):
@@ -325,7 +325,7 @@ async def test_retries_are_a_share_of_what_is_under_way(nursery, autojump_clock,
 async def test_a_budget_may_look_back(nursery, autojump_clock):
     retry = RetryPolicy(attempts=1, on=("5xx",))
     budget = cluster("c", retry_percent=20.0, least_retries=0, retry_interval=10.0)
-    harness = await Harness.start(
+    harness = await RunningProxy.start(
         nursery, gateway(route(forward("c", retry=retry)), clusters=[budget], endpoints={"c": [A]})
     )
     backend = await harness.upstream(A)
@@ -347,7 +347,7 @@ async def test_a_proxy_that_does_not_reach_its_application_is_as_good_as_unreach
     nursery, autojump_clock, reason, statuses
 ):
     snapshot = gateway(route(forward("c", retry=RetryPolicy())), endpoints={"c": [A, B]})
-    harness = await Harness.start(nursery, snapshot)
+    harness = await RunningProxy.start(nursery, snapshot)
     await harness.upstream(A, behaviour=answer(503, headers=[(b"x-meshd-reason", reason)]))
     await harness.upstream(B)
     assert {(await harness.client.post(harness.address(), "/", b"order")).status for _ in range(20)} == statuses
@@ -358,7 +358,7 @@ async def test_a_proxy_that_does_not_reach_its_application_is_as_good_as_unreach
 
 async def test_a_body_is_sent_again_to_a_server_that_answers_while_it_reads(nursery, autojump_clock):
     retry = RetryPolicy(attempts=1, on=("5xx",))
-    harness = await Harness.start(nursery, gateway(route(forward("c", retry=retry)), endpoints={"c": [A]}))
+    harness = await RunningProxy.start(nursery, gateway(route(forward("c", retry=retry)), endpoints={"c": [A]}))
     backend = await harness.upstream(A, behaviour=echo())
     backend.script(answer(503))
     sent = bytes(range(256)) * 1000

@@ -18,9 +18,9 @@ from meshd.proxy.http import chain as chains
 from meshd.proxy.http.replies import ClientGone
 from meshd.proxy.http.request import ProxyExchange
 from meshd.request.exchange import ConnectionInfo, NamedFilter, Reply, Response
-from tests.proxy.harness import Harness
 from tests.support.builders.snapshots import forward, gateway, route
 from tests.support.fakes.backends import answer
+from tests.support.mesh.engine import RunningProxy
 
 A = "10.0.0.1:9080"
 ALWAYS = Percent(1_000_000)
@@ -183,7 +183,7 @@ async def test_errors_pass_through(autojump_clock):
 @pytest.mark.parametrize(("takes", "status", "after"), [(3.0, 200, 10.0), (5.0, 504, 11.0)])
 async def test_a_routes_time_begins_after_an_injected_delay(takes, status, after, nursery, autojump_clock):
     fault = Fault(delay=FaultDelay(7.0, ALWAYS))
-    harness = await Harness.start(
+    harness = await RunningProxy.start(
         nursery, gateway(route(forward("c", timeout=4.0), filters=(fault,)), endpoints={"c": [A]})
     )
     await harness.upstream(A, behaviour=answer(200, b"late", delay=takes))
@@ -195,14 +195,14 @@ async def test_a_routes_time_begins_after_an_injected_delay(takes, status, after
 
 async def test_an_abort_fault_answers(nursery, autojump_clock):
     fault = Fault(abort=FaultAbort(ALWAYS, http_status=418))
-    harness = await Harness.start(nursery, gateway(route(DirectResponse(200), filters=(fault,))))
+    harness = await RunningProxy.start(nursery, gateway(route(DirectResponse(200), filters=(fault,))))
     got = await harness.get()
     assert (got.status, got.body) == (418, b"fault filter abort")
 
 
 async def test_a_client_that_leaves_during_a_delay(nursery, autojump_clock):
     fault = Fault(delay=FaultDelay(100.0, ALWAYS))
-    harness = await Harness.start(nursery, gateway(route(forward("c"), filters=(fault,)), endpoints={"c": [A]}))
+    harness = await RunningProxy.start(nursery, gateway(route(forward("c"), filters=(fault,)), endpoints={"c": [A]}))
     backend = await harness.upstream(A)
     client = await harness.client.connection(harness.address())
     stream = client.open()

@@ -9,8 +9,7 @@ import pytest
 from meshd.testing import Mesh, respond
 from tests.config.compiler.test_refusals import envoy_filter, resource
 from tests.config.model.patches.filters.cases import authorizer, inserted
-from tests.interop.patch_rig import route
-from tests.interop.test_patched_filters import typed
+from tests.support.builders.envoy import route_patch, typed
 
 pytestmark = pytest.mark.slow
 
@@ -40,5 +39,5 @@ async def test_an_authorizer_changes_the_route_and_is_asked_once(mesh: Mesh, *, 
 async def test_the_filters_of_the_new_route_run(mesh: Mesh) -> None:
     buffer = inserted(typed("buffer.v3.Buffer", max_request_bytes=100), "buffer", "SIDECAR_OUTBOUND")
     small = typed("buffer.v3.BufferPerRoute", buffer={"max_request_bytes": 1})
-    with_login(mesh, buffer, route("gold", {"typed_per_filter_config": {"buffer": small}}), reroute=True)
+    with_login(mesh, buffer, route_patch("gold", {"typed_per_filter_config": {"buffer": small}}), reroute=True)
     assert (await mesh.call("client", "POST http://web/", body=b"data")).status == 413

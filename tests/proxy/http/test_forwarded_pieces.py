@@ -15,9 +15,9 @@ import trio
 from meshd.internals.clock import PollingClock
 from meshd.net.address import Address
 from meshd.proxy.addresses import Binding, Bindings
-from tests.net.pairs import open_network
-from tests.proxy.harness import Harness
 from tests.support.builders.snapshots import forward, gateway, route, tcp
+from tests.support.fakes.connections import open_network
+from tests.support.mesh.engine import RunningProxy
 
 PIECES = 50
 GET = b"GET / HTTP/1.1\r\nhost: x\r\n\r\n"
@@ -74,7 +74,7 @@ def run(talk, configure=lambda endpoints: gateway(route(forward("c")), endpoints
             network = await open_network("sockets-epoll", nursery)
             snapshot = configure({"c": [f"127.0.0.1:{peers.listener.getsockname()[1]}"]})
             bindings = Bindings(ports=((80, Binding(Address("127.0.0.1", 0))),))
-            harness = await Harness.start(nursery, snapshot, network=network, bindings=bindings)
+            harness = await RunningProxy.start(nursery, snapshot, network=network, bindings=bindings)
             peers.port = harness.address().port
             await trio.to_thread.run_sync(talk, peers)
             while not (lines := await harness.logs()):  # noqa: ASYNC110 - the log has no event

@@ -20,9 +20,9 @@ from meshd.protocol.snapshot.filters import Fault, FaultAbort
 from meshd.protocol.snapshot.matches import HeaderOperations, Percent
 from meshd.protocol.snapshot.route import DirectResponse, Redirect, RetryPolicy, Rewrite, RouteMatch, WeightedCluster
 from meshd.proxy.limits import ProxyLimits
-from tests.proxy.harness import Harness, active_requests
 from tests.support.builders.snapshots import PASSTHROUGH, assemble, cluster, forward, gateway, outbound, route
 from tests.support.fakes.backends import RawUpstream, answer, early, echo, hang, pieces, read_answer, reset
+from tests.support.mesh.engine import RunningProxy, active_requests
 
 A, B, C = "10.0.0.1:9080", "10.0.0.2:9080", "10.0.0.3:9080"
 RETRY = RetryPolicy(attempts=2, on=("5xx", "connect-failure", "refused-stream"))
@@ -34,7 +34,7 @@ def simple(**more: object):
 
 
 async def test_a_request_goes_up_and_its_answer_comes_down(nursery, autojump_clock):
-    harness = await Harness.start(nursery, simple())
+    harness = await RunningProxy.start(nursery, simple())
     backend = await harness.upstream(A, "v1", answer(201, b"made", [(b"x-app", b"yes")]))
     got = await harness.get("/path?q=1", host="example.com:80", headers=[(b"x-custom", b"1")])
     assert (got.status, got.body, got.header("x-app")) == (201, b"made", "yes")
@@ -49,7 +49,7 @@ async def test_a_request_goes_up_and_its_answer_comes_down(nursery, autojump_clo
 @pytest.mark.parametrize("up", [False, True], ids=["to-h1", "to-h2"])
 @pytest.mark.parametrize("down", [False, True], ids=["from-h1", "from-h2"])
 async def test_all_four_combinations_of_protocols(nursery, autojump_clock, down, up):
-    harness = await Harness.start(
+    harness = await RunningProxy.start(
         nursery, gateway(route(forward("c")), clusters=[cluster("c", http2=up)], endpoints={"c": [A]})
     )
     backend = await harness.upstream(A, behaviour=echo([(b"x-app", b"1")]))
@@ -65,7 +65,7 @@ async def test_all_four_combinations_of_protocols(nursery, autojump_clock, down,
 
 @pytest.mark.parametrize("down", [False, True], ids=["from-h1", "from-h2"])
 async def test_trailers_pass_both_ways(nursery, autojump_clock, down):
-    harness = await Harness.start(
+    harness = await RunningProxy.start(
         nursery, gateway(route(forward("c")), clusters=[cluster("c", http2=True)], endpoints={"c": [A]})
     )
     backend = await harness.upstream(A, behaviour=answer(200, b"data", trailers=[(b"x-sum", b"abc")]))
@@ -79,7 +79,9 @@ async def test_trailers_pass_both_ways(nursery, autojump_clock, down):
 
 @pytest.mark.parametrize("down", [False, True], ids=["from-h1", "from-h2"])
 async def test_an_upload_loses_trailers_that_belong_into_the_head(nursery, autojump_clock, down):
-    harness = await Harness.start(nursery, gateway(route(forward("c")), clusters=[cluster("c")], endpoints={"c": [A]}))
+    harness = await RunningProxy.start(
+        nursery, gateway(route(forward("c")), clusters=[cluster("c")], endpoints={"c": [A]})
+    )
     backend = await harness.upstream(A, behaviour=answer(200, b"data"))
     names = (b"content-type", b"content-encoding", b"content-range", b"forwarded", b"x-forwarded-for", b"x-envoy-a")
     trailers = [(name, b"1") for name in (*names, b"content_type", b"x-real-ip", b"x-sum")]
@@ -89,7 +91,7 @@ async def test_an_upload_loses_trailers_that_belong_into_the_head(nursery, autoj
 
 
 async def test_a_response_streams_as_it_is_made(nursery, autojump_clock):
-    harness = await Harness.start(nursery, simple())
+    harness = await RunningProxy.start(nursery, simple())
     await harness.upstream(A, behaviour=pieces([b"a", b"b", b"c"], gap=1.0))
     client = await harness.client.connection(harness.address())
     stream = client.open()
@@ -105,7 +107,7 @@ async def test_a_response_streams_as_it_is_made(nursery, autojump_clock):
 
 
 async def test_a_slow_reader_holds_the_backend_back(nursery, autojump_clock):
-    harness = await Harness.start(nursery, simple())
+    harness = await RunningProxy.start(nursery, simple())
     sent = 0
 
     async def endless(stream, received):
@@ -131,7 +133,7 @@ async def test_a_slow_reader_holds_the_backend_back(nursery, autojump_clock):
 
 
 async def test_no_route_is_404_without_a_body(nursery, autojump_clock):
-    harness = await Harness.start(nursery, gateway(route(forward("c"), "/only"), endpoints={"c": [A]}))
+    harness = await RunningProxy.start(nursery, gateway(route(forward("c"), "/only"), endpoints={"c": [A]}))
     got = await harness.get("/other")
     assert (got.status, got.body, got.header("x-meshd-reason")) == (404, b"", "NR")
     (line,) = await harness.logs()
@@ -139,20 +141,20 @@ async def test_no_route_is_404_without_a_body(nursery, autojump_clock):
 
 
 async def test_an_unknown_cluster_is_the_status_its_route_says(nursery, autojump_clock):
-    harness = await Harness.start(nursery, outbound(route(forward("nowhere", missing_cluster_status=500))))
+    harness = await RunningProxy.start(nursery, outbound(route(forward("nowhere", missing_cluster_status=500))))
     got = await harness.client.get(harness.address("virtualOutbound"))
     assert (got.status, got.body) == (500, b"")
     assert (got.header("x-meshd-reason") or "").startswith("NC; ")
 
 
 async def test_no_endpoint_is_no_healthy_upstream(nursery, autojump_clock):
-    harness = await Harness.start(nursery, gateway(route(forward("c")), clusters=["c"]))
+    harness = await RunningProxy.start(nursery, gateway(route(forward("c")), clusters=["c"]))
     got = await harness.get()
     assert (got.status, got.body, got.header("x-meshd-reason")) == (503, b"no healthy upstream", "UH")
 
 
 async def test_a_refused_connection_is_503_uf(nursery, autojump_clock):
-    harness = await Harness.start(nursery, simple())
+    harness = await RunningProxy.start(nursery, simple())
     got = await harness.get()
     assert (got.status, got.body) == (503, RESET + b"reset reason: remote connection failure")
     (line,) = await harness.logs()
@@ -164,7 +166,7 @@ async def test_a_connect_timeout_is_503_uf_in_time(nursery, autojump_clock):
     network = MemoryNetwork()
     network.silent.add("10.0.0.1")
     snapshot = gateway(route(forward("c")), clusters=[cluster("c", connect_timeout=7.0)], endpoints={"c": [A]})
-    harness = await Harness.start(nursery, snapshot, network=network)
+    harness = await RunningProxy.start(nursery, snapshot, network=network)
     start = trio.current_time()
     got = await harness.get()
     assert (got.status, got.body) == (503, RESET + b"reset reason: connection timeout")
@@ -177,7 +179,9 @@ async def test_who_waits_long_for_a_connection_goes_where_there_are_some(nursery
     network.silent.add("10.0.0.2")
     retry = RetryPolicy(ignore_previous_hosts=True)
     there = {"c": [A, "10.0.0.2:9080"]}
-    harness = await Harness.start(nursery, gateway(route(forward("c", retry=retry)), endpoints=there), network=network)
+    harness = await RunningProxy.start(
+        nursery, gateway(route(forward("c", retry=retry)), endpoints=there), network=network
+    )
     await harness.upstream(A)
     took = []
     for _ in range(12):
@@ -190,7 +194,7 @@ async def test_who_waits_long_for_a_connection_goes_where_there_are_some(nursery
 
 
 async def test_direct_responses_and_redirects(nursery, autojump_clock):
-    harness = await Harness.start(
+    harness = await RunningProxy.start(
         nursery,
         gateway(
             route(DirectResponse(418, "short and stout"), "/pot"),
@@ -208,7 +212,7 @@ async def test_a_broken_answer_is_502(nursery, autojump_clock):
         await raw.read_head(connection)
         await connection.send(b"HELLO?\r\n\r\n")
 
-    harness = await Harness.start(nursery, simple())
+    harness = await RunningProxy.start(nursery, simple())
     await nursery.start(RawUpstream(nonsense).run, harness.network, Address.parse(A))
     got = await harness.get()
     assert (got.status, got.body) == (502, RESET + b"reset reason: protocol error")
@@ -216,7 +220,7 @@ async def test_a_broken_answer_is_502(nursery, autojump_clock):
 
 
 async def test_a_reset_before_the_answer_is_503_uc(nursery, autojump_clock):
-    harness = await Harness.start(nursery, simple())
+    harness = await RunningProxy.start(nursery, simple())
     await harness.upstream(A, behaviour=reset())
     got = await harness.get()
     assert (got.status, got.body) == (503, RESET + b"reset reason: connection termination")
@@ -228,7 +232,7 @@ async def test_a_reset_before_the_answer_is_503_uc(nursery, autojump_clock):
 @pytest.mark.parametrize(("up", "flag"), [(False, "UPE"), (True, "UR")], ids=["to-h1", "to-h2"])
 async def test_a_cut_answer_never_looks_whole(nursery, autojump_clock, length, down, up, flag):
     spoken = [cluster("c", http2=up)]
-    harness = await Harness.start(nursery, gateway(route(forward("c")), clusters=spoken, endpoints={"c": [A]}))
+    harness = await RunningProxy.start(nursery, gateway(route(forward("c")), clusters=spoken, endpoints={"c": [A]}))
     await harness.upstream(A, behaviour=pieces([b"half"], length=length, cut=True, gap=0.1))
     with pytest.raises(MeshdError):
         await harness.get(http2=down)
@@ -239,12 +243,14 @@ async def test_a_cut_answer_never_looks_whole(nursery, autojump_clock, length, d
 
 async def test_what_a_proxy_further_inside_explains_is_not_for_strangers(nursery, autojump_clock):
     behaviour = answer(503, b"", [(b"x-meshd-reason", b"UH; outbound|80||x has no endpoint")])
-    harness = await Harness.start(nursery, simple())
+    harness = await RunningProxy.start(nursery, simple())
     backend = await harness.upstream(A, behaviour=behaviour)
     assert (await harness.get()).header("x-meshd-reason") == "UH"
     backend.script(answer(403, b"", [(b"x-meshd-reason", b"-; no rule lets it in")]))
     assert (await harness.get()).header("x-meshd-reason") is None
-    inside = await Harness.start(nursery, outbound(route(forward("c")), endpoints={"c": [A]}), network=harness.network)
+    inside = await RunningProxy.start(
+        nursery, outbound(route(forward("c")), endpoints={"c": [A]}), network=harness.network
+    )
     got = await inside.client.get(inside.address("virtualOutbound"))
     assert got.header("x-meshd-reason") == "UH; outbound|80||x has no endpoint"
 
@@ -253,7 +259,7 @@ async def test_what_a_proxy_further_inside_explains_is_not_for_strangers(nursery
 
 
 async def test_a_retry_goes_to_another_host(nursery, autojump_clock):
-    harness = await Harness.start(nursery, gateway(route(forward("c", retry=RETRY)), endpoints={"c": [A, B]}))
+    harness = await RunningProxy.start(nursery, gateway(route(forward("c", retry=RETRY)), endpoints={"c": [A, B]}))
     bad, good = await harness.upstream(A, "bad", answer(503)), await harness.upstream(B, "good")
     for _ in range(20):
         got = await harness.get()
@@ -265,7 +271,7 @@ async def test_a_retry_goes_to_another_host(nursery, autojump_clock):
 
 
 async def test_retries_end_and_the_last_answer_is_passed_on_with_urx(nursery, autojump_clock):
-    harness = await Harness.start(nursery, simple(retry=RETRY))
+    harness = await RunningProxy.start(nursery, simple(retry=RETRY))
     backend = await harness.upstream(A, behaviour=answer(503, b"no"))
     got = await harness.get()
     assert (got.status, got.body) == (503, b"no")
@@ -276,7 +282,7 @@ async def test_retries_end_and_the_last_answer_is_passed_on_with_urx(nursery, au
 
 
 async def test_connection_failures_are_retried_and_then_told(nursery, autojump_clock):
-    harness = await Harness.start(nursery, simple(retry=RETRY))
+    harness = await RunningProxy.start(nursery, simple(retry=RETRY))
     got = await harness.get()
     assert got.body == RESET + b"retried and the latest reset reason: remote connection failure"
     (line,) = await harness.logs()
@@ -284,7 +290,7 @@ async def test_connection_failures_are_retried_and_then_told(nursery, autojump_c
 
 
 async def test_a_post_that_may_have_been_executed_is_not_repeated(nursery, autojump_clock):
-    harness = await Harness.start(nursery, simple(retry=RETRY))
+    harness = await RunningProxy.start(nursery, simple(retry=RETRY))
     backend = await harness.upstream(A, behaviour=reset())
     got = await harness.client.post(harness.address(), "/", b"order")
     assert got.status == 503
@@ -295,7 +301,7 @@ async def test_a_post_that_may_have_been_executed_is_not_repeated(nursery, autoj
 
 @pytest.mark.parametrize("down", [False, True], ids=["from-h1", "from-h2"])
 async def test_a_body_is_replayed(nursery, autojump_clock, down):
-    harness = await Harness.start(nursery, simple(retry=RETRY))
+    harness = await RunningProxy.start(nursery, simple(retry=RETRY))
     backend = await harness.upstream(A)
     backend.script(answer(503), answer(503))
     parts = [b"one ", b"two ", b"three"]
@@ -305,7 +311,7 @@ async def test_a_body_is_replayed(nursery, autojump_clock, down):
 
 
 async def test_past_the_bound_a_body_is_not_replayed(nursery, autojump_clock):
-    harness = await Harness.start(nursery, simple(retry=RETRY), limits=ProxyLimits(replay_bytes=10))
+    harness = await RunningProxy.start(nursery, simple(retry=RETRY), limits=ProxyLimits(replay_bytes=10))
     backend = await harness.upstream(A)
     backend.script(answer(503, b"no"))
     client = await harness.client.connection(harness.address())
@@ -320,7 +326,7 @@ async def test_past_the_bound_a_body_is_not_replayed(nursery, autojump_clock):
 
 
 async def test_a_try_that_answers_early_leaves_the_rest_of_the_body_to_the_next(nursery, autojump_clock):
-    harness = await Harness.start(nursery, simple(retry=RETRY))
+    harness = await RunningProxy.start(nursery, simple(retry=RETRY))
     backend = await harness.upstream(A)
     backend.script(early(503))
     client = await harness.client.connection(harness.address())
@@ -336,7 +342,7 @@ async def test_a_try_that_answers_early_leaves_the_rest_of_the_body_to_the_next(
 
 async def test_grpc_statuses_in_headers_are_retried(nursery, autojump_clock):
     policy = RetryPolicy()
-    harness = await Harness.start(nursery, simple(retry=policy))
+    harness = await RunningProxy.start(nursery, simple(retry=policy))
     backend = await harness.upstream(A)
     grpc = (b"content-type", b"application/grpc")
     backend.script(answer(200, b"", [grpc, (b"grpc-status", b"14")]), answer(200, b"", [grpc, (b"grpc-status", b"0")]))
@@ -347,7 +353,7 @@ async def test_grpc_statuses_in_headers_are_retried(nursery, autojump_clock):
 
 @pytest.mark.parametrize(("status", "meaning"), [(200, 2), (404, 12), (503, 14)])
 async def test_a_call_without_a_status_counts_as_its_client_understands_it(nursery, status, meaning):
-    harness = await Harness.start(nursery, simple())
+    harness = await RunningProxy.start(nursery, simple())
     await harness.upstream(A, behaviour=answer(status, b"not gRPC"))
     await harness.client.post(harness.address(), "/s/m", b"x", headers=[(b"content-type", b"application/grpc")])
     assert f'grpc_response_status="{meaning}"' in harness.metrics()
@@ -355,7 +361,7 @@ async def test_a_call_without_a_status_counts_as_its_client_understands_it(nurse
 
 async def test_too_many_concurrent_retries_are_refused(nursery, autojump_clock):
     snapshot = gateway(route(forward("c", retry=RETRY)), clusters=[cluster("c", max_retries=0)], endpoints={"c": [A]})
-    harness = await Harness.start(nursery, snapshot)
+    harness = await RunningProxy.start(nursery, snapshot)
     backend = await harness.upstream(A, behaviour=answer(503, b"no"))
     got = await harness.get()
     assert (got.status, got.body, len(backend.requests)) == (503, b"no", 1)
@@ -364,7 +370,7 @@ async def test_too_many_concurrent_retries_are_refused(nursery, autojump_clock):
 
 async def test_back_off_lies_between_tries(nursery, autojump_clock):
     policy = RetryPolicy(attempts=3, on=("5xx",), base_interval=10.0, max_interval=1000.0)
-    harness = await Harness.start(nursery, simple(retry=policy))
+    harness = await RunningProxy.start(nursery, simple(retry=policy))
     backend = await harness.upstream(A, behaviour=answer(500))
     await harness.get()
     times = [r.at for r in backend.requests]
@@ -377,7 +383,7 @@ async def test_back_off_lies_between_tries(nursery, autojump_clock):
 
 
 async def test_a_route_timeout_is_exact(nursery, autojump_clock):
-    harness = await Harness.start(nursery, simple(timeout=3.0))
+    harness = await RunningProxy.start(nursery, simple(timeout=3.0))
     backend = await harness.upstream(A, behaviour=hang())
     start = trio.current_time()
     got = await harness.get()
@@ -391,7 +397,7 @@ async def test_a_route_timeout_is_exact(nursery, autojump_clock):
 
 async def test_a_route_timeout_includes_retries(nursery, autojump_clock):
     policy = RetryPolicy(attempts=100, on=("5xx",), base_interval=0.001, max_interval=0.001)
-    harness = await Harness.start(nursery, simple(timeout=3.0, retry=policy))
+    harness = await RunningProxy.start(nursery, simple(timeout=3.0, retry=policy))
     await harness.upstream(A, behaviour=answer(503, delay=0.7))
     start = trio.current_time()
     got = await harness.get()
@@ -400,7 +406,7 @@ async def test_a_route_timeout_includes_retries(nursery, autojump_clock):
 
 async def test_a_route_timeout_ends_a_back_off(nursery, autojump_clock):
     policy = RetryPolicy(attempts=5, on=("5xx",), base_interval=1000.0, max_interval=1000.0)
-    harness = await Harness.start(nursery, simple(timeout=3.0, retry=policy))
+    harness = await RunningProxy.start(nursery, simple(timeout=3.0, retry=policy))
     await harness.upstream(A, behaviour=answer(503))
     start = trio.current_time()
     got = await harness.get()
@@ -408,7 +414,7 @@ async def test_a_route_timeout_ends_a_back_off(nursery, autojump_clock):
 
 
 async def test_a_route_timeout_after_the_head_cuts_the_answer(nursery, autojump_clock):
-    harness = await Harness.start(nursery, simple(timeout=3.0))
+    harness = await RunningProxy.start(nursery, simple(timeout=3.0))
     await harness.upstream(A, behaviour=pieces([b"x"] * 100, gap=1.0))
     start = trio.current_time()
     with pytest.raises(MeshdError):
@@ -418,7 +424,7 @@ async def test_a_route_timeout_after_the_head_cuts_the_answer(nursery, autojump_
 
 
 async def test_a_route_timeout_begins_when_the_request_is_complete(nursery, autojump_clock):
-    harness = await Harness.start(nursery, simple(timeout=3.0))
+    harness = await RunningProxy.start(nursery, simple(timeout=3.0))
     await harness.upstream(A, behaviour=hang())
     client = await harness.client.connection(harness.address())
     stream = client.open()
@@ -433,7 +439,7 @@ async def test_a_route_timeout_begins_when_the_request_is_complete(nursery, auto
 
 async def test_a_per_try_timeout_leads_to_the_next_try(nursery, autojump_clock):
     policy = RetryPolicy(attempts=2, on=("5xx",), per_try_timeout=2.0)
-    harness = await Harness.start(nursery, simple(retry=policy))
+    harness = await RunningProxy.start(nursery, simple(retry=policy))
     backend = await harness.upstream(A, "ok")
     backend.script(hang())
     start = trio.current_time()
@@ -445,7 +451,7 @@ async def test_a_per_try_timeout_leads_to_the_next_try(nursery, autojump_clock):
 
 async def test_the_time_of_a_try_begins_when_the_request_is_complete(nursery, autojump_clock):
     policy = RetryPolicy(attempts=1, on=("5xx",), per_try_timeout=2.0)
-    harness = await Harness.start(nursery, simple(retry=policy))
+    harness = await RunningProxy.start(nursery, simple(retry=policy))
     backend = await harness.upstream(A, behaviour=hang())
     client = await harness.client.connection(harness.address())
     stream = client.open()
@@ -461,7 +467,7 @@ async def test_the_time_of_a_try_begins_when_the_request_is_complete(nursery, au
 
 async def test_a_per_try_timeout_of_the_last_try_is_504(nursery, autojump_clock):
     policy = RetryPolicy(attempts=1, on=("5xx",), per_try_timeout=2.0)
-    harness = await Harness.start(nursery, simple(retry=policy))
+    harness = await RunningProxy.start(nursery, simple(retry=policy))
     backend = await harness.upstream(A, behaviour=hang())
     got = await harness.get()
     assert (got.status, got.body, len(backend.requests)) == (504, b"upstream request timeout", 2)
@@ -497,7 +503,9 @@ class Ear:
 @pytest.mark.parametrize("down", [False, True], ids=["from-h1", "from-h2"])
 async def test_what_a_backend_says_before_its_answer_is_passed_on(nursery, autojump_clock, down, up, method):
     inside = attrs.evolve(route(forward("c")), response_headers=HeaderOperations(remove=("x-inside",)))
-    harness = await Harness.start(nursery, gateway(inside, clusters=[cluster("c", http2=up)], endpoints={"c": [A]}))
+    harness = await RunningProxy.start(
+        nursery, gateway(inside, clusters=[cluster("c", http2=up)], endpoints={"c": [A]})
+    )
     await harness.upstream(A, behaviour=hinting([ResponseHead(100), HINTS]))
     client = await harness.client.connection(harness.address(), http2=down)
     for _ in range(2):
@@ -514,7 +522,7 @@ async def test_what_a_backend_says_before_its_answer_is_passed_on(nursery, autoj
 
 
 async def test_a_backend_that_never_comes_to_its_answer_is_given_up(nursery, autojump_clock):
-    harness = await Harness.start(nursery, simple())
+    harness = await RunningProxy.start(nursery, simple())
     await harness.upstream(A, behaviour=hinting([HINTS] * 17))
     assert (await harness.get()).status == 502
 
@@ -524,7 +532,7 @@ async def test_a_backend_that_never_comes_to_its_answer_is_given_up(nursery, aut
 
 @pytest.mark.parametrize("down", [False, True], ids=["from-h1", "from-h2"])
 async def test_an_early_answer_to_an_upload_arrives(nursery, autojump_clock, down):
-    harness = await Harness.start(nursery, simple())
+    harness = await RunningProxy.start(nursery, simple())
     await harness.upstream(A, behaviour=early(413, b"too much"))
     client = await harness.client.connection(harness.address(), http2=down)
     stream = client.open()
@@ -545,7 +553,7 @@ async def test_an_early_answer_ends_an_upload_that_waits_for_its_backend(nursery
         await connection.send(b"HTTP/1.1 413 No\r\ncontent-length: 2\r\n\r\nno")
         await trio.sleep_forever()
 
-    harness = await Harness.start(nursery, simple())
+    harness = await RunningProxy.start(nursery, simple())
     await nursery.start(RawUpstream(behave).run, harness.network, Address.parse(A))
     client = await harness.client.connection(harness.address(), http2=True)
     stream = client.open()
@@ -562,7 +570,7 @@ async def test_an_early_answer_ends_an_upload_that_waits_for_its_backend(nursery
 
 async def test_both_directions_at_once(nursery, autojump_clock):
     snapshot = gateway(route(forward("c")), clusters=[cluster("c", http2=True)], endpoints={"c": [A]})
-    harness = await Harness.start(nursery, snapshot)
+    harness = await RunningProxy.start(nursery, snapshot)
     await harness.upstream(A, behaviour=echo())
     client = await harness.client.connection(harness.address(), http2=True)
     stream = client.open()
@@ -579,7 +587,7 @@ async def test_both_directions_at_once(nursery, autojump_clock):
 
 
 async def test_a_client_that_breaks_off_its_upload_breaks_off_the_backend_s(nursery, autojump_clock):
-    harness = await Harness.start(nursery, simple())
+    harness = await RunningProxy.start(nursery, simple())
     backend = await harness.upstream(A)
     client = await harness.client.connection(harness.address())
     stream = client.open()
@@ -596,7 +604,7 @@ async def test_a_client_that_breaks_off_its_upload_breaks_off_the_backend_s(nurs
 
 @pytest.mark.parametrize("later", [False, True], ids=["at once", "later"])
 async def test_broken_chunks_are_answered_and_reach_no_backend_whole(nursery, autojump_clock, later):
-    harness = await Harness.start(nursery, simple())
+    harness = await RunningProxy.start(nursery, simple())
     backend = await harness.upstream(A)
     connection = await harness.network.connect(harness.address())
     head = b"POST / HTTP/1.1\r\nhost: x\r\ntransfer-encoding: chunked\r\n\r\n"
@@ -617,7 +625,7 @@ async def test_broken_chunks_are_answered_and_reach_no_backend_whole(nursery, au
 @pytest.mark.parametrize("up", [False, True], ids=["to-h1", "to-h2"])
 async def test_a_client_that_leaves_frees_the_backend(nursery, autojump_clock, down, up):
     snapshot = gateway(route(forward("c")), clusters=[cluster("c", http2=up)], endpoints={"c": [A]})
-    harness = await Harness.start(nursery, snapshot)
+    harness = await RunningProxy.start(nursery, snapshot)
     gone = trio.Event()
 
     async def wait(stream, received):
@@ -642,7 +650,7 @@ async def test_a_client_that_leaves_frees_the_backend(nursery, autojump_clock, d
 async def test_a_client_that_leaves_while_a_connection_is_made(nursery, autojump_clock):
     network = MemoryNetwork()
     network.silent.add("10.0.0.1")
-    harness = await Harness.start(nursery, simple(), network=network)
+    harness = await RunningProxy.start(nursery, simple(), network=network)
     client = await harness.client.connection(harness.address())
     stream = client.open()
     await stream.send_head(RequestHead(b"GET", b"/", b"x"), end=True)
@@ -668,7 +676,7 @@ async def test_header_operations_of_cluster_and_route(nursery, autojump_clock):
         request_headers=HeaderOperations(set=(("x-who", "route"),), add=(("x-list", "r"),)),
         response_headers=HeaderOperations(add=(("x-route", "1"),)),
     )
-    harness = await Harness.start(nursery, gateway(r, endpoints={"c": [A]}))
+    harness = await RunningProxy.start(nursery, gateway(r, endpoints={"c": [A]}))
     backend = await harness.upstream(A, behaviour=answer(200, b"", [(b"x-app", b"1")]))
     got = await harness.get()
     seen = backend.requests[0].headers
@@ -677,7 +685,7 @@ async def test_header_operations_of_cluster_and_route(nursery, autojump_clock):
 
 
 async def test_rewrites(nursery, autojump_clock):
-    harness = await Harness.start(nursery, simple(rewrite=Rewrite(prefix="/new/", host="other")))
+    harness = await RunningProxy.start(nursery, simple(rewrite=Rewrite(prefix="/new/", host="other")))
     backend = await harness.upstream(A)
     await harness.get("/path?q=1")
     seen = backend.requests[0]
@@ -689,7 +697,7 @@ async def test_rewrites(nursery, autojump_clock):
 
 async def test_weights(nursery, autojump_clock):
     action = forward(WeightedCluster("a", 9), WeightedCluster("b", 1))
-    harness = await Harness.start(nursery, gateway(route(action), endpoints={"a": [A], "b": [B]}))
+    harness = await RunningProxy.start(nursery, gateway(route(action), endpoints={"a": [A], "b": [B]}))
     a, b = await harness.upstream(A), await harness.upstream(B)
     for _ in range(200):
         await harness.get()
@@ -703,7 +711,7 @@ async def test_round_robin_over_hosts(nursery, autojump_clock):
         clusters=[cluster("c", balancing=Balancing.ROUND_ROBIN)],
         endpoints={"c": [A, B, C]},
     )
-    harness = await Harness.start(nursery, snapshot)
+    harness = await RunningProxy.start(nursery, snapshot)
     for address in (A, B, C):
         await harness.upstream(address, address)
     names = [(await harness.get()).body for _ in range(6)]
@@ -716,7 +724,7 @@ async def test_round_robin_over_hosts(nursery, autojump_clock):
 
 async def test_an_unknown_host_is_passed_through_to_where_it_says(nursery, autojump_clock):
     snapshot = outbound(route(forward("PassthroughCluster")), clusters=[PASSTHROUGH])
-    harness = await Harness.start(nursery, snapshot, resolver=StaticResolver({"example.com": ("10.0.0.1",)}))
+    harness = await RunningProxy.start(nursery, snapshot, resolver=StaticResolver({"example.com": ("10.0.0.1",)}))
     await harness.upstream("10.0.0.1:8080", "far")
     at = harness.address("virtualOutbound")
     assert (await harness.client.get(at, host="example.com:8080")).body == b"far"
@@ -737,7 +745,7 @@ async def test_dns_clusters_follow_their_names_and_keep_the_last_good_answer(nur
         clusters=[cluster("c", discovery=Discovery.DNS)],
         endpoints={"c": ["db.example:9080"]},
     )
-    harness = await Harness.start(nursery, snapshot, resolver=resolver, limits=ProxyLimits(dns_refresh=60.0))
+    harness = await RunningProxy.start(nursery, snapshot, resolver=resolver, limits=ProxyLimits(dns_refresh=60.0))
     await harness.upstream(A, "a")
     await harness.upstream(B, "b")
     assert (await harness.get()).body == b"a"
@@ -754,7 +762,7 @@ async def test_a_name_that_never_resolved_is_uh_and_says_why(nursery, autojump_c
     listener = outbound(
         route(forward("c")), clusters=[cluster("c", discovery=Discovery.DNS)], endpoints={"c": ["x.example:9080"]}
     )
-    harness = await Harness.start(nursery, listener)
+    harness = await RunningProxy.start(nursery, listener)
     got = await harness.client.get(harness.address("virtualOutbound"))
     assert got.status == 503
     assert "x.example" in (got.header("x-meshd-reason") or "")
@@ -774,7 +782,7 @@ async def test_a_websocket_is_a_tunnel(nursery, autojump_clock):
             await connection.send(data.upper())
         await connection.send_eof()
 
-    harness = await Harness.start(nursery, simple(timeout=5.0))
+    harness = await RunningProxy.start(nursery, simple(timeout=5.0))
     await nursery.start(RawUpstream(shake).run, harness.network, Address.parse(A))
     connection = await harness.network.connect(harness.address())
     await connection.send(b"GET /ws HTTP/1.1\r\nhost: x\r\nconnection: Upgrade\r\nupgrade: websocket\r\n\r\n")
@@ -790,7 +798,9 @@ async def test_a_websocket_is_a_tunnel(nursery, autojump_clock):
 
 
 async def test_an_upgrade_that_is_not_allowed_is_403(nursery, autojump_clock):
-    harness = await Harness.start(nursery, gateway(route(forward("c")), endpoints={"c": [A]}, http={"upgrades": ()}))
+    harness = await RunningProxy.start(
+        nursery, gateway(route(forward("c")), endpoints={"c": [A]}, http={"upgrades": ()})
+    )
     client = H1ClientConnection(await harness.network.connect(harness.address()))
     stream = client.open()
     await stream.send_head(RequestHead(b"GET", b"/", b"x", Headers(), upgrade=b"websocket"), end=False)
@@ -800,14 +810,14 @@ async def test_an_upgrade_that_is_not_allowed_is_403(nursery, autojump_clock):
 
 
 async def test_listeners_without_routes_answer_404(nursery, autojump_clock):
-    harness = await Harness.start(nursery, gateway())
+    harness = await RunningProxy.start(nursery, gateway())
     assert (await harness.get()).status == 404
     assert assemble((), (), (), None).listeners == ()
 
 
 async def test_destinations_are_bounded(nursery, autojump_clock):
     snapshot = outbound(route(forward("PassthroughCluster")), clusters=[PASSTHROUGH])
-    harness = await Harness.start(nursery, snapshot, limits=ProxyLimits(destinations=1))
+    harness = await RunningProxy.start(nursery, snapshot, limits=ProxyLimits(destinations=1))
     for address in (A, B):
         await harness.upstream(address, address, answer(delay=1.0))
     at = harness.address("virtualOutbound")
@@ -839,7 +849,7 @@ async def test_a_name_is_looked_up_again_soon_after_a_failure(nursery, autojump_
             asked.append(trio.current_time())
             raise ConnectionLost("no answer")
 
-    await Harness.start(nursery, snapshot, resolver=Broken(), limits=ProxyLimits(dns_retry=2.0, dns_refresh=10.0))
+    await RunningProxy.start(nursery, snapshot, resolver=Broken(), limits=ProxyLimits(dns_retry=2.0, dns_refresh=10.0))
     await trio.sleep(41)
     start = asked[0]
     assert [at - start for at in asked] == [0.0, 2.0, 6.0, 14.0, 24.0, 34.0]
@@ -850,7 +860,7 @@ async def test_a_name_is_looked_up_again_soon_after_a_failure(nursery, autojump_
     [(b"OPTIONS * HTTP/1.1", b"404"), (b"CONNECT example.com:443 HTTP/1.1", b"403"), (b"TRACE / HTTP/1.1", b"200")],
 )
 async def test_unusual_requests_are_answered(nursery, autojump_clock, line, status):
-    harness = await Harness.start(nursery, simple())
+    harness = await RunningProxy.start(nursery, simple())
     await harness.upstream(A)
     connection = await harness.network.connect(harness.address())
     await connection.send(line + b"\r\nhost: example.com:443\r\n\r\n")
@@ -860,7 +870,7 @@ async def test_unusual_requests_are_answered(nursery, autojump_clock, line, stat
 
 async def test_nobody_is_asked_to_connect_for_others_unless_it_is_allowed(nursery, autojump_clock):
     everything = route(forward("c"), match=RouteMatch())
-    harness = await Harness.start(nursery, gateway(everything, endpoints={"c": [A]}))
+    harness = await RunningProxy.start(nursery, gateway(everything, endpoints={"c": [A]}))
     backend = await harness.upstream(A)
     connection = await harness.network.connect(harness.address())
     await connection.send(b"CONNECT example.com:443 HTTP/1.1\r\nhost: example.com:443\r\n\r\n")
@@ -869,7 +879,7 @@ async def test_nobody_is_asked_to_connect_for_others_unless_it_is_allowed(nurser
 
 
 async def test_a_grpc_server_that_is_spoken_to_in_http1_is_suspected(nursery, autojump_clock):
-    harness = await Harness.start(nursery, outbound(route(forward("c")), endpoints={"c": [A]}))
+    harness = await RunningProxy.start(nursery, outbound(route(forward("c")), endpoints={"c": [A]}))
     await harness.upstream(A, behaviour=reset())
     for content_type, suspected in (b"application/grpc", True), (b"text/plain", False):
         got = await harness.client.post(
@@ -883,7 +893,7 @@ async def test_a_grpc_server_that_is_spoken_to_in_http1_is_suspected(nursery, au
 
 async def test_a_complete_name_is_the_same_name(nursery, autojump_clock):
     """Routes, policies and backends know one form of it."""
-    harness = await Harness.start(nursery, gateway(route(forward("c")), endpoints={"c": ["10.0.0.1:80"]}))
+    harness = await RunningProxy.start(nursery, gateway(route(forward("c")), endpoints={"c": ["10.0.0.1:80"]}))
     backend = await harness.upstream("10.0.0.1:80")
     for host in ("shop.example", "shop.example.", "shop.example.:80"):
         assert (await harness.get(host=host)).status == 200
@@ -899,7 +909,7 @@ async def test_refusals_of_filters_have_the_headers_of_the_route(nursery, autoju
         filters=(Fault(abort=FaultAbort(Percent(1_000_000), http_status=403)),),
         response_headers=hsts if where == "route" else HeaderOperations(),
     )
-    harness = await Harness.start(nursery, gateway(refusing, endpoints={"c": [A]}))
+    harness = await RunningProxy.start(nursery, gateway(refusing, endpoints={"c": [A]}))
     got = await harness.get()
     assert (got.status, got.header("strict-transport-security")) == (403, "max-age=1")
 
@@ -910,7 +920,7 @@ async def test_the_proxy_keeps_the_load_that_an_endpoint_reports(nursery, autoju
     snapshot = gateway(
         route(forward("c")), clusters=[cluster("c", http2=trailers, utilization=utilization)], endpoints={"c": [A]}
     )
-    harness = await Harness.start(nursery, snapshot)
+    harness = await RunningProxy.start(nursery, snapshot)
     grpc, status = (b"content-type", b"application/grpc"), (b"grpc-status", b"0")
     report = (b"endpoint-load-metrics", b"TEXT application_utilization=0.5,rps_fractional=10")
     behaviour = answer(200, b"m", [grpc], trailers=[status, report]) if trailers else answer(200, b"", [report])
@@ -937,7 +947,7 @@ class Statuses:
 
 
 async def start(nursery, behaviour, *, up=False, **more):
-    harness = await Harness.start(
+    harness = await RunningProxy.start(
         nursery,
         gateway(route(forward("c", **more)), clusters=[cluster("c", http2=up)], endpoints={"c": [A]}),
     )

@@ -16,10 +16,10 @@ from meshd.net.address import Address
 from meshd.net.http.h1 import server
 from meshd.net.tcp import CHUNK
 from meshd.proxy.addresses import Binding, Bindings
-from tests.net.pairs import open_network, until
-from tests.proxy.harness import Harness
 from tests.support.builders.snapshots import forward, gateway, route
 from tests.support.fakes.backends import RawUpstream
+from tests.support.fakes.connections import open_network, until
+from tests.support.mesh.engine import RunningProxy
 
 MIB = 1024 * 1024
 ANY = Address("127.0.0.1", 0)
@@ -44,13 +44,13 @@ def opened():
         connection.close()
 
 
-async def started(nursery, behave, opened) -> tuple[Harness, Connection]:
+async def started(nursery, behave, opened) -> tuple[RunningProxy, Connection]:
     """A gateway before a backend that speaks bytes, and a connection to it."""
     network = await open_network("sockets-epoll", nursery)
     address = await nursery.start(RawUpstream(behave).run, network, ANY)
     ports = ((80, Binding(ANY)),)
     snapshot = gateway(route(forward("c")), endpoints={"c": [str(address)]})
-    harness = await Harness.start(nursery, snapshot, network=network, bindings=Bindings(ports=ports))
+    harness = await RunningProxy.start(nursery, snapshot, network=network, bindings=Bindings(ports=ports))
     opened.append(await network.connect(harness.address()))
     return harness, opened[0]
 

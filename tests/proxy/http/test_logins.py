@@ -15,13 +15,13 @@ from meshd.protocol.snapshot.matches import Percent
 from meshd.protocol.snapshot.route import Mirror, RetryPolicy
 from meshd.proxy.addresses import Binding, Bindings
 from meshd.proxy.http.logins import CHALLENGE_TIMEOUT, MAX_LOGINS
-from tests.proxy.harness import Harness
-from tests.proxy.test_mtls import APP, SIDECAR, SNI, Holder, issue, tls_side
 from tests.support.builders.pki import RATINGS, REVIEWS
 from tests.support.builders.snapshots import cluster, endpoint, forward, gateway, inbound, outbound, route
+from tests.support.builders.tls import SNI, IdentityHolder, issue, mesh_client, proxy_tls
 from tests.support.fakes.backends import FakeClient, answer
 from tests.support.fakes.intranet import FROM_PROXY, REFUSED, Intranet, User
-from tests.support.mesh.proxies import mesh_client
+from tests.support.mesh.engine import RunningProxy
+from tests.support.mesh.sidecars import APP, SIDECAR
 
 A, B, C = "10.0.1.1:80", "10.0.1.2:80", "10.0.1.3:80"
 ALICE = (200, "alice")
@@ -30,7 +30,7 @@ ALICE = (200, "alice")
 @attrs.define
 class Setup:
     nursery: trio.Nursery
-    proxies: list[Harness]
+    proxies: list[RunningProxy]
     address: Address
     servers: list
 
@@ -42,7 +42,7 @@ class Setup:
 
 
 async def one_gateway(nursery, snapshot=None, addresses=(A,)):
-    harness = await Harness.start(nursery, snapshot or gateway(route(forward("c")), endpoints={"c": addresses}))
+    harness = await RunningProxy.start(nursery, snapshot or gateway(route(forward("c")), endpoints={"c": addresses}))
     servers = [await harness.upstream(address, behaviour=Intranet()) for address in addresses]
     return Setup(nursery, [harness], harness.address(), servers)
 
@@ -58,14 +58,14 @@ async def two_proxies(nursery, first, second, *, http2):
         called = gateway(route(forward("inbound|9080||")), **parts)
     else:
         called = inbound(route(forward("inbound|9080||")), permissive=True, **parts)
-    caller = await Harness.start(
-        nursery, calling, network=network.machine("10.0.0.1"), tls=tls_side(Holder(issue(REVIEWS)))
+    caller = await RunningProxy.start(
+        nursery, calling, network=network.machine("10.0.0.1"), tls=proxy_tls(IdentityHolder(issue(REVIEWS)))
     )
-    callee = await Harness.start(
+    callee = await RunningProxy.start(
         nursery,
         called,
         network=network.machine("10.0.0.2"),
-        tls=tls_side(Holder(issue(RATINGS))),
+        tls=proxy_tls(IdentityHolder(issue(RATINGS))),
         bindings=Bindings(names=(("virtualInbound", Binding(Address("", 15006))),)),
     )
     address = caller.address("0.0.0.0_80" if first is gateway else "virtualOutbound")

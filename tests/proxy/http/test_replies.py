@@ -28,9 +28,9 @@ from meshd.proxy.http.replies import (
     render,
 )
 from meshd.request.exchange import Reply
-from tests.proxy.harness import Harness
 from tests.support.builders.snapshots import PASSTHROUGH, cluster, forward, outbound, route
 from tests.support.fakes.backends import Answer, hang, reset
+from tests.support.mesh.engine import RunningProxy
 
 UF = ResponseFlag.UPSTREAM_CONNECTION_FAILURE
 RESET = b"upstream connect error or disconnect/reset before headers. "
@@ -302,7 +302,7 @@ CASES: dict[str, tuple[Snapshot, dict[str, object], int, Sequence[str]]] = {
 @pytest.mark.parametrize("name", CASES)
 async def test_the_reason_has_the_cause_and_the_fix(nursery: trio.Nursery, autojump_clock: object, name: str) -> None:
     snapshot, request, status, texts = CASES[name]
-    harness = await Harness.start(nursery, snapshot)
+    harness = await RunningProxy.start(nursery, snapshot)
     await harness.upstream(APP, behaviour=hang())
     await harness.upstream("10.0.0.8:1", behaviour=reset())
     more = {"host": "shop", **request}

@@ -25,8 +25,8 @@ from meshd.protocol.snapshot.route import (
 )
 from meshd.proxy.http.router import CompiledTable, RouteEntry, Router
 from meshd.request.exchange import Reply
-from tests.protocol.snapshot.reference import select_route
-from tests.proxy.routing import REQUESTS, exact, exchange, prefix, request, route, table, tables
+from tests.support.builders.exchanges import gateway_exchange, request
+from tests.support.builders.routes import REQUESTS, exact, prefix, route, select_route, table, tables
 
 
 def selected(router: Router, head: RequestHead, manager: HttpManager | None = None) -> RouteEntry:
@@ -175,8 +175,8 @@ def test_answers_that_no_target_made_are_edited_too() -> None:
         Router.compile([table(route("a", action=Forward((weighted,)), response_headers=edits))]), request()
     )
     local, forwarded = ResponseHead(503), ResponseHead(200)
-    entry.edit_response(exchange(), local)
-    entry.targets[0].edit_response(exchange(), forwarded)
+    entry.edit_response(gateway_exchange(), local)
+    entry.targets[0].edit_response(gateway_exchange(), forwarded)
     assert list(local.headers.items()) == [(b"x", b"route")]
     assert dict(forwarded.headers.items()) == {b"x": b"route", b"y": b"cluster"}
 
@@ -211,8 +211,8 @@ def test_direct_responses_and_redirects_are_replies() -> None:
     router = Router.compile([table(answer, moved)])
     entry = selected(router, request("/d"))
     assert entry.forward is None
-    assert (entry.reply(exchange()).status, entry.reply(exchange()).body) == (418, "tea é".encode())
-    reply = selected(router, request("/r?q")).reply(exchange(request("/r?q", host="e")))
+    assert (entry.reply(gateway_exchange()).status, entry.reply(gateway_exchange()).body) == (418, "tea é".encode())
+    reply = selected(router, request("/r?q")).reply(gateway_exchange(request("/r?q", host="e")))
     assert dict(reply.headers) == {b"location": b"http://e/n?q"}
 
 
@@ -254,7 +254,7 @@ def test_edits_go_up_in_order_and_leave_their_traces() -> None:
     )
     head = request("/old/x?q=/old", host="reviews:9080")
     target = selected(Router.compile([routes]), head).pick(random.Random(1))
-    made = exchange(head)
+    made = gateway_exchange(head)
     target.edit_request(made, head)
     assert (head.target, head.authority) == (b"/new/x?q=/old", b"route-host")
     assert (head.headers.get(b"x"), head.headers.get(b"y")) == (b"route", b"cluster")
@@ -272,7 +272,7 @@ def test_who_decides_the_host(rewritten: str, by_header: str, by_cluster: str, e
     edits = HeaderOperations(set=(("Host", by_header),)) if by_header else HeaderOperations()
     head = request()
     selected(Router.compile([table(route("a", action=action, request_headers=edits))]), head).targets[0].edit_request(
-        exchange(head), head
+        gateway_exchange(head), head
     )
     assert head.authority == expected
     assert (head.headers.get(b"x-envoy-original-host") == b"reviews") is (expected != b"reviews")

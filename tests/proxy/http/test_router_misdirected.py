@@ -8,43 +8,35 @@ import pytest
 from meshd.net.address import Address
 from meshd.protocol.snapshot.filters import HeaderPolicies, HeaderRule
 from meshd.protocol.snapshot.listener import (
-    DownstreamTls,
     FilterChain,
-    FilterChainMatch,
     HttpManager,
     Listener,
-    TcpProxy,
 )
 from meshd.protocol.snapshot.matches import Direction
 from meshd.protocol.snapshot.route import DirectResponse
 from meshd.proxy.http.router import is_shared, misdirected_reply
 from meshd.proxy.limits import ProxyLimits
-from tests.proxy.harness import Harness
-from tests.proxy.test_mtls import Holder, issue, tls_side, web_context, web_identity
-from tests.support.builders.snapshots import assemble, route, table
+from tests.support.builders.snapshots import (
+    HTTPS_LISTENER,
+    LOCKED_CHAIN,
+    OPEN_CHAIN,
+    PASSTHROUGH_CHAIN,
+    assemble,
+    https_chain,
+    route,
+    table,
+)
+from tests.support.builders.tls import IdentityHolder, issue, proxy_tls, web_context, web_secret
+from tests.support.mesh.engine import RunningProxy
 
-OPEN_TLS = DownstreamTls("kubernetes://open", validation="", require_client_certificate=False)
-LOCKED_TLS = DownstreamTls("kubernetes://locked", validation="kubernetes://locked")
-
-
-def server(name: str, *hosts: str, tls: DownstreamTls | None = OPEN_TLS) -> FilterChain:
-    return FilterChain(
-        name, FilterChainMatch(server_names=hosts), tls, http=HttpManager(route_table="t", use_remote_address=True)
-    )
-
-
-OPEN = server("open", "*.example.com", "shop.example.org")
-LOCKED = server("locked", "admin.example.com", tls=LOCKED_TLS)
-REST = server("rest")
-PASSED = FilterChain("passed", FilterChainMatch(server_names=("db.example.com",)), tcp=TcpProxy((("c", 1),)))
-LISTENER = Listener("0.0.0.0_443", 443, Direction.GATEWAY, (OPEN, LOCKED, PASSED))
+REST = https_chain("rest")
 
 
-async def gateway(nursery, listener: Listener = LISTENER, **deps: object) -> Harness:
-    secrets = {"kubernetes://open": web_identity("*.example.com"), "kubernetes://locked": web_identity("*.example.com")}
+async def gateway(nursery, listener: Listener = HTTPS_LISTENER, **deps: object) -> RunningProxy:
+    secrets = {"kubernetes://open": web_secret("*.example.com"), "kubernetes://locked": web_secret("*.example.com")}
     tables = (table(route(DirectResponse(200, "in")), name="t"),)
     snapshot = assemble((listener,), tables, (), {"c": ["10.0.0.1:1"]})
-    return await Harness.start(nursery, snapshot, tls=tls_side(Holder(None), secrets), **deps)
+    return await RunningProxy.start(nursery, snapshot, tls=proxy_tls(IdentityHolder(None), secrets), **deps)
 
 
 @pytest.mark.parametrize("http2", [False, True], ids=["h1", "h2"])
@@ -73,9 +65,9 @@ async def test_the_way_round_a_client_certificate_is_closed(nursery, autojump_cl
 async def test_a_host_that_a_header_policy_has_made_is_judged_as_one_that_was_asked(nursery, autojump_clock):
     to_admin = HeaderRule("HeaderPolicy default/some", 0, host="admin.example.com")
     policies = HeaderPolicies((to_admin,), reroute=True)
-    assert OPEN.http is not None
-    rewriting = attrs.evolve(OPEN, http=attrs.evolve(OPEN.http, filters=(policies,)))
-    harness = await gateway(nursery, attrs.evolve(LISTENER, chains=(rewriting, LOCKED, PASSED)))
+    assert OPEN_CHAIN.http is not None
+    rewriting = attrs.evolve(OPEN_CHAIN, http=attrs.evolve(OPEN_CHAIN.http, filters=(policies,)))
+    harness = await gateway(nursery, attrs.evolve(HTTPS_LISTENER, chains=(rewriting, LOCKED_CHAIN, PASSTHROUGH_CHAIN)))
     got = await harness.client.get(
         Address("127.0.0.1", 443), host="www.example.com", context=web_context(), server_name="www.example.com"
     )
@@ -100,37 +92,37 @@ async def test_the_check_can_be_switched_off(nursery, autojump_clock):
 
 
 def test_whose_a_host_is():
-    listener = Listener("l", 443, Direction.GATEWAY, (OPEN, LOCKED, REST))
+    listener = Listener("l", 443, Direction.GATEWAY, (OPEN_CHAIN, LOCKED_CHAIN, REST))
     for chain, host, refused in (
-        (OPEN, b"a.example.com", False),
-        (OPEN, b"elsewhere.net", True),
+        (OPEN_CHAIN, b"a.example.com", False),
+        (OPEN_CHAIN, b"elsewhere.net", True),
         (REST, b"elsewhere.net", False),
         (REST, b"admin.example.com", True),
-        (LOCKED, b"admin.example.com:8443", False),
-        (LOCKED, b"a.example.com", True),
-        (OPEN, b"", False),
+        (LOCKED_CHAIN, b"admin.example.com:8443", False),
+        (LOCKED_CHAIN, b"a.example.com", True),
+        (OPEN_CHAIN, b"", False),
     ):
         reply = misdirected_reply(listener, chain, host)
         assert (reply is not None) is refused, (chain.name, host)
-    without_rest = Listener("l", 443, Direction.GATEWAY, (OPEN, LOCKED))
-    assert misdirected_reply(without_rest, OPEN, b"elsewhere.net") is None, "nobody's: an ordinary 404"
+    without_rest = Listener("l", 443, Direction.GATEWAY, (OPEN_CHAIN, LOCKED_CHAIN))
+    assert misdirected_reply(without_rest, OPEN_CHAIN, b"elsewhere.net") is None, "nobody's: an ordinary 404"
 
 
 def test_where_nothing_has_to_be_looked_up():
     plain = FilterChain("plain", http=HttpManager(route_table="t"))
     assert not is_shared(Listener("l", 80, Direction.GATEWAY, (plain,)), plain)
-    alone = server("alone", "a.example")
+    alone = https_chain("alone", "a.example")
     assert not is_shared(Listener("l", 443, Direction.GATEWAY, (alone,)), alone)
-    assert not is_shared(Listener("l", 15006, Direction.INBOUND, (OPEN, LOCKED)), OPEN)
+    assert not is_shared(Listener("l", 15006, Direction.INBOUND, (OPEN_CHAIN, LOCKED_CHAIN)), OPEN_CHAIN)
 
 
 def test_only_servers_of_ingress_nginx_without_client_certificates_share_hosts():
     def shared(chain: FilterChain) -> FilterChain:
         return attrs.evolve(chain, http=attrs.evolve(chain.http, shares_hosts=True))
 
-    own, plain = shared(OPEN), server("plain", "plain.test")
-    chains = (own, shared(server("other", "other.test")), shared(LOCKED), plain)
-    listener = attrs.evolve(LISTENER, chains=chains)
+    own, plain = shared(OPEN_CHAIN), https_chain("plain", "plain.test")
+    chains = (own, shared(https_chain("other", "other.test")), shared(LOCKED_CHAIN), plain)
+    listener = attrs.evolve(HTTPS_LISTENER, chains=chains)
     assert misdirected_reply(listener, own, b"other.test") is None
     for chain, host in ((own, b"admin.example.com"), (own, b"plain.test"), (plain, b"other.test")):
         assert misdirected_reply(listener, chain, host).status == 421

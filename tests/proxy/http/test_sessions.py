@@ -11,9 +11,9 @@ from meshd.net.memory import StaticResolver
 from meshd.protocol.snapshot.cluster import Discovery
 from meshd.protocol.snapshot.matches import Percent
 from meshd.protocol.snapshot.route import Mirror, RetryPolicy, Rewrite, Session, WeightedCluster
-from tests.proxy.harness import Harness
 from tests.support.builders.snapshots import PASSTHROUGH, cluster, forward, gateway, route
 from tests.support.fakes.backends import answer, reset
+from tests.support.mesh.engine import RunningProxy
 
 ADDRESSES = [f"10.0.0.{at}:9080" for at in range(1, 6)]
 COOKIE = Session(cookie="stay")
@@ -23,8 +23,8 @@ def keeping(session: Session = COOKIE, hosts: list[str] = ADDRESSES, **more: obj
     return gateway(route(forward("c", session=session, **more)), endpoints={"c": hosts})
 
 
-async def started(nursery, snapshot, **more: object) -> Harness:
-    harness = await Harness.start(nursery, snapshot, **more)
+async def started(nursery, snapshot, **more: object) -> RunningProxy:
+    harness = await RunningProxy.start(nursery, snapshot, **more)
     for address in ADDRESSES:
         await harness.upstream(address)
     return harness
@@ -34,7 +34,7 @@ def token(address: str) -> bytes:
     return base64.b64encode(b"\n" + bytes([len(address)]) + address.encode())
 
 
-async def by_cookie(harness: Harness, value: str | bytes, target: str = "/", **more: object):
+async def by_cookie(harness: RunningProxy, value: str | bytes, target: str = "/", **more: object):
     text = value if isinstance(value, bytes) else value.encode()
     return await harness.get(target, headers=[(b"cookie", b'a=b; stay="' + text + b'"')], **more)
 
@@ -79,7 +79,7 @@ async def test_where_a_client_was_going_is_no_host_of_others(nursery, autojump_c
 @pytest.mark.parametrize("harm", ["sick", "dead", "gone"])
 async def test_a_host_that_cannot_serve_leaves_its_sessions_to_another(nursery, autojump_clock, harm):
     retry = RetryPolicy(attempts=2, on=("connect-failure",))
-    harness = await Harness.start(nursery, keeping(hosts=ADDRESSES[:2], retry=retry))
+    harness = await RunningProxy.start(nursery, keeping(hosts=ADDRESSES[:2], retry=retry))
     one, other = [await harness.upstream(address) for address in ADDRESSES[:2]]
     assert (await by_cookie(harness, token(one.name))).body.decode() == one.name
     upstream = harness.engine.upstreams["c"]
@@ -97,7 +97,7 @@ async def test_a_host_that_cannot_serve_leaves_its_sessions_to_another(nursery, 
 
 
 async def test_a_connection_that_was_ending_anyway_ends_no_session(nursery, autojump_clock):
-    harness = await Harness.start(nursery, keeping())
+    harness = await RunningProxy.start(nursery, keeping())
     backends = {address: await harness.upstream(address) for address in ADDRESSES}
     backends[ADDRESSES[0]].script(answer(), reset())
     for _ in range(2):

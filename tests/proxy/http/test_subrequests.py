@@ -11,9 +11,9 @@ from meshd.net.http.headers import Headers, RequestHead
 from meshd.protocol.snapshot.matches import Percent
 from meshd.protocol.snapshot.route import Mirror, Rewrite
 from meshd.proxy.http import subrequests
-from tests.proxy.harness import Harness, active_requests
 from tests.support.builders.snapshots import cluster, forward, gateway, route
 from tests.support.fakes.backends import answer, early, hang, read_answer, reset
+from tests.support.mesh.engine import RunningProxy, active_requests
 
 A, B, C = "10.0.0.1:9080", "10.0.0.2:9080", "10.0.0.3:9080"
 ALL = Percent(1_000_000)
@@ -25,7 +25,7 @@ def copying(*to: Mirror, clusters=(), **more: object):
     return gateway(route(action), clusters=clusters, endpoints={"a": [A], "b": [B], "c": [C]})
 
 
-def outcomes(harness: Harness) -> dict[str, int]:
+def outcomes(harness: RunningProxy) -> dict[str, int]:
     """What became of copies."""
     lines = [line for line in harness.metrics().splitlines() if line.startswith("meshd_mirrored_requests_total{")]
     counted = {line.partition('outcome="')[2].partition('"')[0]: int(float(line.split()[-1])) for line in lines}
@@ -34,7 +34,7 @@ def outcomes(harness: Harness) -> dict[str, int]:
 
 async def test_a_copy_goes_where_the_request_goes(nursery, autojump_clock):
     rewritten = {"rewrite": Rewrite(prefix="/new", host="shop")}
-    harness = await Harness.start(nursery, copying(**rewritten))
+    harness = await RunningProxy.start(nursery, copying(**rewritten))
     real, mirror = await harness.upstream(A), await harness.upstream(B, behaviour=answer(500, b"x" * 100_000))
     got = await harness.client.post(Address("10.9.9.9", 80), "/old?q=1", b"body", headers=[(b"x-own", b"1")])
     assert (got.status, got.body) == (200, A.encode())
@@ -51,7 +51,7 @@ async def test_a_copy_goes_where_the_request_goes(nursery, autojump_clock):
 
 
 async def test_a_missing_mirror_is_in_the_log(nursery, autojump_clock, caplog):
-    harness = await Harness.start(nursery, copying(Mirror("outbound|80||nobody.default.svc.cluster.local", ALL)))
+    harness = await RunningProxy.start(nursery, copying(Mirror("outbound|80||nobody.default.svc.cluster.local", ALL)))
     await harness.upstream(A)
     for _ in range(3):
         assert (await harness.get()).status == 200
@@ -61,7 +61,7 @@ async def test_a_missing_mirror_is_in_the_log(nursery, autojump_clock, caplog):
 
 
 async def test_several_mirrors_have_their_own_shares(nursery, autojump_clock):
-    harness = await Harness.start(nursery, copying(Mirror("b", Percent(500_000)), Mirror("c", Percent(100_000))))
+    harness = await RunningProxy.start(nursery, copying(Mirror("b", Percent(500_000)), Mirror("c", Percent(100_000))))
     await harness.upstream(A)
     b, c = await harness.upstream(B), await harness.upstream(C)
     for _ in range(100):
@@ -75,7 +75,7 @@ async def test_several_mirrors_have_their_own_shares(nursery, autojump_clock):
     ("behaviour", "outcome"), [(answer(delay=30), "answered"), (hang(), "failed"), (reset(), "failed")]
 )
 async def test_nobody_waits_for_a_copy(nursery, autojump_clock, behaviour, outcome):
-    harness = await Harness.start(nursery, copying())
+    harness = await RunningProxy.start(nursery, copying())
     real, mirror = await harness.upstream(A), await harness.upstream(B, behaviour=behaviour)
     for _ in range(3):
         got = await harness.get()
@@ -88,7 +88,7 @@ async def test_nobody_waits_for_a_copy(nursery, autojump_clock, behaviour, outco
 
 
 async def test_a_route_s_timeout_is_its_mirrors_too(nursery, autojump_clock):
-    harness = await Harness.start(nursery, copying(timeout=2.0))
+    harness = await RunningProxy.start(nursery, copying(timeout=2.0))
     await harness.upstream(A)
     await harness.upstream(B, behaviour=hang())
     await harness.get()
@@ -99,7 +99,7 @@ async def test_a_route_s_timeout_is_its_mirrors_too(nursery, autojump_clock):
 @pytest.mark.parametrize("http2", [False, True])
 async def test_a_body_is_copied_as_it_comes(nursery, autojump_clock, monkeypatch, http2):
     monkeypatch.setattr(subrequests, "MAX_COPY_BACKLOG", 500_000)
-    harness = await Harness.start(nursery, copying(clusters=[cluster("b", http2=True)]))
+    harness = await RunningProxy.start(nursery, copying(clusters=[cluster("b", http2=True)]))
     real, mirror = await harness.upstream(A), await harness.upstream(B)
     client = await harness.client.connection(harness.address(), http2=http2)
     stream = client.open()
@@ -125,7 +125,7 @@ async def test_a_copy_that_cannot_keep_up_is_given_up(nursery, autojump_clock, m
     async def deaf(stream, received):
         await trio.sleep_forever()
 
-    harness = await Harness.start(nursery, copying())
+    harness = await RunningProxy.start(nursery, copying())
     real = await harness.upstream(A)
     await harness.upstream(B, behaviour=deaf)
     got = await harness.client.post(harness.address(), "/", b"x" * 2_000_000)
@@ -136,7 +136,7 @@ async def test_a_copy_that_cannot_keep_up_is_given_up(nursery, autojump_clock, m
 
 
 async def test_a_request_that_breaks_off_is_no_whole_copy(nursery, autojump_clock):
-    harness = await Harness.start(nursery, copying())
+    harness = await RunningProxy.start(nursery, copying())
     await harness.upstream(A)
     mirror = await harness.upstream(B)
     connection = await harness.network.connect(harness.address())
@@ -150,7 +150,7 @@ async def test_a_request_that_breaks_off_is_no_whole_copy(nursery, autojump_cloc
 
 
 async def test_an_early_answer_ends_the_copy_and_not_the_request(nursery, autojump_clock):
-    harness = await Harness.start(nursery, copying())
+    harness = await RunningProxy.start(nursery, copying())
     await harness.upstream(A)
     await harness.upstream(B, behaviour=early())
     parts = [b"x" * 100_000] * 10
@@ -162,7 +162,7 @@ async def test_an_early_answer_ends_the_copy_and_not_the_request(nursery, autoju
 async def test_limits_drop_copies_and_nothing_else(nursery, autojump_clock, monkeypatch):
     monkeypatch.setattr(subrequests, "MAX_MIRROR_COPIES", 3)
     to = (Mirror("b", ALL), Mirror("c", ALL), Mirror("nowhere", ALL))
-    harness = await Harness.start(nursery, copying(*to, clusters=[cluster("b", max_requests=1)]))
+    harness = await RunningProxy.start(nursery, copying(*to, clusters=[cluster("b", max_requests=1)]))
     await harness.upstream(A)
     b, c = await harness.upstream(B, behaviour=hang()), await harness.upstream(C, behaviour=hang())
     for _ in range(5):
@@ -176,7 +176,7 @@ async def test_limits_drop_copies_and_nothing_else(nursery, autojump_clock, monk
 
 
 async def test_a_drain_does_not_wait_for_copies(nursery, autojump_clock):
-    harness = await Harness.start(nursery, copying())
+    harness = await RunningProxy.start(nursery, copying())
     await harness.upstream(A)
     mirror = await harness.upstream(B, behaviour=hang())
     await harness.get()

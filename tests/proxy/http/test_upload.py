@@ -14,10 +14,10 @@ from meshd.protocol.snapshot.matches import Percent
 from meshd.protocol.snapshot.route import Mirror, RetryPolicy, Session
 from meshd.proxy.limits import ProxyLimits
 from meshd.request.exchange import TOO_LARGE
-from tests.proxy.harness import Harness
 from tests.support.builders.snapshots import forward, gateway, route
 from tests.support.fakes.backends import answer, echo
-from tests.telemetry.metrics.test_istio import read
+from tests.support.fakes.telemetry import samples
+from tests.support.mesh.engine import RunningProxy
 
 A = "10.0.0.1:9080"
 HEAD = b"POST / HTTP/1.1\r\nHost: example.com\r\n"
@@ -57,7 +57,7 @@ BACKEND = gateway(route(forward("a")), clusters=["a"], endpoints={"a": [A]}, fil
 @pytest.mark.parametrize("http2", [False, True])
 @pytest.mark.parametrize("trailers", [(), ((b"x-sum", b"1"),)])
 async def test_a_body_in_pieces_is_held_with_its_trailers(nursery, autojump_clock, seen, http2, trailers):
-    harness = await Harness.start(nursery, BACKEND)
+    harness = await RunningProxy.start(nursery, BACKEND)
     backend = await harness.upstream(A)
     got = await harness.client.request(
         harness.address(), "POST", "/", parts=[b"a", b"b", b"c"], trailers=trailers, http2=http2
@@ -70,7 +70,7 @@ async def test_a_body_in_pieces_is_held_with_its_trailers(nursery, autojump_cloc
 
 @pytest.mark.parametrize("seen", [True], indirect=True)
 async def test_another_filter_may_hold_more(nursery, autojump_clock, seen):
-    harness = await Harness.start(nursery, BACKEND)
+    harness = await RunningProxy.start(nursery, BACKEND)
     backend = await harness.upstream(A)
     parts = [b"x" * 600] * 5
     got = await harness.client.request(harness.address(), "POST", "/", parts=parts)
@@ -79,7 +79,7 @@ async def test_another_filter_may_hold_more(nursery, autojump_clock, seen):
 
 
 async def test_a_body_that_comes_too_slowly_is_408(nursery, autojump_clock, seen):
-    harness = await Harness.start(nursery, BACKEND, limits=ProxyLimits(body_timeout=60))
+    harness = await RunningProxy.start(nursery, BACKEND, limits=ProxyLimits(body_timeout=60))
     backend = await harness.upstream(A)
     connection = await harness.network.connect(harness.address())
     await connection.send(HEAD + b"Content-Length: 10\r\n\r\nx")
@@ -89,7 +89,7 @@ async def test_a_body_that_comes_too_slowly_is_408(nursery, autojump_clock, seen
 
 
 async def test_a_client_that_breaks_off_reaches_nobody(nursery, autojump_clock, seen):
-    harness = await Harness.start(nursery, BACKEND)
+    harness = await RunningProxy.start(nursery, BACKEND)
     backend = await harness.upstream(A, behaviour=answer())
     connection = await harness.network.connect(harness.address())
     await connection.send(HEAD + b"Content-Length: 10\r\n\r\nx")
@@ -102,7 +102,7 @@ async def test_a_client_that_breaks_off_reaches_nobody(nursery, autojump_clock, 
 
 
 async def test_a_broken_body_is_400(nursery, autojump_clock, seen):
-    harness = await Harness.start(nursery, BACKEND)
+    harness = await RunningProxy.start(nursery, BACKEND)
     await harness.upstream(A)
     connection = await harness.network.connect(harness.address())
     await connection.send(HEAD + b"Transfer-Encoding: chunked\r\n\r\n")
@@ -116,10 +116,10 @@ GRPC = [(b"content-type", b"application/grpc")]
 HELLO = frame(b"hello")
 
 
-def counted(harness: Harness) -> tuple[float, float]:
+def counted(harness: RunningProxy) -> tuple[float, float]:
     """Messages of requests and of responses."""
     names = ("istio_request_messages_total", "istio_response_messages_total")
-    requests, responses = (sum(value for _, value in read(harness.registry, name)) for name in names)
+    requests, responses = (sum(value for _, value in samples(harness.registry, name)) for name in names)
     return requests, responses
 
 
@@ -127,19 +127,19 @@ def counted(harness: Harness) -> tuple[float, float]:
     "more", [{}, {"timeout": 5.0}, {"session": Session(cookie="c")}, {"mirrors": (Mirror("c", Percent(1_000_000)),)}]
 )
 async def test_a_call(nursery, autojump_clock, more) -> None:
-    harness = await Harness.start(nursery, gateway(route(forward("c", **more)), endpoints={"c": [A]}))
+    harness = await RunningProxy.start(nursery, gateway(route(forward("c", **more)), endpoints={"c": [A]}))
     await harness.upstream(A, behaviour=answer(200, HELLO * 3, GRPC, trailers=[(b"grpc-status", b"0")]))
     for parts in (None, [HELLO[:3], HELLO[3:], HELLO]):
         got = await harness.client.request(harness.address(), "POST", "/s/m", headers=GRPC, body=HELLO, parts=parts)
         assert got.body == HELLO * 3
     assert counted(harness) == (4, 6)
-    [(labels, _)] = read(harness.registry, "istio_request_messages_total")
+    [(labels, _)] = samples(harness.registry, "istio_request_messages_total")
     assert (labels["request_protocol"], labels["reporter"], "response_code" in labels) == ("grpc", "source", False)
 
 
 async def test_what_is_sent_again_counts_once(nursery, autojump_clock) -> None:
     policy = RetryPolicy(attempts=1, on=("unavailable",), base_interval=0.0)
-    harness = await Harness.start(nursery, gateway(route(forward("c", retry=policy)), endpoints={"c": [A]}))
+    harness = await RunningProxy.start(nursery, gateway(route(forward("c", retry=policy)), endpoints={"c": [A]}))
     backend = await harness.upstream(A)
     backend.script(answer(200, b"", [*GRPC, (b"grpc-status", b"14")]), answer(200, HELLO, GRPC))
     await harness.client.post(harness.address(), "/s/m", HELLO, headers=GRPC)
@@ -148,7 +148,7 @@ async def test_what_is_sent_again_counts_once(nursery, autojump_clock) -> None:
 
 
 async def test_a_stream_is_counted_while_it_lasts(nursery, autojump_clock) -> None:
-    harness = await Harness.start(nursery, gateway(route(forward("c")), endpoints={"c": [A]}))
+    harness = await RunningProxy.start(nursery, gateway(route(forward("c")), endpoints={"c": [A]}))
     await harness.upstream(A, behaviour=echo(GRPC))
     client = await harness.client.connection(harness.address())
     stream = client.open()
@@ -164,7 +164,7 @@ async def test_a_stream_is_counted_while_it_lasts(nursery, autojump_clock) -> No
 
 
 async def test_other_requests_have_no_messages(nursery, autojump_clock) -> None:
-    harness = await Harness.start(nursery, gateway(route(forward("c")), endpoints={"c": [A]}))
+    harness = await RunningProxy.start(nursery, gateway(route(forward("c")), endpoints={"c": [A]}))
     await harness.upstream(A)
     await harness.client.post(harness.address(), "/", HELLO)
     assert "istio_request_messages_total{" not in harness.metrics()

@@ -16,74 +16,33 @@ from cryptography.hazmat.primitives.asymmetric import rsa
 from cryptography.x509.oid import ExtendedKeyUsageOID
 
 from meshd.certs.spiffe.federation import write_federated_roots
-from meshd.certs.tls.contexts import Credential, TlsContexts, TlsSettings
+from meshd.certs.tls.contexts import Credential, TlsSettings
 from meshd.certs.tls.pinning import read_leaf
 from meshd.certs.tls.servers import gateway_server, mesh_server
 from meshd.errors import MeshdError
 from meshd.net.memory import memory_pair
-from meshd.net.tls.connection import TlsConnection, wrap_client
+from meshd.net.tls.connection import TlsConnection
 from meshd.protocol.snapshot.listener import DownstreamTls
 from meshd.protocol.snapshot.matches import MESH_ROOTS, WORKLOAD
 from meshd.protocol.snapshot.root import ACME_CERTIFICATE
-from meshd.proxy.tls.handshakes import TlsKeys, accept, check_server_settings
-from tests.internals.marks import needs_messages
-from tests.net.tls.test_connection import both
-from tests.proxy.harness import EPOCH
-from tests.proxy.test_mtls import CA, OTHER_CA, FakeSecret, Holder, issue
+from meshd.proxy.tls.handshakes import accept, check_server_settings
 from tests.support.builders.pki import RATINGS, REVIEWS, make_crl
+from tests.support.builders.tls import (
+    CA,
+    MEMBER,
+    OTHER_CA,
+    FakeSecret,
+    IdentityHolder,
+    TlsListener,
+    der,
+    issue,
+    needs_messages,
+    secret_of,
+    tls_client,
+)
+from tests.support.mesh.engine import EPOCH
 
 RSA = rsa.generate_private_key(65537, 2048)
-
-
-def secret(identity, **more: str) -> FakeSecret:
-    return FakeSecret(identity.chain_pem, identity.key_pem, **more)
-
-
-def der(identity) -> bytes:
-    return ssl.PEM_cert_to_DER_cert(identity.chain_pem[: identity.chain_pem.index("-----END") + 26])
-
-
-def client(shown=None, *, ciphers: str = "", roots: str = CA.root_pem) -> ssl.SSLContext:
-    """A client's context of its own, as settings are changed on it."""
-    credential = None if shown is None else Credential(shown.chain_pem, shown.key_pem)
-    contexts = TlsContexts(Holder(None), wall_clock=lambda: EPOCH)
-    context = contexts.web_client(roots_pem=roots, credential=credential, verify_host=False)
-    if ciphers:
-        context.maximum_version = ssl.TLSVersion.TLSv1_2
-        context.set_ciphers(ciphers)
-    return context
-
-
-@attrs.define
-class Server:
-    """One listener's TLS."""
-
-    tls: DownstreamTls
-    secrets: dict[str, FakeSecret]
-    own: Holder = attrs.field(factory=lambda: Holder(issue(REVIEWS)))
-
-    @property
-    def keys(self) -> TlsKeys:
-        return TlsKeys(TlsContexts(self.own, wall_clock=lambda: EPOCH), self.own, self.secrets, read_file=str)
-
-    async def meet(self, context: ssl.SSLContext, name: str = "shop.example") -> tuple[object, object]:
-        """The client's connection and the server's, or why there is none."""
-        near, far = memory_pair()
-
-        async def be_client() -> object:
-            connection = await wrap_client(near, context, server_hostname=name)
-            return await connection.receive() and connection
-
-        async def be_server() -> object:
-            try:
-                connection = await accept(self.keys, far, self.tls, name)
-            except MeshdError:
-                far.close()
-                raise
-            await connection.send(b"welcome")
-            return connection
-
-        return await both(be_client, be_server)
 
 
 def shown_to(connection: object) -> bytes:
@@ -109,16 +68,16 @@ async def test_a_client_is_shown_the_certificate_that_suits_it(name: str, cipher
         "other": issue(None, dns=["*.other.example"], key=RSA),
     }
     tls = DownstreamTls("old", "", require_client_certificate=False, certificates=("gone", "new", "other"))
-    server = Server(tls, {each: secret(identity) for each, identity in known.items()})
-    met, _ = await server.meet(client(ciphers=ciphers), name)
+    server = TlsListener(tls, {each: secret_of(identity) for each, identity in known.items()})
+    met, _ = await server.meet(tls_client(ciphers=ciphers), name)
     assert shown_to(met) == der(known[wanted])
 
 
 @pytest.mark.parametrize(("curve", "accepted"), [("prime256v1", True), ("secp384r1", True), ("secp521r1", False)])
 async def test_a_client_uses_one_of_the_configured_curves(curve: str, accepted: bool) -> None:
     tls = DownstreamTls("own", "", require_client_certificate=False, ecdh_curves=("P-384", "P-256"))
-    server = Server(tls, {"own": secret(issue(None, dns=["shop.example"]))})
-    context = client()
+    server = TlsListener(tls, {"own": secret_of(issue(None, dns=["shop.example"]))})
+    context = tls_client()
     context.set_ecdh_curve(curve)
     met, _ = await server.meet(context)
     assert isinstance(met, TlsConnection) is accepted
@@ -129,11 +88,11 @@ async def test_a_client_without_tls_is_refused_before_the_choice_of_a_curve() ->
     near, far = memory_pair()
     await near.send(b"GET / HTTP/1.1\r\n\r\n")
     with pytest.raises(MeshdError):
-        await accept(Server(tls, {"web": WEB}).keys, far, tls, "")
+        await accept(TlsListener(tls, {"web": WEB}).keys, far, tls, "")
 
 
 def test_a_context_that_accepts_anyone_serves_no_other_listener() -> None:
-    contexts, settings = Server(DownstreamTls(), {}).keys.contexts, {"require_client_certificate": True}
+    contexts, settings = TlsListener(DownstreamTls(), {}).keys.contexts, {"require_client_certificate": True}
     for make in (
         partial(gateway_server, contexts, Credential(WEB.certificate_pem, WEB.key_pem), client_roots_pem=CA.pem),
         partial(mesh_server, contexts, TlsSettings(), revocations_pem=""),
@@ -178,16 +137,15 @@ OLD_LISTS = make_crl(CA, REVOKED, next_update=EPOCH - 60)
     ],
 )
 async def test_who_is_let_in(settings: dict[str, object], shown, why: str) -> None:
-    web = secret(issue(None, dns=["shop.example"]), ca_pem=CA.root_pem)
+    web = secret_of(issue(None, dns=["shop.example"]), ca_pem=CA.root_pem)
     lists = {"lists": FakeSecret("", "", crl_pem=LISTS), "old": FakeSecret("", "", crl_pem=OLD_LISTS)}
-    server = Server(DownstreamTls("web", "web", **settings), {"web": web, **lists})  # type: ignore[arg-type]
-    _, served = await server.meet(client(shown))
+    server = TlsListener(DownstreamTls("web", "web", **settings), {"web": web, **lists})  # type: ignore[arg-type]
+    _, served = await server.meet(tls_client(shown))
     assert why in str(served) if why else isinstance(served, TlsConnection), served
 
 
-WEB = secret(issue(None, dns=["shop.example"]), ca_pem=CA.root_pem)
-MEMBER = issue(RATINGS)
-CLIENTS = (client(MEMBER), client(issue(RATINGS, ca=OTHER_CA)), client())
+WEB = secret_of(issue(None, dns=["shop.example"]), ca_pem=CA.root_pem)
+CLIENTS = (tls_client(MEMBER), tls_client(issue(RATINGS, ca=OTHER_CA)), tls_client())
 
 
 @pytest.mark.parametrize(
@@ -202,8 +160,8 @@ CLIENTS = (client(MEMBER), client(issue(RATINGS, ca=OTHER_CA)), client())
     ],
 )
 async def test_the_names_of_clients(names: dict[str, list[str]], wanted: str, accepted: bool) -> None:
-    server = Server(DownstreamTls("web", "web", subject_alt_names=(wanted,)), {"web": WEB})
-    _, served = await server.meet(client(issue(None, **names)))
+    server = TlsListener(DownstreamTls("web", "web", subject_alt_names=(wanted,)), {"web": WEB})
+    _, served = await server.meet(tls_client(issue(None, **names)))
     assert isinstance(served, TlsConnection) is accepted
 
 
@@ -221,16 +179,16 @@ async def test_the_names_of_clients(names: dict[str, list[str]], wanted: str, ac
     ids=["names", "hashes", "roots of the mesh", "own certificate", "mesh", "mesh with lists"],
 )
 async def test_an_optional_certificate_may_be_missing_but_not_wrong(tls: DownstreamTls, required: bool) -> None:
-    own = Holder(attrs.evolve(issue(REVIEWS), banned="spiffe://cluster.local/other"))
+    own = IdentityHolder(attrs.evolve(issue(REVIEWS), banned="spiffe://cluster.local/other"))
     secrets = {"web": WEB, "lists": FakeSecret("", "", crl_pem=LISTS)}
-    server = Server(attrs.evolve(tls, require_client_certificate=required), secrets, own)
+    server = TlsListener(attrs.evolve(tls, require_client_certificate=required), secrets, own)
     served = [isinstance((await server.meet(each))[1], TlsConnection) for each in CLIENTS]
     assert served == [True, False, not required]
 
 
 async def test_without_its_roots_a_server_accepts_no_client() -> None:
-    _, served = await Server(DownstreamTls("web", "gone", require_client_certificate=False), {"web": WEB}).meet(
-        client()
+    _, served = await TlsListener(DownstreamTls("web", "gone", require_client_certificate=False), {"web": WEB}).meet(
+        tls_client()
     )
     assert "the secret gone is missing" in str(served)
 
@@ -240,7 +198,7 @@ async def test_without_its_roots_a_server_accepts_no_client() -> None:
 async def test_anyone_may_be_let_in_and_is_not_taken_for_somebody(version: ssl.TLSVersion) -> None:
     """Twice, as who came before must not vouch for those after."""
     tls = DownstreamTls("web", "web", require_client_certificate=False, trust_anyone=True, subject_alt_names=("a",))
-    server = Server(tls, {"web": secret(issue(None, dns=["shop.example"]), ca_pem=CA.root_pem)})
+    server = TlsListener(tls, {"web": secret_of(issue(None, dns=["shop.example"]), ca_pem=CA.root_pem)})
     for_servers = issue(None, dns=["a"], ca=OTHER_CA, usages=[ExtendedKeyUsageOID.SERVER_AUTH])
     for shown, vouched in (
         (PARTNER, True),
@@ -249,29 +207,29 @@ async def test_anyone_may_be_let_in_and_is_not_taken_for_somebody(version: ssl.T
         (OUTSIDER, False),
         (for_servers, False),
     ):
-        context = client(shown)
+        context = tls_client(shown)
         context.maximum_version = version
         _, served = await server.meet(context)
         assert isinstance(served, TlsConnection), served
         assert served.tls is not None
         assert (served.tls.peer_certificate, served.tls.trusted, served.tls.peer_uri) == (der(shown), vouched, "")
-    _, served = await server.meet(client())
+    _, served = await server.meet(tls_client())
     assert isinstance(served, TlsConnection), served
     server.tls = attrs.evolve(tls, require_client_certificate=True)
-    assert "no certificate" in str((await server.meet(client()))[1])
+    assert "no certificate" in str((await server.meet(tls_client()))[1])
 
 
 @needs_messages
 async def test_the_meshs_own_clients_can_be_revoked_by_a_file_and_anyone_is_nobody() -> None:
     gone, good = issue(RATINGS), issue(RATINGS)
     crl = FakeSecret("", "", crl_pem=make_crl(CA, gone, next_update=EPOCH + 60))
-    server = Server(DownstreamTls(trust_domains=("cluster.local",), revocations="lists"), {"lists": crl})
-    assert "has been revoked" in str((await server.meet(client(gone)))[1])
-    _, served = await server.meet(client(good))
+    server = TlsListener(DownstreamTls(trust_domains=("cluster.local",), revocations="lists"), {"lists": crl})
+    assert "has been revoked" in str((await server.meet(tls_client(gone)))[1])
+    _, served = await server.meet(tls_client(good))
     assert isinstance(served, TlsConnection), served
     server.tls = DownstreamTls(trust_domains=("cluster.local",), trust_anyone=True)
     for shown, known in ((good, RATINGS), (issue(RATINGS, ca=OTHER_CA), "")):
-        _, served = await server.meet(client(shown))
+        _, served = await server.meet(tls_client(shown))
         assert isinstance(served, TlsConnection), served
         assert served.tls is not None
         assert served.tls.peer_uri == known
@@ -288,7 +246,7 @@ async def test_what_the_mesh_knows_of_its_peers_counts_beside_other_settings(any
     crl = FakeSecret("", "", crl_pem="".join(make_crl(ca, next_update=EPOCH + 60) for ca in (CA, OTHER_CA)))
     settings = {"trust_anyone": True} if anyone else {"revocations": "lists"}
     tls = DownstreamTls(trust_domains=("cluster.local", "other.example"), **settings)  # type: ignore[arg-type]
-    server = Server(tls, {"lists": crl}, Holder(known))
+    server = TlsListener(tls, {"lists": crl}, IdentityHolder(known))
     old = CA.issue(RATINGS, not_before=EPOCH - 3600, not_after=EPOCH - 60)
     for shown, named in (
         (issue(RATINGS), RATINGS),
@@ -298,7 +256,7 @@ async def test_what_the_mesh_knows_of_its_peers_counts_beside_other_settings(any
         (banned, ""),
         (old, ""),
     ):
-        _, served = await server.meet(client(shown))
+        _, served = await server.meet(tls_client(shown))
         assert isinstance(served, TlsConnection) is (anyone or bool(named)), (shown.spiffe_id, served)
         if isinstance(served, TlsConnection):
             assert served.tls is not None
@@ -307,10 +265,10 @@ async def test_what_the_mesh_knows_of_its_peers_counts_beside_other_settings(any
 
 async def test_a_secret_is_renewed_while_connections_live() -> None:
     first, second = issue(None, dns=["shop.example"]), issue(None, dns=["shop.example"])
-    server = Server(DownstreamTls("web", "", require_client_certificate=False), {"web": secret(first)})
-    old, served = await server.meet(client())
-    server.secrets["web"] = secret(second)
-    new, _ = await server.meet(client())
+    server = TlsListener(DownstreamTls("web", "", require_client_certificate=False), {"web": secret_of(first)})
+    old, served = await server.meet(tls_client())
+    server.secrets["web"] = secret_of(second)
+    new, _ = await server.meet(tls_client())
     assert (shown_to(old), shown_to(new)) == (der(first), der(second))
     assert isinstance(old, TlsConnection)
     assert isinstance(served, TlsConnection)
@@ -322,7 +280,7 @@ async def test_a_secret_is_renewed_while_connections_live() -> None:
 def test_what_cannot_work_is_said_beforehand() -> None:
     good, other = issue(None, dns=["a"]), issue(None, dns=["b"])
     broken = FakeSecret(good.chain_pem, other.key_pem)
-    server = Server(DownstreamTls("a", "", certificates=("b",)), {"a": secret(good), "b": broken})
+    server = TlsListener(DownstreamTls("a", "", certificates=("b",)), {"a": secret_of(good), "b": broken})
     assert "does not match the certificate" in check_server_settings(server.keys, server.tls)
     server.tls = DownstreamTls("a", "r", revocations="r")
     server.secrets["r"] = FakeSecret("", "", CA.root_pem, CA.root_pem)
@@ -343,7 +301,7 @@ def test_a_leaf_is_read_as_a_real_library_reads_it() -> None:
 
 def test_a_missing_certificate_has_a_reason() -> None:
     secrets = {"web": WEB, f"{ACME_CERTIFICATE}b.test": WEB, "roots": FakeSecret("", "", CA.pem)}
-    keys = Server(DownstreamTls(), secrets, Holder(None)).keys
+    keys = TlsListener(DownstreamTls(), secrets, IdentityHolder(None)).keys
     assert keys.credential(f"{ACME_CERTIFICATE}b.test").key_pem == WEB.key_pem
     assert [bool(keys.missing(each)) for each in ("web", "gone", WORKLOAD)] == [False, True, True]
     for name, reason in (
@@ -356,7 +314,7 @@ def test_a_missing_certificate_has_a_reason() -> None:
 
 
 def test_secrets_without_roots_give_no_roots() -> None:
-    keys = Server(DownstreamTls(), {"web": WEB, "a": secret(MEMBER), "b": secret(MEMBER)}).keys
+    keys = TlsListener(DownstreamTls(), {"web": WEB, "a": secret_of(MEMBER), "b": secret_of(MEMBER)}).keys
     assert keys.roots("gone,web,a") == CA.root_pem
     with pytest.raises(MeshdError, match="no certificates of authorities"):
         keys.roots("a,b")

@@ -17,28 +17,37 @@ from meshd.protocol.snapshot.listener import DownstreamTls
 from meshd.protocol.snapshot.matches import MESH_ROOTS, WORKLOAD
 from meshd.protocol.snapshot.root import ACME_CERTIFICATE, root_file
 from meshd.proxy.tls.handshakes import check_client_settings, check_server_settings, connect
-from tests.internals.marks import needs_messages
-from tests.net.tls.test_connection import both
-from tests.proxy.harness import EPOCH
-from tests.proxy.test_mtls import CA, OTHER_CA, FakeSecret, Holder, issue
-from tests.proxy.tls.test_handshakes import MEMBER, Server, client, secret
 from tests.support.builders.pki import RATINGS, REVIEWS, make_crl
 from tests.support.builders.snapshots import endpoint
+from tests.support.builders.tls import (
+    CA,
+    MEMBER,
+    OTHER_CA,
+    FakeSecret,
+    IdentityHolder,
+    TlsListener,
+    issue,
+    needs_messages,
+    secret_of,
+    tls_client,
+)
+from tests.support.fakes.connections import both
+from tests.support.mesh.engine import EPOCH
 
 SERVER = issue(RATINGS, dns=["a.shop.test"])
 FILES = {"ca": CA.pem, "chain": MEMBER.chain_pem, "key": MEMBER.key_pem, "garbage": "x"}
 SECRETS = {
     "roots": FakeSecret("", "", CA.pem),
-    "own": secret(MEMBER),
-    "own with roots": secret(MEMBER, ca_pem=CA.pem),
-    "other roots": secret(MEMBER, ca_pem=OTHER_CA.pem),
+    "own": secret_of(MEMBER),
+    "own with roots": secret_of(MEMBER, ca_pem=CA.pem),
+    "other roots": secret_of(MEMBER, ca_pem=OTHER_CA.pem),
     "revoked": FakeSecret("", "", CA.pem, make_crl(CA, SERVER, next_update=EPOCH + 60)),
     "empty": FakeSecret("", ""),
     "wrong key": FakeSecret(MEMBER.chain_pem, SERVER.key_pem),
     f"{ACME_CERTIFICATE}broken": FakeSecret(MEMBER.chain_pem, SERVER.key_pem),
     root_file("ca"): FakeSecret("", ""),
 }
-KEYS = attrs.evolve(Server(DownstreamTls(), SECRETS).keys, read_file=FILES.__getitem__)
+KEYS = attrs.evolve(TlsListener(DownstreamTls(), SECRETS).keys, read_file=FILES.__getitem__)
 CONTEXT = gateway_server(KEYS.contexts, Credential(SERVER.chain_pem, SERVER.key_pem), alpn=("istio", "h2"))
 
 
@@ -133,7 +142,7 @@ def test_faults_of_server_settings(tls: DownstreamTls, is_reported: bool) -> Non
     ],
 )
 async def test_a_server_without_its_secrets(tls: DownstreamTls, reason: str) -> None:
-    _, served = await Server(tls, SECRETS, Holder(None)).meet(client(MEMBER))
+    _, served = await TlsListener(tls, SECRETS, IdentityHolder(None)).meet(tls_client(MEMBER))
     assert reason in str(served) if reason else isinstance(served, TlsConnection)
 
 
@@ -142,5 +151,5 @@ async def test_a_server_without_its_secrets(tls: DownstreamTls, reason: str) -> 
     [(DownstreamTls(trust_domains=("cluster.local",)), REVIEWS), (DownstreamTls("own", "roots"), "")],
 )
 async def test_only_the_own_certificate_of_a_workload_names_the_server(tls: DownstreamTls, identity: str) -> None:
-    _, served = await Server(tls, SECRETS).meet(client(MEMBER))
+    _, served = await TlsListener(tls, SECRETS).meet(tls_client(MEMBER))
     assert served.tls.local_uri == identity

@@ -21,10 +21,10 @@ from meshd.net.network import open_socket_network
 from meshd.protocol.snapshot.cluster import TlsMode, UpstreamTls
 from meshd.proxy.tls.handshakes import TlsKeys
 from meshd.proxy.tls.provider import MeshTls
-from tests.proxy.harness import EPOCH, Harness
 from tests.support.builders.pki import DAY, HOUR, make_ca, make_crl
 from tests.support.builders.snapshots import cluster, forward, gateway, route
 from tests.support.fakes.backends import FakeUpstream, read_answer
+from tests.support.mesh.engine import EPOCH, RunningProxy
 
 HOST = "api.example.com"
 CA = make_ca("public", not_after=EPOCH + 400 * DAY)
@@ -92,7 +92,7 @@ class Outside:
         one = cluster("c", service=HOST, tls=UpstreamTls(mode, **files))
         snapshot = gateway(route(forward("c")), clusters=[one], endpoints={"c": [str(address)]}, port=0)
         keys = TlsKeys(contexts, Nobody(), self.secrets, lambda path: Path(path).read_text())
-        self.harness = await Harness.start(self.nursery, snapshot, network=self.network, tls=MeshTls(lambda: keys))
+        self.harness = await RunningProxy.start(self.nursery, snapshot, network=self.network, tls=MeshTls(lambda: keys))
 
     async def get(self, host: str = HOST):
         return await self.harness.client.get(self.harness.address("0.0.0.0_0"), host=host)

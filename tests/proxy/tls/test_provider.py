@@ -9,9 +9,9 @@ import trio.testing
 
 from meshd.protocol.snapshot.cluster import TlsMode, UpstreamTls
 from meshd.protocol.snapshot.listener import DownstreamTls
-from tests.proxy.harness import Harness
-from tests.proxy.test_mtls import CA, OTHER_CA, FakeSecret, Holder, issue, tls_side
 from tests.support.builders.snapshots import cluster, forward, gateway, route
+from tests.support.builders.tls import CA, OTHER_CA, FakeSecret, IdentityHolder, issue, proxy_tls
+from tests.support.mesh.engine import RunningProxy
 
 
 def warnings(caplog) -> list[str]:
@@ -38,7 +38,7 @@ async def test_each_fault_is_said_once(nursery, autojump_clock, tmp_path, caplog
         caplog.clear()
         tls = DownstreamTls(name, validation=name if "roots" in name else "", require_client_certificate=False)
         snapshot = gateway(route(forward("a")), clusters=clusters, tls=tls)
-        harness = await Harness.start(nursery, snapshot, tls=tls_side(Holder(None), secrets))
+        harness = await RunningProxy.start(nursery, snapshot, tls=proxy_tls(IdentityHolder(None), secrets))
         await trio.testing.wait_all_tasks_blocked()
         logged = warnings(caplog)
         assert logged[-1] == f"a: TLS cannot work: {tmp_path / 'none.pem'} cannot be read: No such file or directory"

@@ -8,12 +8,11 @@ import pytest
 from meshd.certs.tls.contexts import TlsContexts
 from meshd.protocol.snapshot.listener import DownstreamTls
 from meshd.proxy.tls.revocation import close_revoked_connections
-from tests.proxy.harness import EPOCH
-from tests.proxy.test_mtls import CA, OTHER_CA, issue
-from tests.proxy.tls.test_handshakes import Server, client
 from tests.support.builders.pki import DAY, RATINGS, make_crl
+from tests.support.builders.tls import CA, OTHER_CA, TlsListener, issue, tls_client
+from tests.support.mesh.engine import EPOCH
 
-CLIENTS = [client(issue(RATINGS, ca=each)) for each in (CA, OTHER_CA)]
+CLIENTS = [tls_client(issue(RATINGS, ca=each)) for each in (CA, OTHER_CA)]
 
 
 @attrs.define
@@ -38,7 +37,7 @@ class Peer:
     ids=["removed root", "regular rotation", "outdated list"],
 )
 async def test_open_connections(change: dict[str, str], now: float, still_open: list[bool]) -> None:
-    server = Server(DownstreamTls(trust_domains=("cluster.local",)), {})
+    server = TlsListener(DownstreamTls(trust_domains=("cluster.local",)), {})
     server.own.current = attrs.evolve(server.own.current, bundle_pem=CA.pem + OTHER_CA.pem)
     accepted = [(await server.meet(each))[1] for each in CLIENTS]
     peers = [Peer(each.tls, each.ssl_object) for each in accepted]

@@ -16,9 +16,9 @@ from meshd.config.model.proxy import ProxyAttributes
 from meshd.proxy.tls.handshakes import TlsKeys
 from meshd.proxy.tls.provider import MeshTls
 from tests.config.model.documents import documents
-from tests.proxy.harness import EPOCH, Harness
-from tests.proxy.test_mtls import CA, OTHER_CA, Holder, issue
 from tests.support.builders.pki import make_crl
+from tests.support.builders.tls import CA, OTHER_CA, IdentityHolder, issue
+from tests.support.mesh.engine import EPOCH, RunningProxy
 
 EDGE = ProxyAttributes(kind="gateway", namespace="istio-system", labels=(("istio", "ingressgateway"),))
 TEXT = """
@@ -95,11 +95,11 @@ async def test_only_who_shows_the_right_certificate_gets_requests(
     nursery: trio.Nursery, autojump_clock: object, validation: str, status: int
 ) -> None:
     """And it is shown the gateway's."""
-    documents_, keys = mesh(validation), Holder(None)
+    documents_, keys = mesh(validation), IdentityHolder(None)
     contexts = TlsContexts(keys, wall_clock=lambda: EPOCH + trio.current_time())
     snapshot = compile_snapshot(documents_, EDGE)
     tls = MeshTls(lambda: TlsKeys(contexts, keys, MeshSecrets(EDGE, documents_), read_file=str))
-    harness = await Harness.start(nursery, snapshot, tls=tls)
+    harness = await RunningProxy.start(nursery, snapshot, tls=tls)
     backend = await harness.upstream(
         "10.0.0.9:443",
         context=lambda: gateway_server(

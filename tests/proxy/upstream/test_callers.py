@@ -11,7 +11,7 @@ from meshd.net.memory import MemoryNetwork
 from meshd.protocol.snapshot.cluster import Peer
 from meshd.proxy.upstream import views
 from meshd.proxy.upstream.inbound import CALLED_HOST, with_original_destinations, with_original_sources
-from tests.proxy.harness import Harness
+from tests.support.mesh.engine import RunningProxy
 
 APPLICATION = Address("10.0.0.5", 80)
 
@@ -21,7 +21,7 @@ class Callers:
 
     async def start(self, nursery, protocol="http", host=CALLED_HOST):
         snapshot = with_original_destinations(plain_snapshot(Address(host, 80), Peer(), protocol))
-        self.harness = await Harness.start(nursery, with_original_sources(snapshot), network=MemoryNetwork())
+        self.harness = await RunningProxy.start(nursery, with_original_sources(snapshot), network=MemoryNetwork())
         await self.harness.upstream(str(APPLICATION))
         self.harness.network.on_wire = self._redirect
         (self.upstream,) = (each for each in self.harness.engine.config.upstreams.values() if each.cluster.port == 80)

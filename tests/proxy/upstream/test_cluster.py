@@ -12,9 +12,9 @@ from meshd.protocol.snapshot.cluster import Discovery
 from meshd.protocol.snapshot.filters import Fault, FaultDelay
 from meshd.protocol.snapshot.matches import Percent
 from meshd.protocol.snapshot.route import RetryPolicy
-from tests.proxy.harness import Harness
 from tests.support.builders.snapshots import cluster, endpoint, forward, gateway, outbound, route, tcp
 from tests.support.fakes.backends import RawUpstream, answer, hang
+from tests.support.mesh.engine import RunningProxy
 
 A, B = "10.0.0.1:9080", "10.0.0.2:9080"
 
@@ -23,7 +23,7 @@ def limited(*addresses: str, **limits: object):
     return gateway(route(forward("c")), clusters=[cluster("c", **limits)], endpoints={"c": addresses or [A]})
 
 
-async def together(harness: Harness, count: int) -> list:
+async def together(harness: RunningProxy, count: int) -> list:
     """So many requests at once, each on a connection of its own."""
     answers = []
 
@@ -37,7 +37,7 @@ async def together(harness: Harness, count: int) -> list:
 
 
 async def test_a_connection_is_used_again(nursery, autojump_clock):
-    harness = await Harness.start(nursery, limited())
+    harness = await RunningProxy.start(nursery, limited())
     backend = await harness.upstream(A)
     for _ in range(10):
         await harness.get()
@@ -46,7 +46,7 @@ async def test_a_connection_is_used_again(nursery, autojump_clock):
 
 
 async def test_only_healthy_hosts_are_asked(nursery, autojump_clock):
-    harness = await Harness.start(nursery, limited(A, B))
+    harness = await RunningProxy.start(nursery, limited(A, B))
     backends = [await harness.upstream(A), await harness.upstream(B)]
     upstream = harness.engine.upstreams["c"]
     one, other = upstream.hosts.values()
@@ -64,7 +64,7 @@ async def test_only_healthy_hosts_are_asked(nursery, autojump_clock):
 
 
 async def test_the_latest_used_is_used_first(nursery, autojump_clock):
-    harness = await Harness.start(nursery, limited())
+    harness = await RunningProxy.start(nursery, limited())
     backend = await harness.upstream(A, behaviour=answer(delay=1.0))
     await together(harness, 5)
     pool = next(iter(harness.engine.upstreams["c"].hosts.values())).pool
@@ -77,7 +77,7 @@ async def test_the_latest_used_is_used_first(nursery, autojump_clock):
 
 
 async def test_an_idle_http2_connection_is_closed_in_time(nursery, autojump_clock):
-    harness = await Harness.start(nursery, limited(idle_timeout=30.0, http2=True))
+    harness = await RunningProxy.start(nursery, limited(idle_timeout=30.0, http2=True))
     backend = await harness.upstream(A)
     await harness.get()
     await trio.sleep(20)
@@ -89,7 +89,7 @@ async def test_an_idle_http2_connection_is_closed_in_time(nursery, autojump_cloc
 
 
 async def test_http2_connections_that_the_backend_closed_are_forgotten(nursery, autojump_clock):
-    harness = await Harness.start(nursery, limited(http2=True, max_connections=1))
+    harness = await RunningProxy.start(nursery, limited(http2=True, max_connections=1))
     backend = await harness.upstream(A)
     for _ in range(3):
         assert (await harness.get()).status == 200
@@ -103,7 +103,7 @@ async def test_http2_connections_that_the_backend_closed_are_forgotten(nursery, 
 
 @pytest.mark.parametrize("http2", [False, True])
 async def test_idle_connections_may_stay_for_ever(nursery, autojump_clock, http2):
-    harness = await Harness.start(nursery, limited(idle_timeout=0.0, http2=http2))
+    harness = await RunningProxy.start(nursery, limited(idle_timeout=0.0, http2=http2))
     backend = await harness.upstream(A)
     await harness.get()
     await trio.sleep(3000)
@@ -111,7 +111,7 @@ async def test_idle_connections_may_stay_for_ever(nursery, autojump_clock, http2
 
 
 async def test_idle_connections_are_closed_in_time(nursery, autojump_clock):
-    harness = await Harness.start(nursery, limited(idle_timeout=30.0))
+    harness = await RunningProxy.start(nursery, limited(idle_timeout=30.0))
     backend = await harness.upstream(A, behaviour=answer(delay=1.0))
     await together(harness, 3)
     await trio.sleep(20)
@@ -125,7 +125,7 @@ async def test_idle_connections_are_closed_in_time(nursery, autojump_clock):
 
 @pytest.mark.parametrize("http2", [False, True])
 async def test_a_connection_lives_so_long_and_no_longer(nursery, autojump_clock, http2):
-    harness = await Harness.start(nursery, limited(max_connection_duration=10.0, http2=http2))
+    harness = await RunningProxy.start(nursery, limited(max_connection_duration=10.0, http2=http2))
     backend = await harness.upstream(A)
     await harness.get()
     await trio.sleep(11)
@@ -137,7 +137,7 @@ async def test_a_connection_lives_so_long_and_no_longer(nursery, autojump_clock,
 
 @pytest.mark.parametrize("http2", [False, True])
 async def test_so_many_requests_a_connection(nursery, autojump_clock, http2):
-    harness = await Harness.start(nursery, limited(max_requests_per_connection=2, http2=http2))
+    harness = await RunningProxy.start(nursery, limited(max_requests_per_connection=2, http2=http2))
     backend = await harness.upstream(A)
     for _ in range(6):
         assert (await harness.get()).status == 200
@@ -147,7 +147,7 @@ async def test_so_many_requests_a_connection(nursery, autojump_clock, http2):
 
 
 async def test_so_many_requests_a_connection_at_the_same_time(nursery, autojump_clock):
-    harness = await Harness.start(nursery, limited(max_requests_per_connection=2, http2=True))
+    harness = await RunningProxy.start(nursery, limited(max_requests_per_connection=2, http2=True))
     backend = await harness.upstream(A, behaviour=answer(delay=1.0))
     assert {got.status for got in await together(harness, 6)} == {200}
     assert backend.connections == 3
@@ -157,7 +157,7 @@ async def test_so_many_requests_a_connection_at_the_same_time(nursery, autojump_
 
 
 async def test_a_connection_that_the_backend_closed_is_not_used(nursery, autojump_clock):
-    harness = await Harness.start(nursery, limited())
+    harness = await RunningProxy.start(nursery, limited())
     backend = await harness.upstream(A)
     await harness.get()
     backend.drain.begin()
@@ -167,7 +167,7 @@ async def test_a_connection_that_the_backend_closed_is_not_used(nursery, autojum
 
 
 async def test_http2_shares_a_connection(nursery, autojump_clock):
-    harness = await Harness.start(nursery, limited(http2=True))
+    harness = await RunningProxy.start(nursery, limited(http2=True))
     backend = await harness.upstream(A, behaviour=answer(delay=1.0))
     answers = await together(harness, 50)
     assert {got.status for got in answers} == {200}
@@ -176,7 +176,7 @@ async def test_http2_shares_a_connection(nursery, autojump_clock):
 
 
 async def test_each_client_s_protocol_is_spoken_over_connections_of_its_own(nursery, autojump_clock):
-    harness = await Harness.start(nursery, limited(client_protocol=True, max_requests_per_connection=3))
+    harness = await RunningProxy.start(nursery, limited(client_protocol=True, max_requests_per_connection=3))
     backend = await harness.upstream(A)
     for http2 in (False, True, False, True):
         assert (await harness.get(http2=http2)).status == 200
@@ -191,7 +191,7 @@ async def test_each_client_s_protocol_is_spoken_over_connections_of_its_own(nurs
 
 async def test_what_is_passed_on_keeps_its_protocol(nursery, autojump_clock):
     passed_on = cluster("c", discovery=Discovery.ORIGINAL_DESTINATION)
-    harness = await Harness.start(nursery, outbound(route(forward("c")), clusters=[passed_on]))
+    harness = await RunningProxy.start(nursery, outbound(route(forward("c")), clusters=[passed_on]))
     backend = await harness.upstream(A)
     for http2 in (False, True):
         answer = await harness.client.get(harness.address("virtualOutbound"), "/", host=A, http2=http2)
@@ -200,7 +200,7 @@ async def test_what_is_passed_on_keeps_its_protocol(nursery, autojump_clock):
 
 
 async def test_a_limit_of_connections_makes_a_line(nursery, autojump_clock):
-    harness = await Harness.start(nursery, limited(max_connections=1))
+    harness = await RunningProxy.start(nursery, limited(max_connections=1))
     backend = await harness.upstream(A, behaviour=answer(delay=1.0))
     start = trio.current_time()
     answers = await together(harness, 5)
@@ -210,7 +210,7 @@ async def test_a_limit_of_connections_makes_a_line(nursery, autojump_clock):
 
 
 async def test_a_full_line_is_an_overflow(nursery, autojump_clock):
-    harness = await Harness.start(nursery, limited(max_connections=1, max_pending_requests=1))
+    harness = await RunningProxy.start(nursery, limited(max_connections=1, max_pending_requests=1))
     await harness.upstream(A, behaviour=answer(delay=1.0))
     await harness.get()
     answers = await together(harness, 5)
@@ -223,7 +223,7 @@ async def test_a_full_line_is_an_overflow(nursery, autojump_clock):
 
 @pytest.mark.parametrize("http2", [False, True])
 async def test_a_limit_of_requests(nursery, autojump_clock, http2):
-    harness = await Harness.start(nursery, limited(max_requests=2, http2=http2))
+    harness = await RunningProxy.start(nursery, limited(max_requests=2, http2=http2))
     await harness.upstream(A, behaviour=answer(delay=1.0))
     answers = await together(harness, 5)
     assert sorted(got.status for got in answers) == [200, 200, 503, 503, 503]
@@ -231,13 +231,13 @@ async def test_a_limit_of_requests(nursery, autojump_clock, http2):
 
 
 async def test_who_waits_for_a_connection_is_not_among_the_requests_that_are_limited(nursery, autojump_clock):
-    harness = await Harness.start(nursery, limited(max_requests=2, max_connections=1))
+    harness = await RunningProxy.start(nursery, limited(max_requests=2, max_connections=1))
     await harness.upstream(A, behaviour=answer(delay=1.0))
     assert [got.status for got in await together(harness, 5)] == [200] * 5
 
 
 async def test_at_the_limit_an_idle_connection_elsewhere_makes_room(nursery, autojump_clock):
-    harness = await Harness.start(nursery, limited(A, B, max_connections=1))
+    harness = await RunningProxy.start(nursery, limited(A, B, max_connections=1))
     a, b = await harness.upstream(A), await harness.upstream(B)
     for _ in range(20):
         assert (await harness.get()).status == 200
@@ -248,7 +248,7 @@ async def test_at_the_limit_an_idle_connection_elsewhere_makes_room(nursery, aut
 
 
 async def test_a_host_that_left_ends_what_it_has_begun_and_gets_no_more(nursery, autojump_clock):
-    harness = await Harness.start(nursery, limited(A, max_connections=1))
+    harness = await RunningProxy.start(nursery, limited(A, max_connections=1))
     backend = await harness.upstream(A, behaviour=answer(delay=1.0))
     other = await harness.upstream(B)
     async with trio.open_nursery() as asking:
@@ -264,7 +264,7 @@ async def test_a_host_that_left_ends_what_it_has_begun_and_gets_no_more(nursery,
 
 
 async def test_those_in_line_fail_together_when_nobody_listens(nursery, autojump_clock):
-    harness = await Harness.start(nursery, limited())
+    harness = await RunningProxy.start(nursery, limited())
     answers = await together(harness, 10)
     assert {got.status for got in answers} == {503}
     upstream = harness.engine.upstreams["c"]
@@ -278,7 +278,7 @@ async def test_nothing_is_left_of_aborted_requests(nursery, autojump_clock):
     snapshot = gateway(
         route(forward("c", timeout=1.0)), clusters=[cluster("c", max_connections=3)], endpoints={"c": [A]}
     )
-    harness = await Harness.start(nursery, snapshot)
+    harness = await RunningProxy.start(nursery, snapshot)
     backend = await harness.upstream(A, behaviour=hang())
     answers = await together(harness, 10)
     assert {got.status for got in answers} == {504}
@@ -290,7 +290,7 @@ async def test_nothing_is_left_of_aborted_requests(nursery, autojump_clock):
 
 
 async def test_an_http2_connection_that_breaks_under_several_requests_is_counted_once(nursery, autojump_clock):
-    harness = await Harness.start(nursery, limited(http2=True))
+    harness = await RunningProxy.start(nursery, limited(http2=True))
     await harness.upstream(A, behaviour=hang())
     async with trio.open_nursery() as asking:
         for _ in range(3):
@@ -305,7 +305,7 @@ async def test_an_http2_connection_that_breaks_under_several_requests_is_counted
 
 
 async def test_what_may_be_asked_twice_survives_an_http2_connection_that_breaks(nursery, autojump_clock):
-    harness = await Harness.start(nursery, limited(http2=True))
+    harness = await RunningProxy.start(nursery, limited(http2=True))
     backend = await harness.upstream(A)
     await harness.get()
     backend.script(hang(), hang())
@@ -325,7 +325,7 @@ async def test_what_may_be_asked_twice_survives_an_http2_connection_that_breaks(
 
 
 async def test_a_connection_carries_so_many_streams_at_once(nursery, autojump_clock):
-    harness = await Harness.start(nursery, limited(http2=True, max_concurrent_streams=2))
+    harness = await RunningProxy.start(nursery, limited(http2=True, max_concurrent_streams=2))
     backend = await harness.upstream(A, behaviour=answer(delay=1.0))
     answers = await together(harness, 5)
     assert ({got.status for got in answers}, backend.connections) == ({200}, 3)
@@ -333,7 +333,7 @@ async def test_a_connection_carries_so_many_streams_at_once(nursery, autojump_cl
 
 
 async def test_a_server_that_answers_no_ping_has_vanished(nursery, autojump_clock):
-    harness = await Harness.start(nursery, limited(http2=True, pings=(10.0, 2.0)))
+    harness = await RunningProxy.start(nursery, limited(http2=True, pings=(10.0, 2.0)))
     backend = await harness.upstream(A, behaviour=answer(delay=100.0))
     got = await harness.get()
     assert (got.status, backend.connections) == (200, 1)  # a server that answers is left in peace
@@ -373,8 +373,8 @@ class Backend:
             data = b""
 
 
-async def started(nursery, snapshot) -> tuple[Harness, Backend]:
-    harness = await Harness.start(nursery, snapshot)
+async def started(nursery, snapshot) -> tuple[RunningProxy, Backend]:
+    harness = await RunningProxy.start(nursery, snapshot)
     backend = Backend()
     await nursery.start(RawUpstream(backend).run, harness.network, Address.parse(A))
     return harness, backend
@@ -434,7 +434,7 @@ async def test_a_cluster_that_has_left_keeps_no_connection(nursery, autojump_clo
     """A request that was begun before ends on it, on a host that is made only then."""
     slow = (Fault(delay=FaultDelay(5.0, Percent(1_000_000))),)
     first = gateway(route(forward("c"), filters=slow), clusters=[cluster("c", **settings)], endpoints={"c": [A]})
-    harness = await Harness.start(nursery, first)
+    harness = await RunningProxy.start(nursery, first)
 
     async def behave(connection, raw) -> None:
         await raw.read_head(connection)

@@ -12,9 +12,10 @@ from meshd.protocol.snapshot.cluster import Discovery
 from meshd.protocol.snapshot.matches import Direction
 from meshd.proxy.upstream.discovery import workload_name
 from meshd.request.exchange import ConnectionInfo
-from tests.proxy.harness import Harness
 from tests.support.builders.snapshots import cluster, endpoint, forward, gateway, outbound, route
 from tests.support.fakes.backends import FakeUpstream, answer
+from tests.support.fakes.connections import FakeNameService
+from tests.support.mesh.engine import RunningProxy
 
 
 class Names:
@@ -27,41 +28,20 @@ class Names:
         return ("10.0.0.1",)
 
 
-class Service:
-    """A name service (``NameService``) of one name. Set ``answer`` (None: nobody answers) and ``ttl``."""
-
-    def __init__(self, *answer: str, ttl: float = 0.0) -> None:
-        self.answer: tuple[str, ...] | None = answer
-        self.ttl = ttl
-        self.asked: list[float] = []
-
-    async def resolve(self, host: str) -> tuple[str, ...]:
-        raise AssertionError("what is remembered is not asked for")
-
-    async def look_up(self, host: str) -> tuple[str, ...]:
-        self.asked.append(round(trio.current_time()))
-        if self.answer is None:
-            raise ConnectionLost("no answer")
-        return self.answer
-
-    async def lifetime(self, host: str) -> float:
-        return self.ttl
-
-
 async def rig_with(
     nursery: trio.Nursery, names: object, endpoints: tuple[str, ...] = ("api:80",), **more: object
-) -> Harness:
+) -> RunningProxy:
     clusters = [cluster("c", discovery=Discovery.DNS, **more)]
     snapshot = gateway(route(forward("c")), clusters=clusters, endpoints={"c": list(endpoints)})
-    return await Harness.start(nursery, snapshot, resolver=names)
+    return await RunningProxy.start(nursery, snapshot, resolver=names)
 
 
-async def served_by(harness: Harness, *addresses: str) -> dict[str, FakeUpstream]:
+async def served_by(harness: RunningProxy, *addresses: str) -> dict[str, FakeUpstream]:
     """Backends at port 80 of these addresses."""
     return {address: await harness.upstream(f"{address}:80") for address in addresses}
 
 
-async def counted(harness: Harness, backends: dict[str, FakeUpstream], times: int = 12) -> dict[str, int]:
+async def counted(harness: RunningProxy, backends: dict[str, FakeUpstream], times: int = 12) -> dict[str, int]:
     """How many of so many requests each backend gets, without those that get none."""
     before = {address: len(backend.requests) for address, backend in backends.items()}
     for _ in range(times):
@@ -82,7 +62,7 @@ async def test_what_is_known_is_used(nursery, autojump_clock) -> None:
 
 
 async def test_a_name_is_looked_up_when_its_answer_ends(nursery, autojump_clock) -> None:
-    names = Service("10.0.0.1", "10.0.0.2", ttl=7)
+    names = FakeNameService("10.0.0.1", "10.0.0.2", ttl=7)
     harness = await rig_with(nursery, names, dns_refresh=20.0)
     backends = await served_by(harness, "10.0.0.1", "10.0.0.2", "10.0.0.3")
     assert set(await counted(harness, backends)) == {"10.0.0.1", "10.0.0.2"}
@@ -99,7 +79,7 @@ async def test_a_name_is_looked_up_when_its_answer_ends(nursery, autojump_clock)
     ids=["silence", "silence, logical", "no address", "no address, logical"],
 )
 async def test_only_an_answer_takes_hosts_away(nursery, autojump_clock, answer, logical, status) -> None:
-    names = Service("10.0.0.1", ttl=5)
+    names = FakeNameService("10.0.0.1", ttl=5)
     harness = await rig_with(nursery, names, logical_dns=logical)
     await harness.upstream("10.0.0.1:80")
     assert (await harness.get()).status == 200
@@ -115,7 +95,7 @@ async def test_only_an_answer_takes_hosts_away(nursery, autojump_clock, answer, 
 
 
 async def test_a_logical_host_is_at_another_address_for_each_connection(nursery, autojump_clock) -> None:
-    names = Service("10.0.0.1", "10.0.0.2", ttl=5)
+    names = FakeNameService("10.0.0.1", "10.0.0.2", ttl=5)
     harness = await rig_with(nursery, names, logical_dns=True)
     backends = await served_by(harness, "10.0.0.1", "10.0.0.2", "10.0.0.3")
     assert await counted(harness, backends) == {"10.0.0.1": 12}
@@ -129,7 +109,7 @@ async def test_a_logical_host_is_at_another_address_for_each_connection(nursery,
 
 
 async def test_a_logical_host_that_leaves_may_still_connect(nursery, autojump_clock) -> None:
-    harness = await rig_with(nursery, Service("10.0.0.1"), logical_dns=True)
+    harness = await rig_with(nursery, FakeNameService("10.0.0.1"), logical_dns=True)
     await trio.sleep(1)
     upstream = harness.engine.upstreams["c"]
     host = upstream.only
@@ -140,7 +120,9 @@ async def test_a_logical_host_that_leaves_may_still_connect(nursery, autojump_cl
 
 
 async def test_connections_of_a_logical_host_take_turns(nursery, autojump_clock) -> None:
-    harness = await rig_with(nursery, Service("10.0.0.1", "10.0.0.2"), logical_dns=True, max_requests_per_connection=1)
+    harness = await rig_with(
+        nursery, FakeNameService("10.0.0.1", "10.0.0.2"), logical_dns=True, max_requests_per_connection=1
+    )
     backends = await served_by(harness, "10.0.0.1", "10.0.0.2")
     assert await counted(harness, backends) == {"10.0.0.1": 6, "10.0.0.2": 6}
 
@@ -152,7 +134,9 @@ async def test_the_other_family_is_tried_when_one_leads_nowhere(nursery, autojum
     snapshot = gateway(
         route(forward("s"), "/s"), route(forward("l")), clusters=clusters, endpoints={"s": ["api:80"], "l": ["api:80"]}
     )
-    harness = await Harness.start(nursery, snapshot, network=network, resolver=Service("2001:db8::1", "10.0.0.1"))
+    harness = await RunningProxy.start(
+        nursery, snapshot, network=network, resolver=FakeNameService("2001:db8::1", "10.0.0.1")
+    )
     await harness.upstream("10.0.0.1:80")
     began = trio.current_time()
     for path in ("/s", "/s", "/l"):
@@ -161,7 +145,7 @@ async def test_the_other_family_is_tried_when_one_leads_nowhere(nursery, autojum
 
 
 async def test_two_names_of_one_address_give_it_the_weight_of_both(nursery, autojump_clock) -> None:
-    harness = await rig_with(nursery, Service("10.0.0.1"), ("api:80", "also:80"))
+    harness = await rig_with(nursery, FakeNameService("10.0.0.1"), ("api:80", "also:80"))
     await harness.upstream("10.0.0.1:80")
     assert (await harness.get()).status == 200
     host = harness.engine.upstreams["c"].only
@@ -179,7 +163,7 @@ async def test_a_dropped_address_of_the_other_family_gets_no_more_requests(nurse
     async def slow() -> None:
         assert (await harness.get("/slow", http2=True)).status == 200
 
-    names = Service("2001:db8::1", "10.0.0.1", ttl=5)
+    names = FakeNameService("2001:db8::1", "10.0.0.1", ttl=5)
     harness = await rig_with(nursery, names, **more)
     old, new = [await harness.upstream(f"10.0.0.{number}:80", behaviour=behave) for number in (1, 2)]
     async with trio.open_nursery() as running:
@@ -243,7 +227,9 @@ def test_a_service_called_as_its_namespace_is_no_workload_of_itself() -> None:
     ],
 )
 async def test_by_name_then_by_address(nursery, autojump_clock, authority, going_to, meant):
-    harness = await Harness.start(nursery, outbound(route(forward("db")), clusters=[DB], endpoints={"db": ENDPOINTS}))
+    harness = await RunningProxy.start(
+        nursery, outbound(route(forward("db")), clusters=[DB], endpoints={"db": ENDPOINTS})
+    )
     local = Address(going_to or "127.0.0.1", 5432)
     client = ConnectionInfo(Direction.OUTBOUND, Address("10.9.9.9", 1), local, 0, captured=bool(going_to))
     upstream = harness.engine.upstreams["db"]

@@ -21,10 +21,10 @@ from meshd.proxy.upstream.affinity import cookie_value, key_of, xxhash64
 from meshd.proxy.upstream.balancer import RequestSource
 from meshd.proxy.upstream.endpoint import Host
 from meshd.proxy.upstream.hashing import ConsistentHashBalancer, Table, make_table
-from tests.proxy.harness import Harness
-from tests.proxy.routing import exchange, request
+from tests.support.builders.exchanges import gateway_exchange, request
 from tests.support.builders.snapshots import cluster, endpoint, forward, gateway, route, tcp
 from tests.support.fakes.backends import RawUpstream, answer
+from tests.support.mesh.engine import RunningProxy
 
 HOSTS = [f"10.0.0.{at}:9080" for at in range(1, 6)]
 
@@ -47,8 +47,8 @@ def hashed(hashing: Hashing | None, *, retry: RetryPolicy | None = None, version
     return gateway(route(forward("c", retry=retry)), clusters=clusters, endpoints={"c": HOSTS}, version=version)
 
 
-async def started(nursery, snapshot: Snapshot) -> Harness:
-    harness = await Harness.start(nursery, snapshot)
+async def started(nursery, snapshot: Snapshot) -> RunningProxy:
+    harness = await RunningProxy.start(nursery, snapshot)
     for host in HOSTS:
         await harness.upstream(host)
     return harness
@@ -103,7 +103,7 @@ async def test_destinations_of_one_route_have_one_key(nursery, autojump_clock) -
     )
     balancer = ConsistentHashBalancer([(100, [(1, [Host(endpoint(host)) for host in HOSTS])])], hashing, lambda: 0.0)
     for user in ("1", "2", "3", "4", "5"):
-        expected = balancer.pick(RequestSource(exchange(request(x_user=user)), (hashing, hashing))).name
+        expected = balancer.pick(RequestSource(gateway_exchange(request(x_user=user)), (hashing, hashing))).name
         for _ in range(5):
             assert (await harness.get(headers=[(b"x-user", user.encode())])).body.decode() == expected
 
@@ -114,14 +114,14 @@ async def test_without_a_lifetime_no_cookie_is_made(nursery, autojump_clock) -> 
 
 
 async def test_replies_of_our_own_give_no_cookie(nursery, autojump_clock) -> None:
-    harness = await Harness.start(nursery, hashed(Hashing(cookie=HashCookie("user", ttl=9))))
+    harness = await RunningProxy.start(nursery, hashed(Hashing(cookie=HashCookie("user", ttl=9))))
     got = await harness.get()
     assert (got.status, got.header("set-cookie")) == (503, None)
 
 
 async def test_a_second_try_avoids_the_first_host(nursery, autojump_clock) -> None:
     retry = RetryPolicy(attempts=1, on=("5xx",), ignore_previous_hosts=True, host_selection_attempts=5)
-    harness = await Harness.start(nursery, hashed(Hashing(header="x-user"), retry=retry))
+    harness = await RunningProxy.start(nursery, hashed(Hashing(header="x-user"), retry=retry))
     backends = [await harness.upstream(host, behaviour=answer(503)) for host in HOSTS]
     for at in range(20):
         await harness.get(headers=[(b"x-user", b"%d" % at)])
@@ -132,7 +132,7 @@ async def test_a_second_try_avoids_the_first_host(nursery, autojump_clock) -> No
 
 async def test_bytes_go_by_their_source(nursery, autojump_clock) -> None:
     more = [cluster("c", hashing=Hashing(source=True))]
-    harness = await Harness.start(nursery, tcp(("c", 1), endpoints={"c": HOSTS}, more=more))
+    harness = await RunningProxy.start(nursery, tcp(("c", 1), endpoints={"c": HOSTS}, more=more))
 
     async def name(connection, raw) -> None:
         await connection.send(str(connection.local).encode())
@@ -154,7 +154,7 @@ async def test_names_are_hashed_by_their_addresses(nursery, autojump_clock) -> N
         clusters = [cluster("c", discovery=Discovery.DNS, hashing=hashing)]
         return gateway(route(forward("c")), clusters=clusters, endpoints={"c": ["web:9080"]}, version=version)
 
-    harness = await Harness.start(nursery, snapshot(None, "1"), resolver=StaticResolver({"web": tuple(addresses)}))
+    harness = await RunningProxy.start(nursery, snapshot(None, "1"), resolver=StaticResolver({"web": tuple(addresses)}))
     for host in HOSTS:
         await harness.upstream(host)
     await trio.testing.wait_all_tasks_blocked()
@@ -179,12 +179,12 @@ async def test_names_are_hashed_by_their_addresses(nursery, autojump_clock) -> N
     ],
 )
 def test_what_is_hashed(hashing: Hashing, hashed_text: bytes | None) -> None:
-    asked = exchange(request("/?q=1&r&q=2", x_user="jo", cookie="b=w; c=v"))
+    asked = gateway_exchange(request("/?q=1&r&q=2", x_user="jo", cookie="b=w; c=v"))
     assert key_of([hashing], asked) == (None if hashed_text is None else xxhash64(hashed_text))
 
 
 def test_a_client_behind_trusted_hops_is_the_source() -> None:
-    asked = exchange()
+    asked = gateway_exchange()
     asked.remote_host = "2001:DB8::0:1"
     assert key_of([Hashing(source=True)], asked) == xxhash64(b"2001:db8::1")
 
@@ -241,7 +241,7 @@ async def test_tables_are_made_beside_the_traffic(nursery, autojump_clock, monke
     harness.apply(gateway(route(forward("c")), clusters=clusters, endpoints={"c": HOSTS[1:] + more}, version="2"))
     assert upstream.next_balancer is not None
     for at, host in before.items():
-        asker = RequestSource(exchange(request(x_user=str(at))), ())
+        asker = RequestSource(gateway_exchange(request(x_user=str(at))), ())
         found = upstream.pick(asker).name
         assert found == host if host != HOSTS[0] else found in HOSTS[1:]
     hashes = HashCounter(monkeypatch)
@@ -256,7 +256,7 @@ async def test_tables_are_made_beside_the_traffic(nursery, autojump_clock, monke
 
 async def test_the_first_request_to_a_name_waits_for_its_table(nursery, autojump_clock, monkeypatch) -> None:
     clusters = [cluster("c", discovery=Discovery.DNS, hashing=Hashing(header="x-user", size=4096))]
-    harness = await Harness.start(nursery, resolver=StaticResolver({"web": ("10.0.0.1", "10.0.0.2")}))
+    harness = await RunningProxy.start(nursery, resolver=StaticResolver({"web": ("10.0.0.1", "10.0.0.2")}))
     for host in HOSTS[:2]:
         await harness.upstream(host)
     harness.apply(gateway(route(forward("c")), clusters=clusters, endpoints={"c": ["web:9080"]}))

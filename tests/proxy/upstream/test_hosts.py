@@ -27,9 +27,9 @@ from meshd.protocol.snapshot.route import RetryPolicy
 from meshd.proxy.upstream.balancer import LeastRequest
 from meshd.proxy.upstream.hosts import Members
 from meshd.proxy.upstream.weights import levels_of, slow_start_factor
-from tests.proxy.harness import Harness
 from tests.support.builders.snapshots import cluster, endpoint, forward, gateway, route
 from tests.support.fakes.backends import answer
+from tests.support.mesh.engine import RunningProxy
 
 C = Cluster("c", outlier_detection=OutlierDetection())
 ROUND = attrs.evolve(C, balancing=Balancing.ROUND_ROBIN)
@@ -217,7 +217,7 @@ def anything(rng: random.Random, version: int) -> Snapshot:
 )
 async def test_requests_go_to_who_is_there_and_well(nursery, autojump_clock, seed: int) -> None:
     rng = random.Random(seed)
-    harness = await Harness.start(nursery, anything(rng, 0))
+    harness = await RunningProxy.start(nursery, anything(rng, 0))
     for host in HOSTS:
         await harness.upstream(host)
     for step in range(1, 40):
@@ -244,7 +244,7 @@ PLACES = {"c": [endpoint(HERE, locality="r/a"), endpoint(THERE, locality="r/b", 
 async def test_requests_go_elsewhere_while_the_first_choice_is_ejected(nursery, autojump_clock) -> None:
     ejecting = OutlierDetection(consecutive_5xx=2, max_ejection_percent=100)
     clusters = [cluster("c", outlier_detection=ejecting)]
-    harness = await Harness.start(nursery, gateway(route(forward("c")), clusters=clusters, endpoints=PLACES))
+    harness = await RunningProxy.start(nursery, gateway(route(forward("c")), clusters=clusters, endpoints=PLACES))
     ill, well = await harness.upstream(HERE, behaviour=answer(500)), await harness.upstream(THERE)
     assert [(await harness.get()).status for _ in range(4)] == [500, 500, 200, 200]
     assert (len(ill.requests), len(well.requests)) == (2, 2)
@@ -256,7 +256,7 @@ async def test_the_last_try_is_made_elsewhere_when_the_route_says_so(nursery, au
         harness.apply(gateway(route(forward("c", retry=retry)), endpoints=PLACES, version=version))
         return (await harness.get()).status
 
-    harness = await Harness.start(nursery)
+    harness = await RunningProxy.start(nursery)
     await harness.upstream(HERE, behaviour=answer(500))
     well = await harness.upstream(THERE)
     assert await tried("1") == 500

@@ -15,7 +15,7 @@ from meshd.protocol.snapshot.cluster import Discovery, Peer
 from meshd.proxy.upstream.inbound import CALLED_HOST, with_original_destinations
 from tests.config.compiler.rendering import SIDECAR, compiled
 from tests.config.model.documents import documents
-from tests.proxy.harness import Harness
+from tests.support.mesh.engine import RunningProxy
 
 POD = attrs.evolve(SIDECAR, address="10.0.0.5", app_host=CALLED_HOST, app_ports=(), labels=(("app", "app"),))
 
@@ -51,7 +51,7 @@ def test_only_a_sidecar_resource_leads_to_loopback(fields, discovery, port, endp
 async def test_another_machine_reaches_each_address_but_loopback(nursery, autojump_clock, called, status) -> None:
     network = MemoryNetwork()
     snapshot = with_original_destinations(plain_snapshot(Address(CALLED_HOST, 80), Peer(), "http"))
-    harness = await Harness.start(nursery, snapshot, network=network)
+    harness = await RunningProxy.start(nursery, snapshot, network=network)
     backend = await harness.upstream(f"{called}:80")
     sources = []
 

@@ -10,9 +10,9 @@ from meshd.errors import ConnectionLost
 from meshd.net.address import Address
 from meshd.net.http.headers import ResponseHead
 from meshd.protocol.snapshot.cluster import Tunnel
-from tests.proxy.harness import Harness
 from tests.support.builders.snapshots import NODE, cluster, tcp
 from tests.support.fakes.backends import RawUpstream
+from tests.support.mesh.engine import RunningProxy
 
 PROXY, THERE = "10.0.0.8:15001", "192.0.2.1:5432"
 
@@ -29,7 +29,7 @@ def through(tunnel: Tunnel, **more: object):
     return tcp(("c", 1), endpoints={"c": [PROXY]}, more=[cluster("c", tunnel=tunnel, **more)])
 
 
-async def talk(harness: Harness) -> bytes:
+async def talk(harness: RunningProxy) -> bytes:
     connection = await harness.network.connect(harness.address())
     await connection.send(b"abc")
     await connection.send_eof()
@@ -41,8 +41,8 @@ async def talk(harness: Harness) -> bytes:
 
 @pytest.mark.parametrize("http2", [False, True], ids=["http1", "http2"])
 async def test_a_tunnel(nursery, autojump_clock, http2) -> None:
-    harness = await Harness.start(nursery, through(Tunnel(THERE), http2=http2))
-    other = await Harness.start(nursery, plain_snapshot(None, NODE), network=harness.network.machine("10.0.0.8"))
+    harness = await RunningProxy.start(nursery, through(Tunnel(THERE), http2=http2))
+    other = await RunningProxy.start(nursery, plain_snapshot(None, NODE), network=harness.network.machine("10.0.0.8"))
     await nursery.start(RawUpstream(shout).run, harness.network, Address.parse(THERE))
     assert other.address("virtualOutbound").port == 15001
     assert await talk(harness) == b"hello ABC BYE"
@@ -57,14 +57,14 @@ async def test_by_post(nursery, autojump_clock) -> None:
                 await stream.send(data.upper())
         await stream.send(b"", end=True)
 
-    harness = await Harness.start(nursery, through(Tunnel(THERE, post=True)))
+    harness = await RunningProxy.start(nursery, through(Tunnel(THERE, post=True)))
     await harness.upstream(PROXY, behaviour=proxy)
     assert await talk(harness) == b"ABC"
 
 
 async def test_a_proxy_that_says_no(nursery, autojump_clock) -> None:
-    harness = await Harness.start(nursery, through(Tunnel("10.0.0.8:15001")))
-    await Harness.start(nursery, plain_snapshot(None, NODE), network=harness.network.machine("10.0.0.8"))
+    harness = await RunningProxy.start(nursery, through(Tunnel("10.0.0.8:15001")))
+    await RunningProxy.start(nursery, plain_snapshot(None, NODE), network=harness.network.machine("10.0.0.8"))
     with pytest.raises(ConnectionLost):
         await talk(harness)
     await trio.testing.wait_all_tasks_blocked()

@@ -23,12 +23,12 @@ from meshd.protocol.snapshot.cluster import OutlierDetection, Peer, TlsMode, Ups
 from meshd.protocol.snapshot.root import Snapshot
 from meshd.protocol.snapshot.route import RetryPolicy
 from meshd.proxy.addresses import Binding, Bindings
-from meshd.testing.machines import ProcessNetwork
-from tests.proxy.harness import EPOCH, Harness
-from tests.proxy.test_mtls import Holder, tls_side
+from meshd.testing.machines import ProcessNetwork, unplugged, wires_of
 from tests.support.builders.pki import RATINGS, REVIEWS, make_ca
 from tests.support.builders.snapshots import cluster, endpoint, forward, inbound, outbound, route
-from tests.support.fakes.backends import Answer, Behaviour, FakeUpstream, answer
+from tests.support.builders.tls import IdentityHolder, proxy_tls
+from tests.support.fakes.backends import Answer, Behaviour, FakeUpstream, answer, hang, reset
+from tests.support.mesh.engine import EPOCH, RunningProxy
 
 PROTOCOLS = ("HTTP/1.1", "HTTP/2", "gRPC")
 APP = "127.0.0.1:9080"
@@ -39,6 +39,8 @@ FAR = 0.001
 """Seconds from one machine to the next."""
 AS_PEOPLE_WRITE = OutlierDetection(consecutive_5xx=3, interval=1.0, base_ejection_time=2.0, max_ejection_percent=50)
 """Three errors, half of the hosts."""
+DOWN = 1.0
+"""Seconds."""
 
 
 def _far(wire: Wire) -> None:
@@ -71,9 +73,9 @@ class Server:
     def __init__(self, nursery: trio.Nursery, network: MemoryNetwork, ip: str, protocol: str) -> None:
         self.ip = ip
         self.app: FakeUpstream
-        self.rig: Harness
+        self.rig: RunningProxy
         self.well = working(protocol)
-        self.certificate = Holder(issue(RATINGS))
+        self.certificate = IdentityHolder(issue(RATINGS))
         self._nursery = nursery
         self._machine = network.machine(ip)
         http2 = protocol != "HTTP/1.1"
@@ -114,11 +116,11 @@ class Server:
         bindings = Bindings(names=(("virtualInbound", Binding(Address("", 15006))),))
         with self._sidecar:
             async with trio.open_nursery() as process_nursery:
-                self.rig = await Harness.start(
+                self.rig = await RunningProxy.start(
                     process_nursery,
                     self._snapshot,
                     network=self._sockets,
-                    tls=tls_side(self.certificate),
+                    tls=proxy_tls(self.certificate),
                     bindings=bindings,
                 )
                 task_status.started()
@@ -142,8 +144,8 @@ class Fleet:
         self.network.on_wire = _far
         self.rng = random.Random(seed)
         self.servers: list[Server] = []
-        self.caller: Harness
-        self.certificate = Holder(issue(REVIEWS))
+        self.caller: RunningProxy
+        self.certificate = IdentityHolder(issue(REVIEWS))
         self._nursery = nursery
         self._version = 0
         self.retry: RetryPolicy | None = http.outbound_retry_policy(None)
@@ -156,11 +158,11 @@ class Fleet:
         """Everybody."""
         for _ in range(count):
             await self.add()
-        self.caller = await Harness.start(
+        self.caller = await RunningProxy.start(
             self._nursery,
             self.snapshot(),
             network=self.network.machine("10.0.0.1"),
-            tls=tls_side(self.certificate),
+            tls=proxy_tls(self.certificate),
             rng=self.rng,
         )
 
@@ -233,3 +235,104 @@ class Fleet:
         if got.status == 200 and status == b"0":
             return ""
         return f"{got.status} {got.header('x-meshd-reason')}"
+
+
+Fault = Callable[[Fleet, Server], Awaitable[None]]
+
+
+async def application_killed(_fleet: Fleet, server: Server) -> None:
+    server.kill_app()
+    await trio.sleep(DOWN)
+    await server.start_app()
+
+
+async def sidecar_killed(_fleet: Fleet, server: Server) -> None:
+    server.kill_sidecar()
+    await trio.sleep(DOWN)
+    await server.start_sidecar()
+
+
+async def machine_killed(_fleet: Fleet, server: Server) -> None:
+    server.kill_sidecar()
+    server.kill_app()
+    await trio.sleep(DOWN)
+    await server.start()
+
+
+async def flapping(_fleet: Fleet, server: Server) -> None:
+    """Up and down, faster than anybody could notice."""
+    for _ in range(4):
+        server.kill_app()
+        await trio.sleep(DOWN / 8)
+        await server.start_app()
+        await trio.sleep(DOWN / 8)
+
+
+async def connections_cut(fleet: Fleet, server: Server) -> None:
+    """All of the machine's, its own between sidecar and application too."""
+    for wire in wires_of(fleet.network, server.ip):
+        wire.cut()
+    await trio.sleep(DOWN)
+
+
+async def drained(_fleet: Fleet, server: Server) -> None:
+    """As by SIGTERM; a new sidecar follows."""
+    await server.rig.engine.drain(DOWN)
+    await sidecar_killed(_fleet, server)
+
+
+async def silent(fleet: Fleet, server: Server) -> None:
+    """Off the network: nothing arrives, nothing is refused."""
+    with unplugged(fleet.network, (server.ip,)):
+        await trio.sleep(DOWN)
+
+
+def behaving(behaviour: Behaviour) -> Fault:
+    """The application does this with every request."""
+
+    async def fault(_fleet: Fleet, server: Server) -> None:
+        server.app.default = behaviour
+        await trio.sleep(DOWN)
+        server.app.default = server.well
+
+    return fault
+
+
+async def reconfigured(fleet: Fleet, server: Server) -> None:
+    """The caller hears of the server's leaving and of its coming back, again and again, while it serves on."""
+    everybody = fleet.servers
+    for _ in range(5):
+        fleet.servers = [each for each in everybody if each is not server]
+        fleet.tell()
+        await trio.sleep(DOWN / 10)
+        fleet.servers = everybody
+        fleet.tell()
+        await trio.sleep(DOWN / 10)
+
+
+async def rotated(fleet: Fleet, server: Server) -> None:
+    """Both sides have new certificates, and every connection is made anew."""
+    fleet.certificate.current = issue(REVIEWS)
+    server.certificate.current = issue(RATINGS)
+    await connections_cut(fleet, server)
+
+
+NO_CALLER_NOTICES: dict[str, Fault] = {
+    "application killed": application_killed,
+    "sidecar killed": sidecar_killed,
+    "machine killed": machine_killed,
+    "flapping": flapping,
+    "connections cut": connections_cut,
+    "drained": drained,
+    "reconfigured": reconfigured,
+    "certificates rotated": rotated,
+}
+"""With the retries that every route has."""
+WITH_A_RULE: dict[str, Fault] = {
+    "silent": silent,
+    "hangs": behaving(hang()),
+    "resets": behaving(reset()),
+    "fails": behaving(answer(503)),
+    "slow": behaving(answer(delay=60.0)),
+}
+"""With retries on 5xx and a time for each try."""

@@ -14,8 +14,15 @@ import trio
 
 from meshd.protocol.snapshot.route import RetryPolicy
 from meshd.testing.machines import unplugged
-from tests.robustness.chaos.faults import NO_CALLER_NOTICES, WITH_A_RULE, Fault, application_killed
-from tests.robustness.chaos.fleet import AS_PEOPLE_WRITE, PROTOCOLS, Fleet
+from tests.robustness.chaos.fleet import (
+    AS_PEOPLE_WRITE,
+    NO_CALLER_NOTICES,
+    PROTOCOLS,
+    WITH_A_RULE,
+    Fault,
+    Fleet,
+    application_killed,
+)
 
 RULE = RetryPolicy(attempts=3, on=("5xx",), per_try_timeout=0.5)
 MAYBE_EXECUTED = ("200 UC; ", "200 UR; ", "200 UT; ")

@@ -18,9 +18,9 @@ from meshd.protocol.snapshot.cluster import Discovery, OutlierDetection
 from meshd.protocol.snapshot.root import Snapshot
 from meshd.protocol.snapshot.route import RetryPolicy
 from meshd.telemetry.recorder.observer import Recorder
-from tests.proxy.harness import Harness
 from tests.support.builders.snapshots import cluster, endpoint, forward, gateway, route
 from tests.support.fakes.backends import FakeClient, FakeUpstream, answer, hang, pieces, reset
+from tests.support.mesh.engine import RunningProxy
 
 HOSTS = [f"10.0.0.{number}" for number in range(1, 7)]
 RETRY = RetryPolicy(attempts=2, on=("5xx",), per_try_timeout=0.2)
@@ -45,7 +45,7 @@ QUIET = 400.0
 class Storm:
     """A gateway before a service whose addresses are configured, and one whose name changes; both fail all the time."""
 
-    def __init__(self, rig: Harness, names: StaticResolver, seed: int) -> None:
+    def __init__(self, rig: RunningProxy, names: StaticResolver, seed: int) -> None:
         self.rig = rig
         self.names = names
         self.rng = random.Random(seed)
@@ -149,7 +149,7 @@ def objects() -> Counter[str]:
     return Counter(kind.__qualname__ for kind in kinds if not kind.__module__.startswith("meshd.telemetry"))
 
 
-def footprint(rig: Harness) -> dict[str, object]:
+def footprint(rig: RunningProxy) -> dict[str, object]:
     """Everything of the proxy that could be left."""
     found: dict[str, object] = {
         "tasks": tasks(),
@@ -171,7 +171,9 @@ def footprint(rig: Harness) -> dict[str, object]:
 async def test_nothing_is_left_of_faults(nursery, autojump_clock, faults: int) -> None:
     names = StaticResolver({"api": HOSTS[:2]})
     # What is remembered of the last requests is meant to be kept, up to its limit.
-    storm = Storm(await Harness.start(nursery, resolver=names, recorder=Recorder(0, lambda: 0.0)), names, seed=faults)
+    storm = Storm(
+        await RunningProxy.start(nursery, resolver=names, recorder=Recorder(0, lambda: 0.0)), names, seed=faults
+    )
     await storm.calm()
     await storm.run(faults // 5)
     before, kept = footprint(storm.rig), objects()

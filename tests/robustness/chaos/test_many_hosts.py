@@ -7,10 +7,10 @@ import trio
 
 from meshd.protocol.snapshot.cluster import OutlierDetection
 from meshd.protocol.snapshot.root import Snapshot
-from tests.proxy.harness import Harness
 from tests.support.builders.snapshots import cluster, forward, gateway, route
 from tests.support.counting import calls
 from tests.support.fakes.backends import answer
+from tests.support.mesh.engine import RunningProxy
 
 WATCHED = {"outlier_detection": OutlierDetection()}
 
@@ -20,7 +20,7 @@ def hosts(count: int, first: int, **settings: object) -> Snapshot:
     return gateway(route(forward("c")), clusters=[cluster("c", **settings)], endpoints={"c": there}, version=str(first))
 
 
-def calls_of_a_change(harness: Harness, count: int) -> int:
+def calls_of_a_change(harness: RunningProxy, count: int) -> int:
     """Python functions that are entered while half of so many hosts change."""
     harness.apply(hosts(count, 0, **WATCHED))
     prepared = harness.engine.prepare(hosts(count, count // 2, **WATCHED))
@@ -28,14 +28,14 @@ def calls_of_a_change(harness: Harness, count: int) -> int:
 
 
 async def test_the_work_grows_with_the_hosts(nursery, autojump_clock) -> None:
-    harness = await Harness.start(nursery)
+    harness = await RunningProxy.start(nursery)
     few, many = calls_of_a_change(harness, 250), calls_of_a_change(harness, 1000)
     assert few < many < 4.5 * few
     assert many < 30 * 1000
 
 
 async def test_who_stays_keeps_connections_and_requests(nursery, autojump_clock) -> None:
-    harness = await Harness.start(nursery, hosts(2, 500))
+    harness = await RunningProxy.start(nursery, hosts(2, 500))
     staying = [await harness.upstream(f"10.0.2.{at}:80", behaviour=answer(delay=5.0)) for at in range(2)]
     answers = []
 
@@ -57,7 +57,7 @@ async def test_who_stays_keeps_connections_and_requests(nursery, autojump_clock)
 
 @pytest.mark.slow
 async def test_hosts_that_come_and_go_leave_nothing(nursery, autojump_clock) -> None:
-    harness = await Harness.start(nursery)
+    harness = await RunningProxy.start(nursery)
     for number in range(100):
         harness.apply(hosts(1000, number % 7 * 100, **WATCHED))
     upstream = harness.engine.upstreams["c"]

@@ -10,9 +10,9 @@ import trio
 from meshd.net.memory import StaticResolver
 from meshd.protocol.snapshot.cluster import Discovery
 from meshd.protocol.snapshot.route import RetryPolicy
-from tests.proxy.harness import Harness
 from tests.robustness.chaos.fleet import PROTOCOLS, Fleet, Server
 from tests.support.builders.snapshots import cluster, forward, gateway, route
+from tests.support.mesh.engine import RunningProxy
 
 
 async def replace(fleet: Fleet, old: Server, *, hasty: bool) -> None:
@@ -53,7 +53,7 @@ async def test_a_name_that_fails_and_changes_under_load(nursery, autojump_clock)
     names = StaticResolver({"api": ["10.0.0.1"]})
     clusters = [cluster("c", discovery=Discovery.DNS)]
     snapshot = gateway(route(forward("c", retry=RetryPolicy())), clusters=clusters, endpoints={"c": ["api:80"]})
-    rig = await Harness.start(nursery, snapshot, resolver=names)
+    rig = await RunningProxy.start(nursery, snapshot, resolver=names)
     old, new = await rig.upstream("10.0.0.1:80"), await rig.upstream("10.0.0.2:80")
     answers = Counter()
     for now in (["10.0.0.1"], [], ["10.0.0.2"], ["10.0.0.2", "10.0.0.3"], []):

@@ -13,8 +13,7 @@ from meshd.control.api.requests import Caller, Request
 from meshd.net.address import Address
 from meshd.net.http.headers import Headers
 from meshd.proxy.agent.poller import Poller
-from tests.robustness.failed_parts.test_parts import part_of, start_dependencies, start_etcd
-from tests.robustness.failed_parts.world import Part, open_world
+from tests.robustness.failed_parts.mesh import Part, open_failing_mesh, part_of, start_dependencies, start_etcd
 
 pytestmark = pytest.mark.slow
 
@@ -36,7 +35,7 @@ async def restart(world, process, *, green_for: float = 20) -> None:
 
 
 async def test_a_rolling_restart_of_all_parts(tmp_path, monkeypatch, autojump_clock) -> None:
-    async with open_world(tmp_path) as world:
+    async with open_failing_mesh(tmp_path) as world:
         _, members, settings = start_etcd(world, monkeypatch)
         controls = [await world.control(name, **settings) for name in "ab"]
         sidecars = [(await world.sidecar(name, "web")).sidecar for name in ("web-1", "web-2")]
@@ -51,7 +50,7 @@ async def test_a_rolling_restart_of_all_parts(tmp_path, monkeypatch, autojump_cl
 async def test_the_restart_of_the_only_control_plane_and_of_its_whole_store(
     tmp_path, monkeypatch, autojump_clock
 ) -> None:
-    async with open_world(tmp_path) as world:
+    async with open_failing_mesh(tmp_path) as world:
         _, members, settings = start_etcd(world, monkeypatch)
         control = await world.control("a", **settings)
         web = await world.sidecar("web")
@@ -64,7 +63,7 @@ async def test_the_restart_of_the_only_control_plane_and_of_its_whole_store(
 
 
 async def test_the_restart_of_the_services_that_proxies_call(tmp_path, autojump_clock) -> None:
-    async with open_world(tmp_path) as world:
+    async with open_failing_mesh(tmp_path) as world:
         parts = await start_dependencies(world)
         await world.stay_green(9)
         async with world.fail("dead", *(part for part in parts if part.name != "issuer.example")):
@@ -73,7 +72,7 @@ async def test_the_restart_of_the_services_that_proxies_call(tmp_path, autojump_
 
 
 async def test_scaling_and_the_removal_of_members(tmp_path, monkeypatch, autojump_clock) -> None:
-    async with open_world(tmp_path) as world:
+    async with open_failing_mesh(tmp_path) as world:
         cluster, members, settings = start_etcd(world, monkeypatch)
         await world.control("a", **settings)
         await world.sidecar("web-1", "web")
@@ -88,7 +87,7 @@ async def test_scaling_and_the_removal_of_members(tmp_path, monkeypatch, autojum
 
 
 async def test_constant_changes_do_not_hide_a_stuck_proxy(tmp_path, monkeypatch, autojump_clock) -> None:
-    async with open_world(tmp_path) as world:
+    async with open_failing_mesh(tmp_path) as world:
         control = await world.control("a")
         await world.control("b", state=control.state)
         stuck = await world.sidecar("stuck")
@@ -123,7 +122,7 @@ async def forget(control, name: str) -> dict:
 
 
 async def test_parts_that_crash_and_do_not_return(tmp_path, autojump_clock) -> None:
-    async with open_world(tmp_path) as world:
+    async with open_failing_mesh(tmp_path) as world:
         state = {"state": tmp_path / "shared"}
         first = await world.control("a", **state)
         await world.sidecar("web")
@@ -144,7 +143,7 @@ async def test_parts_that_crash_and_do_not_return(tmp_path, autojump_clock) -> N
 
 
 async def test_control_planes_of_one_store_with_different_roots(tmp_path, monkeypatch, autojump_clock) -> None:
-    async with open_world(tmp_path) as world:
+    async with open_failing_mesh(tmp_path) as world:
         store: Path = start_etcd(world, monkeypatch)[2]["store"]
         other = await world.control("b")
         await other.stop()

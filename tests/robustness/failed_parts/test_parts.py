@@ -7,27 +7,27 @@ from __future__ import annotations
 
 import json
 import shutil
-from contextlib import suppress
 from pathlib import Path
 
 import pytest
-import trio
 
 from meshd.app.control.settings import RegistryUrl
 from meshd.control.api.operator import capture
 from meshd.control.ca.signing.vault import Login, VaultSettings
-from meshd.errors import DeadlineExceeded
-from meshd.net.http.headers import Headers, ResponseHead
 from meshd.protocol.messages.health import Check
 from tests.control.ca.signing.vault import FakeVault
 from tests.control.sources.catalog import Consul
 from tests.control.sources.cluster import ApiServer
 from tests.control.sources.test_nomad import Nomad
-from tests.policy.signing import Signer
-from tests.robustness.failed_parts.etcd import EtcdCluster
-from tests.robustness.failed_parts.world import API_PORT, FAULTS, Part, open_world
-from tests.support.fakes.backends import answer
-from tests.support.fakes.redis import fake_redis
+from tests.robustness.failed_parts.mesh import (
+    API_PORT,
+    FAULTS,
+    Part,
+    open_failing_mesh,
+    part_of,
+    start_dependencies,
+    start_etcd,
+)
 
 pytestmark = pytest.mark.slow
 each_fault = pytest.mark.parametrize("fault", FAULTS)
@@ -67,25 +67,9 @@ def test_each_check_has_its_parts() -> None:
     assert set(COVERAGE) == set(Check)
 
 
-def part_of(control, name: str = "") -> Part:
-    return Part(control, control.ip, "control_planes", name or f"{control.name}:{API_PORT}")
-
-
-def start_etcd(world, monkeypatch):
-    """Return the cluster, its three members, and the settings of a control plane that knows two of them."""
-    names = ["etcd-1", "etcd-2", "etcd-3"]
-    cluster = EtcdCluster([f"https://{name}:2379" for name in names])
-    servers = [world.server(name, 2379, cluster.behave, tls=True) for name in names]
-    monkeypatch.setenv("ETCDCTL_CACERT", str(world.roots))
-    key = world.directory / "state.key"
-    key.write_text("A" * 43 + "=")
-    members = [Part(server, server.ip, "etcd_members", name) for name, server in zip(names, servers, strict=True)]
-    return cluster, members, {"store": Path("etcd://etcd-1:2379,etcd-2:2379"), "state_key": key}
-
-
 @each_fault
 async def test_etcd_and_its_control_planes(fault, tmp_path, monkeypatch, autojump_clock) -> None:
-    async with open_world(tmp_path) as world:
+    async with open_failing_mesh(tmp_path) as world:
         _, members, settings = start_etcd(world, monkeypatch)
         first = await world.control("a", **settings)
         await world.sidecar("web")
@@ -105,7 +89,7 @@ async def test_etcd_and_its_control_planes(fault, tmp_path, monkeypatch, autojum
 
 @each_fault
 async def test_control_planes_that_share_nothing_and_their_proxies(fault, tmp_path, autojump_clock) -> None:
-    async with open_world(tmp_path) as world:
+    async with open_failing_mesh(tmp_path) as world:
         first = await world.control("a")
         shutil.copytree(first.state / "ca", tmp_path / "b/ca")
         (tmp_path / "b").chmod(0o700)
@@ -145,7 +129,7 @@ def write_kubeconfig(world, name: str) -> Path:
 
 @each_fault
 async def test_the_servers_of_a_control_plane(fault, tmp_path, autojump_clock) -> None:
-    async with open_world(tmp_path) as world:
+    async with open_failing_mesh(tmp_path) as world:
         network, nomad, vault = world.machines.network, Nomad(), FakeVault(world.clocks, world.ca)
         nomad.checks = {}
         (tmp_path / "token").write_text("hvs.given")
@@ -180,7 +164,7 @@ async def test_the_servers_of_a_control_plane(fault, tmp_path, autojump_clock) -
 
 async def test_the_daemon_set_of_the_nodes(tmp_path, monkeypatch, autojump_clock) -> None:
     monkeypatch.setattr(capture, "PENDING_TIMEOUT", 80.0)
-    async with open_world(tmp_path) as world:
+    async with open_failing_mesh(tmp_path) as world:
         cluster = ApiServer(world.machines.network, world.nursery)
         world.server("cluster", 6443, cluster.behave, tls=True)
         control = await world.control("a", store=Path(f"kubernetes://{write_kubeconfig(world, 'cluster')}"))
@@ -226,102 +210,9 @@ async def test_the_daemon_set_of_the_nodes(tmp_path, monkeypatch, autojump_clock
         await world.expect_named(control, Part(None, "", "node_capture", "excluded"))
 
 
-POLICIES = """
-apiVersion: v1
-kind: ConfigMap
-metadata: {name: istio, namespace: istio-system}
-data:
-  mesh: |
-    extensionProviders:
-    - {name: authorizer, envoyExtAuthzHttp: {service: authorizer.example, port: 80}}
-    - {name: collector, opentelemetry: {service: collector.example, port: 80, http: {path: /v1/traces}}}
----
-apiVersion: networking.istio.io/v1
-kind: ServiceEntry
-metadata: {name: servers}
-spec:
-  hosts: [authorizer.example, collector.example, limits.example]
-  resolution: DNS
-  ports: [{number: 80, name: http, protocol: HTTP}, {number: 81, name: grpc, protocol: GRPC}]
----
-apiVersion: telemetry.istio.io/v1
-kind: Telemetry
-metadata: {name: mesh, namespace: istio-system}
-spec: {tracing: [{providers: [{name: collector}], randomSamplingPercentage: 100}]}
----
-apiVersion: security.istio.io/v1
-kind: AuthorizationPolicy
-metadata: {name: external}
-spec: {action: CUSTOM, provider: {name: authorizer}, rules: [{to: [{operation: {paths: [/private]}}]}]}
----
-apiVersion: security.istio.io/v1
-kind: RequestAuthentication
-metadata: {name: tokens, annotations: {galley.istio.io/analyze-suppress: "*"}}
-spec: {jwtRules: [{issuer: "https://issuer.example", jwksUri: "http://issuer.example/keys"}]}
----
-apiVersion: meshd.dev/v1
-kind: RateLimit
-metadata: {name: service}
-spec:
-  service:
-    host: limits.example
-    port: 81
-    domain: shop
-    descriptors: [{entries: [{key: generic_key, value: all}], to: [{operation: {paths: [/limited]}}]}]
----
-apiVersion: meshd.dev/v1
-kind: RateLimit
-metadata: {name: redis}
-spec:
-  shared: true
-  redis: redis.example:6379
-  limits: [{requests: 1000, per: second, to: [{operation: {paths: [/unused]}}]}]
-"""
-
-
-async def allow_call(stream, _received) -> None:
-    """The response ``OK`` of a rate limit service."""
-    await stream.respond(
-        ResponseHead(200, Headers.of([(b"content-type", b"application/grpc")]), length=None), end=False
-    )
-    await stream.send(b"\0\0\0\0\2\x08\x01")
-    await stream.send_trailers(Headers.of([(b"grpc-status", b"0")]))
-
-
-async def start_dependencies(world) -> list[Part]:
-    """Start the services of the policies, and a mesh whose requests use all of them except Redis."""
-    signer = Signer()
-    servers = {
-        "authorizer.example": world.server("authorizer.example", 80, answer(200)),
-        "collector.example": world.server("collector.example", 80, answer(200, b"")),
-        "limits.example": world.server("limits.example", 81, allow_call),
-        "issuer.example": world.server("issuer.example", 80, answer(200, signer.jwks.encode())),
-        "redis.example": world.server("redis.example", 6379, make=lambda: fake_redis(None)),
-    }
-    world.documents = POLICIES
-    await world.control("a")
-    web = await world.sidecar("web")
-    # A token with an unknown key makes the proxy ask its issuer.
-    token = Signer(kid="next").token(iss="https://issuer.example", exp=world.clocks() + 3600)
-    requests = [("/private", {}), ("/limited", {}), ("/", {"authorization": f"Bearer {token}"}), *[("/", {})] * 9]
-
-    async def call(path: str, headers) -> None:
-        with suppress(DeadlineExceeded):
-            await web.call(f"GET http://web:9080{path}", headers=headers, timeout=4)
-
-    async def call_regularly() -> None:
-        while True:
-            await trio.sleep(5)
-            for each in requests:
-                world.nursery.start_soon(call, *each)
-
-    world.nursery.start_soon(call_regularly)
-    return [Part(server, server.ip, "dependencies", name) for name, server in servers.items()]
-
-
 @each_fault
 async def test_the_services_that_proxies_call(fault, tmp_path, autojump_clock) -> None:
-    async with open_world(tmp_path) as world:
+    async with open_failing_mesh(tmp_path) as world:
         parts = await start_dependencies(world)
         await world.stay_green(12)
         async with world.fail(fault, *parts):
@@ -330,7 +221,7 @@ async def test_the_services_that_proxies_call(fault, tmp_path, autojump_clock) -
 
 
 async def test_proxies_with_another_root(tmp_path, autojump_clock) -> None:
-    async with open_world(tmp_path) as world:
+    async with open_failing_mesh(tmp_path) as world:
         control = await world.control("a")
         old = await world.sidecar("old")
         await control.kill()

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import pytest
 
-from tests.robustness.silent_sources.world import World
+from tests.robustness.silent_sources.network import SourceNetwork
 
 
 @pytest.fixture
-async def world(nursery, tmp_path) -> World:
-    return World(nursery, tmp_path)
+async def world(nursery, tmp_path) -> SourceNetwork:
+    return SourceNetwork(nursery, tmp_path)

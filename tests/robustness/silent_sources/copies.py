@@ -48,17 +48,16 @@ from tests.control.replicas.fake_etcd import FakeClient
 from tests.control.sources.catalog import Consul
 from tests.control.sources.cluster import ApiServer
 from tests.control.sources.test_nomad import Nomad
-from tests.policy.signing import Signer
-from tests.proxy.agent.harness import ControlHarness, make_agent, mark_of, snapshot
-from tests.proxy.agent.test_node import identity
-from tests.proxy.harness import Harness
 from tests.robustness.failed_parts.etcd import EtcdCluster
 from tests.robustness.silent_sources.fake_secrets import FakeSecrets
-from tests.robustness.silent_sources.world import PORT, SERVERS, World
+from tests.robustness.silent_sources.network import PORT, SERVERS, SourceNetwork
 from tests.support.builders.pki import DAY, make_ca
 from tests.support.builders.snapshots import forward, gateway, route
+from tests.support.builders.tokens import Signer
 from tests.support.fakes.backends import answer, read_body
 from tests.support.fakes.redis import fake_redis
+from tests.support.mesh.control import RunningControl, make_agent, mark_of, snapshot, workload_identity
+from tests.support.mesh.engine import RunningProxy
 
 URL = f"http://source:{PORT}"
 REFRESH = 20.0
@@ -74,7 +73,7 @@ class Copy:
     timeout = 15.0
     """The time in which a silent source is replaced or reported."""
 
-    def __init__(self, world: World) -> None:
+    def __init__(self, world: SourceNetwork) -> None:
         self.world = world
         self.source_version = 0
 
@@ -250,14 +249,14 @@ class ControlPlanes(Copy):
             if self.controls:
                 shutil.copytree(self.controls[0].state, state)
             addresses = {"listen": Address(host, PORT), "operators": Address(host, PORT + 1)}
-            control = ControlHarness(world.network, state, world.clock, **addresses)
+            control = RunningControl(world.network, state, world.clock, **addresses)
             await control.start(world.nursery)
             token = token or create_token(control)
             self.controls.append(control)
         return token
 
     async def start(self) -> None:
-        world, self.token = self.world, await self.start_controls(ControlHarness.token)
+        world, self.token = self.world, await self.start_controls(RunningControl.token)
         first, *others = (Address(host, PORT) for host in self.hosts)
         trust = self.controls[0].authority.bundle.pem
         # With this name, the proxy begins at the first control plane.
@@ -303,7 +302,7 @@ class NodeIdentities(ControlPlanes):
     def change(self) -> None:
         self.source_version += 1
         for control in self.controls:
-            control.publish_identities(*(identity(f"n{number}") for number in range(self.source_version)))
+            control.publish_identities(*(workload_identity(f"n{number}") for number in range(self.source_version)))
 
     async def read_version(self) -> int:
         return len(self.agent.snapshot.identities)
@@ -429,7 +428,7 @@ class ListAtUrl(Copy):
         await world.serve(respond)
         lists = AccessLists((AccessList(resource="AccessList default/blocked", url=URL, refresh=REFRESH),))
         config = gateway(route(forward("a")), endpoints={"a": []}, filters=(lists,))
-        self.proxy = await Harness.start(world.nursery, config, network=world.network, resolver=world.resolver)
+        self.proxy = await RunningProxy.start(world.nursery, config, network=world.network, resolver=world.resolver)
 
     def _metric(self, part: str) -> int:
         return sum(int(line.split()[-1]) for line in self.proxy.metrics().splitlines() if part in line)
@@ -527,7 +526,7 @@ COPIES = (
 )
 
 
-async def start_copy(kind: type[Copy], world: World) -> Copy:
+async def start_copy(kind: type[Copy], world: SourceNetwork) -> Copy:
     """A copy that has the first version, from the first server."""
     copy = kind(world)
     await copy.start()

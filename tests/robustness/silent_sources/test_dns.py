@@ -10,27 +10,27 @@ import trio
 from meshd.errors import MeshdError
 from meshd.net.address import Address
 from meshd.protocol.snapshot.cluster import Discovery
-from tests.proxy.harness import Harness
-from tests.proxy.upstream.test_discovery import Service
-from tests.robustness.silent_sources.world import FIRST, SECOND, holds_within
+from tests.robustness.silent_sources.network import FIRST, SECOND, holds_within
 from tests.support.builders.snapshots import cluster, forward, gateway, route, tcp
 from tests.support.fakes.backends import hang
+from tests.support.fakes.connections import FakeNameService
+from tests.support.mesh.engine import RunningProxy
 
 pytestmark = pytest.mark.slow
 
 FAULTS = ["refuses", "is switched off", "hangs", "has no name for a while"]
 
 
-async def start_proxy(nursery, names, kind: str) -> Harness:
+async def start_proxy(nursery, names, kind: str) -> RunningProxy:
     made = cluster("c", discovery=Discovery.DNS, logical_dns=kind == "logical")
     endpoints = {"c": ["api:9000"]}
     if kind == "tcp":
-        return await Harness.start(nursery, tcp(("c", 1), endpoints=endpoints, more=[made]), resolver=names)
+        return await RunningProxy.start(nursery, tcp(("c", 1), endpoints=endpoints, more=[made]), resolver=names)
     config = gateway(route(forward("c", timeout=2.0)), clusters=[made], endpoints=endpoints)
-    return await Harness.start(nursery, config, resolver=names)
+    return await RunningProxy.start(nursery, config, resolver=names)
 
 
-async def request(proxy: Harness) -> None:
+async def request(proxy: RunningProxy) -> None:
     with trio.move_on_after(3), suppress(MeshdError):
         await proxy.get()
 
@@ -41,7 +41,7 @@ async def request(proxy: Harness) -> None:
     [(kind, fault) for kind in ("strict", "logical", "tcp") for fault in FAULTS if (kind, fault) != ("tcp", "hangs")],
 )
 async def test_failures_cause_a_lookup(nursery, autojump_clock, kind, fault):
-    names = Service(FIRST, ttl=600)
+    names = FakeNameService(FIRST, ttl=600)
     proxy = await start_proxy(nursery, names, kind)
     old, new = [await proxy.upstream(str(Address(host, 9000))) for host in (FIRST, SECOND)]
     await request(proxy)
@@ -65,7 +65,7 @@ async def test_failures_cause_a_lookup(nursery, autojump_clock, kind, fault):
 
 
 async def test_the_rate_of_lookups_is_limited(nursery, autojump_clock):
-    names = Service(FIRST, ttl=600)
+    names = FakeNameService(FIRST, ttl=600)
     proxy = await start_proxy(nursery, names, "strict")
     for _ in range(100):
         await request(proxy)

@@ -14,9 +14,9 @@ from meshd.control.sources.kubernetes.source import RESTORE_DELAY, SAVE_DELAY, C
 from meshd.net.clients.service import Service, Trust
 from meshd.protocol.messages.proxy import SecretResponse
 from meshd.protocol.snapshot.root import SecretRef
-from tests.proxy.agent.harness import ControlHarness, make_agent, mark_of, snapshot
 from tests.robustness.silent_sources.copies import FederatedBundle, Kubernetes, VaultIntermediate, start_copy
-from tests.robustness.silent_sources.world import PORT, SERVERS, holds_within
+from tests.robustness.silent_sources.network import PORT, SERVERS, holds_within
+from tests.support.mesh.control import RunningControl, make_agent, mark_of, snapshot
 
 pytestmark = pytest.mark.slow
 
@@ -38,7 +38,7 @@ def with_other_key(data: bytes) -> bytes:
 
 
 async def test_each_file_of_a_proxy(world, tmp_path, autojump_clock):
-    control = ControlHarness(
+    control = RunningControl(
         world.network, tmp_path / "control", world.clock, secrets=lambda *_: SecretResponse(*SECRET)
     )
     await control.start(world.nursery)

@@ -18,7 +18,7 @@ from tests.robustness.silent_sources.copies import (
     Kubernetes,
     start_copy,
 )
-from tests.robustness.silent_sources.world import FIRST, SECOND, SERVERS, holds_within
+from tests.robustness.silent_sources.network import FIRST, SECOND, SERVERS, holds_within
 
 pytestmark = pytest.mark.slow
 

@@ -13,7 +13,6 @@ from meshd.protocol.snapshot.cluster import (
     Endpoint,
     EndpointGroup,
     Peer,
-    UpstreamTls,
 )
 from meshd.protocol.snapshot.filters import FilterSpec
 from meshd.protocol.snapshot.listener import (
@@ -39,6 +38,9 @@ from meshd.protocol.snapshot.route import (
 
 ISTIO_ALPN = ("istio", "istio-peer-exchange", "istio-http/1.0", "istio-http/1.1", "istio-h2")
 NODE = Peer("gw", "istio-system", "gw", "1", "gw", "1", "Kubernetes")
+OPEN_TLS = DownstreamTls("kubernetes://open", validation="", require_client_certificate=False)
+LOCKED_TLS = DownstreamTls("kubernetes://locked", validation="kubernetes://locked")
+PASSTHROUGH_CHAIN = FilterChain("passed", FilterChainMatch(server_names=("db.example.com",)), tcp=TcpProxy((("c", 1),)))
 
 
 def forward(*clusters: str | WeightedCluster, **more: object) -> Forward:
@@ -179,7 +181,14 @@ def assemble(
 
 MUTUAL = DownstreamTls(trust_domains=("cluster.local",))
 PASSTHROUGH = Cluster("PassthroughCluster", Discovery.ORIGINAL_DESTINATION)
-__all__ = [
-    "ISTIO_ALPN", "MUTUAL", "NODE", "PASSTHROUGH", "UpstreamTls", "assemble", "cluster", "endpoint", "forward",
-    "gateway", "groups", "inbound", "outbound", "route", "table", "tcp",
-]  # fmt: skip
+
+
+def https_chain(name: str, *hosts: str, tls: DownstreamTls | None = OPEN_TLS) -> FilterChain:
+    return FilterChain(
+        name, FilterChainMatch(server_names=hosts), tls, http=HttpManager(route_table="t", use_remote_address=True)
+    )
+
+
+OPEN_CHAIN = https_chain("open", "*.example.com", "shop.example.org")
+LOCKED_CHAIN = https_chain("locked", "admin.example.com", tls=LOCKED_TLS)
+HTTPS_LISTENER = Listener("0.0.0.0_443", 443, Direction.GATEWAY, (OPEN_CHAIN, LOCKED_CHAIN, PASSTHROUGH_CHAIN))

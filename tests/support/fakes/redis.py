@@ -2,12 +2,22 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable
+import socket
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
+from contextlib import asynccontextmanager
+from pathlib import Path
 
+import pytest
 import trio
 
 from meshd.net.abc import Connection
+from meshd.net.address import Address
+from meshd.testing import Mesh
 from tests.support.fakes.backends import RawUpstream
+from tests.support.servers.redis import real_redis
+
+REDIS_HOST = "redis-release-master"
+"""What the samples call it."""
 
 
 class Commands:
@@ -57,3 +67,28 @@ def fake_redis(behave: Behave) -> RawUpstream:
                 await behave(connection, command)
 
     return RawUpstream(serve)
+
+
+@asynccontextmanager
+async def redis_at(mesh: Mesh, upstream: RawUpstream) -> AsyncIterator[None]:
+    """Have a Redis on a machine of its own while this lasts."""
+    ip = "10.9.9.9"
+    mesh.names[REDIS_HOST] = (ip,)
+    async with trio.open_nursery() as nursery:
+        await nursery.start(upstream.run, mesh.network.machine(ip), Address(ip, 6379))
+        yield
+        nursery.cancel_scope.cancel()
+
+
+@pytest.fixture
+def bridge(tmp_path: Path) -> Iterator[RawUpstream]:
+    """A real redis-server inside the mesh. Whoever asks it is answered before virtual time goes on."""
+    with real_redis(tmp_path) as redis:
+
+        async def serve(connection: Connection, _: RawUpstream) -> None:
+            with socket.create_connection(("127.0.0.1", redis.port)) as real:
+                while data := await connection.receive():
+                    real.sendall(data)
+                    await connection.send(real.recv(65536))
+
+        yield RawUpstream(serve)

@@ -2,15 +2,12 @@
 
 from __future__ import annotations
 
-import ssl
 from collections.abc import Mapping
 from typing import Any
 
 import attrs
 import trio
 
-from meshd.certs.spiffe.svid import Identity
-from meshd.certs.tls.contexts import TlsContexts
 from meshd.config.compiler.snapshot import compile_snapshot
 from meshd.config.model.mesh import Mesh
 from meshd.config.model.proxy import ProxyAttributes
@@ -18,10 +15,10 @@ from meshd.errors import MeshdError
 from meshd.net.address import Address
 from meshd.net.memory import MemoryNetwork
 from tests.config.model.documents import documents
-from tests.proxy.harness import EPOCH, Harness
-from tests.proxy.test_mtls import Holder, issue, tls_side
 from tests.support.builders.pki import REVIEWS
+from tests.support.builders.tls import IdentityHolder, issue, proxy_tls
 from tests.support.fakes.backends import FakeClient, FakeUpstream
+from tests.support.mesh.engine import RunningProxy
 
 HOST, CLIENT, APP, LOGIN = "10.0.0.2", "203.0.113.9", "10.0.0.2:9080", "10.0.0.9:80"
 LOGIN_CLUSTER = "outbound|80||login.test"
@@ -59,18 +56,13 @@ def mesh_config(text: str) -> str:
     return f"{{apiVersion: v1, kind: ConfigMap, metadata: {metadata}, data: {{mesh: {text!r}}}}}\n---\n"
 
 
-def mesh_client(identity: Identity) -> ssl.SSLContext:
-    """The TLS of another sidecar."""
-    return TlsContexts(Holder(identity), wall_clock=lambda: EPOCH).mesh_client(alpn=("istio-http/1.1", "http/1.1"))
-
-
 @attrs.frozen(eq=False)
 class Proxy:
     """The sidecar of ``web``, or a gateway before it. ``login`` is a server for keys and for authorization."""
 
     attributes: ProxyAttributes
-    harness: Harness
-    identity: Holder
+    harness: RunningProxy
+    identity: IdentityHolder
     app: FakeUpstream
     login: FakeUpstream
     client: FakeClient
@@ -122,9 +114,9 @@ async def start_proxy(
     secrets: dict[str, Any] | None = None,
     **dependencies: Any,
 ) -> Proxy:
-    network, identity = MemoryNetwork(), Holder(OWN_IDENTITY)
-    harness = await Harness.start(
-        nursery, network=network.machine(HOST), tls=tls_side(identity, secrets), **dependencies
+    network, identity = MemoryNetwork(), IdentityHolder(OWN_IDENTITY)
+    harness = await RunningProxy.start(
+        nursery, network=network.machine(HOST), tls=proxy_tls(identity, secrets), **dependencies
     )
     app, login = await harness.upstream(APP), FakeUpstream("login")
     await nursery.start(login.run, network.machine("10.0.0.9"), Address.parse(LOGIN))

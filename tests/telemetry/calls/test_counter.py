@@ -19,7 +19,7 @@ from meshd.telemetry.calls import counter as calls_counter
 from meshd.telemetry.calls.counter import MAX_COMPUTED_PER_SECOND, CallCounter
 from meshd.telemetry.metrics.prometheus import Registry
 from meshd.telemetry.observers import ObserverContext
-from tests.telemetry.records import finished
+from tests.support.builders.exchanges import finished
 
 HOST = "reviews.default.svc.cluster.local"
 PAGE = "cluster.local/ns/default/sa/page"

@@ -14,11 +14,11 @@ from meshd.protocol.snapshot.matches import Direction
 from meshd.protocol.snapshot.root import BothAccessLogs, LogCollector, LogForm, LogTarget, Snapshot
 from meshd.telemetry.collectors import sender
 from meshd.telemetry.collectors.logs import entry_of, envoy_batches
-from tests.proxy.harness import EPOCH, Harness
+from tests.support.builders.exchanges import finished, opaque, refused
 from tests.support.builders.snapshots import NODE, cluster, forward, gateway, route, tcp
 from tests.support.fakes.backends import Behaviour, FakeUpstream, answer, hang, reset
-from tests.telemetry.collectors.messages import Record, read_entries, read_records
-from tests.telemetry.records import finished, opaque, refused
+from tests.support.fakes.telemetry import Record, read_entries, read_records
+from tests.support.mesh.engine import EPOCH, RunningProxy
 
 APP, COLLECTOR = "10.0.0.1:9080", "10.0.0.2:4317"
 TRACE, SPAN = "0af7651916cd43dd8448eb211c80319c", "b7ad6b7169203331"
@@ -45,7 +45,7 @@ def snapshot_of(target: LogTarget, direction: Direction = Direction.GATEWAY, *, 
 class Street:
     """One proxy between a client and a backend, and a collector."""
 
-    def __init__(self, rig: Harness, heard: FakeUpstream) -> None:
+    def __init__(self, rig: RunningProxy, heard: FakeUpstream) -> None:
         self.rig = rig
         self.collector = heard
 
@@ -53,7 +53,7 @@ class Street:
     async def open(
         cls, nursery: trio.Nursery, snapshot: Snapshot, behaviour: Behaviour = YES, **options: object
     ) -> Street:
-        rig = await Harness.start(nursery, snapshot, **options)
+        rig = await RunningProxy.start(nursery, snapshot, **options)
         await rig.upstream(APP, "app")
         return cls(rig, await rig.upstream(COLLECTOR, "collector", behaviour))
 
@@ -145,7 +145,7 @@ async def test_envoys_service_is_told_of_requests(nursery, autojump_clock) -> No
 
 async def test_trailers_are_told(nursery, autojump_clock) -> None:
     specification = collector(LogForm.ENVOY_HTTP, response_trailers=("X-Sum",))
-    rig = await Harness.start(nursery, snapshot_of(LogTarget(collector=specification)))
+    rig = await RunningProxy.start(nursery, snapshot_of(LogTarget(collector=specification)))
     await rig.upstream(APP, "app", answer(200, b"x", trailers=[(b"x-sum", b"7")]))
     street = Street(rig, await rig.upstream(COLLECTOR, "collector", YES))
     await rig.get()

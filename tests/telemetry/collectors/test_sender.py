@@ -21,13 +21,13 @@ from meshd.telemetry.collectors.otlp import pause_before_retry, read_rejection
 from meshd.telemetry.metrics.prometheus import Registry
 from meshd.telemetry.tracing import spans
 from tests.support.fakes.backends import answer, hang, reset
-from tests.telemetry.tracing.collector import MESSAGES, received
-from tests.telemetry.tracing.test_tracer import COLLECTOR, Street, tracing
+from tests.support.fakes.telemetry import MESSAGES, received
+from tests.support.mesh.filters import COLLECTOR, TracingProxy, tracing
 
 pytestmark = pytest.mark.slow
 
 
-def metric(street: Street, outcome: str) -> int:
+def metric(street: TracingProxy, outcome: str) -> int:
     """Spans that came to something."""
     line = f'meshd_spans_total{{provider="otel",outcome="{outcome}"}} '
     return next(
@@ -36,7 +36,7 @@ def metric(street: Street, outcome: str) -> int:
 
 
 async def test_spans_wait_a_moment_for_company(nursery, autojump_clock) -> None:
-    street = await Street.open(nursery, tracing())
+    street = await TracingProxy.open(nursery, tracing())
     for _ in range(3):
         await street.ask()
         await trio.sleep(0.2)
@@ -58,7 +58,7 @@ async def test_grpc_and_headers_of_ones_own(nursery, autojump_clock, monkeypatch
         headers=(("X-Tenant", "a"),),
         headers_from_environment=(("authorization", "OTEL_TOKEN"), ("x-absent", "OTEL_NOTHING")),
     )
-    street = await Street.open(nursery, attrs.evolve(tracing(), collector=collector))
+    street = await TracingProxy.open(nursery, attrs.evolve(tracing(), collector=collector))
     yes = frame(MESSAGES.Response().SerializeToString())
     street.collector.default = answer(200, yes, trailers=[(b"grpc-status", b"0")])
     await street.ask()
@@ -81,7 +81,7 @@ async def test_grpc_and_headers_of_ones_own(nursery, autojump_clock, monkeypatch
     ids=["refuses", "resets", "hangs", "down"],
 )
 async def test_a_collector_that_does_not_take_them(nursery, autojump_clock, caplog, behaviour, why) -> None:
-    street = await Street.open(nursery, tracing())
+    street = await TracingProxy.open(nursery, tracing())
     if behaviour is None:
         street.collector.stop()
     else:
@@ -103,7 +103,7 @@ async def test_a_collector_that_does_not_take_them(nursery, autojump_clock, capl
 
 @pytest.mark.parametrize("behaviour", [answer(503), answer(429), answer(502), answer(504), None])
 async def test_a_restart_of_the_collector_loses_nothing(nursery, autojump_clock, behaviour) -> None:
-    street = await Street.open(nursery, tracing())
+    street = await TracingProxy.open(nursery, tracing())
     for _ in range(2):
         if behaviour is None:
             street.collector.stop()
@@ -120,7 +120,7 @@ async def test_a_restart_of_the_collector_loses_nothing(nursery, autojump_clock,
 
 
 async def test_a_demanded_pause_is_kept(nursery, autojump_clock) -> None:
-    street = await Street.open(nursery, tracing())
+    street = await TracingProxy.open(nursery, tracing())
     street.collector.script(answer(429, headers=[(b"retry-after", b"30")]))
     await street.ask()
     await trio.sleep(25)
@@ -171,7 +171,7 @@ def test_which_errors_are_temporary(status: int, headers: list[tuple[bytes, byte
 
 
 async def test_what_a_collector_rejects_is_counted(nursery, autojump_clock) -> None:
-    street = await Street.open(nursery, tracing())
+    street = await TracingProxy.open(nursery, tracing())
     partial = MESSAGES.Response(partial_success=MESSAGES.Partial(rejected_spans=1, error_message="too old"))
     street.collector.default = answer(200, partial.SerializeToString())
     await street.ask()
@@ -185,7 +185,7 @@ async def test_more_than_may_wait_are_dropped(nursery, autojump_clock, monkeypat
     monkeypatch.setattr(spans, "SPANS", attrs.evolve(sender.SPANS, max_items=3))
     monkeypatch.setattr(sender, "MAX_BATCH_ITEMS", 2)
     monkeypatch.setattr(sender, "ENCODE_BATCH", 1)
-    street = await Street.open(nursery, tracing())
+    street = await TracingProxy.open(nursery, tracing())
     street.collector.script(hang())
     for asked in (2, 6):
         for _ in range(asked):
@@ -197,7 +197,7 @@ async def test_more_than_may_wait_are_dropped(nursery, autojump_clock, monkeypat
 
 
 async def test_nothing_runs_when_nothing_waits(nursery, autojump_clock) -> None:
-    street = await Street.open(nursery, tracing())
+    street = await TracingProxy.open(nursery, tracing())
     await street.ask()
     await trio.sleep(100)
     await street.ask()

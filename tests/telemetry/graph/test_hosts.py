@@ -10,8 +10,7 @@ from meshd.protocol.messages.graph import CLIENT, LOST, SERVER, TrafficRow
 from meshd.protocol.snapshot.matches import Direction
 from meshd.telemetry.graph.hosts import BLACK_HOLE, MAX_HOSTS, PASSTHROUGH, UnknownHosts, divide, is_nameless
 from meshd.telemetry.recorder.observer import Recorder
-from tests.telemetry.metrics.test_istio import exchange
-from tests.telemetry.records import tell
+from tests.support.builders.exchanges import reviews_exchange, tell
 
 
 class Rig:
@@ -22,7 +21,7 @@ class Rig:
     def call(self, host: str, cluster: str = "", virtual_host: str = "", *, times: int = 1, status: int = 404) -> None:
         for _ in range(times):
             place = {"cluster": cluster, "upstream_host": "", "virtual_host": virtual_host}
-            found = exchange(Direction.OUTBOUND, **place, status=status)
+            found = reviews_exchange(Direction.OUTBOUND, **place, status=status)
             found.request.authority = host.encode()
             reader = self.recorder.reader("1")
             assert reader is not None

@@ -15,8 +15,7 @@ from meshd.telemetry.graph.reporter import SERIES_PER_STEP, PendingReport, Servi
 from meshd.telemetry.metrics.istio import RequestMetrics, TcpMetrics, count_requests
 from meshd.telemetry.metrics.prometheus import Registry
 from meshd.telemetry.observers import ObserverContext, Reader
-from tests.telemetry.metrics.test_istio import CLUSTER, NODE, REVIEWS, exchange
-from tests.telemetry.records import tell
+from tests.support.builders.exchanges import PAGE_PEER, REVIEWS_CLUSTER, REVIEWS_PEER, reviews_exchange, tell
 
 SERVICE = "reviews.default.svc.cluster.local"
 
@@ -24,13 +23,15 @@ SERVICE = "reviews.default.svc.cluster.local"
 class Rig:
     def __init__(self) -> None:
         self.registry = Registry()
-        telemetry = Telemetry(node=NODE, served=(ServedPort("inbound|9080||", "page.default.svc", "page", "default"),))
-        self.metrics = RequestMetrics(self.registry, telemetry, [CLUSTER])
-        self.tcp = TcpMetrics(self.registry, telemetry, [CLUSTER])
+        telemetry = Telemetry(
+            node=PAGE_PEER, served=(ServedPort("inbound|9080||", "page.default.svc", "page", "default"),)
+        )
+        self.metrics = RequestMetrics(self.registry, telemetry, [REVIEWS_CLUSTER])
+        self.tcp = TcpMetrics(self.registry, telemetry, [REVIEWS_CLUSTER])
         self.signals = ServiceGraphReporter(lambda: self.registry)
 
     def count(self, direction: Direction, *flags: ResponseFlag, took: float = 0.012, **changes: Any) -> None:
-        found = exchange(direction, **changes)
+        found = reviews_exchange(direction, **changes)
         found.flags.extend(flags)
         tell(Reader(self.metrics.read), found, took)
 
@@ -47,21 +48,21 @@ class Rig:
 def test_a_caller_tells_whom_it_called_and_how_that_went() -> None:
     rig = Rig()
     for status in (200, 200, 503):
-        rig.count(Direction.OUTBOUND, upstream_peer=REVIEWS, upstream_mtls=True, status=status, bytes_received=8)
+        rig.count(Direction.OUTBOUND, upstream_peer=REVIEWS_PEER, upstream_mtls=True, status=status, bytes_received=8)
     assert rig.tell() == {
         TrafficRow(CLIENT, "http", "reviews-v2", "default", "v2", SERVICE, True, 3, 1, 150, (12.5,), (3,)),
     }
     assert rig.tell() == set(), "it was told"
-    rig.count(Direction.OUTBOUND, upstream_peer=REVIEWS, upstream_mtls=True, took=4000)
+    rig.count(Direction.OUTBOUND, upstream_peer=REVIEWS_PEER, upstream_mtls=True, took=4000)
     (seen,) = rig.tell()
     assert (seen.requests, seen.errors, seen.times) == (1, 0, (3_600_000.0 * 2,))
 
 
 def test_what_could_not_be_told_is_told_later() -> None:
     rig = Rig()
-    rig.count(Direction.OUTBOUND, upstream_peer=REVIEWS)
+    rig.count(Direction.OUTBOUND, upstream_peer=REVIEWS_PEER)
     assert len(rig.collect()) == 1
-    rig.count(Direction.OUTBOUND, upstream_peer=REVIEWS)
+    rig.count(Direction.OUTBOUND, upstream_peer=REVIEWS_PEER)
     (seen,) = rig.tell()
     assert seen.requests == 2
 
@@ -71,10 +72,10 @@ def test_a_server_tells_who_called() -> None:
     inbound = {"cluster": "inbound|9080||"}
     rig.count(Direction.INBOUND, **inbound)
     connection = attrs.evolve(
-        exchange(Direction.INBOUND).connection, mtls=True, principal="cluster.local/ns/jobs/sa/nightly"
+        reviews_exchange(Direction.INBOUND).connection, mtls=True, principal="cluster.local/ns/jobs/sa/nightly"
     )
     rig.count(Direction.INBOUND, **inbound, connection=connection)
-    rig.count(Direction.INBOUND, **inbound, connection=connection, downstream_peer=REVIEWS, status=0)
+    rig.count(Direction.INBOUND, **inbound, connection=connection, downstream_peer=REVIEWS_PEER, status=0)
     common = {
         "protocol": "http",
         "service": "page.default.svc",
@@ -94,7 +95,7 @@ def test_what_went_nowhere_or_was_delayed_is_told_apart() -> None:
     rig = Rig()
     rig.count(Direction.OUTBOUND, ResponseFlag.NO_HEALTHY_UPSTREAM, status=503)
     rig.count(Direction.OUTBOUND, ResponseFlag.DELAY_INJECTED, ResponseFlag.FAULT_INJECTED, status=500)
-    rig.count(Direction.OUTBOUND, ResponseFlag.DELAY_INJECTED, upstream_peer=REVIEWS)
+    rig.count(Direction.OUTBOUND, ResponseFlag.DELAY_INJECTED, upstream_peer=REVIEWS_PEER)
     rig.count(Direction.GATEWAY, ResponseFlag.NO_ROUTE, status=404, cluster="")
     found = {(seen.way, seen.workload, seen.service): (seen.requests, seen.errors) for seen in rig.tell()}
     assert found == {(LOST, "", SERVICE): (2, 2), (HELD, "reviews-v2", SERVICE): (1, 0), (LOST, "", ""): (1, 0)}
@@ -103,7 +104,7 @@ def test_what_went_nowhere_or_was_delayed_is_told_apart() -> None:
 def test_grpc_fails_by_its_own_status() -> None:
     rig = Rig()
     for status in (0, 5, 14):
-        rig.count(Direction.OUTBOUND, upstream_peer=REVIEWS, grpc=True, grpc_status=status)
+        rig.count(Direction.OUTBOUND, upstream_peer=REVIEWS_PEER, grpc=True, grpc_status=status)
     (seen,) = rig.tell()
     assert (seen.protocol, seen.requests, seen.errors) == ("grpc", 3, 1)
 
@@ -122,7 +123,7 @@ def test_refusals_are_no_errors() -> None:
 
 def test_bytes_of_open_connections_are_told() -> None:
     rig = Rig()
-    made: Exchange = exchange(Direction.OUTBOUND, upstream_peer=REVIEWS, upstream_mtls=True)
+    made: Exchange = reviews_exchange(Direction.OUTBOUND, upstream_peer=REVIEWS_PEER, upstream_mtls=True)
     series = rig.tcp.series(made)
     series.opened.inc()
     series.received.inc(5)
@@ -141,9 +142,9 @@ def test_metrics_with_other_labels_tell_what_they_know() -> None:
     )
     registry = Registry()
     measures = BothMeasures(Measures(changes=changes), Measures())
-    telemetry = Telemetry(node=NODE, measures=measures)
-    observe = count_requests(ObserverContext(telemetry, (CLUSTER,), registry, None, lambda: 0.0))
-    tell(observe, exchange(Direction.OUTBOUND, upstream_peer=REVIEWS), 1.0)
+    telemetry = Telemetry(node=PAGE_PEER, measures=measures)
+    observe = count_requests(ObserverContext(telemetry, (REVIEWS_CLUSTER,), registry, None, lambda: 0.0))
+    tell(observe, reviews_exchange(Direction.OUTBOUND, upstream_peer=REVIEWS_PEER), 1.0)
     ((seen, _),) = [report for some in ServiceGraphReporter(lambda: registry).collect() for report in some]
     assert (seen.workload, seen.requests, seen.bytes, seen.times) == ("reviews-v2", 1, 42, (1000.0,))
 
@@ -152,6 +153,8 @@ def test_many_series_are_looked_at_in_slices() -> None:
     rig = Rig()
     for number in range(2 * SERIES_PER_STEP + 1):
         rig.count(
-            Direction.OUTBOUND, upstream_host=str(number), upstream_peer=attrs.evolve(REVIEWS, workload=f"w{number}")
+            Direction.OUTBOUND,
+            upstream_host=str(number),
+            upstream_peer=attrs.evolve(REVIEWS_PEER, workload=f"w{number}"),
         )
     assert [len(some) for some in rig.signals.collect()] == [0] * 8 + [2 * SERIES_PER_STEP + 1]

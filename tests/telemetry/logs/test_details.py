@@ -19,7 +19,7 @@ from meshd.testing import Mesh, respond
 from meshd.testing.logs import Records
 from tests.config.compiler.policies.ambient import resource
 from tests.config.model.documents import documents
-from tests.telemetry.records import finished
+from tests.support.builders.exchanges import finished
 
 
 def shown(form: str, exchange: Exchange, now: float = 104.0) -> str:

@@ -28,7 +28,7 @@ from meshd.telemetry.logs.writer import LogWriter
 from meshd.telemetry.metrics.prometheus import Registry
 from meshd.telemetry.observers import ObserverContext
 from meshd.telemetry.registry import log_exchanges
-from tests.telemetry.records import finished, opaque, refused
+from tests.support.builders.exchanges import finished, opaque, refused
 
 NOW, WALL = 104.0256, 1_700_000_000.0256
 

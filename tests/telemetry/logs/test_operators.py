@@ -9,7 +9,7 @@ import pytest
 from meshd.errors import ConfigError
 from meshd.request.exchange import Exchange
 from meshd.telemetry.logs.operators import LOG_OPERATORS, clock, parse_format
-from tests.telemetry.records import finished, opaque, refused
+from tests.support.builders.exchanges import finished, opaque, refused
 
 NOW = 104.0256
 WALL = 1_700_000_000.0256

@@ -16,8 +16,8 @@ from meshd.telemetry.logs.writer import LogWriter
 from meshd.telemetry.metrics.prometheus import Registry
 from meshd.telemetry.observers import ObserverContext, Reader
 from meshd.telemetry.registry import log_exchanges
-from tests.telemetry.logs.test_writer import FakeSink
-from tests.telemetry.records import finished, opaque, refused, tell
+from tests.support.builders.exchanges import finished, opaque, refused, tell
+from tests.support.fakes.telemetry import FakeSink
 
 
 def received() -> Exchange:

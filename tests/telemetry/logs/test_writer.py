@@ -13,30 +13,7 @@ import trio.testing
 
 from meshd.errors import StartError
 from meshd.telemetry.logs.writer import MAX_FILES, MAX_PENDING_LINES, RENDER_BATCH, LogStatistics, LogWriter, open_sink
-
-
-class FakeSink:
-    """Keeps what it is given; can be made to block or to fail."""
-
-    def __init__(self) -> None:
-        self.data: list[tuple[float, bytes]] = []
-        self.errors: list[OSError] = []
-        self.gate: trio.Event | None = None
-        self.reopened = 0
-        self.closed = False
-
-    async def write(self, data: bytes) -> None:
-        if self.gate is not None:
-            await self.gate.wait()
-        if self.errors:
-            raise self.errors.pop(0)
-        self.data.append((trio.current_time(), data))
-
-    def reopen(self) -> None:
-        self.reopened += 1
-
-    def close(self) -> None:
-        self.closed = True
+from tests.support.fakes.telemetry import FakeSink
 
 
 async def test_lines_wait_a_second_at_most(autojump_clock: object, nursery: trio.Nursery) -> None:

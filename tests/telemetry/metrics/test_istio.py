@@ -2,74 +2,34 @@
 
 from __future__ import annotations
 
-from typing import Any
-
-import attrs
 import pytest
-from prometheus_client.parser import text_string_to_metric_families
 
 from meshd.errors import ResponseFlag
 from meshd.net.address import Address
 from meshd.net.grpc.wire import frame
-from meshd.net.http.headers import RequestHead
-from meshd.protocol.snapshot.cluster import Cluster, Peer
+from meshd.protocol.snapshot.cluster import Cluster
 from meshd.protocol.snapshot.matches import Direction
 from meshd.protocol.snapshot.root import BothMeasures, Measures, MetricChange, ServedPort, Telemetry
 from meshd.protocol.snapshot.route import DirectResponse, Forward, Route, RouteMatch, WeightedCluster
-from meshd.request.exchange import ConnectionInfo, Exchange
+from meshd.request.exchange import ConnectionInfo
 from meshd.telemetry.metrics.istio import MessageCounter, MessageMetrics, RequestMetrics, TcpMetrics, count_requests
 from meshd.telemetry.metrics.labels import REQUEST_LABELS
 from meshd.telemetry.metrics.prometheus import Counter, Registry
 from meshd.telemetry.observers import ObserverContext, Reader
-from tests.telemetry.records import tell
-
-NODE = Peer(
-    workload="productpage-v1",
-    namespace="default",
-    app="productpage",
-    version="v1",
-    canonical_service="productpage",
-    canonical_revision="v1",
-    cluster="Kubernetes",
-    principal="cluster.local/ns/default/sa/bookinfo-productpage",
-)
-REVIEWS = attrs.evolve(
-    NODE,
-    workload="reviews-v2",
-    app="reviews",
-    version="v2",
-    canonical_service="reviews",
-    canonical_revision="v2",
-    principal="cluster.local/ns/default/sa/bookinfo-reviews",
-)
-CLUSTER = Cluster(
-    name="outbound|9080|v2|reviews.default.svc.cluster.local",
-    service="reviews.default.svc.cluster.local",
-    service_name="reviews",
-    service_namespace="default",
-)
-
-
-def exchange(direction: Direction, **changes: Any) -> Exchange:
-    address = Address("127.0.0.1", 1)
-    info = ConnectionInfo(direction, address, address, 9080)
-    made = Exchange(info, RequestHead(b"GET", b"/reviews/0"), 0.0, cluster=CLUSTER.name, status=200, bytes_sent=42)
-    for name, value in changes.items():
-        setattr(made, name, value)
-    return made
-
-
-def read(registry: Registry, name: str) -> list[tuple[dict[str, str], float]]:
-    families = text_string_to_metric_families(b"".join(registry.render()).decode())
-    return [(s.labels, s.value) for family in families for s in family.samples if s.name == name]
+from tests.support.builders.exchanges import PAGE_PEER, REVIEWS_CLUSTER, REVIEWS_PEER, reviews_exchange, tell
+from tests.support.fakes.telemetry import samples
 
 
 def test_a_client_reports_the_source() -> None:
     registry = Registry()
-    metrics = RequestMetrics(registry, Telemetry(node=NODE), [CLUSTER])
+    metrics = RequestMetrics(registry, Telemetry(node=PAGE_PEER), [REVIEWS_CLUSTER])
     for _ in range(3):
-        tell(Reader(metrics.read), exchange(Direction.OUTBOUND, upstream_peer=REVIEWS, upstream_mtls=True), 0.012)
-    [(labels, value)] = read(registry, "istio_requests_total")
+        tell(
+            Reader(metrics.read),
+            reviews_exchange(Direction.OUTBOUND, upstream_peer=REVIEWS_PEER, upstream_mtls=True),
+            0.012,
+        )
+    [(labels, value)] = samples(registry, "istio_requests_total")
     assert value == 3
     assert tuple(labels) == REQUEST_LABELS
     assert labels == {
@@ -99,23 +59,25 @@ def test_a_client_reports_the_source() -> None:
         "response_flags": "-",
         "connection_security_policy": "unknown",
     }
-    [(_, took)] = read(registry, "istio_request_duration_milliseconds_sum")
+    [(_, took)] = samples(registry, "istio_request_duration_milliseconds_sum")
     assert took == 36
-    [(_, sent)] = read(registry, "istio_response_bytes_sum")
+    [(_, sent)] = samples(registry, "istio_response_bytes_sum")
     assert sent == 126
 
 
 def test_a_server_reports_the_destination() -> None:
     registry = Registry()
-    metrics = RequestMetrics(registry, Telemetry(node=REVIEWS), [CLUSTER])
+    metrics = RequestMetrics(registry, Telemetry(node=REVIEWS_PEER), [REVIEWS_CLUSTER])
     address = Address("127.0.0.1", 1)
-    secure = ConnectionInfo(Direction.INBOUND, address, address, 9080, principal=NODE.principal, mtls=True, tls=True)
-    tell(Reader(metrics.read), exchange(Direction.INBOUND, connection=secure, downstream_peer=NODE), 0.001)
-    tell(Reader(metrics.read), exchange(Direction.INBOUND, status=403), 0.001)
-    rows = {labels["response_code"]: labels for labels, _ in read(registry, "istio_requests_total")}
+    secure = ConnectionInfo(
+        Direction.INBOUND, address, address, 9080, principal=PAGE_PEER.principal, mtls=True, tls=True
+    )
+    tell(Reader(metrics.read), reviews_exchange(Direction.INBOUND, connection=secure, downstream_peer=PAGE_PEER), 0.001)
+    tell(Reader(metrics.read), reviews_exchange(Direction.INBOUND, status=403), 0.001)
+    rows = {labels["response_code"]: labels for labels, _ in samples(registry, "istio_requests_total")}
     assert rows["200"]["reporter"] == "destination"
-    assert rows["200"]["source_principal"] == f"spiffe://{NODE.principal}"
-    assert rows["200"]["destination_principal"] == f"spiffe://{REVIEWS.principal}"
+    assert rows["200"]["source_principal"] == f"spiffe://{PAGE_PEER.principal}"
+    assert rows["200"]["destination_principal"] == f"spiffe://{REVIEWS_PEER.principal}"
     assert rows["200"]["connection_security_policy"] == "mutual_tls"
     assert rows["403"]["connection_security_policy"] == "none"
     assert rows["403"]["source_workload"] == rows["403"]["source_principal"] == "unknown"
@@ -123,13 +85,19 @@ def test_a_server_reports_the_destination() -> None:
 
 def test_a_server_says_by_which_service_it_was_called() -> None:
     registry = Registry()
-    served = ServedPort("inbound|9080||", CLUSTER.service, CLUSTER.service_name, CLUSTER.service_namespace)
-    metrics = RequestMetrics(registry, Telemetry(node=REVIEWS, served=(served,)), [Cluster("inbound|9080||")])
-    tell(Reader(metrics.read), exchange(Direction.INBOUND, cluster="inbound|9080||"), 0.001)
-    tell(Reader(metrics.read), exchange(Direction.INBOUND, cluster="InboundPassthroughCluster", status=201), 0.001)
+    served = ServedPort(
+        "inbound|9080||", REVIEWS_CLUSTER.service, REVIEWS_CLUSTER.service_name, REVIEWS_CLUSTER.service_namespace
+    )
+    metrics = RequestMetrics(registry, Telemetry(node=REVIEWS_PEER, served=(served,)), [Cluster("inbound|9080||")])
+    tell(Reader(metrics.read), reviews_exchange(Direction.INBOUND, cluster="inbound|9080||"), 0.001)
+    tell(
+        Reader(metrics.read),
+        reviews_exchange(Direction.INBOUND, cluster="InboundPassthroughCluster", status=201),
+        0.001,
+    )
     names = {
         labels["response_code"]: (labels["destination_service"], labels["destination_service_name"])
-        for labels, _ in read(registry, "istio_requests_total")
+        for labels, _ in samples(registry, "istio_requests_total")
     }
     assert names == {"200": ("reviews.default.svc.cluster.local", "reviews"), "201": ("unknown", "reviews")}
 
@@ -137,32 +105,36 @@ def test_a_server_says_by_which_service_it_was_called() -> None:
 def test_what_is_answered_on_its_way_counts_for_the_service_that_was_meant() -> None:
     """Boards ask by service: a refusal that had none would be missing among its errors."""
     registry = Registry()
-    metrics = RequestMetrics(registry, Telemetry(node=NODE), [CLUSTER])
-    for answer in (Forward((WeightedCluster(CLUSTER.name),)), DirectResponse(503)):
-        refused = exchange(Direction.OUTBOUND, cluster="", status=503, route=Route("", RouteMatch(), answer))
+    metrics = RequestMetrics(registry, Telemetry(node=PAGE_PEER), [REVIEWS_CLUSTER])
+    for answer in (Forward((WeightedCluster(REVIEWS_CLUSTER.name),)), DirectResponse(503)):
+        refused = reviews_exchange(Direction.OUTBOUND, cluster="", status=503, route=Route("", RouteMatch(), answer))
         tell(Reader(metrics.read), refused, 0.001)
-        assert metrics.labels(refused)[14] == read(registry, "istio_requests_total")[-1][0]["destination_service"]
-    services = [labels["destination_service"] for labels, _ in read(registry, "istio_requests_total")]
+        assert metrics.labels(refused)[14] == samples(registry, "istio_requests_total")[-1][0]["destination_service"]
+    services = [labels["destination_service"] for labels, _ in samples(registry, "istio_requests_total")]
     assert services == ["reviews.default.svc.cluster.local", "unknown"]
 
 
 def test_blocked_requests_have_the_service_name_that_istio_gives_them() -> None:
     """Source: istio/proxy, ``istio_stats.cc``: the route ``block_all``."""
     registry = Registry()
-    metrics = RequestMetrics(registry, Telemetry(node=NODE), [CLUSTER, Cluster("BlackHoleCluster")])
+    metrics = RequestMetrics(registry, Telemetry(node=PAGE_PEER), [REVIEWS_CLUSTER, Cluster("BlackHoleCluster")])
     for virtual_host in ("block_all", "reviews"):
-        blocked = exchange(Direction.OUTBOUND, cluster="", status=502, virtual_host=virtual_host)
+        blocked = reviews_exchange(Direction.OUTBOUND, cluster="", status=502, virtual_host=virtual_host)
         tell(Reader(metrics.read), blocked, 0.001)
-    names = [labels["destination_service_name"] for labels, _ in read(registry, "istio_requests_total")]
+    names = [labels["destination_service_name"] for labels, _ in samples(registry, "istio_requests_total")]
     assert names == ["BlackHoleCluster", "unknown"]
 
 
 def test_what_distinguishes_requests_makes_series() -> None:
     registry = Registry()
-    metrics = RequestMetrics(registry, Telemetry(node=NODE), [CLUSTER])
-    tell(Reader(metrics.read), exchange(Direction.OUTBOUND, flags=[ResponseFlag.UPSTREAM_TIMEOUT], status=504), 15)
-    tell(Reader(metrics.read), exchange(Direction.OUTBOUND, grpc=True, grpc_status=14), 1)
-    rows = [labels for labels, _ in read(registry, "istio_requests_total")]
+    metrics = RequestMetrics(registry, Telemetry(node=PAGE_PEER), [REVIEWS_CLUSTER])
+    tell(
+        Reader(metrics.read),
+        reviews_exchange(Direction.OUTBOUND, flags=[ResponseFlag.UPSTREAM_TIMEOUT], status=504),
+        15,
+    )
+    tell(Reader(metrics.read), reviews_exchange(Direction.OUTBOUND, grpc=True, grpc_status=14), 1)
+    rows = [labels for labels, _ in samples(registry, "istio_requests_total")]
     assert [(r["response_flags"], r["request_protocol"], r["grpc_response_status"]) for r in rows] == [
         ("UT", "http", ""),
         ("-", "grpc", "14"),
@@ -173,19 +145,19 @@ def test_metrics_can_be_switched_off() -> None:
     registry = Registry()
     context = ObserverContext(Telemetry(metrics=False), (), registry, None, lambda: 0.0)
     assert count_requests(context) is None
-    TcpMetrics(registry, context.telemetry, ()).series(exchange(Direction.OUTBOUND)).opened.inc()
+    TcpMetrics(registry, context.telemetry, ()).series(reviews_exchange(Direction.OUTBOUND)).opened.inc()
     assert b"istio_" not in b"".join(registry.render())
 
 
 def test_messages_heed_telemetries() -> None:
     registry = Registry()
     off = Measures(changes=(MetricChange("istio_request_messages_total", disabled=True),))
-    metrics = MessageMetrics(registry, Telemetry(node=NODE, measures=BothMeasures(client=off)), [CLUSTER])
+    metrics = MessageMetrics(registry, Telemetry(node=PAGE_PEER, measures=BothMeasures(client=off)), [REVIEWS_CLUSTER])
     for direction in (Direction.OUTBOUND, Direction.INBOUND):
-        for child in metrics.series(exchange(direction, grpc=True)):
+        for child in metrics.series(reviews_exchange(direction, grpc=True)):
             child.inc()
     found = {
-        name: [labels["reporter"] for labels, _ in read(registry, f"istio_{name}_messages_total")]
+        name: [labels["reporter"] for labels, _ in samples(registry, f"istio_{name}_messages_total")]
         for name in ("request", "response")
     }
     assert found == {"request": ["destination"], "response": ["source", "destination"]}
@@ -193,10 +165,12 @@ def test_messages_heed_telemetries() -> None:
 
 def test_connections_have_their_own() -> None:
     registry = Registry()
-    series = TcpMetrics(registry, Telemetry(node=NODE), [CLUSTER]).series(exchange(Direction.OUTBOUND))
+    series = TcpMetrics(registry, Telemetry(node=PAGE_PEER), [REVIEWS_CLUSTER]).series(
+        reviews_exchange(Direction.OUTBOUND)
+    )
     series.opened.inc()
     series.sent.inc(1000)
-    [(labels, value)] = read(registry, "istio_tcp_sent_bytes_total")
+    [(labels, value)] = samples(registry, "istio_tcp_sent_bytes_total")
     assert value == 1000
     assert labels["request_protocol"] == "tcp"
     assert "response_code" not in labels

@@ -16,7 +16,7 @@ from meshd.telemetry.metrics.merge import Totals, WorkerMetrics
 from meshd.telemetry.metrics.overrides import MAX_LABEL_LENGTH, label_name
 from meshd.telemetry.metrics.prometheus import Registry
 from meshd.telemetry.observers import ObserverContext
-from tests.telemetry.records import finished, opaque, tell
+from tests.support.builders.exchanges import finished, opaque, tell
 
 TOTAL, OPENED = "istio_requests_total", "istio_tcp_connections_opened_total"
 CHANGED = Measures(

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from meshd.telemetry.metrics.process import ProcessMetrics
 from meshd.telemetry.metrics.prometheus import Registry
-from tests.telemetry.metrics.test_istio import read
+from tests.support.fakes.telemetry import samples
 
 
 def test_the_process_tells_its_configuration() -> None:
@@ -14,8 +14,8 @@ def test_the_process_tells_its_configuration() -> None:
     process.config("bb")
     process.follow_certificate(lambda: 1234.0)
     process.rejected()
-    assert read(registry, "meshd_config_version") == [({"version": "bb"}, 1)]
-    assert read(registry, "meshd_cert_expiry_timestamp_seconds") == [({}, 1234)]
-    assert read(registry, "meshd_build_info") == [({"version": "1.2.3"}, 1)]
-    assert read(registry, "istio_build") == [({"component": "proxy", "tag": "1.2.3"}, 1)]
-    assert read(registry, "meshd_config_rejected_total") == [({}, 1)]
+    assert samples(registry, "meshd_config_version") == [({"version": "bb"}, 1)]
+    assert samples(registry, "meshd_cert_expiry_timestamp_seconds") == [({}, 1234)]
+    assert samples(registry, "meshd_build_info") == [({"version": "1.2.3"}, 1)]
+    assert samples(registry, "istio_build") == [({"component": "proxy", "tag": "1.2.3"}, 1)]
+    assert samples(registry, "meshd_config_rejected_total") == [({}, 1)]

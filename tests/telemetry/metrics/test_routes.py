@@ -7,14 +7,14 @@ import re
 import attrs
 
 from meshd.protocol.snapshot.route import RetryPolicy
-from tests.proxy.harness import Harness
 from tests.support.builders.snapshots import forward, gateway, route
 from tests.support.fakes.backends import answer, hang
+from tests.support.mesh.engine import RunningProxy
 
 A = "10.0.0.1:9080"
 
 
-def numbers(harness: Harness) -> dict[str, float]:
+def numbers(harness: RunningProxy) -> dict[str, float]:
     """The series of ``pay``, by their names and codes."""
     found = {}
     for line in harness.metrics().splitlines():
@@ -27,7 +27,7 @@ def numbers(harness: Harness) -> dict[str, float]:
 async def test_a_route_that_asks_is_counted_by_itself(nursery, autojump_clock):
     retry = RetryPolicy(attempts=1, on=("5xx",))
     critical = attrs.evolve(route(forward("a", retry=retry, timeout=2.0), "/pay"), stat_prefix="pay")
-    harness = await Harness.start(nursery, gateway(critical, route(forward("a")), endpoints={"a": [A]}))
+    harness = await RunningProxy.start(nursery, gateway(critical, route(forward("a")), endpoints={"a": [A]}))
     backend = await harness.upstream(A)
     backend.script(answer(503), answer(delay=0.5), answer(404), hang())
     assert [(await harness.get("/pay")).status for _ in range(3)] == [200, 404, 504]
@@ -49,5 +49,5 @@ async def test_a_route_that_asks_is_counted_by_itself(nursery, autojump_clock):
 
 
 async def test_where_no_route_asks_there_are_none(nursery, autojump_clock):
-    harness = await Harness.start(nursery, gateway(route(forward("a")), endpoints={"a": [A]}))
+    harness = await RunningProxy.start(nursery, gateway(route(forward("a")), endpoints={"a": [A]}))
     assert "envoy_vhost" not in harness.metrics()

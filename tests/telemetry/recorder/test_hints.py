@@ -10,7 +10,7 @@ from meshd.protocol.snapshot.matches import Direction
 from meshd.request.exchange import Exchange
 from meshd.telemetry.recorder.json import RecordFilter, render_records
 from meshd.telemetry.recorder.observer import Recorder
-from tests.telemetry.records import finished, tell
+from tests.support.builders.exchanges import finished, tell
 
 
 def request(request_id: bytes, direction: Direction, started: float, status: int = 500) -> Exchange:

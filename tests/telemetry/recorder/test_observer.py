@@ -31,10 +31,10 @@ from meshd.telemetry.recorder.json import (
     render_records,
 )
 from meshd.telemetry.recorder.observer import MAX_FIELD_SIZE, MAX_TEXT_SIZE, RECORD_OVERHEAD, Recorder
-from tests.proxy.harness import EPOCH, Harness
+from tests.support.builders.exchanges import finished, opaque, refused, tell
 from tests.support.builders.snapshots import cluster, forward, gateway, route
 from tests.support.fakes.backends import answer
-from tests.telemetry.records import finished, opaque, refused, tell
+from tests.support.mesh.engine import EPOCH, RunningProxy
 
 A, B = "10.0.0.1:9080", "10.0.0.2:9080"
 
@@ -287,7 +287,7 @@ async def test_a_proxy_tells_of_a_retry_and_its_admin_page_shows_it(
         endpoints={"c": [A, B]},
         version="v7",
     )
-    harness = await Harness.start(nursery, snapshot)
+    harness = await RunningProxy.start(nursery, snapshot)
     await harness.upstream(A, behaviour=answer(503))
     await harness.upstream(B, behaviour=answer(503))
     assert (await harness.get("/reviews/0")).status == 503
@@ -303,6 +303,8 @@ async def test_a_proxy_tells_of_a_retry_and_its_admin_page_shows_it(
 
 
 async def test_without_bytes_nothing_is_recorded(nursery: trio.Nursery, autojump_clock: trio.testing.MockClock) -> None:
-    harness = await Harness.start(nursery, gateway(route(DirectResponse(200, "hi"))), limits=ProxyLimits(recorded=0))
+    harness = await RunningProxy.start(
+        nursery, gateway(route(DirectResponse(200, "hi"))), limits=ProxyLimits(recorded=0)
+    )
     assert (await harness.get()).status == 200
     assert harness.engine.deps.recorder.count == 0

@@ -7,7 +7,7 @@ import pytest
 from meshd.net.protobuf import BrokenMessage
 from meshd.telemetry.collectors.otlp import encode_batch, encode_resource, read_rejection
 from meshd.telemetry.tracing.encoding import Span, encode_otlp_span
-from tests.telemetry.tracing.collector import read_otlp
+from tests.support.fakes.telemetry import read_otlp
 
 TRACE, ID = b"0af7651916cd43dd8448eb211c80319c", b"b7ad6b7169203331"
 

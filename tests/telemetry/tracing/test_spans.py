@@ -13,8 +13,8 @@ from meshd.protocol.snapshot.route import Forward, Route, RouteMatch, WeightedCl
 from meshd.protocol.snapshot.tracing import Naming, Tag, TagKind
 from meshd.telemetry.logs.formatter import compile_format
 from meshd.telemetry.tracing.spans import MAX_TAG_LENGTH, Tags, operation, resource_of
-from tests.telemetry.records import finished, refused
-from tests.telemetry.tracing.test_tracer import tracing
+from tests.support.builders.exchanges import finished, refused
+from tests.support.mesh.filters import tracing
 
 NODE = Peer("reviews-v1", "default", "reviews", "v1", "reviews", "v1", "west")
 

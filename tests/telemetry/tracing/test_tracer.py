@@ -3,22 +3,15 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Mapping
 
 import attrs
 import pytest
-import trio
 
-from meshd.protocol.snapshot.filters import Authorization, FilterSpec
-from meshd.protocol.snapshot.root import Snapshot
-from meshd.protocol.snapshot.route import RetryPolicy
-from meshd.protocol.snapshot.tracing import Collector, Form, Propagation, Tracing
-from tests.proxy.harness import Harness
-from tests.support.builders.snapshots import cluster, forward, gateway, inbound, outbound, route
-from tests.support.fakes.backends import Answer, FakeUpstream, answer
-from tests.telemetry.tracing.collector import ReceivedSpan, received
+from meshd.protocol.snapshot.filters import Authorization
+from meshd.protocol.snapshot.tracing import Form, Propagation
+from tests.support.fakes.backends import answer
+from tests.support.mesh.filters import APP, TracingProxy, tracing, tracing_snapshot
 
-APP, COLLECTOR = "10.0.0.1:9080", "10.0.0.2:4318"
 TRACE, SPAN = "0af7651916cd43dd8448eb211c80319c", "b7ad6b7169203331"
 PARENT = f"00-{TRACE}-{SPAN}-01"
 ID = "00000000-0000-4000-8000-000000000000"
@@ -27,62 +20,8 @@ LAST = "0000270f-0000-4000-8000-000000000000"
 """Those of the last one: 9999."""
 
 
-def tracing(form: Form = Form.OTLP_HTTP, **more: object) -> Tracing:
-    """All requests, unless said otherwise."""
-    given = {"per_ten_thousand": 10_000, **more}
-    return Tracing("otel", Collector(form, "collector", "otel.test"), **given)  # type: ignore[arg-type]
-
-
-class Street:
-    """One proxy between a client and a backend, and a collector."""
-
-    def __init__(self, rig: Harness, app: FakeUpstream, collector: FakeUpstream, listener: str) -> None:
-        self.rig, self.app, self.collector, self.listener = rig, app, collector, listener
-
-    @classmethod
-    async def open(
-        cls, nursery: trio.Nursery, specification: Tracing | None, side: str = "outbound", *more: FilterSpec
-    ) -> Street:
-        """``side``: where the proxy stands."""
-        rig = await Harness.start(nursery, snapshot_of(specification, side, *more))
-        app, collector = await rig.upstream(APP, "app"), await rig.upstream(COLLECTOR, "collector")
-        names = {"outbound": "virtualOutbound", "inbound": "virtualInbound", "gateway": "0.0.0.0_80"}
-        return cls(rig, app, collector, names[side])
-
-    async def call(self, headers: Mapping[str, str] | None = None, target: str = "/a?b=c") -> dict[str, str]:
-        """A request; gives the headers that the backend got."""
-        await self.ask(headers, target)
-        return {name.decode(): value.decode() for name, value in self.app.requests[-1].headers.items()}
-
-    async def ask(self, headers: Mapping[str, str] | None = None, target: str = "/a?b=c") -> Answer:
-        """A request; gives its answer."""
-        items = [(name.encode(), value.encode()) for name, value in (headers or {}).items()]
-        return await self.rig.client.get(self.rig.address(self.listener), target, headers=items)
-
-    async def spans(self) -> list[ReceivedSpan]:
-        """What the collector has heard once all has come."""
-        await trio.sleep(2)
-        return received(self.collector)
-
-
-def snapshot_of(specification: Tracing | None, side: str, *others: FilterSpec) -> Snapshot:
-    """A proxy with one route; its gateway tries three times."""
-    filters = (*others, specification) if specification is not None else others
-    grpc = specification is not None and specification.collector.form is Form.OTLP_GRPC
-    more = {
-        "clusters": ["app", cluster("collector", http2=grpc)],
-        "endpoints": {"app": [APP], "collector": [COLLECTOR]},
-    }
-    retry = RetryPolicy(attempts=2, on=("5xx",))
-    if side == "gateway":
-        return gateway(route(forward("app", retry=retry)), filters=filters, **more)  # type: ignore[arg-type]
-    if side == "inbound":
-        return inbound(route(forward("app")), permissive=True, filters=filters, **more)  # type: ignore[arg-type]
-    return outbound(route(forward("app")), http={"filters": filters}, **more)  # type: ignore[arg-type]
-
-
 async def test_a_trace_begins_here_and_the_next_hop_hears_of_it(nursery, autojump_clock) -> None:
-    street = await Street.open(nursery, tracing(client=True))
+    street = await TracingProxy.open(nursery, tracing(client=True))
     seen = await street.call({"user-agent": "curl/8"})
     (span,) = await street.spans()
     assert seen["traceparent"] == f"00-{span.trace}-{span.id}-01"
@@ -110,7 +49,7 @@ async def test_a_trace_begins_here_and_the_next_hop_hears_of_it(nursery, autojum
 
 
 async def test_a_trace_that_is_there_goes_on(nursery, autojump_clock) -> None:
-    street = await Street.open(nursery, tracing(per_ten_thousand=0), "inbound")
+    street = await TracingProxy.open(nursery, tracing(per_ten_thousand=0), "inbound")
     seen = await street.call({"traceparent": PARENT, "tracestate": "a=1,b=2"})
     (span,) = await street.spans()
     assert seen["traceparent"] == f"00-{TRACE}-{span.id}-01"
@@ -132,7 +71,7 @@ async def test_a_trace_that_is_there_goes_on(nursery, autojump_clock) -> None:
     ],
 )
 async def test_after_a_malformed_traceparent_a_new_trace_begins(nursery, autojump_clock, wrong) -> None:
-    street = await Street.open(nursery, tracing())
+    street = await TracingProxy.open(nursery, tracing())
     seen = await street.call({"traceparent": wrong, "tracestate": "a=1"})
     (span,) = await street.spans()
     assert (span.parent, seen["traceparent"]) == ("", f"00-{span.trace}-{span.id}-01")
@@ -141,7 +80,7 @@ async def test_after_a_malformed_traceparent_a_new_trace_begins(nursery, autojum
 
 
 async def test_a_later_version_may_say_more(nursery, autojump_clock) -> None:
-    street = await Street.open(nursery, tracing())
+    street = await TracingProxy.open(nursery, tracing())
     seen = await street.call({"traceparent": f"cc-{TRACE}-{SPAN}-01-what-the-future-will-be-like"})
     assert seen["traceparent"].startswith(f"00-{TRACE}-")
 
@@ -157,7 +96,7 @@ async def test_a_later_version_may_say_more(nursery, autojump_clock) -> None:
     ],
 )
 async def test_a_trace_that_says_no_goes_on_as_it_came(nursery, autojump_clock, propagation, said) -> None:
-    street = await Street.open(nursery, tracing(propagation=propagation))
+    street = await TracingProxy.open(nursery, tracing(propagation=propagation))
     seen = await street.call(said)
     assert {name: value for name, value in seen.items() if "trace" in name or "b3" in name} == said
     assert await street.spans() == []
@@ -166,7 +105,7 @@ async def test_a_trace_that_says_no_goes_on_as_it_came(nursery, autojump_clock, 
 @pytest.mark.parametrize("long_ids", [True, False])
 @pytest.mark.parametrize("propagation", list(Propagation))
 async def test_a_new_trace_that_nobody_is_told_of(nursery, autojump_clock, propagation, long_ids) -> None:
-    street = await Street.open(nursery, tracing(propagation=propagation, per_ten_thousand=0, long_ids=long_ids))
+    street = await TracingProxy.open(nursery, tracing(propagation=propagation, per_ten_thousand=0, long_ids=long_ids))
     seen = await street.call()
     if propagation is not Propagation.B3:
         assert re.fullmatch("00-[0-9a-f]{32}-[0-9a-f]{16}-00", seen["traceparent"])
@@ -176,7 +115,7 @@ async def test_a_new_trace_that_nobody_is_told_of(nursery, autojump_clock, propa
 
 
 async def test_b3_by_one_header_or_by_several(nursery, autojump_clock) -> None:
-    street = await Street.open(nursery, tracing(Form.ZIPKIN, propagation=Propagation.B3, client=True))
+    street = await TracingProxy.open(nursery, tracing(Form.ZIPKIN, propagation=Propagation.B3, client=True))
     one = await street.call({"b3": f"{TRACE}-{SPAN}-1", "traceparent": "somebody's"})
     several = await street.call({"X-B3-TraceId": TRACE[16:], "X-B3-SpanId": SPAN, "x-b3-flags": "1"})
     none = await street.call()
@@ -202,7 +141,7 @@ async def test_b3_by_one_header_or_by_several(nursery, autojump_clock) -> None:
 
 
 async def test_b3_and_w3c_together(nursery, autojump_clock) -> None:
-    street = await Street.open(nursery, tracing(propagation=Propagation.B3_AND_W3C, long_ids=False))
+    street = await TracingProxy.open(nursery, tracing(propagation=Propagation.B3_AND_W3C, long_ids=False))
     by_w3c, new = await street.call({"traceparent": PARENT, "tracestate": "a=1"}), await street.call()
     first, second = await street.spans()
     assert (first.trace, first.parent) == (TRACE, SPAN)
@@ -213,7 +152,7 @@ async def test_b3_and_w3c_together(nursery, autojump_clock) -> None:
 
 
 async def test_opentelemetry_takes_up_a_trace_that_came_by_b3_alone(nursery, autojump_clock) -> None:
-    street = await Street.open(nursery, tracing())
+    street = await TracingProxy.open(nursery, tracing())
     seen = await street.call({"b3": f"{TRACE}-{SPAN}", "tracestate": "of=nobody"})
     (span,) = await street.spans()
     assert (span.trace, span.parent, span.state) == (TRACE, SPAN, "")
@@ -223,7 +162,7 @@ async def test_opentelemetry_takes_up_a_trace_that_came_by_b3_alone(nursery, aut
 
 @pytest.mark.parametrize("wrong", ["nonsense", "0-1", f"{TRACE}-{SPAN}-2", f"{'0' * 32}-{SPAN}-1"])
 async def test_after_malformed_b3_a_new_trace_begins(nursery, autojump_clock, wrong) -> None:
-    street = await Street.open(nursery, tracing(propagation=Propagation.B3))
+    street = await TracingProxy.open(nursery, tracing(propagation=Propagation.B3))
     seen = await street.call({"b3": wrong})
     (span,) = await street.spans()
     assert (span.parent, seen["b3"]) == ("", f"{span.trace}-{span.id}-1")
@@ -233,7 +172,7 @@ async def test_after_malformed_b3_a_new_trace_begins(nursery, autojump_clock, wr
 
 
 async def test_the_share_is_taken_by_the_requests_id(nursery, autojump_clock) -> None:
-    street = await Street.open(nursery, tracing(per_ten_thousand=100))
+    street = await TracingProxy.open(nursery, tracing(per_ten_thousand=100))
     ids = [f"{number:08x}{ID[8:]}" for number in (0, 99, 100, 9_999, 10_000, 10_100)]
     seen = [await street.call({"x-request-id": each}) for each in ids]
     assert [each["x-request-id"][14] for each in seen] == ["9", "9", "4", "4", "9", "4"]
@@ -242,7 +181,7 @@ async def test_the_share_is_taken_by_the_requests_id(nursery, autojump_clock) ->
 
 
 async def test_wishes_and_earlier_decisions(nursery, autojump_clock) -> None:
-    street = await Street.open(nursery, tracing(per_ten_thousand=0))
+    street = await TracingProxy.open(nursery, tracing(per_ten_thousand=0))
     forced = await street.call({"x-request-id": LAST, "x-envoy-force-trace": "true"})
     by_client = await street.call({"x-request-id": LAST, "x-client-trace-id": "mine"})
     decided = await street.call({"x-request-id": LAST.replace("-4", "-9", 1)})
@@ -253,7 +192,7 @@ async def test_wishes_and_earlier_decisions(nursery, autojump_clock) -> None:
 
 
 async def test_what_strangers_say_at_a_gateway(nursery, autojump_clock) -> None:
-    street = await Street.open(nursery, tracing(per_ten_thousand=0), "gateway")
+    street = await TracingProxy.open(nursery, tracing(per_ten_thousand=0), "gateway")
     await street.call({"x-request-id": LAST.replace("-4", "-9", 1)})
     seen = await street.call({"x-envoy-force-trace": "true"})
     assert "x-envoy-force-trace" not in seen
@@ -267,13 +206,13 @@ async def test_what_strangers_say_at_a_gateway(nursery, autojump_clock) -> None:
 
 
 async def test_b3_is_believed_even_from_strangers(nursery, autojump_clock) -> None:
-    street = await Street.open(nursery, tracing(propagation=Propagation.B3, per_ten_thousand=0), "gateway")
+    street = await TracingProxy.open(nursery, tracing(propagation=Propagation.B3, per_ten_thousand=0), "gateway")
     await street.call({"b3": f"{TRACE}-{SPAN}-1"})
     assert [each.parent for each in await street.spans()] == [SPAN]
 
 
 async def test_without_the_id_every_trace_is_told_that_does_not_say_no(nursery, autojump_clock) -> None:
-    street = await Street.open(nursery, tracing(per_ten_thousand=0, by_request_id=False))
+    street = await TracingProxy.open(nursery, tracing(per_ten_thousand=0, by_request_id=False))
     seen = await street.call({"x-request-id": LAST})
     await street.call({"traceparent": f"00-{TRACE}-{SPAN}-00"})
     assert seen["x-request-id"] == LAST
@@ -281,14 +220,14 @@ async def test_without_the_id_every_trace_is_told_that_does_not_say_no(nursery, 
 
 
 async def test_spans_without_propagation(nursery, autojump_clock) -> None:
-    street = await Street.open(nursery, tracing(propagates=False))
+    street = await TracingProxy.open(nursery, tracing(propagates=False))
     assert "traceparent" not in await street.call()
     assert (await street.call({"traceparent": PARENT}))["traceparent"] == PARENT
     assert [each.parent for each in await street.spans()] == ["", SPAN]
 
 
 async def test_a_proxy_that_does_not_trace_changes_no_header(nursery, autojump_clock) -> None:
-    street = await Street.open(nursery, None)
+    street = await TracingProxy.open(nursery, None)
     theirs = {"traceparent": "x", "tracestate": "y", "b3": "z", "x-b3-sampled": "1", "x-request-id": ID}
     seen = await street.call(theirs)
     assert theirs.items() <= seen.items()
@@ -299,7 +238,7 @@ async def test_a_proxy_that_does_not_trace_changes_no_header(nursery, autojump_c
 
 
 async def test_every_try_of_a_gateway_has_a_span(nursery, autojump_clock) -> None:
-    street = await Street.open(nursery, tracing(tries=True), "gateway")
+    street = await TracingProxy.open(nursery, tracing(tries=True), "gateway")
     street.app.script(answer(503, delay=0.5), answer(200, delay=0.25))
     assert (await street.ask()).status == 200
     whole, first, second = await street.spans()
@@ -319,7 +258,7 @@ async def test_every_try_of_a_gateway_has_a_span(nursery, autojump_clock) -> Non
 
 
 async def test_a_try_that_reached_nobody(nursery, autojump_clock) -> None:
-    street = await Street.open(nursery, tracing(tries=True), "gateway")
+    street = await TracingProxy.open(nursery, tracing(tries=True), "gateway")
     street.app.stop()
     assert (await street.ask()).status == 503
     whole, *tries = await street.spans()
@@ -330,22 +269,22 @@ async def test_a_try_that_reached_nobody(nursery, autojump_clock) -> None:
 
 
 async def test_an_answer_of_the_gateway_itself_has_no_try(nursery, autojump_clock) -> None:
-    street = await Street.open(nursery, tracing(tries=True), "gateway", Authorization(allow=()))
+    street = await TracingProxy.open(nursery, tracing(tries=True), "gateway", Authorization(allow=()))
     assert (await street.ask()).status == 403
     (span,) = await street.spans()
     assert (span.tags["http.status_code"], span.failed) == ("403", False)
 
 
 async def test_changing_the_configuration_loses_no_span(nursery, autojump_clock) -> None:
-    street = await Street.open(nursery, tracing())
+    street = await TracingProxy.open(nursery, tracing())
     await street.call()
-    changed = snapshot_of(tracing(longest_path=2), "outbound")
+    changed = tracing_snapshot(tracing(longest_path=2), "outbound")
     street.rig.apply(attrs.evolve(changed, version="2"))
     await street.call()
     assert [each.tags["http.url"] for each in await street.spans()] == [
         "http://example.com/a?b=c",
         "http://example.com/a",
     ]
-    street.rig.apply(attrs.evolve(snapshot_of(None, "outbound"), version="3"))
+    street.rig.apply(attrs.evolve(tracing_snapshot(None, "outbound"), version="3"))
     await street.call()
     assert len(await street.spans()) == 2

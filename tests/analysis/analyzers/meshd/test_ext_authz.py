@@ -9,8 +9,7 @@ from tests.analysis.analyzers.meshd.cases import lines, policy
 from tests.config.compiler.test_refusals import envoy_filter, resource
 from tests.config.model.patches.filters.cases import authorizer, inserted
 from tests.config.validation.cases import text
-from tests.interop.patch_rig import patch
-from tests.interop.test_patched_filters import ADDED, global_limit
+from tests.support.builders.envoy import ADDED, global_limit, patch
 
 MATCH = "selector: {matchLabels: {app: a}}"
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from meshd.analysis.analyzers.meshd.mixer import ineffective_mixer_actions, invalid_mixer_adapters
 from meshd.config.model.mixer.descriptors import Variety
 from tests.analysis.analyzers.meshd.cases import lines
-from tests.policy.mixer_programs import settings, template
+from tests.support.builders.mixer import settings, template
 
 OF = """
 apiVersion: config.istio.io/v1alpha2

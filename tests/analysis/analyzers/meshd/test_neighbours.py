@@ -11,7 +11,7 @@ from meshd.config.model.unsupported.parts import ACCEPT_UNENFORCED
 from tests.config.compiler.test_patches import ON, RBAC, host, mark, script, settings, within
 from tests.config.compiler.test_refusals import SITES, at_gateway, envoy_filter, resource, security
 from tests.config.model.documents import documents
-from tests.interop.patch_rig import http_filter
+from tests.support.builders.envoy import http_filter
 
 JWT, EXT_AUTHZ = "envoy.filters.http.jwt_authn", "envoy.filters.http.ext_authz"
 LOGIN = script("login", 'function envoy_on_request(h) h:respond({[":status"] = "401"}, "") end')

@@ -11,7 +11,7 @@ from meshd.config.model.patches.chains import NETWORK_RBAC
 from meshd.config.model.patches.translation import translate
 from tests.config.compiler.test_refusals import envoy_filter
 from tests.config.model.documents import documents
-from tests.interop.patch_rig import TYPES, http_filter, manager, patch, route
+from tests.support.builders.envoy import TYPES, http_filter, manager, patch, route_patch
 
 STATS = {"@type": "type.googleapis.com/stats.PluginConfig", "disable_host_header_fallback": True}
 
@@ -46,9 +46,12 @@ def test_statistics_filters_need_nothing(unnecessary: dict[str, Any]) -> None:
         (manager({"upgrade_configs": [{"upgrade_type": "CONNECT"}]}), "the field upgrade_type with this value"),
         (manager({"upgrade_configs": [{"upgrade_type": "spdy/3.1"}]}), "the field upgrade_type with this value"),
         (manager({"server_name": "a\r\nb: c"}), "line break"),
-        (route("a", {"route": {"prefix_rewrite": "/a b"}}), "the field prefix_rewrite, which may only"),
-        (route("a", {"route": {"retry_policy": {"retry_on": "sometimes"}}}), "the field retry_on"),
-        (route("a", {"match": {"prefix": "/"}, "route": {"cluster": "a"}}, "INSERT_FIRST"), "route in a new route"),
+        (route_patch("a", {"route": {"prefix_rewrite": "/a b"}}), "the field prefix_rewrite, which may only"),
+        (route_patch("a", {"route": {"retry_policy": {"retry_on": "sometimes"}}}), "the field retry_on"),
+        (
+            route_patch("a", {"match": {"prefix": "/"}, "route": {"cluster": "a"}}, "INSERT_FIRST"),
+            "route in a new route",
+        ),
         (http_filter(None, "REMOVE", "envoy.filters.http.rbac"), "REMOVE for the filter envoy.filters.http.rbac"),
         (patch("LISTENER", "MERGE", {"socket_options": [{"level": 1, "name": 7}]}), "other than keep-alive"),
         (patch("CLUSTER", "MERGE", {}, proxy={"metadata": {"A": "b"}}), "the metadata of a proxy"),

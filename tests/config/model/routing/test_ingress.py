@@ -10,7 +10,7 @@ from meshd.protocol.snapshot.matching import NoRoute
 from meshd.protocol.snapshot.route import Forward
 from tests.config.compiler.rendering import compiled
 from tests.config.model.gateway_api.test_routes import INGRESS, SERVICES, secret, served
-from tests.protocol.snapshot.reference import select_route
+from tests.support.builders.routes import select_route
 
 CLASS = """
 ---

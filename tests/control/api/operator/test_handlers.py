@@ -9,17 +9,17 @@ import pytest
 from meshd.protocol.snapshot.codec import Codecs
 from meshd.protocol.snapshot.root import Snapshot
 from tests.control.client import REGISTRATION, Answer, Client, identity_of
-from tests.proxy.agent.harness import LOCAL_SECRET, ControlHarness, snapshot
+from tests.support.mesh.control import LOCAL_SECRET, RunningControl, snapshot
 
 
-async def ask(control: ControlHarness, proxy: str) -> Answer:
+async def ask(control: RunningControl, proxy: str) -> Answer:
     return await Client(control).ask(
         "POST", "/v1/configuration", {"proxy": proxy}, authorization=f"Bearer {LOCAL_SECRET}"
     )
 
 
 @pytest.fixture
-async def shown(control: ControlHarness) -> ControlHarness:
+async def shown(control: RunningControl) -> RunningControl:
     control.publish(reviews=snapshot("one"))
     for name in ("reviews-1", "reviews-2", "late-1"):
         proxy = Client(control, identity_of(control))
@@ -29,7 +29,7 @@ async def shown(control: ControlHarness) -> ControlHarness:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("name", ["reviews-1.default", "reviews-1", "late"])
-async def test_the_configuration_of_a_proxy(shown: ControlHarness, name: str) -> None:
+async def test_the_configuration_of_a_proxy(shown: RunningControl, name: str) -> None:
     answer = await ask(shown, name)
     found: Snapshot = Codecs().of(Snapshot).read(json.loads(answer.json["snapshot"]), "")
     assert set(found.clusters) == set(snapshot("one").clusters)
@@ -43,12 +43,12 @@ async def test_the_configuration_of_a_proxy(shown: ControlHarness, name: str) ->
         ("", "there is no proxy ''"),
     ],
 )
-async def test_nobody_of_that_name(shown: ControlHarness, name: str, words: str) -> None:
+async def test_nobody_of_that_name(shown: RunningControl, name: str, words: str) -> None:
     answer = await ask(shown, name)
     assert (answer.status, words in answer.json["message"]) == (400, True), answer.json
 
 
-async def test_proxies_report_certificates_from_files(control: ControlHarness) -> None:
+async def test_proxies_report_certificates_from_files(control: RunningControl) -> None:
     proxy = Client(control, identity_of(control))
     report = json.dumps({"rows": [{"name": "file-cert:/a.crt~/a.key", "chain": "PEM", "new": 1}]})
     answer = await proxy.ask("PUT", "/v1/registration", REGISTRATION, meshd_node="reviews-1", meshd_certificates=report)

@@ -13,7 +13,7 @@ from meshd.control.api.operator.roles import Operator, Role
 from meshd.errors import ConfigError, IdentityError
 from meshd.units import DAYS
 from tests.control.client import Client
-from tests.proxy.agent.harness import ControlHarness
+from tests.support.mesh.control import RunningControl
 
 
 class Clock:
@@ -78,7 +78,7 @@ REQUESTS = [
 
 
 @pytest.mark.parametrize("role", Role)
-async def test_each_role_may_do_what_it_says(control: ControlHarness, role: Role) -> None:
+async def test_each_role_may_do_what_it_says(control: RunningControl, role: Role) -> None:
     _, credential = control.operators.add("alice", role)
     client = Client(control)
     for method, path, body, needed in REQUESTS:
@@ -94,12 +94,12 @@ async def test_each_role_may_do_what_it_says(control: ControlHarness, role: Role
 
 
 @pytest.mark.parametrize(("shown", "reported"), [({}, False), ({"authorization": "Bearer mistaken"}, True)])
-async def test_a_wrong_credential_is_called_one(control: ControlHarness, shown: dict[str, str], reported: bool) -> None:
+async def test_a_wrong_credential_is_called_one(control: RunningControl, shown: dict[str, str], reported: bool) -> None:
     answer = await Client(control).ask("GET", "/v1/nodes", **shown)
     assert (answer.status, "the credential in the request is not valid" in answer.json["message"]) == (403, reported)
 
 
-async def test_an_operator_is_no_workload(control: ControlHarness) -> None:
+async def test_an_operator_is_no_workload(control: RunningControl) -> None:
     """Its credential gets no certificate."""
     _, credential = control.operators.add("alice", Role.ADMIN)
     answer = await Client(control).ask("POST", "/v1/certificates", {"csr": "x"}, authorization=f"Bearer {credential}")
@@ -107,7 +107,7 @@ async def test_an_operator_is_no_workload(control: ControlHarness) -> None:
 
 
 async def test_a_token_made_from_elsewhere_works_and_is_recorded(
-    control: ControlHarness, nursery: trio.Nursery
+    control: RunningControl, nursery: trio.Nursery
 ) -> None:
     _, credential = control.operators.add("alice", Role.ADMIN)
     asked = {"service_account": "reviews", "namespace": "shop", "ttl": 60}

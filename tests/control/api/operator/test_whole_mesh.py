@@ -22,7 +22,7 @@ from meshd.protocol.messages.proxy import CONTROL_PATH
 from tests.control.client import REGISTRATION, Client, identity_of
 from tests.control.quotas.test_api import PLANS, counting, join, lease
 from tests.control.replicas.test_checkpoint import run_now
-from tests.proxy.agent.harness import CONTROL, Clock, ControlHarness
+from tests.support.mesh.control import CONTROL, RunningControl, WallClock
 
 pytestmark = pytest.mark.slow
 PLANS_NAME = "default/plans"
@@ -33,7 +33,7 @@ class Replica:
 
     def __init__(self, state, name, clock):
         admins = frozenset({f"spiffe://cluster.local{CONTROL_PATH}"})
-        self.control, self.name = ControlHarness(MemoryNetwork(), state, clock, quotas=(PLANS,), admins=admins), name
+        self.control, self.name = RunningControl(MemoryNetwork(), state, clock, quotas=(PLANS,), admins=admins), name
 
     async def start(self, nursery, other):
         control, timers, self.scope = self.control, Timers(), trio.CancelScope()
@@ -78,7 +78,7 @@ class Replica:
 
 @pytest.fixture
 async def pair(tmp_path, nursery, autojump_clock):
-    clock = Clock()
+    clock = WallClock()
     one, other = Replica(tmp_path / "state", "a", clock), Replica(tmp_path / "state", "b", clock)
     await one.start(nursery, other)
     await other.start(nursery, one)

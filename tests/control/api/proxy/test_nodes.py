@@ -19,7 +19,7 @@ from meshd.control.api.proxy.nodes import Identities
 from meshd.control.ca.bans import IDENTITY, NODE, Ban
 from meshd.protocol.messages.node import MAX_CERTIFICATE_BATCH
 from tests.control.client import Client
-from tests.proxy.agent.harness import ControlHarness
+from tests.support.mesh.control import RunningControl
 
 ENTRIES = "/v1/node/entries"
 
@@ -31,7 +31,7 @@ def named(*names: str, nodes: tuple[str, ...] = ("*",), dns: tuple[str, ...] = (
 
 
 @pytest.fixture
-def machine(control: ControlHarness) -> Callable[[str], Client]:
+def machine(control: RunningControl) -> Callable[[str], Client]:
     def machine(name: str) -> Client:
         return Client(control, control.authority.make_identity(Subject(f"spiffe://cluster.local/meshd/node/{name}")))
 
@@ -39,7 +39,7 @@ def machine(control: ControlHarness) -> Callable[[str], Client]:
 
 
 async def test_a_machine_hears_at_once_what_changes_for_it(
-    control: ControlHarness, machine: Callable[[str], Client], nursery: trio.Nursery, autojump_clock: MockClock
+    control: RunningControl, machine: Callable[[str], Client], nursery: trio.Nursery, autojump_clock: MockClock
 ) -> None:
     control.publish_identities(*named("a"))
     web = machine("web-1")
@@ -77,7 +77,7 @@ async def test_a_machine_hears_at_once_what_changes_for_it(
 
 
 async def test_certificates_are_for_entries_of_the_machine(
-    control: ControlHarness, machine: Callable[[str], Client]
+    control: RunningControl, machine: Callable[[str], Client]
 ) -> None:
     control.publish_identities(*named("a", dns=("a.example.com",)), *named("b", nodes=("db-1",)))
     asked = [{"entry": f"shop/{name}", "csr": make_key_and_request().csr_pem} for name in ("a", "b", "c")]
@@ -98,7 +98,7 @@ async def test_certificates_are_for_entries_of_the_machine(
     assert (await machine("web-1").ask("POST", "/v1/node/certificates", many)).status == 400
 
 
-async def test_tokens_are_too(control: ControlHarness, machine: Callable[[str], Client]) -> None:
+async def test_tokens_are_too(control: RunningControl, machine: Callable[[str], Client]) -> None:
     control.publish_identities(*named("a"))
     answer = await machine("web-1").ask("POST", "/v1/node/jwt", {"entry": "shop/a", "audiences": ["db"]})
     assert answer.json["expires_at"] - time.time() == pytest.approx(300, abs=10)
@@ -118,7 +118,7 @@ async def test_tokens_are_too(control: ControlHarness, machine: Callable[[str], 
 
 
 async def test_thousands_of_machines_are_told_quickly(
-    control: ControlHarness, machine: Callable[[str], Client]
+    control: RunningControl, machine: Callable[[str], Client]
 ) -> None:
     """What is the same is not made again for each question."""
     control.publish_identities(*named(*(f"a{number}" for number in range(300))))

@@ -16,7 +16,7 @@ from meshd.net.http.h1.client import H1ClientConnection, render_request
 from meshd.net.http.headers import Headers, RequestHead, ResponseHead
 from meshd.net.http.limits import HttpLimits
 from meshd.net.memory import memory_pair
-from tests.net.http.test_validation import BAD_RESPONSES
+from tests.net.http.heads import BAD_RESPONSES
 
 GET = RequestHead(b"GET", b"/x", b"h")
 OK = b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nok"

@@ -12,8 +12,8 @@ from meshd.net.http.abc import ServerStream
 from meshd.net.http.h1.server import DISCARD_IDLE_TIMEOUT, DISCARD_TIMEOUT
 from meshd.net.http.headers import Headers, RequestHead, ResponseHead
 from meshd.net.http.limits import HttpLimits
-from tests.net.http.conftest import Serve, echo
-from tests.net.http.test_validation import REFUSED
+from tests.net.http.heads import REFUSED
+from tests.net.http.servers import Serve, echo
 
 GET = b"GET /x HTTP/1.1\r\nHost: h\r\n\r\n"
 ANSWER = b"HTTP/1.1 200 OK\r\ncontent-length: 13\r\n\r\nGET h /x|0|||"

@@ -16,7 +16,7 @@ from meshd.net.http.limits import HttpLimits
 from meshd.net.memory import memory_pair
 from meshd.net.timers import Timers
 from meshd.units import KIB
-from tests.net.http.h2.peers import Peer
+from tests.support.fakes.http2 import Peer
 
 GET = RequestHead(b"GET", b"/x", b"h")
 

@@ -33,7 +33,7 @@ from meshd.net.http.h2.state import (
 from meshd.net.http.headers import RequestHead
 from meshd.net.http.limits import HttpLimits
 from tests.net.http.h2.codecs import REQUEST_LINES, exchange, listed, pair, pairs
-from tests.net.http.h2.peers import POST, REQUEST, GoAwayFilter
+from tests.support.fakes.http2 import POST, REQUEST, GoAwayFilter
 
 
 def test_a_request_and_its_answer() -> None:

@@ -17,7 +17,7 @@ from meshd.net.http.server import serve_connection
 from meshd.net.network import SocketNetwork
 from meshd.net.poller import EdgePoller
 from meshd.net.timers import Timers
-from tests.net.http.conftest import echo
+from tests.net.http.servers import echo
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]
 

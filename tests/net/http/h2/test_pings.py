@@ -11,9 +11,9 @@ from meshd.errors import MeshdError
 from meshd.net.address import Address
 from meshd.net.http.h2.connection import KeepAlive
 from meshd.net.http.headers import Headers, RequestHead
-from tests.proxy.harness import Harness
 from tests.support.builders.snapshots import cluster, forward, gateway, outbound, route
 from tests.support.fakes.backends import hang
+from tests.support.mesh.engine import RunningProxy
 
 SERVER = "10.0.0.1:9080"
 
@@ -26,8 +26,8 @@ async def test_a_ping_finds_the_frozen_server_of_a_grpc_call(nursery, autojump_c
     def snapshot(make, address):
         return make(route(forward("c")), clusters=[cluster("c", http2=True)], endpoints={"c": [address]})
 
-    second = await Harness.start(nursery, snapshot(gateway, SERVER))
-    first = await Harness.start(nursery, snapshot(outbound, str(second.address())), network=second.network)
+    second = await RunningProxy.start(nursery, snapshot(gateway, SERVER))
+    first = await RunningProxy.start(nursery, snapshot(outbound, str(second.address())), network=second.network)
     await second.upstream(SERVER, behaviour=hang())
     client = await first.client.connection(first.address("virtualOutbound"), http2=True)
     client.keep_alive = KeepAlive(client.engine, first.timers, 10, 5)

@@ -22,8 +22,8 @@ from meshd.net.http.limits import HttpLimits
 from meshd.net.memory import memory_pair
 from meshd.net.timers import Timers
 from meshd.units import KIB
-from tests.net.http.conftest import Serve, Served, echo
-from tests.net.http.h2.peers import POST, REQUEST, Peer
+from tests.net.http.servers import Serve, Served, echo
+from tests.support.fakes.http2 import POST, REQUEST, Peer
 
 
 @pytest.fixture

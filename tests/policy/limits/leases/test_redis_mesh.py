@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 
 from meshd.testing import Mesh
-from tests.policy.mixer.test_redisquota import NAME, bridge, redis_at
 from tests.support.fakes.backends import RawUpstream
+from tests.support.fakes.redis import REDIS_HOST, bridge, redis_at
 from tests.support.servers.redis import needs_redis
 
 __all__ = ["bridge"]
@@ -31,7 +31,7 @@ spec: {shared: true, redis: "SERVER:6379", limits: [{requests: 10, per: minute}]
 async def test_four_proxies_count_together_without_the_control_plane(
     mesh: Mesh, bridge: RawUpstream, text: str
 ) -> None:
-    mesh.apply(text.replace("SERVER", NAME))
+    mesh.apply(text.replace("SERVER", REDIS_HOST))
     mesh.service("reviews", sidecar=True)
     mesh.service("ratings", v1=b"1", v2=b"2", v3=b"3", v4=b"4")
     await mesh.settled()

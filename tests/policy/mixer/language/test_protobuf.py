@@ -20,7 +20,7 @@ from meshd.net.protobuf import BrokenMessage, fields_of, read
 from meshd.policy.mixer.language.compiler import compile_expression
 from meshd.policy.mixer.language.protobuf import read_outputs, write_message
 from meshd.policy.mixer.language.values import VOCABULARY, EvaluationError
-from tests.policy.mixer_programs import POLICY, template
+from tests.support.builders.mixer import POLICY, template
 
 NUMBERS = ("int32", "int64", "uint32", "uint64", "sint32", "sint64", "fixed32", "fixed64", "sfixed32", "sfixed64")
 VALUES = ("Value", "IPAddress", "TimeStamp", "Duration", "DNSName", "EmailAddress", "Uri")

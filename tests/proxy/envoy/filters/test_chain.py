@@ -44,6 +44,7 @@ from meshd.proxy.envoy.filters.chain import (
 from meshd.proxy.envoy.filters.rbac import ConnectionOrigin
 from meshd.proxy.envoy.routes.tables import route_configuration
 from meshd.proxy.envoy.values import Json
+from tests.support.servers.envoy import fail_if_omitted
 
 HALF = Percent(500_000)
 BLOCKED = AccessList("AccessList default/blocked", entries=("10.0.0.0/8",))
@@ -51,10 +52,6 @@ EDITED = HeaderRule(
     "HeaderPolicy default/a", 0, request=HeaderOperations(remove=("x-a",), add=(("x-b", "%PROTOCOL%"),))
 )
 ABORT = Fault(abort=FaultAbort(HALF, http_status=500))
-
-
-def left(what: str) -> None:
-    raise AssertionError(f"{what} was left out")
 
 
 def policy(*rules: AuthorizationRule, name: str = "ns[default]-policy[p]") -> AuthorizationPolicy:
@@ -88,14 +85,14 @@ def test_a_filter_without_a_translation_is_refused() -> None:
 
 
 def test_what_routes_have_settings_for_comes_last() -> None:
-    made = http_filters((GrpcWeb(), Authorization(allow=())), (table(Cors(), ABORT), table(Cors())), left)
+    made = http_filters((GrpcWeb(), Authorization(allow=())), (table(Cors(), ABORT), table(Cors())), fail_if_omitted)
     assert [each["name"].rpartition(".")[2] for each in made] == ["rbac", "grpc_web", "fault", "cors"]
     assert made[2]["typed_config"].keys() == {"@type"}
-    assert http_filters((), (table(),), left) == []
+    assert http_filters((), (table(),), fail_if_omitted) == []
 
 
 def test_faults_and_origins_of_routes() -> None:
-    made = route_filters((Fault(FaultDelay(1.5, HALF)), Cors(exact("https://a.ex"), max_age="60")), left)
+    made = route_filters((Fault(FaultDelay(1.5, HALF)), Cors(exact("https://a.ex"), max_age="60")), fail_if_omitted)
     assert made["envoy.filters.http.fault"]["delay"]["fixed_delay"] == "1.5s"
     cors = made["envoy.filters.http.cors"]
     assert cors["allow_origin_string_match"] == [{"exact": "https://a.ex"}]
@@ -112,7 +109,7 @@ def test_caches_keep_the_responses_for_origins_apart() -> None:
 
 
 def test_routes_have_them() -> None:
-    [host] = route_configuration(table(ABORT), left)["virtual_hosts"]
+    [host] = route_configuration(table(ABORT), fail_if_omitted)["virtual_hosts"]
     assert [*host["routes"][0]["typed_per_filter_config"]] == ["envoy.filters.http.fault"]
 
 
@@ -129,7 +126,7 @@ def test_routes_have_them() -> None:
 )
 def test_what_envoy_cannot_do_is_refused_by_its_name(specification: FilterSpec, message: str) -> None:
     with pytest.raises(ConfigError, match=message):
-        http_filters((specification,), (), left)
+        http_filters((specification,), (), fail_if_omitted)
 
 
 @pytest.mark.parametrize(
@@ -137,7 +134,7 @@ def test_what_envoy_cannot_do_is_refused_by_its_name(specification: FilterSpec, 
 )
 def test_what_routes_cannot_do_is_refused(fault: FilterSpec) -> None:
     with pytest.raises(ConfigError, match="Envoy"):
-        route_filters((fault,), left)
+        route_filters((fault,), fail_if_omitted)
 
 
 def rules_of(filters: list[Json]) -> list[Json]:
@@ -147,7 +144,7 @@ def rules_of(filters: list[Json]) -> list[Json]:
 def test_what_is_denied_comes_before_what_is_allowed() -> None:
     tried = WatchedPolicy("ALLOW", policy(AuthorizationRule()))
     audited = WatchedPolicy("AUDIT", policy(AuthorizationRule()))
-    made = http_filters((Authorization((policy(AuthorizationRule()),), (), (tried, audited)),), (), left)
+    made = http_filters((Authorization((policy(AuthorizationRule()),), (), (tried, audited)),), (), fail_if_omitted)
     assert [each["action"] for each in rules_of(made)] == ["LOG", "DENY", "ALLOW"]
     assert list(made[1]["typed_config"]["rules"]["policies"]) == ["ns[default]-policy[p]-rule[0]"]
     assert made[2]["typed_config"]["rules"]["policies"] == {}, "nobody is let in"
@@ -171,20 +168,20 @@ def test_bytes_have_no_requests() -> None:
 def test_a_port_that_is_known_is_compared_here() -> None:
     chosen = Authorization((policy(AuthorizationRule(operations=(Operation(ports=(80,)),))),))
     for port, permission in ((80, {"any": True}), (81, {"not_rule": {"any": True}}), (0, {"destination_port": 80})):
-        [made] = rules_of(http_filters((chosen,), (), left, origin=ConnectionOrigin(port=port)))
+        [made] = rules_of(http_filters((chosen,), (), fail_if_omitted, origin=ConnectionOrigin(port=port)))
         assert made["policies"]["ns[default]-policy[p]-rule[0]"]["permissions"] == [permission]
 
 
 def test_nobody_is_anybody_where_nobody_vouches() -> None:
     chosen = Authorization((policy(AuthorizationRule(sources=(Source(not_principals=exact("td/a")),))),))
-    [made] = rules_of(http_filters((chosen,), (), left, origin=ConnectionOrigin(vouched=False)))
+    [made] = rules_of(http_filters((chosen,), (), fail_if_omitted, origin=ConnectionOrigin(vouched=False)))
     principals = made["policies"]["ns[default]-policy[p]-rule[0]"]["principals"]
     assert principals == [{"not_id": {"not_id": {"any": True}}}]
 
 
 def test_only_what_guards_a_server_makes_it_wait_for_its_client() -> None:
     tried = Authorization(watched=(WatchedPolicy("DENY", policy(AuthorizationRule())),))
-    assert upstream_connect_options((tried,), left) == upstream_connect_options((), left) == {}
+    assert upstream_connect_options((tried,), fail_if_omitted) == upstream_connect_options((), fail_if_omitted) == {}
     omitted: list[str] = []
     assert (
         upstream_connect_options((Authorization(allow=()),), omitted.append)["upstream_connect_mode"]
@@ -198,7 +195,7 @@ def test_lists_of_callers_are_policies() -> None:
         "AccessList default/named", allows=True, by="source.principal", entries=("spiffe://td/a", "td/b*")
     )
     keys = AccessList("AccessList default/keys", by="request.headers[x-key]", entries=("old",))
-    deny, allow = rules_of(http_filters((AccessLists((BLOCKED, named, keys)),), (), left))
+    deny, allow = rules_of(http_filters((AccessLists((BLOCKED, named, keys)),), (), fail_if_omitted))
     assert [*deny["policies"]] == ["AccessList default/blocked-rule[0]", "AccessList default/keys-rule[0]"]
     [principal] = allow["policies"]["AccessList default/named-rule[0]"]["principals"]
     names = [each["authenticated"]["principal_name"] for each in principal["or_ids"]["ids"]]
@@ -209,7 +206,7 @@ def test_lists_of_callers_are_policies() -> None:
 
 
 def test_headers_of_every_request_are_edited_before_anybody_looks() -> None:
-    made, _ = http_filters((Authorization(allow=()), HeaderPolicies((EDITED, EDITED))), (), left)
+    made, _ = http_filters((Authorization(allow=()), HeaderPolicies((EDITED, EDITED))), (), fail_if_omitted)
     edits = made["typed_config"]["mutations"]["request_mutations"]
     assert [*edits[0], *edits[1]] == ["remove", "append"]
     assert len(edits) == 4

@@ -21,7 +21,7 @@ from meshd.proxy.envoy.filters.chain import http_filters, network_filters
 from meshd.proxy.envoy.filters.jwt import keys_cluster
 from meshd.proxy.envoy.filters.rbac import ConnectionOrigin
 from meshd.proxy.envoy.grpc import extra_clusters
-from tests.proxy.envoy.filters.test_chain import left
+from tests.support.servers.envoy import fail_if_omitted
 
 FETCHED = TokenRule("https://me.ex", keys_url="https://me.ex/keys", timeout=2)
 ADMIN = AuthorizationRule(operations=(Operation(paths=(StringMatch(MatchKind.PREFIX, "/admin"),)),))
@@ -36,7 +36,7 @@ GUARD = ExternalAuthorization(
 
 
 def test_an_issuers_keys_have_a_cluster_of_their_own() -> None:
-    [made] = http_filters((TokenRules((FETCHED, TokenRule("b", keys='{"keys":[]}'))),), (), left)
+    [made] = http_filters((TokenRules((FETCHED, TokenRule("b", keys='{"keys":[]}'))),), (), fail_if_omitted)
     remote = made["typed_config"]["providers"]["rule-0-0"]["remote_jwks"]
     assert remote["http_uri"] == {"uri": FETCHED.keys_url, "cluster": "keys|https|443|me.ex", "timeout": "2s"}
     [(cluster, group)] = extra_clusters((TokenRules((FETCHED, FETCHED)),), {}, {})
@@ -63,7 +63,7 @@ def test_nobody_but_the_proxy_speaks_by_its_headers() -> None:
     rule = TokenRule(
         "a", keys='{"keys":[]}', payload_header="x-payload", claim_headers=(("X-User", "sub"), ("user", "sub"))
     )
-    first, _ = http_filters((TokenRules((rule,)),), (), left)
+    first, _ = http_filters((TokenRules((rule,)),), (), fail_if_omitted)
     [removal] = first["typed_config"]["mutations"]["request_mutations"]
     assert removal == {"remove_on_match": {"key_matcher": {"safe_regex": {"regex": "x[-_]payload|x[-_]user"}}}}
 
@@ -74,14 +74,14 @@ def test_who_is_asked_by_grpc_is_spoken_to_by_http2() -> None:
     [(cluster, endpoints)] = extra_clusters((GUARD, GUARD), {service.name: service}, {service.name: group})
     assert cluster == attrs.evolve(service, name=f"{service.name}-by-grpc", http2=True)
     assert endpoints == attrs.evolve(group, cluster=cluster.name)
-    chooser, asks = http_filters((GUARD,), (), left, origin=ConnectionOrigin(port=80))
+    chooser, asks = http_filters((GUARD,), (), fail_if_omitted, origin=ConnectionOrigin(port=80))
     assert asks["typed_config"]["grpc_service"]["envoy_grpc"] == {"cluster_name": cluster.name, "authority": "guard"}
     names = [*chooser["typed_config"]["shadow_rules"]["policies"]]
     assert names == ["istio-ext-authz-guard-ns[a]-policy[p]-rule[0]"]
 
 
 def test_an_authorizer_is_not_asked_about_questions() -> None:
-    assert http_filters((GUARD,), (), left, origin=ConnectionOrigin(port=9000)) == []
+    assert http_filters((GUARD,), (), fail_if_omitted, origin=ConnectionOrigin(port=9000)) == []
     chooser, _ = network_filters((GUARD,))
     [policy] = chooser["typed_config"]["shadow_rules"]["policies"].values()
     assert policy["permissions"] == [
@@ -90,7 +90,7 @@ def test_an_authorizer_is_not_asked_about_questions() -> None:
 
 
 def test_an_authorizer_that_cannot_be_asked_lets_nobody_in() -> None:
-    [made] = http_filters((attrs.evolve(GUARD, trouble="there is none"),), (), left)
+    [made] = http_filters((attrs.evolve(GUARD, trouble="there is none"),), (), fail_if_omitted)
     assert made["typed_config"]["rules"]["action"] == "DENY"
 
 
@@ -99,6 +99,6 @@ def test_a_route_that_a_token_gives_is_no_way_past_an_authorizer() -> None:
     routes = [Route("r", RouteMatch(claims=claims), DirectResponse(200)) for claims in ((), (claim,))]
     plain, late = (RouteTable("80", (VirtualHost("all", ("*",), (route,)),)) for route in routes)
     asked = attrs.evolve(GUARD, unrouted=True)
-    assert http_filters((asked,), (plain,), left)
+    assert http_filters((asked,), (plain,), fail_if_omitted)
     with pytest.raises(ConfigError, match="whose route depends on a token"):
-        http_filters((asked,), (plain, late), left)
+        http_filters((asked,), (plain, late), fail_if_omitted)

@@ -36,10 +36,9 @@ from tests.analysis.explain.test_gateway_api_conformance import NAMED, cases, ga
 from tests.config.compiler.rendering import GATEWAY, compiled
 from tests.config.compiler.test_compiler_bookinfo import NETWORKING, PRODUCTPAGE, bookinfo
 from tests.config.compiler.test_snapshot_golden import FOLDER, RULE, scope_of
-from tests.policy.signing import Signer
-from tests.proxy.envoy.comparison import Ask, asked, by_envoy, by_meshd
-from tests.proxy.envoy.requests import asks
+from tests.proxy.envoy.comparison import Ask, asked, asks, by_envoy, by_meshd
 from tests.support.builders.corpus import ROOT
+from tests.support.builders.tokens import Signer
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]
 

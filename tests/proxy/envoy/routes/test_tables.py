@@ -34,7 +34,7 @@ from meshd.proxy.envoy.filters.chain import session_filters
 from meshd.proxy.envoy.routes.actions import hash_policy, split_header_operations
 from meshd.proxy.envoy.routes.tables import explicit_proxy, route_configuration, single_virtual_host_configuration
 from meshd.proxy.envoy.values import Json
-from tests.proxy.routing import exact, route, table
+from tests.support.builders.routes import exact, route, table
 
 
 def silent(_what: str) -> None:

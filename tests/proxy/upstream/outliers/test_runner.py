@@ -13,9 +13,9 @@ from meshd.errors import ConnectionLost
 from meshd.net.memory import StaticResolver
 from meshd.protocol.snapshot.cluster import Cluster, Discovery, OutlierDetection
 from meshd.proxy.limits import ProxyLimits
-from tests.proxy.harness import Harness
 from tests.support.builders.snapshots import cluster, forward, gateway, route, tcp
 from tests.support.fakes.backends import answer, pieces, reset
+from tests.support.mesh.engine import RunningProxy
 
 A, B, C = "10.0.0.1:9080", "10.0.0.2:9080", "10.0.0.3:9080"
 
@@ -27,18 +27,18 @@ def watched(*addresses: str, more: Mapping[str, object] | None = None, **setting
     return gateway(route(forward("c", timeout=1.0)), clusters=clusters, endpoints={"c": addresses})
 
 
-def out(harness: Harness) -> list[str]:
+def out(harness: RunningProxy) -> list[str]:
     hosts = harness.engine.upstreams["c"].hosts.values()
     return [host.name for host in hosts if host.base is None and not host.healthy]
 
 
-async def ask(harness: Harness, count: int) -> list[int]:
+async def ask(harness: RunningProxy, count: int) -> list[int]:
     """Statuses of requests, one after the other."""
     return [(await harness.get()).status for _ in range(count)]
 
 
 async def test_traffic_goes_round_a_host_that_fails_until_its_time_is_over(nursery, autojump_clock) -> None:
-    harness = await Harness.start(nursery, watched(A, B, C))
+    harness = await RunningProxy.start(nursery, watched(A, B, C))
     broken = await harness.upstream(A, behaviour=answer(500))
     for address in (B, C):
         await harness.upstream(address)
@@ -58,7 +58,7 @@ async def test_traffic_goes_round_a_host_that_fails_until_its_time_is_over(nurse
 
 
 async def test_when_all_are_out_the_answer_says_so(nursery, autojump_clock) -> None:
-    harness = await Harness.start(nursery, watched(A, B))
+    harness = await RunningProxy.start(nursery, watched(A, B))
     assert await ask(harness, 5) == [503] * 5
     await trio.sleep(0.5)
     refused = await harness.get()
@@ -70,7 +70,7 @@ async def test_when_all_are_out_the_answer_says_so(nursery, autojump_clock) -> N
 
 
 async def test_too_few_healthy_hosts_are_no_reason_to_ask_them_alone(nursery, autojump_clock) -> None:
-    harness = await Harness.start(nursery, watched(A, B, min_health_percent=60))
+    harness = await RunningProxy.start(nursery, watched(A, B, min_health_percent=60))
     await harness.upstream(A, behaviour=answer(500))
     await harness.upstream(B)
     statuses = await ask(harness, 40)
@@ -79,7 +79,7 @@ async def test_too_few_healthy_hosts_are_no_reason_to_ask_them_alone(nursery, au
 
 
 async def test_more_than_may_go_stay_and_are_counted(nursery, autojump_clock) -> None:
-    harness = await Harness.start(nursery, watched(A, B, max_ejection_percent=50))
+    harness = await RunningProxy.start(nursery, watched(A, B, max_ejection_percent=50))
     assert await ask(harness, 8) == [503] * 8
     assert len(out(harness)) == 1
     assert 'meshd_outlier_ejections_refused_total{cluster="c"} ' in harness.metrics()
@@ -99,7 +99,7 @@ GRPC = b"application/grpc"
     ],
 )
 async def test_other_failures_count_too(nursery, autojump_clock, behaviour, settings, kind) -> None:
-    harness = await Harness.start(nursery, watched(A, **settings))
+    harness = await RunningProxy.start(nursery, watched(A, **settings))
     await harness.upstream(A, behaviour=behaviour)
     for _ in range(2):
         with contextlib.suppress(ConnectionLost):
@@ -110,7 +110,7 @@ async def test_other_failures_count_too(nursery, autojump_clock, behaviour, sett
 async def test_a_gateway_of_bytes_leaves_out_who_cannot_be_reached(nursery, autojump_clock) -> None:
     detection = OutlierDetection(consecutive_5xx=2, max_ejection_percent=100)
     endpoints = {"c": [A, B]}
-    harness = await Harness.start(
+    harness = await RunningProxy.start(
         nursery, tcp(("c", 1), endpoints=endpoints, more=[cluster("c", outlier_detection=detection)])
     )
     await harness.upstream(B)
@@ -122,7 +122,7 @@ async def test_a_gateway_of_bytes_leaves_out_who_cannot_be_reached(nursery, auto
 
 
 async def test_a_new_configuration_keeps_what_is_known_unless_the_rule_is_another(nursery, autojump_clock) -> None:
-    harness = await Harness.start(nursery, watched(A, B))
+    harness = await RunningProxy.start(nursery, watched(A, B))
     await harness.upstream(A, behaviour=answer(500))
     await harness.upstream(B)
     await ask(harness, 20)
@@ -139,7 +139,7 @@ async def test_a_new_configuration_keeps_what_is_known_unless_the_rule_is_anothe
 
 
 async def test_a_host_with_connections_of_each_client_is_judged_as_one(nursery, autojump_clock) -> None:
-    harness = await Harness.start(nursery, watched(A, more={"proxy_protocol": "V1"}))
+    harness = await RunningProxy.start(nursery, watched(A, more={"proxy_protocol": "V1"}))
     await ask(harness, 2)
     assert out(harness) == [A]
 
@@ -147,7 +147,7 @@ async def test_a_host_with_connections_of_each_client_is_judged_as_one(nursery, 
 async def test_addresses_of_a_name_are_hosts_of_their_own(nursery, autojump_clock) -> None:
     snapshot = watched("web.example:9080", more={"discovery": Discovery.DNS})
     resolver = StaticResolver({"web.example": ("10.0.0.1", "10.0.0.2")})
-    harness = await Harness.start(nursery, snapshot, resolver=resolver, limits=ProxyLimits(dns_refresh=5))
+    harness = await RunningProxy.start(nursery, snapshot, resolver=resolver, limits=ProxyLimits(dns_refresh=5))
     await harness.upstream(A)
     assert {*await ask(harness, 20)} == {200, 503}
     assert out(harness) == [B]

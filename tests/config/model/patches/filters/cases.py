@@ -4,8 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from tests.interop.patch_rig import http_filter
-from tests.interop.test_patched_filters import typed
+from tests.support.builders.envoy import http_filter, typed
 
 LOGIN_CLUSTER = "outbound|9080||login.default.svc.cluster.local"
 

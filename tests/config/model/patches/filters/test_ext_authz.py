@@ -11,7 +11,7 @@ from meshd.testing import Mesh
 from tests.analysis.explain.documents import explained
 from tests.config.compiler.test_refusals import envoy_filter, resource
 from tests.config.model.patches.filters.cases import authorizer, inserted
-from tests.interop.test_patched_filters import typed
+from tests.support.builders.envoy import typed
 
 pytestmark = pytest.mark.slow
 

@@ -10,18 +10,20 @@ from meshd.config.model.patches.translation import translate
 from tests.config.compiler.test_refusals import envoy_filter
 from tests.config.model.documents import documents
 from tests.config.model.patches.filters.cases import authorizer, inserted, tokens
-from tests.interop.patch_rig import manager, patch, route
-from tests.interop.test_patched_filters import (
+from tests.support.builders.envoy import (
     ADDED,
     GZIP,
     LOCAL,
     MUTATION,
     actions,
-    cluster,
     global_limit,
     local_limit,
+    manager,
     names,
     option,
+    patch,
+    route_patch,
+    static_cluster,
     status_is,
     typed,
 )
@@ -64,10 +66,10 @@ UNSUPPORTED = [
     (inserted(typed(LOCAL, **local_limit(1, local_rate_limit_per_downstream_connection=True))), "local_rate_limit_per_downstream_connection"),
     (inserted(typed(LOCAL, token_bucket={"max_tokens": 1, "fill_interval": "0.01s"})), "fill_interval"),
     (inserted(global_limit(request_type="external")), "request_type"),
-    (route("a", {"route": actions([{"source_cluster": {}}])}), "source_cluster"),
+    (route_patch("a", {"route": actions([{"source_cluster": {}}])}), "source_cluster"),
     (compressor({"@type": "a/envoy.extensions.compression.brotli.compressor.v3.Brotli"}), "compressor_library"),
     (compressor(request_direction_config={}), "request_direction_config"),
-    (route("a", {"route": {"cors": {"shadow_enabled": {}}}}), "shadow_enabled"),
+    (route_patch("a", {"route": {"cors": {"shadow_enabled": {}}}}), "shadow_enabled"),
     (mutation({"append": option("a", "%UNKNOWN%")}), "value"),
     (mutation({"append": option("a", "b\r\nc: d")}), "value"),
     (mutation({"remove": ":path"}), "remove"),
@@ -78,7 +80,7 @@ UNSUPPORTED = [
     (mapper(EITHER, body={"filename": "/page"}), "filename"),
     (patch("CLUSTER", "ADD", {**ADDED, "type": "EDS"}), "type"),
     (patch("CLUSTER", "ADD", {**ADDED, "health_checks": [{}]}), "health_checks"),
-    (patch("CLUSTER", "ADD", cluster("a", 0)), "port_value"),
+    (patch("CLUSTER", "ADD", static_cluster("a", 0)), "port_value"),
 ]  # fmt: skip
 
 

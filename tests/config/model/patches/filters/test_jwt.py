@@ -8,8 +8,7 @@ import trio
 from meshd.testing import Mesh, respond
 from tests.config.compiler.test_refusals import envoy_filter, security
 from tests.config.model.patches.filters.cases import LOGIN_CLUSTER, inserted, tokens
-from tests.interop.patch_rig import patch
-from tests.interop.test_patched_filters import OTHER_SIGNER, SIGNER, bearer
+from tests.support.builders.envoy import OTHER_SIGNER, SIGNER, bearer, patch
 
 pytestmark = pytest.mark.slow
 

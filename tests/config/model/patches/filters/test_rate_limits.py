@@ -10,8 +10,7 @@ from meshd.testing import Mesh
 from tests.analysis.explain.documents import explained
 from tests.config.compiler.test_refusals import envoy_filter
 from tests.config.model.patches.filters.cases import inserted
-from tests.interop.patch_rig import patch
-from tests.interop.test_patched_filters import LOCAL, actions, by_header, global_limit, local_limit, per_filter, typed
+from tests.support.builders.envoy import LOCAL, actions, by_header, global_limit, local_limit, patch, per_filter, typed
 
 pytestmark = pytest.mark.slow
 

@@ -13,9 +13,7 @@ from tests.analysis.explain.documents import explained
 from tests.config.compiler.test_refusals import envoy_filter
 from tests.config.model.documents import documents
 from tests.config.model.patches.filters.cases import authorizer, inserted
-from tests.interop.patch_rig import route
-from tests.interop.test_patch_settings import RBAC, access, block, path, policy, stored
-from tests.interop.test_patched_filters import per_filter, typed
+from tests.support.builders.envoy import RBAC, access, block, path, per_filter, policy, route_patch, stored, typed
 
 
 def rules(action: str, **policies: Any) -> dict[str, Any]:
@@ -39,7 +37,7 @@ RESULT = stored(RBAC, "istio_ext_authz_shadow_effective_policy_id", present_matc
         ([rules("ALLOW", a={**policy(), "condition": {}})], "the field condition"),
         ([rules("DENY", a=policy({"metadata": RESULT}))], "whose metadata meshd does not have"),
         ([inserted(typed("rbac.v3.RBAC", matcher={}))], "the field matcher"),
-        ([route("a", per_filter(RBAC, "rbac.v3.RBACPerRoute", rbac={"rules": {}}))], "Istio's own filter"),
+        ([route_patch("a", per_filter(RBAC, "rbac.v3.RBACPerRoute", rbac={"rules": {}}))], "Istio's own filter"),
         ([SHADOW, inserted(authorizer(filter_enabled_metadata=RESULT))], "which no filter of this resource stores"),
     ],
 )

@@ -1,0 +1,134 @@
+"""The two proxies: meshd on virtual time with connections in memory, and a real Envoy with real sockets."""
+
+from __future__ import annotations
+
+import json
+import socket
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import contextmanager
+from pathlib import Path
+
+import attrs
+import trio
+import trio.testing
+
+from meshd.net.abc import Network
+from meshd.net.address import Address
+from meshd.net.memory import MemoryNetwork
+from meshd.net.network import SocketNetwork
+from meshd.net.poller import EdgePoller
+from tests.interop.local_replies.calls import FULL, Answered, Request, application, by_http1, by_http2, with_logs
+from tests.interop.local_replies.configuration import snapshots
+from tests.support.fakes.backends import FakeClient, RawUpstream
+from tests.support.mesh.engine import RunningProxy
+from tests.support.servers.envoy import real_envoy, static_resources
+
+APP, CLOSED = Address("127.0.0.1", 8080), Address("127.0.0.1", 8081)
+LISTENERS = {"gateway": "0.0.0.0_80", "inbound": "virtualInbound", "outbound": "virtualOutbound"}
+"""The listener for each way through a proxy."""
+AT_ONCE = 8
+LONGEST = 10.0
+"""Seconds after which a call has no response."""
+LOOKS = 100
+"""How often an incomplete log is read again."""
+
+
+@attrs.frozen
+class Call:
+    """A request at one listener, over one version of HTTP."""
+
+    name: str
+    way: str
+    request: Request
+    http2: bool = False
+
+
+async def _play(network: Network, proxies: Mapping[str, Address], calls: Sequence[Call]) -> dict[str, Answered]:
+    seen: dict[str, Answered] = {}
+    limit = trio.CapacityLimiter(AT_ONCE)
+    async with trio.open_nursery() as nursery:
+        client = FakeClient(network, nursery)
+        for way in ("gateway", "inbound"):
+            # The rate limit accepts one request.
+            await by_http1(network, proxies[way], Request("/limited"), "")
+        for way in ("gateway", "outbound"):
+            nursery.start_soon(by_http1, network, proxies[way], Request(FULL), "")
+
+        async def play(call: Call) -> None:
+            seen[call.name] = Answered(0)
+            async with limit:
+                with trio.move_on_after(LONGEST):
+                    if call.http2:
+                        seen[call.name] = await by_http2(client, proxies[call.way], call.request, call.name)
+                    else:
+                        seen[call.name] = await by_http1(network, proxies[call.way], call.request, call.name)
+
+        # The destination of the last calls is full by then.
+        for last in (False, True):
+            async with trio.open_nursery() as playing:
+                for each in calls:
+                    if last == (each.request.path == FULL):
+                        playing.start_soon(play, each)
+        nursery.cancel_scope.cancel()
+    return seen
+
+
+def by_meshd(calls: Sequence[Call], keys: str) -> dict[str, Answered]:
+    """What meshd's own proxy answers, by call."""
+    return trio.run(_by_meshd, calls, keys, clock=trio.testing.MockClock(autojump_threshold=0))
+
+
+async def _by_meshd(calls: Sequence[Call], keys: str) -> dict[str, Answered]:
+    network = MemoryNetwork()
+    async with trio.open_nursery() as nursery:
+        await nursery.start(RawUpstream(application).run, network, APP)
+        rigs = [await RunningProxy.start(nursery, each, network=network) for each in snapshots(APP, CLOSED, keys)]
+        bound = {name: harness.address(name) for harness in rigs for name in harness.engine.addresses}
+        seen = await _play(network, {way: bound[name] for way, name in LISTENERS.items()}, calls)
+        lines = [line for harness in rigs for line in map(json.dumps, await harness.logs())]
+        nursery.cancel_scope.cancel()
+    return with_logs(seen, lines)
+
+
+def by_envoy(calls: Sequence[Call], keys: str, folder: Path) -> dict[str, Answered]:
+    """What Envoy answers with the same snapshots."""
+    return trio.run(_by_envoy, calls, keys, folder)
+
+
+async def _by_envoy(calls: Sequence[Call], keys: str, folder: Path) -> dict[str, Answered]:
+    log = folder / "access.log"
+    with _closed() as closed:
+        async with trio.open_nursery() as nursery:
+            poller = EdgePoller()
+            await nursery.start(poller.run)
+            network = SocketNetwork(poller)
+            app = await nursery.start(RawUpstream(application).run, network, Address("127.0.0.1", 0))
+            made = [static_resources(each, log) for each in snapshots(app, closed, keys)]
+            clusters = {each["name"]: each for resources in made for each in resources["clusters"]}
+            listeners = [each for resources in made for each in resources["listeners"]]
+            resources = {"clusters": list(clusters.values()), "listeners": listeners}
+            with real_envoy(folder, resources, "--file-flush-interval-msec", "20") as ports:
+                proxies = {way: Address("127.0.0.1", ports[name]) for way, name in LISTENERS.items()}
+                seen = await _play(network, proxies, calls)
+                lines = await _logged(log, len(seen))
+            nursery.cancel_scope.cancel()
+    return with_logs(seen, lines)
+
+
+@contextmanager
+def _closed() -> Iterator[Address]:
+    """An address that refuses connections."""
+    with socket.socket() as held:
+        held.bind(("127.0.0.1", 0))
+        yield Address(*held.getsockname())
+
+
+async def _logged(log: Path, count: int) -> list[str]:
+    """The lines of the access log, when there is one for each call."""
+    lines: list[str] = []
+    for _ in range(LOOKS):
+        lines = [line for line in (await trio.Path(log).read_text()).splitlines(keepends=True) if line.endswith("\n")]
+        if len(lines) >= count:
+            break
+        await trio.sleep(0.05)
+    return lines

@@ -1,0 +1,135 @@
+"""Handlers for tests of the HTTP stack, an echo and a minimal relay, and the client end of a served connection."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+from typing import Any
+
+import attrs
+import trio
+
+from meshd.errors import ConnectionLost
+from meshd.net.http.abc import Body, ClientConnection, ClientStream, ServerStream
+from meshd.net.http.handler import Drain
+from meshd.net.http.headers import ResponseHead
+from meshd.net.http.relay import relay
+from meshd.net.memory import Wire
+
+Handler = Callable[[ServerStream], Awaitable[None]]
+
+
+async def _send_request(server: ServerStream, client: ClientStream) -> None:
+    head = server.request
+    body = server.body
+    first = body.receive_nowait()
+    await client.send_head(head, first, end=_over(body))
+    await _pump(body, client)
+
+
+def _over(body: Body) -> bool:
+    """Whether nothing follows but the end."""
+    return body.ended and body.trailers is None
+
+
+async def _pump(body: Body, sink: ClientStream | ServerStream) -> None:
+    if _over(body):
+        return
+    while not body.ended:
+        data = await body.receive()
+        if data or _over(body):
+            await sink.send(data, end=_over(body))
+    if body.trailers is not None:
+        await sink.send_trailers(body.trailers)
+
+
+def relaying(connection: ClientConnection) -> Handler:
+    """A handler that asks the server behind ``connection``."""
+
+    async def handler(server: ServerStream) -> None:
+        client = connection.open()
+        try:
+            if server.request.upgrade:
+                await client.send_head(server.request, end=False)
+            else:
+                async with trio.open_nursery() as nursery:
+                    nursery.start_soon(_send_request, server, client)
+            head = await client.receive_head()
+            body = client.body
+            if head.status == 101:
+                await server.respond(head, end=False)
+                await relay(server, client)
+                return
+            first = body.receive_nowait()
+            await server.respond(head, first, end=_over(body))
+            await _pump(body, server)
+        finally:
+            client.finish()
+
+    return handler
+
+
+@attrs.define
+class Served:
+    """A connection that is being served, seen from its client's end."""
+
+    client: Any
+    wire: Wire
+    drain: Drain
+    bugs: list[BaseException]
+    done: trio.Event
+
+    async def send(self, data: bytes) -> None:
+        await self.client.send(data)
+
+    async def read(self, size: int) -> bytes:
+        """Exactly so many bytes, or what came before the end."""
+        data = b""
+        while len(data) < size:
+            more = await self.client.receive()
+            if not more:
+                break
+            data += more
+            if len(data) > size:
+                self.client.unread(data[size:])
+                data = data[:size]
+        return data
+
+    async def read_until(self, end: bytes) -> bytes:
+        """Up to and including ``end``, or what came before the end of the stream."""
+        data = b""
+        while end not in data:
+            more = await self.client.receive()
+            if not more:
+                return data
+            data += more
+        at = data.index(end) + len(end)
+        if data[at:]:
+            self.client.unread(data[at:])
+        return data[:at]
+
+    async def read_all(self) -> bytes:
+        data = b""
+        while more := await self.client.receive():
+            data += more
+        return data
+
+    async def read_all_or_reset(self) -> bytes:
+        try:
+            return await self.read_all()
+        except ConnectionLost:
+            return b""
+
+
+Serve = Callable[..., Served]
+
+
+async def echo(stream: ServerStream) -> None:
+    """Answers with what was asked, and the body."""
+    body = b""
+    while not stream.body.ended:
+        body += await stream.body.receive()
+    request = stream.request
+    start = b"%b %b %b|%b|" % (request.method, request.authority, request.target, repr(request.length).encode())
+    fields = b";".join(b"%b=%b" % item for item in request.headers.items())
+    content = start + fields + b"|" + body
+    await stream.respond(ResponseHead(200, length=len(content)), content, end=True)

@@ -1,0 +1,80 @@
+"""The alert rules fire for the metrics of a mesh with failed parts, and not for a healthy one: with the real promtool."""
+
+from __future__ import annotations
+
+import json
+import shutil
+import subprocess
+from pathlib import Path
+
+import pytest
+import trio
+import yaml
+
+from meshd.protocol.messages.health import Check
+from tests.robustness.failed_parts.mesh import DEADLINE, open_failing_mesh, part_of, start_etcd
+
+pytestmark = [pytest.mark.slow, pytest.mark.skipif(not shutil.which("promtool"), reason="needs promtool")]
+
+ROOT = Path(__file__).parents[3]
+RULES = ROOT / "examples/monitoring/alerts.yaml"
+ALERTS = [rule["alert"] for rule in yaml.safe_load(RULES.read_text())["groups"][0]["rules"]]
+
+
+def expect_alerts(directory: Path, cases: list[tuple[list[str], set[str]]]) -> None:
+    """Each case has lines of a metrics page, which stay the same for ten minutes, and the alerts that then fire."""
+    tests = []
+    for lines, alerts in cases:
+        samples = (line.rpartition(" ") for line in lines if not line.startswith("#"))
+        query = {
+            "expr": 'group by (alertname) (ALERTS{alertstate="firing"})',
+            "eval_time": "10m",
+            "exp_samples": [{"labels": f'{{alertname="{name}"}}', "value": 1} for name in alerts],
+        }
+        series = [{"series": name, "values": f"{value}+0x10"} for name, _, value in samples]
+        tests.append({"interval": "1m", "input_series": series, "promql_expr_test": [query]})
+    file = directory / "test.json"
+    file.write_text(json.dumps({"rule_files": [str(RULES)], "tests": tests}))
+    result = subprocess.run(["promtool", "test", "rules", str(file)], capture_output=True, text=True, check=False)
+    assert result.returncode == 0, result.stdout + result.stderr
+
+
+async def read_page(control) -> list[str]:
+    await control.components.api_context.health.update_metrics()
+    return b"".join(control.components.registry.render()).decode().splitlines()
+
+
+async def test_the_alerts_of_a_mesh(tmp_path, monkeypatch, autojump_clock) -> None:
+    async with open_failing_mesh(tmp_path) as world:
+        _, members, settings = start_etcd(world, monkeypatch)
+        first, second = [await world.control(name, **settings) for name in "ab"]
+        await world.sidecar("web")
+        await trio.sleep(7)
+        healthy = await read_page(first)
+        async with world.fail("dead", part_of(second), members[1]):
+            await trio.sleep(DEADLINE)
+            broken = await read_page(first)
+    cases = [(healthy, set()), (broken, {"ControlPlaneLost", "EtcdMemberDown"}), ([], {"ControlPlaneDown"})]
+    root = [line for line in healthy if line.startswith("citadel_server_root")]
+    own_alerts = {Check.CONTROL_PLANES: "ControlPlaneLost", Check.ROOTS: "ProxiesTrustAnotherRoot"}
+    for check in set(Check) - {Check.ETCD_MEMBERS, Check.REQUESTS}:
+        for state, alert in ((1, "CheckWarning"), (2, "CheckError")):
+            cases.append(
+                ([*root, f'meshd_control_check_state{{check="{check}"}} {state}'], {own_alerts.get(check, alert)})
+            )
+    proxy = '{job="any",instance="10.0.0.5:15090"}'
+    cases += [
+        ([*root, f"up{proxy} 0", f"meshd_build_info{proxy} 1"], {"ProxyDown"}),
+        ([*root, 'up{job="meshd",instance="never"} 0'], {"ProxyDown"}),
+        ([*root, f"up{proxy} 0"], set()),
+        ([*root, 'meshd_dependency_down{dependency="redis"} 2'], {"DependencyDown"}),
+    ]
+    expect_alerts(tmp_path, cases)
+
+
+def test_the_manual_has_each_alert_and_each_check() -> None:
+    alerts, metrics = (
+        (ROOT / "docs" / page).read_text() for page in ("observe/metrics-and-alerts.md", "reference/metrics.md")
+    )
+    assert [name for name in ALERTS if f"`{name}`" not in alerts] == []
+    assert [check for check in Check if f"`{check}`" not in metrics] == []

@@ -1,0 +1,161 @@
+"""A proxy's engine with a snapshot that the test gives it, by default on a network in memory."""
+
+from __future__ import annotations
+
+import json
+import random
+from collections.abc import Mapping
+
+import attrs
+import trio
+
+from meshd.net.address import Address
+from meshd.net.memory import MemoryNetwork, StaticResolver
+from meshd.net.timers import Timers
+from meshd.protocol.snapshot.root import Snapshot
+from meshd.proxy.addresses import Bindings
+from meshd.proxy.dependencies import ProxyDependencies
+from meshd.proxy.engine import Engine
+from meshd.proxy.limits import Memory, ProxyLimits
+from meshd.telemetry.logs.writer import LogWriter
+from meshd.telemetry.metrics.prometheus import Registry
+from tests.support.fakes.backends import Behaviour, FakeClient, FakeUpstream
+
+EPOCH = 1_800_000_000.0
+MIB = 1024 * 1024
+MEMORY_LIMITS = ProxyLimits(memory=100 * MIB)
+
+
+class ListSink:
+    """Keeps what is written."""
+
+    def __init__(self) -> None:
+        self.data = b""
+
+    async def write(self, data: bytes) -> None:
+        self.data += data
+
+    def reopen(self) -> None: ...
+
+    def close(self) -> None: ...
+
+
+class NoTls:
+    """For tests without TLS."""
+
+    def chain(self, certificate: str) -> str:
+        return ""
+
+    def missing(self, tls: object) -> str:
+        return "no TLS here"
+
+    def examine(self, tls: object) -> str:
+        return ""
+
+    def close_revoked(self) -> None: ...
+
+    async def accept(self, connection: object, tls: object, server_name: str) -> None:
+        raise AssertionError("no TLS here")
+
+    async def connect(self, connection: object, tls: object, endpoint: object, **more: object) -> None:
+        raise AssertionError("no TLS here")
+
+
+def active_requests(engine: Engine) -> int:
+    return sum(upstream.usage.active for upstream in engine.upstreams.values())
+
+
+class RunningProxy:
+    """One proxy with a client, its access log and its metrics. Made by ``start``."""
+
+    def __init__(self, nursery: trio.Nursery, network: MemoryNetwork, **deps: object) -> None:
+        self.nursery = nursery
+        self.network = network
+        self.sink = ListSink()
+        self.registry = Registry()
+        self.log_writer = LogWriter(self.sink)
+        self.timers = Timers()
+        given: dict[str, object] = {
+            "network": network,
+            "resolver": StaticResolver({}),
+            "rng": random.Random(1),
+            "tls": NoTls(),
+            "bindings": Bindings(),
+            "limits": ProxyLimits(),
+            "log_writer": self.log_writer,
+            **deps,
+        }
+        self.engine = Engine(
+            ProxyDependencies(
+                timers=self.timers,
+                wall_clock=lambda: EPOCH + trio.current_time(),
+                registry=self.registry,
+                **given,  # type: ignore[arg-type]
+            )
+        )
+        self.client = FakeClient(network, nursery)
+
+    @classmethod
+    async def start(
+        cls,
+        nursery: trio.Nursery,
+        snapshot: Snapshot | None = None,
+        *,
+        network: MemoryNetwork | None = None,
+        **deps: object,
+    ) -> RunningProxy:
+        """A running engine with ``snapshot`` applied."""
+        harness = cls(nursery, network or MemoryNetwork(), **deps)
+        nursery.start_soon(harness.timers.run)
+        await nursery.start(harness.engine.run)
+        if snapshot is not None:
+            harness.apply(snapshot)
+        return harness
+
+    def apply(self, snapshot: Snapshot) -> None:
+        """Replace the configuration."""
+        self.engine.commit(self.engine.prepare(snapshot))
+
+    async def upstream(
+        self, address: str, name: str = "", behaviour: Behaviour | None = None, **more: object
+    ) -> FakeUpstream:
+        """A backend at ``ip:port``."""
+        fake = FakeUpstream(name or address, behaviour, **more)  # type: ignore[arg-type]
+        await self.nursery.start(fake.run, more.pop("network", self.network), Address.parse(address))
+        return fake
+
+    def address(self, name: str = "0.0.0.0_80") -> Address:
+        """Where to reach a listener from here."""
+        bound = self.engine.addresses[name]
+        return Address(bound.host or "127.0.0.1", bound.port)
+
+    async def get(self, target: str = "/", **more: object):
+        """A GET through the gateway."""
+        return await self.client.get(self.address(), target, **more)
+
+    async def logs(self) -> list[Mapping[str, object]]:
+        """The access log so far."""
+        await self.log_writer.flush()
+        return [json.loads(line) for line in self.sink.data.decode().splitlines()]
+
+    def metrics(self) -> str:
+        """The metrics page."""
+        return b"".join(self.registry.render()).decode()
+
+
+@attrs.define
+class FakeMemory:
+    """Memory that a test sets."""
+
+    used: int = 10 * MIB
+    garbage: int = 0
+    shrunk: int = 0
+
+    def shrink(self) -> None:
+        self.shrunk += 1
+        self.used -= self.garbage
+        self.garbage = 0
+
+    @property
+    def memory(self) -> Memory:
+        return Memory(lambda: self.used, self.shrink)

@@ -1,0 +1,134 @@
+"""Filters with the services that they call: an authorizer, a collector of spans, and rate limits."""
+
+from __future__ import annotations
+
+import random
+from collections.abc import Mapping
+
+import attrs
+import trio
+
+from meshd.policy.context import FilterContext
+from meshd.policy.limits.filter import RateLimiter
+from meshd.protocol.snapshot.filters import (
+    AuthorizationPolicy,
+    AuthorizationRule,
+    ExternalAuthorization,
+    FilterSpec,
+    Operation,
+    RateLimit,
+    RateLimits,
+)
+from meshd.protocol.snapshot.matches import MatchKind, StringMatch
+from meshd.protocol.snapshot.root import AccessLog, Snapshot
+from meshd.protocol.snapshot.route import RetryPolicy
+from meshd.protocol.snapshot.tracing import Collector, Form, Tracing
+from meshd.request.filter_state import FilterStateStore
+from tests.support.builders.snapshots import cluster, forward, gateway, inbound, outbound, route
+from tests.support.fakes.backends import Answer, FakeUpstream
+from tests.support.fakes.telemetry import ReceivedSpan, received
+from tests.support.mesh.engine import RunningProxy
+
+APP, AUTH = "10.0.0.1:9080", "10.0.0.2:8000"
+COLLECTOR = "10.0.0.2:4318"
+LIMIT = RateLimit("RateLimit default/reviews", 0, requests=60, seconds=60.0, burst=5)
+
+
+def ext_authz(path: str = "/", **more: object) -> ExternalAuthorization:
+    """Ask about everything below a path."""
+    below = StringMatch(MatchKind.PREFIX, path)
+    rules = (AuthorizationRule(operations=(Operation(paths=(below,)),)),)
+    policies = (AuthorizationPolicy("ns[default]-policy[ask]", rules),)
+    return ExternalAuthorization("opa", policies, cluster="auth", host="auth.test", **more)  # type: ignore[arg-type]
+
+
+class AuthorizingProxy:
+    """An application whose proxy asks an authorizer."""
+
+    def __init__(self, rig: RunningProxy, app: FakeUpstream, authorizer: FakeUpstream) -> None:
+        self.rig, self.app, self.authorizer = rig, app, authorizer
+
+    async def call(self, method: str = "GET", target: str = "/a?b=c", **more: object) -> Answer:
+        """A request from outside."""
+        return await self.rig.client.request(self.rig.address("virtualInbound"), method, target, **more)
+
+
+async def start_authorizing(
+    nursery: trio.Nursery,
+    specification: ExternalAuthorization,
+    *script: object,
+    log: AccessLog = AccessLog(encoding="JSON"),
+) -> AuthorizingProxy:
+    """Whose authorizer answers by a script."""
+    snapshot = inbound(
+        route(forward("app")),
+        permissive=True,
+        filters=(specification,),
+        clusters=["app", cluster("auth", http2=specification.grpc)],
+        endpoints={"app": [APP], "auth": [AUTH]},
+    )
+    rig = await RunningProxy.start(
+        nursery, attrs.evolve(snapshot, telemetry=attrs.evolve(snapshot.telemetry, access_log=log))
+    )
+    found = AuthorizingProxy(rig, await rig.upstream(APP, "app"), await rig.upstream(AUTH, "auth"))
+    found.authorizer.script(*script)  # type: ignore[arg-type]
+    return found
+
+
+def tracing(form: Form = Form.OTLP_HTTP, **more: object) -> Tracing:
+    """All requests, unless said otherwise."""
+    given = {"per_ten_thousand": 10_000, **more}
+    return Tracing("otel", Collector(form, "collector", "otel.test"), **given)  # type: ignore[arg-type]
+
+
+class TracingProxy:
+    """One proxy between a client and a backend, and a collector."""
+
+    def __init__(self, rig: RunningProxy, app: FakeUpstream, collector: FakeUpstream, listener: str) -> None:
+        self.rig, self.app, self.collector, self.listener = rig, app, collector, listener
+
+    @classmethod
+    async def open(
+        cls, nursery: trio.Nursery, specification: Tracing | None, side: str = "outbound", *more: FilterSpec
+    ) -> TracingProxy:
+        """``side``: where the proxy stands."""
+        rig = await RunningProxy.start(nursery, tracing_snapshot(specification, side, *more))
+        app, collector = await rig.upstream(APP, "app"), await rig.upstream(COLLECTOR, "collector")
+        names = {"outbound": "virtualOutbound", "inbound": "virtualInbound", "gateway": "0.0.0.0_80"}
+        return cls(rig, app, collector, names[side])
+
+    async def call(self, headers: Mapping[str, str] | None = None, target: str = "/a?b=c") -> dict[str, str]:
+        """A request; gives the headers that the backend got."""
+        await self.ask(headers, target)
+        return {name.decode(): value.decode() for name, value in self.app.requests[-1].headers.items()}
+
+    async def ask(self, headers: Mapping[str, str] | None = None, target: str = "/a?b=c") -> Answer:
+        """A request; gives its answer."""
+        items = [(name.encode(), value.encode()) for name, value in (headers or {}).items()]
+        return await self.rig.client.get(self.rig.address(self.listener), target, headers=items)
+
+    async def spans(self) -> list[ReceivedSpan]:
+        """What the collector has heard once all has come."""
+        await trio.sleep(2)
+        return received(self.collector)
+
+
+def tracing_snapshot(specification: Tracing | None, side: str, *others: FilterSpec) -> Snapshot:
+    """A proxy with one route; its gateway tries three times."""
+    filters = (*others, specification) if specification is not None else others
+    grpc = specification is not None and specification.collector.form is Form.OTLP_GRPC
+    more = {
+        "clusters": ["app", cluster("collector", http2=grpc)],
+        "endpoints": {"app": [APP], "collector": [COLLECTOR]},
+    }
+    retry = RetryPolicy(attempts=2, on=("5xx",))
+    if side == "gateway":
+        return gateway(route(forward("app", retry=retry)), filters=filters, **more)  # type: ignore[arg-type]
+    if side == "inbound":
+        return inbound(route(forward("app")), permissive=True, filters=filters, **more)  # type: ignore[arg-type]
+    return outbound(route(forward("app")), http={"filters": filters}, **more)  # type: ignore[arg-type]
+
+
+def limiter(*limits: RateLimit, store: FilterStateStore | None = None, **context: object) -> RateLimiter:
+    given = FilterContext(random.Random(1), (store or FilterStateStore()).claim(), **context)  # type: ignore[arg-type]
+    return RateLimiter(RateLimits(limits), given)
