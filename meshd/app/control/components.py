@@ -36,7 +36,7 @@ from meshd.config.model.proxy import ProxyAttributes
 from meshd.config.model.resource import NamedResource
 from meshd.config.model.secrets import find_secret
 from meshd.control import discovery
-from meshd.control.api.context import ApiContext, OrderedCertificates
+from meshd.control.api.context import ApiContext, HealthChecks, OrderedCertificates
 from meshd.control.api.operator.credentials import OPERATORS_DIRECTORY, OperatorAuthenticator, OperatorStore
 from meshd.control.api.proxy.docker import DockerApi
 from meshd.control.api.proxy.nodes import NodeAgentApi
@@ -67,6 +67,7 @@ from meshd.errors import ConfigError, IdentityError
 from meshd.net.clients.http import ServiceClient
 from meshd.net.clients.service import Limits, Service, Trust
 from meshd.protocol.messages.calls import MAX_VALUES, ComparedNames, RecordedCalls
+from meshd.protocol.messages.health import HealthResponse
 from meshd.protocol.messages.proxy import CONTROL_PATH, SecretResponse
 from meshd.protocol.snapshot.encoder import Joined, SnapshotHalf, join
 from meshd.protocol.snapshot.filters import Quota
@@ -154,8 +155,8 @@ class Components:
 
 
 @attrs.frozen(kw_only=True)
-class ApiCallbacks:
-    """The functions for requests that the components cannot answer alone."""
+class Callbacks:
+    """The functions of the control plane that its components call."""
 
     explain: Callable[[bytes], Awaitable[bytes]]
     evaluate: Callable[[Sequence[RecordedCalls], TrafficRequest], Awaitable[bytes]]
@@ -163,6 +164,12 @@ class ApiCallbacks:
     current_findings: Callable[[], Awaitable[tuple[Finding, ...]]]
     on_forgotten: Callable[[], None]
     """Called after a lost service was removed."""
+    check_health: Callable[[str], Awaitable[HealthResponse]]
+    update_metrics: Callable[[], Awaitable[None]]
+    signing_problem: Callable[[], str]
+    """Returns why Vault or the shared state cannot be used."""
+    on_trust_changed: Callable[[], None]
+    on_root_removed: Callable[[], None]
     changer: ConfigurationChanger
     review: AccountReview | None
     """Verifies tokens of service accounts; None without a cluster."""
@@ -201,7 +208,7 @@ def open_components(
     settings: ControlSettings,
     state: Path,
     deps: ProcessDependencies,
-    callbacks: ApiCallbacks,
+    callbacks: Callbacks,
     agreement: Agreement | None,
 ) -> Components:
     """Open the state directory and create the parts. ``agreement`` is for control planes that share the state.
@@ -212,7 +219,8 @@ def open_components(
     ca = _open_ca(settings, state, deps, agreement)
     ordered = OrderedCertificates()
     publisher = _publisher(ordered)
-    node_agents = _open_node_agents(settings, deps, ca, publisher)
+    nodes = _open_nodes(settings, state, deps.wall_clock, publisher)
+    node_agents = _open_node_agents(settings, deps, ca, publisher, nodes)
     services = ServiceMemory(state / "services.json", callbacks.on_forgotten)
     registry = Registry()
     context = _api_context(
@@ -222,25 +230,35 @@ def open_components(
         callbacks,
         publisher=publisher,
         ordered=ordered,
+        nodes=nodes,
         node_agents=node_agents,
         services=services,
         registry=registry,
     )
     register_ca_metrics(registry, ca.authority, ca.issuer)
-    on_trust = [ca.identity.renew, publisher.wake]
+    on_trust = [ca.identity.renew, publisher.wake, callbacks.on_trust_changed]
 
     def notify() -> None:
         for each in on_trust:
             each()
 
     steps = rotation_steps(state, ca.authority.trust_domain, deps.wall_clock, context.epoch)
+    rotation = RootRotation(
+        ca.authority,
+        steps,
+        nodes,
+        settings.certificate_ttl,
+        notify,
+        callbacks.signing_problem,
+        callbacks.on_root_removed,
+    )
     return Components(
         state=state,
         authority=ca.authority,
         identity=ca.identity,
         audit=ca.audit,
-        nodes=context.nodes,
-        node_file=NodeFile(state / "nodes.json", context.nodes),
+        nodes=nodes,
+        node_file=NodeFile(state / "nodes.json", nodes),
         services=services,
         publisher=publisher,
         api=ControlApi(context),
@@ -248,7 +266,7 @@ def open_components(
         secret=ca.secret,
         registry=registry,
         node_agents=node_agents,
-        rotation=RootRotation(ca.authority, steps, context.nodes, settings.certificate_ttl, notify),
+        rotation=rotation,
         domains=_open_domains(settings, deps, ca.authority, notify),
         on_trust=on_trust,
     )
@@ -266,14 +284,24 @@ def _open_ca(settings: ControlSettings, state: Path, deps: ProcessDependencies, 
     return _Ca(authority, identity, audit, secret, tokens, Issuer(authority, tokens, audit, local_secret=secret))
 
 
+def _open_nodes(
+    settings: ControlSettings, state: Path, clock: Callable[[], float], publisher: Publisher[Any, ProxyAttributes]
+) -> Nodes:
+    sites = PublishedSites()
+    if settings.docker_nodes:
+        sites = PublishedSites(SitePermits(state / SITES_DIRECTORY).allows, has_acme=settings.acme is not None)
+    return Nodes(clock, on_scope_gone=publisher.forget, silent=SilentNodes(state / "silent.json", clock), sites=sites)
+
+
 def _api_context(
     settings: ControlSettings,
     deps: ProcessDependencies,
     ca: _Ca,
-    callbacks: ApiCallbacks,
+    callbacks: Callbacks,
     *,
     publisher: Publisher[Any, ProxyAttributes],
     ordered: OrderedCertificates,
+    nodes: Nodes,
     node_agents: NodeAgentService,
     services: ServiceMemory,
     registry: Registry,
@@ -283,20 +311,14 @@ def _api_context(
     # The control plane itself is an operator, too.
     admins = frozenset({f"spiffe://{ca.authority.trust_domain}{CONTROL_PATH}"})
     names = ComparedNameSearch(lambda: publisher.mesh, clock)
-    calls = RecordedCallsApi(state / "calls.jsonl", clock, lambda: publisher.mesh, names)
-    calls.evaluate = callbacks.evaluate
+    calls = RecordedCallsApi(state / "calls.jsonl", clock, lambda: publisher.mesh, names, callbacks.evaluate)
     answers = registry.counter("meshd_control_requests_total", "Number of API requests.", ("endpoint", "status"))
-    sites = PublishedSites()
-    if settings.docker_nodes:
-        sites = PublishedSites(SitePermits(state / SITES_DIRECTORY).allows, has_acme=settings.acme is not None)
     return ApiContext(
         authority=ca.authority,
         issuer=ca.issuer,
         tokens=ca.tokens,
         access=OperatorAuthenticator(OperatorStore(state / OPERATORS_DIRECTORY, clock), ca.issuer.is_local, admins),
-        nodes=Nodes(
-            clock, on_scope_gone=publisher.forget, silent=SilentNodes(state / "silent.json", clock), sites=sites
-        ),
+        nodes=nodes,
         publisher=publisher,
         wall_clock=clock,
         epoch=token_hex(8),
@@ -317,6 +339,12 @@ def _api_context(
         machines=node_agents.workloads.rows,
         counters=_open_quotas(state, deps, publisher),
         calls=calls,
+        health=HealthChecks(
+            callbacks.check_health,
+            update_metrics=callbacks.update_metrics,
+            containers=node_agents.docker.check,
+            forget_agent=node_agents.workloads.forget,
+        ),
     )
 
 
@@ -389,7 +417,11 @@ def _compared_names(rule: NamedResource[Any]) -> tuple[tuple[str, ...], tuple[st
 
 
 def _open_node_agents(
-    settings: ControlSettings, deps: ProcessDependencies, ca: _Ca, publisher: Publisher[Any, ProxyAttributes]
+    settings: ControlSettings,
+    deps: ProcessDependencies,
+    ca: _Ca,
+    publisher: Publisher[Any, ProxyAttributes],
+    nodes: Nodes,
 ) -> NodeAgentService:
     authority, clock = ca.authority, deps.wall_clock
     signer = JwtAuthority(authority.state / "jwt", settings.trust_domain, clock)
@@ -405,7 +437,9 @@ def _open_node_agents(
     methods = _attestation_methods(settings, deps)
     joining = NodeAttestation(ca.issuer, ca.tokens, ca.audit, clock, methods, agreement=authority.agreement)
     published = BundleEndpoint(authority.state / "published-bundle.json", authority, signer, clock)
-    docker = DockerApi(authority, ca.tokens, ca.audit, workloads.machine_of, settings.docker_nodes)
+    docker = DockerApi(
+        authority, ca.tokens, ca.audit, workloads.machine_of, settings.docker_nodes, nodes.silent.keep_containers
+    )
     return NodeAgentService(signer, workloads, joining, published, docker)
 
 

@@ -1,10 +1,10 @@
-"""Connects the checks of a control plane with the parts that they read, and publishes their results as metrics."""
+"""Opens the parts that only the checks of a control plane read, and publishes their results as metrics."""
 
 from __future__ import annotations
 
 import math
 import os
-from collections.abc import Awaitable, Callable, Iterator, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from contextlib import closing, suppress
 from typing import Final
 from urllib.parse import urlsplit
@@ -46,36 +46,28 @@ STATES: Final = {OK: 0, WARNING: 1, ERROR: 2}
 Task = Callable[[], Awaitable[None]]
 
 
-def connect_health(
-    health: Health, settings: ControlSettings, components: Components, api: Address, deps: ProcessDependencies
-) -> Iterator[Task]:
-    """Give the API its checks and its peers, and yield the tasks that they need. ``api``: the address of the API."""
-    context, peers = components.api_context, components.api_context.peers
+def open_peers(settings: ControlSettings, components: Components, api: Address, deps: ProcessDependencies) -> Task:
+    """Open the roster of the control planes, and return the task that follows it. ``api``: the address of the API."""
+    peers = components.api_context.peers
     etcd = etcd_of(settings.store) if is_etcd(settings.store) else None
     roster = peers.roster = _open_roster(settings, etcd, components, api, deps)
     local_peer = Peer(f"{_pod_name(deps)}:{api.port}", str(_peer_address(api)))
     peers.own = lambda: attrs.evolve(local_peer, roots=components.rotation.report.roots)
-    context.health.answer = health.answer
-    context.health.update_metrics = CheckMetrics(health, components).update
-    context.health.containers = components.node_agents.docker.check
-    components.node_agents.docker.on_containers = components.nodes.silent.keep_containers
-    context.health.forget_agent = components.node_agents.workloads.forget
 
     async def follow_peers() -> None:
         with closing(roster):
             await peers.run()
 
-    yield follow_peers
-    yield health.watch_changes
-    yield health.capture.run
-    if etcd is not None:
+    return follow_peers
 
-        def open_client(urls: Sequence[str]) -> EtcdClient:
-            return etcd_client(attrs.evolve(etcd, servers=_addresses_of(urls), login=None), deps, MEMBER_LIMITS)
 
-        members = EtcdMembers(etcd_client(etcd, deps, MEMBER_LIMITS), len(etcd.servers), open_client)
-        health.etcd_members = lambda: members.problems
-        yield members.run
+def open_etcd_members(etcd: EtcdSettings, deps: ProcessDependencies) -> EtcdMembers:
+    """Return the check of each member of an etcd. The caller runs it."""
+
+    def open_client(urls: Sequence[str]) -> EtcdClient:
+        return etcd_client(attrs.evolve(etcd, servers=_addresses_of(urls), login=None), deps, MEMBER_LIMITS)
+
+    return EtcdMembers(etcd_client(etcd, deps, MEMBER_LIMITS), len(etcd.servers), open_client)
 
 
 def _open_roster(

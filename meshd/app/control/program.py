@@ -28,9 +28,9 @@ import trio
 from meshd.analysis.analyzers.registry import CODES
 from meshd.app.control import registries
 from meshd.app.control.ca import Upstream
-from meshd.app.control.components import ApiCallbacks, Components, open_components
+from meshd.app.control.components import Callbacks, Components, open_components
 from meshd.app.control.gc import GarbageCollection
-from meshd.app.control.health import Task, connect_health
+from meshd.app.control.health import CheckMetrics, Task, open_etcd_members, open_peers
 from meshd.app.control.kubernetes.gateways import serve_gateway_api
 from meshd.app.control.kubernetes.store import create_account_reviewer, is_kubernetes, open_remote_clusters, own_cluster
 from meshd.app.control.kubernetes.webhooks import serve_webhooks
@@ -41,7 +41,7 @@ from meshd.app.control.peers import connect_peers
 from meshd.app.control.pipeline import ConfigPipeline
 from meshd.app.control.preflight import usable_directories
 from meshd.app.control.settings import ControlSettings
-from meshd.app.control.stores import is_etcd, open_store
+from meshd.app.control.stores import etcd_of, is_etcd, open_store
 from meshd.app.process import runtime
 from meshd.app.process.runtime import ProcessDependencies, listen
 from meshd.app.process.systemd import Service
@@ -54,9 +54,11 @@ from meshd.control.api.operator.console import OperatorApi
 from meshd.control.api.operator.health import Health, check_console
 from meshd.control.api.requests import Refusal
 from meshd.control.discovery import runtime_directory
+from meshd.control.store.members import EtcdMembers
 from meshd.errors import ConfigError, StartError
 from meshd.net.abc import Listener
 from meshd.net.network import SocketNetwork
+from meshd.protocol.messages.health import HealthResponse
 
 if TYPE_CHECKING:
     from meshd.app.control.explain import Explainer
@@ -71,6 +73,8 @@ logger = logging.getLogger(__name__)
 
 REPLICA_FILE: Final = "replica.json"
 """The name of a file in a copy of the shared state (``control/replicas/sync.py``)."""
+DRAIN_TIMEOUT: Final = 0.5
+"""Seconds for the last responses. A client that does not finish its request must not delay the end."""
 SWITCH_INTERVAL = 0.0005
 """Seconds after which a computing thread lets others run.
 
@@ -122,6 +126,9 @@ class ControlPlane:
     components: Components = attrs.field(init=False)
     _deps: ProcessDependencies = attrs.field(init=False)
     _api_listener: ApiListener = attrs.field(init=False)
+    _descriptor: ControlPlaneDescriptor = attrs.field(init=False)
+    _health: Health = attrs.field(init=False)
+    _check_metrics: CheckMetrics = attrs.field(init=False)
     _upstream_ca: Upstream | None = attrs.field(default=None, init=False)
     """The external CA that signs the mesh's CA, if there is one."""
     _shared: SharedState | None = attrs.field(default=None, init=False)
@@ -146,11 +153,12 @@ class ControlPlane:
                 raise StartError(str(error)) from error
             listeners = Listeners.bind(settings, deps)
             self.components.load()
-            descriptor = self._advertise(listeners)
+            self._descriptor = self._create_descriptor(listeners)
+            self._advertise()
             try:
                 await self._serve(listeners)
             finally:
-                descriptor.remove()
+                self._descriptor.remove()
                 self.components.audit.close()
                 if self._shared is not None:
                     self._shared.close()
@@ -177,12 +185,17 @@ class ControlPlane:
             self._upstream_ca = Upstream(settings.vault, settings, state, deps)
             await self._upstream_ca.renewal.begin()
         self._shared = await share_state(settings, state, deps, cluster)
-        callbacks = ApiCallbacks(
+        callbacks = Callbacks(
             explain=self._explain,
             evaluate=self._evaluate_calls,
             findings=pipeline.analyzed_findings,
             current_findings=pipeline.current_findings,
             on_forgotten=pipeline.on_forgotten,
+            check_health=self._check_health,
+            update_metrics=self._update_metrics,
+            signing_problem=self._signing_problem,
+            on_trust_changed=self._advertise,
+            on_root_removed=self._end_connections,
             changer=pipeline.create_changer(settings, deps.work),
             review=create_account_reviewer(settings, deps, pipeline.remotes),
         )
@@ -195,9 +208,9 @@ class ControlPlane:
             self.extra_tasks = (*self.extra_tasks, open_gateway_certificates(settings, components, deps).run)
         return components
 
-    def _advertise(self, listeners: Listeners) -> ControlPlaneDescriptor:
+    def _create_descriptor(self, listeners: Listeners) -> ControlPlaneDescriptor:
         components = self.components
-        descriptor = ControlPlaneDescriptor(
+        return ControlPlaneDescriptor(
             components.authority,
             components.secret,
             listeners.api.address,
@@ -205,21 +218,41 @@ class ControlPlane:
             components.state,
             runtime_directory(os.environ),
         )
+
+    def _advertise(self) -> None:
         if self.settings.advertise_locally:
-            descriptor.publish()
-            components.on_trust.append(descriptor.publish)
-        return descriptor
+            self._descriptor.publish()
+
+    async def _check_health(self, identity: str) -> HealthResponse:
+        return await self._health.answer(identity)
+
+    async def _update_metrics(self) -> None:
+        await self._check_metrics.update()
+
+    def _end_connections(self) -> None:
+        self._api_listener.end_connections()
+
+    def _signing_problem(self) -> str:
+        return (self._upstream_ca.problem() if self._upstream_ca is not None else "") or self._shared_state_problem()
+
+    def _shared_state_problem(self) -> str:
+        return self._shared.replica.problem if self._shared is not None else ""
 
     async def _serve(self, listeners: Listeners) -> None:
         components, pipeline, deps = self.components, self.pipeline, self._deps
         pipeline.attach(components, deps)
-        health = self._create_health(listeners.console)
+        members = open_etcd_members(etcd_of(self.settings.store), deps) if is_etcd(self.settings.store) else None
+        health = self._health = self._create_health(listeners.console, members)
+        self._check_metrics = CheckMetrics(health, components)
         tasks = (
             *self.extra_tasks,
             *components.tasks,
             *pipeline.tasks(deps),
             *self._state_tasks(),
-            *connect_health(health, self.settings, components, listeners.api.address, deps),
+            open_peers(self.settings, components, listeners.api.address, deps),
+            health.watch_changes,
+            health.capture.run,
+            *([members.run] if members is not None else ()),
             *([health.watch_shared_state] if self._shared is not None else ()),
             *self._servers(listeners, health),
             self._report_ready,
@@ -239,7 +272,6 @@ class ControlPlane:
             self._exchange = connect_peers(self.components, self._deps)
             yield self._exchange.run
         if self._upstream_ca is not None:
-            self.components.rotation.upstream_problem = self._upstream_ca.problem
             yield self._upstream_ca.run
 
     def _servers(self, listeners: Listeners, health: Health) -> Iterator[Task]:
@@ -251,7 +283,6 @@ class ControlPlane:
         self._api_listener = ApiListener(
             components.api.handle, deps.timers, secure=secure, limits=limits, on_handshake_error=health.mismatches.note
         )
-        components.rotation.on_root_removed = self._api_listener.end_connections
         yield partial(self._api_listener.serve, listeners.api)
         yield partial(serve_owner, deps, components.api.handle, components.state)
         if listeners.console is not None:
@@ -286,7 +317,7 @@ class ControlPlane:
         await self.pipeline.published.wait()
         await serve_gateway_api(self.settings, self.components, lambda: self.pipeline.configuration, self._deps)
 
-    def _create_health(self, console: Listener | None) -> Health:
+    def _create_health(self, console: Listener | None, members: EtcdMembers | None) -> Health:
         """The checks for `meshd check`."""
         components, context, pipeline = self.components, self.components.api_context, self.pipeline
         # No other machine can reach the network of a mesh inside a test.
@@ -294,13 +325,18 @@ class ControlPlane:
         warnings = tuple(check_console(reachable, private=self.settings.private_console))
         for line in warnings:
             logger.warning("%s; %s", line.text, line.hint)
-        store, supervisor = pipeline.store.source.name, pipeline.supervisor
-        health = Health(context, components.rotation, components.audit, components.domains, supervisor, store, warnings)
-        if self._upstream_ca is not None:
-            health.vault = self._upstream_ca.probe
-        if (shared := self._shared) is not None:
-            health.shared_state = lambda: shared.replica.problem
-        return health
+        return Health(
+            context,
+            components.rotation,
+            components.audit,
+            components.domains,
+            pipeline.supervisor,
+            pipeline.store.source.name,
+            warnings,
+            vault=self._upstream_ca.probe if self._upstream_ca is not None else None,
+            shared_state=self._shared_state_problem,
+            etcd_members=lambda: members.problems if members is not None else {},
+        )
 
     def _log_addresses(self, listeners: Listeners) -> None:
         console = listeners.console
@@ -351,8 +387,8 @@ class ControlPlane:
             self.components.node_agents.workloads.drain()
             self.components.api.drain()
             self._api_listener.drain()
-            # One cycle of the event loop, so that the responses are sent.
-            await trio.sleep(0.05)
+            with trio.move_on_after(DRAIN_TIMEOUT):
+                await self._api_listener.wait_closed()
 
     def reload(self) -> None:
         """Read the store and the trusted roots again, and open the audit log again."""

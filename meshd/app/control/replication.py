@@ -52,9 +52,8 @@ class SharedState:
 
     async def run(self, components: Components) -> None:
         """Update the copy, and inform the control plane's parts about changes, until cancelled."""
-        replica, rotation, previous_problem = self.replica, components.rotation, components.rotation.upstream_problem
+        replica, rotation = self.replica, components.rotation
         replica.audit = components.audit
-        rotation.upstream_problem = lambda: previous_problem() or replica.problem
 
         def on_change(names: frozenset[str]) -> None:
             if any(name.startswith("jwt/") for name in names):

@@ -51,7 +51,7 @@ async def _no_checks(_identity: str) -> HealthResponse:
 
 @attrs.define(eq=False)
 class HealthChecks:
-    """The control plane sets these functions when it has created the parts to check."""
+    """The functions behind `meshd check`."""
 
     answer: Callable[[str], Awaitable[HealthResponse]] = _no_checks
     """Runs all checks for a SPIFFE ID, or for an operator ("")."""

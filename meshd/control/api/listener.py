@@ -84,6 +84,7 @@ class ApiListener:
     """Called with the client's host, the error and trio's time."""
     _log_limit: LogLimit = attrs.field(init=False)
     _drain: Drain = attrs.field(factory=Drain, init=False)
+    _all_closed: trio.lowlevel.ParkingLot = attrs.field(factory=trio.lowlevel.ParkingLot, init=False)
     _open: int = attrs.field(default=0, init=False)
     _anonymous: int = attrs.field(default=0, init=False)
 
@@ -97,6 +98,11 @@ class ApiListener:
     def drain(self) -> None:
         """Close idle connections now, and busy ones after their present request."""
         self._drain.begin()
+
+    async def wait_closed(self) -> None:
+        """Wait until no connection is open."""
+        if self._open:
+            await self._all_closed.park()
 
     def end_connections(self) -> None:
         """Close the present connections as ``drain`` does, so that every client needs a new handshake."""
@@ -115,7 +121,10 @@ class ApiListener:
             async with trio.open_nursery() as connections:
                 while True:
                     connection = await listener.accept()
-                    if self._open >= self._limits.max_connections or self._anonymous >= self._limits.max_anonymous:
+                    is_full = (
+                        self._open >= self._limits.max_connections or self._anonymous >= self._limits.max_anonymous
+                    )
+                    if is_full or self._drain.ending:
                         connection.close()
                         continue
                     self._open += 1
@@ -147,6 +156,8 @@ class ApiListener:
             self._open -= 1
             self._anonymous -= 0 if authenticated else 1
             connection.close()
+            if not self._open:
+                self._all_closed.unpark_all()
 
     def _on_bug(self, error: BaseException) -> None:
         self._log_limit.log(log, logging.ERROR, "a bug in meshd", error=error)

@@ -58,9 +58,9 @@ class RecordedCallsApi:
     _wall_clock: Callable[[], float]
     _mesh: Callable[[], Mesh | None]
     _names: Callable[[], ComparedNames] = ComparedNames
+    evaluate: Evaluate | None = None
+    """Evaluates calls for an operator."""
     record: CallRecord = attrs.field(factory=CallRecord, init=False)
-    evaluate: Evaluate | None = attrs.field(default=None, init=False)
-    """Evaluates calls for an operator. Set by the control plane."""
     on_report: Callable[[RecordedCalls], None] = attrs.field(default=lambda _: None, init=False)
     """Called with the calls that a proxy has reported."""
     _changed: bool = attrs.field(default=False, init=False)

@@ -343,9 +343,9 @@ class RootRotation:
     """The default lifetime of certificates."""
     _on_change: Callable[[], None]
     """Called when the signing CA or the trusted roots have changed, so that every proxy must be informed."""
-    upstream_problem: Callable[[], str] = attrs.field(default=str, init=False)
+    _upstream_problem: Callable[[], str] = str
     """Returns why the service above the mesh's CA does not sign any more, if there is one."""
-    on_root_removed: Callable[[], None] = attrs.field(default=lambda: None, init=False)
+    _on_root_removed: Callable[[], None] = lambda: None
     """Called ``PROPAGATION_TIME`` seconds after the removal of a root, to end the connections that it has verified."""
     report: Report = attrs.field(factory=Report, init=False)
     """The present state, as the other control planes receive it."""
@@ -422,7 +422,7 @@ class RootRotation:
             self._removal_due = now + PROPAGATION_TIME
         elif now >= self._removal_due:
             self._removal_due = math.inf
-            self.on_root_removed()
+            self._on_root_removed()
 
     def _reload(self) -> None:
         """Read everything again, and inform every proxy if something has changed."""
@@ -447,7 +447,7 @@ class RootRotation:
             origin=authority.source.origin,
             root=authority.root,
             not_after=authority.signer.not_after,
-            problem=authority.problem or self.upstream_problem(),
+            problem=authority.problem or self._upstream_problem(),
             roots=tuple(sorted(map(root_id, authority.bundle.roots))),
             lacking=missing,
         )
