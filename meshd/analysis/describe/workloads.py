@@ -99,7 +99,8 @@ def running_gateways(scope: ProxyAttributes, nodes: RunningProxies) -> Iterator[
 def backends(config: MeshConfiguration, service: Service) -> tuple[Backend, ...]:
     """The addresses at which callers reach a service, each once."""
     listed = config.mesh.backends.get((service.host, service.namespace), ())
-    return tuple({(each.host, each.port, each.cluster): each for _, some in listed for each in some}.values())
+    ready = (each for _, some in listed for each in some if not each.unready)
+    return tuple({(each.host, each.port, each.cluster): each for each in ready}.values())
 
 
 def _cluster_label(config: MeshConfiguration, name: str) -> str:

@@ -89,7 +89,7 @@ def with_excluded_localities(config: MeshConfiguration, scope: ProxyAttributes, 
     found: dict[str, list[str]] = {}
     for backend in dict(config.mesh.backends[service.host, service.namespace]).get(cluster.port, ()):
         address = str(Address(backend.host, backend.port))
-        if address not in decision.endpoints and selects(labels, backend.labels):
+        if address not in decision.endpoints and not backend.unready and selects(labels, backend.labels):
             found.setdefault(backend.locality, []).append(address)
     left = tuple(
         LocalityPreference(tuple(addresses), locality, used=False, because="no share: distribute has other localities")
@@ -137,7 +137,7 @@ def select_endpoints(
         return _fail_decision(decision, record, reason, status, "NC")
     endpoints = next((group.endpoints for group in snapshot.endpoints if group.cluster == name), ())
     shown = tuple(str(Address(each.host, each.port)) for each in endpoints)
-    preferred = locality_preferences(cluster, endpoints)
+    preferred = locality_preferences(cluster, [each for each in endpoints if not each.unready])
     decision = attrs.evolve(decision, endpoints=shown, limits=cluster.limits, preferences=preferred)
     if info.direction is not Direction.INBOUND:
         decision = attrs.evolve(
@@ -192,7 +192,10 @@ def send_to_named_host(
         reason = unknown_endpoint_reason(cluster, name)
         return _fail_decision(decision, record, reason, UNAVAILABLE)
     if len(selected) != 1:
-        return decision
+        ready = tuple(str(Address(each.host, each.port)) for each in endpoints if not each.unready)
+        decision = attrs.evolve(decision, endpoints=ready)
+        status = UNAVAILABLE if decision.route_config else 0
+        return decision if ready else _fail_decision(decision, record, no_endpoints_reason(cluster), status)
     record(Step("cluster", -1, matched=True, because="the workload that the client selected", name=cluster.name))
     return attrs.evolve(decision, endpoints=(str(Address(selected[0].host, selected[0].port)),))
 

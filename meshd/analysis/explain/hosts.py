@@ -52,7 +52,8 @@ def _service_address(config: MeshConfiguration, call: Call, service: Service) ->
     backends = dict(config.mesh.backends[service.host, service.namespace]).get(call.port, ())
     wanted = call.host.partition(".")[0]
     named = [each for each in backends if each.hostname.lower() == wanted]
-    return next((each.host for each in (*named, *backends) if is_ip(each.host)), "")
+    ready = (each for each in backends if not each.unready)
+    return next((each.host for each in (*named, *ready) if is_ip(each.host)), "")
 
 
 FALLBACK_NAMES: Final = frozenset({PASSTHROUGH, BLACK_HOLE, DYNAMIC_DNS, ALLOW_ANY, BLOCK_ALL, ALLOW_ANY_DYNAMIC_DNS})

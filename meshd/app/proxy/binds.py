@@ -103,7 +103,9 @@ def _workload_cluster(snapshot: Snapshot, bind: ServiceBind) -> Iterator[tuple[C
         members = (each for group in snapshot.endpoints if group.cluster == whole.name for each in group.endpoints)
         yield (
             attrs.evolve(whole, name=name, service_name=f"{workload}.{whole.service_name}", headless=False),
-            EndpointGroup(name, tuple(each for each in members if each.hostname == workload)),
+            EndpointGroup(
+                name, tuple(attrs.evolve(each, unready=False) for each in members if each.hostname == workload)
+            ),
         )
 
 

@@ -30,6 +30,14 @@ from meshd.config.model.resource import NamedResource
 from meshd.incremental.persistent import changed_keys
 from meshd.protocol.snapshot.cluster import Endpoint, EndpointGroup, Peer
 
+UNREADY_ENDPOINTS_SINCE: Final = 6
+"""The snapshot format. An older proxy would send balanced requests to them."""
+
+
+def knows_unready_endpoints(scope: ProxyAttributes) -> bool:
+    """Whether a proxy gets the unready endpoints of headless services."""
+    return scope.kind == "sidecar" and not scope.envoy and scope.reads >= UNREADY_ENDPOINTS_SINCE
+
 
 @attrs.frozen(cache_hash=True)
 class NetworkAccess:
@@ -162,6 +170,7 @@ class Caller:
     """Set if the mesh has several networks."""
     node: str = ""
     """Set if only endpoints on the caller's node may be used."""
+    knows_unready: bool = False
 
 
 def compile_endpoints(
@@ -195,6 +204,8 @@ def compile_endpoints(
         network_access = caller.network_access if service.source is Source.WORKLOADS and not service.external else None
         for subset, labels in (("", ()), *subsets):
             chosen = [each for each in endpoints if selects(labels, each[0].labels)]
+            unready = [each for each in chosen if each[0].unready and caller.knows_unready]
+            chosen = [each for each in chosen if not each[0].unready]
             chosen = [each for each in chosen if not each[0].last_choice] or chosen
             if network_access is not None:
                 chosen = replace_remote_endpoints(chosen, network_access, headless=service.headless)
@@ -205,7 +216,10 @@ def compile_endpoints(
                 if locality is None
                 else prioritize_endpoints(chosen, locality)
             )
-            groups.append(EndpointGroup(name, ordered if network_access is None else merge_duplicate_gateways(ordered)))
+            if network_access is not None:
+                ordered = merge_duplicate_gateways(ordered)
+                unready = replace_remote_endpoints(unready, network_access)
+            groups.append(EndpointGroup(name, (*ordered, *(each for _, each in unready if each.unready))))
     return tuple(groups)
 
 
@@ -231,6 +245,7 @@ def _endpoint(
         locality=backend.locality,
         peer=_peer(backend, identity),
         hostname=backend.hostname.lower() if service.headless else "",
+        unready=backend.unready,
     )
 
 

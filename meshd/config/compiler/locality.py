@@ -185,7 +185,7 @@ def count_callers(mesh: Mesh, target: Target) -> Mapping[CallerKind, tuple[tuple
     """The number of workloads that serve a service's port, by locality. They send requests together with this proxy."""
     found: dict[CallerKind, Counter[str]] = defaultdict(Counter)
     backends = dict(backends_of(mesh, target.service))
-    for backend in backends.get(target.port.number, ()):
+    for backend in (each for each in backends.get(target.port.number, ()) if not each.unready):
         locality = split_locality(backend.locality)
         found[caller_kind(backend.labels, backend.name, backend.namespace, locality)][format_locality(*locality)] += 1
     return {kind: tuple(sorted(counts.items())) for kind, counts in found.items()}

@@ -23,6 +23,7 @@ import attrs
 
 from meshd.config.compiler import names
 from meshd.config.compiler.cache import Fields, IncrementalFunction, ResultCache, backends_of
+from meshd.config.compiler.endpoints import knows_unready_endpoints
 from meshd.config.compiler.excerpts import (
     FOLLOWED,
     ROUTES,
@@ -223,7 +224,8 @@ class _Builder:
     def _workloads(self, service: Service, port: Port) -> tuple[str, ...]:
         """The addresses of a service's workloads, without that of the proxy itself, which belongs to the inbound side."""
         backends = dict(backends_of(self.view.mesh, service)).get(port.number, ())
-        return tuple(dict.fromkeys(each.host for each in backends if is_ip(each.host)))
+        known = (each for each in backends if not each.unready or knows_unready_endpoints(self.view.scope))
+        return tuple(dict.fromkeys(each.host for each in known if is_ip(each.host)))
 
     def _http(self, egress: Egress, port: Port) -> None:
         host = self._bind(egress)

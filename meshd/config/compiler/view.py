@@ -26,7 +26,14 @@ from meshd.config.compiler.clusters import (
     rules_of,
     uses_locality,
 )
-from meshd.config.compiler.endpoints import Caller, NetworkAccess, compile_endpoints, with_cluster_and_network
+from meshd.config.compiler.endpoints import (
+    UNREADY_ENDPOINTS_SINCE,
+    Caller,
+    NetworkAccess,
+    compile_endpoints,
+    knows_unready_endpoints,
+    with_cluster_and_network,
+)
 from meshd.config.compiler.http import TlsDefaults, path_normalization
 from meshd.config.compiler.locality import (
     ProxyLocality,
@@ -180,6 +187,7 @@ def without_unused_properties(scope: ProxyAttributes, used: SelectingFields) -> 
         address=scope.address if used.address else "",
         trust_domain=scope.trust_domain,
         ambient=scope.ambient,
+        reads=UNREADY_ENDPOINTS_SINCE if knows_unready_endpoints(scope) else UNREADY_ENDPOINTS_SINCE - 1,
     )
 
 
@@ -533,7 +541,13 @@ class ProxyView:
             backends,
             subsets,
             self.policies(service.namespace),
-            Caller(self.scope.trust_domain, self.localities(service), network_access, node),
+            Caller(
+                self.scope.trust_domain,
+                self.localities(service),
+                network_access,
+                node,
+                knows_unready_endpoints(self.scope),
+            ),
         )
 
     def policies(self, namespace: str) -> tuple[authn.Policy, ...]:

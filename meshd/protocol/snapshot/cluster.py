@@ -316,6 +316,8 @@ class Endpoint:
     """The share of all endpoints in this locality and priority; 0 if localities do not matter."""
     hostname: str = ""
     """The name of the endpoint below its headless service: ``db-0`` of ``db-0.db``."""
+    unready: bool = False
+    """It gets only the calls to its own name or address, and no balanced ones."""
 
 
 @attrs.frozen

@@ -127,6 +127,7 @@ FEATURES: Final[tuple[Feature, ...]] = (
     Feature("", 4, "Snapshot.packs", protects=True),
     # A sidecar sets this itself, from its flags.
     Feature("", 4, "Cluster.source_address", protects=False),
+    Feature("", 6, "Endpoint.unready", protects=False),
     Feature("", 6, "Cluster.original_source", protects=False),
     Feature("the PROXY protocol for a backend with a sidecar", 6, "Cluster.proxy_header_in_mtls", protects=False),
     Feature("EnvoyFilters", 4, "InsertedFilter", "Route.variants", protects=True),

@@ -437,7 +437,7 @@ def _cluster_json(upstream: Upstream, ejection_of: Callable[[Host], dict[str, st
         "hosts": [
             {
                 "address": host.name,
-                "healthy": host.healthy,
+                "healthy": host.healthy and not host.endpoint.unready,
                 "ejected": host.ejection is not None,
                 **ejection_of(host),
                 "weight": host.weight,

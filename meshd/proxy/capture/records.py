@@ -149,7 +149,7 @@ def _endpoints(
         if host is None:
             continue
         found = [each for each in group.endpoints if is_ip_literal(each.host)]
-        addresses[host] = tuple(dict.fromkeys(each.host for each in found))
+        addresses[host] = tuple(dict.fromkeys(each.host for each in found if not each.unready))
         named = workloads[host] = {}
         for each in found:
             if each.hostname:

@@ -137,5 +137,10 @@ def _host_at(upstream: Upstream, name: str) -> Host | None:
         return None
     # A view has the name of its host, but no health of its own.
     return next(
-        (host for host in upstream.hosts.values() if host.base is None and host.name == name and host.healthy), None
+        (
+            host
+            for host in upstream.hosts.values()
+            if host.base is None and host.name == name and host.healthy and not host.endpoint.unready
+        ),
+        None,
     )

@@ -53,7 +53,7 @@ class Members:
         self._uniform = uniform
         self.hosts: dict[tuple[str, int, bool, str], Host] = {}
         self._present: tuple[Host, ...] = ()
-        """The hosts of the endpoints, in order."""
+        """The hosts of the ready endpoints, in order."""
         self._balancer: Balancer[Host] | None = None
         self._has_levels = False
         """Whether priorities, localities or zones are used."""
@@ -104,7 +104,7 @@ class Members:
             else:
                 host.adopt(endpoint)
             hosts[key] = host
-        self._present = tuple(hosts.values())
+        self._present = tuple([host for host in hosts.values() if not host.endpoint.unready])
         self.hosts = hosts
         self._has_levels = self.cluster.zones is not None or any(
             endpoint.priority or endpoint.locality_weight for endpoint in endpoints

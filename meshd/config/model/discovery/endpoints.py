@@ -347,7 +347,8 @@ class _Steps:
             backends = without_excluded(backends, closed)
         services = merge_services_by_visibility(service for _, service in declared)
         unhealthy_reason = None
-        for service in () if any(listed for _, listed in backends) else sorted(services, key=_AGE):
+        is_served = any(not each.unready for _, listed in backends for each in listed)
+        for service in () if is_served else sorted(services, key=_AGE):
             reasons = {each.unwell for each in self._select(namespace, service.selector)} - {""}
             unhealthy_reason = "; ".join(sorted(reasons)[:MAX_REASONS]) or unhealthy_reason
         return _HostServices(services, backends, unhealthy_reason, tuple(restrictions))

@@ -330,6 +330,7 @@ class _EndpointRow:
     cluster: str = ""
     labels: Map[str, str] = Map()
     """The locality of an endpoint without a pod."""
+    unready: bool = False
 
 
 def backends_of_slices(service: Service, slices: Iterable[EndpointSlice], pods: Pods = Pods()) -> Backends:
@@ -339,20 +340,22 @@ def backends_of_slices(service: Service, slices: Iterable[EndpointSlice], pods: 
     no request fails while the last pods of a Deployment end.
     """
     rows = list(_single_ip_family(service, [row for part in slices for row in _rows_of(service, part, pods)]))
-    ready = [row for row in rows if not row.terminating]
-    return _backends_of_rows(service, ready or rows)
+    if all(row.unready for row in rows):
+        rows = [attrs.evolve(row, unready=not row.terminating) for row in rows]
+    return _backends_of_rows(service, rows)
 
 
 def backends_of_endpoints(
     service: Service, endpoints: Endpoints, pods: Pods = Pods(), *, not_ready: bool = False
 ) -> Backends:
-    """The addresses of a Service's Endpoints; with those that are not ready only if this is requested."""
+    """The addresses of a Service's Endpoints. With ``not_ready``, all count as ready."""
     rows = []
     for subset in endpoints.subsets:
-        for address in (*subset.addresses, *(subset.notReadyAddresses if not_ready else ())):
+        for position, address in enumerate((*subset.addresses, *subset.notReadyAddresses)):
+            unready = position >= len(subset.addresses) and not not_ready
             pod, pod_unknown = _pod_of(service, address.targetRef, pods)
             if not pod_unknown:
-                rows.append(_EndpointRow(address.ip, subset.ports, address.hostname, pod=pod))
+                rows.append(_EndpointRow(address.ip, subset.ports, address.hostname, pod=pod, unready=unready))
     return _backends_of_rows(service, rows)
 
 
@@ -386,7 +389,7 @@ def _rows_of(service: Service, part: EndpointSlice, pods: Pods) -> Iterator[_End
         ready = conditions.ready is not False
         terminating = not ready and conditions.terminating is True and conditions.serving is not False
         pod, pod_unknown = _pod_of(service, endpoint.targetRef, pods)
-        if pod_unknown or not (ready or terminating):
+        if pod_unknown or not (ready or terminating or service.headless):
             continue
         row = _EndpointRow(
             "",
@@ -398,6 +401,7 @@ def _rows_of(service: Service, part: EndpointSlice, pods: Pods) -> Iterator[_End
             terminating,
             part.cluster,
             labels,
+            unready=not ready,
         )
         yield from (attrs.evolve(row, address=address) for address in endpoint.addresses)
 
@@ -433,6 +437,7 @@ def _backends_of_rows(service: Service, rows: list[_EndpointRow]) -> Backends:
         backends = [
             _backend(service, row, row_port.port)
             for row in rows
+            if service.headless or not row.unready
             for row_port in row.ports
             if row_port.port
             and (row_port.name == port.name or (len(row.ports) == 1 and not row_port.name and service.only_port))
@@ -457,6 +462,8 @@ def _backend(service: Service, row: _EndpointRow, port: int) -> Backend:
         mtls=pod.mtls or has_own_port,
         locality=pod.locality or row.locality,
         node=pod.node or row.node,
-        hostname=row.hostname,
+        # The DNS of Kubernetes has no name for an unready pod.
+        hostname="" if row.unready else row.hostname,
+        unready=row.unready,
         cluster=pod.cluster,
     )

@@ -93,6 +93,8 @@ class Backend:
     """As in ``Workload``: two clusters may each have a workload with this address."""
     last_choice: bool = False
     """Whether it gets requests only if its service or subset has no other endpoint."""
+    unready: bool = False
+    """As in ``Endpoint``. Only a headless service has such backends."""
 
 
 Backends = tuple[tuple[int, tuple[Backend, ...]], ...]
@@ -182,7 +184,7 @@ def backends_of_workloads(service: Service, workloads: Iterable[Workload]) -> Ba
     listed = [
         workload
         for workload in workloads
-        if workload.address and not workload.unwell and not workload.address.startswith("unix:")
+        if workload.address and (service.headless or not workload.unwell) and not workload.address.startswith("unix:")
     ]
     for port in service.ports:
         backends = []
@@ -212,13 +214,16 @@ def _backend(workload: Workload, port: int, served: int) -> Backend:
         hostname=workload.hostname,
         cluster=workload.cluster,
         last_choice=workload.last_choice,
+        unready=bool(workload.unwell),
     )
 
 
 def sort_backends(backends: Iterable[Backend]) -> tuple[Backend, ...]:
     """The backends sorted, one for each address of a cluster."""
     found: dict[tuple[str, int, str], Backend] = {}
-    for backend in sorted(backends, key=lambda each: (each.host, each.port, each.cluster, each.namespace, each.name)):
+    for backend in sorted(
+        backends, key=lambda each: (each.host, each.port, each.cluster, each.unready, each.namespace, each.name)
+    ):
         found.setdefault((backend.host, backend.port, backend.cluster), backend)
     return tuple(found.values())
 

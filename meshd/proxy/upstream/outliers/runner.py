@@ -61,16 +61,14 @@ class Outliers:
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None
-        for record, host in self._hosts.items():
-            host.healthy, host.ejection = True, None
-            host.outcomes = record.plain()
-        self._update_views()
-        self._forget(list(self._hosts))
+        self.watch(())
 
     def _forget(self, records: Sequence[Record]) -> None:
         ejected = len(self._detector.ejected)
         for record in records:
             host = self._hosts.pop(record)
+            host.healthy, host.ejection = True, None
+            host.outcomes = record.plain()
             if record in self._detector.ejected:
                 self._deps.on_ejection(self._members.cluster.name, host.name, None)
             self._detector.forget(record)
