@@ -11,112 +11,30 @@ from __future__ import annotations
 import argparse
 import contextlib
 import json
-import re
 import subprocess
 import tempfile
 import time
 from collections.abc import Callable, Iterator
 from pathlib import Path
 
-import attrs
 import trustme
 
 from benchmarks.lab import free_port, process_seconds
-from benchmarks.mesh_size import CALLED, Mesh, documents, name_of, port_of, settle, until
+from benchmarks.mesh_size import Mesh, settle, until
 from meshd.control import discovery
+from tests.support.builders.large_mesh import (
+    INGRESS,
+    LAYOUTS,
+    NGINX,
+    UNUSED_PORTS,
+    Layout,
+    changed_route,
+    new_service,
+)
 
 APPLIED = b"configuration applied"
-UNUSED_PORTS = [1, 2, 3]
-VIRTUAL_SERVICE = re.compile(r"apiVersion: \S+\nkind: VirtualService\n.*?(?=---)", re.DOTALL)
-NAMESPACE_SIZE = 30
-"""The number of services in each namespace, where a Sidecar limits the hosts."""
 
-GATEWAY = """
-apiVersion: networking.istio.io/v1
-kind: Gateway
-metadata: {name: edge}
-spec: {selector: {istio: ingressgateway}, servers: [{port: {number: 80, name: http, protocol: HTTP}, hosts: ["*"]}]}
-"""
-GATEWAY_ROUTE = """apiVersion: networking.istio.io/v1
-kind: VirtualService
-metadata: {{name: {name}}}
-spec:
-  hosts: [{name}.example.com]
-  gateways: [edge]
-  http: [{{timeout: 10s, route: [{{destination: {{host: {name}, subset: v1}}}}]}}]
-"""
-API_GATEWAY = """
-apiVersion: gateway.networking.k8s.io/v1
-kind: Gateway
-metadata: {name: edge}
-spec: {gatewayClassName: istio, listeners: [{name: http, port: 80, protocol: HTTP}]}
-"""
-API_ROUTE = """apiVersion: gateway.networking.k8s.io/v1
-kind: HTTPRoute
-metadata: {{name: {name}}}
-spec:
-  parentRefs: [{{name: edge}}]
-  hostnames: [{name}.example.com]
-  rules: [{{timeouts: {{request: 10s}}, backendRefs: [{{name: {name}, port: {port}}}]}}]
-"""
-INGRESS_CLASS = """
-apiVersion: networking.k8s.io/v1
-kind: IngressClass
-metadata: {name: istio}
-spec: {controller: istio.io/ingress-controller}
-"""
-INGRESS = """apiVersion: networking.k8s.io/v1
-kind: Ingress
-metadata: {{name: {name}}}
-spec:
-  ingressClassName: istio
-  rules:
-  - host: {name}.example.com
-    http: {{paths: [{{path: /10s, pathType: Prefix, backend: {{service: {{name: {name}, port: {{name: http}}}}}}}}]}}
-"""
 WITH_CERTIFICATE = "  tls: [{{hosts: [{name}.example.com], secretName: wildcard}}]\n"
-NGINX = """
-apiVersion: v1
-kind: ConfigMap
-metadata: {name: istio, namespace: istio-system}
-data: {mesh: "ingressNginx: {className: istio}"}
-"""
-SIDECAR = """
-apiVersion: networking.istio.io/v1
-kind: Sidecar
-metadata: {name: default, namespace: istio-system}
-spec: {egress: [{hosts: ["./*", "istio-system/*"]}]}
-"""
-
-
-@attrs.frozen
-class Layout:
-    """A way to write the routes of a mesh."""
-
-    common: str = ""
-    """The resources that exist once."""
-    published: str = ""
-    """The route of a service at a gateway, in place of that for sidecars."""
-    has_namespaces: bool = False
-
-    def documents(self, number: int, *, is_new: bool = False) -> str:
-        """The file of a service. The first services and the new ones are in the proxy's namespace."""
-        text = documents(number, UNUSED_PORTS)
-        if self.published:
-            text = VIRTUAL_SERVICE.sub(self.published.format(name=name_of(number), port=port_of(number)), text)
-        if self.has_namespaces and number >= NAMESPACE_SIZE and not is_new:
-            text = text.replace("metadata: {", f"metadata: {{namespace: n{number // NAMESPACE_SIZE}, ")
-        return text
-
-
-LAYOUTS = {
-    "sidecars": Layout(),
-    "egress": Layout(SIDECAR, has_namespaces=True),
-    "gateway": Layout(GATEWAY, GATEWAY_ROUTE),
-    "gateway-api": Layout(API_GATEWAY, API_ROUTE),
-    "ingress": Layout(INGRESS_CLASS, INGRESS),
-    "ingress-nginx": Layout(NGINX, INGRESS),
-}
 
 
 def with_tls(layout: Layout) -> Layout:
@@ -127,17 +45,6 @@ def with_tls(layout: Layout) -> Layout:
     metadata = {"name": "wildcard", "namespace": "default" if layout.common == NGINX else "istio-system"}
     secret = {"apiVersion": "v1", "kind": "Secret", "metadata": metadata, "stringData": data}
     return Layout(f"{layout.common}---\n{json.dumps(secret)}\n", layout.published + WITH_CERTIFICATE)
-
-
-def changed_route(layout: Layout, _services: int, number: int) -> tuple[int, str]:
-    """The number of a service, and its file with another timeout or path."""
-    service = CALLED + number % (NAMESPACE_SIZE - CALLED)
-    return service, layout.documents(service).replace("10s", f"{11 + number}s")
-
-
-def new_service(layout: Layout, services: int, number: int) -> tuple[int, str]:
-    """The number of a new service, and its file with endpoints, a route and a rule."""
-    return services + number, layout.documents(services + number, is_new=True)
 
 
 EDITS: dict[str, Callable[[Layout, int, int], tuple[int, str]]] = {

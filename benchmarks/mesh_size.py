@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import argparse
 import contextlib
-import hashlib
 import os
 import socket
 import statistics
@@ -26,41 +25,8 @@ from pathlib import Path
 from benchmarks.lab import free_port, process_seconds, resident_kib
 from benchmarks.startup import MESHD, Application
 from meshd.control import discovery
+from tests.support.builders.large_mesh import CALLED, name_of, port_of, service_text
 
-SERVICE = """
-apiVersion: v1
-kind: Service
-metadata: {{name: {name}}}
-spec: {{clusterIP: {address}, selector: {{app: {name}}}, ports: [{{port: {port}, name: http}}]}}
----
-apiVersion: networking.istio.io/v1
-kind: DestinationRule
-metadata: {{name: {name}}}
-spec:
-  host: {name}
-  trafficPolicy: {{connectionPool: {{http: {{http2MaxRequests: 500}}}}, outlierDetection: {{consecutive5xxErrors: 7}}}}
-  subsets: [{{name: v1, labels: {{version: v1}}}}]
----
-apiVersion: networking.istio.io/v1
-kind: VirtualService
-metadata: {{name: {name}}}
-spec:
-  hosts: [{name}]
-  http: [{{timeout: 10s, retries: {{attempts: 2}}, route: [{{destination: {{host: {name}, subset: v1}}}}]}}]
-"""
-ENDPOINT = """---
-apiVersion: networking.istio.io/v1
-kind: WorkloadEntry
-metadata: {{name: {name}-{at}}}
-spec:
-  address: {address}
-  ports: {{http: {port}}}
-  serviceAccount: {name}
-  labels: {{app: {name}, version: v1, security.istio.io/tlsMode: {tls}}}
-"""
-
-CALLED = 4
-"""The first services are those that answer. The next one is the service whose endpoint moves."""
 MOVES = 20
 PATIENCE = 600.0
 """Seconds for one step."""
@@ -81,32 +47,6 @@ class Server(Application):
     """The application of the services that answer."""
 
     disable_nagle_algorithm = True
-
-
-def name_of(number: int) -> str:
-    """The name of a service. Real names differ in more than a number, which matters for compression."""
-    return f"s{hashlib.sha256(b'%d' % number).hexdigest()[:6]}-{number}"
-
-
-def port_of(number: int) -> int:
-    """The port of a service: half of them have the same one."""
-    return 8080 if number % 2 == 0 else 9000 + number % 200
-
-
-def documents(number: int, applications: list[int], moved: int = 0) -> str:
-    """One service. ``moved`` selects the address of its first endpoint."""
-    name, low = name_of(number), f"{number // 250}.{number % 250 + 1}"
-    places = [(f"10.{at + 1}.{low}", 8080) for at in range(3)]
-    if number < CALLED:
-        places = [("127.0.0.1", port) for port in applications]
-    elif moved:
-        places[0] = (f"10.200.{moved // 250}.{moved % 250 + 1}", 8080)
-    # The applications that answer have no sidecar.
-    tls = "disabled" if number < CALLED else "istio"
-    endpoints = (
-        ENDPOINT.format(name=name, at=at, address=host, port=port, tls=tls) for at, (host, port) in enumerate(places)
-    )
-    return SERVICE.format(name=name, address=f"10.96.{low}", port=port_of(number)) + "".join(endpoints)
 
 
 def until(holds: Callable[[], object], process: subprocess.Popen[bytes], log: Path) -> None:
@@ -138,7 +78,7 @@ class Mesh:
         self._moved = 0
         (home / "store").mkdir(parents=True)
         for number in range(services):
-            (home / "store" / f"{number}.yaml").write_text(documents(number, applications), encoding="utf-8")
+            (home / "store" / f"{number}.yaml").write_text(service_text(number, applications), encoding="utf-8")
 
     @contextlib.contextmanager
     def run(self, name: str, *arguments: str) -> Iterator[tuple[subprocess.Popen[bytes], Path]]:
@@ -213,7 +153,7 @@ class Mesh:
     def _move(self) -> None:
         self._moved += 1
         new = self.home / "new"
-        new.write_text(documents(CALLED, self._applications, self._moved), encoding="utf-8")
+        new.write_text(service_text(CALLED, self._applications, self._moved), encoding="utf-8")
         new.replace(self.home / "store" / f"{CALLED}.yaml")
 
 

@@ -21,10 +21,10 @@ import pytest
 
 from tests.support.servers.envoy import envoy_path
 from tests.support.system.namespaces import PATH, Namespace, connect, make, reason_against, unmake
+from tests.support.system.paths import ROOT
 
 pytestmark = pytest.mark.slow
 
-ROOT = Path(__file__).parents[2]
 CLIENT, SERVERS = "10.77.0.1", "10.77.0.2"
 OUTSIDE = "10.77.0.9"
 PROXY = 1337

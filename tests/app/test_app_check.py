@@ -5,104 +5,33 @@ Each machine is a home directory.
 
 from __future__ import annotations
 
-import json
 import shutil
 import signal
-import socket
 import threading
 import time
 from collections.abc import Iterator
-from contextlib import ExitStack, contextmanager
 from http.client import HTTPConnection
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 from typing import Any
 
-import attrs
 import pytest
 
 from tests.support.builders.pki import DAY, key_to_pem, make_ca
+from tests.support.system.machines import ONLY_ADMIN, JoinedMachines, check, expect, expect_green, open_machines
 from tests.support.system.ports import free_port
-from tests.support.system.programs import Program, Waiting, answering, finished, running, running_forked
+from tests.support.system.programs import Waiting, answering, finished, running_forked
 
 pytestmark = pytest.mark.slow
 
-SERVERS = ("--admin", "127.0.0.1:0", "--health", "off", "--stats", "off")
-
-
-def check(home: Path, *flags: str) -> list[dict[str, Any]]:
-    """The lines that are not good."""
-    code, text = finished(home, "check", "-o", "json", *flags)
-    assert text.startswith("["), text
-    lines = [line for line in json.loads(text) if line["state"] != "ok"]
-    assert code == any(line["state"] == "error" for line in lines), text
-    return lines
-
-
-def expect(home: Path, state: str, cause: str, cure: str, *flags: str) -> None:
-    def fits(line: dict[str, Any]) -> bool:
-        return line["state"] == state and cause in "\n".join((line["text"], *line["details"])) and cure in str(line)
-
-    waiting = Waiting()
-    while not any(map(fits, found := check(home, *flags))):
-        waiting.pause(found)
-
-
-def expect_green(*homes: Path) -> None:
-    waiting = Waiting()
-    while found := [line for home in homes for line in check(home)]:
-        waiting.pause(found)
-
-
-@attrs.frozen
-class Machines:
-    """The machine of a control plane, and one that has joined as ``reviews``."""
-
-    control: Path
-    joined: Path
-    port: int
-    stack: ExitStack
-
-    def start_control(self, *flags: str) -> Program:
-        places = ("--store", "store", "--listen", f"127.0.0.1:{self.port}", "--console", "off")
-        program = self.stack.enter_context(running(self.control, "control", *places, *flags))
-        program.wait_for("INFO serving")
-        return program
-
-    def join(self) -> None:
-        token = json.loads(finished(self.control, "token", "create", "--service-account", "reviews", "-o", "json")[1])
-        code, text = finished(self.joined, "join", token["join"], token["token"])
-        assert code == 0, text
-
-    def start_sidecar(self, *flags: str, inbound: int = 0) -> Program:
-        places = ("--inbound", f"127.0.0.1:{inbound}", "--outbound", "127.0.0.1:0", *SERVERS)
-        program = self.stack.enter_context(running_forked(self.joined, "sidecar", *places, *flags))
-        program.wait_for("INFO ready")
-        return program
-
-    def start(self, *flags: str) -> tuple[Program, Program]:
-        """A control plane with these flags, and a sidecar on the other machine."""
-        control = self.start_control(*flags)
-        self.join()
-        application = self.stack.enter_context(socket.create_server(("127.0.0.1", 0)))
-        return control, self.start_sidecar("--upstream", f":{application.getsockname()[1]}")
-
-
-@contextmanager
-def open_machines(directory: Path) -> Iterator[Machines]:
-    (directory / "control/store").mkdir(parents=True)
-    (directory / "joined").mkdir()
-    with ExitStack() as stack:
-        yield Machines(directory / "control", directory / "joined", free_port(), stack)
-
 
 @pytest.fixture
-def machines(tmp_path: Path) -> Iterator[Machines]:
+def machines(tmp_path: Path) -> Iterator[JoinedMachines]:
     with open_machines(tmp_path) as made:
         yield made
 
 
-def test_the_link_to_the_control_plane(machines: Machines) -> None:
+def test_the_link_to_the_control_plane(machines: JoinedMachines) -> None:
     control, _ = machines.start()
     assert check(machines.joined) == []
     expect_green(machines.control)
@@ -118,7 +47,7 @@ def test_the_link_to_the_control_plane(machines: Machines) -> None:
     expect(machines.joined, "error", "did not prove its identity", "if the mesh or its root is new")
 
 
-def test_a_ban_and_a_removed_root(machines: Machines) -> None:
+def test_a_ban_and_a_removed_root(machines: JoinedMachines) -> None:
     _, sidecar = machines.start()
     assert finished(machines.control, "cert", "ban", "default/reviews")[0] == 0
     expect(machines.joined, "error", "is banned", "meshd cert unban")
@@ -146,7 +75,7 @@ class Failing(BaseHTTPRequestHandler):
 
 
 @pytest.mark.long
-def test_an_application_that_fails_and_a_sidecar_that_crashes(machines: Machines) -> None:
+def test_an_application_that_fails_and_a_sidecar_that_crashes(machines: JoinedMachines) -> None:
     machines.start_control()
     machines.join()
     inbound = free_port()
@@ -178,7 +107,7 @@ def write_ca(directory: Path, root: Any, seconds: float) -> None:
         (directory / name).write_text(text)
 
 
-def test_a_ca_that_expires(machines: Machines) -> None:
+def test_a_ca_that_expires(machines: JoinedMachines) -> None:
     root = make_ca(not_after=time.time() + 3650 * DAY)
     write_ca(machines.control / "ca", root, 2.1 * DAY)
     machines.start("--ca-dir", "ca")
@@ -189,14 +118,14 @@ def test_a_ca_that_expires(machines: Machines) -> None:
 
 
 @pytest.mark.long
-def test_a_ca_that_has_expired(machines: Machines) -> None:
+def test_a_ca_that_has_expired(machines: JoinedMachines) -> None:
     write_ca(machines.control / "ca", make_ca(not_after=time.time() + 3650 * DAY), 60)
     machines.start("--ca-dir", "ca")
     expect(machines.control, "error", "a CA certificate of the mesh has expired", "replace the files of --ca-dir")
     expect(machines.joined, "error", "a CA certificate of the mesh has expired", "machine of the control plane")
 
 
-def test_a_registry_and_a_store_that_cannot_be_read(machines: Machines) -> None:
+def test_a_registry_and_a_store_that_cannot_be_read(machines: JoinedMachines) -> None:
     control = machines.start_control("--registry", f"consul://127.0.0.1:{free_port()}")
     machines.join()
     for home in (machines.control, machines.joined):
@@ -208,7 +137,7 @@ def test_a_registry_and_a_store_that_cannot_be_read(machines: Machines) -> None:
         expect(home, "error", "the configuration store cannot be read", "--store")
 
 
-def test_an_open_console(machines: Machines) -> None:
+def test_an_open_console(machines: JoinedMachines) -> None:
     port = free_port()
     control, _ = machines.start("--console", f":{port}")
     control.wait_for("WARNING the console at .* is open to the network")
@@ -220,7 +149,9 @@ def test_an_open_console(machines: Machines) -> None:
 def test_a_gateway_with_files_needs_no_control_plane(tmp_path: Path) -> None:
     config, text = tmp_path / "gateway.yaml", answering(80)
     config.write_text(text)
-    with running_forked(tmp_path, "gateway", "--config", str(config), "--port", "80=127.0.0.1:0", *SERVERS) as gateway:
+    with running_forked(
+        tmp_path, "gateway", "--config", str(config), "--port", "80=127.0.0.1:0", *ONLY_ADMIN
+    ) as gateway:
         gateway.wait_for("INFO ready")
         assert [line for line in check(tmp_path) if line["state"] == "error"] == []
         config.write_text(text.replace("directResponse", "directRespons"))

@@ -20,10 +20,9 @@ from meshd.certs.workload_api.server import open_socket
 from meshd.net.address import Address
 from meshd.net.network import open_socket_network
 from meshd.net.timers import Timers
-from tests.app.test_app_processes import MOST_MEMORY, memory
 from tests.support.builders.pki import RATINGS, REVIEWS
 from tests.support.mesh.control import FakeNodeAgent, RunningControl, snapshot
-from tests.support.system.programs import finished, running
+from tests.support.system.programs import MAX_SIDECAR_KIB, finished, resident_kib, running
 
 pytestmark = pytest.mark.slow
 
@@ -81,11 +80,11 @@ async def test_a_sidecar_has_its_identity_from_the_agent(machine: FakeNodeAgent,
         ) as it:
             it.wait_for(LENT)
             it.wait_for("INFO ready")
-            return it.text, memory(it.process.pid)
+            return it.text, resident_kib(it.process.pid)
 
     text, size = await away(look)
     assert REVIEWS in text
-    assert size < MOST_MEMORY
+    assert size < MAX_SIDECAR_KIB
     assert ("/v1/certificates", 200) not in machine.control.counted
 
 

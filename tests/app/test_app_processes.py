@@ -14,14 +14,19 @@ from urllib.error import HTTPError
 
 import pytest
 
-from tests.support.system.programs import answering, finished_forked, running, running_forked
+from tests.support.system.programs import (
+    MAX_SIDECAR_KIB,
+    answering,
+    finished_forked,
+    resident_kib,
+    running,
+    running_forked,
+)
 
 QUIET = ("--admin", "off", "--health", "off", "--stats", "off")
 PLAIN = ("sidecar", "--upstream", ":1", "--inbound", "127.0.0.1:0", "--outbound", "127.0.0.1:0")
 
 HEAVY = {"yaml", "cryptography", "pydantic", "rich", "httpx2", "opentelemetry", "asyncio", "watchfiles"}
-MOST_MEMORY = 64 * 1024
-"""KiB. A sidecar needs two thirds of this: a new library in each process would show, and nothing smaller."""
 
 INGRESS = answering(8080)
 NOT_THERE = """
@@ -55,11 +60,6 @@ def put(file: Path, text: str) -> None:
     new.replace(file)
 
 
-def memory(pid: int) -> int:
-    status = Path(f"/proc/{pid}/status").read_text()
-    return int(status.partition("VmRSS:")[2].split()[0])
-
-
 def one_line(text: str) -> str:
     assert "Traceback" not in text
     lines = [line for line in text.splitlines() if line.startswith("meshd: ")]
@@ -76,7 +76,7 @@ def test_a_plain_sidecar_is_small(tmp_path: Path) -> None:
         assert "meshd.proxy.engine" in loaded, "the look at what is imported works"
         assert {name for name in loaded if name.partition(".")[0] in HEAVY} == set()
         assert "meshd.protocol.messages.proxy" not in loaded, "its classes are for a control plane"
-        assert memory(program.process.pid) < MOST_MEMORY
+        assert resident_kib(program.process.pid) < MAX_SIDECAR_KIB
         assert program.stop() == 0
 
 

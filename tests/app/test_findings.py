@@ -8,7 +8,7 @@ import pytest
 
 from meshd.app.findings import MAX_LINES_PER_CHANGE, FindingLog
 from meshd.config.model.findings import Finding
-from tests.config.documents.reading import load_paths
+from tests.support.builders.documents import load_paths
 
 BROKEN = "apiVersion: networking.istio.io/v1\nkind: VirtualService\nmetadata: {name: a%d}\nspec: {host: [a]}\n---\n"
 

@@ -23,8 +23,8 @@ from meshd.net.memory import MemoryNetwork
 from meshd.proxy.compiler import compile_config
 from meshd.proxy.http.headers import RequestIds
 from meshd.request.filter_state import FilterStateStore
-from tests.config.compiler.test_snapshot_golden import FOLDER, RULE, scope_of
-from tests.config.model.documents import LOADER
+from tests.support.builders.configurations import GOLDEN_SNAPSHOTS, SECTION_BREAK, scope_of
+from tests.support.builders.documents import LOADER
 from tests.support.mesh.engine import RunningProxy
 
 TEXTS = ("host", "upgrade", "/a b", "http://a/", "é", "%", "\\1", "(", "")
@@ -80,13 +80,13 @@ def missed_mistakes(configuration, scope, deps, tried):
     "paths",
     [
         pytest.param([Path(__file__).with_name("odd_values.yaml")], id="routes and filters", marks=pytest.mark.slow),
-        pytest.param(sorted(FOLDER.glob("*.yaml")), id="golden meshes", marks=pytest.mark.long),
+        pytest.param(sorted(GOLDEN_SNAPSHOTS.glob("*.yaml")), id="golden meshes", marks=pytest.mark.long),
     ],
 )
 async def test_proxies_load_what_validation_accepts(nursery, paths):
     deps, tried, missed = RunningProxy(nursery, MemoryNetwork()).engine.deps, set(), []
     for path in paths:
-        configuration, scope, *_ = RULE.split(path.read_text())
+        configuration, scope, *_ = SECTION_BREAK.split(path.read_text())
         missed += missed_mistakes(configuration, scope_of(scope), deps, tried)
     assert not missed, "\n".join(missed)
     assert len(tried) > 500

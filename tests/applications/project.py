@@ -13,7 +13,7 @@ import attrs
 import yaml
 
 from tests.docker.engine import Engine
-from tests.journeys.pages import example
+from tests.support.system.pages import example
 
 PROJECTS = Path(__file__).with_name("projects")
 IMAGE = "applications:local"

@@ -10,7 +10,7 @@ import yaml
 from typer.testing import CliRunner
 
 from meshd.cli.commands import build_application
-from tests.config.migration.test_converter import SERVICES, denied
+from tests.support.builders.configurations import MIXER_SERVICES, mixer_denial
 
 app = build_application(["convert", "analyze"])
 
@@ -23,7 +23,7 @@ def run(*arguments: str, given: str = "") -> tuple[int, str, str]:
 
 def test_what_comes_out_can_be_used(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.chdir(tmp_path)
-    Path("old.yaml").write_text("---\n".join((denied('request.method == "POST"'), SERVICES)))
+    Path("old.yaml").write_text("---\n".join((mixer_denial('request.method == "POST"'), MIXER_SERVICES)))
     code, out, text = run("convert", "old.yaml")
     assert code == 0
     (policy,) = yaml.safe_load_all(out)
@@ -38,16 +38,16 @@ def test_what_comes_out_can_be_used(tmp_path: Path, monkeypatch: pytest.MonkeyPa
 
 
 def test_the_exit_code_tells_what_is_not_exact() -> None:
-    code, out, text = run("convert", "-", given=denied('source.labels["a"] == "b"'))
+    code, out, text = run("convert", "-", given=mixer_denial('source.labels["a"] == "b"'))
     assert (code, len(list(yaml.safe_load_all(out)))) == (1, 3)
     assert "<stdin>:13:1: stays rule default/denied: it identifies callers by source.labels[a]" in text
-    code, out, text = run("convert", "-", given=SERVICES)
+    code, out, text = run("convert", "-", given=MIXER_SERVICES)
     assert (code, out) == (0, "")
     assert "nothing to convert" in text
 
 
 def test_convert_lists_resources(tmp_path: Path) -> None:
-    (tmp_path / "old.yaml").write_text("---\n".join((denied('request.method == "POST"'), SERVICES)))
+    (tmp_path / "old.yaml").write_text("---\n".join((mixer_denial('request.method == "POST"'), MIXER_SERVICES)))
     code, out, _ = run("convert", "-f", str(tmp_path / "old.yaml"), "-o", "table")
     assert code == 0
     assert [line.split()[0] for line in out.splitlines()] == ["KIND", "AuthorizationPolicy"]

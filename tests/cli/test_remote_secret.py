@@ -11,7 +11,7 @@ from meshd.app.control.kubernetes.remotes import cluster_access
 from meshd.cli.remote_secret import remote_secret
 from meshd.config.model.discovery.clusters import remote_clusters
 from meshd.errors import StartError
-from tests.config.model.documents import documents
+from tests.support.builders.documents import documents
 
 SERVER = "https://west.example:6443"
 

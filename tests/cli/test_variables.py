@@ -9,7 +9,7 @@ from typer.testing import CliRunner
 
 from meshd.cli.commands import build_application, variables_of_named_commands
 from meshd.cli.variables import warnings_for
-from tests.project.test_release import ROOT
+from tests.support.system.paths import ROOT
 
 LOG_OPERATORS = {"MESHD_FILTER", "MESHD_REASON"}
 

@@ -15,8 +15,8 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import ClassVar
 
-from tests.journeys.pages import DOCS
 from tests.kubernetes.node import Node
+from tests.support.system.paths import DOCS
 
 PROGRAMS = {"dockerd": "docker.io", "docker-init": "docker.io", "busybox": "busybox-static", "curl": "curl"}
 PROGRAMS |= {"pgrep": "procps", "ip": "iproute2", "nft": "nftables", "docker-compose": "docker-compose (conda-forge)"}

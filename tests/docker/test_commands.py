@@ -6,8 +6,8 @@ import pytest
 import yaml
 
 from tests.docker.engine import reason_against, started
-from tests.journeys.pages import example
 from tests.kubernetes.node import RELEASE
+from tests.support.system.pages import example
 
 REASON = reason_against(RELEASE)
 pytestmark = [pytest.mark.slow, pytest.mark.skipif(bool(REASON), reason=REASON)]

@@ -14,8 +14,8 @@ import pytest
 
 from meshd import __version__
 from tests.docker.engine import commands_of, reason_against, started
-from tests.journeys.pages import example
 from tests.kubernetes.node import RELEASE
+from tests.support.system.pages import example
 
 REASON = reason_against(RELEASE) or ("" if Path("/usr/lib/postgresql").is_dir() else "needs postgresql")
 pytestmark = [pytest.mark.slow, pytest.mark.skipif(bool(REASON), reason=REASON)]

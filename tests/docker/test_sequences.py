@@ -21,8 +21,8 @@ import pytest
 
 from meshd import __version__
 from tests.docker.engine import Engine, reason_against, started
-from tests.journeys.pages import example
 from tests.kubernetes.node import RELEASE
+from tests.support.system.pages import example
 
 REASON = reason_against(RELEASE)
 pytestmark = [pytest.mark.slow, pytest.mark.skipif(bool(REASON), reason=REASON)]

@@ -5,11 +5,11 @@ from __future__ import annotations
 import pytest
 
 from tests.docker.engine import commands_of, reason_against
-from tests.journeys import test_debian_systemd as systemd
-from tests.journeys.pages import example
 from tests.kubernetes.node import RELEASE
+from tests.support.system.debian import REASON_AGAINST_SYSTEMD, boot
+from tests.support.system.pages import example
 
-REASON = reason_against(RELEASE) or systemd.REASON
+REASON = reason_against(RELEASE) or REASON_AGAINST_SYSTEMD
 pytestmark = [
     pytest.mark.slow,
     pytest.mark.long,
@@ -65,5 +65,5 @@ def test_the_agent_of_the_package_serves_all_containers(tmp_path):
     manual = commands_of("install/docker.md", "meshd-docker").replace("sudo meshd check", "")
     policy = example("install/compose.md", "PeerAuthentication")
     steps = f"{PREPARATION.replace('IMAGE', str(image))}{{\n{manual}\n}} >&2{STEPS.replace('POLICY', policy)}"
-    output, logs = systemd.boot(tmp_path, steps, first="0.2.0")
+    output, logs = boot(tmp_path, steps, first="0.2.0")
     assert output == ["shop", "0", "shop", "active 0", "0"], logs

@@ -26,10 +26,10 @@ from meshd.protocol.snapshot.listener import (
 from meshd.protocol.snapshot.matches import Direction
 from meshd.protocol.snapshot.root import Snapshot
 from meshd.protocol.snapshot.route import DirectResponse
-from tests.config.compiler.rendering import compiled
-from tests.config.compiler.test_snapshot_golden import FOLDER, RULE, scope_of
 from tests.interop.agreement.calls import Calling
 from tests.interop.translated import calling, clusters_of, serving
+from tests.support.builders.compiled import compiled
+from tests.support.builders.configurations import GOLDEN_SNAPSHOTS, SECTION_BREAK, scope_of
 from tests.support.builders.pki import RATINGS, REVIEWS, make_ca, make_crl
 from tests.support.builders.snapshots import (
     MUTUAL,
@@ -249,8 +249,8 @@ async def test_clients_of_an_envoy_prove_who_they_are(street: LoopbackMesh, tmp_
 
 def test_envoy_takes_the_clusters_of_every_golden_snapshot(tmp_path: Path) -> None:
     known = []
-    for file in sorted(FOLDER.glob("*.yaml")):
-        configuration, scope, _ = RULE.split(file.read_text())
+    for file in sorted(GOLDEN_SNAPSHOTS.glob("*.yaml")):
+        configuration, scope, _ = SECTION_BREAK.split(file.read_text())
         # There may be one of each name only.
         known += [
             each | {"name": f"{file.stem} {each['name']}"}

@@ -22,7 +22,7 @@ from meshd.proxy.envoy.filters.chain import http_filters, network_filters, upstr
 from meshd.proxy.envoy.filters.rbac import ConnectionOrigin
 from meshd.proxy.envoy.values import Json
 from meshd.request.exchange import ConnectionInfo, Exchange, namespace_of
-from tests.config.model.documents import documents
+from tests.support.builders.documents import documents
 from tests.support.builders.envoy import FILTERS, http_listener, listener
 from tests.support.builders.exchanges import connection
 from tests.support.builders.pki import TestCa, make_ca

@@ -11,7 +11,7 @@ from contextlib import closing
 import pytest
 
 from meshd.testing import respond
-from tests.config.model.nginx.harness import ingress, serve
+from tests.support.mesh.nginx import ingress, serve
 from tests.support.servers.web import LOOPBACK, nginx
 
 pytestmark = pytest.mark.slow

@@ -16,7 +16,7 @@ from http.server import BaseHTTPRequestHandler, HTTPServer
 import pytest
 
 from meshd.testing import respond
-from tests.config.model.nginx.harness import SETTING, config_map, ingress, without_sidecar
+from tests.support.mesh.nginx import SETTING, config_map, ingress, without_sidecar
 from tests.support.servers.web import LOOPBACK, nginx
 
 pytestmark = pytest.mark.slow

@@ -9,10 +9,22 @@ from pathlib import Path
 
 import pytest
 
-from tests.app.envoy.test_envoy_mesh import QUIET, WHERE, app, call, outbound, put  # noqa: F401 - a fixture
-from tests.config.compiler.test_refusals import ACCEPTED, RBAC, envoy_filter, login, patch
+from tests.support.builders.envoy_filters import ACCEPTED, RBAC, envoy_filter, login, patch
 from tests.support.servers.envoy import envoy_path
-from tests.support.system.programs import PATIENCE, finished, running, until
+from tests.support.system.http import (
+    app,  # noqa: F401
+    call_hello,
+)
+from tests.support.system.programs import (
+    FREE_PORTS,
+    PATIENCE,
+    QUIET,
+    finished,
+    outbound_address,
+    replace_file,
+    running,
+    until,
+)
 from tests.support.system.releases import released
 
 pytestmark = [
@@ -59,7 +71,7 @@ def test_proxies_refuse_and_commands_fail(
         cache = pytestconfig.cache.mkdir("releases")
         released(commit, cache)
         python = ("-c", START % str(cache / commit))
-    sidecar = ("sidecar", *WHERE, *QUIET, *(("--envoy", envoy_path(), "--workers", "1") if with_envoy else ()))
+    sidecar = ("sidecar", *FREE_PORTS, *QUIET, *(("--envoy", envoy_path(), "--workers", "1") if with_envoy else ()))
     store = tmp_path / "store"
     store.mkdir()
     flags = ("--listen", "127.0.0.1:0", "--console", "127.0.0.1:0", "--state", str(tmp_path / "state"))
@@ -69,23 +81,23 @@ def test_proxies_refuse_and_commands_fail(
             mesh.enter_context(running(tmp_path, *sidecar, *own, python=python))
             for own in (("--service", "hello", "--upstream", f":{app}"), ("--service", "client"))
         )
-        proxy = outbound(client)
-        until(lambda: call(proxy)[0] == 200)
+        proxy = outbound_address(client)
+        until(lambda: call_hello(proxy)[0] == 200)
 
         (tmp_path / "guard.yaml").write_text(envoy_filter(login("SIDECAR_INBOUND", proxy=UNKNOWN)))
         code, said = finished(tmp_path, "apply", "-f", "guard.yaml")
         assert (code != 0, "MD0160" in said) == (True, True), said
         assert finished(tmp_path, "apply", "--force", "-f", "guard.yaml")[0] == 0
-        until(lambda: call(proxy)[0] == 403)
+        until(lambda: call_hello(proxy)[0] == 403)
         assert b" 200 " not in old_http(server.wait_for(r"virtualInbound=(\S+)")[1])
         until(lambda: "EnvoyFilter default/guard: meshd cannot carry out" in finished(tmp_path, "check")[1])
         assert finished(tmp_path, "check")[0] == 1
         assert finished(tmp_path, "delete", "-f", "guard.yaml")[0] == 0
 
         for change, status in REFUSALS:
-            put(store / "guard.yaml", envoy_filter(change, annotations=ACCEPTED))
-            until(lambda: call(proxy)[0] == 200)
-            put(store / "guard.yaml", envoy_filter(change))
-            until(lambda wanted=status: call(proxy)[0] == wanted, str(change))
+            replace_file(store / "guard.yaml", envoy_filter(change, annotations=ACCEPTED))
+            until(lambda: call_hello(proxy)[0] == 200)
+            replace_file(store / "guard.yaml", envoy_filter(change))
+            until(lambda wanted=status: call_hello(proxy)[0] == wanted, str(change))
         # An Envoy must not outlive the test.
         assert (client.stop(), server.stop()) == (0, 0)

@@ -22,8 +22,11 @@ from typing import Any
 import attrs
 import pytest
 
-from tests.journeys.test_backup_and_uninstall import Machine, blocks, server
-from tests.journeys.test_quickstart import place  # noqa: F401 - a fixture
+from tests.support.system.machines import UnitMachine, unit_machine
+from tests.support.system.pages import (
+    install_commands,
+    place,  # noqa: F401
+)
 from tests.support.system.programs import PATIENCE, until
 from tests.support.system.releases import released
 
@@ -133,7 +136,7 @@ RELEASES = (
 
 
 @contextmanager
-def requests_all_the_time(machine: Machine) -> Iterator[None]:
+def requests_all_the_time(machine: UnitMachine) -> Iterator[None]:
     """Ratings sends one request after the other to reviews, each with a connection of its own. None may fail.
 
     The mesh must allow the first path and refuse the second. It allows the first only with mutual TLS.
@@ -165,7 +168,7 @@ def requests_all_the_time(machine: Machine) -> Iterator[None]:
     assert results.keys() == {("/", 200, "reviews"), ("/secret", 403, "reviews")}, results
 
 
-def command(machine: Machine, *arguments: str, program: str = "meshd.new") -> subprocess.CompletedProcess[str]:
+def command(machine: UnitMachine, *arguments: str, program: str = "meshd.new") -> subprocess.CompletedProcess[str]:
     """Run a command of the new version, or of the installed one: ``bin/meshd``."""
     return subprocess.run(
         [str(machine.root / program), *arguments],
@@ -177,13 +180,13 @@ def command(machine: Machine, *arguments: str, program: str = "meshd.new") -> su
     )
 
 
-def meshd(machine: Machine, *arguments: str, program: str = "meshd.new") -> Any:
+def meshd(machine: UnitMachine, *arguments: str, program: str = "meshd.new") -> Any:
     """The output of a command as data, None if it fails."""
     result = command(machine, *arguments, "-o", "json", program=program)
     return json.loads(result.stdout) if result.returncode == 0 and result.stdout else None
 
 
-def wait_status(machine: Machine, description: str, condition: Callable[[dict[str, Any]], bool]) -> None:
+def wait_status(machine: UnitMachine, description: str, condition: Callable[[dict[str, Any]], bool]) -> None:
     """Wait until both sidecars run the current configuration, or until another condition is true for reviews."""
 
     def check() -> bool:
@@ -193,20 +196,20 @@ def wait_status(machine: Machine, description: str, condition: Callable[[dict[st
     until(check, description)
 
 
-def synced(machine: Machine) -> None:
+def synced(machine: UnitMachine) -> None:
     def check() -> bool:
         return [row["status"] for row in meshd(machine, "proxy-status") or []] == ["SYNCED"] * 2
 
     until(check, "the proxies do not run the current configuration")
 
 
-def is_green(machine: Machine) -> bool:
+def is_green(machine: UnitMachine) -> bool:
     """Whether ``meshd check`` finds no problem. The policy and the denied requests of this test cause warnings."""
     lines = [line for line in meshd(machine, "check") or () if line["check"] not in ("configuration", "requests")]
     return {line["state"] for line in lines if line["part"] in ("control plane", "proxies")} == {"ok"}
 
 
-def new_settings(machine: Machine, release: Release) -> None:
+def new_settings(machine: UnitMachine, release: Release) -> None:
     """The old proxies run without one new setting, and keep their configuration because of the other."""
     if release.left_out is None or release.held_back is None:
         return
@@ -221,7 +224,7 @@ def new_settings(machine: Machine, release: Release) -> None:
     synced(machine)
 
 
-def join(machine: Machine, token: dict[str, str], expected: str) -> None:
+def join(machine: UnitMachine, token: dict[str, str], expected: str) -> None:
     """Start a sidecar on another machine with a join token of the old release."""
     [control] = re.findall(r"--listen (\S+)", machine.commands["meshd-control"])
     line = (
@@ -240,7 +243,7 @@ def join(machine: Machine, token: dict[str, str], expected: str) -> None:
         process.wait()
 
 
-def replace_root(machine: Machine) -> None:
+def replace_root(machine: UnitMachine) -> None:
     """The new control plane signs with a new root certificate, and the old proxies trust it."""
 
     def rotate(step: str) -> bool:
@@ -259,7 +262,7 @@ def test_upgrade_and_rollback(
 ) -> None:
     old = released(release.commit, pytestconfig.cache.mkdir("releases"))
     configuration = MESH + ("---" + QUOTA if release.bans_and_quotas else "")
-    with server(place, tmp_path, old, configuration) as machine:
+    with unit_machine(place, tmp_path, old, configuration) as machine:
         connection = HTTPConnection("127.0.0.1", int(machine.environment["OUTBOUND"]), timeout=PATIENCE)
 
         def routed() -> bool:
@@ -281,9 +284,9 @@ def test_upgrade_and_rollback(
             upgrade_and_rollback(machine, release, token)
 
 
-def upgrade_and_rollback(machine: Machine, release: Release, token: dict[str, str]) -> None:
+def upgrade_and_rollback(machine: UnitMachine, release: Release, token: dict[str, str]) -> None:
     root = (machine.root / "var/lib/meshd/control/ca/root.pem").read_bytes()
-    files, control, sidecars, check = blocks("upgrade.md", "Upgrade the single file")
+    files, control, sidecars, check = install_commands("upgrade.md", "Upgrade the single file")
     for block in (files, control):
         machine.follow(block)
     assert (machine.root / "var/lib/meshd/control/ca/root.pem").read_bytes() == root
@@ -301,7 +304,7 @@ def upgrade_and_rollback(machine: Machine, release: Release, token: dict[str, st
     machine.follow(check)
     synced(machine)
 
-    files, control = blocks("upgrade.md", "Return to the old single file")
+    files, control = install_commands("upgrade.md", "Return to the old single file")
     for block in (files, control):
         machine.follow(block)
     synced(machine)

@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 import json
+import re
 from typing import Any
 
 import attrs
 import trio
 
 from meshd.errors import MeshdError
-from meshd.testing import Action, Answer, Gateway, Mesh, Received, Service, respond
+from meshd.testing import Action, Answer, Gateway, Mesh, Received, Service, Workload, respond
 from tests.support.builders.corpus import corpus_path
 
 NETWORKING = "istio/samples/bookinfo/networking"
@@ -103,3 +104,35 @@ async def open_bookinfo(mesh: Mesh) -> Bookinfo:
         *(corpus_path(f"{NETWORKING}/{name}.yaml") for name in ("bookinfo-gateway", "destination-rule-all"))
     )
     return bookinfo
+
+
+REVIEWS_URL = "http://reviews:9080/"
+MINUTE = 60.0
+TEN_MINUTES = 10 * MINUTE
+
+
+async def page_and_reviews(mesh: Mesh) -> Workload:
+    """A page and reviews; returns the page's workload."""
+    await mesh.service("reviews", versions={"v1": respond()})
+    return (await mesh.service("productpage")).workload
+
+
+def seen_certificate(mesh: Mesh) -> str:
+    """The hash of the page's certificate as the last request's server saw it."""
+    header = mesh.services["reviews"].requests[-1].headers["x-forwarded-client-cert"]
+    found = re.search(r"Hash=([0-9a-f]{64});", header)
+    assert found, header
+    return found[1]
+
+
+async def call_reviews(mesh: Mesh) -> None:
+    answer = await mesh.call("productpage", "GET", REVIEWS_URL)
+    assert (answer.status, answer.mtls) == (200, True), answer
+
+
+def cut_between_sidecars(mesh: Mesh) -> None:
+    """Cut every connection that goes into a sidecar of reviews."""
+    inbound = mesh.workload("reviews").inbound
+    for wire in mesh.wires():
+        if wire.server.local == inbound:
+            wire.cut()

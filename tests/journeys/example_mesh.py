@@ -8,9 +8,9 @@ from __future__ import annotations
 import textwrap
 from pathlib import Path
 
-from tests.journeys.pages import DOCS, play, steps
+from tests.support.system.pages import play, steps
+from tests.support.system.paths import DOCS, EXAMPLES
 
-EXAMPLES = DOCS.parent / "examples"
 PORTS = ("8080", "8432", "8443", "9001", "9002", "9443", "15101")
 SIDECAR = "curl --silent --proxy http://127.0.0.1:15101"
 GATEWAY = 'curl --silent --header "host: shop.example.com"'

@@ -9,7 +9,7 @@ import pytest
 
 from meshd.errors import MeshdError
 from meshd.testing import Answer, Mesh, respond
-from tests.journeys.pages import example
+from tests.support.system.pages import example
 
 pytestmark = pytest.mark.slow
 

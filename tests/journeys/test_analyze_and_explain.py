@@ -8,8 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.journeys.pages import DOCS
-from tests.journeys.test_quickstart import place  # noqa: F401 - a fixture
+from tests.support.system.paths import DOCS
 
 SAVED = re.compile(
     r"[Ss]ave this as \*\*(?P<file>[^*]+)\*\*.*?\n\n```yaml[^\n]*\n(?P<text>.*?)^```$", re.MULTILINE | re.DOTALL
@@ -30,7 +29,7 @@ SAVED = re.compile(
 def test_an_example_works(
     command: str,
     expected: tuple[str, ...],
-    place: dict[str, str],  # noqa: F811
+    place: dict[str, str],
     tmp_path: Path,
 ) -> None:
     text = (DOCS / "operate/analyze-and-explain.md").read_text(encoding="utf-8")

@@ -7,19 +7,14 @@ from pathlib import Path
 import pytest
 import trio.testing
 
-from meshd.app.control.ca import rotation_steps
 from meshd.control.audit import AuditWriteError
 from meshd.control.ca.signing.roots import root_id
-from meshd.control.ca.signing.rotation import RotationRefused, RotationSteps
+from meshd.control.ca.signing.rotation import RotationRefused
 from meshd.testing import Mesh, open_mesh
-from tests.journeys.test_certificate import TEN_MINUTES, call, cut_between_sidecars, seen_certificate, shop
+from tests.journeys.bookinfo import TEN_MINUTES, call_reviews, cut_between_sidecars, page_and_reviews, seen_certificate
+from tests.support.mesh.control_client import remove_by_force, root_rotation
 
 pytestmark = pytest.mark.slow
-
-
-def steps(mesh: Mesh) -> RotationSteps:
-    """As ``meshd ca rotate`` has them."""
-    return rotation_steps(mesh.control.state, "cluster.local", mesh.wall_clock)
 
 
 def trusted(mesh: Mesh) -> set[int]:
@@ -33,31 +28,31 @@ async def go_on(mesh: Mesh, seconds: float, every: float = 20) -> None:
     while mesh.now() < until:
         cut_between_sidecars(mesh)
         await mesh.sleep(every)
-        await call(mesh)
+        await call_reviews(mesh)
 
 
 @pytest.mark.slow
 async def test_step_by_step(autojump_clock: trio.testing.MockClock) -> None:
     async with open_mesh(certificate_ttl=TEN_MINUTES) as mesh:
-        await shop(mesh)
-        await call(mesh)
+        await page_and_reviews(mesh)
+        await call_reviews(mesh)
         before = mesh.control.components.authority.pin
-        steps(mesh).prepare()
+        root_rotation(mesh).prepare()
         with pytest.raises(RotationRefused, match=r"proxies that have not received it yet\. Wait"):
-            steps(mesh).activate()
+            root_rotation(mesh).activate()
         await mesh.sleep(10)
         assert trusted(mesh) == {2}
-        steps(mesh).activate()
+        root_rotation(mesh).activate()
         await go_on(mesh, 20)
         assert mesh.control.components.authority.pin != before
         with pytest.raises(RotationRefused, match="may be in use until 2026-01-01T00:10:"):
-            steps(mesh).forget()
+            root_rotation(mesh).forget()
         # Signed by different roots, old and new believe each other.
         await mesh.service("newcomer")
         assert (await mesh.call("newcomer", "GET", "http://reviews:9080/")).status == 200
         assert (await mesh.call("productpage", "GET", "http://newcomer:9080/")).status == 200
         await go_on(mesh, TEN_MINUTES + 30, every=100)
-        steps(mesh).forget()
+        root_rotation(mesh).forget()
         await go_on(mesh, 40)
         assert trusted(mesh) == {1}
 
@@ -65,42 +60,31 @@ async def test_step_by_step(autojump_clock: trio.testing.MockClock) -> None:
 async def test_who_has_slept_through_it_is_believed_and_believes(autojump_clock: trio.testing.MockClock) -> None:
     """The old root vouches for the new one: for proxies that only know the old one, and for old pins."""
     async with open_mesh(certificate_ttl=TEN_MINUTES) as mesh:
-        page = await shop(mesh)
+        page = await page_and_reviews(mesh)
         pin = mesh.control.components.authority.pin
         await page.proxy.kill()
-        steps(mesh).prepare()
+        root_rotation(mesh).prepare()
         await mesh.sleep(6)
         with pytest.raises(RotationRefused, match="yet: productpage"):
-            steps(mesh).activate()
-        steps(mesh).activate(force=True)
+            root_rotation(mesh).activate()
+        root_rotation(mesh).activate(force=True)
         await mesh.sleep(6)
         assert mesh.control.components.authority.pin != pin
         await page.proxy.restart()
         await mesh.settled()
-        await call(mesh)
+        await call_reviews(mesh)
         assert trusted(mesh) == {2}
-
-
-async def remove_by_force(mesh: Mesh) -> str:
-    """Replace the root before any proxy has renewed its certificate. Returns the old root."""
-    old = mesh.control.components.authority.bundle.roots[0]
-    steps(mesh).prepare()
-    await mesh.sleep(10)
-    steps(mesh).activate()
-    await mesh.sleep(6)
-    steps(mesh).forget(force=True)
-    return old
 
 
 async def test_no_connected_proxy_trusts_a_removed_root(autojump_clock: trio.testing.MockClock) -> None:
     async with open_mesh() as mesh:
-        await shop(mesh)
-        await call(mesh)
+        await page_and_reviews(mesh)
+        await call_reviews(mesh)
         before = seen_certificate(mesh)
         old = await remove_by_force(mesh)
         await mesh.sleep(6)
         assert [old in each.proxy.identity.bundle_pem for each in mesh.workloads] == [False, False]  # type: ignore[union-attr]
-        await call(mesh)
+        await call_reviews(mesh)
         assert seen_certificate(mesh) != before, "the connection of the old root was closed"
         await go_on(mesh, 120)
         assert [each.proxy.status.problem for each in mesh.workloads] == ["", ""]
@@ -113,7 +97,7 @@ async def test_a_proxy_drops_a_removed_root_without_a_new_certificate(
         raise AuditWriteError("the disk is full")
 
     async with open_mesh() as mesh:
-        await shop(mesh)
+        await page_and_reviews(mesh)
         monkeypatch.setattr(mesh.control.components.audit, "append", full)
         await remove_by_force(mesh)
         await mesh.sleep(30)
@@ -129,7 +113,7 @@ async def test_by_itself(autojump_clock: trio.testing.MockClock) -> None:
         del mesh.control.access
         await mesh.service("reviews")
         before = mesh.control.components.authority.pin
-        steps(mesh).prepare(by_itself=True)
+        root_rotation(mesh).prepare(by_itself=True)
         await go_on(mesh, 90, every=10)
         assert mesh.control.components.authority.pin != before
         await go_on(mesh, 1.2 * TEN_MINUTES, every=60)
@@ -139,24 +123,24 @@ async def test_by_itself(autojump_clock: trio.testing.MockClock) -> None:
         mesh.control.access = lambda *_: given  # type: ignore[method-assign]
         await page.proxy.restart()
         await mesh.settled()
-        await call(mesh)
+        await call_reviews(mesh)
 
 
 @pytest.mark.slow
 async def test_one_that_was_made_by_the_first_release(tmp_path: Path, autojump_clock: trio.testing.MockClock) -> None:
     """It has noted nothing of what it signed but in its audit log."""
     async with open_mesh(directory=tmp_path, certificate_ttl=TEN_MINUTES) as mesh:
-        await shop(mesh)
+        await page_and_reviews(mesh)
         await mesh.control.kill()
         for path in (*mesh.control.state.glob("in-use/*"), *mesh.control.state.glob("control-planes/*")):
             path.unlink()
-        steps(mesh).prepare()
+        root_rotation(mesh).prepare()
         with pytest.raises(RotationRefused, match=r"yet: productpage.*, reviews-v1"):
-            steps(mesh).activate()
+            root_rotation(mesh).activate()
         await mesh.control.restart()
         old = root_id(mesh.control.components.authority.bundle.roots[0])
-        assert (steps(mesh).roots.until(old) or 0) > mesh.wall_clock() + TEN_MINUTES - 10
+        assert (root_rotation(mesh).roots.until(old) or 0) > mesh.wall_clock() + TEN_MINUTES - 10
         await mesh.sleep(40)
-        steps(mesh).activate()
+        root_rotation(mesh).activate()
         await go_on(mesh, 60)
         assert trusted(mesh) == {2}

@@ -9,9 +9,7 @@ from pathlib import Path
 import pytest
 
 from meshd.testing import Mesh
-from tests.journeys.pages import example, play, steps
-from tests.journeys.security_pages import after_playground, read
-from tests.journeys.test_quickstart import place  # noqa: F401 - a fixture
+from tests.support.system.pages import after_playground, example, play, read_strictly, steps
 
 pytestmark = pytest.mark.slow
 
@@ -38,9 +36,9 @@ spec:
         (RECIPES, ["mesh/hello.yaml", "mesh/hello.yaml"]),
     ],
 )
-def test_the_page_works(page: str, files: list[str], place: dict[str, str], tmp_path: Path) -> None:  # noqa: F811
+def test_the_page_works(page: str, files: list[str], place: dict[str, str], tmp_path: Path) -> None:
     # The exit code is 3, as the page says.
-    text = read(page).replace("--from default/backup", "--from default/backup && exit 1 || test $? = 3")
+    text = read_strictly(page).replace("--from default/backup", "--from default/backup && exit 1 || test $? = 3")
     played = steps(after_playground(text), ("8081", "15006", "15101"))
     assert [step["file"] for step in played if step["file"]] == files
     play(played, place, tmp_path)
@@ -61,7 +59,7 @@ def test_the_page_works(page: str, files: list[str], place: dict[str, str], tmp_
     ],
 )
 async def test_a_rule_of_a_table(mesh: Mesh, row: str, action: str, allowed: str | None, denied: str | None) -> None:
-    (rule,) = re.findall(rf"^\| {row}.* \| `(.+)` \|$", read(RECIPES), re.MULTILINE)
+    (rule,) = re.findall(rf"^\| {row}.* \| `(.+)` \|$", read_strictly(RECIPES), re.MULTILINE)
     for name in ("hello", "client", "backup"):
         mesh.service(name)
     await mesh.apply(POLICY % (action, rule))

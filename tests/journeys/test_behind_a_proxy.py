@@ -9,9 +9,8 @@ from pathlib import Path
 import pytest
 
 from tests.journeys.example_mesh import command, page, play_in_example_mesh, rules, save
-from tests.journeys.pages import example
-from tests.journeys.test_quickstart import place  # noqa: F401 - a fixture
 from tests.support.servers.web import haproxy, nginx
+from tests.support.system.pages import example
 from tests.support.system.ports import free_port
 from tests.support.system.programs import PATIENCE
 
@@ -81,7 +80,7 @@ def test_haproxy_replaces_the_address_that_a_client_sends(tmp_path: Path) -> Non
 def test_the_mesh_gets_the_domain_and_the_client_from_nginx(
     proxy: str,
     header: str,
-    place: dict[str, str],  # noqa: F811
+    place: dict[str, str],
     tmp_path: Path,
 ) -> None:
     [location] = LOCATION.findall(page(PAGE))

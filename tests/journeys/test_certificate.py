@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import re
 import textwrap
 from pathlib import Path
 
@@ -18,22 +17,22 @@ from meshd.certs.x509.ca_keys import make_root
 from meshd.control.ca.bans import IDENTITY, Ban, Bans
 from meshd.errors import MeshdError, StartError
 from meshd.net.tls.connection import wrap_client
-from meshd.testing import Mesh, Workload, open_mesh, respond
+from meshd.testing import Mesh, open_mesh
+from tests.journeys.bookinfo import (
+    MINUTE,
+    REVIEWS_URL,
+    TEN_MINUTES,
+    call_reviews,
+    cut_between_sidecars,
+    page_and_reviews,
+    seen_certificate,
+)
 from tests.support.builders.pki import load_ca, make_ca, make_crl
 
 pytestmark = pytest.mark.slow
 
 
-REVIEWS = "http://reviews:9080/"
-MINUTE = 60.0
-TEN_MINUTES = 10 * MINUTE
 DAY = 24 * 60 * MINUTE
-
-
-async def shop(mesh: Mesh) -> Workload:
-    """A page and reviews; returns the page's workload."""
-    await mesh.service("reviews", versions={"v1": respond()})
-    return (await mesh.service("productpage")).workload
 
 
 def serials(mesh: Mesh) -> dict[str, str]:
@@ -51,24 +50,11 @@ def audit(mesh: Mesh) -> list[dict[str, str]]:
     return [json.loads(line) for line in (mesh.control.state / "audit.log").read_text().splitlines()]
 
 
-def seen_certificate(mesh: Mesh) -> str:
-    """The hash of the page's certificate as the last request's server saw it."""
-    header = mesh.services["reviews"].requests[-1].headers["x-forwarded-client-cert"]
-    found = re.search(r"Hash=([0-9a-f]{64});", header)
-    assert found, header
-    return found[1]
-
-
-async def call(mesh: Mesh) -> None:
-    answer = await mesh.call("productpage", "GET", REVIEWS)
-    assert (answer.status, answer.mtls) == (200, True), answer
-
-
 # The first one.
 
 
 async def test_identity_is_what_the_token_says(mesh: Mesh) -> None:
-    page = await shop(mesh)
+    page = await page_and_reviews(mesh)
     identity = page.proxy.identity
     assert identity is not None
     assert identity.spiffe_id == "spiffe://cluster.local/ns/default/sa/productpage"
@@ -81,7 +67,7 @@ async def test_identity_is_what_the_token_says(mesh: Mesh) -> None:
 
 
 async def test_a_token_is_worth_one_join(mesh: Mesh) -> None:
-    page = await shop(mesh)
+    page = await page_and_reviews(mesh)
     text = (mesh.directory / "control" / "audit.log").read_text()
     assert "meshd1." not in text, "tokens are never written down"
     used = mesh.control.token("productpage")
@@ -124,57 +110,49 @@ def with_token(mesh: Mesh, token: str) -> None:
     mesh.control.access = lambda *who: attrs_evolve(access(*who), token=token)  # type: ignore[method-assign]
 
 
-def cut_between_sidecars(mesh: Mesh) -> None:
-    """Cut every connection that goes into a sidecar of reviews."""
-    inbound = mesh.workload("reviews").inbound
-    for wire in mesh.wires():
-        if wire.server.local == inbound:
-            wire.cut()
-
-
 # Renewal.
 
 
 @pytest.mark.slow
 async def test_rotation_at_half_life_under_traffic(autojump_clock: trio.testing.MockClock) -> None:
     async with open_mesh(certificate_ttl=TEN_MINUTES) as mesh:
-        await shop(mesh)
+        await page_and_reviews(mesh)
         before = serials(mesh)
-        await call(mesh)
+        await call_reviews(mesh)
         shown = seen_certificate(mesh)
         # Its life began two minutes ago, so half of it is over in four, give or take a hundredth.
         while mesh.now() < 4 * MINUTE - 10:
             await mesh.sleep(10)
-            await call(mesh)
+            await call_reviews(mesh)
         assert serials(mesh) == before, "not before half of its life"
         while mesh.now() < 4 * MINUTE + 15:
             await mesh.sleep(1)
-            await call(mesh)
+            await call_reviews(mesh)
         after = serials(mesh)
         assert all(after[name] != before[name] for name in before)
         # Connections made with the old one live on; the next handshake shows the new one.
         assert seen_certificate(mesh) == shown
         cut_between_sidecars(mesh)
-        await call(mesh)
+        await call_reviews(mesh)
         assert seen_certificate(mesh) != shown
         # Two lives later all is well.
         for _ in range(20):
             await mesh.sleep(MINUTE)
             cut_between_sidecars(mesh)
-            await call(mesh)
+            await call_reviews(mesh)
             assert {workload.proxy.status.certificate for workload in mesh.workloads} <= {"fresh", "due"}
 
 
 @pytest.mark.slow
 async def test_no_request_fails_while_certificates_are_short_lived(autojump_clock: trio.testing.MockClock) -> None:
     async with open_mesh(certificate_ttl=60) as mesh:
-        await shop(mesh)
+        await page_and_reviews(mesh)
         shown = set()
         until = mesh.now() + 120
 
         async def caller() -> None:
             while mesh.now() < until:
-                await call(mesh)
+                await call_reviews(mesh)
                 shown.add(seen_certificate(mesh))
                 await mesh.sleep(0.5)
 
@@ -201,18 +179,18 @@ async def test_no_request_fails_while_certificates_are_short_lived(autojump_cloc
 @pytest.mark.slow
 async def test_an_expired_certificate_is_never_shown(autojump_clock: trio.testing.MockClock) -> None:
     async with open_mesh(certificate_ttl=TEN_MINUTES) as mesh:
-        page = await shop(mesh)
-        await call(mesh)
+        page = await page_and_reviews(mesh)
+        await call_reviews(mesh)
         await mesh.control.kill()
         await mesh.sleep(500)
         assert page.proxy.status.certificate == "alarm"
-        await call(mesh)
+        await call_reviews(mesh)
         await mesh.sleep(200)
         assert page.proxy.status.certificate == "expired"
         assert "not valid at this time" in page.proxy.unready()
         # No handshake succeeds any more: what still works are connections made in time.
         cut_between_sidecars(mesh)
-        answer = await mesh.call("productpage", "GET", REVIEWS)
+        answer = await mesh.call("productpage", "GET", REVIEWS_URL)
         assert (answer.status, answer.served_by) == (503, "")
         # An expired certificate proves nothing and the token is used: now a person is needed, with a new one.
         await mesh.control.restart()
@@ -221,7 +199,7 @@ async def test_an_expired_certificate_is_never_shown(autojump_clock: trio.testin
         for workload in mesh.workloads:
             await workload.proxy.restart()
         await mesh.settled()
-        await call(mesh)
+        await call_reviews(mesh)
 
 
 # Roots.
@@ -231,8 +209,8 @@ async def test_an_expired_certificate_is_never_shown(autojump_clock: trio.testin
 async def test_a_new_root_is_trusted_before_it_signs(tmp_path: Path, autojump_clock: trio.testing.MockClock) -> None:
     """Two roots: trusted everywhere first, then one signs, and nobody is ever without trust."""
     async with open_mesh(directory=tmp_path, certificate_ttl=TEN_MINUTES) as mesh:
-        await shop(mesh)
-        await call(mesh)
+        await page_and_reviews(mesh)
+        await call_reviews(mesh)
         control = tmp_path / "control"
         second = make_root("cluster.local", mesh.wall_clock())
         # First: trusted.
@@ -243,7 +221,7 @@ async def test_a_new_root_is_trusted_before_it_signs(tmp_path: Path, autojump_cl
             identity = workload.proxy.identity
             assert identity is not None
             assert identity.bundle_pem.count("BEGIN CERTIFICATE") == 2
-        await call(mesh)
+        await call_reviews(mesh)
         # Then: it signs. The control plane shows a certificate of the new root, to agents that trust it already.
         await mesh.control.kill()
         private(control / "ca" / "root.pem", second.certificate_pem)
@@ -254,12 +232,12 @@ async def test_a_new_root_is_trusted_before_it_signs(tmp_path: Path, autojump_cl
         identity = newcomer.sidecar.identity
         assert identity is not None
         # Signed by different roots, they believe each other both ways.
-        assert (await mesh.call("newcomer", "GET", REVIEWS)).status == 200
+        assert (await mesh.call("newcomer", "GET", REVIEWS_URL)).status == 200
         assert (await mesh.call("productpage", "GET", "http://newcomer:9080/")).status == 200
         for _ in range(11):
             await mesh.sleep(MINUTE)
             cut_between_sidecars(mesh)
-            await call(mesh)
+            await call_reviews(mesh)
         # At last: the old one is forgotten.
         for path in old_roots(control / "roots", second.certificate_pem):
             path.unlink()
@@ -271,14 +249,14 @@ async def test_a_new_root_is_trusted_before_it_signs(tmp_path: Path, autojump_cl
             assert identity.bundle_pem.count("BEGIN CERTIFICATE") == 1
         cut_between_sidecars(mesh)
         await mesh.sleep(10)
-        await call(mesh)
+        await call_reviews(mesh)
 
 
 @pytest.mark.slow
 async def test_who_was_revoked_is_refused_on_both_sides(tmp_path: Path, autojump_clock: trio.testing.MockClock) -> None:
     async with open_mesh(directory=tmp_path) as mesh:
-        await shop(mesh)
-        await call(mesh)
+        await page_and_reviews(mesh)
+        await call_reviews(mesh)
         ca = load_ca(tmp_path / "control" / "ca")
         # Who was revoked hears nothing new either, until it asks again.
         for name, wait, why in (("reviews", 10, "has been revoked"), ("productpage", 60, "UC")):
@@ -287,16 +265,16 @@ async def test_who_was_revoked_is_refused_on_both_sides(tmp_path: Path, autojump
             (tmp_path / "control" / "ca" / "ca-crl.pem").write_text(make_crl(ca, identity, now=mesh.wall_clock()))
             await mesh.sleep(wait)
             cut_between_sidecars(mesh)
-            answer = await mesh.call("productpage", "GET", REVIEWS)
+            answer = await mesh.call("productpage", "GET", REVIEWS_URL)
             assert answer.status == 503, name
             assert why in answer.reason
         # A list that cannot be used takes nobody back, nor does it let anybody in again.
         (tmp_path / "control" / "ca" / "ca-crl.pem").write_text(make_crl(make_ca(), now=mesh.wall_clock()))
         await mesh.sleep(10)
-        assert (await mesh.call("productpage", "GET", REVIEWS)).status == 503
+        assert (await mesh.call("productpage", "GET", REVIEWS_URL)).status == 503
         (tmp_path / "control" / "ca" / "ca-crl.pem").write_text(make_crl(ca, now=mesh.wall_clock()))
         await mesh.sleep(10)
-        await call(mesh)
+        await call_reviews(mesh)
 
 
 def private(path: Path, text: str) -> None:
@@ -313,7 +291,7 @@ async def test_a_stranger_with_another_meshs_certificate(
 ) -> None:
     """Equal names, another CA: refused by both sides."""
     async with open_mesh(directory=tmp_path / "one") as mesh:
-        page = await shop(mesh)
+        page = await page_and_reviews(mesh)
         async with open_mesh(directory=tmp_path / "two") as other:
             impostor = (await other.service("productpage")).sidecar.identity
             assert impostor is not None
@@ -323,7 +301,7 @@ async def test_a_stranger_with_another_meshs_certificate(
             feed = page.proxy.program.feed
             assert feed is not None
             feed.identity.current = impostor
-            answer = await mesh.call("productpage", "GET", REVIEWS)
+            answer = await mesh.call("productpage", "GET", REVIEWS_URL)
             assert (answer.status, answer.served_by) == (503, "")
             assert mesh.services["reviews"].requests == []
 
@@ -333,8 +311,8 @@ async def test_a_stranger_with_another_meshs_certificate(
 
 @pytest.mark.parametrize("who", ["productpage", pytest.param("reviews", marks=pytest.mark.slow)])
 async def test_who_is_banned_is_out_within_seconds_and_back_when_let_in(mesh: Mesh, who: str) -> None:
-    await shop(mesh)
-    await call(mesh)
+    await page_and_reviews(mesh)
+    await call_reviews(mesh)
     identity = mesh.workload(who).proxy.identity
     assert identity is not None
     inbound = mesh.workload("reviews").inbound
@@ -343,11 +321,11 @@ async def test_who_is_banned_is_out_within_seconds_and_back_when_let_in(mesh: Me
     bans.add(Ban(IDENTITY, identity.spiffe_id, mesh.wall_clock(), "stolen"))
     await mesh.sleep(10)
     assert not [wire for wire in mesh.wires() if wire.server.local == inbound], "what was open has ended"
-    refused = await mesh.call("productpage", "GET", REVIEWS)
+    refused = await mesh.call("productpage", "GET", REVIEWS_URL)
     assert refused.status == 503
     bans.remove(IDENTITY, identity.spiffe_id)
     await mesh.sleep(30)
-    await call(mesh)
+    await call_reviews(mesh)
 
 
 # Other trust domains.
@@ -368,7 +346,7 @@ async def ask_as(mesh: Mesh, identity: Identity) -> str:
 
 
 async def test_workloads_of_another_trust_domain_come_in_by_its_roots(mesh: Mesh) -> None:
-    await shop(mesh)
+    await page_and_reviews(mesh)
     theirs = make_ca("theirs", not_before=mesh.wall_clock() - DAY)
     home = (mesh.control.state / "ca" / "root.pem").read_text()
 

@@ -7,9 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.journeys.pages import play, steps
-from tests.journeys.security_pages import after_playground, read
-from tests.journeys.test_quickstart import place  # noqa: F401 - a fixture
+from tests.support.system.pages import after_playground, play, read_strictly, steps
 
 pytestmark = [
     pytest.mark.slow,
@@ -18,8 +16,8 @@ pytestmark = [
 
 
 @pytest.mark.timeout(300)
-def test_the_page_works(place: dict[str, str], tmp_path: Path) -> None:  # noqa: F811
-    text = read("security/certificate-authority.md") + read("security/revoke-and-recover.md")
+def test_the_page_works(place: dict[str, str], tmp_path: Path) -> None:
+    text = read_strictly("security/certificate-authority.md") + read_strictly("security/revoke-and-recover.md")
     played = steps(after_playground(text), ("8081", "15006", "15101"))
     commands = "".join(step["text"] for step in played if step["kind"] == "sh")
     assert "meshd ca rotate activate\n" in commands

@@ -6,15 +6,15 @@ from pathlib import Path
 
 import pytest
 
-from tests.journeys.pages import DOCS, play, steps
-from tests.journeys.test_quickstart import place  # noqa: F401 - a fixture
+from tests.support.system.pages import play, steps
+from tests.support.system.paths import DOCS
 
 pytestmark = pytest.mark.slow
 
 
 @pytest.mark.slow
 @pytest.mark.timeout(300)
-def test_the_page_works(place: dict[str, str], tmp_path: Path) -> None:  # noqa: F811
+def test_the_page_works(place: dict[str, str], tmp_path: Path) -> None:
     text = (DOCS / "operate/change-configuration.md").read_text(encoding="utf-8")
     told = steps(text, ("8080",))
     assert [step["file"] for step in told if step["file"]] == ["door.yaml", "wrong.yaml"]

@@ -9,9 +9,9 @@ from pathlib import Path
 
 import pytest
 
-from tests.journeys.pages import DOCS, play, steps
-from tests.journeys.test_quickstart import place  # noqa: F401 - a fixture
 from tests.support.servers.consul import PROGRAM, consul, needs_consul
+from tests.support.system.pages import play, steps
+from tests.support.system.paths import DOCS
 from tests.support.system.ports import free_port
 from tests.support.system.programs import PATIENCE, finished, running, until
 
@@ -21,7 +21,7 @@ pytestmark = pytest.mark.slow
 @pytest.mark.slow
 @pytest.mark.timeout(300)
 @needs_consul
-def test_the_page_works(place: dict[str, str], tmp_path: Path) -> None:  # noqa: F811
+def test_the_page_works(place: dict[str, str], tmp_path: Path) -> None:
     text = (DOCS / "install/consul.md").read_text(encoding="utf-8")
     told = steps(text.partition("\n## Example")[2].partition("\n## How Consul")[0], ("8081", "15101"))
     # The page's agent has Consul's own ports, which may be taken here, and would ask its makers for news.

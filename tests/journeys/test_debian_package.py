@@ -6,15 +6,17 @@ running units, and records the other commands. The program is a small one, becau
 
 from __future__ import annotations
 
-import os
-import shutil
 import subprocess
 from pathlib import Path
 
 import attrs
 import pytest
 
-from tests.project.test_release import RELEASE, packages  # noqa: F401 - a fixture
+from tests.support.system.debian import (
+    RELEASE,
+    packages,  # noqa: F401
+    reason_against_dpkg,
+)
 from tools.artefacts import deb
 
 COPY = """
@@ -80,19 +82,8 @@ systemctl restart meshd-gateway.service
 """
 
 
-def reason_against() -> str:
-    """Why this machine cannot run the test, "" if it can."""
-    if os.geteuid() != 0:
-        return "needs root"
-    missing = [name for name in ("dpkg", "systemd-sysusers", "systemctl", "unshare") if shutil.which(name) is None]
-    if missing:
-        return f"needs {', '.join(missing)} (Debian)"
-    tried = subprocess.run(["unshare", "--mount", "--pid", "--fork", "true"], capture_output=True, check=False)
-    return "needs namespaces" if tried.returncode else ""
-
-
 @pytest.mark.slow
-@pytest.mark.skipif(bool(reason_against()), reason=reason_against())
+@pytest.mark.skipif(bool(reason_against_dpkg()), reason=reason_against_dpkg())
 def test_the_life_of_an_installation(packages: Path, tmp_path: Path) -> None:  # noqa: F811
     debs, copy = tmp_path / "debs", tmp_path / "copy"
     debs.mkdir()

@@ -6,87 +6,18 @@ the machine's units, and cannot change settings of the kernel.
 
 from __future__ import annotations
 
-import shutil
-import subprocess
-import sysconfig
-from importlib.metadata import distribution
 from pathlib import Path
 
-import attrs
 import pytest
-from packaging.requirements import Requirement
 
-from tests.journeys.test_debian_package import reason_against
-from tests.project.test_release import RELEASE, ROOT
-from tests.support.system.containers import container
-from tools.artefacts import deb
+from tests.support.system.debian import REASON_AGAINST_SYSTEMD, boot
 
-SYSTEMD = Path("/lib/systemd/systemd")
-REASON = reason_against() or (
-    ""
-    if SYSTEMD.exists() and shutil.which("curl") and shutil.which("ip") and sysconfig.get_config_var("prefix") == "/usr"
-    else "needs systemd, curl, ip and the Python of the system"
-)
 pytestmark = [
     pytest.mark.slow,
     pytest.mark.long,
     pytest.mark.timeout(1800),
-    pytest.mark.skipif(bool(REASON), reason=REASON),
+    pytest.mark.skipif(bool(REASON_AGAINST_SYSTEMD), reason=REASON_AGAINST_SYSTEMD),
 ]
-BOOT = """
-ip link set lo up
-mount -t tmpfs tmpfs "$0"
-mkdir "$0/upper" "$0/work" "$0/root"
-mount -t overlay overlay -o "lowerdir=/,upperdir=$0/upper,workdir=$0/work" "$0/root"
-cd "$0/root"
-mount -t proc proc proc
-mount --bind -o ro proc/sys proc/sys
-mount -t sysfs -o ro sysfs sys
-mount --rbind /sys/fs/cgroup sys/fs/cgroup
-mount -t tmpfs -o mode=755 tmpfs dev
-for device in null zero full random urandom tty; do cp -a /dev/$device dev/; done
-mkdir dev/pts dev/shm
-mount -t devpts -o newinstance,ptmxmode=666 devpts dev/pts
-ln -s pts/ptmx dev/ptmx
-mount -t tmpfs -o mode=755 tmpfs run
-mkdir run/test run/old
-mount --bind "$1" run/test
-rm -rf etc/systemd/system/* usr/lib/systemd/system/*.wants usr/lib/systemd/system-generators etc/fstab
-rm -f usr/sbin/policy-rc.d
-cp run/test/steps.service etc/systemd/system/
-# In a chroot, units could not have user namespaces.
-pivot_root . run/old
-umount --lazy /run/old
-exec setpriv --bounding-set=-sys_time,-sys_module,-sys_boot,-sys_rawio,-syslog,-wake_alarm,-audit_control \\
-    env -i container=test /lib/systemd/systemd --unit=steps.service
-"""
-UNIT = """
-[Unit]
-Wants=systemd-journald.service
-After=systemd-journald.service
-SuccessAction=exit-force
-FailureAction=exit-force
-
-[Service]
-Type=oneshot
-ExecStart=/bin/sh -eu /run/test/steps
-ExecStopPost=/bin/sh -c 'journalctl --no-pager >/run/test/journal'
-StandardOutput=file:/run/test/output
-StandardError=file:/run/test/errors
-"""
-GATEWAY = """
-apiVersion: networking.istio.io/v1
-kind: Gateway
-metadata: {name: public}
-spec:
-  selector: {istio: ingressgateway}
-  servers: [{port: {number: 80, name: http, protocol: HTTP}, hosts: ["*"]}]
----
-apiVersion: networking.istio.io/v1
-kind: VirtualService
-metadata: {name: public}
-spec: {hosts: ["*"], gateways: [public], http: [{route: [{destination: {host: hello, port: {number: 80}}}]}]}
-"""
 STEPS = """
 cd /run/test
 units="meshd-control meshd-sidecar@hello meshd-gateway"
@@ -192,44 +123,6 @@ python3 -m http.server --bind 127.0.0.1 --directory site 4000 >/dev/null 2>&1 &
 until curl --silent --fail --header 'Host: example.com' http://127.0.0.1/api/; do sleep 0.2; done
 """
 HELLO = "Hello, spiffe://cluster.local/ns/istio-system/sa/istio-ingressgateway!"
-
-
-def copy_program(target: Path) -> None:
-    """Copy meshd and the libraries that it needs from the environment of the tests."""
-    shutil.copytree(ROOT / "meshd", target / "meshd", ignore=shutil.ignore_patterns("__pycache__"))
-    names, copied = ["meshd-service-mesh"], set()
-    for name in names:
-        found = distribution(name)
-        if found.name in copied:
-            continue
-        copied.add(found.name)
-        required = map(Requirement, found.requires or ())
-        names += (each.name for each in required if each.marker is None or each.marker.evaluate({"extra": ""}))
-        for file in found.files or ():
-            if file.parts[0] != ".." and file.suffix not in (".pyc", ".pth"):
-                (target / file).parent.mkdir(parents=True, exist_ok=True)
-                shutil.copy(str(file.locate()), target / file)
-
-
-def boot(tmp_path: Path, steps: str, **versions: str) -> tuple[list[str], str]:
-    """Run steps under systemd, with a package for each version. Return the lines of their output, and all logs."""
-    files, copy = tmp_path / "files", tmp_path / "copy"
-    files.mkdir()
-    copy.mkdir()
-    copy_program(tmp_path / "packages")
-    for name, version in versions.items():
-        built = deb.build(attrs.evolve(RELEASE, version=version), tmp_path / "packages", tmp_path)
-        built.rename(files / f"{name}.deb")
-    for name, text in (("steps", steps), ("steps.service", UNIT), ("gateway.yaml", GATEWAY)):
-        (files / name).write_text(text)
-    shutil.copy(ROOT / "examples/quickstart/hello.py", files)
-    with container() as enter:
-        command = ["unshare", "--net", *enter, "sh", "-euc", BOOT, str(copy), str(files)]
-        booted = subprocess.run(command, capture_output=True, text=True, check=False)
-    logs = booted.stderr + "".join(path.read_text() for name in ("errors", "journal") for path in files.glob(name))
-    assert booted.returncode == 0, logs
-    assert "Traceback" not in logs
-    return (files / "output").read_text().splitlines(), logs
 
 
 def test_the_life_of_an_installation(tmp_path: Path) -> None:

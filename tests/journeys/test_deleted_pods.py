@@ -8,8 +8,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.journeys.test_kubernetes_store import SERVICES, control_account, get
-from tests.support.servers.kubernetes import kubernetes, needs_kubernetes
+from tests.support.servers.kubernetes import SERVICES, control_account, kubernetes, needs_kubernetes
+from tests.support.system.http import text_or_status
 from tests.support.system.ports import free_port
 from tests.support.system.programs import running, until
 
@@ -55,7 +55,7 @@ def test_a_workload_is_deleted_while_the_control_plane_is_down(tmp_path: Path) -
 
         with running(tmp_path, *command, *where) as control:
             control.wait_for("INFO serving")
-            until(lambda: get(f"http://127.0.0.1:{port}/ready").startswith("ready"))
+            until(lambda: text_or_status(f"http://127.0.0.1:{port}/ready").startswith("ready"))
             with running(tmp_path, "gateway", "--port", "80=127.0.0.1:0", *INJECTED, *QUIET) as gateway:
                 until(lambda: stored("nodes.json") and stored("services.json") and stored("service-clusters.json"))
                 gateway.process.kill()

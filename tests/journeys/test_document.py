@@ -11,7 +11,7 @@ import trio
 from meshd.control.sources.merger import DEBOUNCE_DELAY, FIRST_DEBOUNCE_DELAY, MAX_DEBOUNCE_DELAY
 from meshd.errors import ConfigError
 from meshd.testing import Mesh, Service, open_mesh, respond
-from tests.journeys.documents import subsets, virtual_service
+from tests.support.builders.resources import subsets, virtual_service
 
 REVIEWS = "http://reviews:9080/reviews/1"
 TO = "  - route: [{{destination: {{host: reviews, subset: {}}}}}]".format

@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from meshd.errors import ResponseFlag
-from tests.journeys.pages import DOCS
+from tests.support.system.paths import DOCS
 
 PAGE = DOCS / "troubleshoot/error-503.md"
 STATUS_CODES = DOCS / "troubleshoot/status-codes.md"

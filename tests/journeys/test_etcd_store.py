@@ -6,10 +6,10 @@ from pathlib import Path
 
 import pytest
 
-from tests.journeys.test_kubernetes_store import get, until
 from tests.support.servers.etcd import etcd, needs_etcd
+from tests.support.system.http import text_or_status
 from tests.support.system.ports import free_port
-from tests.support.system.programs import answering, finished, running
+from tests.support.system.programs import answering, finished, running, until
 
 pytestmark = pytest.mark.slow
 
@@ -36,10 +36,10 @@ def test_what_is_applied_at_one_is_live_at_the_other(tmp_path: Path) -> None:
                 gateway.wait_for("INFO ready")
                 assert finished(one, "apply", "-f", "door.yaml")[0] == 0
                 assert finished(other, "wait")[0] == 0
-                assert get(f"http://127.0.0.1:{port}") == "said at one"
+                assert text_or_status(f"http://127.0.0.1:{port}") == "said at one"
                 code, text = finished(other, "apply", "-f", "door.yaml", "--wait")
                 assert (code, "the only proxy runs version" in text) == (0, True), text
-                assert get(f"http://127.0.0.1:{port}") == "said at other"
+                assert text_or_status(f"http://127.0.0.1:{port}") == "said at other"
                 assert finished(one, "diff", "-f", "door.yaml")[0] == 1
                 server.kill()
                 code, text = finished(one, "rollback")

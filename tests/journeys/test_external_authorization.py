@@ -8,10 +8,9 @@ from pathlib import Path
 import pytest
 
 from meshd.testing import Mesh, Received, authorizer, hang, respond
-from tests.journeys.documents import GATEWAY
-from tests.journeys.pages import DOCS, example, play, steps
-from tests.journeys.security_pages import GATEWAY_FILE, read, with_gateway
-from tests.journeys.test_quickstart import place  # noqa: F401 - a fixture
+from tests.support.builders.resources import HTTP_GATEWAY
+from tests.support.system.pages import GATEWAY_FILE, example, play, read_strictly, steps, with_gateway
+from tests.support.system.paths import DOCS
 
 pytestmark = pytest.mark.slow
 
@@ -152,7 +151,7 @@ kind: AuthorizationPolicy
 metadata: {name: groups, namespace: istio-system}
 spec: {selector: {matchLabels: {istio: ingressgateway}}, action: CUSTOM, provider: {name: groups}, rules: [{}]}
 ---"""
-    + GATEWAY
+    + HTTP_GATEWAY
     + """---
 apiVersion: networking.istio.io/v1
 kind: VirtualService
@@ -193,7 +192,7 @@ def test_the_page_is_what_is_explained() -> None:
 @pytest.mark.slow
 @pytest.mark.timeout(300)
 @pytest.mark.skipif(shutil.which("curl") is None, reason="needs curl (Debian package curl)")
-def test_the_page_works(place: dict[str, str], tmp_path: Path) -> None:  # noqa: F811
-    told = steps(with_gateway(read(PAGE)), ("8097", "8098", "8099"))
+def test_the_page_works(place: dict[str, str], tmp_path: Path) -> None:
+    told = steps(with_gateway(read_strictly(PAGE)), ("8097", "8098", "8099"))
     assert [step["file"] for step in told if step["file"]] == ["gateway.yaml", "authorizer.py", "authorizer.yaml"]
     assert "ext_authz_denied" in play(told, place, tmp_path)

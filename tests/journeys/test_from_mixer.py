@@ -6,14 +6,14 @@ from pathlib import Path
 
 import pytest
 
-from tests.journeys.pages import DOCS, play, steps
-from tests.journeys.test_quickstart import place  # noqa: F401 - a fixture
+from tests.support.system.pages import play, steps
+from tests.support.system.paths import DOCS
 
 pytestmark = pytest.mark.slow
 
 
 @pytest.mark.timeout(300)
-def test_the_page_works(place: dict[str, str], tmp_path: Path) -> None:  # noqa: F811
+def test_the_page_works(place: dict[str, str], tmp_path: Path) -> None:
     played = steps((DOCS / "migrate" / "from-mixer.md").read_text(encoding="utf-8"), ())
     files = [step["file"] for step in played if step["file"]]
     assert files == ["policies.yaml", "services.yaml", "request.yaml"]

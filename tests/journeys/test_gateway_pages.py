@@ -11,7 +11,6 @@ from pathlib import Path
 import pytest
 
 from tests.journeys.example_mesh import (
-    EXAMPLES,
     GATEWAY,
     LOCATION,
     STATUS,
@@ -22,8 +21,8 @@ from tests.journeys.example_mesh import (
     rules,
     save,
 )
-from tests.journeys.pages import example
-from tests.journeys.test_quickstart import place  # noqa: F401 - a fixture
+from tests.support.system.pages import example
+from tests.support.system.paths import EXAMPLES
 from tests.support.system.programs import finished, running_forked, until
 
 pytestmark = [
@@ -57,7 +56,7 @@ def https(host: str = "shop", path: str = "/", options: str = "") -> str:
     return f"curl --silent --cacert certs/ca.crt {options} --resolve {name}:127.0.0.1 https://{name}{path}"
 
 
-def test_publish(place: dict[str, str], tmp_path: Path) -> None:  # noqa: F811
+def test_publish(place: dict[str, str], tmp_path: Path) -> None:
     name = "gateway/publish.md"
     text = (
         command("rm mesh/gateway.yaml")
@@ -103,7 +102,7 @@ def test_publish_and_then_https_for_a_service_with_a_sidecar(tmp_path: Path) -> 
                 )
 
 
-def test_protect(place: dict[str, str], tmp_path: Path) -> None:  # noqa: F811
+def test_protect(place: dict[str, str], tmp_path: Path) -> None:
     name = "gateway/protect.md"
     (tmp_path / "adapters").mkdir()
     _, uploads = re.findall(r"```python\n(.*?)```", page(name), re.DOTALL)
@@ -125,7 +124,7 @@ def test_protect(place: dict[str, str], tmp_path: Path) -> None:  # noqa: F811
 
 
 @needs_openssl
-def test_https(place: dict[str, str], tmp_path: Path) -> None:  # noqa: F811
+def test_https(place: dict[str, str], tmp_path: Path) -> None:
     name = "gateway/https.md"
     gateway = example(name, "kind: Gateway")
     files = re.search(r"^tls: .*serverCertificate.*$", page(name), re.MULTILINE)
@@ -166,7 +165,7 @@ def test_https(place: dict[str, str], tmp_path: Path) -> None:  # noqa: F811
 
 
 @needs_openssl
-def test_client_certificates_and_passthrough(place: dict[str, str], tmp_path: Path) -> None:  # noqa: F811
+def test_client_certificates_and_passthrough(place: dict[str, str], tmp_path: Path) -> None:
     name = "gateway/client-certificates-and-passthrough.md"
     mutual = example(name, "mode: MUTUAL").replace(*TEST_CERTIFICATES)
     client = "--cert certs/client.crt --key certs/client.key"

@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 
 from meshd.testing import Mesh
-from tests.journeys.documents import GATEWAY
-from tests.journeys.pages import example
+from tests.support.builders.resources import HTTP_GATEWAY
+from tests.support.system.pages import example
 
 pytestmark = pytest.mark.slow
 
@@ -55,7 +55,7 @@ async def test_what_the_application_gets_is_what_policies_judge(mesh: Mesh) -> N
 
 
 DOOR = (
-    GATEWAY
+    HTTP_GATEWAY
     + """---
 apiVersion: networking.istio.io/v1
 kind: VirtualService

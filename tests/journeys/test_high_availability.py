@@ -11,9 +11,9 @@ from pathlib import Path
 
 import pytest
 
-from tests.journeys.pages import DOCS, run, start, stop
-from tests.journeys.test_quickstart import place  # noqa: F401 - a fixture
 from tests.support.servers.etcd import etcd, needs_etcd
+from tests.support.system.pages import run, start, stop
+from tests.support.system.paths import DOCS
 from tests.support.system.programs import answering
 
 TEXT = "".join((DOCS / "operate" / page).read_text(encoding="utf-8") for page in ("high-availability.md", "etcd.md"))
@@ -33,7 +33,7 @@ def replica(port: int) -> str:
 
 
 @contextmanager
-def control(text: str, place: dict[str, str], directory: Path) -> Iterator[None]:  # noqa: F811
+def control(text: str, place: dict[str, str], directory: Path) -> Iterator[None]:
     """A control plane that runs while the block does."""
     process = start(text.rstrip() + QUIET, place, directory, directory / "log")
     try:
@@ -46,7 +46,7 @@ def control(text: str, place: dict[str, str], directory: Path) -> Iterator[None]
 @needs_etcd
 @pytest.mark.slow
 @pytest.mark.timeout(300)
-def test_start_backup_and_restore(place: dict[str, str], tmp_path: Path) -> None:  # noqa: F811
+def test_start_backup_and_restore(place: dict[str, str], tmp_path: Path) -> None:
     (tmp_path / "mesh").mkdir()
     (tmp_path / "mesh" / "door.yaml").write_text(answering(80))
     with etcd(tmp_path / "etcd") as server:
@@ -67,7 +67,7 @@ def test_start_backup_and_restore(place: dict[str, str], tmp_path: Path) -> None
 @needs_etcd
 @pytest.mark.slow
 @pytest.mark.timeout(300)
-def test_an_empty_etcd_gets_everything_again(place: dict[str, str], tmp_path: Path) -> None:  # noqa: F811
+def test_an_empty_etcd_gets_everything_again(place: dict[str, str], tmp_path: Path) -> None:
     [copy] = re.findall(r"^COPY=.*?(?=^```)", TEXT, re.MULTILINE | re.DOTALL)
     (tmp_path / "mesh").mkdir()
     (tmp_path / "mesh" / "door.yaml").write_text(answering(80))
@@ -91,7 +91,7 @@ def test_an_empty_etcd_gets_everything_again(place: dict[str, str], tmp_path: Pa
 
 @pytest.mark.slow
 @pytest.mark.timeout(300)
-def test_two_machines_have_one_authority(place: dict[str, str], tmp_path: Path) -> None:  # noqa: F811
+def test_two_machines_have_one_authority(place: dict[str, str], tmp_path: Path) -> None:
     first, second = tmp_path / "first", tmp_path / "second"
     homes = []
     for machine in (first, second):

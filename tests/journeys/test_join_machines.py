@@ -7,98 +7,30 @@ unit in examples/systemd in place of systemd; test_debian_systemd.py runs the un
 from __future__ import annotations
 
 import json
-import os
 import re
 import shlex
 import shutil
-import signal
 import subprocess
-import sys
 import time
-from collections.abc import Iterator
-from pathlib import Path
 
 import pytest
 
 from meshd.cli.join.units import plan_sidecar
 from meshd.net.address import Address
-from tests.journeys.pages import DOCS, run, start
-from tests.support.system.namespaces import PATH, Namespace, connect, make, reason_against, unmake
-from tests.support.system.programs import PATIENCE, environment, until
+from tests.support.system.machines import MACHINE_STEP, NetworkMachine
+from tests.support.system.namespaces import reason_against
+from tests.support.system.paths import DOCS, ROOT
+from tests.support.system.programs import PATIENCE, until
 
-BLOCK = re.compile(
-    r"^(?:Save this as \*\*(?P<file>[^*]+)\*\* on the (?P<place>first|second) machine[^\n]*\n\n)?"
-    r"```(?:sh (?P<machine>first|second) machine(?P<background> background)?|text|yaml(?: part)?|python)\n(?P<text>.*?)^```$",
-    re.MULTILINE | re.DOTALL,
-)
 CALL = "curl --silent --max-time 10 --proxy http://127.0.0.1:15001 http://reviews/"
 GREETING = "Greetings, spiffe://cluster.local/ns/default/sa/shop!"
 CALL_BACK = "curl --silent --max-time 100 --proxy http://127.0.0.1:15001 http://shop/"
 HELLO = "Hello, spiffe://cluster.local/ns/default/sa/reviews!"
-ROOT = DOCS.parent
-REASON = reason_against(rules=False)
 
-pytestmark = [
-    pytest.mark.slow,
-    pytest.mark.skipif(bool(REASON) or shutil.which("curl") is None, reason=REASON or "needs curl"),
-]
+pytestmark = pytest.mark.slow
 
 
-class Machine:
-    """A machine with a home directory of its own; ``meshd`` and ``python`` are those of this test."""
-
-    def __init__(self, namespace: Namespace, home: Path) -> None:
-        self.namespace, self.home = namespace, home
-        programs = home / "bin"
-        programs.mkdir(parents=True)
-        for name, command in (
-            ("meshd", f"{sys.executable} -m meshd"),
-            ("python", sys.executable),
-            ("python3", sys.executable),
-        ):
-            (programs / name).write_text(f'#!/bin/sh\nexec {command} "$@"\n')
-            (programs / name).chmod(0o755)
-        (home / "examples").symlink_to(ROOT / "examples")
-        self.environment = environment(home) | {"PATH": f"{programs}:{PATH}", "PYTHONPATH": str(ROOT)}
-        self._running: list[subprocess.Popen[bytes]] = []
-
-    def start(self, command: str) -> None:
-        log = self.home / f"log-{len(self._running)}"
-        self._running.append(start(self._here(command), self.environment, self.home, log))
-
-    def run(self, command: str, expected: str | None = None) -> None:
-        run(self._here(command), expected, self.environment, self.home)
-
-    def stop(self) -> None:
-        for process in self._running:
-            os.killpg(process.pid, signal.SIGINT)
-        for process in self._running:
-            process.wait(timeout=PATIENCE)
-        for log in sorted(self.home.glob("log-*")):
-            print(f"{log}:\n{log.read_text(errors='replace')}")  # noqa: T201 - pytest shows it when the test fails
-
-    def _here(self, command: str) -> str:
-        return shlex.join(self.namespace.command("sh", "-c", command))
-
-
-@pytest.fixture
-def machines(tmp_path: Path) -> Iterator[tuple[Machine, Machine]]:
-    """Two, with a cable between them."""
-    one, other = make(), make()
-    try:
-        connect(one, "10.77.0.1", other, "10.77.0.2")
-        first, second = Machine(one, tmp_path / "first"), Machine(other, tmp_path / "second")
-        try:
-            yield first, second
-        finally:
-            first.stop()
-            second.stop()
-    finally:
-        unmake(one)
-        unmake(other)
-
-
-def follow(machine: Machine, commands: str) -> None:
+def follow(machine: NetworkMachine, commands: str) -> None:
     """Run the commands of a block. What ``meshd token create`` prints is then in the files ``token`` and ``told``."""
     (machine.home / "etc/meshd/store").mkdir(parents=True, exist_ok=True)
     for command in commands.replace("sudo ", "").replace("/etc/", "etc/").splitlines():
@@ -115,7 +47,7 @@ def follow(machine: Machine, commands: str) -> None:
             machine.run(f"{command} > token 2> told" if "token create" in command else command)
 
 
-def start_unit(machine: Machine, unit: str) -> None:
+def start_unit(machine: NetworkMachine, unit: str) -> None:
     name, at, instance = unit.partition("@")
     text = (ROOT / f"examples/systemd/{name}{at}.service").read_text().replace("%i", instance).replace("/etc/", "etc/")
     [command] = re.findall(r"^ExecStart=/usr/local/bin/(.*)", text, re.MULTILINE)
@@ -127,14 +59,14 @@ def start_unit(machine: Machine, unit: str) -> None:
         machine.run("test -e run/control.json")
 
 
-def play(first: Machine, second: Machine) -> None:
+def play(first: NetworkMachine, second: NetworkMachine) -> None:
     """Run the steps of the page, with the command that the first machine prints for the second one."""
     (first.home / "etc/meshd/store").mkdir(parents=True)
     shutil.copy(ROOT / "examples/quickstart/strict.yaml", first.home / "etc/meshd/store")
     first.start("exec python examples/quickstart/hello.py 8080")
     second.start("exec python examples/quickstart/hello.py 8080 Greetings")
     text = (DOCS / "install/join-machines.md").read_text(encoding="utf-8").replace("10.0.0.", "10.77.0.")
-    steps = list(BLOCK.finditer(text))
+    steps = list(MACHINE_STEP.finditer(text))
     assert [step["machine"] for step in steps] == ["first", "second", "first"]
     begin, join, call = (step["text"] for step in steps)
     follow(first, begin)
@@ -143,7 +75,7 @@ def play(first: Machine, second: Machine) -> None:
     first.run(CALL, GREETING)
 
 
-def with_token(first: Machine, commands: str) -> str:
+def with_token(first: NetworkMachine, commands: str) -> str:
     printed = re.search(r"(sudo )?meshd join .*", (first.home / "told").read_text())
     assert printed is not None
     line = re.sub(r"sha256:\w{64}", "sha256:HASH", printed[0])
@@ -151,7 +83,7 @@ def with_token(first: Machine, commands: str) -> str:
     return commands.replace(line, printed[0].replace("TOKEN", (first.home / "token").read_text().strip()))
 
 
-def registered(first: Machine) -> set[str]:
+def registered(first: NetworkMachine) -> set[str]:
     said = subprocess.run(
         first.namespace.command("meshd", "proxy-status", "-o", "json"),
         env=first.environment,
@@ -161,14 +93,14 @@ def registered(first: Machine) -> set[str]:
     return {row["name"].partition(".")[0] for row in json.loads(said.stdout) if not row.get("silent_since")}
 
 
-def answers(machine: Machine, many: int) -> list[str]:
+def answers(machine: NetworkMachine, many: int) -> list[str]:
     command = machine.namespace.command("sh", "-c", f"for i in $(seq {many}); do {CALL}; done")
     said = subprocess.run(command, env=machine.environment, capture_output=True, text=True, check=False)
     return said.stdout.splitlines()
 
 
 @pytest.mark.timeout(300)
-def test_the_page_works(machines: tuple[Machine, Machine]) -> None:
+def test_the_page_works(machines: tuple[NetworkMachine, NetworkMachine]) -> None:
     first, second = machines
     play(first, second)
     # The other direction: a service beside the control plane has registered from loopback.
@@ -176,7 +108,7 @@ def test_the_page_works(machines: tuple[Machine, Machine]) -> None:
 
 
 @pytest.mark.timeout(300)
-def test_one_machine_with_systemd(machines: tuple[Machine, Machine]) -> None:
+def test_one_machine_with_systemd(machines: tuple[NetworkMachine, NetworkMachine]) -> None:
     machine, _ = machines
     machine.start("exec python examples/quickstart/hello.py 8080")
     text = (DOCS / "install/systemd.md").read_text(encoding="utf-8")
@@ -188,7 +120,7 @@ def test_one_machine_with_systemd(machines: tuple[Machine, Machine]) -> None:
 @pytest.mark.long
 @pytest.mark.timeout(300)
 @pytest.mark.skipif(bool(reason_against()), reason=reason_against())
-def test_the_mesh_survives_its_network(machines: tuple[Machine, Machine]) -> None:
+def test_the_mesh_survives_its_network(machines: tuple[NetworkMachine, NetworkMachine]) -> None:
     first, second = machines
     play(first, second)
     assert registered(first) == {"shop", "reviews"}
@@ -213,7 +145,7 @@ def test_the_mesh_survives_its_network(machines: tuple[Machine, Machine]) -> Non
 
 @pytest.mark.long
 @pytest.mark.timeout(300)
-def test_a_machine_gets_a_new_address(machines: tuple[Machine, Machine]) -> None:
+def test_a_machine_gets_a_new_address(machines: tuple[NetworkMachine, NetworkMachine]) -> None:
     first, second = machines
     play(first, second)
     second.run(CALL_BACK, HELLO)

@@ -16,11 +16,16 @@ from urllib.error import HTTPError
 import pytest
 import yaml
 
-from tests.journeys.test_kubernetes_status import conditions, written
-from tests.journeys.test_kubernetes_store import _created, until
-from tests.support.servers.kubernetes import Cluster, kubernetes, needs_kubernetes
+from tests.support.servers.kubernetes import (
+    Cluster,
+    conditions,
+    gateway_api_object,
+    kubernetes,
+    needs_kubernetes,
+    try_create,
+)
 from tests.support.system.ports import free_port
-from tests.support.system.programs import Program, running
+from tests.support.system.programs import Program, running, until
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(400), needs_kubernetes]
 
@@ -89,11 +94,13 @@ def test_a_gateway_starts_its_own_proxy(tmp_path: Path) -> None:
             api = control.wait_for(r"api=(https://\S+)")[1]
             until(lambda: exists(cluster, f"{API}/gatewayclasses/meshd"))
             listener = {"name": "http", "port": first, "protocol": "HTTP"}
-            gateway = written("Gateway", "web", gatewayClassName="meshd", listeners=[listener])
-            until(lambda: _created(cluster, f"{HERE}/gateways", gateway))
+            gateway = gateway_api_object("Gateway", "web", gatewayClassName="meshd", listeners=[listener])
+            until(lambda: try_create(cluster, f"{HERE}/gateways", gateway))
             redirect = {"type": "RequestRedirect", "requestRedirect": {"hostname": "localhost", "statusCode": 302}}
-            route = written("HTTPRoute", "web", parentRefs=[{"name": "web"}], rules=[{"filters": [redirect]}])
-            until(lambda: _created(cluster, f"{HERE}/httproutes", route))
+            route = gateway_api_object(
+                "HTTPRoute", "web", parentRefs=[{"name": "web"}], rules=[{"filters": [redirect]}]
+            )
+            until(lambda: try_create(cluster, f"{HERE}/httproutes", route))
             until(lambda: exists(cluster, f"{DEPLOYMENTS}/web-meshd"))
             until(lambda: _programmed(cluster) == "False AddressNotAssigned")
             _has_address(cluster, "web-meshd", "192.0.2.7")
@@ -192,7 +199,7 @@ def _scales(cluster: Cluster) -> None:
 def _changes_the_class(cluster: Cluster) -> None:
     """The old objects stay until the new ones serve the Gateway."""
     controller = "meshd.dev/gateway-controller"
-    cluster.apply(written("GatewayClass", "other", controllerName=controller))
+    cluster.apply(gateway_api_object("GatewayClass", "other", controllerName=controller))
     cluster.ask("PATCH", f"{HERE}/gateways/web", {"spec": {"gatewayClassName": "other"}})
     until(lambda: exists(cluster, f"{DEPLOYMENTS}/web-other"))
     assert exists(cluster, f"{DEPLOYMENTS}/web-meshd")

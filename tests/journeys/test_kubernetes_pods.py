@@ -2,19 +2,15 @@
 
 from __future__ import annotations
 
-import threading
-from collections.abc import Iterator
-from contextlib import contextmanager
-from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 
 import pytest
 
-from tests.journeys.test_kubernetes_store import control_account, get, killed, sources, until
-from tests.support.servers.kubernetes import Cluster, kubernetes, needs_kubernetes
+from tests.support.servers.kubernetes import Cluster, control_account, killed, kubernetes, needs_kubernetes
+from tests.support.system.http import application, source_states, text_or_status
 from tests.support.system.namespaces import alone_with
 from tests.support.system.ports import free_port
-from tests.support.system.programs import finished, running
+from tests.support.system.programs import finished, running, until
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(300), needs_kubernetes]
 
@@ -45,29 +41,6 @@ spec: {mtls: {mode: STRICT}}
 """
 
 
-@contextmanager
-def application(host: str, port: int, says: str) -> Iterator[None]:
-    """What runs in a pod."""
-
-    class Page(BaseHTTPRequestHandler):
-        def do_GET(self) -> None:
-            self.send_response(200)
-            self.send_header("content-length", str(len(says)))
-            self.end_headers()
-            self.wfile.write(says.encode())
-
-        def log_message(self, *arguments: object) -> None:
-            pass
-
-    server = ThreadingHTTPServer((host, port), Page)
-    threading.Thread(target=server.serve_forever, daemon=True).start()
-    try:
-        yield
-    finally:
-        server.shutdown()
-        server.server_close()
-
-
 def test_pods_are_called_with_and_without_a_sidecar(tmp_path: Path) -> None:
     (tmp_path / "kubernetes").mkdir()
     (tmp_path / "mesh").mkdir()
@@ -85,17 +58,17 @@ def test_pods_are_called_with_and_without_a_sidecar(tmp_path: Path) -> None:
         where = ("--listen", "127.0.0.1:0", "--console", f"127.0.0.1:{port}", "--state", "state")
         with running(tmp_path, "control", "--store", "mesh", "--registry", registry, *where) as control:
             control.wait_for("INFO serving")
-            until(lambda: get(f"{console}/ready").startswith("ready"))
+            until(lambda: text_or_status(f"{console}/ready").startswith("ready"))
             with running(tmp_path, "gateway", "--port", "80=127.0.0.1:0", *QUIET) as gateway:
                 url = "http://" + gateway.wait_for(r"0\.0\.0\.0_80=(\S+)")[1]
                 _call_pods(tmp_path, cluster, url)
                 with killed(cluster) as start:
-                    until(lambda: sources(console)[registry]["state"] == "failing")
-                    assert get(url) == "plain"
+                    until(lambda: source_states(console)[registry]["state"] == "failing")
+                    assert text_or_status(url) == "plain"
                     start()
                     until(lambda: _lists(cluster))
-                    assert until(lambda: get(url).startswith("status 503")) < SOON
-            assert sources(console)[registry]["problem"] == ""
+                    assert until(lambda: text_or_status(url).startswith("status 503")) < SOON
+            assert source_states(console)[registry]["problem"] == ""
         assert "Traceback" not in control.text
 
 
@@ -110,12 +83,12 @@ def _call_pods(home: Path, cluster: Cluster, url: str) -> None:
         tls = {"security.istio.io/tlsMode": "istio"}
         cluster.run_pod("meshed", MESHED, node="worker", account="web", app="web", **tls)
         cluster.list_endpoints("web", 9080, meshed=MESHED)
-        until(lambda: get(url) == "meshed")
+        until(lambda: text_or_status(url) == "meshed")
         code, said = finished(home, "proxy-config", "endpoints", "istio-ingressgateway", "-o", "json")
         assert (code, said.count(MESHED)) == (0, 1), said
     cluster.run_pod("plain", PLAIN, node="worker", app="web")
     cluster.list_endpoints("web", 9080, plain=PLAIN)
-    until(lambda: get(url) == "plain", SOON)
+    until(lambda: text_or_status(url) == "plain", SOON)
 
 
 def _lists(cluster: Cluster) -> bool:

@@ -11,11 +11,21 @@ from urllib.error import HTTPError
 
 import pytest
 
-from tests.journeys.test_kubernetes_status import API, HERE, QUIET, status, written
-from tests.journeys.test_kubernetes_store import control_account, get, route
-from tests.support.servers.kubernetes import PODS, Cluster, kubernetes, needs_kubernetes
+from tests.support.builders.resources import direct_response
+from tests.support.servers.kubernetes import (
+    GATEWAY_API,
+    GATEWAY_API_DEFAULT,
+    PODS,
+    Cluster,
+    control_account,
+    gateway_api_object,
+    kubernetes,
+    needs_kubernetes,
+    status,
+)
+from tests.support.system.http import text_or_status
 from tests.support.system.ports import free_port
-from tests.support.system.programs import running, until
+from tests.support.system.programs import QUIET, running, until
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(400), needs_kubernetes]
 
@@ -43,11 +53,13 @@ def _follows_labels(cluster: Cluster, home: Path) -> None:
     """A gateway's pod gets a label that a DENY policy selects, and loses it again."""
     servers = [{"port": {"number": 80, "name": "http", "protocol": "HTTP"}, "hosts": ["*"]}]
     door = {"selector": {"app": "door"}, "servers": servers}
-    cluster.apply(written("Gateway", "door", **door) | {"apiVersion": "networking.istio.io/v1"})
-    cluster.apply(route("open"))
+    cluster.apply(gateway_api_object("Gateway", "door", **door) | {"apiVersion": "networking.istio.io/v1"})
+    cluster.apply(direct_response("open"))
     deny = {"selector": {"matchLabels": {"role": "closed"}}, "action": "DENY", "rules": [{}]}
     cluster.ask(
-        "POST", POLICIES, written("AuthorizationPolicy", "deny", **deny) | {"apiVersion": "security.istio.io/v1"}
+        "POST",
+        POLICIES,
+        gateway_api_object("AuthorizationPolicy", "deny", **deny) | {"apiVersion": "security.istio.io/v1"},
     )
     # A pod in the network of its node has the node's hostname, as the gateway of this test has.
     spec = {"hostNetwork": True, "nodeName": socket.gethostname().lower(), "containers": [{"name": "a", "image": "a"}]}
@@ -55,11 +67,11 @@ def _follows_labels(cluster: Cluster, home: Path) -> None:
     identity = ("--namespace", "default", "--service-account", "default", "--label", "app=door")
     with running(home, "gateway", "--port", "80=127.0.0.1:0", *identity, *QUIET) as gateway:
         url = "http://" + gateway.wait_for(r"0\.0\.0\.0_80=(\S+)")[1]
-        until(lambda: get(url) == "open")
+        until(lambda: text_or_status(url) == "open")
         cluster.ask("PATCH", f"{PODS}/door", {"metadata": {"labels": {"role": "closed"}}})
-        until(lambda: get(url) == "status 403")
+        until(lambda: text_or_status(url) == "status 403")
         cluster.ask("PATCH", f"{PODS}/door", {"metadata": {"labels": {"role": None}}})
-        until(lambda: get(url) == "open")
+        until(lambda: text_or_status(url) == "open")
 
 
 def _writes_addresses(cluster: Cluster) -> None:
@@ -83,8 +95,14 @@ def _writes_addresses(cluster: Cluster) -> None:
 def _admits_foreign_routes(cluster: Cluster, port: int, state: Path) -> None:
     listeners = [{"name": "http", "port": 8080, "protocol": "HTTP"}]
     for name, controller in (("other", "example.com/other"), ("meshd", "meshd.dev/gateway-controller")):
-        cluster.ask("POST", f"{API}/gatewayclasses", written("GatewayClass", name, controllerName=controller))
-        cluster.ask("POST", f"{HERE}/gateways", written("Gateway", name, gatewayClassName=name, listeners=listeners))
+        cluster.ask(
+            "POST", f"{GATEWAY_API}/gatewayclasses", gateway_api_object("GatewayClass", name, controllerName=controller)
+        )
+        cluster.ask(
+            "POST",
+            f"{GATEWAY_API_DEFAULT}/gateways",
+            gateway_api_object("Gateway", name, gatewayClassName=name, listeners=listeners),
+        )
     rule = {"operations": ["CREATE"], "apiGroups": ["*"], "apiVersions": ["*"], "resources": ["httproutes"]}
     roots = base64.b64encode((state / "ca" / "root.pem").read_bytes()).decode()
     webhook = {
@@ -98,9 +116,9 @@ def _admits_foreign_routes(cluster: Cluster, port: int, state: Path) -> None:
 
     def refusal(parent: str) -> Any:
         rules = [{"matches": [{"path": {"type": "RegularExpression", "value": "/(?!admin).*"}}]}]
-        value = written("HTTPRoute", "web", parentRefs=[{"name": parent}], rules=rules)
+        value = gateway_api_object("HTTPRoute", "web", parentRefs=[{"name": parent}], rules=rules)
         try:
-            cluster.ask("POST", f"{HERE}/httproutes?dryRun=All", value)
+            cluster.ask("POST", f"{GATEWAY_API_DEFAULT}/httproutes?dryRun=All", value)
         except HTTPError as error:
             return json.loads(error.read())["message"]
         return ""

@@ -16,11 +16,11 @@ from pathlib import Path
 import pytest
 import yaml
 
-from tests.journeys.test_kubernetes_store import get
-from tests.journeys.test_replicas import QUIET, STATE, Site
 from tests.support.servers.kubernetes import kubernetes, needs_kubernetes
+from tests.support.system.http import text_or_status
+from tests.support.system.machines import STATE, ReplicaMachine
 from tests.support.system.ports import free_port
-from tests.support.system.programs import environment, finished, running, until
+from tests.support.system.programs import QUIET, environment, finished, running, until
 from tests.support.system.releases import released
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(300), needs_kubernetes]
@@ -32,7 +32,7 @@ MIRROR = "/apis/apps/v1/namespaces/meshd-system/deployments?fieldSelector=metada
 THIEF = "spiffe://cluster.local/ns/default/sa/thief"
 
 
-class Pod(Site):
+class Pod(ReplicaMachine):
     """A control plane with an empty directory."""
 
     def __init__(self, home, store):
@@ -50,7 +50,7 @@ class Pod(Site):
 
     def wait_ready(self):
         self.program.wait_for("INFO serving")
-        until(lambda: get(f"http://{self.console}/ready").startswith("ready"))
+        until(lambda: text_or_status(f"http://{self.console}/ready").startswith("ready"))
 
     @property
     def root(self):
@@ -94,7 +94,7 @@ def start_old_release(mesh, pod, cache):
     mesh.stack.callback(process.wait)
     mesh.stack.callback(process.kill)
     until(lambda: "INFO serving" in (pod.home / "old.log").read_text())
-    until(lambda: get(f"http://{pod.console}/ready").startswith("ready"))
+    until(lambda: text_or_status(f"http://{pod.console}/ready").startswith("ready"))
     return process
 
 
@@ -191,7 +191,8 @@ def see_the_whole_mesh_at_each_control_plane(mesh):
         assert re.search(r"(?s)(?=.*\bshop\b)(?=.*\bstock\b)", pod.run("tap", "--since", "5m", "--mesh"))
         until(
             lambda pod=pod: (
-                '"source":"default/shop","target":"default/stock"' in get(f"http://{pod.console}/debug/graph?history=1")
+                '"source":"default/shop","target":"default/stock"'
+                in text_or_status(f"http://{pod.console}/debug/graph?history=1")
             )
         )
     assert "2 proxies" in one.run("wait")

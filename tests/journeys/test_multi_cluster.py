@@ -22,12 +22,11 @@ import attrs
 import pytest
 import yaml
 
-from tests.journeys.test_kubernetes_pods import application
-from tests.journeys.test_kubernetes_store import get, killed, sources, until
-from tests.support.servers.kubernetes import Cluster, kubernetes, needs_kubernetes
+from tests.support.servers.kubernetes import Cluster, killed, kubernetes, needs_kubernetes
+from tests.support.system.http import application, source_states, text_or_status
 from tests.support.system.namespaces import alone_with
 from tests.support.system.ports import free_port
-from tests.support.system.programs import environment, finished, running
+from tests.support.system.programs import environment, finished, running, until
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(900), needs_kubernetes]
 
@@ -167,7 +166,7 @@ def controlled(name: str, cluster: Cluster, home: Path) -> Iterator[Side]:
     with running(home, *args) as control:
         api, pin = control.wait_for(r"INFO serving.* api=(\S+).* ca_hash=(\S+)").groups()
         side = Side(name, cluster, home, f"http://127.0.0.1:{port}", api, pin)
-        until(lambda: get(f"{side.console}/ready").startswith("ready"))
+        until(lambda: text_or_status(f"{side.console}/ready").startswith("ready"))
         yield side
         assert "Traceback" not in control.text
 
@@ -251,7 +250,7 @@ def test_two_clusters_are_one_mesh(tmp_path: Path) -> None:
             _servers_die(east, west, call, stack)
         assert call().startswith("status 503"), "there is no other way than by the gateway"
         shell.run("kubectl --context east -n meshd-system delete secret istio-remote-secret-west")
-        until(lambda: "cluster west" not in sources(east.console), SOON)
+        until(lambda: "cluster west" not in source_states(east.console), SOON)
         until(lambda: west.at(GATEWAY) not in endpoints(east), SOON)
 
 
@@ -292,13 +291,13 @@ def _fail_over(east: Side, call: Callable[[], str]) -> None:
 def _servers_die(east: Side, west: Side, call: Callable[[], str], stack: ExitStack) -> None:
     """What they have said last stays in force; what has changed meanwhile is known soon after they are back."""
     start = stack.enter_context(killed(west.cluster))
-    until(lambda: sources(east.console)["cluster west"]["state"] == "failing")
+    until(lambda: source_states(east.console)["cluster west"]["state"] == "failing")
     assert call() == "there"
     start()
     until(lambda: answers(west))
     west.cluster.list_endpoints("hello", 8080)
     until(lambda: call().startswith("status 503"), SOON)
-    assert sources(east.console)["cluster west"]["problem"] == ""
+    assert source_states(east.console)["cluster west"]["problem"] == ""
     # The one that has the configuration, and the Secret that leads to the other.
     start = stack.enter_context(killed(east.cluster))
     west.cluster.list_endpoints("hello", 8080, there=west.at(THERE))

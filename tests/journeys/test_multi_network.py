@@ -7,19 +7,19 @@ import shutil
 
 import pytest
 
-from tests.journeys.pages import DOCS
-from tests.journeys.test_join_machines import BLOCK, Machine, machines, pytestmark
+from tests.support.system.machines import MACHINE_STEP, NetworkMachine
+from tests.support.system.paths import DOCS
 
-__all__ = ["machines", "pytestmark"]
+pytestmark = pytest.mark.slow
 
 
 @pytest.mark.timeout(300)
-def test_a_service_of_another_network_is_called_by_its_gateway(machines: tuple[Machine, Machine]) -> None:
+def test_a_service_of_another_network_is_called_by_its_gateway(machines: tuple[NetworkMachine, NetworkMachine]) -> None:
     first, second = machines
     second.namespace.run("ip", "addr", "add", "10.88.0.1/32", "dev", "lo")
     first.namespace.run("ip", "route", "add", "unreachable", "10.88.0.0/24")
     text = (DOCS / "operate" / "multi-network.md").read_text(encoding="utf-8")
-    steps = list(BLOCK.finditer(text))
+    steps = list(MACHINE_STEP.finditer(text))
     pin = ""
     for index, step in enumerate(steps):
         machine = second if "second" in (step["machine"], step["place"]) else first

@@ -15,10 +15,11 @@ from pathlib import Path
 
 import pytest
 
-from tests.journeys.pages import DOCS, STEP, start, stop
-from tests.journeys.test_join_machines import ROOT, Machine
 from tests.support.system.containers import container
+from tests.support.system.machines import NetworkMachine
 from tests.support.system.namespaces import make, reason_against, unmake
+from tests.support.system.pages import STEP, start, stop
+from tests.support.system.paths import DOCS, ROOT
 from tests.support.system.programs import until
 
 NOMAD = os.environ.get("MESHD_NOMAD") or shutil.which("nomad") or ""
@@ -40,7 +41,7 @@ pytestmark = [pytest.mark.slow, pytest.mark.long, pytest.mark.skipif(bool(REASON
 
 
 @contextmanager
-def nomad_agent(machine: Machine, settings: str = "") -> Iterator[int]:
+def nomad_agent(machine: NetworkMachine, settings: str = "") -> Iterator[int]:
     """Run ``nomad agent -dev``, and yield the process that has created its container. Its tasks end with it."""
     config, log = machine.home / "agent.hcl", machine.home / "log-nomad"
     config.write_text(AGENT + settings)
@@ -55,9 +56,9 @@ def nomad_agent(machine: Machine, settings: str = "") -> Iterator[int]:
 
 
 @pytest.fixture
-def machine(tmp_path: Path) -> Iterator[Machine]:
+def machine(tmp_path: Path) -> Iterator[NetworkMachine]:
     namespace = make()
-    made = Machine(namespace, tmp_path)
+    made = NetworkMachine(namespace, tmp_path)
     (tmp_path / "bin" / "nomad").symlink_to(NOMAD)
     # The page's places are the real machine's, and are not for tests.
     made.environment |= {"NOMAD_VAR_runtime": str(tmp_path / "run"), "NOMAD_VAR_state": str(tmp_path)}
@@ -70,7 +71,7 @@ def machine(tmp_path: Path) -> Iterator[Machine]:
 
 
 @pytest.fixture
-def mesh(machine: Machine) -> Iterator[Machine]:
+def mesh(machine: NetworkMachine) -> Iterator[NetworkMachine]:
     """The machine after the steps of the page."""
     text = PAGE.partition("### Settings of the jobs")[0].replace("/run/meshd", str(machine.home / "run"))
     agent, *steps = STEP.finditer(text)
@@ -86,7 +87,7 @@ def mesh(machine: Machine) -> Iterator[Machine]:
         yield machine
 
 
-def output(machine: Machine, command: str) -> str:
+def output(machine: NetworkMachine, command: str) -> str:
     words = machine.namespace.command("sh", "-c", command)
     return subprocess.run(
         words, env=machine.environment, cwd=machine.home, capture_output=True, text=True, check=False
@@ -98,7 +99,7 @@ def call(host: str) -> str:
 
 
 @contextmanager
-def requests(machine: Machine, *hosts: str) -> Iterator[set[str]]:
+def requests(machine: NetworkMachine, *hosts: str) -> Iterator[set[str]]:
     """Send requests during the block. Afterwards, the set has all different responses."""
     done, log, responses = machine.home / "done", machine.home / "responses", set[str]()
     loop = f"while [ ! -e done ]; do {'; '.join(map(call, hosts))}; sleep 0.05; done"
@@ -112,7 +113,7 @@ def requests(machine: Machine, *hosts: str) -> Iterator[set[str]]:
         responses.update(log.read_text().splitlines())
 
 
-def deploy(machine: Machine, job: str, name: str, script: str) -> str:
+def deploy(machine: NetworkMachine, job: str, name: str, script: str) -> str:
     """Run a job whose application is a shell script, wait until all is quiet, and return the deployment's status."""
     (machine.home / "job.hcl").write_text(job)
     application = shlex.quote(json.dumps(["/bin/sh", "-c", script]))
@@ -137,7 +138,7 @@ def hello(greeting: str, delay: int = 0) -> str:
 
 
 @pytest.mark.timeout(900)
-def test_an_update_loses_no_request_and_a_broken_one_stops(mesh: Machine) -> None:
+def test_an_update_loses_no_request_and_a_broken_one_stops(mesh: NetworkMachine) -> None:
     job = (ROOT / "examples/nomad/hello.nomad.hcl").read_text()
     hosts = ("hello", "hello.service.nomad")
     with requests(mesh, *hosts) as responses:
@@ -151,7 +152,7 @@ def test_an_update_loses_no_request_and_a_broken_one_stops(mesh: Machine) -> Non
 
 
 @pytest.mark.timeout(900)
-def test_a_job_with_the_sidecar_as_a_second_task(mesh: Machine) -> None:
+def test_a_job_with_the_sidecar_as_a_second_task(mesh: NetworkMachine) -> None:
     group, sidecar, _ = re.findall(r"```hcl\n(.*?)```", PAGE.partition("## Add a sidecar")[2], re.DOTALL)
     sidecar = sidecar.replace('"/usr/local/bin/meshd"', "var.meshd").replace('"/run/meshd"', "var.runtime")
     variables = (ROOT / "examples/nomad/hello.nomad.hcl").read_text().partition('job "hello"')[0]
@@ -166,7 +167,7 @@ def test_a_job_with_the_sidecar_as_a_second_task(mesh: Machine) -> None:
 
 
 @pytest.mark.timeout(600)
-def test_the_registry_with_access_lists_and_namespaces(machine: Machine) -> None:
+def test_the_registry_with_access_lists_and_namespaces(machine: NetworkMachine) -> None:
     job = """
     job "web" {
       namespace = "shop"

@@ -13,13 +13,13 @@ from meshd.policy import chain
 from meshd.policy.exchange import TOO_LARGE, Exchange, FilterContext, Next, Reply, Response
 from meshd.protocol.snapshot.filters import RateLimits
 from meshd.testing import Gateway, Mesh, echo
-from tests.journeys.documents import GATEWAY
+from tests.support.builders.resources import HTTP_GATEWAY
 
 pytestmark = pytest.mark.slow
 
 
 DOOR = (
-    GATEWAY
+    HTTP_GATEWAY
     + """---
 apiVersion: networking.istio.io/v1
 kind: VirtualService

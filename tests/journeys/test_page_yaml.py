@@ -12,20 +12,17 @@ registers (``--service NAME``) exist, too. Two words after ```` ```yaml```` chan
 from __future__ import annotations
 
 import re
-import textwrap
 from datetime import UTC, datetime
 from pathlib import Path
 
-import attrs
 import pytest
 import yaml
 
 from meshd.analysis.repository.runner import Request, analyse
 from meshd.config.kinds.problems import Level
+from tests.support.system.pages import USER_PAGES, YamlBlock, yaml_blocks
+from tests.support.system.paths import ROOT
 
-ROOT = Path(__file__).parents[2]
-PAGES = (ROOT / "README.md", *sorted((ROOT / "docs").rglob("*.md")))
-BLOCK = re.compile(r"^(?P<indent> *)```yaml(?P<mark>[^\n]*)\n(?P<text>.*?)^(?P=indent)```$", re.MULTILINE | re.DOTALL)
 REFERENCES = frozenset({"IST0101", "MD0029", "MD0099"})
 """Codes of resources that are named and were not found."""
 SIDECAR = re.compile(r"--service[ =]([a-z][a-z0-9-]*)(?: --version[ =](\w+))?")
@@ -43,24 +40,6 @@ status: {{podIP: 10.0.0.1}}
 NOW = datetime(2025, 1, 1, tzinfo=UTC)
 
 
-@attrs.frozen
-class Block:
-    """One block of YAML. ``line``: where it begins in its page."""
-
-    line: int
-    mark: str
-    text: str
-
-
-def blocks(page: Path) -> list[Block]:
-    text = page.read_text(encoding="utf-8")
-    found = [
-        Block(text.count("\n", 0, each.start()) + 1, each["mark"].strip(), textwrap.dedent(each["text"]))
-        for each in BLOCK.finditer(text)
-    ]
-    return [block for block in found if re.search(r"^apiVersion:", block.text, re.MULTILINE)]
-
-
 def resources(text: str) -> dict[tuple[str, str, str], str]:
     """The documents of a block, by kind, namespace and name."""
     found = {}
@@ -72,7 +51,7 @@ def resources(text: str) -> dict[tuple[str, str, str], str]:
     return found
 
 
-def errors(block: Block, before: dict[tuple[str, str, str], str], directory: Path) -> list[str]:
+def errors(block: YamlBlock, before: dict[tuple[str, str, str], str], directory: Path) -> list[str]:
     """The errors of a block, each with its line in the block."""
     own, others = directory / "block.yaml", directory / "before.yaml"
     own.write_text(block.text, encoding="utf-8")
@@ -87,12 +66,14 @@ def errors(block: Block, before: dict[tuple[str, str, str], str], directory: Pat
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("page", [each for each in PAGES if blocks(each)], ids=lambda page: str(page.relative_to(ROOT)))
+@pytest.mark.parametrize(
+    "page", [each for each in USER_PAGES if yaml_blocks(each)], ids=lambda page: str(page.relative_to(ROOT))
+)
 def test_yaml_of_a_page_has_no_errors(page: Path, tmp_path: Path) -> None:
     registered = SIDECAR.findall(page.read_text(encoding="utf-8"))
     before = resources("---".join(SERVICE.format(name=name, version=version) for name, version in registered))
     failed = []
-    for block in blocks(page):
+    for block in yaml_blocks(page):
         assert block.mark in {"", "wrong", "part"}, f"{page.name}:{block.line}: unknown word after ```yaml"
         found = errors(block, before, tmp_path)
         where = f"{page.name}:{block.line}"

@@ -7,9 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.journeys.pages import play, steps
-from tests.journeys.security_pages import read, with_gateway
-from tests.journeys.test_quickstart import place  # noqa: F401 - a fixture
+from tests.support.system.pages import play, read_strictly, steps, with_gateway
 
 pytestmark = [
     pytest.mark.slow,
@@ -18,7 +16,7 @@ pytestmark = [
 
 
 @pytest.mark.timeout(300)
-def test_the_page_works(place: dict[str, str], tmp_path: Path) -> None:  # noqa: F811
-    played = steps(with_gateway(read("operate/python-filters.md")), ("8098", "8099"))
+def test_the_page_works(place: dict[str, str], tmp_path: Path) -> None:
+    played = steps(with_gateway(read_strictly("operate/python-filters.md")), ("8098", "8099"))
     assert [step["file"] for step in played if step["file"]] == ["gateway.yaml", "adapters/plans.py", "adapter.yaml"]
     play(played, place, tmp_path)

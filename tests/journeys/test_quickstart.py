@@ -2,38 +2,20 @@
 
 from __future__ import annotations
 
-import os
 import shutil
-import sys
 from pathlib import Path
 
 import pytest
 
-from tests.journeys.pages import DOCS, play, steps
-from tests.support.system.forked_commands import script
+from tests.support.system.pages import play, steps
+from tests.support.system.paths import DOCS
 
-ROOT = DOCS.parent
 PORTS = ("8081", "8082", "15101")
 
 pytestmark = [
     pytest.mark.slow,
     pytest.mark.skipif(shutil.which("curl") is None, reason="needs curl (Debian package curl)"),
 ]
-
-
-@pytest.fixture
-def place(tmp_path: Path) -> dict[str, str]:
-    """An environment of its own, in which `meshd` and `python` are those of this test."""
-    programs = tmp_path / "bin"
-    programs.mkdir()
-    python = f'#!/bin/sh\nexec {sys.executable} "$@"\n'
-    for name, text in {"meshd": script(), "python": python, "python3": python}.items():
-        (programs / name).write_text(text)
-        (programs / name).chmod(0o755)
-    (tmp_path / "examples").symlink_to(ROOT / "examples")
-    kept = {key: value for key, value in os.environ.items() if not key.startswith(("MESHD_", "XDG_"))}
-    kept = {key: value for key, value in kept.items() if not key.lower().endswith("_proxy")}
-    return kept | {"HOME": str(tmp_path), "PATH": f"{programs}:{os.environ['PATH']}", "PYTHONPATH": str(ROOT)}
 
 
 @pytest.mark.timeout(300)

@@ -9,7 +9,8 @@ from typing import Any
 import pytest
 
 from meshd.testing import Mesh, respond
-from tests.journeys.pages import DOCS, example
+from tests.support.system.pages import example
+from tests.support.system.paths import DOCS
 
 pytestmark = pytest.mark.slow
 

@@ -11,8 +11,8 @@ from meshd.net.http.abc import ServerStream
 from meshd.policy.limits.service import MESSAGES
 from meshd.testing import Mesh, Received, respond
 from meshd.testing.apps import Action
-from tests.journeys.documents import GATEWAY
-from tests.journeys.pages import example
+from tests.support.builders.resources import HTTP_GATEWAY
+from tests.support.system.pages import example
 
 pytestmark = pytest.mark.slow
 
@@ -37,7 +37,7 @@ spec:
   limits:
   - {requests: 1, per: second, by: ["request.headers[x-user]"]}
 ---"""
-    + GATEWAY
+    + HTTP_GATEWAY
     + """---
 apiVersion: networking.istio.io/v1
 kind: VirtualService

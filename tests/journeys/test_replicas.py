@@ -5,7 +5,6 @@ from __future__ import annotations
 import contextlib
 import json
 import socket
-import ssl
 import subprocess
 import sys
 import threading
@@ -13,21 +12,17 @@ import time
 from collections.abc import Iterator
 from contextlib import ExitStack
 from pathlib import Path
-from urllib.error import HTTPError
-from urllib.request import HTTPSHandler, ProxyHandler, Request, build_opener
+from urllib.request import ProxyHandler, build_opener
 
 import pytest
 
-from meshd.certs.x509.crypto import make_key_and_request
-from tests.journeys.test_kubernetes_store import until
 from tests.support.servers.etcd import Etcd, etcd, needs_etcd
+from tests.support.system.machines import STATE, ReplicaMachine
 from tests.support.system.ports import free_port
-from tests.support.system.programs import Program, finished, running
+from tests.support.system.programs import QUIET, Program, finished, running, until
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(300), needs_etcd]
 
-STATE = ".local/state/meshd/control"
-QUIET = ("--admin", "off", "--health", "off", "--stats", "off", "--access-log", "off")
 APPLICATION = """
 from http.server import BaseHTTPRequestHandler, HTTPServer
 class Hello(BaseHTTPRequestHandler):
@@ -38,48 +33,12 @@ HTTPServer(("127.0.0.1", int(__import__("sys").argv[1])), Hello).serve_forever()
 """
 
 
-class Site:
-    """A machine's home with a control plane."""
-
-    def __init__(self, home: Path, server: Etcd, key: Path) -> None:
-        home.mkdir()
-        self.home, self.port = home, free_port()
-        self.url = f"https://127.0.0.1:{self.port}"
-        store = f"etcd://127.0.0.1:{server.port}/shop"
-        at = ("--listen", f"127.0.0.1:{self.port}", "--console", "off")
-        self.command = ("control", "--store", store, "--state-key", str(key), *at)
-
-    def start(self, stack: ExitStack) -> Program:
-        program = stack.enter_context(running(self.home, *self.command))
-        program.wait_for("INFO serving")
-        return program
-
-    def token(self, account: str) -> tuple[str, str]:
-        """A token, and the pin of the root."""
-        code, text = finished(self.home, "token", "create", "--service-account", account, "-o", "json")
-        assert code == 0, text
-        made = json.loads(text)
-        return made["token"], made["ca_hash"]
-
-    def ask(self, token: str) -> tuple[int, str]:
-        """Ask for a certificate, as a proxy does that has a token."""
-        request = Request(f"{self.url}/v1/certificates", json.dumps({"csr": make_key_and_request().csr_pem}).encode())
-        request.add_header("authorization", f"Bearer {token}")
-        request.add_header("content-type", "application/json")
-        context = ssl._create_unverified_context()
-        try:
-            with build_opener(ProxyHandler({}), HTTPSHandler(context=context)).open(request, timeout=60) as answer:
-                return answer.status, answer.read().decode()
-        except HTTPError as error:
-            return error.code, error.read().decode()
-
-
 @pytest.fixture
-def sites(tmp_path: Path) -> Iterator[tuple[Site, Site, Etcd]]:
+def sites(tmp_path: Path) -> Iterator[tuple[ReplicaMachine, ReplicaMachine, Etcd]]:
     key = tmp_path / "state.key"
     key.write_text("a2V5IG9mIHRlc3RzLCBhIGtleSBvZiB0ZXN0cywgYSE=\n")
     with etcd(tmp_path / "etcd") as server:
-        yield Site(tmp_path / "one", server, key), Site(tmp_path / "other", server, key), server
+        yield ReplicaMachine(tmp_path / "one", server, key), ReplicaMachine(tmp_path / "other", server, key), server
 
 
 class Load:
@@ -108,7 +67,9 @@ class Load:
         self._thread.join()
 
 
-def proxy(stack: ExitStack, home: Path, sites: tuple[Site, ...], made: tuple[str, str], *flags: str) -> Program:
+def proxy(
+    stack: ExitStack, home: Path, sites: tuple[ReplicaMachine, ...], made: tuple[str, str], *flags: str
+) -> Program:
     home.mkdir()
     where = ("--control", ",".join(site.url for site in sites), "--token", made[0], "--ca-hash", made[1])
     program = stack.enter_context(running(home, "sidecar", *where, *flags, *QUIET))
@@ -116,7 +77,7 @@ def proxy(stack: ExitStack, home: Path, sites: tuple[Site, ...], made: tuple[str
     return program
 
 
-def test_one_is_killed_and_nobody_notices(sites: tuple[Site, Site, Etcd], tmp_path: Path) -> None:
+def test_one_is_killed_and_nobody_notices(sites: tuple[ReplicaMachine, ReplicaMachine, Etcd], tmp_path: Path) -> None:
     one, other, _ = sites
     application, inbound, outbound, late = (free_port() for _ in range(4))
     with ExitStack() as stack:
@@ -193,7 +154,9 @@ class Cable:
             each.close()
 
 
-def test_one_without_the_etcd_loses_nobody_his_certificate(sites: tuple[Site, Site, Etcd], tmp_path: Path) -> None:
+def test_one_without_the_etcd_loses_nobody_his_certificate(
+    sites: tuple[ReplicaMachine, ReplicaMachine, Etcd], tmp_path: Path
+) -> None:
     one, other, server = sites
     cable = Cable(server.port)
     one.command = tuple(each.replace(f":{server.port}/", f":{cable.port}/") for each in one.command)
@@ -230,12 +193,12 @@ def test_one_without_the_etcd_loses_nobody_his_certificate(sites: tuple[Site, Si
         assert one.ask("meshd1.0123456789abcdef.x")[0] == 503
 
 
-def told_by_owner(site: Site) -> list[str]:
+def told_by_owner(site: ReplicaMachine) -> list[str]:
     events = [json.loads(line) for line in (site.home / STATE / "audit.log").read_text().splitlines()]
     return [each["event"] for each in events if each.get("by") == "owner"]
 
 
-def test_tokens_and_bans_hold_for_all(sites: tuple[Site, Site, Etcd]) -> None:
+def test_tokens_and_bans_hold_for_all(sites: tuple[ReplicaMachine, ReplicaMachine, Etcd]) -> None:
     one, other, server = sites
     with ExitStack() as stack:
         programs = [site.start(stack) for site in (one, other)]
@@ -273,7 +236,9 @@ def test_tokens_and_bans_hold_for_all(sites: tuple[Site, Site, Etcd]) -> None:
             assert "Traceback" not in program.text
 
 
-def test_a_state_moves_into_an_etcd_and_out_again(sites: tuple[Site, Site, Etcd], tmp_path: Path) -> None:
+def test_a_state_moves_into_an_etcd_and_out_again(
+    sites: tuple[ReplicaMachine, ReplicaMachine, Etcd], tmp_path: Path
+) -> None:
     one, other, _ = sites
     store, key = one.command[2], one.command[4]
     access = ("--store", store, "--state-key", key)

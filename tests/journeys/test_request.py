@@ -11,7 +11,7 @@ from meshd.app.settings import DRAIN_TIMEOUT
 from meshd.errors import DeadlineExceeded, MeshdError
 from meshd.testing import Mesh, Service, echo, hang, reset, respond
 from meshd.testing.apps import Received
-from tests.journeys.documents import subsets, virtual_service
+from tests.support.builders.resources import subsets, virtual_service
 from tests.support.mesh.engine import active_requests
 
 REVIEWS = "http://reviews:9080/reviews/1"

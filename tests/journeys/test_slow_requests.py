@@ -6,15 +6,15 @@ from pathlib import Path
 
 import pytest
 
-from tests.journeys.pages import DOCS, play, steps
-from tests.journeys.test_quickstart import place  # noqa: F401 - a fixture
+from tests.support.system.pages import play, steps
+from tests.support.system.paths import DOCS
 
 TOP = "meshd top --sort time\n"
 
 
 @pytest.mark.slow
 @pytest.mark.timeout(300)
-def test_the_slow_workload_is_found(place: dict[str, str], tmp_path: Path) -> None:  # noqa: F811
+def test_the_slow_workload_is_found(place: dict[str, str], tmp_path: Path) -> None:
     text = (DOCS / "troubleshoot/slow-requests.md").read_text(encoding="utf-8")
     assert text.count(TOP) == 1
     # The first row below the head of the table.

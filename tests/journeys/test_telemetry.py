@@ -20,11 +20,10 @@ from meshd.protocol.snapshot.matches import Direction
 from meshd.protocol.snapshot.root import AccessLog, Telemetry
 from meshd.protocol.snapshot.route import DirectResponse
 from meshd.testing import Mesh
-from tests.config.model.documents import documents
-from tests.config.validation.cases import problem_lines
-from tests.journeys.pages import example
+from tests.support.builders.documents import documents, problem_lines
 from tests.support.builders.snapshots import gateway, route
 from tests.support.mesh.engine import RunningProxy
+from tests.support.system.pages import example
 from tests.support.system.programs import answering, running
 
 pytestmark = pytest.mark.slow

@@ -6,8 +6,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.journeys.pages import DOCS, play, steps
-from tests.journeys.test_quickstart import place  # noqa: F401 - a fixture
+from tests.support.system.pages import play, steps
+from tests.support.system.paths import DOCS
 
 MESH = """
 ```sh
@@ -30,7 +30,7 @@ meshd sidecar --service reviews --upstream 127.0.0.1:8081 --inbound 127.0.0.1:15
 
 @pytest.mark.slow
 @pytest.mark.timeout(300)
-def test_the_page_works(place: dict[str, str], tmp_path: Path) -> None:  # noqa: F811
+def test_the_page_works(place: dict[str, str], tmp_path: Path) -> None:
     text = (DOCS / "troubleshoot/tls.md").read_text(encoding="utf-8").replace("10.0.0.5", "127.0.0.1")
     told = steps(MESH + text, ("8081", "15006"))
     assert sum(step["kind"] == "sh" and step["text"].startswith("meshd cert") for step in told) == 3

@@ -14,7 +14,6 @@ import pytest
 from meshd.analysis.repository.runner import Request, analyse
 from meshd.config.kinds.problems import Level
 from tests.journeys.example_mesh import (
-    EXAMPLES,
     GATEWAY,
     LOCATION,
     SIDECAR,
@@ -26,8 +25,8 @@ from tests.journeys.example_mesh import (
     rules,
     save,
 )
-from tests.journeys.pages import example, play, steps
-from tests.journeys.test_quickstart import place  # noqa: F401 - a fixture
+from tests.support.system.pages import example, play, steps
+from tests.support.system.paths import EXAMPLES
 
 pytestmark = [
     pytest.mark.slow,
@@ -59,7 +58,7 @@ FREE = (
 )
 
 
-def test_routing(place: dict[str, str], tmp_path: Path) -> None:  # noqa: F811
+def test_routing(place: dict[str, str], tmp_path: Path) -> None:
     text = (
         page("traffic/routing.md").partition("## Try the examples")[0]
         + command(f'{SIDECAR} --header "x-beta: yes" http://shop/', "v2 /")
@@ -71,7 +70,7 @@ def test_routing(place: dict[str, str], tmp_path: Path) -> None:  # noqa: F811
     play_in_example_mesh(text, place, tmp_path)
 
 
-def test_canary(place: dict[str, str], tmp_path: Path) -> None:  # noqa: F811
+def test_canary(place: dict[str, str], tmp_path: Path) -> None:
     canary = example("traffic/canary.md", "weight: 100")
     shifted = canary.replace("weight: 100", "weight: 95").replace("weight: 0", "weight: 5")
     text = (
@@ -101,13 +100,13 @@ def test_canary_script_changes_the_weights(errors: float, code: int, weights: tu
     assert f"subset: v2}}, weight: {weights[1]}}}" in file.read_text()
 
 
-def test_timeouts_and_retries(place: dict[str, str], tmp_path: Path) -> None:  # noqa: F811
+def test_timeouts_and_retries(place: dict[str, str], tmp_path: Path) -> None:
     flaky = f"for i in $(seq 20); do {SIDECAR} {STATUS} http://shop/flaky; done | sort | uniq -c | xargs"
     text = command(flaky, "10 200 10 500") + page("traffic/timeouts-and-retries.md") + command(flaky, "20 200")
     play_in_example_mesh(text, place, tmp_path)
 
 
-def test_mirroring_and_faults(place: dict[str, str], tmp_path: Path) -> None:  # noqa: F811
+def test_mirroring_and_faults(place: dict[str, str], tmp_path: Path) -> None:
     mirror, heading, faults = page("traffic/mirroring-and-faults.md").partition("## Inject errors")
     assert heading
     slow = f'{SIDECAR} --header "x-test: slow" --output /dev/null --write-out "%{{time_total}}" http://shop/'
@@ -123,7 +122,7 @@ def test_mirroring_and_faults(place: dict[str, str], tmp_path: Path) -> None:  #
     assert "v2 received /mirrored" in logs
 
 
-def test_load_balancing(place: dict[str, str], tmp_path: Path) -> None:  # noqa: F811
+def test_load_balancing(place: dict[str, str], tmp_path: Path) -> None:
     name = "traffic/load-balancing.md"
     hashed = "{consistentHash: {httpHeaderName: x-user}}"
     assert hashed in page(name)
@@ -138,7 +137,7 @@ def test_load_balancing(place: dict[str, str], tmp_path: Path) -> None:  # noqa:
     play_in_example_mesh(text, place, tmp_path)
 
 
-def test_health_and_failover(place: dict[str, str], tmp_path: Path) -> None:  # noqa: F811
+def test_health_and_failover(place: dict[str, str], tmp_path: Path) -> None:
     text = (
         BOTH_VERSIONS
         + page("traffic/health-and-failover.md")
@@ -158,7 +157,7 @@ def test_health_and_failover(place: dict[str, str], tmp_path: Path) -> None:  # 
     assert "ejected" in play_in_example_mesh(text, place, tmp_path)
 
 
-def test_headers_and_urls_and_cors(place: dict[str, str], tmp_path: Path) -> None:  # noqa: F811
+def test_headers_and_urls_and_cors(place: dict[str, str], tmp_path: Path) -> None:
     headers = f'{GATEWAY} --include --header "origin: https://www.example.com" http://127.0.0.1:8080/ | tr -d "\\r"'
     regex = "uriRegexRewrite: {match: \"^/users/([0-9]+)\", rewrite: '/people/\\1'}"
     redirect = "redirect: {authority: example.com, scheme: https}"
@@ -181,7 +180,7 @@ def test_headers_and_urls_and_cors(place: dict[str, str], tmp_path: Path) -> Non
     play_in_example_mesh(text, place, tmp_path)
 
 
-def test_compression_and_error_pages(place: dict[str, str], tmp_path: Path) -> None:  # noqa: F811
+def test_compression_and_error_pages(place: dict[str, str], tmp_path: Path) -> None:
     name = "traffic/compression-and-error-pages.md"
     policy = example(name, "compression: {}") + textwrap.indent(example(name, "errorPage"), "  ")
     text = (
@@ -200,7 +199,7 @@ def test_compression_and_error_pages(place: dict[str, str], tmp_path: Path) -> N
     play_in_example_mesh(text, place, tmp_path)
 
 
-def test_rate_limits(place: dict[str, str], tmp_path: Path) -> None:  # noqa: F811
+def test_rate_limits(place: dict[str, str], tmp_path: Path) -> None:
     name = "traffic/rate-limits.md"
     head = example(name, "name: customers").partition("  - requests")[0]
 
@@ -221,7 +220,7 @@ def test_rate_limits(place: dict[str, str], tmp_path: Path) -> None:  # noqa: F8
     assert "local_rate_limited" in play_in_example_mesh(text, place, tmp_path)
 
 
-def test_databases(place: dict[str, str], tmp_path: Path) -> None:  # noqa: F811
+def test_databases(place: dict[str, str], tmp_path: Path) -> None:
     # A web server takes the place of the database.
     text = (
         command("mkdir mesh www && echo data > www/index.html")

@@ -10,13 +10,13 @@ from pathlib import Path
 
 import pytest
 
-from tests.journeys.pages import DOCS, play, steps
-from tests.journeys.test_quickstart import place  # noqa: F401 - a fixture
+from tests.support.system.pages import play, steps
+from tests.support.system.paths import DOCS
 
 pytestmark = pytest.mark.slow
 
 
-def test_the_rules_are_printed(place: dict[str, str], tmp_path: Path) -> None:  # noqa: F811
+def test_the_rules_are_printed(place: dict[str, str], tmp_path: Path) -> None:
     text = (DOCS / "install/transparent-capture.md").read_text(encoding="utf-8")
     printed = [step for step in steps(text, ()) if step["kind"] == "sh"]
     assert len(printed) == 1

@@ -8,9 +8,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.journeys.pages import DOCS, example, play, steps
-from tests.journeys.security_pages import GATEWAY_FILE, read, with_gateway
-from tests.journeys.test_quickstart import place  # noqa: F401 - a fixture
+from tests.support.system.pages import GATEWAY_FILE, example, play, read_strictly, steps, with_gateway
+from tests.support.system.paths import DOCS
 
 pytestmark = [
     pytest.mark.slow,
@@ -43,8 +42,8 @@ ask admin.jwt | grep "x-served-to: admins"
 
 
 @pytest.mark.timeout(300)
-def test_the_page_works(place: dict[str, str], tmp_path: Path) -> None:  # noqa: F811
-    text = read(PAGE)
+def test_the_page_works(place: dict[str, str], tmp_path: Path) -> None:
+    text = read_strictly(PAGE)
     (claims,) = re.findall(r"`(--claims [^`]+)`", text)
     rule = example(PAGE, "@request.auth.claims").replace("admin.example", "hello.example")
     routes, _, _ = (DOCS.parent / GATEWAY_FILE).read_text(encoding="utf-8").rpartition("  http:")

@@ -10,9 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.journeys.pages import play, steps
-from tests.journeys.security_pages import read
-from tests.journeys.test_quickstart import place  # noqa: F401 - a fixture
+from tests.support.system.pages import play, read_strictly, steps
 
 pytestmark = pytest.mark.slow
 
@@ -56,13 +54,13 @@ def door() -> Iterator[Path]:
 @pytest.mark.slow
 @pytest.mark.timeout(300)
 @pytest.mark.skipif(os.geteuid() != 0, reason="needs root, who can become other users")
-def test_the_page_works(place: dict[str, str], tmp_path: Path, door: Path) -> None:  # noqa: F811
+def test_the_page_works(place: dict[str, str], tmp_path: Path, door: Path) -> None:
     runuser = tmp_path / "bin" / "runuser"
     runuser.write_text(RUNUSER)
     runuser.chmod(0o755)
     # The agent of this very machine, if it has one, is left alone.
     sockets = {"MESHD_AGENT_SOCKET": f"{door}/agent.sock", "SPIFFE_ENDPOINT_SOCKET": f"unix://{door}/agent.sock"}
-    told = steps(read("security/workload-api.md") + ANOTHER_USER, ())
+    told = steps(read_strictly("security/workload-api.md") + ANOTHER_USER, ())
     assert [step["file"] for step in told if step["file"]] == ["mesh/payments.yaml", "mesh/orders.yaml"]
     logs = play(told, place | sockets, tmp_path)
     assert "user=nobody groups=" in logs

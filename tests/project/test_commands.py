@@ -9,7 +9,8 @@ from itertools import takewhile
 import pytest
 
 from meshd.cli.commands import ALIASES
-from tests.project.test_pages import PAGES, ROOT
+from tests.support.system.pages import PAGES
+from tests.support.system.paths import ROOT
 from tools.manual import CODE_BLOCK
 from tools.reference.cli import command_tree
 

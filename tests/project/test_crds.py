@@ -28,9 +28,10 @@ from meshd.config.yaml.parser import parse
 from meshd.control.kubernetes.definitions.renewal import PATH, renew_definitions
 from meshd.control.kubernetes.definitions.resources import DEFINED_KINDS, SHAPES, definition, is_of_meshd, name_of
 from meshd.control.kubernetes.definitions.schema import OPEN_OBJECT
-from tests.journeys.test_page_yaml import PAGES, ROOT, blocks
 from tests.support.builders.corpus import corpus_path
 from tests.support.servers.kubernetes import Cluster, kubernetes, needs_kubernetes
+from tests.support.system.pages import USER_PAGES, yaml_blocks
+from tests.support.system.paths import ROOT
 from tests.support.system.programs import until
 from tools.chart import CHART
 from tools.crds import DIRECTORY, files
@@ -201,7 +202,7 @@ def published_objects(*roots: Path) -> Iterator[tuple[str, dict[str, Any]]]:
     """The resources of these directories and the manual in which meshd finds no error."""
     paths = [path for root in roots for path in sorted(root.rglob("*.yaml"))]
     texts = [(path, path.read_text(encoding="utf-8", errors="replace")) for path in paths]
-    texts += [(page, block.text) for page in PAGES for block in blocks(page)]
+    texts += [(page, block.text) for page in USER_PAGES for block in yaml_blocks(page)]
     seen, converter = set(), Converter()
     for path, text in texts:
         if "CustomResourceDefinition" in text or not re.search(

@@ -9,10 +9,10 @@ from pathlib import Path
 
 import pytest
 
+from tests.support.system.pages import PAGES
+from tests.support.system.paths import ROOT
 from tools.reference.__main__ import FOLDERS, REFERENCE, pages
 
-ROOT = Path(__file__).parents[2]
-PAGES = sorted([*ROOT.glob("*.md"), *(ROOT / "docs").rglob("*.md")])
 MODULE = re.compile(r"`((?:meshd/)?[a-z_0-9]+(?:/[a-z_0-9]+)*/(?:[a-z_0-9]+\.py)?|[a-z_0-9]+\.py)`")
 LINK = re.compile(r"\]\((?!https?:|#)([^)#]+)(?:#[^)]*)?\)")
 SECTION = re.compile(r"\]\((?!https?:)([^)#]*)#([^)]+)\)")

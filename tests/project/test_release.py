@@ -18,28 +18,13 @@ import yaml
 from packaging.version import Version
 
 from meshd import __version__
+from tests.support.system.debian import RELEASE, packages
+from tests.support.system.paths import ROOT
 from tools import chart, release, versions
 from tools.artefacts import deb, image, libraries, sbom
 from tools.artefacts.archives import Member, directory, files_below, tar
-from tools.artefacts.source import Release
 
-ROOT = Path(__file__).parents[2]
-RELEASE = Release(ROOT, "0.2.0rc1", "0123456789abcdef" * 2 + "01234567", 1_700_000_000)
-
-
-@pytest.fixture
-def packages(tmp_path: Path) -> Path:
-    """A small program and one library, in place of meshd."""
-    for name, about in (
-        ("meshd_service_mesh", "License-Expression: Apache-2.0\nRequires-Dist: shop>=1\nRequires-Dist: absent\n"),
-        ("shop", "License: MIT\n"),
-    ):
-        folder = tmp_path / "packages" / f"{name}-1.0.dist-info"
-        folder.mkdir(parents=True)
-        (folder / "METADATA").write_text(f"Metadata-Version: 2.4\nName: {name}\nVersion: 1.0\n{about}")
-    (tmp_path / "packages/meshd/cli").mkdir(parents=True)
-    (tmp_path / "packages/meshd/cli/main.py").write_text("def main(): print('hello')\n")
-    return tmp_path / "packages"
+__all__ = ["packages"]
 
 
 def test_an_archive_depends_only_on_its_contents(tmp_path: Path) -> None:

@@ -10,7 +10,7 @@ import trio
 from meshd.net.address import Address
 from meshd.net.memory import MemoryNetwork
 from meshd.protocol.snapshot.filters import FilterSpec
-from tests.config.compiler.test_refusals import security
+from tests.support.builders.envoy_filters import security
 from tests.support.builders.snapshots import forward, gateway, inbound, route
 from tests.support.fakes.raw_http import H2Request, Recorder, frames, h2_fields, send_http1, send_http2
 from tests.support.mesh.engine import RunningProxy

@@ -7,9 +7,8 @@ from typing import Any
 import pytest
 import trio
 
-from tests.config.compiler.test_refusals import envoy_filter, security
-from tests.config.model.patches.filters.cases import authorizer, inserted
 from tests.support.builders.envoy import RBAC, access, path, policy, stored, typed
+from tests.support.builders.envoy_filters import authorizer, envoy_filter, inserted, security
 from tests.support.builders.tokens import Signer
 from tests.support.fakes.backends import answer, reset
 from tests.support.mesh.proxies import GATEWAY, LOGIN_CLUSTER, SIDECAR, mesh_config, start_proxy

@@ -15,11 +15,10 @@ from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 from meshd.certs.tls.contexts import TlsContexts
 from meshd.net.address import Address
 from meshd.proxy.limits import ProxyLimits
-from tests.config.compiler.test_refusals import envoy_filter, resource, security
-from tests.config.model.patches.filters.cases import inserted
 from tests.security.proxies import STRICT
 from tests.security.test_authorizer import CUSTOM, PROVIDER, SITE, authorization
 from tests.support.builders.envoy import typed
+from tests.support.builders.envoy_filters import envoy_filter, inserted, resource, security
 from tests.support.builders.pki import RATINGS
 from tests.support.builders.tls import (
     CA,

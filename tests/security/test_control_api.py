@@ -15,7 +15,7 @@ from meshd.net.http.headers import Headers
 from meshd.protocol.messages.proxy import CONTROL_PATH, MAX_MESSAGE
 from meshd.testing import Mesh
 from meshd.testing.processes import API
-from tests.control.client import Client
+from tests.support.mesh.control_client import Client
 
 REFERENCE = Path(__file__).parents[2] / "docs/reference/control-api.md"
 OPERATORS = {"viewer", "editor", "admin"}

@@ -18,8 +18,8 @@ from meshd.policy.authz.index import MAX_LINEAR_SCAN
 from meshd.protocol.snapshot.filters import Authorization, AuthorizationPolicy, AuthorizationRule, Operation, Source
 from meshd.protocol.snapshot.matches import MatchKind, StringMatch
 from meshd.request.exchange import Exchange, namespace_of
-from tests.config.compiler.test_refusals import security
-from tests.config.model.documents import documents
+from tests.support.builders.documents import documents
+from tests.support.builders.envoy_filters import security
 from tests.support.builders.exchanges import exchange
 
 DOMAINS = ("cluster.local", "old.example")

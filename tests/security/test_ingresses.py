@@ -7,9 +7,9 @@ import base64
 import pytest
 import trio
 
-from tests.config.model.nginx.harness import TLS, certificate, config_map, ingress, secret
 from tests.support.builders.tls import CA, OTHER_CA, issue, needs_messages, secret_of, tls_client
 from tests.support.fakes.backends import answer, reset
+from tests.support.mesh.nginx import TLS, certificate, config_map, ingress, secret
 from tests.support.mesh.proxies import CLIENT, CLOSED, GATEWAY, mesh_config, start_proxy
 
 SETTING = mesh_config("ingressNginx: {}")

@@ -7,8 +7,8 @@ from typing import Any
 import pytest
 import trio
 
-from tests.config.compiler.test_refusals import security
 from tests.security.test_authorizer import SITE, authorization
+from tests.support.builders.envoy_filters import security
 from tests.support.builders.pki import RATINGS
 from tests.support.builders.tls import PEER_CONTEXTS
 from tests.support.fakes.backends import answer

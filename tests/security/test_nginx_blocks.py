@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 
 from meshd.config.model.mesh import Mesh
-from tests.config.compiler.rendering import documents
-from tests.config.model.nginx.harness import SETTING, config_map, ingress, secret, seen, serve
+from tests.support.builders.documents import documents
+from tests.support.mesh.nginx import SETTING, config_map, ingress, secret, seen, serve
 
 LUA = "access_by_lua_block { ngx.exit(403) }"
 ALLOWED = {"allow-snippet-annotations": "true"}

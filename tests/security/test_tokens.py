@@ -8,9 +8,8 @@ import pytest
 import trio
 import trio.testing
 
-from tests.config.compiler.test_refusals import envoy_filter, security
-from tests.config.model.patches.filters.cases import inserted
 from tests.support.builders.envoy import typed
+from tests.support.builders.envoy_filters import envoy_filter, inserted, security
 from tests.support.builders.tokens import Signer
 from tests.support.fakes.backends import answer, hang, reset
 from tests.support.mesh import engine

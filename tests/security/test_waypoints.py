@@ -7,11 +7,20 @@ import pytest
 
 from meshd.analysis.explain.request import Call, RequestOptions
 from meshd.protocol.snapshot.matches import Direction
-from tests.config.compiler.policies.ambient import SETTING, USES, policy, resource, targets, to, waypoint
-from tests.config.compiler.policies.test_callers import NETWORKING, WEB
-from tests.config.compiler.policies.test_waypoints import CASES
-from tests.config.compiler.test_refusals_selection import SIDECAR, compile_for, is_refused
-from tests.config.model.documents import documents
+from tests.support.builders.ambient import (
+    FROM_WEB,
+    NETWORKING,
+    SETTING,
+    USES,
+    WAYPOINT_CASES,
+    policy,
+    resource,
+    targets,
+    to,
+    waypoint,
+)
+from tests.support.builders.compiled import REVIEWS_SIDECAR, compile_for, is_refused
+from tests.support.builders.documents import documents
 
 SETTINGS = documents(SETTING)
 SERVER_NAME = "outbound_.80_._.reviews.default.svc.cluster.local"
@@ -27,10 +36,10 @@ CALLS = {
 }
 
 
-@pytest.mark.parametrize("case", CASES)
+@pytest.mark.parametrize("case", WAYPOINT_CASES)
 def test_the_sidecar_of_the_service(case: str) -> None:
-    text, allowed = CASES[case]
-    snapshot = compile_for(SIDECAR, text, SETTINGS)
+    text, allowed = WAYPOINT_CASES[case]
+    snapshot = compile_for(REVIEWS_SIDECAR, text, SETTINGS)
     assert (
         ", ".join(name for name, call in CALLS.items() if not is_refused(snapshot, Direction.INBOUND, call)) == allowed
     )
@@ -42,7 +51,7 @@ def external(protocol: str) -> str:
     return waypoint() + resource(NETWORKING, "ServiceEntry", "api", {**spec, "addresses": ["240.0.0.9"]}, labels=USES)
 
 
-PUBLIC = policy("ServiceEntry/api", WEB | to(paths=["/public"]))
+PUBLIC = policy("ServiceEntry/api", FROM_WEB | to(paths=["/public"]))
 TOKENS = {**targets("Gateway/waypoint"), "jwtRules": [{"issuer": "a", "jwksUri": "https://a.test/keys"}]}
 
 
@@ -53,11 +62,11 @@ TOKENS = {**targets("Gateway/waypoint"), "jwtRules": [{"issuer": "a", "jwksUri":
         (external("http") + PUBLIC, "web", "http://api.test/private", True),
         (external("http") + PUBLIC, "other", "http://api.test/public", True),
         (external("http") + resource("security.istio.io/v1", "RequestAuthentication", "a", TOKENS), "web", "http://api.test/", True),
-        (external("tcp") + policy("Gateway/waypoint", WEB), "web", "tcp://240.0.0.9:80", False),
-        (external("tcp") + policy("Gateway/waypoint", WEB), "other", "tcp://240.0.0.9:80", True),
+        (external("tcp") + policy("Gateway/waypoint", FROM_WEB), "web", "tcp://240.0.0.9:80", False),
+        (external("tcp") + policy("Gateway/waypoint", FROM_WEB), "other", "tcp://240.0.0.9:80", True),
     ],
     ids=["allowed", "path", "caller", "tokens", "allowed connection", "connection"],
 )  # fmt: skip
 def test_the_callers_of_an_external_host(text: str, account: str, url: str, *, refused: bool) -> None:
-    snapshot = compile_for(attrs.evolve(SIDECAR, service_account=account), text, SETTINGS)
+    snapshot = compile_for(attrs.evolve(REVIEWS_SIDECAR, service_account=account), text, SETTINGS)
     assert is_refused(snapshot, Direction.OUTBOUND, Call.of("GET", url)) == refused

@@ -14,7 +14,7 @@ from trio._core import _run as scheduler
 from meshd.internals.scheduler import seeded_scheduler
 from meshd.testing import Mesh, hang, reset, respond, run_mesh
 from meshd.testing.machines import make_seeded_random
-from tests.journeys.documents import subsets, virtual_service
+from tests.support.builders.resources import subsets, virtual_service
 
 SPLIT = """
   - match: [{uri: {prefix: /split}}]

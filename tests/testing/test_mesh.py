@@ -12,8 +12,8 @@ import trio.testing
 from meshd.errors import ConfigError, MeshdError
 from meshd.testing import Mesh, hang, open_mesh, respond, run_mesh
 from meshd.testing.machines import ProcessNetwork
-from tests.journeys.documents import virtual_service
 from tests.support.builders.pki import make_ca
+from tests.support.builders.resources import virtual_service
 
 TIMEOUT = "  - timeout: 60s\n    route: [{destination: {host: reviews}}]"
 

@@ -10,7 +10,7 @@ import trio
 from meshd.errors import ConfigError, DeadlineExceeded, MeshdError
 from meshd.net.abc import Connection
 from meshd.testing import Mesh, Received, echo, hang, open_mesh, reset, respond, run_mesh
-from tests.journeys.documents import virtual_service
+from tests.support.builders.resources import virtual_service
 
 pytestmark = pytest.mark.slow
 

@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 import meshd.testing
-from tests.journeys.documents import virtual_service
+from tests.support.builders.resources import virtual_service
 
 ROOT = Path(__file__).parents[2]
 

@@ -13,7 +13,8 @@ from meshd.config.documents.source import read_entries
 from meshd.config.model.findings import Finding
 from meshd.config.yaml.document import Document
 from tests.analysis.analyzers.groups import ISTIO_ANALYZERS
-from tests.config.validation.cases import LOADER, text
+from tests.support.builders.documents import LOADER
+from tests.support.builders.resources import document
 
 CASES = sorted((Path(__file__).parents[2] / "golden" / "documents").glob("*.yaml"))
 RULE = "=" * 20
@@ -41,7 +42,7 @@ def test_there_are_golden_files() -> None:
 
 
 def test_known_hosts_exist() -> None:
-    source = text("VirtualService", "{hosts: [a], http: [{route: [{destination: {host: b.example.com}}]}]}")
+    source = document("VirtualService", "{hosts: [a], http: [{route: [{destination: {host: b.example.com}}]}]}")
     documents, _ = load(source)
     assert [finding.code for finding in analyze(documents)] == ["IST0101"]
     assert analyze(documents, known_hosts=["b.example.com"]) == ()

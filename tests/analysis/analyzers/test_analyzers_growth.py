@@ -16,7 +16,7 @@ import pytest
 from meshd.analysis.analyzers.context import AnalyzerContext
 from meshd.analysis.analyzers.registry import ANALYZERS
 from tests.analysis.analyzers.meshd.cases import context_of, policy, rule, service, virtual_service, workload
-from tests.config.validation.cases import text
+from tests.support.builders.resources import document
 from tests.support.counting import calls
 
 SIZE = 24
@@ -83,7 +83,7 @@ def gateway(size: int) -> list[str]:
         virtual_service(TO, hosts=f"h{number}.example.com", more="gateways: [gw]", metadata=f"name: v{number}")
         for number in range(size)
     ]
-    return [text("Gateway", spec, name="gw"), *bound]
+    return [document("Gateway", spec, name="gw"), *bound]
 
 
 def workloads(size: int) -> list[str]:
@@ -120,7 +120,7 @@ def wildcards(size: int) -> list[str]:
         host = f"'*.n{number}.example.com'"
         spec = f"{{hosts: [{host}], ports: [{{number: 80, name: http, protocol: HTTP}}]}}"
         found += [
-            text("ServiceEntry", spec, name=f"e{number}"),
+            document("ServiceEntry", spec, name=f"e{number}"),
             rule(f"{{host: {host}, subsets: [{{name: v1}}]}}", name=f"r{number}"),
             virtual_service(
                 f"route: [{{destination: {{host: a.n{number}.example.com, subset: v1}}}}]",

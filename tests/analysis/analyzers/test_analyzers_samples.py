@@ -12,8 +12,8 @@ from meshd.config.documents.offline import load
 from meshd.config.documents.source import read_entries
 from meshd.config.kinds.problems import Level
 from meshd.config.yaml.loader import Loader
-from tests.config.documents.reading import load_paths
 from tests.support.builders.corpus import corpus_path
+from tests.support.builders.documents import load_paths
 
 DEMO = (
     "virtual-service-all-v1",

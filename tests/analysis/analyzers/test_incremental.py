@@ -9,24 +9,19 @@ from random import Random
 import pytest
 import yaml
 
-from benchmarks.mesh_size import documents as service_text
 from meshd.analysis.analyzers.groups import document_order
 from meshd.analysis.analyzers.incremental import IncrementalAnalysis
-from meshd.analysis.analyzers.registry import analyze
-from meshd.app.control.changes import without_suppressed_findings
 from meshd.config.documents.source import read_entries
 from meshd.config.model.cache import IncrementalCache
 from meshd.config.model.mesh import Mesh
 from meshd.incremental import persistent
 from meshd.incremental.persistent import SortedMap
-from tests.app.control.random_mesh import LOADER, RandomMesh
+from tests.support.builders.analysis import fresh_findings
 from tests.support.builders.corpus import corpus_path
+from tests.support.builders.documents import LOADER
+from tests.support.builders.large_mesh import service_text
+from tests.support.builders.random_mesh import RandomMesh
 from tests.support.counting import calls
-
-
-def fresh_findings(documents):
-    usable = sorted((each for each in documents if not each.stands_in), key=document_order)
-    return without_suppressed_findings(analyze(usable), usable)
 
 
 def load(text, file):

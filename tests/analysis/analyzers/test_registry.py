@@ -15,8 +15,9 @@ from meshd.config.kinds.problems import IRRELEVANT_KIND, KIND_NOT_SUPPORTED, LAR
 from meshd.config.model import codes
 from meshd.config.model.findings import Finding
 from tests.analysis.analyzers.groups import ISTIO_ANALYZERS
-from tests.config.validation.cases import LOADER, text
 from tests.support.builders.corpus import corpus_path
+from tests.support.builders.documents import LOADER
+from tests.support.builders.resources import document
 
 FOLDER = Path(analyzers.__file__).parent
 OF_READING = {"IST0106", "IST0133", "MD0002", "MD0005", "MD0006", "MD0007", "MD0008", "MD0070", "MD0072"} | {
@@ -77,7 +78,7 @@ def test_an_analysis_finds_nothing_in_nothing(analysis: Analyzer) -> None:
 def of_rules(rule: str) -> tuple[Finding, ...]:
     """What is said of a VirtualService with one rule three times, a line each."""
     source = f"{{hosts: [a.example.com],\n http: [\n{rule},\n{rule},\n{rule}]}}"
-    [loaded] = LOADER.load(text("VirtualService", source), "f.yaml")
+    [loaded] = LOADER.load(document("VirtualService", source), "f.yaml")
     assert loaded.document is not None
     return run(AnalyzerContext.of([loaded.document]), ISTIO_ANALYZERS)
 
@@ -100,8 +101,8 @@ def test_namespaces_of_kubernetes_are_left_alone(where: str) -> None:
     documents = [
         loaded.document
         for source in (
-            text("Service", "{ports: [{port: 80, name: x}]}", api="v1", metadata=f"namespace: {where}"),
-            text("Namespace", "{}", api="v1", name=where),
+            document("Service", "{ports: [{port: 80, name: x}]}", api="v1", metadata=f"namespace: {where}"),
+            document("Namespace", "{}", api="v1", name=where),
         )
         for loaded in LOADER.load(source, "f.yaml")
         if loaded.document is not None

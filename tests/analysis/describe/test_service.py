@@ -7,85 +7,8 @@ from meshd.analysis.describe.service import AppliedResource, ServiceView, servic
 from meshd.analysis.explain.config import MeshConfiguration, RunningProxy
 from meshd.config.model.proxy import ProxyAttributes
 from meshd.protocol.messages.reports import EjectedHost, Ejections
-from tests.config.model.documents import documents
-
-HOST = "reviews.default.svc.cluster.local"
-MESH = """
-apiVersion: v1
-kind: Service
-metadata: {name: reviews}
-spec:
-  selector: {app: reviews}
-  ports: [{name: http, port: 9080}]
----
-apiVersion: networking.istio.io/v1
-kind: WorkloadEntry
-metadata: {name: reviews-v1}
-spec: {address: 10.0.0.1, labels: {app: reviews, version: v1}, serviceAccount: reader, locality: eu/a}
----
-apiVersion: networking.istio.io/v1
-kind: WorkloadEntry
-metadata: {name: reviews-v2}
-spec: {address: 10.0.0.2, labels: {app: reviews, version: v2}, serviceAccount: reader}
----
-apiVersion: networking.istio.io/v1
-kind: DestinationRule
-metadata: {name: versions}
-spec:
-  host: reviews
-  subsets: [{name: v1, labels: {version: v1}}, {name: v2, labels: {version: v2}}]
----
-apiVersion: networking.istio.io/v1
-kind: VirtualService
-metadata: {name: reviews}
-spec:
-  hosts: [reviews]
-  http:
-  - match: [{headers: {end-user: {exact: jason}}}]
-    fault: {abort: {httpStatus: 500, percentage: {value: 40}}}
-    route: [{destination: {host: reviews, subset: v2}}]
-  - match: [{uri: {prefix: /old}}]
-    redirect: {uri: /}
-  - route:
-    - {destination: {host: reviews, subset: v1}, weight: 90}
-    - {destination: {host: reviews, subset: v2}, weight: 10}
----
-apiVersion: networking.istio.io/v1
-kind: Gateway
-metadata: {name: door, namespace: istio-system}
-spec:
-  selector: {istio: ingressgateway}
-  servers: [{port: {number: 80, name: http, protocol: HTTP}, hosts: ["*"]}]
----
-apiVersion: networking.istio.io/v1
-kind: VirtualService
-metadata: {name: shop}
-spec:
-  hosts: [shop.example]
-  gateways: [istio-system/door]
-  http: [{match: [{uri: {prefix: /reviews}}], route: [{destination: {host: reviews}}]}]
----
-apiVersion: security.istio.io/v1
-kind: PeerAuthentication
-metadata: {name: strict, namespace: istio-system}
-spec: {mtls: {mode: STRICT}}
----
-apiVersion: security.istio.io/v1
-kind: AuthorizationPolicy
-metadata: {name: second}
-spec: {selector: {matchLabels: {version: v2}}, rules: [{}]}
----
-apiVersion: security.istio.io/v1
-kind: AuthorizationPolicy
-metadata: {name: somebody-elses}
-spec: {selector: {matchLabels: {app: ratings}}, rules: [{}]}
-"""
-
-
-def world() -> MeshConfiguration:
-    found = MeshConfiguration.of(documents(MESH), complete=True)
-    found.proxies = (ProxyAttributes("gateway", "istio-system", name="ingress", labels=(("istio", "ingressgateway"),)),)
-    return found
+from tests.support.builders.analysis import DESCRIBED_MESH, HOST, described_configuration
+from tests.support.builders.documents import documents
 
 
 def shown(world: MeshConfiguration) -> ServiceView:
@@ -95,7 +18,7 @@ def shown(world: MeshConfiguration) -> ServiceView:
 
 
 def test_who_serves_it() -> None:
-    found = shown(world())
+    found = shown(described_configuration())
     assert [(port.number, port.protocol) for port in found.ports] == [(9080, "HTTP")]
     assert [(each.name, each.address, each.version) for each in found.endpoints] == [
         ("reviews-v1", "10.0.0.1:9080", "v1"),
@@ -105,7 +28,7 @@ def test_who_serves_it() -> None:
 
 
 def test_an_endpoint_that_is_left_alone() -> None:
-    asked = world()
+    asked = described_configuration()
     out = EjectedHost(f"outbound|9080||{HOST}", "10.0.0.2:9080", "5 errors in a row", 21)
     others = attrs.evolve(out, cluster="outbound|9080||ratings.default.svc.cluster.local")
     asked.ejecting_proxies = (RunningProxy("web.default", ProxyAttributes(), Ejections((out, others))),)
@@ -115,7 +38,7 @@ def test_an_endpoint_that_is_left_alone() -> None:
 
 
 def test_where_requests_go_and_who_says_so() -> None:
-    jason, old, rest, outside = shown(world()).routes
+    jason, old, rest, outside = shown(described_configuration()).routes
     assert "jason" in jason.match
     assert jason.to == (ShareLine(f"outbound|9080|v2|{HOST}", 100.0),)
     assert (jason.at, jason.resource) == ("sidecars", "VirtualService default/reviews")
@@ -131,7 +54,7 @@ def test_where_requests_go_and_who_says_so() -> None:
 
 
 def test_whose_rules_hold_for_whom() -> None:
-    found = {each.resource: each.whom for each in shown(world()).policies}
+    found = {each.resource: each.whom for each in shown(described_configuration()).policies}
     assert found == {
         "DestinationRule default/versions": ("callers",),
         "PeerAuthentication istio-system/strict": ("reviews-v1", "reviews-v2"),
@@ -140,7 +63,9 @@ def test_whose_rules_hold_for_whom() -> None:
 
 
 def test_rules_for_a_service_without_anybody() -> None:
-    alone = MeshConfiguration.of(documents(MESH.replace("app: reviews, version", "app: gone, version")), complete=True)
+    alone = MeshConfiguration.of(
+        documents(DESCRIBED_MESH.replace("app: reviews, version", "app: gone, version")), complete=True
+    )
     strict = AppliedResource("PeerAuthentication istio-system/strict", "", (), "STRICT")
     found = shown(alone)
     assert found.endpoints == ()
@@ -148,7 +73,9 @@ def test_rules_for_a_service_without_anybody() -> None:
 
 
 def test_what_would_surprise_and_what_policies_do() -> None:
-    found = shown(MeshConfiguration.of(documents(MESH.replace("rules: [{}]", "action: ALLOW")), complete=True))
+    found = shown(
+        MeshConfiguration.of(documents(DESCRIBED_MESH.replace("rules: [{}]", "action: ALLOW")), complete=True)
+    )
     assert found.surprises == ("AuthorizationPolicy default/second allows no requests at reviews-v2",)
     (policy,) = [each for each in found.policies if each.resource.endswith("second")]
     assert (policy.does, policy.everybody) == ("allows no requests", False)
@@ -156,15 +83,15 @@ def test_what_would_surprise_and_what_policies_do() -> None:
 
 
 def test_a_gateway() -> None:
-    found = service_view(world(), "ingress", "istio-system")
+    found = service_view(described_configuration(), "ingress", "istio-system")
     assert found is not None
     assert [(each.hosts, each.resource) for each in found.routes] == [
         (("shop.example",), "VirtualService default/shop")
     ]
     assert [each.resource for each in found.policies] == ["PeerAuthentication istio-system/strict"]
-    assert service_view(world(), "ingress", "default") is None
+    assert service_view(described_configuration(), "ingress", "default") is None
 
 
 def test_a_host_that_nobody_knows() -> None:
-    assert service_view(world(), "nobody.example") is None
-    assert service_view(world(), HOST, "another") is not None
+    assert service_view(described_configuration(), "nobody.example") is None
+    assert service_view(described_configuration(), HOST, "another") is not None

@@ -12,7 +12,7 @@ from meshd.config.model.proxy import ProxyAttributes
 from meshd.errors import ConfigError
 from meshd.protocol.messages.proxy import NodeStatus
 from meshd.protocol.messages.reports import EjectedHost, Ejections
-from tests.config.model.documents import documents
+from tests.support.builders.documents import documents
 
 BASE = """
 apiVersion: v1

@@ -14,7 +14,7 @@ from hypothesis import strategies as st
 from meshd.analysis.explain.config import MeshConfiguration
 from meshd.analysis.explain.decision import Verdict
 from meshd.analysis.explain.hops import Explanation, decide, explain
-from meshd.analysis.explain.request import Call, ExplainRequest, RequestOptions
+from meshd.analysis.explain.request import Call, ExplainRequest
 from meshd.errors import ProtocolError
 from meshd.net.http.headers import RequestHead
 from meshd.net.http.paths import normalizer
@@ -25,6 +25,7 @@ from meshd.protocol.snapshot.root import Snapshot
 from meshd.protocol.snapshot.route import RouteTable
 from meshd.proxy.http.router import RouteEntry, Router
 from meshd.testing import Answer, Mesh
+from tests.support.builders.random_mesh import RANDOM_RULES_BASE, RandomRules, document
 from tests.support.builders.routes import REQUESTS, tables
 
 
@@ -62,124 +63,6 @@ def test_an_explanation_takes_the_router_s_route(table: RouteTable, requests: li
             assert decision.status == found.status
 
 
-BASE = """
-apiVersion: v1
-kind: Service
-metadata: {name: reviews}
-spec:
-  selector: {app: reviews}
-  ports: [{name: http, port: 80, targetPort: 9080}]
----
-apiVersion: v1
-kind: Service
-metadata: {name: ratings}
-spec:
-  selector: {app: ratings}
-  ports: [{name: http, port: 80, targetPort: 9080}]
-"""
-PATHS = ("/", "/a", "/a/b", "/a/b/../c", "/b?x=1", "//a", "/%61")
-PEOPLE = ("", "alice", "bob")
-
-
-@attrs.frozen
-class Dice:
-    """Documents and requests by chance, each as good as another."""
-
-    rng: Random
-
-    def any(self, *choices: Any) -> Any:
-        return self.rng.choice(choices)
-
-    def match(self) -> dict[str, Any]:
-        found: dict[str, Any] = {}
-        if self.any(True, False):
-            found["uri"] = self.any({"prefix": "/a"}, {"exact": "/a/c"}, {"regex": "/a/.*"}, {"prefix": "/b"})
-        if self.any(True, False):
-            found["headers"] = {"end-user": self.any({"exact": "alice"}, {"prefix": "b"}, {"regex": ".+"})}
-        if self.any(True, False, False):
-            found["method"] = {"exact": self.any("GET", "POST")}
-        if self.any(True, False, False):
-            found["withoutHeaders"] = {"end-user": {"exact": "bob"}}
-        if self.any(True, False, False):
-            found["queryParams"] = {"x": {"exact": "1"}}
-        return found or {"uri": {"prefix": "/"}}
-
-    def destination(self) -> dict[str, Any]:
-        subset = self.any("v1", "v1", "v2", "v2", "nobody", "missing")
-        return {"host": "reviews", "subset": subset}
-
-    def rule(self) -> dict[str, Any]:
-        rule: dict[str, Any] = {"match": [self.match() for _ in range(self.any(1, 2))]} if self.any(1, 1, 0) else {}
-        kind = self.any("route", "route", "route", "weights", "redirect", "answer", "abort")
-        if kind == "redirect":
-            return rule | {"redirect": {"uri": "/elsewhere", "authority": self.any("other.example", "")}}
-        if kind == "answer":
-            return rule | {"directResponse": {"status": 202, "body": {"string": "here"}}}
-        if kind == "weights":
-            low = self.any(0, 30)
-            routes = [({"host": "reviews", "subset": "v1"}, low), ({"host": "reviews", "subset": "v2"}, 100 - low)]
-            return rule | {"route": [{"destination": to, "weight": weight} for to, weight in routes]}
-        rule["route"] = [{"destination": self.destination()}]
-        if kind == "abort":
-            return rule | {"fault": {"abort": {"percentage": {"value": self.any(0, 100)}, "httpStatus": 418}}}
-        if self.any(True, False):
-            rule["rewrite"] = {"uri": self.any("/new", "/"), "authority": self.any("", "new.example")}
-        if self.any(True, False):
-            rule["headers"] = {"request": {"set": {"x-set": "%PROTOCOL%"}, "remove": ["end-user"]}}
-        return rule
-
-    def policy(self) -> dict[str, Any]:
-        rules = [
-            {
-                "to": [{"operation": {self.any("methods", "notMethods"): ["GET"]}}],
-                **(
-                    {"from": [{"source": {"principals": [self.any("*/sa/productpage", "*/sa/web")]}}]}
-                    if self.any(1, 0)
-                    else {}
-                ),
-            },
-            {"to": [{"operation": {"paths": [self.any("/a*", "/new", "*/c")]}}]},
-            {"when": [{"key": "request.headers[x-set]", "notValues": ["HTTP/1.1"]}]},
-        ]
-        spec = {"action": self.any("ALLOW", "ALLOW", "DENY"), "rules": [self.any(*rules), self.any(*rules)]}
-        return document("security.istio.io/v1", "AuthorizationPolicy", "who", spec)
-
-    def documents(self) -> list[dict[str, Any]]:
-        tls = self.any(None, None, {"mode": "DISABLE"}, {"mode": "ISTIO_MUTUAL"})
-        subsets = [{"name": name, "labels": {"version": name}} for name in ("v1", "v2", "nobody")]
-        found = [
-            document("networking.istio.io/v1", "VirtualService", "reviews", self.virtual_service()),
-            document(
-                "networking.istio.io/v1",
-                "DestinationRule",
-                "reviews",
-                {"host": "reviews", "subsets": subsets, **({"trafficPolicy": {"tls": tls}} if tls else {})},
-            ),
-        ]
-        mode = self.any("", "STRICT", "PERMISSIVE", "DISABLE")
-        if mode:
-            found.append(document("security.istio.io/v1", "PeerAuthentication", "how", {"mtls": {"mode": mode}}))
-        if self.any(True, False):
-            found.append(self.policy())
-        return found
-
-    def virtual_service(self) -> dict[str, Any]:
-        return {"hosts": ["reviews"], "http": [self.rule() for _ in range(self.any(1, 2, 3))]}
-
-    def request(self) -> ExplainRequest:
-        user = self.any(*PEOPLE)
-        headers = (("end-user", user),) if user else ()
-        path = self.any(*PATHS)
-        host = self.any("reviews", "reviews", "reviews", "reviews.default", "ratings")
-        return ExplainRequest(
-            self.any("GET", "POST"), f"http://{host}{path}", "default/productpage", options=RequestOptions(headers)
-        )
-
-
-def document(version: str, kind: str, name: str, spec: dict[str, Any]) -> dict[str, Any]:
-    return {"apiVersion": version, "kind": kind, "metadata": {"name": name, "namespace": "default"}, "spec": spec}
-
-
 def check(mesh: Mesh, found: Explanation, answer: Answer) -> None:
     """The answer is the one that was explained."""
     first = found.hops[0].decision
@@ -207,7 +90,7 @@ def check(mesh: Mesh, found: Explanation, answer: Answer) -> None:
         }
 
 
-async def compare(mesh: Mesh, dice: Dice, caller: Any, rounds: int) -> set[Verdict]:
+async def compare(mesh: Mesh, dice: RandomRules, caller: Any, rounds: int) -> set[Verdict]:
     """Random configurations, each with random requests; which verdicts there were."""
     verdicts = set()
     for _ in range(rounds):
@@ -244,14 +127,14 @@ ALL = {
 @pytest.mark.slow
 @pytest.mark.parametrize(("seed", "rounds"), [(103, 8), pytest.param(11, 60, marks=pytest.mark.long)])
 async def test_an_explanation_is_what_happens(mesh: Mesh, seed: int, rounds: int) -> None:
-    mesh.apply(BASE)
+    mesh.apply(RANDOM_RULES_BASE)
     mesh.service("reviews", v1=b"one", v2=b"two")
     mesh.service("ratings")
     mesh.service("productpage")
-    assert await compare(mesh, Dice(Random(seed)), "productpage", rounds) >= ALL
+    assert await compare(mesh, RandomRules(Random(seed)), "productpage", rounds) >= ALL
 
 
-class GatewayDice(Dice):
+class GatewayDice(RandomRules):
     """The same by way of a gateway."""
 
     def virtual_service(self) -> dict[str, Any]:
@@ -277,7 +160,7 @@ class GatewayDice(Dice):
 @pytest.mark.slow
 @pytest.mark.parametrize(("seed", "rounds"), [(101, 8), pytest.param(12, 60, marks=pytest.mark.long)])
 async def test_an_explanation_of_a_gateway_is_what_happens(mesh: Mesh, seed: int, rounds: int) -> None:
-    mesh.apply(BASE)
+    mesh.apply(RANDOM_RULES_BASE)
     mesh.service("reviews", v1=b"one", v2=b"two")
     mesh.service("ratings")
     gateway = mesh.gateway()

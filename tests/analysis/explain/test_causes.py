@@ -10,8 +10,8 @@ from meshd.analysis.explain.decision import DecisionStep, Verdict
 from meshd.analysis.explain.hops import Explanation, explain
 from meshd.analysis.explain.request import ExplainRequest
 from meshd.config.kinds.networking.destination_rule import DestinationRule
-from tests.analysis.explain.documents import configuration, explained, place
-from tests.config.model.documents import documents
+from tests.support.builders.analysis import configuration, explained, origin_of
+from tests.support.builders.documents import documents
 
 RULE = """
 apiVersion: networking.istio.io/v1
@@ -74,7 +74,7 @@ def test_a_client_s_rule_is_named_with_its_line() -> None:
         "DestinationRule default/reviews says SIMPLE; the proxy sends the name of the call as server name",
         "DestinationRule default/reviews",
     )
-    assert found.file == place("mode: SIMPLE", RULE)
+    assert found.file == origin_of("mode: SIMPLE", RULE)
     bytes_to = RULE.replace("host: reviews", "host: db.example").replace("80}", "5432}")
     bytes_to += """---
 apiVersion: networking.istio.io/v1
@@ -101,7 +101,7 @@ def test_the_policy_of_the_port() -> None:
     policy = peer("PERMISSIVE", "selector: {matchLabels: {app: reviews}}\n  portLevelMtls: {9080: {mode: STRICT}}")
     server = called(policy).hops[1].decision.mtls
     assert server.resource == "PeerAuthentication default/how"
-    assert server.file == place("portLevelMtls", policy)
+    assert server.file == origin_of("portLevelMtls", policy)
     assert "accepts only mesh mTLS: PeerAuthentication default/how says STRICT" in server.because
 
 
@@ -110,7 +110,7 @@ def test_automatic_tls_is_none_where_the_workloads_port_takes_none() -> None:
     found = called(policy)
     client = found.hops[0].decision.mtls
     assert found.verdict == "allow"
-    assert (client.mode, client.file) == ("disable", place("portLevelMtls", policy))
+    assert (client.mode, client.file) == ("disable", origin_of("portLevelMtls", policy))
     assert client.because == "automatic: PeerAuthentication default/how sets DISABLE for port 9080"
     only_v2 = policy.replace("app: reviews", "version: v2")
     found = called(only_v2)
@@ -203,7 +203,7 @@ def test_each_reason_why_a_rule_is_not_here() -> None:
         (3, False, "uri: exact '/x' != '/'"),
         (4, True, "matches every request"),
     ]
-    assert [step.file for step in found] == [place("sourceLabels", text)] * 5
+    assert [step.file for step in found] == [origin_of("sourceLabels", text)] * 5
 
 
 def test_when_no_rule_is_taken_those_behind_are_told_too() -> None:

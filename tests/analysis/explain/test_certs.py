@@ -9,7 +9,7 @@ import pytest
 
 from meshd.analysis.explain.hops import explain
 from meshd.analysis.explain.request import ExplainRequest
-from tests.analysis.explain.documents import configuration
+from tests.support.builders.analysis import configuration
 from tests.support.builders.pki import make_ca
 
 GATEWAY = """

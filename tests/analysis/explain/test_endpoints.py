@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from meshd.analysis.explain.text import explanation_text
-from tests.analysis.explain.documents import explained
+from tests.support.builders.analysis import explained
 
 PLACES = """
 apiVersion: networking.istio.io/v1

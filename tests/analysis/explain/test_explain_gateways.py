@@ -7,7 +7,7 @@ import pytest
 from meshd.analysis.explain.config import MeshConfiguration
 from meshd.analysis.explain.hops import explain
 from meshd.analysis.explain.request import ExplainRequest
-from tests.config.model.documents import documents
+from tests.support.builders.documents import documents
 
 TEXT = """apiVersion: gateway.networking.k8s.io/v1
 kind: Gateway

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from meshd.analysis.explain.request import InvalidRequestSpec
-from tests.analysis.explain.documents import explained
+from tests.support.builders.analysis import explained
 
 NAMED = "gateway.networking.k8s.io/gateway-name"
 URL = "http://shop.example.com/"

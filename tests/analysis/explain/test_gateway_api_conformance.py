@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import functools
 import json
 from typing import Any
 
@@ -12,36 +11,33 @@ from meshd.analysis.explain.decision import Decision
 from meshd.analysis.explain.hops import decide
 from meshd.analysis.explain.request import Call, RequestOptions
 from meshd.config.compiler.snapshot import compile_snapshot
-from meshd.config.kinds.gateway_api.gateway import Gateway, ListenerSet
-from meshd.config.kinds.gateway_api.routes import GRPCRoute, HTTPRoute, TLSRoute
-from meshd.config.model.gateway_api.listeners import ROUTE_KINDS_BY_PROTOCOL, gateway_of_listener_set
+from meshd.config.kinds.gateway_api.gateway import Gateway
+from meshd.config.model.gateway_api.listeners import ROUTE_KINDS_BY_PROTOCOL
 from meshd.config.model.mesh import Mesh
 from meshd.config.model.proxy import ProxyAttributes
-from meshd.config.yaml.document import Document
 from meshd.config.yaml.loader import Loader
 from meshd.protocol.snapshot.matches import Direction
-from tests.support.builders.corpus import ROOT, corpus_path
+from tests.support.builders.corpus import corpus_path
+from tests.support.builders.gateway_api import (
+    GATEWAY_NAME_LABEL,
+    conformance_cases,
+    conformance_documents,
+    conformance_gateways,
+    conformance_mesh,
+)
 
 pytestmark = pytest.mark.slow
 
 
-FILE = ROOT / "expectations" / "gateway-api-conformance.json"
-BASE = "gateway-api/conformance/base/manifests.yaml"
 ECHO = "/gateway_api_conformance.echo_basic.grpcecho.GrpcEcho/"
-NAMED = "gateway.networking.k8s.io/gateway-name"
 
 OF_GATEWAYS = ("HTTPRoute", "GRPCRoute", "TLSRoute", "Gateway", "ListenerSet", "BackendTLSPolicy")
 """How the names of cases begin that are about gateways and have requests."""
 
 
-@functools.cache
-def cases() -> tuple[dict[str, Any], ...]:
-    return tuple(json.loads(FILE.read_text())["cases"]) if FILE.exists() else ()
-
-
 def rows(kinds: tuple[str, ...] = OF_GATEWAYS) -> list[Any]:
     found = []
-    for case in cases():
+    for case in conformance_cases():
         for number, table in enumerate(case["tables"] if case["name"].startswith(kinds) else ()):
             for index, row in enumerate(table.get("rows", ())):
                 asked = row.get("Request") or row.get("RequestMetadata") or {}
@@ -54,40 +50,11 @@ def rows(kinds: tuple[str, ...] = OF_GATEWAYS) -> list[Any]:
     return found
 
 
-@functools.cache
-def documents(manifests: tuple[str, ...]) -> tuple[Document, ...]:
-    loader = Loader()
-    texts = [(corpus_path(each).read_text(), each) for each in (BASE, *manifests)]
-    loaded = [each for text, file in texts for each in loader.load(text, file)]
-    return tuple(each.document for each in loaded if each.document is not None)
-
-
-@functools.cache
-def mesh_of(manifests: tuple[str, ...]) -> Mesh:
-    return Mesh.of(documents(manifests))
-
-
-def gateways(manifests: tuple[str, ...]) -> list[tuple[str, str]]:
-    """Namespace and name of the Gateways that the case's own routes are attached to."""
-    sets = {
-        (each.namespace, each.name): each for each in documents(manifests) if isinstance(each.resource, ListenerSet)
-    }
-    named = {
-        (parent.namespace or each.namespace, parent.name)
-        for each in documents(manifests)
-        if each.origin.file != BASE and isinstance(each.resource, HTTPRoute | GRPCRoute | TLSRoute)
-        for parent in each.resource.parentRefs
-    }
-    named |= {gateway_of_listener_set(sets[each]) or each for each in named if each in sets}
-    known = {(each.namespace, each.name) for each in documents(manifests) if isinstance(each.resource, Gateway)}
-    return sorted(named & known)
-
-
 def ways_in(manifests: tuple[str, ...]) -> list[tuple[str, str, int, str]]:
     """Every Gateway of the case, with each of its ports and how it is called there."""
     ways = []
-    for each in documents(manifests):
-        if isinstance(each.resource, Gateway) and (each.namespace, each.name) in gateways(manifests):
+    for each in conformance_documents(manifests):
+        if isinstance(each.resource, Gateway) and (each.namespace, each.name) in conformance_gateways(manifests):
             ports = {
                 one.port: one.protocol for one in each.resource.listeners if one.protocol in ROUTE_KINDS_BY_PROTOCOL
             }
@@ -100,8 +67,8 @@ def ways_in(manifests: tuple[str, ...]) -> list[tuple[str, str, int, str]]:
 
 def ask(manifests: tuple[str, ...], way: tuple[str, str, int, str], row: dict[str, Any]) -> Decision:
     namespace, name, port, scheme = way
-    scope = ProxyAttributes(kind="gateway", namespace=namespace, labels=((NAMED, name),))
-    snapshot = compile_snapshot(mesh_of(manifests), scope)
+    scope = ProxyAttributes(kind="gateway", namespace=namespace, labels=((GATEWAY_NAME_LABEL, name),))
+    snapshot = compile_snapshot(conformance_mesh(manifests), scope)
     asked = row.get("Request") or row["RequestMetadata"]
     host = asked.get("Host") or asked.get("Authority") or "10.9.8.7"
     headers = tuple((name, value) for name, value in (asked.get("Headers") or asked.get("Metadata") or {}).items())
@@ -160,7 +127,7 @@ ECHOES = "".join(
 def test_within_a_mesh(case: dict[str, Any], row: dict[str, Any]) -> None:
     """Clients call the service ``echo`` unless it is said otherwise; consumers have routes of their own."""
     echoes = tuple(each.document for each in Loader().load(ECHOES, "echoes") if each.document is not None)
-    mesh = Mesh.of((*documents(tuple(case["manifests"])), *echoes))
+    mesh = Mesh.of((*conformance_documents(tuple(case["manifests"])), *echoes))
     asked = row["Request"]
     space = "gateway-conformance-mesh"
     if "consumer route's namespace modified" in row.get("TestCaseName", ""):

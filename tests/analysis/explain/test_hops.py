@@ -13,9 +13,9 @@ from meshd.analysis.explain.decision import SERVED_VERDICTS, Verdict
 from meshd.analysis.explain.hops import explain
 from meshd.analysis.explain.request import MODES, ExplainRequest, InvalidRequestSpec, RequestOptions
 from meshd.analysis.explain.text import explanation_text
-from tests.analysis.explain.documents import DATABASES, configuration, explained
-from tests.config.compiler.test_endpoints import BOTH
-from tests.config.compiler.test_refusals import envoy_filter, login, security
+from tests.support.builders.analysis import DATABASES, configuration, explained
+from tests.support.builders.configurations import TWO_NETWORKS
+from tests.support.builders.envoy_filters import envoy_filter, login, security
 
 ONLY_V2_REFUSES = """
 apiVersion: security.istio.io/v1
@@ -433,7 +433,7 @@ def test_texts_do_not_have_the_names_of_special_clusters(url: str) -> None:
 
 
 def test_a_gateway_is_named_with_its_network() -> None:
-    found = explained(BOTH, "http://web/", mode="outbound", labels=["topology.istio.io/network=east"])
+    found = explained(TWO_NETWORKS, "http://web/", mode="outbound", labels=["topology.istio.io/network=east"])
     text = explanation_text(found)
     assert "gateway       192.0.2.2:15443 is a gateway to the network west, and forwards mutual TLS" in text
     decision = found.hops[0].decision.to_json()

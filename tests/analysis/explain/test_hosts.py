@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from tests.analysis.explain.documents import DATABASES, explained
+from tests.support.builders.analysis import DATABASES, explained
 
 SERVICES = (
     """

@@ -10,7 +10,7 @@ from meshd.analysis.explain.names import printed_name
 from meshd.analysis.explain.request import ExplainRequest
 from meshd.app.state import node_name
 from meshd.config.model.proxy import ProxyAttributes
-from tests.analysis.explain.documents import SERVICES, configuration, explained
+from tests.support.builders.analysis import SERVICES, configuration, explained
 
 
 def sidecar(name: str, version: str = "", **more: str) -> ProxyAttributes:

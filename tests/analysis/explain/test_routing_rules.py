@@ -9,7 +9,7 @@ import pytest
 from meshd.analysis.explain.config import MeshConfiguration
 from meshd.analysis.explain.hops import explain
 from meshd.analysis.explain.request import ExplainRequest
-from tests.config.model.documents import documents
+from tests.support.builders.documents import documents
 
 
 def kind(kind: str, /, group: str = "networking.istio.io/v1", **meta: str) -> str:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import functools
-import json
 from typing import Any
 
 import pytest
@@ -17,27 +16,15 @@ from meshd.config.model.proxy import ProxyAttributes
 from meshd.config.yaml.document import Document
 from meshd.config.yaml.loader import Loader
 from meshd.protocol.snapshot.matches import Direction
-from tests.support.builders.corpus import ROOT
-
-FILE = ROOT / "expectations" / "simulation.json"
+from tests.support.builders.analysis import DEFAULT_ADDRESS, PROXY_ADDRESS, simulation_cases
 
 PENDING: frozenset[str] = frozenset()
 """Calls that are not yet answered as Istio answers them; each must fail."""
 
-ADDRESS = "1.3.3.7"
-"""Where a call of which nothing is said connects to."""
-PROXY_ADDRESS = "1.1.1.1"
-"""Where a proxy of which nothing is said lives."""
-
-
-@functools.cache
-def cases() -> list[dict[str, Any]]:
-    return json.loads(FILE.read_text())["cases"] if FILE.exists() else []
-
 
 def rows() -> list[Any]:
     found = []
-    for case in cases():
+    for case in simulation_cases():
         for index, call in enumerate(case["calls"]):
             name = " / ".join(filter(None, (case["test"], case["name"], call.get("Name") or str(index))))
             found.append(pytest.param(case, call, id=name))
@@ -70,7 +57,7 @@ def call_of(call: dict[str, Any]) -> Call:
         f"{scheme}://{call.get('HostHeader') or 'nobody.invalid'}:{call['Port']}{call.get('Path') or '/'}",
         RequestOptions(
             headers=headers,
-            address=call.get("Address") or ADDRESS,
+            address=call.get("Address") or DEFAULT_ADDRESS,
             protocol=call.get("Protocol") or Protocol.TCP,
             tls=call.get("TLS") or "",
             sni=call.get("Sni") or "",

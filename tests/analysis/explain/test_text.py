@@ -14,7 +14,7 @@ from meshd.analysis.explain.hops import explain
 from meshd.analysis.explain.request import ExplainRequest
 from meshd.analysis.explain.text import explanation_text
 from meshd.cli.commands import build_application
-from tests.analysis.explain.documents import configuration, explained
+from tests.support.builders.analysis import configuration, explained
 
 RULES = """
 apiVersion: networking.istio.io/v1

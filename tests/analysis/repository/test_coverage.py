@@ -4,9 +4,7 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from tests.analysis.repository.projects import GIT, ROUTE, SERVICE, found, write
-from tests.analysis.repository.test_documents import CERTIFICATE
-from tests.cli.analyze.test_command import run
+from tests.support.builders.repositories import CERTIFICATE, GIT, ROUTE, SERVICE, found, run_analyze, write
 
 FILES = {
     **GIT,
@@ -21,7 +19,7 @@ FILES = {
 
 
 def test_each_reason_has_its_number(tmp_path: Path) -> None:
-    output = " ".join(run(write(tmp_path, FILES))[1].split())
+    output = " ".join(run_analyze(write(tmp_path, FILES))[1].split())
     assert "Checked: 1 of 7 resources Not checked: 2 in hidden files, 1 " in output
     for reason in ("in encrypted files", "in templates", "that install charts", "of kinds that do not concern"):
         assert f"1 {reason}" in output

@@ -6,12 +6,17 @@ from pathlib import Path
 
 import pytest
 
-from tests.analysis.repository.projects import GIT, ROUTE, SERVICE, found, write
-from tests.cli.analyze.test_command import run
-
-SOPS = "sops: {mac: 'ENC[AES256_GCM,data:a]', version: 3.9.0}\n"
-SECRET = "apiVersion: v1\nkind: Secret\nmetadata: {name: a}\n"
-CERTIFICATE = SECRET + "type: kubernetes.io/tls\ndata: {tls.crt: 'ENC[a]', tls.key: 'ENC[a]'}\n" + SOPS
+from tests.support.builders.repositories import (
+    CERTIFICATE,
+    GIT,
+    ROUTE,
+    SECRET,
+    SERVICE,
+    SOPS,
+    found,
+    run_analyze,
+    write,
+)
 
 
 @pytest.mark.parametrize("more", [{}, GIT])
@@ -31,12 +36,12 @@ CERTIFICATE = SECRET + "type: kubernetes.io/tls\ndata: {tls.crt: 'ENC[a]', tls.k
     ids=range(9),
 )
 def test_exit_code(tmp_path: Path, text: str, code: int, more: dict[str, str]) -> None:
-    assert run(write(tmp_path, {"service.yaml": SERVICE, "other.yaml": text, **more}))[0] == code
+    assert run_analyze(write(tmp_path, {"service.yaml": SERVICE, "other.yaml": text, **more}))[0] == code
 
 
 def test_an_encrypted_resource_of_the_mesh_is_a_warning(tmp_path: Path) -> None:
     assert found(write(tmp_path, {"route.yaml": ROUTE + SOPS})) == ["Warning MD0190 route.yaml"]
-    assert run(tmp_path / "route.yaml")[0] == 0
+    assert run_analyze(tmp_path / "route.yaml")[0] == 0
 
 
 def test_a_policy_can_select_the_proxies_of_a_gateway(tmp_path: Path) -> None:

@@ -11,7 +11,7 @@ from meshd.analysis.repository.content import read_content
 from meshd.analysis.repository.files import Outcome
 from meshd.config.kinds.problems import Level
 from meshd.config.yaml.loader import Loader
-from tests.analysis.repository.projects import CHART, GIT, OVERLAYS, ROUTE, SERVICE, found, write
+from tests.support.builders.repositories import CHART, GIT, OVERLAYS, ROUTE, SERVICE, found, write
 
 LOADER = Loader()
 BROKEN = "apiVersion: security.istio.io/v1\nkind: AuthorizationPolicy\nmetadata: {name: shop}\nspec: {acton: DENY}\n"

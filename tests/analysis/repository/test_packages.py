@@ -7,12 +7,11 @@ from pathlib import Path
 import pytest
 
 from meshd.analysis.repository.packages import find_packages
-from tests.analysis.repository.projects import CHART, GIT, OVERLAYS, ROUTE, SERVICE, found, write
-from tests.cli.analyze.test_command import run
+from tests.support.builders.repositories import CHART, GIT, OVERLAYS, ROUTE, SERVICE, found, run_analyze, write
 
 
 def test_packages_are_skipped_with_one_line_for_each_tool(tmp_path: Path) -> None:
-    code, output = run(write(tmp_path, {**OVERLAYS, **CHART}))
+    code, output = run_analyze(write(tmp_path, {**OVERLAYS, **CHART}))
     assert code == 0
     assert output.replace(f"{tmp_path}/", "").splitlines() == [
         "Verdict",
@@ -39,7 +38,7 @@ def test_packages_are_skipped_with_one_line_for_each_tool(tmp_path: Path) -> Non
     ],
 )
 def test_no_flag_hides_that_something_was_skipped(tmp_path: Path, flags: tuple[str, ...]) -> None:
-    output = run(write(tmp_path, CHART), *flags)[1]
+    output = run_analyze(write(tmp_path, CHART), *flags)[1]
     assert output.endswith("; not analyzed: 1 Helm chart.\n")
     assert "No problems" not in output
 
@@ -48,19 +47,19 @@ def test_no_flag_hides_that_something_was_skipped(tmp_path: Path, flags: tuple[s
 @pytest.mark.parametrize("name", ["chart", "dev"])
 def test_a_check_of_only_a_skipped_directory_fails(tmp_path: Path, name: str, flags: tuple[str, ...]) -> None:
     write(tmp_path, {**OVERLAYS, **CHART})
-    assert run(tmp_path / name, *flags)[0] == 1
+    assert run_analyze(tmp_path / name, *flags)[0] == 1
     assert found(tmp_path / name, *flags) == [f"Error MD0190 {tmp_path / name}"]
 
 
 def test_a_named_file_of_a_package_is_read(tmp_path: Path) -> None:
     write(tmp_path, CHART)
-    assert run(tmp_path, tmp_path / "chart/templates/route.yaml")[0] == 65
+    assert run_analyze(tmp_path, tmp_path / "chart/templates/route.yaml")[0] == 65
 
 
 def test_a_kustomization_without_changes_needs_no_rendering(tmp_path: Path) -> None:
     write(tmp_path, {name: text for name, text in OVERLAYS.items() if name.startswith("base/")})
     assert found(tmp_path) == []
-    assert "Runs unchanged: 1 of 1 resource of the mesh (1 VirtualService)" in run(tmp_path)[1]
+    assert "Runs unchanged: 1 of 1 resource of the mesh (1 VirtualService)" in run_analyze(tmp_path)[1]
 
 
 @pytest.mark.parametrize(
@@ -108,7 +107,7 @@ def test_an_unused_component_is_reported(tmp_path: Path) -> None:
 @pytest.mark.parametrize("host", ["{{ .Host }}", "'${HOST}'", "'<<host>>'", "'$(HOST).example.com'"])
 def test_templates_of_other_tools(tmp_path: Path, host: str) -> None:
     write(tmp_path, {"route.yaml": ROUTE.replace("[shop]", f"\n  - {host}"), "service.yaml": SERVICE})
-    assert run(tmp_path)[0] != 0
+    assert run_analyze(tmp_path)[0] != 0
     assert found(write(tmp_path, GIT)) == ["Warning MD0190 route.yaml"]
 
 

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.analysis.repository.projects import CHART, GIT, ROUTE, SERVICE, found, write
+from tests.support.builders.repositories import CHART, GIT, ROUTE, SERVICE, found, write
 
 GATEWAY = """\
 apiVersion: networking.istio.io/v1

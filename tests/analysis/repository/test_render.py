@@ -10,8 +10,7 @@ import yaml
 
 from meshd.analysis.repository.packages import Package, Tool
 from meshd.analysis.repository.render import api_versions, render
-from tests.analysis.repository.projects import CHART, OVERLAYS, ROUTE, SERVICE, found, write
-from tests.cli.analyze.test_command import run
+from tests.support.builders.repositories import CHART, OVERLAYS, ROUTE, SERVICE, found, run_analyze, write
 
 pytestmark = pytest.mark.slow
 needs_helm = pytest.mark.skipif(not shutil.which("helm"), reason="helm is not installed")
@@ -50,7 +49,7 @@ def test_plugins_do_not_run(tmp_path: Path) -> None:
         "plugin": f"#!/bin/sh\ntouch {tmp_path}/ran\n",
     }
     (write(tmp_path, files) / "plugin").chmod(0o755)
-    code, output = run(tmp_path, "--render")
+    code, output = run_analyze(tmp_path, "--render")
     assert (code, (tmp_path / "ran").exists()) == (1, False)
     assert "not analyzed: 1 kustomization" in output
 
@@ -73,7 +72,7 @@ def test_a_chart_with_its_default_values(tmp_path: Path) -> None:
 def test_a_missing_dependency(tmp_path: Path) -> None:
     dependency = "dependencies: [{name: db, version: 1.0.0, repository: 'https://example.invalid'}]\n"
     write(tmp_path, {**CHART, "chart/Chart.yaml": CHART["chart/Chart.yaml"] + dependency})
-    code, output = run(tmp_path, "--render")
+    code, output = run_analyze(tmp_path, "--render")
     assert code == 1
     assert "chart: its dependencies are missing (db): run `helm dependency build` first\n" in output
 
@@ -105,6 +104,6 @@ def test_a_remote_base_starts_no_program(tmp_path: Path, monkeypatch: pytest.Mon
     files = {"kustomize": f"#!/bin/sh\n: >{tmp_path}/ran\n", "a/kustomization.yaml": "resources: [github.com/a/b]"}
     (write(tmp_path, files) / "kustomize").chmod(0o755)
     monkeypatch.setenv("PATH", str(tmp_path))
-    code, output = run(tmp_path, "--render")
+    code, output = run_analyze(tmp_path, "--render")
     assert (code, (tmp_path / "ran").exists()) == (1, False)
     assert "it needs the network for a remote base (github.com/a/b)" in output

@@ -5,7 +5,7 @@ from __future__ import annotations
 from meshd.analysis.repository.variants import group_packages, variant_of
 from meshd.config.documents.source import read_entries
 from meshd.config.yaml.loader import Loader
-from tests.analysis.repository.projects import ROUTE, SERVICE
+from tests.support.builders.repositories import ROUTE, SERVICE
 
 
 def test_variants() -> None:

@@ -10,7 +10,7 @@ import pytest
 
 from meshd.analysis.explain.config import MeshConfiguration
 from meshd.analysis.traffic.addresses import NO_POD, NODE_ADDRESS, OTHER_TIME, SEVERAL_OWNERS, AddressOwners
-from tests.config.model.documents import documents
+from tests.support.builders.documents import documents
 
 ADDRESS = "10.0.0.1"
 

@@ -9,59 +9,8 @@ from meshd.analysis.explain.config import MeshConfiguration
 from meshd.analysis.traffic.comparison import Comparison, compare
 from meshd.analysis.traffic.report import comparison_text, comparison_to_json
 from meshd.protocol.messages.calls import CallKind, RecordedCalls
-from tests.config.model.documents import documents
-
-HOST = "reviews.default.svc.cluster.local"
-PAGE = "cluster.local/ns/default/sa/page"
-GATEWAY = "cluster.local/ns/istio-system/sa/istio-ingressgateway-service-account"
-GET = CallKind(HOST, 9080, PAGE, "GET", "/reviews/*", status=200)
-SERVICES = """
-apiVersion: v1
-kind: Service
-metadata: {name: reviews}
-spec:
-  selector: {app: reviews}
-  ports: [{name: http, port: 9080}, {name: tcp-db, port: 5432}]
----
-apiVersion: apps/v1
-kind: Deployment
-metadata: {name: reviews-v1}
-spec:
-  template:
-    metadata: {labels: {app: reviews, version: v1}}
-    spec: {serviceAccountName: reviews}
----
-apiVersion: apps/v1
-kind: Deployment
-metadata: {name: page}
-spec:
-  template:
-    metadata: {labels: {app: page}}
-    spec: {serviceAccountName: page}
-"""
-
-
-def policy(rules: str, action: str = "ALLOW") -> str:
-    return f"""
-apiVersion: security.istio.io/v1
-kind: AuthorizationPolicy
-metadata: {{name: reviews}}
-spec: {{selector: {{matchLabels: {{app: reviews}}}}, action: {action}, rules: {rules}}}
-"""
-
-
-def routes(rules: str) -> str:
-    return f"""
-apiVersion: networking.istio.io/v1
-kind: VirtualService
-metadata: {{name: reviews}}
-spec: {{hosts: [reviews], http: {rules}}}
----
-apiVersion: networking.istio.io/v1
-kind: DestinationRule
-metadata: {{name: reviews}}
-spec: {{host: reviews, subsets: [{{name: v1, labels: {{version: v1}}}}, {{name: v2, labels: {{app: reviews}}}}]}}
-"""
+from tests.support.builders.documents import documents
+from tests.support.builders.traffic import GATEWAY, GET, HOST, INGRESS, PAGE, SERVICES, THROUGH_INGRESS, policy, routes
 
 
 def changed(new: str, *kinds: CallKind, old: str = "", count: int = 100) -> Comparison:
@@ -217,46 +166,18 @@ spec:
     assert found.failing == 100
 
 
-DOOR = """
-apiVersion: networking.istio.io/v1
-kind: Gateway
-metadata: {name: door}
-spec:
-  selector: {istio: ingressgateway}
-  servers:
-  - port: {number: 443, name: https, protocol: HTTPS}
-    hosts: [shop.example.com]
-    tls: {mode: SIMPLE, credentialName: shop}
----
-apiVersion: networking.istio.io/v1
-kind: VirtualService
-metadata: {name: shop}
-spec:
-  hosts: [shop.example.com]
-  gateways: [door]
-  http:
-  - match: [{uri: {prefix: /api/}}]
-    rewrite: {uri: /}
-    route: [{destination: {host: reviews, subset: v1, port: {number: 9080}}}]
----
-apiVersion: networking.istio.io/v1
-kind: DestinationRule
-metadata: {name: reviews}
-spec: {host: reviews, subsets: [{name: v1, labels: {version: v1}}]}
-"""
 AT_DOOR = CallKind(
     "shop.example.com", 443, "", "GET", "/api/reviews/*", gateway="istio-system/istio-ingressgateway", status=200
 )
-BEHIND_DOOR = attrs.evolve(GET, caller=GATEWAY, path="/api/reviews/*", host="shop.example.com")
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize(
     "new",
     [
-        DOOR.replace("/api/", "/other/"),
-        DOOR.replace("[{name: v1,", "[{name: v2,"),
-        DOOR
+        INGRESS.replace("/api/", "/other/"),
+        INGRESS.replace("[{name: v1,", "[{name: v2,"),
+        INGRESS
         + "---"
         + policy("[]")
         .replace("reviews}\n", "x, namespace: istio-system}\n")
@@ -265,14 +186,14 @@ BEHIND_DOOR = attrs.evolve(GET, caller=GATEWAY, path="/api/reviews/*", host="sho
     ids=["route", "subset", "policy"],
 )
 def test_https_at_a_gateway(new: str) -> None:
-    assert changed(new, AT_DOOR, old=DOOR).failing == 100
+    assert changed(new, AT_DOOR, old=INGRESS).failing == 100
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize(("path", "failing"), [("/reviews/*", 0), ("/api/*", 100)])
 def test_a_policy_sees_the_path_after_the_rewrite_of_a_gateway(path: str, failing: int) -> None:
     new = policy(f'[{{to: [{{operation: {{paths: ["{path}"]}}}}]}}]')
-    found = changed(f"{DOOR}---{new}", BEHIND_DOOR, old=DOOR)
+    found = changed(f"{INGRESS}---{new}", THROUGH_INGRESS, old=INGRESS)
     assert (found.failing, found.unknown) == (failing, ())
 
 

@@ -13,7 +13,7 @@ from meshd.analysis.traffic.comparison import AffectedCalls, compare
 from meshd.protocol.messages.calls import CallKind, RecordedCalls
 from meshd.telemetry.calls.paths import fold_path
 from meshd.testing import Answer, Mesh
-from tests.analysis.explain.test_agreement import BASE, Dice
+from tests.support.builders.random_mesh import RANDOM_RULES_BASE, RandomRules
 
 PATHS = ("/", "/a", "/a/b", "/a/c", "/b", "/orders/7", "/new")
 HOST = "reviews.default.svc.cluster.local"
@@ -39,7 +39,7 @@ class Request:
         return RecordedCalls(kind, 1, 1.0, 1.0)
 
 
-async def apply(mesh: Mesh, dice: Dice) -> tuple[MeshConfiguration, str]:
+async def apply(mesh: Mesh, dice: RandomRules) -> tuple[MeshConfiguration, str]:
     """Random configuration in force."""
     text = "\n---\n".join(json.dumps(each) for each in dice.documents())
     mesh.put(text, "random.yaml")
@@ -65,10 +65,10 @@ def check(found: list[AffectedCalls], before: Answer, after: Answer) -> None:
 
 @pytest.mark.slow
 async def test_a_prediction_is_what_happens(mesh: Mesh) -> None:
-    mesh.apply(BASE)
+    mesh.apply(RANDOM_RULES_BASE)
     mesh.service("reviews", v1=b"one", v2=b"two")
     mesh.service("productpage")
-    dice = Dice(Random(28))
+    dice = RandomRules(Random(28))
     present, old = await apply(mesh, dice)
     different = 0
     for _ in range(12):

@@ -10,74 +10,12 @@ import pytest
 from meshd.analysis.explain.config import MeshConfiguration
 from meshd.analysis.traffic.logs import AccessLogReader
 from meshd.protocol.messages.calls import CallKind
-from tests.config.model.documents import documents
-
-HOST = "reviews.shop.svc.cluster.local"
-PAGE = "cluster.local/ns/shop/sa/page"
-
-
-def pod(name: str, address: str, labels: str = "", namespace: str = "shop") -> str:
-    return f"""
-apiVersion: v1
-kind: Pod
-metadata: {{name: {name}-1, namespace: {namespace}, labels: {{app: {name}{labels}}}}}
-spec: {{serviceAccountName: {name}, containers: [{{name: app}}]}}
-status: {{podIP: {address}, phase: Running}}
-"""
-
-
-MESH = "---".join((
-    pod("page", "10.0.0.1"),
-    pod("reviews", "10.0.0.2"),
-    pod("door", "10.0.0.9", ", istio: ingressgateway", "istio-system"),
-    """
-apiVersion: v1
-kind: Service
-metadata: {name: reviews, namespace: shop}
-spec: {selector: {app: reviews}, ports: [{name: http, port: 80, targetPort: 9080}]}
-""",
-    """
-apiVersion: networking.istio.io/v1
-kind: Gateway
-metadata: {name: door, namespace: shop}
-spec: {selector: {istio: ingressgateway}, servers: [{port: {number: 80, name: http, protocol: HTTP}, hosts: ["*"]}]}
-""",
-))  # fmt: skip
-
-INBOUND = {
-    "start_time": "2026-12-21T09:00:00.123Z",
-    "method": "GET",
-    "path": "/reviews/17?secret=1",
-    "protocol": "HTTP/1.1",
-    "response_code": 200,
-    "response_flags": "-",
-    "response_code_details": "via_upstream",
-    "duration": 12,
-    "user_agent": "page/1",
-    "request_id": "id-1",
-    "authority": "reviews",
-    "upstream_host": "10.0.0.2:9080",
-    "upstream_cluster": "inbound|9080||",
-    "upstream_local_address": "127.0.0.6:4711",
-    "downstream_local_address": "10.0.0.2:9080",
-    "downstream_remote_address": "10.0.0.1:4712",
-    "requested_server_name": f"outbound_.80_._.{HOST}",
-}
-OUTBOUND = INBOUND | {
-    "upstream_cluster": f"outbound|80||{HOST}",
-    "upstream_local_address": "10.0.0.1:4712",
-    "downstream_local_address": "10.96.0.7:80",
-    "downstream_remote_address": "10.0.0.1:4713",
-    "requested_server_name": None,
-}
-TEXT = (
-    '[2026-12-21T09:00:00.123Z] "GET /reviews/17 HTTP/1.1" 200 - via_upstream - "-" 0 5 12 11 "-" "page/1" "id-1" '
-    f'"reviews" "10.0.0.2:9080" inbound|9080|| 127.0.0.6:4711 10.0.0.2:9080 10.0.0.1:4712 outbound_.80_._.{HOST} default'
-)
+from tests.support.builders.documents import documents
+from tests.support.builders.traffic import INBOUND, LOGGED_HOST, LOGGED_MESH, LOGGED_PAGE, OUTBOUND, TEXT_LINE
 
 
 def read(*lines: dict[str, Any] | str, headers: frozenset[str] = frozenset()) -> AccessLogReader:
-    reader = AccessLogReader(MeshConfiguration.of(documents(MESH)), headers)
+    reader = AccessLogReader(MeshConfiguration.of(documents(LOGGED_MESH)), headers)
     for line in lines:
         reader.add(line if isinstance(line, str) else json.dumps(line))
     return reader
@@ -87,7 +25,7 @@ def kinds(*lines: dict[str, Any] | str) -> list[CallKind]:
     return [each.kind for each in read(*lines).calls()]
 
 
-EXPECTED = CallKind(HOST, 80, PAGE, "GET", "/reviews/*", status=200)
+EXPECTED = CallKind(LOGGED_HOST, 80, LOGGED_PAGE, "GET", "/reviews/*", status=200)
 
 
 @pytest.mark.parametrize(
@@ -95,13 +33,13 @@ EXPECTED = CallKind(HOST, 80, PAGE, "GET", "/reviews/*", status=200)
     [
         INBOUND,
         OUTBOUND,
-        TEXT,
+        TEXT_LINE,
         {"log": json.dumps(INBOUND) + "\n", "stream": "stdout"},
         {"kubernetes": {}, "jsonPayload": INBOUND},
         f"[pod/reviews-1/istio-proxy] {json.dumps(INBOUND)}",
-        INBOUND | {"authority": HOST},
+        INBOUND | {"authority": LOGGED_HOST},
         # The identity counts more than the address.
-        INBOUND | {"downstream_remote_address": "1.2.3.4:1", "downstream_peer_uri_san": f"spiffe://{PAGE}"},
+        INBOUND | {"downstream_remote_address": "1.2.3.4:1", "downstream_peer_uri_san": f"spiffe://{LOGGED_PAGE}"},
     ],
 )
 def test_a_call(line: dict[str, Any] | str) -> None:
@@ -132,7 +70,7 @@ def test_a_refused_call() -> None:
 def test_a_client_without_a_sidecar() -> None:
     plain = INBOUND | {"requested_server_name": None, "downstream_remote_address": "10.9.9.9:1"}
     (found,) = kinds(plain)
-    assert (found.caller, found.service, found.port) == ("", HOST, 80)
+    assert (found.caller, found.service, found.port) == ("", LOGGED_HOST, 80)
 
 
 def test_a_request_to_a_gateway() -> None:
@@ -151,20 +89,20 @@ def test_a_request_to_a_gateway() -> None:
 def test_a_connection() -> None:
     line = INBOUND | {"method": None, "path": None, "response_code": 0, "authority": None}
     (found,) = kinds(line)
-    assert found == CallKind(HOST, 80, PAGE)
+    assert found == CallKind(LOGGED_HOST, 80, LOGGED_PAGE)
 
 
 @pytest.mark.parametrize(
     "line",
     [
-        TEXT.replace("/17 ", "/17?filter={%22a%22:1} "),
-        TEXT.replace("page/1", 'a "quoted" {agent}'),
-        TEXT.replace("page/1", 'x" "id" "other" "-" inbound|1|| - - 10.0.0.2:1 - default "'),
-        f'{{app="reviews"}} {TEXT}',
+        TEXT_LINE.replace("/17 ", "/17?filter={%22a%22:1} "),
+        TEXT_LINE.replace("page/1", 'a "quoted" {agent}'),
+        TEXT_LINE.replace("page/1", 'x" "id" "other" "-" inbound|1|| - - 10.0.0.2:1 - default "'),
+        f'{{app="reviews"}} {TEXT_LINE}',
         f'{{app="reviews"}} {json.dumps(INBOUND)}',
-        f"2026-12-21T09:00:01.5Z stdout F {TEXT}",
-        {"textPayload": TEXT},
-        INBOUND | {"user_agent": TEXT},
+        f"2026-12-21T09:00:01.5Z stdout F {TEXT_LINE}",
+        {"textPayload": TEXT_LINE},
+        INBOUND | {"user_agent": TEXT_LINE},
         INBOUND | {"downstream_remote_address": "[::ffff:10.0.0.1]:1"},
         INBOUND | {"downstream_remote_address": "1.2.3.4:0", "downstream_direct_remote_address": "10.0.0.1:1"},
     ],
@@ -182,7 +120,7 @@ DENIED = "rbac_access_denied_matched_policy[none]"
     [
         CONNECTION | {"connection_termination_details": DENIED},
         CONNECTION | {"response_code_details": "filter_chain_not_found", "upstream_cluster": None},
-        CONNECTION | {"upstream_cluster": f"outbound|80||{HOST}", "bytes_sent": 0},
+        CONNECTION | {"upstream_cluster": f"outbound|80||{LOGGED_HOST}", "bytes_sent": 0},
         INBOUND | {"response_code_details": DENIED},
         INBOUND | {"response_code": 302, "response_code_details": "ext_authz_denied"},
         INBOUND | {"response_code": 403, "response_code_details": None},
@@ -200,8 +138,8 @@ def test_refusals(line: dict[str, Any]) -> None:
         ("2026 info\tEnvoy proxy is ready", "not entries"),
         ('{"level": "info"}', "not entries"),
         ('{"log": 3}', "not entries"),
-        (TEXT[:-20], "cut off"),
-        (TEXT[:120] + TEXT, "cut off"),
+        (TEXT_LINE[:-20], "cut off"),
+        (TEXT_LINE[:120] + TEXT_LINE, "cut off"),
         (json.dumps(INBOUND)[:-5], "cut off"),
         (INBOUND | {"response_code": [1]}, "cut off"),
         (INBOUND | {"duration": "nan"}, "cut off"),

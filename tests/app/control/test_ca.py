@@ -13,10 +13,9 @@ from pathlib import Path
 import pytest
 
 from meshd.certs.x509.crypto import describe, key_to_pem
-from tests.app.proxy.sources.test_late_join import QUIET, arguments, ca_hash
-from tests.control.ca.signing.vault import FakeVault
 from tests.support.builders.pki import TestCa, make_ca
-from tests.support.system.programs import Program, finished, running
+from tests.support.fakes.authorities import FakeVault
+from tests.support.system.programs import NO_SERVERS, Program, ca_hash, control_arguments, finished, running
 
 pytestmark = pytest.mark.slow
 
@@ -71,7 +70,7 @@ def server() -> Iterator[Server]:
 
 def sidecar(home: Path, service: str, port: int) -> Program:
     where = ("--inbound", "127.0.0.1:0", "--outbound", "127.0.0.1:0")
-    return Program(home, "sidecar", "--upstream", f":{port}", "--service", service, *where, *QUIET, forked=True)
+    return Program(home, "sidecar", "--upstream", f":{port}", "--service", service, *where, *NO_SERVERS, forked=True)
 
 
 class Caller(threading.Thread):
@@ -100,7 +99,7 @@ class Caller(threading.Thread):
 def test_another_root_and_no_request_fails(tmp_path: Path, server: Server) -> None:
     (tmp_path / "store").mkdir()
     (tmp_path / "store" / "rule.yaml").write_text(EACH_SHAKES_HANDS)
-    with running(tmp_path, *arguments(tmp_path), "--certificate-ttl", "30s") as control:
+    with running(tmp_path, *control_arguments(tmp_path), "--certificate-ttl", "30s") as control:
         old = ca_hash(control)
         reviews, page = (sidecar(tmp_path, name, server.server_port) for name in ("reviews", "page"))
         try:
@@ -138,11 +137,11 @@ def test_files_of_ones_own_are_replaced(tmp_path: Path, server: Server) -> None:
         (tmp_path / name).mkdir()
     first, second = make_ca("first"), make_ca("second")
     put(tmp_path / "cacerts", first.intermediate("mesh"), first)
-    with running(tmp_path, *arguments(tmp_path), "--ca-dir", "cacerts", "--certificate-ttl", "20s") as control:
+    with running(tmp_path, *control_arguments(tmp_path), "--ca-dir", "cacerts", "--certificate-ttl", "20s") as control:
         assert ca_hash(control) == describe(first.pem)[0].pin
         with running(
             tmp_path, "sidecar", "--upstream", f":{server.server_port}", "--inbound", "127.0.0.1:0",
-            "--outbound", "127.0.0.1:0", *QUIET,
+            "--outbound", "127.0.0.1:0", *NO_SERVERS,
         ) as program:  # fmt: skip
             program.wait_for("INFO ready")
             (tmp_path / "cacerts" / "ca-key.pem").write_text("half a fi")
@@ -160,7 +159,7 @@ def test_vault(tmp_path: Path, server: Server) -> None:
     (tmp_path / "token").write_text("hvs.given\n")
     flags = ("--vault", f"http://127.0.0.1:{server.server_port}/pki", "--vault-login", "token:token")
     server.vault.sealed = True
-    with running(tmp_path, *arguments(tmp_path), *flags) as control:
+    with running(tmp_path, *control_arguments(tmp_path), *flags) as control:
         control.wait_for("no new intermediate certificate was signed.*Vault is sealed")
         server.vault.sealed = False
         assert ca_hash(control) == describe(server.vault.ca.pem)[0].pin
@@ -168,7 +167,7 @@ def test_vault(tmp_path: Path, server: Server) -> None:
         assert finished(tmp_path, "ca", "rotate", "--all")[0] == 0
         control.wait_for("a new intermediate certificate was signed[^$]*a new intermediate certificate was signed")
         assert control.stop() == 0
-    code, text = finished(tmp_path, *arguments(tmp_path / "new"), *flags[:2])
+    code, text = finished(tmp_path, *control_arguments(tmp_path / "new"), *flags[:2])
     assert (
         code,
         "give a way to log in to Vault: --vault-login HOW, or the environment variable VAULT_TOKEN" in text,

@@ -9,7 +9,6 @@ import pytest
 import trio
 from trio.testing import MockClock
 
-from benchmarks.mesh_size import documents as service_text
 from meshd.analysis.analyzers.incremental import IncrementalAnalysis
 from meshd.app.control.changes import BackgroundAnalysis, findings_of_change, only_new_addresses
 from meshd.config.documents import version
@@ -20,8 +19,9 @@ from meshd.config.kinds.networking.entries import WorkloadEntry
 from meshd.config.model.mesh import Mesh
 from meshd.config.yaml.document import Document
 from meshd.control.sources.files import inline
-from tests.app.control.random_mesh import FILES, LOADER, RandomMesh
-from tests.config.compiler.test_excerpts import load
+from tests.support.builders.documents import LOADER, documents_by_key
+from tests.support.builders.large_mesh import service_text
+from tests.support.builders.random_mesh import FILES, RandomMesh
 from tests.support.counting import calls
 
 SERVICE = Document.of(Service(ports=(ServicePort(80),), selector=Map({"app": "a"})), "a")
@@ -128,8 +128,8 @@ async def test_old_findings_say_so_until_somebody_waits_for_new_ones(nursery, au
 def test_a_plan_is_checked_without_an_analysis_of_the_whole_mesh():
     def counts(services):
         text = "---".join(service_text(number, []) for number in range(10, 10 + services))
-        before, analysis = tuple(load(text).values()), BackgroundAnalysis(lambda: 0.0, lambda: None)
-        edits = (load(service_text(number, []).replace("subset: v1", "subset: v2")) for number in (10, 11))
+        before, analysis = tuple(documents_by_key(text).values()), BackgroundAnalysis(lambda: 0.0, lambda: None)
+        edits = (documents_by_key(service_text(number, []).replace("subset: v1", "subset: v2")) for number in (10, 11))
         first, second = (tuple(edit.get(each.key, each) for each in before) for edit in edits)
         assert len(analysis.check_plan(before, first)) == 1
         # The first plan was not applied.

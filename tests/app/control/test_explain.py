@@ -22,7 +22,7 @@ from meshd.config.model.proxy import ProxyAttributes
 from meshd.config.yaml.document import Document
 from meshd.control.api.requests import Refusal
 from meshd.errors import ConfigError, StartError
-from tests.config.model.documents import documents
+from tests.support.builders.documents import documents
 from tests.support.system.programs import PATIENCE, environment, finished, running
 
 T = TypeVar("T")

@@ -5,8 +5,8 @@ from __future__ import annotations
 from meshd.app.control.mesh_flags import FlagSettings
 from meshd.config.kinds.mesh.config import IngressNginx
 from meshd.config.model.mesh import Mesh
-from tests.config.compiler.policies.ambient import resource
-from tests.config.model.documents import documents
+from tests.support.builders.ambient import resource
+from tests.support.builders.documents import documents
 
 
 def test_the_other_settings_stay() -> None:

@@ -10,7 +10,6 @@ from typing import Any
 import attrs
 import pytest
 
-from benchmarks.changes import SOURCES, Plane
 from meshd.analysis.analyzers.incremental import IncrementalAnalysis
 from meshd.config.compiler.cache import ResultCache
 from meshd.config.compiler.snapshot import compile_halves, compile_snapshot
@@ -26,8 +25,10 @@ from meshd.incremental import persistent
 from meshd.protocol.snapshot import merkle
 from meshd.protocol.snapshot.encoder import encode, join
 from meshd.protocol.snapshot.formats import FORMAT
-from tests.analysis.analyzers.test_incremental import fresh_findings
-from tests.app.control.random_mesh import FILES, LOADER, NAMES, SCOPES, RandomMesh
+from tests.support.builders.analysis import fresh_findings
+from tests.support.builders.documents import LOADER
+from tests.support.builders.large_mesh import SOURCES, Plane
+from tests.support.builders.random_mesh import FILES, NAMES, SCOPES, RandomMesh
 from tests.support.counting import calls
 
 STEPS = 40

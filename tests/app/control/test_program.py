@@ -18,7 +18,7 @@ from meshd.net.http.h1.client import H1ClientConnection
 from meshd.net.http.headers import RequestHead
 from meshd.testing import Mesh
 from meshd.testing.processes import CONSOLE
-from tests.journeys.documents import virtual_service
+from tests.support.builders.resources import virtual_service
 
 ROUTE = virtual_service("  - route: [{destination: {host: reviews}}]")
 

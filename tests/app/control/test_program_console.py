@@ -10,8 +10,8 @@ from meshd.analysis.analyzers.registry import CODES
 from meshd.app.control.explain import Explainer
 from meshd.app.control.program import console_handlers
 from meshd.control.api.requests import Refusal
-from tests.analysis.describe.test_service import HOST, MESH
-from tests.config.model.documents import documents
+from tests.support.builders.analysis import DESCRIBED_MESH, HOST
+from tests.support.builders.documents import documents
 
 T = TypeVar("T")
 
@@ -21,7 +21,7 @@ async def at_once(function: Callable[[], T], /) -> T:
 
 
 async def test_a_service() -> None:
-    found = documents(MESH)
+    found = documents(DESCRIBED_MESH)
     ask = console_handlers(lambda: Explainer(lambda: found, at_once))["/debug/service"]
     said = json.loads(await ask({"host": HOST, "namespace": "default"}))
     assert said["ports"] == [{"number": 9080, "name": "http", "protocol": "HTTP", "target": "9080"}]

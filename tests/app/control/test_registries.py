@@ -22,7 +22,7 @@ from meshd.app.process.runtime import ProcessDependencies
 from meshd.errors import ConfigError, StartError
 from meshd.net.memory import MemoryNetwork
 from meshd.net.timers import Timers
-from tests.app.control.kubernetes.test_tokens import CONFIG
+from tests.support.builders.configurations import KUBECONFIG
 from tests.support.builders.pki import make_ca
 
 DEPS = ProcessDependencies(MemoryNetwork(), Timers(), Random(1), time.time)
@@ -30,7 +30,7 @@ DEPS = ProcessDependencies(MemoryNetwork(), Timers(), Random(1), time.time)
 
 def cluster(directory: Path, name: str) -> str:
     path = directory / name
-    config = CONFIG.replace("10.0.0.1", name).replace(", certificate-authority: ca.pem", "")
+    config = KUBECONFIG.replace("10.0.0.1", name).replace(", certificate-authority: ca.pem", "")
     path.write_text(config.replace("tokenFile: /run/token", "token: t"))
     return f"kubernetes://{path}"
 

@@ -20,8 +20,8 @@ from meshd.protocol.messages.evaluation import TrafficRequest, TrafficResponse
 from meshd.protocol.messages.operator import SentText
 from meshd.protocol.messages.proxy import read
 from meshd.testing import Mesh
-from tests.analysis.traffic.test_comparison import GET, HOST, SERVICES, policy
-from tests.config.model.documents import documents
+from tests.support.builders.documents import documents
+from tests.support.builders.traffic import GET, HOST, SERVICES, policy
 
 CALLS = (RecordedCalls(GET, 100, 1.0, 2.0),)
 REVIEWS = ProxyAttributes(labels=(("app", "reviews"),))

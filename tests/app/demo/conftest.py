@@ -6,31 +6,10 @@ import signal
 from collections.abc import Iterator
 from pathlib import Path
 
-import attrs
 import pytest
 
-from tests.support.system.programs import Program, running
-
-
-@attrs.frozen
-class Demo:
-    """A running demo, and the directory of its processes."""
-
-    program: Program
-    directory: Path
-
-
-def left_of(directory: Path) -> list[str]:
-    """Command lines of processes that name a directory."""
-    found = []
-    for process in Path("/proc").glob("[0-9]*/cmdline"):
-        try:
-            command = process.read_text().replace("\0", " ")
-        except OSError:
-            continue
-        if str(directory) in command:
-            found.append(command)
-    return found
+from tests.app.demo.visitor import Demo, processes_in
+from tests.support.system.programs import running
 
 
 @pytest.fixture(scope="package")
@@ -40,11 +19,11 @@ def demo(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Demo]:
         directory = Path(program.wait_for(r"processes in (\S+) \.\.\.")[1])
         program.wait_for("Ctrl-C ends the demo")
         yield Demo(program, directory)
-        assert left_of(directory)
+        assert processes_in(directory)
         program.signal(signal.SIGINT)
         assert program.wait() == 0
         assert "Traceback" not in program.text
-        assert left_of(directory) == []
+        assert processes_in(directory) == []
         assert not directory.exists()
 
 

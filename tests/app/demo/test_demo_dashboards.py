@@ -19,8 +19,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.app.demo.conftest import left_of
-from tests.app.demo.test_launcher import Browser
+from tests.app.demo.visitor import Browser, processes_in
 from tests.support.servers.prometheus import Prometheus, needs_prometheus, real_prometheus
 from tests.support.system.programs import PATIENCE, running
 
@@ -162,9 +161,9 @@ def test_boards_and_graphs_show_what_was_sent(tmp_path: Path) -> None:
             reported = prometheus.by(f"sum({refused}) by (reporter)", "reporter")
             assert reported["source",] == reported["destination",] > 0
         # The fixture ``demo`` does the same with SIGINT.
-        assert left_of(home / "d")
+        assert processes_in(home / "d")
         assert demo.stop() == 0
-        assert left_of(home / "d") == []
+        assert processes_in(home / "d") == []
 
 
 def check_mesh_board(prometheus: Prometheus) -> None:

@@ -14,7 +14,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.app.demo.conftest import Demo
+from tests.app.demo.visitor import Demo
 
 pytestmark = [
     pytest.mark.slow,

@@ -8,9 +8,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.app.demo.conftest import Demo
-from tests.app.demo.test_demo_policies import ask
-from tests.app.demo.test_launcher import Browser, process_of
+from tests.app.demo.visitor import Browser, Demo, process_of
+from tests.support.system.http import status_and_text
 from tests.support.system.programs import PATIENCE, finished, running
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(600)]
@@ -24,10 +23,10 @@ def test_only_calls_of_before_are_allowed(demo: Demo, url: str, store: Path, tmp
     # The product page does not call the ratings itself.
     command = Path(f"/proc/{process_of(demo.directory, 'sidecar', 'productpage')}/cmdline").read_text().split("\0")
     ratings = f"http://{command[command.index('--outbound') + 1]}/ratings/0"
-    assert ask(ratings, host="ratings:9080")[0] == 200
+    assert status_and_text(ratings, host="ratings:9080")[0] == 200
     (store / "policies.yaml").write_text(policies)
     deadline = time.monotonic() + PATIENCE
-    while ask(ratings, host="ratings:9080")[0] != 403:
+    while status_and_text(ratings, host="ratings:9080")[0] != 403:
         assert time.monotonic() < deadline
         time.sleep(0.05)
     browser = Browser(url)

@@ -3,97 +3,31 @@
 from __future__ import annotations
 
 import os
-import re
-import shutil
 import signal
 import time
 import urllib.request
 from collections.abc import Callable
-from http.cookiejar import CookieJar
 from pathlib import Path
 
-import attrs
 import pytest
 
-from tests.app.demo.conftest import Demo, left_of
-from tests.support.builders.corpus import corpus_path
-from tests.support.system.programs import PATIENCE, Waiting, running, until
+from tests.app.demo.visitor import (
+    Browser,
+    Demo,
+    ProductPage,
+    apply,
+    process_of,
+    processes_in,
+    shows_v1,
+    shows_v2,
+    shows_v3,
+)
+from tests.support.system.programs import PATIENCE, running, until
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]
 
-NETWORKING = "istio/samples/bookinfo/networking"
 MOST_MEMORY = 64 * 1024
 """KiB of a sidecar."""
-
-
-@attrs.frozen
-class Seen:
-    """A page."""
-
-    text: str = attrs.field(repr=False)
-    seconds: float
-
-    @property
-    def reviews(self) -> str:
-        found = re.search(r"served by <code>(reviews-v\d)</code>", self.text)
-        return found[1] if found else "none"
-
-    @property
-    def stars(self) -> str:
-        if "Ratings service is currently unavailable" in self.text:
-            return "unavailable"
-        found = re.search(r'class="rating (black|red)"', self.text)
-        return found[1] if found else "none"
-
-    @property
-    def isbn(self) -> str:
-        found = re.search(r"ISBN-10</th><td>(\d+)", self.text)
-        return found[1] if found else "none"
-
-
-class Browser:
-    """Somebody at the demo's door, signed in or not."""
-
-    def __init__(self, url: str, user: str = "") -> None:
-        self.url = url
-        self.opener = urllib.request.build_opener(
-            urllib.request.ProxyHandler({}), urllib.request.HTTPCookieProcessor(CookieJar())
-        )
-        if user:
-            self.opener.open(
-                url.replace("/productpage", "/login"), data=f"username={user}".encode(), timeout=PATIENCE
-            ).close()
-
-    def look(self) -> Seen:
-        began = time.monotonic()
-        with self.opener.open(self.url, timeout=PATIENCE) as answer:
-            return Seen(str(answer.read(), "utf-8"), time.monotonic() - began)
-
-    def until(self, good: Callable[[Seen], bool], row: int = 6) -> None:
-        """Wait until this number of pages in a row is good."""
-        waiting, count = Waiting(), 0
-        while count < row:
-            count = count + 1 if good(page := self.look()) else 0
-            if not count:
-                waiting.pause(f"never: {page}")
-
-
-def apply(store: Path, *names: str) -> None:
-    """Copy files of the corpus into the store, unchanged."""
-    for name in names:
-        shutil.copyfile(corpus_path(f"{NETWORKING}/{name}.yaml"), store / f"{name}.yaml")
-
-
-def one(page: Seen) -> bool:
-    return page.reviews == "reviews-v1" and page.stars == "none"
-
-
-def two(page: Seen) -> bool:
-    return page.reviews == "reviews-v2" and page.stars == "black"
-
-
-def three(page: Seen) -> bool:
-    return page.reviews == "reviews-v3" and page.stars == "red"
 
 
 def test_versions_take_turns(url: str) -> None:
@@ -107,16 +41,16 @@ def test_versions_take_turns(url: str) -> None:
 @pytest.mark.parametrize(
     ("names", "user", "good"),
     [
-        (["virtual-service-all-v1"], "", lambda page: one(page) and page.isbn == "1234567890"),
-        (["virtual-service-reviews-v3"], "", three),
-        (["virtual-service-reviews-v2-v3"], "", lambda page: two(page) or three(page)),
-        (["virtual-service-reviews-50-v3"], "", lambda page: one(page) or three(page)),
-        (["virtual-service-reviews-90-10"], "", lambda page: one(page) or two(page)),
-        (["virtual-service-reviews-80-20"], "", lambda page: one(page) or two(page)),
-        (["virtual-service-reviews-test-v2"], "jason", two),
-        (["virtual-service-reviews-test-v2"], "", one),
-        (["virtual-service-reviews-jason-v2-v3"], "jason", two),
-        (["virtual-service-reviews-jason-v2-v3"], "", three),
+        (["virtual-service-all-v1"], "", lambda page: shows_v1(page) and page.isbn == "1234567890"),
+        (["virtual-service-reviews-v3"], "", shows_v3),
+        (["virtual-service-reviews-v2-v3"], "", lambda page: shows_v2(page) or shows_v3(page)),
+        (["virtual-service-reviews-50-v3"], "", lambda page: shows_v1(page) or shows_v3(page)),
+        (["virtual-service-reviews-90-10"], "", lambda page: shows_v1(page) or shows_v2(page)),
+        (["virtual-service-reviews-80-20"], "", lambda page: shows_v1(page) or shows_v2(page)),
+        (["virtual-service-reviews-test-v2"], "jason", shows_v2),
+        (["virtual-service-reviews-test-v2"], "", shows_v1),
+        (["virtual-service-reviews-jason-v2-v3"], "jason", shows_v2),
+        (["virtual-service-reviews-jason-v2-v3"], "", shows_v3),
         (["virtual-service-details-v2"], "", lambda page: page.isbn not in ("1234567890", "none")),
         (["fault-injection-details-v1"], "", lambda page: "Error fetching product details!" in page.text),
         (
@@ -124,14 +58,14 @@ def test_versions_take_turns(url: str) -> None:
             "jason",
             lambda page: page.reviews == "reviews-v2" and page.stars == "unavailable",
         ),
-        (["destination-rule-reviews", "virtual-service-reviews-v3"], "", three),
-        (["destination-rule-all", "virtual-service-reviews-v3"], "", three),
-        (["destination-rule-all-mtls", "virtual-service-reviews-v3"], "", three),
+        (["destination-rule-reviews", "virtual-service-reviews-v3"], "", shows_v3),
+        (["destination-rule-all", "virtual-service-reviews-v3"], "", shows_v3),
+        (["destination-rule-all-mtls", "virtual-service-reviews-v3"], "", shows_v3),
     ],
     ids=lambda value: "+".join(value) if isinstance(value, list) else None,
 )
 def test_files_of_the_sample_are_live(
-    url: str, store: Path, names: list[str], user: str, good: Callable[[Seen], bool]
+    url: str, store: Path, names: list[str], user: str, good: Callable[[ProductPage], bool]
 ) -> None:
     browser = Browser(url, user)
     # All at once, as `cp *.yaml store/` does; the one named last is the newest.
@@ -166,20 +100,20 @@ def test_the_delay_that_jason_sees(url: str, store: Path) -> None:
     jason, nobody = Browser(url, "jason"), Browser(url)
     # Three files: a look that begins between them may wait 2.5 s for version 3, and only the next one can be as it should.
     jason.until(lambda page: page.seconds > 5.5, row=1)
-    nobody.until(one)
+    nobody.until(shows_v1)
     page = jason.look()
     assert page.seconds > 5.5
     assert "Error fetching product reviews!" in page.text
-    assert one(nobody.look()), "other users get their reviews"
+    assert shows_v1(nobody.look()), "other users get their reviews"
 
 
 def test_a_broken_file_changes_nothing(url: str, store: Path) -> None:
     apply(store, "virtual-service-reviews-v3")
     browser = Browser(url)
-    browser.until(three)
+    browser.until(shows_v3)
     (store / "virtual-service-reviews-v3.yaml").write_text("nonsense: [")
     time.sleep(0.5)
-    browser.until(three)
+    browser.until(shows_v3)
 
 
 @pytest.mark.parametrize(
@@ -198,7 +132,7 @@ def test_a_broken_file_changes_nothing(url: str, store: Path) -> None:
 def test_whoever_is_killed_comes_back(url: str, demo: Demo, store: Path, words: tuple[str, ...], name: str) -> None:
     apply(store, "virtual-service-reviews-v3")
     browser = Browser(url)
-    browser.until(three)
+    browser.until(shows_v3)
     deaths = demo.program.text.count(f"{name} ended (SIGKILL)")
     os.kill(process_of(demo.directory, *words), signal.SIGKILL)
     deadline = time.monotonic() + PATIENCE
@@ -209,7 +143,7 @@ def test_whoever_is_killed_comes_back(url: str, demo: Demo, store: Path, words: 
     while row < 10:
         assert time.monotonic() < deadline, "it does not come back"
         try:
-            row = row + 1 if three(browser.look()) else 0
+            row = row + 1 if shows_v3(browser.look()) else 0
         except OSError:
             row = 0
             time.sleep(0.1)
@@ -217,19 +151,6 @@ def test_whoever_is_killed_comes_back(url: str, demo: Demo, store: Path, words: 
     (store / "virtual-service-reviews-v3.yaml").unlink()
     apply(store, "virtual-service-reviews-v2-v3")
     browser.until(lambda page: page.reviews == "reviews-v2", row=1)
-
-
-def process_of(directory: Path, *words: str) -> int:
-    """The process of the demo in a directory whose command line has all these words."""
-    for process in Path("/proc").glob("[0-9]*"):
-        try:
-            command = (process / "cmdline").read_text().split("\0")
-            environ = (process / "environ").read_text()
-        except OSError:
-            continue
-        if str(directory) in environ and "demo" not in command and all(word in command for word in words):
-            return int(process.name)
-    raise AssertionError(f"no process with {words}")
 
 
 def test_sidecars_are_small(demo: Demo) -> None:
@@ -258,7 +179,7 @@ def test_two_tours_at_once_see_everything_and_leave_nothing(tmp_path: Path) -> N
             assert tour.process.wait(timeout=600) == 0, tour.text
             directory = Path(tour.wait_for(r"processes in (\S+) \.\.\.")[1])
             assert not directory.exists()
-            assert left_of(directory) == []
+            assert processes_in(directory) == []
 
 
 def test_the_console_is_there(demo: Demo) -> None:
@@ -272,8 +193,8 @@ def test_killing_the_demo_kills_its_processes(tmp_path: Path) -> None:
         program.signal(signal.SIGKILL)
         program.wait()
         deadline = time.monotonic() + PATIENCE
-        while left_of(tmp_path / "d"):
-            assert time.monotonic() < deadline, left_of(tmp_path / "d")
+        while processes_in(tmp_path / "d"):
+            assert time.monotonic() < deadline, processes_in(tmp_path / "d")
             time.sleep(0.1)
 
 

@@ -16,7 +16,7 @@ from meshd.config.model.mesh import Mesh
 from meshd.config.model.proxy import ProxyAttributes
 from meshd.net.address import Address
 from meshd.proxy.upstream.inbound import CALLED_HOST, with_original_destinations
-from tests.config.model.documents import documents
+from tests.support.builders.documents import documents
 from tests.support.system.namespaces import PATH, reason_against
 
 REASON = reason_against()

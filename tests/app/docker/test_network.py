@@ -22,7 +22,7 @@ from meshd.net.network import open_socket_network
 from meshd.net.tls.connection import wrap_server
 from meshd.protocol.messages.docker import service_address
 from meshd.protocol.messages.proxy import ContainerPort, Registration
-from tests.config.model.documents import documents
+from tests.support.builders.documents import documents
 from tests.support.builders.tls import IdentityHolder, issue, proxy_tls
 from tests.support.mesh.engine import EPOCH, RunningProxy
 from tests.support.mesh.proxies import mesh_config

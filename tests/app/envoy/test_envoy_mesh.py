@@ -4,34 +4,37 @@ from __future__ import annotations
 
 import http.client
 import re
-import subprocess
 import sys
 import threading
 import time
-import urllib.error
-import urllib.request
-from collections.abc import Iterator
 from contextlib import ExitStack
 from pathlib import Path
 from typing import Self
 
 import pytest
 
-from tests.app.workers.test_workers_processes import get
 from tests.support.servers.envoy import envoy_path
-from tests.support.system.ports import free_port
-from tests.support.system.programs import PATIENCE, Program, finished, running, until
+from tests.support.system.http import app, call_hello, get
+from tests.support.system.programs import (
+    FREE_PORTS,
+    PATIENCE,
+    QUIET,
+    finished,
+    outbound_address,
+    replace_file,
+    running,
+    until,
+)
+
+__all__ = ["app"]
 
 pytestmark = [
     pytest.mark.slow,
     pytest.mark.skipif(sys.platform != "linux", reason="only Linux lets a port be held for another process"),
 ]
 
-ROOT = Path(__file__).parents[3]
 TTL = 40
 """Seconds that a certificate lives."""
-QUIET = ("--admin", "off", "--health", "off", "--stats", "off", "--access-log", "off")
-WHERE = ("--inbound", "127.0.0.1:0", "--outbound", "127.0.0.1:0")
 
 STRICT = """
 apiVersion: security.istio.io/v1
@@ -59,32 +62,6 @@ spec:
   - headers: {response: {set: {x-version: "NUMBER"}}}
     route: [{destination: {host: hello}}]
 """
-
-
-@pytest.fixture
-def app() -> Iterator[int]:
-    port = free_port()
-    with subprocess.Popen([sys.executable, str(ROOT / "examples" / "quickstart" / "hello.py"), str(port)]) as process:
-        yield port
-        process.kill()
-
-
-def call(proxy: str, path: str = "/") -> tuple[int, str, str]:
-    """Status, body, and which route has answered."""
-    request = urllib.request.Request(f"http://hello{path}")
-    request.set_proxy(proxy, "http")
-    try:
-        with urllib.request.build_opener(urllib.request.ProxyHandler({})).open(request, timeout=PATIENCE) as answer:
-            return answer.status, str(answer.read(), "utf-8").strip(), answer.headers.get("x-version", "")
-    except urllib.error.HTTPError as error:
-        return error.code, str(error.read(), "utf-8"), ""
-
-
-def put(file: Path, text: str) -> None:
-    """As editors do: whoever watches it never finds half of it."""
-    new = file.with_name(f".{file.name}.new")
-    new.write_text(text)
-    new.replace(file)
 
 
 class Load:
@@ -131,11 +108,6 @@ class Load:
             thread.join()
 
 
-def outbound(program: Program) -> str:
-    program.wait_for("INFO ready")
-    return program.wait_for(r"virtualOutbound=(\S+)")[1]
-
-
 @pytest.mark.parametrize("carried", ["server", pytest.param("client", marks=pytest.mark.long)])
 def test_a_mesh_with_an_envoy(tmp_path: Path, app: int, carried: str) -> None:
     store = tmp_path / "store"
@@ -145,7 +117,7 @@ def test_a_mesh_with_an_envoy(tmp_path: Path, app: int, carried: str) -> None:
     flags = {"server": (), "client": (), carried: ("--envoy", envoy_path(), "--workers", "1")}
     hello = (
         "sidecar",
-        *WHERE,
+        *FREE_PORTS,
         *QUIET,
         "--stats",
         "127.0.0.1:0",
@@ -164,16 +136,16 @@ def test_a_mesh_with_an_envoy(tmp_path: Path, app: int, carried: str) -> None:
         server.wait_for("INFO ready")
         began = time.monotonic()
         client, stranger = (
-            mesh.enter_context(running(tmp_path, "sidecar", *WHERE, *QUIET, "--service", name, *flags["client"]))
+            mesh.enter_context(running(tmp_path, "sidecar", *FREE_PORTS, *QUIET, "--service", name, *flags["client"]))
             for name in ("client", "stranger")
         )
-        proxy, other = outbound(client), outbound(stranger)
-        until(lambda: call(proxy) == (200, "Hello, spiffe://cluster.local/ns/default/sa/client!", "1"))
-        assert call(proxy, "/secret")[0] == 403
-        assert call(other)[:2] == (403, "RBAC: access denied")
+        proxy, other = outbound_address(client), outbound_address(stranger)
+        until(lambda: call_hello(proxy) == (200, "Hello, spiffe://cluster.local/ns/default/sa/client!", "1"))
+        assert call_hello(proxy, "/secret")[0] == 403
+        assert call_hello(other)[:2] == (403, "RBAC: access denied")
         with Load(proxy) as load:
             for number in "234":
-                put(store / "route.yaml", ROUTE.replace("NUMBER", number))
+                replace_file(store / "route.yaml", ROUTE.replace("NUMBER", number))
                 until(lambda wanted=number: wanted in load.versions)
             reported = client.text.count("configuration applied")
             again = mesh.enter_context(running(tmp_path, *hello))
@@ -185,7 +157,7 @@ def test_a_mesh_with_an_envoy(tmp_path: Path, app: int, carried: str) -> None:
         assert load.failed == []
         # The first certificates have ended by now.
         time.sleep(max(0.0, began + TTL + 1 - time.monotonic()))
-        assert call(proxy)[0] == 200
+        assert call_hello(proxy)[0] == 200
         until(lambda: re.search(r"client\b.*\bhello", finished(tmp_path, "graph")[1]))
         # An Envoy knows a caller by its certificate alone, and introduces itself to others as meshd does.
         known = {

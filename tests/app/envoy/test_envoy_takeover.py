@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.app.workers.test_workers_takeover import take_over
+from tests.app.gateways import take_over
 from tests.support.servers.envoy import envoy_path
 
 pytestmark = [

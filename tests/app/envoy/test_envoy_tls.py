@@ -14,9 +14,9 @@ from pathlib import Path
 import pytest
 
 from meshd.certs.spiffe.svid import Identity
-from tests.app.envoy.test_supervisor import until
 from tests.support.builders.pki import TestCa, make_ca
 from tests.support.servers.envoy import envoy_path
+from tests.support.system.http import until_connected
 from tests.support.system.programs import PATIENCE, Program, running
 
 pytestmark = [
@@ -107,7 +107,7 @@ def test_each_server_has_its_own(tmp_path: Path, carrier: tuple[str, ...]) -> No
             ask(program, ca, "nobody.example")
         second = write(tmp_path, ca)
         program.signal(signal.SIGHUP)
-        until(lambda: ask(program, ca, "open.example") == (200, int(second.serial, 16)))
+        until_connected(lambda: ask(program, ca, "open.example") == (200, int(second.serial, 16)))
         assert program.stop() == 0
     # Who was not let in is told of, by either in its own way.
     assert re.search(r'" 0 NR .* nobody[.]example |reason=no_filter_chain', program.text), program.text

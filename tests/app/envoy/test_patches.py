@@ -13,12 +13,25 @@ from typing import Any
 import pytest
 
 from tests.app.envoy import wasm
-from tests.app.envoy.test_envoy_mesh import QUIET, WHERE, app, call, outbound, put  # noqa: F401 - a fixture
-from tests.app.envoy.test_supervisor import gateway
-from tests.app.workers.test_workers_processes import get
-from tests.config.compiler.test_refusals import TYPES, envoy_filter, patch, resource
+from tests.app.gateways import envoy_gateway
+from tests.support.builders.envoy_filters import TYPES, envoy_filter, patch, resource
 from tests.support.servers.envoy import envoy_path
-from tests.support.system.programs import PATIENCE, answering, finished, running, until
+from tests.support.system.http import (
+    app,  # noqa: F401
+    call_hello,
+    get,
+)
+from tests.support.system.programs import (
+    FREE_PORTS,
+    PATIENCE,
+    QUIET,
+    answering,
+    finished,
+    outbound_address,
+    replace_file,
+    running,
+    until,
+)
 
 pytestmark = [
     pytest.mark.slow,
@@ -61,7 +74,7 @@ def test_a_gateway_runs_each_resource_completely_or_refuses_its_traffic(tmp_path
         (plugin(url=f"file://{tmp_path}/empty.wasm"), closed, "Envoy rejects"),
         ("", plain, ""),
     )
-    with gateway(tmp_path) as (_, address, admin):
+    with envoy_gateway(tmp_path) as (_, address, admin):
 
         def state(problem: str) -> tuple[Any, ...]:
             with closing(http.client.HTTPConnection(address, timeout=PATIENCE)) as connection:
@@ -75,7 +88,7 @@ def test_a_gateway_runs_each_resource_completely_or_refuses_its_traffic(tmp_path
             if "sha256" in text:
                 module.write_bytes(wasm.plugin())
             patches = (script + text).replace('"metadata": {', '"metadata": {"namespace": "istio-system", ')
-            put(tmp_path / "ingress.yaml", f"{answering(8080)}\n---\n{patches}")
+            replace_file(tmp_path / "ingress.yaml", f"{answering(8080)}\n---\n{patches}")
             until(lambda wanted=response, problem=problem: state(problem) == (wanted, True), text)
 
 
@@ -84,7 +97,7 @@ def test_only_the_proxies_with_envoy_get_the_patches_from_a_control_plane(tmp_pa
     store = tmp_path / "store"
     store.mkdir()
     flags = ("--listen", "127.0.0.1:0", "--console", "127.0.0.1:0", "--state", str(tmp_path / "state"))
-    sidecar, with_envoy = ("sidecar", *WHERE, *QUIET), ("--envoy", envoy_path(), "--workers", "1")
+    sidecar, with_envoy = ("sidecar", *FREE_PORTS, *QUIET), ("--envoy", envoy_path(), "--workers", "1")
     (tmp_path / "plugin.wasm").write_bytes(wasm.plugin())
     with ExitStack() as mesh:
         control = mesh.enter_context(running(tmp_path, "control", "--store", str(store), *flags))
@@ -94,15 +107,15 @@ def test_only_the_proxies_with_envoy_get_the_patches_from_a_control_plane(tmp_pa
             mesh.enter_context(running(tmp_path, *sidecar, *own))
             for own in ((*hello, *with_envoy), ("--service", "client"))
         )
-        proxy = outbound(client)
-        until(lambda: call(proxy)[0] == 200)
-        put(store / "a.yaml", plugin(url=f"file://{tmp_path}/plugin.wasm"))
-        until(lambda: call(proxy)[0] == 403)
+        proxy = outbound_address(client)
+        until(lambda: call_hello(proxy)[0] == 200)
+        replace_file(store / "a.yaml", plugin(url=f"file://{tmp_path}/plugin.wasm"))
+        until(lambda: call_hello(proxy)[0] == 403)
         selector = {"matchLabels": {"app": "hello"}}
-        put(store / "a.yaml", plugin(url=f"file://{tmp_path}/plugin.wasm", selector=selector))
-        until(lambda: call(proxy)[0] == 200)
-        put(store / "a.yaml", plugin(url=f"file://{tmp_path}/missing.wasm", selector=selector))
-        until(lambda: call(proxy)[0] == 403)
+        replace_file(store / "a.yaml", plugin(url=f"file://{tmp_path}/plugin.wasm", selector=selector))
+        until(lambda: call_hello(proxy)[0] == 200)
+        replace_file(store / "a.yaml", plugin(url=f"file://{tmp_path}/missing.wasm", selector=selector))
+        until(lambda: call_hello(proxy)[0] == 403)
         for command in ("check", "proxy-status"):
             until(lambda command=command: "missing.wasm is not loaded" in finished(tmp_path, command)[1], command)
         assert (client.stop(), server.stop(), control.stop()) == (0, 0, 0)

@@ -11,44 +11,15 @@ import socket
 import sys
 import tempfile
 import threading
-from collections.abc import Callable, Iterator
-from contextlib import contextmanager
 from pathlib import Path
-from urllib.error import URLError
 
 import pytest
 
-from tests.app.workers.test_workers_processes import get
-from tests.support.servers.envoy import envoy_path
-from tests.support.system import programs
-from tests.support.system.programs import Program, answering, finished_forked, running_forked
+from tests.app.gateways import ONLY_ADMIN, envoy_gateway
+from tests.support.system.http import get, until_connected
+from tests.support.system.programs import Program, finished_forked
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="only Linux lets a port be held for another process")
-
-QUIET = ("--health", "off", "--stats", "off")
-
-
-@contextmanager
-def gateway(home: Path, *flags: str) -> Iterator[tuple[Program, str, str]]:
-    """One that answers ``hello``; where it listens, and where its admin interface is."""
-    config = home / "ingress.yaml"
-    config.write_text(answering(8080).replace("TEXT", "hello"))
-    arguments = ("gateway", "--config", str(config), "--port", "8080=127.0.0.1:0", "--admin", "127.0.0.1:0")
-    with running_forked(home, *arguments, *QUIET, "--envoy", envoy_path(), "--workers", "2", *flags) as program:
-        ready = program.wait_for(r"INFO ready .*listeners=0\.0\.0\.0_8080=(\S+) admin=(\S+)")
-        yield program, ready[1], ready[2]
-
-
-def until(true: Callable[[], object]) -> None:
-    """Like ``programs.until``. A connection can fail while one Envoy has ended and the next one does not listen yet."""
-
-    def attempt() -> object:
-        try:
-            return true()
-        except URLError:
-            return False
-
-    programs.until(attempt)
 
 
 def refused(address: str) -> bool:
@@ -71,7 +42,7 @@ def carriers(program: Program) -> list[int]:
 @pytest.mark.slow
 def test_a_gateway_whose_traffic_an_envoy_carries(tmp_path: Path) -> None:
     log = tmp_path / "access.log"
-    with gateway(tmp_path, "--access-log", str(log)) as (program, address, admin):
+    with envoy_gateway(tmp_path, "--access-log", str(log)) as (program, address, admin):
         assert [get(f"http://{address}/") for _ in range(5)] == ["hello"] * 5
         assert get(f"http://{admin}/listeners") == f"0.0.0.0_8080::{address}\n"
         assert {"configs", "snapshot"} <= set(json.loads(get(f"http://{admin}/config_dump")))
@@ -82,11 +53,11 @@ def test_a_gateway_whose_traffic_an_envoy_carries(tmp_path: Path) -> None:
 
         log.rename(tmp_path / "old.log")
         program.signal(signal.SIGHUP)
-        until(lambda: get(f"http://{address}/") and log.exists() and log.read_text())
+        until_connected(lambda: get(f"http://{address}/") and log.exists() and log.read_text())
 
         (first,) = carriers(program)
         os.kill(first, signal.SIGKILL)
-        until(lambda: carriers(program) not in ([first], []) and get(f"http://{address}/") == "hello")
+        until_connected(lambda: carriers(program) not in ([first], []) and get(f"http://{address}/") == "hello")
         assert "meshd_envoy_restarted_total 1" in get(f"http://{admin}/stats/prometheus")
         (folder,) = folders(program)
         assert program.stop() == 0
@@ -101,7 +72,7 @@ def test_one_that_never_starts_ends_the_proxy(tmp_path: Path) -> None:
     version = "echo 'envoy  version: 9e55/1.40.0/Clean/RELEASE/BoringSSL'"
     broken.write_text(f'#!/bin/sh\n[ "$1" = --version ] && {version} && exit\necho no space left >&2\nexit 3\n')
     broken.chmod(0o755)
-    flags = ("--upstream", ":1", "--inbound", "127.0.0.1:0", "--outbound", "127.0.0.1:0", "--admin", "off", *QUIET)
+    flags = ("--upstream", ":1", "--inbound", "127.0.0.1:0", "--outbound", "127.0.0.1:0", "--admin", "off", *ONLY_ADMIN)
     code, text = finished_forked(tmp_path, "sidecar", *flags, "--envoy", str(broken))
     assert code != 0
     assert "meshd: Envoy does not start (exit code 3): no space left" in text
@@ -109,12 +80,14 @@ def test_one_that_never_starts_ends_the_proxy(tmp_path: Path) -> None:
 
 @pytest.mark.slow
 def test_an_envoy_ends_with_its_supervisor(tmp_path: Path) -> None:
-    with gateway(tmp_path) as (program, address, _):
+    with envoy_gateway(tmp_path) as (program, address, _):
         (one,) = carriers(program)
         program.signal(signal.SIGKILL)
         program.wait()
-        until(lambda: not Path(f"/proc/{one}").exists() or "State:\tZ" in Path(f"/proc/{one}/status").read_text())
-        until(lambda: refused(address))
+        until_connected(
+            lambda: not Path(f"/proc/{one}").exists() or "State:\tZ" in Path(f"/proc/{one}/status").read_text()
+        )
+        until_connected(lambda: refused(address))
 
 
 LEADING = """
@@ -151,14 +124,14 @@ def forgetful(server: socket.socket, seen: list[str]) -> None:
 
 @pytest.mark.slow
 def test_a_request_that_is_lost_by_chance_is_sent_again(tmp_path: Path) -> None:
-    with socket.create_server(("127.0.0.1", 0)) as server, gateway(tmp_path) as (program, address, _):
+    with socket.create_server(("127.0.0.1", 0)) as server, envoy_gateway(tmp_path) as (program, address, _):
         seen: list[str] = []
         threading.Thread(target=forgetful, args=(server, seen), daemon=True).start()
         config = tmp_path / "ingress.yaml"
         text = re.sub(r"directResponse: .*", "route: [{destination: {host: app.example}}]", config.read_text())
         config.write_text(text + "---" + LEADING.replace("PORT", str(server.getsockname()[1])))
         program.signal(signal.SIGHUP)
-        until(lambda: get(f"http://{address}/") == "hello" and seen)
+        until_connected(lambda: get(f"http://{address}/") == "hello" and seen)
         assert [get(f"http://{address}/") for _ in range(6)] == ["hello"] * 6
 
 
@@ -173,7 +146,7 @@ spec: {file: guests.txt, by: remote.ip}
 
 @pytest.mark.slow
 def test_what_protects_and_envoy_does_not_do_is_refused(tmp_path: Path) -> None:
-    with gateway(tmp_path) as (program, address, _):
+    with envoy_gateway(tmp_path) as (program, address, _):
         with (tmp_path / "ingress.yaml").open("a") as config:
             config.write(QUOTA)
         program.signal(signal.SIGHUP)
@@ -192,6 +165,8 @@ def test_what_protects_and_envoy_does_not_do_is_refused(tmp_path: Path) -> None:
     ],
 )
 def test_what_cannot_be_meant_is_told(tmp_path: Path, flags: tuple[str, ...], why: str) -> None:
-    code, text = finished_forked(tmp_path, "sidecar", "--upstream", ":1", "--inbound", "127.0.0.1:0", *QUIET, *flags)
+    code, text = finished_forked(
+        tmp_path, "sidecar", "--upstream", ":1", "--inbound", "127.0.0.1:0", *ONLY_ADMIN, *flags
+    )
     assert code != 0
     assert why in re.sub(r"[\s│]+", " ", text)

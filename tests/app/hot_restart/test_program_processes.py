@@ -5,50 +5,29 @@ from __future__ import annotations
 import os
 import signal
 import socket
-import urllib.request
 from pathlib import Path
 
 import pytest
 
-from tests.support.system.programs import Program, answering, finished_forked, running_forked
+from tests.app.gateways import ONLY_HEALTH, addresses_of, gateway_arguments
+from tests.support.system.http import get
+from tests.support.system.programs import finished_forked, running_forked
 
 pytestmark = pytest.mark.slow
 
-QUIET = ("--admin", "off", "--stats", "off")
-
-
-def get(url: str) -> str:
-    opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
-    with opener.open(url, timeout=60) as answer:
-        return str(answer.read(), "utf-8")
-
-
-def gateway(tmp_path: Path, text: str) -> tuple[str, ...]:
-    config = tmp_path / f"{text}.yaml"
-    config.write_text(answering(8080).replace("TEXT", text))
-    return ("gateway", "--config", str(config), "--port", "8080=127.0.0.1:0", "--health", "127.0.0.1:0", *QUIET)
-
-
-def where(program: Program) -> tuple[str, str]:
-    """Traffic and health."""
-    return (
-        program.wait_for(r"ready .*listeners=0\.0\.0\.0_8080=(\S+)")[1],
-        program.wait_for(r"ready .*health=(\S+)")[1],
-    )
-
 
 def test_a_successor_has_the_same_ports(tmp_path: Path) -> None:
-    with running_forked(tmp_path, *gateway(tmp_path, "one")) as old:
-        addresses = where(old)
+    with running_forked(tmp_path, *gateway_arguments(tmp_path, "one")) as old:
+        addresses = addresses_of(old)
         assert get(f"http://{addresses[0]}/") == "one"
-        with running_forked(tmp_path, *gateway(tmp_path, "two"), "--takeover") as new:
-            assert where(new) == addresses
+        with running_forked(tmp_path, *gateway_arguments(tmp_path, "two"), "--takeover") as new:
+            assert addresses_of(new) == addresses
             new.wait_for(f"took over .*from={old.process.pid}")
             assert old.wait() == 0
             assert get(f"http://{addresses[0]}/") == "two"
             assert get(f"http://{addresses[1]}/healthz/ready") == "LIVE\n"
-            with running_forked(tmp_path, *gateway(tmp_path, "three"), "--takeover") as newest:
-                assert where(newest) == addresses
+            with running_forked(tmp_path, *gateway_arguments(tmp_path, "three"), "--takeover") as newest:
+                assert addresses_of(newest) == addresses
                 assert new.wait() == 0
                 assert get(f"http://{addresses[0]}/") == "three"
                 assert newest.stop() == 0
@@ -56,45 +35,48 @@ def test_a_successor_has_the_same_ports(tmp_path: Path) -> None:
 
 
 def test_nobody_to_take_over_from(tmp_path: Path) -> None:
-    with running_forked(tmp_path, *gateway(tmp_path, "one"), "--takeover") as program:
-        where(program)
+    with running_forked(tmp_path, *gateway_arguments(tmp_path, "one"), "--takeover") as program:
+        addresses_of(program)
         assert "there is no process to take over from: starting normally" in program.text
         assert program.stop() == 0
 
 
 def test_another_proxy_is_left_alone(tmp_path: Path) -> None:
-    with running_forked(tmp_path, *gateway(tmp_path, "one")) as other:
-        where(other)
-        with running_forked(tmp_path, *gateway(tmp_path, "two"), "--name", "second", "--takeover") as program:
-            where(program)
+    with running_forked(tmp_path, *gateway_arguments(tmp_path, "one")) as other:
+        addresses_of(other)
+        with running_forked(tmp_path, *gateway_arguments(tmp_path, "two"), "--name", "second", "--takeover") as program:
+            addresses_of(program)
             assert "there is no process to take over from" in program.text
             assert program.stop() == 0
-        assert get(f"http://{where(other)[0]}/") == "one"
+        assert get(f"http://{addresses_of(other)[0]}/") == "one"
         assert other.stop() == 0
 
 
 def test_several_of_one_name_are_refused(tmp_path: Path) -> None:
     with (
-        running_forked(tmp_path, *gateway(tmp_path, "one")) as one,
-        running_forked(tmp_path, *gateway(tmp_path, "one")) as other,
+        running_forked(tmp_path, *gateway_arguments(tmp_path, "one")) as one,
+        running_forked(tmp_path, *gateway_arguments(tmp_path, "one")) as other,
     ):
-        where(one)
-        where(other)
-        code, text = finished_forked(tmp_path, *gateway(tmp_path, "two"), "--takeover")
+        addresses_of(one)
+        addresses_of(other)
+        code, text = finished_forked(tmp_path, *gateway_arguments(tmp_path, "two"), "--takeover")
         assert code == 78
         assert "several processes run as gateway istio-system/istio-ingressgateway" in text
-        assert get(f"http://{where(one)[0]}/") == "one"
+        assert get(f"http://{addresses_of(one)[0]}/") == "one"
 
 
 def test_a_successor_that_cannot_start_changes_nothing(tmp_path: Path) -> None:
-    with running_forked(tmp_path, *gateway(tmp_path, "one")) as old, socket.create_server(("127.0.0.1", 0)) as taken:
-        address = where(old)[0]
+    with (
+        running_forked(tmp_path, *gateway_arguments(tmp_path, "one")) as old,
+        socket.create_server(("127.0.0.1", 0)) as taken,
+    ):
+        address = addresses_of(old)[0]
         port = taken.getsockname()[1]
-        arguments = gateway(tmp_path, "one")
+        arguments = gateway_arguments(tmp_path, "one")
         code, text = finished_forked(tmp_path, *arguments, "--port", f"81=127.0.0.1:{port}", "--takeover")
         assert code == 78, text
         assert "taking over" in text
-        broken = gateway(tmp_path, "broken")
+        broken = gateway_arguments(tmp_path, "broken")
         (tmp_path / "broken.yaml").write_text("a: [")
         code, text = finished_forked(tmp_path, *broken, "--takeover")
         assert code == 65, text
@@ -102,14 +84,14 @@ def test_a_successor_that_cannot_start_changes_nothing(tmp_path: Path) -> None:
             "(?s)the successor did not start; this process continues.*the successor did not start; this process continues"
         )
         assert get(f"http://{address}/") == "one"
-        with running_forked(tmp_path, *gateway(tmp_path, "two"), "--takeover") as new:
-            assert where(new)[0] == address
+        with running_forked(tmp_path, *gateway_arguments(tmp_path, "two"), "--takeover") as new:
+            assert addresses_of(new)[0] == address
             assert old.wait() == 0
             assert get(f"http://{address}/") == "two"
 
 
 def test_a_sidecar_is_followed_by_the_one_of_the_same_upstream(tmp_path: Path) -> None:
-    plain = ("--inbound", "127.0.0.1:0", "--outbound", "127.0.0.1:0", "--health", "off", *QUIET)
+    plain = ("--inbound", "127.0.0.1:0", "--outbound", "127.0.0.1:0", "--health", "off", *ONLY_HEALTH)
     with (
         running_forked(tmp_path, "sidecar", "--upstream", ":1", *plain) as one,
         running_forked(tmp_path, "sidecar", "--upstream", ":2", *plain) as other,
@@ -127,8 +109,8 @@ def test_a_sidecar_is_followed_by_the_one_of_the_same_upstream(tmp_path: Path) -
 
 @pytest.mark.skipif(os.geteuid() != 0, reason="needs another user")
 def test_another_user_gets_nothing(tmp_path: Path) -> None:
-    with running_forked(tmp_path, *gateway(tmp_path, "one")) as old:
-        where(old)
+    with running_forked(tmp_path, *gateway_arguments(tmp_path, "one")) as old:
+        addresses_of(old)
         (place,) = (tmp_path / "run" / "takeover").iterdir()
         assert place.stat().st_mode & 0o077 == 0
         # Even when somebody opens the door.

@@ -9,7 +9,8 @@ import sys
 
 import pytest
 
-from tests.app.hot_restart.test_program_processes import gateway, get, where
+from tests.app.gateways import addresses_of, gateway_arguments
+from tests.support.system.http import get
 from tests.support.system.programs import answering, environment, finished, running_forked
 
 pytestmark = pytest.mark.slow
@@ -18,8 +19,8 @@ WRONG = answering(8080).replace("status: 200", "state: 200")
 
 
 def test_a_gateway_reports_its_files(tmp_path):
-    with running_forked(tmp_path, *gateway(tmp_path, "one")) as program:
-        url, reload = f"http://{where(program)[0]}/", ("reload", str(program.process.pid))
+    with running_forked(tmp_path, *gateway_arguments(tmp_path, "one")) as program:
+        url, reload = f"http://{addresses_of(program)[0]}/", ("reload", str(program.process.pid))
         (tmp_path / "one.yaml").write_text(answering(8080).replace("TEXT", "two"))
         assert finished(tmp_path, *reload) == (0, "")
         assert get(url) == "two"
@@ -63,15 +64,15 @@ def test_an_earlier_release_gets_the_signal(tmp_path):
 
 
 def test_a_detached_takeover_has_a_result(tmp_path):
-    flags = (*gateway(tmp_path, "two"), "--takeover", "--detach")
+    flags = (*gateway_arguments(tmp_path, "two"), "--takeover", "--detach")
     code, text = finished(tmp_path, *flags)
     assert code == 78
     assert "needs a restart" in text
-    with running_forked(tmp_path, *gateway(tmp_path, "one")) as old:
-        url = f"http://{where(old)[0]}/"
+    with running_forked(tmp_path, *gateway_arguments(tmp_path, "one")) as old:
+        url = f"http://{addresses_of(old)[0]}/"
         (tmp_path / "two.yaml").write_text(WRONG)
         assert (finished(tmp_path, *flags)[0], get(url)) == (65, "one")
-        with running_forked(tmp_path, *gateway(tmp_path, "two"), "--takeover", "--detach") as new:
+        with running_forked(tmp_path, *gateway_arguments(tmp_path, "two"), "--takeover", "--detach") as new:
             pid = int(new.wait_for(r"ready .*pid=(\d+)")[1])
             try:
                 assert (new.wait(), old.wait(), get(url)) == (0, 0, "two")

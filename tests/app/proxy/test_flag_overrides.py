@@ -18,8 +18,8 @@ from meshd.config.model.proxy import ProxyAttributes
 from meshd.errors import MeshdError
 from meshd.protocol.snapshot.listener import HttpOverrides
 from meshd.testing import Mesh, respond
-from tests.config.compiler.policies.ambient import resource
-from tests.config.model.documents import documents
+from tests.support.builders.ambient import resource
+from tests.support.builders.documents import documents
 
 
 def settings(**fields: Any) -> str:

@@ -12,7 +12,6 @@ import socket
 import sys
 import threading
 import time
-import urllib.request
 from collections.abc import Iterator
 from contextlib import ExitStack, closing, contextmanager, suppress
 from pathlib import Path
@@ -21,6 +20,7 @@ from typing import Self
 import pytest
 
 from meshd.app.process.resources import processors
+from tests.support.system.http import get
 from tests.support.system.programs import PATIENCE, Program, answering, finished_forked, running_forked, until
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="only Linux shares connections out among processes")
@@ -29,12 +29,6 @@ QUIET = ("--health", "off", "--stats", "off")
 ADMIN = ("--admin", "127.0.0.1:0")
 PAUSE = 0.02
 """Seconds between two requests of a client. Without a pause, clients use the processors that the proxy needs."""
-
-
-def get(url: str, *, method: str = "GET") -> str:
-    opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
-    with opener.open(urllib.request.Request(url, method=method), timeout=PATIENCE) as answer:
-        return str(answer.read(), "utf-8")
 
 
 HELLO = answering(8080).replace("TEXT", "hello")

@@ -9,7 +9,7 @@ import pytest
 from typer.testing import CliRunner
 
 from meshd.cli.commands import build_application
-from tests.cli.analyze.test_command import LOST, SERVICE
+from tests.support.builders.repositories import LOST, SNIFFED_SERVICE
 from tests.support.fakes.console import Console
 from tests.support.system.programs import environment, finished, running
 
@@ -34,7 +34,7 @@ def folder(tmp_path: Path) -> Path:
     mesh = tmp_path / "mesh"
     mesh.mkdir()
     (mesh / "vs.yaml").write_text(LOST)
-    (mesh / "service.yaml").write_text(SERVICE.replace("shop}", "shop, namespace: default}"))
+    (mesh / "service.yaml").write_text(SNIFFED_SERVICE.replace("shop}", "shop, namespace: default}"))
     return mesh
 
 

@@ -13,8 +13,7 @@ from meshd.cli.analyze.verdict import DIFFERENCE_CODES, REFUSAL_CODES, verdict_l
 from meshd.config.kinds.problems import Level
 from meshd.config.model.findings import Finding
 from meshd.config.yaml.document import Origin
-from tests.analysis.repository.projects import ROUTE, SERVICE, write
-from tests.cli.analyze.test_command import run
+from tests.support.builders.repositories import ROUTE, SERVICE, run_analyze, write
 
 PLUGIN = """\
 apiVersion: extensions.istio.io/v1alpha1
@@ -27,7 +26,7 @@ UDP = "apiVersion: gateway.networking.k8s.io/v1alpha2\nkind: UDPRoute\nmetadata:
 
 @pytest.mark.parametrize("flags", [(), ("-S", "MD0160", "-S", "MD0003"), ("--output-threshold", "Error")])
 def test_the_three_parts(tmp_path: Path, flags: tuple[str, ...]) -> None:
-    output = run(write(tmp_path, {"a.yaml": f"{SERVICE}---\n{ROUTE}---\n{PLUGIN}---\n{UDP}"}), *flags)[1]
+    output = run_analyze(write(tmp_path, {"a.yaml": f"{SERVICE}---\n{ROUTE}---\n{PLUGIN}---\n{UDP}"}), *flags)[1]
     unchanged, differs, udp, closed, plugin, *_ = output.partition("Verdict\n")[2].splitlines()
     assert unchanged == "  Runs unchanged: 1 of 3 resources of the mesh (1 VirtualService)"
     assert (differs, closed) == ("  Differs: 1 resource", "  Would be closed: 1 resource")
@@ -65,7 +64,7 @@ spec:
     write(
         tmp_path, {".git/HEAD": "", ".mesh": "ingressNginx: {className: nginx}", "a.yaml": f"{SERVICE}---\n{ingress}"}
     )
-    output = run(tmp_path)[1]
+    output = run_analyze(tmp_path)[1]
     assert "Runs unchanged: 0 of 1 " in output
     assert "meshd does not serve the class nginx: set ingressNginx: {className: nginx} in MeshConfig" in output
-    assert "Runs unchanged: 2 of 2 " in run(tmp_path, "--mesh-config", tmp_path / ".mesh")[1]
+    assert "Runs unchanged: 2 of 2 " in run_analyze(tmp_path, "--mesh-config", tmp_path / ".mesh")[1]

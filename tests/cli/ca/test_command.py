@@ -15,8 +15,8 @@ from meshd.cli.commands import build_application
 from meshd.control.ca.authority import open_authority
 from meshd.control.ca.signing.roots import Roots, root_id
 from meshd.control.ca.signing.rotation import RotationRefused
-from tests.control.ca.static_source import StaticSource
 from tests.support.builders.pki import key_to_pem, make_ca
+from tests.support.fakes.authorities import StaticSource
 
 
 @pytest.fixture

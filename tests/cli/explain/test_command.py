@@ -12,7 +12,7 @@ from typer.testing import CliRunner, Result
 
 from meshd.cli.commands import build_application
 from meshd.errors import StartError
-from tests.analysis.explain.test_simulation import ADDRESS, PROXY_ADDRESS, cases
+from tests.support.builders.analysis import DEFAULT_ADDRESS, PROXY_ADDRESS, simulation_cases
 
 app = build_application()
 
@@ -325,7 +325,7 @@ def test_a_flag_s_variable_is_its_name(config: Path, monkeypatch: pytest.MonkeyP
     )
 
 
-@pytest.mark.parametrize("case", cases(), ids=lambda case: f"{case['test']} {case['name']}")
+@pytest.mark.parametrize("case", simulation_cases(), ids=lambda case: f"{case['test']} {case['name']}")
 def test_istio_s_simulation_can_be_asked_by_flags(case: dict[str, Any], tmp_path: Path) -> None:
     """The command finds what the library finds (``tests/analysis/explain/test_simulation.py``)."""
     (tmp_path / "case.yaml").write_text("\n---\n".join((case["config"], case["kubeConfig"])))
@@ -338,7 +338,10 @@ def test_istio_s_simulation_can_be_asked_by_flags(case: dict[str, Any], tmp_path
             f"http://{call.get('HostHeader') or 'nobody.invalid'}:{call['Port']}{call.get('Path') or '/'}",
             *("--config", tmp_path, "--mode", mode, "--proxy-ip", PROXY_ADDRESS),
             *("--namespace", proxy.get("namespace") or "default"),
-            *("--address", f"[{call['Address']}]:{call['Port']}" if "Address" in call else f"{ADDRESS}:{call['Port']}"),
+            *(
+                "--address",
+                f"[{call['Address']}]:{call['Port']}" if "Address" in call else f"{DEFAULT_ADDRESS}:{call['Port']}",
+            ),
             *("--protocol", call.get("Protocol") or "tcp"),
         ]
         for key, flag in (("TLS", "--tls"), ("Sni", "--sni"), ("Alpn", "--alpn")):

@@ -11,8 +11,8 @@ from typer.testing import CliRunner, Result
 from meshd.cli.commands import build_application
 from meshd.errors import StartError
 from meshd.telemetry.calls.file import write_calls
-from tests.analysis.traffic.test_comparison import GET, SERVICES, policy
 from tests.support.builders.exchanges import recorded_calls
+from tests.support.builders.traffic import GET, SERVICES, policy
 
 app = build_application({"diff"})
 

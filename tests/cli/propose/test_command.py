@@ -12,7 +12,7 @@ from meshd.cli.commands import build_application
 from meshd.cli.propose import rollout
 from meshd.errors import StartError
 from meshd.protocol.messages.evaluation import TrafficResponse
-from tests.analysis.traffic.test_logs import HOST, INBOUND, MESH, OUTBOUND, PAGE, TEXT
+from tests.support.builders.traffic import INBOUND, LOGGED_HOST, LOGGED_MESH, LOGGED_PAGE, OUTBOUND, TEXT_LINE
 
 app = build_application({"propose", "diff"})
 
@@ -20,9 +20,9 @@ app = build_application({"propose", "diff"})
 @pytest.fixture(autouse=True)
 def files(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.chdir(tmp_path)
-    Path("mesh.yaml").write_text(MESH)
+    Path("mesh.yaml").write_text(LOGGED_MESH)
     delete = INBOUND | {"method": "DELETE", "downstream_remote_address": "10.9.9.9:1"}
-    lines = [*map(json.dumps, (INBOUND, OUTBOUND, delete)), "a line of the proxy itself", TEXT]
+    lines = [*map(json.dumps, (INBOUND, OUTBOUND, delete)), "a line of the proxy itself", TEXT_LINE]
     Path("access.log").write_text("\n".join(lines))
 
 
@@ -38,7 +38,7 @@ metadata: {{name: reviews, namespace: shop}}
 spec:
   selector: {{matchLabels: {{app: reviews}}}}
   rules:
-  - from: [{{source: {{principals: [{PAGE}]}}}}]
+  - from: [{{source: {{principals: [{LOGGED_PAGE}]}}}}]
     to: [{{operation: {{methods: [GET], paths: ["/reviews/{{*}}"]}}}}]
 """
 
@@ -59,7 +59,7 @@ def test_unused_lines_of_a_comparison() -> None:
     assert len(notes) == 3
 
 
-@pytest.mark.parametrize("name", ["reviews.shop", "shop/reviews", HOST])
+@pytest.mark.parametrize("name", ["reviews.shop", "shop/reviews", LOGGED_HOST])
 def test_one_service(name: str) -> None:
     assert run("propose", "policies", name, "-f", "mesh.yaml", "--from-log", "access.log").stdout == POLICY
 

@@ -6,7 +6,7 @@ from meshd.cli.proxy_config.tables import KINDS
 from meshd.config.compiler.snapshot import compile_snapshot
 from meshd.config.model.mesh import Mesh
 from meshd.config.model.proxy import ProxyAttributes
-from tests.config.model.documents import documents
+from tests.support.builders.documents import documents
 
 TEXT = """
 apiVersion: v1

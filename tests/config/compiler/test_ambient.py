@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import json
-
 import attrs
 import pytest
 
@@ -15,10 +13,11 @@ from meshd.config.model.proxy import ProxyAttributes
 from meshd.protocol.snapshot.chains import ConnectionProperties, select_chain, select_listener
 from meshd.protocol.snapshot.cluster import TlsMode
 from meshd.proxy.capture.records import table_of, with_virtual_listeners
-from tests.config.compiler.policies.ambient import (
+from tests.support.builders.ambient import (
+    AMBIENT_NAMESPACE,
     SETTING,
     USES,
-    namespace,
+    pod,
     policy,
     principal,
     resource,
@@ -27,24 +26,13 @@ from tests.config.compiler.policies.ambient import (
     to,
     waypoint,
 )
-from tests.config.model.documents import documents
+from tests.support.builders.documents import documents
 from tests.support.servers.envoy import translated
 
 NETWORKING = "networking.istio.io/v1"
-BASE = SETTING + namespace({"istio.io/dataplane-mode": "ambient"})
 OPEN_PORTS = [{"name": "a", "number": 80, "protocol": "TLS"}, {"name": "b", "number": 81, "protocol": "HTTP"}]
 AMBIENT = ProxyAttributes(address="10.0.0.9")
 WITH_SIDECAR = ProxyAttributes(address="10.0.0.9", labels=(("sidecar.istio.io/inject", "true"),))
-
-
-def pod(name, address, phase="Running", **labels):
-    metadata = {"name": name, "labels": {"app": name, "security.istio.io/tlsMode": "istio", **labels}}
-    status = {"phase": phase, "podIP": address, "conditions": [{"type": "Ready", "status": "True"}]}
-    spec = {"serviceAccountName": name, "containers": [{"name": "a", "image": "a"}]}
-    return (
-        json.dumps({"apiVersion": "v1", "kind": "Pod", "metadata": metadata, "spec": spec, "status": status})
-        + "\n---\n"
-    )
 
 
 def service(name, address, labels=None):
@@ -76,12 +64,12 @@ def test_no_setting_for_sidecars_removes_mutual_tls(setting):
     def is_secured(snapshot):
         return any(each.service_name == "web" and each.tls is not None for each in snapshot.clusters)
 
-    assert is_secured(compiled(BASE + WEB + setting))
+    assert is_secured(compiled(AMBIENT_NAMESPACE + WEB + setting))
     assert not is_secured(compiled(SETTING + WEB + setting))
 
 
 def test_registry_only_is_for_sidecars():
-    closed = BASE.replace("true", r"true\noutboundTrafficPolicy: {mode: REGISTRY_ONLY}", 1) + WEB
+    closed = AMBIENT_NAMESPACE.replace("true", r"true\noutboundTrafficPolicy: {mode: REGISTRY_ONLY}", 1) + WEB
     for scope, name in ((AMBIENT, "allow_any"), (WITH_SIDECAR, "block_all")):
         table = next(each for each in compiled(closed, scope).route_tables if each.name == "80")
         assert name in {each.name for each in table.virtual_hosts}
@@ -90,16 +78,19 @@ def test_registry_only_is_for_sidecars():
 def test_the_addresses_of_pods_follow_changes():
     memo, cache = ResultCache(), IncrementalCache()
     others = pod("done", "10.0.0.2", "Succeeded") + pod("out", "10.0.0.3", **{"istio.io/dataplane-mode": "none"})
-    snapshot = compiled(BASE + WEB + others, memo=memo, cache=cache)
+    snapshot = compiled(AMBIENT_NAMESPACE + WEB + others, memo=memo, cache=cache)
     assert addresses(snapshot) == ["10.0.0.1"]
     assert next(each for each in snapshot.clusters if each.name == "PassthroughCluster").tls.mode is TlsMode.AUTO
-    assert addresses(compiled(BASE + WEB + pod("job", "10.0.0.4"), memo=memo, cache=cache)) == ["10.0.0.1", "10.0.0.4"]
-    assert addresses(compiled(BASE + WEB, memo=memo, cache=cache)) == ["10.0.0.1"]
+    assert addresses(compiled(AMBIENT_NAMESPACE + WEB + pod("job", "10.0.0.4"), memo=memo, cache=cache)) == [
+        "10.0.0.1",
+        "10.0.0.4",
+    ]
+    assert addresses(compiled(AMBIENT_NAMESPACE + WEB, memo=memo, cache=cache)) == ["10.0.0.1"]
 
 
 @pytest.mark.parametrize("scope", [WITH_SIDECAR, attrs.evolve(AMBIENT, reads=4), attrs.evolve(AMBIENT, envoy=True)])
 def test_other_proxies_get_no_addresses(scope):
-    snapshot = compiled(BASE + WEB, scope)
+    snapshot = compiled(AMBIENT_NAMESPACE + WEB, scope)
     assert not addresses(snapshot)
     assert next(each for each in snapshot.clusters if each.name == "PassthroughCluster").tls is None
 
@@ -117,7 +108,10 @@ def test_the_address_of_a_hidden_external_host_leads_to_its_policies():
     spec["ports"] = [{"name": "http", "number": 80, "protocol": "HTTP"}]
     entry = resource(NETWORKING, "ServiceEntry", "api", spec, labels=USES, namespace="egress")
     text = (
-        BASE + waypoint(namespace="egress") + entry + policy("Gateway/waypoint", to(paths=["/a"]), namespace="egress")
+        AMBIENT_NAMESPACE
+        + waypoint(namespace="egress")
+        + entry
+        + policy("Gateway/waypoint", to(paths=["/a"]), namespace="egress")
     )
     assert routes_at(compiled(text), "192.0.2.1")[0].filters
 
@@ -146,7 +140,7 @@ def test_no_connection_to_an_external_address_bypasses_its_waypoint(protocol, ad
     older = resource(
         NETWORKING, "ServiceEntry", "a", {"hosts": ["a.example"], "resolution": "DNS", "ports": OPEN_PORTS}
     )
-    text = BASE + WEB + waypoint() + older + external("api", protocol, *filter(None, [address]))
+    text = AMBIENT_NAMESPACE + WEB + waypoint() + older + external("api", protocol, *filter(None, [address]))
     for allowed, expected in (("default", True), ("other", False)):
         snapshot = compiled(text + policy("ServiceEntry/api", source(namespaces=[allowed])))
         table = table_of(snapshot, "default")
@@ -163,7 +157,9 @@ def test_no_connection_to_an_external_address_bypasses_its_waypoint(protocol, ad
 
 
 def test_envoy_gets_the_ranges_of_a_waypoint():
-    text = BASE + waypoint() + external("a", "HTTP", "192.0.2.0/24") + external("b", "TLS", "198.51.100.0/24")
+    text = (
+        AMBIENT_NAMESPACE + waypoint() + external("a", "HTTP", "192.0.2.0/24") + external("b", "TLS", "198.51.100.0/24")
+    )
     snapshot = compiled(text, attrs.evolve(AMBIENT, envoy=True))
     assert any(b"198.51.100.0" in each.body for each in translated(snapshot, "/run/envoy").others.values())
 
@@ -171,21 +167,23 @@ def test_envoy_gets_the_ranges_of_a_waypoint():
 def test_a_server_may_speak_first_unless_it_has_a_waypoint():
     def timeout(labels, scope=AMBIENT):
         spec = {"clusterIP": "10.96.0.1", "ports": [{"name": "unknown", "port": 9000}]}
-        snapshot = compiled(BASE + waypoint() + resource("v1", "Service", "mail", spec, labels=labels), scope)
+        snapshot = compiled(
+            AMBIENT_NAMESPACE + waypoint() + resource("v1", "Service", "mail", spec, labels=labels), scope
+        )
         return select_listener(snapshot.listeners, "10.96.0.1", 9000).detection_timeout
 
     assert (timeout({}), timeout(USES), timeout({}, WITH_SIDECAR)) == (1.0, 0.0, 0.0)
 
 
 def test_a_direct_call_cannot_use_the_host_of_a_route():
-    text = BASE + waypoint() + WEB + service("main", "10.96.0.2", USES) + route("main", "web")
+    text = AMBIENT_NAMESPACE + waypoint() + WEB + service("main", "10.96.0.2", USES) + route("main", "web")
     (check,) = routes_at(compiled(text), "10.96.0.1")[0].filters
     assert "main" in {each.value for each in check.deny[0].rules[0].operations[0].hosts}
     assert not routes_at(compiled(text), "10.96.0.2")[0].filters
 
 
 def test_envoy_accepts_the_configuration_of_a_backend():
-    text = BASE + waypoint() + WEB + service("main", "10.96.0.2", USES) + route("main", "web")
+    text = AMBIENT_NAMESPACE + waypoint() + WEB + service("main", "10.96.0.2", USES) + route("main", "web")
     text += policy("web", source(principals=principal("waypoint"))) + policy(
         "Service/main", source(namespaces=["a"]), action="DENY"
     )

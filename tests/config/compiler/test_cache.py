@@ -10,8 +10,8 @@ from meshd.config.model.proxy import ProxyAttributes
 from meshd.config.yaml.document import Document
 from meshd.protocol.snapshot.encoder import join
 from meshd.protocol.snapshot.formats import FORMAT
-from tests.config.compiler.telemetry.test_tracing import mesh as traced_mesh
-from tests.config.model.documents import documents
+from tests.config.compiler.cases import tracing_mesh
+from tests.support.builders.documents import documents
 
 
 def service(number: int, timeout: int = 1) -> str:
@@ -163,7 +163,7 @@ def test_functions_of_the_mesh_are_called_again_when_what_they_read_has_changed(
 
 def test_a_proxy_s_own_half_stays_whatever_routes_and_servers_others_have() -> None:
     memo = ResultCache()
-    telling = documents(traced_mesh("defaultProviders: {tracing: [otel]}"))
+    telling = documents(tracing_mesh("defaultProviders: {tracing: [otel]}"))
     scope = ProxyAttributes(labels=(("app", "s1"),), app_ports=(80,))
     own, shared = compile_halves(Mesh.of([*mesh(), *telling]), scope, memo)
     rule = "{apiVersion: networking.istio.io/v1, kind: DestinationRule, metadata: {name: s9}, spec: {host: s9}}"

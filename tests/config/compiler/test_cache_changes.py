@@ -17,15 +17,15 @@ from meshd.config.model.cache import IncrementalCache
 from meshd.config.model.mesh import Mesh
 from meshd.config.model.proxy import ProxyAttributes
 from meshd.config.yaml.document import Document
-from tests.config.compiler.test_snapshot_golden import FOLDER, RULE, scope_of
-from tests.config.compiler.test_view import MESHES, SCOPES
-from tests.config.model.documents import documents
+from tests.config.compiler.cases import MESHES, SCOPES
+from tests.support.builders.configurations import GOLDEN_SNAPSHOTS, SECTION_BREAK, scope_of
+from tests.support.builders.documents import documents
 
 
 def scopes_for(name: str, every: int) -> tuple[ProxyAttributes, ...]:
     """The proxy of the golden file, if the mesh has one, and some others."""
-    file = FOLDER / f"{name}.yaml"
-    golden = (scope_of(RULE.split(file.read_text())[1]),) if file.exists() else ()
+    file = GOLDEN_SNAPSHOTS / f"{name}.yaml"
+    golden = (scope_of(SECTION_BREAK.split(file.read_text())[1]),) if file.exists() else ()
     return (*golden, *SCOPES[::every])
 
 
@@ -40,7 +40,7 @@ def each_mesh(*quick: str) -> list[Any]:
 
 @pytest.mark.slow
 @pytest.mark.parametrize(
-    ("name", "at_once"), each_mesh(*(name for name in MESHES if not (FOLDER / f"{name}.yaml").exists()))
+    ("name", "at_once"), each_mesh(*(name for name in MESHES if not (GOLDEN_SNAPSHOTS / f"{name}.yaml").exists()))
 )
 def test_nobody_is_left_with_what_was(name: str, at_once: int) -> None:
     """Each document goes, comes back, and says for a while what another one of its kind does."""

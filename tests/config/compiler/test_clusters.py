@@ -20,7 +20,7 @@ from meshd.protocol.snapshot.cluster import (
     TlsMode,
     Tunnel,
 )
-from tests.config.compiler.rendering import GATEWAY, SIDECAR, cluster, compiled
+from tests.support.builders.compiled import GATEWAY, SIDECAR, cluster, compiled
 
 SERVICE = """
 apiVersion: v1

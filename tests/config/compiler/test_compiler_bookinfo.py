@@ -7,41 +7,13 @@ from collections.abc import Iterable
 import pytest
 
 from meshd.config.model.mesh import Mesh
-from meshd.config.model.proxy import ProxyAttributes
-from meshd.config.yaml.document import Document
 from meshd.protocol.snapshot.cluster import TlsMode
 from meshd.protocol.snapshot.filters import Fault, FaultAbort, FaultDelay
 from meshd.protocol.snapshot.matches import HeaderMatch, MatchKind, Percent, StringMatch
 from meshd.protocol.snapshot.root import Snapshot
 from meshd.protocol.snapshot.route import Route
-from tests.config.compiler.rendering import GATEWAY, cluster, compiled, endpoints, routes, shares
-from tests.config.model.documents import documents, files
-from tests.support.builders.corpus import corpus_path
-
-NETWORKING = "istio/samples/bookinfo/networking"
-PRODUCTPAGE = ProxyAttributes(
-    name="productpage-v1", labels=(("app", "productpage"), ("version", "v1")), app_ports=(9080,)
-)
-
-WORKLOADS = "---".join(
-    f"""
-apiVersion: networking.istio.io/v1
-kind: WorkloadEntry
-metadata: {{name: {app}-{version}}}
-spec:
-  address: 10.0.{row}.{column}
-  serviceAccount: bookinfo-{app}
-  labels: {{app: {app}, version: {version}, security.istio.io/tlsMode: istio}}
-"""
-    for row, (app, versions) in enumerate({"productpage": 1, "details": 2, "reviews": 3, "ratings": 2}.items())
-    for column, version in enumerate((f"v{number}" for number in range(1, versions + 1)), start=1)
-)
-
-
-def bookinfo(*names: str) -> tuple[Document, ...]:
-    """Services, workloads, and the named files."""
-    services = files(corpus_path("istio/samples/bookinfo/platform/kube/bookinfo.yaml"))
-    return (*services, *documents(WORKLOADS), *files(*(corpus_path(f"{NETWORKING}/{name}.yaml") for name in names)))
+from tests.support.builders.compiled import GATEWAY, cluster, compiled, endpoints, routes, shares
+from tests.support.builders.configurations import PRODUCTPAGE, bookinfo
 
 
 def snapshot(*names: str) -> Snapshot:

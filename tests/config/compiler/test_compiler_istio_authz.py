@@ -19,9 +19,9 @@ from meshd.policy.authz.rules import compile_rule
 from meshd.protocol.snapshot.filters import Authorization
 from meshd.request.exchange import Exchange, namespace_of
 from tests.config.compiler.rbac import Call, allows, holds
-from tests.config.model.documents import documents
 from tests.support.builders import exchanges
 from tests.support.builders.corpus import ROOT, corpus_path
+from tests.support.builders.documents import documents
 
 WORKLOAD = ("foo", (("app", "httpbin"), ("version", "v1")), "istio-system")
 OF_TOKENS = ("requestPrincipals", "notRequestPrincipals")

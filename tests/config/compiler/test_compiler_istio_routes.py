@@ -10,7 +10,7 @@ import yaml
 
 from meshd.config.model.proxy import ProxyAttributes
 from meshd.protocol.snapshot.route import Forward
-from tests.config.compiler.rendering import compiled
+from tests.support.builders.compiled import compiled
 from tests.support.builders.corpus import ROOT, corpus_path
 
 EXPECTATIONS = "expectations/simulation.json"

@@ -19,7 +19,7 @@ from meshd.config.model.proxy import ProxyAttributes
 from meshd.config.yaml.document import Document
 from meshd.net.memory import MemoryNetwork
 from meshd.protocol.snapshot.root import Snapshot
-from tests.config.compiler.test_compiler_fuzz import (
+from tests.config.strategies import (
     BASE,
     CLIENT_TLS,
     DESTINATION,
@@ -28,8 +28,6 @@ from tests.config.compiler.test_compiler_fuzz import (
     GATEWAY,
     HEADERS,
     HTTP_MATCH,
-    KINDS,
-    LOADER,
     MATCH,
     NUMBERS,
     PERCENT,
@@ -38,10 +36,12 @@ from tests.config.compiler.test_compiler_fuzz import (
     SERVER_TLS,
     SERVICE,
     SERVICE_ENTRY,
+    SPECS,
     TEXTS,
     some,
     texts,
 )
+from tests.support.builders.documents import LOADER
 from tests.support.mesh.engine import RunningProxy
 
 Written = list[dict[str, Any]]
@@ -168,7 +168,7 @@ def _everywhere(gateway: dict[str, Any]) -> bool:
 
 
 OWN = {
-    **KINDS,
+    **SPECS,
     "Sidecar": (NETWORKING, SIDECAR),
     "VirtualService": (NETWORKING, VIRTUAL_SERVICE),
     "WorkloadEntry": (NETWORKING, WORKLOAD),

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from meshd.protocol.snapshot.route import Forward, Session
-from tests.config.compiler.rendering import compiled, routes
+from tests.support.builders.compiled import compiled, routes
 
 SERVICES = """
 apiVersion: v1

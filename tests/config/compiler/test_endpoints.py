@@ -2,22 +2,25 @@
 
 from __future__ import annotations
 
-import json
-
 import pytest
 
 from meshd.config.model.proxy import ProxyAttributes
 from meshd.protocol.snapshot.cluster import Endpoint
-from tests.config.compiler.rendering import compiled, endpoints
+from tests.support.builders.compiled import compiled, endpoints
+from tests.support.builders.configurations import (
+    EAST,
+    IN_EAST,
+    IN_WEST,
+    TWO_NETWORKS,
+    WEB_SERVICE,
+    WEST,
+    mesh_networks,
+    web_entry,
+)
 
 WEB = "outbound|80||web.default.svc.cluster.local"
 ONWARD = "outbound_.80_._.web.default.svc.cluster.local"
 NETWORK = "topology.istio.io/network"
-EAST = {"gateways": [{"address": "192.0.2.1", "port": 15443}]}
-WEST = {
-    "endpoints": [{"fromCidr": "10.2.0.0/16"}],
-    "gateways": [{"address": "192.0.2.2", "port": 15443}, {"address": "192.0.2.3", "port": 443}],
-}
 GATEWAY = """
 ---
 apiVersion: networking.istio.io/v1
@@ -30,24 +33,6 @@ spec:
 """
 
 
-def settings(**networks: object) -> str:
-    given = json.dumps(json.dumps({"networks": networks}))
-    return f"\n---\n{{apiVersion: v1, kind: ConfigMap, metadata: {{name: istio, namespace: istio-system}}, data: {{meshNetworks: {given}}}}}"
-
-
-def entry(name: str, address: str, more: str = "serviceAccount: web", labels: str = "") -> str:
-    return (
-        f"\n---\n{{apiVersion: networking.istio.io/v1, kind: WorkloadEntry, metadata: {{name: {name}}}, "
-        f"spec: {{address: {address}, labels: {{app: web{labels}}}, {more}}}}}"
-    )
-
-
-SERVICE = "{apiVersion: v1, kind: Service, metadata: {name: web}, spec: {selector: {app: web}, ports: [{port: 80, name: http}]}}"
-HERE = entry("a", "10.1.0.1", "serviceAccount: web, network: east")
-THERE = entry("b", "10.2.0.1")
-BOTH = SERVICE + HERE + THERE + settings(east=EAST, west=WEST)
-
-
 def at(network: str, **more: object) -> ProxyAttributes:
     return ProxyAttributes(labels=((NETWORK, network),), **more)  # type: ignore[arg-type]
 
@@ -57,36 +42,40 @@ def seen(text: str, scope: ProxyAttributes, name: str = WEB) -> list[tuple[str, 
 
 
 def test_another_network_is_entered_by_its_gateways() -> None:
-    assert seen(BOTH, at("east")) == [("10.1.0.1", 80, 2), ("192.0.2.2", 15443, 1), ("192.0.2.3", 443, 1)]
-    assert seen(BOTH, at("west")) == [("10.2.0.1", 80, 2), ("192.0.2.1", 15443, 2)]
+    assert seen(TWO_NETWORKS, at("east")) == [("10.1.0.1", 80, 2), ("192.0.2.2", 15443, 1), ("192.0.2.3", 443, 1)]
+    assert seen(TWO_NETWORKS, at("west")) == [("10.2.0.1", 80, 2), ("192.0.2.1", 15443, 2)]
 
 
 def test_a_proxys_address_may_say_where_it_is() -> None:
-    assert seen(BOTH, ProxyAttributes(address="10.2.7.7")) == seen(BOTH, at("west"))
+    assert seen(TWO_NETWORKS, ProxyAttributes(address="10.2.7.7")) == seen(TWO_NETWORKS, at("west"))
 
 
 def test_who_is_nowhere_uses_gateways() -> None:
-    assert [host for host, _, _ in seen(BOTH, ProxyAttributes())] == ["192.0.2.1", "192.0.2.2", "192.0.2.3"]
+    assert [host for host, _, _ in seen(TWO_NETWORKS, ProxyAttributes())] == ["192.0.2.1", "192.0.2.2", "192.0.2.3"]
 
 
 def test_without_gateways_everybody_is_called_directly() -> None:
-    text = SERVICE + HERE + THERE + settings(west={"endpoints": WEST["endpoints"]})
+    text = WEB_SERVICE + IN_EAST + IN_WEST + mesh_networks(west={"endpoints": WEST["endpoints"]})
     assert seen(text, at("east")) == [("10.1.0.1", 80, 1), ("10.2.0.1", 80, 1)]
 
 
 def test_plain_text_never_crosses() -> None:
-    text = SERVICE + HERE + entry("b", "10.2.0.1", "weight: 1") + settings(east=EAST, west=WEST)
+    text = WEB_SERVICE + IN_EAST + web_entry("b", "10.2.0.1", "weight: 1") + mesh_networks(east=EAST, west=WEST)
     assert seen(text, at("east")) == [("10.1.0.1", 80, 2)]
 
 
 def test_weights_are_kept() -> None:
-    more = entry("c", "10.2.0.2", "serviceAccount: web, weight: 3")
-    assert seen(BOTH + more, at("east")) == [("10.1.0.1", 80, 2), ("192.0.2.2", 15443, 4), ("192.0.2.3", 443, 4)]
+    more = web_entry("c", "10.2.0.2", "serviceAccount: web, weight: 3")
+    assert seen(TWO_NETWORKS + more, at("east")) == [
+        ("10.1.0.1", 80, 2),
+        ("192.0.2.2", 15443, 4),
+        ("192.0.2.3", 443, 4),
+    ]
 
 
 @pytest.mark.parametrize(("account", "known"), [("web", "spiffe://cluster.local/ns/default/sa/web"), ("other", "")])
 def test_a_gateway_leads_to_whom_it_is_said_to(account: str, known: str) -> None:
-    text = BOTH + entry("c", "10.2.0.2", f"serviceAccount: {account}")
+    text = TWO_NETWORKS + web_entry("c", "10.2.0.2", f"serviceAccount: {account}")
     found: list[Endpoint] = [each for each in endpoints(compiled(text, at("east")), WEB) if each.host == "192.0.2.2"]
     assert [(each.identity, each.mtls) for each in found] == [(known, True)]
 
@@ -95,7 +84,7 @@ def test_a_gateway_of_networks_sends_nobody_further() -> None:
     scope = ProxyAttributes(
         kind="gateway", namespace="istio-system", labels=(("istio", "eastwestgateway"), (NETWORK, "west"))
     )
-    assert seen(BOTH + GATEWAY, scope, ONWARD) == [("10.2.0.1", 80, 2)]
+    assert seen(TWO_NETWORKS + GATEWAY, scope, ONWARD) == [("10.2.0.1", 80, 2)]
 
 
 @pytest.mark.parametrize(
@@ -111,7 +100,7 @@ metadata: {{name: ew, namespace: istio-system, labels: {{{NETWORK}: west{labels}
 spec: {{ports: [{{port: {port}, name: tls}}]}}
 status: {{loadBalancer: {{ingress: [{{ip: 192.0.2.9}}]}}}}
 """
-    text = SERVICE + HERE + THERE + settings(west={"endpoints": WEST["endpoints"]}) + service
+    text = WEB_SERVICE + IN_EAST + IN_WEST + mesh_networks(west={"endpoints": WEST["endpoints"]}) + service
     assert [each[:2] for each in seen(text, at("east"))] == [("10.1.0.1", 80), expected]
 
 
@@ -124,7 +113,7 @@ kind: Service
 metadata: {name: ew, namespace: istio-system}
 spec: {ports: [{port: 15443, name: tls}], externalIPs: [192.0.2.8]}
 """
-    text = SERVICE + THERE + settings(west={**WEST, "gateways": [named]}) + service
+    text = WEB_SERVICE + IN_WEST + mesh_networks(west={**WEST, "gateways": [named]}) + service
     assert [each[:2] for each in seen(text, at("east"))] == [("192.0.2.8", 15443)]
 
 
@@ -141,7 +130,7 @@ spec:
 
 
 def test_a_gateway_of_the_gateway_api_can_lead_into_a_network() -> None:
-    text = SERVICE + HERE + THERE + settings(west={"endpoints": WEST["endpoints"]}) + OF_THE_GATEWAY_API
+    text = WEB_SERVICE + IN_EAST + IN_WEST + mesh_networks(west={"endpoints": WEST["endpoints"]}) + OF_THE_GATEWAY_API
     assert [each[:2] for each in seen(text, at("east"))] == [("10.1.0.1", 80), ("192.0.2.7", 15443)]
     labels = (("gateway.networking.k8s.io/gateway-name", "ew"), (NETWORK, "west"))
     assert seen(text, ProxyAttributes(kind="gateway", namespace="istio-system", labels=labels), ONWARD)[-1] == (
@@ -181,7 +170,7 @@ kind: Node
 metadata: {{name: b, labels: {{edge: "yes"}}}}
 status: {{addresses: [{{type: Hostname, address: b}}, {{type: InternalIP, address: 192.0.2.6}}]}}
 """
-    text = SERVICE + HERE + THERE + settings(west={"endpoints": WEST["endpoints"]}) + service
+    text = WEB_SERVICE + IN_EAST + IN_WEST + mesh_networks(west={"endpoints": WEST["endpoints"]}) + service
     assert [each[:2] for each in seen(text, at("east"))][1:] == ways
     balanced = text.replace("type: NodePort", "externalIPs: [192.0.2.9], type: LoadBalancer")
     assert [each[:2] for each in seen(balanced, at("east"))][1:] == [("192.0.2.9", 15443)]
@@ -206,8 +195,10 @@ spec: {host: web, trafficPolicy: {outlierDetection: {}}}
     ],
 )
 def test_a_gateway_to_several_places_is_one_endpoint(rule: str, here: str, expected: tuple[str, int, int]) -> None:
-    there = [entry(f"b{at}", f"10.2.0.{at}", f"serviceAccount: web, locality: moon/{'abbb'[at]}") for at in range(4)]
-    text = SERVICE + "".join(there) + settings(east=EAST, west=WEST) + rule
+    there = [
+        web_entry(f"b{at}", f"10.2.0.{at}", f"serviceAccount: web, locality: moon/{'abbb'[at]}") for at in range(4)
+    ]
+    text = WEB_SERVICE + "".join(there) + mesh_networks(east=EAST, west=WEST) + rule
     labels = ((NETWORK, "east"), *((("istio-locality", here.replace("/", ".")),) if here else ()))
     found = endpoints(compiled(text, ProxyAttributes(labels=labels)), WEB)
     assert [each.host for each in found] == ["192.0.2.2", "192.0.2.3"]
@@ -215,9 +206,9 @@ def test_a_gateway_to_several_places_is_one_endpoint(rule: str, here: str, expec
 
 
 def test_workloads_of_a_headless_service_are_called_by_their_own_addresses() -> None:
-    headless = BOTH.replace("spec: {selector: {app: web}", "spec: {clusterIP: None, selector: {app: web}")
+    headless = TWO_NETWORKS.replace("spec: {selector: {app: web}", "spec: {clusterIP: None, selector: {app: web}")
     assert seen(headless, at("east")) == [("10.1.0.1", 80, 2)]
-    alone = headless.replace(HERE, "")
+    alone = headless.replace(IN_EAST, "")
     assert [host for host, _, _ in seen(alone, at("east"))] == ["192.0.2.2", "192.0.2.3"]
 
 

@@ -7,37 +7,20 @@ from random import Random
 
 import pytest
 
-from benchmarks.edits import LAYOUTS, changed_route, new_service
-from benchmarks.mesh_size import documents as service_text
 from meshd.config.compiler import endpoint_updates
 from meshd.config.compiler.cache import ResultCache
 from meshd.config.compiler.snapshot import compile_halves, compile_snapshot
 from meshd.config.compiler.view import ProxyView
-from meshd.config.documents.source import read_entries
 from meshd.config.model.cache import IncrementalCache
 from meshd.config.model.mesh import Mesh
-from meshd.config.model.proxy import ProxyAttributes
-from meshd.config.yaml.loader import Loader
 from meshd.incremental import persistent
 from meshd.protocol.snapshot import encoder
-from tests.config.compiler.random_resources import random_ingress, random_published, random_resource
-from tests.config.model.nginx.harness import SETTING
+from tests.support.builders.compiled import compiled_halves
+from tests.support.builders.documents import documents_by_key
+from tests.support.builders.large_mesh import LAYOUTS, changed_route, new_service, service_text
+from tests.support.builders.random_mesh import EDIT_SCOPES, random_ingress, random_published, random_resource
 from tests.support.counting import calls
-
-SCOPES = (
-    ProxyAttributes(namespace="default", labels=(("app", "a"),), address="10.0.0.1", app_ports=(8080,)),
-    ProxyAttributes(namespace="other"),
-    ProxyAttributes("gateway", "default", labels=(("istio", "ingressgateway"),)),
-)
-LOADER = Loader()
-
-
-def load(text):
-    return {each.key: each.document for each in read_entries(LOADER, text, "a.yaml") if each.document is not None}
-
-
-def snapshots(mesh, scope, memo):
-    return [each and each.snapshot for each in compile_halves(mesh, scope, memo)]
+from tests.support.mesh.nginx import SETTING
 
 
 @pytest.mark.slow
@@ -46,33 +29,33 @@ def test_random_changes_give_the_result_of_a_new_compilation(seed, monkeypatch):
     random, present, cache, memo = Random(seed), {}, IncrementalCache(), ResultCache()
     makers = (random_resource, random_published) if seed % 2 else (random_resource,)
     for _ in range(40 * (seed % 2)):
-        present |= load(random.choice(makers)(random, 0.03))
+        present |= documents_by_key(random.choice(makers)(random, 0.03))
     monkeypatch.setattr(endpoint_updates, "MAX_SELECTED_CLUSTERS", 2)
     for _ in range(50):
         for _ in range(random.choice((1, 1, 2))):
-            present |= load(random.choice(makers)(random, (0.03, 0.12, 0.3)[seed % 3]))
+            present |= documents_by_key(random.choice(makers)(random, (0.03, 0.12, 0.3)[seed % 3]))
         if present and random.random() < 0.3:
             del present[random.choice(list(present))]
         mesh, fresh = Mesh.of(present.values(), cache), Mesh.of(present.values())
         for field in ("services", "by_host", "virtual_services", "gateways"):
             assert getattr(mesh, field) == getattr(fresh, field)
-        for scope in random.sample(SCOPES, 2):
-            found = snapshots(mesh, scope, memo)
+        for scope in random.sample(EDIT_SCOPES, 2):
+            found = compiled_halves(mesh, scope, memo)
             with monkeypatch.context() as plain:
                 plain.setattr(ProxyView, "outbound_mesh", property(lambda view: view.mesh))
                 plain.setattr(endpoint_updates, "MAX_SELECTED_CLUSTERS", 1000)
-                assert found == snapshots(fresh, scope, ResultCache())
+                assert found == compiled_halves(fresh, scope, ResultCache())
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", [*range(3), *(pytest.param(seed, marks=pytest.mark.long) for seed in range(3, 150))])
 def test_random_ingresses_give_the_result_of_a_new_compilation(seed, monkeypatch):
     random, present, cache, memo = Random(seed), {}, IncrementalCache(), ResultCache()
-    ingress, setting = partial(random_ingress, class_name="nginx" if seed % 3 else "istio"), load(SETTING)
+    ingress, setting = partial(random_ingress, class_name="nginx" if seed % 3 else "istio"), documents_by_key(SETTING)
     makers = (*(ingress, random_resource) * 4, *((random_published,) if seed % 4 == 3 else ()))
     for changes in (30, *random.choices((1, 1, 2), k=40)):
         for _ in range(changes):
-            present |= load(random.choice(makers)(random, (0.03, 0.15)[seed % 2]))
+            present |= documents_by_key(random.choice(makers)(random, (0.03, 0.15)[seed % 2]))
         if random.random() < 0.3:
             del present[random.choice(list(present))]
         documents = (present | setting).values()
@@ -82,8 +65,8 @@ def test_random_ingresses_give_the_result_of_a_new_compilation(seed, monkeypatch
         if random.random() < 0.9:
             with monkeypatch.context() as large:
                 large.setattr(encoder, "MIN_REUSED_CHAINS", 2)
-                found = compile_snapshot(mesh, SCOPES[2], memo)
-            expected = compile_snapshot(fresh, SCOPES[2])
+                found = compile_snapshot(mesh, EDIT_SCOPES[2], memo)
+            expected = compile_snapshot(fresh, EDIT_SCOPES[2])
             assert (found, found.version) == (expected, expected.version)
 
 
@@ -101,8 +84,8 @@ def test_the_work_for_a_change_does_not_grow_with_the_mesh(monkeypatch):
     def counts(services):
         present, cache, memo = {}, IncrementalCache(), ResultCache()
         for text in ("---".join(service_text(number, []) for number in range(10, 10 + services)), *edits):
-            present |= load(text)
-            yield calls(partial(compile_halves, Mesh.of(present.values(), cache), SCOPES[0], memo))
+            present |= documents_by_key(text)
+            yield calls(partial(compile_halves, Mesh.of(present.values(), cache), EDIT_SCOPES[0], memo))
 
     for small, large in list(zip(counts(10), counts(100), strict=True))[1:]:
         assert large < 1.3 * small
@@ -119,11 +102,11 @@ def test_other_kinds_of_routes_need_few_calls_for_each_service(name, monkeypatch
 
         def compile_all():
             mesh = Mesh.of(present.values(), cache)
-            return [compile_halves(mesh, scope, memo) for scope in SCOPES[::2]]
+            return [compile_halves(mesh, scope, memo) for scope in EDIT_SCOPES[::2]]
 
         first = "---".join((layout.common, *(layout.documents(number) for number in range(services))))
         for text in (first, *(edit(layout, services, 0)[1] for edit in (changed_route, new_service))):
-            present |= load(text)
+            present |= documents_by_key(text)
             yield calls(compile_all, builtin=False)
 
     (small, *small_edits), (large, *large_edits) = counts(30), counts(90)

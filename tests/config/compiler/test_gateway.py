@@ -13,20 +13,11 @@ from meshd.protocol.snapshot.chains import ConnectionProperties, select_chain
 from meshd.protocol.snapshot.matching import select_virtual_host
 from meshd.protocol.snapshot.root import Snapshot
 from meshd.protocol.snapshot.route import Forward
-from tests.config.compiler.rendering import GATEWAY, cluster, compiled, endpoints, listener, routes, virtual_host
-from tests.config.model.documents import documents
+from tests.support.builders.compiled import GATEWAY, cluster, compiled, endpoints, listener, routes, virtual_host
 from tests.support.builders.corpus import corpus_path
+from tests.support.builders.documents import documents
+from tests.support.builders.resources import gateway
 from tests.support.counting import calls
-
-
-def gateway(servers: str, name: str = "gw", namespace: str = "default", selector: str = "istio: ingressgateway") -> str:
-    return f"""
----
-apiVersion: networking.istio.io/v1
-kind: Gateway
-metadata: {{name: {name}, namespace: {namespace}}}
-spec: {{selector: {{{selector}}}, servers: [{servers}]}}
-"""
 
 
 def virtual_service(

@@ -7,8 +7,9 @@ import pytest
 from meshd.config.compiler.cache import ResultCache
 from meshd.config.model.cache import IncrementalCache
 from meshd.config.model.mesh import Mesh
-from tests.config.compiler.random_resources import ISTIO
-from tests.config.compiler.test_excerpts import SCOPES, load, snapshots
+from tests.support.builders.compiled import compiled_halves
+from tests.support.builders.documents import documents_by_key
+from tests.support.builders.random_mesh import EDIT_SCOPES, ISTIO
 
 
 def resource(kind, name, api=ISTIO, **spec):
@@ -86,12 +87,12 @@ CASES = {
 @pytest.mark.parametrize(("resources", "change"), CASES.values(), ids=CASES)
 def test_a_change_gives_the_result_of_a_new_compilation(resources, change):
     present, cache, memo = (
-        load("\n---\n".join((service("shop"), service("db"), *resources))),
+        documents_by_key("\n---\n".join((service("shop"), service("db"), *resources))),
         IncrementalCache(),
         ResultCache(),
     )
     assert len(present) == len(resources) + 2
-    before = snapshots(Mesh.of(present.values(), cache), SCOPES[2], memo)
-    present |= load(change)
-    after = snapshots(Mesh.of(present.values(), cache), SCOPES[2], memo)
-    assert before != after == snapshots(Mesh.of(present.values()), SCOPES[2], ResultCache())
+    before = compiled_halves(Mesh.of(present.values(), cache), EDIT_SCOPES[2], memo)
+    present |= documents_by_key(change)
+    after = compiled_halves(Mesh.of(present.values(), cache), EDIT_SCOPES[2], memo)
+    assert before != after == compiled_halves(Mesh.of(present.values()), EDIT_SCOPES[2], ResultCache())

@@ -18,9 +18,9 @@ from meshd.config.model.proxy import ProxyAttributes
 from meshd.protocol.snapshot.filters import GrpcWeb
 from meshd.protocol.snapshot.listener import HttpManager
 from meshd.protocol.snapshot.root import Snapshot
-from tests.config.compiler.rendering import GATEWAY, compiled
-from tests.config.compiler.test_gateway import gateway
-from tests.config.compiler.test_inbound import SCOPE, WEB
+from tests.config.compiler.cases import WEB_PORTS, WEB_SIDECAR
+from tests.support.builders.compiled import GATEWAY, compiled
+from tests.support.builders.resources import gateway
 
 
 def test_istios_defaults() -> None:
@@ -101,10 +101,10 @@ def test_at_a_gateway(protocol: str) -> None:
 
 
 def test_at_a_sidecar() -> None:
-    service = WEB.replace("name: grpc}", "name: grpc-web}")
-    assert translating(compiled(service, SCOPE)) == {("virtualInbound", 60), ("0.0.0.0_60", 0)}
+    service = WEB_PORTS.replace("name: grpc}", "name: grpc-web}")
+    assert translating(compiled(service, WEB_SIDECAR)) == {("virtualInbound", 60), ("0.0.0.0_60", 0)}
     assert translating(compiled(service, ProxyAttributes())) == {("0.0.0.0_60", 0)}
-    assert translating(compiled(WEB, SCOPE)) == set()
+    assert translating(compiled(WEB_PORTS, WEB_SIDECAR)) == set()
 
 
 def test_its_presence_counts():

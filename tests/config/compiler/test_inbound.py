@@ -8,24 +8,13 @@ import attrs
 import pytest
 
 from meshd.config.model.proxy import ProxyAttributes
-from meshd.protocol.snapshot.chains import ConnectionProperties, select_chain
 from meshd.protocol.snapshot.cluster import Discovery, Endpoint
-from meshd.protocol.snapshot.root import Snapshot
 from meshd.protocol.snapshot.route import Forward, RetryPolicy
-from tests.config.compiler.rendering import cluster, compiled, endpoints, listener, routes
+from tests.config.compiler.cases import WEB_PORTS, WEB_SIDECAR
+from tests.support.builders.compiled import MESH_TCP, cluster, compiled, endpoints, listener, routes, selected_chain
 from tests.support.builders.corpus import corpus_path
 
-WEB = """
-apiVersion: v1
-kind: Service
-metadata: {name: web}
-spec:
-  selector: {app: web}
-  ports: [{port: 80, name: http, targetPort: 8080}, {port: 90, name: tcp}, {port: 70, name: odd}, {port: 60, name: grpc}]
-"""
-SCOPE = ProxyAttributes(labels=(("app", "web"),), app_ports=(8080, 90, 70, 60))
 MESH_HTTP = ("istio-http/1.1", "istio", "http/1.1")
-MESH_TCP = ("istio",)
 
 
 def authentication(spec: str, namespace: str = "default") -> str:
@@ -36,19 +25,6 @@ kind: PeerAuthentication
 metadata: {{name: p, namespace: {namespace}}}
 spec: {spec}
 """
-
-
-def chosen(snapshot: Snapshot, port: int, *, tls: bool, protocols: tuple[str, ...] = ()) -> str:
-    """``http CLUSTER``, ``tcp CLUSTER``, with ``mtls`` in front when it is terminated; "" when refused."""
-    connection = ConnectionProperties(port, "", "tls" if tls else "raw_buffer", protocols)
-    chain = select_chain(listener(snapshot, "virtualInbound"), connection)
-    if chain is None:
-        return ""
-    terminated = "mtls " if chain.tls is not None else ""
-    if chain.http is not None:
-        return f"{terminated}http {chain.http.route_table}"
-    assert chain.tcp is not None
-    return f"{terminated}tcp {chain.tcp.clusters[0][0]}"
 
 
 PASS = "InboundPassthroughCluster"
@@ -77,7 +53,7 @@ PASS = "InboundPassthroughCluster"
     ],
 )
 def test_permissive(port: int, *, tls: bool, protocols: tuple[str, ...], expected: str) -> None:
-    assert chosen(compiled(WEB, SCOPE), port, tls=tls, protocols=protocols) == expected
+    assert selected_chain(compiled(WEB_PORTS, WEB_SIDECAR), port, tls=tls, protocols=protocols) == expected
 
 
 @pytest.mark.parametrize(
@@ -95,8 +71,8 @@ def test_permissive(port: int, *, tls: bool, protocols: tuple[str, ...], expecte
     ],
 )
 def test_strict(port: int, *, tls: bool, protocols: tuple[str, ...], expected: str) -> None:
-    snapshot = compiled(WEB + authentication("{mtls: {mode: STRICT}}", "istio-system"), SCOPE)
-    assert chosen(snapshot, port, tls=tls, protocols=protocols) == expected
+    snapshot = compiled(WEB_PORTS + authentication("{mtls: {mode: STRICT}}", "istio-system"), WEB_SIDECAR)
+    assert selected_chain(snapshot, port, tls=tls, protocols=protocols) == expected
 
 
 @pytest.mark.parametrize(
@@ -118,23 +94,26 @@ def test_disable_and_a_port_that_is_not_served(
     port: int, *, tls: bool, protocols: tuple[str, ...], expected: str
 ) -> None:
     spec = "{selector: {matchLabels: {app: web}}, mtls: {mode: DISABLE}, portLevelMtls: {'9000': {mode: STRICT}}}"
-    assert chosen(compiled(WEB + authentication(spec), SCOPE), port, tls=tls, protocols=protocols) == expected
+    assert (
+        selected_chain(compiled(WEB_PORTS + authentication(spec), WEB_SIDECAR), port, tls=tls, protocols=protocols)
+        == expected
+    )
 
 
 def test_the_applications_address_and_the_default_port() -> None:
     scope = ProxyAttributes(labels=(("app", "web"),), app_ports=(8080,), app_host="10.9.9.9")
-    snapshot = compiled(WEB, scope)
+    snapshot = compiled(WEB_PORTS, scope)
     assert endpoints(snapshot, "inbound|8080||") == (Endpoint("10.9.9.9", 8080),)
     assert listener(snapshot, "virtualInbound").default_destination_port == 8080
     assert cluster(snapshot, "inbound|8080||").discovery is Discovery.ENDPOINTS
-    named = compiled(WEB, attrs.evolve(scope, app_host="app.internal"))
+    named = compiled(WEB_PORTS, attrs.evolve(scope, app_host="app.internal"))
     assert cluster(named, "inbound|8080||").discovery is Discovery.DNS
 
 
 def test_a_sidecar_without_any_document_is_a_plain_proxy() -> None:
     snapshot = compiled("", ProxyAttributes(app_ports=(9999,)))
-    assert chosen(snapshot, 9999, tls=False, protocols=("http/1.1",)) == "http inbound|9999||"
-    assert chosen(snapshot, 9999, tls=False) == "tcp inbound|9999||"
+    assert selected_chain(snapshot, 9999, tls=False, protocols=("http/1.1",)) == "http inbound|9999||"
+    assert selected_chain(snapshot, 9999, tls=False) == "tcp inbound|9999||"
     assert [table.name for table in snapshot.route_tables] == [
         "InboundPassthroughCluster",
         "http_proxy",
@@ -143,7 +122,7 @@ def test_a_sidecar_without_any_document_is_a_plain_proxy() -> None:
 
 
 def test_the_inbound_side_retries_what_never_reached_the_application() -> None:
-    snapshot = compiled(WEB, SCOPE)
+    snapshot = compiled(WEB_PORTS, WEB_SIDECAR)
     (route,) = routes(snapshot, "inbound|8080||", "inbound|http|80")
     assert isinstance(route.action, Forward)
     assert route.action.retry == RetryPolicy(attempts=2, on=("reset-before-request",), ignore_previous_hosts=False)
@@ -167,7 +146,7 @@ def protocols_of(text: str, scope: ProxyAttributes) -> dict[str, bool]:
     """Inbound clusters, and whether their port is read as HTTP in any case."""
     snapshot = compiled(text, scope)
     names = [each.name for each in snapshot.clusters if each.name.startswith("inbound|")]
-    return {name: chosen(snapshot, int(name.split("|")[1]), tls=False).startswith("http") for name in names}
+    return {name: selected_chain(snapshot, int(name.split("|")[1]), tls=False).startswith("http") for name in names}
 
 
 def test_whose_ports_are_served() -> None:
@@ -235,7 +214,7 @@ def test_istios_simulations_of_peer_authentication() -> None:
             call, expected = each["Call"], each["Result"]
             tls = call["TLS"] != "plaintext"
             protocols = ((call["Alpn"],) if call.get("Alpn") else ()) if tls else ("http/1.1",)
-            found = chosen(snapshot, call["Port"], tls=tls, protocols=protocols)
+            found = selected_chain(snapshot, call["Port"], tls=tls, protocols=protocols)
             where = f"{case['name']}: {each['Name']}"
             if expected.get("Error") == "no filter chains matched":
                 assert found == "", where
@@ -249,7 +228,7 @@ def test_istios_simulations_of_peer_authentication() -> None:
 
 
 def test_the_limits_before_an_application() -> None:
-    text = f"""{WEB}
+    text = f"""{WEB_PORTS}
 ---
 apiVersion: v1
 kind: ConfigMap
@@ -266,7 +245,7 @@ spec:
   - port: {{number: 9090, protocol: HTTP, name: b}}
     connectionPool: {{tcp: {{connectTimeout: 1s, maxConnections: 5}}}}
 """
-    found = [cluster(compiled(text, SCOPE), f"inbound|{port}||") for port in (9080, 9090)]
+    found = [cluster(compiled(text, WEB_SIDECAR), f"inbound|{port}||") for port in (9080, 9090)]
     assert [each.limits.connect_timeout for each in found] == [3.0, 1.0]
     assert [each.limits.breakers() for each in found] == [{"max_pending_requests": 7}, {"max_connections": 5}]
     assert [each.pings for each in found] == [(10.0, 2.0), (0.0, 0.0)]

@@ -6,38 +6,12 @@ import pytest
 
 from meshd.config.model.proxy import ProxyAttributes
 from meshd.protocol.snapshot.cluster import BackendUtilization, Cluster, Warmup, Zones
-from tests.config.compiler.rendering import cluster, compiled, endpoints
+from tests.config.compiler.cases import EJECTS, locality_policy, spread_service
+from tests.support.builders.compiled import cluster, compiled, endpoints
+from tests.support.builders.resources import mesh_config
 
 WEB = "outbound|80||web.default.svc.cluster.local"
-PLACES = ["r1/z1/s1", "r1/z1/s2", "r1/z2/s1", "r2/z1/s1", "r3/z1/s1"]
-EJECTS = "outlierDetection: {}"
 ANNOTATED = "annotations: {networking.istio.io/traffic-distribution: PreferClose}"
-
-
-def mesh(policy: str = "", places: list[str] = PLACES, service: str = "", more: str = "") -> str:
-    """One workload of ``web`` in each place; the first has the label v=1, the others v=2, v=3..."""
-    spec = f"selector: {{app: web}}, ports: [{{port: 80, name: http}}], {service}"
-    parts = [f"{{apiVersion: v1, kind: Service, metadata: {{name: web}}, spec: {{{spec}}}}}"]
-    parts += [
-        f"{{apiVersion: networking.istio.io/v1, kind: WorkloadEntry, metadata: {{name: w{at}}}, "
-        f"spec: {{address: 10.0.0.{at}, labels: {{app: web, v: '{at}'}}, locality: {place}}}}}"
-        for at, place in enumerate(places, 1)
-    ]
-    if policy:
-        parts.append(
-            "{apiVersion: networking.istio.io/v1, kind: DestinationRule, metadata: {name: web}, "
-            f"spec: {{host: web, trafficPolicy: {{{policy}}}}}}}"
-        )
-    return "\n---\n".join([*parts, more] if more else parts)
-
-
-def config(text: str) -> str:
-    return f"{{apiVersion: v1, kind: ConfigMap, metadata: {{name: istio, namespace: istio-system}}, data: {{mesh: '{text}'}}}}"
-
-
-def places(setting: str, others: str = f"{EJECTS}, ") -> str:
-    """A policy with a ``localityLbSetting``."""
-    return f"{others}loadBalancer: {{localityLbSetting: {{{setting}}}}}"
 
 
 def at(place: str, **labels: str) -> ProxyAttributes:
@@ -53,16 +27,19 @@ def priorities(text: str, scope: ProxyAttributes = at("r1/z1/s1")) -> list[int]:
     ("policy", "expected"),
     [
         ("", [0, 0, 0, 0, 0]),
-        (places("failover: [{from: r1, to: r3}]", ""), [0, 0, 0, 0, 0]),
+        (locality_policy("failover: [{from: r1, to: r3}]", ""), [0, 0, 0, 0, 0]),
         (EJECTS, [0, 1, 2, 3, 3]),
-        (places("enabled: false"), [0, 0, 0, 0, 0]),
-        (places("failover: [{from: r1, to: r3}]"), [0, 1, 2, 4, 3]),
-        (places("failover: [{from: r2, to: r3}]"), [0, 1, 2, 3, 3]),
+        (locality_policy("enabled: false"), [0, 0, 0, 0, 0]),
+        (locality_policy("failover: [{from: r1, to: r3}]"), [0, 1, 2, 4, 3]),
+        (locality_policy("failover: [{from: r2, to: r3}]"), [0, 1, 2, 3, 3]),
         # Two labels: both, the first, none of them.
-        (places("failoverPriority: [topology.kubernetes.io/region, topology.kubernetes.io/zone]"), [0, 0, 1, 2, 2]),
-        (places("failoverPriority: [v=3]"), [1, 1, 0, 1, 1]),
+        (
+            locality_policy("failoverPriority: [topology.kubernetes.io/region, topology.kubernetes.io/zone]"),
+            [0, 0, 1, 2, 2],
+        ),
+        (locality_policy("failoverPriority: [v=3]"), [1, 1, 0, 1, 1]),
         # Labels first, then places.
-        (places("failoverPriority: [v=3], failover: [{from: r1, to: r3}]"), [1, 2, 0, 4, 3]),
+        (locality_policy("failoverPriority: [v=3], failover: [{from: r1, to: r3}]"), [1, 2, 0, 4, 3]),
         # Zones are for the proxy to compare; regions make priorities, with outlier detection or without.
         ("loadBalancer: {zoneAwareLbSetting: {}}", [0, 0, 0, 1, 1]),
         ("loadBalancer: {zoneAwareLbSetting: {enabled: false}}", [0, 0, 0, 0, 0]),
@@ -71,12 +48,12 @@ def priorities(text: str, scope: ProxyAttributes = at("r1/z1/s1")) -> list[int]:
     ],
 )
 def test_priorities(policy: str, expected: list[int]) -> None:
-    assert priorities(mesh(policy)) == expected
+    assert priorities(spread_service(policy)) == expected
 
 
 def test_priorities_without_a_first_one_begin_at_0() -> None:
-    assert priorities(mesh(EJECTS), at("r2/z9")) == [1, 1, 1, 0, 1]
-    assert priorities(mesh(EJECTS), at("elsewhere")) == [0, 0, 0, 0, 0]
+    assert priorities(spread_service(EJECTS), at("r2/z9")) == [1, 1, 1, 0, 1]
+    assert priorities(spread_service(EJECTS), at("elsewhere")) == [0, 0, 0, 0, 0]
 
 
 @pytest.mark.parametrize(
@@ -91,23 +68,23 @@ def test_priorities_without_a_first_one_begin_at_0() -> None:
             at("r1/z1"),
             [0, 0, 1, 2, 2],
         ),
-        ("", config("localityLbSetting: {enabled: false}"), at("r1/z1"), [0, 0, 0, 0, 0]),
-        ("", config("zoneAwareLbSetting: {}"), at("r1/z1"), [0, 0, 0, 1, 1]),
-        ("", config("defaultTrafficPolicy: {outlierDetection: {}}"), at("r1/z1/s1"), [0, 1, 2, 3, 3]),
+        ("", mesh_config("localityLbSetting: {enabled: false}"), at("r1/z1"), [0, 0, 0, 0, 0]),
+        ("", mesh_config("zoneAwareLbSetting: {}"), at("r1/z1"), [0, 0, 0, 1, 1]),
+        ("", mesh_config("defaultTrafficPolicy: {outlierDetection: {}}"), at("r1/z1/s1"), [0, 1, 2, 3, 3]),
     ],
 )
 def test_what_others_say_than_a_rule(service: str, more: str, scope: ProxyAttributes, expected: list[int]) -> None:
-    assert priorities(mesh(service=service, more=more), scope) == expected
+    assert priorities(spread_service(service=service, more=more), scope) == expected
 
 
 def test_a_rule_counts_more_than_the_service() -> None:
-    text = mesh(places("enabled: false", ""), service="trafficDistribution: PreferClose")
+    text = spread_service(locality_policy("enabled: false", ""), service="trafficDistribution: PreferClose")
     assert priorities(text) == [0, 0, 0, 0, 0]
 
 
 def test_shares_need_no_outlier_detection() -> None:
     rule = "{from: r1/*, to: {r1/z1/*: 70, r1/z2: 20, r3/*: 10}}"
-    text = mesh(places(f"distribute: [{rule}]", ""))
+    text = spread_service(locality_policy(f"distribute: [{rule}]", ""))
     found = endpoints(compiled(text, at("r1/z5")), WEB)
     # 70 for two subzones; r2 gets nothing.
     assert [(each.locality, each.locality_weight) for each in found] == [
@@ -120,7 +97,7 @@ def test_shares_need_no_outlier_detection() -> None:
 
 
 def test_localities_of_one_priority_get_shares_where_a_rule_orders_them() -> None:
-    text = mesh(places("failoverPriority: [topology.kubernetes.io/region]"))
+    text = spread_service(locality_policy("failoverPriority: [topology.kubernetes.io/region]"))
     found = endpoints(compiled(text, at("r1")), WEB)
     assert [(each.priority, each.locality_weight) for each in found] == [(0, 1), (0, 1), (0, 1), (1, 1), (1, 1)]
 
@@ -136,13 +113,13 @@ def test_localities_of_one_priority_get_shares_where_a_rule_orders_them() -> Non
     ],
 )
 def test_where_a_proxy_is(scope: ProxyAttributes) -> None:
-    assert priorities(mesh(EJECTS), scope) == [1, 1, 1, 0, 1]
+    assert priorities(spread_service(EJECTS), scope) == [1, 1, 1, 0, 1]
 
 
 def zones_of(
     scope: ProxyAttributes, policy: str = "loadBalancer: {zoneAwareLbSetting: {minClusterSize: 3}}"
 ) -> Zones | None:
-    return cluster(compiled(mesh(policy), scope), WEB).zones
+    return cluster(compiled(spread_service(policy), scope), WEB).zones
 
 
 def test_callers_are_the_others_of_the_same_service() -> None:
@@ -169,12 +146,12 @@ endpoints:
 
 def test_the_endpoints_of_a_slice_are_in_the_proxys_region() -> None:
     scope = at("r1/z2", **{"kubernetes.io/hostname": "n1"})
-    assert priorities(mesh(EJECTS, [], more=SLICE), scope) == [1, 0, 0]
-    assert priorities(mesh("", [], "trafficDistribution: PreferSameNode", SLICE), scope) == [2, 0, 1]
+    assert priorities(spread_service(EJECTS, [], more=SLICE), scope) == [1, 0, 0]
+    assert priorities(spread_service("", [], "trafficDistribution: PreferSameNode", SLICE), scope) == [2, 0, 1]
 
 
 def test_a_service_may_permit_only_endpoints_on_the_callers_node() -> None:
-    text = mesh("", [], "internalTrafficPolicy: Local", SLICE)
+    text = spread_service("", [], "internalTrafficPolicy: Local", SLICE)
 
     def hosts(scope: ProxyAttributes) -> list[str]:
         return [each.host for each in endpoints(compiled(text, scope), WEB)]
@@ -191,14 +168,16 @@ def test_reported_utilization_replaces_the_shares_of_localities() -> None:
     given = "weightStabilizationPeriod: 5s, weightUpdatePeriod: 10ms, errorUtilizationPenaltyPercent: 50"
     used = f"backendUtilization: {{{given}, metricNamesForComputingUtilization: [a]}}"
     rule = "{from: r1/*, to: {r1/z1/*: 70, r1/z2: 30}}"
-    text = mesh(f"loadBalancer: {{{used}, warmup: {{duration: 1m}}, localityLbSetting: {{distribute: [{rule}]}}}}")
+    text = spread_service(
+        f"loadBalancer: {{{used}, warmup: {{duration: 1m}}, localityLbSetting: {{distribute: [{rule}]}}}}"
+    )
     snapshot = compiled(text, at("r1/z5"))
     found: Cluster = cluster(snapshot, WEB)
     assert found.utilization == BackendUtilization(5.0, 180.0, 0.1, 0.5, ("a",))
     assert found.warmup is None
     shares = [(each.locality, each.locality_weight) for each in endpoints(snapshot, WEB)]
     assert shares == [("r1/z1/s1", 0), ("r1/z1/s2", 0), ("r1/z2/s1", 0)], "other localities get no requests"
-    zones = mesh(f"loadBalancer: {{{used}, zoneAwareLbSetting: {{}}}}")
+    zones = spread_service(f"loadBalancer: {{{used}, zoneAwareLbSetting: {{}}}}")
     assert cluster(compiled(zones, at("r1/z1")), WEB).zones is None
 
 
@@ -212,5 +191,5 @@ def test_reported_utilization_replaces_the_shares_of_localities() -> None:
     ],
 )
 def test_warmup(given: str, expected: Warmup | None) -> None:
-    found: Cluster = cluster(compiled(mesh(f"loadBalancer: {{{given}}}")), WEB)
+    found: Cluster = cluster(compiled(spread_service(f"loadBalancer: {{{given}}}")), WEB)
     assert found.warmup == expected

@@ -3,9 +3,8 @@
 from __future__ import annotations
 
 from meshd.protocol.snapshot.cluster import Balancing, Discovery
-from tests.config.compiler.rendering import compiled
-from tests.config.model.gateway_api.test_routes import INGRESS
-from tests.config.model.nginx.harness import SETTING, ingress
+from tests.support.builders.compiled import GATEWAY, compiled
+from tests.support.mesh.nginx import SETTING, ingress
 
 SERVICE = """
 ---
@@ -17,7 +16,7 @@ spec: {ports: [{name: http, port: 9080}], %s}
 
 
 def clusters(spec: str, *ingresses: str) -> list:
-    snapshot = compiled(SETTING + SERVICE % spec + "".join(ingresses), INGRESS)
+    snapshot = compiled(SETTING + SERVICE % spec + "".join(ingresses), GATEWAY)
     return [each for each in snapshot.clusters if "|nginx" in each.name]
 
 

@@ -12,8 +12,8 @@ from meshd.protocol.snapshot.chains import ConnectionProperties, select_chain, s
 from meshd.protocol.snapshot.cluster import Discovery
 from meshd.protocol.snapshot.root import Snapshot
 from meshd.protocol.snapshot.route import Forward
-from tests.config.compiler.rendering import cluster, compiled, listener, routes, shares, virtual_host
-from tests.config.model.documents import documents
+from tests.support.builders.compiled import cluster, compiled, listener, routes, shares, virtual_host
+from tests.support.builders.documents import documents
 
 
 def entry(name: str, protocol: str, more: str = "", port: int = 70) -> str:

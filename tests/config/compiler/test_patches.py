@@ -25,45 +25,31 @@ from meshd.request.exchange import ConnectionInfo, Exchange
 from meshd.telemetry.attributes import FinishedExchange, vocabulary
 from meshd.telemetry.cel.compiler import compile_cel
 from meshd.testing import Mesh
-from tests.analysis.explain.documents import configuration, explained, place
-from tests.config.compiler.test_refusals import SITES, at_gateway, envoy_filter, resource, security
-from tests.config.model.documents import documents
+from tests.support.builders.analysis import configuration, explained, origin_of
+from tests.support.builders.documents import documents
 from tests.support.builders.envoy import TYPES, http_filter, manager, patch, route_patch
+from tests.support.builders.envoy_filters import (
+    ON,
+    RBAC_NAME,
+    TWO_SITES,
+    at_gateway,
+    envoy_filter,
+    filter_settings,
+    host_patch,
+    mark,
+    resource,
+    script,
+    security,
+    within,
+)
 
 pytestmark = pytest.mark.slow
 
-RBAC = "envoy.filters.http.rbac"
 OFF = {"@type": f"{TYPES}.filters.http.lua.v3.LuaPerRoute", "disabled": True}
-ON = {"@type": "type.googleapis.com/envoy.config.route.v3.FilterConfig", "config": {}}
 NO_ADMIN = security(
     "AuthorizationPolicy", {"action": "DENY", "rules": [{"to": [{"operation": {"paths": ["/admin"]}}]}]}, namespace="istio-system"
 )  # fmt: skip
 GATEWAY = ProxyAttributes("gateway", "istio-system", labels=(("istio", "ingressgateway"),))
-
-
-def script(name: str, code: str) -> dict[str, Any]:
-    return {"name": name, "typed_config": {"@type": f"{TYPES}.filters.http.lua.v3.Lua", "inline_code": code}}
-
-
-def mark(name: str) -> dict[str, Any]:
-    """A filter that adds its name to the responses of the requests that it got, from the last filter to the first."""
-    code = f"""function envoy_on_request(h) h:streamInfo():dynamicMetadata():set("{name}", "passed", true) end
-    function envoy_on_response(h)
-      if h:streamInfo():dynamicMetadata():get("{name}") then h:headers():add("x-marks", "{name}") end
-    end"""
-    return script(name, code)
-
-
-def within(context: str, each: dict[str, Any]) -> dict[str, Any]:
-    return {**each, "match": {**each["match"], "context": context}}
-
-
-def settings(name: str, value: Any) -> dict[str, Any]:
-    return {"typed_per_filter_config": {name: value}}
-
-
-def host(name: str, value: Any) -> dict[str, Any]:
-    return patch("VIRTUAL_HOST", "MERGE", value, routeConfiguration={"vhost": {"name": name}})
 
 
 def of_class(name: str, filter_class: str) -> dict[str, Any]:
@@ -92,11 +78,11 @@ async def at_urls(mesh: Mesh, text: str, *urls: str, **more: Any) -> list[str]:
 
 POSITIONS = {
     "around authorization": (
-        [http_filter(mark("d")), http_filter(mark("c"), "INSERT_AFTER", RBAC), http_filter(mark("b"), beside=RBAC), http_filter(mark("a"), "INSERT_FIRST")],
+        [http_filter(mark("d")), http_filter(mark("c"), "INSERT_AFTER", RBAC_NAME), http_filter(mark("b"), beside=RBAC_NAME), http_filter(mark("a"), "INSERT_FIRST")],
         ["abcd", "ab"],
     ),
     "beside each other": (
-        [http_filter(mark("b"), beside=RBAC), http_filter(mark("c"), "INSERT_AFTER", "b"), http_filter(mark("a"), beside="b")],
+        [http_filter(mark("b"), beside=RBAC_NAME), http_filter(mark("c"), "INSERT_AFTER", "b"), http_filter(mark("a"), beside="b")],
         ["abc", "abc"],
     ),
     "classes": ([of_class("d", "UNSPECIFIED"), of_class("c", "STATS"), of_class("b", "AUTHZ"), of_class("a", "AUTHN")], ["abcd", "a"]),
@@ -115,16 +101,16 @@ POSITIONS = {
 @pytest.mark.parametrize("case", POSITIONS)
 async def test_positions(mesh: Mesh, case: str) -> None:
     patches, expected = POSITIONS[case]
-    text = SITES + NO_ADMIN + at_gateway(*(within("GATEWAY", {"match": {}, **each}) for each in patches))
+    text = TWO_SITES + NO_ADMIN + at_gateway(*(within("GATEWAY", {"match": {}, **each}) for each in patches))
     assert await at_urls(mesh, text, "a.test/", "a.test/admin") == expected
 
 
 ROUTES = {
     "port": ([patch("HTTP_FILTER", "INSERT_FIRST", mark("a"), listener={"portNumber": 81})], ["", "", "a", ""]),
-    "off for a route": ([http_filter(mark("a")), route_patch("admin", settings("a", OFF))], ["a", "", "a", "a"]),
-    "on for a route": ([http_filter({**mark("a"), "disabled": True}), route_patch("admin", settings("a", ON))], ["", "a", "", ""]),
+    "off for a route": ([http_filter(mark("a")), route_patch("admin", filter_settings("a", OFF))], ["a", "", "a", "a"]),
+    "on for a route": ([http_filter({**mark("a"), "disabled": True}), route_patch("admin", filter_settings("a", ON))], ["", "a", "", ""]),
     "the route wins": (
-        [http_filter(mark("a")), route_patch("admin", settings("a", ON)), host("a.test:80", settings("a", OFF))],
+        [http_filter(mark("a")), route_patch("admin", filter_settings("a", ON)), host_patch("a.test:80", filter_settings("a", OFF))],
         ["", "a", "a", "a"],
     ),
 }  # fmt: skip
@@ -133,18 +119,20 @@ ROUTES = {
 @pytest.mark.parametrize("case", ROUTES)
 async def test_matches_and_settings_of_routes(mesh: Mesh, case: str) -> None:
     patches, expected = ROUTES[case]
-    text = SITES + at_gateway(*(within("GATEWAY", each) for each in patches))
+    text = TWO_SITES + at_gateway(*(within("GATEWAY", each) for each in patches))
     assert await at_urls(mesh, text, "a.test/", "a.test/admin", "a.test:81/", "b.test/") == expected
 
 
 async def test_one_of_two_hosts_with_the_same_routes(mesh: Mesh) -> None:
-    sites = SITES.replace("  hosts: [a.test]\n", "  hosts: [a.test, b.test]\n")
-    text = sites + at_gateway(within("GATEWAY", http_filter(mark("a"))), host("b.test:80", settings("a", OFF)))
+    sites = TWO_SITES.replace("  hosts: [a.test]\n", "  hosts: [a.test, b.test]\n")
+    text = sites + at_gateway(
+        within("GATEWAY", http_filter(mark("a"))), host_patch("b.test:80", filter_settings("a", OFF))
+    )
     assert await at_urls(mesh, text, "a.test/", "b.test/") == ["a", ""]
 
 
 async def test_cors_responds_before_the_last_filters(mesh: Mesh) -> None:
-    sites = SITES.replace("{name: admin,", "{name: admin, corsPolicy: {allowOrigins: [{exact: 'http://o.test'}]},")
+    sites = TWO_SITES.replace("{name: admin,", "{name: admin, corsPolicy: {allowOrigins: [{exact: 'http://o.test'}]},")
     patches = (http_filter(mark("a"), "INSERT_FIRST"), http_filter(mark("b")))
     text = sites + at_gateway(*(within("GATEWAY", each) for each in patches))
     headers = {"origin": "http://o.test", "access-control-request-method": "PUT"}
@@ -179,7 +167,9 @@ async def test_the_newest_copy_of_a_harmless_filter_runs(mesh: Mesh) -> None:
         patch("HTTP_FILTER", "INSERT_FIRST", script("lua", code % each), proxy={"proxyVersion": f"^1\\.{each}\\."})
         for each in (9, 21, 20)
     )
-    assert await at_urls(mesh, SITES + at_gateway(*(within("GATEWAY", each) for each in patches)), "a.test/") == ["21"]
+    assert await at_urls(mesh, TWO_SITES + at_gateway(*(within("GATEWAY", each) for each in patches)), "a.test/") == [
+        "21"
+    ]
 
 
 def test_the_access_logs_of_sidecars() -> None:
@@ -209,7 +199,7 @@ def test_the_access_logs_of_sidecars() -> None:
 
 
 async def test_the_server_header_of_an_error(mesh: Mesh) -> None:
-    mesh.put(SITES + at_gateway(manager({"server_name": "shop"})))
+    mesh.put(TWO_SITES + at_gateway(manager({"server_name": "shop"})))
     answer = await mesh.gateway().call("GET http://a.test/")
     assert (answer.status, answer.headers["server"]) == (503, "shop")
 
@@ -220,8 +210,8 @@ async def test_a_route_disables_the_filter_of_a_request_authentication(mesh: Mes
         "jwtRules": [{"issuer": "a", "jwksUri": "http://keys.test/"}],
     }
     off = {"@type": f"{TYPES}.filters.http.jwt_authn.v3.PerRouteConfig", "disabled": True}
-    disabling = at_gateway(route_patch("admin", settings("envoy.filters.http.jwt_authn", off)))
-    mesh.put(SITES + security("RequestAuthentication", rules, namespace="istio-system") + disabling)
+    disabling = at_gateway(route_patch("admin", filter_settings("envoy.filters.http.jwt_authn", off)))
+    mesh.put(TWO_SITES + security("RequestAuthentication", rules, namespace="istio-system") + disabling)
     mesh.service("web")
     gateway, headers = mesh.gateway(), {"authorization": "Bearer invalid"}
     answers = [await gateway.call(f"GET http://a.test{each}", headers=headers) for each in ("/", "/admin")]
@@ -242,8 +232,8 @@ GUARD = http_filter(script("a", 'function envoy_on_request(h) h:respond({[":stat
 
 async def test_a_lost_filter_that_another_resource_enables(mesh: Mesh) -> None:
     unknown = {"name": "a", "disabled": True, "typed_config": {"@type": "a/b.v3.Login"}}
-    enabling = envoy_filter(route_patch("admin", settings("a", ON)), name="other", namespace="istio-system")
-    mesh.put(SITES + at_gateway(within("GATEWAY", http_filter(unknown))) + enabling)
+    enabling = envoy_filter(route_patch("admin", filter_settings("a", ON)), name="other", namespace="istio-system")
+    mesh.put(TWO_SITES + at_gateway(within("GATEWAY", http_filter(unknown))) + enabling)
     mesh.service("web")
     gateway = mesh.gateway()
     assert [(await gateway.call(f"GET http://a.test{each}")).status for each in ("/", "/admin")] == [200, 403]
@@ -251,7 +241,7 @@ async def test_a_lost_filter_that_another_resource_enables(mesh: Mesh) -> None:
 
 def compiled(*patches: Any, scope: ProxyAttributes = GATEWAY) -> Snapshot:
     web = resource("v1", "Service", {"ports": [{"name": "http", "port": 9080}]}, name="web")
-    return compile_snapshot(MeshModel.of(documents(SITES + web + at_gateway(*patches))), scope, ResultCache())
+    return compile_snapshot(MeshModel.of(documents(TWO_SITES + web + at_gateway(*patches))), scope, ResultCache())
 
 
 def test_an_older_proxy_gets_the_closure() -> None:
@@ -285,7 +275,7 @@ def test_explain_shows_the_filter_and_the_line_of_its_patch() -> None:
         for each in found.hops[-1].decision.steps
         if each.resource == "EnvoyFilter default/guard" and each.name == "a"
     )
-    assert step.file == place("applyTo", text)
+    assert step.file == origin_of("applyTo", text)
     assert "a: inserted by EnvoyFilter default/guard" in explanation_text(found)
 
 
@@ -294,14 +284,14 @@ def test_describe_shows_the_resource() -> None:
     (line,) = (
         each for each in describe(configuration(text), "reviews", "default").policies if "guard" in each.resource
     )
-    assert (line.does, line.file) == ("adds the HTTP filter a", place("EnvoyFilter", text))
+    assert (line.does, line.file) == ("adds the HTTP filter a", origin_of("EnvoyFilter", text))
 
 
 def test_describe_lists_the_resources_where_their_filters_run() -> None:
     patches = {
         "a": manager({"server_name": "a"}),
         "b": http_filter(mark("b")),
-        "c": http_filter(mark("c"), beside=RBAC),
+        "c": http_filter(mark("c"), beside=RBAC_NAME),
         "d": http_filter(mark("d"), "INSERT_FIRST"),
     }
     text = "".join(envoy_filter(each, app="reviews", name=name) for name, each in patches.items())
@@ -316,6 +306,6 @@ def test_describe_lists_the_resources_where_their_filters_run() -> None:
 )  # fmt: skip
 def test_envoy_gets_the_clusters_that_its_patches_need(action: dict[str, str], services: str) -> None:
     text = "".join(resource("v1", "Service", {"ports": [{"name": "http", "port": 80}]}, name=each) for each in "ab")
-    text += SITES + at_gateway(route_patch("admin", {"route": action}))
+    text += TWO_SITES + at_gateway(route_patch("admin", {"route": action}))
     snapshot = compile_snapshot(MeshModel.of(documents(text)), attrs.evolve(GATEWAY, envoy=True), ResultCache())
     assert "".join(each.service_name for each in snapshot.clusters if each.service_name in ("a", "b")) == services

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from meshd.config.model.proxy import ProxyAttributes
-from tests.config.compiler.rendering import compiled
+from tests.support.builders.compiled import compiled
 
 SERVICE = """
 apiVersion: v1

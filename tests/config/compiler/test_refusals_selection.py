@@ -12,38 +12,54 @@ import attrs
 import pytest
 import trio
 
-from meshd.analysis.explain.decision import Verdict
-from meshd.analysis.explain.hops import decide
 from meshd.analysis.explain.request import Call, RequestOptions
 from meshd.config.compiler.refusals import refused_clusters
-from meshd.config.compiler.snapshot import compile_snapshot
-from meshd.config.documents.source import read_entries
 from meshd.config.model.mesh import Mesh
 from meshd.config.model.proxy import ProxyAttributes
 from meshd.protocol.snapshot.matches import Direction
-from meshd.protocol.snapshot.root import Snapshot
 from meshd.protocol.snapshot.route import DirectResponse
-from tests.config.compiler import test_refusals as cases
-from tests.config.compiler.test_refusals import (
+from tests.security.test_authorizer import CUSTOM, PROVIDER
+from tests.security.test_authorizer import SITE as PLAIN_SITE
+from tests.support.builders.compiled import REVIEWS_SIDECAR, compile_for, is_refused
+from tests.support.builders.documents import documents
+from tests.support.builders.envoy_filters import (
     ACCEPTED,
     DENY,
     DISABLE,
+    DISCOVERED,
+    EXTENSION,
     FOR_SERVICE,
+    GATEWAY_CASES,
+    HOSTS,
+    INGRESS_CASES,
     LOGIN,
+    OPEN_CASES,
+    PATHS,
+    PLAIN,
     RBAC,
     REGISTRY_ONLY,
     REVIEWS,
+    ROUTES,
+    SETTINGS,
+    SIDECAR_CASES,
+    SITE_URLS,
+    TWO_SITES,
+    TYPES,
+    USES_WAYPOINT,
+    WAYPOINT,
     at_gateway,
     attached,
     envoy_filter,
+    for_target,
+    ingress,
     login,
+    old_rbac,
     patch,
     resource,
     security,
+    wasm,
+    waypoint_user,
 )
-from tests.config.model.documents import LOADER, documents
-from tests.security.test_authorizer import CUSTOM, PROVIDER
-from tests.security.test_authorizer import SITE as PLAIN_SITE
 from tests.support.mesh.proxies import UNDECLARED, start_proxy
 
 SERVICES = documents("""
@@ -82,7 +98,6 @@ spec:
   resolution: STATIC
   endpoints: [{address: 10.0.0.7}]
 """)
-SIDECAR = ProxyAttributes(labels=(("app", "reviews"),), address="10.0.0.2")
 GATEWAY = ProxyAttributes("gateway", "istio-system", labels=(("istio", "ingressgateway"),))
 OLD_GATEWAY = attrs.evolve(GATEWAY, reads=3)
 NETWORKING = "networking.istio.io/v1"
@@ -105,16 +120,6 @@ HOST = "reviews.default.svc.cluster.local"
 TLS_SOCKET = {"transport_socket": {"name": "tls", "typed_config": {"@type": "a.v3.Tls"}}}
 
 
-def compile_for(proxy: ProxyAttributes, text: str, others: tuple[Any, ...]) -> Snapshot:
-    """The text may have invalid resources, which the loader replaces with substitutes."""
-    loaded = (each.document or each.stand_in for each in read_entries(LOADER, text, "test.yaml"))
-    return compile_snapshot(Mesh.of((*others, *filter(None, loaded))), proxy)
-
-
-def is_refused(snapshot: Snapshot, direction: Direction, call: Call) -> bool:
-    return decide(snapshot, direction, call).verdict is not Verdict.ALLOW
-
-
 def network_filter(context: str, **match: Any) -> dict[str, Any]:
     return patch("NETWORK_FILTER", "INSERT_FIRST", RBAC, context, **match)
 
@@ -132,10 +137,6 @@ def on_table(context: str, **conditions: Any) -> str:
     return envoy_filter(patch("HTTP_ROUTE", "MERGE", value, context, routeConfiguration=conditions))
 
 
-def wasm(**spec: Any) -> str:
-    return resource("extensions.istio.io/v1alpha1", "WasmPlugin", {"url": "waf", **spec})
-
-
 def script(code: str) -> str:
     return resource("extensions.istio.io/v1alpha1", "TrafficExtension", {"lua": {"inlineCode": code}})
 
@@ -144,33 +145,11 @@ def old_policy(kind: str = "Policy", namespace: str = "default", **spec: Any) ->
     return resource("authentication.istio.io/v1alpha1", kind, spec, namespace=namespace)
 
 
-def old_rbac(mode: str, **spec: Any) -> str:
-    return resource("rbac.istio.io/v1alpha1", "ClusterRbacConfig", {"mode": mode, **spec})
-
-
-def for_target(kind: str, name: str, group: str = "gateway.networking.k8s.io", **metadata: Any) -> str:
-    return security("AuthorizationPolicy", {"targetRefs": [{"group": group, "kind": kind, "name": name}]}, **metadata)
-
-
-def waypoint_user(kind: str, labels: dict[str, str]) -> str:
-    spec = {"hosts": ["shop.test"], "resolution": "NONE"} if kind == "ServiceEntry" else {}
-    api = "networking.istio.io/v1" if kind == "ServiceEntry" else "v1"
-    return resource(api, kind, spec, name="default", labels={f"istio.io/{key}": each for key, each in labels.items()})
-
-
 ORIGINS = [{"jwt": {}}]
 MTLS = [{"mtls": {}}]
-WAYPOINT = resource(
-    "gateway.networking.k8s.io/v1",
-    "Gateway",
-    {"gatewayClassName": "istio-waypoint", "listeners": [{"name": "mesh", "port": 15008, "protocol": "HBONE"}]},
-    name="waypoint",
-)
-USES_WAYPOINT = {"use-waypoint": "waypoint"}
 TO_TCP = {"to": [{"operation": {"ports": ["7000"]}}]}
 ON_TCP = {"key": "destination.port", "values": ["7000"]}
 WRONG_RULE = {"to": [{"operation": {"ports": ["9080"], "methd": ["POST"]}}]}
-DISCOVERED = {"name": "login", "config_discovery": {}}
 SIDECARS = {
     "nothing": ("", ""),
     "inbound": (envoy_filter(login(INBOUND), app="reviews"), ALL_HTTP),
@@ -304,13 +283,13 @@ SIDECARS = {
     "invalid open Sidecar": (resource("networking.istio.io/v1", "Sidecar", {"egres": []}), ""),
     "invalid mode": (security("PeerAuthentication", {"mtls": {"mode": "strict"}}), "plaintext"),
     "invalid Sidecar": (resource("networking.istio.io/v1", "Sidecar", {**REGISTRY_ONLY, "egres": []}), "unknown"),
-    "invalid MeshConfig": (cases.SETTINGS, "unknown"),
+    "invalid MeshConfig": (SETTINGS, "unknown"),
     "IstioOperator": (
         resource("install.istio.io/v1alpha1", "IstioOperator", {"meshConfig": REGISTRY_ONLY}, namespace="other"),
         "unknown",
     ),
     "open IstioOperator": (resource("install.istio.io/v1alpha1", "IstioOperator", {}, namespace="other"), ""),
-    "opa": (cases.SIDECARS["opa"][0], ALL_HTTP),
+    "opa": (SIDECAR_CASES["opa"][0], ALL_HTTP),
     "old tokens": (old_policy(origins=ORIGINS), ALL_INBOUND),
     "old tokens elsewhere": (old_policy(namespace="other", origins=ORIGINS), ""),
     "old tokens of a service": (old_policy(origins=ORIGINS, targets=[{"name": "reviews"}]), TO_SERVICE),
@@ -339,7 +318,7 @@ SIDECARS = {
 @pytest.mark.parametrize("case", SIDECARS)
 def test_sidecar(case: str) -> None:
     text, refused = SIDECARS[case]
-    snapshot = compile_for(SIDECAR, text, SERVICES)
+    snapshot = compile_for(REVIEWS_SIDECAR, text, SERVICES)
     assert {name for name, call in CALLS.items() if is_refused(snapshot, *call)} == set(refused.split())
 
 
@@ -354,18 +333,18 @@ def entry(port: int, protocol: str, **spec: Any) -> str:
         envoy_filter(network_filter(OUTBOUND, listener={"portNumber": 8443})),
         on_table("ANY", name="missing"),
         on_table("ANY", vhost={"name": "missing"}),
-        cases.PLAIN.partition("---")[0] + "---\n" + wasm(targetRefs=[{"kind": "Gateway", "name": "site"}]),
+        PLAIN.partition("---")[0] + "---\n" + wasm(targetRefs=[{"kind": "Gateway", "name": "site"}]),
     ],
     ids=["port of a gateway", "table", "host", "gateway"],
 )
 def test_a_refusal_that_selects_nothing_changes_nothing(text: str) -> None:
-    changed, unchanged = (compile_for(SIDECAR, entry(443, "TLS") + each, SERVICES) for each in (text, ""))
+    changed, unchanged = (compile_for(REVIEWS_SIDECAR, entry(443, "TLS") + each, SERVICES) for each in (text, ""))
     assert (changed.listeners, changed.route_tables) == (unchanged.listeners, unchanged.route_tables)
 
 
 def test_outbound_refusals_need_no_filter_chain() -> None:
     """The explicit ports of a proxy use only the route tables, and the destinations of the chains."""
-    snapshot = compile_for(SIDECAR, SIDECARS["outbound network filter"][0], SERVICES)
+    snapshot = compile_for(REVIEWS_SIDECAR, SIDECARS["outbound network filter"][0], SERVICES)
     (table,) = (each for each in snapshot.route_tables if each.name == "8080")
     (listener,) = (each for each in snapshot.listeners if each.port == 5432)
     assert {type(route.action) for host in table.virtual_hosts for route in host.routes} == {DirectResponse}
@@ -380,18 +359,20 @@ def test_outbound_refusals_need_no_filter_chain() -> None:
     ids=["inbound", "outbound"],
 )
 def test_only_refused_outbound_clusters_get_no_new_endpoints(text: str, names: set[str]) -> None:
-    assert refused_clusters(compile_for(SIDECAR, "", SERVICES), Mesh.of(documents(text)).refusals) == names
+    assert refused_clusters(compile_for(REVIEWS_SIDECAR, "", SERVICES), Mesh.of(documents(text)).refusals) == names
 
 
 def test_a_refused_cluster_does_not_use_the_address_of_a_request() -> None:
-    snapshot = compile_for(SIDECAR, entry(81, "HTTP", resolution="NONE") + on_cluster(OUTBOUND, portNumber=81), ())
+    snapshot = compile_for(
+        REVIEWS_SIDECAR, entry(81, "HTTP", resolution="NONE") + on_cluster(OUTBOUND, portNumber=81), ()
+    )
     assert [(each.headless, each.dynamic_dns) for each in snapshot.clusters if each.port == 81] == [(False, False)]
 
 
 @pytest.mark.parametrize("resolution", ["DNS", "STATIC"])
 def test_a_refused_cluster_has_no_endpoints(resolution: str) -> None:
     text = entry(81, "HTTP", resolution=resolution, endpoints=[{"address": "10.0.0.9"}])
-    snapshots = (compile_for(SIDECAR, text + each, ()) for each in ("", on_cluster(OUTBOUND, portNumber=81)))
+    snapshots = (compile_for(REVIEWS_SIDECAR, text + each, ()) for each in ("", on_cluster(OUTBOUND, portNumber=81)))
     assert [any(one.endpoints for one in each.endpoints if "|81|" in one.cluster) for each in snapshots] == [
         True,
         False,
@@ -399,7 +380,7 @@ def test_a_refused_cluster_has_no_endpoints(resolution: str) -> None:
 
 
 def test_a_refusal_enables_http_10_only_where_it_would_pass_as_tcp() -> None:
-    listeners = compile_for(SIDECAR, SIDECARS["inbound"][0], SERVICES).listeners
+    listeners = compile_for(REVIEWS_SIDECAR, SIDECARS["inbound"][0], SERVICES).listeners
     chains = [chain for each in listeners for chain in each.every_chain if chain.http and chain.http.accept_http_10]
     assert [(each.match.destination_port, each.tls) for each in chains] == [(0, None)]
 
@@ -416,7 +397,7 @@ def for_host(name: str) -> str:
 )
 def test_calls_to_the_own_service(text: str, refused: bool) -> None:
     own = resource(NETWORKING, "WorkloadEntry", {"address": "10.0.0.2", "labels": {"app": "reviews"}})
-    snapshot = compile_for(SIDECAR, own + text, SERVICES)
+    snapshot = compile_for(REVIEWS_SIDECAR, own + text, SERVICES)
     assert is_refused(snapshot, Direction.OUTBOUND, Call.of("GET", "http://reviews/")) == refused
 
 
@@ -425,7 +406,7 @@ def test_the_certificate_of_a_port_is_no_mutual_tls() -> None:
     listener = {"port": {"number": 9080, "protocol": "HTTPS", "name": "a"}, "defaultEndpoint": "0.0.0.0:80", "tls": tls}
     text = resource(NETWORKING, "Sidecar", {"workloadSelector": {"labels": {"app": "reviews"}}, "ingress": [listener]})
     text += security("PeerAuthentication", {"mtls": {"mode": "DISABLE"}})
-    snapshots = (compile_for(SIDECAR, text + each, SERVICES) for each in ("", old_policy(peers=MTLS)))
+    snapshots = (compile_for(REVIEWS_SIDECAR, text + each, SERVICES) for each in ("", old_policy(peers=MTLS)))
     call = Call.of("GET", "https://reviews:9080/")
     assert [is_refused(each, Direction.INBOUND, call) for each in snapshots] == [False, True]
 
@@ -456,7 +437,7 @@ async def test_a_real_gateway(nursery: trio.Nursery, autojump_clock) -> None:
 
 
 CODE = "function envoy_on_request(h) h:headers():remove('a') end"
-LUA = {"name": "lua", "typed_config": {"@type": f"{cases.TYPES}.http.lua.v3.Lua", "inline_code": CODE}}
+LUA = {"name": "lua", "typed_config": {"@type": f"{TYPES}.http.lua.v3.Lua", "inline_code": CODE}}
 TRANSLATED = envoy_filter(patch("HTTP_FILTER", "INSERT_FIRST", LUA, INBOUND))
 
 
@@ -471,7 +452,7 @@ TRANSLATED = envoy_filter(patch("HTTP_FILTER", "INSERT_FIRST", LUA, INBOUND))
     ids=["translated", "older release", "Envoy runs it", "Envoy does not run it"],
 )
 def test_only_proxies_without_support_refuse(text: str, proxy: dict[str, Any], *, refused: bool) -> None:
-    assert is_refused(compile_for(attrs.evolve(SIDECAR, **proxy), text, SERVICES), *CALLS["http"]) == refused
+    assert is_refused(compile_for(attrs.evolve(REVIEWS_SIDECAR, **proxy), text, SERVICES), *CALLS["http"]) == refused
 
 
 def refused_urls(
@@ -496,8 +477,8 @@ def for_routes(part: str, **conditions: Any) -> str:
     return at_gateway(patch(part, "MERGE", value, "GATEWAY", routeConfiguration=conditions))
 
 
-SITES = documents(cases.SITES)
-URLS = cases.URLS
+SITES = documents(TWO_SITES)
+URLS = SITE_URLS
 ADMIN_ROUTE = (
     "{name: admin, match: [{uri: {prefix: /admin}}], route: [{destination: {host: web, port: {number: 9080}}}]}"
 )
@@ -508,7 +489,7 @@ GATEWAY_SERVICE = resource(
     namespace="istio-system",
 )
 GATEWAYS = {
-    **cases.GATEWAYS,
+    **GATEWAY_CASES,
     "disabled for a port": (disabled(routeConfiguration={"portNumber": 81}), set(URLS) - {URLS[2]}),
     "disabled for some versions": (disabled(proxy={"proxyVersion": "^1\\.9.*"}), URLS),
     "disabled at sidecars": (disabled(context=OUTBOUND), URLS),
@@ -628,7 +609,7 @@ def test_a_supported_patch_selects_listeners_in_the_same_way(conditions: dict[st
 )
 def test_only_a_rule_that_refuses_ignores_its_pseudo_headers(rule: dict[str, Any], refused: bool) -> None:
     match = [{"headers": {":method": {"exact": "GET"}, "a": {"exact": "b"}}}]
-    text = cases.SITES.replace(ADMIN_ROUTE, json.dumps({"match": match, **rule}))
+    text = TWO_SITES.replace(ADMIN_ROUTE, json.dumps({"match": match, **rule}))
     hosts = (host for table in compile_for(GATEWAY, text, WEB).route_tables for host in table.virtual_hosts)
     first = next(host.routes[0] for host in hosts if "a.test" in host.domains)
     assert ([each.name for each in first.match.headers] == ["a"]) == refused
@@ -643,56 +624,56 @@ def test_only_a_rule_that_refuses_ignores_its_pseudo_headers(rule: dict[str, Any
     ids=["invalid", "pseudo-header"],
 )
 def test_a_route_that_refuses_still_does(rule: str) -> None:
-    assert refused_urls(cases.SITES.replace(ADMIN_ROUTE, rule), URLS) == {URLS[1]}
+    assert refused_urls(TWO_SITES.replace(ADMIN_ROUTE, rule), URLS) == {URLS[1]}
 
 
 NAMED_GATEWAY = ProxyAttributes("gateway", labels=(("gateway.networking.k8s.io/gateway-name", "site"),))
 AUDIT = {"action": "AUDIT", "rules": [{}]}
 SITE = {"targetRefs": [{"group": "gateway.networking.k8s.io", "kind": "Gateway", "name": "site"}]}
 GATEWAY_API = {
-    "filter": (cases.ROUTES % ("", cases.EXTENSION), GATEWAY, "a.test/"),
-    "accepted filter": (cases.ROUTES % ("meshd.dev/accept-unenforced: 'true'", cases.EXTENSION), GATEWAY, ""),
-    "invalid filter": (cases.ROUTES % ("", cases.EXTENSION.replace("name:", "nam:")), GATEWAY, "a.test/"),
-    "policy of a route": (cases.PLAIN + attached("SecurityPolicy", "HTTPRoute", "a"), GATEWAY, "a.test/"),
-    "policy of a gateway": (cases.PLAIN + attached("SecurityPolicy", "Gateway", "site"), GATEWAY, "a.test/ b.test/"),
-    "harmless policy": (cases.PLAIN + attached("BackendTrafficPolicy", "Gateway", "site"), GATEWAY, ""),
-    "proxy without the label": (cases.PLAIN + security("AuthorizationPolicy", {**SITE, "rules": [{}]}), GATEWAY, "a.test/ b.test/"),
-    "proxy with the label": (cases.PLAIN + security("AuthorizationPolicy", {**SITE, "rules": [{}]}), NAMED_GATEWAY, ""),
-    "audit": (cases.PLAIN + security("AuthorizationPolicy", {**SITE, **AUDIT}), GATEWAY, ""),
-    "wasm": (cases.PLAIN + wasm(**SITE), NAMED_GATEWAY, "a.test/ b.test/"),
-    "wasm without the label": (cases.PLAIN + wasm(**SITE), GATEWAY, "a.test/ b.test/"),
-    "policy of a service": (cases.PLAIN + for_target("Service", "site", ""), GATEWAY, ""),
+    "filter": (ROUTES % ("", EXTENSION), GATEWAY, "a.test/"),
+    "accepted filter": (ROUTES % ("meshd.dev/accept-unenforced: 'true'", EXTENSION), GATEWAY, ""),
+    "invalid filter": (ROUTES % ("", EXTENSION.replace("name:", "nam:")), GATEWAY, "a.test/"),
+    "policy of a route": (PLAIN + attached("SecurityPolicy", "HTTPRoute", "a"), GATEWAY, "a.test/"),
+    "policy of a gateway": (PLAIN + attached("SecurityPolicy", "Gateway", "site"), GATEWAY, "a.test/ b.test/"),
+    "harmless policy": (PLAIN + attached("BackendTrafficPolicy", "Gateway", "site"), GATEWAY, ""),
+    "proxy without the label": (PLAIN + security("AuthorizationPolicy", {**SITE, "rules": [{}]}), GATEWAY, "a.test/ b.test/"),
+    "proxy with the label": (PLAIN + security("AuthorizationPolicy", {**SITE, "rules": [{}]}), NAMED_GATEWAY, ""),
+    "audit": (PLAIN + security("AuthorizationPolicy", {**SITE, **AUDIT}), GATEWAY, ""),
+    "wasm": (PLAIN + wasm(**SITE), NAMED_GATEWAY, "a.test/ b.test/"),
+    "wasm without the label": (PLAIN + wasm(**SITE), GATEWAY, "a.test/ b.test/"),
+    "policy of a service": (PLAIN + for_target("Service", "site", ""), GATEWAY, ""),
     "filter that is disabled at waypoints": (
-        cases.PLAIN + at_gateway(login("GATEWAY"))
+        PLAIN + at_gateway(login("GATEWAY"))
         + resource("networking.istio.io/v1alpha3", "EnvoyFilter", {**SITE, "configPatches": [patch("VIRTUAL_HOST", "MERGE", DISABLE, "WAYPOINT", waypoint={"portNumber": 80})]}),
         NAMED_GATEWAY,
         "a.test/ b.test/",
     ),
-    "wasm of a service": (cases.PLAIN + wasm(targetRefs=[{"kind": "Service", "name": "site"}]), NAMED_GATEWAY, ""),
-    "wasm of another gateway": (cases.PLAIN + wasm(**SITE).replace("site", "other"), GATEWAY, ""),
+    "wasm of a service": (PLAIN + wasm(targetRefs=[{"kind": "Service", "name": "site"}]), NAMED_GATEWAY, ""),
+    "wasm of another gateway": (PLAIN + wasm(**SITE).replace("site", "other"), GATEWAY, ""),
 }  # fmt: skip
 
 
 @pytest.mark.parametrize("case", GATEWAY_API)
 def test_gateway_api(case: str) -> None:
     text, proxy, refused = GATEWAY_API[case]
-    assert refused_urls(text, cases.HOSTS, proxy) == set(refused.split())
+    assert refused_urls(text, HOSTS, proxy) == set(refused.split())
 
 
-OPEN = documents(cases.OPEN)
-GUARD = cases.INGRESSES["prefix"][0]
+OPEN = documents(OPEN_CASES)
+GUARD = INGRESS_CASES["prefix"][0]
 INGRESSES = {
-    **cases.INGRESSES,
-    "patterns of another Ingress": (GUARD + cases.ingress("b", "/b", use_regex="true", limit_rps="1"), cases.PATHS[:3]),
+    **INGRESS_CASES,
+    "patterns of another Ingress": (GUARD + ingress("b", "/b", use_regex="true", limit_rps="1"), PATHS[:3]),
     "annotation of no controller": (
         GUARD.replace('"annotations": {', '"annotations": {"use-regex": "true", '),
-        cases.PATHS[:2],
+        PATHS[:2],
     ),
-    "no patterns": (GUARD + cases.ingress("b", "/b", use_regex="False"), cases.PATHS[:2]),
+    "no patterns": (GUARD + ingress("b", "/b", use_regex="False"), PATHS[:2]),
 }
 
 
 @pytest.mark.parametrize("case", INGRESSES)
 def test_ingress(case: str) -> None:
     text, refused = INGRESSES[case]
-    assert refused_urls(text, cases.PATHS, sites=OPEN) == set(refused)
+    assert refused_urls(text, PATHS, sites=OPEN) == set(refused)

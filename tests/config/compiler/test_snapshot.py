@@ -12,7 +12,7 @@ from meshd.config.model.proxy import ProxyAttributes
 from meshd.config.yaml.document import Document, Origin
 from meshd.protocol.snapshot.decoder import decode
 from meshd.protocol.snapshot.encoder import encode
-from tests.config.model.documents import documents
+from tests.support.builders.documents import documents
 
 NAMES = st.sampled_from(["a", "b", "c"])
 NAMESPACES = st.sampled_from(["default", "other", "istio-system"])

@@ -8,27 +8,17 @@ and equal, what it gives as ``null`` must be absent, the rest is not looked at.
 from __future__ import annotations
 
 import os
-import re
 from pathlib import Path
 from typing import Any
 
 import pytest
 import yaml
 
-from meshd.config.model.proxy import ProxyAttributes
-from tests.config.compiler.rendering import compiled, render
+from tests.support.builders.compiled import compiled, render
+from tests.support.builders.configurations import GOLDEN_SNAPSHOTS, SECTION_BREAK, scope_of
 
-FOLDER = Path(__file__).parents[2] / "golden" / "compile"
-RULE = re.compile(r"^-{10,}$\n?", re.MULTILINE)
 NAMED_LEVELS = {"listeners": 4, "routes": 3, "clusters": 2, "endpoints": 2, "secrets": 2, "telemetry": 1}
 """Down to here names are looked up; what lies below must be equal as a whole."""
-
-
-def scope_of(text: str) -> ProxyAttributes:
-    given = yaml.safe_load(text) or {}
-    given["labels"] = tuple((given.get("labels") or {}).items())
-    given["app_ports"] = tuple(given.get("app_ports", ()))
-    return ProxyAttributes(**given)
 
 
 def pick(expected: Any, found: Any, levels: int) -> Any:
@@ -38,10 +28,10 @@ def pick(expected: Any, found: Any, levels: int) -> Any:
     return {name: pick(each, found.get(name), levels - 1) for name, each in expected.items()}
 
 
-@pytest.mark.parametrize("path", sorted(FOLDER.glob("*.yaml")), ids=lambda path: path.stem)
+@pytest.mark.parametrize("path", sorted(GOLDEN_SNAPSHOTS.glob("*.yaml")), ids=lambda path: path.stem)
 def test_golden(path: Path) -> None:
     text = path.read_text()
-    configuration, scope, snapshot = RULE.split(text)
+    configuration, scope, snapshot = SECTION_BREAK.split(text)
     expected = yaml.safe_load(snapshot)
     everything = render(compiled(configuration, scope_of(scope)))
     found = {kind: pick(each, everything[kind], NAMED_LEVELS[kind] - 1) for kind, each in expected.items()}
@@ -53,4 +43,4 @@ def test_golden(path: Path) -> None:
 
 
 def test_there_are_cases() -> None:
-    assert len(list(FOLDER.glob("*.yaml"))) >= 12
+    assert len(list(GOLDEN_SNAPSHOTS.glob("*.yaml"))) >= 12

@@ -15,9 +15,8 @@ from meshd.config.model.secrets import version
 from meshd.protocol.snapshot.cluster import Cluster, TlsMode
 from meshd.protocol.snapshot.listener import DownstreamTls
 from meshd.protocol.snapshot.root import SecretRef
-from tests.config.compiler.rendering import cluster, compiled
-from tests.config.model.documents import documents
-from tests.config.model.gateway_api.test_routes import INGRESS
+from tests.support.builders.compiled import GATEWAY, cluster, compiled
+from tests.support.builders.documents import documents
 
 FILES = {"serverCertificate": "/c", "privateKey": "/k", "caCertificates": "/ca"}
 
@@ -158,7 +157,7 @@ spec: {{host: pay.shop.svc.cluster.local, trafficPolicy: {{{policy}}}}}
 
 
 def clusters(text: str) -> dict[int, Cluster]:
-    found = compiled(documents(TEXT + text), INGRESS).clusters
+    found = compiled(documents(TEXT + text), GATEWAY).clusters
     return {each.port: each for each in found if each.service.startswith("pay.")}
 
 

@@ -15,7 +15,7 @@ from meshd.config.documents.directory import DirectoryLimits, DirectoryStore
 from meshd.config.documents.source import SourceSet
 from meshd.config.yaml.loader import Loader
 from meshd.config.yaml.parser import Limits
-from tests.config.documents.reading import load_paths
+from tests.support.builders.documents import load_paths
 
 
 def namespace(name: str) -> str:

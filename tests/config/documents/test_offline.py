@@ -9,10 +9,14 @@ from pathlib import Path
 import pytest
 
 from meshd.config.documents.offline import load
-from tests.config.validation.cases import text
+from tests.support.builders.resources import document
 
-GATEWAY = text("Gateway", "{servers: [{port: {number: 80, name: http, protocol: HTTP}, hosts: [a.example]}]}", name="g")
-REFUSED = text("Gateway", "{servers: [{port: {number: 0, name: http, protocol: HTTP}, hosts: [a.example]}]}", name="g")
+GATEWAY = document(
+    "Gateway", "{servers: [{port: {number: 80, name: http, protocol: HTTP}, hosts: [a.example]}]}", name="g"
+)
+REFUSED = document(
+    "Gateway", "{servers: [{port: {number: 0, name: http, protocol: HTTP}, hosts: [a.example]}]}", name="g"
+)
 
 
 def test_a_directory_is_read_with_all_that_is_below(tmp_path: Path) -> None:
@@ -25,7 +29,7 @@ def test_a_directory_is_read_with_all_that_is_below(tmp_path: Path) -> None:
 
 
 def test_what_is_piped_in_wins(tmp_path: Path) -> None:
-    (tmp_path / "g.yaml").write_text(text("Gateway", "{servers: []}", name="g"))
+    (tmp_path / "g.yaml").write_text(document("Gateway", "{servers: []}", name="g"))
     found = load([tmp_path, "-"], stdin=GATEWAY)
     assert [document.origin.file for document in found.documents] == ["<stdin>"]
 
@@ -50,7 +54,7 @@ def test_a_good_form_makes_up_for_a_bad_one(tmp_path: Path) -> None:
 
 
 def test_what_cannot_be_understood_is_known_by_name() -> None:
-    found = load(["-"], stdin=text("Gateway", "{severs: []}", name="g", metadata="labels: {a: b}"))
+    found = load(["-"], stdin=document("Gateway", "{severs: []}", name="g", metadata="labels: {a: b}"))
     [shell] = found.refused
     assert (str(shell), shell.resource, dict(shell.labels)) == ("Gateway default/g", None, {"a": "b"})
 

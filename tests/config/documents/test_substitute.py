@@ -17,7 +17,7 @@ from meshd.config.validation.security import MAX_RULES
 from meshd.config.yaml.document import Document
 from meshd.config.yaml.loader import Loader
 from meshd.testing import Mesh
-from tests.config.model.documents import LOADER, documents
+from tests.support.builders.documents import LOADER, documents
 
 HEAD = "apiVersion: security.istio.io/v1\nkind: AuthorizationPolicy\nmetadata: {name: p%s}\nspec:\n"
 REVIEWS = "  selector: {matchLabels: {app: reviews}}\n"

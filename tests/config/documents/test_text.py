@@ -17,7 +17,7 @@ from meshd.config.documents.text import (
     without_secrets,
 )
 from meshd.config.yaml.loader import Loader
-from tests.config.documents.reading import load_paths
+from tests.support.builders.documents import load_paths
 
 BLOCK = """\
 # Of the shop.

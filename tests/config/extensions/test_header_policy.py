@@ -4,11 +4,12 @@ from __future__ import annotations
 
 import pytest
 
-from tests.config.validation.cases import problem_lines, text
+from tests.support.builders.documents import problem_lines
+from tests.support.builders.resources import document
 
 
 def of(rule: str) -> list[str]:
-    return problem_lines(text("HeaderPolicy", f"{{rules: [{{{rule}}}]}}", api="meshd.dev/v1"))
+    return problem_lines(document("HeaderPolicy", f"{{rules: [{{{rule}}}]}}", api="meshd.dev/v1"))
 
 
 @pytest.mark.parametrize(

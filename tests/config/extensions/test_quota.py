@@ -11,13 +11,13 @@ from meshd.protocol.snapshot.decoder import decode
 from meshd.protocol.snapshot.encoder import allowances_of, encode
 from meshd.protocol.snapshot.filters import Quota, Quotas
 from meshd.protocol.snapshot.limits import Allowance
-from tests.config.extensions.filters import http_filter
-from tests.config.model.documents import documents
-from tests.config.validation.cases import problem_lines, text
+from tests.support.builders.compiled import http_filter
+from tests.support.builders.documents import documents, problem_lines
+from tests.support.builders.resources import document
 
 
 def problems(spec: str) -> list[str]:
-    return problem_lines(text("Quota", f"{{{spec}}}", api="meshd.dev/v1"))
+    return problem_lines(document("Quota", f"{{{spec}}}", api="meshd.dev/v1"))
 
 
 @pytest.mark.parametrize(

@@ -23,9 +23,9 @@ from meshd.protocol.snapshot.filters import (
 )
 from meshd.protocol.snapshot.matches import MatchKind, StringMatch
 from meshd.protocol.snapshot.root import Snapshot
-from tests.config.extensions.filters import http_filter
-from tests.config.model.documents import documents
-from tests.config.validation.cases import problem_lines, text
+from tests.support.builders.compiled import http_filter
+from tests.support.builders.documents import documents, problem_lines
+from tests.support.builders.resources import document as text
 
 
 def problems(limit: str) -> list[str]:

@@ -10,7 +10,7 @@ from meshd.config.model.mesh import Mesh
 from meshd.config.model.proxy import ProxyAttributes
 from meshd.protocol.snapshot.filters import DescriptorEntry, RateLimitDescriptor, RateLimitService
 from meshd.protocol.snapshot.root import Snapshot
-from tests.config.model.documents import documents
+from tests.support.builders.documents import documents
 
 MESH = """
 apiVersion: v1

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from tests.config.validation.cases import problem_lines, text
+from tests.support.builders.documents import problem_lines
+from tests.support.builders.resources import document as text
 
 GOOD = "serviceAccount: payments, nodes: [web-1], selectors: {users: [payments]}"
 

@@ -27,6 +27,7 @@ from meshd.config.kinds.networking.virtual_service import (
 from meshd.config.kinds.problems import Level
 from meshd.config.kinds.security import AuthorizationPolicy, From, Source
 from meshd.config.yaml.document import format_path
+from tests.config.strategies import SHAPES
 
 
 @attrs.frozen
@@ -249,40 +250,6 @@ def test_nothing_is_an_empty_mapping(converter: Converter) -> None:
 )
 def test_suggestions(word: str, known: tuple[str, ...], text: str) -> None:
     assert suggestion(word, known) == text
-
-
-def names_of(resource: type) -> set[str]:
-    found: set[str] = set()
-    pending: list[Any] = [resource]
-    while pending:
-        each = pending.pop()
-        if attrs.has(each):
-            attrs.resolve_types(each)
-            for field in attrs.fields(each):
-                found.add(field.name.removesuffix("_"))
-                pending.append(field.type)
-            for group in ("UNSUPPORTED", "REFUSED", "IRRELEVANT"):
-                found.update(getattr(each, group, ()))
-        else:
-            pending += getattr(each, "__args__", ())
-    return found
-
-
-WORDS = sorted(set().union(*(names_of(kind.resource) for kind in KINDS)))
-SCALARS = (
-    st.none()
-    | st.booleans()
-    | st.integers()
-    | st.floats(allow_nan=False)
-    | st.sampled_from(["a", "*", "5s", "SIMPLE", ""])
-)
-SHAPES = st.recursive(
-    SCALARS,
-    lambda inner: (
-        st.lists(inner, max_size=3) | st.dictionaries(st.sampled_from(WORDS) | st.text(max_size=3), inner, max_size=6)
-    ),
-    max_leaves=25,
-)
 
 
 def test_a_whole_number_may_have_a_point(converter: Converter) -> None:

@@ -9,48 +9,18 @@ import pytest
 import yaml
 
 from meshd.config.kinds.problems import Level
-from meshd.config.migration.converter import Conversion, Text, convert
+from meshd.config.migration.converter import Text, convert
 from meshd.config.migration.results import ConversionEffect
 from meshd.config.validation.registry import validate
 from meshd.config.yaml.loader import Loader
 from meshd.testing import Mesh
 from tests.policy.mixer.test_filter import DOOR
+from tests.support.builders.configurations import MIXER_ADAPTERS, MIXER_RULE, converted, converted_yaml, mixer_denial
 from tests.support.builders.corpus import corpus_path
 
 pytestmark = pytest.mark.slow
 
 
-SERVICES = """
-apiVersion: v1
-kind: Service
-metadata: {name: reviews}
-spec: {selector: {app: reviews}, ports: [{port: 9080, name: http}]}
----
-apiVersion: v1
-kind: Service
-metadata: {name: mongo}
-spec: {selector: {app: mongo}, ports: [{port: 27017, name: mongo}]}
-"""
-ADAPTERS = """
-apiVersion: config.istio.io/v1alpha2
-kind: handler
-metadata: {name: refuse}
-spec: {compiledAdapter: denier, params: {status: {code: 7, message: Not allowed}}}
----
-apiVersion: config.istio.io/v1alpha2
-kind: instance
-metadata: {name: anything}
-spec: {compiledTemplate: checknothing}
----
-"""
-RULE = """
-apiVersion: config.istio.io/v1alpha2
-kind: rule
-metadata: {name: %s}
-spec:
-  match: %s
-  actions: [{handler: %s, instances: [%s]}]
-"""
 LIST = """
 ---
 apiVersion: config.istio.io/v1alpha2
@@ -68,20 +38,7 @@ spec: {compiledTemplate: listentry, params: {value: '%(value)s'}}
 
 def listed(value: str, entries: str, *, refuses: bool = False, type: str = "STRINGS") -> str:
     made = LIST % {"name": "list", "entries": entries, "refuses": str(refuses).lower(), "type": type, "value": value}
-    return made + RULE % ("listed", """'destination.labels["app"] == "reviews"'""", "list", "list")
-
-
-def denied(match: str) -> str:
-    return ADAPTERS + RULE % ("denied", f"'{match}'", "refuse", "anything")
-
-
-def converted(*texts: str) -> Conversion:
-    named = [Text(f"{number}.yaml", text) for number, text in enumerate((*texts, SERVICES), 1)]
-    return convert(named, namespace="default", root_namespace="istio-system")
-
-
-def written(conversion: Conversion) -> str:
-    return "\n---\n".join(yaml.safe_dump(document) for document in conversion.documents)
+    return made + MIXER_RULE % ("listed", """'destination.labels["app"] == "reviews"'""", "list", "list")
 
 
 def errors(text: str) -> list[str]:
@@ -106,12 +63,14 @@ CALLS: Sequence[tuple[str, str, dict[str, str]]] = (
 @pytest.mark.parametrize(
     "document",
     [
-        denied('request.headers["user"] == "john"'),
-        denied('destination.labels["app"] == "reviews" && source.user == "cluster.local/ns/default/sa/ratings"'),
-        denied('(source.user | "") != "cluster.local/ns/default/sa/ratings" && request.method != "POST"'),
-        denied('match(request.path, "/admin*") || (request.headers["user"] | "nobody") == "nobody"'),
-        denied('request.path == "/admin" || request.url_path.endsWith("x") || destination.labels["app"] == "ratings"'),
-        denied('destination.service.host == "reviews.default.svc.cluster.local" && connection.mtls'),
+        mixer_denial('request.headers["user"] == "john"'),
+        mixer_denial('destination.labels["app"] == "reviews" && source.user == "cluster.local/ns/default/sa/ratings"'),
+        mixer_denial('(source.user | "") != "cluster.local/ns/default/sa/ratings" && request.method != "POST"'),
+        mixer_denial('match(request.path, "/admin*") || (request.headers["user"] | "nobody") == "nobody"'),
+        mixer_denial(
+            'request.path == "/admin" || request.url_path.endsWith("x") || destination.labels["app"] == "ratings"'
+        ),
+        mixer_denial('destination.service.host == "reviews.default.svc.cluster.local" && connection.mtls'),
         listed('request.headers["user"]', "[john, anna]"),
         listed('request.headers["user"]', "[john]", refuses=True),
         listed("source.ip", "[10.0.1.2/32]", type="IP_ADDRESSES"),
@@ -131,7 +90,7 @@ async def test_the_same_requests_get_the_same_statuses(mesh: Mesh, document: str
     conversion = converted(document)
     assert conversion.exact, conversion.remarks
     assert {each["apiVersion"] for each in conversion.documents} == {"security.istio.io/v1"}
-    assert await statuses(written(conversion)) == before
+    assert await statuses(converted_yaml(conversion)) == before
     assert set(before) == {200, 403}
 
 
@@ -141,10 +100,10 @@ async def test_who_comes_by_the_gateway_is_refused_there(mesh: Mesh) -> None:
     gateway = mesh.gateway()
     mesh.apply(DOOR)
     match = '(source.labels["istio"] | "") == "ingressgateway" && (request.headers["user"] | "") == "john"'
-    document = denied(match).replace("metadata: {", "metadata: {namespace: istio-system, ")
+    document = mixer_denial(match).replace("metadata: {", "metadata: {namespace: istio-system, ")
     conversion = converted(document)
     assert conversion.exact
-    for configuration in (document, written(conversion)):
+    for configuration in (document, converted_yaml(conversion)):
         mesh.put(configuration, "policy.yaml")
         await mesh.settled()
         found = [
@@ -166,11 +125,11 @@ spec: {template: {metadata: {labels: {app: %s, version: v1}}, spec: {serviceAcco
 async def test_labels_of_callers_become_accounts_where_nobody_else_has_them(mesh: Mesh) -> None:
     for name in ("productpage", "reviews", "ratings"):
         mesh.service(name)
-    document = denied('source.labels["app"] == "ratings" && destination.labels["app"] == "reviews"')
+    document = mixer_denial('source.labels["app"] == "ratings" && destination.labels["app"] == "reviews"')
     own = [DEPLOYMENT % (name, name, name) for name in ("productpage", "ratings")]
     conversion = converted(document, *own)
     assert conversion.exact
-    for configuration in (document, written(conversion)):
+    for configuration in (document, converted_yaml(conversion)):
         mesh.put(configuration, "policy.yaml")
         await mesh.settled()
         found = [(await mesh.call(who, "GET http://reviews/")).status for who in ("productpage", "ratings")]
@@ -215,7 +174,7 @@ async def test_a_quota_becomes_a_limit(mesh: Mesh) -> None:
     assert limit["spec"]["limits"] == [{"requests": 3, "per": "minute", "by": ["request.headers[user]"]}]
     # Room comes back in another way.
     assert [remark.effect for remark in conversion.remarks] == [ConversionEffect.DIFFERS]
-    for configuration in (QUOTA, written(conversion)):
+    for configuration in (QUOTA, converted_yaml(conversion)):
         mesh.put(configuration, "policy.yaml")
         await mesh.settled()
         users = ["anna"] * 4 + ["john"]
@@ -244,7 +203,7 @@ async def test_operations_on_headers_become_a_header_policy(mesh: Mesh) -> None:
     conversion = converted(HEADERS)
     assert [document["kind"] for document in conversion.documents] == ["HeaderPolicy"]
     assert conversion.exact
-    for configuration in (HEADERS, written(conversion)):
+    for configuration in (HEADERS, converted_yaml(conversion)):
         mesh.put(configuration, "policy.yaml")
         await mesh.settled()
         sent = {"user": "jason", "x-debug": "1", "x-group": "forged"}
@@ -261,7 +220,7 @@ async def test_a_new_path_becomes_a_rewrite(mesh: Mesh) -> None:
     path, host = """{name: ":path", values: ['"/status/418"']}""", """{name: host, values: ['"tea"']}"""
     conversion = converted(HEADERS.replace("""{name: x-group, values: ['"admin"']}""", f"{path}\n  - {host}"))
     assert conversion.documents[0]["spec"]["rules"][0]["rewrite"]["authority"] == "tea"
-    await mesh.apply(written(conversion))
+    await mesh.apply(converted_yaml(conversion))
     for user, path in (("jason", "/status/418"), ("anna", "/headers")):
         await mesh.call("productpage", "GET http://reviews/headers", headers={"user": user})
         assert reviews.requests[-1].path == path
@@ -280,15 +239,18 @@ def test_a_list_that_is_fetched_becomes_an_access_list() -> None:
         "url": "https://lists.example/bad",
         "refresh": "60s",
     }
-    assert errors(written(conversion)) == []
+    assert errors(converted_yaml(conversion)) == []
 
 
 @pytest.mark.parametrize(
     ("document", "why"),
     [
-        (denied('source.labels["version"] == "v3"'), "identify them by service account"),
-        (denied('"^/a".matches(request.path)'), "uses matches"),
-        (ADAPTERS.replace("code: 7", "code: 16") + RULE % ("denied", '"true"', "refuse", "anything"), "code 16"),
+        (mixer_denial('source.labels["version"] == "v3"'), "identify them by service account"),
+        (mixer_denial('"^/a".matches(request.path)'), "uses matches"),
+        (
+            MIXER_ADAPTERS.replace("code: 7", "code: 16") + MIXER_RULE % ("denied", '"true"', "refuse", "anything"),
+            "code 16",
+        ),
         (listed('request.headers["user"]', '["a.*"]', type="REGEX"), "regular expressions"),
     ],
 )
@@ -304,7 +266,7 @@ def test_what_cannot_be_said_stays_as_it_was(document: str, why: str) -> None:
 
 
 def test_connections_without_http_are_left_alone() -> None:
-    everywhere = denied('request.headers["user"] == "john"')
+    everywhere = mixer_denial('request.headers["user"] == "john"')
     (policy,) = converted(everywhere).documents
     assert policy["spec"]["rules"][0]["to"] == [{"operation": {"notPorts": ["27017"]}}]
     alone = convert([Text("policy.yaml", everywhere)], namespace="default", root_namespace="istio-system")
@@ -322,4 +284,4 @@ def test_every_sample_of_istio_is_accounted_for() -> None:
             path.name
         )
         assert conversion.remarks, path.name
-        assert errors(written(conversion)) == [], path.name
+        assert errors(converted_yaml(conversion)) == [], path.name

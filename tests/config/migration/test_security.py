@@ -6,7 +6,7 @@ import pytest
 
 from meshd.config.migration.results import ConversionEffect
 from meshd.testing import Mesh
-from tests.config.migration.test_converter import converted, written
+from tests.support.builders.configurations import converted, converted_yaml
 
 pytestmark = pytest.mark.slow
 
@@ -48,9 +48,9 @@ async def test_roles(mesh: Mesh, where: str, statuses: list[int]) -> None:
         mesh.service(name)
     conversion = converted(ROLES % where)
     assert conversion.exact, conversion.remarks
-    assert "&id" not in written(conversion)
+    assert "&id" not in converted_yaml(conversion)
     if conversion.documents:
-        await mesh.apply(written(conversion))
+        await mesh.apply(converted_yaml(conversion))
     calls = [
         ("productpage", "GET http://reviews/", {}),
         ("productpage", "POST http://reviews/", {}),
@@ -82,7 +82,7 @@ async def test_authentication(mesh: Mesh) -> None:
         mesh.service(name)
     conversion = converted(AUTHENTICATION)
     assert {remark.effect for remark in conversion.remarks} == {ConversionEffect.DIFFERS}
-    await mesh.apply(written(conversion))
+    await mesh.apply(converted_yaml(conversion))
     assert (await mesh.call("productpage", "GET http://reviews/")).status == 200
     assert (await mesh.call("productpage", "GET http://reviews/my/page")).status == 403
     modes = {each["metadata"]["name"]: each["spec"] for each in conversion.documents if each["kind"][:4] == "Peer"}
@@ -115,7 +115,7 @@ def test_what_is_lost_is_told(before: str, after: str, why: str) -> None:
 def test_on_without_quotes_is_no_off(mode: str, refuses: bool) -> None:
     """To YAML it is a yes; taken for another word it would leave everybody in."""
     conversion = converted(ROLES.replace("{mode: ON_WITH_INCLUSION, inclusion: {%s}}", f"{{mode: {mode}}}"))
-    assert ("roles-only" in written(conversion)) is refuses
+    assert ("roles-only" in converted_yaml(conversion)) is refuses
 
 
 def test_a_mode_that_nobody_knows_is_lost() -> None:

@@ -8,7 +8,7 @@ from hypothesis import strategies as st
 
 from meshd.config.model.mesh import Mesh
 from meshd.config.yaml.document import Document, Origin
-from tests.config.model.documents import documents
+from tests.support.builders.documents import documents
 
 
 def service(name: str, namespace: str = "default", stamp: str = "", port: int = 80) -> str:

@@ -22,7 +22,7 @@ from meshd.config.kinds.problems import Level
 from meshd.config.kinds.registry import FOREIGN_KINDS
 from meshd.config.model.mesh import Mesh
 from meshd.config.yaml.loader import Loader
-from tests.config.kinds.test_conversion import SHAPES, WORDS
+from tests.config.strategies import SHAPES, WORDS
 from tests.support.builders.corpus import ROOT
 
 LOADER = Loader()

@@ -6,7 +6,7 @@ error) and does not hold them; these are ours, each with what the row speaks of.
 
 from __future__ import annotations
 
-from tests.config.validation.cases import text
+from tests.support.builders.resources import document
 
 SECURITY = "security.istio.io/v1"
 TELEMETRY = "telemetry.istio.io/v1alpha1"
@@ -17,23 +17,23 @@ GATEWAY = "group: gateway.networking.k8s.io, kind: Gateway"
 
 
 def _warmup(fields: str) -> str:
-    return text("DestinationRule", f"{{host: ratings, trafficPolicy: {{loadBalancer: {{warmup: {{{fields}}}}}}}}}")
+    return document("DestinationRule", f"{{host: ratings, trafficPolicy: {{loadBalancer: {{warmup: {{{fields}}}}}}}}}")
 
 
 def _pool(http: str) -> str:
-    return text("DestinationRule", f"{{host: ratings, trafficPolicy: {{connectionPool: {{http: {{{http}}}}}}}}}")
+    return document("DestinationRule", f"{{host: ratings, trafficPolicy: {{connectionPool: {{http: {{{http}}}}}}}}}")
 
 
 def _envoy(patch: str) -> str:
-    return text("EnvoyFilter", f"{{configPatches: [{{{patch}}}]}}", api=OLD)
+    return document("EnvoyFilter", f"{{configPatches: [{{{patch}}}]}}", api=OLD)
 
 
 def _peer(spec: str) -> str:
-    return text("PeerAuthentication", f"{{{spec}}}", api=SECURITY)
+    return document("PeerAuthentication", f"{{{spec}}}", api=SECURITY)
 
 
 def _request(spec: str) -> str:
-    return text("RequestAuthentication", f"{{{spec}}}", api=SECURITY)
+    return document("RequestAuthentication", f"{{{spec}}}", api=SECURITY)
 
 
 def _jwt(fields: str) -> str:
@@ -41,31 +41,31 @@ def _jwt(fields: str) -> str:
 
 
 def _entry(spec: str, api: str = OLD) -> str:
-    return text("ServiceEntry", f"{{{spec}}}", api=api)
+    return document("ServiceEntry", f"{{{spec}}}", api=api)
 
 
 def _telemetry(spec: str) -> str:
-    return text("Telemetry", f"{{{spec}}}", api=TELEMETRY)
+    return document("Telemetry", f"{{{spec}}}", api=TELEMETRY)
 
 
 def _wasm(spec: str) -> str:
-    return text("WasmPlugin", spec, api=EXTENSIONS)
+    return document("WasmPlugin", spec, api=EXTENSIONS)
 
 
 def _workload(spec: str) -> str:
-    return text("WorkloadEntry", f"{{{spec}}}", api=OLD)
+    return document("WorkloadEntry", f"{{{spec}}}", api=OLD)
 
 
 def _group(probe: str) -> str:
     labels = "metadata: {labels: {app: a}, annotations: {b: c}}"
     template = "template: {ports: {http: 8080}, serviceAccount: a, network: net-1, locality: r/z, weight: 3}"
-    return text("WorkloadGroup", f"{{{labels}, {template}, probe: {{{probe}}}}}", api=OLD)
+    return document("WorkloadGroup", f"{{{labels}, {template}, probe: {{{probe}}}}}", api=OLD)
 
 
 _HTTP = "ports: [{number: 80, name: http, protocol: HTTP}]"
 
 DOCUMENTS: dict[tuple[str, int], str] = {
-    ("authz-invalid", 0): text(
+    ("authz-invalid", 0): document(
         "AuthorizationPolicy",
         "{rules: [{from: [{source: {serviceAccounts: [a/b], namespaces: [a]}}]}]}",
         api=SECURITY,
@@ -73,11 +73,11 @@ DOCUMENTS: dict[tuple[str, int], str] = {
     ("destinationrule-invalid", 0): _warmup("duration: 1s, minimumPercent: 101"),
     ("destinationrule-invalid", 1): _warmup("minimumPercent: 10"),
     ("destinationrule-invalid", 2): _warmup("duration: 1s, aggression: -1"),
-    ("destinationrule-valid", 0): text(
+    ("destinationrule-valid", 0): document(
         "DestinationRule", "{host: ratings, trafficPolicy: {loadBalancer: {simple: LEAST_REQUEST}}}"
     ),
     ("destinationrule-valid", 1): _warmup("duration: 60s, minimumPercent: 10.5, aggression: 2.5"),
-    ("destinationrule-valid", 2): text(
+    ("destinationrule-valid", 2): document(
         "DestinationRule",
         "{host: ratings, trafficPolicy: {connectionPool: {tcp: {idleTimeout: 0s}},"
         " outlierDetection: {consecutive5xxErrors: 7, interval: 5m}}, subsets: [{name: v1, labels: {version: v1}}]}",
@@ -107,8 +107,8 @@ DOCUMENTS: dict[tuple[str, int], str] = {
     ("peerauth-invalid", 5): _peer(f"{SELECTOR}, portLevelMtls: {{65536: {{mode: STRICT}}}}"),
     ("peerauth-valid", 0): _peer(f"{SELECTOR}, mtls: {{mode: STRICT}}, portLevelMtls: {{80: {{mode: DISABLE}}}}"),
     ("peerauth-valid", 1): _peer("selector: {}, mtls: {}"),
-    ("proxyconfig-invalid", 0): text("ProxyConfig", "{concurrency: -1}", api="networking.istio.io/v1beta1"),
-    ("proxyconfig-valid", 0): text(
+    ("proxyconfig-invalid", 0): document("ProxyConfig", "{concurrency: -1}", api="networking.istio.io/v1beta1"),
+    ("proxyconfig-valid", 0): document(
         "ProxyConfig",
         f"{{{SELECTOR}, concurrency: 0, image: {{imageType: debug}}, environmentVariables: {{A: b}}}}",
         api="networking.istio.io/v1beta1",

@@ -4,14 +4,15 @@ from __future__ import annotations
 
 import pytest
 
-from tests.config.validation.cases import problem_lines, text
+from tests.support.builders.documents import problem_lines
+from tests.support.builders.resources import document
 
 EJECTS = "outlierDetection: {}"
 
 
 def of(settings: str, beside: str = EJECTS) -> list[str]:
     policy = f"{{loadBalancer: {{{settings}}}, {beside}}}"
-    found = problem_lines(text("DestinationRule", f"{{host: a.b, trafficPolicy: {policy}}}"))
+    found = problem_lines(document("DestinationRule", f"{{host: a.b, trafficPolicy: {policy}}}"))
     return [line.replace("spec.trafficPolicy.loadBalancer", "") for line in found if "MD0002" not in line]
 
 
@@ -121,7 +122,7 @@ def test_backend_utilization() -> None:
 
 
 def rule_of(spec: str) -> list[str]:
-    return problem_lines(text("DestinationRule", f"{{host: reviews, {spec}}}"))
+    return problem_lines(document("DestinationRule", f"{{host: reviews, {spec}}}"))
 
 
 def policy(inner: str) -> list[str]:
@@ -198,14 +199,14 @@ def test_bad_policies(inner: str, message: str) -> None:
 
 
 def test_a_host_is_needed() -> None:
-    assert problem_lines(text("DestinationRule", "{host: ''}")) == [
+    assert problem_lines(document("DestinationRule", "{host: ''}")) == [
         "error spec.host: the host (a domain name) is missing"
     ]
-    assert problem_lines(text("DestinationRule", "{host: '*.a.b'}")) == []
+    assert problem_lines(document("DestinationRule", "{host: '*.a.b'}")) == []
 
 
 def block_of(policy: str, more: str = "") -> list[str]:
-    found = problem_lines(text("DestinationRule", f"{{host: a.b, trafficPolicy: {{{policy}}}{more}}}"))
+    found = problem_lines(document("DestinationRule", f"{{host: a.b, trafficPolicy: {{{policy}}}{more}}}"))
     return [line for line in found if "MD0002" not in line]
 
 

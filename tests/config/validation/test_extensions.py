@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from tests.config.validation.cases import problem_lines, text
+from tests.support.builders.documents import problem_lines
+from tests.support.builders.resources import document
 
 REMOVE = "patch: {operation: REMOVE}"
 MANAGER = "envoy.filters.network.http_connection_manager"
@@ -13,7 +14,7 @@ MANAGER = "envoy.filters.network.http_connection_manager"
 def of(spec: str) -> list[str]:
     return [
         line
-        for line in problem_lines(text("EnvoyFilter", spec, api="networking.istio.io/v1alpha3"))
+        for line in problem_lines(document("EnvoyFilter", spec, api="networking.istio.io/v1alpha3"))
         if "MD0003" not in line
     ]
 
@@ -110,7 +111,7 @@ URL = "url: oci://a.b/c:d"
 
 def plugin_of(kind: str, spec: str) -> list[str]:
     api = "networking.istio.io/v1alpha3" if kind == "EnvoyFilter" else "extensions.istio.io/v1alpha1"
-    found = problem_lines(text(kind, spec, api=api))
+    found = problem_lines(document(kind, spec, api=api))
     return [line for line in found if "MD0003" not in line and "prefer Istio's own kinds" not in line]
 
 
@@ -184,5 +185,5 @@ def test_good_extensions() -> None:
 
 
 def test_nothing_belongs_beside_the_spec() -> None:
-    source = text("WasmPlugin", f"{{{URL}}}", api="extensions.istio.io/v1alpha1") + "specs: {}\n"
+    source = document("WasmPlugin", f"{{{URL}}}", api="extensions.istio.io/v1alpha1") + "specs: {}\n"
     assert any("specs: unknown field: all fields belong under spec" in line for line in problem_lines(source))

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from tests.config.validation.cases import problem_lines, text
+from tests.support.builders.documents import problem_lines
+from tests.support.builders.resources import document
 
 HTTP = "port: {number: 80, name: http, protocol: HTTP}"
 HTTPS = "port: {number: 443, name: https, protocol: HTTPS}"
@@ -12,7 +13,7 @@ HTTPS = "port: {number: 443, name: https, protocol: HTTPS}"
 
 def of(*servers: str) -> list[str]:
     inner = ", ".join(f"{{{server}}}" for server in servers)
-    return problem_lines(text("Gateway", f"{{selector: {{istio: ingressgateway}}, servers: [{inner}]}}"))
+    return problem_lines(document("Gateway", f"{{selector: {{istio: ingressgateway}}, servers: [{inner}]}}"))
 
 
 @pytest.mark.parametrize(
@@ -131,14 +132,16 @@ def test_bad(servers: list[str], message: str) -> None:
 
 
 def test_without_a_selector() -> None:
-    lines = problem_lines(text("Gateway", f"{{servers: [{{{HTTP}, hosts: ['*']}}]}}"))
+    lines = problem_lines(document("Gateway", f"{{servers: [{{{HTTP}, hosts: ['*']}}]}}"))
     assert lines == [
         "warning MD0005 spec: without a selector it applies to every workload; add selector: {istio: ingressgateway}"
     ]
 
 
 def test_a_gateways_name_has_no_dots() -> None:
-    found = problem_lines(text("Gateway", f"{{selector: {{a: b}}, servers: [{{{HTTP}, hosts: ['*']}}]}}", name="a.b"))
+    found = problem_lines(
+        document("Gateway", f"{{selector: {{a: b}}, servers: [{{{HTTP}, hosts: ['*']}}]}}", name="a.b")
+    )
     assert found == ['error metadata.name: "a.b" is not a valid name for a gateway: no dots, at most 63 characters']
 
 

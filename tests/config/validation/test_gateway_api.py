@@ -7,14 +7,7 @@ import pytest
 from meshd.config.validation.registry import validate
 from meshd.config.yaml.loader import Loader
 from tests.support.builders.corpus import corpus_path
-
-
-def problem_lines(kind: str, spec: str, version: str = "v1") -> list[str]:
-    text = f"apiVersion: gateway.networking.k8s.io/{version}\nkind: {kind}\nmetadata: {{name: x}}\nspec: {spec}\n"
-    [loaded] = Loader().load(text, "x.yaml")
-    assert loaded.document is not None, loaded.problems
-    return [f"{problem.level} {problem.text}" for problem in validate(loaded.document)]
-
+from tests.support.builders.documents import gateway_api_problems
 
 MODIFIER = "{type: RequestHeaderModifier, requestHeaderModifier: {remove: [a]}}"
 REDIRECT = "{type: RequestRedirect, requestRedirect: {%s}}"
@@ -74,7 +67,7 @@ REWRITE = "{type: URLRewrite, urlRewrite: {path: {%s}}}"
     ],
 )
 def test_rules_of_http_routes(rule: str, wanted: str) -> None:
-    [problem] = problem_lines("HTTPRoute", f"{{rules: [{{{rule}}}]}}")
+    [problem] = gateway_api_problems("HTTPRoute", f"{{rules: [{{{rule}}}]}}")
     assert problem.startswith("Error spec.rules[0].")
     assert wanted in problem
 
@@ -115,7 +108,7 @@ def test_rules_of_http_routes(rule: str, wanted: str) -> None:
     ],
 )
 def test_listeners(listener: str, wanted: str) -> None:
-    [problem] = problem_lines(
+    [problem] = gateway_api_problems(
         "Gateway", f"{{gatewayClassName: istio, listeners: [{{name: a, port: 443, {listener}}}]}}"
     )
     assert wanted in problem
@@ -123,7 +116,7 @@ def test_listeners(listener: str, wanted: str) -> None:
 
 def test_listeners_have_their_own_names_and_places() -> None:
     one = "{name: a, port: 80, protocol: HTTP}"
-    problems = problem_lines(
+    problems = gateway_api_problems(
         "Gateway", f"{{gatewayClassName: istio, listeners: [{one}, {one}], addresses: [{{value: 10.0.0.1}}]}}"
     )
     assert [problem.partition(":")[0] for problem in problems] == [
@@ -145,19 +138,19 @@ def test_a_udp_route_says_what_to_do_instead() -> None:
 
 def test_a_tls_route_names_its_hosts_but_for_its_oldest_form() -> None:
     spec = "{parentRefs: [{name: g}], rules: [{backendRefs: [{name: a, port: 1}]}]}"
-    [problem] = problem_lines("TLSRoute", spec)
+    [problem] = gateway_api_problems("TLSRoute", spec)
     assert problem.startswith("Error spec.hostnames: there is no host")
-    assert problem_lines("TLSRoute", spec, "v1alpha2") == []
+    assert gateway_api_problems("TLSRoute", spec, "v1alpha2") == []
 
 
 def test_what_cannot_be_attached_to_what() -> None:
-    [problem] = problem_lines(
+    [problem] = gateway_api_problems(
         "TCPRoute", "{parentRefs: [{kind: GatewayClass, name: a}], rules: [{backendRefs: [{name: a, port: 1}]}]}"
     )
     assert problem.startswith("Warning spec.parentRefs[0]: a route cannot be attached to a GatewayClass")
-    [problem] = problem_lines("HTTPRoute", "{parentRefs: [{kind: Service, name: a}]}")
+    [problem] = gateway_api_problems("HTTPRoute", "{parentRefs: [{kind: Service, name: a}]}")
     assert problem.endswith('write group: ""')
-    [problem] = problem_lines(
+    [problem] = gateway_api_problems(
         "ListenerSet", "{parentRef: {kind: Service, name: a}, listeners: [{name: a, port: 80, protocol: HTTP}]}"
     )
     assert problem.startswith("Warning spec.parentRef: listeners cannot be added to a Service")
@@ -181,7 +174,7 @@ def test_what_cannot_be_attached_to_what() -> None:
 def test_checks_of_clients(frontend: str, wanted: str) -> None:
     frontend = frontend.replace("%s", "{group: '', kind: ConfigMap, name: a}")
     listener = "{name: a, port: 443, protocol: HTTPS, tls: {certificateRefs: [{name: a}]}}"
-    [problem] = problem_lines(
+    [problem] = gateway_api_problems(
         "Gateway", f"{{gatewayClassName: istio, listeners: [{listener}], tls: {{frontend: {frontend}}}}}"
     )
     assert wanted in problem

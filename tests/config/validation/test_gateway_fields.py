@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from tests.config.validation.test_gateway_api import problem_lines
+from tests.support.builders.documents import gateway_api_problems
 
 BACKEND = "backendRefs: [{name: a, port: 1%s}]"
 EDIT = "filters: [{type: RequestHeaderModifier, requestHeaderModifier: {%s}}]"
@@ -40,7 +40,9 @@ ASKED = "filters: [{type: ExternalAuth, externalAuth: {%s}}]"
     ],
 )
 def test_values_in_rules(rule: str, wanted: str) -> None:
-    [problem] = [each for each in problem_lines("HTTPRoute", f"{{rules: [{{{rule}}}]}}") if each.startswith("Error")]
+    [problem] = [
+        each for each in gateway_api_problems("HTTPRoute", f"{{rules: [{{{rule}}}]}}") if each.startswith("Error")
+    ]
     assert wanted in problem
 
 
@@ -76,7 +78,7 @@ def test_values_in_rules(rule: str, wanted: str) -> None:
     ],
 )
 def test_values_of_other_kinds(kind: str, spec: str, wanted: str) -> None:
-    [problem] = problem_lines(kind, spec)
+    [problem] = gateway_api_problems(kind, spec)
     assert problem.startswith("Error")
     assert wanted in problem
 
@@ -86,7 +88,7 @@ def test_what_the_definitions_take() -> None:
         "matches: [{path: {type: PathPrefix, value: '/a%20b/c;d=1'}, headers: [{name: X-A, value: b}, {name: x-b, value: c}]}], "
         "backendRefs: [{name: a, namespace: b, group: '', kind: Service, port: 80}]"
     )
-    assert problem_lines("HTTPRoute", f"{{hostnames: ['*.a.example', b.example], rules: [{{{rule}}}]}}") == []
+    assert gateway_api_problems("HTTPRoute", f"{{hostnames: ['*.a.example', b.example], rules: [{{{rule}}}]}}") == []
     parents = "{name: a, sectionName: b}, {name: a, sectionName: c}, {name: a, namespace: d}"
-    assert problem_lines("HTTPRoute", f"{{parentRefs: [{parents}]}}") == []
-    assert problem_lines("GatewayClass", "{controllerName: istio.io/gateway-controller}") == []
+    assert gateway_api_problems("HTTPRoute", f"{{parentRefs: [{parents}]}}") == []
+    assert gateway_api_problems("GatewayClass", "{controllerName: istio.io/gateway-controller}") == []

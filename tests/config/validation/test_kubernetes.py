@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from tests.config.validation.cases import problem_lines, text
+from tests.support.builders.documents import problem_lines
+from tests.support.builders.resources import document
 
 
 @pytest.mark.parametrize(
@@ -31,7 +32,7 @@ from tests.config.validation.cases import problem_lines, text
     ],
 )
 def test_service(spec: str, message: str) -> None:
-    source = text("Service", spec, api="v1")
+    source = document("Service", spec, api="v1")
     assert any(message in line for line in problem_lines(source)), problem_lines(source)
 
 
@@ -45,7 +46,7 @@ def test_service(spec: str, message: str) -> None:
     ],
 )
 def test_good_services(spec: str) -> None:
-    assert problem_lines(text("Service", spec, api="v1")) == []
+    assert problem_lines(document("Service", spec, api="v1")) == []
 
 
 def test_endpoints() -> None:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from tests.config.validation.cases import problem_lines
+from tests.support.builders.documents import problem_lines
 
 HEAD = "apiVersion: v1\nkind: ConfigMap\nmetadata: {name: istio, namespace: istio-system}\ndata:\n"
 

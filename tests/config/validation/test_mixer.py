@@ -9,8 +9,9 @@ from meshd.config.model.mixer.descriptors import Variety
 from meshd.protocol.snapshot.root import Telemetry
 from meshd.telemetry.metrics.istio import RequestMetrics, TcpMetrics, message_families
 from meshd.telemetry.metrics.prometheus import Registry
-from tests.config.validation.cases import problem_lines, text
+from tests.support.builders.documents import problem_lines
 from tests.support.builders.mixer import settings, template
+from tests.support.builders.resources import document
 
 CHECK = template("listing", Variety.CHECK, {"key": (1, "string")}).descriptor
 GENERATOR = template(
@@ -21,7 +22,7 @@ METRIC = "{{compiledAdapter: prometheus, params: {{metrics: [{{name: a, instance
 
 
 def of(kind: str, spec: str) -> list[str]:
-    return problem_lines(text(kind, spec, api="config.istio.io/v1alpha2"))
+    return problem_lines(document(kind, spec, api="config.istio.io/v1alpha2"))
 
 
 @pytest.mark.parametrize(

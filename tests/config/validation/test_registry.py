@@ -10,8 +10,9 @@ from meshd.config.extensions.registry import KINDS
 from meshd.config.kinds.problems import MAX_ERRORS, Level
 from meshd.config.validation.registry import validate
 from meshd.config.yaml.loader import Loader
-from tests.config.validation.cases import problem_lines, text
 from tests.support.builders.corpus import corpus_path
+from tests.support.builders.documents import problem_lines
+from tests.support.builders.resources import document
 
 ISTIO_KINDS = {kind.name for kind in KINDS if kind.group.endswith("istio.io")}
 
@@ -25,12 +26,12 @@ ISTIO_KINDS = {kind.name for kind in KINDS if kind.group.endswith("istio.io")}
     ],
 )
 def test_metadata(name: str, metadata: str, message: str) -> None:
-    assert message in problem_lines(text("WorkloadEntry", "{address: 1.2.3.4}", name=name, metadata=metadata))[0]
+    assert message in problem_lines(document("WorkloadEntry", "{address: 1.2.3.4}", name=name, metadata=metadata))[0]
 
 
 def test_the_number_of_findings_is_bounded() -> None:
     entries = ", ".join("''" for _ in range(500))
-    lines = problem_lines(text("ServiceEntry", f"{{hosts: [a], subjectAltNames: [{entries}]}}"))
+    lines = problem_lines(document("ServiceEntry", f"{{hosts: [a], subjectAltNames: [{entries}]}}"))
     assert len(lines) == MAX_ERRORS
 
 

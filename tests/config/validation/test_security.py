@@ -4,13 +4,14 @@ from __future__ import annotations
 
 import pytest
 
-from tests.config.validation.cases import problem_lines, text
+from tests.support.builders.documents import problem_lines
+from tests.support.builders.resources import document
 
 API = "security.istio.io/v1"
 
 
 def policy(spec: str, metadata: str = "") -> list[str]:
-    return problem_lines(text("AuthorizationPolicy", spec, api=API, metadata=metadata))
+    return problem_lines(document("AuthorizationPolicy", spec, api=API, metadata=metadata))
 
 
 def rule(inner: str) -> list[str]:
@@ -166,7 +167,7 @@ KEY = '{"kty": "RSA", "n": "a", "e": "AQAB"}'
 
 
 def of(kind: str, spec: str, metadata: str = "") -> list[str]:
-    found = problem_lines(text(kind, f"{{{spec}}}", api="security.istio.io/v1", metadata=metadata))
+    found = problem_lines(document(kind, f"{{{spec}}}", api="security.istio.io/v1", metadata=metadata))
     return [line for line in found if "MD0002" not in line and "MD0003" not in line]
 
 
@@ -254,7 +255,7 @@ def test_required_tokens_in_the_same_place() -> None:
         spec = f"{{jwtRules: [{', '.join(f'{{issuer: i.{number}, {authn_rule}}}' for number, authn_rule in enumerate(rules))}]}}"
         return [
             each.split(":")[0]
-            for each in problem_lines(text("RequestAuthentication", spec, api="security.istio.io/v1"))
+            for each in problem_lines(document("RequestAuthentication", spec, api="security.istio.io/v1"))
         ]
 
     required, elsewhere = "presence: REQUIRED", "fromHeaders: [{name: X-Scope}]"

@@ -4,13 +4,14 @@ from __future__ import annotations
 
 import pytest
 
-from tests.config.validation.cases import problem_lines, text
+from tests.support.builders.documents import problem_lines
+from tests.support.builders.resources import document
 
 GATEWAY = "group: gateway.networking.k8s.io, kind: Gateway, name: a"
 
 
 def policy(spec: str) -> list[str]:
-    source = text("AuthorizationPolicy", f"{{{spec}}}", api="security.istio.io/v1")
+    source = document("AuthorizationPolicy", f"{{{spec}}}", api="security.istio.io/v1")
     return [line for line in problem_lines(source) if "MD0002" not in line]
 
 
@@ -68,12 +69,14 @@ def test_bad(spec: str, message: str) -> None:
     ],
 )
 def test_who_sees_it(spec: str, message: str) -> None:
-    found = problem_lines(text("DestinationRule", f"{{host: a.b, {spec}}}"))
+    found = problem_lines(document("DestinationRule", f"{{host: a.b, {spec}}}"))
     assert any(message in line for line in found), found
 
 
 def test_good_exports() -> None:
     for listed in ("['*']", "[.]", "[a, b, .]"):
-        assert problem_lines(text("DestinationRule", f"{{host: a.b, exportTo: {listed}}}")) == []
-    own = problem_lines(text("DestinationRule", "{host: a.b, exportTo: [.], workloadSelector: {matchLabels: {a: b}}}"))
+        assert problem_lines(document("DestinationRule", f"{{host: a.b, exportTo: {listed}}}")) == []
+    own = problem_lines(
+        document("DestinationRule", "{host: a.b, exportTo: [.], workloadSelector: {matchLabels: {a: b}}}")
+    )
     assert [line for line in own if "MD0002" not in line] == []

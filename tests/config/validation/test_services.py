@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from tests.config.validation.cases import problem_lines, text
+from tests.support.builders.documents import problem_lines
+from tests.support.builders.resources import document
 
 PORTS = "ports: [{number: 80, name: http, protocol: HTTP}]"
 TCP = "ports: [{number: 1, name: tcp, protocol: TCP}]"
@@ -14,7 +15,7 @@ DYNAMIC = "resolution: DYNAMIC_DNS"
 
 
 def of(spec: str) -> list[str]:
-    return problem_lines(text("ServiceEntry", f"{{{spec}}}"))
+    return problem_lines(document("ServiceEntry", f"{{{spec}}}"))
 
 
 @pytest.mark.parametrize(
@@ -116,8 +117,8 @@ def test_bad(spec: str, message: str) -> None:
     ],
 )
 def test_workload_entry(spec: str, message: str) -> None:
-    assert any(message in line for line in problem_lines(text("WorkloadEntry", spec)))
-    assert problem_lines(text("WorkloadEntry", "{address: 10.0.0.1, labels: {app: a}, ports: {http: 8080}}")) == []
+    assert any(message in line for line in problem_lines(document("WorkloadEntry", spec)))
+    assert problem_lines(document("WorkloadEntry", "{address: 10.0.0.1, labels: {app: a}, ports: {http: 8080}}")) == []
 
 
 @pytest.mark.parametrize(
@@ -134,19 +135,21 @@ def test_workload_entry(spec: str, message: str) -> None:
     ],
 )
 def test_a_port_without_an_address_of_its_own(metadata: str, spec: str, *, warns: bool) -> None:
-    found = problem_lines(text("ServiceEntry", f"{{{spec}}}", metadata=metadata))
+    found = problem_lines(document("ServiceEntry", f"{{{spec}}}", metadata=metadata))
     assert any("so it matches every address" in line for line in found) is warns
 
 
 def test_a_waypoint_looks_nobody_up() -> None:
     spec = f"{{hosts: ['*.a'], {PORTS}, {DYNAMIC}, location: MESH_INTERNAL}}"
     for waypoint, refused in (("w", True), ("none", False), ("''", False)):
-        found = problem_lines(text("ServiceEntry", spec, metadata=f"labels: {{istio.io/use-waypoint: {waypoint}}}"))
+        found = problem_lines(document("ServiceEntry", spec, metadata=f"labels: {{istio.io/use-waypoint: {waypoint}}}"))
         assert any("DYNAMIC_DNS with a waypoint is for MESH_EXTERNAL only" in line for line in found) is refused
 
 
 def workload_of(kind: str, spec: str) -> list[str]:
-    return [line for line in problem_lines(text(kind, f"{{{spec}}}")) if "MD0002" not in line and "MD0003" not in line]
+    return [
+        line for line in problem_lines(document(kind, f"{{{spec}}}")) if "MD0002" not in line and "MD0003" not in line
+    ]
 
 
 @pytest.mark.parametrize(

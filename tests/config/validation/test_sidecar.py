@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from tests.config.validation.cases import problem_lines, text
+from tests.support.builders.documents import problem_lines
+from tests.support.builders.resources import document
 
 ALL = "egress: [{hosts: ['*/*']}]"
 PORT = "port: {number: 90, protocol: HTTP, name: http}"
@@ -12,7 +13,9 @@ PORT = "port: {number: 90, protocol: HTTP, name: http}"
 
 def of(spec: str) -> list[str]:
     return [
-        line for line in problem_lines(text("Sidecar", f"{{{spec}}}")) if "MD0002" not in line and "MD0003" not in line
+        line
+        for line in problem_lines(document("Sidecar", f"{{{spec}}}"))
+        if "MD0002" not in line and "MD0003" not in line
     ]
 
 
@@ -91,7 +94,7 @@ def test_bad(spec: str, message: str) -> None:
 
 
 def test_unix_sockets_lead_nowhere_yet() -> None:
-    found = problem_lines(text("Sidecar", f"{{ingress: [{{{PORT}, defaultEndpoint: 'unix:///a'}}]}}"))
+    found = problem_lines(document("Sidecar", f"{{ingress: [{{{PORT}, defaultEndpoint: 'unix:///a'}}]}}"))
     assert any("MD0002 spec.ingress[0].defaultEndpoint" in line for line in found), found
-    found = problem_lines(text("Sidecar", "{egress: [{port: {protocol: TCP}, bind: 'unix:///a', hosts: ['*/*']}]}"))
+    found = problem_lines(document("Sidecar", "{egress: [{port: {protocol: TCP}, bind: 'unix:///a', hosts: ['*/*']}]}"))
     assert any("MD0002 spec.egress[0].bind" in line for line in found), found

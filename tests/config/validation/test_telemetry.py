@@ -4,12 +4,13 @@ from __future__ import annotations
 
 import pytest
 
-from tests.config.validation.cases import problem_lines, text
+from tests.support.builders.documents import problem_lines
+from tests.support.builders.resources import document
 
 
 def of(spec: str, kind: str = "Telemetry") -> list[str]:
     api = "telemetry.istio.io/v1" if kind == "Telemetry" else "networking.istio.io/v1beta1"
-    found = problem_lines(text(kind, f"{{{spec}}}", api=api))
+    found = problem_lines(document(kind, f"{{{spec}}}", api=api))
     return [line for line in found if "MD0002" not in line and "MD0003" not in line]
 
 
@@ -83,7 +84,7 @@ def test_bad(spec: str, message: str) -> None:
 def test_what_meshd_has_not(spec: str, message: str) -> None:
     lines = [
         line
-        for line in problem_lines(text("Telemetry", f"{{{spec}}}", api="telemetry.istio.io/v1"))
+        for line in problem_lines(document("Telemetry", f"{{{spec}}}", api="telemetry.istio.io/v1"))
         if "MD0002" in line
     ]
     assert [message in line for line in lines] == [True] * bool(message), lines

@@ -12,8 +12,8 @@ from hypothesis import strategies as st
 
 from meshd.config.extensions.registry import KINDS
 from meshd.config.yaml.parser import parse
-from tests.config.validation.cases import findings
 from tests.config.validation.crd_documents import DOCUMENTS
+from tests.support.builders.documents import findings
 
 ISTIO = [(f"{kind.group}/{kind.versions[0]}", kind.name) for kind in KINDS if kind.group.endswith(".istio.io")]
 

@@ -17,9 +17,9 @@ import pytest
 
 from meshd.config.kinds.problems import Level
 from meshd.config.model.findings import Finding
-from tests.config.validation.cases import findings
 from tests.config.validation.crd_documents import DOCUMENTS
 from tests.support.builders.corpus import ROOT
+from tests.support.builders.documents import findings
 
 FILE = "expectations/validation.json"
 

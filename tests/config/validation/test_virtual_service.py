@@ -4,13 +4,14 @@ from __future__ import annotations
 
 import pytest
 
-from tests.config.validation.cases import problem_lines, text
+from tests.support.builders.documents import problem_lines
+from tests.support.builders.resources import document
 
 ROUTE = "route: [{destination: {host: reviews}}]"
 
 
 def of(route: str) -> list[str]:
-    return problem_lines(text("VirtualService", f"{{hosts: [reviews], http: [{{{route}}}]}}"))
+    return problem_lines(document("VirtualService", f"{{hosts: [reviews], http: [{{{route}}}]}}"))
 
 
 @pytest.mark.parametrize(
@@ -175,7 +176,7 @@ def test_bad(route: str, message: str) -> None:
 
 
 def service_of(spec: str) -> list[str]:
-    return problem_lines(text("VirtualService", spec))
+    return problem_lines(document("VirtualService", spec))
 
 
 def http(route: str) -> list[str]:
@@ -279,6 +280,6 @@ def test_the_old_form_of_a_gateway_s_name_in_matches() -> None:
     """Istio warns of it where TLS is matched only."""
     old, route = "gateways: [gw.ns.svc.cluster.local]", "route: [{destination: {host: a}}]"
     http = f"{{hosts: [a.b], http: [{{match: [{{{old}}}], {route}}}], tcp: [{{match: [{{{old}}}], {route}}}]}}"
-    assert problem_lines(text("VirtualService", http)) == []
+    assert problem_lines(document("VirtualService", http)) == []
     tls = f"{{hosts: [a.b], tls: [{{match: [{{sniHosts: [a.b], {old}}}], {route}}}]}}"
-    assert ["write ns/gw" in line for line in problem_lines(text("VirtualService", tls))] == [True]
+    assert ["write ns/gw" in line for line in problem_lines(document("VirtualService", tls))] == [True]

@@ -19,7 +19,7 @@ from meshd.config.kinds.registry import GATEWAY_API, Kind
 from meshd.config.yaml.document import Key
 from meshd.config.yaml.loader import Loader, LoadResult, ObjectLoader
 from meshd.config.yaml.parser import Limits, parse
-from tests.config.kinds.test_conversion import SHAPES
+from tests.config.strategies import SHAPES
 
 
 @pytest.fixture(scope="module")

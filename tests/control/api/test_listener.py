@@ -11,8 +11,8 @@ from trio.testing import MockClock, wait_all_tasks_blocked
 from meshd.control.api.listener import ServingLimits
 from meshd.errors import ConnectionLost
 from meshd.net.address import Address
-from tests.control.client import Client, identity_of
 from tests.support.mesh.control import CONTROL, RunningControl
+from tests.support.mesh.control_client import Client, identity_of
 
 
 async def restart(control: RunningControl, nursery: trio.Nursery, limits: ServingLimits) -> None:

@@ -29,7 +29,6 @@ from meshd.control.registry.proxies import NodeLimits
 from meshd.errors import ConfigError, IdentityError
 from meshd.net.address import Address
 from meshd.net.backoff import Backoff
-from meshd.net.http.h1.client import H1ClientConnection
 from meshd.net.http.headers import Headers, RequestHead
 from meshd.net.http.server import serve_connection
 from meshd.net.memory import MemoryNetwork, memory_pair
@@ -40,9 +39,9 @@ from meshd.protocol.messages.operator import MAX_UPLOAD_SIZE, SentText
 from meshd.protocol.messages.proxy import MAX_BATCH, CertificateRequest, SecretResponse, write
 from meshd.protocol.snapshot.root import SecretRef
 from meshd.proxy.agent.settings import AgentLimits
-from tests.control.client import REGISTRATION, Client, identity_of, request
 from tests.support.builders.pki import make_ca
 from tests.support.mesh.control import LOCAL_SECRET, OPERATORS, RunningControl, WallClock, snapshot
+from tests.support.mesh.control_client import REGISTRATION, Client, ask_operators, identity_of, request
 
 DOCUMENTATION = Path(__file__).parents[3] / "docs" / "reference" / "control-api.md"
 
@@ -492,32 +491,6 @@ async def test_a_certificate_of_another_trust_domain(control: RunningControl) ->
     with pytest.raises(IdentityError):
         await foreign.ask("GET", "/v1/config", meshd_node="n1")
     assert control.counted == []
-
-
-async def ask_operators(
-    control: RunningControl,
-    path: str,
-    host: bytes = b"localhost:15014",
-    *,
-    method: bytes = b"GET",
-    body: bytes = b"",
-    origin: bytes = b"",
-    credential: str = "",
-) -> tuple[int, bytes]:
-    client = H1ClientConnection(await control.network.connect(OPERATORS))
-    stream = client.open()
-    request = RequestHead(method, path.encode(), host, length=len(body))
-    if origin:
-        request.headers.add(b"origin", origin)
-    if credential:
-        request.headers.add(b"authorization", b"Bearer " + credential.encode())
-    await stream.send_head(request, body, end=True)
-    head = await stream.receive_head()
-    answer = b""
-    while piece := await stream.body.receive():
-        answer += piece
-    client.close()
-    return head.status, answer
 
 
 async def test_the_operators_port(control: RunningControl) -> None:

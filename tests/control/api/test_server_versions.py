@@ -15,9 +15,9 @@ from meshd.protocol.snapshot.decoder import decode
 from meshd.protocol.snapshot.formats import FORMAT, Feature
 from meshd.protocol.snapshot.merkle import canonical
 from meshd.protocol.snapshot.root import Snapshot
-from tests.control.client import REGISTRATION, Answer, Client, identity_of
 from tests.support.builders.pki import load_ca, make_crl
 from tests.support.mesh.control import LOCAL_SECRET, RunningControl, WallClock, snapshot
+from tests.support.mesh.control_client import REGISTRATION, Answer, Client, identity_of
 
 NEW = (
     Feature("subsets", FORMAT, "Cluster.subset", protects=False),

@@ -14,9 +14,9 @@ from meshd.certs.spiffe.x509pop import sign_challenge
 from meshd.control.ca.attestation import AttestationMethods, KubernetesNode
 from meshd.errors import IdentityError
 from meshd.net.memory import MemoryNetwork
-from tests.control.client import Answer, Client, identity_of, request
 from tests.support.builders.pki import MACHINE_ROOT, machine_certificate
 from tests.support.mesh.control import LOCAL_SECRET, RunningControl, WallClock
+from tests.support.mesh.control_client import Answer, Client, identity_of, request
 
 JOIN = "/v1/node/join"
 

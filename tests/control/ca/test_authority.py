@@ -21,8 +21,8 @@ from meshd.control.ca.authority import Authority, RevocationLists, open_authorit
 from meshd.control.ca.issuer import ControlIdentity
 from meshd.errors import ConfigError
 from meshd.protocol.snapshot.formats import FIRST_FORMAT, FORMAT
-from tests.control.ca.static_source import StaticSource
 from tests.support.builders.pki import REVIEWS, make_ca, make_crl
+from tests.support.fakes.authorities import StaticSource
 
 ME = Subject("spiffe://cluster.local/ns/default/sa/me")
 

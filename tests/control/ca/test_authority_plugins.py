@@ -15,8 +15,8 @@ from cryptography.x509.oid import NameOID
 from meshd.certs.x509.ca_keys import CaMaterial
 from meshd.control.ca.authority import open_authority
 from meshd.errors import ConfigError
-from tests.control.ca.static_source import StaticSource
 from tests.support.builders.pki import key_to_pem, make_ca, to_pem
+from tests.support.fakes.authorities import StaticSource
 
 NOW = time.time()
 KEYS = [rsa.generate_private_key(65537, 2048) for _ in range(3)]

@@ -15,8 +15,8 @@ from meshd.control.audit import unexpired_certificates
 from meshd.control.ca.bans import IDENTITY, NODE, SERIAL, Ban, Bans, check_name
 from meshd.errors import ConfigError, IdentityError
 from meshd.protocol.snapshot.formats import FIRST_FORMAT, FORMAT
-from tests.control.client import REGISTRATION, Client, identity_of, request
 from tests.support.mesh.control import LOCAL_SECRET, RunningControl
+from tests.support.mesh.control_client import REGISTRATION, Client, identity_of, request
 
 REVIEWS = "spiffe://cluster.local/ns/default/sa/reviews"
 

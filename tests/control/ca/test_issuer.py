@@ -27,8 +27,8 @@ from meshd.net.address import Address
 from meshd.net.memory import MemoryNetwork
 from meshd.net.token_bucket import Rate
 from meshd.protocol.messages.proxy import CertificateRequest
-from tests.control.client import Client, request
 from tests.support.mesh.control import RunningControl, WallClock
+from tests.support.mesh.control_client import Client, request
 
 TOKEN = "eyJhbGciOi.eyJpc3MiOi.c2lnbmF0dXJl"
 

@@ -2,21 +2,17 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from typing import TYPE_CHECKING, Any
 
 import pytest
 
 from tests.control.console.fake import FakeControl, answers
-from tests.support.system.browser import chromium
+from tests.support.system.browser import DESKTOP, Open, chromium
 from tests.support.system.programs import PATIENCE
 
 if TYPE_CHECKING:
     from playwright.sync_api import Browser, Page
-
-DESKTOP, PHONE = (1280, 800), (360, 740)
-
-Open = Callable[..., "Page"]
 
 
 @pytest.fixture(scope="package")

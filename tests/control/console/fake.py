@@ -25,11 +25,11 @@ from meshd.control.api.operator.console import static_response
 from meshd.control.api.requests import Response
 from meshd.net.http.headers import Headers
 from meshd.protocol.messages.proxy import write
-from tests.analysis.describe.test_service import HOST as REVIEWS
-from tests.analysis.describe.test_service import world
 from tests.control.console.meshes import FINDINGS, MESHES, NODES, REQUESTS
+from tests.support.builders.analysis import HOST as REVIEWS
+from tests.support.builders.analysis import described_configuration
 
-WORLD = world()
+WORLD = described_configuration()
 
 
 class FakeControl(ThreadingHTTPServer):

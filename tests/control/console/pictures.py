@@ -8,9 +8,9 @@ from pathlib import Path
 
 from playwright.sync_api import sync_playwright
 
-from tests.control.console.conftest import FLAGS
 from tests.control.console.fake import FakeControl, answers
 from tests.control.console.meshes import REQUESTS
+from tests.support.system.browser import FLAGS
 
 PLACE = Path(__file__).parents[3] / "docs" / "observe" / "console"
 PICTURES = {

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.control.console.conftest import Open
+from tests.support.system.browser import Open
 from tests.support.system.programs import finished, running
 
 pytestmark = pytest.mark.slow

@@ -9,9 +9,9 @@ import attrs
 import pytest
 
 from meshd.protocol.messages.proxy import write
-from tests.control.console.conftest import PHONE, Open
 from tests.control.console.fake import FakeControl
 from tests.control.console.meshes import MESHES, bookinfo
+from tests.support.system.browser import PHONE, Open
 
 pytestmark = pytest.mark.slow
 

@@ -13,11 +13,10 @@ from meshd.protocol.messages.calls import RecordedCalls
 from meshd.protocol.messages.evaluation import TrafficRequest, TrafficResponse
 from meshd.protocol.messages.operator import ChangeResponse, ObjectChange, SentText
 from meshd.protocol.messages.proxy import read
-from tests.analysis.traffic.test_comparison import GET, SERVICES, policy
-from tests.config.model.documents import documents
-from tests.control.console.conftest import DESKTOP, PHONE, Open
 from tests.control.console.fake import FakeControl
-from tests.control.console.test_accessibility import complaints
+from tests.support.builders.documents import documents
+from tests.support.builders.traffic import GET, SERVICES, policy
+from tests.support.system.browser import DESKTOP, PHONE, Open, accessibility_violations
 
 pytestmark = pytest.mark.slow
 
@@ -43,7 +42,7 @@ def test_the_effect_of_a_change(look: Open, control: FakeControl, size: tuple[in
     line = "100 would get 403: page → reviews GET /reviews/*, AuthorizationPolicy default/reviews (strict.yaml:"
     assert line in page.locator(".finding").inner_text()
     assert page.get_by_role("link", name="Example").get_attribute("href") == "#/requests/88875c58"
-    assert complaints(page) == []
+    assert accessibility_violations(page) == []
     assert page.evaluate("document.documentElement.scrollWidth") <= size[0]
     (applied,) = [body for _, path, body in control.asked if path == "/debug/apply"]
     assert applied["dry_run"] is True, "the console never applies a change"

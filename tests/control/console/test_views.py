@@ -6,9 +6,9 @@ import attrs
 import pytest
 
 from meshd.protocol.messages.proxy import AbsentNode, CertificateStatus, NodesResponse, SilentNode
-from tests.control.console.conftest import Open
 from tests.control.console.fake import FakeControl
 from tests.control.console.meshes import MESHES, NODES, NOW, REQUESTS
+from tests.support.system.browser import Open
 
 pytestmark = pytest.mark.slow
 

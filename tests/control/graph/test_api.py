@@ -13,9 +13,8 @@ from meshd.control.graph.api import MAX_EDGE_HISTORIES, GraphQuery
 from meshd.errors import ConfigError
 from meshd.protocol.messages.operator import GraphResponse
 from meshd.protocol.messages.proxy import read
-from tests.control.api.test_server import ask_operators
-from tests.control.client import REGISTRATION, Client, identity_of
 from tests.support.mesh.control import LOCAL_SECRET, RunningControl
+from tests.support.mesh.control_client import REGISTRATION, Client, ask_operators, identity_of
 
 SEEN = {"protocol": "http", "requests": 50, "secure": True, "times": [10.0], "counts": [50]}
 LOCAL = {"authorization": f"Bearer {LOCAL_SECRET}"}

@@ -16,7 +16,7 @@ from meshd.control.graph.calls import KINDS_PER_CHECKPOINT, RecordedCallsApi, is
 from meshd.errors import ConfigError
 from meshd.protocol.messages.calls import CallKind, RecordedCalls, RecordedCallsResponse
 from meshd.protocol.messages.proxy import read
-from tests.config.model.documents import documents
+from tests.support.builders.documents import documents
 
 HOST = "reviews.default.svc.cluster.local"
 GET = CallKind(HOST, 9080, "cluster.local/ns/default/sa/page", "GET", "/reviews/*", status=200)

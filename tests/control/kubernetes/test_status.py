@@ -22,7 +22,7 @@ from meshd.net.clients.http import ClientContext
 from meshd.net.clients.service import Service, ServiceError
 from meshd.net.memory import MemoryNetwork, StaticResolver
 from meshd.net.timers import Timers
-from tests.config.model.documents import documents
+from tests.support.builders.documents import documents
 
 CLASS = """
 apiVersion: gateway.networking.k8s.io/v1

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import json
 from pathlib import Path
-from typing import Any
 
 import attrs
 import pytest
@@ -15,22 +14,21 @@ from meshd.control.api.operator.roles import Role
 from meshd.net.memory import MemoryNetwork
 from meshd.protocol.messages.proxy import MAX_MESSAGE, write
 from meshd.protocol.messages.quota import AllowanceRequest, LeaseRequest, consumer_name
-from meshd.protocol.snapshot.filters import Quota, Quotas
-from meshd.protocol.snapshot.limits import MAX_LEASE_KEYS, Allowance, LeaseReport
-from meshd.protocol.snapshot.root import Snapshot
-from tests.control.client import REGISTRATION, Answer, Client, identity_of
-from tests.support.builders.snapshots import forward, inbound, route
+from meshd.protocol.snapshot.limits import MAX_LEASE_KEYS, LeaseReport
 from tests.support.mesh.control import RunningControl, WallClock
+from tests.support.mesh.control_client import (
+    BY,
+    PLANS,
+    Answer,
+    Client,
+    counting,
+    identity_of,
+    join,
+    lease,
+    lease_request,
+)
 
-BY = ("request.headers[x-api-key]",)
-PLANS = Quota(Allowance("Quota default/plans", 100, period="day"), by=BY)
 SECRET = "sk_live_4eC39HqLyjWDarjtT1zdp7dc"
-
-
-def counting(*quotas: Quota) -> Snapshot:
-    return inbound(
-        route(forward("app")), filters=(Quotas(quotas),), clusters=["app"], endpoints={"app": ["10.0.0.1:1"]}
-    )
 
 
 @pytest.fixture
@@ -39,23 +37,6 @@ async def control(tmp_path: Path, nursery: trio.Nursery) -> RunningControl:
     await harness.start(nursery)
     harness.publish(reviews=counting(PLANS), ratings=counting())
     return harness
-
-
-async def join(control: RunningControl, account: str = "reviews", node: str = "one") -> Client:
-    client = Client(control, identity_of(control, account))
-    assert (await client.ask("PUT", "/v1/registration", REGISTRATION, meshd_node=node)).status == 200
-    return client
-
-
-def asked(*asks: dict[str, object], allowance: str = "Quota default/plans") -> dict[str, object]:
-    return {"questions": [{"allowance": allowance, "asks": list(asks)}]}
-
-
-async def lease(client: Client, node: str = "one", **content: object) -> Any:
-    answer = await client.ask("POST", "/v1/leases", asked({"key": "a", "holder": "1", **content}), meshd_node=node)
-    (reply,) = answer.json["replies"]
-    (found,) = reply["leases"]
-    return found
 
 
 async def test_two_proxies_share_one_quota(control: RunningControl) -> None:
@@ -68,7 +49,7 @@ async def test_two_proxies_share_one_quota(control: RunningControl) -> None:
 
 async def test_a_proxy_gets_only_what_its_own_configuration_names(control: RunningControl) -> None:
     other = await join(control, "ratings")
-    body = asked({"key": "a", "holder": "1", "wanted": 1})
+    body = lease_request({"key": "a", "holder": "1", "wanted": 1})
     (reply,) = (await other.ask("POST", "/v1/leases", body, meshd_node="one")).json["replies"]
     assert reply == {"refused": "the configuration of one has no shared limit 'Quota default/plans'"}
     stranger = await Client(control).ask("POST", "/v1/leases", body)
@@ -98,7 +79,9 @@ async def test_a_quota_that_has_just_changed_is_counted_as_it_is_now(control: Ru
 )
 async def test_nonsense_is_refused_with_its_place(control: RunningControl, content: dict[str, object]) -> None:
     client = await join(control)
-    answer = await client.ask("POST", "/v1/leases", asked({"key": "a", "holder": "1", **content}), meshd_node="one")
+    answer = await client.ask(
+        "POST", "/v1/leases", lease_request({"key": "a", "holder": "1", **content}), meshd_node="one"
+    )
     assert (answer.status, answer.code) == (400, "bad_request")
     assert next(iter(content)) in answer.json["message"]
 
@@ -123,7 +106,9 @@ async def test_operators_see_who_has_used_how_much(control: RunningControl, auto
     client = await join(control)
     name = "sk_l~" + "0" * 20
     for key, used in (("alice", 7), ("bob", 9), (name, 8)):
-        await client.ask("POST", "/v1/leases", asked({"key": key, "holder": "1", "used": used}), meshd_node="one")
+        await client.ask(
+            "POST", "/v1/leases", lease_request({"key": key, "holder": "1", "used": used}), meshd_node="one"
+        )
     (row,) = (await reported(control, "GET", "/v1/quotas")).json["quotas"]
     assert (row["name"], row["amount"], row["per"], row["consumers"]) == ("default/plans", 100, "day", 3)
     assert row["begun"] <= control.clock() < row["ends"]
@@ -140,7 +125,7 @@ async def test_all_consumers_are_listed_on_request(control: RunningControl, more
     client = await join(control)
     for first in range(0, 130, 10):
         asks = ({"key": f"customer-{n}", "holder": "1", "used": 1 + n // 2} for n in range(first, first + 10))
-        await client.ask("POST", "/v1/leases", asked(*asks), meshd_node="one")
+        await client.ask("POST", "/v1/leases", lease_request(*asks), meshd_node="one")
     (row,) = (await reported(control, "POST", "/v1/quotas", {"name": "default/plans", **more})).json["quotas"]
     assert (row["consumers"], len({each["consumer"] for each in row["used"]})) == (130, shown)
     assert row["used"][0]["used"] == 65
@@ -149,7 +134,7 @@ async def test_all_consumers_are_listed_on_request(control: RunningControl, more
 async def test_a_consumer_is_found_by_the_whole_secret(control: RunningControl) -> None:
     client = await join(control)
     key = consumer_name(BY, [SECRET.encode()])
-    await client.ask("POST", "/v1/leases", asked({"key": key, "holder": "1", "used": 3}), meshd_node="one")
+    await client.ask("POST", "/v1/leases", lease_request({"key": key, "holder": "1", "used": 3}), meshd_node="one")
     (row,) = (await reported(control, "POST", "/v1/quotas", {"name": "default/plans", "consumer": [SECRET]})).json[
         "quotas"
     ]

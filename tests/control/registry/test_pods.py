@@ -22,7 +22,7 @@ from meshd.control.registry.status import Node, NodeKey
 from meshd.control.sources.kubernetes.conversion import trim_object
 from meshd.control.sources.sidecars.workloads import Workload, documents
 from meshd.protocol.messages.proxy import WORKLOAD_NAME, Registration
-from tests.control.sources.cluster import make_rig, serve
+from tests.support.fakes.kubernetes import make_source, serve
 
 ADDRESS = "10.0.0.5"
 LONG = "x" * 62 + "-abcde"
@@ -220,7 +220,7 @@ async def test_forbidden_pods_are_not_listed(nursery: trio.Nursery, autojump_clo
     server, context = await serve(nursery)
     if forbidden:
         server.refuse["pods"] = 403
-    rig = make_rig(server, context, nursery)
+    rig = make_source(server, context, nursery)
     await rig.start()
     await trio.sleep(60)
     assert (rig.sets[-1].cluster, rig.sets[-1].listed) == ("", not forbidden)

@@ -24,23 +24,11 @@ from meshd.control.registry.status import (
 from meshd.control.sources.sidecars.sites import PublishedSites
 from meshd.control.sources.sidecars.workloads import Workload
 from meshd.protocol.messages.proxy import ContainerPort, NodeStatus, PollStatus, Registration
-
-DOMAIN = "cluster.local"
-V1, V2 = "1" * 64, "2" * 64
+from tests.support.builders.workloads import DOMAIN, V1, V2, node_key, register
 
 
 def wall() -> float:
     return 1_800_000_000.0
-
-
-def key(name: str = "n1", account: str = "reviews") -> NodeKey:
-    return NodeKey(f"spiffe://{DOMAIN}/ns/default/sa/{account}", name)
-
-
-def enter(nodes: Nodes, name: str = "n1", account: str = "reviews", **content: object) -> Node:
-    settings = {"service": "reviews", "address": "10.0.0.5", "inbound_port": 15006, "app_port": 9080, **content}
-    registration = Registration(**settings)  # type: ignore[arg-type]
-    return nodes.register(key(name, account), Workload("default", account, name, registration), DOMAIN, 7.0)
 
 
 @pytest.fixture
@@ -50,17 +38,17 @@ async def nodes(autojump_clock: MockClock) -> Nodes:
 
 async def test_a_container_has_the_names_of_compose(nodes: Nodes) -> None:
     settings = {"service": "web-app", "app_port": 0, "ports": (ContainerPort(80),)}
-    container = enter(nodes, "web-app.store-web-app-1.vm7.15006", **settings)
+    container = register(nodes, "web-app.store-web-app-1.vm7.15006", **settings)
     names = ("web_app", "store-web_app-1", "store-web_app-10", "store", "vm7")
     assert list(filter(container.is_named, names)) == ["web_app", "store-web_app-1"]
-    assert not enter(nodes, "reviews.vm7.15006").is_named("vm7")
+    assert not register(nodes, "reviews.vm7.15006").is_named("vm7")
 
 
 async def test_a_public_host_without_https_is_logged_once(nursery, autojump_clock, caplog) -> None:
     nodes = Nodes(wall, sites=PublishedSites(lambda *_: True))
     nursery.start_soon(ProxySource(nodes).run, lambda _: None)
     for name in ("a", "b"):
-        enter(nodes, name, app_port=0, ports=(ContainerPort(80),), sites=("shop.example.com",))
+        register(nodes, name, app_port=0, ports=(ContainerPort(80),), sites=("shop.example.com",))
         await trio.sleep(1)
     (message,) = (each for each in caplog.messages if "HTTPS" in each)
     assert "(shop.example.com): add MESHD_ACME=you@example.com to .env" in message
@@ -70,9 +58,9 @@ async def test_the_silent_are_forgotten_exactly_when_their_time_is_up(
     nodes: Nodes, nursery: trio.Nursery, autojump_clock: MockClock
 ) -> None:
     nursery.start_soon(nodes.run)
-    enter(nodes, "a")
+    register(nodes, "a")
     await trio.sleep(20)
-    enter(nodes, "b")
+    register(nodes, "b")
     await trio.sleep(9.9)
     assert len(nodes) == 2
     await trio.sleep(0.2)
@@ -84,24 +72,24 @@ async def test_the_start_period(nodes: Nodes, autojump_clock: MockClock) -> None
     def is_starting() -> bool:
         return bool(starting_proxies(nodes, trio.current_time()))
 
-    node = enter(nodes, trouble="nothing listens")
+    node = register(nodes, trouble="nothing listens")
     nodes.report(node, PollStatus(applied=V1))
     await trio.sleep(29)
-    enter(nodes, trouble="the probe fails")
+    register(nodes, trouble="the probe fails")
     assert is_starting()
     await trio.sleep(2)
     assert not is_starting()
     nodes.report(node, PollStatus())
     assert is_starting(), "another process has the same name"
     nodes.report(node, PollStatus(applied=V1))
-    enter(nodes)
-    enter(nodes, trouble="nothing listens")
+    register(nodes)
+    register(nodes, trouble="nothing listens")
     assert not is_starting(), "the application has served, and has failed"
 
 
 async def test_polling_is_living(nodes: Nodes, nursery: trio.Nursery, autojump_clock: MockClock) -> None:
     nursery.start_soon(nodes.run)
-    node = enter(nodes)
+    node = register(nodes)
     for _ in range(5):
         await trio.sleep(20)
         nodes.report(node, PollStatus(applied=V1))
@@ -110,7 +98,7 @@ async def test_polling_is_living(nodes: Nodes, nursery: trio.Nursery, autojump_c
 
 async def test_one_that_broke_off_has_a_grace(nodes: Nodes, nursery: trio.Nursery, autojump_clock: MockClock) -> None:
     nursery.start_soon(nodes.run)
-    node = enter(nodes)
+    node = register(nodes)
     nodes.poll_interrupted(node)
     await trio.sleep(9)
     nodes.report(node, PollStatus())
@@ -123,37 +111,37 @@ async def test_one_that_broke_off_has_a_grace(nodes: Nodes, nursery: trio.Nurser
 
 async def test_limits(nodes: Nodes) -> None:
     small = Nodes(wall, limits=NodeLimits(most=3, most_per_identity=2))
-    enter(small, "a")
-    enter(small, "b")
+    register(small, "a")
+    register(small, "b")
     with pytest.raises(
         TooManyNodes, match=r"the limit of 2 registered proxies for one identity is reached: spiffe://.*/reviews"
     ):
-        enter(small, "c")
-    enter(small, "b")
-    enter(small, "c", account="ratings")
+        register(small, "c")
+    register(small, "b")
+    register(small, "c", account="ratings")
     with pytest.raises(TooManyNodes, match="the limit of 3 registered proxies is reached"):
-        enter(small, "d", account="details")
-    small.remove(key("a"))
-    enter(small, "c")
+        register(small, "d", account="details")
+    small.remove(node_key("a"))
+    register(small, "c")
 
 
 async def test_the_last_of_a_scope_is_told(nodes: Nodes) -> None:
     gone: list[ProxyAttributes] = []
     some = Nodes(wall, on_scope_gone=gone.append)
-    one = enter(some, "n1")
-    enter(some, "n2")
-    some.remove(key("n1"))
+    one = register(some, "n1")
+    register(some, "n2")
+    some.remove(node_key("n1"))
     assert gone == [], "n2 is equal in everything that is compiled"
-    enter(some, "n2", healthy=False)
+    register(some, "n2", healthy=False)
     assert gone == [], "health is not compiled"
-    enter(some, "n2", app_port=9999)
+    register(some, "n2", app_port=9999)
     assert gone == [one.scope]
-    some.remove(key("n2"))
+    some.remove(node_key("n2"))
     assert len(gone) == 2
 
 
 async def test_status_for_people(nodes: Nodes) -> None:
-    node = enter(nodes)
+    node = register(nodes)
 
     def status() -> tuple[str, str]:
         (row,) = nodes.rows(lambda _: V2)
@@ -171,7 +159,7 @@ async def test_status_for_people(nodes: Nodes) -> None:
 
 
 async def test_a_refusal_is_logged_once(nodes: Nodes, caplog: pytest.LogCaptureFixture) -> None:
-    node = enter(nodes)
+    node = register(nodes)
     for _ in range(3):
         nodes.report(node, PollStatus(refused=V2, reason="port taken"))
     assert [record.message for record in caplog.records if record.levelname == "WARNING"] == [
@@ -181,7 +169,7 @@ async def test_a_refusal_is_logged_once(nodes: Nodes, caplog: pytest.LogCaptureF
 
 async def test_rows_are_in_order(nodes: Nodes) -> None:
     for name, account in (("b", "x"), ("a", "y"), ("a", "x")):
-        enter(nodes, name, account)
+        register(nodes, name, account)
     assert [(row.name, row.service_account) for row in nodes.rows(lambda _: "")] == [
         ("a", "x"),
         ("a", "y"),
@@ -195,7 +183,7 @@ async def test_what_is_beside_the_control_plane_is_found_by_other_machines(nodes
     def come(name: str, via: str = "", **content: object) -> Node:
         settings = {"service": name, "address": "127.0.0.1", "inbound_port": 15006, "app_port": 9080, **content}
         workload = Workload("default", name, name, Registration(**settings))  # type: ignore[arg-type]
-        return nodes.register(key(name, name), workload, DOMAIN, 7.0, via=via)
+        return nodes.register(node_key(name, name), workload, DOMAIN, 7.0, via=via)
 
     beside = come("beside", anywhere=True)
     on_loopback = come("loopback")
@@ -220,7 +208,7 @@ async def test_two_machines_of_one_hostname_are_no_proxy_that_moves(
 ) -> None:
     def come(*places: str) -> list[str]:
         for place in places:
-            enter(nodes, address=place)
+            register(nodes, address=place)
         return [finding.message for finding in duplicate_name_findings(nodes.duplicates)]
 
     assert come("10.0.0.5", "10.0.0.6", "10.0.0.6") == [], "its machine has another address by now"
@@ -246,7 +234,7 @@ async def test_a_refusal_is_told_once(nodes: Nodes, caplog: pytest.LogCaptureFix
     registration = Registration(service="payments", address="10.0.0.5", inbound_port=15006, app_port=9080)
     workload = Workload("default", "frontend", "n1", registration, refused="payments says who serves it")
     for _ in range(3):
-        node = nodes.register(key("n1", "frontend"), workload, DOMAIN, 7.0)
+        node = nodes.register(node_key("n1", "frontend"), workload, DOMAIN, 7.0)
     assert node.workload.refused == workload.refused
     assert [record.message for record in caplog.records].count("a proxy is not allowed to provide its service") == 1
 
@@ -258,8 +246,8 @@ async def test_a_proxy_that_is_not_connected_is_not_called_healthy(
         healthy = {row.name: row.healthy for row in nodes.rows(lambda _: V1)}
         return healthy[name], {each.name: each.reason for each in nodes.absent()}.get(name, "")
 
-    node = enter(nodes, "a")
-    nodes.restore(key("b"), node.workload, DOMAIN)
+    node = register(nodes, "a")
+    nodes.restore(node_key("b"), node.workload, DOMAIN)
     assert state("a") == (True, "")
     assert state("b") == (False, "it has not connected since the control plane started")
     nodes.report(node, PollStatus(applied=V1))
@@ -271,7 +259,7 @@ async def test_a_proxy_that_is_not_connected_is_not_called_healthy(
     assert state("a") == (True, ""), "one renewal is late"
     await trio.sleep(10)
     assert state("a")[1] == "it has not sent a request since 2027-01-15T08:00:00Z"
-    enter(nodes, "b")
+    register(nodes, "b")
     assert state("b") == (True, "")
 
 
@@ -285,7 +273,7 @@ async def test_a_proxy_that_ends_between_two_polls_is_not_connected(
         return tuple(each.reason for each in nodes.absent())
 
     reason = "it has not sent a request since 2027-01-15T08:00:00Z"
-    node = enter(nodes, "a")
+    node = register(nodes, "a")
     assert (await absent_after(9), nodes.may_return("a")) == ((), False)
     assert (await absent_after(2), nodes.may_return("a"), nodes.may_return("b")) == ((reason,), True, False)
     nodes.report(node, PollStatus(applied=V1))
@@ -293,7 +281,7 @@ async def test_a_proxy_that_ends_between_two_polls_is_not_connected(
     nodes.expect_poll(node)
     assert await absent_after(9) == ()
     # It is still busy with its new configuration, and renews its registration.
-    enter(nodes, "a")
+    register(nodes, "a")
     assert await absent_after(9) == ()
     assert await absent_after(2) == (reason,)
 
@@ -334,7 +322,7 @@ async def test_a_restart_keeps_registrations_for_one_life(
     async with trio.open_nursery() as life:
         life.start_soon(keeper.run)
         await trio.testing.wait_all_tasks_blocked()
-        enter(first, labels=(("version", "v1"),))
+        register(first, labels=(("version", "v1"),))
         await trio.testing.wait_all_tasks_blocked()
         life.cancel_scope.cancel()
     assert json.loads(path.read_bytes()) == SAVED, "what waits to be written is written at the end"
@@ -361,14 +349,14 @@ async def test_written_soon_after_a_change_and_not_without_one(
     await trio.sleep(10)
     assert not path.exists()
     for name in ("a", "b"):
-        enter(nodes, name)
+        register(nodes, name)
     await trio.sleep(1)
     assert [each["name"] for each in json.loads(path.read_bytes())] == ["a", "b"]
     path.unlink()
-    enter(nodes, "a")
+    register(nodes, "a")
     await trio.sleep(1)
     assert not path.exists(), "a renewal is no change"
-    nodes.remove(key("a"))
+    nodes.remove(node_key("a"))
     await trio.sleep(1)
     assert [each["name"] for each in json.loads(path.read_bytes())] == ["b"]
 
@@ -380,7 +368,7 @@ async def test_a_disk_that_has_room_again_gets_what_it_missed(
     nodes = Nodes(wall)
     nursery.start_soon(NodeFile(tmp_path / "later" / "nodes.json", nodes).run)
     await trio.testing.wait_all_tasks_blocked()
-    enter(nodes, "a")
+    register(nodes, "a")
     await trio.sleep(60)
     (tmp_path / "later").mkdir()
     await trio.sleep(10)
@@ -411,15 +399,15 @@ async def test_changes_are_published_and_renewals_are_not(autojump_clock: MockCl
     await trio.sleep(1)
     assert seen == [SourceSet("registrations")], "at once, even if empty"
     for index in range(50):
-        enter(nodes, f"n{index}", address=f"10.0.0.{index}")
+        register(nodes, f"n{index}", address=f"10.0.0.{index}")
     await trio.sleep(1)
     assert [len(each.entries) for each in seen] == [0, 51], "fifty that come together are one publication"
     for _ in range(5):
         await trio.sleep(5)
         for index in range(50):
-            enter(nodes, f"n{index}", address=f"10.0.0.{index}")
+            register(nodes, f"n{index}", address=f"10.0.0.{index}")
     assert len(seen) == 2
-    nodes.remove(key("n7"))
+    nodes.remove(node_key("n7"))
     await trio.sleep(1)
     assert [len(each.entries) for each in seen] == [0, 51, 50]
     await trio.sleep(60)

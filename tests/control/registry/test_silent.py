@@ -11,7 +11,7 @@ from trio.testing import MockClock
 from meshd.control.registry.proxies import Nodes
 from meshd.control.registry.silent import MAX_SILENT_PROXIES, RETENTION_PERIOD, SilentNodes
 from meshd.protocol.messages.proxy import PollStatus
-from tests.control.registry.test_proxies import V1, enter, key
+from tests.support.builders.workloads import V1, node_key, register
 from tests.support.mesh.control import WallClock
 
 EPOCH = 1_800_000_000.0
@@ -34,7 +34,7 @@ async def nodes(autojump_clock: MockClock, nursery: trio.Nursery) -> Nodes:
 
 async def test_who_falls_silent_is_remembered_with_what_it_ran(nodes: Nodes, autojump_clock: MockClock) -> None:
     began = wall()
-    nodes.report(enter(nodes, "a"), PollStatus(applied=V1))
+    nodes.report(register(nodes, "a"), PollStatus(applied=V1))
     assert names(nodes.silent) == []
     await trio.sleep(31)
     (found,) = nodes.silent.rows
@@ -50,13 +50,13 @@ async def test_it_is_forgotten_when_it_is_back_when_it_has_left_and_after_a_day(
     nodes = Nodes(clock)
     nursery.start_soon(nodes.run)
     for name in ("back", "left", "gone"):
-        enter(nodes, name)
+        register(nodes, name)
     await trio.sleep(31)
     assert names(nodes.silent) == ["back", "left", "gone"]
-    enter(nodes, "back")
-    nodes.remove(key("left"))
+    register(nodes, "back")
+    nodes.remove(node_key("left"))
     assert names(nodes.silent) == ["gone"]
-    nodes.remove(key("back"))
+    nodes.remove(node_key("back"))
     clock.skew = RETENTION_PERIOD
     assert names(nodes.silent) == []
 
@@ -76,15 +76,15 @@ async def test_it_is_forgotten_when_it_is_back_when_it_has_left_and_after_a_day(
 async def test_it_is_given_up_by_its_name_or_its_services(
     nodes: Nodes, autojump_clock: MockClock, name: str, left: list[str]
 ) -> None:
-    enter(nodes, "a")
-    enter(nodes, "b")
+    register(nodes, "a")
+    register(nodes, "b")
     await trio.sleep(31)
     assert len(nodes.silent.forget(name, "default")) == 2 - len(left)
     assert names(nodes.silent) == left
 
 
 async def test_names_without_a_namespace_are_those_of_the_callers(nodes: Nodes, autojump_clock: MockClock) -> None:
-    enter(nodes, "a")
+    register(nodes, "a")
     await trio.sleep(31)
     assert nodes.silent.forget("a", "other") == nodes.silent.forget("reviews", "other") == ()
     assert nodes.silent.forget("a.default", "other") == ("a.default",)
@@ -93,7 +93,7 @@ async def test_names_without_a_namespace_are_those_of_the_callers(nodes: Nodes, 
 @pytest.mark.slow
 async def test_there_is_a_limit(nodes: Nodes, autojump_clock: MockClock) -> None:
     for number in range(MAX_SILENT_PROXIES + 2):
-        enter(nodes, f"n{number}")
+        register(nodes, f"n{number}")
     await trio.sleep(31)
     assert (len(names(nodes.silent)), names(nodes.silent)[0]) == (MAX_SILENT_PROXIES, "n2")
 
@@ -106,7 +106,7 @@ async def test_a_restart_of_the_control_plane_forgets_nobody(
     async with trio.open_nursery() as life:
         life.start_soon(first.run)
         life.start_soon(first.silent.run)
-        node = enter(first, "a")
+        node = register(first, "a")
         await trio.sleep(32)
         life.cancel_scope.cancel()
     second = Nodes(wall, silent=SilentNodes(path, wall))
@@ -114,7 +114,7 @@ async def test_a_restart_of_the_control_plane_forgets_nobody(
     assert second.silent.rows == first.silent.rows
     # One that was there before, and does not show up any more.
     began = wall()
-    second.restore(key("b"), node.workload, "cluster.local")
+    second.restore(node_key("b"), node.workload, "cluster.local")
     nursery.start_soon(second.run)
     await trio.sleep(31)
     since = {each.node.name: each.since for each in second.silent.rows}
@@ -134,19 +134,19 @@ async def test_its_workload_stays_on_the_map_after_a_restart(
     nodes: Nodes, autojump_clock: MockClock, tmp_path: Path
 ) -> None:
     kept = SilentNodes(tmp_path / "silent.json", wall)
-    kept.note(enter(nodes, "a", labels=(("version", "v1"),)), wall())
+    kept.note(register(nodes, "a", labels=(("version", "v1"),)), wall())
     kept._save()
     again = SilentNodes(tmp_path / "silent.json", wall)
     again.load()
     assert [(each.id, each.kind) for each in again.workloads] == [("default/reviews-v1", "sidecar")]
-    again.drop(key("a"))
+    again.drop(node_key("a"))
     assert again.workloads == ()
 
 
 async def test_a_docker_machine_removes_only_the_proxies_of_its_ended_containers(nodes):
     kept = ["reviews.my-db.web-1.15006", "reviews.gone.web-2.15006", "reviews.web-1.9080"]
     for name in (*kept, "reviews.gone.web-1.15006"):
-        enter(nodes, name)
+        register(nodes, name)
     await trio.sleep(31)
     nodes.silent.keep_containers("web-1", ["my_db"])
     assert names(nodes.silent) == kept

@@ -9,10 +9,7 @@ import trio
 
 from meshd.control.replicas.checkpoint import CHUNK_SIZE, MAX_ARCHIVE_SIZE, SAVE_INTERVAL, Checkpoint
 from tests.control.replicas.fake_etcd import FakeClient, FakeEtcd
-
-
-async def run_now(function):
-    return function()
+from tests.support.mesh.control_client import run_now
 
 
 def checkpoint_of(etcd, state, files=None):

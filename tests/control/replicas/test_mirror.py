@@ -16,7 +16,7 @@ from meshd.control.replicas.mirror import Mirror
 from meshd.control.replicas.state import StateStore
 from meshd.errors import ConfigError, IdentityError
 from tests.control.replicas.fake_etcd import FakeClient, FakeEtcd
-from tests.control.replicas.test_transactions import SEAL, WEB, ControlNode
+from tests.control.replicas.nodes import SEAL, WEB, ReplicaNode
 from tests.support.mesh.control import WallClock
 
 SHOP = "spiffe://cluster.local/ns/default/sa/shop"
@@ -39,7 +39,7 @@ async def upgraded(volume, etcd, nursery):
     open_authority(volume, "cluster.local", WallClock())
     mirror = mirror_of(volume, etcd)
     await synchronize(mirror)
-    return mirror, await ControlNode(etcd, volume.parent / "pod").start(nursery)
+    return mirror, await ReplicaNode(etcd, volume.parent / "pod").start(nursery)
 
 
 def issue(audit, serial):
@@ -121,7 +121,7 @@ async def test_another_mesh_and_an_empty_volume_are_refused(autojump_clock, volu
     etcd = FakeEtcd()
     with pytest.raises(ConfigError, match="has no state"):
         await mirror_of(volume, etcd).synchronize()
-    await ControlNode(etcd, volume.parent / "pod").start(nursery)
+    await ReplicaNode(etcd, volume.parent / "pod").start(nursery)
     open_authority(volume, "cluster.local", WallClock())
     key = key_of(volume)
     with pytest.raises(ConfigError, match="different meshes"):

@@ -19,7 +19,7 @@ from meshd.net.address import Address
 from meshd.net.clients.etcd import Compare, EtcdClient
 from meshd.net.clients.service import ServiceError
 from tests.control.replicas.fake_etcd import FakeEtcd
-from tests.control.replicas.test_transactions import WEB, ControlNode
+from tests.control.replicas.nodes import WEB, ReplicaNode, until_agreed
 from tests.support.servers.etcd import Etcd, cluster, etcd, needs_etcd
 
 pytestmark = [pytest.mark.slow, needs_etcd]
@@ -31,19 +31,10 @@ def client_of(context: ProcessDependencies, *servers: Etcd, login: tuple[str, st
     return EtcdClient([attrs.evolve(each, limits=LIMITS) for each in services_of(at)], login, outside)
 
 
-def real(path: Path, context: ProcessDependencies, *servers: Etcd) -> ControlNode:
-    control_node = ControlNode(FakeEtcd(), path)
+def real(path: Path, context: ProcessDependencies, *servers: Etcd) -> ReplicaNode:
+    control_node = ReplicaNode(FakeEtcd(), path)
     control_node.replica.copy.store.client = client_of(context, *servers)
     return control_node
-
-
-async def until_agreed(control_node: ControlNode) -> None:
-    with trio.fail_after(30):
-        while True:
-            try:
-                return await control_node.replica.settle(lambda: None)
-            except SharedStateUnavailable:
-                await trio.sleep(0.1)
 
 
 async def test_keys_leases_and_watches(tmp_path: Path) -> None:

@@ -11,7 +11,7 @@ import trio
 
 from meshd.control.replicas.agreement import SharedStateUnavailable
 from tests.control.replicas.fake_etcd import FakeEtcd
-from tests.control.replicas.test_transactions import WEB, ControlNode
+from tests.control.replicas.nodes import WEB, ReplicaNode
 
 pytestmark = pytest.mark.slow
 STEPS = 150
@@ -36,7 +36,7 @@ class World:
 
     def __init__(self, path: Path, seed: int) -> None:
         self.rng, self.etcd, self.path = Random(seed), FakeEtcd(), path
-        self.planes: list[ControlNode] = []
+        self.planes: list[ReplicaNode] = []
         self.tokens: list[str] = []
         self.given: defaultdict[str, set[str]] = defaultdict(set)
         """The keys that have a certificate by each token."""
@@ -75,7 +75,7 @@ class World:
             case "restart":
                 control_node.scope.cancel()
                 await trio.sleep(0.01)
-                self.planes[self.planes.index(control_node)] = await ControlNode(etcd, control_node.state).start(
+                self.planes[self.planes.index(control_node)] = await ReplicaNode(etcd, control_node.state).start(
                     nursery
                 )
             case "pause":
@@ -91,7 +91,7 @@ class World:
         for control_node in self.planes:
             control_node.client.cut = False
 
-    async def redeem(self, control_node: ControlNode, token: str, key: str) -> None:
+    async def redeem(self, control_node: ReplicaNode, token: str, key: str) -> None:
         await trio.sleep(self.rng.random() / 100)
         try:
             if await control_node.redeem(token, key) == "issued":
@@ -106,7 +106,7 @@ async def test_whatever_happens(
 ) -> None:
     context = World(tmp_path, seed)
     for number in range(3):
-        context.planes.append(await ControlNode(context.etcd, tmp_path / str(number)).start(nursery))
+        context.planes.append(await ReplicaNode(context.etcd, tmp_path / str(number)).start(nursery))
     for _ in range(STEPS):
         try:
             await context.step(nursery)

@@ -2,95 +2,26 @@
 
 from __future__ import annotations
 
-import json
 import shutil
-from collections.abc import Callable
 from pathlib import Path
 
 import pytest
 import trio
 
 from meshd.app.control.ca import rotation_steps
-from meshd.control.api.operator.credentials import OperatorStore
 from meshd.control.api.operator.roles import Role
 from meshd.control.audit import AuditLog
 from meshd.control.ca.authority import open_authority
-from meshd.control.ca.bans import IDENTITY, Ban, Bans
+from meshd.control.ca.bans import IDENTITY, Ban
 from meshd.control.ca.signing.rotation import RootRotation
 from meshd.control.ca.tokens import TokenStore
 from meshd.control.replicas import receipts
 from meshd.control.replicas.agreement import SharedStateUnavailable
-from meshd.control.replicas.state import Encryption, StateFiles, StateStore
-from meshd.control.replicas.sync import StateCopy, initialize_copy, read_mark
-from meshd.control.replicas.transactions import Replica
-from meshd.errors import ConfigError, IdentityError
-from tests.control.replicas.fake_etcd import FakeClient, FakeEtcd
-from tests.support.mesh.control import WallClock
-
-WEB = "spiffe://cluster.local/ns/default/sa/web"
-SEAL = Encryption((b"k" * 32,))
-
-
-class ControlNode:
-    """What a control plane has of the state."""
-
-    def __init__(self, etcd: FakeEtcd, state: Path) -> None:
-        self.state, self.clock, self.client = state, WallClock(), FakeClient(etcd)
-        state.mkdir(mode=0o700, exist_ok=True)
-        ledger = StateStore(self.client, "state/", SEAL)  # type: ignore[arg-type]
-        copy = StateCopy(StateFiles(state), ledger, state / "audit.log", self.clock, read_mark(state))
-        self.replica = Replica(copy)
-        self.scope = trio.CancelScope()
-
-    async def start(self, nursery: trio.Nursery) -> ControlNode:
-        await initialize_copy(
-            self.replica.copy, lambda: open_authority(self.state, "cluster.local", self.clock) and None
-        )
-        self.tokens = TokenStore(self.state / "tokens", self.clock)
-        self.bans = Bans(self.state / "bans", self.clock)
-        self.operators = OperatorStore(self.state / "operators", self.clock)
-        self.replica.audit = self.audit = AuditLog(self.state / "audit.log", self.clock)
-        nursery.start_soon(self._run)
-        return self
-
-    async def _run(self) -> None:
-        try:
-            with self.scope:
-                await self.replica.run()
-        finally:
-            self.replica.copy.store.client.close()
-            self.audit.close()
-
-    @property
-    def key(self) -> bytes:
-        return (self.state / "ca" / "key.pem").read_bytes()
-
-    @property
-    def log(self) -> list[str]:
-        return [json.loads(line)["event"] for line in (self.state / "audit.log").read_bytes().splitlines()]
-
-    async def redeem(self, text: str, pin: str) -> str:
-        """As a proxy that shows a token for its first certificate."""
-
-        def act() -> None:
-            self.tokens.redeem(text, pin)
-            self.audit.write("certificate_issued", identity=WEB, not_after=self.clock() + 60)
-
-        try:
-            await self.replica.settle(act)
-        except IdentityError as error:
-            return str(error)
-        return "issued"
-
-    async def ban(self, identity: str) -> None:
-        await self.replica.settle(lambda: self.bans.add(Ban(IDENTITY, identity, self.clock())))
-
-    def refuses(self, identity: str) -> Callable[[], None]:
-        def act() -> None:
-            with pytest.raises(IdentityError, match="is banned"):
-                self.bans.check(identity)
-
-        return act
+from meshd.control.replicas.state import Encryption
+from meshd.errors import ConfigError
+from tests.control.replicas.fake_etcd import FakeEtcd
+from tests.control.replicas.nodes import SEAL, WEB, ReplicaNode
+from tests.control.replicas.nodes import ReplicaNode as ControlNode  # noqa: F401 - moved
 
 
 @pytest.fixture
@@ -98,8 +29,8 @@ def etcd() -> FakeEtcd:
     return FakeEtcd()
 
 
-async def two(etcd: FakeEtcd, path: Path, nursery: trio.Nursery) -> tuple[ControlNode, ControlNode]:
-    one, other = ControlNode(etcd, path / "one"), ControlNode(etcd, path / "other")
+async def two(etcd: FakeEtcd, path: Path, nursery: trio.Nursery) -> tuple[ReplicaNode, ReplicaNode]:
+    one, other = ReplicaNode(etcd, path / "one"), ReplicaNode(etcd, path / "other")
     async with trio.open_nursery() as starting:
         starting.start_soon(one.start, nursery)
         starting.start_soon(other.start, nursery)
@@ -123,7 +54,7 @@ async def test_a_token_is_taken_once_whatever_two_do_at_the_same_moment(
         text = (await one.replica.settle(lambda: one.tokens.create("default", "web")))[1]
         found: list[str] = []
 
-        async def redeem(control_node: ControlNode, text: str = text, found: list[str] = found) -> None:
+        async def redeem(control_node: ReplicaNode, text: str = text, found: list[str] = found) -> None:
             found.append(await control_node.redeem(text, f"key of {control_node.state.name}"))
 
         async with trio.open_nursery() as both:
@@ -270,7 +201,7 @@ async def test_an_older_backup_lets_nobody_in_again(
 async def test_a_single_control_plane_writes_everything_to_an_empty_etcd(
     tmp_path: Path, autojump_clock: trio.testing.MockClock, nursery: trio.Nursery, etcd: FakeEtcd
 ) -> None:
-    one = await ControlNode(etcd, tmp_path / "one").start(nursery)
+    one = await ReplicaNode(etcd, tmp_path / "one").start(nursery)
     key = one.key
     text = (await one.replica.settle(lambda: one.tokens.create("default", "web", ttl=3600)))[1]
     await one.replica.settle(lambda: one.operators.add("anna", Role.ADMIN))
@@ -280,7 +211,7 @@ async def test_a_single_control_plane_writes_everything_to_an_empty_etcd(
     assert one.key == key
     assert [each.name for each in one.operators.list()] == ["anna"]
     assert await one.redeem(text, "key") == "issued"
-    other = await ControlNode(etcd, tmp_path / "other").start(nursery)
+    other = await ReplicaNode(etcd, tmp_path / "other").start(nursery)
     assert other.key == key
 
 
@@ -294,7 +225,7 @@ async def test_who_starts_on_an_older_backup_knows_which_tokens_were_used(
     one.scope.cancel()
     await trio.sleep(0.1)
     etcd.set_back(backup)
-    again = await ControlNode(etcd, one.state).start(nursery)
+    again = await ReplicaNode(etcd, one.state).start(nursery)
     assert "used already" in await again.redeem(text, "another")
 
 
@@ -302,7 +233,7 @@ async def test_who_starts_on_an_older_backup_knows_which_tokens_were_used(
 async def test_a_directory_moves_into_an_etcd_with_all_that_it_has(
     tmp_path: Path, autojump_clock: trio.testing.MockClock, nursery: trio.Nursery, etcd: FakeEtcd
 ) -> None:
-    one, other = ControlNode(etcd, tmp_path / "one"), ControlNode(etcd, tmp_path / "other")
+    one, other = ReplicaNode(etcd, tmp_path / "one"), ReplicaNode(etcd, tmp_path / "other")
     open_authority(one.state, "cluster.local", one.clock)
     tokens = TokenStore(one.state / "tokens", one.clock)
     text = tokens.create("default", "web")[1]
@@ -319,7 +250,7 @@ async def test_a_directory_moves_into_an_etcd_with_all_that_it_has(
     assert len(list((other.state / "tokens").iterdir())) == 302
     assert other.log[0] == "certificate_issued", "whose certificates live is known to all"
     # Another mesh's directory is not mixed into it.
-    third = ControlNode(etcd, tmp_path / "third")
+    third = ReplicaNode(etcd, tmp_path / "third")
     open_authority(third.state, "cluster.local", third.clock)
     with pytest.raises(ConfigError, match="this directory and etcd both have the state of a mesh"):
         await third.start(nursery)
@@ -333,10 +264,10 @@ async def test_a_copy_begins_without_an_etcd_and_a_first_one_waits(
     other.scope.cancel()
     await one.ban(WEB)
     etcd.away = True
-    again = await ControlNode(etcd, other.state).start(nursery)
+    again = await ReplicaNode(etcd, other.state).start(nursery)
     assert again.key == one.key
     again.bans.add(Ban(IDENTITY, f"{WEB}2", 1.0))
-    third = ControlNode(etcd, tmp_path / "third")
+    third = ReplicaNode(etcd, tmp_path / "third")
     nursery.start_soon(third.start, nursery)
     await trio.sleep(10)
     assert not (third.state / "ca").exists()
@@ -370,7 +301,7 @@ async def test_who_meddles_with_the_etcd_lets_nobody_in(
     await trio.sleep(0.1)
     one.client.cut = False
     await trio.sleep(6)
-    third = await ControlNode(etcd, tmp_path / "third").start(nursery)
+    third = await ReplicaNode(etcd, tmp_path / "third").start(nursery)
     await third.replica.settle(third.refuses(WEB))
     assert "used already" in await third.redeem(text, "another")
 
@@ -382,11 +313,11 @@ async def test_a_new_key_seals_all_that_is_there(
     await one.ban(WEB)
     for control_node in (one, other):
         control_node.scope.cancel()
-    again = ControlNode(etcd, one.state)
+    again = ReplicaNode(etcd, one.state)
     again.replica.copy.store.encryption = Encryption((b"n" * 32, *SEAL.keys))
     await again.start(nursery)
     await trio.sleep(10)
-    third = ControlNode(etcd, tmp_path / "third")
+    third = ReplicaNode(etcd, tmp_path / "third")
     third.replica.copy.store.encryption = Encryption((b"n" * 32,))
     await third.start(nursery)
     await third.replica.settle(third.refuses(WEB))
@@ -402,7 +333,7 @@ async def test_a_control_plane_that_dies_is_not_waited_for(
     await trio.sleep(1)
     there = other.state / "control-planes" / "one.json"
     assert there.exists()
-    third = await ControlNode(etcd, tmp_path / "third").start(nursery)
+    third = await ReplicaNode(etcd, tmp_path / "third").start(nursery)
     assert (third.state / "control-planes" / "one.json").exists(), "a change of roots waits for the proxies of all"
     etcd.end_lease(f"lease-{id(one.client)}")
     await trio.sleep(1)

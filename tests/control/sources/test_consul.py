@@ -23,7 +23,7 @@ from meshd.net.clients.http import ClientContext
 from meshd.net.clients.service import Service
 from meshd.net.memory import MemoryNetwork, StaticResolver
 from meshd.net.timers import Timers
-from tests.control.sources.catalog import ADDRESS, Consul
+from tests.support.fakes.registries import ADDRESS, Consul
 
 NAME = f"consul://{ADDRESS}"
 

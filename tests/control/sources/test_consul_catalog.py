@@ -18,17 +18,13 @@ from meshd.config.yaml.document import Document
 from meshd.config.yaml.loader import Loader
 from meshd.control.sources import consul_catalog
 from meshd.control.sources.consul_catalog import Index, Instance, documents_of, read_instances, read_names
-from meshd.control.sources.sidecars import workloads
 from meshd.control.sources.sidecars.merge import SidecarMergeCache
-from meshd.control.sources.sidecars.workloads import Workload
 from meshd.errors import ConfigError
-from meshd.protocol.messages.proxy import Registration
 from tests.support.builders.corpus import corpus_path
+from tests.support.builders.workloads import ONE, TWO, registered
 
 PLACE = "consul://127.0.0.1:8500"
 HOST = "reviews.service.consul"
-ONE = Instance("reviews", "one", "a", "10.0.0.1", 9080, "dc1", meta=(("protocol", "http"),))
-TWO = attrs.evolve(ONE, id="two", node="b", address="10.0.0.2", port=21007)
 
 
 def backends(documents: tuple[Document, ...], host: str = HOST) -> dict[int, list[Backend]]:
@@ -110,12 +106,6 @@ def test_datacenters_are_one_service() -> None:
 
 def test_there_is_nothing_to_say_about_them() -> None:
     assert analyze(documents_of(PLACE, (ONE, TWO))) == ()
-
-
-def registered(address: str, port: int, namespace: str = "default", **fields: Any) -> tuple[Document, ...]:
-    content = Registration(service="reviews", address=address, inbound_port=15006, app_port=port, **fields)
-    workload = Workload(namespace, "reviews", f"reviews.{address}.{port}", content, home="10.0.0.9")
-    return workloads.documents([workload])
 
 
 def joined(

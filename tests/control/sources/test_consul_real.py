@@ -26,9 +26,9 @@ from meshd.net.memory import MemoryNetwork
 from meshd.net.network import SocketNetwork
 from meshd.net.poller import make_poller
 from meshd.net.timers import Timers
-from tests.control.sources.catalog import ADDRESS, Consul
 from tests.support.builders.pki import make_ca
 from tests.support.fakes.backends import FakeClient
+from tests.support.fakes.registries import ADDRESS, Consul
 from tests.support.servers.consul import PROGRAM, ConsulAgent, consul, needs_consul
 from tests.support.system.ports import free_port
 

@@ -16,6 +16,7 @@ from meshd.config.documents.version import Change
 from meshd.config.kinds.networking.virtual_service import VirtualService
 from meshd.config.yaml.document import Document, Origin
 from meshd.control.sources.merger import FIRST_DEBOUNCE_DELAY, OPTIONAL_SOURCE_TIMEOUT, SourceMerger
+from tests.support.builders.documents import source_set
 
 
 class Listener:
@@ -30,23 +31,19 @@ class Listener:
         self.changes.append(change)
 
 
-def of(*names: str, source: str = "files") -> SourceSet:
-    return SourceSet.of(source, [Document.of(VirtualService(), name) for name in names])
-
-
 async def test_a_change_takes_effect_after_a_quiet_moment(autojump_clock: MockClock, nursery: trio.Nursery) -> None:
     listener = Listener()
     ingest = SourceMerger(listener)
     nursery.start_soon(ingest.run)
     start = trio.current_time()
-    ingest.accept(of("a"))
+    ingest.accept(source_set("a"))
     await trio.sleep(0.01)
-    ingest.accept(of("a", "b"))
+    ingest.accept(source_set("a", "b"))
     await trio.sleep(0.05)
     # Soon after another one it waits a little longer for more.
-    ingest.accept(of("a"))
+    ingest.accept(source_set("a"))
     await trio.sleep(0.08)
-    ingest.accept(of("a", "c"))
+    ingest.accept(source_set("a", "c"))
     await trio.sleep(5)
     assert listener.calls == [(round(start + 0.03, 3), ["a", "b"]), (round(start + 0.24, 3), ["a", "c"])]
 
@@ -59,11 +56,11 @@ async def test_what_a_source_has_gathered_is_not_waited_for_again(
     nursery.start_soon(ingest.run)
     await trio.sleep(5)
     start = trio.current_time()
-    ingest.accept(attrs.evolve(of("a"), debounced=True))
+    ingest.accept(attrs.evolve(source_set("a"), debounced=True))
     await trio.sleep(5)
     # Another source has something as well, and may have more of it.
-    ingest.accept(of("r", source="registrations"))
-    ingest.accept(attrs.evolve(of("b"), debounced=True))
+    ingest.accept(source_set("r", source="registrations"))
+    ingest.accept(attrs.evolve(source_set("b"), debounced=True))
     await trio.sleep(5)
     assert listener.calls == [(start, ["a"]), (round(start + 5 + FIRST_DEBOUNCE_DELAY, 3), ["b", "r"])]
 
@@ -74,7 +71,7 @@ async def test_a_stream_of_changes_takes_effect_every_second(autojump_clock: Moc
     nursery.start_soon(ingest.run)
     start = trio.current_time()
     for count in range(50):
-        ingest.accept(of(*(f"n{number:02}" for number in range(count + 1))))
+        ingest.accept(source_set(*(f"n{number:02}" for number in range(count + 1))))
         await trio.sleep(0.06)
     await trio.sleep(5)
     times = [round(time - start, 2) for time, _ in listener.calls]
@@ -90,7 +87,7 @@ async def test_nothing_is_handed_over_before_every_source_has_spoken(
     listener = Listener()
     ingest = SourceMerger(listener, expected=("files", "registrations"))
     nursery.start_soon(ingest.run)
-    ingest.accept(of("a"))
+    ingest.accept(source_set("a"))
     await trio.sleep(5)
     assert listener.calls == []
     ingest.accept(SourceSet("registrations"))
@@ -105,8 +102,8 @@ async def test_a_source_that_is_silent_holds_the_others_up_for_a_while(
     ingest = SourceMerger(listener, required=("files",), expected=("consul", "registrations"))
     nursery.start_soon(ingest.run)
     start = trio.current_time()
-    ingest.accept(of("a"))
-    ingest.accept(of("r", source="registrations"))
+    ingest.accept(source_set("a"))
+    ingest.accept(source_set("r", source="registrations"))
     await trio.sleep(OPTIONAL_SOURCE_TIMEOUT - 1)
     assert (listener.calls, ingest.pending) == ([], True)
     await trio.sleep(2)
@@ -114,7 +111,7 @@ async def test_a_source_that_is_silent_holds_the_others_up_for_a_while(
     assert not ingest.pending
     (record,) = caplog.records
     assert record.__dict__["sources"] == "consul"
-    ingest.accept(of("c", source="consul"))
+    ingest.accept(source_set("c", source="consul"))
     await trio.sleep(1)
     assert listener.calls[1][1] == ["a", "c", "r"]
 
@@ -123,10 +120,10 @@ async def test_nothing_goes_on_without_what_is_required(autojump_clock: MockCloc
     listener = Listener()
     ingest = SourceMerger(listener, required=("files",), expected=("consul",))
     nursery.start_soon(ingest.run)
-    ingest.accept(of("r", source="registrations"))
+    ingest.accept(source_set("r", source="registrations"))
     await trio.sleep(100 * OPTIONAL_SOURCE_TIMEOUT)
     assert (listener.calls, ingest.pending) == ([], True)
-    ingest.accept(of("a"))
+    ingest.accept(source_set("a"))
     await trio.sleep(1)
     assert [names for _, names in listener.calls] == [["a", "r"]], "consul had its time"
 
@@ -136,22 +133,22 @@ async def test_what_changes_nothing_goes_no_further(autojump_clock: MockClock, n
     ingest = SourceMerger(listener)
     nursery.start_soon(ingest.run)
     for names in ((), (), ("a", "b"), ("b", "a"), ("a",)):
-        ingest.accept(of(*names))
+        ingest.accept(source_set(*names))
         await trio.sleep(5)
         assert not ingest.pending
     assert [names for _, names in listener.calls] == [[], ["a", "b"], ["a"]]
     ingest.forget()
-    ingest.accept(of("a"))
+    ingest.accept(source_set("a"))
     await trio.sleep(5)
     assert len(listener.calls) == 4
 
 
 async def test_what_the_process_lives_by_already_is_no_news(autojump_clock: MockClock, nursery: trio.Nursery) -> None:
     listener = Listener()
-    documents = tuple(entry.document for entry in of("a").entries if entry.document is not None)
+    documents = tuple(entry.document for entry in source_set("a").entries if entry.document is not None)
     ingest = SourceMerger(listener, known=MergeResult(documents))
     nursery.start_soon(ingest.run)
-    ingest.accept(of("a"))
+    ingest.accept(source_set("a"))
     await trio.sleep(5)
     assert listener.calls == []
 
@@ -179,6 +176,6 @@ async def test_an_idle_ingest_does_nothing(autojump_clock: MockClock, nursery: t
 async def test_flush_does_not_wait() -> None:
     listener = Listener()
     ingest = SourceMerger(listener)
-    ingest.accept(of("a"))
+    ingest.accept(source_set("a"))
     ingest.flush()
     assert len(listener.calls) == 1

@@ -2,81 +2,24 @@
 
 from __future__ import annotations
 
-import json
 import time
 from random import Random
-from urllib.parse import parse_qsl, urlsplit
 
 import pytest
 import trio
 from trio.testing import MockClock
 
 from meshd.certs.tls.clients import client_tls
-from meshd.config.documents.source import SourceSet
 from meshd.control.sources.nomad import NomadSource
-from meshd.control.sources.supervisor import SourceStatus, State, Supervisor
+from meshd.control.sources.supervisor import State, Supervisor
 from meshd.net.address import Address
 from meshd.net.clients.http import ClientContext
 from meshd.net.clients.service import Service
-from meshd.net.http.abc import ServerStream
 from meshd.net.memory import MemoryNetwork, StaticResolver
 from meshd.net.timers import Timers
-from tests.control.sources.test_nomad_services import registration
-from tests.support.fakes.backends import FakeUpstream, Received, answer
+from tests.support.fakes.registries import Nomad
 
 ADDRESS = Address("10.0.0.1", 4646)
-
-
-class Nomad:
-    """An agent with the service ``web``, and the source that reads it. Without rights, it responds as Nomad 1.11."""
-
-    supervisor: Supervisor
-
-    def __init__(self) -> None:
-        self.checks = {"a": "success", "b": "success"}
-        """The status of each allocation's check; "unreachable" gives no response, and "old" gives 404."""
-        self.index, self.allowed, self.broken = 10, True, False
-        self.changed = trio.Event()
-        self.upstream = FakeUpstream(behaviour=self._behave)
-        self.sets: list[SourceSet] = []
-
-    @property
-    def status(self) -> SourceStatus:
-        return self.supervisor.status["nomad://"]
-
-    def called(self, at: int = -1) -> set[str]:
-        documents = (each.document for each in self.sets[at].entries if each.document is not None)
-        return {each.name.split("-")[1] for each in documents if each.kind == "WorkloadEntry" and not each.status}
-
-    def register(self, **checks: str) -> None:
-        self.checks = checks
-        self.index += 1
-        self.changed.set()
-        self.changed = trio.Event()
-
-    async def _behave(self, stream: ServerStream, received: Received) -> None:
-        url = urlsplit(received.target.decode())
-        query, path = dict(parse_qsl(url.query)), url.path.split("/")[2:]
-        if int(query.get("index", 0)) >= self.index:
-            with trio.move_on_after(float(query["wait"].removesuffix("s"))):
-                await self.changed.wait()
-        status, body = await self._response(path, query["namespace"])
-        index = str(self.index if self.allowed else 0).encode()
-        await answer(status, json.dumps(body).encode(), [(b"x-nomad-index", index)])(stream, received)
-
-    async def _response(self, path: list[str], namespace: str) -> tuple[int, object]:
-        if self.broken:
-            return 500, "No cluster leader"
-        if not self.allowed:
-            return (200, []) if namespace == "*" else (403, "Permission denied")
-        if path == ["services"]:
-            return 200, [{"Namespace": "default", "Services": [{"ServiceName": "web"}]}] if self.checks else []
-        if path[0] == "service":
-            return 200, [registration(name, 9000 + ord(name)) for name in self.checks]
-        check = self.checks.get(path[2], "old")
-        if check == "unreachable":
-            await trio.sleep(600)
-        return (404, "") if check == "old" else (200, {"1": {"Check": "up", "Service": "web", "Status": check}})
 
 
 @pytest.fixture

@@ -5,7 +5,6 @@ from __future__ import annotations
 import json
 from collections.abc import Callable
 from functools import partial
-from typing import Any
 
 import pytest
 
@@ -13,14 +12,9 @@ from meshd.analysis.analyzers.registry import analyze
 from meshd.control.sources.instances import NOMAD, service_documents
 from meshd.control.sources.nomad_services import ServiceName, read_checks, read_names, read_registrations
 from meshd.errors import ConfigError
+from tests.support.fakes.registries import registration
 
 WEB = ServiceName("default", "web")
-
-
-def registration(allocation: str, port: int = 23621, tags: list[str] | None = None) -> dict[str, Any]:
-    """An instance with the fields that Nomad 1.11 sends and meshd reads."""
-    place = {"Address": "10.0.0.7", "Port": port, "Datacenter": "dc1", "NodeID": "b342335a-5aad"}
-    return {"AllocID": allocation, "Tags": tags, **place}
 
 
 @pytest.mark.parametrize(

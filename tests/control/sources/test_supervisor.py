@@ -15,7 +15,7 @@ from meshd.config.kinds.problems import Level
 from meshd.config.model.findings import CANNOT_BE_READ, Finding
 from meshd.control.sources.supervisor import BUG, SourceStatus, State, Supervisor
 from meshd.errors import ConnectionLost
-from tests.control.sources.test_merger import of
+from tests.support.builders.documents import source_set
 
 START = 1_000.0
 
@@ -32,11 +32,11 @@ class Registry:
     async def run(self, publish: Callable[[SourceSet], None]) -> None:
         self.runs.append(trio.current_time())
         if not self.silent:
-            publish(of("a", "b", source=self.name))
+            publish(source_set("a", "b", source=self.name))
         await trio.sleep(1)
         if not self.ends:
             self.silent = False
-            publish(of("a", source=self.name))
+            publish(source_set("a", source=self.name))
             await trio.sleep_forever()
         end = self.ends.pop(0)
         if end is not None:

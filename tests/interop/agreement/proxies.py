@@ -24,12 +24,12 @@ from meshd.net.poller import EdgePoller
 from meshd.protocol.snapshot.root import AccessLog, Snapshot
 from meshd.proxy.envoy.http import restore_application_headers, save_application_headers
 from meshd.proxy.envoy.routes.tables import route_configuration
-from tests.config.compiler.rendering import GATEWAY
-from tests.config.model.documents import documents
 from tests.interop.agreement import istiod
 from tests.interop.agreement.calls import LOG, Called, Outcome, Stage, backend, domain, outcome, play
 from tests.interop.agreement.scenario import AUTHORIZER, Host, Scenario
 from tests.interop.translated import clusters_of
+from tests.support.builders.compiled import GATEWAY
+from tests.support.builders.documents import documents
 from tests.support.builders.envoy import http_listener
 from tests.support.mesh.engine import RunningProxy
 from tests.support.servers.envoy import real_envoy

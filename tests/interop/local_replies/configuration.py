@@ -10,8 +10,8 @@ from meshd.config.model.mesh import Mesh
 from meshd.config.model.proxy import ProxyAttributes
 from meshd.net.address import Address
 from meshd.protocol.snapshot.root import Snapshot
-from tests.config.compiler.rendering import GATEWAY
-from tests.config.model.documents import documents
+from tests.support.builders.compiled import GATEWAY
+from tests.support.builders.documents import documents
 
 LOG = {
     "call": "%REQ(X-CALL)%",

@@ -9,7 +9,7 @@ import pytest
 
 from meshd.analysis.explain.text import explanation_text
 from meshd.testing import Mesh, Service, echo, respond
-from tests.analysis.explain.documents import explained
+from tests.support.builders.analysis import explained
 
 pytestmark = pytest.mark.slow
 

@@ -5,9 +5,9 @@ from __future__ import annotations
 import pytest
 
 from meshd.testing import Mesh
-from tests.config.validation.cases import problem_lines
-from tests.journeys.documents import GATEWAY
 from tests.support.builders.corpus import corpus_path
+from tests.support.builders.documents import problem_lines
+from tests.support.builders.resources import HTTP_GATEWAY
 
 pytestmark = pytest.mark.slow
 
@@ -80,7 +80,7 @@ async def test_quotas(mesh: Mesh) -> None:
 
 
 DOOR = (
-    GATEWAY
+    HTTP_GATEWAY
     + """---
 apiVersion: networking.istio.io/v1
 kind: VirtualService

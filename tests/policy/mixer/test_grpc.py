@@ -18,7 +18,7 @@ from meshd.protocol.snapshot.cluster import TlsMode, UpstreamTls
 from meshd.protocol.snapshot.matches import Step
 from meshd.protocol.snapshot.mixer_rules import MixerRules
 from meshd.testing import Mesh
-from tests.config.compiler.rendering import GATEWAY, compiled
+from tests.support.builders.compiled import GATEWAY, compiled
 from tests.support.builders.corpus import corpus_path
 from tests.support.builders.exchanges import exchange
 from tests.support.builders.mixer import HTTPBIN_ENTRY, HTTPBIN_GATEWAY, MODEL, POLICY, program, settings, template

@@ -11,7 +11,7 @@ import trio
 from meshd.protocol.snapshot.cluster import Peer
 from meshd.protocol.snapshot.root import AccessLog, Snapshot, Telemetry
 from meshd.testing import Mesh
-from tests.config.compiler.rendering import compiled
+from tests.support.builders.compiled import compiled
 from tests.support.builders.corpus import corpus_path
 from tests.support.builders.snapshots import forward, gateway, route, tcp
 from tests.support.fakes.backends import answer

@@ -26,8 +26,8 @@ from meshd.policy.mixer.filter import make_mixer_filter
 from meshd.protocol.snapshot.matches import Step
 from meshd.protocol.snapshot.mixer_rules import MixerAction, MixerCharge, MixerLimit, MixerRule, MixerRules
 from meshd.testing import Mesh
-from tests.config.validation.cases import problem_lines
 from tests.support.builders.corpus import corpus_path
+from tests.support.builders.documents import problem_lines
 from tests.support.builders.exchanges import exchange
 from tests.support.fakes.backends import RawUpstream
 from tests.support.fakes.redis import bridge, fake_redis, redis_at

@@ -9,7 +9,7 @@ from meshd.net.abc import Connection
 from meshd.net.address import Address
 from meshd.net.memory import StaticResolver
 from meshd.policy.mixer.language.msgpack import pack
-from tests.config.compiler.rendering import GATEWAY, compiled
+from tests.support.builders.compiled import GATEWAY, compiled
 from tests.support.builders.corpus import corpus_path
 from tests.support.builders.mixer import HTTPBIN_ENTRY, HTTPBIN_GATEWAY
 from tests.support.fakes.backends import RawUpstream

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from meshd.testing import Action, Received, respond
-from tests.config.model.nginx.harness import ingress, seen, serve
+from tests.support.mesh.nginx import ingress, seen, serve
 
 pytestmark = pytest.mark.slow
 URL = "http://login.default.svc.cluster.local:9080/check?app=$ingress_name"

@@ -10,7 +10,7 @@ import trustme
 
 from meshd.errors import MeshdError
 from meshd.testing import Answer, Gateway
-from tests.config.model.nginx.harness import CA, TLS, certificate, ingress, seen, serve
+from tests.support.mesh.nginx import CA, TLS, certificate, ingress, seen, serve
 
 ANN, BOB = (CA.issue_cert(f"{name}.test", common_name=name) for name in ("ann", "bob"))
 STRANGER = trustme.CA().issue_cert("ann.test", common_name="ann")

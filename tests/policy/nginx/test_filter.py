@@ -11,7 +11,7 @@ from meshd.errors import MeshdError
 from meshd.net.address import Address
 from meshd.net.http.headers import ResponseHead
 from meshd.testing import Action, respond
-from tests.config.model.nginx.harness import SETTING, ingress, mirror, seen, serve, without_sidecar
+from tests.support.mesh.nginx import SETTING, ingress, mirror, seen, serve, without_sidecar
 
 pytestmark = pytest.mark.slow
 

@@ -9,9 +9,8 @@ import pytest
 
 from meshd.control.sources.kubernetes.cache import is_relevant_object
 from meshd.policy.nginx.passwords import verify
-from tests.config.compiler.rendering import compiled
-from tests.config.model.gateway_api.test_routes import INGRESS
-from tests.config.model.nginx.harness import SETTING, ingress, secret, seen, serve
+from tests.support.builders.compiled import GATEWAY, compiled
+from tests.support.mesh.nginx import SETTING, ingress, secret, seen, serve
 
 # OpenSSL computed these hashes of "secret".
 APR1 = "$apr1$saltsalt$LrttParrLPdxvgutaSXWJ0"
@@ -69,7 +68,7 @@ async def test_requests(mesh) -> None:
 
 
 def test_a_snapshot_has_only_the_name_of_the_secret() -> None:
-    snapshot = compiled(SETTING + ingress(LOGIN) + secret("users", {"auth": f"ann:{APR1}"}), INGRESS)
+    snapshot = compiled(SETTING + ingress(LOGIN) + secret("users", {"auth": f"ann:{APR1}"}), GATEWAY)
     assert [each.name for each in snapshot.secrets] == ["htpasswd://default/users"]
     assert APR1[-22:] not in repr(snapshot)
 

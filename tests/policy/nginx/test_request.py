@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from meshd.net.http.h1.parser import parse_request_with_h11
-from tests.config.model.nginx.harness import (
+from tests.support.mesh.nginx import (
     SETTING,
     config_map,
     ingress,

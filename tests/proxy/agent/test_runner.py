@@ -35,7 +35,7 @@ from meshd.protocol.messages.reports import MAX_EJECTED_ENDPOINTS, EjectedHost, 
 from meshd.protocol.snapshot.root import SecretRef
 from meshd.proxy.agent.client import IdentityHolder
 from meshd.proxy.upstream.endpoint import ConsecutiveErrors, Ejection
-from tests.control.ca.static_source import StaticSource
+from tests.support.fakes.authorities import StaticSource
 from tests.support.mesh.control import CONTROL, RunningAgent, RunningControl, WallClock, make_agent, mark_of, snapshot
 
 Launch = Callable[..., RunningAgent]

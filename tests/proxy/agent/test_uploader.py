@@ -17,10 +17,9 @@ from meshd.protocol.messages.proxy import MAX_MESSAGE, TAP_SUPPORT_HEADER
 from meshd.protocol.messages.recorder import MAX_RECALL_RECORDS
 from meshd.protocol.snapshot.route import DirectResponse
 from meshd.telemetry.recorder.json import entries
-from tests.control.api.test_server import ask_operators
-from tests.control.client import REGISTRATION, Answer, Client, identity_of
 from tests.support.builders.snapshots import gateway, route
 from tests.support.mesh.control import LOCAL_SECRET, RunningAgent, RunningControl
+from tests.support.mesh.control_client import REGISTRATION, Answer, Client, ask_operators, identity_of
 from tests.support.mesh.engine import RunningProxy
 
 Launch = Callable[..., RunningAgent]

@@ -34,7 +34,7 @@ from meshd.proxy.envoy import listeners
 from meshd.proxy.envoy.context import EnvoySockets, TranslationContext
 from meshd.proxy.envoy.values import duration
 from meshd.proxy.limits import ProxyLimits
-from tests.config.compiler.rendering import SIDECAR, compiled
+from tests.support.builders.compiled import SIDECAR, compiled
 from tests.support.builders.snapshots import assemble, forward, gateway, route, table
 from tests.support.builders.tls import IdentityHolder, openssl_hello, proxy_tls, web_secret
 from tests.support.fakes.backends import RawUpstream, answer, read_answer

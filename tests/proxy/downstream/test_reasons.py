@@ -14,7 +14,7 @@ from meshd.net.tls.connection import _convert_ssl_error
 from meshd.protocol.snapshot.chains import ConnectionProperties, select_chain
 from meshd.protocol.snapshot.listener import DownstreamTls, FilterChain, Listener
 from meshd.proxy.downstream.reasons import handshake_reason, no_chain_reason
-from tests.analysis.explain.documents import documents
+from tests.support.builders.documents import documents
 
 STRICT = """
 apiVersion: security.istio.io/v1

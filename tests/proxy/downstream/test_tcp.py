@@ -17,7 +17,7 @@ from meshd.protocol.snapshot.cluster import Cluster
 from meshd.protocol.snapshot.filters import Authorization, AuthorizationPolicy, AuthorizationRule, WatchedPolicy
 from meshd.protocol.snapshot.matches import Direction
 from meshd.protocol.snapshot.root import AccessLog
-from tests.config.model.documents import documents
+from tests.support.builders.documents import documents
 from tests.support.builders.snapshots import cluster, tcp
 from tests.support.fakes.backends import RawUpstream
 from tests.support.fakes.telemetry import samples

@@ -18,8 +18,8 @@ from meshd.protocol.snapshot.listener import FilterChain, FilterChainMatch, List
 from meshd.protocol.snapshot.matches import Direction
 from meshd.protocol.snapshot.root import Snapshot
 from meshd.proxy.envoy.listeners import is_capturing, matched_chains
-from tests.config.compiler.rendering import compiled
-from tests.config.compiler.test_snapshot_golden import FOLDER, RULE, scope_of
+from tests.support.builders.compiled import compiled
+from tests.support.builders.configurations import GOLDEN_SNAPSHOTS, SECTION_BREAK, scope_of
 
 BOUND = 31006
 """Where listeners are really bound."""
@@ -28,7 +28,7 @@ CASES = ("inbound-permissive", "inbound-strict-but-one-port", "egress-proxy", "g
 
 
 def snapshot_of(name: str) -> Snapshot:
-    configuration, scope, _ = RULE.split((FOLDER / f"{name}.yaml").read_text())
+    configuration, scope, _ = SECTION_BREAK.split((GOLDEN_SNAPSHOTS / f"{name}.yaml").read_text())
     return compiled(configuration, scope_of(scope))
 
 
@@ -84,4 +84,4 @@ def test_twins_are_refused_by_name() -> None:
 
 
 def test_cases_are_there() -> None:
-    assert all(yaml.safe_load_all((Path(FOLDER) / f"{name}.yaml").read_text()) for name in CASES)
+    assert all(yaml.safe_load_all((Path(GOLDEN_SNAPSHOTS) / f"{name}.yaml").read_text()) for name in CASES)

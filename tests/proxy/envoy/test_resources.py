@@ -11,9 +11,9 @@ from typing import Any
 import pytest
 
 from meshd.proxy.envoy.resources import LISTENERS, Translator
-from tests.config.compiler.rendering import compiled
-from tests.config.compiler.telemetry.test_logs import MESH, WEB
 from tests.proxy.envoy.test_listeners import snapshot_of
+from tests.support.builders.compiled import compiled
+from tests.support.builders.configurations import LOG_PROVIDERS, LOGGING_SIDECAR
 from tests.support.servers.envoy import envoy_path, static_bootstrap, translated
 
 
@@ -46,7 +46,7 @@ def test_what_stays_the_same_is_not_written_again() -> None:
 @pytest.mark.slow
 @pytest.mark.parametrize("case", ["egress-proxy", "gateway-tls", "inbound-permissive", "actions", "logs"])
 def test_envoy_takes_it(case: str, tmp_path: Path) -> None:
-    snapshot = compiled(MESH, WEB) if case == "logs" else snapshot_of(case)
+    snapshot = compiled(LOG_PROVIDERS, LOGGING_SIDECAR) if case == "logs" else snapshot_of(case)
     file = tmp_path / "envoy.json"
     file.write_text(json.dumps(static_bootstrap(translated(snapshot, str(tmp_path)), str(tmp_path))))
     command = [envoy_path(), "--mode", "validate", "-c", str(file), "-l", "error"]

@@ -7,9 +7,8 @@ from typing import Any
 import pytest
 
 from meshd.testing import Mesh, respond
-from tests.config.compiler.test_refusals import envoy_filter, resource
-from tests.config.model.patches.filters.cases import authorizer, inserted
 from tests.support.builders.envoy import route_patch, typed
+from tests.support.builders.envoy_filters import authorizer, envoy_filter, inserted, resource
 
 pytestmark = pytest.mark.slow
 

@@ -14,7 +14,7 @@ from meshd.net.http.headers import ResponseHead
 from meshd.proxy.http.spool import PIECE_SIZE, SpooledBody
 from meshd.request.exchange import SpoolSpace
 from meshd.testing import Action
-from tests.config.model.nginx.harness import ingress, send_raw, serve
+from tests.support.mesh.nginx import ingress, send_raw, serve
 
 pytestmark = pytest.mark.slow
 

@@ -15,7 +15,7 @@ from meshd.config.model.mesh import Mesh
 from meshd.config.model.proxy import ProxyAttributes
 from meshd.proxy.tls.handshakes import TlsKeys
 from meshd.proxy.tls.provider import MeshTls
-from tests.config.model.documents import documents
+from tests.support.builders.documents import documents
 from tests.support.builders.pki import make_crl
 from tests.support.builders.tls import CA, OTHER_CA, IdentityHolder, issue
 from tests.support.mesh.engine import EPOCH, RunningProxy

@@ -13,8 +13,8 @@ from meshd.net.address import Address
 from meshd.net.memory import MemoryNetwork, Wire
 from meshd.protocol.snapshot.cluster import Discovery, Peer
 from meshd.proxy.upstream.inbound import CALLED_HOST, with_original_destinations
-from tests.config.compiler.rendering import SIDECAR, compiled
-from tests.config.model.documents import documents
+from tests.support.builders.compiled import SIDECAR, compiled
+from tests.support.builders.documents import documents
 from tests.support.mesh.engine import RunningProxy
 
 POD = attrs.evolve(SIDECAR, address="10.0.0.5", app_host=CALLED_HOST, app_ports=(), labels=(("app", "app"),))

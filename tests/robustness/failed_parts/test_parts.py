@@ -15,10 +15,6 @@ from meshd.app.control.settings import RegistryUrl
 from meshd.control.api.operator import capture
 from meshd.control.ca.signing.vault import Login, VaultSettings
 from meshd.protocol.messages.health import Check
-from tests.control.ca.signing.vault import FakeVault
-from tests.control.sources.catalog import Consul
-from tests.control.sources.cluster import ApiServer
-from tests.control.sources.test_nomad import Nomad
 from tests.robustness.failed_parts.mesh import (
     API_PORT,
     FAULTS,
@@ -28,6 +24,9 @@ from tests.robustness.failed_parts.mesh import (
     start_dependencies,
     start_etcd,
 )
+from tests.support.fakes.authorities import FakeVault
+from tests.support.fakes.kubernetes import ApiServer
+from tests.support.fakes.registries import Consul, Nomad
 
 pytestmark = pytest.mark.slow
 each_fault = pytest.mark.parametrize("fault", FAULTS)

@@ -17,7 +17,7 @@ from meshd.protocol.snapshot.formats import FORMAT
 from meshd.protocol.snapshot.packer import Packed, PackedHalf, Packer
 from meshd.protocol.snapshot.root import Snapshot
 from meshd.proxy.agent.spool import Spool
-from tests.config.model.documents import documents
+from tests.support.builders.documents import documents
 
 
 def resource(kind: str, name: str, spec: str, namespace: str = "default") -> str:

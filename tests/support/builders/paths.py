@@ -11,7 +11,7 @@ from typing import Final
 from meshd.config.compiler.policies.authz import compile_authorization, policies_for
 from meshd.config.model.mesh import Mesh
 from meshd.protocol.snapshot.filters import Authorization
-from tests.config.model.documents import documents
+from tests.support.builders.documents import documents
 
 HEAD: Final = """
 ---

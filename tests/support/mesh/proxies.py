@@ -14,7 +14,7 @@ from meshd.config.model.proxy import ProxyAttributes
 from meshd.errors import MeshdError
 from meshd.net.address import Address
 from meshd.net.memory import MemoryNetwork
-from tests.config.model.documents import documents
+from tests.support.builders.documents import documents
 from tests.support.builders.pki import REVIEWS
 from tests.support.builders.tls import IdentityHolder, issue, proxy_tls
 from tests.support.fakes.backends import FakeClient, FakeUpstream

@@ -9,10 +9,12 @@ from __future__ import annotations
 import json
 import os
 import shutil
+import signal
 import ssl
 import subprocess
+import threading
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from functools import partial
 from pathlib import Path
@@ -22,8 +24,10 @@ from urllib.request import HTTPSHandler, ProxyHandler, Request, build_opener
 
 import attrs
 import pytest
+import yaml
 
 from meshd.control.kubernetes.definitions.resources import DEFINED_KINDS, definition
+from tests.support.system.paths import ROOT
 from tests.support.system.ports import free_port
 from tests.support.system.programs import until
 
@@ -217,3 +221,82 @@ def _wait(cluster: Cluster, programs: list[subprocess.Popen[bytes]]) -> None:
         if time.monotonic() > deadline or any(program.poll() is not None for program in programs):
             raise RuntimeError(f"the API server does not answer, see its log in {cluster.directory}: {why}")
         time.sleep(0.2)
+
+
+MANIFESTS = ROOT / "examples" / "kubernetes"
+RIGHTS = "/apis/rbac.authorization.k8s.io/v1"
+PLACES = {
+    "CustomResourceDefinition": "/apis/apiextensions.k8s.io/v1/customresourcedefinitions",
+    "Namespace": "/api/v1/namespaces",
+    "ServiceAccount": "/api/v1/namespaces/meshd-system/serviceaccounts",
+    "ClusterRole": f"{RIGHTS}/clusterroles",
+    "ClusterRoleBinding": f"{RIGHTS}/clusterrolebindings",
+    "Role": f"{RIGHTS}/namespaces/meshd-system/roles",
+    "RoleBinding": f"{RIGHTS}/namespaces/meshd-system/rolebindings",
+}
+
+SERVICES = "/api/v1/namespaces/default/services"
+
+
+def apply_file(cluster: Cluster, file: Path) -> None:
+    """As ``kubectl apply`` does it in an empty cluster."""
+    for value in filter(None, yaml.load_all(file.read_text(encoding="utf-8"), yaml.CSafeLoader)):
+        cluster.ask("POST", PLACES[value["kind"]], value)
+
+
+def control_account(cluster: Cluster) -> Path:
+    """A kubeconfig with no more rights than the manual gives a control plane."""
+    apply_file(cluster, MANIFESTS / "access.yaml")
+    made = cluster.ask("POST", f"{PLACES['ServiceAccount']}/control/token", {"spec": {}})
+    return cluster.kubeconfig(made["status"]["token"])
+
+
+@contextmanager
+def killed(cluster: Cluster) -> Iterator[Callable[[], subprocess.Popen[bytes]]]:
+    """The API server ends without a word; what the block gets starts it again, and that one ends with the block."""
+    port = f"--secure-port={cluster.server.rpartition(':')[2]}"
+    children = Path(f"/proc/self/task/{threading.get_native_id()}/children").read_text(encoding="ascii").split()
+    commands = {int(pid): Path(f"/proc/{pid}/cmdline").read_text(encoding="utf-8").split("\0")[:-1] for pid in children}
+    (pid,) = (pid for pid, command in commands.items() if port in command)
+    os.kill(pid, signal.SIGKILL)
+    started: list[subprocess.Popen[bytes]] = []
+
+    def start() -> subprocess.Popen[bytes]:
+        with (cluster.directory / "api-server-again.log").open("wb") as log:
+            started.append(subprocess.Popen(commands[pid], cwd=cluster.directory, stdout=log, stderr=log))
+        return started[-1]
+
+    try:
+        yield start
+    finally:
+        for program in started:
+            program.kill()
+            program.wait()
+
+
+def try_create(cluster: Cluster, path: str, value: object) -> bool:
+    """A definition is served a moment after it was made."""
+    try:
+        cluster.ask("POST", path, value)
+    except HTTPError as error:
+        if error.code != 404:
+            raise
+        return False
+    return True
+
+
+GATEWAY_API = "/apis/gateway.networking.k8s.io/v1"
+GATEWAY_API_DEFAULT = f"{GATEWAY_API}/namespaces/default"
+
+
+def conditions(said: Any) -> dict[str, str]:
+    return {each["type"]: f"{each['status']} {each['reason']}" for each in said.get("conditions", ())}
+
+
+def gateway_api_object(kind: str, name: str, **spec: Any) -> dict[str, Any]:
+    """An object of the Gateway API."""
+    return {"apiVersion": "gateway.networking.k8s.io/v1", "kind": kind, "metadata": {"name": name}, "spec": spec}
+
+
+def status(cluster: Cluster, path: str) -> Any:
+    return cluster.ask("GET", path).get("status", {})

@@ -162,3 +162,39 @@ spec:
   http:
   - directResponse: {status: 200, body: {string: "TEXT"}}
 """
+
+QUIET = ("--admin", "off", "--health", "off", "--stats", "off", "--access-log", "off")
+FREE_PORTS = ("--inbound", "127.0.0.1:0", "--outbound", "127.0.0.1:0")
+
+
+def replace_file(file: Path, text: str) -> None:
+    """As editors do: whoever watches it never finds half of it."""
+    new = file.with_name(f".{file.name}.new")
+    new.write_text(text)
+    new.replace(file)
+
+
+def outbound_address(program: Program) -> str:
+    program.wait_for("INFO ready")
+    return program.wait_for(r"virtualOutbound=(\S+)")[1]
+
+
+NO_SERVERS = ("--admin", "off", "--health", "off", "--stats", "off")
+
+
+def control_arguments(home: Path, port: int = 0) -> tuple[str, ...]:
+    where = ("--listen", f"127.0.0.1:{port}", "--console", "127.0.0.1:0")
+    return ("control", "--store", str(home / "store"), "--state", str(home / "state"), *where)
+
+
+def ca_hash(control: Program) -> str:
+    return control.wait_for(r"ca_hash=(sha256:\w+)")[1]
+
+
+MAX_SIDECAR_KIB = 64 * 1024
+"""KiB. A sidecar needs two thirds of this: a new library in each process would show, and nothing smaller."""
+
+
+def resident_kib(pid: int) -> int:
+    status = Path(f"/proc/{pid}/status").read_text()
+    return int(status.partition("VmRSS:")[2].split()[0])

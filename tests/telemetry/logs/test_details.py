@@ -17,8 +17,8 @@ from meshd.telemetry.logs.details import OPERATORS
 from meshd.telemetry.logs.operators import DETAILS, LOG_OPERATORS, compile_format_parts, parse_format
 from meshd.testing import Mesh, respond
 from meshd.testing.logs import Records
-from tests.config.compiler.policies.ambient import resource
-from tests.config.model.documents import documents
+from tests.support.builders.ambient import resource
+from tests.support.builders.documents import documents
 from tests.support.builders.exchanges import finished
 
 

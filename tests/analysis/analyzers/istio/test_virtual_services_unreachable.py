@@ -8,14 +8,15 @@ from meshd.analysis.analyzers.context import AnalyzerContext
 from meshd.analysis.analyzers.istio.virtual_services import check_reachability
 from meshd.analysis.analyzers.registry import run
 from tests.analysis.analyzers.groups import ISTIO_ANALYZERS
-from tests.config.validation.cases import LOADER, text
+from tests.support.builders.documents import LOADER
+from tests.support.builders.resources import document
 
 ROUTE = "route: [{destination: {host: a}}]"
 
 
 def of(kind: str, *routes: str) -> list[str]:
     inner = ", ".join(f"{{{route}}}" for route in routes)
-    [loaded] = LOADER.load(text("VirtualService", f"{{hosts: [a], {kind}: [{inner}]}}"), "f.yaml")
+    [loaded] = LOADER.load(document("VirtualService", f"{{hosts: [a], {kind}: [{inner}]}}"), "f.yaml")
     assert loaded.document is not None
     return [problem.text for problem in check_reachability(loaded.document)]
 
@@ -35,7 +36,7 @@ def test_after_one_that_takes_everything() -> None:
 def test_rules_of_one_number_are_told_apart_as_by_istio() -> None:
     """It says once what holds for the second HTTP rule and the second TCP rule alike, and no more."""
     again, late = f"http: [{{{ROUTE}}}, {{{ROUTE}}}]", f"tcp: [{{{ROUTE}}}, {{match: [{{port: 1}}], {ROUTE}}}]"
-    documents = [LOADER.load(text("VirtualService", f"{{hosts: [a], {again}, {late}}}"), "f.yaml")[0].document]
+    documents = [LOADER.load(document("VirtualService", f"{{hosts: [a], {again}, {late}}}"), "f.yaml")[0].document]
     found = run(AnalyzerContext.of(document for document in documents if document is not None), ISTIO_ANALYZERS)
     assert [each.code for each in found if each.code == "IST0130"] == ["IST0130", "IST0130"]
 
@@ -44,7 +45,7 @@ def test_rules_are_called_by_their_names() -> None:
     """Two of one name are one to Istio, and a named one is not the nameless one of its number."""
     http = ", ".join(f"{{{each}}}" for each in (ROUTE, f"name: b, {ROUTE}", f"name: b, {ROUTE}"))
     [loaded] = LOADER.load(
-        text("VirtualService", f"{{hosts: [a], http: [{http}], tcp: [{{{ROUTE}}}, {{{ROUTE}}}]}}"), "f"
+        document("VirtualService", f"{{hosts: [a], http: [{http}], tcp: [{{{ROUTE}}}, {{{ROUTE}}}]}}"), "f"
     )
     assert loaded.document is not None
     found = [each for each in run(AnalyzerContext.of([loaded.document]), ISTIO_ANALYZERS) if each.code == "IST0130"]

@@ -7,7 +7,8 @@ import textwrap
 from meshd.analysis.analyzers.context import AnalyzerContext, AnalyzerFunction
 from meshd.config.documents.source import read_entries
 from meshd.config.model.findings import Finding
-from tests.config.validation.cases import LOADER, text
+from tests.support.builders.documents import LOADER
+from tests.support.builders.resources import document
 
 
 def context_of(*sources: str) -> AnalyzerContext:
@@ -55,13 +56,13 @@ def virtual_service(*routes: str, hosts: str = "a", kind: str = "http", more: st
 
 def rule(spec: str, *, name: str = "x", namespace: str = "default") -> str:
     """A DestinationRule."""
-    return text("DestinationRule", spec, name=name, metadata=f"namespace: {namespace}")
+    return document("DestinationRule", spec, name=name, metadata=f"namespace: {namespace}")
 
 
 def service(name: str, ports: str, *, namespace: str = "default", selector: str = "", extra: str = "") -> str:
     """A Kubernetes Service."""
     chosen = f", selector: {{{selector}}}" if selector else ""
-    return text(
+    return document(
         "Service", f"{{ports: [{ports}]{chosen}}}", name=name, api="v1", metadata=f"namespace: {namespace}{extra}"
     )
 
@@ -69,9 +70,9 @@ def service(name: str, ports: str, *, namespace: str = "default", selector: str 
 def workload(name: str, labels: str, *, namespace: str = "default") -> str:
     """A workload with labels."""
     spec = f"{{address: 10.0.0.1, labels: {{{labels}}}, serviceAccount: {name}}}"
-    return text("WorkloadEntry", spec, name=name, metadata=f"namespace: {namespace}")
+    return document("WorkloadEntry", spec, name=name, metadata=f"namespace: {namespace}")
 
 
 def policy(kind: str, spec: str, *, name: str = "p", namespace: str = "default") -> str:
     """A policy of ``security.istio.io``."""
-    return text(kind, spec, name=name, api="security.istio.io/v1", metadata=f"namespace: {namespace}")
+    return document(kind, spec, name=name, api="security.istio.io/v1", metadata=f"namespace: {namespace}")

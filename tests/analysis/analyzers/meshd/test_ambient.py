@@ -8,9 +8,9 @@ import pytest
 
 from meshd.analysis.analyzers.context import AnalyzerContext
 from meshd.analysis.analyzers.registry import run
-from tests.config.compiler.policies import ambient as cases
-from tests.config.compiler.policies.ambient import SETTING, USES, policy, principal, resource, source, to
-from tests.config.model.documents import documents
+from tests.support.builders import ambient as cases
+from tests.support.builders.ambient import SETTING, USES, policy, principal, resource, source, to
+from tests.support.builders.documents import documents
 
 POD = {"containers": [{"name": "a", "image": "a"}]}
 GET = to(methods=["GET"])

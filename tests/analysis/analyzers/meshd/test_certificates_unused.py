@@ -6,7 +6,7 @@ import pytest
 
 from meshd.analysis.analyzers.meshd.certificates import unused_credentials
 from tests.analysis.analyzers.meshd.cases import codes, lines
-from tests.config.validation.cases import text
+from tests.support.builders.resources import document
 
 
 def secret(name: str, *, namespace: str = "edge", key: str = "tls.crt") -> str:
@@ -16,7 +16,7 @@ def secret(name: str, *, namespace: str = "edge", key: str = "tls.crt") -> str:
     )
 
 
-GATEWAY = text(
+GATEWAY = document(
     "Gateway",
     "{selector: {a: b}, servers: [{port: {number: 443, name: https, protocol: HTTPS}, hosts: ['*'], "
     "tls: {mode: SIMPLE, credentialName: used}}]}",
@@ -68,7 +68,7 @@ def test_a_certificate_that_nobody_names() -> None:
             GATEWAY,
             secret("used"),
             secret("other"),
-            text("DestinationRule", "{host: a, trafficPolicy: {tls: {mode: SIMPLE, credentialName: other}}}"),
+            document("DestinationRule", "{host: a, trafficPolicy: {tls: {mode: SIMPLE, credentialName: other}}}"),
         ),
     ],
 )

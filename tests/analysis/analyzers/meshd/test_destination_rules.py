@@ -11,7 +11,7 @@ from meshd.analysis.analyzers.meshd.destination_rules import (
     unused_subsets,
 )
 from tests.analysis.analyzers.meshd.cases import lines, rule, service, virtual_service, workload
-from tests.config.validation.cases import text
+from tests.support.builders.resources import document
 
 POLICY = "trafficPolicy: {loadBalancer: {simple: RANDOM}}"
 V1, V2 = "{name: v1, labels: {version: v1}}", "{name: v2, labels: {version: v2}}"
@@ -33,7 +33,7 @@ def test_the_second_policy_and_subset_are_not_heeded() -> None:
 def test_the_older_counts() -> None:
     def at(name: str, year: int) -> str:
         metadata = f"creationTimestamp: '{year}-01-01T00:00:00Z'"
-        return text("DestinationRule", f"{{host: a, {POLICY}}}", name=name, metadata=metadata)
+        return document("DestinationRule", f"{{host: a, {POLICY}}}", name=name, metadata=metadata)
 
     [line] = lines(overridden_destination_rules, at("a", 2022), at("b", 2021))
     assert line.startswith("MD0034 4:")
@@ -71,7 +71,7 @@ def test_unused_subsets() -> None:
         (virtual_service(f"{TO_V1}, mirror: {{host: a, subset: v2}}"),),
         (
             virtual_service(TO_V1),
-            text(
+            document(
                 "Gateway",
                 "{selector: {a: b}, servers: [{port: {number: 15443, name: tls, protocol: TLS}, hosts: ['*.local'], "
                 "tls: {mode: AUTO_PASSTHROUGH}}]}",
@@ -109,7 +109,7 @@ def test_a_rule_of_the_caller_hides_the_owners() -> None:
 
 def test_only_callers_of_a_route_need_its_subset() -> None:
     """Istio's page on egress gateways: the route to the gateway is none of the gateway's."""
-    edge = text(
+    edge = document(
         "Gateway",
         "{selector: {istio: egress}, servers: [{port: {number: 80, name: http, protocol: HTTP}, hosts: ['*']}]}",
         name="out",

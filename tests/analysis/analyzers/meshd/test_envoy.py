@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 
 from meshd.analysis.analyzers.registry import analyze
-from tests.config.compiler.test_refusals import REVIEWS, envoy_filter, patch, resource
-from tests.config.model.documents import documents
+from tests.support.builders.documents import documents
+from tests.support.builders.envoy_filters import REVIEWS, envoy_filter, patch, resource
 
 ENVOY = {"meshd.dev/envoy": "true"}
 

@@ -6,10 +6,9 @@ import pytest
 
 from meshd.analysis.analyzers.meshd.ext_authz import conflicting_authorizers, missing_authorizers, missing_clusters
 from tests.analysis.analyzers.meshd.cases import lines, policy
-from tests.config.compiler.test_refusals import envoy_filter, resource
-from tests.config.model.patches.filters.cases import authorizer, inserted
-from tests.config.validation.cases import text
 from tests.support.builders.envoy import ADDED, global_limit, patch
+from tests.support.builders.envoy_filters import authorizer, envoy_filter, inserted, resource
+from tests.support.builders.resources import document
 
 MATCH = "selector: {matchLabels: {app: a}}"
 
@@ -57,7 +56,7 @@ data: {mesh: '{extensionProviders: [{name: one, envoyExtAuthzHttp: {service: aut
     assert line.startswith("MD0097")
     assert "no extensionProvider 'two'; it has one" in line
     assert "there is no service auth.example" in lines(missing_authorizers, custom("a", "one"), settings)[0]
-    assert lines(missing_authorizers, custom("a", "one"), settings, text("ServiceEntry", entry)) == []
+    assert lines(missing_authorizers, custom("a", "one"), settings, document("ServiceEntry", entry)) == []
 
 
 @pytest.mark.parametrize(

@@ -6,7 +6,7 @@ import pytest
 
 from meshd.analysis.analyzers.context import AnalyzerContext
 from meshd.analysis.analyzers.meshd.gateway_api import check_listeners, check_routes
-from tests.config.model.documents import documents
+from tests.support.builders.documents import documents
 
 GATEWAY = """
 apiVersion: gateway.networking.k8s.io/v1

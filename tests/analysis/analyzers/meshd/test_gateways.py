@@ -6,7 +6,7 @@ import pytest
 
 from meshd.analysis.analyzers.meshd.gateways import check_bindings, hosts_without_routes, shadowed_gateway_rules
 from tests.analysis.analyzers.meshd.cases import codes, lines, service, virtual_service
-from tests.config.validation.cases import text
+from tests.support.builders.resources import document
 
 TO = "route: [{destination: {host: a}}]"
 HTTP = "port: {number: 80, name: http, protocol: HTTP}"
@@ -19,7 +19,9 @@ REDIRECT = "tls: {httpsRedirect: true}"
 
 def gateway(*servers: str, namespace: str = "default") -> str:
     inner = ", ".join(f"{{{server}}}" for server in servers)
-    return text("Gateway", f"{{selector: {{a: b}}, servers: [{inner}]}}", name="gw", metadata=f"namespace: {namespace}")
+    return document(
+        "Gateway", f"{{selector: {{a: b}}, servers: [{inner}]}}", name="gw", metadata=f"namespace: {namespace}"
+    )
 
 
 def bound(*routes: str, hosts: str = "a.example", kind: str = "http", more: str = "gateways: [gw]") -> str:

@@ -6,7 +6,7 @@ import pytest
 
 from meshd.analysis.analyzers.context import AnalyzerContext
 from meshd.analysis.analyzers.meshd.ingress import missing_classes
-from tests.config.model.documents import documents
+from tests.support.builders.documents import documents
 
 CLASS = """
 apiVersion: networking.k8s.io/v1

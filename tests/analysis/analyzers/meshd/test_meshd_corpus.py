@@ -11,8 +11,8 @@ from meshd.analysis.analyzers.registry import run
 from meshd.config.documents.source import read_entries
 from meshd.config.kinds.problems import Level
 from tests.analysis.analyzers.groups import MESHD_ANALYZERS
-from tests.config.validation.cases import LOADER
 from tests.support.builders.corpus import corpus_path
+from tests.support.builders.documents import LOADER
 
 MEANT = {("fault-injection-details-v1.yaml", "MD0020"), ("grpc-echo.yaml", "MD0002")}
 """Samples that do on purpose what a warning is for. The second one asks for gRPC without a proxy."""

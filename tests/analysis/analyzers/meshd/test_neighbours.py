@@ -8,10 +8,22 @@ import pytest
 
 from meshd.analysis.analyzers.registry import analyze
 from meshd.config.model.unsupported.parts import ACCEPT_UNENFORCED
-from tests.config.compiler.test_patches import ON, RBAC, host, mark, script, settings, within
-from tests.config.compiler.test_refusals import SITES, at_gateway, envoy_filter, resource, security
-from tests.config.model.documents import documents
+from tests.support.builders.documents import documents
 from tests.support.builders.envoy import http_filter
+from tests.support.builders.envoy_filters import (
+    ON,
+    RBAC_NAME,
+    TWO_SITES,
+    at_gateway,
+    envoy_filter,
+    filter_settings,
+    host_patch,
+    mark,
+    resource,
+    script,
+    security,
+    within,
+)
 
 JWT, EXT_AUTHZ = "envoy.filters.http.jwt_authn", "envoy.filters.http.ext_authz"
 LOGIN = script("login", 'function envoy_on_request(h) h:respond({[":status"] = "401"}, "") end')
@@ -42,8 +54,8 @@ CASES = {
     "unknown pods": (beside(JWT) + tokens(version="v1"), []),
     "known pods": (beside(JWT) + tokens(version="v1") + POD, MISSING),
     "outbound": (envoy_filter(within("SIDECAR_OUTBOUND", http_filter(LOGIN, beside=JWT))) + tokens(app="web"), MISSING),
-    "no AuthorizationPolicy": (beside(RBAC), MISSING),
-    "AuthorizationPolicy": (beside(RBAC) + security("AuthorizationPolicy", DENY), []),
+    "no AuthorizationPolicy": (beside(RBAC_NAME), MISSING),
+    "AuthorizationPolicy": (beside(RBAC_NAME) + security("AuthorizationPolicy", DENY), []),
     "no CUSTOM policy": (beside(EXT_AUTHZ) + security("AuthorizationPolicy", DENY), MISSING),
     "CUSTOM policy": (beside(EXT_AUTHZ) + security("AuthorizationPolicy", CUSTOM), []),
     "unknown and harmless": (beside("other", script("a", HARMLESS)), MISSING),
@@ -67,8 +79,8 @@ def test_findings(case: str) -> None:
 @pytest.mark.slow
 @pytest.mark.parametrize(("value", "statuses"), [(LOGIN, [403, 403]), ({**LOGIN, "disabled": True}, [403, 200])])
 async def test_a_protection_beside_an_unknown_filter_closes_its_traffic(mesh, value, statuses) -> None:
-    enabling = envoy_filter(host("a.test:80", settings("login", ON)), name="on", namespace="istio-system")
-    mesh.put(SITES + at_gateway(within("GATEWAY", http_filter(value, beside="other"))) + enabling)
+    enabling = envoy_filter(host_patch("a.test:80", filter_settings("login", ON)), name="on", namespace="istio-system")
+    mesh.put(TWO_SITES + at_gateway(within("GATEWAY", http_filter(value, beside="other"))) + enabling)
     mesh.service("web")
     gateway = mesh.gateway()
     assert [(await gateway.call(f"GET http://{each}.test/")).status for each in "ab"] == statuses

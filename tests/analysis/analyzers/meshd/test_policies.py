@@ -6,7 +6,7 @@ import pytest
 
 from meshd.analysis.analyzers.meshd.policies import check_selectors, duplicate_peer_authentications
 from tests.analysis.analyzers.meshd.cases import lines, policy, rule, workload
-from tests.config.validation.cases import text
+from tests.support.builders.resources import document
 
 MATCH = "selector: {matchLabels: {app: a}}"
 OTHER = workload("b", "app: b")
@@ -14,15 +14,15 @@ OTHER = workload("b", "app: b")
 KINDS = [
     policy("PeerAuthentication", f"{{{MATCH}, mtls: {{mode: STRICT}}}}"),
     policy("RequestAuthentication", f"{{{MATCH}, jwtRules: [{{issuer: i}}]}}"),
-    text("ProxyConfig", f"{{{MATCH}, concurrency: 1}}", api="networking.istio.io/v1beta1"),
-    text("RateLimit", f"{{{MATCH}, limits: [{{requests: 1, per: second}}]}}", api="meshd.dev/v1"),
+    document("ProxyConfig", f"{{{MATCH}, concurrency: 1}}", api="networking.istio.io/v1beta1"),
+    document("RateLimit", f"{{{MATCH}, limits: [{{requests: 1, per: second}}]}}", api="meshd.dev/v1"),
     rule("{host: x, workloadSelector: {matchLabels: {app: a}}}"),
-    text(
+    document(
         "ServiceEntry",
         "{hosts: [a.example], ports: [{number: 80, name: http, protocol: HTTP}], resolution: STATIC, "
         "workloadSelector: {labels: {app: a}}}",
     ),
-    text(
+    document(
         "EnvoyFilter",
         "{workloadSelector: {labels: {app: a}}, configPatches: []}",
         api="networking.istio.io/v1alpha3",

@@ -6,7 +6,7 @@ import pytest
 
 from meshd.analysis.analyzers.meshd.rate_limits import check_rate_limits
 from tests.analysis.analyzers.meshd.cases import codes, lines, policy, workload
-from tests.config.validation.cases import text
+from tests.support.builders.resources import document
 
 BY_CLAIM = "{selector: {matchLabels: {app: a}}, limits: [{requests: 1, per: second, by: ['request.auth.claims[sub]']}]}"
 TOKENS = "{selector: {matchLabels: {app: LABEL}}, jwtRules: [{issuer: i}]}"
@@ -19,7 +19,7 @@ spec: {ports: [{name: grpc, port: 8081}]}
 
 
 def limit(spec: str) -> str:
-    return text("RateLimit", spec, api="meshd.dev/v1")
+    return document("RateLimit", spec, api="meshd.dev/v1")
 
 
 def service(host: str, port: int = 8081, more: str = "") -> str:

@@ -12,11 +12,11 @@ from meshd.analysis.analyzers.meshd.services import (
     workload_port_mismatches,
 )
 from tests.analysis.analyzers.meshd.cases import codes, lines, service, virtual_service
-from tests.config.validation.cases import text
+from tests.support.builders.resources import document
 
 
 def entry(fields: str, *, name: str = "e", namespace: str = "default") -> str:
-    return text("ServiceEntry", f"{{{fields}}}", name=name, metadata=f"namespace: {namespace}")
+    return document("ServiceEntry", f"{{{fields}}}", name=name, metadata=f"namespace: {namespace}")
 
 
 HTTP = "ports: [{number: 80, name: http, protocol: HTTP}]"
@@ -94,7 +94,7 @@ def test_ports_that_hang(port: str) -> None:
 
 def test_entries() -> None:
     spec = "{hosts: [a.example], ports: [{number: 22, name: ssh}], resolution: DNS}"
-    [line] = lines(server_first_ports, text("ServiceEntry", spec))
+    [line] = lines(server_first_ports, document("ServiceEntry", spec))
     assert 'name the port "tcp-ssh" or set protocol: TCP' in line
 
 

@@ -8,8 +8,8 @@ from meshd.analysis.analyzers.context import AnalyzerContext
 from meshd.analysis.analyzers.meshd.certificates import check_certificate_refs
 from meshd.analysis.analyzers.meshd.gateway_api import check_listeners
 from meshd.analysis.analyzers.meshd.tls import check_backend_tls_policies
-from tests.config.model.documents import documents
 from tests.support.builders.corpus import corpus_path
+from tests.support.builders.documents import documents
 from tests.support.builders.pki import make_ca
 
 ROOTS = make_ca().root_pem.replace("\n", "\n    ").strip()

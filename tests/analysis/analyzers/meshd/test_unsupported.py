@@ -8,8 +8,18 @@ import pytest
 
 from meshd.analysis.analyzers.context import AnalyzerContext
 from meshd.analysis.analyzers.meshd.unsupported import check_ambient_mode, unenforced
-from tests.config.compiler import test_refusals as cases
-from tests.config.model.documents import documents
+from tests.support.builders.documents import documents
+from tests.support.builders.envoy_filters import (
+    ACCEPTED,
+    EXTENSION,
+    PLAIN,
+    ROUTES,
+    SIDECAR_CASES,
+    attached,
+    ingress,
+    resource,
+    security,
+)
 
 WAYPOINT = """
 apiVersion: gateway.networking.k8s.io/v1
@@ -23,35 +33,35 @@ AMBIENT = {"istio.io/dataplane-mode": "ambient"}
 
 
 def namespace(labels: dict[str, str], **metadata: Any) -> str:
-    return cases.resource("v1", "Namespace", {}, labels=labels, **metadata)
+    return resource("v1", "Namespace", {}, labels=labels, **metadata)
 
 
 def deployment(labels: dict[str, str]) -> str:
-    return cases.resource("apps/v1", "Deployment", {"template": {"metadata": {"labels": labels}}})
+    return resource("apps/v1", "Deployment", {"template": {"metadata": {"labels": labels}}})
 
 
 @pytest.mark.parametrize(
     ("text", "found"),
     [
-        (cases.SIDECARS["inbound"][0], "Error MD0160"),
-        (cases.SIDECARS["accepted"][0], "Info MD0161"),
-        (cases.SIDECARS["wasm"][0], "Error MD0160"),
-        (cases.SIDECARS["waypoint"][0], "Error MD0160"),
-        (cases.SIDECARS["waypoint, audit"][0], ""),
-        (cases.SIDECARS["old rbac"][0], "Error MD0160"),
+        (SIDECAR_CASES["inbound"][0], "Error MD0160"),
+        (SIDECAR_CASES["accepted"][0], "Info MD0161"),
+        (SIDECAR_CASES["wasm"][0], "Error MD0160"),
+        (SIDECAR_CASES["waypoint"][0], "Error MD0160"),
+        (SIDECAR_CASES["waypoint, audit"][0], ""),
+        (SIDECAR_CASES["old rbac"][0], "Error MD0160"),
         (
-            WAYPOINT + cases.attached("AuthorizationPolicy", "Gateway", "waypoint", "security.istio.io/v1"),
+            WAYPOINT + attached("AuthorizationPolicy", "Gateway", "waypoint", "security.istio.io/v1"),
             "Error MD0160",
         ),
-        (cases.security("AuthorizationPolicy", EXPERIMENTAL), "Error MD0160"),
-        (cases.ROUTES % ("", cases.EXTENSION), "Error MD0160"),
-        (cases.PLAIN + cases.attached("SecurityPolicy", "Gateway", "site"), "Error MD0160"),
-        (cases.PLAIN + cases.attached("BackendTrafficPolicy", "Gateway", "site"), "Warning MD0002"),
-        (cases.ingress("guard", "/", auth_url="http://login"), "Error MD0160"),
-        (cases.ingress("guard", "/", auth_url="http://login").replace('"istio"', '"nginx"'), ""),
-        (cases.ingress("guard", "/", rewrite_target="/"), "Warning MD0002"),
+        (security("AuthorizationPolicy", EXPERIMENTAL), "Error MD0160"),
+        (ROUTES % ("", EXTENSION), "Error MD0160"),
+        (PLAIN + attached("SecurityPolicy", "Gateway", "site"), "Error MD0160"),
+        (PLAIN + attached("BackendTrafficPolicy", "Gateway", "site"), "Warning MD0002"),
+        (ingress("guard", "/", auth_url="http://login"), "Error MD0160"),
+        (ingress("guard", "/", auth_url="http://login").replace('"istio"', '"nginx"'), ""),
+        (ingress("guard", "/", rewrite_target="/"), "Warning MD0002"),
         (namespace(AMBIENT), "Error MD0162"),
-        (namespace(AMBIENT, annotations=cases.ACCEPTED), "Info MD0161"),
+        (namespace(AMBIENT, annotations=ACCEPTED), "Info MD0161"),
         (namespace({**AMBIENT, "istio-injection": "enabled"}), ""),
         (deployment(AMBIENT), "Error MD0162"),
         (deployment(AMBIENT) + namespace({"istio-injection": "enabled"}, name="default"), ""),

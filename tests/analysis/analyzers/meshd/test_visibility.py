@@ -7,13 +7,13 @@ import pytest
 from meshd.analysis.analyzers.meshd.services import services_without_endpoints
 from meshd.analysis.analyzers.meshd.visibility import check_wildcard_hosts, invisible_hosts
 from tests.analysis.analyzers.meshd.cases import lines, service, virtual_service, workload
-from tests.config.validation.cases import text
+from tests.support.builders.resources import document
 
 PORT = "{name: http, port: 80}"
 HIDDEN = service("a", PORT, namespace="other", extra=', annotations: {networking.istio.io/exportTo: "."}')
 TO = "route: [{destination: {host: a.other.svc.cluster.local}}]"
 MINE = "name: x, namespace: mine"
-GATEWAY = text(
+GATEWAY = document(
     "Gateway",
     "{selector: {istio: edge}, servers: [{port: {number: 80, name: http, protocol: HTTP}, hosts: ['*']}]}",
     name="gw",

@@ -2,54 +2,27 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
-
 import attrs
 import pytest
 from hypothesis import Phase, given, settings
 from hypothesis import strategies as st
 
-from meshd.analysis.explain.config import MeshConfiguration
-from meshd.analysis.traffic.fields import ComparedParts
 from meshd.analysis.traffic.proposals.authz import PolicyProposal, propose_policies
 from meshd.analysis.traffic.proposals.paths import path_patterns
 from meshd.analysis.traffic.proposals.yaml import proposal_yaml
-from meshd.analysis.traffic.simulation import Callers, narrow_config
-from meshd.analysis.traffic.variants import possible_requests
-from meshd.protocol.messages.calls import CallKind, RecordedCalls
-from tests.analysis.traffic.test_comparison import GATEWAY, GET, HOST, PAGE, SERVICES, routes
-from tests.config.model.documents import documents
-
-
-def service(name: str, ports: Iterable[str] = ("http",)) -> str:
-    listed = ", ".join(f"{{name: {port}, port: {80 + at}, targetPort: {8080 + at}}}" for at, port in enumerate(ports))
-    return f"""
-apiVersion: v1
-kind: Service
-metadata: {{name: {name}}}
-spec: {{selector: {{app: {name}}}, ports: [{listed}]}}
----
-apiVersion: apps/v1
-kind: Deployment
-metadata: {{name: {name}}}
-spec: {{template: {{metadata: {{labels: {{app: {name}}}}}, spec: {{serviceAccountName: {name}}}}}}}
-"""
-
-
-def configuration(*texts: str) -> MeshConfiguration:
-    return MeshConfiguration.of(documents("\n---\n".join(texts)))
-
-
-def recorded(*kinds: CallKind, count: int = 1000) -> list[RecordedCalls]:
-    return [RecordedCalls(kind, count, 1.0, 2.0) for kind in kinds]
-
-
-def allowed(config: MeshConfiguration, kinds: Iterable[CallKind]) -> set[CallKind]:
-    """The kinds whose requests are served."""
-    found = narrow_config(config, Callers.of(config), frozenset(kind.service for kind in kinds))
-    requests = {kind: possible_requests(kind, ComparedParts())[0] for kind in kinds}
-    return {kind for kind, request in requests.items() if found.outcome(kind, request).served}
-
+from meshd.protocol.messages.calls import CallKind
+from tests.support.builders.traffic import (
+    GATEWAY,
+    GET,
+    HOST,
+    PAGE,
+    SERVICES,
+    allowed,
+    configuration,
+    recorded,
+    routes,
+    service,
+)
 
 NAMES = ("one", "two", "three")
 PRINCIPALS = ("", GATEWAY, *(f"cluster.local/ns/default/sa/{name}" for name in NAMES))

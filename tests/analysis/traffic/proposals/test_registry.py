@@ -14,9 +14,24 @@ from meshd.analysis.traffic.proposals.registry import Proposal, propose
 from meshd.cli.propose.local import propose_from_files
 from meshd.errors import ConfigError, StartError
 from meshd.protocol.messages.calls import CallKind, RecordedCalls
-from tests.analysis.traffic import test_logs as logs
-from tests.analysis.traffic.proposals.test_authz import allowed, configuration, recorded, service
-from tests.analysis.traffic.test_comparison import BEHIND_DOOR, DOOR, GET, PAGE, SERVICES, policy, routes
+from tests.support.builders.traffic import (
+    GET,
+    INBOUND,
+    INGRESS,
+    LOGGED_HOST,
+    LOGGED_MESH,
+    OUTBOUND,
+    PAGE,
+    SERVICES,
+    THROUGH_INGRESS,
+    allowed,
+    configuration,
+    pod,
+    policy,
+    recorded,
+    routes,
+    service,
+)
 
 
 def proposed(*kinds: CallKind, more: str = "", name: str = "", kind: str = "policies") -> Proposal:
@@ -77,7 +92,7 @@ def test_present_policies() -> None:
 
 
 def test_a_gateway_keeps_its_own_policy() -> None:
-    gateway = DOOR.partition("---")[0].replace("istio: ingressgateway", "app: page")
+    gateway = INGRESS.partition("---")[0].replace("istio: ingressgateway", "app: page")
     own = policy("[{from: [{source: {ipBlocks: [10.0.0.0/8]}}]}]").replace("reviews", "page")
     assert "rules: [{}]" in proposed(GET, more=gateway).text
     assert "rules: [{}]" not in proposed(GET, more=f"{gateway}---{own}").text
@@ -98,10 +113,10 @@ def test_another_service_of_the_same_workloads() -> None:
 
 @pytest.mark.slow
 def test_the_rewrite_of_a_gateway() -> None:
-    found = proposed(BEHIND_DOOR, more=DOOR)
+    found = proposed(THROUGH_INGRESS, more=INGRESS)
     assert ('paths: ["/reviews/{*}"]' in found.text, found.notes) == (True, ())
     with pytest.raises(ConfigError, match="changes some paths in an unknown way"):
-        proposed(GET, attrs.evolve(BEHIND_DOOR, host="other.example.com"), more=DOOR)
+        proposed(GET, attrs.evolve(THROUGH_INGRESS, host="other.example.com"), more=INGRESS)
 
 
 @pytest.mark.slow
@@ -144,13 +159,13 @@ spec: {outboundTrafficPolicy: {mode: REGISTRY_ONLY}}
         proposed(GET, more=root, kind="sidecars")
 
 
-STOCK = logs.HOST.replace("reviews", "stock")
+STOCK = LOGGED_HOST.replace("reviews", "stock")
 SHOP = "---".join((
-    *(logs.pod(name, f"10.0.0.{at}", ", security.istio.io/tlsMode: istio") for at, name in enumerate(("page", "reviews", "stock"), 1)),
-    *(logs.MESH.split("---")[3].replace("reviews", name) for name in ("reviews", "stock")),
+    *(pod(name, f"10.0.0.{at}", ", security.istio.io/tlsMode: istio") for at, name in enumerate(("page", "reviews", "stock"), 1)),
+    *(LOGGED_MESH.split("---")[3].replace("reviews", name) for name in ("reviews", "stock")),
 ))  # fmt: skip
-TO_STOCK = logs.OUTBOUND | {"upstream_cluster": f"outbound|80||{STOCK}", "upstream_local_address": "10.0.0.2:1"}
-AT_STOCK = logs.INBOUND | {
+TO_STOCK = OUTBOUND | {"upstream_cluster": f"outbound|80||{STOCK}", "upstream_local_address": "10.0.0.2:1"}
+AT_STOCK = INBOUND | {
     "requested_server_name": f"outbound_.80_._.{STOCK}",
     "downstream_local_address": "10.0.0.3:9080",
 }
@@ -166,9 +181,9 @@ def from_log(directory: Path, *lines: dict[str, Any], kind: str = "policies") ->
 @pytest.mark.parametrize(
     ("lines", "names"),
     [
-        ([logs.INBOUND, TO_STOCK], ["reviews"]),
-        ([logs.INBOUND, AT_STOCK], ["reviews", "stock"]),
-        ([logs.INBOUND, AT_STOCK, logs.OUTBOUND], ["reviews", "stock", "allow-nothing"]),
+        ([INBOUND, TO_STOCK], ["reviews"]),
+        ([INBOUND, AT_STOCK], ["reviews", "stock"]),
+        ([INBOUND, AT_STOCK, OUTBOUND], ["reviews", "stock", "allow-nothing"]),
     ],
 )
 def test_only_workloads_with_a_log_get_a_policy(tmp_path: Path, lines: list[dict[str, Any]], names: list[str]) -> None:
@@ -179,16 +194,16 @@ def test_only_workloads_with_a_log_get_a_policy(tmp_path: Path, lines: list[dict
 
 def test_a_sidecar_needs_the_logs_of_all_callers(tmp_path: Path) -> None:
     with pytest.raises(StartError, match="no Sidecar for shop, because the calls of some pods are unknown"):
-        from_log(tmp_path, logs.INBOUND, kind="sidecars")
+        from_log(tmp_path, INBOUND, kind="sidecars")
 
 
 @pytest.mark.slow
 def test_many_names_are_a_variable(tmp_path: Path) -> None:
-    lines = [logs.INBOUND | {"path": f"/users/u{first}x{second}"} for first in range(50) for second in range(50)]
-    found = from_log(tmp_path, *lines, logs.INBOUND | {"path": "/health"})
+    lines = [INBOUND | {"path": f"/users/u{first}x{second}"} for first in range(50) for second in range(50)]
+    found = from_log(tmp_path, *lines, INBOUND | {"path": "/health"})
     assert 'paths: [/health, "/users/{*}"]' in found.text
     assert (has_note(found, "allow every name: /users/{*}"), has_note(found, "no rule")) == (True, False)
 
 
 def test_one_number_allows_no_name(tmp_path: Path) -> None:
-    assert "paths: [/17]" in from_log(tmp_path, logs.INBOUND | {"path": "/17"}).text
+    assert "paths: [/17]" in from_log(tmp_path, INBOUND | {"path": "/17"}).text

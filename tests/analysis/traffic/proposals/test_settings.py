@@ -10,8 +10,8 @@ from meshd.analysis.traffic.proposals.registry import NO_PROPOSAL_ERRORS, Gaps, 
 from meshd.analysis.traffic.proposals.settings import quantile
 from meshd.errors import ConfigError
 from meshd.protocol.messages.calls import RecordedCalls
-from tests.analysis.traffic.test_comparison import GET, SERVICES, routes
-from tests.config.model.documents import documents
+from tests.support.builders.documents import documents
+from tests.support.builders.traffic import GET, SERVICES, routes
 
 SHOP = SERVICES.replace("metadata: {", "metadata: {namespace: shop, ")
 OTHER = attrs.evolve(GET, service="reviews.shop.svc.cluster.local")

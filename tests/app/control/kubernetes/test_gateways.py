@@ -6,9 +6,8 @@ from collections.abc import Callable
 from typing import Any
 
 from meshd.app.control.kubernetes.gateways import DeploymentPlanInput
-from tests.config.model.documents import documents
-from tests.control.kubernetes.gateways.test_objects import CLASS, SIDECAR
-from tests.control.kubernetes.gateways.test_plan import gateway
+from tests.support.builders.documents import documents
+from tests.support.builders.gateway_api import CLASS, PROXY_TEMPLATE, deployed_gateway
 
 SERVICE = "apiVersion: v1\nkind: Service\nmetadata: {name: hello}\nspec: {ports: [{port: 80}]}\n---\n"
 
@@ -20,8 +19,8 @@ async def test_other_resources_do_not_cause_a_new_plan() -> None:
         computed.append(function)
         return function()
 
-    now = [CLASS + gateway()]
-    planned = DeploymentPlanInput(lambda: documents(now[0]), lambda: SIDECAR, work)
+    now = [CLASS + deployed_gateway()]
+    planned = DeploymentPlanInput(lambda: documents(now[0]), lambda: PROXY_TEMPLATE, work)
     first = await planned.plan()
     now[0] += SERVICE
     assert await planned.plan() is first

@@ -41,8 +41,8 @@ from meshd.net.http.headers import ResponseHead
 from meshd.net.memory import MemoryNetwork, StaticResolver
 from meshd.net.timers import Timers
 from meshd.telemetry.metrics.prometheus import Registry
-from tests.config.compiler.rendering import endpoints
-from tests.config.model.documents import documents
+from tests.support.builders.compiled import endpoints
+from tests.support.builders.documents import documents
 from tests.support.fakes.backends import FakeUpstream, Received, answer
 
 RECORDED: dict[str, Any] = json.loads(Path(__file__).with_name("two_clusters.json").read_text(encoding="utf-8"))

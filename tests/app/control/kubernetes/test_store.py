@@ -10,7 +10,7 @@ import pytest
 from meshd.app.control.kubernetes.store import find_access, is_kubernetes, read_service
 from meshd.app.kubeconfig import KubeAccess
 from meshd.errors import ConfigError
-from tests.app.control.kubernetes.test_tokens import CONFIG
+from tests.support.builders.configurations import KUBECONFIG
 
 POD = {"KUBERNETES_SERVICE_HOST": "10.96.0.1", "KUBERNETES_SERVICE_PORT": "443"}
 
@@ -18,7 +18,7 @@ POD = {"KUBERNETES_SERVICE_HOST": "10.96.0.1", "KUBERNETES_SERVICE_PORT": "443"}
 def config(directory: Path, server: str) -> Path:
     directory.mkdir(parents=True, exist_ok=True)
     path = directory / "config"
-    path.write_text(CONFIG.replace("10.0.0.1", server))
+    path.write_text(KUBECONFIG.replace("10.0.0.1", server))
     return path
 
 

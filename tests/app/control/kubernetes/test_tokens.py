@@ -22,6 +22,7 @@ from meshd.net.address import Address
 from meshd.net.clients.http import ClientContext
 from meshd.net.memory import MemoryNetwork, StaticResolver
 from meshd.net.timers import Timers
+from tests.support.builders.configurations import KUBECONFIG
 from tests.support.fakes.backends import FakeUpstream, answer
 
 GOOD = {
@@ -113,23 +114,12 @@ async def test_a_server_that_does_not_answer_proves_nothing_either_way(cluster: 
     assert caught.value.status == 503
 
 
-CONFIG = """
-apiVersion: v1
-kind: Config
-current-context: here
-contexts:
-- {name: here, context: {cluster: c, user: u}}
-clusters:
-- {name: c, cluster: {server: "https://10.0.0.1:6443/", certificate-authority: ca.pem}}
-users:
-- {name: u, user: {tokenFile: /run/token}}
-"""
-
-
 def test_a_kubeconfig(tmp_path: Path) -> None:
-    found = read_kubeconfig(CONFIG, tmp_path)
+    found = read_kubeconfig(KUBECONFIG, tmp_path)
     assert found == KubeAccess("https://10.0.0.1:6443", tmp_path / "ca.pem", Path("/run/token"))
-    inline = CONFIG.replace("tokenFile: /run/token", "token: t").replace("authority: ca.pem", "authority-data: YWI=")
+    inline = KUBECONFIG.replace("tokenFile: /run/token", "token: t").replace(
+        "authority: ca.pem", "authority-data: YWI="
+    )
     assert read_kubeconfig(inline, tmp_path) == KubeAccess("https://10.0.0.1:6443", "ab", "t")
 
 
@@ -142,10 +132,10 @@ def test_a_kubeconfig(tmp_path: Path) -> None:
         ("certificate-authority: ca.pem", "insecure-skip-tls-verify: true", "give its certificate-authority"),
         ("https:", "http:", "expected https://HOST:PORT"),
         ("authority: ca.pem", "authority-data: '?'", "is not base64"),
-        (CONFIG, "- 1", "is not a kubeconfig"),
-        (CONFIG, "{", "is not a kubeconfig"),
+        (KUBECONFIG, "- 1", "is not a kubeconfig"),
+        (KUBECONFIG, "{", "is not a kubeconfig"),
     ],
 )
 def test_what_a_kubeconfig_cannot_say(old: str, new: str, words: str, tmp_path: Path) -> None:
     with pytest.raises(ConfigError, match=words):
-        read_kubeconfig(CONFIG.replace(old, new), tmp_path)
+        read_kubeconfig(KUBECONFIG.replace(old, new), tmp_path)

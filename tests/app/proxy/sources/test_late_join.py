@@ -17,13 +17,12 @@ from meshd.app.state import remember_control
 from meshd.certs import files
 from meshd.certs.x509.crypto import describe, key_to_pem
 from tests.support.builders.pki import make_ca
-from tests.support.system.programs import Program, Waiting, finished, until
+from tests.support.system.programs import NO_SERVERS, Program, Waiting, ca_hash, control_arguments, finished, until
 from tests.support.system.programs import running_forked as running
 
 pytestmark = pytest.mark.slow
 
-QUIET = ("--admin", "off", "--health", "off", "--stats", "off")
-SIDECAR = ("sidecar", "--upstream", ":1", "--inbound", "127.0.0.1:0", "--outbound", "127.0.0.1:0", *QUIET)
+SIDECAR = ("sidecar", "--upstream", ":1", "--inbound", "127.0.0.1:0", "--outbound", "127.0.0.1:0", *NO_SERVERS)
 
 
 @pytest.fixture(scope="module")
@@ -34,24 +33,15 @@ def home(tmp_path_factory: pytest.TempPathFactory) -> Path:
 @pytest.fixture(scope="module")
 def control(home: Path) -> Iterator[Program]:
     (home / "store").mkdir()
-    with running(home, *arguments(home)) as program:
+    with running(home, *control_arguments(home)) as program:
         program.wait_for("INFO serving")
         yield program
         assert program.stop() == 0
         assert "Traceback" not in program.text
 
 
-def arguments(home: Path, port: int = 0) -> tuple[str, ...]:
-    where = ("--listen", f"127.0.0.1:{port}", "--console", "127.0.0.1:0")
-    return ("control", "--store", str(home / "store"), "--state", str(home / "state"), *where)
-
-
 def url(control: Program) -> str:
     return control.wait_for(r"api=(https://\S+)")[1]
-
-
-def ca_hash(control: Program) -> str:
-    return control.wait_for(r"ca_hash=(sha256:\w+)")[1]
 
 
 def token(home: Path, account: str, *more: str) -> str:
@@ -85,7 +75,7 @@ def test_a_service_that_was_killed_is_remembered_until_it_is_given_up(home: Path
     """Its calls must not leave as plain text; and what a killed client leaves behind is no bug of the control plane."""
     home = home / "remembering"
     (home / "store").mkdir(parents=True)
-    with running(home, *arguments(home)) as control:
+    with running(home, *control_arguments(home)) as control:
         control.wait_for("INFO serving")
         with running(home, *SIDECAR, "--service", "hello") as program:
             program.wait_for("INFO ready")
@@ -105,8 +95,8 @@ def test_a_service_that_was_killed_is_remembered_until_it_is_given_up(home: Path
 def test_proxies_may_be_started_before_their_control_plane(tmp_path: Path) -> None:
     """A sidecar beside a service lets everything through until then, one of a client waits, and so does a gateway."""
     (tmp_path / "store").mkdir()
-    client = ("sidecar", "--service", "client", "--outbound", "127.0.0.1:0", *QUIET)
-    door = ("gateway", "--port", "80=127.0.0.1:0", *QUIET)
+    client = ("sidecar", "--service", "client", "--outbound", "127.0.0.1:0", *NO_SERVERS)
+    door = ("gateway", "--port", "80=127.0.0.1:0", *NO_SERVERS)
     with (
         running(tmp_path, *SIDECAR, "--service", "hello") as service,
         running(tmp_path, *client) as waiting,
@@ -117,7 +107,7 @@ def test_proxies_may_be_started_before_their_control_plane(tmp_path: Path) -> No
         service.wait_for("INFO ready")
         for program in waiting, gateway:
             program.wait_for("not ready yet: you have no running control plane on this machine yet")
-        with running(tmp_path, *arguments(tmp_path)) as control:
+        with running(tmp_path, *control_arguments(tmp_path)) as control:
             for program, name in (service, "hello"), (waiting, "client"):
                 program.wait_for(f"certificate obtained identity=spiffe://cluster.local/ns/default/sa/{name}")
             waiting.wait_for("INFO ready")
@@ -128,12 +118,12 @@ def test_proxies_may_be_started_before_their_control_plane(tmp_path: Path) -> No
 def test_the_inbound_port_opens_when_the_sidecar_joins(tmp_path: Path) -> None:
     """Until then, only this machine can use it. The other loopback addresses stand for other machines."""
     (tmp_path / "store").mkdir()
-    default = ("sidecar", "--upstream", ":1", "--service", "hello", "--outbound", "127.0.0.1:0", *QUIET)
+    default = ("sidecar", "--upstream", ":1", "--service", "hello", "--outbound", "127.0.0.1:0", *NO_SERVERS)
     with running(tmp_path, *default) as program:
         program.wait_for("WARNING .*it accepts requests only from this machine.*`meshd control`.*`meshd join`")
         port = int(program.wait_for(r"virtualInbound=127\.0\.0\.1:(\d+)")[1])
         assert (accepts("127.0.0.1", port), accepts("127.0.0.2", port)) == (True, False)
-        with running(tmp_path, *arguments(tmp_path)) as control:
+        with running(tmp_path, *control_arguments(tmp_path)) as control:
             program.wait_for("configuration applied version=[0-9a-f]{64}")
             assert (accepts("127.0.0.1", port), accepts("127.0.0.2", port)) == (True, True)
             assert program.stop() == control.stop() == 0
@@ -160,12 +150,12 @@ def accepts(host: str, port: int) -> bool:
 def test_a_proxy_without_its_first_certificate_starts_again(tmp_path: Path, kind: str) -> None:
     """It was stopped after it had found its control plane. Earlier releases stored the control plane too early."""
     (tmp_path / "store").mkdir()
-    flags = (*SIDECAR, "--service", "s") if kind == "sidecar" else ("gateway", "--port", "80=127.0.0.1:0", *QUIET)
+    flags = (*SIDECAR, "--service", "s") if kind == "sidecar" else ("gateway", "--port", "80=127.0.0.1:0", *NO_SERVERS)
     state = tmp_path / "proxy"
     remember_control(files.ensure_directory(state), ControlAccess("https://127.0.0.1:15012", trust_bundle="old"))
     with running(tmp_path, *flags, "--state", str(state)) as program:
         program.wait_for("not ready yet: you have no running control plane on this machine yet")
-        with running(tmp_path, *arguments(tmp_path)) as control:
+        with running(tmp_path, *control_arguments(tmp_path)) as control:
             program.wait_for("certificate obtained")
             program.wait_for("INFO ready")
             assert program.stop() == control.stop() == 0
@@ -175,13 +165,13 @@ def test_a_store_is_analysed_with_what_has_registered_beside_it(tmp_path: Path) 
     """The quickstart's services are never written; another directory is judged by what it holds."""
     for name in ("store", "elsewhere"):
         shutil.copytree(Path(__file__).parents[4] / "examples" / "quickstart", tmp_path / name)
-    with running(tmp_path, *arguments(tmp_path)) as control:
+    with running(tmp_path, *control_arguments(tmp_path)) as control:
         control.wait_for("INFO serving")
         v1, v2 = (
             (*SIDECAR, "--service", "hello", "--version", "v1"),
             (*SIDECAR, "--service", "hello", "--version", "v2"),
         )
-        client = ("sidecar", "--service", "client", "--outbound", "127.0.0.1:0", *QUIET)
+        client = ("sidecar", "--service", "client", "--outbound", "127.0.0.1:0", *NO_SERVERS)
         with running(tmp_path, *v1) as one, running(tmp_path, *v2) as two, running(tmp_path, *client) as three:
             for program in one, two, three:
                 program.wait_for("INFO ready")
@@ -264,7 +254,7 @@ def test_tokens_are_listed_and_revoked(home: Path, control: Program) -> None:
 def test_it_serves_from_disk_while_nobody_answers(tmp_path: Path) -> None:
     (tmp_path / "store").mkdir()
     flags = (*SIDECAR, "--service", "d", "--state", str(tmp_path / "d"))
-    with running(tmp_path, *arguments(tmp_path)) as control:
+    with running(tmp_path, *control_arguments(tmp_path)) as control:
         where = ("--control", url(control), "--ca-hash", ca_hash(control), "--token", token(tmp_path, "d"))
         with running(tmp_path, *flags, *where) as program:
             program.wait_for("INFO ready")
@@ -291,7 +281,7 @@ def test_a_ca_of_ones_own(tmp_path: Path) -> None:
         (tmp_path / f"{name}.pem").write_text(text)
     (tmp_path / "store").mkdir()
     flags = ("--ca-cert", "ca-cert.pem", "--ca-key", "ca-key.pem")
-    with running(tmp_path, *arguments(tmp_path), *flags, "--ca-chain", "chain.pem") as control:
+    with running(tmp_path, *control_arguments(tmp_path), *flags, "--ca-chain", "chain.pem") as control:
         assert ca_hash(control) == describe(company.pem)[0].pin
         join = ("--control", url(control), "--token", token(tmp_path, "reviews"), "--ca-hash", ca_hash(control))
         with running(tmp_path, *SIDECAR, "--service-account", "reviews", *join) as program:
@@ -314,6 +304,6 @@ def test_a_ca_of_ones_own(tmp_path: Path) -> None:
 def test_a_ca_that_cannot_be_used(tmp_path: Path, flags: tuple[str, ...], code: int, message: str) -> None:
     (tmp_path / "store").mkdir()
     (tmp_path / "a.pem").write_text("no certificate")
-    found, text = finished(tmp_path, *arguments(tmp_path), *flags)
+    found, text = finished(tmp_path, *control_arguments(tmp_path), *flags)
     assert (found, message in text) == (code, True), text
     assert "Traceback" not in text

@@ -22,11 +22,11 @@ from meshd.config.model.mesh import Mesh
 from meshd.protocol.snapshot.claims import principal
 from meshd.protocol.snapshot.filters import TokenRule
 from meshd.protocol.snapshot.matching import compile_string
-from tests.config.compiler.policies.ambient import SETTING
-from tests.config.compiler.policies.ambient import namespace as ambient_namespace
-from tests.config.compiler.rendering import compiled
-from tests.config.compiler.test_inbound import MESH_TCP, SCOPE, chosen
-from tests.config.model.documents import documents
+from tests.config.compiler.cases import WEB_SIDECAR
+from tests.support.builders.ambient import SETTING
+from tests.support.builders.ambient import namespace as ambient_namespace
+from tests.support.builders.compiled import MESH_TCP, compiled, selected_chain
+from tests.support.builders.documents import documents
 
 TEXT = """
 apiVersion: security.istio.io/v1
@@ -202,9 +202,9 @@ def test_a_selector_that_does_not_match_and_one_in_the_root_namespace_are_nothin
 )
 def test_ambient_mode_replaces_only_disable(modes: str) -> None:
     text = SETTING + ambient_namespace({"istio.io/dataplane-mode": "ambient"}) + policy("w", f"{{{WEB}, {modes}}}")
-    snapshot = compiled(text, SCOPE)
-    assert chosen(snapshot, 90, tls=True, protocols=MESH_TCP).startswith("mtls")
-    assert [bool(chosen(snapshot, each, tls=False)) for each in (70, 90)] == [False, True]
+    snapshot = compiled(text, WEB_SIDECAR)
+    assert selected_chain(snapshot, 90, tls=True, protocols=MESH_TCP).startswith("mtls")
+    assert [bool(selected_chain(snapshot, each, tls=False)) for each in (70, 90)] == [False, True]
 
 
 def test_who_decided() -> None:

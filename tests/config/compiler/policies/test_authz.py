@@ -17,18 +17,8 @@ from meshd.config.compiler.policies.authz import (
 from meshd.config.model.mesh import Mesh
 from meshd.protocol.snapshot.filters import Authorization, AuthorizationRule, Condition, Operation, Source
 from meshd.protocol.snapshot.matches import MatchKind, StringMatch
-from tests.config.model.documents import documents
-
-
-def policy(spec: str, name: str = "p", namespace: str = "default", metadata: str = "") -> str:
-    return f"""
----
-apiVersion: security.istio.io/v1
-kind: AuthorizationPolicy
-metadata: {{name: {name}, namespace: {namespace}{metadata}}}
-spec: {spec}
-"""
-
+from tests.support.builders.documents import documents
+from tests.support.builders.resources import authorization_policy
 
 WEB = ("default", (("app", "web"),), "istio-system")
 
@@ -46,7 +36,9 @@ def rule(
     rule_text: str, *, tcp: bool = False, deny: bool = False, trust_domain: str = "cluster.local", more: str = ""
 ) -> AuthorizationRule:
     action = "DENY" if deny else "ALLOW"
-    found = of(policy(f"{{action: {action}, rules: [{rule_text}]}}") + more, tcp=tcp, trust_domain=trust_domain)
+    found = of(
+        authorization_policy(f"{{action: {action}, rules: [{rule_text}]}}") + more, tcp=tcp, trust_domain=trust_domain
+    )
     assert found is not None
     policies = found.deny if deny else found.allow
     assert policies is not None
@@ -89,9 +81,9 @@ DRY = ", annotations: {istio.io/dry-run: 'true'}"
 
 def test_what_is_only_watched_refuses_nobody() -> None:
     found = of(
-        policy("{action: AUDIT, rules: [{}]}", "noted")
-        + policy("{action: DENY, rules: [{}]}", "tried", metadata=DRY)
-        + policy("{}", "also", metadata=DRY)
+        authorization_policy("{action: AUDIT, rules: [{}]}", "noted")
+        + authorization_policy("{action: DENY, rules: [{}]}", "tried", metadata=DRY)
+        + authorization_policy("{}", "also", metadata=DRY)
     )
     assert found is not None
     assert (found.deny, found.allow) == ((), None)
@@ -103,7 +95,7 @@ def test_what_is_only_watched_refuses_nobody() -> None:
 
 
 def test_an_empty_policy_denies_all_and_an_empty_rule_allows_all() -> None:
-    found = of(policy("{}"))
+    found = of(authorization_policy("{}"))
     assert found is not None
     assert found.allow is not None
     assert found.allow[0].rules == ()
@@ -118,13 +110,17 @@ def test_selection() -> None:
             for each in policies_for(mesh.authorization_policies, "default", (("app", "web"),), "istio-system")
         ]
 
-    assert names(policy("{}", "own") + policy("{}", "root", "istio-system") + policy("{}", "other", "other")) == [
+    assert names(
+        authorization_policy("{}", "own")
+        + authorization_policy("{}", "root", "istio-system")
+        + authorization_policy("{}", "other", "other")
+    ) == [
         "own",
         "root",
     ]
-    assert names(policy("{selector: {matchLabels: {app: web}}}", "chosen")) == ["chosen"]
-    assert names(policy("{selector: {matchLabels: {app: db}}}", "passed-over")) == []
-    assert names(policy("{selector: {matchLabels: {app: db}}}", "passed-over", "istio-system")) == []
+    assert names(authorization_policy("{selector: {matchLabels: {app: web}}}", "chosen")) == ["chosen"]
+    assert names(authorization_policy("{selector: {matchLabels: {app: db}}}", "passed-over")) == []
+    assert names(authorization_policy("{selector: {matchLabels: {app: db}}}", "passed-over", "istio-system")) == []
 
 
 def test_a_gateway_of_the_gateway_api_is_a_target() -> None:
@@ -133,25 +129,27 @@ def test_a_gateway_of_the_gateway_api_is_a_target() -> None:
         mesh = Mesh.of(documents(text))
         return [each.name for each in policies_for(mesh.authorization_policies, namespace, labels, "istio-system")]
 
-    target = policy("{targetRefs: [{kind: Gateway, name: %s, group: gateway.networking.k8s.io}]}", "p", "%s")
+    target = authorization_policy(
+        "{targetRefs: [{kind: Gateway, name: %s, group: gateway.networking.k8s.io}]}", "p", "%s"
+    )
     assert names(target % ("default", "g")) == ["p"]
     assert names(target % ("default", "other")) == []
     assert names(target % ("istio-system", "g")) == []
-    assert names(policy("{targetRef: {kind: Service, name: g}}")) == []
-    assert names(policy("{}")) == ["p"]
+    assert names(authorization_policy("{targetRef: {kind: Service, name: g}}")) == []
+    assert names(authorization_policy("{}")) == ["p"]
 
 
 def test_deny_and_allow_are_apart_and_in_order_of_names() -> None:
     found = of(
-        policy("{action: DENY, rules: [{}]}", "zz")
-        + policy("{action: DENY, rules: [{}]}", "yy")
-        + policy("{rules: [{}]}", "a")
+        authorization_policy("{action: DENY, rules: [{}]}", "zz")
+        + authorization_policy("{action: DENY, rules: [{}]}", "yy")
+        + authorization_policy("{rules: [{}]}", "a")
     )
     assert found is not None
     assert [each.name for each in found.deny] == ["ns[default]-policy[yy]", "ns[default]-policy[zz]"]
     assert found.allow is not None
     assert [each.name for each in found.allow] == ["ns[default]-policy[a]"]
-    only_deny = of(policy("{action: DENY, rules: [{}]}"))
+    only_deny = of(authorization_policy("{action: DENY, rules: [{}]}"))
     assert only_deny is not None
     assert only_deny.allow is None
 
@@ -284,7 +282,7 @@ def test_tokens_of_other_workloads_are_nothing_here(where: tuple[str, str]) -> N
 
 def test_a_mesh_that_was_renamed_is_known_by_all_its_names() -> None:
     text = '{from: [{source: {principals: ["cluster.local/ns/a/sa/b", "old.org/ns/c/sa/d", "x.org/ns/e/sa/f"]}}]}'
-    found = of(policy(f"{{rules: [{text}]}}"), trust_domain="new.org", aliases=("old.org",))
+    found = of(authorization_policy(f"{{rules: [{text}]}}"), trust_domain="new.org", aliases=("old.org",))
     assert found is not None
     assert found.allow is not None
     assert [match.value for match in found.allow[0].rules[0].sources[0].principals] == [
@@ -341,7 +339,7 @@ def test_what_cannot_be_decided_is_decided_against_the_caller(part: str) -> None
 
 
 def test_numbers_of_rules_stay_as_written() -> None:
-    found = of(policy(f"{{rules: [{TOKEN}, {{}}]}}"))
+    found = of(authorization_policy(f"{{rules: [{TOKEN}, {{}}]}}"))
     assert found is not None
     assert found.allow is not None
     assert found.allow[0].rules == (NEVER_MATCHING_RULE, AuthorizationRule())

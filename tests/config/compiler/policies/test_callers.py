@@ -6,24 +6,21 @@ import pytest
 
 from meshd.errors import MeshdError
 from meshd.testing import Mesh
-from tests.config.compiler.policies.ambient import (
+from tests.support.builders.ambient import (
+    FROM_WEB,
     GATEWAY_API,
+    NETWORKING,
     SETTING,
     USES,
     policy,
-    principal,
     resource,
     service,
-    source,
     targets,
     to,
     waypoint,
 )
 
 pytestmark = pytest.mark.slow
-
-NETWORKING = "networking.istio.io/v1"
-WEB = source(principals=principal("web"))
 
 
 def external(mesh: Mesh, protocol: str) -> str:
@@ -35,7 +32,7 @@ def external(mesh: Mesh, protocol: str) -> str:
 
 async def test_external_host(mesh: Mesh) -> None:
     mesh.apply(SETTING, waypoint(), external(mesh, "http"))
-    mesh.apply(policy("ServiceEntry/api", WEB | to(paths=["/public"], ports=["80"])))
+    mesh.apply(policy("ServiceEntry/api", FROM_WEB | to(paths=["/public"], ports=["80"])))
     mesh.service("web")
     mesh.service("other")
     (await mesh.call("web", "GET http://api.example/public")).expect(status=200)
@@ -49,7 +46,7 @@ async def test_external_host(mesh: Mesh) -> None:
 
 
 async def test_tcp_to_an_external_host(mesh: Mesh) -> None:
-    mesh.apply(SETTING, waypoint(), external(mesh, "tcp"), policy("Gateway/waypoint", WEB))
+    mesh.apply(SETTING, waypoint(), external(mesh, "tcp"), policy("Gateway/waypoint", FROM_WEB))
     received = {}
     for name in ("web", "other"):
         workload = mesh.service(name, binds=("api.example:80",)).workload

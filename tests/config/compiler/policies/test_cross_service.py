@@ -5,17 +5,7 @@ from __future__ import annotations
 import pytest
 
 from meshd.testing import Mesh
-from tests.config.compiler.policies.ambient import (
-    SETTING,
-    USES,
-    policy,
-    principal,
-    route,
-    service,
-    source,
-    to,
-    waypoint,
-)
+from tests.support.builders.ambient import SETTING, USES, policy, principal, route, service, source, to, waypoint
 
 pytestmark = pytest.mark.slow
 

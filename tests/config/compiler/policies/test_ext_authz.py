@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 
 from meshd.protocol.snapshot.filters import ExternalAuthorization
-from tests.config.compiler.policies.test_authz import policy
-from tests.config.compiler.rendering import GATEWAY, SIDECAR, compiled
+from tests.support.builders.compiled import GATEWAY, SIDECAR, compiled
+from tests.support.builders.resources import authorization_policy
 
 SERVICE = """
 ---
@@ -59,23 +59,23 @@ def asked(text: str) -> dict[bool, ExternalAuthorization]:
     ],
 )
 def test_who_cannot_be_asked_refuses_everywhere(providers: tuple[str, ...], why: str) -> None:
-    found = asked(mesh(*providers) + policy(ASK))
+    found = asked(mesh(*providers) + authorization_policy(ASK))
     assert why in found[True].trouble
     assert found[False].trouble == found[True].trouble
 
 
 def test_one_workload_has_one_provider() -> None:
     both = mesh(*(f"{{name: {name}, envoyExtAuthzHttp: {{{HTTP}}}}}" for name in "pq"))
-    text = both + policy(ASK, "a") + policy(ASK.replace("p}", "q}"), "b")
+    text = both + authorization_policy(ASK, "a") + authorization_policy(ASK.replace("p}", "q}"), "b")
     assert "all policies of a workload must name the same provider, but they name p, q" in asked(text)[True].trouble
     assert len(asked(text)[True].policies) == 2
 
 
 def test_http_asks_about_requests_only_and_grpc_about_connections_too() -> None:
-    (only,) = asked(mesh(f"{{name: p, envoyExtAuthzHttp: {{{HTTP}}}}}") + policy(ASK)).values()
+    (only,) = asked(mesh(f"{{name: p, envoyExtAuthzHttp: {{{HTTP}}}}}") + authorization_policy(ASK)).values()
     assert (only.grpc, only.timeout, only.error_status, only.cluster) == (False, 600.0, 403, f"outbound|8000||{HOST}")
     given = f"service: {HOST}, port: 9000, timeout: 1s, includeRequestBodyInCheck: {{maxRequestBytes: 5, packAsBytes: true}}"
-    found = asked(mesh(f"{{name: p, envoyExtAuthzGrpc: {{{given}}}}}") + policy(ASK))
+    found = asked(mesh(f"{{name: p, envoyExtAuthzGrpc: {{{given}}}}}") + authorization_policy(ASK))
     assert {each.cluster for each in found.values()} == {f"outbound|9000||{HOST}"}
     assert (found[True].grpc, found[True].timeout, found[True].most_body, found[True].raw_body) == (True, 1.0, 5, True)
     assert found[True].identity == found[False].identity == "spiffe://cluster.local/ns/default/sa/default"
@@ -89,7 +89,12 @@ kind: ServiceEntry
 metadata: {name: auth, namespace: %s}
 spec: {hosts: [auth.example], ports: [{number: 80, name: http, protocol: HTTP}], resolution: DNS}
 """
-    text = mesh("{name: p, envoyExtAuthzHttp: {service: WHERE, port: 80}}") + entry % "a" + entry % "b" + policy(ASK)
+    text = (
+        mesh("{name: p, envoyExtAuthzHttp: {service: WHERE, port: 80}}")
+        + entry % "a"
+        + entry % "b"
+        + authorization_policy(ASK)
+    )
     assert "several namespaces (a, b)" in asked(text.replace("WHERE", "auth.example"))[True].trouble
     assert asked(text.replace("WHERE", "b/auth.example"))[True].trouble == ""
 
@@ -103,7 +108,7 @@ metadata: {name: web}
 spec: {selector: {istio: ingressgateway}, servers: [{port: {number: 80, name: http, protocol: HTTP}, hosts: ["*"]}]}
 """
     provider = mesh(f"{{name: p, envoyExtAuthzHttp: {{{HTTP}}}}}")
-    snapshot = compiled(provider + text + policy(ASK, namespace="istio-system"), GATEWAY)
+    snapshot = compiled(provider + text + authorization_policy(ASK, namespace="istio-system"), GATEWAY)
     assert f"outbound|8000||{HOST}" in {each.name for each in snapshot.clusters}
     assert f"outbound|8000||{HOST}" in {each.cluster for each in snapshot.endpoints}
 
@@ -111,7 +116,7 @@ spec: {selector: {istio: ingressgateway}, servers: [{port: {number: 80, name: ht
 def test_the_settings_of_a_provider() -> None:
     body = "includeRequestBodyInCheck: {maxRequestBytes: 10, packAsBytes: true}"
     settings = f'{HTTP}, {body}, statusOnError: "503", includeRequestHeadersInCheck: [X-User]'
-    found = asked(mesh(f"{{name: p, envoyExtAuthzHttp: {{{settings}}}}}") + policy(ASK))[True]
+    found = asked(mesh(f"{{name: p, envoyExtAuthzHttp: {{{settings}}}}}") + authorization_policy(ASK))[True]
     assert (found.error_status, found.fail_open, found.partial_body, found.raw_body) == (503, False, False, False)
     assert [each.value for each in found.request_headers] == ["x-user"]
 
@@ -119,8 +124,8 @@ def test_the_settings_of_a_provider() -> None:
 def test_only_the_named_provider_gets_only_the_custom_policies() -> None:
     body = "includeRequestBodyInCheck: {maxRequestBytes: 5}"
     providers = f"{{name: q, envoyExtAuthzHttp: {{{HTTP}}}}}", f"{{name: p, envoyExtAuthzGrpc: {{{HTTP}, {body}}}}}"
-    custom = policy(ASK.replace("[{}]", "[{to: [{operation: {paths: [/a]}}]}]"))
-    found = asked(mesh(*providers) + custom + policy("{rules: [{}]}", "other"))
+    custom = authorization_policy(ASK.replace("[{}]", "[{to: [{operation: {paths: [/a]}}]}]"))
+    found = asked(mesh(*providers) + custom + authorization_policy("{rules: [{}]}", "other"))
     assert (found[True].trouble, found[True].grpc, found[True].raw_body) == ("", True, False)
     # A connection has no path, so the rule selects all connections.
     assert [[bool(each.rules[0].operations) for each in found[http].policies] for http in (True, False)] == [
@@ -130,9 +135,11 @@ def test_only_the_named_provider_gets_only_the_custom_policies() -> None:
 
 
 def test_a_policy_without_a_provider_refuses() -> None:
-    assert asked(mesh() + policy("{action: CUSTOM, rules: [{}]}"))[True].trouble
+    assert asked(mesh() + authorization_policy("{action: CUSTOM, rules: [{}]}"))[True].trouble
 
 
 def test_the_old_name_of_the_request_headers() -> None:
-    found = asked(mesh(f"{{name: p, envoyExtAuthzHttp: {{{HTTP}, includeHeadersInCheck: [a]}}}}") + policy(ASK))[True]
+    found = asked(
+        mesh(f"{{name: p, envoyExtAuthzHttp: {{{HTTP}, includeHeadersInCheck: [a]}}}}") + authorization_policy(ASK)
+    )[True]
     assert [each.value for each in found.request_headers] == ["a"]

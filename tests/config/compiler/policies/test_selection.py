@@ -10,8 +10,8 @@ from meshd.config.kinds.mesh.config import MeshConfig
 from meshd.config.kinds.mesh.providers import EnvoyFileAccessLogProvider, ExtensionProvider
 from meshd.config.model.mesh import Mesh
 from meshd.config.model.proxy import ProxyAttributes
-from tests.config.compiler.policies.test_authz import policy
-from tests.config.model.documents import documents
+from tests.support.builders.documents import documents
+from tests.support.builders.resources import authorization_policy
 
 WEB = {"app": "web"}
 SELECTOR = "selector: {matchLabels: {app: web}}"
@@ -124,5 +124,7 @@ def test_one_of_several_targets_is_enough(more: str, applies: bool) -> None:
     targets = (
         f"{{group: gateway.networking.k8s.io, kind: Gateway, name: {each}}}" for each in ("other", f"site{more}")
     )
-    (found,) = Mesh.of(documents(policy(f"{{targetRefs: [{', '.join(targets)}]}}"))).authorization_policies
+    (found,) = Mesh.of(
+        documents(authorization_policy(f"{{targetRefs: [{', '.join(targets)}]}}"))
+    ).authorization_policies
     assert applies_to(found, "default", {"gateway.networking.k8s.io/gateway-name": "site"}, "istio-system") == applies

@@ -5,11 +5,15 @@ from __future__ import annotations
 import pytest
 
 from meshd.testing import Mesh
-from tests.config.compiler.policies.ambient import (
+from tests.support.builders.ambient import (
+    FOR_WAYPOINT,
     GATEWAY_API,
     SETTING,
     USES,
-    namespace,
+    USUAL,
+    WAYPOINT,
+    WAYPOINT_CASES,
+    WEB,
     policy,
     principal,
     resource,
@@ -21,64 +25,6 @@ from tests.config.compiler.policies.ambient import (
 )
 
 pytestmark = pytest.mark.slow
-
-USUAL = waypoint() + service("reviews", USES)
-GET = to(methods=["GET"])
-FOR_WAYPOINT = policy("Gateway/waypoint", GET)
-WEB, WAYPOINT = principal("web"), principal("waypoint")
-ALL = "web GET, web POST, other GET, other POST, plain GET, plain POST"
-IN_MESH = "web GET, web POST, other GET, other POST"
-GETS = "web GET, other GET, plain GET"
-ELSEWHERE = {**USES, "istio.io/use-waypoint-namespace": "shared"}
-
-CASES = {
-    "gateway": (USUAL + FOR_WAYPOINT, GETS),
-    "service": (USUAL + policy("Service/reviews", source(principals=WEB) | GET), "web GET"),
-    "service without a waypoint": (service("reviews", {}) + policy("Service/reviews", GET), GETS),
-    "class": (USUAL + policy("GatewayClass/istio-waypoint", GET, namespace="istio-system"), GETS),
-    "class outside the root namespace": (USUAL + policy("GatewayClass/istio-waypoint", GET), ALL),
-    "one of two policies allows": (USUAL + policy("Gateway/waypoint") + policy("Service/reviews", GET), GETS),
-    "label of the namespace": (waypoint() + service("reviews", {}) + namespace(USES) + FOR_WAYPOINT, GETS),
-    "none": (waypoint() + service("reviews", {"istio.io/use-waypoint": "none"}) + namespace(USES) + FOR_WAYPOINT, ALL),
-    "another namespace": (
-        waypoint(namespace="shared")
-        + service("reviews", ELSEWHERE)
-        + policy("Gateway/waypoint", GET, namespace="shared")
-        + policy("Gateway/waypoint"),
-        GETS,
-    ),
-    "waypoint for nothing": (waypoint("none") + service("reviews", USES) + FOR_WAYPOINT, ALL),
-    "waypoint for workloads": (waypoint("workload") + service("reviews", {}) + namespace(USES) + FOR_WAYPOINT, GETS),
-    "waypoint for all": (
-        waypoint("all")
-        + service("reviews", {})
-        + namespace(USES)
-        + policy("Gateway/waypoint")
-        + policy("Service/reviews", GET),
-        GETS,
-    ),
-    "missing waypoint": (service("reviews", USES) + FOR_WAYPOINT, GETS),
-    "second service of the pods": (USUAL + service("twin", {}, app="reviews") + policy("Service/twin", GET), GETS),
-    "port of the service": (USUAL + policy("Service/reviews", to(ports=["80"], methods=["GET"])), GETS),
-    "port of the pod": (USUAL + policy("Service/reviews", to(ports=["8080"])), ""),
-    "denied port": (
-        USUAL + policy("Service/reviews", {"when": [{"key": "destination.port", "values": ["80"]}]}, action="DENY"),
-        "",
-    ),
-    "both must allow": (USUAL + FOR_WAYPOINT + policy("reviews", source(principals=WEB)), "web GET"),
-    "only the waypoint": (USUAL + FOR_WAYPOINT + policy("reviews", source(principals=WAYPOINT)), "web GET, other GET"),
-    "only its namespace": (
-        USUAL + policy("reviews", {"when": [{"key": "source.namespace", "values": ["default"]}]}),
-        IN_MESH,
-    ),
-    "all but the waypoint": (USUAL + policy("reviews", source(notPrincipals=WAYPOINT), action="DENY"), IN_MESH),
-    "denied caller": (
-        USUAL + policy("reviews", source(principals=WEB), action="DENY"),
-        "other GET, other POST, plain GET, plain POST",
-    ),
-    "an unused waypoint": (waypoint() + service("reviews", {}) + policy("reviews", source(principals=WAYPOINT)), ""),
-    "HTTP in a selector policy": (USUAL + policy("reviews", GET), GETS),
-}
 
 
 async def allowed_calls(mesh: Mesh) -> str:
@@ -102,11 +48,11 @@ async def test_allowed_calls(mesh: Mesh) -> None:
     mesh.service("web")
     mesh.service("other", namespace="elsewhere")
     found = {}
-    for name, (text, _) in CASES.items():
+    for name, (text, _) in WAYPOINT_CASES.items():
         assert not mesh.put(text, "case"), name
         await mesh.settled()
         found[name] = await allowed_calls(mesh)
-    assert found == {name: expected for name, (_, expected) in CASES.items()}
+    assert found == {name: expected for name, (_, expected) in WAYPOINT_CASES.items()}
 
 
 async def test_without_the_setting_everything_is_refused(mesh: Mesh) -> None:

@@ -20,8 +20,10 @@ from meshd.protocol.snapshot.chains import ConnectionProperties, select_chain
 from meshd.protocol.snapshot.filters import Authorization
 from meshd.protocol.snapshot.matches import Direction
 from meshd.request.exchange import ConnectionInfo, namespace_of
-from tests.config.compiler.policies.ambient import (
+from tests.support.builders.ambient import (
+    AMBIENT_NAMESPACE,
     USES,
+    pod,
     policy,
     principal,
     resource,
@@ -31,8 +33,7 @@ from tests.config.compiler.policies.ambient import (
     to,
     waypoint,
 )
-from tests.config.compiler.test_ambient import BASE, pod
-from tests.config.model.documents import documents
+from tests.support.builders.documents import documents
 
 pytestmark = pytest.mark.slow
 
@@ -151,7 +152,7 @@ def is_allowed(listener, caller, host, method):
 def test_allowed_calls(name):
     text, of_istio, *difference = CASES[name]
     labels = {"app": "app", **(USES if '"workload"' in text or '"all"' in text else {})}
-    found = documents(BASE + pod("app", "10.0.0.1", **labels) + text)
+    found = documents(AMBIENT_NAMESPACE + pod("app", "10.0.0.1", **labels) + text)
     snapshot = compile_snapshot(Mesh.of(found), ProxyAttributes(labels=tuple(labels.items()), address="10.0.0.1"))
     listener = next(each for each in snapshot.listeners if each.name == "virtualInbound")
     calls = CALLS | (TWIN_CALL if TWIN in text else {})

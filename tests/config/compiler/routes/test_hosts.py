@@ -7,7 +7,7 @@ import pytest
 from meshd.config.model.proxy import ProxyAttributes
 from meshd.protocol.snapshot.root import Snapshot
 from meshd.protocol.snapshot.route import DirectResponse
-from tests.config.compiler.rendering import compiled, routes, shares, virtual_host
+from tests.support.builders.compiled import compiled, routes, shares, virtual_host
 
 SERVICES = """
 apiVersion: v1

@@ -22,7 +22,7 @@ from meshd.config.kinds.networking.virtual_service import Headers, HTTPRetry
 from meshd.protocol.snapshot.filters import Fault, FaultAbort, FaultDelay
 from meshd.protocol.snapshot.matches import HeaderOperations, MatchKind, Percent, StringMatch
 from meshd.protocol.snapshot.route import DirectResponse, Forward, Redirect, RetryPolicy, Route
-from tests.config.compiler.rendering import SIDECAR, compiled, routes, shares, virtual_host
+from tests.support.builders.compiled import SIDECAR, compiled, routes, shares, virtual_host
 from tests.support.builders.corpus import corpus_path
 
 SERVICES = """

@@ -9,7 +9,7 @@ from meshd.config.kinds.fields import PortSelector
 from meshd.config.kinds.networking.virtual_service import Destination
 from meshd.config.model.proxy import ProxyAttributes
 from meshd.protocol.snapshot.route import Forward
-from tests.config.compiler.rendering import compiled
+from tests.support.builders.compiled import compiled
 
 HOST = "frontend.default.svc.cluster.local"
 SERVICE = KnownService(HOST, (80, 8080), ("v1",))

@@ -15,8 +15,9 @@ from meshd.config.kinds.mesh.providers import EnvoyFileAccessLogProvider, Extens
 from meshd.config.model.mesh import Mesh
 from meshd.config.model.proxy import ProxyAttributes
 from meshd.protocol.snapshot.root import AccessLog, BothAccessLogs, LogCollector, LogForm, LogTarget, Snapshot
-from tests.config.compiler.rendering import GATEWAY, compiled
-from tests.config.model.documents import documents
+from tests.support.builders.compiled import GATEWAY, compiled
+from tests.support.builders.configurations import LOG_PROVIDERS, LOGGING_SIDECAR
+from tests.support.builders.documents import documents
 
 TEXT, JSON = AccessLogEncoding.TEXT, AccessLogEncoding.JSON
 
@@ -185,43 +186,7 @@ def test_formats_of_providers(provider: EnvoyFileAccessLogProvider, expected: Lo
     assert logger_of("mine", provider) == expected
 
 
-MESH = """
-apiVersion: v1
-kind: ConfigMap
-metadata: {name: istio, namespace: istio-system}
-data:
-  mesh: |
-    extensionProviders:
-    - name: otel
-      envoyOtelAls:
-        service: tools/logs.tools.svc.cluster.local
-        port: 4317
-        logName: mine
-        logFormat: {text: "%REQ(:PATH)%", labels: {b: "%PROTOCOL%", a: 5, c: {d: 50%}, wrong: "%NOPE%"}}
-    - name: http
-      envoyHttpAls:
-        service: logs.example.com
-        port: 9000
-        additionalRequestHeadersToLog: [x-a]
-        additionalResponseHeadersToLog: [x-b]
-        additionalResponseTrailersToLog: [x-c]
-    - {name: tcp, envoyTcpAls: {service: 10.1.1.1, port: 9001, filterStateObjectsToLog: [upstream_peer]}}
----
-apiVersion: v1
-kind: Service
-metadata: {name: logs, namespace: tools}
-spec: {selector: {app: logs}, ports: [{name: grpc, port: 4317, targetPort: 4000}]}
----
-apiVersion: telemetry.istio.io/v1
-kind: Telemetry
-metadata: {name: logs, namespace: istio-system}
-spec:
-  accessLogging:
-  - {match: {mode: CLIENT}, providers: [{name: otel}], filter: {expression: response.code >= 500}}
-  - {match: {mode: SERVER}, providers: [{name: http}, {name: tcp}]}
-"""
 HOST = "logs.tools.svc.cluster.local"
-WEB = ProxyAttributes(labels=(("app", "web"),), app_ports=(8080,), name="web-1", address="10.0.0.7")
 
 
 def targets(snapshot: Snapshot) -> tuple[tuple[LogTarget, ...], tuple[LogTarget, ...]]:
@@ -232,7 +197,7 @@ def targets(snapshot: Snapshot) -> tuple[tuple[LogTarget, ...], tuple[LogTarget,
 
 
 def test_each_kind_of_provider() -> None:
-    snapshot = compiled(MESH, WEB)
+    snapshot = compiled(LOG_PROVIDERS, LOGGING_SIDECAR)
     node = "sidecar~10.0.0.7~web-1.default~default.svc.cluster.local"
     (otel,), (http, tcp) = targets(snapshot)
     labels = (("a", "5"), ("b", "%PROTOCOL%"), ("c", '{"d": "50%%"}'))
@@ -262,12 +227,12 @@ def test_each_kind_of_provider() -> None:
 
 def test_the_collector_is_not_told_of_itself() -> None:
     own = ProxyAttributes(namespace="tools", labels=(("app", "logs"),), app_ports=(4000,), name="logs-1")
-    (otel,), _ = targets(compiled(MESH, own))
+    (otel,), _ = targets(compiled(LOG_PROVIDERS, own))
     assert otel.collector is not None
     assert otel.collector.own_ports == (4000,)
 
 
 def test_a_gateway_is_a_router() -> None:
-    (otel,), _ = targets(compiled(MESH, GATEWAY))
+    (otel,), _ = targets(compiled(LOG_PROVIDERS, GATEWAY))
     assert otel.collector is not None
     assert otel.collector.node.startswith("router~")

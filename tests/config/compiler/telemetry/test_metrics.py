@@ -10,7 +10,7 @@ from meshd.config.kinds.mesh.config import DefaultProviders, MeshConfig
 from meshd.config.kinds.telemetry import METRIC_NAMES
 from meshd.config.model.mesh import Mesh
 from meshd.protocol.snapshot.root import BothMeasures, Measures, MetricChange, Tag
-from tests.config.model.documents import documents
+from tests.support.builders.documents import documents
 
 PROMETHEUS = "providers: [{name: prometheus}]"
 EMPTY = f"{{{PROMETHEUS}}}"

@@ -12,42 +12,13 @@ from meshd.protocol.snapshot.cluster import Discovery, Endpoint, TlsMode
 from meshd.protocol.snapshot.matches import Direction
 from meshd.protocol.snapshot.root import Snapshot
 from meshd.protocol.snapshot.tracing import Form, Naming, Propagation, Tag, TagKind, Tracing
-from tests.config.compiler.rendering import GATEWAY, compiled
-from tests.config.model.documents import documents as read
-from tests.config.validation.cases import problem_lines, text
+from tests.config.compiler.cases import JAEGER, tracing_mesh
+from tests.support.builders.compiled import GATEWAY, compiled
+from tests.support.builders.documents import documents as read
+from tests.support.builders.documents import problem_lines
+from tests.support.builders.resources import document
 
 SIDECAR = ProxyAttributes(labels=(("app", "web"),), app_ports=(8080,), name="web-1")
-HOST = "jaeger.tools.svc.cluster.local"
-SERVICES = """
----
-apiVersion: v1
-kind: Service
-metadata: {name: jaeger, namespace: tools}
-spec: {ports: [{name: http-otlp, port: 4318}, {name: grpc-otlp, port: 4317}, {name: http-zipkin, port: 9411}]}
----
-apiVersion: v1
-kind: Service
-metadata: {name: web, namespace: default}
-spec: {selector: {app: web}, ports: [{name: http, port: 80, targetPort: 8080}]}
----
-apiVersion: networking.istio.io/v1
-kind: Gateway
-metadata: {name: door, namespace: default}
-spec: {selector: {istio: ingressgateway}, servers: [{port: {number: 80, name: http, protocol: HTTP}, hosts: ["*"]}]}
-"""
-OTEL = f"{{name: otel, opentelemetry: {{service: {HOST}, port: 4318, http: {{path: v1/traces, timeout: 3s}}}}}}"
-ZIPKIN = f"{{name: zip, zipkin: {{service: tools/{HOST}, port: 9411}}}}"
-
-
-def mesh(given: str = "", *providers: str) -> str:
-    """A mesh with its settings."""
-    settings = f"extensionProviders: [{', '.join(providers or (OTEL, ZIPKIN))}]{', ' if given else ''}{given}"
-    return f"""
-apiVersion: v1
-kind: ConfigMap
-metadata: {{name: istio, namespace: istio-system}}
-data: {{mesh: '{{{settings}}}'}}
-{SERVICES}"""
 
 
 def telemetry(entry: str, name: str = "t", namespace: str = "istio-system", more: str = "") -> str:
@@ -89,15 +60,15 @@ def served(text: str, scope: ProxyAttributes = SIDECAR) -> Tracing | None:
 
 
 def test_nobody_traces_unless_told_to() -> None:
-    assert (sent(mesh()), served(mesh())) == (None, None)
+    assert (sent(tracing_mesh()), served(tracing_mesh())) == (None, None)
 
 
 def test_the_default_provider() -> None:
-    text = mesh("defaultProviders: {tracing: [otel]}")
+    text = tracing_mesh("defaultProviders: {tracing: [otel]}")
     found = sent(text)
     assert found is not None
     collector = found.collector
-    assert (collector.form, collector.cluster, collector.host) == (Form.OTLP_HTTP, f"outbound|4318||{HOST}", HOST)
+    assert (collector.form, collector.cluster, collector.host) == (Form.OTLP_HTTP, f"outbound|4318||{JAEGER}", JAEGER)
     assert (collector.path, collector.timeout) == ("/v1/traces", 3.0)
     assert (found.per_ten_thousand, found.client, found.tries, found.propagation) == (100, True, False, Propagation.W3C)
     other = served(text)
@@ -109,7 +80,7 @@ def test_the_default_provider() -> None:
 
 
 def test_inbound_spans_are_called_after_the_service() -> None:
-    snapshot = compiled(mesh("defaultProviders: {tracing: [otel]}"), SIDECAR)
+    snapshot = compiled(tracing_mesh("defaultProviders: {tracing: [otel]}"), SIDECAR)
     (inbound,) = (each for each in snapshot.listeners if each.name == "virtualInbound")
     names = {
         spec.operation
@@ -122,7 +93,7 @@ def test_inbound_spans_are_called_after_the_service() -> None:
 
 
 def test_the_more_special_telemetry_counts_field_by_field() -> None:
-    text = mesh("defaultProviders: {tracing: [zip]}")
+    text = tracing_mesh("defaultProviders: {tracing: [zip]}")
     text += telemetry("{randomSamplingPercentage: 50, customTags: {a: {literal: {value: x}}, b: {header: {name: h}}}}")
     found = sent(text + telemetry("{providers: [{name: otel}], randomSamplingPercentage: 0}", "own", "default"))
     assert found is not None
@@ -137,7 +108,7 @@ def test_the_more_special_telemetry_counts_field_by_field() -> None:
 
 
 def test_either_side_alone() -> None:
-    base = mesh("defaultProviders: {tracing: [otel]}")
+    base = tracing_mesh("defaultProviders: {tracing: [otel]}")
     text = base + telemetry("{match: {mode: CLIENT}, disableSpanReporting: true}")
     assert sent(text) is None
     assert served(text) is not None
@@ -148,7 +119,7 @@ def test_either_side_alone() -> None:
 
 def test_every_switch_of_a_telemetry() -> None:
     switches = "useRequestIdForTraceSampling: false, enableIstioTags: false, disableContextPropagation: true"
-    found = sent(mesh() + telemetry(f"{{providers: [{{name: otel}}], {switches}}}"))
+    found = sent(tracing_mesh() + telemetry(f"{{providers: [{{name: otel}}], {switches}}}"))
     assert found is not None
     assert (found.by_request_id, found.istio_tags, found.propagates) == (False, False, False)
 
@@ -158,7 +129,9 @@ def test_tags() -> None:
         "customTags: {zone: {environment: {name: ZONE, defaultValue: a}}, known: {environment: {name: TIER}},"
         ' told: {formatter: {value: "%REQ(X-USER)%"}}, broken: {formatter: {value: "%NOTHING%"}}}'
     )
-    text = mesh("defaultConfig: {proxyMetadata: {TIER: gold}}") + telemetry(f"{{providers: [{{name: otel}}], {tags}}}")
+    text = tracing_mesh("defaultConfig: {proxyMetadata: {TIER: gold}}") + telemetry(
+        f"{{providers: [{{name: otel}}], {tags}}}"
+    )
     found = sent(text)
     assert found is not None
     assert found.tags == (
@@ -173,16 +146,16 @@ def test_tags() -> None:
     ["defaultProviders: {tracing: [nobody]}", "defaultProviders: {tracing: [prometheus]}", "enableTracing: true"],
 )
 def test_who_cannot_be_told_is_not(given: str) -> None:
-    assert sent(mesh(given)) is None
+    assert sent(tracing_mesh(given)) is None
 
 
 def test_zipkin_and_its_headers() -> None:
     more = (
-        f"{{name: z, zipkin: {{service: {HOST}, port: 9411, path: /spans, enable64bitTraceId: true, maxTagLength: 9,"
+        f"{{name: z, zipkin: {{service: {JAEGER}, port: 9411, path: /spans, enable64bitTraceId: true, maxTagLength: 9,"
         " traceContextOption: USE_B3_WITH_W3C_PROPAGATION,"
         " headers: [{name: x-a, value: b}, {name: authorization, envName: TOKEN}]}}"
     )
-    found = sent(mesh("defaultProviders: {tracing: [z]}", more))
+    found = sent(tracing_mesh("defaultProviders: {tracing: [z]}", more))
     assert found is not None
     assert (found.propagation, found.long_ids, found.longest_path) == (Propagation.B3_AND_W3C, False, 9)
     collector = found.collector
@@ -192,7 +165,7 @@ def test_zipkin_and_its_headers() -> None:
 
 def test_grpc_to_an_address_outside_the_mesh() -> None:
     provider = "{name: o, opentelemetry: {service: 10.1.2.3, port: 4317, resourceDetectors: {environment: {}}}}"
-    snapshot = compiled(mesh("defaultProviders: {tracing: [o]}", provider), SIDECAR)
+    snapshot = compiled(tracing_mesh("defaultProviders: {tracing: [o]}", provider), SIDECAR)
     found = of(snapshot, Direction.OUTBOUND)
     assert found is not None
     assert (found.collector.form, found.collector.host, found.environment) == (Form.OTLP_GRPC, "10.1.2.3:4317", True)
@@ -205,7 +178,7 @@ def test_grpc_to_an_address_outside_the_mesh() -> None:
 @pytest.mark.parametrize(
     ("address", "cluster"),
     [
-        ("jaeger.tools:9411", f"outbound|9411||{HOST}"),
+        ("jaeger.tools:9411", f"outbound|9411||{JAEGER}"),
         ("zipkin.example.com:9411", "outbound|9411||zipkin.example.com"),
         ("$(HOST_IP):9411", "outbound|9411||127.0.0.1"),
     ],
@@ -213,28 +186,28 @@ def test_grpc_to_an_address_outside_the_mesh() -> None:
 def test_what_a_proxy_config_says(address: str, cluster: str) -> None:
     given = f'zipkin: {{address: "{address}"}}, sampling: 25, maxPathTagLength: 64, customTags: {{a: {{literal: {{value: x}}}}}}'
     settings = f"defaultConfig: {{meshId: m, tracingServiceName: CANONICAL_NAME_ONLY, tracing: {{{given}}}}}"
-    found = sent(mesh(settings))
+    found = sent(tracing_mesh(settings))
     assert found is not None
     assert (found.collector.form, found.collector.cluster, found.propagation) == (Form.ZIPKIN, cluster, Propagation.B3)
     assert (found.per_ten_thousand, found.longest_path, found.tags) == (2500, 64, (Tag("a", TagKind.LITERAL, "x"),))
     assert (found.mesh, found.naming) == ("m", Naming.CANONICAL)
-    assert sent(mesh(f"enableTracing: false, {settings}")) is None
-    gateway = of(compiled(mesh(settings), GATEWAY), Direction.GATEWAY)
+    assert sent(tracing_mesh(f"enableTracing: false, {settings}")) is None
+    gateway = of(compiled(tracing_mesh(settings), GATEWAY), Direction.GATEWAY)
     assert gateway is not None
     assert not gateway.tries
 
 
 def test_tls_towards_such_a_collector() -> None:
     given = 'zipkin: {address: "10.0.0.1:9411"}, tlsSettings: {mode: SIMPLE, sni: z}'
-    snapshot = compiled(mesh(f"defaultConfig: {{tracing: {{{given}}}}}"), SIDECAR)
+    snapshot = compiled(tracing_mesh(f"defaultConfig: {{tracing: {{{given}}}}}"), SIDECAR)
     (cluster,) = (each for each in snapshot.clusters if each.name == "outbound|9411||10.0.0.1")
     assert cluster.tls is not None
     assert (cluster.tls.mode, cluster.tls.sni) == (TlsMode.SIMPLE, "z")
 
 
 def test_its_name_by_opentelemetrys_conventions() -> None:
-    provider = f"{{name: o, opentelemetry: {{service: {HOST}, port: 4317, serviceAttributeEnrichment: OTEL_SEMANTIC_CONVENTIONS}}}}"
-    text = mesh("defaultProviders: {tracing: [o]}", provider)
+    provider = f"{{name: o, opentelemetry: {{service: {JAEGER}, port: 4317, serviceAttributeEnrichment: OTEL_SEMANTIC_CONVENTIONS}}}}"
+    text = tracing_mesh("defaultProviders: {tracing: [o]}", provider)
     found = [
         sent(text, scope)
         for scope in (SIDECAR, ProxyAttributes(labels=(("app.kubernetes.io/name", "shop"),), name="x"))
@@ -244,13 +217,13 @@ def test_its_name_by_opentelemetrys_conventions() -> None:
 
 def test_a_tag_that_cannot_be_made_is_told_of() -> None:
     tag = "{tracing: [{customTags: {a: {formatter: {value: '%NOTHING%'}}}}]}"
-    (line,) = problem_lines(text("Telemetry", tag, api="telemetry.istio.io/v1"))
+    (line,) = problem_lines(document("Telemetry", tag, api="telemetry.istio.io/v1"))
     assert "spec.tracing[0].customTags.a.formatter.value: %NOTHING% is not supported" in line
     assert line.endswith("; spans do not get this tag")
 
 
 def test_proxies_share_what_does_not_depend_on_them() -> None:
-    memo, documents = ResultCache(), Mesh.of(read(mesh("defaultProviders: {tracing: [otel]}")))
+    memo, documents = ResultCache(), Mesh.of(read(tracing_mesh("defaultProviders: {tracing: [otel]}")))
     one, other = (compile_snapshot(documents, scope, memo) for scope in (SIDECAR, ProxyAttributes(name="other")))
     outbound = [[each for each in found.listeners if each.direction is Direction.OUTBOUND] for found in (one, other)]
     assert all(mine is theirs for mine, theirs in zip(*outbound, strict=True))

@@ -13,7 +13,7 @@ from meshd.control.sources.sidecars.workloads import (
     refusal_of,
 )
 from meshd.protocol.messages.proxy import Registration
-from tests.config.model.documents import documents as written
+from tests.support.builders.documents import documents as written
 
 SERVICE = """
 apiVersion: v1

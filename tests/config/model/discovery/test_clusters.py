@@ -17,8 +17,8 @@ from meshd.config.model.discovery.clusters import is_local
 from meshd.config.model.mesh import Mesh
 from meshd.config.model.proxy import ProxyAttributes
 from meshd.config.yaml.document import Document
-from tests.config.compiler.rendering import endpoints
-from tests.config.model.documents import documents
+from tests.support.builders.compiled import endpoints
+from tests.support.builders.documents import documents
 
 WEB = "outbound|80||web.default.svc.cluster.local"
 CLUSTER = "topology.istio.io/cluster"

@@ -8,53 +8,15 @@ from meshd.config.kinds.fields import Map
 from meshd.config.model.discovery.kubernetes import controller_of
 from meshd.config.model.discovery.workloads import Backend
 from meshd.config.model.mesh import Mesh
-from tests.config.model.documents import documents
+from tests.support.builders.documents import documents
+from tests.support.builders.workloads import HOST, SERVICE, endpoint, endpoint_slice, pod
 
-HOST = "reviews.default.svc.cluster.local"
 NODE = """
 apiVersion: v1
 kind: Node
 metadata: {name: worker, labels: {topology.kubernetes.io/region: r, topology.kubernetes.io/zone: z}}
 ---
 """
-SERVICE = """
-apiVersion: v1
-kind: Service
-metadata: {name: reviews}
-spec: {selector: {app: reviews}, ports: [{port: 80, name: http, targetPort: web}, {port: 81, name: tcp, targetPort: 9090}]}
----
-"""
-
-
-def pod(name: str, address: str, *, labels: str = "", account: str = "reviews", ready: bool = True) -> str:
-    return f"""
-apiVersion: v1
-kind: Pod
-metadata: {{name: {name}, labels: {{app: reviews{labels}}}}}
-spec:
-  serviceAccountName: {account}
-  nodeName: worker
-  containers: [{{name: app, image: reviews, ports: [{{name: web, containerPort: 9080}}]}}]
-status: {{phase: Running, podIP: {address}, conditions: [{{type: Ready, status: "{ready}"}}]}}
----
-"""
-
-
-def part(*endpoints: str, family: str = "IPv4") -> str:
-    return f"""
-apiVersion: discovery.k8s.io/v1
-kind: EndpointSlice
-metadata: {{name: reviews-{family.lower()}, labels: {{kubernetes.io/service-name: reviews}}}}
-addressType: {family}
-endpoints: [{", ".join(endpoints)}]
-ports: [{{name: http, port: 9080}}, {{name: tcp, port: 9090}}]
----
-"""
-
-
-def endpoint(address: str, name: str = "", conditions: str = "ready: true") -> str:
-    target = f", targetRef: {{kind: Pod, name: {name}, namespace: default}}" if name else ""
-    return f'{{addresses: ["{address}"], conditions: {{{conditions}}}{target}}}'
 
 
 def registration(address: str, account: str = "reviews", labels: str = "app: reviews") -> str:
@@ -76,7 +38,9 @@ def backends(text: str, port: int = 80, host: str = HOST) -> tuple[Backend, ...]
 
 def test_an_endpoint_is_its_pod() -> None:
     beside = ', "security.istio.io/tlsMode": istio, version: v1, pod-template-hash: 7d4b9c'
-    text = NODE + SERVICE + part(endpoint("10.0.0.1", "reviews-v1-7d4b9c-x2x5q"), endpoint("10.0.0.2", "plain"))
+    text = (
+        NODE + SERVICE + endpoint_slice(endpoint("10.0.0.1", "reviews-v1-7d4b9c-x2x5q"), endpoint("10.0.0.2", "plain"))
+    )
     text += pod("reviews-v1-7d4b9c-x2x5q", "10.0.0.1", labels=beside) + pod("plain", "10.0.0.2", account="default")
     first, second = backends(text)
     assert (first.host, first.port, first.app_port, first.name) == ("10.0.0.1", 9080, 9080, "reviews-v1")
@@ -86,13 +50,13 @@ def test_an_endpoint_is_its_pod() -> None:
 
 
 def test_an_endpoint_whose_pod_is_not_known_yet_waits_for_it() -> None:
-    text = SERVICE + part(endpoint("10.0.0.1", "new"), endpoint("10.0.0.9"))
+    text = SERVICE + endpoint_slice(endpoint("10.0.0.1", "new"), endpoint("10.0.0.9"))
     assert [each.host for each in backends(text)] == ["10.0.0.1", "10.0.0.9"], "who may not see pods has endpoints"
     assert [each.host for each in backends(text + pod("old", "10.0.0.3"))] == ["10.0.0.9"]
 
 
 def test_a_registered_pod_is_one_workload() -> None:
-    text = SERVICE + part(endpoint("10.0.0.1", "a")) + pod("a", "10.0.0.1") + registration("10.0.0.1")
+    text = SERVICE + endpoint_slice(endpoint("10.0.0.1", "a")) + pod("a", "10.0.0.1") + registration("10.0.0.1")
     (http,) = backends(text)
     assert (http.host, http.port, http.app_port, http.mtls) == ("10.0.0.1", 15006, 9080, True)
     (tcp,) = backends(text, 81)
@@ -101,13 +65,15 @@ def test_a_registered_pod_is_one_workload() -> None:
 
 
 def test_nobody_takes_a_pods_calls_under_another_account() -> None:
-    text = SERVICE + part(endpoint("10.0.0.1", "a")) + pod("a", "10.0.0.1") + registration("10.0.0.1", "thief")
+    text = (
+        SERVICE + endpoint_slice(endpoint("10.0.0.1", "a")) + pod("a", "10.0.0.1") + registration("10.0.0.1", "thief")
+    )
     (found,) = backends(text)
     assert (found.port, found.mtls, found.service_account) == (9080, False, "reviews")
 
 
 def test_a_machine_serves_beside_pods_under_their_account() -> None:
-    text = SERVICE.replace("web", "9080") + part(endpoint("10.0.0.1", "a")) + pod("a", "10.0.0.1")
+    text = SERVICE.replace("web", "9080") + endpoint_slice(endpoint("10.0.0.1", "a")) + pod("a", "10.0.0.1")
     assert len(backends(text + registration("10.9.0.1"))) == 2
     other = Mesh.of(documents(text + registration("10.9.0.1", "other")))
     assert [each.host for each in dict(other.backends[HOST, "default"])[80]] == ["10.0.0.1"]
@@ -141,16 +107,18 @@ spec:
 def test_pods_that_leave_serve_while_there_are_no_others() -> None:
     leaving = "ready: false, serving: true, terminating: true"
     ended = "ready: false, serving: false, terminating: true"
-    last = SERVICE + part(endpoint("10.0.0.1", conditions=leaving), endpoint("10.0.0.2", conditions=ended))
+    last = SERVICE + endpoint_slice(endpoint("10.0.0.1", conditions=leaving), endpoint("10.0.0.2", conditions=ended))
     assert [each.host for each in backends(last)] == ["10.0.0.1"]
-    more = part(endpoint("10.0.0.1", conditions=leaving), endpoint("10.0.0.3"))
+    more = endpoint_slice(endpoint("10.0.0.1", conditions=leaving), endpoint("10.0.0.3"))
     assert [each.host for each in backends(SERVICE + more)] == ["10.0.0.3"]
 
 
 @pytest.mark.parametrize(("own", "host"), [("10.96.0.1", "10.0.0.1"), ('"fd00::9"', "fd00::1")])
 def test_a_pod_with_two_families_is_one_endpoint(own: str, host: str) -> None:
     service = SERVICE.replace("spec: {", f"spec: {{clusterIP: {own}, ")
-    both = part(endpoint("10.0.0.1", "a")) + part(endpoint("fd00::1", "a"), endpoint("fd00::2", "b"), family="IPv6")
+    both = endpoint_slice(endpoint("10.0.0.1", "a")) + endpoint_slice(
+        endpoint("fd00::1", "a"), endpoint("fd00::2", "b"), family="IPv6"
+    )
     found = backends(service + both + pod("a", "10.0.0.1") + pod("b", '"fd00::2"'))
     assert [each.host for each in found] == [host, "fd00::2"]
 
@@ -172,5 +140,5 @@ def test_a_workload_has_the_name_of_what_made_it(name: str, labels: dict[str, st
 
 def test_a_headless_service_keeps_both_addresses_of_a_pod() -> None:
     service = SERVICE.replace("spec: {", "spec: {clusterIP: None, ")
-    both = part(endpoint("10.0.0.1", "a")) + part(endpoint("fd00::1", "a"), family="IPv6")
+    both = endpoint_slice(endpoint("10.0.0.1", "a")) + endpoint_slice(endpoint("fd00::1", "a"), family="IPv6")
     assert [each.host for each in backends(service + both + pod("a", "10.0.0.1"))] == ["10.0.0.1", "fd00::1"]

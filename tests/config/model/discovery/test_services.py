@@ -14,7 +14,7 @@ from meshd.config.model.discovery.services import (
     protocol_of,
 )
 from meshd.config.model.mesh import Mesh
-from tests.config.model.documents import documents
+from tests.support.builders.documents import documents
 
 
 @pytest.mark.parametrize(

@@ -7,7 +7,7 @@ import pytest
 from meshd.config.kinds.fields import Map
 from meshd.config.model.discovery.workloads import Backend, app_port
 from meshd.config.model.mesh import Mesh
-from tests.config.model.documents import documents
+from tests.support.builders.documents import documents
 
 SERVICE = """
 apiVersion: v1

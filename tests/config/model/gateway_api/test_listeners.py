@@ -8,9 +8,9 @@ from meshd.analysis.analyzers.context import AnalyzerContext
 from meshd.analysis.analyzers.meshd.gateway_api import check_listeners, check_routes
 from meshd.protocol.snapshot.listener import DownstreamTls
 from meshd.protocol.snapshot.root import Snapshot
-from tests.config.compiler.rendering import compiled
-from tests.config.model.documents import documents
-from tests.config.model.gateway_api.test_routes import INGRESS, SERVICES, gateway, grant, route
+from tests.support.builders.compiled import GATEWAY, compiled
+from tests.support.builders.documents import documents
+from tests.support.builders.gateway_api import SERVICES, gateway, grant, route
 
 OWN = "{name: own, port: 80, protocol: HTTP, hostname: '*.example.com'}"
 
@@ -26,7 +26,7 @@ spec: {{parentRef: {{name: edge, namespace: shop}}, listeners: [{listeners}]}}
 
 
 def snapshot(text: str) -> Snapshot:
-    return compiled(documents(SERVICES + text), INGRESS)
+    return compiled(documents(SERVICES + text), GATEWAY)
 
 
 def hosts(text: str) -> dict[str, str]:

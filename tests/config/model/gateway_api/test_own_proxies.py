@@ -11,8 +11,8 @@ from meshd.config.model.gateway_api.status.conditions import ResourceStatus
 from meshd.config.model.gateway_api.status.evaluation import resource_statuses
 from meshd.config.model.mesh import Mesh
 from meshd.config.model.proxy import ProxyAttributes
-from tests.config.model.documents import documents
-from tests.config.model.gateway_api.status.test_evaluation import CLASS, words
+from tests.support.builders.documents import documents
+from tests.support.builders.gateway_api import CLASS, condition_texts
 
 KEY = frozenset({("default", "web")})
 OWN = 'conditions: [{type: meshd.dev/OwnProxies, status: "True"}]'
@@ -72,7 +72,7 @@ def stands(text: str, known: GatewayDeployments, serving: Any = ()) -> ResourceS
     ],
 )
 def test_the_decision(text: str, known: GatewayDeployments, decided: str | None) -> None:
-    assert words(stands(text, known).conditions).get("meshd.dev/OwnProxies") == decided
+    assert condition_texts(stands(text, known).conditions).get("meshd.dev/OwnProxies") == decided
 
 
 def test_a_gateway_that_worked_without_its_class_does_not_change() -> None:
@@ -82,7 +82,7 @@ def test_a_gateway_that_worked_without_its_class_does_not_change() -> None:
         text += gateway().replace("{name: web", f"{{{made.format(of_gateway)}name: web")
         found = documents(text)
         statuses = resource_statuses(found, Mesh.of(found), dict(serving), GatewayDeployments(enabled=True))
-        return words(statuses[1].conditions)["meshd.dev/OwnProxies"]
+        return condition_texts(statuses[1].conditions)["meshd.dev/OwnProxies"]
 
     shared = {("default", "web"): ("10.0.0.1",)}
     assert decided("10:00", "12:00", shared) == "False NotDeployed"
@@ -114,7 +114,7 @@ def test_from_the_first_object_to_a_served_gateway() -> None:
         ),
     ):
         found = stands(text, known, {("default", "web"): ("10.9.9.9",)}.items())
-        assert (words(found.conditions)["Programmed"], found.addresses) == (programmed, addresses)
+        assert (condition_texts(found.conditions)["Programmed"], found.addresses) == (programmed, addresses)
 
 
 @pytest.mark.parametrize(
@@ -130,7 +130,7 @@ def test_from_the_first_object_to_a_served_gateway() -> None:
 def test_addresses_of_existing_gateways(addresses: str, accepted: str, programmed: str) -> None:
     text = gateway(more=f"addresses: [{addresses}]") + service()
     serving = {("default", "web"): ("10.0.0.1",)}
-    found = words(stands(text, GatewayDeployments(enabled=True), serving).conditions)
+    found = condition_texts(stands(text, GatewayDeployments(enabled=True), serving).conditions)
     assert (found["Accepted"], found["Programmed"]) == (accepted, programmed)
 
 
@@ -141,14 +141,14 @@ def test_faults_are_reported() -> None:
     ):
         known = GatewayDeployments(enabled=True, faults={("default", "web"): fault})
         found = stands(gateway(OWN), known).conditions
-        assert words(found)[condition[0]] == condition[1]
+        assert condition_texts(found)[condition[0]] == condition[1]
         assert fault.message in {each.message for each in found}
     text = gateway(OWN) + service(status="loadBalancer: {ingress: [{ip: 192.0.2.7}]}")
     known = GatewayDeployments(
         enabled=True, own=KEY, faults={("default", "web"): DeploymentFault("NoResources", "exceeded quota")}
     )
     found = stands(text, known).conditions
-    assert words(found)["Programmed"] == "True Programmed", "the proxies still run"
+    assert condition_texts(found)["Programmed"] == "True Programmed", "the proxies still run"
     assert "exceeded quota" in next(each.message for each in found if each.type == "Programmed")
 
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import base64
 from typing import Any
 
 import pytest
@@ -14,77 +13,9 @@ from meshd.protocol.snapshot.filters import Cors
 from meshd.protocol.snapshot.matches import MatchKind
 from meshd.protocol.snapshot.root import Snapshot
 from meshd.protocol.snapshot.route import DirectResponse, Forward, Origin, Redirect, Route
-from tests.config.compiler.rendering import compiled
-from tests.config.model.documents import documents
-
-SERVICES = "".join(
-    f"""
----
-apiVersion: v1
-kind: Service
-metadata: {{name: {name}, namespace: {namespace}}}
-spec: {{clusterIP: 10.0.0.{number}, ports: [{{port: 80, name: http}}]}}
-"""
-    for number, (namespace, name) in enumerate([("shop", "cart"), ("shop", "pay"), ("vault", "gold")], 1)
-)
-INGRESS = ProxyAttributes(kind="gateway", namespace="istio-system", labels=(("istio", "ingressgateway"),))
-
-
-def gateway(listeners: str, *, name: str = "edge", more: str = "") -> str:
-    return f"""
----
-apiVersion: gateway.networking.k8s.io/v1
-kind: Gateway
-metadata: {{name: {name}, namespace: shop}}
-spec: {{gatewayClassName: istio, listeners: [{listeners}]{more}}}
-"""
-
-
-def route(
-    *,
-    name: str = "r",
-    namespace: str = "shop",
-    parent: str = "name: edge",
-    hosts: str = "",
-    to: str = "{name: cart, port: 80}",
-    kind: str = "HTTPRoute",
-) -> str:
-    return f"""
----
-apiVersion: gateway.networking.k8s.io/{"v1alpha2" if kind == "TCPRoute" else "v1"}
-kind: {kind}
-metadata: {{name: {name}, namespace: {namespace}}}
-spec: {{parentRefs: [{{{parent}}}], {f"hostnames: [{hosts}], " if hosts else ""}rules: [{{backendRefs: [{to}]}}]}}
-"""
-
-
-def grant(kind: str, to: str, namespace: str = "vault") -> str:
-    return f"""
----
-apiVersion: gateway.networking.k8s.io/v1beta1
-kind: ReferenceGrant
-metadata: {{name: g, namespace: {namespace}}}
-spec:
-  from: [{{group: gateway.networking.k8s.io, kind: {kind}, namespace: shop}}]
-  to: [{{group: "", {to}}}]
-"""
-
-
-def served(text: str, scope: ProxyAttributes = INGRESS) -> dict[str, dict[str, list[str]]]:
-    """For each route table, the domains of its virtual hosts and where their routes lead."""
-    return {
-        table.name: {
-            domain: [
-                each.cluster.rpartition("|")[2].partition(".")[0]
-                for route in host.routes
-                if isinstance(route.action, Forward)
-                for each in route.action.clusters
-            ]
-            for host in table.virtual_hosts
-            for domain in host.domains
-        }
-        for table in compiled(SERVICES + text, scope).route_tables
-    }
+from tests.support.builders.compiled import GATEWAY, compiled
+from tests.support.builders.documents import documents
+from tests.support.builders.gateway_api import SERVICES, gateway, grant, route, secret, served
 
 
 def streams(snapshot: Snapshot) -> list[tuple[tuple[str, ...], list[str]]]:
@@ -234,17 +165,12 @@ spec: {{controllerName: {controller}}}
     assert bool(served(gateway(HTTP % "") + route() + declared)) == controller.startswith("istio.io")
 
 
-def secret(namespace: str) -> str:
-    text = base64.b64encode(b"pem").decode()
-    return f"\n---\napiVersion: v1\nkind: Secret\nmetadata: {{name: cert, namespace: {namespace}}}\ndata: {{tls.crt: {text}, tls.key: {text}}}\n"
-
-
 HTTPS = "{name: https, port: 443, protocol: HTTPS, tls: {certificateRefs: [{name: cert%s}]}}"
 
 
 def test_certificates_of_the_gateways_namespace() -> None:
     text = gateway(HTTPS % "") + route() + secret("shop")
-    snapshot = compiled(SERVICES + text, INGRESS)
+    snapshot = compiled(SERVICES + text, GATEWAY)
     [chain] = [chain for listener in snapshot.listeners for chain in listener.chains]
     assert chain.tls is not None
     name = chain.tls.certificate
@@ -254,12 +180,12 @@ def test_certificates_of_the_gateways_namespace() -> None:
     assert reference.version
     mesh = Mesh.of(documents(text))
     for namespace, may in (("istio-system", True), ("shop", True), ("vault", False)):
-        asker = ProxyAttributes(kind="gateway", namespace=namespace, labels=INGRESS.labels)
+        asker = ProxyAttributes(kind="gateway", namespace=namespace, labels=GATEWAY.labels)
         found = find_secret(mesh.secrets, asker, name, mesh.gateway_secrets)
         assert (found is not None) == may
     stranger = "kubernetes-gateway://vault/cert"
     assert (
-        find_secret(Mesh.of(documents(text + secret("vault"))).secrets, INGRESS, stranger, mesh.gateway_secrets) is None
+        find_secret(Mesh.of(documents(text + secret("vault"))).secrets, GATEWAY, stranger, mesh.gateway_secrets) is None
     )
 
 
@@ -275,19 +201,19 @@ def test_streams() -> None:
     passed = "{name: tls, port: 443, protocol: TLS, hostname: '*.a.com', tls: {mode: Passthrough}}"
     text = gateway(passed) + route(kind="TLSRoute", hosts="x.a.com, y.b.com")
     cart = ["outbound|80||cart.shop.svc.cluster.local"]
-    assert streams(compiled(SERVICES + text, INGRESS)) == [(("x.a.com",), cart)]
+    assert streams(compiled(SERVICES + text, GATEWAY)) == [(("x.a.com",), cart)]
     text = gateway("{name: tcp, port: 5432, protocol: TCP}") + route(kind="TCPRoute")
-    assert streams(compiled(SERVICES + text, INGRESS)) == [((), cart)]
+    assert streams(compiled(SERVICES + text, GATEWAY)) == [((), cart)]
     ended = "{name: tls, port: 443, protocol: TLS, tls: {mode: Terminate, certificateRefs: [{name: cert}]}}"
     text = gateway(ended) + route(kind="TLSRoute", hosts="x.a.com")
-    assert streams(compiled(SERVICES + text, INGRESS)) == [(("x.a.com",), cart)]
+    assert streams(compiled(SERVICES + text, GATEWAY)) == [(("x.a.com",), cart)]
 
 
 def test_each_route_of_a_listener_that_terminates_tls_has_the_names_it_asks_for() -> None:
     ended = "{name: tls, port: 443, protocol: TLS, hostname: '*.a.com', tls: {certificateRefs: [{name: cert}]}}"
     text = gateway(ended) + route(kind="TLSRoute", hosts="x.a.com, y.a.com")
     text += route(name="s", kind="TLSRoute", hosts="'*.a.com', y.a.com, a.org", to="{name: pay, port: 80}")
-    assert streams(compiled(SERVICES + text, INGRESS)) == [
+    assert streams(compiled(SERVICES + text, GATEWAY)) == [
         (("x.a.com", "y.a.com"), ["outbound|80||cart.shop.svc.cluster.local"]),
         (("*.a.com",), ["outbound|80||pay.shop.svc.cluster.local"]),
     ]
@@ -297,7 +223,7 @@ def test_connections_for_a_listener_with_the_host_are_not_passed_on_by_a_wider_o
     passed = "{name: tls, port: 443, protocol: TLS, hostname: '*.a.com', tls: {mode: Passthrough}}"
     text = gateway(f"{passed}, {HTTPS.replace('name: https', 'name: https, hostname: x.a.com') % ''}")
     text += route() + route(name="s", kind="TLSRoute", hosts="x.a.com, y.a.com", to="{name: pay, port: 80}")
-    found = compiled(SERVICES + text + secret("shop"), INGRESS)
+    found = compiled(SERVICES + text + secret("shop"), GATEWAY)
     assert streams(found) == [(("y.a.com",), ["outbound|80||pay.shop.svc.cluster.local"])]
     assert [chain.match.server_names for each in found.listeners for chain in each.chains if chain.http] == [
         ("x.a.com",)
@@ -317,10 +243,10 @@ spec:
     backendRefs: [{{name: cart, port: 80}}]
   - backendRefs: [{{name: pay, port: 80}}]
 """
-    [table] = compiled(SERVICES + text, INGRESS).route_tables
+    [table] = compiled(SERVICES + text, GATEWAY).route_tables
     paths = [route.match.path and route.match.path.value for route in table.virtual_hosts[0].routes]
     assert paths == ["/a.B/C", "/a.B", "/[^/]+/D", None]
-    [empty] = compiled(SERVICES + text.partition("  rules:")[0], INGRESS).route_tables
+    [empty] = compiled(SERVICES + text.partition("  rules:")[0], GATEWAY).route_tables
     assert [host.name for host in empty.virtual_hosts] == ["blackhole:80"]
 
 
@@ -337,7 +263,7 @@ spec:
   - filters: [{{type: CORS, cors: {{allowOrigins: ["https://example.com"]}}}}]
     backendRefs: [{{name: cart, port: 80}}]
 """
-    [table] = compiled(SERVICES + text, INGRESS).route_tables
+    [table] = compiled(SERVICES + text, GATEWAY).route_tables
     [cors] = table.virtual_hosts[0].routes[0].filters
     assert isinstance(cors, Cors)
     assert not cors.forward_unmatched_preflights

@@ -2,9 +2,9 @@
 
 import pytest
 
-from tests.config.compiler.policies.ambient import resource
-from tests.config.compiler.rendering import compiled
-from tests.config.model.nginx.harness import GATEWAY, SETTING, ingress
+from tests.support.builders.ambient import resource
+from tests.support.builders.compiled import compiled
+from tests.support.mesh.nginx import GATEWAY, SETTING, ingress
 
 
 def addresses(spec, more="", setting="{}"):

@@ -7,8 +7,8 @@ import json
 import pytest
 
 from meshd.config.model.mesh import Mesh
-from tests.config.compiler.rendering import documents
-from tests.config.model.nginx.harness import config_map, ingress
+from tests.support.builders.documents import documents
+from tests.support.mesh.nginx import config_map, ingress
 
 LIST = {"whitelist-source-range": "10.0.0.0/8"}
 OLD_CLASS = '"annotations": {"kubernetes.io/ingress.class": "%s"'

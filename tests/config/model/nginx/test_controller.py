@@ -9,9 +9,8 @@ import pytest
 
 from meshd.protocol.snapshot.listener import HttpOverrides
 from meshd.testing import respond
-from tests.config.compiler.rendering import compiled
-from tests.config.model.gateway_api.test_routes import INGRESS
-from tests.config.model.nginx.harness import SETTING, TLS, TRUST, certificate, config_map, ingress, mirror, seen, serve
+from tests.support.builders.compiled import GATEWAY, compiled
+from tests.support.mesh.nginx import SETTING, TLS, TRUST, certificate, config_map, ingress, mirror, seen, serve
 
 pytestmark = pytest.mark.slow
 
@@ -137,7 +136,7 @@ def test_the_settings_of_connections() -> None:
         "large-client-header-buffers": "4 64k",
         "ssl-reject-handshake": "true",
     }
-    listeners = compiled(SETTING + config_map(settings) + ingress(tls=TLS), INGRESS).listeners
+    listeners = compiled(SETTING + config_map(settings) + ingress(tls=TLS), GATEWAY).listeners
     assert [each.proxy_protocol for each in listeners] == [True, True]
     [chain] = next(each.chains for each in listeners if each.port == 443)
     tls = chain.tls

@@ -16,20 +16,9 @@ from meshd.errors import ConfigError
 from meshd.net.http.headers import Headers, RequestHead
 from meshd.proxy.envoy.filters.chain import route_filters
 from meshd.testing.client import Call
-from tests.config.compiler.rendering import compiled, documents
-from tests.config.model.gateway_api.test_routes import INGRESS
-from tests.config.model.nginx.harness import (
-    SETTING,
-    TLS,
-    TRUST,
-    backend,
-    certificate,
-    ingress,
-    mirror,
-    secret,
-    seen,
-    serve,
-)
+from tests.support.builders.compiled import GATEWAY, compiled
+from tests.support.builders.documents import documents
+from tests.support.mesh.nginx import SETTING, TLS, TRUST, backend, certificate, ingress, mirror, secret, seen, serve
 
 pytestmark = pytest.mark.slow
 
@@ -114,7 +103,7 @@ def test_only_the_namespaces_of_gateways_get_secrets() -> None:
     )
     for name in ("kubernetes-gateway://default/site", "htpasswd://default/users"):
         for namespace, allowed in (("meshd-system", True), ("default", False)):
-            scope: ProxyAttributes = attrs.evolve(INGRESS, namespace=namespace)
+            scope: ProxyAttributes = attrs.evolve(GATEWAY, namespace=namespace)
             assert (find_secret(model.secrets, scope, name, model.gateway_secrets) is not None) == allowed
 
 
@@ -282,7 +271,7 @@ def test_findings_name_the_annotation() -> None:
 
 
 def test_envoy_refuses_them() -> None:
-    [table] = compiled(SETTING + ingress({"use-regex": "true"}, "~/(?!a)"), INGRESS).route_tables
+    [table] = compiled(SETTING + ingress({"use-regex": "true"}, "~/(?!a)"), GATEWAY).route_tables
     with pytest.raises(ConfigError, match="start this gateway without --envoy, or remove Ingress default/web"):
         route_filters(table.virtual_hosts[0].routes[0].filters, print)
 
@@ -292,7 +281,7 @@ def test_envoy_refuses_them() -> None:
     [({}, 2), ({"proxy-next-upstream-tries": "5"}, 4), ({"proxy-next-upstream": "off"}, None)],
 )
 def test_retries(annotations, attempts) -> None:
-    [table] = compiled(SETTING + ingress(annotations), INGRESS).route_tables
+    [table] = compiled(SETTING + ingress(annotations), GATEWAY).route_tables
     retry = table.virtual_hosts[-1].routes[0].action.retry
     assert (retry and retry.attempts) == attempts
 
@@ -342,7 +331,7 @@ spec:
     ("other", "expected"), [("", "default"), (OTHER_GATEWAY, "kubernetes://own")], ids=["alone", "shared"]
 )
 def test_the_default_certificate_does_not_replace_the_server_of_another_gateway(other: str, expected: str) -> None:
-    listeners = compiled(SETTING + other + ingress(tls=TLS), INGRESS).listeners
+    listeners = compiled(SETTING + other + ingress(tls=TLS), GATEWAY).listeners
     chains = [chain for each in listeners for chain in each.chains if chain.tls and not chain.match.server_names]
     assert [each.tls.certificate for each in chains] == [expected]
 
@@ -359,7 +348,7 @@ def test_the_port_of_a_backend_can_be_the_target_port() -> None:
     service = (
         "---\n{apiVersion: v1, kind: Service, metadata: {name: web}, spec: {ports: [{port: 80, targetPort: 9080}]}}"
     )
-    [table] = compiled(SETTING + ingress() + service, INGRESS).route_tables
+    [table] = compiled(SETTING + ingress() + service, GATEWAY).route_tables
     assert table.virtual_hosts[-1].routes[0].action.clusters[0].cluster.startswith("outbound|80|")
 
 

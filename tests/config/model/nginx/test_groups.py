@@ -9,8 +9,8 @@ from meshd.config.model.mesh import Mesh
 from meshd.config.model.nginx import groups
 from meshd.config.model.nginx.conversion import served_names
 from meshd.config.yaml.loader import Loader
-from tests.config.compiler.random_resources import random_ingress
-from tests.config.model.nginx.harness import SETTING
+from tests.support.builders.random_mesh import random_ingress
+from tests.support.mesh.nginx import SETTING
 
 
 @pytest.mark.slow

@@ -13,8 +13,8 @@ from meshd.protocol.snapshot.filters import SNAPSHOT_FEATURES
 from meshd.protocol.snapshot.formats import FEATURES
 from meshd.protocol.snapshot.nginx import NginxLocation
 from meshd.testing import respond
-from tests.config.compiler.rendering import documents
-from tests.config.model.nginx.harness import SETTING, config_map, ingress, seen, serve
+from tests.support.builders.documents import documents
+from tests.support.mesh.nginx import SETTING, config_map, ingress, seen, serve
 
 ALLOWED = {"allow-snippet-annotations": "true"}
 COOKIE_PARTS = """

@@ -13,8 +13,8 @@ from meshd.config.model.mesh import Mesh
 from meshd.config.model.nginx import snippets
 from meshd.config.model.nginx.annotations import Annotations
 from meshd.config.model.nginx.support import ANNOTATIONS, DIRECTIVES, FLAGS, KEYS, Support
-from tests.config.compiler.rendering import documents
-from tests.config.model.nginx.harness import SETTING, config_map, ingress
+from tests.support.builders.documents import documents
+from tests.support.mesh.nginx import SETTING, config_map, ingress
 
 INDEX = tomllib.loads(Path(__file__).with_name("index.toml").read_text())
 FINDINGS = {Support.TUNING: [], Support.IGNORED: [False], Support.PROTECTING: [True]}

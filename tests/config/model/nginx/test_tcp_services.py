@@ -5,10 +5,10 @@ import pytest
 from meshd.config.model.mesh import Mesh
 from meshd.net.address import Address
 from meshd.testing import echo
-from tests.config.compiler.policies.ambient import resource
-from tests.config.compiler.rendering import compiled
-from tests.config.model.documents import documents
-from tests.config.model.nginx.harness import GATEWAY, SETTING, config_map, ingress, serve
+from tests.support.builders.ambient import resource
+from tests.support.builders.compiled import compiled
+from tests.support.builders.documents import documents
+from tests.support.mesh.nginx import GATEWAY, SETTING, config_map, ingress, serve
 
 HEADER = b"PROXY TCP4 192.0.2.7 192.0.2.8 1000 22\r\n"
 SSH = {"22": "default/git:ssh"}

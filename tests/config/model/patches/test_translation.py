@@ -9,9 +9,9 @@ import pytest
 from meshd.analysis.analyzers.registry import analyze
 from meshd.config.model.patches.chains import NETWORK_RBAC
 from meshd.config.model.patches.translation import translate
-from tests.config.compiler.test_refusals import envoy_filter
-from tests.config.model.documents import documents
+from tests.support.builders.documents import documents
 from tests.support.builders.envoy import TYPES, http_filter, manager, patch, route_patch
+from tests.support.builders.envoy_filters import envoy_filter
 
 STATS = {"@type": "type.googleapis.com/stats.PluginConfig", "disable_host_header_fallback": True}
 

@@ -8,7 +8,7 @@ from meshd.config.kinds.networking.virtual_service import VirtualService
 from meshd.config.model.mesh import Mesh
 from meshd.config.model.resource import NamedResource
 from meshd.config.model.routing.delegates import merge_matches, merge_route
-from tests.config.model.documents import documents
+from tests.support.builders.documents import documents
 
 ROOT = """
 apiVersion: networking.istio.io/v1

@@ -8,8 +8,8 @@ from meshd.config.model.proxy import ProxyAttributes
 from meshd.net.http.headers import RequestHead
 from meshd.protocol.snapshot.matching import NoRoute
 from meshd.protocol.snapshot.route import Forward
-from tests.config.compiler.rendering import compiled
-from tests.config.model.gateway_api.test_routes import INGRESS, SERVICES, secret, served
+from tests.support.builders.compiled import GATEWAY, compiled
+from tests.support.builders.gateway_api import SERVICES, secret, served
 from tests.support.builders.routes import select_route
 
 CLASS = """
@@ -46,7 +46,7 @@ def to(service: str, path: str, kind: str = "Prefix", port: str = "number: 80") 
 
 def test_longer_paths_come_first_whatever_ingress_has_them() -> None:
     text = OURS + ingress(to("cart", "/"), to("cart", "/a/b")) + ingress(to("pay", "/a/b", "Exact"), name="second")
-    [table] = compiled(SERVICES + text, INGRESS).route_tables
+    [table] = compiled(SERVICES + text, GATEWAY).route_tables
     [host] = table.virtual_hosts
     assert [(each.match.path and each.match.path.value, each.origin.resource) for each in host.routes] == [
         ("/a/b", "Ingress shop/second"),
@@ -65,7 +65,7 @@ def test_longer_paths_come_first_whatever_ingress_has_them() -> None:
     ],
 )
 def test_paths(path: str, kind: str, matched: str | None) -> None:
-    [table] = compiled(SERVICES + OURS + ingress(to("cart", path, kind)), INGRESS).route_tables
+    [table] = compiled(SERVICES + OURS + ingress(to("cart", path, kind)), GATEWAY).route_tables
     [route] = table.virtual_hosts[0].routes
     assert (route.match.path and route.match.path.value) == matched
 
@@ -109,7 +109,7 @@ data: {mesh: "{ingressControllerMode: DEFAULT, ingressSelector: door, ingressCla
 
 def test_certificates_are_the_gateway_s() -> None:
     text = OURS + ingress(to("cart", "/"), more="ingressClassName: mesh\n  tls: [{hosts: [a.com], secretName: cert}]")
-    found = compiled(SERVICES + text + secret("istio-system"), INGRESS)
+    found = compiled(SERVICES + text + secret("istio-system"), GATEWAY)
     [chain] = [chain for listener in found.listeners for chain in listener.chains if chain.tls is not None]
     assert (chain.match.server_names, len(found.route_tables)) == (("a.com",), 2)
 
@@ -152,7 +152,7 @@ spec:
 def test_a_wildcard_stands_for_one_label(host: str, service: str) -> None:
     everywhere = ingress(to("pay", "/"), name="all", host="'*'")
     text = SERVICES + OURS + ingress(to("cart", "/"), host="'*.foo.com'") + everywhere
-    [table] = compiled(text, INGRESS).route_tables
+    [table] = compiled(text, GATEWAY).route_tables
     request = RequestHead(b"GET", b"/", host.encode())
     found = select_route(table, request)
     assert isinstance(found, tuple)
@@ -162,5 +162,5 @@ def test_a_wildcard_stands_for_one_label(host: str, service: str) -> None:
 
 
 def test_without_other_rules_more_labels_are_not_found() -> None:
-    [table] = compiled(SERVICES + OURS + ingress(to("cart", "/"), host="'*.foo.com'"), INGRESS).route_tables
+    [table] = compiled(SERVICES + OURS + ingress(to("cart", "/"), host="'*.foo.com'"), GATEWAY).route_tables
     assert isinstance(select_route(table, RequestHead(b"GET", b"/", b"baz.bar.foo.com")), NoRoute)

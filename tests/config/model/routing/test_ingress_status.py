@@ -9,7 +9,7 @@ import pytest
 
 from meshd.config.kinds.mesh.config import IngressNginx, IngressNginxController, MeshConfig
 from meshd.config.model.routing.ingress_status import ingress_statuses
-from tests.config.model.documents import documents
+from tests.support.builders.documents import documents
 
 GATEWAY = {"istio": "ingressgateway", "app": "door"}
 

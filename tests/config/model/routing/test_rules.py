@@ -7,7 +7,7 @@ import pytest
 from meshd.config.model.hosts import gateway_name
 from meshd.config.model.mesh import Mesh
 from meshd.config.model.routing.rules import DestinationRules, HostIndex, virtual_services
-from tests.config.model.documents import documents
+from tests.support.builders.documents import documents
 
 SERVICE = """
 apiVersion: v1

@@ -9,7 +9,7 @@ from meshd.config.model.discovery.services import Protocol
 from meshd.config.model.mesh import Mesh
 from meshd.config.model.routing.rules import virtual_services
 from meshd.config.model.routing.scope import SidecarScope, scope_of, sidecar_of
-from tests.config.model.documents import documents
+from tests.support.builders.documents import documents
 
 SERVICES = "".join(
     f"""

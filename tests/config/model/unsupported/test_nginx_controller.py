@@ -12,8 +12,8 @@ from meshd.analysis.analyzers.meshd.unsupported import unenforced
 from meshd.config.model.unsupported.nginx_controller import protecting_keys
 from meshd.config.model.unsupported.parts import ACCEPT_UNENFORCED
 from meshd.control.sources.kubernetes.cache import is_relevant_object
-from tests.config.model.documents import documents
-from tests.config.model.nginx.harness import SETTING, ingress, serve
+from tests.support.builders.documents import documents
+from tests.support.mesh.nginx import SETTING, ingress, serve
 
 LABELS = {"app.kubernetes.io/name": "ingress-nginx"}
 LOGIN = {"server-snippet": "auth_jwt on;"}

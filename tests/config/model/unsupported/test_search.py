@@ -8,29 +8,27 @@ import pytest
 
 from meshd.config.documents.source import read_entries
 from meshd.config.model.mesh import Mesh
-from tests.config.compiler.test_refusals import (
+from tests.support.builders.documents import LOADER
+from tests.support.builders.envoy_filters import (
     ACCEPTED,
+    DISCOVERED,
     FOR_SERVICE,
     LOGIN,
     PLAIN,
     REGISTRY_ONLY,
     TYPES,
+    USES_WAYPOINT,
+    WAYPOINT,
     attached,
     envoy_filter,
+    for_target,
+    old_rbac,
     patch,
     resource,
     security,
-)
-from tests.config.compiler.test_refusals_selection import (
-    DISCOVERED,
-    USES_WAYPOINT,
-    WAYPOINT,
-    for_target,
-    old_rbac,
     wasm,
     waypoint_user,
 )
-from tests.config.model.documents import LOADER
 from tests.support.mesh.proxies import mesh_config
 
 CORS = {"name": "login", "typed_config": {"@type": f"{TYPES}.http.cors.v3.Cors"}}

@@ -8,8 +8,8 @@ import pytest
 
 from meshd.protocol.snapshot.codec import Codecs
 from meshd.protocol.snapshot.root import Snapshot
-from tests.control.client import REGISTRATION, Answer, Client, identity_of
 from tests.support.mesh.control import LOCAL_SECRET, RunningControl, snapshot
+from tests.support.mesh.control_client import REGISTRATION, Answer, Client, identity_of
 
 
 async def ask(control: RunningControl, proxy: str) -> Answer:

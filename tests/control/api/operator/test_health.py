@@ -14,8 +14,8 @@ from meshd.control.api.operator.health import check_console
 from meshd.net.address import Address
 from meshd.protocol.messages.health import Line
 from meshd.testing import Mesh, open_mesh
-from tests.journeys.test_another_root import remove_by_force, steps
 from tests.support.builders.pki import load_ca, make_crl
+from tests.support.mesh.control_client import remove_by_force, root_rotation
 
 pytestmark = pytest.mark.slow
 
@@ -198,7 +198,7 @@ async def test_a_proxy_that_keeps_a_removed_root(mesh: Mesh, monkeypatch: pytest
     await mesh.sleep(130)
     assert await problems(mesh) == []
     monkeypatch.setattr("meshd.proxy.agent.enrolment.Enrolment.refresh_bundle", keep)
-    steps(mesh).prepare()
+    root_rotation(mesh).prepare()
     await mesh.sleep(70)
     await expect(mesh, "error", "still use old root certificates", "update these proxies")
 
@@ -210,12 +210,12 @@ async def test_the_control_plane_ends_the_connections_of_a_removed_root(
         await trio.sleep(1)
 
     page = (await mesh.service("page")).workload
-    steps(mesh).prepare()
+    root_rotation(mesh).prepare()
     await mesh.sleep(10)
     monkeypatch.setattr("meshd.proxy.agent.enrolment.Enrolment.refresh_bundle", keep)
-    steps(mesh).activate()
+    root_rotation(mesh).activate()
     await mesh.sleep(6)
-    steps(mesh).forget(force=True)
+    root_rotation(mesh).forget(force=True)
     await mesh.sleep(150)
     assert "does not accept the certificate" in page.proxy.status.problem
     assert mesh.control.nodes == ()

@@ -12,8 +12,8 @@ from meshd.control.api.operator.credentials import OperatorStore
 from meshd.control.api.operator.roles import Operator, Role
 from meshd.errors import ConfigError, IdentityError
 from meshd.units import DAYS
-from tests.control.client import Client
 from tests.support.mesh.control import RunningControl
+from tests.support.mesh.control_client import Client
 
 
 class Clock:

@@ -19,10 +19,8 @@ from meshd.control.peers.table import LOSS_TIMEOUT, RENEW_INTERVAL, Peer
 from meshd.net.memory import MemoryNetwork, StaticResolver
 from meshd.net.timers import Timers
 from meshd.protocol.messages.proxy import CONTROL_PATH
-from tests.control.client import REGISTRATION, Client, identity_of
-from tests.control.quotas.test_api import PLANS, counting, join, lease
-from tests.control.replicas.test_checkpoint import run_now
 from tests.support.mesh.control import CONTROL, RunningControl, WallClock
+from tests.support.mesh.control_client import PLANS, REGISTRATION, Client, counting, identity_of, join, lease, run_now
 
 pytestmark = pytest.mark.slow
 PLANS_NAME = "default/plans"

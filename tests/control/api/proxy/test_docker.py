@@ -19,8 +19,8 @@ from meshd.control.ca.site_permits import SITES_DIRECTORY, SitePermits
 from meshd.control.sources.sidecars.sites import PublishedSites
 from meshd.protocol.messages.docker import EngineReport
 from meshd.protocol.messages.proxy import write
-from tests.control.client import Client, request
-from tests.control.sources.sidecars.test_sites import container, servers
+from tests.support.builders.workloads import container, servers
+from tests.support.mesh.control_client import Client, request
 
 TOKENS = "/v1/node/proxy-tokens"
 CERTIFICATES = "/v1/certificates"

@@ -18,8 +18,8 @@ from meshd.config.model.resource import NamedResource
 from meshd.control.api.proxy.nodes import Identities
 from meshd.control.ca.bans import IDENTITY, NODE, Ban
 from meshd.protocol.messages.node import MAX_CERTIFICATE_BATCH
-from tests.control.client import Client
 from tests.support.mesh.control import RunningControl
+from tests.support.mesh.control_client import Client
 
 ENTRIES = "/v1/node/entries"
 

@@ -23,8 +23,8 @@ from meshd.control.ca.signing.rotation import (
     RotationSteps,
 )
 from meshd.errors import ConfigError
-from tests.control.ca.static_source import StaticSource
 from tests.support.builders.pki import REVIEWS, key_to_pem, load_ca, make_ca, make_crl
+from tests.support.fakes.authorities import StaticSource
 
 DAY = 86400.0
 

@@ -22,8 +22,8 @@ from meshd.net.clients.http import ClientContext
 from meshd.net.clients.service import Service, ServiceError, to_service_error
 from meshd.net.memory import MemoryNetwork, StaticResolver
 from meshd.net.timers import Timers
-from tests.control.ca.signing.vault import FakeVault
 from tests.support.builders.pki import DAY, REVIEWS, make_ca
+from tests.support.fakes.authorities import FakeVault
 from tests.support.fakes.backends import FakeUpstream
 
 HOUR = 3600.0

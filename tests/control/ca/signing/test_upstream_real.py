@@ -36,9 +36,9 @@ from meshd.net.memory import StaticResolver
 from meshd.net.network import SocketNetwork
 from meshd.net.poller import make_poller
 from meshd.net.timers import Timers
-from tests.app.test_app_check import expect, expect_green, open_machines
-from tests.control.ca.signing.vault import FakeVault
 from tests.support.builders.pki import DAY, REVIEWS
+from tests.support.fakes.authorities import FakeVault
+from tests.support.system.machines import expect, expect_green, open_machines
 from tests.support.system.ports import free_port
 
 ROOT = "root-token"

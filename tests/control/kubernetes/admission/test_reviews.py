@@ -4,26 +4,14 @@ from __future__ import annotations
 
 import base64
 import json
-from pathlib import Path
 from typing import Any
 
 import pytest
 
 from meshd.control.kubernetes.admission.reviews import admit_pod, read
 from meshd.control.kubernetes.admission.validation import validate
-from meshd.control.kubernetes.injection.pod import Sidecar
 from meshd.errors import ConfigError
-
-REVIEWS: list[dict[str, Any]] = json.loads(Path(__file__).with_name("reviews.json").read_text())
-RULE, POD, DELETED = REVIEWS
-SIDECAR = Sidecar("meshd:1", "https://control:15012", "sha256:ab")
-
-
-def answer(body: bytes) -> dict[str, Any]:
-    review = json.loads(body)
-    assert (review["apiVersion"], review["kind"]) == ("admission.k8s.io/v1", "AdmissionReview")
-    response: dict[str, Any] = review["response"]
-    return response
+from tests.control.kubernetes.pods import DELETED, POD, REVIEW_SIDECAR, RULE, answer
 
 
 def changed(review: dict[str, Any], **spec: Any) -> bytes:
@@ -54,7 +42,7 @@ def test_what_is_deleted_is_let_go() -> None:
 
 
 def test_a_pod_is_patched() -> None:
-    content = answer(admit_pod(read(json.dumps(POD).encode()), SIDECAR))
+    content = answer(admit_pod(read(json.dumps(POD).encode()), REVIEW_SIDECAR))
     assert (content["allowed"], content["patchType"]) == (True, "JSONPatch")
     metadata, spec = json.loads(base64.b64decode(content["patch"]))
     assert (metadata["op"], metadata["path"], spec["path"]) == ("add", "/metadata", "/spec")
@@ -63,7 +51,10 @@ def test_a_pod_is_patched() -> None:
 
 def test_a_pod_that_wants_none_stays_as_it_is() -> None:
     spec = POD["request"]["object"]["spec"] | {"hostNetwork": True}
-    assert answer(admit_pod(read(changed(POD, **spec)), SIDECAR)) == {"uid": POD["request"]["uid"], "allowed": True}
+    assert answer(admit_pod(read(changed(POD, **spec)), REVIEW_SIDECAR)) == {
+        "uid": POD["request"]["uid"],
+        "allowed": True,
+    }
 
 
 @pytest.mark.parametrize(

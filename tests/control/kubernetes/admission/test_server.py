@@ -15,8 +15,8 @@ from meshd.control.kubernetes.admission.server import Webhooks
 from meshd.net.address import Address
 from meshd.net.memory import MemoryNetwork
 from meshd.net.timers import Timers
-from tests.config.model.documents import documents
-from tests.control.kubernetes.admission.test_reviews import POD, SIDECAR, answer
+from tests.control.kubernetes.pods import POD, REVIEW_SIDECAR, answer
+from tests.support.builders.documents import documents
 from tests.support.fakes.backends import FakeClient
 
 ADDRESS = Address("10.0.0.1", 443)
@@ -53,7 +53,7 @@ async def test_clusters_say_who_they_are(
 ) -> None:
     network, timers = MemoryNetwork(), Timers()
     nursery.start_soon(timers.run)
-    webhooks = Webhooks(lambda: SIDECAR, inline, lambda: Controllers.of(tuple(documents(NAMESPACE)), "default"))
+    webhooks = Webhooks(lambda: REVIEW_SIDECAR, inline, lambda: Controllers.of(tuple(documents(NAMESPACE)), "default"))
     nursery.start_soon(ApiListener(webhooks.handle, timers).serve, network.listen(ADDRESS))
     got = await FakeClient(network).post(ADDRESS, path, json.dumps(POD).encode())
     assert got.status == status

@@ -9,8 +9,8 @@ import pytest
 from meshd.control.kubernetes.admission.ownership import Controllers
 from meshd.control.kubernetes.admission.reviews import AdmissionRequest
 from meshd.control.kubernetes.admission.validation import UNUSABLE, validate
-from tests.config.model.documents import documents
-from tests.control.kubernetes.admission.test_reviews import answer
+from tests.control.kubernetes.pods import answer
+from tests.support.builders.documents import documents
 
 API = "gateway.networking.k8s.io/v1"
 LISTENERS = "listeners: [{name: http, port: 80, protocol: HTTP}]"

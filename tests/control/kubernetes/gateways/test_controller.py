@@ -20,9 +20,8 @@ from meshd.control.kubernetes.gateways.controller import GatewayClassCreator, Ga
 from meshd.control.kubernetes.gateways.plan import DeploymentPlan, deployment_plan
 from meshd.control.sources.kubernetes.client import ApiServer
 from meshd.net.clients.service import ServiceError
-from tests.config.model.documents import documents
-from tests.control.kubernetes.gateways.test_objects import CLASS, SIDECAR
-from tests.control.kubernetes.gateways.test_plan import gateway
+from tests.support.builders.documents import documents
+from tests.support.builders.gateway_api import CLASS, PROXY_TEMPLATE, deployed_gateway
 
 SERVICE = "api/v1/namespaces/default/services/web-meshd"
 DEPLOYMENT = "apis/apps/v1/namespaces/default/deployments/web-meshd"
@@ -77,7 +76,7 @@ def _is_selected(value: Mapping[str, Any], query: Mapping[str, str]) -> bool:
 class Harness:
     """A controller whose resources a test changes."""
 
-    text: str = gateway()
+    text: str = deployed_gateway()
     cluster: Cluster = attrs.field(factory=Cluster)
     elected: bool = True
     controller: GatewayDeployer = attrs.field(init=False)
@@ -91,7 +90,7 @@ class Harness:
         self.controller = GatewayDeployer(server, election, self.plan, trio.sleep_forever, Random(1))
 
     async def plan(self) -> DeploymentPlan:
-        return deployment_plan(documents(CLASS + self.text), SIDECAR)
+        return deployment_plan(documents(CLASS + self.text), PROXY_TEMPLATE)
 
 
 async def test_the_objects_are_written_once(nursery: trio.Nursery, autojump_clock: MockClock) -> None:
@@ -116,7 +115,7 @@ async def test_only_the_elected_control_plane_writes(nursery: trio.Nursery, auto
 async def test_a_control_plane_that_is_not_elected_any_more_stops_writing(
     nursery: trio.Nursery, autojump_clock: MockClock
 ) -> None:
-    harness = Harness(gateway() + gateway().replace("name: web", "name: other"))
+    harness = Harness(deployed_gateway() + deployed_gateway().replace("name: web", "name: other"))
     harness.cluster.objects[GATEWAY.replace("web", "other")] = {
         "metadata": {"name": "other", "namespace": "default", "uid": "other-uid", "generation": 2}
     }
@@ -190,8 +189,8 @@ async def test_objects_of_others_do_not_change(nursery: trio.Nursery, autojump_c
 
 
 async def test_gateways_do_not_compete_for_one_name(nursery: trio.Nursery, autojump_clock: MockClock) -> None:
-    shared = gateway().replace("labels: {}", "annotations: {gateway.istio.io/service-account: both}")
-    override = gateway().replace("labels: {}", "annotations: {gateway.istio.io/name-override: web-meshd}")
+    shared = deployed_gateway().replace("labels: {}", "annotations: {gateway.istio.io/service-account: both}")
+    override = deployed_gateway().replace("labels: {}", "annotations: {gateway.istio.io/name-override: web-meshd}")
     harness = Harness(
         shared + shared.replace("name: web", "name: other") + override.replace("name: web,", "name: third,")
     )
@@ -232,7 +231,7 @@ async def test_a_rejected_object_has_a_reason(
     reason: str,
     words: str,
 ) -> None:
-    harness = Harness(gateway() + gateway().replace("name: web", "name: other"))
+    harness = Harness(deployed_gateway() + deployed_gateway().replace("name: web", "name: other"))
     harness.cluster.objects[GATEWAY.replace("web", "other")] = {
         "metadata": {"name": "other", "namespace": "default", "uid": "other-uid", "generation": 2}
     }
@@ -295,18 +294,18 @@ async def test_objects_of_the_earlier_class_are_deleted(nursery: trio.Nursery, a
     harness = Harness()
     nursery.start_soon(harness.controller.run)
     await trio.sleep(2)
-    harness.text = CLASS.replace("name: meshd", "name: other") + gateway(kind="other")
+    harness.text = CLASS.replace("name: meshd", "name: other") + deployed_gateway(kind="other")
     await trio.sleep(60)
     assert {each.rpartition("/")[2] for each in harness.cluster.objects} == {"web", "web-other"}
 
 
 async def test_a_refused_removal_is_tried_again(nursery: trio.Nursery, autojump_clock: MockClock) -> None:
     """The cluster has all wanted fields and one more, so only the controller knows that something is left to do."""
-    harness = Harness(gateway(more="infrastructure: {labels: {team: shop}}"))
+    harness = Harness(deployed_gateway(more="infrastructure: {labels: {team: shop}}"))
     nursery.start_soon(harness.controller.run)
     await trio.sleep(2)
     harness.cluster.refuse["PATCH"] = (403, "exceeded quota")
-    harness.text = gateway()
+    harness.text = deployed_gateway()
     await trio.sleep(40)
     harness.cluster.refuse.clear()
     harness.cluster.writes.clear()
@@ -321,7 +320,7 @@ async def test_a_missing_right_to_delete_is_reported_once(
     nursery.start_soon(harness.controller.run)
     await trio.sleep(2)
     harness.cluster.refuse["DELETE"] = (403, "not permitted")
-    harness.text = CLASS.replace("name: meshd", "name: other") + gateway(kind="other")
+    harness.text = CLASS.replace("name: meshd", "name: other") + deployed_gateway(kind="other")
     await trio.sleep(100)
     (content,) = [each for each in caplog.records if each.levelno == logging.WARNING]
     assert "not permitted" in content.__dict__["error"]
@@ -344,7 +343,9 @@ async def test_the_class_is_created_if_it_does_not_exist(
 
 async def test_the_replicas_of_a_patch_do_not_undo_scaling(nursery: trio.Nursery, autojump_clock: MockClock) -> None:
     patch = '{apiVersion: v1, kind: ConfigMap, metadata: {name: web}, data: {deployment: "spec: {replicas: 2}"}}'
-    harness = Harness(gateway(more='infrastructure: {parametersRef: {group: "", kind: ConfigMap, name: web}}') + patch)
+    harness = Harness(
+        deployed_gateway(more='infrastructure: {parametersRef: {group: "", kind: ConfigMap, name: web}}') + patch
+    )
     nursery.start_soon(harness.controller.run)
     await trio.sleep(100)
     assert harness.cluster.writes.count(f"PATCH {DEPLOYMENT}") == 1

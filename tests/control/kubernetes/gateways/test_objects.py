@@ -13,19 +13,11 @@ import pytest
 import yaml
 
 from meshd.control.kubernetes.gateways.plan import deployment_plan
-from meshd.control.kubernetes.injection.pod import Sidecar
-from tests.config.model.documents import documents
+from tests.support.builders.documents import documents
+from tests.support.builders.gateway_api import CLASS, PROXY_TEMPLATE
 
 FOLDER = Path(__file__).parents[3] / "golden" / "gateway_deployment"
 RULE = re.compile(r"^-{10,}$\n?", re.MULTILINE)
-SIDECAR = Sidecar("meshd:0.1.0", "https://meshd-control.meshd-system.svc:15012", "sha256:1234")
-CLASS = """
-apiVersion: gateway.networking.k8s.io/v1
-kind: GatewayClass
-metadata: {name: meshd}
-spec: {controllerName: meshd.dev/gateway-controller}
----
-"""
 
 
 class Plain(yaml.SafeDumper):
@@ -38,7 +30,7 @@ class Plain(yaml.SafeDumper):
 @pytest.mark.parametrize("path", sorted(FOLDER.glob("*.yaml")), ids=lambda path: path.stem)
 def test_golden(path: Path) -> None:
     configuration, expected = RULE.split(path.read_text())
-    (plan,) = deployment_plan(documents(configuration), SIDECAR).gateways
+    (plan,) = deployment_plan(documents(configuration), PROXY_TEMPLATE).gateways
     assert plan.fault is None
     found = [each.owned_by("0a-uid") for each in plan.objects]
     if os.environ.get("MESHD_UPDATE_GOLDEN"):
@@ -86,7 +78,7 @@ status: {{conditions: [{{type: meshd.dev/OwnProxies, status: "True"}}]}}
     ],
 )
 def test_invalid_parameters_have_a_reason(parameters: str, message: str) -> None:
-    (plan,) = deployment_plan(documents(gateway(parameters)), SIDECAR).gateways
+    (plan,) = deployment_plan(documents(gateway(parameters)), PROXY_TEMPLATE).gateways
     assert plan.fault is not None
     assert plan.fault.reason == "InvalidParameters"
     assert message in plan.fault.message
@@ -94,5 +86,5 @@ def test_invalid_parameters_have_a_reason(parameters: str, message: str) -> None
 
 
 def test_empty_parameters_change_nothing() -> None:
-    (plan,) = deployment_plan(documents(gateway("deployment: ''")), SIDECAR).gateways
+    (plan,) = deployment_plan(documents(gateway("deployment: ''")), PROXY_TEMPLATE).gateways
     assert [each.kind.kind for each in plan.objects] == ["ServiceAccount", "Service", "Deployment"]

@@ -12,7 +12,7 @@ from meshd.cli.capture.node import parse_flags
 from meshd.control.kubernetes.injection.annotations import CONFIG, USED_FIELDS
 from meshd.control.kubernetes.injection.pod import inject, injection_warnings
 from meshd.errors import ConfigError
-from tests.control.kubernetes.injection.test_pod import SIDECAR, pod, proxy_of
+from tests.control.kubernetes.pods import SIDECAR, pod, proxy_of
 
 NAMES = st.sampled_from(
     [

@@ -10,36 +10,16 @@ import attrs
 import pytest
 
 from meshd.app.proxy.probes import HEADERS, parse
-from meshd.control.kubernetes.injection.pod import Sidecar, inject, injection_warnings
+from meshd.control.kubernetes.injection.pod import inject, injection_warnings
 from meshd.control.kubernetes.injection.resources import DEFAULT_RESOURCES
 from meshd.control.kubernetes.injection.selection import PROXY, injection_skip_reason
 from meshd.errors import ConfigError
 from meshd.protocol.snapshot.root import Probe
-
-SIDECAR = Sidecar("meshd:1", "https://meshd-control.meshd-system.svc:15012", "sha256:ab")
-
-
-def pod(
-    spec: dict[str, Any] | None = None, container: dict[str, Any] | None = None, **annotations: str
-) -> dict[str, Any]:
-    metadata = {"name": "web-1", "labels": {"app": "web", "version": "v1"}, "annotations": annotations}
-    own = {"name": "web", "image": "web", "ports": [{"name": "http", "containerPort": 8080}], **(container or {})}
-    return {"metadata": metadata, "spec": {"containers": [own], **(spec or {})}}
-
-
-def proxy_of(made: dict[str, Any], where: str = "initContainers") -> dict[str, Any]:
-    (found,) = (each for each in made["spec"][where] if each["name"] == PROXY)
-    return dict(found)
+from tests.control.kubernetes.pods import SIDECAR, pod, proxy_of, with_proxy
 
 
 def owner(kind, name):
     return {"kind": kind, "name": name, "controller": True}
-
-
-def with_proxy(own, **annotations):
-    made = pod(**annotations)
-    made["spec"]["containers"].append({"name": PROXY, "image": "auto", **own})
-    return made
 
 
 def value_after(container, flag):

@@ -7,7 +7,7 @@ import pytest
 
 from meshd.control.kubernetes.injection.pod import inject, injection_warnings
 from meshd.control.kubernetes.injection.users import GROUP_RANGES, USER_RANGE, ProxyUser
-from tests.control.kubernetes.injection.test_pod import SIDECAR, pod, proxy_of, with_proxy
+from tests.control.kubernetes.pods import SIDECAR, pod, proxy_of, with_proxy
 
 ASSIGNED = attrs.evolve(SIDECAR, capture="node", user=ProxyUser.of_namespace({USER_RANGE: "1000660000/10000"}))
 

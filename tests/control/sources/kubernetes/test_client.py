@@ -16,15 +16,15 @@ from meshd.control.sources.kubernetes.source import KubernetesSource
 from meshd.control.sources.supervisor import State, Supervisor
 from meshd.errors import ConfigError
 from meshd.net.clients.service import Limits, Service
-from tests.control.sources.cluster import ADDRESS, PATHS, Harness, make_rig, routes, serve
 from tests.support.fakes.backends import answer
+from tests.support.fakes.kubernetes import ADDRESS, PATHS, RunningSource, make_source, routes, serve
 
 SECRET = "kubernetes://default/Secret/door"
 
 
 @pytest.fixture
-async def harness(nursery: trio.Nursery) -> Harness:
-    harness = make_rig(*await serve(nursery), nursery)
+async def harness(nursery: trio.Nursery) -> RunningSource:
+    harness = make_source(*await serve(nursery), nursery)
     harness.server.put("VirtualService", "a")
     harness.server.put("Secret", "door")
     return harness
@@ -32,7 +32,7 @@ async def harness(nursery: trio.Nursery) -> Harness:
 
 @pytest.mark.parametrize("status", [500, 503, 400])
 async def test_a_mesh_starts_without_secrets_that_cannot_be_decrypted(
-    harness: Harness, status: int, autojump_clock: MockClock
+    harness: RunningSource, status: int, autojump_clock: MockClock
 ) -> None:
     harness.server.refuse["secrets"] = status
     await harness.start()
@@ -50,7 +50,9 @@ async def test_a_mesh_starts_without_secrets_that_cannot_be_decrypted(
     assert harness.state == (State.WORKING, "")
 
 
-async def test_a_server_with_such_secrets_never_becomes_ready(harness: Harness, autojump_clock: MockClock) -> None:
+async def test_a_server_with_such_secrets_never_becomes_ready(
+    harness: RunningSource, autojump_clock: MockClock
+) -> None:
     harness.server.refuse |= {"secrets": 500, "watch secrets": 429}
     harness.server.failed_checks = ("informer-sync", "poststarthook/storage-readiness")
     await harness.start()
@@ -60,7 +62,7 @@ async def test_a_server_with_such_secrets_never_becomes_ready(harness: Harness, 
     assert harness.state[0] is State.WORKING
 
 
-async def test_a_server_without_its_definitions_is_not_ready(harness: Harness, autojump_clock: MockClock) -> None:
+async def test_a_server_without_its_definitions_is_not_ready(harness: RunningSource, autojump_clock: MockClock) -> None:
     harness.server.failed_checks = ("poststarthook/crd-informer-synced",)
     await harness.start()
     await trio.sleep(30)
@@ -71,7 +73,7 @@ async def test_a_server_without_its_definitions_is_not_ready(harness: Harness, a
 
 
 async def test_a_type_that_becomes_unreadable_stays_and_stops_no_other(
-    harness: Harness, autojump_clock: MockClock
+    harness: RunningSource, autojump_clock: MockClock
 ) -> None:
     await harness.start()
     harness.server.refuse["secrets"] = 500
@@ -87,7 +89,7 @@ async def test_a_type_that_becomes_unreadable_stays_and_stops_no_other(
 
 @pytest.mark.parametrize("kind", ["Service", "AuthorizationPolicy"])
 async def test_no_mesh_starts_without_its_services_and_policies(
-    harness: Harness, kind: str, autojump_clock: MockClock
+    harness: RunningSource, kind: str, autojump_clock: MockClock
 ) -> None:
     plural = PATHS[kind].rpartition("/")[2]
     harness.server.refuse[plural] = 500
@@ -100,7 +102,7 @@ async def test_no_mesh_starts_without_its_services_and_policies(
     assert harness.names == {*routes("a"), SECRET}
 
 
-async def test_a_server_that_sends_nothing_has_failed(harness: Harness, autojump_clock: MockClock) -> None:
+async def test_a_server_that_sends_nothing_has_failed(harness: RunningSource, autojump_clock: MockClock) -> None:
     await harness.start()
     harness.server.refuse |= {path.rpartition("/")[2]: 500 for path in PATHS.values()}
     harness.server.end_watches("")
@@ -109,7 +111,7 @@ async def test_a_server_that_sends_nothing_has_failed(harness: Harness, autojump
     assert harness.names == {*routes("a"), SECRET}
 
 
-async def test_a_busy_server_is_not_read_again(harness: Harness, autojump_clock: MockClock) -> None:
+async def test_a_busy_server_is_not_read_again(harness: RunningSource, autojump_clock: MockClock) -> None:
     await harness.start()
     lists = len(harness.server.asked("limit="))
     harness.server.refuse["virtualservices"] = 429
@@ -174,7 +176,9 @@ async def test_large_objects_come_in_smaller_pages(nursery: trio.Nursery, autoju
 
 
 @pytest.mark.parametrize("body", [{}, {"metadata": {"resourceVersion": "7"}}, {"metadata": {}, "items": []}])
-async def test_an_incomplete_list_removes_nothing(harness: Harness, body: object, autojump_clock: MockClock) -> None:
+async def test_an_incomplete_list_removes_nothing(
+    harness: RunningSource, body: object, autojump_clock: MockClock
+) -> None:
     await harness.start()
     whole = harness.server.behave
 
@@ -190,7 +194,7 @@ async def test_an_incomplete_list_removes_nothing(harness: Harness, body: object
     assert "sends a list without" in harness.state[1]
 
 
-async def test_types_of_a_server_that_is_not_ready_stay(harness: Harness, autojump_clock: MockClock) -> None:
+async def test_types_of_a_server_that_is_not_ready_stay(harness: RunningSource, autojump_clock: MockClock) -> None:
     await harness.start()
     del harness.server.objects[PATHS["VirtualService"]]
     harness.server.refuse["readyz"] = 500

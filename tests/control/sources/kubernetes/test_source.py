@@ -18,16 +18,16 @@ from meshd.control.sources.kubernetes.source import KubernetesSource
 from meshd.control.sources.last_valid import LastValidResourceStore
 from meshd.control.sources.supervisor import State
 from meshd.net.clients.service import Service
-from tests.control.sources.cluster import ADDRESS, PATHS, SPECS, Harness, make_rig, routes, serve
 from tests.support.fakes.backends import answer
+from tests.support.fakes.kubernetes import ADDRESS, PATHS, SPECS, RunningSource, make_source, routes, serve
 
 
 @pytest.fixture
-async def harness(nursery: trio.Nursery) -> Harness:
-    return make_rig(*await serve(nursery), nursery)
+async def harness(nursery: trio.Nursery) -> RunningSource:
+    return make_source(*await serve(nursery), nursery)
 
 
-async def test_objects_come_change_and_go(harness: Harness, autojump_clock: MockClock) -> None:
+async def test_objects_come_change_and_go(harness: RunningSource, autojump_clock: MockClock) -> None:
     for name in "abcde":
         harness.server.put("VirtualService", name)
     await harness.start()
@@ -45,7 +45,7 @@ async def test_objects_come_change_and_go(harness: Harness, autojump_clock: Mock
     assert all(after[same] is before[same].document for same in routes(*"cde"))
 
 
-async def test_catching_up_finds_what_a_watch_has_not_sent(harness: Harness, autojump_clock: MockClock) -> None:
+async def test_catching_up_finds_what_a_watch_has_not_sent(harness: RunningSource, autojump_clock: MockClock) -> None:
     harness.server.put("VirtualService", "a")
     harness.server.refuse["secrets"] = 403
     await harness.start()
@@ -65,7 +65,7 @@ async def test_catching_up_finds_what_a_watch_has_not_sent(harness: Harness, aut
     assert harness.names == routes("b", "c")
 
 
-async def test_a_watch_is_renewed_and_loses_nothing(harness: Harness, autojump_clock: MockClock) -> None:
+async def test_a_watch_is_renewed_and_loses_nothing(harness: RunningSource, autojump_clock: MockClock) -> None:
     harness.server.put("VirtualService", "a")
     await harness.start()
     lists = len(harness.server.asked("limit="))
@@ -78,7 +78,7 @@ async def test_a_watch_is_renewed_and_loses_nothing(harness: Harness, autojump_c
     assert harness.state == (State.WORKING, "")
 
 
-async def test_what_the_server_has_forgotten_is_listed_again(harness: Harness, autojump_clock: MockClock) -> None:
+async def test_what_the_server_has_forgotten_is_listed_again(harness: RunningSource, autojump_clock: MockClock) -> None:
     harness.server.put("VirtualService", "a")
     harness.server.put("VirtualService", "b")
     await harness.start()
@@ -91,7 +91,7 @@ async def test_what_the_server_has_forgotten_is_listed_again(harness: Harness, a
     assert harness.state == (State.WORKING, "")
 
 
-async def test_a_list_that_expires_begins_anew(harness: Harness, autojump_clock: MockClock) -> None:
+async def test_a_list_that_expires_begins_anew(harness: RunningSource, autojump_clock: MockClock) -> None:
     for name in "abc":
         harness.server.put("VirtualService", name)
     harness.server.refuse["continue virtualservices"] = 410
@@ -103,7 +103,7 @@ async def test_a_list_that_expires_begins_anew(harness: Harness, autojump_clock:
     assert harness.supervisor.status["kubernetes"].failures == 0
 
 
-async def test_a_missing_right_is_told_and_the_rest_goes_on(harness: Harness, autojump_clock: MockClock) -> None:
+async def test_a_missing_right_is_told_and_the_rest_goes_on(harness: RunningSource, autojump_clock: MockClock) -> None:
     harness.server.put("VirtualService", "a")
     harness.server.put("Secret", "door")
     harness.server.refuse["secrets"] = 403
@@ -119,7 +119,9 @@ async def test_a_missing_right_is_told_and_the_rest_goes_on(harness: Harness, au
 
 
 @pytest.mark.slow
-async def test_a_right_that_is_taken_back_takes_no_object_with_it(harness: Harness, autojump_clock: MockClock) -> None:
+async def test_a_right_that_is_taken_back_takes_no_object_with_it(
+    harness: RunningSource, autojump_clock: MockClock
+) -> None:
     harness.server.put("VirtualService", "a")
     await harness.start()
     harness.server.refuse["watch virtualservices"] = 403
@@ -132,7 +134,9 @@ async def test_a_right_that_is_taken_back_takes_no_object_with_it(harness: Harne
     assert harness.names == routes("a", "b")
 
 
-async def test_a_server_that_has_just_started_knows_nobodys_rights(harness: Harness, autojump_clock: MockClock) -> None:
+async def test_a_server_that_has_just_started_knows_nobodys_rights(
+    harness: RunningSource, autojump_clock: MockClock
+) -> None:
     harness.server.put("VirtualService", "a")
     await harness.start()
     harness.server.upstream.stop()
@@ -147,7 +151,7 @@ async def test_a_server_that_has_just_started_knows_nobodys_rights(harness: Harn
     assert harness.state == (State.WORKING, "")
 
 
-async def test_without_policies_there_is_no_mesh(harness: Harness, autojump_clock: MockClock) -> None:
+async def test_without_policies_there_is_no_mesh(harness: RunningSource, autojump_clock: MockClock) -> None:
     harness.server.put("VirtualService", "a")
     harness.server.refuse["authorizationpolicies"] = 403
     await harness.start()
@@ -161,7 +165,7 @@ async def test_without_policies_there_is_no_mesh(harness: Harness, autojump_cloc
     assert harness.names == routes("a")
 
 
-async def test_a_server_that_is_away_takes_nothing_with_it(harness: Harness, autojump_clock: MockClock) -> None:
+async def test_a_server_that_is_away_takes_nothing_with_it(harness: RunningSource, autojump_clock: MockClock) -> None:
     harness.server.put("VirtualService", "a")
     harness.server.put("VirtualService", "b")
     await harness.start()
@@ -178,7 +182,7 @@ async def test_a_server_that_is_away_takes_nothing_with_it(harness: Harness, aut
     assert harness.names == routes("a")
 
 
-async def test_a_restart_of_the_server_is_no_failure(harness: Harness, autojump_clock: MockClock) -> None:
+async def test_a_restart_of_the_server_is_no_failure(harness: RunningSource, autojump_clock: MockClock) -> None:
     harness.server.put("VirtualService", "a")
     await harness.start()
     harness.server.upstream.stop()
@@ -190,7 +194,7 @@ async def test_a_restart_of_the_server_is_no_failure(harness: Harness, autojump_
     assert harness.supervisor.status["kubernetes"].failures == 0
 
 
-async def test_kinds_come_and_go(harness: Harness, autojump_clock: MockClock) -> None:
+async def test_kinds_come_and_go(harness: RunningSource, autojump_clock: MockClock) -> None:
     path = PATHS["VirtualService"]
     del harness.server.objects[path]
     await harness.start()
@@ -210,7 +214,7 @@ async def test_kinds_come_and_go(harness: Harness, autojump_clock: MockClock) ->
     assert harness.names == set()
 
 
-async def test_only_secrets_with_certificates_are_kept(harness: Harness, autojump_clock: MockClock) -> None:
+async def test_only_secrets_with_certificates_are_kept(harness: RunningSource, autojump_clock: MockClock) -> None:
     harness.server.put("Secret", "door")
     harness.server.put("Secret", "database", data={"password": "c2VjcmV0"})
     await harness.start()
@@ -236,7 +240,7 @@ async def test_settings_in_a_file_count_more(tmp_path: Path, nursery: trio.Nurse
     assert [entry.document.resource.mesh.accessLogFile for entry in sets[-1].entries if entry.document] == [""]
 
 
-async def test_a_pod_that_only_reports_is_no_news(harness: Harness, autojump_clock: MockClock) -> None:
+async def test_a_pod_that_only_reports_is_no_news(harness: RunningSource, autojump_clock: MockClock) -> None:
     harness.server.put("Pod", "a", status={"podIP": "10.0.0.1", "startTime": "yesterday"})
     await harness.start()
     count = len(harness.sets)
@@ -267,7 +271,7 @@ async def test_a_registry_reads_services_alone(nursery: trio.Nursery, autojump_c
 
 
 async def test_more_than_a_mesh_is_made_of(
-    harness: Harness, autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch
+    harness: RunningSource, autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(client, "MAX_OBJECTS_PER_TYPE", 3)
     monkeypatch.setattr(cache, "MAX_OBJECTS_PER_TYPE", 3)
@@ -281,7 +285,7 @@ async def test_more_than_a_mesh_is_made_of(
     assert "kubernetes://default/Service/web" in harness.names
 
 
-async def test_whoever_is_no_api_server_is_told_so(harness: Harness, autojump_clock: MockClock) -> None:
+async def test_whoever_is_no_api_server_is_told_so(harness: RunningSource, autojump_clock: MockClock) -> None:
     harness.server.upstream.default = answer(200, b"<html>")
     await harness.start()
     assert harness.state[0] is State.FAILING
@@ -305,7 +309,7 @@ def test_the_examples_name_all_that_is_looked_for() -> None:
     assert {group for rule in listed for group in rule["apiGroups"]} == {kind.group for kind in WATCHED_KINDS}
 
 
-async def test_a_change_by_an_operator_is_published_whole(harness: Harness, autojump_clock: MockClock) -> None:
+async def test_a_change_by_an_operator_is_published_whole(harness: RunningSource, autojump_clock: MockClock) -> None:
     harness.server.put("VirtualService", "a")
     made = harness.source
     await harness.start()

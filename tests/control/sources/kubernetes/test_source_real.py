@@ -17,7 +17,7 @@ from meshd.certs.tls.clients import client_context
 from meshd.control.sources.kubernetes.client import ApiServer
 from meshd.control.sources.kubernetes.kinds import Resource
 from meshd.net.clients.service import Service, ServiceError
-from tests.control.sources.cluster import ADDRESS, PATHS, serve
+from tests.support.fakes.kubernetes import ADDRESS, PATHS, serve
 from tests.support.servers.kubernetes import kubernetes, needs_kubernetes
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(400), needs_kubernetes]

@@ -23,7 +23,7 @@ from meshd.net.http.abc import ServerStream
 from meshd.net.http.headers import ResponseHead
 from meshd.net.memory import MemoryNetwork, StaticResolver
 from meshd.net.timers import Timers
-from tests.config.model.documents import documents
+from tests.support.builders.documents import documents
 from tests.support.fakes.backends import FakeUpstream, Received, answer
 
 RECORDED: dict[str, Any] = json.loads(Path(__file__).with_name("recorded.json").read_text())

@@ -10,11 +10,9 @@ from trio.testing import MockClock
 from meshd.config.compiler import names
 from meshd.config.yaml.document import Document
 from meshd.protocol.snapshot.cluster import Discovery
-from tests.config.compiler.rendering import cluster, compiled
-from tests.config.model.discovery.test_kubernetes import HOST, endpoint, part, pod
-from tests.config.model.documents import documents
-from tests.control.sources.sidecars.test_history import FIRST, ControlNode
-from tests.control.sources.test_consul_catalog import registered
+from tests.support.builders.compiled import cluster, compiled
+from tests.support.builders.documents import documents
+from tests.support.builders.workloads import FIRST, HOST, SidecarPipeline, endpoint, endpoint_slice, pod, registered
 
 PLAIN, MTLS = {"plain 10.0.0.1:9080"}, {"mtls 10.0.0.1:15006"}
 
@@ -40,14 +38,14 @@ LISTED = service_entry("resolution: STATIC, endpoints: [{address: 10.0.0.1, port
 SELECTING = service_entry("resolution: STATIC, workloadSelector: {labels: {app: reviews}}")
 WRITTEN = {
     "Endpoints": SERVICE + ENDPOINTS,
-    "EndpointSlice": SERVICE + part(endpoint("10.0.0.1")),
+    "EndpointSlice": SERVICE + endpoint_slice(endpoint("10.0.0.1")),
     "WorkloadEntry": SERVICE + workload_entry(),
     "WorkloadEntry of a ServiceEntry": SELECTING + workload_entry(),
     "ServiceEntry": SERVICE + LISTED,
 }
 
 
-def called(control_node: ControlNode, text: str, *sidecars: Document) -> set[str]:
+def called(control_node: SidecarPipeline, text: str, *sidecars: Document) -> set[str]:
     """The endpoints of port 80. A written Service replaces the generated one."""
     written = documents(text)
     keys = {each.key for each in written}
@@ -56,12 +54,12 @@ def called(control_node: ControlNode, text: str, *sidecars: Document) -> set[str
 
 @pytest.mark.parametrize("text", WRITTEN.values(), ids=WRITTEN)
 async def test_plain_text_ends_with_the_first_sidecar(text: str, tmp_path: Path, autojump_clock: MockClock) -> None:
-    first = ControlNode(tmp_path)
+    first = SidecarPipeline(tmp_path)
     assert called(first, text) == PLAIN
     await first.save_after(lambda: called(first, text, *FIRST))
     assert called(first, text, *FIRST) == MTLS
     assert first.memory.findings == ()
-    for control_node in (first, ControlNode(tmp_path)):
+    for control_node in (first, SidecarPipeline(tmp_path)):
         assert called(control_node, text) == set()
         (finding,) = control_node.memory.findings
         assert "10.0.0.1:9080" in finding.message
@@ -71,13 +69,13 @@ async def test_plain_text_ends_with_the_first_sidecar(text: str, tmp_path: Path,
 
 
 def test_endpoints_do_not_open_a_remembered_service(tmp_path: Path) -> None:
-    control_node = ControlNode(tmp_path)
+    control_node = SidecarPipeline(tmp_path)
     assert called(control_node, ENDPOINTS, *FIRST) == MTLS
     assert called(control_node, ENDPOINTS) == set()
 
 
 def test_an_endpoint_that_changes_to_the_application_is_closed(tmp_path: Path) -> None:
-    control_node, others = ControlNode(tmp_path), (*documents(SERVICE), FIRST[0])
+    control_node, others = SidecarPipeline(tmp_path), (*documents(SERVICE), FIRST[0])
     assert control_node.publish((*others, *documents(workload_entry("10.0.0.2"))), HOST) == MTLS | {
         "plain 10.0.0.2:9080"
     }
@@ -85,7 +83,7 @@ def test_an_endpoint_that_changes_to_the_application_is_closed(tmp_path: Path) -
 
 
 def test_loopback_is_the_machine_of_the_control_plane(tmp_path: Path) -> None:
-    control_node, text = ControlNode(tmp_path), SERVICE + workload_entry("127.0.0.2")
+    control_node, text = SidecarPipeline(tmp_path), SERVICE + workload_entry("127.0.0.2")
     assert called(control_node, text, *registered("127.0.0.1", 9080)) == {"mtls 127.0.0.1:15006"}
     assert called(control_node, text) == set()
 
@@ -96,20 +94,20 @@ def test_loopback_is_the_machine_of_the_control_plane(tmp_path: Path) -> None:
     ids=["another application", "label"],
 )
 def test_other_endpoints_stay(entry: str, port: int, tmp_path: Path) -> None:
-    control_node = ControlNode(tmp_path)
+    control_node = SidecarPipeline(tmp_path)
     assert called(control_node, SERVICE + entry, *FIRST) == MTLS | {f"plain 10.0.0.1:{port}"}
     assert called(control_node, SERVICE + entry) == {f"plain 10.0.0.1:{port}"}
     assert control_node.memory.findings == ()
 
 
 def test_a_pod_in_a_file_keeps_the_port_of_its_sidecar(tmp_path: Path) -> None:
-    control_node, text = ControlNode(tmp_path), SERVICE + pod("a", "10.0.0.1")
+    control_node, text = SidecarPipeline(tmp_path), SERVICE + pod("a", "10.0.0.1")
     assert called(control_node, text, *FIRST) == MTLS
     assert called(control_node, text) == MTLS
 
 
 def test_a_service_that_does_not_select_the_sidecar_never_uses_it(tmp_path: Path) -> None:
-    control_node = ControlNode(tmp_path)
+    control_node = SidecarPipeline(tmp_path)
     assert called(control_node, LISTED, *FIRST) == PLAIN
     assert called(control_node, LISTED) == PLAIN
 

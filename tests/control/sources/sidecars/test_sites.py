@@ -7,20 +7,11 @@ import attrs
 from meshd.control.sources.sidecars.sites import PublishedSites
 from meshd.control.sources.sidecars.workloads import documents
 from meshd.protocol.messages.proxy import ContainerPort
-from tests.control.sources.sidecars.test_workloads import endpoints, workload
-
-
-def container(service="reviews", *sites, ports=(ContainerPort(8080),)):
-    return workload(service, service, service=service, app_port=0, ports=ports, sites=sites)
+from tests.support.builders.workloads import container, endpoints, servers
 
 
 def allow_all(*_):
     return True
-
-
-def servers(sites, *workloads):
-    (gateway,) = (each.document for each in sites.entries(workloads) if each.document.kind == "Gateway")
-    return {each.port.name: each.hosts for each in gateway.resource.servers}
 
 
 def test_each_port_of_a_container_has_its_own_endpoint():

@@ -6,41 +6,21 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from meshd.analysis.analyzers.registry import analyze
-from meshd.config.compiler.snapshot import compile_snapshot
 from meshd.config.kinds.fields import Map
 from meshd.config.kinds.kubernetes import Service, ServicePort
 from meshd.config.kinds.networking.entries import ObjectMeta, ServiceEntry, WorkloadEntry, WorkloadGroup
 from meshd.config.model.discovery.services import Protocol, from_kubernetes
 from meshd.config.model.mesh import Mesh
-from meshd.config.model.proxy import ProxyAttributes
 from meshd.config.yaml.document import Document
 from meshd.control.sources.sidecars.workloads import (
     ORIGIN,
     RegisteredEntries,
-    Workload,
     documents,
     drop_redeclared_services,
     is_user_actionable,
     join_groups,
 )
-from meshd.protocol.messages.proxy import Registration
-from meshd.protocol.snapshot.cluster import Endpoint
-
-
-def workload(node: str = "n1", account: str = "reviews", **content: object) -> Workload:
-    settings: dict[str, object] = {
-        "service": "reviews",
-        "address": "10.0.0.5",
-        "inbound_port": 15006,
-        "app_port": 9080,
-        **content,
-    }
-    return Workload("default", account, node, Registration(**settings))  # type: ignore[arg-type]
-
-
-def endpoints(made: tuple[Document, ...], cluster: str) -> tuple[Endpoint, ...]:
-    snapshot = compile_snapshot(Mesh.of(made), ProxyAttributes(service_account="someone"))
-    return next(group.endpoints for group in snapshot.endpoints if group.cluster == cluster)
+from tests.support.builders.workloads import endpoints, workload
 
 
 def test_a_workload_entry_with_its_ports_and_labels() -> None:

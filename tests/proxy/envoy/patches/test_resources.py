@@ -19,8 +19,8 @@ from meshd.proxy.envoy.patches.extensions import Download, WasmModule
 from meshd.proxy.envoy.patches.merge import get
 from meshd.proxy.envoy.patches.resources import apply_patches
 from meshd.proxy.envoy.resources import LISTENERS
-from tests.config.compiler.test_refusals import ACCEPTED, LOGIN, RBAC, TYPES, envoy_filter, login, patch, resource
-from tests.config.model.documents import documents
+from tests.support.builders.documents import documents
+from tests.support.builders.envoy_filters import ACCEPTED, LOGIN, RBAC, TYPES, envoy_filter, login, patch, resource
 
 MANAGER = "envoy.filters.network.http_connection_manager"
 HTTP = "envoy.filters.http."

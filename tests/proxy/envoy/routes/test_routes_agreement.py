@@ -32,12 +32,23 @@ from meshd.protocol.snapshot.route import (
 from meshd.proxy.envoy.filters.chain import http_filters
 from meshd.proxy.envoy.routes.tables import explicit_proxy, port_of, route_configuration
 from meshd.proxy.http.router import Router
-from tests.analysis.explain.test_gateway_api_conformance import NAMED, cases, gateways, mesh_of
-from tests.config.compiler.rendering import GATEWAY, compiled
-from tests.config.compiler.test_compiler_bookinfo import NETWORKING, PRODUCTPAGE, bookinfo
-from tests.config.compiler.test_snapshot_golden import FOLDER, RULE, scope_of
 from tests.proxy.envoy.comparison import Ask, asked, asks, by_envoy, by_meshd
+from tests.support.builders.compiled import GATEWAY, compiled
+from tests.support.builders.configurations import (
+    BOOKINFO_NETWORKING,
+    GOLDEN_SNAPSHOTS,
+    PRODUCTPAGE,
+    SECTION_BREAK,
+    bookinfo,
+    scope_of,
+)
 from tests.support.builders.corpus import ROOT
+from tests.support.builders.gateway_api import (
+    GATEWAY_NAME_LABEL,
+    conformance_cases,
+    conformance_gateways,
+    conformance_mesh,
+)
 from tests.support.builders.tokens import Signer
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]
@@ -156,18 +167,18 @@ def test_a_virtual_host_that_wants_tls(tmp_path: Path) -> None:
 
 def snapshots() -> Iterator[tuple[str, Snapshot]]:
     """Of the golden cases, of Bookinfo with each of its rules, and of the Gateway API's cases."""
-    for path in sorted(FOLDER.glob("*.yaml")):
-        configuration, scope, _ = RULE.split(path.read_text())
+    for path in sorted(GOLDEN_SNAPSHOTS.glob("*.yaml")):
+        configuration, scope, _ = SECTION_BREAK.split(path.read_text())
         yield path.stem, compiled(configuration, scope_of(scope))
-    for path in sorted((ROOT / NETWORKING).glob("virtual-service-*.yaml")):
+    for path in sorted((ROOT / BOOKINFO_NETWORKING).glob("virtual-service-*.yaml")):
         yield path.stem, compiled(bookinfo("destination-rule-all", path.stem), PRODUCTPAGE)
     if ROOT.exists():
         yield "bookinfo-gateway", compiled(bookinfo("bookinfo-gateway"), GATEWAY)
-    for case in (each for each in cases() if each["name"].startswith("HTTPRoute")):
+    for case in (each for each in conformance_cases() if each["name"].startswith("HTTPRoute")):
         manifests = tuple(case["manifests"])
-        for namespace, name in gateways(manifests):
-            scope_there = ProxyAttributes(kind="gateway", namespace=namespace, labels=((NAMED, name),))
-            yield case["name"], compile_snapshot(mesh_of(manifests), scope_there)
+        for namespace, name in conformance_gateways(manifests):
+            scope_there = ProxyAttributes(kind="gateway", namespace=namespace, labels=((GATEWAY_NAME_LABEL, name),))
+            yield case["name"], compile_snapshot(conformance_mesh(manifests), scope_there)
 
 
 def without_filters(table: RouteTable) -> RouteTable:
@@ -311,7 +322,7 @@ def test_tunnels(tunnelling: http.client.HTTPConnection, authority: str, cluster
 @pytest.fixture(scope="module")
 def tunnelling(tmp_path_factory: pytest.TempPathFactory) -> Iterator[http.client.HTTPConnection]:
     """An explicit proxy of a mesh with services of several kinds."""
-    configuration, scope, _ = RULE.split((FOLDER / "tcp-and-tls-services.yaml").read_text())
+    configuration, scope, _ = SECTION_BREAK.split((GOLDEN_SNAPSHOTS / "tcp-and-tls-services.yaml").read_text())
     found = compiled(configuration, scope_of(scope))
     made = explicit_proxy(found.route_tables, print, listeners=found.listeners)
     with asked(tmp_path_factory.mktemp("tunnels"), {"out": made}) as connections:

@@ -6,20 +6,20 @@ import pytest
 
 from meshd.analysis.analyzers.meshd.routes.delegates import check_delegates
 from tests.analysis.analyzers.meshd.cases import lines
-from tests.config.validation.cases import text
+from tests.support.builders.resources import document
 
 ROUTE = "route: [{destination: {host: a}}]"
 
 
 def root(*routes: str, name: str = "root") -> str:
     inner = ", ".join(f"{{{route}}}" for route in routes)
-    return text("VirtualService", f"{{hosts: [{name}], http: [{inner}]}}", name=name)
+    return document("VirtualService", f"{{hosts: [{name}], http: [{inner}]}}", name=name)
 
 
 def delegate(*routes: str, name: str = "d", more: str = "", namespace: str = "default") -> str:
     inner = ", ".join(f"{{{route}}}" for route in routes or (ROUTE,))
     spec = f"{{{more}http: [{inner}]}}"
-    return text("VirtualService", spec, name=name, metadata=f"namespace: {namespace}")
+    return document("VirtualService", spec, name=name, metadata=f"namespace: {namespace}")
 
 
 def test_fine() -> None:

@@ -6,7 +6,7 @@ import pytest
 
 from meshd.analysis.analyzers.meshd.routes.settings import check_route_headers, check_route_shares, check_route_timing
 from tests.analysis.analyzers.meshd.cases import codes, lines, rule, virtual_service
-from tests.config.validation.cases import text
+from tests.support.builders.resources import document
 
 TO = "route: [{destination: {host: a}}]"
 
@@ -162,7 +162,7 @@ def test_edits_that_work(fields: str) -> None:
     assert codes(check_route_headers, virtual_service(fields)) == []
 
 
-ENTRY = text(
+ENTRY = document(
     "ServiceEntry",
     "{hosts: [api.example.com], ports: [{number: 443, name: https, protocol: HTTPS}], resolution: DNS}",
     name="entry",

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from typing import Any
-
 import attrs
 import pytest
 
@@ -11,15 +9,9 @@ from meshd.config.kinds.fields import freeze, thaw
 from meshd.config.model.gateway_api.status.conditions import OWN_CONTROLLER, ResourceStatus
 from meshd.config.model.gateway_api.status.evaluation import resource_statuses
 from meshd.config.model.mesh import Mesh
-from tests.config.model.documents import documents
+from tests.support.builders.documents import documents
+from tests.support.builders.gateway_api import CLASS, condition_texts
 
-CLASS = f"""
-apiVersion: gateway.networking.k8s.io/v1
-kind: GatewayClass
-metadata: {{name: meshd}}
-spec: {{controllerName: {OWN_CONTROLLER}}}
----
-"""
 DOOR = """
 apiVersion: gateway.networking.k8s.io/v1
 kind: Gateway
@@ -65,10 +57,6 @@ def stands(text: str, kind: str, **serving: tuple[str, ...]) -> ResourceStatus:
     return standing
 
 
-def words(conditions: Any) -> dict[str, str]:
-    return {each.type: f"{each.holds} {each.reason}" for each in conditions}
-
-
 def test_only_the_controller_of_a_class_speaks() -> None:
     found = documents(CLASS.replace(OWN_CONTROLLER, "istio.io/gateway-controller") + DOOR + route() + SERVICE)
     assert resource_statuses(found, Mesh.of(found), {}) == ()
@@ -77,16 +65,16 @@ def test_only_the_controller_of_a_class_speaks() -> None:
 def test_a_gateway_and_its_listeners() -> None:
     text = CLASS + DOOR + route() + SERVICE
     idle, running = stands(text, "Gateway"), stands(text, "Gateway", door=("10.0.0.1",))
-    assert words(idle.conditions) == {
+    assert condition_texts(idle.conditions) == {
         "Accepted": "True ListenersNotValid",
         "Programmed": "False NoResources",
         "ResolvedRefs": "True ResolvedRefs",
     }
-    assert words(running.conditions)["Programmed"] == "True Programmed"
+    assert condition_texts(running.conditions)["Programmed"] == "True Programmed"
     http, again, https = running.listeners or ()
     assert (http.routes, http.kinds) == (1, ("GRPCRoute", "HTTPRoute"))
-    assert words(again.conditions)["Conflicted"] == "True HostnameConflict"
-    assert words(https.conditions)["ResolvedRefs"] == "False InvalidCertificateRef"
+    assert condition_texts(again.conditions)["Conflicted"] == "True HostnameConflict"
+    assert condition_texts(https.conditions)["ResolvedRefs"] == "False InvalidCertificateRef"
 
 
 SECRET = """
@@ -143,13 +131,13 @@ def test_what_is_said_of_a_listener(listener: str, expected: str) -> None:
 def test_a_route_by_its_parent(changed: dict[str, str], accepted: str, resolved: str) -> None:
     standing = stands(CLASS + DOOR + SERVICE + route(**changed), "HTTPRoute")
     ((_, conditions),) = standing.parents or ()
-    assert words(conditions) == {"Accepted": accepted, "ResolvedRefs": resolved}
+    assert condition_texts(conditions) == {"Accepted": accepted, "ResolvedRefs": resolved}
 
 
 def test_a_listener_takes_routes_of_its_own_namespace() -> None:
     elsewhere = route("name: door, namespace: default").replace("name: web, gen", "name: web, namespace: x, gen")
     ((_, conditions),) = stands(CLASS + DOOR + SERVICE + elsewhere, "HTTPRoute").parents or ()
-    assert words(conditions)["Accepted"] == "False NotAllowedByListeners"
+    assert condition_texts(conditions)["Accepted"] == "False NotAllowedByListeners"
 
 
 LISTENERS = """
@@ -165,10 +153,10 @@ spec:
 
 def test_listeners_of_others_stand_as_their_gateway_lets_them() -> None:
     refused = stands(CLASS + DOOR + LISTENERS, "ListenerSet", door=("10.0.0.1",))
-    assert words(refused.conditions) == {"Accepted": "False NotAllowed", "Programmed": "False NotAllowed"}
+    assert condition_texts(refused.conditions) == {"Accepted": "False NotAllowed", "Programmed": "False NotAllowed"}
     allowed = DOOR.replace("  listeners:", "  allowedListeners: {namespaces: {from: All}}\n  listeners:")
     standing = stands(CLASS + allowed + LISTENERS, "ListenerSet", door=("10.0.0.1",))
-    assert words(standing.conditions) == {"Accepted": "True Accepted", "Programmed": "True Programmed"}
+    assert condition_texts(standing.conditions) == {"Accepted": "True Accepted", "Programmed": "True Programmed"}
     assert [(each.name, each.routes) for each in standing.listeners or ()] == [("own", 0)]
     attached = stands(CLASS + allowed + LISTENERS, "Gateway").written({}, "now")
     assert attached["attachedListenerSets"] == 1
@@ -271,14 +259,16 @@ def statuses(*policies: str, rest: str = SERVICE) -> dict[str, ResourceStatus]:
 def test_the_certificates_of_a_policy(authority: str, expected: dict[str, str]) -> None:
     [(gateway, conditions)] = statuses(policy(authority=authority))["tls"].ancestors or ()
     assert (gateway.namespace, gateway.name) == ("default", "door")
-    assert words(conditions) == expected
+    assert condition_texts(conditions) == expected
 
 
 def test_the_older_of_two_policies_for_a_service_applies() -> None:
     found = statuses(
         policy("a"), policy("b"), policy("c", target="kind: Service, name: web, sectionName: http"), rest=NAMED
     )
-    given = {name: words(conditions) for name, each in found.items() for _, conditions in each.ancestors or ()}
+    given = {
+        name: condition_texts(conditions) for name, each in found.items() for _, conditions in each.ancestors or ()
+    }
     assert given == {"a": OK, "b": OK | {"Accepted": "False Conflicted"}, "c": OK}
 
 

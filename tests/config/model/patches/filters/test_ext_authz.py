@@ -8,10 +8,9 @@ import pytest
 
 from meshd.analysis.explain.text import explanation_text
 from meshd.testing import Mesh
-from tests.analysis.explain.documents import explained
-from tests.config.compiler.test_refusals import envoy_filter, resource
-from tests.config.model.patches.filters.cases import authorizer, inserted
+from tests.support.builders.analysis import explained
 from tests.support.builders.envoy import typed
+from tests.support.builders.envoy_filters import authorizer, envoy_filter, inserted, resource
 
 pytestmark = pytest.mark.slow
 

@@ -7,9 +7,7 @@ from typing import Any
 import pytest
 
 from meshd.config.model.patches.translation import translate
-from tests.config.compiler.test_refusals import envoy_filter
-from tests.config.model.documents import documents
-from tests.config.model.patches.filters.cases import authorizer, inserted, tokens
+from tests.support.builders.documents import documents
 from tests.support.builders.envoy import (
     ADDED,
     GZIP,
@@ -27,6 +25,7 @@ from tests.support.builders.envoy import (
     status_is,
     typed,
 )
+from tests.support.builders.envoy_filters import authorizer, envoy_filter, inserted, tokens
 
 KEYS = {"local_jwks": {"inline_string": '{"keys": []}'}}
 RBAC_RESULT = {"filter": "envoy.filters.network.rbac", "path": [{"key": "a"}], "value": {"present_match": True}}

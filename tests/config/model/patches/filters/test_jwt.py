@@ -6,9 +6,8 @@ import pytest
 import trio
 
 from meshd.testing import Mesh, respond
-from tests.config.compiler.test_refusals import envoy_filter, security
-from tests.config.model.patches.filters.cases import LOGIN_CLUSTER, inserted, tokens
 from tests.support.builders.envoy import OTHER_SIGNER, SIGNER, bearer, patch
+from tests.support.builders.envoy_filters import LOGIN_CLUSTER, envoy_filter, inserted, security, tokens
 
 pytestmark = pytest.mark.slow
 

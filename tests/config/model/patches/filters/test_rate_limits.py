@@ -7,10 +7,9 @@ import trio
 
 from meshd.analysis.explain.text import explanation_text
 from meshd.testing import Mesh
-from tests.analysis.explain.documents import explained
-from tests.config.compiler.test_refusals import envoy_filter
-from tests.config.model.patches.filters.cases import inserted
+from tests.support.builders.analysis import explained
 from tests.support.builders.envoy import LOCAL, actions, by_header, global_limit, local_limit, patch, per_filter, typed
+from tests.support.builders.envoy_filters import envoy_filter, inserted
 
 pytestmark = pytest.mark.slow
 

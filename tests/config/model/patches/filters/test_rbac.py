@@ -9,11 +9,10 @@ import pytest
 from meshd.analysis.explain.text import explanation_text
 from meshd.config.model.patches.translation import translate
 from meshd.testing import Mesh
-from tests.analysis.explain.documents import explained
-from tests.config.compiler.test_refusals import envoy_filter
-from tests.config.model.documents import documents
-from tests.config.model.patches.filters.cases import authorizer, inserted
+from tests.support.builders.analysis import explained
+from tests.support.builders.documents import documents
 from tests.support.builders.envoy import RBAC, access, block, path, per_filter, policy, route_patch, stored, typed
+from tests.support.builders.envoy_filters import authorizer, envoy_filter, inserted
 
 
 def rules(action: str, **policies: Any) -> dict[str, Any]:

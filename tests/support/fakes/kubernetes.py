@@ -40,7 +40,6 @@ SPECS: dict[str, dict[str, Any]] = {
     "Pod": {"spec": {"nodeName": "worker"}, "status": {"podIP": "10.0.0.1"}},
 }
 
-
 REASONS = {
     401: "Unauthorized",
     403: "Forbidden",
@@ -184,7 +183,7 @@ class ApiServer:
 
 
 @attrs.define(eq=False)
-class Harness:
+class RunningSource:
     """A source, who runs it, and what it has published."""
 
     supervisor: Supervisor
@@ -217,12 +216,12 @@ async def serve(nursery: trio.Nursery) -> tuple[ApiServer, ClientContext]:
     return server, ClientContext(network, StaticResolver({}), timers, Random(1), time.time, client_tls)
 
 
-def make_rig(server: ApiServer, context: ClientContext, nursery: trio.Nursery) -> Harness:
+def make_source(server: ApiServer, context: ClientContext, nursery: trio.Nursery) -> RunningSource:
     """A source of the server, and who runs it."""
     made = KubernetesSource(lambda: Service("the API server", f"http://{ADDRESS}"), context)
     sets: list[SourceSet] = []
     supervisor = Supervisor([made], sets.append, wall_clock=time.time, rng=Random(2))
-    return Harness(supervisor, server, nursery, sets, made)
+    return RunningSource(supervisor, server, nursery, sets, made)
 
 
 def routes(*names: str) -> set[str]:

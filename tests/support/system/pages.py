@@ -6,13 +6,19 @@ import os
 import re
 import signal
 import subprocess
+import sys
+import textwrap
 from collections.abc import Collection
 from pathlib import Path
 
+import attrs
+import pytest
+
+from tests.support.system.forked_commands import script
+from tests.support.system.paths import DOCS, ROOT
 from tests.support.system.ports import free_port
 from tests.support.system.programs import PATIENCE, Waiting
 
-DOCS = Path(__file__).parents[2] / "docs"
 STEP = re.compile(
     r"^(?:[^\n]*\b[Ss]ave this as \*\*(?P<file>[^*]+)\*\*[^\n]*\n\n|[^\n]*\bIn \*\*(?P<changed>[^*]+)\*\*[^\n]*\n\n)?"
     r"```(?P<kind>[\w ]+)\n(?P<text>.*?)^```$",
@@ -111,3 +117,73 @@ def run(command: str, expected: str | None, environment: dict[str, str], directo
         if result.returncode == 0 and (expected is None or result.stdout.rstrip() == expected.rstrip()):
             return
         waiting.pause(f"{command}printed {result.stdout!r} {result.stderr!r}, not {expected!r}")
+
+
+GATEWAY_FILE = "examples/security/gateway.yaml"
+
+
+def read_strictly(page: str) -> str:
+    """A page whose blocks fail at the first command that fails, not only at the last."""
+    return (DOCS / page).read_text(encoding="utf-8").replace("```sh\n", "```sh\nset -e\n")
+
+
+def after_playground(text: str) -> str:
+    """The steps of the playground, and then this text. The sidecar of hello has the port 15006 of the pages."""
+    start, _, _ = read_strictly("start/playground.md").partition("## Run meshd commands")
+    assert "--upstream :8081" in start
+    return start.replace("--upstream :8081", "--upstream :8081 --inbound 127.0.0.1:15006") + text
+
+
+def with_gateway(text: str) -> str:
+    """This text with its own copy of the example gateway, so that the ports in that file are replaced, too."""
+    gateway = (DOCS.parent / GATEWAY_FILE).read_text(encoding="utf-8")
+    return f"Save this as **gateway.yaml**:\n\n```yaml\n{gateway}```\n\n" + text.replace(GATEWAY_FILE, "gateway.yaml")
+
+
+@pytest.fixture
+def place(tmp_path: Path) -> dict[str, str]:
+    """An environment of its own, in which `meshd` and `python` are those of this test."""
+    programs = tmp_path / "bin"
+    programs.mkdir()
+    python = f'#!/bin/sh\nexec {sys.executable} "$@"\n'
+    for name, text in {"meshd": script(), "python": python, "python3": python}.items():
+        (programs / name).write_text(text)
+        (programs / name).chmod(0o755)
+    (tmp_path / "examples").symlink_to(ROOT / "examples")
+    kept = {key: value for key, value in os.environ.items() if not key.startswith(("MESHD_", "XDG_"))}
+    kept = {key: value for key, value in kept.items() if not key.lower().endswith("_proxy")}
+    return kept | {"HOME": str(tmp_path), "PATH": f"{programs}:{os.environ['PATH']}", "PYTHONPATH": str(ROOT)}
+
+
+PAGES = sorted([*ROOT.glob("*.md"), *(ROOT / "docs").rglob("*.md")])
+
+USER_PAGES = (ROOT / "README.md", *sorted((ROOT / "docs").rglob("*.md")))
+YAML_BLOCK = re.compile(
+    r"^(?P<indent> *)```yaml(?P<mark>[^\n]*)\n(?P<text>.*?)^(?P=indent)```$", re.MULTILINE | re.DOTALL
+)
+
+
+@attrs.frozen
+class YamlBlock:
+    """One block of YAML. ``line``: where it begins in its page."""
+
+    line: int
+    mark: str
+    text: str
+
+
+def yaml_blocks(page: Path) -> list[YamlBlock]:
+    text = page.read_text(encoding="utf-8")
+    found = [
+        YamlBlock(text.count("\n", 0, each.start()) + 1, each["mark"].strip(), textwrap.dedent(each["text"]))
+        for each in YAML_BLOCK.finditer(text)
+    ]
+    return [block for block in found if re.search(r"^apiVersion:", block.text, re.MULTILINE)]
+
+
+def install_commands(page: str, heading: str) -> list[str]:
+    """The commands of one section of a page in docs/install, up to the next heading."""
+    text = (DOCS / "install" / page).read_text(encoding="utf-8")
+    section = re.split(rf"^##+ {re.escape(heading)}\n", text, flags=re.MULTILINE)[1]
+    section = re.split(r"^##", section, maxsplit=1, flags=re.MULTILINE)[0]
+    return re.findall(r"^```sh\n(.*?)^```$", section, re.MULTILINE | re.DOTALL)

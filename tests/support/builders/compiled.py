@@ -1,23 +1,31 @@
-"""A snapshot as plain values by name, so that a test can look at a part of it."""
+"""Compiles documents to the snapshot of a proxy, and finds its parts by name."""
 
 from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Iterator
-from typing import Any
+from typing import Any, TypeVar
 
-from meshd.config.compiler.snapshot import compile_snapshot
+from meshd.analysis.explain.decision import Verdict
+from meshd.analysis.explain.hops import decide
+from meshd.analysis.explain.request import Call
+from meshd.config.compiler.cache import ResultCache
+from meshd.config.compiler.policies.extensions import compile_extensions
+from meshd.config.compiler.snapshot import compile_halves, compile_snapshot
+from meshd.config.compiler.view import ProxyView
+from meshd.config.documents.source import read_entries
 from meshd.config.model.mesh import Mesh
 from meshd.config.model.proxy import ProxyAttributes
 from meshd.config.yaml.document import Document
-from meshd.protocol.snapshot.chains import describe_match
+from meshd.protocol.snapshot.chains import ConnectionProperties, describe_match, select_chain
 from meshd.protocol.snapshot.cluster import Cluster, Endpoint
 from meshd.protocol.snapshot.codec import Codecs
 from meshd.protocol.snapshot.filters import Authorization
 from meshd.protocol.snapshot.listener import FilterChain, Listener
+from meshd.protocol.snapshot.matches import Direction
 from meshd.protocol.snapshot.root import SecretRef, Snapshot, Telemetry
 from meshd.protocol.snapshot.route import Forward, Route, VirtualHost
-from tests.config.model.documents import documents
+from tests.support.builders.documents import LOADER, documents
 
 SIDECAR = ProxyAttributes()
 GATEWAY = ProxyAttributes(kind="gateway", namespace="istio-system", labels=(("istio", "ingressgateway"),))
@@ -113,3 +121,48 @@ def authorization(snapshot: Snapshot, listener_name: str, name: str) -> Authoriz
     (only,) = filters
     assert isinstance(only, Authorization)
     return only
+
+
+Spec = TypeVar("Spec")
+
+
+def http_filter(
+    kind: type[Spec], mesh: Mesh, trust_domains: tuple[str, ...] = (), *, tokens: bool = False
+) -> Spec | None:
+    """The filter of this type for the workload ``app: web`` in the namespace ``default``."""
+    view = ProxyView(mesh, ProxyAttributes(namespace="default", labels=(("app", "web"),)), ResultCache())
+    compiled = compile_extensions(view, trust_domains, tokens=tokens)
+    return next((each for each in compiled.http if isinstance(each, kind)), None)
+
+
+MESH_TCP = ("istio",)
+
+
+def selected_chain(snapshot: Snapshot, port: int, *, tls: bool, protocols: tuple[str, ...] = ()) -> str:
+    """``http CLUSTER``, ``tcp CLUSTER``, with ``mtls`` in front when it is terminated; "" when refused."""
+    connection = ConnectionProperties(port, "", "tls" if tls else "raw_buffer", protocols)
+    chain = select_chain(listener(snapshot, "virtualInbound"), connection)
+    if chain is None:
+        return ""
+    terminated = "mtls " if chain.tls is not None else ""
+    if chain.http is not None:
+        return f"{terminated}http {chain.http.route_table}"
+    assert chain.tcp is not None
+    return f"{terminated}tcp {chain.tcp.clusters[0][0]}"
+
+
+REVIEWS_SIDECAR = ProxyAttributes(labels=(("app", "reviews"),), address="10.0.0.2")
+
+
+def compile_for(proxy: ProxyAttributes, text: str, others: tuple[Any, ...]) -> Snapshot:
+    """The text may have invalid resources, which the loader replaces with substitutes."""
+    loaded = (each.document or each.stand_in for each in read_entries(LOADER, text, "test.yaml"))
+    return compile_snapshot(Mesh.of((*others, *filter(None, loaded))), proxy)
+
+
+def is_refused(snapshot: Snapshot, direction: Direction, call: Call) -> bool:
+    return decide(snapshot, direction, call).verdict is not Verdict.ALLOW
+
+
+def compiled_halves(mesh, scope, memo):
+    return [each and each.snapshot for each in compile_halves(mesh, scope, memo)]

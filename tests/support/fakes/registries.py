@@ -1,19 +1,16 @@
-"""A Consul agent in memory, as much of one as the source asks for: it answers as the recorded one did.
-
-Access lists, as Consul's documentation and source describe them: a service that the token may not read is missing in
-the catalog, and its instances are missing in its own response. Both have the status 200 and a header that says so. If
-the request has no token, the header is missing, too.
-"""
+"""Agents of Consul and Nomad in memory. They respond as the real ones do."""
 
 from __future__ import annotations
 
 import json
 from collections.abc import Callable, Iterable
 from typing import Any
-from urllib.parse import parse_qs, urlsplit
+from urllib.parse import parse_qs, parse_qsl, urlsplit
 
 import trio
 
+from meshd.config.documents.source import SourceSet
+from meshd.control.sources.supervisor import SourceStatus, Supervisor
 from meshd.net.address import Address
 from meshd.net.http.abc import ServerStream
 from meshd.net.memory import MemoryNetwork
@@ -138,3 +135,61 @@ class Consul:
             ]
         name = path.removeprefix("health/service/")
         return [entry(name, number, status) for number, status in self.services.get(name, {}).items()]
+
+
+def registration(allocation: str, port: int = 23621, tags: list[str] | None = None) -> dict[str, Any]:
+    """An instance with the fields that Nomad 1.11 sends and meshd reads."""
+    place = {"Address": "10.0.0.7", "Port": port, "Datacenter": "dc1", "NodeID": "b342335a-5aad"}
+    return {"AllocID": allocation, "Tags": tags, **place}
+
+
+class Nomad:
+    """An agent with the service ``web``, and the source that reads it. Without rights, it responds as Nomad 1.11."""
+
+    supervisor: Supervisor
+
+    def __init__(self) -> None:
+        self.checks = {"a": "success", "b": "success"}
+        """The status of each allocation's check; "unreachable" gives no response, and "old" gives 404."""
+        self.index, self.allowed, self.broken = 10, True, False
+        self.changed = trio.Event()
+        self.upstream = FakeUpstream(behaviour=self._behave)
+        self.sets: list[SourceSet] = []
+
+    @property
+    def status(self) -> SourceStatus:
+        return self.supervisor.status["nomad://"]
+
+    def called(self, at: int = -1) -> set[str]:
+        documents = (each.document for each in self.sets[at].entries if each.document is not None)
+        return {each.name.split("-")[1] for each in documents if each.kind == "WorkloadEntry" and not each.status}
+
+    def register(self, **checks: str) -> None:
+        self.checks = checks
+        self.index += 1
+        self.changed.set()
+        self.changed = trio.Event()
+
+    async def _behave(self, stream: ServerStream, received: Received) -> None:
+        url = urlsplit(received.target.decode())
+        query, path = dict(parse_qsl(url.query)), url.path.split("/")[2:]
+        if int(query.get("index", 0)) >= self.index:
+            with trio.move_on_after(float(query["wait"].removesuffix("s"))):
+                await self.changed.wait()
+        status, body = await self._response(path, query["namespace"])
+        index = str(self.index if self.allowed else 0).encode()
+        await answer(status, json.dumps(body).encode(), [(b"x-nomad-index", index)])(stream, received)
+
+    async def _response(self, path: list[str], namespace: str) -> tuple[int, object]:
+        if self.broken:
+            return 500, "No cluster leader"
+        if not self.allowed:
+            return (200, []) if namespace == "*" else (403, "Permission denied")
+        if path == ["services"]:
+            return 200, [{"Namespace": "default", "Services": [{"ServiceName": "web"}]}] if self.checks else []
+        if path[0] == "service":
+            return 200, [registration(name, 9000 + ord(name)) for name in self.checks]
+        check = self.checks.get(path[2], "old")
+        if check == "unreachable":
+            await trio.sleep(600)
+        return (404, "") if check == "old" else (200, {"1": {"Check": "up", "Service": "web", "Status": check}})

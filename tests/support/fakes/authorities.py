@@ -1,9 +1,9 @@
-"""A Vault that takes what its API documentation says, and nothing else."""
+"""Sources of a CA: one that does not change, and a Vault that accepts only what its API documentation says."""
 
 from __future__ import annotations
 
 import json
-from collections.abc import Callable
+from collections.abc import Callable, Hashable
 from datetime import UTC, datetime
 from typing import Any
 
@@ -12,10 +12,27 @@ from cryptography import x509
 from cryptography.hazmat.primitives import hashes
 from cryptography.x509.oid import NameOID
 
-from meshd.certs.x509.ca_keys import usage
+from meshd.certs.x509.ca_keys import CaMaterial, usage
 from meshd.net.http.abc import ServerStream
 from tests.support.builders.pki import DAY, TestCa, make_ca, to_pem
 from tests.support.fakes.backends import Received, answer, read_body
+
+
+@attrs.frozen
+class StaticSource:
+    """A ``Source`` that does not change."""
+
+    material: CaMaterial
+    kind: str = "files"
+    origin: str = "--ca-cert, --ca-key, --ca-chain"
+    decided: bool = False
+
+    def stamp(self) -> Hashable:
+        return None
+
+    def read(self) -> CaMaterial:
+        return self.material
+
 
 SIGN = {
     "csr", "common_name", "alt_names", "uri_sans", "ttl", "format", "max_path_length", "exclude_cn_from_sans",

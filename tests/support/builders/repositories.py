@@ -6,7 +6,9 @@ import json
 from collections.abc import Mapping
 from pathlib import Path
 
-from tests.cli.analyze.test_command import run
+from typer.testing import CliRunner
+
+from meshd.cli.commands import build_application
 
 SERVICE = """\
 apiVersion: v1
@@ -53,6 +55,45 @@ def found(root: Path, *flags: str) -> list[str]:
     """The level, code and place of each finding, without those about resources that configure no proxy."""
     return [
         f"{each['level']} {each['code']} {each['reference'].removeprefix(f'{root}/').partition(':')[0]}"
-        for each in json.loads(run(root, "-o", "json", *flags)[1])
+        for each in json.loads(run_analyze(root, "-o", "json", *flags)[1])
         if each["code"] not in {"MD0004", "MD0067"}
     ]
+
+
+app = build_application()
+
+runner = CliRunner()
+
+ROUTE_TEMPLATE = """\
+apiVersion: networking.istio.io/v1
+kind: VirtualService
+metadata:
+  name: shop
+  namespace: {namespace}
+  annotations: {{{annotations}}}
+spec:
+  hosts: [shop]
+  http:
+  - route:
+    - destination: {{host: {host}}}
+"""
+SNIFFED_SERVICE = """\
+apiVersion: v1
+kind: Service
+metadata: {name: shop}
+spec:
+  ports: [{name: web, port: 80}]
+"""
+
+LOST = ROUTE_TEMPLATE.format(host="shopp", namespace="default", annotations="")
+
+
+def run_analyze(*arguments: object, stdin: str | None = None) -> tuple[int, str]:
+    result = runner.invoke(app, ["analyze", *(str(each) for each in arguments)], input=stdin)
+    assert result.exception is None or isinstance(result.exception, SystemExit), result.exception
+    return result.exit_code, result.output
+
+
+SOPS = "sops: {mac: 'ENC[AES256_GCM,data:a]', version: 3.9.0}\n"
+SECRET = "apiVersion: v1\nkind: Secret\nmetadata: {name: a}\n"
+CERTIFICATE = SECRET + "type: kubernetes.io/tls\ndata: {tls.crt: 'ENC[a]', tls.key: 'ENC[a]'}\n" + SOPS
