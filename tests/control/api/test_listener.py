@@ -92,7 +92,8 @@ async def test_drain(control: RunningControl, autojump_clock: MockClock) -> None
     client = Client(control)
     assert (await client.ask("GET", "/v1/bundle")).status == 200
     control.listener.drain()
-    await trio.sleep(1)
+    with trio.fail_after(0.01):
+        await control.listener.wait_closed()
     assert control.listener.statistics()["connections"] == 0
 
 
