@@ -1,9 +1,10 @@
-"""Runs mutmut on the code that decides who gets in, and lists the faults that the fast tests do not notice.
+"""Runs mutmut on the code that decides who gets in or can lose data, and lists the faults that no fast test notices.
 
 ``python -m tools.mutants [PATTERN...]``, for example with ``'meshd.policy.jwt.*'``. ``[tool.mutmut]`` in
-``pyproject.toml`` names the modules and the tests. This module adds three things to mutmut:
+``pyproject.toml`` names the modules and the tests. This module adds four things to mutmut:
 
 - Mutations that remove a check. mutmut only inverts conditions, and every test of the usual case notices that.
+- Mutations of properties, context managers and other functions with a decorator.
 - A test runner that collects the tests once. A new pytest session for each mutant would take most of the time.
 - An order of the tests. Hundreds of tests call a function, but most of them take the same way through it.
 """
@@ -34,8 +35,8 @@ from _pytest.config import _prepareconfig
 from hypothesis import Phase, settings
 from mutmut.__main__ import cli
 from mutmut.configuration import config, get_mutants_dir
+from mutmut.mutation import file_mutation, mutators
 from mutmut.mutation.data import MutantLineSpans, SourceFileMutationData
-from mutmut.mutation.mutators import mutation_operators
 from mutmut.runners.harness import ListAllTestsResult, TestRunner
 from mutmut.state import state
 from mutmut.utils.file_utils import change_cwd, walk_source_files
@@ -49,9 +50,7 @@ HARMLESS = {
 }
 MAX_TEST_TIME = 5.0
 """The seconds of processor time for the tests of one mutant. Thousands of tests call some of the functions."""
-MAX_HARMLESS_TEST_TIME = 0.3
-"""The same for a mutant that is expected to survive."""
-MAX_IDLE_TIME = 3.0
+MAX_IDLE_TIME = 1.5
 """The seconds after which a test that uses no processor time counts as hanging. Fast tests do not sleep."""
 NEARBY_LINES = range(-1, 4)
 """The lines around a change whose instructions show which way a test takes there."""
@@ -59,12 +58,16 @@ ORIGINAL = "__mutmut_orig"
 
 # mutmut's exit codes.
 SURVIVED = 0
+CAUGHT = 1
 NO_TESTS = 33
 TIMEOUT = 36
 
 TRUE, FALSE = cst.Name("True"), cst.Name("False")
 LOG_CALL = m.Call(func=m.Attribute(value=m.Name("logger") | m.Name("log") | m.Name("_log")))
 LOG_STATEMENT = m.SimpleStatementLine([m.Expr(LOG_CALL)])
+RAISING_CHECK = m.If(body=m.IndentedBlock([m.ZeroOrMore(), m.SimpleStatementLine([m.Raise()])]))
+STATE = m.Attribute() | m.Subscript()
+EFFECT = m.Expr(m.Call() | m.Await()) | m.Del() | m.AugAssign() | m.Assign([m.AssignTarget(STATE)]) | m.Raise(exc=None)
 CONDITION = m.Comparison() | m.UnaryOperation(m.Not()) | m.Call(m.Name("any") | m.Name("all"))
 
 
@@ -72,7 +75,8 @@ def replace_condition(node: cst.If | cst.CompIf) -> Iterator[cst.CSTNode]:
     """Make a condition always true or always false, unless `remove_operand` makes a smaller fault of that kind."""
     if m.matches(node, m.If(body=m.IndentedBlock([LOG_STATEMENT]), orelse=None)):
         return
-    if not m.matches(node.test, m.BooleanOperation(operator=m.And())):
+    # Every test of the usual case notices a check that always raises.
+    if not m.matches(node.test, m.BooleanOperation(operator=m.And())) and not m.matches(node, RAISING_CHECK):
         yield node.with_changes(test=TRUE)
     if not m.matches(node.test, m.BooleanOperation(operator=m.Or())):
         yield node.with_changes(test=FALSE)
@@ -84,16 +88,16 @@ def remove_operand(node: cst.BooleanOperation) -> Iterator[cst.CSTNode]:
         yield operand.with_changes(lpar=[*node.lpar, *operand.lpar], rpar=[*operand.rpar, *node.rpar])
 
 
-def replace_result(node: cst.Return | cst.Lambda) -> Iterator[cst.CSTNode]:
+def replace_result(node: cst.Return | cst.Assign | cst.Arg | cst.Lambda) -> Iterator[cst.CSTNode]:
     """Make a predicate always true or always false."""
-    field = "value" if isinstance(node, cst.Return) else "body"
+    field = "body" if isinstance(node, cst.Lambda) else "value"
     if m.matches(getattr(node, field), CONDITION):
         yield from (node.with_changes(**{field: result}) for result in (TRUE, FALSE))
 
 
-def remove_call(node: cst.SimpleStatementLine) -> Iterator[cst.CSTNode]:
-    """Remove a statement that is only a call or a ``del``."""
-    if m.matches(node, m.SimpleStatementLine([m.Expr(m.Call() | m.Await()) | m.Del()]) & ~LOG_STATEMENT):
+def remove_effect(node: cst.SimpleStatementLine) -> Iterator[cst.CSTNode]:
+    """Remove a statement that only calls, changes state or passes an exception on."""
+    if m.matches(node, m.SimpleStatementLine([EFFECT]) & ~LOG_STATEMENT):
         yield node.with_changes(body=[cst.Pass()])
 
 
@@ -109,10 +113,36 @@ OPERATORS = [
     (cst.CompIf, "check", replace_condition),
     (cst.BooleanOperation, "check", remove_operand),
     (cst.Return, "check", replace_result),
+    (cst.Assign, "check", replace_result),
+    (cst.Arg, "check", replace_result),
     (cst.Lambda, "check", replace_result),
-    (cst.SimpleStatementLine, "check", remove_call),
+    (cst.SimpleStatementLine, "check", remove_effect),
     (cst.Call, "check", swap_quantifier),
+    (cst.Continue, "check", lambda _: [cst.Break()]),
 ]
+
+
+class Visitor(file_mutation.MutationVisitor):
+    """Also enters decorated functions, and omits the plain assignments of constructors."""
+
+    def _skip_node_and_children(self, node: cst.CSTNode) -> bool:
+        if isinstance(node, cst.FunctionDef) and node.decorators:
+            # A setter or an overload has the name of another function.
+            repeated = m.Decorator(m.Attribute(attr=m.Name("setter")) | m.Name("overload"))
+            return m.matches(node.decorators[0], repeated)
+        if isinstance(node, cst.SimpleStatementLine) and isinstance(node.body[0], cst.Assign):
+            function = self.get_metadata(file_mutation.OuterFunctionProvider, node, None)
+            if m.matches(function, m.FunctionDef(m.Name("__init__"))):
+                return not m.findall(node, CONDITION | m.IfExp() | m.Name("True") | m.Name("False"))
+        return super()._skip_node_and_children(node)
+
+
+def arrange_function(arrange: Callable, function: cst.FunctionDef, *args: object, **kwargs: object) -> tuple:
+    """Leave the decorators of a function only on mutmut's switch, and not on the copies that the switch calls."""
+    declarations, (switch, *copies), *rest = arrange(function, *args, **kwargs)
+    if not m.matches(function, m.FunctionDef(decorators=[m.Decorator(m.Name("classmethod") | m.Name("staticmethod"))])):
+        copies = [copy.with_changes(decorators=[]) for copy in copies]
+    return declarations, [switch, *copies], *rest
 
 
 class Ways:
@@ -166,8 +196,12 @@ class Ways:
         changed = next((line for line, (old, new) in enumerate(pairs) if old != new), 0)
         lines = self.load(function)
         ways = {test: tuple(lines.get(test, {}).get(str(changed + each)) for each in NEARBY_LINES) for test in tests}
-        # The signature of a function has no instructions.
-        reaching = [test for test in tests if any(ways[test])] or tests
+        # Some lines have no instructions, such as the signature of a function.
+        reaching = (
+            [test for test in tests if str(changed) in lines.get(test, {})]
+            or [test for test in tests if any(ways[test])]
+            or tests
+        )
         return take_in_turn(take_in_turn(reaching, lambda test: test.partition("::")[0]), ways.get)
 
 
@@ -184,7 +218,7 @@ class SessionRunner(TestRunner):
         with change_cwd(get_mutants_dir()):
             options = ["-qq", "--capture=no", "--tb=native", "--timeout=30", "-p", "no:cacheprovider"]
             # A warning about the garbage of an earlier test would fail the first test of every mutant.
-            options += ["-p", "no:unraisableexception"]
+            options += ["-p", "no:unraisableexception", "--assert=plain"]
             pytest_config = _prepareconfig([*options, *config().pytest_add_cli_args_test_selection], [self])
             pytest_config._do_configure()
             self.session = pytest.Session.from_config(pytest_config)
@@ -238,6 +272,8 @@ class SessionRunner(TestRunner):
 
     def run_tests(self, *, mutant_name: str, tests: Iterable[str]) -> int:
         """Run the tests that called the function, the most promising first, until one fails or the time is over."""
+        if is_harmless(mutant_name):
+            return SURVIVED
         function = mutant_name.partition("__mutmut_")[0]
         record = self.killers / function
         killers = record.read_text("utf-8").splitlines() if record.exists() else []
@@ -252,14 +288,13 @@ class SessionRunner(TestRunner):
         threading.Thread(target=exit_when_idle, daemon=True).start()
         # The sort is stable, and mutmut passes the fastest tests first.
         ordered = self.ways.order(mutant_name, sorted(tests, key=rank))
-        limit = MAX_HARMLESS_TEST_TIME if is_harmless(mutant_name) else MAX_TEST_TIME
-        for test in sorted(ordered, key=lambda test: not test.startswith(nearest)):
-            if time.process_time() > limit:
+        for test in sorted(ordered, key=lambda test: rank(test)[:2]):
+            if time.process_time() > MAX_TEST_TIME:
                 break
             signal.setitimer(signal.ITIMER_PROF, 1 + 4 * state().duration_by_test[test])
             if not self.passes(test):
                 record.write_text("\n".join({test, *killers}), "utf-8")
-                return 1
+                return CAUGHT
         return SURVIVED
 
     def passes(self, test: str) -> bool:
@@ -341,7 +376,10 @@ def report() -> int:
 
 def main() -> None:
     """Run the mutants that match the arguments, or all that have no result yet."""
-    mutation_operators.extend(OPERATORS)
+    mutators.mutation_operators.extend(OPERATORS)
+    file_mutation.MutationVisitor = Visitor
+    arrange = file_mutation.function_trampoline_arrangement
+    file_mutation.function_trampoline_arrangement = functools.partial(arrange_function, arrange)
     isolation.PytestRunner = SessionRunner
     cli(["run", *sys.argv[1:]], standalone_mode=False)
     sys.exit(1 if report() else 0)
