@@ -21,6 +21,7 @@ import os
 import pkgutil
 import signal
 import sys
+import tempfile
 import threading
 import time
 import tomllib
@@ -42,12 +43,9 @@ from mutmut.state import state
 from mutmut.utils.file_utils import change_cwd, walk_source_files
 from mutmut.workers import isolation
 
-HARMLESS_FILE = Path(__file__).with_suffix(".toml")
-HARMLESS = {
-    change
-    for group in tomllib.loads(HARMLESS_FILE.read_text("utf-8"))["harmless"]
-    for change in group["mutants"].splitlines()
-}
+LISTS = tomllib.loads(Path(__file__).with_suffix(".toml").read_text("utf-8"))
+HARMLESS = {change for group in LISTS["harmless"] for change in group["mutants"].splitlines()}
+ONLY_FUNCTIONS = {path: set(names.split()) for path, names in LISTS.get("only_functions", {}).items()}
 MAX_TEST_TIME = 5.0
 """The seconds of processor time for the tests of one mutant. Thousands of tests call some of the functions."""
 MAX_IDLE_TIME = 1.5
@@ -55,6 +53,8 @@ MAX_IDLE_TIME = 1.5
 NEARBY_LINES = range(-1, 4)
 """The lines around a change whose instructions show which way a test takes there."""
 ORIGINAL = "__mutmut_orig"
+ALL_LINES = ""
+"""In place of the name of a test: all lines that have instructions."""
 
 # mutmut's exit codes.
 SURVIVED = 0
@@ -137,6 +137,15 @@ class Visitor(file_mutation.MutationVisitor):
         return super()._skip_node_and_children(node)
 
 
+def select_mutations(create: Callable, path: str, *args: object) -> tuple:
+    """Keep only the mutations of the listed functions, if ``mutants.toml`` has a list for the module."""
+    module, mutations, *rest = create(path, *args)
+    if names := ONLY_FUNCTIONS.get(str(path)):
+        is_listed = m.FunctionDef(m.Name(m.MatchIfTrue(names.__contains__)))
+        mutations = [each for each in mutations if m.matches(each.contained_by_top_level_function, is_listed)]
+    return module, mutations, *rest
+
+
 def arrange_function(arrange: Callable, function: cst.FunctionDef, *args: object, **kwargs: object) -> tuple:
     """Leave the decorators of a function only on mutmut's switch, and not on the copies that the switch calls."""
     declarations, (switch, *copies), *rest = arrange(function, *args, **kwargs)
@@ -161,7 +170,7 @@ class Ways:
             if ORIGINAL not in frame.f_code.co_qualname:
                 return None
             frame.f_trace_lines, frame.f_trace_opcodes = False, True
-            instructions = executed[frame.f_globals["__name__"], frame.f_code.co_qualname]
+            instructions = executed[frame.f_globals["__name__"], frame.f_code]
             return lambda frame, *_: instructions.add((frame.f_lineno or 0, frame.f_lasti))
 
         sys.settrace(trace_call)
@@ -169,10 +178,16 @@ class Ways:
             passed = run(test)
         finally:
             sys.settrace(None)
-        for (module, qualified_name), instructions in executed.items():
-            name = qualified_name.partition(ORIGINAL)[0].rpartition(".")[2]
+        for (module, code), instructions in executed.items():
+            name = code.co_qualname.partition(ORIGINAL)[0].rpartition(".")[2]
             first_line = load_spans(module).span_by_function_name[name + ORIGINAL].start
-            lines = self.recorded[f"{module}.{name}"].setdefault(test, collections.Counter())
+            tests = self.recorded[f"{module}.{name}"]
+            if ALL_LINES not in tests:
+                # The first instructions belong to the signature, and cause no event.
+                tests[ALL_LINES] = {
+                    line - first_line: 1 for *_, line in code.co_lines() if (line or 0) > code.co_firstlineno
+                }
+            lines = tests.setdefault(test, collections.Counter())
             for line, offset in instructions:
                 # The sum serves as a short checksum.
                 lines[line - first_line] += 1 + offset**2
@@ -196,12 +211,10 @@ class Ways:
         changed = next((line for line, (old, new) in enumerate(pairs) if old != new), 0)
         lines = self.load(function)
         ways = {test: tuple(lines.get(test, {}).get(str(changed + each)) for each in NEARBY_LINES) for test in tests}
-        # Some lines have no instructions, such as the signature of a function.
-        reaching = (
-            [test for test in tests if str(changed) in lines.get(test, {})]
-            or [test for test in tests if any(ways[test])]
-            or tests
-        )
+        if str(changed) in lines.get(ALL_LINES, ()):
+            reaching = [test for test in tests if str(changed) in lines.get(test, ())]
+        else:
+            reaching = [test for test in tests if any(ways[test])] or tests
         return take_in_turn(take_in_turn(reaching, lambda test: test.partition("::")[0]), ways.get)
 
 
@@ -213,6 +226,9 @@ def take_in_turn(tests: list[str], group: Callable[[str], object]) -> list[str]:
 
 class SessionRunner(TestRunner):
     """Runs tests in one pytest session, which the process of each mutant inherits."""
+
+    record: Path | None = None
+    """In the process of a mutant: the file with the tests that have caught mutants of its function."""
 
     def prepare_main_test_run(self) -> None:
         with change_cwd(get_mutants_dir()):
@@ -230,7 +246,8 @@ class SessionRunner(TestRunner):
                     importlib.import_module(module.name)
         if self.session.testsfailed:
             sys.exit("The tests cannot be collected. Run `make test` first.")
-        self.items = {item.nodeid: item for item in self.session.items}
+        self.items = {item.nodeid: item for item in self.session.items if not item.get_closest_marker("xfail")}
+        pytest_config._tmp_path_factory.getbasetemp()
         self.ways = Ways()
         self.killers = get_mutants_dir().resolve() / "killers"
         self.killers.mkdir(exist_ok=True)
@@ -243,6 +260,18 @@ class SessionRunner(TestRunner):
     def pytest_report_teststatus(self) -> tuple[str, str, str]:
         """Keep pytest's progress out of that of mutmut."""
         return "", "", ""
+
+    @pytest.hookimpl(tryfirst=True)
+    def pytest_runtest_makereport(self, item: pytest.Item, call: pytest.CallInfo) -> None:
+        """End the process of a mutant at its first failure, because the report would take longer than the test."""
+        if (
+            self.record is not None
+            and call.excinfo is not None
+            and not call.excinfo.errisinstance(pytest.skip.Exception)
+        ):
+            with self.record.open("a", encoding="utf-8") as file:
+                print(item.nodeid, file=file)
+            os._exit(CAUGHT)
 
     def list_all_tests(self) -> ListAllTestsResult:
         return ListAllTestsResult(ids=set(self.items))
@@ -272,10 +301,10 @@ class SessionRunner(TestRunner):
 
     def run_tests(self, *, mutant_name: str, tests: Iterable[str]) -> int:
         """Run the tests that called the function, the most promising first, until one fails or the time is over."""
-        if is_harmless(mutant_name):
+        if find_entries(mutant_name):
             return SURVIVED
         function = mutant_name.partition("__mutmut_")[0]
-        record = self.killers / function
+        record = self.record = self.killers / function
         killers = record.read_text("utf-8").splitlines() if record.exists() else []
         *folders, module = function.split(".")[1:-1]
         folder = "/".join(["tests", *folders])
@@ -284,6 +313,9 @@ class SessionRunner(TestRunner):
         def rank(test: str) -> tuple[bool, ...]:
             return test not in killers, not test.startswith(nearest), folder not in test, "/security/" not in test
 
+        # pytest lists this directory for each test, so it must not collect the directories of all mutants.
+        temporary = self.session.config._tmp_path_factory
+        temporary._basetemp = Path(tempfile.mkdtemp(dir=temporary.getbasetemp()))
         signal.signal(signal.SIGPROF, lambda *_: os._exit(TIMEOUT))
         threading.Thread(target=exit_when_idle, daemon=True).start()
         # The sort is stable, and mutmut passes the fastest tests first.
@@ -292,9 +324,7 @@ class SessionRunner(TestRunner):
             if time.process_time() > MAX_TEST_TIME:
                 break
             signal.setitimer(signal.ITIMER_PROF, 1 + 4 * state().duration_by_test[test])
-            if not self.passes(test):
-                record.write_text("\n".join({test, *killers}), "utf-8")
-                return CAUGHT
+            self.passes(test)
         return SURVIVED
 
     def passes(self, test: str) -> bool:
@@ -350,34 +380,42 @@ def describe_change(mutant: str) -> str:
     return f"{module}.{function[2:].replace('ǁ', '.')}: {old} => {new}"
 
 
-def is_harmless(mutant: str) -> bool:
-    """Whether ``mutants.toml`` lists a mutant or its function."""
+def find_entries(mutant: str) -> set[str]:
+    """The lines of ``mutants.toml`` that list a mutant or its function as harmless."""
     change = describe_change(mutant)
-    return change in HARMLESS or change.partition(":")[0] in HARMLESS
+    return HARMLESS & {change, change.partition(":")[0]}
 
 
 def report() -> int:
-    """Print the mutants that survived and are not known to be harmless. Returns their number."""
-    counts = collections.Counter()
+    """Print the mutants that survived and are not listed, and the entries that match none. Returns their number."""
+    counts, unused = collections.Counter(), set(HARMLESS)
     for path in sorted(filter(config().should_mutate, walk_source_files())):
         results = SourceFileMutationData(path=path)
         results.load()
+        functions = {name[2:].rpartition("ǁ")[2] for name in results.hash_by_function_name}
+        unused |= {f"{path} {name}" for name in ONLY_FUNCTIONS.get(str(path), set()) - functions}
         for mutant, exit_code in results.exit_code_by_key.items():
-            if exit_code not in (SURVIVED, NO_TESTS):
-                counts["not tried" if exit_code is None else "caught"] += 1
-            elif is_harmless(mutant):
+            if exit_code not in (SURVIVED, NO_TESTS, None):
+                counts["caught"] += 1
+            elif entries := find_entries(mutant):
                 counts["harmless"] += 1
+                unused -= entries
+            elif exit_code is None:
+                counts["not tried"] += 1
             else:
                 counts["survived"] += 1
                 print(describe_change(mutant))
+    for entry in sorted(unused):
+        print(f"Remove or correct this entry of mutants.toml: {entry}")
     print(", ".join(f"{count} {result}" for result, count in counts.most_common()))
-    return counts["survived"]
+    return counts["survived"] + len(unused)
 
 
 def main() -> None:
     """Run the mutants that match the arguments, or all that have no result yet."""
     mutators.mutation_operators.extend(OPERATORS)
     file_mutation.MutationVisitor = Visitor
+    file_mutation.create_mutations = functools.partial(select_mutations, file_mutation.create_mutations)
     arrange = file_mutation.function_trampoline_arrangement
     file_mutation.function_trampoline_arrangement = functools.partial(arrange_function, arrange)
     isolation.PytestRunner = SessionRunner

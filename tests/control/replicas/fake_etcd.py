@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping, Sequence
+from pathlib import Path
 
 import attrs
 import trio
@@ -22,6 +23,11 @@ class FakeEtcd:
     away: bool = False
     changed: trio.Event = attrs.field(factory=trio.Event)
     requests: int = 0
+
+    def install(self, monkeypatch) -> Path:
+        """Let all clients use this etcd. Returns the value for ``--store``."""
+        monkeypatch.setattr("meshd.app.control.stores.EtcdClient", lambda *_: FakeClient(self))
+        return Path("etcd://127.0.0.1:1")
 
     def put(self, key: str, value: bytes | None) -> None:
         if value is None:
@@ -124,8 +130,8 @@ class FakeClient:
             if each.value is not None:
                 holds = item is not None and item.value == each.value
             else:
-                assert each.result == "EQUAL"
-                holds = (item.revision if item else 0) == each.revision
+                revision = item.revision if item else 0
+                holds = revision < each.revision if each.result == "LESS" else revision == each.revision
             if not holds:
                 return None
         self.etcd.revision += 1
@@ -144,3 +150,5 @@ class FakeClient:
             if revision > self.etcd.revision:
                 raise ServiceError("etcd", "has ended the connection", temporary=True)
             await self.etcd.changed.wait()
+
+    wait_change = wait_events

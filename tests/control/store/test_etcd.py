@@ -2,9 +2,8 @@
 
 from __future__ import annotations
 
-import shutil
 from collections.abc import AsyncIterator, Callable
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, nullcontext
 from pathlib import Path
 from typing import Any
 
@@ -21,8 +20,9 @@ from meshd.control.store.etcd import EtcdStore, pack_head, unpack_head
 from meshd.control.store.plan import ABSENT_DIGEST, ConcurrentChange, NotWritable, digest_of
 from meshd.errors import ConfigError
 from meshd.net.address import Address
-from meshd.net.clients.etcd import EtcdClient
+from meshd.net.clients.etcd import EtcdClient, Item
 from meshd.net.clients.service import ServiceError
+from tests.control.replicas.fake_etcd import FakeClient, FakeEtcd
 from tests.support.servers.etcd import Etcd, etcd, needs_etcd
 
 SERVICE = b"apiVersion: v1\nkind: Service\nmetadata: {name: web}\nspec: {ports: [{name: http, port: 80}]}\n"
@@ -68,16 +68,28 @@ class ControlNode:
                 await trio.sleep(0.02)
 
 
+@pytest.fixture(params=["fake", pytest.param("real", marks=[pytest.mark.slow, needs_etcd])])
+def server(request, tmp_path):
+    with etcd(tmp_path / "etcd") if request.param == "real" else nullcontext(FakeEtcd()) as started:
+        yield started
+
+
+@pytest.fixture
+def clock(request):
+    return None if request.node.get_closest_marker("slow") else trio.testing.MockClock(autojump_threshold=0)
+
+
 @asynccontextmanager
 async def planes(
     *servers: Etcd, count: int = 2, mark: Path | None = None, **access: Any
 ) -> AsyncIterator[list[ControlNode]]:
-    at = EtcdSettings(tuple(Address("127.0.0.1", server.port) for server in servers), **access)
+    is_fake = isinstance(servers[0], FakeEtcd)
+    at = EtcdSettings(tuple(Address("127.0.0.1", server.port) for server in servers if not is_fake), **access)
     async with open_dependencies() as context, trio.open_nursery() as nursery:
         outside = client_context(context)
 
         def connect() -> EtcdClient:
-            return EtcdClient(services_of(at), at.login, outside)
+            return FakeClient(servers[0]) if is_fake else EtcdClient(services_of(at), at.login, outside)
 
         found = [ControlNode(EtcdStore(connect, at.prefix, context.wall_clock, mark=mark)) for _ in range(count)]
         for control_node in found:
@@ -95,63 +107,55 @@ def test_the_head_is_what_it_was() -> None:
             unpack_head(nonsense)
 
 
-@needs_etcd
-@pytest.mark.slow
-async def test_what_one_changes_all_have(tmp_path: Path) -> None:
-    with etcd(tmp_path) as server:
-        async with planes(server) as (one, other):
-            await one.until(lambda: one.names == other.names == [])
-            one.store.announce(AnnouncedChange("anna", "apply", {"web": digest_of(SERVICE)}))
-            await one.store.replace({"web": SERVICE}, {"web": ABSENT_DIGEST})
-            await other.until(lambda: one.names == other.names == ["web"])
-            assert one.store.past.version == other.store.past.version
-            newest = other.store.past.changes[0]
-            assert (newest.by, newest.objects) == ("anna", (("created", "Service default/web"),))
-            # Whoever decided by an older form hears so, and nothing is lost.
-            await other.store.replace({"web": OTHER}, {"web": digest_of(SERVICE)})
-            await one.until(lambda: one.store.read_text("web") == OTHER)
-            with pytest.raises(ConcurrentChange):
-                await one.store.replace({"web": SERVICE}, {"web": digest_of(SERVICE)})
-            assert other.store.text(digest_of(SERVICE)) == SERVICE
-            await one.store.replace({"new": SERVICE}, {})
-            await other.store.catch_up()
-            assert other.names == ["new", "web"]
-            await other.store.replace({"new": None}, {})
-            await one.store.catch_up()
-            assert one.names == ["web"]
-            # Another that starts now knows all of it, the past too.
-            async with planes(server, count=1) as (third,):
-                await third.until(lambda: third.names == ["web"])
-                assert third.store.shared == one.store.shared
-                assert third.store.text(digest_of(SERVICE)) == SERVICE
+async def test_what_one_changes_all_have(clock, server):
+    async with planes(server) as (one, other):
+        await one.until(lambda: one.names == other.names == [])
+        one.store.announce(AnnouncedChange("anna", "apply", {"web": digest_of(SERVICE)}))
+        await one.store.replace({"web": SERVICE}, {"web": ABSENT_DIGEST})
+        await other.until(lambda: one.names == other.names == ["web"])
+        assert one.store.past.version == other.store.past.version
+        newest = other.store.past.changes[0]
+        assert (newest.by, newest.objects) == ("anna", (("created", "Service default/web"),))
+        # Whoever decided by an older form hears so, and nothing is lost.
+        await other.store.replace({"web": OTHER}, {"web": digest_of(SERVICE)})
+        await one.until(lambda: one.store.read_text("web") == OTHER)
+        with pytest.raises(ConcurrentChange):
+            await one.store.replace({"web": SERVICE}, {"web": digest_of(SERVICE)})
+        assert other.store.text(digest_of(SERVICE)) == SERVICE
+        await one.store.replace({"new": SERVICE}, {})
+        await other.store.catch_up()
+        assert other.names == ["new", "web"]
+        await other.store.replace({"new": None}, {})
+        await one.store.catch_up()
+        assert one.names == ["web"]
+        # Another that starts now knows all of it, the past too.
+        async with planes(server, count=1) as (third,):
+            await third.until(lambda: third.names == ["web"])
+            assert third.store.shared == one.store.shared
+            assert third.store.text(digest_of(SERVICE)) == SERVICE
 
 
-@needs_etcd
-@pytest.mark.slow
-async def test_of_two_at_once_one_wins_and_the_other_is_told(tmp_path: Path) -> None:
-    with etcd(tmp_path) as server:
-        async with planes(server) as both:
-            await both[0].until(lambda: all(control_node.names == [] for control_node in both))
-            reported = []
+async def test_of_two_at_once_one_wins_and_the_other_is_told(clock, server):
+    async with planes(server) as both:
+        await both[0].until(lambda: all(control_node.names == [] for control_node in both))
+        reported = []
 
-            async def change(control_node: ControlNode, name: str) -> None:
-                text = SERVICE.replace(b"web", name.encode())
-                try:
-                    await control_node.store.replace({name: text}, {name: ABSENT_DIGEST})
-                except ConcurrentChange:
-                    reported.append(name)
+        async def change(control_node: ControlNode, name: str) -> None:
+            text = SERVICE.replace(b"web", name.encode())
+            try:
+                await control_node.store.replace({name: text}, {name: ABSENT_DIGEST})
+            except ConcurrentChange:
+                reported.append(name)
 
-            for turn in range(5):
-                async with trio.open_nursery() as nursery:
-                    for index, control_node in enumerate(both):
-                        nursery.start_soon(change, control_node, f"s{turn}{index}")
-                await both[0].until(lambda: both[0].store.shared == both[1].store.shared)
-            assert len(both[0].store.held.digests) == 10 - len(reported)
-            assert reported
-            for control_node in both:
-                await control_node.until(
-                    lambda control_node=control_node: len(control_node.names) == 10 - len(reported)
-                )  # type: ignore[misc]
+        for turn in range(5):
+            async with trio.open_nursery() as nursery:
+                for index, control_node in enumerate(both):
+                    nursery.start_soon(change, control_node, f"s{turn}{index}")
+            await both[0].until(lambda: both[0].store.shared == both[1].store.shared)
+        assert len(both[0].store.held.digests) == 10 - len(reported)
+        assert reported
+        for control_node in both:
+            await control_node.until(lambda control_node=control_node: len(control_node.names) == 10 - len(reported))  # type: ignore[misc]
 
 
 @needs_etcd
@@ -181,21 +185,19 @@ async def test_a_server_that_goes_and_comes_takes_nothing_away(tmp_path: Path) -
             assert one.names == ["web"]
 
 
-@needs_etcd
-@pytest.mark.slow
-async def test_a_large_change_is_one(tmp_path: Path) -> None:
-    with etcd(tmp_path) as server:
-        async with planes(server) as (one, other):
-            await one.until(lambda: one.names == other.names == [])
-            texts = {f"s{number}": SERVICE.replace(b"web", b"s%d" % number) for number in range(1000)}
-            await one.store.replace(dict(texts), dict.fromkeys(texts, ABSENT_DIGEST))
-            await other.until(lambda: len(other.names) == 1000)
-            assert [len(found.entries) for found in other.sets] == [0, 1000]
-            await other.store.replace(dict.fromkeys(texts), {name: digest_of(text) for name, text in texts.items()})
-            await one.until(lambda: one.names == [])
-            assert one.store.text(digest_of(texts["s7"])) == texts["s7"]
-            with pytest.raises(NotWritable, match="the limit of etcd"):
-                await one.store.replace({"big": b"#" * 2_000_000}, {"big": ABSENT_DIGEST})
+async def test_a_large_change_is_one(clock, server):
+    count = 101 if isinstance(server, FakeEtcd) else 1000
+    async with planes(server) as (one, other):
+        await one.until(lambda: one.names == other.names == [])
+        texts = {f"s{number}": SERVICE.replace(b"web", b"s%d" % number) for number in range(count)}
+        await one.store.replace(dict(texts), dict.fromkeys(texts, ABSENT_DIGEST))
+        await other.until(lambda: len(other.names) == count)
+        assert [len(found.entries) for found in other.sets] == [0, count]
+        await other.store.replace(dict.fromkeys(texts), {name: digest_of(text) for name, text in texts.items()})
+        await one.until(lambda: one.names == [])
+        assert one.store.text(digest_of(texts["s7"])) == texts["s7"]
+        with pytest.raises(NotWritable, match="the limit of etcd"):
+            await one.store.replace({"big": b"#" * 2_000_000}, {"big": ABSENT_DIGEST})
 
 
 @needs_etcd
@@ -250,24 +252,57 @@ async def test_over_tls_both_prove_who_they_are(tmp_path: Path) -> None:
             await one.until(lambda: one.failure)
 
 
-@needs_etcd
-@pytest.mark.slow
-async def test_a_lost_configuration_is_not_an_empty_one(tmp_path: Path) -> None:
+async def test_a_lost_configuration_is_not_an_empty_one(clock, server, tmp_path):
     mark = tmp_path / "mark"
-    with etcd(tmp_path / "etcd") as server:
-        async with planes(server, count=1, mark=mark) as (one,):
-            await one.until(lambda: one.names == [])
-            assert not mark.exists(), "there was no configuration yet"
-            await one.store.replace({"web": SERVICE}, {"web": ABSENT_DIGEST})
-        server.kill()
-        shutil.rmtree(server.directory / "data")
-        server.start()
-        async with planes(server, count=1, mark=mark) as (again,):
-            await again.until(lambda: again.failure)
-            assert f"remove the file {mark}" in str(again.failure)
-            assert again.sets == [], "the proxies keep their policies"
-            # Another control plane restores the configuration.
-            async with planes(server, count=1) as (other,):
-                await other.until(lambda: other.names == [])
-                await other.store.replace({"web": SERVICE}, {"web": ABSENT_DIGEST})
-            await again.until(lambda: again.names == ["web"])
+    async with planes(server, count=1, mark=mark) as (one,):
+        await one.until(lambda: one.names == [])
+        assert not mark.exists(), "there was no configuration yet"
+        await one.store.replace({"web": SERVICE}, {"web": ABSENT_DIGEST})
+        await one.store._client.change((), {}, [f"{one.store.prefix}head"])
+        await one.until(lambda: "so the store is empty" in str(one.failure))
+    async with planes(server, count=1, mark=mark) as (again,):
+        await again.until(lambda: again.failure)
+        assert f"remove the file {mark}" in str(again.failure)
+        assert again.sets == [], "the proxies keep their policies"
+        # Another control plane restores the configuration.
+        async with planes(server, count=1) as (other,):
+            await other.until(lambda: other.names == [])
+            await other.store.replace({"web": SERVICE}, {"web": ABSENT_DIGEST})
+        await again.until(lambda: again.names == ["web"])
+
+
+async def test_a_change_whose_response_is_lost_succeeds(clock):
+    async with planes(FakeEtcd(), count=1) as (one,):
+        await one.store.catch_up()
+        await one.store.replace({"web": SERVICE}, {})
+        one.store._client.loses_answer = True
+        await one.store.replace({"web": None}, {})
+        await one.until(lambda: one.store.read_text("web") is None)
+
+
+@pytest.mark.parametrize("text", [None, OTHER])
+async def test_a_missing_or_forged_text_is_an_error(clock, text):
+    server = FakeEtcd()
+    async with planes(server, count=1) as (one,):
+        await one.store.catch_up()
+        await one.store.replace({"web": SERVICE}, {})
+    with pytest.raises(NotWritable):
+        await one.store.replace({"web": OTHER}, {})
+    server.put(f"{one.store.prefix}texts/{digest_of(SERVICE)}", text)
+    async with planes(server, count=1) as (again,):
+        await again.store.catch_up()
+        assert (again.names, len(again.sets[-1].findings)) == ([], 1)
+
+
+async def test_only_texts_that_nobody_needs_are_deleted(clock, monkeypatch):
+    monkeypatch.setattr("meshd.control.store.etcd.MAX_HISTORY_SIZE", 0)
+    server, texts = FakeEtcd(), [SERVICE.replace(b"80", b"%d" % port) for port in range(1, 6)]
+    async with planes(server, count=1) as (one,):
+        await one.store.catch_up()
+        keys = [f"{one.store.prefix}texts/{digest_of(text)}" for text in texts]
+        for text in texts:
+            await one.store.replace({"web": text}, {})
+            # Another control plane writes the first text again, for its next change.
+            if keys[0] in server.items:
+                server.items[keys[0]] = Item(texts[0], 1000)
+    assert [key in server.items for key in (keys[0], keys[1], keys[-1])] == [True, False, True]

@@ -1,0 +1,168 @@
+"""Backups of a mesh in etcd and in a Kubernetes cluster."""
+
+from __future__ import annotations
+
+from base64 import b64encode
+from pathlib import Path
+
+import pytest
+
+from meshd.app.control.backup.archive import Backup, pack, unpack
+from meshd.app.control.backup.create import Installation, create_backup
+from meshd.app.control.backup.location import Location
+from meshd.app.control.backup.restore import Restore, RestoreOptions
+from meshd.app.control.stores import ETCD_MARK, etcd_of
+from meshd.control.kubernetes.admission.service_name import ServiceAddress
+from meshd.control.store.etcd import MAX_VALUE_SIZE
+from meshd.errors import ConfigError
+from meshd.net.clients.service import ServiceError
+from tests.control.replicas.fake_etcd import FakeEtcd
+from tests.support.fakes.objects import FakeCluster
+from tests.support.fakes.process import memory_dependencies
+
+DEPS = memory_dependencies()
+STATE = {"in-use/root": b"1", "bans/stolen.json": b"{}", "audit.log": b""}
+NAMESPACE = "api/v1/namespaces/shop"
+POLICY = "apis/security.istio.io/v1/namespaces/shop/peerauthentications/strict"
+ROUTE = "apis/networking.istio.io/v1/namespaces/shop/gateways/web"
+MESH_CONFIG = f"{NAMESPACE}/configmaps/istio"
+
+
+@pytest.fixture
+def cluster():
+    cluster = FakeCluster()
+    cluster.types["security.istio.io"] = "peerauthentications", "PeerAuthentication"
+    cluster.types["networking.istio.io"] = "gateways", "Gateway"
+    return cluster
+
+
+@pytest.fixture
+def etcd():
+    return FakeEtcd()
+
+
+@pytest.fixture
+def in_cluster(cluster, tmp_path, monkeypatch):
+    return Installation(tmp_path, Location(cluster.install(monkeypatch, tmp_path), ServiceAddress("mesh", "state")))
+
+
+@pytest.fixture
+def in_etcd(etcd, tmp_path, monkeypatch):
+    (tmp_path / "key").write_bytes(b64encode(bytes(32)))
+    return Installation(tmp_path, Location(etcd.install(monkeypatch), tmp_path / "key"))
+
+
+async def restore(installation, *replace, kept=None, **parts):
+    """Returns the postponed files."""
+    backup = Backup(0, "1", **{"location": installation.location, "state": STATE, "mesh": "id", **parts})
+    options = RestoreOptions(lambda _: None, ([] if kept is None else kept).append, "old", replace)
+    return await Restore(backup, installation, options, DEPS).run()
+
+
+def refused(text):
+    return pytest.RaisesGroup(pytest.RaisesExc(ConfigError, match=text), allow_unwrapped=True, flatten_subgroups=True)
+
+
+@pytest.mark.parametrize("is_cluster", [False, True])
+async def test_a_shared_state_is_replaced_only_on_request(autojump_clock, in_etcd, in_cluster, is_cluster):
+    installation, state = (in_cluster, STATE | {"history/a": b"1"}) if is_cluster else (in_etcd, STATE)
+    other, kept = {"in-use/other": b"1", "audit.log": b""}, []
+    with refused("there is no state"):
+        await create_backup(installation, DEPS)
+    await restore(installation, state=other, mesh="other")
+    with refused("another CA"):
+        await restore(installation)
+    await restore(installation, "state", state=state, kept=kept)
+    backup = unpack(pack(await create_backup(installation, DEPS)))
+    assert [(each.state, each.mesh) for each in (*kept, backup)] == [(other, "other"), (state, "id")]
+    assert backup.location == installation.location
+
+
+async def test_only_a_missing_secret_is_restored_while_control_planes_run(autojump_clock, cluster, in_cluster):
+    cluster.put("api/v1/namespaces/mesh/pods/control", labels={"app": "meshd-control"})
+    await restore(in_cluster)
+    assert "api/v1/namespaces/mesh" in cluster.objects
+    with refused("stop all of them"):
+        await restore(in_cluster, "state")
+
+
+async def test_a_state_that_appears_during_the_restore_is_reported(autojump_clock, cluster, in_cluster):
+    await restore(in_cluster, mesh="other")
+    head = "api/v1/namespaces/mesh/secrets/state"
+    other = {head: cluster.objects.pop(head)}
+    cluster.on_request = lambda method, path, _: cluster.objects.update(
+        other if (method, path) == ("POST", head) else {}
+    )
+    with refused("at the same time"):
+        await restore(in_cluster)
+
+
+async def test_the_configuration_in_etcd(autojump_clock, etcd, in_etcd):
+    prefix = etcd_of(in_etcd.location.store).prefix
+    await restore(in_etcd, store={"a.yaml": b"# a", "b.yaml": b"# b"})
+    (in_etcd.state / ETCD_MARK).write_text(prefix)
+    with refused("the limit of etcd"):
+        await restore(in_etcd, "configuration", store={"a.yaml": bytes(MAX_VALUE_SIZE + 1)})
+    await restore(in_etcd, "configuration", store={"a.yaml": b"# new"})
+    assert (await create_backup(in_etcd, DEPS)).store == {"a.yaml": b"# new"}
+    for lost, error in (("texts/", "unfinished change"), ("head", "has lost the configuration")):
+        etcd.items = {key: item for key, item in etcd.items.items() if not key.startswith(prefix + lost)}
+        with refused(error):
+            await create_backup(in_etcd, DEPS)
+
+
+@pytest.fixture
+async def store(cluster, in_cluster):
+    """The configuration of a cluster that is empty again."""
+    await restore(in_cluster)
+    for path in (NAMESPACE, "api/v1/namespaces/other", POLICY, ROUTE, MESH_CONFIG, f"{MESH_CONFIG}-other"):
+        cluster.put(path, {"spec": {"of": "backup"}})
+    cluster.put(f"{ROUTE}-generated", ownerReferences=[{"name": "controller"}])
+    backup = await create_backup(in_cluster, DEPS)
+    cluster.objects, cluster.writes = {}, []
+    return backup.store
+
+
+async def test_policies_are_restored_before_routes_and_both_before_the_ca(autojump_clock, cluster, in_cluster, store):
+    # A server that starts omits types, and a dry run does not find the namespace.
+    errors = {"readyz": [500, 500], POLICY: [404]}
+    cluster.on_request = lambda _, path, __: errors.get(path) and errors[path].pop()
+    assert await restore(in_cluster, store=store) == errors["readyz"] == []
+    assert cluster.writes[:5] == [NAMESPACE, POLICY, MESH_CONFIG, ROUTE, "api/v1/namespaces/mesh"]
+    assert len(store) == 4
+
+
+async def test_a_restore_deletes_no_object_and_changes_no_namespace(autojump_clock, cluster, in_cluster, store):
+    paths = (NAMESPACE, f"{ROUTE}-later", POLICY)
+    for path in paths:
+        cluster.put(path, {"spec": {"of": "cluster"}}, finalizers=["helm"])
+    with refused(r"another configuration in \S+strict.yaml\. With"):
+        await restore(in_cluster, store=store)
+    await restore(in_cluster, "configuration", store=store)
+    assert [cluster.objects[path]["spec"]["of"] for path in paths] == ["cluster", "cluster", "backup"]
+    assert cluster.objects[POLICY]["metadata"]["finalizers"] == ["helm"]
+    assert await restore(in_cluster, store=store) == [], "a second run finds no conflict"
+
+
+async def test_objects_wait_for_their_type_and_for_the_webhook(autojump_clock, cluster, in_cluster, store):
+    del cluster.types["networking.istio.io"]
+    cluster.on_request = lambda _, path, __: path == POLICY and 500
+    postponed = await restore(in_cluster, store=store)
+    assert postponed == [name for kind in ("PeerAuthentication", "Gateway") for name in store if kind in name]
+
+
+@pytest.mark.parametrize("error", [("POST", ROUTE, 403), ("GET", NAMESPACE, 403), ("GET", "readyz", 500)])
+async def test_an_error_of_the_cluster_ends_the_restore_before_a_change(
+    autojump_clock, cluster, in_cluster, store, error
+):
+    cluster.on_request = lambda method, path, _: (method, path) == error[:2] and error[2]
+    with pytest.raises(ServiceError):
+        await restore(in_cluster, store=store)
+    assert not cluster.writes
+
+
+async def test_only_the_state_of_a_directory_can_move_into_a_cluster(autojump_clock, in_cluster):
+    for location in (None, Location(Path("mesh"))):
+        with refused("not from a cluster"):
+            await restore(in_cluster, location=location, store={"a.yaml": b""})
+    await restore(in_cluster, location=location)
