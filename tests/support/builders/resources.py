@@ -2,13 +2,55 @@
 
 from __future__ import annotations
 
+import json
 from typing import Any
 
+_KINDS = {
+    "v1": "ConfigMap Endpoints Namespace Node Pod Secret Service ServiceAccount",
+    "apps/v1": "Deployment",
+    "discovery.k8s.io/v1": "EndpointSlice",
+    "networking.k8s.io/v1": "Ingress IngressClass",
+    "gateway.networking.k8s.io/v1": "BackendTLSPolicy GatewayClass GRPCRoute HTTPRoute ListenerSet",
+    "security.istio.io/v1": "AuthorizationPolicy PeerAuthentication RequestAuthentication",
+    "telemetry.istio.io/v1": "Telemetry",
+    "extensions.istio.io/v1alpha1": "WasmPlugin",
+    "networking.istio.io/v1alpha3": "EnvoyFilter",
+    "meshd.dev/v1": "AccessList HeaderPolicy Quota RateLimit WorkloadIdentity",
+}
 
-def document(kind: str, spec: str, *, name: str = "x", api: str = "networking.istio.io/v1", metadata: str = "") -> str:
-    """A document whose ``spec`` is written in flow style."""
-    extra = f", {metadata}" if metadata else ""
-    return f"apiVersion: {api}\nkind: {kind}\nmetadata: {{name: {name}{extra}}}\nspec: {spec}\n"
+
+def api_version(kind: str) -> str:
+    """The usual ``apiVersion`` of a kind. A Gateway is Istio's."""
+    return next((api for api, kinds in _KINDS.items() if kind in kinds.split()), "networking.istio.io/v1")
+
+
+def _content_key(kind: str) -> str:
+    return "data" if kind in {"ConfigMap", "Secret"} else "spec"
+
+
+def _flow(value: Any) -> str:
+    return value if isinstance(value, str) else json.dumps(value)
+
+
+def manifest(kind: str, name: str, spec: Any = None, *, api: str = "", **metadata: Any) -> dict[str, Any]:
+    """A resource as a value, as an API server takes it."""
+    content = {} if spec is None else {_content_key(kind): spec}
+    return {"apiVersion": api or api_version(kind), "kind": kind, "metadata": {"name": name, **metadata}, **content}
+
+
+def resource(kind: str, name: str, spec: Any, **more: Any) -> str:
+    """A ``document`` with a separator on each side, so that ``+`` joins it to any other YAML."""
+    return f"\n---\n{document(kind, spec, name=name, **more)}---\n"
+
+
+def document(kind: str, spec: Any, *, name: str = "x", api: str = "", metadata: str = "", **fields: Any) -> str:
+    """Four lines of YAML, for tests that compare line numbers. A string is YAML in flow style; other values become JSON.
+
+    ``fields`` and the text ``metadata`` are added to the metadata.
+    """
+    entries = [f"{key}: {_flow(value)}" for key, value in {"name": name, **fields}.items()]
+    head = f"apiVersion: {api or api_version(kind)}\nkind: {kind}\n"
+    return f"{head}metadata: {{{', '.join(filter(None, (*entries, metadata)))}}}\n{_content_key(kind)}: {_flow(spec)}\n"
 
 
 HTTP_GATEWAY = """

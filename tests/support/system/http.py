@@ -6,69 +6,106 @@ import json
 import subprocess
 import sys
 import threading
-import urllib.error
-import urllib.request
-from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from collections.abc import Callable, Iterable, Iterator
+from http.client import HTTPMessage
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
-from typing import Any
+from typing import Any, Self
 from urllib.error import HTTPError, URLError
-from urllib.request import ProxyHandler, build_opener
+from urllib.request import HTTPSHandler, ProxyHandler, Request, build_opener
 
+import attrs
 import pytest
 
-from tests.support.system import programs
 from tests.support.system.paths import ROOT
 from tests.support.system.ports import free_port
-from tests.support.system.programs import PATIENCE
+from tests.support.system.programs import PATIENCE, until
 
 
-def get(url: str, *, method: str = "GET") -> str:
-    opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
-    with opener.open(urllib.request.Request(url, method=method), timeout=PATIENCE) as answer:
-        return str(answer.read(), "utf-8")
+@attrs.frozen
+class Response:
+    status: int
+    headers: HTTPMessage
+    text: str
 
 
-def status_and_text(url: str, **headers: str) -> tuple[int, str]:
-    """Status and text."""
-    request = urllib.request.Request(url, headers=headers)
+def open_url(
+    url: str, method: str = "GET", body: object = None, *, proxy: str = "", tls: Any = None, **headers: str
+) -> Any:
+    """Send a request over a new connection, with ``body`` as JSON. A status of 400 or more raises ``HTTPError``."""
+    lines = {name.replace("_", "-"): value for name, value in headers.items() if value}
+    request = Request(url, None if body is None else json.dumps(body).encode(), lines, method=method)
+    if proxy:
+        request.set_proxy(proxy, "http")
+    return build_opener(ProxyHandler({}), HTTPSHandler(context=tls)).open(request, timeout=PATIENCE)
+
+
+def fetch(url: str, *arguments: Any, **options: Any) -> Response:
+    """The response of ``open_url``, with any status."""
     try:
-        with urllib.request.build_opener(urllib.request.ProxyHandler({})).open(request, timeout=60) as answer:
-            return answer.status, str(answer.read(), "utf-8")
-    except urllib.error.HTTPError as refused:
-        return refused.code, str(refused.read(), "utf-8")
-
-
-def text_or_status(url: str) -> str:
-    """What a gateway answers, be it an error."""
-    try:
-        with build_opener(ProxyHandler({})).open(url, timeout=60) as answer:
-            return str(answer.read(), "utf-8")
+        response = open_url(url, *arguments, **options)
     except HTTPError as error:
-        return f"status {error.code}"
+        response = error
+    with response:
+        return Response(response.status, response.headers, response.read().decode())
 
 
-@contextmanager
-def application(host: str, port: int, says: str) -> Iterator[None]:
-    """What runs in a pod."""
+def get(url: str, *arguments: Any, **options: Any) -> str:
+    """The text of a successful response."""
+    with open_url(url, *arguments, **options) as response:
+        return response.read().decode()
 
-    class Page(BaseHTTPRequestHandler):
+
+def status_and_text(url: str, *arguments: Any, **options: Any) -> tuple[int, str]:
+    response = fetch(url, *arguments, **options)
+    return response.status, response.text
+
+
+def text_or_status(url: str, **options: Any) -> str:
+    response = fetch(url, **options)
+    return response.text if response.status < 300 else f"status {response.status}"
+
+
+class Handler(BaseHTTPRequestHandler):
+    def read_body(self) -> bytes:
+        return self.rfile.read(int(self.headers["content-length"] or 0))
+
+    def reply(self, status: int = 200, body: bytes = b"", headers: Iterable[tuple[str, str]] = ()) -> None:
+        self.send_response(status)
+        for name, value in (*headers, ("content-length", str(len(body)))):
+            self.send_header(name, value)
+        self.end_headers()
+        self.wfile.write(body)
+
+    def log_message(self, format: str, *arguments: object) -> None:
+        pass
+
+
+class ThreadedServer(ThreadingHTTPServer):
+    """Serves in a thread during a ``with`` block. Any handler of ``socketserver`` works."""
+
+    def __init__(self, handler: Any, host: str = "127.0.0.1", port: int = 0, tls: Any = None) -> None:
+        super().__init__((host, port), handler)
+        if tls is not None:
+            self.socket = tls.wrap_socket(self.socket, server_side=True)
+        self.url = f"{'https' if tls else 'http'}://{host}:{self.server_port}"
+
+    def __enter__(self) -> Self:
+        threading.Thread(target=self.serve_forever, args=(0.01,), daemon=True).start()
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.shutdown()
+        self.server_close()
+
+
+def application(host: str = "127.0.0.1", port: int = 0, text: str = "ok", status: int = 200) -> ThreadedServer:
+    """A server that gives each GET request the same response."""
+
+    class Page(Handler):
         def do_GET(self) -> None:
-            self.send_response(200)
-            self.send_header("content-length", str(len(says)))
-            self.end_headers()
-            self.wfile.write(says.encode())
+            self.reply(status, text.encode())
 
-        def log_message(self, *arguments: object) -> None:
-            pass
-
-    server = ThreadingHTTPServer((host, port), Page)
-    threading.Thread(target=server.serve_forever, daemon=True).start()
-    try:
-        yield
-    finally:
-        server.shutdown()
-        server.server_close()
+    return ThreadedServer(Page, host, port)
 
 
 @pytest.fixture
@@ -80,26 +117,14 @@ def app() -> Iterator[int]:
 
 
 def call_hello(proxy: str, path: str = "/") -> tuple[int, str, str]:
-    """Status, body, and which route has answered."""
-    request = urllib.request.Request(f"http://hello{path}")
-    request.set_proxy(proxy, "http")
-    try:
-        with urllib.request.build_opener(urllib.request.ProxyHandler({})).open(request, timeout=PATIENCE) as answer:
-            return answer.status, str(answer.read(), "utf-8").strip(), answer.headers.get("x-version", "")
-    except urllib.error.HTTPError as error:
-        return error.code, str(error.read(), "utf-8"), ""
+    """The status, the body, and the version of the route that has responded."""
+    response = fetch(f"http://hello{path}", proxy=proxy)
+    return response.status, response.text.strip(), response.headers.get("x-version", "")
 
 
-def until_connected(true: Callable[[], object]) -> None:
-    """Like ``programs.until``. A connection can fail while one Envoy has ended and the next one does not listen yet."""
-
-    def attempt() -> object:
-        try:
-            return true()
-        except URLError:
-            return False
-
-    programs.until(attempt)
+def until_connected(condition: Callable[[], object]) -> None:
+    """``until`` for a server that may not listen yet."""
+    until(condition, ignoring=URLError)
 
 
 def source_states(console: str) -> dict[str, Any]:

@@ -8,11 +8,13 @@ import signal
 import subprocess
 import sys
 import time
-from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager, suppress
 from functools import partial
 from pathlib import Path
-from typing import Any
+from typing import Any, Self
+
+import trio
 
 from tests.support.system.forked_commands import REAL, Forked
 
@@ -42,12 +44,74 @@ class Waiting:
         time.sleep(min(0.02 + waited / 5, 1))
 
 
-def until(condition: Callable[[], Any], what: str = "") -> Any:
-    """Wait for the first true result."""
+def until(condition: Callable[[], Any], what: str = "", *, ignoring: type[Exception] | tuple[()] = ()) -> Any:
+    """Wait for the first true result. An exception of the type ``ignoring`` counts as a false one."""
     waiting = Waiting()
-    while not (result := condition()):
+    while True:
+        with suppress(ignoring):
+            if result := condition():
+                return result
         waiting.pause(what)
-    return result
+
+
+async def eventually(condition: Callable[[], object]) -> None:
+    """``until`` for tests with Trio."""
+    with trio.fail_after(PATIENCE):
+        while not condition():  # noqa: ASYNC110 - files, threads and other processes set no event
+            await trio.sleep(0.005)
+
+
+def run_command(command: Any, **options: Any) -> subprocess.CompletedProcess[str]:
+    """Run another program to its end, and capture its output as text."""
+    return subprocess.run(command, capture_output=True, text=True, check=False, **options)
+
+
+def output_of(command: Any, **options: Any) -> str:
+    """The standard output of a program that must succeed."""
+    done = run_command(command, **options)
+    assert done.returncode == 0, f"{command}\n{done.stdout}{done.stderr}"
+    return done.stdout
+
+
+class ServerProcess:
+    """A server of another project, with its output in a file. ``with`` starts it, waits until it is ready, and kills it."""
+
+    def __init__(self, command: Sequence[str], log: Path, is_ready: Callable[[], object], **options: Any) -> None:
+        self.command, self.log, self._is_ready, self._options = list(command), log, is_ready, options
+        self.process: subprocess.Popen[bytes] | None = None
+
+    def launch(self) -> None:
+        self.log.parent.mkdir(parents=True, exist_ok=True)
+        with self.log.open("wb") as log:
+            self.process = subprocess.Popen(self.command, cwd=self.log.parent, stdout=log, stderr=log, **self._options)
+
+    def wait(self) -> None:
+        def is_ready() -> object:
+            assert self.process.poll() is None, self.log.read_text()
+            return self._is_ready()
+
+        until(is_ready, f"the server is not ready: see {self.log}", ignoring=OSError)
+
+    def start(self) -> None:
+        """Start it, also after ``kill``."""
+        self.launch()
+        self.wait()
+
+    def kill(self) -> None:
+        if self.process is not None:
+            self.process.kill()
+            self.process.wait()
+
+    def __enter__(self) -> Self:
+        try:
+            self.start()
+        except BaseException:
+            self.kill()
+            raise
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.kill()
 
 
 def environment(home: Path) -> dict[str, str]:
